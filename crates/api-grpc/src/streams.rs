@@ -6,7 +6,7 @@ use api::Verb;
 use api::watch::{Shown, Watch};
 use authz::Identity;
 use bytes::Bytes;
-use front::turns::{READER_MAX, Turn, Turns};
+use front::turns::{READER_MAX, Turn, Turns, left_behind};
 use front::workers::{CLOSE, ERROR, Frame, STDOUT};
 use front::{Answer, Front};
 use futures::{Stream, StreamExt};
@@ -54,11 +54,12 @@ pub(crate) fn follow<C: Send + 'static, T: Send + 'static>(
     position: impl Fn(&Watch) -> T + Send + 'static,
 ) -> Outgoing<T> {
     let (sender, receiver) = mpsc::channel(EVENTS_MAX);
+    let last_word = sender.clone().try_reserve_owned().expect("a new channel has room");
     tokio::spawn(async move {
         // The first answer says from where: a resuming watcher hears its position at once.
         let mut turns = Turns::new(&front.store, watch.served.kind.id, Instant::now());
         let mut is_first = true;
-        loop {
+        let why = 'watching: loop {
             let turn = tokio::select! {
                 turn = turns.next() => turn,
                 () = sender.closed() => return,
@@ -73,19 +74,20 @@ pub(crate) fn follow<C: Send + 'static, T: Send + 'static>(
             };
             let changes = match stepped {
                 Ok(changes) => changes,
-                Err(status) => return drop(sender.send_timeout(Err(to_tonic(&status)), READER_MAX).await),
+                Err(status) => break status,
             };
             for change in changes {
                 let Some(told) = tell(&change, is_first) else { continue };
                 if sender.send_timeout(Ok(told), READER_MAX).await.is_err() {
-                    return;
+                    break 'watching left_behind();
                 }
             }
             is_first = false;
             if turns.is_position_due() && sender.send_timeout(Ok(position(&watch)), READER_MAX).await.is_err() {
-                return;
+                break left_behind();
             }
-        }
+        };
+        last_word.send(Err(to_tonic(&why)));
     });
     Box::pin(ReceiverStream::new(receiver))
 }

@@ -392,8 +392,9 @@ async fn a_watch_ends_whose_reader_takes_nothing_for_minutes() {
         stream.next().await.unwrap().unwrap();
     }
     tokio::time::sleep(READER_MAX + Duration::from_secs(1)).await;
-    let rest = tokio::time::timeout(READER_MAX, stream.fold(0, |n, _| n + 1)).await.expect("it has ended");
-    assert!(rest < 500, "{rest} were kept for it");
+    let mut rest: Vec<_> = tokio::time::timeout(READER_MAX, stream.collect()).await.expect("it has ended");
+    assert!(rest.len() < 500, "{} were kept for it", rest.len());
+    assert_eq!(rest.pop().unwrap().unwrap_err().code(), Code::OutOfRange);
 }
 
 /// One line per message: type, revision, and each container with its state.

@@ -387,20 +387,15 @@ fn delete_options(request: &mut Request) -> Result<(), Status> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use axum::body::BodyDataStream;
     use front::turns::READER_MAX;
     use front::workers::NoWorkers;
     use objects::{Key, Timestamp, record, registry};
     use store::MemoryProposer;
 
-    /// What waits for it would stay in memory, however old.
-    #[tokio::test(start_paused = true)]
-    async fn a_watch_ends_whose_reader_takes_nothing_for_minutes() {
+    /// The lines of a watch of 1,000 objects, of the revisions 1 to 1,000.
+    async fn watch(query: &str) -> BodyDataStream {
         let front = Front::new(MemoryProposer::store(), Arc::new(NoWorkers), Arc::new(|| Timestamp(0)), 1);
-        let rest = Rest { front: front.clone(), address: String::new(), ready: Arc::new(|| true) };
-        let admin = Identity { user: "ann".into(), groups: vec!["system:masters".into()] };
-        let ask = http::Request::get("/api/v1/namespaces/default/configmaps?watch=true");
-        let ask = ask.extension(Caller(Some(admin))).body(Body::empty()).unwrap();
-        let mut lines = rest.answer(ask).await.unwrap().into_body().into_data_stream();
         let create = |i| {
             let name = format!("c{i}");
             let object = record::encode(&json!({"metadata": {"name": name}}));
@@ -408,14 +403,41 @@ mod tests {
         };
         let ops = (0..1_000).map(create).collect();
         front.store.propose(state::Txn { ops, ..state::Txn::default() }).await.unwrap();
+        let rest = Rest { front, address: String::new(), ready: Arc::new(|| true) };
+        let admin = Identity { user: "ann".into(), groups: vec!["system:masters".into()] };
+        let ask = http::Request::get(format!("/api/v1/namespaces/default/configmaps?watch=true{query}"));
+        let ask = ask.extension(Caller(Some(admin))).body(Body::empty()).unwrap();
+        rest.answer(ask).await.unwrap().into_body().into_data_stream()
+    }
+
+    /// How many lines are left, and the code of the last if it is an error.
+    async fn end_of(lines: BodyDataStream) -> (usize, Option<u64>) {
+        let rest: Vec<_> = tokio::time::timeout(READER_MAX, StreamExt::collect(lines)).await.expect("it has ended");
+        let last: objects::Value = serde_json::from_slice(rest.last().unwrap().as_ref().unwrap()).unwrap();
+        (rest.len(), last["object"]["code"].as_u64())
+    }
+
+    /// What waits for it would stay in memory, however old.
+    #[tokio::test(start_paused = true)]
+    async fn a_watch_ends_whose_reader_takes_nothing_for_minutes() {
+        let mut lines = watch("").await;
         // A slow one is waited for.
         for _ in 0..3 {
             tokio::time::sleep(READER_MAX - Duration::from_secs(1)).await;
             lines.next().await.unwrap().unwrap();
         }
         tokio::time::sleep(READER_MAX + Duration::from_secs(1)).await;
-        let rest = tokio::time::timeout(READER_MAX, lines.count()).await.expect("it has ended");
-        assert!(rest < 500, "{rest} were kept for it");
+        assert_eq!(end_of(lines).await, (16, Some(410)));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_watch_whose_time_is_over_ends_plainly_only_where_it_can_be_resumed() {
+        assert_eq!(end_of(watch("&timeoutSeconds=1").await).await, (1_000, None));
+        let present = watch("&timeoutSeconds=1").await;
+        let changes = watch("&timeoutSeconds=1&resourceVersion=1").await;
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        assert_eq!(end_of(present).await, (17, Some(410)));
+        assert_eq!(end_of(changes).await, (16, None));
     }
 
     #[test]

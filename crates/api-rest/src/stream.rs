@@ -6,7 +6,7 @@ use api::watch::{Shown, Watch};
 use axum::body::{Body, Bytes};
 use axum::response::Response;
 use front::Front;
-use front::turns::{POSITION_EVERY, READER_MAX, Turn, Turns};
+use front::turns::{POSITION_EVERY, READER_MAX, Turn, Turns, left_behind};
 use front::workers::{CLOSE, ERROR, STDOUT};
 use futures::stream;
 use http::header;
@@ -37,6 +37,8 @@ struct Watching {
     turns: Turns,
     /// Shares the stored bytes; put into words as fast as the reader takes them.
     ready: VecDeque<Result<Shown, Status>>,
+    /// Whether `ready` is of the objects that were present at the start.
+    is_initial: bool,
     form: Form,
     columns_sent: bool,
     ends: Instant,
@@ -52,12 +54,14 @@ pub(crate) fn watch(front: Front, watch: Watch, form: Form) -> Response {
         front,
         watch,
         ready: VecDeque::new(),
+        is_initial: false,
         form,
         columns_sent: false,
         ends: Instant::now() + Duration::from_secs(seconds),
         over: false,
     };
     let (sender, lines) = mpsc::channel(LINES_MAX);
+    let last_word = sender.clone().try_reserve_owned().expect("a new channel has room");
     // A body is not asked for more while its reader is slow, and could not end by itself.
     tokio::spawn(async move {
         loop {
@@ -67,7 +71,7 @@ pub(crate) fn watch(front: Front, watch: Watch, form: Form) -> Response {
             };
             let Some(line) = line else { return };
             if sender.send_timeout(Ok::<_, std::convert::Infallible>(line), READER_MAX).await.is_err() {
-                return;
+                return drop(last_word.send(Ok(error_line(&left_behind()))));
             }
         }
     });
@@ -82,18 +86,20 @@ impl Watching {
         loop {
             // However much is ready: a slow reader would keep it for hours.
             if Instant::now() >= self.ends {
-                return None;
+                let unsent = std::mem::take(&mut self.ready);
+                return (self.is_initial && !unsent.is_empty()).then(|| error_line(&left_behind()));
             }
             if let Some(next) = self.ready.pop_front() {
                 return Some(match next {
                     Ok(shown) => self.told(&shown),
-                    Err(status) => format!("{}\n", json!({"type": "ERROR", "object": status.to_json()})).into(),
+                    Err(status) => error_line(&status),
                 });
             }
             if self.over {
                 return None;
             }
             let Ok(Turn::Look(view)) = timeout_at(self.ends, self.turns.next()).await else { return None };
+            self.is_initial = self.watch.is_initial();
             match self.watch.next(&view) {
                 Ok(shown) => self.ready.extend(shown.into_iter().map(Ok)),
                 Err(status) => {
@@ -133,6 +139,10 @@ impl Watching {
             }
         }
     }
+}
+
+fn error_line(status: &Status) -> Bytes {
+    format!("{}\n", json!({"type": "ERROR", "object": status.to_json()})).into()
 }
 
 /// Streams a container's log as text.

@@ -88,6 +88,11 @@ impl Watch {
         self.position
     }
 
+    /// Whether the present objects come next. They come by name, not by revision: nobody can resume from one of them.
+    pub fn is_initial(&self) -> bool {
+        self.initial
+    }
+
     /// What has happened since the last call, oldest first. An error ends the watch.
     pub fn next(&mut self, view: &View) -> Result<Vec<Shown>, Status> {
         let kind = self.served.kind;

@@ -1,6 +1,6 @@
 //! When a watcher has to look: what every face goes by that carries a watch on.
 
-use objects::{KindId, Revision};
+use objects::{KindId, Revision, Status};
 use state::View;
 use std::time::Duration;
 use store::Store;
@@ -13,6 +13,12 @@ pub const POSITION_EVERY: Duration = Duration::from_secs(10);
 /// A reader that takes nothing for so long is given up: what waits for it stays in memory, however old. As long as the
 /// history's age: it may have to list again anyway.
 pub const READER_MAX: Duration = Duration::from_secs(5 * 60);
+
+/// The last word to a reader that is given up. After a plain end it would resume from the last object that it was shown,
+/// and never hear of older ones that were still to come.
+pub fn left_behind() -> Status {
+    Status::new(410, "Expired", "the watch has ended before its reader took all there was; list again")
+}
 
 /// What a watcher does next.
 pub enum Turn {
