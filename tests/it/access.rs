@@ -492,6 +492,7 @@ async fn session_after(wire: &Wire, holder: &str, node: &str, epoch: u64) -> Res
     let channel = endpoint.tls_config(tls).unwrap().connect().await.unwrap();
     let (up, receiver) = tokio::sync::mpsc::channel(16);
     let hello = dp::Hello {
+        session: 1,
         boot_id: "a-test".into(),
         node: json!({"metadata": {"name": node}, "status": {}}).to_string().into(),
         epoch,

@@ -29,10 +29,10 @@ pub(crate) async fn keep(shared: &Arc<Shared>, mut up: mpsc::Receiver<from_worke
     let n_masters = shared.options.addresses.len().max(1);
     let mut turn = shared.options.boot_id.bytes().map(usize::from).sum::<usize>() % n_masters;
     let mut n_failures = 0;
-    loop {
+    for session in 1.. {
         let master = shared.options.addresses[turn % n_masters].clone();
         turn += 1;
-        match hold(shared, &master, &mut up).await {
+        match hold(shared, &master, session, &mut up).await {
             Ok(()) => {
                 n_failures = 0;
                 tracing::info!(%master, "the session ended");
@@ -57,6 +57,7 @@ fn from(message: from_worker::Message) -> pb::FromWorker {
 async fn hold(
     shared: &Arc<Shared>,
     master: &str,
+    session: u64,
     up: &mut mpsc::Receiver<from_worker::Message>,
 ) -> Result<(), tonic::Status> {
     let (sender, receiver) = mpsc::channel(64);
@@ -64,6 +65,7 @@ async fn hold(
         boot_id: shared.options.boot_id.clone(),
         node: node::node(shared).to_string().into(),
         epoch: shared.newest.lock().0,
+        session,
     };
     let closed = |_| tonic::Status::unavailable("the session closed");
     sender.send(from(from_worker::Message::Hello(hello))).await.map_err(closed)?;

@@ -14,6 +14,8 @@ use state::{Op, Outcome, Txn, View};
 const RACES_MAX: usize = 10;
 /// On a Node: the start of its worker that it tells of (`Hello.boot_id`).
 pub const BOOT_ID: &str = "balsa.dev/boot-id";
+/// On a Node: its worker's last session, as `BOOT_ID/NUMBER`: a master of an older build leaves that of another start.
+const SESSION: &str = "balsa.dev/session";
 
 /// What a worker sends becomes part of an object that everybody reads: its fields must have their types.
 fn parse(what: &str, schema: &str, bytes: &[u8]) -> Result<Value, Status> {
@@ -73,7 +75,7 @@ pub(crate) async fn hello(front: &Front, name: &str, hello: &pb::Hello) -> Resul
     if view.get(&key).is_none() {
         let mut rng = front.rng();
         let mut context = api::Context { now: front.now(), rng: &mut rng };
-        reported.set("metadata.annotations", json!({BOOT_ID: hello.boot_id}));
+        reported.set("metadata.annotations", json!({BOOT_ID: hello.boot_id, SESSION: session_of(hello)}));
         let (op, checks) = api::creation(reported.clone(), registry::must(registry::NODE), &view, &mut context)?;
         drop(view);
         let txn = Txn { ops: vec![op], checks, ..Txn::default() };
@@ -84,15 +86,30 @@ pub(crate) async fn hello(front: &Front, name: &str, hello: &pb::Hello) -> Resul
     }
     update(front, &key, |_, record| {
         let mut node = record.value();
+        if last_session(&node, hello).is_some_and(|last| last > hello.session) {
+            return Ok(None);
+        }
         for (label, value) in reported.at("metadata.labels").as_object().into_iter().flatten() {
             node.object("metadata.labels").insert(label.clone(), value.clone());
         }
         node.object("metadata.annotations").insert(BOOT_ID.into(), hello.boot_id.as_str().into());
+        node.object("metadata.annotations").insert(SESSION.into(), session_of(hello).into());
         merge_node_status(&mut node, reported.at("status"));
         Ok(api::change(record, node))
     })
     .await
     .map_err(unavailable)
+}
+
+fn session_of(hello: &pb::Hello) -> String {
+    format!("{}/{}", hello.boot_id, hello.session)
+}
+
+/// The last session that a Node knows of; none where it tells of another start of its worker than `hello` does.
+fn last_session(node: &Value, hello: &pb::Hello) -> Option<u64> {
+    let last =
+        node.annotation(SESSION).and_then(|text| text.strip_prefix(&hello.boot_id)?.strip_prefix('/')?.parse().ok());
+    (node.annotation(BOOT_ID) == Some(&hello.boot_id)).then_some(last.unwrap_or(0))
 }
 
 /// Takes a node's status over; a condition that says the same keeps its times, so that a report
@@ -111,11 +128,20 @@ fn merge_node_status(node: &mut Value, status: &Value) {
     node.set("status", status);
 }
 
-pub(crate) async fn node_status(front: &Front, name: &str, report: &pb::NodeStatus) -> Result<(), Status> {
+/// Stores what the session that began with `hello` says of its node, unless the worker has opened another since.
+pub(crate) async fn node_status(
+    front: &Front,
+    name: &str,
+    hello: &pb::Hello,
+    report: &pb::NodeStatus,
+) -> Result<(), Status> {
     let status = parse("node status", "io.k8s.api.core.v1.NodeStatus", &report.status)?;
     let key = Key::new(registry::NODE, "", name);
     let updated = update(front, &key, |_, record| {
         let mut node = record.value();
+        if last_session(&node, hello).is_none_or(|last| last > hello.session) {
+            return Ok(None);
+        }
         merge_node_status(&mut node, &status);
         Ok(api::change(record, node))
     });
@@ -207,6 +233,39 @@ pub(crate) async fn event(front: &Front, node: &str, report: &pb::Event) -> Resu
 #[cfg(test)]
 mod tests {
     use super::*;
+    use front::workers::NoWorkers;
+    use std::sync::Arc;
+
+    #[tokio::test]
+    async fn what_an_earlier_session_says_of_its_node_is_dropped() {
+        let front =
+            Front::new(store::MemoryProposer::store(), Arc::new(NoWorkers), Arc::new(|| objects::Timestamp(0)), 1);
+        let status = |reason: &str| json!({"conditions": [{"type": "Ready", "status": "True", "reason": reason}]});
+        let stored = || {
+            let node = front.store.view().get(&Key::new(registry::NODE, "", "w")).unwrap().value();
+            node.items("status.conditions")[0].text("reason").to_string()
+        };
+        let open = async |boot_id: &str, session| {
+            let node = json!({"metadata": {"name": "w"}, "status": status("Opened")}).to_string().into();
+            let said = pb::Hello { boot_id: boot_id.into(), session, node, epoch: 0 };
+            hello(&front, "w", &said).await.unwrap();
+            said
+        };
+        let report = async |hello: &pb::Hello, reason: &str| {
+            node_status(&front, "w", hello, &pb::NodeStatus { status: status(reason).to_string().into() })
+                .await
+                .unwrap();
+            stored()
+        };
+        let (first, third) = (open("a", 1).await, open("a", 3).await);
+        assert_eq!(report(&third, "New").await, "New");
+        assert_eq!(report(&first, "Late").await, "New");
+        open("a", 2).await;
+        assert_eq!(stored(), "New", "a hello can be late, too");
+        let restarted = open("b", 1).await;
+        assert_eq!(report(&third, "Late").await, "Opened");
+        assert_eq!(report(&restarted, "Again").await, "Again");
+    }
 
     #[test]
     fn a_report_has_the_types_of_what_it_becomes_part_of() {

@@ -78,7 +78,7 @@ impl DispatchService {
         let (front, hub, epoch) = (self.front.clone(), self.hub.clone(), self.epoch);
         tokio::spawn(async move {
             tokio::select! {
-                () = take_in(&front, &hub, &node, &hello.boot_id, incoming, &down) => {}
+                () = take_in(&front, &hub, &node, &hello, incoming, &down) => {}
                 () = send_assignments(&front, &hub, epoch, (&node, &hello.boot_id), &down) => {}
                 () = down.closed() => {}
                 () = front.store.leaderless() => tracing::info!(%node, "no leader: the session is ended so that the worker moves"),
@@ -142,7 +142,7 @@ async fn take_in(
     front: &Front,
     hub: &Arc<Hub>,
     node: &str,
-    boot_id: &str,
+    hello: &pb::Hello,
     mut incoming: impl Stream<Item = Result<pb::FromWorker, Status>> + Unpin,
     down: &Down,
 ) {
@@ -164,7 +164,7 @@ async fn take_in(
                 // The worker sends a pod's next report once this one is acknowledged; different pods
                 // need not wait for each other.
                 let (front, node, down) = (front.clone(), node.to_string(), down.clone());
-                let boot_id = boot_id.to_string();
+                let boot_id = hello.boot_id.clone();
                 storing.spawn(async move {
                     let (uid, sequence) = (report.uid.clone(), report.sequence);
                     let mut n_failures = 0;
@@ -191,7 +191,7 @@ async fn take_in(
                 });
             }
             Some(from_worker::Message::NodeStatus(report)) => {
-                if let Err(status) = intake::node_status(front, node, &report).await {
+                if let Err(status) = intake::node_status(front, node, hello, &report).await {
                     tracing::debug!(%node, %status, "a node status was not stored; the next one will be");
                 }
             }
