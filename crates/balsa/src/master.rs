@@ -17,7 +17,7 @@ use axum::response::{IntoResponse, Response};
 use controllers::Facts;
 use dispatch::{DispatchService, Hub, Liveness, Peers, RelayService};
 use front::Front;
-use front::listen::{self, Caller, Ends};
+use front::listen::{self, Caller, Ends, Intake};
 use front::workers::WorkerStream;
 use manager::FactSource;
 use nix::sys::socket::{setsockopt, sockopt};
@@ -314,7 +314,7 @@ impl Consensus {
         let (stop, stopped) = watch::channel(false);
         runtime.spawn(async move {
             match TcpListener::from_std(listener) {
-                Ok(listener) => listen::serve(listener, tls, routes, Ends::at_stop(stopped)).await,
+                Ok(listener) => listen::serve(listener, tls, routes, Intake::PEERS, Ends::at_stop(stopped)).await,
                 Err(error) => tracing::error!(%error, "the peer listener cannot be used"),
             }
         });
@@ -375,7 +375,8 @@ impl Api {
         let router = faces(grpc, api_rest::router(front.clone(), config.api_addr(), ready));
         let listener = bind(config, config.api_port).await?;
         let (leaving, left) = watch::channel(None);
-        let served = tokio::spawn(listen::serve(listener, tls, router, Ends { stop: stopped, leaving: left }));
+        let served =
+            tokio::spawn(listen::serve(listener, tls, router, Intake::CLIENTS, Ends { stop: stopped, leaving: left }));
         Ok(Api { front, cluster, stop, leaving, served })
     }
 }

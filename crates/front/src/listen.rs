@@ -7,7 +7,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
@@ -30,6 +30,22 @@ const LAST_ANSWERS_MAX: Duration = Duration::from_millis(300);
 #[derive(Clone, Debug)]
 pub struct Caller(pub Option<Identity>);
 
+/// In what pieces a listener's connections take what they are sent. Each connection may keep so much memory.
+#[derive(Clone, Copy, Debug)]
+pub struct Intake {
+    /// Read from the socket at once, where TLS asks for less: it does for 4 KiB at a time.
+    read_bytes: usize,
+    /// Of an HTTP/2 frame, each of which its sender writes by itself.
+    frame_bytes: u32,
+}
+
+impl Intake {
+    /// Thousands of connections with small requests: nothing is read ahead, and frames are of HTTP/2's default.
+    pub const CLIENTS: Intake = Intake { read_bytes: 1, frame_bytes: 16 << 10 };
+    /// A few, over which the whole log comes.
+    pub const PEERS: Intake = Intake { read_bytes: 64 << 10, frame_bytes: 256 << 10 };
+}
+
 /// What ends connections from outside.
 #[derive(Clone)]
 pub struct Ends {
@@ -49,7 +65,13 @@ impl Ends {
 
 /// Serves `router` until `ends` says so and every connection has ended. `tls` is watched, so that renewed certificates
 /// are used for new connections.
-pub async fn serve(listener: TcpListener, tls: watch::Receiver<Arc<ServerConfig>>, router: Router, mut ends: Ends) {
+pub async fn serve(
+    listener: TcpListener,
+    tls: watch::Receiver<Arc<ServerConfig>>,
+    router: Router,
+    intake: Intake,
+    mut ends: Ends,
+) {
     let slots = Arc::new(tokio::sync::Semaphore::new(CONNECTIONS_MAX as usize));
     loop {
         let slot = slots.clone().acquire_owned().await.expect("the semaphore is never closed");
@@ -79,7 +101,7 @@ pub async fn serve(listener: TcpListener, tls: watch::Receiver<Arc<ServerConfig>
         tokio::spawn(async move {
             let _slot = slot;
             tokio::select! {
-                () = connection(stream, peer, acceptor, router, ends.stop) => {}
+                () = connection(stream, peer, acceptor, router, intake, ends.stop) => {}
                 () = left(&mut leaving, own) => tracing::debug!(%peer, "the address moves: connection ended"),
             }
         });
@@ -91,11 +113,13 @@ async fn connection(
     peer: SocketAddr,
     acceptor: TlsAcceptor,
     router: Router,
+    intake: Intake,
     mut stop: watch::Receiver<bool>,
 ) {
     if let Err(error) = stream.set_nodelay(true) {
         tracing::debug!(%peer, %error, "cannot set TCP_NODELAY");
     }
+    let stream = BufReader::with_capacity(intake.read_bytes, stream);
     let handshake = tokio::time::timeout(HANDSHAKE_MAX, acceptor.accept(stream).into_fallible());
     let shaken = tokio::select! {
         shaken = handshake => shaken,
@@ -105,7 +129,7 @@ async fn connection(
         Ok(Ok(stream)) => stream,
         Ok(Err((error, stream))) => {
             tracing::debug!(%peer, %error, "TLS handshake failed");
-            return part(stream).await;
+            return part(stream.into_inner()).await;
         }
         Err(_) => return tracing::debug!(%peer, "TLS handshake took too long"),
     };
@@ -120,6 +144,7 @@ async fn connection(
     // A master that was frozen or starved finds many requests given up at once, by as many clients as share
     // a connection. By default the 21st ends it for all of them.
     builder.http2().max_pending_accept_reset_streams(1000);
+    builder.http2().max_frame_size(intake.frame_bytes);
     builder.http2().timer(hyper_util::rt::TokioTimer::new());
     builder.http1().timer(hyper_util::rt::TokioTimer::new());
     let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2");
