@@ -10,6 +10,7 @@
 mod extent;
 mod manifest;
 mod mark;
+mod pace;
 #[cfg(test)]
 mod tests;
 mod unlink;
@@ -19,6 +20,7 @@ pub use extent::{Extent, extents};
 use bytes::Bytes;
 use mark::Mark;
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
+use pace::Pace;
 use raft_node::{Batch, Disk, Origin, REMEDY, ROWS_START, Row, SINGLES_START};
 use rocksdb::{
     BlockBasedOptions, ColumnFamily, DB, DBIterator, DBRecoveryMode, DEFAULT_COLUMN_FAMILY_NAME, Direction,
@@ -28,6 +30,7 @@ use rocksdb::{
 use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::SystemTime;
 use unlink::Unlinker;
@@ -44,6 +47,8 @@ pub struct RocksDisk {
     table: Mutex<PathBuf>,
     /// Up to which entry the log was forgotten by a write that may not be synced yet.
     forgotten: Mutex<Option<Vec<u8>>>,
+    /// Bytes that the log has been given since it was opened.
+    logged: AtomicU64,
 }
 
 /// The column family of what the log's part has one of: written over and over, it would lie in every table of
@@ -324,7 +329,8 @@ impl RocksDisk {
         // The last write of laying out was synced, and all before it in the log.
         let mark = Some(Mark::open(path, log.latest_sequence_number()).map_err(failed)?);
         let unlinker = Some(Unlinker::start(log.clone()).map_err(failed)?);
-        Ok(RocksDisk { rows, unlinker, log, mark, table: Mutex::new(path.join(TABLE)), forgotten: Mutex::default() })
+        let (table, forgotten) = (Mutex::new(path.join(TABLE)), Mutex::default());
+        Ok(RocksDisk { rows, unlinker, log, mark, table, forgotten, logged: 0.into() })
     }
 
     /// When a process last worked on the disk in this folder, to a second, by its machine's clock.
@@ -346,7 +352,7 @@ impl RocksDisk {
         let rows =
             DB::open_for_read_only(&common_options(), &folder, false).map_err(|source| unopened(path, source))?;
         let (table, forgotten) = (Mutex::new(path.join(TABLE)), Mutex::default());
-        Ok(RocksDisk { rows, unlinker: None, log: Arc::new(log), mark: None, table, forgotten })
+        Ok(RocksDisk { rows, unlinker: None, log: Arc::new(log), mark: None, table, forgotten, logged: 0.into() })
     }
 
     /// The log, if it is sound.
@@ -362,11 +368,19 @@ impl RocksDisk {
     }
 
     /// Writes a table at `path` and has the rows' database take it in, which moves it.
-    fn write_table(&self, path: &Path, rows: &mut dyn Iterator<Item = Row>) -> io::Result<()> {
+    fn write_table(&self, path: &Path, origin: Origin, rows: &mut dyn Iterator<Item = Row>) -> io::Result<()> {
         let options = common_options();
         let mut table = SstFileWriter::create(&options);
         table.open(path).map_err(failed)?;
+        let logged = || self.logged.load(Ordering::Relaxed);
+        let mut pace = Pace::new(logged());
         for (key, value) in rows {
+            // A snapshot is waited for.
+            if origin == Origin::Checkpoint
+                && let Some(rest) = pace.rest(key.len() + value.as_ref().map_or(0, Bytes::len), logged())
+            {
+                std::thread::sleep(rest);
+            }
             match value {
                 Some(value) => table.put(key, value),
                 None => table.delete(key),
@@ -460,7 +474,9 @@ impl Disk for RocksDisk {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, format!("{key:?} is behind the entries' keys")));
         }
         let singles = singles_of(&self.log)?;
-        let mut writes = WriteBatch::with_capacity_bytes(batch.n_bytes() + RECORD_HEAD_BYTES_MAX * batch.puts.len());
+        let n_bytes = batch.n_bytes();
+        self.logged.fetch_add(n_bytes as u64, Ordering::Relaxed);
+        let mut writes = WriteBatch::with_capacity_bytes(n_bytes + RECORD_HEAD_BYTES_MAX * batch.puts.len());
         for (from, to) in &batch.delete_ranges {
             writes.delete_range(from, to);
         }
@@ -496,13 +512,13 @@ impl Disk for RocksDisk {
         Ok(())
     }
 
-    fn write_rows(&self, _: Origin, rows: &mut dyn Iterator<Item = Row>) -> io::Result<()> {
+    fn write_rows(&self, origin: Origin, rows: &mut dyn Iterator<Item = Row>) -> io::Result<()> {
         if self.mark.is_none() {
             return Err(read_only());
         }
         let path = self.table.lock().unwrap_or_else(PoisonError::into_inner);
         remove_table(&path)?;
-        self.write_table(&path, rows).inspect_err(|_| {
+        self.write_table(&path, origin, rows).inspect_err(|_| {
             if let Err(error) = remove_table(&path) {
                 tracing::warn!(%error, "a table that was not finished takes room until the next start");
             }

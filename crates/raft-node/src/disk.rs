@@ -54,7 +54,7 @@ pub const REMEDY: &str = "while the others have a quorum, have them rebuild this
 /// A row's key, and its value; `None` deletes.
 pub type Row = (Vec<u8>, Option<Bytes>);
 
-/// What rows come from; told to who watches over a simulated disk.
+/// What rows come from: a disk may take its time over a checkpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Origin {
     /// What has changed since the last checkpoint.

@@ -17,7 +17,7 @@ use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend};
 use parking_lot::Mutex;
 use state::{Outcome, State, View, snapshot};
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 use std::io;
 use std::sync::Arc;
 use store::Published;
@@ -45,8 +45,8 @@ pub(crate) struct Machine {
 struct Shared {
     last_applied: Option<LogId>,
     membership: StoredMembership,
-    /// Objects changed since the last checkpoint.
-    dirty: BTreeSet<Key>,
+    /// Objects changed since the last checkpoint. The next sorts them, once: `apply` does not.
+    dirty: HashSet<Key>,
     checkpoint: Option<(SnapshotMeta, State)>,
     hashing: Hashing,
 }
@@ -116,7 +116,7 @@ impl Machine {
         let meta = SnapshotMeta { last_log_id: last_applied, last_membership: membership.clone() };
         let checkpoint = last_applied.is_some().then(|| (meta, state.clone()));
         let shared =
-            Shared { last_applied, membership, dirty: BTreeSet::new(), checkpoint, hashing: Hashing::default() };
+            Shared { last_applied, membership, dirty: HashSet::new(), checkpoint, hashing: Hashing::default() };
         let published = Published::new(state);
         let applied = watch::Sender::new(shared.last_applied);
         Ok(Machine { disk, published, applied, shared: Arc::new(Mutex::new(shared)), rows: Arc::default(), knows })
@@ -252,7 +252,7 @@ impl Machine {
     }
 
     /// Writes what has changed since the last checkpoint.
-    fn check_point(&self, meta: SnapshotMeta, state: State, dirty: BTreeSet<Key>) -> io::Result<Snapshot> {
+    fn check_point(&self, meta: SnapshotMeta, state: State, dirty: HashSet<Key>) -> io::Result<Snapshot> {
         let _rows = self.rows.lock();
         // A snapshot installed meanwhile is newer: writing older rows over it would mix the two.
         let newer = |shared: &Shared| {
@@ -261,6 +261,8 @@ impl Machine {
         if let Some((meta, state)) = newer(&self.shared.lock()) {
             return Ok(Snapshot { meta, snapshot: state });
         }
+        let mut dirty = Vec::from_iter(dirty);
+        dirty.sort_unstable();
         let view = View::new(state.clone());
         let row =
             |key: &Key| (disk::object_key(key), view.get(key).map(|record| snapshot::record_bytes(record).into()));
@@ -304,7 +306,7 @@ pub(crate) struct Checkpoint {
     machine: Machine,
     meta: SnapshotMeta,
     state: State,
-    dirty: BTreeSet<Key>,
+    dirty: HashSet<Key>,
 }
 
 impl RaftSnapshotBuilder<TypeConfig> for Checkpoint {

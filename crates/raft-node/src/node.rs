@@ -23,11 +23,11 @@ use crate::hashes::Hashes;
 use crate::log::Log;
 use crate::machine::Machine;
 use crate::network::Network;
-use crate::options::{BACKOFF, Options};
+use crate::options::{BACKOFF, Checkpoints, Options};
 use crate::rounds::Rounds;
 use crate::runtime::Runtime;
 use crate::transport::{Lane, PeerRequest, Transport, TransportError};
-use crate::trim::Trim;
+use crate::trim::{self, Trim};
 use crate::types::{Member, Raft, TypeConfig};
 use crate::writer::Writer;
 use objects::Timestamp;
@@ -160,16 +160,27 @@ struct Inner {
     tasks: Mutex<Vec<JoinHandle<()>>>,
 }
 
-/// Has entries removed that checkpoints cover, and checkpoints written where the log has too many bytes. Until the core
-/// is gone.
-async fn keep_within_bounds(log: Log, raft: Raft) {
+/// Has entries removed that checkpoints cover, and checkpoints written where one is due or the log has too many bytes.
+/// (For too many entries openraft has one written.) Until the core is gone.
+async fn keep_within_bounds(log: Log, raft: Raft, bounds: Checkpoints) {
+    let reached = || {
+        let metrics = raft.metrics();
+        let metrics = metrics.borrow_watched();
+        (metrics.snapshot.map(|id| id.index), metrics.last_applied.map_or(0, |id| id.index))
+    };
+    let (mut seen, mut made) = (None, None);
     loop {
         log.grown().await;
-        let checkpoint = raft.metrics().borrow_watched().snapshot.map(|id| id.index);
-        let Trim { checkpoint, purge, .. } = log.trim(checkpoint);
+        let (last, applied) = reached();
+        // The first that is seen may be of long before this start.
+        if seen.replace(last).is_some_and(|before| before != last) {
+            made = Some(tokio::time::Instant::now());
+        }
+        let is_due = trim::is_due(applied.saturating_sub(last.unwrap_or(0)), made.map(|made| made.elapsed()), bounds);
+        let Trim { checkpoint: is_full, purge, .. } = log.trim(last);
         // One that is being written is left alone, and so are entries that are being sent or will be, until they are
         // overdue: the log grows on and tells again.
-        if checkpoint && raft.trigger().snapshot().await.is_err() {
+        if (is_due || is_full) && raft.trigger().snapshot().await.is_err() {
             return;
         }
         if let Some(upto) = purge
@@ -190,7 +201,7 @@ impl Node {
             election_timeout_max: max,
             install_snapshot_timeout: 60_000,
             max_payload_entries: 2_000,
-            snapshot_policy: SnapshotPolicy::LogsSinceLast(options.checkpoints.every),
+            snapshot_policy: SnapshotPolicy::LogsSinceLast(options.checkpoints.every_max),
             // It purges nothing by itself: `keep_within_bounds` does.
             max_in_snapshot_log_to_keep: u64::MAX,
             replication_lag_threshold: options.checkpoints.every * 2,
@@ -257,7 +268,7 @@ impl Node {
         });
         let follow = tokio::spawn(leadership::follow(Arc::downgrade(&inner), Duration::from_millis(max)));
         let keep = tokio::spawn(levels::keep(Arc::downgrade(&inner)));
-        let trim = tokio::spawn(keep_within_bounds(inner.log.clone(), inner.raft.clone()));
+        let trim = tokio::spawn(keep_within_bounds(inner.log.clone(), inner.raft.clone(), options.checkpoints));
         let keep_off = tokio::spawn(stall::keep_off(Arc::downgrade(&inner)));
         let greet = tokio::spawn(greetings::keep(Arc::downgrade(&inner)));
         inner.tasks.lock().extend([follow, keep, trim, keep_off, greet]);

@@ -16,6 +16,8 @@ pub(crate) const BACKOFF: &str = "20ms 50ms 100ms 200ms ..200ms";
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Checkpoints {
     pub every: u64,
+    /// Where `every` entries come within seconds, a checkpoint is put off, for no more than so many.
+    pub every_max: u64,
     pub kept: u64,
     pub every_bytes: u64,
     pub kept_bytes: u64,
@@ -24,9 +26,9 @@ pub struct Checkpoints {
 impl Default for Checkpoints {
     fn default() -> Checkpoints {
         // A checkpoint writes every object that changed since the last one: of 10,000 objects that are written in
-        // turn, 60 % fewer bytes than one every 10,000 entries. A restart applies these in 0.3 s.
+        // turn, 60 % fewer bytes than one every 10,000 entries. A restart applies 25,000 in 0.3 s.
         // Of 2 KiB each they are 60 MB; of the largest there may be, 37 GB.
-        Checkpoints { every: 25_000, kept: 20_000, every_bytes: 128 << 20, kept_bytes: 64 << 20 }
+        Checkpoints { every: 25_000, every_max: 100_000, kept: 20_000, every_bytes: 128 << 20, kept_bytes: 64 << 20 }
     }
 }
 

@@ -3,6 +3,7 @@
 
 use crate::options::Checkpoints;
 use std::collections::VecDeque;
+use std::time::Duration;
 
 /// So many marks lie within the bytes between two checkpoints: one each 256 KiB.
 const MARKS: u64 = 512;
@@ -13,6 +14,15 @@ const OVERDUE: u64 = 4;
 
 /// So many times is the log trimmed while as many bytes, or entries, as are kept go.
 const STEPS: u64 = 8;
+
+/// Between checkpoints that no bound of the log calls for. Each writes what changed once more: at 15,000 entries a second, one
+/// for every 25,000 took about a seventh of the masters' processor time. Below 2,500 a second none is put off.
+const APART: Duration = Duration::from_secs(10);
+
+/// Whether a checkpoint is due, `n_entries` after the last, which this process saw being made `ago`, if at all.
+pub(crate) fn is_due(n_entries: u64, ago: Option<Duration>, bounds: Checkpoints) -> bool {
+    n_entries >= bounds.every && ago.is_none_or(|ago| ago >= APART)
+}
 
 /// How many bytes the entries of the log take: exactly in all, and by index to a grain.
 pub(crate) struct Growth {
@@ -100,7 +110,8 @@ pub(crate) struct Trim {
 mod tests {
     use super::*;
 
-    const BOUNDS: Checkpoints = Checkpoints { every: 1_000, kept: 1_000, every_bytes: 160, kept_bytes: 50 };
+    const BOUNDS: Checkpoints =
+        Checkpoints { every: 1_000, every_max: 4_000, kept: 1_000, every_bytes: 160, kept_bytes: 50 };
 
     /// Entries of ten bytes, which is a grain.
     fn of(indexes: std::ops::RangeInclusive<u64>) -> Growth {
@@ -128,6 +139,14 @@ mod tests {
         assert_eq!(trim(&growth, Some(20)), (false, Some(20)), "no more than the checkpoint holds");
         assert!(growth.appended(36, 10));
         assert_eq!(trim(&growth, Some(20)), (true, Some(20)));
+    }
+
+    #[test]
+    fn a_checkpoint_does_not_follow_the_last_at_once() {
+        assert!(is_due(1_000, None, BOUNDS));
+        assert!(is_due(1_000, Some(APART), BOUNDS));
+        assert!(!is_due(999, Some(APART), BOUNDS));
+        assert!(!is_due(3_000, Some(APART / 2), BOUNDS));
     }
 
     #[test]

@@ -158,7 +158,8 @@ impl Mix {
             n_keys: pick(rng, &[2, 5, 8]),
             think_ms_max: pick(rng, &[2, 10, 50]),
             checkpoints: Checkpoints {
-                every,
+                every: every / 2,
+                every_max: every,
                 kept: pick(rng, &[0, 5, 20]),
                 every_bytes: pick(rng, &[4_000, 40_000, 1 << 20]),
                 kept_bytes: pick(rng, &[1, 2_000, 40_000]),
