@@ -67,12 +67,15 @@ async fn votes_without(
     identity: &Identity,
 ) -> Result<bool> {
     let told = join::status(server, own, ca).await.with_context(|| format!("asking {server}: nothing was changed"))?;
-    if told.epoch != identity.epoch {
+    let epochs =
+        format!("{server} is of epoch {} of the cluster, and this master of epoch {}", told.epoch, identity.epoch);
+    if told.epoch < identity.epoch {
+        bail!("{epochs}, which has replaced that. Nothing was changed; name a master of this one's group");
+    }
+    if told.epoch > identity.epoch {
         bail!(
-            "{server} is of epoch {} of the cluster, and this master of epoch {}: the later has replaced the other, which may hold \
-             what it lacks. Nothing was changed; to give up what is here, remove the data folder and join with a token",
-            told.epoch,
-            identity.epoch
+            "{epochs}: the later has replaced the other, which may hold what it lacks. Nothing was changed; to give up what \
+             is here, move the data folder away and join with a token"
         );
     }
     let seats: Vec<&pb::Member> = told.members.iter().filter(|member| member.name == identity.name).collect();
@@ -150,12 +153,17 @@ async fn ask_leader(server: &str, own: &Credential, ca: &str) -> Result<pb::Stat
     let ask = async |addr: &str| join::status(addr, own, ca).await.with_context(|| format!("asking {addr}"));
     let told = ask(server).await?;
     let leader = told.members.iter().find(|member| member.leader).context("the masters have no leader")?;
-    if leader.id == told.answered_by_id {
+    if is_from(&told, leader) {
         return Ok(told);
     }
     let told = ask(&leader.api_addr).await?;
-    let leads = told.members.iter().any(|member| member.leader && member.id == told.answered_by_id);
+    let leads = told.members.iter().any(|member| member.leader && is_from(&told, member));
     if leads { Ok(told) } else { bail!("leadership is changing") }
+}
+
+/// An older build tells its name, and no id.
+fn is_from(told: &pb::StatusResponse, member: &pb::Member) -> bool {
+    told.answered_by == member.name && [0, member.id].contains(&told.answered_by_id)
 }
 
 /// The voters whose logs do not reach `index`, where those that do are no majority without `name`.
