@@ -95,8 +95,9 @@ pub(crate) struct At {
     output: Output,
 }
 
+// xtask names `--balsa` and `--dir` first; what its user names counts.
 #[derive(Parser)]
-#[command(name = "cargo xtask bench", disable_help_subcommand = true)]
+#[command(name = "cargo xtask bench", disable_help_subcommand = true, args_override_self = true)]
 enum Bench {
     Store(Options),
     Scale(scale::Options),

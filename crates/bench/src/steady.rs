@@ -50,8 +50,9 @@ const TELL_EVERY: Duration = Duration::from_secs(60);
 const LAST_LOOKS: usize = 10;
 /// Of all writes; who leads must also serve, and without a load there is nothing to be steady under.
 const FAILED_MAX: f64 = 0.01;
-/// A command that ends sooner takes no processor worth speaking of, or fails.
-const COMMAND_MIN: Duration = Duration::from_secs(1);
+/// A command that ends sooner takes no processor worth speaking of: a build with nothing to do. Its end is seen up to
+/// `LOOK_EVERY` later.
+const COMMAND_MIN: Duration = Duration::from_secs(5);
 
 /// A command that is started again whenever it ends, until this value does.
 struct Beside {
@@ -81,7 +82,7 @@ impl Beside {
             bail!("{:?} failed ({status}), so that the masters were not beside it", self.command);
         }
         if self.started.elapsed() < COMMAND_MIN {
-            bail!("{:?} ended within a second: it takes no processor", self.command);
+            bail!("{:?} ended within {COMMAND_MIN:?}: name a command that keeps the processors busy", self.command);
         }
         (self.child, self.started, self.n_ended) = (Beside::spawn(&self.command)?, Instant::now(), self.n_ended + 1);
         Ok(())

@@ -191,7 +191,6 @@ pub(crate) fn bench(words: &[&str]) -> Result<()> {
         bail!("--report {report}: {leg} is there already; name another folder");
     }
     build(&setup::prepare(Purpose::Run)?)?;
-    let kept = flags.report.is_some();
     let dir = match &flags.report {
         Some(report) => {
             std::fs::create_dir_all(report)?;
@@ -207,11 +206,13 @@ pub(crate) fn bench(words: &[&str]) -> Result<()> {
             Err(error) => failed.push(format!("{error:#}")),
         }
     }
-    if !kept {
-        std::fs::remove_dir_all(&dir)?;
-    }
     let missed = reports.iter().flat_map(|(leg, times, report)| wrong(leg, *times, report));
     let wrong: Vec<String> = missed.chain(failed).collect();
+    // What went wrong once in a thousand kills may not do so again.
+    match flags.report.is_none() && wrong.is_empty() {
+        true => std::fs::remove_dir_all(&dir)?,
+        false => eprintln!("the reports are kept in {}", dir.display()),
+    }
     let judged: Vec<Judged> = reports.iter().flat_map(|(leg, _, report)| judged(leg, report)).collect();
     if flags.json {
         let judged: Vec<Value> = judged.iter().map(Judged::json).collect();
