@@ -11,6 +11,10 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::str::FromStr;
 
+/// The product's own allocator: a run is mostly small allocations.
+#[global_allocator]
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+
 /// A planted fault is noticed by one of so many seeds, or the judgement is blind to it.
 const CATCH_MAX: u64 = 1_000;
 /// One cause has many effects; the first few tell enough, and the first of each invariant.
