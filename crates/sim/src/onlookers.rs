@@ -30,18 +30,20 @@ pub(crate) struct Onlooker {
     listed: Option<Vec<(u64, String)>>,
     /// It goes on where the connection before ended.
     resumes: bool,
+    /// Its last connection lost what was on its way. It is judged by where it has come to, so it resumes however late it is.
+    is_broken_off: bool,
 }
 
 impl Onlooker {
     pub(crate) fn new(cluster: &Arc<Cluster>, number: usize, app: Option<String>) -> Onlooker {
         let who = format!("onlooker-{number}");
         cluster.chronicle.lock().watchers.insert(who.clone());
-        let rng = cluster.fork_rng();
-        Onlooker { cluster: cluster.clone(), who, app, rng, position: None, listed: None, resumes: false }
+        let (cluster, rng) = (cluster.clone(), cluster.fork_rng());
+        Onlooker { cluster, who, app, rng, position: None, listed: None, resumes: false, is_broken_off: false }
     }
 
     pub(crate) async fn run(mut self, mut phase: watch::Receiver<Phase>) {
-        while *phase.borrow() != Phase::Over {
+        while *phase.borrow() != Phase::Over || self.is_broken_off {
             if *phase.borrow() == Phase::Torment && self.rng.chance(1, 4) {
                 sleep(Duration::from_millis(self.rng.below(3_000))).await;
             }
@@ -161,9 +163,10 @@ impl Onlooker {
             };
         };
         (self.position, self.resumes) = (Some(sitting.position()), true);
+        self.is_broken_off = !expired && *phase.borrow() != Phase::Over && self.rng.chance(1, 4);
         if expired {
             self.forget(i, host.boot);
-        } else if *phase.borrow() != Phase::Over && self.rng.chance(1, 4) {
+        } else if self.is_broken_off {
             sitting.break_off(&mut self.rng);
             self.position = Some(sitting.position());
         }

@@ -142,17 +142,19 @@ impl Twin {
     /// ask again.
     pub fn seed(self) -> u64 {
         match self {
+            Twin::Namesake => 124,
             Twin::Masking => 109,
-            Twin::Namesake => 103,
             Twin::Unfenced => 15,
-            Twin::Careless => 8,
-            Twin::Forgetful | Twin::LostUpdate | Twin::Crowding | Twin::Silent | Twin::Unsociable => 3,
+            Twin::Careless => 10,
+            Twin::Unsociable => 9,
+            Twin::Forgetful => 6,
+            Twin::LostUpdate | Twin::DeafWatch | Twin::Crowding | Twin::Silent => 3,
+            Twin::ForgettingWatch => 2,
             Twin::LyingDisk
             | Twin::Amnesia
             | Twin::Garbling
             | Twin::StaleRead
             | Twin::SkippingWatch
-            | Twin::DeafWatch
             | Twin::Doubling
             | Twin::Forgotten
             | Twin::Undead
@@ -167,7 +169,6 @@ impl Twin {
             | Twin::LeakyWatch
             | Twin::BareWatch
             | Twin::MistakenWatch
-            | Twin::ForgettingWatch
             | Twin::Restless => 1,
         }
     }
