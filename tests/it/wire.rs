@@ -4,8 +4,8 @@
 use crate::cluster::Cluster;
 use base64::Engine;
 use http_body_util::{BodyExt, Full};
-use hyper::body::Bytes;
-use hyper::{HeaderMap, Request};
+use hyper::body::{Bytes, Incoming};
+use hyper::{HeaderMap, Request, Response};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use pki::{Authority, Credential};
 use rustls::pki_types::pem::PemObject;
@@ -14,6 +14,7 @@ use serde_json::Value;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpStream;
+use tokio::task::JoinHandle;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
@@ -190,15 +191,8 @@ impl Wire {
         if !content_type.is_empty() {
             request = request.header("content-type", content_type);
         }
-        let sent = sender.send_request(request.body(Full::new(Bytes::from(body.to_string())))?).await;
-        let response = match sent {
-            Ok(response) => response,
-            // What TLS had to say reaches the connection.
-            Err(error) => {
-                serving.await??;
-                return Err(error.into());
-            }
-        };
+        let sent = sender.send_request(request.body(Full::new(Bytes::from(body.to_string())))?);
+        let response = response(sent, sender, serving).await?;
         let (head, body) = response.into_parts();
         let streams = path.contains("watch=true") && head.status.is_success();
         let body = if streams { Bytes::new() } else { body.collect().await?.to_bytes() };
@@ -224,13 +218,7 @@ impl Wire {
             .header("content-type", content_type)
             .header("te", "trailers")
             .body(Full::new(Bytes::from(frame)))?;
-        let response = match sender.send_request(request).await {
-            Ok(response) => response,
-            Err(error) => {
-                serving.await??;
-                return Err(error.into());
-            }
-        };
+        let response = response(sender.send_request(request), sender, serving).await?;
         let end = |headers: &HeaderMap| {
             tonic::Status::from_header_map(headers).map(|status| GrpcAnswer { code: Some(status.code()) })
         };
@@ -253,6 +241,27 @@ impl Wire {
             }
         }
     }
+}
+
+/// The response to what `sender` has `sent`. Where there is none, it is the connection that knows what TLS had to say.
+async fn response<S>(
+    sent: impl Future<Output = hyper::Result<Response<Incoming>>>,
+    sender: S,
+    mut serving: JoinHandle<hyper::Result<()>>,
+) -> Result<Response<Incoming>, Box<dyn std::error::Error>> {
+    let mut sent = std::pin::pin!(sent);
+    let (response, ended) = tokio::select! {
+        response = &mut sent => match response {
+            Ok(response) => return Ok(response),
+            Err(error) => (Err(error), serving.await?),
+        },
+        ended = &mut serving => {
+            // A request that was queued at the moment of that end is failed only when its sender is gone, too.
+            drop(sender);
+            (sent.await, ended?)
+        }
+    };
+    response.map_err(|error| ended.err().unwrap_or(error).into())
 }
 
 /// Who is refused by TLS may find the connection closed before it has read why: then it asks again.
