@@ -224,13 +224,9 @@ impl Rest {
                 (json_response(200, table::of_list(&list, include, now).to_string()), Vec::new())
             }
             Reply::List(list) => {
-                // Of a large list the next chunk is always ready, so that this thread would use up its slice of the
-                // processor again and again, milliseconds in which threads that a write needs wait for it, and other
-                // requests on this one.
                 let chunks = futures::stream::iter(list.chunks().enumerate()).then(async |(i, chunk)| {
                     if i > 0 {
-                        std::thread::yield_now();
-                        tokio::task::yield_now().await;
+                        front::give_way().await;
                     }
                     Ok::<Bytes, std::convert::Infallible>(chunk)
                 });

@@ -22,7 +22,7 @@ mod write;
 #[cfg(test)]
 mod tests;
 
-pub use list::{ListReply, continues_at};
+pub use list::{ListReply, Listing, continues_at};
 pub use replay::replay;
 pub use request::{Body, Context, Options, Patch, Request, Verb};
 pub use step::{Pending, Reply, Step, WorkerCall, concluded, step};

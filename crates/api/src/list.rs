@@ -4,13 +4,14 @@
 //! results in chunks).
 
 use crate::read::in_served_form;
-use crate::{Context, Request};
+use crate::{Reply, Request, Step};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use objects::selector::{FieldSelector, Selector};
-use objects::{Key, Record, Revision, Served, Status};
+use objects::{Key, Kind, Record, Revision, Served, Status};
 use state::{ListError, View};
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
 /// A page of objects. Items are the stored bytes, never re-encoded.
@@ -38,6 +39,16 @@ impl Filter {
         let fields = FieldSelector::parse(&request.options.field_selector, request.served.kind.selectable)
             .map_err(wrong("fieldSelector"))?;
         Ok(Filter { namespace: request.namespace.clone(), labels, fields })
+    }
+
+    /// Whether it is about all of its namespace, or of all namespaces.
+    fn is_whole(&self) -> bool {
+        self.labels.0.is_empty() && self.fields.is_empty()
+    }
+
+    /// The one node whose pods it is about.
+    fn node(&self, kind: &Kind) -> Option<&str> {
+        self.fields.node_name().filter(|node| kind.id == objects::registry::POD && !node.is_empty())
     }
 
     pub(crate) fn matches(&self, record: &Record) -> bool {
@@ -74,7 +85,8 @@ pub fn continues_at(request: &Request) -> Option<Revision> {
     parse_token(&request.options.continue_token, request).ok().map(|(revision, _)| revision)
 }
 
-pub(crate) fn list(request: &Request, view: &View, _: &mut Context) -> Result<ListReply, Status> {
+/// The first step of a list, which is the only one of a short one.
+pub(crate) fn list(request: &Request, view: &View) -> Result<Step, Status> {
     let (kind, options) = (request.served.kind, &request.options);
     let filter = Filter::of(request)?;
     let (view, start) = if options.continue_token.is_empty() {
@@ -95,45 +107,100 @@ pub(crate) fn list(request: &Request, view: &View, _: &mut Context) -> Result<Li
         (view.at(kind.id, revision).map_err(expired)?, Some(key))
     };
     let limit = if options.limit == 0 { usize::MAX } else { options.limit };
-    let mut matching = candidates(&view, request, &filter, start.clone()).filter(|record| filter.matches(record));
-    let page: Vec<&Arc<Record>> = matching.by_ref().take(limit).collect();
-    let remaining = if page.len() == limit { matching.count() as u64 } else { 0 };
-    let continue_token = match page.last() {
-        Some(last) if remaining > 0 => {
-            let text = format!("{}\n{}\n{}", view.revision(), last.key.namespace, last.key.name);
-            URL_SAFE_NO_PAD.encode(text)
-        }
-        _ => String::new(),
-    };
-    // With a selector the rest is not counted, as in Kubernetes.
-    let counted = remaining > 0 && filter.labels.0.is_empty() && filter.fields.is_empty();
-    Ok(ListReply {
-        served: request.served,
-        revision: view.revision(),
-        items: page.iter().map(|record| in_served_form(&request.served, record)).collect(),
-        continue_token,
-        remaining: counted.then_some(remaining),
-    })
+    let (served, items) = (request.served, Vec::new());
+    Ok(Listing { served, view, filter, limit, seen: start, items, last: None, n_beyond: 0 }.go_on())
 }
 
-/// The records worth filtering: one by name, a node's pods by index, or a whole range.
+/// Records that one step of a list looks at: a quarter of a millisecond where none of them is in the processor's cache.
+const STEP_RECORDS: usize = 256;
+/// And that it counts, behind a page that is full: for that the tree is walked, and no record read.
+const STEP_COUNTED: usize = 16 * STEP_RECORDS;
+
+/// A list in the making. It is made in steps, between which its shell lets others work, and all of one view.
+#[derive(Debug)]
+pub struct Listing {
+    served: Served,
+    view: View,
+    filter: Filter,
+    limit: usize,
+    /// The last record that was looked at, here or for an earlier page.
+    seen: Option<Key>,
+    items: Vec<Bytes>,
+    /// The last of a page that is full.
+    last: Option<Key>,
+    /// Matches behind that one.
+    n_beyond: u64,
+}
+
+impl Listing {
+    /// The next step: the answer, or this again.
+    pub fn go_on(mut self) -> Step {
+        match self.gather() {
+            ControlFlow::Continue(()) => Step::List(Box::new(self)),
+            ControlFlow::Break(()) => Step::Answer(Reply::List(self.reply())),
+        }
+    }
+
+    /// Looks at the next records; breaks when it has all it needs.
+    fn gather(&mut self) -> ControlFlow<()> {
+        let is_whole = self.filter.is_whole();
+        let mut records = candidates(&self.view, self.served.kind, &self.filter, self.seen.take());
+        let n_records_max = match self.last {
+            // They are few, and their index is read from its start.
+            _ if self.filter.node(self.served.kind).is_some() => usize::MAX,
+            Some(_) if is_whole => STEP_COUNTED,
+            Some(_) | None => STEP_RECORDS,
+        };
+        for n in 1..=n_records_max {
+            let Some(record) = records.next() else { return ControlFlow::Break(()) };
+            if n == n_records_max {
+                self.seen = Some(record.key.clone());
+            }
+            if !is_whole && !self.filter.matches(record) {
+                continue;
+            }
+            if self.last.is_none() {
+                self.items.push(in_served_form(&self.served, record));
+                self.last = (self.items.len() == self.limit).then(|| record.key.clone());
+                continue;
+            }
+            self.n_beyond += 1;
+            // With a selector the rest is not counted, as in Kubernetes.
+            if !is_whole {
+                return ControlFlow::Break(());
+            }
+        }
+        ControlFlow::Continue(())
+    }
+
+    fn reply(self) -> ListReply {
+        let (revision, goes_on) = (self.view.revision(), self.n_beyond > 0);
+        let token = |last: Key| URL_SAFE_NO_PAD.encode(format!("{revision}\n{}\n{}", last.namespace, last.name));
+        ListReply {
+            served: self.served,
+            revision,
+            items: self.items,
+            continue_token: self.last.filter(|_| goes_on).map(token).unwrap_or_default(),
+            remaining: (goes_on && self.filter.is_whole()).then_some(self.n_beyond),
+        }
+    }
+}
+
+/// The records after `start` that are worth filtering: one by name, a node's pods by index, or a whole range.
 fn candidates<'a>(
     view: &'a View,
-    request: &'a Request,
+    kind: &Kind,
     filter: &'a Filter,
     start: Option<Key>,
 ) -> Box<dyn Iterator<Item = &'a Arc<Record>> + 'a> {
-    let kind = request.served.kind;
     let after = start.clone();
     let is_after = move |record: &&Arc<Record>| after.as_ref().is_none_or(|start| record.key > *start);
-    match (filter.fields.name(), filter.fields.node_name()) {
+    match (filter.fields.name(), filter.node(kind)) {
         (Some(name), _) if !kind.namespaced || !filter.namespace.is_empty() => {
             let key = Key::new(kind.id, &filter.namespace, name);
             Box::new(view.get(&key).into_iter().filter(is_after))
         }
-        (_, Some(node)) if kind.id == objects::registry::POD && !node.is_empty() => {
-            Box::new(view.pods_of_node(node).filter(is_after))
-        }
+        (_, Some(node)) => Box::new(view.pods_of_node(node).filter(is_after)),
         _ => Box::new(view.list(kind.id, &filter.namespace, start.as_ref())),
     }
 }
@@ -166,7 +233,8 @@ impl ListReply {
                 }
                 out.extend_from_slice(&item);
                 if out.len() >= CHUNK_BYTES {
-                    pending = Some(Vec::with_capacity(CHUNK_BYTES));
+                    // With room for the item that fills it, if that is like this one.
+                    pending = Some(Vec::with_capacity(CHUNK_BYTES + 1 + item.len()));
                     return Some(out.into());
                 }
             }

@@ -1,6 +1,6 @@
 //! The pipeline: one request, one view, one step.
 
-use crate::list::{self, ListReply};
+use crate::list::{self, ListReply, Listing};
 use crate::watch::Watch;
 use crate::{Context, Request, Verb, read, write};
 use authz::{Attributes, Verdict};
@@ -14,6 +14,8 @@ pub enum Step {
     Answer(Reply),
     /// Propose, then hand the outcome to `concluded`.
     Propose(Txn, Pending),
+    /// A long list: let others work, then `go_on`.
+    List(Box<Listing>),
     Watch(Watch),
     Worker(WorkerCall),
     Fail(Status),
@@ -96,7 +98,7 @@ fn decide(request: &Request, view: &View, context: &mut Context) -> Result<Step,
         (Verb::Get, "log") | (Verb::Get | Verb::Create, "exec") => read::worker_call(request, view),
         (Verb::Get, "scale") => Ok(Step::Answer(read::scale(request, view)?)),
         (Verb::Get, "" | "status") => Ok(Step::Answer(read::get(request, view)?)),
-        (Verb::List, "") => Ok(Step::Answer(Reply::List(list::list(request, view, context)?))),
+        (Verb::List, "") => list::list(request, view),
         (Verb::Watch, "") => Ok(Step::Watch(Watch::new(request, view)?)),
         (Verb::Create, "") => write::create(request, view, context),
         (Verb::Create, "binding") => write::bind(request, view, context),
@@ -104,9 +106,7 @@ fn decide(request: &Request, view: &View, context: &mut Context) -> Result<Step,
         (Verb::Update | Verb::Patch, "" | "status" | "scale" | "finalize") => write::update(request, view, context),
         (Verb::Delete, "") => write::delete(request, view, context),
         // The shell deletes each of these.
-        (Verb::DeleteCollection, "") if kind.id != objects::registry::NAMESPACE => {
-            Ok(Step::Answer(Reply::List(list::list(request, view, context)?)))
-        }
+        (Verb::DeleteCollection, "") if kind.id != objects::registry::NAMESPACE => list::list(request, view),
         _ => Err(Status::method_not_allowed()),
     }
 }

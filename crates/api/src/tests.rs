@@ -1,5 +1,6 @@
 //! The pipeline, by requests against a small state.
 
+mod lists;
 mod refusals;
 mod rights;
 
@@ -36,7 +37,8 @@ impl Cluster {
     fn run(&mut self, request: &Request) -> Result<Reply, Status> {
         loop {
             let mut context = Context { now: NOW, rng: &mut self.rng };
-            match step(request, &View::new(self.state.clone()), &mut context) {
+            let (step, _) = to_its_end(step(request, &View::new(self.state.clone()), &mut context));
+            match step {
                 Step::Answer(reply) => return Ok(reply),
                 Step::Fail(status) => return Err(status),
                 Step::Propose(txn, pending) => {
@@ -47,7 +49,7 @@ impl Cluster {
                         Err(None) => {}
                     }
                 }
-                Step::Watch(_) | Step::Worker(_) => panic!("not a request with an answer"),
+                Step::List(_) | Step::Watch(_) | Step::Worker(_) => panic!("not a request with an answer"),
             }
         }
     }
@@ -59,6 +61,15 @@ impl Cluster {
             Reply::List(list) => serde_json::from_slice(&list.to_json()).unwrap(),
         }
     }
+}
+
+/// What comes after the steps of a list, and how many there were in all.
+fn to_its_end(mut step: Step) -> (Step, usize) {
+    let mut n_steps = 1;
+    while let Step::List(listing) = step {
+        (step, n_steps) = (listing.go_on(), n_steps + 1);
+    }
+    (step, n_steps)
 }
 
 fn request(verb: Verb, plural: &str, name: &str, body: Value) -> Request {

@@ -45,6 +45,13 @@ fn unavailable(error: store::Error) -> Status {
     }
 }
 
+/// Between the pieces of work that never has to wait, as a large list's. Its thread would use up its slice of the processor
+/// again and again: milliseconds in which the threads that a write needs wait, and other requests on this one.
+pub async fn give_way() {
+    std::thread::yield_now();
+    tokio::task::yield_now().await;
+}
+
 impl Front {
     pub fn new(
         store: Store,
@@ -101,20 +108,32 @@ impl Front {
         }
     }
 
+    /// Runs a request that changes nothing.
+    async fn read(&self, request: &Request, view: View) -> Result<Answer, Status> {
+        let mut step = self.step(request, &view);
+        drop(view);
+        loop {
+            step = match step {
+                Step::List(listing) => {
+                    give_way().await;
+                    listing.go_on()
+                }
+                Step::Answer(reply) => return Ok(Answer::Reply(reply)),
+                Step::Watch(watch) => return Ok(Answer::Watch(watch)),
+                Step::Worker(call) => return Ok(Answer::Worker(call)),
+                Step::Fail(status) => return Err(status),
+                Step::Propose(..) => return Err(Status::internal("a read asked to write")),
+            };
+        }
+    }
+
     /// Runs a request to its answer.
     pub async fn call(&self, request: &Request) -> Result<Answer, Status> {
         if request.verb == Verb::DeleteCollection {
             return self.delete_collection(request).await.map(Answer::Reply);
         }
         if matches!(request.verb, Verb::Get | Verb::List | Verb::Watch) {
-            let view = self.view_for(request).await?;
-            return match self.step(request, &view) {
-                Step::Answer(reply) => Ok(Answer::Reply(reply)),
-                Step::Watch(watch) => Ok(Answer::Watch(watch)),
-                Step::Worker(call) => Ok(Answer::Worker(call)),
-                Step::Fail(status) => Err(status),
-                Step::Propose(..) => Err(Status::internal("a read asked to write")),
-            };
+            return self.read(request, self.view_for(request).await?).await;
         }
         // Writes start from the local view, which is nearly always new enough: preconditions catch
         // the rest. Whatever does not end in a commit is decided again on a linearizable read. No view
@@ -132,7 +151,7 @@ impl Front {
                 Step::Fail(status) if fresh => return Err(status),
                 Step::Worker(call) if fresh => return Ok(Answer::Worker(call)),
                 Step::Answer(_) | Step::Fail(_) | Step::Worker(_) => {}
-                Step::Watch(_) => return Err(Status::internal("a write asked to watch")),
+                Step::List(_) | Step::Watch(_) => return Err(Status::internal("a write asked to list or watch")),
             }
             step = self.step(request, &self.store.read().await.map_err(unavailable)?);
             fresh = true;
@@ -159,10 +178,9 @@ impl Front {
     /// Deletes every match of the selectors, one by one; what vanished meanwhile is fine, and what may not be deleted keeps
     /// none of the others.
     async fn delete_collection(&self, request: &Request) -> Result<Reply, Status> {
-        let matches = match self.step(request, &self.store.read().await.map_err(unavailable)?) {
-            Step::Answer(Reply::List(matches)) => matches,
-            Step::Fail(status) => return Err(status),
-            _ => return Err(Status::internal("a collection led elsewhere")),
+        let view = self.store.read().await.map_err(unavailable)?;
+        let Answer::Reply(Reply::List(matches)) = self.read(request, view).await? else {
+            return Err(Status::internal("a collection led elsewhere"));
         };
         let mut forbidden = None;
         for item in &matches.items {
