@@ -93,8 +93,13 @@ pub(crate) async fn status(addr: &str, own: &Credential, ca: &str) -> Result<pb:
         let channel = channel(addr, Some(own), ca).await?;
         anyhow::Ok(ClusterClient::new(channel).status(pb::StatusRequest {}).await?.into_inner())
     };
-    let given_up = |_| anyhow::anyhow!("no answer within {} s", STATUS_MAX.as_secs());
-    tokio::time::timeout(STATUS_MAX, asking).await.map_err(given_up)?
+    within(STATUS_MAX, asking).await?
+}
+
+/// The answer to a call, or an error after `patience`. Keep-alives do not end every wait: a request that is queued at the moment
+/// its connection ends is never answered.
+pub(crate) async fn within<T>(patience: Duration, call: impl Future<Output = T>) -> Result<T> {
+    tokio::time::timeout(patience, call).await.map_err(|_| anyhow::anyhow!("no answer within {} s", patience.as_secs()))
 }
 
 /// Tries again at once for a while, as when all of a cluster starts, then now and then; says each reason once.
@@ -163,6 +168,9 @@ pub(crate) async fn renew(
     earn(dir, (server, channel), "", role, name, &[]).await
 }
 
+/// The deadline of `Issue`, as `proto/cluster.proto` states it.
+const ISSUE_MAX: Duration = Duration::from_secs(5);
+
 /// Has a request for a certificate signed, by the token or as who the channel shows, and keeps what comes of it.
 async fn earn(
     dir: &DataDir,
@@ -175,12 +183,55 @@ async fn earn(
     let (key, csr) = pki::signing_request(name, alt_names)?;
     let mut client = CertificateAuthorityClient::new(channel);
     let request = pb::IssueRequest { token: token.into(), name: name.into(), csr, role: String::new() };
-    let response = client.issue(request).await.map_err(|status| match status.code() {
-        tonic::Code::Unavailable | tonic::Code::DeadlineExceeded => anyhow::anyhow!("{}", status.message()),
-        _ => Refused(format!("{server} refused a certificate: {}", status.message())).into(),
+    let answer = within(ISSUE_MAX, client.issue(request)).await?;
+    let response = answer.map_err(|status| match client::is_transient(&status) {
+        true => anyhow::anyhow!("{}", status.message()),
+        false => Refused(format!("{server} refused a certificate: {}", status.message())).into(),
     })?;
     let issued = response.into_inner();
     let credential = Credential { certificate: issued.certificate.clone(), key };
     dir.save_credential(role.name(), &credential, &issued.ca)?;
     Ok(issued)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::io::AsyncReadExt;
+    use tokio::net::TcpListener;
+
+    /// What comes of asking for a certificate where a master takes the call and never answers: it `dies`, or stays.
+    async fn unanswered(dies: bool) -> anyhow::Error {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let endpoint = Endpoint::from_shared(format!("http://{}", listener.local_addr().unwrap())).unwrap();
+        let channel = endpoint.connect().await.unwrap();
+        let master = async {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            let mut heard = Vec::new();
+            while !heard.ends_with(b"END CERTIFICATE REQUEST") {
+                heard.push(stream.read_u8().await.unwrap());
+            }
+            if dies {
+                return None;
+            }
+            tokio::time::pause();
+            Some(stream)
+        };
+        let folder = tempfile::tempdir().unwrap();
+        let dir = DataDir::create(folder.path()).unwrap();
+        let (earned, _stream) = tokio::join!(earn(&dir, ("m", channel), "", Role::Worker, "w", &[]), master);
+        earned.unwrap_err()
+    }
+
+    #[tokio::test]
+    async fn a_master_that_dies_under_the_call_has_refused_nothing() {
+        let error = unanswered(true).await;
+        assert!(!error.is::<Refused>(), "{error:#}");
+    }
+
+    #[tokio::test]
+    async fn an_answer_that_never_comes_is_not_waited_for() {
+        let error = unanswered(false).await;
+        assert_eq!((error.is::<Refused>(), error.to_string().as_str()), (false, "no answer within 5 s"));
+    }
 }

@@ -41,6 +41,8 @@ use tokio::task::JoinHandle;
 const BEATS_EVERY: Duration = Duration::from_millis(500);
 /// What still runs when a master stops is given this long to end.
 const ENDING_MAX: Duration = Duration::from_secs(1);
+/// The deadline of `AddMember`, as `proto/cluster.proto` states it: then a joining master asks again.
+const ADD_MEMBER_MAX: Duration = Duration::from_secs(60);
 /// Written to the Raft disk once this master belongs to a cluster: a folder with an identity but
 /// without this has lost its disk, and must not speak under its old id.
 pub(crate) const JOINED: &[u8] = b"Mjoined";
@@ -676,7 +678,7 @@ async fn add_self(dir: &DataDir, join: &Join, ca: &str, identity: &Identity, own
             };
             Ok::<_, anyhow::Error>(ClusterClient::new(channel).add_member(request).await?)
         };
-        match attempt.await {
+        match join::within(ADD_MEMBER_MAX, attempt).await.flatten() {
             Ok(_) => return Ok(()),
             Err(error) => {
                 let refused = error.downcast_ref::<tonic::Status>();

@@ -182,8 +182,7 @@ async fn of_worker(dir: &DataDir, config: &WorkerConfig) -> Result<()> {
                 (None, None) => bail!("set token in its configuration (`balsa token` on a running cluster prints it)"),
             }
         };
-        let late = || Err(anyhow::anyhow!("no answer within {} s", ISSUED_WITHIN.as_secs()));
-        match tokio::time::timeout(ISSUED_WITHIN, asked).await.unwrap_or_else(|_| late()) {
+        match join::within(ISSUED_WITHIN, asked).await.flatten() {
             Ok(()) => {
                 tracing::info!("this worker has a new certificate: {why}");
                 return Ok(());
