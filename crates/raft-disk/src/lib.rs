@@ -7,19 +7,19 @@
 //! of the log that no other does, so that hardly one is ever merged, and a purge unlinks those it covers. The settings
 //! and their reasons stand at `log_options`, `singles_options`, `entries_options` and `common_options`.
 
+mod chores;
 mod extent;
 mod manifest;
 mod mark;
 mod pace;
 #[cfg(test)]
 mod tests;
-mod unlink;
 
 pub use extent::{Extent, extents};
 
 use bytes::Bytes;
+use chores::{Chore, Chores};
 use mark::Mark;
-use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use pace::Pace;
 use raft_node::{Batch, Disk, Origin, REMEDY, ROWS_START, Row, SINGLES_START};
 use rocksdb::{
@@ -33,12 +33,11 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::SystemTime;
-use unlink::Unlinker;
 
 pub struct RocksDisk {
     rows: DB,
     /// Of the log. None where nothing is written.
-    unlinker: Option<Unlinker>,
+    chores: Option<Chores>,
     // After what else uses it, and the rows: it is its lock that keeps another process out.
     log: Arc<DB>,
     /// Of the log. None where nothing is written.
@@ -154,6 +153,9 @@ fn processor() -> Result<(), OpenError> {
 
 const LOG_BUFFER_BYTES: usize = 16 << 20;
 
+/// So often are new tables of the log looked for: one is out of the page cache before the next is written.
+const EVICT_EVERY_BYTES: u64 = LOG_BUFFER_BYTES as u64 / 4;
+
 /// Some 120 bytes for each group of entries: full no sooner than the entries' buffer when each is a group of its own.
 const SINGLES_BUFFER_BYTES: usize = 4 << 20;
 
@@ -188,6 +190,8 @@ fn entries_options() -> Options {
     options.set_max_write_buffer_number(2);
     // Only tables below the first level can be unlinked, and to move one there costs nothing.
     options.set_level_zero_file_num_compaction_trigger(1);
+    // Entries are read in their order, and not from the page cache (`chores`): the operating system is to read ahead.
+    options.set_advise_random_on_open(false);
     options
 }
 
@@ -243,12 +247,7 @@ fn forget_cached(folder: &Path) -> io::Result<()> {
     for entry in std::fs::read_dir(folder)? {
         let path = entry?.path();
         if path.extension().is_some_and(|extension| extension == "sst") {
-            match std::fs::File::open(&path) {
-                Ok(file) => posix_fadvise(&file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED)?,
-                // Merged meanwhile.
-                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                Err(error) => return Err(error),
-            }
+            chores::evict(&path)?;
         }
     }
     Ok(())
@@ -328,9 +327,9 @@ impl RocksDisk {
         std::fs::File::open(path).and_then(|folder| folder.sync_all()).map_err(failed)?;
         // The last write of laying out was synced, and all before it in the log.
         let mark = Some(Mark::open(path, log.latest_sequence_number()).map_err(failed)?);
-        let unlinker = Some(Unlinker::start(log.clone()).map_err(failed)?);
+        let chores = Some(Chores::start(log.clone()).map_err(failed)?);
         let (table, forgotten) = (Mutex::new(path.join(TABLE)), Mutex::default());
-        Ok(RocksDisk { rows, unlinker, log, mark, table, forgotten, logged: 0.into() })
+        Ok(RocksDisk { rows, chores, log, mark, table, forgotten, logged: 0.into() })
     }
 
     /// When a process last worked on the disk in this folder, to a second, by its machine's clock.
@@ -352,7 +351,7 @@ impl RocksDisk {
         let rows =
             DB::open_for_read_only(&common_options(), &folder, false).map_err(|source| unopened(path, source))?;
         let (table, forgotten) = (Mutex::new(path.join(TABLE)), Mutex::default());
-        Ok(RocksDisk { rows, unlinker: None, log: Arc::new(log), mark: None, table, forgotten, logged: 0.into() })
+        Ok(RocksDisk { rows, chores: None, log: Arc::new(log), mark: None, table, forgotten, logged: 0.into() })
     }
 
     /// The log, if it is sound.
@@ -391,6 +390,16 @@ impl RocksDisk {
         let mut taking = IngestExternalFileOptions::default();
         taking.set_move_files(true);
         self.rows.ingest_external_file_opts(&taking, vec![path]).map_err(failed)
+    }
+
+    /// Takes note that the log is given so many bytes more.
+    fn count(&self, n_bytes: u64) {
+        let before = self.logged.fetch_add(n_bytes, Ordering::Relaxed);
+        if let Some(chores) = &self.chores
+            && before % EVICT_EVERY_BYTES + n_bytes >= EVICT_EVERY_BYTES
+        {
+            chores.add(Chore::Evict);
+        }
     }
 
     /// In the order of their keys.
@@ -475,7 +484,7 @@ impl Disk for RocksDisk {
         }
         let singles = singles_of(&self.log)?;
         let n_bytes = batch.n_bytes();
-        self.logged.fetch_add(n_bytes as u64, Ordering::Relaxed);
+        self.count(n_bytes as u64);
         let mut writes = WriteBatch::with_capacity_bytes(n_bytes + RECORD_HEAD_BYTES_MAX * batch.puts.len());
         for (from, to) in &batch.delete_ranges {
             writes.delete_range(from, to);
@@ -506,8 +515,8 @@ impl Disk for RocksDisk {
             mark.raise(before + n_writes)?;
         }
         // Not before it is durable that they are of no use: what is unlinked does not come back.
-        if let (Some(unlinker), Some(last)) = (&self.unlinker, durable) {
-            unlinker.unlink(last);
+        if let (Some(chores), Some(last)) = (&self.chores, durable) {
+            chores.add(Chore::Unlink(last));
         }
         Ok(())
     }

@@ -214,6 +214,27 @@ fn what_is_forgotten_goes_with_its_table_once_that_is_synced() {
 }
 
 #[test]
+fn each_table_is_new_once_and_known_no_longer_than_it_is_there() {
+    let dir = tempfile::tempdir().unwrap();
+    let disk = RocksDisk::open(dir.path()).unwrap();
+    let (mut known, mut of_entries) = (BTreeSet::new(), Vec::new());
+    // That of what there is one of, which laying out has written.
+    chores::new_tables(&disk.log, &mut known).unwrap();
+    for key in ["L1", "L2"] {
+        disk.write(put(key, "entry"), true).unwrap();
+        disk.log.flush().unwrap();
+        of_entries.push(chores::new_tables(&disk.log, &mut known).unwrap());
+    }
+    assert!(of_entries.iter().all(|new| new.len() == 1 && new[0].is_file()), "{of_entries:?}");
+    by_and_by(|| levels(&disk).iter().all(|level| *level > 0));
+    disk.write(Batch { forgotten: Some(b"L1".to_vec()), ..put("Mpurged", "L1") }, true).unwrap();
+    by_and_by(|| entries_of(&disk) == ["L2"]);
+    assert_eq!(chores::new_tables(&disk.log, &mut known).unwrap(), [] as [PathBuf; 0]);
+    assert!(!known.contains(&of_entries[0][0]) && known.contains(&of_entries[1][0]));
+    chores::evict(&of_entries[0][0]).expect("one that has gone meanwhile");
+}
+
+#[test]
 fn a_truncation_and_what_follows_it_outlast_the_end_of_older_tables() {
     let dir = tempfile::tempdir().unwrap();
     let disk = RocksDisk::open(dir.path()).unwrap();

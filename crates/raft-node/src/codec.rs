@@ -143,15 +143,26 @@ pub(crate) fn entry_from_bytes(bytes: &Bytes) -> io::Result<Entry> {
     Ok(Entry { log_id: log_id_from(log_id), payload })
 }
 
-/// As `entry_from_bytes`, of an entry that is not ours yet: what could not be applied is refused before it
-/// is written. Bytes for the log are made anew: `bytes` are a part of a message, which would stay in memory with them.
-pub(crate) fn entry_from_peer(bytes: &Bytes) -> io::Result<Entry> {
-    let mut entry = entry_from_bytes(bytes)?;
-    if let EntryPayload::Normal(command) = &mut entry.payload {
-        command.entry = None;
-        command.txn()?;
-    }
-    Ok(entry)
+/// From so many bytes on, entries are about half or more of the buffer that their message was read into, which has 8 KiB at
+/// least: the log's tail keeps up to twice as much in memory as it counts.
+const SHARED_BYTES_MIN: usize = 64 << 10;
+
+/// As `entry_from_bytes`, of the entries of one message, which are not ours yet: what could not be applied is refused
+/// before it is written. The message stays in memory as long as the log holds a part of it: of a small one, bytes for
+/// the log are made anew.
+pub(crate) fn entries_from_peer(encoded: &[Bytes]) -> io::Result<Vec<Entry>> {
+    let is_shared = encoded.iter().map(Bytes::len).sum::<usize>() >= SHARED_BYTES_MIN;
+    let entry = |bytes: &Bytes| {
+        let mut entry = entry_from_bytes(bytes)?;
+        if let EntryPayload::Normal(command) = &mut entry.payload {
+            command.txn()?;
+            if !is_shared {
+                command.entry = None;
+            }
+        }
+        Ok(entry)
+    };
+    encoded.iter().map(entry).collect()
 }
 
 /// Bytes of one transaction: several times what the faces and the manager put into one, and a quarter of what a peer takes
@@ -314,10 +325,26 @@ mod tests {
             let entry = Entry { log_id, payload };
             let bytes = entry_to_bytes(&entry);
             assert_eq!(bytes, encode(&(log_id_image(&log_id), image)));
-            for again in [entry_from_peer(&bytes).unwrap(), entry_from_bytes(&bytes).unwrap()] {
+            for again in
+                [entries_from_peer(std::slice::from_ref(&bytes)).unwrap().remove(0), entry_from_bytes(&bytes).unwrap()]
+            {
                 assert_eq!((again.log_id, entry_to_bytes(&again)), (log_id, bytes.clone()));
             }
         }
+    }
+
+    #[test]
+    fn the_log_holds_on_to_a_large_message_and_not_to_a_small_one() {
+        let log_id = LogId { leader_id: LeaderId { term: 1, node_id: 2 }, index: 3 };
+        let bytes = entry_to_bytes(&Entry { log_id, payload: EntryPayload::Normal(Command::new(&txn())) });
+        let n_shared = |n_entries: usize| {
+            let logged: Vec<Bytes> =
+                entries_from_peer(&vec![bytes.clone(); n_entries]).unwrap().iter().map(entry_to_bytes).collect();
+            assert_eq!(logged, vec![bytes.clone(); n_entries]);
+            logged.iter().filter(|logged| logged.as_ptr() == bytes.as_ptr()).count()
+        };
+        let n_large = SHARED_BYTES_MIN.div_ceil(bytes.len());
+        assert_eq!([1, n_large - 1, n_large].map(n_shared), [0, 0, n_large]);
     }
 
     /// What builds of before have written, byte for byte: added to, and never renewed.
@@ -393,7 +420,7 @@ mod tests {
 
     #[test]
     fn what_cannot_be_read_is_refused() {
-        let refusal = |bytes: Vec<u8>| entry_from_peer(&bytes.into()).unwrap_err().to_string();
+        let refusal = |bytes: Vec<u8>| entries_from_peer(&[bytes.into()]).unwrap_err().to_string();
         assert!(refusal(vec![]).contains("empty"));
         assert!(refusal(vec![9, 0]).contains("upgrade"));
         assert!(refusal(vec![VERSION, 1, 1, 1]).contains("cut short"));

@@ -211,8 +211,7 @@ impl Inner {
             *self.heard.lock() = tokio::time::Instant::now();
         }
         let prev_log_id = request.prev_log_id.map(codec::log_id_from_pb);
-        let entries = request.entries.iter().map(codec::entry_from_peer);
-        let entries: Vec<crate::types::Entry> = entries.collect::<Result<_, _>>().map_err(|error| {
+        let entries = codec::entries_from_peer(&request.entries).map_err(|error| {
             // It would be sent again and again, and who cannot follow must not look as if it did.
             let why =
                 format!("an entry that the leader sent cannot be read by this build: {error}; install the leader's");
