@@ -81,9 +81,13 @@ impl Group {
         self.configure(name, json!({}));
     }
 
+    /// A master's API and peer port, which it is given the first time.
+    fn ports_of(&self, name: &str) -> (u16, u16) {
+        *self.ports.lock().unwrap().entry(name.into()).or_insert_with(|| (free_port(), free_port()))
+    }
+
     pub(crate) fn configure_with(&self, name: &str, join: Value, extra: Value) {
-        let mut ports = self.ports.lock().unwrap();
-        let (api, peer) = *ports.entry(name.into()).or_insert_with(|| (free_port(), free_port()));
+        let (api, peer) = self.ports_of(name);
         let mut config = json!({
             "name": name, "dataDir": self.path(name), "address": "127.0.0.1", "apiPort": api, "peerPort": peer,
         });
@@ -127,6 +131,19 @@ impl Group {
         let mut join = json!({"server": self.api(&self.leader()), "token": self.json(&["token"])["master"]});
         join.as_object_mut().unwrap().extend(extra.as_object().unwrap().clone());
         self.configure(name, join);
+        self.start_new(name);
+    }
+
+    /// Has a master that is no member yet join with the configuration that `members add` prints.
+    pub(crate) fn add(&self, name: &str, flags: &[&str]) {
+        let (api, peer) = self.ports_of(name);
+        let (api, peer, data) = (api.to_string(), peer.to_string(), self.path(name).display().to_string());
+        let at = ["--address", "127.0.0.1", "--api-port", &api, "--peer-port", &peer, "--data-dir", &data];
+        std::fs::write(self.config(name), self.ok(&[&["members", "add", name], &at[..], flags].concat())).unwrap();
+        self.start_new(name);
+    }
+
+    fn start_new(&self, name: &str) {
         self.start(name);
         // For those who write to everybody.
         let config: Value = serde_json::from_slice(&std::fs::read(self.kubeconfig()).unwrap()).unwrap();

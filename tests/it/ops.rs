@@ -25,8 +25,8 @@ fn assert_same(found: &BTreeMap<String, (String, String)>, wanted: &BTreeMap<Str
     assert!(wrong.is_empty() && extra.is_empty(), "{what}: missing or different {wrong:?}, too many {extra:?}");
 }
 
-/// Runs `work` while a client writes 500 objects a second; then every acknowledged one is there.
-fn under_load(group: &Group, prefix: &str, work: impl FnOnce(&Mutex<Written>)) {
+/// Runs `work` while a client writes 500 objects a second; then every acknowledged one is there. Their names.
+fn under_load(group: &Group, prefix: &str, work: impl FnOnce(&Mutex<Written>)) -> BTreeSet<String> {
     let (written, stop) = (Mutex::new(Written::default()), AtomicBool::new(false));
     let kubeconfig = group.kubeconfig();
     std::thread::scope(|scope| {
@@ -44,11 +44,16 @@ fn under_load(group: &Group, prefix: &str, work: impl FnOnce(&Mutex<Written>)) {
         let so_far = written.lock().unwrap().names.len();
         group.wait("writes afterwards", || written.lock().unwrap().names.len() > so_far + 20);
     });
-    let stored = objects(group, "configmaps");
     let acknowledged = written.into_inner().unwrap().names;
+    assert_none_lost(group, &acknowledged);
+    println!("{prefix}: {} writes acknowledged, none lost", acknowledged.len());
+    acknowledged
+}
+
+fn assert_none_lost(group: &Group, acknowledged: &BTreeSet<String>) {
+    let stored = objects(group, "configmaps");
     let lost: Vec<&String> = acknowledged.iter().filter(|name| !stored.contains_key(*name)).collect();
     assert!(lost.is_empty(), "acknowledged and lost: {lost:?}");
-    println!("{prefix}: {} writes acknowledged, none lost", acknowledged.len());
 }
 
 /// What a planned change cost: the longest that a write took meanwhile.
@@ -64,13 +69,37 @@ fn longest(group: &Group, written: &Mutex<Written>, what: &str, change: impl FnO
 
 /// uid and resource version of every object of a kind in the default namespace.
 fn objects(group: &Group, kind: &str) -> BTreeMap<String, (String, String)> {
-    let list = group.json(&["get", kind]);
+    identities(group.json(&["get", kind])["items"].as_array().unwrap())
+}
+
+/// The same of ConfigMaps, from the state of this very master.
+fn maps_of(group: &Group, name: &str) -> BTreeMap<String, (String, String)> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let mut items = None;
+    // One that votes may not serve yet.
+    group.wait(&format!("{name} to list"), || {
+        items = runtime.block_on(async {
+            let channel = endpoint_of(&group.kubeconfig(), name, true).connect_lazy();
+            let request = pb::ListRequest { key: Some(key("configmaps", "")), ..Default::default() };
+            match ObjectsClient::new(channel).max_decoding_message_size(usize::MAX).list(request).await {
+                Ok(list) => Some(list.into_inner().items),
+                Err(status) if status.code() == tonic::Code::Unavailable => None,
+                Err(status) => panic!("{name}: {status}"),
+            }
+        });
+        items.is_some()
+    });
+    let parsed = |object: &pb::Object| serde_json::from_slice(&object.json).unwrap();
+    identities(&items.iter().flatten().map(parsed).collect::<Vec<Value>>())
+}
+
+fn identities(items: &[Value]) -> BTreeMap<String, (String, String)> {
     let told = |value: &Value| value.as_str().unwrap_or("").to_string();
     let entry = |item: &Value| {
         let metadata = &item["metadata"];
         (told(&metadata["name"]), (told(&metadata["uid"]), told(&metadata["resourceVersion"])))
     };
-    list["items"].as_array().unwrap().iter().map(entry).collect()
+    items.iter().map(entry).collect()
 }
 
 fn revision(group: &Group) -> u64 {
@@ -140,7 +169,7 @@ fn change_the_group(group: &Group) {
         group.wait("m1 to catch up", || lag(group, "m1").is_some_and(|lag| lag < 100));
 
         // A learner that replaces a voter: not while that answers, then in one change.
-        group.join("m4", json!({"learner": true}));
+        group.add("m4", &["--learner"]);
         group.wait("the learner", || group.members().iter().any(|m| m["name"] == "m4" && m["voter"] == false));
         let no = group.refused(&["members", "transfer", "m4"]);
         assert!(no.contains("is a learner") && no.contains("members promote m4"), "{no}");
@@ -343,12 +372,17 @@ fn restore(group: &Group, file: &str, saved: &BTreeSet<String>) {
         group.wipe(name);
         group.join(name, json!({}));
     }
-    group.wait_voters(&["m1", "m2", "m3"]);
+    let all_have_them = |names: &[&str]| {
+        group.wait_voters(names);
+        for name in names {
+            assert_same(&maps_of(group, name), &maps, &format!("at {name}, one of {}", names.len()));
+        }
+    };
+    all_have_them(&["m1", "m2", "m3"]);
     for name in ["m4", "m5"] {
-        group.join(name, json!({}));
+        group.add(name, &[]);
     }
-    group.wait_voters(&["m1", "m2", "m3", "m4", "m5"]);
-    assert_same(&objects(group, "configmaps"), &maps, "also in a group of five");
+    all_have_them(&["m1", "m2", "m3", "m4", "m5"]);
     apply(group, "after.yaml", "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: after}\n");
 }
 
@@ -475,12 +509,10 @@ fn a_lost_majority_is_repaired_and_a_damaged_disk_is_told() {
     let mut takes = Duration::from_millis(200);
     let mut reached: BTreeMap<&str, usize> = BTreeMap::new();
     for i in 0..n {
-        let (mut acknowledged, mut before) = (BTreeSet::new(), 0);
-        under_load(&group, &format!("round{i}"), |written| {
+        let acknowledged = under_load(&group, &format!("round{i}"), |written| {
             group.wait("some writes", || written.lock().unwrap().names.len() > 100);
-            acknowledged.clone_from(&written.lock().unwrap().names);
-            before = revision(&group);
         });
+        let before = revision(&group);
         // What the survivor has is what was acknowledged before it was the only one.
         group.wait("all to be level", || {
             let members = group.members();
@@ -529,9 +561,7 @@ fn a_lost_majority_is_repaired_and_a_damaged_disk_is_told() {
         assert_eq!(again.contains("It has a new certificate"), i % 3 == 2, "{again}");
         group.start("m1");
         group.wait_voters(&["m1"]);
-        let stored = objects(&group, "configmaps");
-        let lost: Vec<_> = acknowledged.iter().filter(|name| !stored.contains_key(*name)).collect();
-        assert!(lost.is_empty(), "{lost:?}");
+        assert_none_lost(&group, &acknowledged);
         assert!(revision(&group) > before + 1_000_000, "revisions go on far above");
         if i == 0 {
             // The state since the repair is not to be swept away for a copy of the identity from before it.
@@ -561,6 +591,44 @@ fn a_lost_majority_is_repaired_and_a_damaged_disk_is_told() {
     println!("{n} of {n} repairs; those that were interrupted before them had come as far as {reached:?}");
     assert!(n < 50 || ["reading", "writing"].iter().all(|far| reached.contains_key(far)), "{reached:?}");
     damaged_disk(&group);
+}
+
+/// Two of four are no quorum, and no majority is without one of them.
+#[test]
+fn two_survivors_prove_that_nothing_is_lost() {
+    if !wanted("two_survivors_prove_that_nothing_is_lost") {
+        return;
+    }
+    let group = Group::of(&["m1", "m2", "m3", "m4"]);
+    // From then on each write needs m1, and m2 has none of them.
+    let acknowledged = under_load(&group, "survivors", |_| group.kill("m2"));
+    for name in ["m1", "m3", "m4"] {
+        group.kill(name);
+    }
+    let recover =
+        |name: &str, flags: &[&str]| group.local(&[&["recover", "--config", &group.config(name)], flags].concat());
+    let assert_refused = |name: &str, flags: &[&str], why: &str| {
+        let output = recover(name, flags);
+        let told = text(&output.stderr);
+        assert!(!output.status.success() && told.contains(why), "{name} {flags:?}: {told}");
+    };
+    let [of_m1, of_m2] = ["m1", "m2"].map(|name| {
+        let path = group.path(&format!("{name}.report"));
+        std::fs::write(&path, recover(name, &["--report"]).stdout).unwrap();
+        path.display().to_string()
+    });
+    assert_refused("m2", &["--yes", "--other", &of_m1], "the log of m1 reaches further");
+    assert_refused("m1", &["--other", &of_m1], "this survivor's own report");
+    assert_refused("m1", &[], "--yes");
+    let _stranger = std::net::TcpListener::bind(group.api("m3")).unwrap();
+    assert_refused("m1", &["--other", &of_m2], "--gone m3");
+
+    let output = recover("m1", &["--other", &of_m2, "--gone", "m3"]);
+    assert!(output.status.success(), "{}", text(&output.stderr));
+    assert!(text(&output.stdout).contains("nothing acknowledged is lost"), "{}", text(&output.stdout));
+    group.start("m1");
+    group.wait_voters(&["m1"]);
+    assert_none_lost(&group, &acknowledged);
 }
 
 /// As docs/operations.md has it done: one after the other, the leader last, while clients write.
