@@ -33,7 +33,7 @@ pub(crate) struct Options {
     seconds: f64,
     /// How often writes are measured alone, then beside lists, each time once the masters are quiet: of the state that has just
     /// been written each merges its tables, seconds of work. Latencies are medians over rounds.
-    #[arg(long, default_value_t = 3)]
+    #[arg(long, default_value_t = 7)]
     rounds: usize,
 }
 
