@@ -276,6 +276,8 @@ fn common_options() -> Options {
     // Tables are read as a whole, at a start, by the scrub and to be merged, and hardly else.
     let mut tables = BlockBasedOptions::default();
     tables.set_block_size(TABLE_BLOCK_BYTES);
+    // To take a table in, RocksDB reads its first block, which would stay in the cache when the table is long gone.
+    tables.disable_cache();
     options.set_block_based_table_factory(&tables);
     // Merged tables reach the disk as they are written, not at their end, where a sync of the log would wait.
     options.set_bytes_per_sync(1 << 20);

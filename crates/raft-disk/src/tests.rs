@@ -282,3 +282,16 @@ fn rows_and_log_are_read_as_one() {
     assert_eq!(disk.last(b"L", b"N").unwrap().unwrap().0, "Mb");
     assert_eq!(disk.get(b"Oa").unwrap(), None);
 }
+
+/// Or a master would grow by a block with each of them.
+#[test]
+fn nothing_of_a_checkpoint_s_table_stays_in_memory() {
+    let dir = tempfile::tempdir().unwrap();
+    let disk = RocksDisk::open(dir.path()).unwrap();
+    let cached = || disk.rows.property_int_value(rocksdb::properties::BLOCK_CACHE_USAGE).unwrap().unwrap_or(0);
+    let before = cached();
+    for value in ["1", "2", "3"] {
+        disk.write_rows(Origin::Checkpoint, &mut rows(&[("Oa", Some(value))])).unwrap();
+    }
+    assert_eq!(cached(), before);
+}
