@@ -53,6 +53,10 @@ impl Onlooker {
                 continue;
             };
             match self.begin(i, host.boot).await {
+                // Answered by a later boot, perhaps, which knows more than what is left of this one.
+                Some(_) if self.cluster.network.host(i).is_none_or(|now| now.boot != host.boot) => {
+                    self.cluster.trace.note(format_args!("{} finds that {i} has ended meanwhile", self.who));
+                }
                 Some(watch) => self.sit((i, &host), watch, &mut phase).await,
                 None => sleep(Duration::from_millis(100)).await,
             }
