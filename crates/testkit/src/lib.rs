@@ -22,3 +22,13 @@ pub fn wanted(test: &str) -> bool {
     }
     wanted
 }
+
+/// Whether this is a soak run (`BALSA_SOAK=1`), in which tests use their full counts and durations.
+pub fn is_soak() -> bool {
+    std::env::var_os("BALSA_SOAK").is_some_and(|value| value == "1")
+}
+
+/// Returns `soak` in a soak run and `short` otherwise.
+pub fn repetitions<T>(short: T, soak: T) -> T {
+    if is_soak() { soak } else { short }
+}
