@@ -23,6 +23,52 @@ fn short(dir: &Path, name: &str, duration: &str) -> PathBuf {
     path
 }
 
+/// A shipped scenario in which each rule injects one fault that lasts for `lasts`. Each fault starts as soon as the
+/// cluster has recovered from the previous one, and the run stops after the last.
+fn once_each(dir: &Path, name: &str, lasts: &str) -> PathBuf {
+    let text = std::fs::read_to_string(shipped(name)).unwrap();
+    let rewrite = |line: &str| {
+        let Some(rule) = line.strip_prefix("- {").and_then(|rule| rule.strip_suffix('}')) else {
+            return line.to_string();
+        };
+        let is_timing = |field: &&str| ["every:", "for:", "first:"].iter().any(|key| field.starts_with(key));
+        let fields: Vec<&str> = rule.split(", ").filter(|field| !is_timing(field)).collect();
+        format!("- {{{}, every: recovered, times: 1, for: {lasts}}}", fields.join(", "))
+    };
+    // `rest` is not valid with `every: recovered`. The workload of mixed.yaml writes too little to run out of space
+    // during one short fault; disk-full.yaml covers that fault.
+    let is_omitted =
+        |line: &&str| line.starts_with("rest:") || (name == "mixed.yaml" && line.contains("fault: full-disk"));
+    let lines: Vec<String> = text.lines().filter(|line| !is_omitted(line)).map(rewrite).collect();
+    let path = dir.join(name);
+    std::fs::write(&path, lines.join("\n")).unwrap();
+    path
+}
+
+/// How a shipped scenario is shortened.
+#[derive(Clone, Copy)]
+enum Length {
+    /// The shipped schedule, cut off after this duration.
+    Scheduled(&'static str),
+    /// One fault per rule, each of this duration.
+    OnceEach(&'static str),
+}
+
+impl Length {
+    /// One fault of `lasts` per rule by default. In a soak run, the shipped schedule for `soak`.
+    fn of(lasts: &'static str, soak: &'static str) -> Length {
+        testkit::repetitions(Length::OnceEach(lasts), Length::Scheduled(soak))
+    }
+
+    /// Writes the shortened scenario to `dir` and returns its path.
+    fn write(self, dir: &Path, name: &str) -> PathBuf {
+        match self {
+            Length::Scheduled(duration) => short(dir, name, duration),
+            Length::OnceEach(lasts) => once_each(dir, name, lasts),
+        }
+    }
+}
+
 fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
@@ -33,10 +79,10 @@ fn chaos(cluster: &Cluster, scenario: &Path, report: &Path) -> Output {
 }
 
 /// Runs a scenario that must end clean, and returns its report.
-fn clean(cluster: &Cluster, dir: &Path, name: &str, duration: &str) -> Value {
+fn clean(cluster: &Cluster, dir: &Path, name: &str, length: Length) -> Value {
     let report = dir.join(format!("{name}.report"));
     let started = Instant::now();
-    let output = chaos(cluster, &short(dir, name, duration), &report);
+    let output = chaos(cluster, &length.write(dir, name), &report);
     assert_eq!(output.status.code(), Some(0), "{name}: {}{}", text(&output.stdout), text(&output.stderr));
     let value: Value = serde_json::from_slice(&output.stdout).unwrap();
     let counts = &value["counts"];
@@ -63,31 +109,40 @@ fn is_violated_without(report: &Path, doomed: impl Fn(&Value) -> bool) -> bool {
     output.status.code() == Some(1) && text(&output.stdout).contains("and is not there")
 }
 
+/// The second scenario mostly waits for timeouts of `balsa chaos`, so both run concurrently, each on its own cluster.
 #[test]
-fn masters_die_freeze_and_lose_their_disks() {
-    if !wanted("masters_die_freeze_and_lose_their_disks") {
+fn masters_survive_built_in_and_external_faults() {
+    if !wanted("masters_survive_built_in_and_external_faults") {
         return;
     }
+    std::thread::scope(|scope| {
+        scope.spawn(masters_die_freeze_and_lose_their_disks);
+        scope.spawn(masters_are_harmed_by_commands_that_do_it);
+    });
+}
+
+fn masters_die_freeze_and_lose_their_disks() {
     let dir = tempfile::tempdir().unwrap();
     let cluster = Cluster::up_with(&["--workers", "0", "--runtime", "process", "--master-disk", "512"]);
-    let killed = clean(&cluster, dir.path(), "leader-kill.yaml", "4s");
+    let killed = clean(&cluster, dir.path(), "leader-kill.yaml", Length::Scheduled("4s"));
     assert!(killed["counts"]["failovers"].as_u64() > Some(0), "{killed}");
     let report = dir.path().join("leader-kill.yaml.report");
     assert!(is_violated_without(&report, |line| line["op"] == "write" && line["end"] == "applied"));
     let again = Command::new(crate::cluster::binary()).args(["chaos", "check"]).arg(&report).output().unwrap();
     assert_eq!(again.status.code(), Some(0), "{}", text(&again.stdout));
-    clean(&cluster, dir.path(), "rolling-kills.yaml", "6s");
-    clean(&cluster, dir.path(), "pause-leader.yaml", "4s");
-    clean(&cluster, dir.path(), "partition.yaml", "9s");
-    clean(&cluster, dir.path(), "hand-over.yaml", "6s");
-    let full = clean(&cluster, dir.path(), "disk-full.yaml", "14s");
+    clean(&cluster, dir.path(), "rolling-kills.yaml", Length::of("1s", "6s"));
+    clean(&cluster, dir.path(), "pause-leader.yaml", Length::of("1s", "4s"));
+    clean(&cluster, dir.path(), "partition.yaml", Length::of("2s", "9s"));
+    clean(&cluster, dir.path(), "hand-over.yaml", Length::Scheduled(testkit::repetitions("4s", "6s")));
+    // A shorter run does not write enough to use up the preallocated log files.
+    let full = clean(&cluster, dir.path(), "disk-full.yaml", Length::Scheduled("14s"));
     assert_eq!(full["counts"]["faults"]["full-disk"], 2, "the leader's and a follower's: {full}");
-    clean(&cluster, dir.path(), "power-cut.yaml", "17s");
-    let failing = clean(&cluster, dir.path(), "failing-disk.yaml", "9s");
+    clean(&cluster, dir.path(), "power-cut.yaml", Length::of("1s", "17s"));
+    let failing = clean(&cluster, dir.path(), "failing-disk.yaml", Length::of("2s", "9s"));
     assert_eq!(failing["counts"]["faults"]["failing-disk"], 2, "the leader's and a follower's: {failing}");
-    clean(&cluster, dir.path(), "slow-disk.yaml", "14s");
-    clean(&cluster, dir.path(), "clock-skew.yaml", "14s");
-    clean(&cluster, dir.path(), "bit-flip.yaml", "8s");
+    clean(&cluster, dir.path(), "slow-disk.yaml", Length::of("2s", "14s"));
+    clean(&cluster, dir.path(), "clock-skew.yaml", Length::of("2s", "14s"));
+    clean(&cluster, dir.path(), "bit-flip.yaml", Length::of("2s", "8s"));
 }
 
 #[test]
@@ -97,17 +152,13 @@ fn disks_that_are_slow_cost_no_leader() {
     }
     let dir = tempfile::tempdir().unwrap();
     let group = ["--workers", "0", "--runtime", "process", "--master-disk", "512", "--profile", "slow-disk"];
-    clean(&Cluster::up_with(&group), dir.path(), "slow-disks.yaml", "14s");
+    clean(&Cluster::up_with(&group), dir.path(), "slow-disks.yaml", Length::of("5s", "14s"));
 }
 
-#[test]
 fn masters_are_harmed_by_commands_that_do_it() {
-    if !wanted("masters_are_harmed_by_commands_that_do_it") {
-        return;
-    }
     let dir = tempfile::tempdir().unwrap();
     let cluster = Cluster::up_with(&["--workers", "0", "--runtime", "process"]);
-    let scenario = short(dir.path(), "leader-kill.yaml", "4s");
+    let scenario = Length::of("1s", "4s").write(dir.path(), "leader-kill.yaml");
     let run = |kill: &str, start: &str, report: &Path| {
         let commands = dir.path().join("commands.yaml");
         std::fs::write(&commands, json!({"kill": kill, "start": start}).to_string()).unwrap();
@@ -147,7 +198,7 @@ fn two_of_five_masters_are_gone() {
     }
     let dir = tempfile::tempdir().unwrap();
     let cluster = Cluster::up_with(&["--masters", "5", "--workers", "0", "--runtime", "process"]);
-    clean(&cluster, dir.path(), "two-of-five.yaml", "16s");
+    clean(&cluster, dir.path(), "two-of-five.yaml", Length::of("2s", "16s"));
 }
 
 #[test]
@@ -157,12 +208,12 @@ fn workers_die_while_pods_are_placed() {
     }
     let dir = tempfile::tempdir().unwrap();
     let cluster = Cluster::up_with(&["--runtime", "process", "--master-disk", "256"]);
-    // Long enough for the leader to be killed too, at 8 s.
-    let report = clean(&cluster, dir.path(), "workers.yaml", "11s");
+    // The soak run is long enough for the leader to be killed too, at 8 s.
+    let report = clean(&cluster, dir.path(), "workers.yaml", Length::of("2s", "11s"));
     assert!(report["counts"]["bound"].as_u64() > Some(5), "{report}");
     assert_eq!(report["counts"]["doubleBinds"], 0);
-    // Each rule begins with a wait: what comes of ten of them in this time is a few.
-    clean(&cluster, dir.path(), "mixed.yaml", "45s");
+    // Each rule begins with a wait: what comes of ten of them in the soak run is a few.
+    clean(&cluster, dir.path(), "mixed.yaml", Length::of("1s", "45s"));
 }
 
 #[test]

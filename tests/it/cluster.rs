@@ -4,8 +4,8 @@ use serde_json::Value;
 use std::io::Write;
 use std::path::PathBuf;
 use std::process::{Command, Output, Stdio};
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 pub(crate) struct Cluster {
@@ -36,7 +36,11 @@ impl Cluster {
         let n = NEXT.fetch_add(1, Ordering::Relaxed);
         let dir = std::env::temp_dir().join(format!("balsa-it-{}-{n}", std::process::id()));
         let cluster = Cluster { dir, tag: Mutex::default() };
+        // Two concurrent `dev up` commands could choose the same free subnet.
+        static STARTING: Mutex<()> = Mutex::new(());
+        let starting = STARTING.lock().unwrap_or_else(PoisonError::into_inner);
         cluster.dev(&[&["up"], flags].concat());
+        drop(starting);
         *cluster.tag.lock().unwrap() = cluster.planned("tag");
         if cluster.runtime() == "containerd" {
             cluster.dev(&["image", IMAGE, "/bin/busybox"]);
