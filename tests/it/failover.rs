@@ -6,17 +6,34 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+/// The scenarios share one cluster. Each leaves all members running, except the last, which removes the cluster.
 #[test]
-fn leader_kills_lose_no_acknowledged_write() {
-    if !wanted("leader_kills_lose_no_acknowledged_write") {
+fn writes_and_pods_survive_master_failures() {
+    if !wanted("writes_and_pods_survive_master_failures") {
         return;
     }
     let cluster = Cluster::up();
-    assert!(cluster.apply(&deployment("web", 3, "")));
+    assert!(cluster.apply(&deployment("web", 3, ONE_PER_HOST)));
     cluster.wait("three pods", Duration::from_secs(40), || cluster.running().len() == 3);
+    leader_kills_lose_no_acknowledged_write(&cluster);
+    without_a_quorum_writes_fail_soon_and_pods_go_on(&cluster);
+    a_cluster_survives_the_death_of_everything_and_leaves_nothing_behind(&cluster);
+}
+
+/// Sets the flag when dropped, so that a background thread also stops after a failed assertion.
+struct StopOnDrop<'a>(&'a AtomicBool);
+
+impl Drop for StopOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
+fn leader_kills_lose_no_acknowledged_write(cluster: &Cluster) {
     let before = cluster.running();
     let (acknowledged, stop) = (Mutex::new(BTreeSet::new()), AtomicBool::new(false));
     std::thread::scope(|scope| {
+        let _stop = StopOnDrop(&stop);
         scope.spawn(|| {
             for i in 0.. {
                 if stop.load(Ordering::Relaxed) {
@@ -29,7 +46,7 @@ fn leader_kills_lose_no_acknowledged_write() {
                 }
             }
         });
-        for _ in 0..3 {
+        for _ in 0..testkit::repetitions(1, 3) {
             let leader = cluster.leader();
             cluster.dev(&["kill", &leader]);
             cluster.wait("another leader", Duration::from_secs(5), || {
@@ -45,7 +62,6 @@ fn leader_kills_lose_no_acknowledged_write() {
         }
         // The writer has had its say, before, between and after the kills.
         cluster.wait("the writer", Duration::from_secs(60), || acknowledged.lock().unwrap().len() > 60);
-        stop.store(true, Ordering::Relaxed);
     });
     let stored = cluster.json(&["get", "configmaps"]);
     let names: BTreeSet<String> = stored["items"]
@@ -60,14 +76,7 @@ fn leader_kills_lose_no_acknowledged_write() {
     assert_eq!(cluster.running(), before, "pods go on untouched");
 }
 
-#[test]
-fn without_a_quorum_writes_fail_soon_and_pods_go_on() {
-    if !wanted("without_a_quorum_writes_fail_soon_and_pods_go_on") {
-        return;
-    }
-    let cluster = Cluster::up();
-    assert!(cluster.apply(&deployment("web", 3, ONE_PER_HOST)));
-    cluster.wait("three pods", Duration::from_secs(40), || cluster.running().len() == 3);
+fn without_a_quorum_writes_fail_soon_and_pods_go_on(cluster: &Cluster) {
     let before = cluster.running();
     cluster.dev(&["kill", "master-2"]);
     cluster.dev(&["kill", "master-3"]);
@@ -76,12 +85,14 @@ fn without_a_quorum_writes_fail_soon_and_pods_go_on() {
     let told = String::from_utf8_lossy(&output.stderr).into_owned();
     assert!(!output.status.success() && told.contains("there is no leader"), "{told}");
     println!("every address was tried within {:.1} s", started.elapsed().as_secs_f64());
-    quorumless(&cluster);
+    quorumless(cluster);
     cluster.dev(&["start", "master-2"]);
     cluster.wait("writes", Duration::from_secs(10), || {
         cluster.apply("apiVersion: v1\nkind: ConfigMap\nmetadata: {name: again}\n")
     });
     assert_eq!(cluster.running(), before, "pods go on untouched");
+    // Starts master-3 and waits until every member is ready.
+    cluster.dev(&["up"]);
 }
 
 /// A write and a linearizable read at the surviving master end soon, with what is wrong.
@@ -174,14 +185,7 @@ fn a_master_with_a_lost_disk_is_refused_and_rejoins_as_new() {
     assert!(log.contains("caught up by snapshot"), "{log}");
 }
 
-#[test]
-fn a_cluster_survives_the_death_of_everything_and_leaves_nothing_behind() {
-    if !wanted("a_cluster_survives_the_death_of_everything_and_leaves_nothing_behind") {
-        return;
-    }
-    let cluster = Cluster::up();
-    assert!(cluster.apply(&deployment("web", 3, "")));
-    cluster.wait("three pods", Duration::from_secs(40), || cluster.running().len() == 3);
+fn a_cluster_survives_the_death_of_everything_and_leaves_nothing_behind(cluster: &Cluster) {
     let before = cluster.running();
     for i in 1..=3 {
         cluster.dev(&["kill", &format!("master-{i}")]);

@@ -36,7 +36,7 @@ fn tour(test: &str, example: &[&str]) {
 
 /// Runs an example to its end; kills the master it names when it asks for that. True when that one led.
 fn tour_once(test: &str, example: &[&str]) -> bool {
-    let cluster = Cluster::up();
+    let cluster = Cluster::up_with(&["--workers", "1", "--runtime", "process"]);
     let mut led = false;
     // An example ends by itself within its own deadlines; this ends one that hangs.
     let mut command = Command::new("timeout");
@@ -118,7 +118,7 @@ fn health_and_reflection_tell_what_is() {
     if !wanted("health_and_reflection_tell_what_is") {
         return;
     }
-    let cluster = Cluster::up();
+    let cluster = Cluster::up_with(&["--workers", "0", "--runtime", "process"]);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let _entered = runtime.enter();
     let channel = |with_certificate| endpoint(&cluster, "master-1", with_certificate).connect_lazy();

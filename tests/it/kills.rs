@@ -1,8 +1,8 @@
 //! The leader is killed with -9, again and again: idle, in the middle of a rollout, and while 200 pods
 //! are being created. A client writes every 5 ms through the common address all the while.
 //!
-//! 30 kills of each kind by default; BALSA_KILLS says otherwise. `cargo xtask bench kills` prints the
-//! figures beside their targets; a test has no opinion on times.
+//! 2 kills of each kind by default, 30 with BALSA_SOAK=1; BALSA_KILLS overrides both. `cargo xtask bench kills`
+//! prints the figures beside their targets; a test has no opinion on times.
 
 use crate::client::Writer;
 use crate::cluster::{Cluster, IMAGE, deployment, wanted};
@@ -18,7 +18,7 @@ const WRITE_EVERY: Duration = Duration::from_millis(5);
 const PATIENCE: Duration = Duration::from_secs(20);
 
 fn n_kills() -> usize {
-    std::env::var("BALSA_KILLS").ok().and_then(|text| text.parse().ok()).unwrap_or(30)
+    std::env::var("BALSA_KILLS").ok().and_then(|text| text.parse().ok()).unwrap_or(testkit::repetitions(2, 30))
 }
 
 /// What the writer has had acknowledged, and when it last had.
@@ -204,7 +204,7 @@ fn thirty_leaders_are_killed_while_nothing_else_happens() {
     if !with_kubectl {
         testkit::skip(TEST, "the part with kubectl: none is installed");
     }
-    let cluster = Cluster::up();
+    let cluster = Cluster::up_with(&["--runtime", "process"]);
     beside_a_writer(&cluster, "idle", |written| {
         (0..n_kills()).map(|i| kill_leader(&cluster, written, with_kubectl.then_some(i))).collect()
     });

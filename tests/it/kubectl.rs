@@ -340,14 +340,16 @@ fn a_tour_of_verbs_through_the_common_address_and_each_master() {
     first.ok("create clusterrole evictor --verb=create --resource=pods/eviction");
     first.ok("create clusterrolebinding drainer --clusterrole=drainer --user=drainer");
     first.ok("create clusterrolebinding evictor --clusterrole=evictor --user=drainer");
-    for context in ["balsa", "master-1", "master-2", "master-3"] {
-        let tour = Tour { cluster: &cluster, context };
-        tour.applies_and_shows();
-        tour.changes();
-        tour.creates_and_replaces();
-        tour.looks_into_pods();
-        tour.cordons_and_drains();
-        tour.asks_about_the_cluster();
-        tour.leaves();
+    // Each step of a round uses the next address. In the four rounds of a soak run, every step uses every address.
+    let contexts = ["balsa", "master-1", "master-2", "master-3"];
+    for round in 0..testkit::repetitions(1, contexts.len()) {
+        let tour = |step: usize| Tour { cluster: &cluster, context: contexts[(round + step) % contexts.len()] };
+        tour(0).applies_and_shows();
+        tour(1).changes();
+        tour(2).creates_and_replaces();
+        tour(3).looks_into_pods();
+        tour(4).cordons_and_drains();
+        tour(5).asks_about_the_cluster();
+        tour(6).leaves();
     }
 }

@@ -204,26 +204,23 @@ fn pods_go_where_their_rules_say() {
     if !wanted("pods_go_where_their_rules_say") {
         return;
     }
-    let cluster = Cluster::up();
+    // Placement does not depend on the runtime, and processes start much faster than containers.
+    let cluster = Cluster::up_with(&["--runtime", "process"]);
     required_anti_affinity_is_one_per_worker_and_the_rest_say_why(&cluster);
     preferred_anti_affinity_is_two_each(&cluster);
     node_affinity_follows_labels_the_fast_disk_too(&cluster);
     pod_affinity_goes_where_its_pods_are(&cluster);
     taints_keep_away_and_evict_what_does_not_tolerate_them(&cluster);
     spread_keeps_zones_even(&cluster);
+    two_hundred_pods_are_made_and_placed_within_seconds(&cluster);
 }
 
-#[test]
-fn two_hundred_pods_are_made_and_placed_within_seconds() {
-    if !wanted("two_hundred_pods_are_made_and_placed_within_seconds") {
-        return;
-    }
-    let cluster = Cluster::up();
+fn two_hundred_pods_are_made_and_placed_within_seconds(cluster: &Cluster) {
     let started = std::time::Instant::now();
     // They are placed, not run: no image is needed for this, and no worker is loaded with it.
     let waiting = "      nodeSelector: {example.com/here: not-yet}\n";
-    deploy(&cluster, "many", 200, waiting);
-    cluster.wait("200 verdicts", PATIENCE, || settled(&cluster, "many").get("") == Some(&200));
+    deploy(cluster, "many", 200, waiting);
+    cluster.wait("200 verdicts", PATIENCE, || settled(cluster, "many").get("") == Some(&200));
     println!("200 pods made and judged in {:?}", started.elapsed());
     assert!(started.elapsed() < Duration::from_secs(10), "{:?}", started.elapsed());
 }
