@@ -10,10 +10,17 @@ const PROGRAM: &str = env!("CARGO_BIN_EXE_sim");
 /// Of one test run; some 20 s of two processors, and so long again for the other tests.
 const N_FIXED: u64 = 60;
 const N_FRESH: u64 = 100;
+/// Outside a soak run, the number of fresh seeds and of fixed seeds that are played a second time.
+const N_SHORT: u64 = 10;
 /// What is rare, or was seen at a seed that is another run by now, must show in one of so many.
 const N_OTHERS: u64 = 300;
 /// The issue asks for so many failpoints, each shown to be reached.
 const N_POINTS: usize = 45;
+
+/// Whether this is a soak run. The same as `testkit::is_soak`, which this crate does not depend on.
+fn is_soak() -> bool {
+    std::env::var_os("BALSA_SOAK").is_some_and(|value| value == "1")
+}
 
 fn batch(seeds: impl IntoIterator<Item = u64>, twin: Option<Twin>) -> Batch {
     sim::batch(Path::new(PROGRAM), seeds, twin, false)
@@ -26,22 +33,25 @@ fn say(what: impl std::fmt::Display) {
 
 #[test]
 fn the_fixed_seeds_pass_reach_the_failpoints_and_are_the_same_when_played_again() {
-    let first = batch(1..=N_FIXED, None);
+    let mut first = batch(1..=N_FIXED, None);
     say(&first);
     assert!(first.failed.is_empty(), "{first}");
     let unreached: Vec<_> = points::all().into_iter().filter(|p| !first.passed.contains_key(&p.to_string())).collect();
     assert!(unreached.is_empty(), "never passed: {unreached:?}");
     assert!(first.fired.len() >= N_POINTS, "power was lost at these only: {:?}", first.fired);
     assert_eq!(first.traces.len() as u64, N_FIXED, "each tells the hash of its trace");
-    assert_eq!(first.differing(&batch(1..=N_FIXED, None)), [0; 0], "these seeds go another way");
+    let n_replayed = if is_soak() { N_FIXED } else { N_SHORT };
+    first.traces.retain(|seed, _| *seed <= n_replayed);
+    assert_eq!(first.differing(&batch(1..=n_replayed, None)), [0; 0], "these seeds go another way");
 }
 
 #[test]
 fn fresh_seeds_pass() {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).expect("the clock is past 1970");
     let first = now.as_secs() * 1_000;
-    say(format_args!("sim plays seeds {first}..={}", first + N_FRESH - 1));
-    let batch = batch(first..first + N_FRESH, None);
+    let n_fresh = if is_soak() { N_FRESH } else { N_SHORT };
+    say(format_args!("sim plays seeds {first}..={}", first + n_fresh - 1));
+    let batch = batch(first..first + n_fresh, None);
     say(&batch);
     assert!(batch.failed.is_empty(), "{batch}");
 }
@@ -65,6 +75,9 @@ fn a_seed_is_replayed_to_the_letter_with_workers_and_without() {
         let first_other = once.iter().zip(&again).find(|(a, b)| a != b);
         assert_eq!(first_other, None, "seed {seed} goes another way");
         assert_eq!(once.len(), again.len());
+        if !is_soak() && n_with > 0 && n_without > 0 {
+            break;
+        }
     }
     assert!(n_with > 0 && n_without > 0, "{n_with} seeds have workers, {n_without} have none");
 }
@@ -84,7 +97,17 @@ fn planted_faults_are_noticed() {
     seeds.dedup();
     let healthy = batch(seeds, None);
     assert!(healthy.failed.is_empty(), "these pass without a planted fault: {healthy}");
-    for twin in Twin::ALL {
+    // A batch of one seed uses one core, so the planted faults are distributed over threads.
+    let n_threads = std::thread::available_parallelism().map_or(1, usize::from);
+    std::thread::scope(|scope| {
+        for first in 0..n_threads {
+            scope.spawn(move || assert_noticed(Twin::ALL.into_iter().skip(first).step_by(n_threads)));
+        }
+    });
+}
+
+fn assert_noticed(twins: impl Iterator<Item = Twin>) {
+    for twin in twins {
         let (name, room, seed) = (twin.name(), twin.room(), twin.seed());
         let played = batch([seed], Some(twin));
         if let Some(said) = played.failed.first().and_then(|(_, output)| noticed(output, twin)) {
