@@ -190,6 +190,10 @@ fn routes_of(served: &Served, wire: &Wire, admin: Option<&Credential>) -> Vec<Ro
             let path = subresource(name);
             routes.push(match (*verb, *name) {
                 ("get", "exec") => Route::get(format!("{path}?command=true&stdout=true")),
+                ("create" | "delete" | "patch" | "update", "proxy") => {
+                    let methods = [("create", "POST"), ("delete", "DELETE"), ("patch", "PATCH"), ("update", "PUT")];
+                    Route::send(methods.iter().find(|(known, _)| known == verb).unwrap().1, path, &json!({}))
+                }
                 ("get", _) => Route::get(path),
                 ("create", "binding") => {
                     Route::send("POST", path, &json!({"target": {"kind": "Node", "name": "worker-1"}}))
@@ -493,6 +497,7 @@ async fn session_after(wire: &Wire, holder: &str, node: &str, epoch: u64) -> Res
     let (up, receiver) = tokio::sync::mpsc::channel(16);
     let hello = dp::Hello {
         session: 1,
+        capabilities: Vec::new(),
         boot_id: "a-test".into(),
         node: json!({"metadata": {"name": node}, "status": {}}).to_string().into(),
         epoch,
@@ -530,6 +535,9 @@ fn a_worker_speaks_for_its_own_node_and_pods_only() {
             match down.message().await.unwrap().unwrap().message.unwrap() {
                 to_worker::Message::Assignments(assignments) => break assignments,
                 to_worker::Message::Ack(_) | to_worker::Message::OpenStream(_) | to_worker::Message::Peers(_) => {}
+                unasked @ (to_worker::Message::Feed(_) | to_worker::Message::BarrierPassed(_)) => {
+                    panic!("a worker of feature level 1 was sent {unasked:?}")
+                }
             }
         };
         assert!(assigned.complete && assigned.changed.is_empty(), "{assigned:?}");

@@ -238,9 +238,13 @@ impl Tour<'_> {
         self.says("auth can-i --list --as=somebody", "pods");
         self.says("auth whoami", "admin");
         self.fails("delete pod none --as=somebody", "cannot delete resource \"pods\"");
-        self.fails("expose deployment web --port=80", "services are not supported by this version");
+        self.says("expose deployment made --port=80", "service/made exposed");
         self.fails("create token made", "tokens of service accounts are not supported by this version");
-        self.fails("create service clusterip made --tcp=80", "services are not supported by this version");
+        self.ok("create service nodeport ported --tcp=80:8080");
+        self.ok("create ingress made --rule=made.example/*=made:80");
+        self.says("get services,endpointslices,ingresses", "made.example");
+        self.says("describe service ported", "8080/TCP");
+        self.ok("delete service/made service/ported ingress/made");
         self.fails("create job made --image=x", "this version serves no jobs.batch");
         self.fails("autoscale deployment web --max=5", "autoscaling");
         self.fails("top nodes", "Metrics API not available");
@@ -281,7 +285,6 @@ impl Tour<'_> {
         assert_eq!(child.wait_with_output().unwrap().stdout, b"through and back");
         self.fails("exec talker -c none -- true", "none");
         self.fails("attach talker", "attaching to containers is not supported by this version");
-        self.fails("port-forward talker 18080:80", "forwarding ports of pods is not supported by this version");
         self.fails("debug talker --image=x", "ephemeral containers are not supported by this version");
         self.ok("wait --for=jsonpath={.status.phase}=Running pod/talker --timeout=5s");
         self.fails("logs talker -c none", "none");

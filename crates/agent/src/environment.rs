@@ -30,9 +30,36 @@ pub(crate) fn expand(text: &str, env: &[(String, String)]) -> String {
     out + rest
 }
 
-/// The environment of a container.
-pub(crate) fn variables(sources: &Sources, container: &Value) -> Result<Vec<(String, String)>, Missing> {
-    let mut env = Vec::new();
+/// Replaces each `subPathExpr` of a container's mounts by the `subPath` that it expands to.
+pub(crate) fn expand_sub_paths(container: &mut Value, env: &[(String, String)]) -> Result<(), Missing> {
+    for mount in container.get_mut("volumeMounts").and_then(Value::as_array_mut).into_iter().flatten() {
+        let expression = mount.text("subPathExpr");
+        if expression.is_empty() {
+            continue;
+        }
+        let unescaped = expression.replace("$$", "");
+        for (name, _) in unescaped.split("$(").skip(1).filter_map(|rest| rest.split_once(')')) {
+            if env.iter().rev().find(|(known, _)| known == name).is_none_or(|(_, value)| value.is_empty()) {
+                return Err(format!("subPathExpr {expression:?}: missing value for {name}"));
+            }
+        }
+        let path = expand(expression, env);
+        if path.starts_with('/') || path.split('/').any(|part| part == "..") {
+            return Err(format!(
+                "subPathExpr {expression:?} expands to {path:?}, which must be relative and must not contain '..'"
+            ));
+        }
+        mount.set("subPath", path);
+    }
+    Ok(())
+}
+
+/// The environment of a container: `env`, followed by the container's own variables, which override it.
+pub(crate) fn variables_after(
+    mut env: Vec<(String, String)>,
+    sources: &Sources,
+    container: &Value,
+) -> Result<Vec<(String, String)>, Missing> {
     for from in container.items("envFrom") {
         for (field, kind) in [("configMapRef", "ConfigMap"), ("secretRef", "Secret")] {
             let reference = from.at(field);
@@ -185,11 +212,23 @@ mod tests {
             {"name": "N", "valueFrom": {"fieldRef": {"fieldPath": "metadata.labels['app']"}}},
         ]});
         let sources = Sources { assignment: &assignment, host_ip: "h", pod_ip: "i", allocatable: &Value::Null };
-        let env = variables(&sources, &container).unwrap();
+        let env = variables_after(Vec::new(), &sources, &container).unwrap();
         let text: Vec<String> = env.iter().map(|(key, value)| format!("{key}={value}")).collect();
         assert_eq!(text, ["C_k=v", "A=1", "B=1$(A)$(Z)", "S=top", "N=w"]);
         let missing = json!({"env": [{"name": "X", "valueFrom": {"secretKeyRef": {"name": "s", "key": "q"}}}]});
-        let error = variables(&sources, &missing).unwrap_err();
+        let error = variables_after(Vec::new(), &sources, &missing).unwrap_err();
         assert_eq!(error, "couldn't find key q in Secret d/s");
+    }
+
+    #[test]
+    fn a_sub_path_expression_stays_inside_its_volume() {
+        let expand = |value: &str| {
+            let mut container = json!({"volumeMounts": [{"subPathExpr": "logs/$(POD)"}]});
+            let expanded = expand_sub_paths(&mut container, &[("POD".into(), value.into())]);
+            expanded.map(|()| container["volumeMounts"][0].text("subPath").to_string())
+        };
+        assert_eq!(expand("web-0").unwrap(), "logs/web-0");
+        assert!(expand("../../etc").unwrap_err().contains("must not contain '..'"));
+        assert!(expand("").unwrap_err().contains("missing value for POD"));
     }
 }

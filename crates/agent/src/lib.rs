@@ -4,9 +4,13 @@
 //! acted on whether or not a session is open.
 
 mod assignments;
+mod detach;
+mod dial;
 mod environment;
 mod epoch;
 mod events;
+mod feed;
+mod grpc_probe;
 mod hook;
 mod http_get;
 mod images;
@@ -20,6 +24,7 @@ mod node;
 mod pod;
 mod probe;
 mod published;
+mod resolver;
 mod session;
 mod sources;
 mod start;
@@ -29,7 +34,7 @@ mod usage;
 mod volumes;
 
 pub use masters::{Incoming, Masters, TonicMasters};
-pub use network::NetworkOptions;
+pub use netd::Options as NetworkOptions;
 pub use node::{Machine, NodeOptions};
 pub use podlife::Thresholds as ImageThresholds;
 
@@ -85,7 +90,12 @@ pub(crate) struct Shared {
     /// The node's labels as the masters last told them.
     pub(crate) labels: Mutex<Option<Labels>>,
     pub(crate) n_events: AtomicU64,
-    pub(crate) peers: watch::Sender<pb::Peers>,
+    pub(crate) feed: Mutex<feed::Feed>,
+    /// Counts the requests to update the network.
+    pub(crate) network_requests: watch::Sender<u64>,
+    pub(crate) network_applied: watch::Sender<network::Applied>,
+    /// The highest revision of the feed that every Ready worker is known to have applied.
+    pub(crate) barrier_passed: watch::Sender<u64>,
     pub(crate) health: watch::Sender<Option<String>>,
     /// Whether what runs here is known. Nothing that a master says is taken before.
     pub(crate) resumed: watch::Sender<bool>,
@@ -164,6 +174,7 @@ impl Shared {
 pub async fn run(options: Options, mut stop: watch::Receiver<bool>) {
     let (up, up_receiver) = mpsc::channel(UP_MAX);
     let shared = Arc::new(Shared {
+        feed: Mutex::new(feed::Feed::load(&options.dir)),
         options,
         worlds: watch::Sender::new(Arc::default()),
         unacked: Mutex::default(),
@@ -173,7 +184,9 @@ pub async fn run(options: Options, mut stop: watch::Receiver<bool>) {
         newest: Mutex::default(),
         labels: Mutex::default(),
         n_events: AtomicU64::default(),
-        peers: watch::Sender::new(pb::Peers::default()),
+        network_requests: watch::Sender::new(0),
+        network_applied: watch::Sender::default(),
+        barrier_passed: watch::Sender::new(0),
         health: watch::Sender::new(None),
         resumed: watch::Sender::new(false),
         saving: Mutex::default(),

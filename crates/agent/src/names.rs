@@ -1,16 +1,15 @@
-//! A pod's names: its host's, what its /etc/hosts says, and who resolves the others.
+//! A pod's names: its host's, and what its /etc/hosts says.
 //!
 //! Rules: kubernetes.io/docs/concepts/services-networking/dns-pod-service, "Pod's hostname and subdomain
 //! fields".
 
 use crate::sources::Missing;
+use objects::network::CLUSTER_DOMAIN;
 use objects::{Value, ValueExt};
-use runtime::{Dns, Mount};
+use runtime::Mount;
 use std::io;
 use std::path::Path;
 
-/// The end of the names that a subdomain gives. Nobody answers for it here: there is no DNS.
-const CLUSTER_DOMAIN: &str = "cluster.local";
 /// Bytes that Linux takes as a host's name, and that a label of a name has.
 const HOST_NAME_MAX: usize = 64;
 const LABEL_MAX: usize = 63;
@@ -84,47 +83,10 @@ pub(crate) fn hosts(pod: &Value, container: &Value, dir: &Path, pod_ip: &str) ->
     Ok(Some(Mount { host, container: "/etc/hosts".into(), ..Mount::default() }))
 }
 
-/// What the pod's resolv.conf says. There is no cluster DNS in this version: `ClusterFirst` is the
-/// node's own, as `Default`.
-pub(crate) fn dns(pod: &Value, resolv_conf: &str) -> Dns {
-    let mut dns = Dns::default();
-    if pod.text("spec.dnsPolicy") != "None" {
-        for line in resolv_conf.lines() {
-            let mut words = line.split_whitespace().map(ToString::to_string);
-            match words.next().as_deref() {
-                Some("nameserver") => dns.servers.extend(words.next()),
-                Some("search") => dns.searches = words.collect(),
-                Some("options") => dns.options = words.collect(),
-                _ => {}
-            }
-        }
-    }
-    let texts = |field: &str| pod.items(field).iter().filter_map(Value::as_str).map(ToString::to_string);
-    dns.servers.extend(texts("spec.dnsConfig.nameservers"));
-    dns.searches.extend(texts("spec.dnsConfig.searches"));
-    let option = |option: &Value| match option.text("value") {
-        "" => option.text("name").to_string(),
-        value => format!("{}:{value}", option.text("name")),
-    };
-    dns.options.extend(pod.items("spec.dnsConfig.options").iter().map(option));
-    dns
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use serde_json::json;
-
-    #[test]
-    fn names_are_resolved_as_the_pod_says() {
-        let conf = "nameserver 10.0.0.2\nsearch a.example b.example\noptions ndots:2\n";
-        let own = json!({"nameservers": ["1.2.3.4"], "options": [{"name": "ndots", "value": "5"}, {"name": "edns0"}]});
-        let mixed = dns(&json!({"spec": {"dnsPolicy": "Default", "dnsConfig": own.clone()}}), conf);
-        assert_eq!(mixed.servers, ["10.0.0.2", "1.2.3.4"]);
-        assert_eq!(mixed.options, ["ndots:2", "ndots:5", "edns0"]);
-        let none = dns(&json!({"spec": {"dnsPolicy": "None", "dnsConfig": own}}), conf);
-        assert_eq!((none.servers.len(), none.searches.len()), (1, 0));
-    }
 
     fn pod(spec: Value) -> Value {
         json!({"metadata": {"name": "web-0", "namespace": "d"}, "spec": spec})

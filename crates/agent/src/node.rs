@@ -12,6 +12,8 @@ use std::path::Path;
 pub struct NodeOptions {
     pub name: String,
     pub address: String,
+    /// The node's address in the other IP family.
+    pub secondary_address: Option<std::net::IpAddr>,
     pub labels: BTreeMap<String, String>,
     /// (key, value, effect).
     pub taints: Vec<(String, String, String)>,
@@ -131,6 +133,23 @@ pub(crate) fn node(shared: &Shared) -> Value {
     })
 }
 
+/// What this worker can do, for its hello.
+pub(crate) fn capabilities(options: &crate::Options) -> Vec<String> {
+    use objects::kinds::node as known;
+    let network = options.network.as_ref();
+    let all = [
+        (known::CAPABILITY_FEED, true),
+        (known::CAPABILITY_POD_FEATURES, true),
+        (known::CAPABILITY_NETWORK, network.is_some()),
+        (known::CAPABILITY_NETWORK_POLICY, network.is_some_and(|network| network.bridge_is_filtered)),
+        (
+            known::CAPABILITY_INGRESS,
+            network.is_some_and(|network| network.ingress.http_port.max(network.ingress.https_port) > 0),
+        ),
+    ];
+    all.into_iter().filter(|(_, has)| *has).map(|(name, _)| name.to_string()).collect()
+}
+
 /// What pods may have of the machine.
 pub(crate) fn allocatable(options: &NodeOptions) -> Value {
     json!({
@@ -160,6 +179,9 @@ pub(crate) fn status(shared: &Shared) -> Value {
         None => condition("Ready", true, "KubeletReady", "balsa worker is posting ready status"),
         Some(why) => condition("Ready", false, "KubeletNotReady", &format!("container runtime is down: {why}")),
     };
+    let internal = std::iter::once(options.address.clone()).chain(options.secondary_address.map(|ip| ip.to_string()));
+    let mut addresses: Vec<Value> = internal.map(|address| json!({"type": "InternalIP", "address": address})).collect();
+    addresses.push(json!({"type": "Hostname", "address": options.name}));
     json!({
         "capacity": {
             "cpu": machine.n_cpus.to_string(), "memory": format!("{}Ki", machine.memory_bytes / 1024),
@@ -167,9 +189,7 @@ pub(crate) fn status(shared: &Shared) -> Value {
             "pods": options.pods_max.to_string(),
         },
         "allocatable": allocatable(options),
-        "addresses": [
-            {"type": "InternalIP", "address": options.address}, {"type": "Hostname", "address": options.name},
-        ],
+        "addresses": addresses,
         "conditions": [
             condition("MemoryPressure", false, "KubeletHasSufficientMemory", "worker has sufficient memory available"),
             condition("DiskPressure", false, "KubeletHasNoDiskPressure", "worker has no disk pressure"),

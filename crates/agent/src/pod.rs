@@ -50,6 +50,8 @@ enum Wake {
     Stopped(String),
     /// An image, and what became of its pull.
     Pulled(String, Result<(), String>),
+    /// No worker sends new connections to the pod any more.
+    Detached,
     /// It is time to look at the volumes.
     Measure,
     /// Bytes that volumes take.
@@ -94,6 +96,8 @@ pub(crate) struct Task<'a> {
     left: Vec<String>,
     /// Probes and hooks on their way, ended with this task.
     asked: JoinSet<()>,
+    /// The wait of `Action::Detach`.
+    detaching: JoinSet<()>,
 }
 
 /// Of all that the runtime has, what is of one pod.
@@ -143,6 +147,7 @@ pub(crate) async fn live(shared: &Arc<Shared>, mut assigned: watch::Receiver<Ass
         refresh_at: Some(shared.now()),
         left: Vec::new(),
         asked: JoinSet::new(),
+        detaching: JoinSet::new(),
     };
     let mut worlds = shared.worlds.subscribe();
     loop {
@@ -150,6 +155,7 @@ pub(crate) async fn live(shared: &Arc<Shared>, mut assigned: watch::Receiver<Ass
         let world = task.world(&seen).await;
         let removed = task.assignment.removed;
         let address = &shared.options.node.address;
+        task.memory.is_selected = task.is_selected();
         let step = podlife::step(&task.assignment.pod, removed, &world, &mut task.memory, shared.now(), address);
         task.report(&step);
         // The brain reads its own last word back: conditions keep their times, ends stay ended.
@@ -201,6 +207,7 @@ pub(crate) async fn live(shared: &Arc<Shared>, mut assigned: watch::Receiver<Ass
             () = timer => Wake::Timer,
             Some(answered) = answered.recv() => Wake::Answered(answered),
             Some(hooked) = hooks.recv() => Wake::Hooked(hooked),
+            Some(Ok(())) = task.detaching.join_next() => Wake::Detached,
             Some(id) = stops.recv() => Wake::Stopped(id),
             Some((image, result)) = pulls.recv() => Wake::Pulled(image, result),
             _ = measure.tick(), if !rests && task.has_limits() => Wake::Measure,
@@ -233,6 +240,10 @@ impl Task<'_> {
                 if let Some(pull) = self.pulls.get_mut(&image) {
                     pull.result = Some(result);
                 }
+                None
+            }
+            Wake::Detached => {
+                podlife::detached(&mut self.memory);
                 None
             }
             Wake::Measure => {
@@ -312,6 +323,25 @@ impl Task<'_> {
     /// Whether the pod is to run, or something of it still does.
     fn is_alive(&self) -> bool {
         !["Succeeded", "Failed"].contains(&self.assignment.pod.text("status.phase"))
+    }
+
+    /// Whether a Service may be sending connections to the pod.
+    fn is_selected(&self) -> bool {
+        let pod = &self.assignment.pod;
+        self.shared.options.network.is_some()
+            && self.is_alive()
+            && self.shared.feed.lock().cluster.selects(pod.text("metadata.namespace"), &crate::network::labels(pod))
+    }
+
+    fn detach(&mut self, world: &World) {
+        let (shared, namespace) = (self.shared.clone(), self.assignment.pod.text("metadata.namespace").to_string());
+        let addresses: Vec<_> =
+            world.sandbox.iter().flat_map(|sandbox| &sandbox.ips).filter_map(|ip| ip.parse().ok()).collect();
+        self.detaching = JoinSet::new();
+        self.detaching.spawn(async move {
+            let limit = Duration::from_millis(podlife::DETACH_MAX_MS as u64);
+            drop(tokio::time::timeout(limit, crate::detach::wait(&shared, &namespace, &addresses)).await);
+        });
     }
 
     fn has_limits(&self) -> bool {
@@ -478,6 +508,10 @@ impl Task<'_> {
             }
             Action::StopContainer { id, grace_s, .. } => {
                 self.stop(id, grace_s);
+                return false;
+            }
+            Action::Detach => {
+                self.detach(world);
                 return false;
             }
             Action::StartContainer { name, attempt } => match self.start(&name, attempt, world).await {

@@ -32,6 +32,11 @@ pub(crate) async fn ask(runtime: &dyn Runtime, container: &Value, id: &str, kind
         return exec(runtime, id, probe.items("exec.command"), timeout).await;
     }
     let asked = async {
+        if let grpc @ Value::Object(_) = probe.at("grpc") {
+            return crate::grpc_probe::check(grpc, pod_ip, port(container, grpc.at("port"))?)
+                .await
+                .map(|()| Answer::Passed);
+        }
         match probe.at("tcpSocket") {
             Value::Null => http(container, probe.at("httpGet"), pod_ip).await,
             socket => connect(container, socket, pod_ip).await,

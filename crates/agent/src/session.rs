@@ -66,6 +66,7 @@ async fn hold(
         node: node::node(shared).to_string().into(),
         epoch: shared.newest.lock().0,
         session,
+        capabilities: node::capabilities(&shared.options),
     };
     let closed = |_| tonic::Status::unavailable("the session closed");
     sender.send(from(from_worker::Message::Hello(hello))).await.map_err(closed)?;
@@ -78,6 +79,8 @@ async fn hold(
     let mut unacked = shared.unacked_changed.subscribe();
     let mut health = shared.health.subscribe();
     let mut resumed = shared.resumed.subscribe();
+    let (mut applied, mut has_feed) = (shared.network_applied.subscribe(), false);
+    let mut reported = 0;
     // What earlier sessions did not get acknowledged goes first.
     unacked.mark_changed();
     // One report of a pod at a time, the next once that one is stored: reports never overtake each other.
@@ -94,9 +97,16 @@ async fn hold(
                         in_flight.remove(&ack.uid);
                         unacked.mark_changed();
                     }
+                    has_feed |= matches!(message.message, Some(to_worker::Message::Feed(_)));
                     handle(shared, master, message).await?;
                 }
             },
+            _ = applied.changed(), if has_feed => {
+                let revision = applied.borrow_and_update().revision;
+                if std::mem::replace(&mut reported, revision) != revision {
+                    sender.send(from(from_worker::Message::Applied(pb::Applied { revision }))).await.map_err(closed)?;
+                }
+            }
             _ = beats.tick() => {
                 let beat = from_worker::Message::Heartbeat(pb::Heartbeat {});
                 sender.send(from(beat)).await.map_err(closed)?;
@@ -141,6 +151,21 @@ async fn handle(shared: &Arc<Shared>, master: &str, message: pb::ToWorker) -> Re
                 return Err(tonic::Status::failed_precondition(why));
             }
             accept(shared, assignments).await;
+            // The labels of a pod decide which policies apply to it.
+            shared.update_network();
+        }
+        // The assignments that follow end a session with a replaced master.
+        Some(to_worker::Message::Feed(feed)) if feed.epoch < shared.newest.lock().0 => {}
+        Some(to_worker::Message::Feed(feed)) => {
+            if feed.complete {
+                // Revisions start again after a restore.
+                shared.barrier_passed.send_replace(0);
+            }
+            shared.feed.lock().accept(feed);
+            shared.update_network();
+        }
+        Some(to_worker::Message::BarrierPassed(barrier)) => {
+            shared.barrier_passed.send_modify(|passed| *passed = barrier.revision.max(*passed));
         }
         Some(to_worker::Message::Ack(ack)) => {
             let mut unacked = shared.unacked.lock();
@@ -149,7 +174,8 @@ async fn handle(shared: &Arc<Shared>, master: &str, message: pb::ToWorker) -> Re
             }
         }
         Some(to_worker::Message::Peers(peers)) => {
-            shared.peers.send_replace(peers);
+            shared.feed.lock().accept_peers(&peers, &shared.options.node.name, &shared.options.node.address);
+            shared.update_network();
         }
         Some(to_worker::Message::OpenStream(open)) => {
             let (shared, master) = (shared.clone(), master.to_string());

@@ -28,9 +28,17 @@ impl Task<'_> {
             share_pid: pod.at("spec.shareProcessNamespace") == true,
             privileged: all().any(privileged),
             log_dir: log_dir(self.shared, &self.uid),
-            dns: names::dns(pod, &std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default()),
+            dns: self.dns(),
             sysctls: pod.items("spec.securityContext.sysctls").iter().map(sysctl).collect(),
         })
+    }
+
+    fn dns(&self) -> runtime::Dns {
+        let network = self.shared.options.network.as_ref();
+        let node =
+            netd::resolv::Resolver::read(network.map_or(Path::new("/etc/resolv.conf"), |network| &network.resolv_conf));
+        let cluster = network.and_then(|_| self.shared.feed.lock().cluster.settings.dns);
+        crate::resolver::dns(&self.assignment.pod, &node, cluster)
     }
 
     pub(crate) fn place<'a>(&self, dir: &'a Path) -> Place<'a> {
@@ -65,7 +73,7 @@ impl Task<'_> {
     /// Starts an attempt at a container, once its image is here.
     pub(crate) async fn start(&mut self, name: &str, attempt: u32, world: &World) -> Result<(), Refused> {
         let runtime = self.shared.options.runtime.clone();
-        let container = self.container(name);
+        let mut container = self.container(name);
         let image = container.text("image").to_string();
         let sandbox = world.sandbox.as_ref().ok_or(("RunContainerError", "the sandbox is gone".to_string()))?;
         let ip = sandbox.ips.first().cloned().unwrap_or_default();
@@ -74,7 +82,12 @@ impl Task<'_> {
         let config = |message: String| ("CreateContainerConfigError", message);
         let sources =
             Sources { assignment: &self.assignment, host_ip: &address, pod_ip: &ip, allocatable: &allocatable };
-        let env = environment::variables(&sources, &container).map_err(config)?;
+        let (namespace, links) =
+            (self.assignment.pod.text("metadata.namespace"), self.assignment.pod.at("spec.enableServiceLinks"));
+        self.shared.isolate(namespace).await.map_err(config)?;
+        let services = netplan::environment::variables(&self.shared.feed.lock().cluster, namespace, links != false);
+        let env = environment::variables_after(services, &sources, &container).map_err(config)?;
+        environment::expand_sub_paths(&mut container, &env).map_err(config)?;
         let mounts = self.mounts(&sources, &container, attempt).map_err(config)?;
         let profiles = self.shared.options.dir.join("seccomp");
         let security = environment::security(&self.assignment.pod, &container, &profiles).map_err(config)?;

@@ -13,7 +13,7 @@ use tokio::sync::mpsc;
 pub(crate) const STDOUT: u32 = 1;
 const ERROR: u32 = 3;
 const RESIZE: u32 = 4;
-const CLOSE: u32 = 255;
+pub(crate) const CLOSE: u32 = 255;
 /// A terminal's size is waited for this long, past this many frames of input.
 const FIRST_SIZE_MAX: std::time::Duration = std::time::Duration::from_millis(200);
 const EARLY_MAX: usize = 8;
@@ -28,6 +28,7 @@ pub(crate) async fn serve(shared: &Arc<Shared>, master: &str, open: pb::OpenStre
     let result = match open.what.as_str() {
         "log" => log(shared, &open, &sender, &mut incoming).await,
         "exec" => exec(shared, &open, &sender, &mut incoming).await,
+        "portforward" | "proxy" => crate::dial::carry(shared, &open, &sender, &mut incoming).await,
         other => Err((400, format!("this worker does not know the stream {other:?}"))),
     };
     if let Err((code, message)) = result {
@@ -48,9 +49,9 @@ pub(crate) async fn serve(shared: &Arc<Shared>, master: &str, open: pb::OpenStre
     Ok(())
 }
 
-type Failed = (u16, String);
+pub(crate) type Failed = (u16, String);
 
-fn param<'a>(open: &'a pb::OpenStream, name: &str) -> Option<&'a str> {
+pub(crate) fn param<'a>(open: &'a pb::OpenStream, name: &str) -> Option<&'a str> {
     open.params.iter().find(|param| param.name == name).map(|param| param.value.as_str())
 }
 

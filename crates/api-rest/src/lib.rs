@@ -5,7 +5,11 @@
 mod exec;
 mod impersonate;
 mod path;
+mod pod_connection;
+mod port_forward;
 mod protobuf;
+mod proxy;
+mod spdy;
 mod stream;
 
 use api::table::{self, Include};
@@ -129,20 +133,21 @@ impl Rest {
 
     fn discovery(&self, parts: &[&str], headers: &HeaderMap) -> Result<Response, Status> {
         use api::{discovery, openapi};
-        let aggregated = aggregated_version(accept(headers));
+        let (aggregated, level) =
+            (aggregated_version(accept(headers)), self.front.store.view().state().feature_level());
         match parts {
             ["version"] => document(Some(discovery::version("unknown"))),
             [root @ ("api" | "apis")] if let Some((version, content_type)) = aggregated => {
-                let body = discovery::aggregated(*root == "api", version).to_string();
+                let body = discovery::aggregated(*root == "api", version, level).to_string();
                 let mut response = json_response(200, body);
                 response.headers_mut().insert(header::CONTENT_TYPE, header::HeaderValue::from_static(content_type));
                 Ok(response)
             }
-            ["api"] => document(Some(discovery::legacy_root(true, &self.address))),
-            ["apis"] => document(Some(discovery::legacy_root(false, &self.address))),
-            ["api", version] => document(discovery::resources("", version)),
-            ["apis", group] => document(discovery::group(group)),
-            ["apis", group, version] => document(discovery::resources(group, version)),
+            ["api"] => document(Some(discovery::legacy_root(true, &self.address, level))),
+            ["apis"] => document(Some(discovery::legacy_root(false, &self.address, level))),
+            ["api", version] => document(discovery::resources("", version, level)),
+            ["apis", group] => document(discovery::group(group, level)),
+            ["apis", group, version] => document(discovery::resources(group, version, level)),
             ["openapi", "v2"] => {
                 let mut response = Response::new(Body::from(openapi::EMPTY_V2_PROTOBUF));
                 let kind = "application/com.github.proto-openapi.spec.v2.v1.0+protobuf";
@@ -161,6 +166,14 @@ impl Rest {
         target: path::ResourceTarget,
         raw: RawRequest,
     ) -> Result<Response, Status> {
+        // The query and the body of a proxied request belong to the pod.
+        if let Some(rest) = target.proxied {
+            let verb = proxy::verb(raw.method()).ok_or_else(Status::method_not_allowed)?;
+            let mut request = Request::new(identity, verb, target.served);
+            (request.namespace, request.name, request.subresource) =
+                (target.namespace, target.name, target.subresource);
+            return proxy::proxy(&self.front, request, &rest, raw).await;
+        }
         let query = path::query(raw.uri().query().unwrap_or(""));
         let get = |name: &str| query.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str());
         let truthy = |name: &str| get(name).is_some_and(|value| value == "true" || value == "1" || value.is_empty());
@@ -195,6 +208,9 @@ impl Rest {
         let (as_table, as_metadata) = (asked.contains("as=Table"), asked.contains("as=PartialObjectMetadata"));
         if request.subresource == "exec" {
             return exec::exec(&self.front, request, raw).await;
+        }
+        if request.subresource == "portforward" {
+            return port_forward::port_forward(&self.front, request, &query, raw).await;
         }
         let writes = matches!(verb, Verb::Create | Verb::Update | Verb::Patch | Verb::Delete | Verb::DeleteCollection);
         // What is sent to a door that is not there, or is closed, is not read.

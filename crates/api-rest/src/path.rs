@@ -10,6 +10,8 @@ pub(crate) struct ResourceTarget {
     pub(crate) subresource: String,
     /// The deprecated `/watch/` form.
     pub(crate) watch_prefix: bool,
+    /// For the subresource `proxy`: the rest of the path, as it was sent.
+    pub(crate) proxied: Option<String>,
 }
 
 pub(crate) enum Target<'a> {
@@ -37,6 +39,7 @@ pub(crate) fn parse(path: &str) -> Target<'_> {
         ["namespaces", namespace, resource] => (*namespace, *resource, "", ""),
         ["namespaces", namespace, resource, name] => (*namespace, *resource, *name, ""),
         ["namespaces", namespace, resource, name, sub] => (*namespace, *resource, *name, *sub),
+        ["namespaces", namespace, resource, name, "proxy", ..] => (*namespace, *resource, *name, "proxy"),
         [resource] => ("", *resource, "", ""),
         [resource, name] => ("", *resource, *name, ""),
         [resource, name, sub] => ("", *resource, *name, *sub),
@@ -53,7 +56,14 @@ pub(crate) fn parse(path: &str) -> Target<'_> {
         name: decode(name),
         subresource: subresource.into(),
         watch_prefix,
+        proxied: (subresource == "proxy")
+            .then(|| after(path, parts.len() - rest.len() + if namespace.is_empty() { 3 } else { 5 })),
     })
+}
+
+/// What follows the first `n` non-empty segments of a path.
+fn after(path: &str, n: usize) -> String {
+    (0..n).fold(path, |rest, _| rest.trim_start_matches('/').trim_start_matches(|c| c != '/')).into()
 }
 
 /// What to answer where nothing is: names the resource that a client asked for, as this version may lack it.

@@ -1,42 +1,20 @@
 //! Bodies in Kubernetes' protobuf form, which Go clients send by default: decoded to the JSON they
 //! stand for.
 //!
-//! The wire numbers are facts of the API, kept in `protobuf_fields.txt`: a message a line, each field
-//! as NUMBER:JSON-NAME:TYPE. Types: s string, b bytes, i integer, t boolean, d double, Q Quantity,
-//! T Time, M MicroTime, I IntOrString, F raw JSON, or a message; `*` repeats, `%` is a map from
-//! strings, and the name `^` puts a message's fields into its parent.
+//! `objects::fields` has the wire numbers and the notation of types.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use objects::{Map, Value, ValueExt, json};
 use std::collections::BTreeMap;
-use std::sync::OnceLock;
 
 /// What such a body starts with.
 const MAGIC: &[u8] = b"k8s\0";
 /// Messages nest at most this deep in the API; more is an attack on the stack.
 const DEPTH_MAX: usize = 64;
 
-type Message = BTreeMap<u64, (&'static str, &'static str)>;
-
-fn messages() -> &'static BTreeMap<&'static str, Message> {
-    static MESSAGES: OnceLock<BTreeMap<&'static str, Message>> = OnceLock::new();
-    MESSAGES.get_or_init(|| {
-        let field = |text: &'static str| {
-            let mut parts = text.splitn(3, ':');
-            let number = parts.next()?.parse().ok()?;
-            Some((number, (parts.next()?, parts.next()?)))
-        };
-        let message = |line: &'static str| {
-            let (name, fields) = line.split_once(' ').unwrap_or((line, ""));
-            (name, fields.split(' ').filter_map(field).collect())
-        };
-        include_str!("protobuf_fields.txt").lines().filter(|line| !line.is_empty()).map(message).collect()
-    })
-}
-
 /// Numbers that Go always writes; zero means that the client left them out. Other zeros are meant.
-const ZERO_IS_UNSET: [&str; 11] = [
+const ZERO_IS_UNSET: [&str; 14] = [
     "initialDelaySeconds",
     "timeoutSeconds",
     "periodSeconds",
@@ -47,6 +25,9 @@ const ZERO_IS_UNSET: [&str; 11] = [
     "observedGeneration",
     "minReadySeconds",
     "count",
+    "nodePort",
+    "healthCheckNodePort",
+    "number",
     "collisionCount",
 ];
 
@@ -160,13 +141,13 @@ fn message(name: &str, bytes: &[u8], depth: usize) -> Result<Map<String, Value>,
     if depth > DEPTH_MAX {
         return Err("the message nests too deep".into());
     }
-    let fields =
-        messages().get(name).ok_or_else(|| format!("the type {name} is not known in protobuf form; send JSON"))?;
+    let fields = objects::fields::by_name(name)
+        .ok_or_else(|| format!("the type {name} is not known in protobuf form; send JSON"))?;
     let mut object = Map::new();
     let mut rest = bytes;
     while let Some((number, wire)) = next(&mut rest)? {
         // A field this version does not know is dropped, as the API's own decoder does.
-        let Some((field, ty)) = fields.get(&number) else { continue };
+        let Some(objects::fields::Field { name: field, ty, .. }) = fields.by_number(number) else { continue };
         if let Some(item) = ty.strip_prefix('*') {
             let list = object.entry(*field).or_insert_with(|| json!([]));
             let item = value(item, &wire, depth)?;

@@ -15,7 +15,7 @@ pub const SYSTEM_NAMESPACES: [&str; 4] = ["default", "kube-system", "kube-public
 /// In `kube-system`, what no cluster goes on without: the Secret with its authority, without which nobody is given a
 /// certificate any more, and the ConfigMap with what each node has of the pod network.
 pub const AUTHORITY: &str = "balsa-cluster";
-pub const NETWORK: &str = "balsa-network";
+pub const NETWORK: &str = objects::network::NAME;
 
 /// Whether an object must stay for as long as the cluster does.
 pub(crate) fn is_needed(key: &Key) -> bool {
@@ -35,8 +35,15 @@ pub(crate) fn admit(kind: &Kind, object: &mut Value, view: &View) -> Result<(), 
 
 /// What is asked of valid objects, new or changed, in view of the others.
 pub(crate) fn check(kind: &Kind, object: &Value, view: &View) -> Result<(), Status> {
+    let name = object.text("metadata.name");
+    if Key::new(kind.id, object.text("metadata.namespace"), name) == objects::network::key() {
+        let mut errors = objects::FieldErrors::default();
+        objects::network::validate(object, view, &mut errors);
+        if !errors.is_empty() {
+            return Err(Status::invalid(kind, name, errors));
+        }
+    }
     if kind.id == registry::PRIORITY_CLASS && object.at("globalDefault") == true {
-        let name = object.text("metadata.name");
         let others = view.list(kind.id, "", None).filter(|record| record.key.name != name);
         if let Some(other) = others.filter(|record| record.value().at("globalDefault") == true).last() {
             let why =

@@ -27,20 +27,24 @@ pub fn has_subresource(kind: &Kind, name: &str) -> bool {
 pub(crate) fn absent_subresource(kind: &Kind, name: &str) -> String {
     let what = match (kind.kind, name) {
         ("Pod", "attach") => "attaching to containers is",
-        ("Pod", "portforward") => "forwarding ports of pods is",
         ("Pod", "ephemeralcontainers") => "ephemeral containers are",
         ("Pod", "resize") => "resizing pods in place is",
-        ("Pod" | "Node" | "Service", "proxy") => "proxying through masters is",
+        ("Node", "proxy") => "proxying to nodes is",
         ("ServiceAccount", "token") => "tokens of service accounts are",
         _ => return "the server could not find the requested resource".into(),
     };
     format!("{what} not supported by this version")
 }
 
+/// What discovery lists while feature level `level` is in force.
+fn listed(level: u32) -> impl Iterator<Item = Served> {
+    registry::served().filter(move |served| served.kind.since <= level || served.kind.listed_early)
+}
+
 /// Groups in order of preference, each with its versions.
-fn groups() -> BTreeMap<&'static str, Vec<&'static str>> {
+fn groups(level: u32) -> BTreeMap<&'static str, Vec<&'static str>> {
     let mut groups: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-    for served in registry::served() {
+    for served in listed(level) {
         let versions = groups.entry(served.group).or_default();
         if !versions.contains(&served.version) {
             versions.push(served.version);
@@ -65,7 +69,7 @@ fn subresources(kind: &Kind) -> Vec<(&'static str, &'static str, &'static str, &
 }
 
 /// `/api` or `/apis`, in the old form.
-pub fn legacy_root(core: bool, server: &str) -> Value {
+pub fn legacy_root(core: bool, server: &str, level: u32) -> Value {
     if core {
         return json!({
             "kind": "APIVersions", "versions": ["v1"],
@@ -73,31 +77,31 @@ pub fn legacy_root(core: bool, server: &str) -> Value {
         });
     }
     let all: Vec<Value> =
-        groups().keys().filter(|group| !group.is_empty()).map(|group| group_document(group)).collect();
+        groups(level).keys().filter(|group| !group.is_empty()).map(|group| group_document(group, level)).collect();
     json!({"kind": "APIGroupList", "apiVersion": "v1", "groups": all})
 }
 
-fn group_document(group: &str) -> Value {
+fn group_document(group: &str, level: u32) -> Value {
     let version = |version: &&str| json!({"groupVersion": format!("{group}/{version}"), "version": version});
-    let versions: Vec<Value> = groups().get(group).into_iter().flatten().map(version).collect();
+    let versions: Vec<Value> = groups(level).get(group).into_iter().flatten().map(version).collect();
     json!({"name": group, "versions": versions, "preferredVersion": versions.first()})
 }
 
 /// `/apis/GROUP`; `None` when the group is not served.
-pub fn group(group: &str) -> Option<Value> {
-    let mut document = groups().contains_key(group).then(|| group_document(group))?;
+pub fn group(group: &str, level: u32) -> Option<Value> {
+    let mut document = groups(level).contains_key(group).then(|| group_document(group, level))?;
     document["kind"] = "APIGroup".into();
     document["apiVersion"] = "v1".into();
     Some(document)
 }
 
-fn of_group_version(group: &str, version: &str) -> Vec<Served> {
-    registry::served().filter(|served| served.group == group && served.version == version).collect()
+fn of_group_version(group: &str, version: &str, level: u32) -> Vec<Served> {
+    listed(level).filter(|served| served.group == group && served.version == version).collect()
 }
 
 /// `/api/v1` and `/apis/GROUP/VERSION`; `None` when it is not served.
-pub fn resources(group: &str, version: &str) -> Option<Value> {
-    let served = of_group_version(group, version);
+pub fn resources(group: &str, version: &str, level: u32) -> Option<Value> {
+    let served = of_group_version(group, version, level);
     if served.is_empty() {
         return None;
     }
@@ -139,21 +143,21 @@ fn verbs(kind: &Kind) -> Vec<&'static str> {
         return vec!["get", "list", "watch"];
     }
     let mut verbs = VERBS.to_vec();
-    if kind.id != registry::NAMESPACE {
+    if kind.strategy.deletes_collections {
         verbs.insert(2, "deletecollection");
     }
     verbs
 }
 
 /// `/api` or `/apis` in the aggregated form; `version` is `v2` or `v2beta1`, which differ in name only.
-pub fn aggregated(core: bool, version: &str) -> Value {
-    let items: Vec<Value> = groups()
+pub fn aggregated(core: bool, version: &str, level: u32) -> Value {
+    let items: Vec<Value> = groups(level)
         .into_iter()
         .filter(|(group, _)| group.is_empty() == core)
         .map(|(group, versions)| {
             let versions: Vec<Value> = versions
                 .iter()
-                .map(|version| json!({"version": version, "freshness": "Current", "resources": of_version(group, version)}))
+                .map(|version| json!({"version": version, "freshness": "Current", "resources": of_version(group, version, level)}))
                 .collect();
             json!({"metadata": {"name": group, "creationTimestamp": null}, "versions": versions})
         })
@@ -161,7 +165,7 @@ pub fn aggregated(core: bool, version: &str) -> Value {
     json!({"kind": "APIGroupDiscoveryList", "apiVersion": format!("apidiscovery.k8s.io/{version}"), "metadata": {}, "items": items})
 }
 
-fn of_version(group: &str, version: &str) -> Vec<Value> {
+fn of_version(group: &str, version: &str, level: u32) -> Vec<Value> {
     let resource = |served: Served| {
         let kind = served.kind;
         let kind_reference =
@@ -188,5 +192,5 @@ fn of_version(group: &str, version: &str) -> Vec<Value> {
         }
         entry
     };
-    of_group_version(group, version).into_iter().map(resource).collect()
+    of_group_version(group, version, level).into_iter().map(resource).collect()
 }

@@ -6,6 +6,7 @@
 
 mod accept;
 pub mod admission;
+mod connect;
 pub mod discovery;
 pub mod events;
 mod list;
@@ -14,6 +15,7 @@ mod read;
 mod replay;
 mod request;
 mod review;
+pub mod roles;
 mod step;
 pub mod table;
 pub mod watch;
@@ -26,7 +28,7 @@ pub use list::{ListReply, Listing, continues_at};
 pub use replay::replay;
 pub use request::{Body, Context, Options, Patch, Request, Verb};
 pub use step::{Pending, Reply, Step, WorkerCall, concluded, step};
-pub use write::{bind_object, change, creation, deletion, set_condition, success};
+pub use write::{bind_object, change, creation, deletion, set_condition, success, with_claims};
 
 /// The largest object stored, as in Kubernetes (etcd's request limit): 1.5 MiB.
 pub const OBJECT_BYTES_MAX: usize = 3 << 19;

@@ -1,7 +1,7 @@
 //! OpenAPI v3 documents: the schemas of `k8s-openapi` with the extensions kubectl looks for.
 
 use objects::registry::{self, Served};
-use objects::{Map, Value, json, patch, schema};
+use objects::{Map, Value, fields, json, schema};
 
 /// Every group-version's path under `/openapi/v3`.
 fn paths() -> Vec<(String, &'static str, &'static str)> {
@@ -23,7 +23,7 @@ pub fn index() -> Value {
     let entries: Map<String, Value> = paths()
         .into_iter()
         .map(|(path, _, _)| {
-            let url = format!("/openapi/v3/{path}?hash={}", env!("CARGO_PKG_VERSION"));
+            let url = format!("/openapi/v3/{path}?hash={}-{}", env!("CARGO_PKG_VERSION"), registry::kinds().len());
             (path, json!({"serverRelativeURL": url}))
         })
         .collect();
@@ -42,7 +42,7 @@ pub fn document(path: &str) -> Option<Value> {
                 json!([{"group": group, "version": version, "kind": served.kind.kind}]);
         }
     }
-    schemas.values_mut().for_each(mark_merge_facts);
+    schemas.iter_mut().for_each(|(name, definition)| mark_merge_facts(name, definition));
     schemas.values_mut().for_each(let_metadata_be_absent);
     let mut operations = Map::new();
     for served in &served {
@@ -84,16 +84,21 @@ pub fn document(path: &str) -> Option<Value> {
     }))
 }
 
-/// Adds the patch strategies, which the schemas lack.
-fn mark_merge_facts(definition: &mut Value) {
-    let Some(fields) = definition.get_mut("properties").and_then(Value::as_object_mut) else { return };
-    for (field, schema) in fields {
-        if schema.get("type").and_then(Value::as_str) == Some("array")
-            && let Some(key) = patch::published_merge_key(field)
-        {
-            let strategy = if patch::retains_keys(field) { "merge,retainKeys" } else { "merge" };
-            schema["x-kubernetes-patch-merge-key"] = key.into();
-            schema["x-kubernetes-patch-strategy"] = strategy.into();
+/// Adds the patch strategies and list types, which the schemas lack.
+fn mark_merge_facts(name: &str, definition: &mut Value) {
+    let Some(properties) = definition.get_mut("properties").and_then(Value::as_object_mut) else { return };
+    for (field, schema) in properties {
+        let Some(facts) = fields::by_schema(name).and_then(|ty| ty.field(field)) else { continue };
+        let extensions = [
+            ("x-kubernetes-patch-merge-key", json!(facts.merge_key())),
+            ("x-kubernetes-patch-strategy", json!(facts.patch_strategies().join(","))),
+            ("x-kubernetes-list-type", json!(facts.list_type())),
+            ("x-kubernetes-list-map-keys", json!(facts.list_keys())),
+        ];
+        for (extension, value) in extensions {
+            if !value.is_null() && value != "" && value != json!([]) {
+                schema[extension] = value;
+            }
         }
     }
 }

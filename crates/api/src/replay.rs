@@ -8,7 +8,7 @@ use crate::read::{in_served_form, scale_of};
 use crate::step::Reply;
 use crate::write::{deleted_status, success, success_at};
 use crate::{Request, Verb};
-use objects::{Key, registry};
+use objects::Key;
 use state::{Outcome, View};
 
 /// The answer to a request whose name is known; `None` for a new one, and for those without a name.
@@ -37,7 +37,7 @@ pub fn replay(request: &Request, view: &View) -> Option<Reply> {
             Reply::Value { value: scale_of(&record.value()), created, warnings: Vec::new() }
         }
         (Some(record), _) => object(record),
-        (None, Some(old)) if kind.id == registry::POD => object(old),
+        (None, Some(old)) if kind.strategy.returns_deleted => object(old),
         (None, Some(old)) => Reply::Value { value: deleted_status(request, old), created, warnings: Vec::new() },
         (None, None) => Reply::Value { value: success_at(written), created, warnings: Vec::new() },
     })

@@ -61,7 +61,7 @@ pub struct WorkerCall {
     pub pod: String,
     pub uid: String,
     pub container: String,
-    /// `log` or `exec`.
+    /// `log`, `exec`, `portforward` or `proxy`.
     pub what: String,
     pub params: Vec<(String, String)>,
 }
@@ -96,6 +96,10 @@ fn decide(request: &Request, view: &View, context: &mut Context) -> Result<Step,
     }
     match (request.verb, request.subresource.as_str()) {
         (Verb::Get, "log") | (Verb::Get | Verb::Create, "exec") => read::worker_call(request, view),
+        (Verb::Get | Verb::Create, "portforward") => crate::connect::port_forward(request, view),
+        (Verb::Get | Verb::Create | Verb::Update | Verb::Patch | Verb::Delete, "proxy") => {
+            crate::connect::proxy(request, view)
+        }
         (Verb::Get, "scale") => Ok(Step::Answer(read::scale(request, view)?)),
         (Verb::Get, "" | "status") => Ok(Step::Answer(read::get(request, view)?)),
         (Verb::List, "") => list::list(request, view),
@@ -106,7 +110,7 @@ fn decide(request: &Request, view: &View, context: &mut Context) -> Result<Step,
         (Verb::Update | Verb::Patch, "" | "status" | "scale" | "finalize") => write::update(request, view, context),
         (Verb::Delete, "") => write::delete(request, view, context),
         // The shell deletes each of these.
-        (Verb::DeleteCollection, "") if kind.id != objects::registry::NAMESPACE => list::list(request, view),
+        (Verb::DeleteCollection, "") if kind.strategy.deletes_collections => list::list(request, view),
         _ => Err(Status::method_not_allowed()),
     }
 }
@@ -119,7 +123,7 @@ fn authorize(request: &Request, view: &View) -> Result<(), Status> {
     };
     // A stream into a container is opened by a GET too, but running a command is no reading.
     let verbs: &[&str] = match (request.subresource.as_str(), request.verb) {
-        ("exec", Verb::Get) => &["get", "create"],
+        ("exec" | "portforward", Verb::Get) => &["get", "create"],
         _ => &[request.verb.name()],
     };
     for verb in verbs {
@@ -156,6 +160,8 @@ pub fn concluded(request: &Request, pending: Pending, outcome: Outcome) -> Resul
             Ok(Reply::Object { json, created: pending.created, warnings: pending.warnings })
         }
         Outcome::Refused(refusal) => Err(match refusal {
+            // Another object claimed the same address or port first: decide again.
+            Refusal::AlreadyExists(key) if key != pending.key => None,
             // A generated name was taken: draw another.
             Refusal::AlreadyExists(_) if request.name.is_empty() && write::generates_name(request) => None,
             Refusal::AlreadyExists(_) => Some(Status::already_exists(kind, name)),

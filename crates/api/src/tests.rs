@@ -3,6 +3,7 @@
 mod lists;
 mod refusals;
 mod rights;
+mod services;
 
 use crate::*;
 use authz::Identity;
@@ -22,6 +23,7 @@ const NOW: Timestamp = Timestamp(1_700_000_000_000);
 impl Cluster {
     fn new() -> Cluster {
         let mut state = State::new();
+        state.raise(state::FEATURE_LEVEL);
         let namespace = json!({"metadata": {"name": "default", "uid": "ns"}});
         let key = Key::new(registry::NAMESPACE, "", "default");
         let op = Op::Create { key, object: objects::record::encode(&namespace) };
@@ -114,10 +116,10 @@ fn a_retry_whose_object_was_replaced_is_not_shown_the_other_s() {
     };
     cluster.object(&write(Verb::Create, "1", None));
     let first = cluster.object(&write(Verb::Update, "2", Some(7)));
-    cluster.state = state::snapshot::decode(&state::snapshot::encode(&cluster.state), 1).unwrap();
+    cluster.state = state::snapshot::decode(&state::snapshot::encode(&cluster.state), state::FEATURE_LEVEL).unwrap();
     assert_eq!(cluster.object(&write(Verb::Update, "2", Some(7))), first);
     cluster.object(&write(Verb::Update, "3", Some(8)));
-    cluster.state = state::snapshot::decode(&state::snapshot::encode(&cluster.state), 1).unwrap();
+    cluster.state = state::snapshot::decode(&state::snapshot::encode(&cluster.state), state::FEATURE_LEVEL).unwrap();
     let told = cluster.object(&write(Verb::Update, "2", Some(7)));
     assert_eq!((told.text("kind"), told.text("status")), ("Status", "Success"));
     assert_eq!(told.at("metadata.resourceVersion"), first.at("metadata.resourceVersion"));
@@ -318,12 +320,12 @@ fn a_bound_pod_is_deleted_gracefully_and_goes_with_grace_zero() {
 
 #[test]
 fn a_kind_that_older_masters_do_not_know_waits_for_their_upgrade() {
-    let newer = registry::Kind { since: 2, ..*registry::must(registry::CONFIG_MAP) };
+    let newer = registry::Kind { since: state::FEATURE_LEVEL + 1, ..*registry::must(registry::CONFIG_MAP) };
     let mut request = request(Verb::Create, "configmaps", "", json!({"metadata": {"name": "a"}}));
     request.served.kind = Box::leak(Box::new(newer));
     let refused = Cluster::new().run(&request).unwrap_err();
     assert_eq!(refused.code, 503);
-    assert!(refused.message.contains("feature level 2, and 1 is in force"), "{}", refused.message);
+    assert!(refused.message.contains("feature level 3, and 2 is in force"), "{}", refused.message);
 }
 
 #[test]

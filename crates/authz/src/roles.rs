@@ -135,7 +135,10 @@ const READS: [&str; 3] = ["get", "list", "watch"];
 /// stand for those too.
 fn is_readable(attributes: &Attributes) -> bool {
     let (resource, subresource) = attributes.resource.split_once('/').unwrap_or((&attributes.resource, ""));
-    resource != "secrets" && subresource != "exec" && !attributes.resource.contains('*') && attributes.group != "*"
+    resource != "secrets"
+        && ["", "status", "scale", "log"].contains(&subresource)
+        && !attributes.resource.contains('*')
+        && attributes.group != "*"
 }
 
 /// What certificate roles allow, put as RBAC rules for those who ask.
@@ -150,7 +153,9 @@ pub(crate) fn rules(identity: &Identity) -> Vec<Value> {
         rules.push(json!({"verbs": ["*"], "apiGroups": ["*"], "resources": ["*"]}));
         rules.push(json!({"verbs": ["*"], "nonResourceURLs": ["*"]}));
     } else if has(identity, Role::Reader) {
-        for kind in registry::kinds().iter().filter(|kind| kind.plural != "secrets" && !kind.create_only) {
+        for kind in
+            registry::kinds().iter().filter(|kind| kind.plural != "secrets" && !kind.create_only && !kind.internal)
+        {
             rules.push(json!({"verbs": READS, "apiGroups": [kind.group], "resources": [kind.plural]}));
         }
         rules.push(json!({"verbs": ["get"], "apiGroups": [""], "resources": ["pods/log"]}));

@@ -88,10 +88,9 @@ pub(crate) async fn store_bootstrap(front: &Front, bootstrap: &Bootstrap, ca: &s
             },
         }),
     );
-    let network = create(
-        registry::CONFIG_MAP,
-        json!({"metadata": {"name": addresses::NAME}, "data": {addresses::CLUSTER_CIDRS: bootstrap.pod_cidrs}}),
-    );
+    let mut data = json!(bootstrap.network);
+    data[addresses::CLUSTER_CIDRS] = bootstrap.pod_cidrs.as_str().into();
+    let network = control_plane::network_request(data);
     for request in [namespace, secret, network] {
         match front.call_as_system(request).await {
             Ok(_) => {}

@@ -2,6 +2,7 @@
 
 use agent::ImageThresholds;
 use anyhow::{Context, Result, bail};
+use objects::network;
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize};
 use std::collections::BTreeMap;
@@ -36,6 +37,16 @@ pub(crate) struct MasterConfig {
     /// node is given a piece.
     #[serde(default = "default_pod_network")]
     pub(crate) pod_network: String,
+    /// The ranges of cluster IPs, one for each IP family, separated by commas. Read by `init`. The default is
+    /// 10.96.0.0/16, and fd00:10:96::/112 for IPv6.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub(crate) service_network: String,
+    /// FIRST-LAST. Read by `init`. The default is 30000-32767.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub(crate) node_port_range: String,
+    /// The addresses of LoadBalancer Services: addresses, CIDRs or FIRST-LAST, separated by commas. Read by `init`.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub(crate) load_balancer_pool: String,
     /// Backups by itself, written by whichever master leads.
     #[serde(default)]
     pub(crate) backup: Option<Backup>,
@@ -146,6 +157,14 @@ pub(crate) struct WorkerConfig {
     pub(crate) name: String,
     pub(crate) data_dir: PathBuf,
     pub(crate) address: String,
+    /// This machine's address in the other IP family, for a dual-stack cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) secondary_address: Option<IpAddr>,
+    /// The file that names the upstream DNS servers and search domains. The default is /etc/resolv.conf.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) resolv_conf: Option<PathBuf>,
+    #[serde(default)]
+    pub(crate) ingress: netd::IngressPorts,
     /// host:port of the masters' APIs; one that answers is enough.
     pub(crate) masters: Vec<String>,
     /// Not needed once the worker has its certificate.
@@ -323,6 +342,9 @@ impl MasterConfig {
         if !dispatch::addresses::are_networks(&config.pod_network) {
             bail!("podNetwork: {:?} is not a list of networks such as 10.244.0.0/16", config.pod_network);
         }
+        if let (_, Some(problem)) = config.network() {
+            bail!("{problem}");
+        }
         if let Some(vip) = &config.vip {
             vip.check(&config.address)?;
         }
@@ -330,6 +352,40 @@ impl MasterConfig {
             backup.check()?;
         }
         Ok(config)
+    }
+
+    /// (field, key in the ConfigMap, value) of the network settings other than `podNetwork`.
+    fn network_fields(&self) -> [(&str, &str, &String); 3] {
+        [
+            ("serviceNetwork", network::SERVICE_CIDRS, &self.service_network),
+            ("nodePortRange", network::NODE_PORT_RANGE, &self.node_port_range),
+            ("loadBalancerPool", network::LOAD_BALANCER_POOL, &self.load_balancer_pool),
+        ]
+    }
+
+    pub(crate) fn network_entries(&self) -> BTreeMap<String, String> {
+        let given = self.network_fields().into_iter().filter(|(.., value)| !value.is_empty());
+        given.map(|(_, key, value)| (key.to_string(), value.clone())).collect()
+    }
+
+    /// The settings that `init` would store, and the first problem with them.
+    fn network(&self) -> (network::Settings, Option<String>) {
+        let (mut data, mut errors) = (objects::json!(self.network_entries()), objects::FieldErrors::default());
+        data[network::POD_CIDRS] = self.pod_network.as_str().into();
+        let settings = network::Settings::parse(&data, &mut errors);
+        let problem = errors.0.first().map(|error| {
+            let field = self.network_fields().into_iter().find(|(_, key, _)| error.path == format!("data[{key}]"));
+            format!("{}: {}", field.map_or("podNetwork", |(field, ..)| field), error.message)
+        });
+        (settings, problem)
+    }
+
+    /// The names for its certificate, with the cluster IP of `default/kubernetes` as the cluster has it.
+    pub(crate) fn alt_names_in(&self, view: &state::View) -> Vec<String> {
+        let stored = view.get(&network::key()).and_then(|_| network::Settings::of(view).api_address());
+        let mut names = self.alt_names();
+        names.extend(stored.map(|address| address.to_string()).filter(|address| !names.contains(address)));
+        names
     }
 
     /// This master, as the membership is to know it.
@@ -365,6 +421,8 @@ impl MasterConfig {
         let mut names = self.alt_names.clone();
         names.push(self.address.clone());
         names.extend(self.vip.iter().map(|vip| vip.address.to_string()));
+        names.push(format!("kubernetes.default.svc.{}", network::CLUSTER_DOMAIN));
+        names.extend(self.network().0.api_address().map(|address| address.to_string()));
         pki::master_alt_names(&self.name, &names)
     }
 }
@@ -374,6 +432,17 @@ impl WorkerConfig {
         let mut config: WorkerConfig = load(path)?;
         check_name(&config.name)?;
         config.address = bare_address("address", &config.address)?;
+        if let (Some(second), Ok(first)) = (config.secondary_address, config.address.parse::<IpAddr>())
+            && first.is_ipv4() == second.is_ipv4()
+        {
+            bail!("secondaryAddress: {second} must be of the other IP family than address ({first})");
+        }
+        if let Some(path) = config.resolv_conf.as_ref().filter(|path| !path.is_file()) {
+            bail!("resolvConf: {} is not a file; remove the field to use /etc/resolv.conf", path.display());
+        }
+        if config.ingress.http_port == config.ingress.https_port && config.ingress.http_port != 0 {
+            bail!("ingress: httpPort and httpsPort must differ; 0 disables a port");
+        }
         if config.masters.is_empty() {
             bail!("masters: name at least one master as host:port");
         }

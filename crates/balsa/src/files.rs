@@ -118,6 +118,9 @@ pub(crate) struct Bootstrap {
     pub(crate) worker_token: String,
     /// The networks of all pods.
     pub(crate) pod_cidrs: String,
+    /// The other entries of the network settings.
+    #[serde(default)]
+    pub(crate) network: std::collections::BTreeMap<String, String>,
 }
 
 #[derive(Clone, Debug)]

@@ -36,6 +36,7 @@ pub(crate) fn init(config: &Path) -> Result<()> {
         master_token: token(Role::Master),
         worker_token: token(Role::Worker),
         pod_cidrs: config.pod_network.clone(),
+        network: config.network_entries(),
     };
     dir.write(crate::files::BOOTSTRAP, &serde_json::to_string(&bootstrap)?)?;
     first_credentials(&dir, &config, &authority)?;

@@ -16,6 +16,7 @@ mod kubeconfig;
 mod master;
 mod members;
 mod pause;
+mod peer_masters;
 mod recover;
 mod rejoin;
 mod renewal;

@@ -5,27 +5,22 @@ use crate::cluster_service::{self, ClusterService};
 use crate::config::{Join, MasterConfig};
 use crate::files::{BOOTSTRAP, Bootstrap, DataDir, Identity, JOIN_ANEW, JOINING};
 use crate::join;
+use crate::peer_masters::PeerMasters;
 use crate::{recover, renewal, scrub, vip};
 use anyhow::{Context, Result, bail};
-use api::WorkerCall;
-use async_trait::async_trait;
 use authz::Role;
 use axum::Router;
 use axum::extract::Request;
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
-use controllers::Facts;
-use dispatch::{DispatchService, Hub, Liveness, Peers, RelayService};
+use control_plane::ControlPlane;
+use dispatch::{DispatchService, Hub, RelayService};
 use front::Front;
 use front::listen::{self, Caller, Ends, Intake};
-use front::workers::WorkerStream;
-use manager::FactSource;
 use nix::sys::socket::{setsockopt, sockopt};
-use objects::{Status, registry};
 use protos::cluster::certificate_authority_server::CertificateAuthorityServer;
 use protos::cluster::cluster_client::ClusterClient;
 use protos::cluster::cluster_server::ClusterServer;
-use protos::dispatch as pb;
 use raft_disk::RocksDisk;
 use raft_node::{Changes, Disk, Failure, Member, Node, Options, REMEDY, RaftService, TonicTransport};
 use rustix::process::{Resource, Rlimit};
@@ -37,8 +32,6 @@ use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-/// Followers tell the leader of their workers this often.
-const BEATS_EVERY: Duration = Duration::from_millis(500);
 /// What still runs when a master stops is given this long to end.
 const ENDING_MAX: Duration = Duration::from_secs(1);
 /// The deadline of `AddMember`, as `proto/cluster.proto` states it: then a joining master asks again.
@@ -63,10 +56,10 @@ fn raft_threads() -> usize {
 
 /// As many open files as the system lets this process have: shells and service managers begin with 1,024, which so many
 /// watchers use up, and the storage finds none left.
-fn allow_open_files() {
+pub(crate) fn allow_open_files() {
     let limit = rustix::process::getrlimit(Resource::Nofile);
     if let Err(error) = rustix::process::setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }) {
-        tracing::warn!(%error, now = ?limit.current, "this master may open no more files than it was started with");
+        tracing::warn!(%error, now = ?limit.current, "this process may open no more files than it was started with");
     }
 }
 
@@ -260,7 +253,6 @@ struct Consensus {
     node: Node,
     /// The epoch of a peer that has left this group behind: this master must not serve any more.
     superseded: watch::Receiver<Option<u64>>,
-    liveness: Arc<Liveness>,
     hub: Arc<Hub>,
     stop: watch::Sender<bool>,
 }
@@ -299,8 +291,7 @@ impl Consensus {
             clock: Arc::new(crate::now),
         };
         let node = runtime.spawn(Node::start(options)).await??;
-        let liveness = Arc::new(Liveness::default());
-        let hub = Hub::new(liveness.clone());
+        let hub = Hub::new(Arc::default());
         // In time for the first connection: it may have been off for longer than a certificate lasts.
         if let Err(error) = renewal::of_master(dir, config, &node.store().view()) {
             tracing::error!("this master's certificate cannot be issued anew: {error:#}");
@@ -309,7 +300,7 @@ impl Consensus {
         shown.send_replace(client_tls(dir)?);
         tokio::spawn(keep_fresh(dir.clone(), client_tls, shown));
         let routes = tonic::service::Routes::new(RaftService::server(node.clone()))
-            .add_service(RelayService::server(hub.clone()))
+            .add_service(RelayService::server(hub.clone(), node.store()))
             .into_axum_router()
             .layer(axum::middleware::from_fn(guard));
         let listener = bind(config, config.peer_port).await?.into_std()?;
@@ -320,7 +311,7 @@ impl Consensus {
                 Err(error) => tracing::error!(%error, "the peer listener cannot be used"),
             }
         });
-        Ok(Consensus { node, superseded, liveness, hub, stop })
+        Ok(Consensus { node, superseded, hub, stop })
     }
 }
 
@@ -356,7 +347,7 @@ impl Api {
             changes: Changes::new(node.clone()),
             join_server: config.join.as_ref().map(|join| join.server.clone()),
         });
-        hub.set_peers(Arc::new(PeerMasters { node: node.clone(), dir: dir.clone() }));
+        hub.set_peers(Arc::new(PeerMasters::new(node.clone(), dir.clone())));
         let (stop, stopped) = watch::channel(false);
         let health = api_grpc::health::server(&store, stopped.clone()).await;
         let reflection = tonic_reflection::server::Builder::configure()
@@ -463,18 +454,18 @@ fn begin_work(
     api: &Api,
     seat: vip::Seat,
 ) -> Result<()> {
-    let (Consensus { node, liveness, .. }, front) = (consensus, &api.front);
+    let (Consensus { node, hub, .. }, front) = (consensus, &api.front);
     let store = node.store();
-    let facts = LeaderFacts { liveness: liveness.clone(), front: front.clone(), ca: start.ca.clone() };
     if let Some(backup) = config.backup.clone() {
         let (data, identity) = (config.data_dir.clone(), start.identity.clone());
         tokio::spawn(backup::schedule::keep(backup, data, front.clone(), node.clone(), identity));
     }
     tokio::spawn(renewal::keep_master(dir.clone(), config.clone(), store.clone()));
     tokio::spawn(raft_node::end_changes(node.clone(), store.clone()));
-    tokio::spawn(manager::run(front.clone(), Arc::new(facts)));
-    tokio::spawn(send_beats(node.clone(), liveness.clone()));
-    tokio::spawn(take_beats(node.clone(), liveness.clone()));
+    let api_address = std::net::ToSocketAddrs::to_socket_addrs(&config.api_addr()).ok().and_then(|mut all| all.next());
+    let plane =
+        ControlPlane { node: node.clone(), front: front.clone(), hub: hub.clone(), ca: start.ca.clone(), api_address };
+    plane.tasks().into_iter().for_each(|task| drop(tokio::spawn(task)));
     let Some(vip) = config.vip.clone() else { return Ok(()) };
     let (members, own) = (node.clone(), start.identity.name.clone());
     let rank = move || {
@@ -701,64 +692,5 @@ async fn add_self(dir: &DataDir, join: &Join, ca: &str, identity: &Identity, own
                 tokio::time::sleep(Duration::from_millis(300)).await;
             }
         }
-    }
-}
-
-/// The leader's facts: heartbeats of this master's sessions and of its peers'.
-struct LeaderFacts {
-    liveness: Arc<Liveness>,
-    front: Front,
-    ca: String,
-}
-
-impl FactSource for LeaderFacts {
-    fn facts(&self) -> Facts {
-        let view = self.front.store.view();
-        let nodes = view.list(registry::NODE, "", None).map(|record| record.key.name.to_string());
-        Facts { silent_ms: self.liveness.silent_ms(nodes), ca: self.ca.clone() }
-    }
-
-    fn took_office(&self) {
-        self.liveness.start_window();
-    }
-}
-
-async fn send_beats(node: Node, liveness: Arc<Liveness>) {
-    let mut ticks = tokio::time::interval(BEATS_EVERY);
-    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    loop {
-        ticks.tick().await;
-        if let Err(error) = node.send_beats(liveness.own_silent_ms()).await {
-            tracing::debug!(%error, "the leader did not take the heartbeats; the next batch supersedes them");
-        }
-    }
-}
-
-async fn take_beats(node: Node, liveness: Arc<Liveness>) {
-    loop {
-        liveness.reported(node.beats().await);
-    }
-}
-
-/// Relays streams to the master that holds a worker's session: the first that says it does.
-struct PeerMasters {
-    node: Node,
-    dir: DataDir,
-}
-
-#[async_trait]
-impl Peers for PeerMasters {
-    async fn relay(&self, call: &WorkerCall, open: pb::OpenStream) -> Option<Result<WorkerStream, Status>> {
-        let (credential, ca) = (self.dir.credential("master").ok()?, self.dir.ca().ok()?);
-        for member in self.node.status().members {
-            if member.id == self.node.id() {
-                continue;
-            }
-            let Ok(channel) = join::channel(&member.member.peer_addr, Some(&credential), &ca).await else { continue };
-            if let Some(stream) = dispatch::ask(channel, &call.node, open.clone()).await {
-                return Some(stream);
-            }
-        }
-        None
     }
 }

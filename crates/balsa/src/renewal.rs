@@ -72,7 +72,7 @@ pub(crate) struct Papers {
 /// that are valid.
 pub(crate) fn papers(dir: &DataDir, config: &MasterConfig, view: &View) -> Result<Papers> {
     dir.complete(Role::Master.name())?;
-    let (names, now) = (config.alt_names(), SystemTime::now());
+    let (names, now) = (config.alt_names_in(view), SystemTime::now());
     let (own, why) = match Own::read(dir, Role::Master) {
         Ok(own) => {
             let why = own.stale(&names, now);
@@ -101,7 +101,7 @@ fn issued(dir: &DataDir, config: &MasterConfig, view: &View, now: SystemTime) ->
         Ok(own) if pki::cluster_of(&own).is_ok() => own,
         Ok(_) | Err(_) => authority.credential.certificate.clone(),
     };
-    let own = Own { credential: authority.issue(Role::Master, &config.name, &config.alt_names())?, ca };
+    let own = Own { credential: authority.issue(Role::Master, &config.name, &config.alt_names_in(view))?, ca };
     match own.is_valid(now) {
         true => Ok(own),
         false => {

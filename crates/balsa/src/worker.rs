@@ -14,6 +14,8 @@ use std::sync::Arc;
 
 pub(crate) fn run(path: &Path) -> Result<()> {
     let config = WorkerConfig::load(path)?;
+    // The ingress proxy has two sockets for each client.
+    crate::master::allow_open_files();
     let dir = DataDir::create(&config.data_dir)?;
     let _held = dir.hold_as_worker()?;
     crate::multi_thread("worker", 2)?.block_on(serve(config, dir))
@@ -108,7 +110,13 @@ async fn containers(config: &WorkerConfig, dir: &DataDir) -> Result<Containers> 
         bail!("runtime: containerd needs root; run the worker as root or set runtime: process");
     }
     let state = dir.run_dir()?;
-    let network = NetworkOptions { cni_conf: state.join("cni"), ipam: dir.path("ipam") };
+    let network = NetworkOptions {
+        cni_conf: state.join("cni"),
+        ipam: dir.path("ipam"),
+        resolv_conf: config.resolv_conf.clone().unwrap_or_else(|| "/etc/resolv.conf".into()),
+        ingress: config.ingress,
+        bridge_is_filtered: netd::filter_bridges().await,
+    };
     let daemon = match &config.runtime_socket {
         Some(_) => None,
         None => {
@@ -145,6 +153,7 @@ async fn serve(config: WorkerConfig, dir: DataDir) -> Result<()> {
     let node = NodeOptions {
         name: config.name.clone(),
         address: config.address.clone(),
+        secondary_address: config.secondary_address,
         labels: config.labels.clone(),
         taints: config.taints.iter().map(|t| (t.key.clone(), t.value.clone(), t.effect.clone())).collect(),
         reserved_cpu_milli: quantity(&config.reserved.cpu).milli(),

@@ -3,12 +3,25 @@
 //! Rules: kubernetes.io/docs/reference/access-authn-authz/service-accounts-admin (ServiceAccount
 //! controller) and …/concepts/configuration/configmap.
 
-use crate::{Context, Plan};
+use crate::{Context, Definition, Plan};
 use objects::{Key, ValueExt, json, registry};
+
+pub(crate) const CONTROLLER: Definition = Definition {
+    name: "namespace-defaults",
+    primary: Some(registry::NAMESPACE),
+    watches: &[(registry::SERVICE_ACCOUNT, namespace_of), (registry::CONFIG_MAP, namespace_of)],
+    reconcile,
+    ..Definition::BASE
+};
 
 const ACCOUNT: &str = "default";
 const ROOT_CA: &str = "kube-root-ca.crt";
 pub(crate) const NAMES: [&str; 2] = [ACCOUNT, ROOT_CA];
+
+fn namespace_of(event: &state::Event, _: &state::View) -> Vec<Key> {
+    let is_default = NAMES.contains(&event.key.name.as_str());
+    Vec::from_iter(is_default.then(|| Key::new(registry::NAMESPACE, "", &event.key.namespace)))
+}
 
 pub(crate) fn reconcile(key: &Key, context: &mut Context) -> Plan {
     let mut plan = Plan::default();

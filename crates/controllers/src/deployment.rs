@@ -8,11 +8,21 @@
 use crate::claim::{claim, owner_reference};
 use crate::replicaset::pods_of;
 use crate::rollout;
-use crate::{Context, Plan};
+use crate::{Context, Definition, Plan};
 use objects::selector::Selector;
 use objects::{Key, Record, Value, ValueExt, json, registry};
 use sha2::{Digest, Sha256};
 use std::sync::Arc;
+
+pub(crate) const CONTROLLER: Definition = Definition {
+    name: "deployment",
+    primary: Some(registry::DEPLOYMENT),
+    owns: &[registry::REPLICA_SET],
+    adopts: &[registry::REPLICA_SET],
+    watches: &[(registry::POD, owner_of_ended_pod)],
+    reconcile,
+    ..Definition::BASE
+};
 
 const COMPONENT: &str = "deployment-controller";
 const HASH_LABEL: &str = "pod-template-hash";
@@ -122,6 +132,14 @@ fn set_of(sets: &[Set], template: &Value) -> Option<usize> {
         sets.iter().position(|set| form(&bare_template(set.value.at("spec.template"))) == wanted)
     };
     find(Value::clone).or_else(|| find(objects::meaning::meaning))
+}
+
+/// A Deployment that recreates waits for the last pod of its old ReplicaSets.
+fn owner_of_ended_pod(event: &state::Event, view: &state::View) -> Vec<Key> {
+    let controller =
+        event.old.as_ref().filter(|_| crate::pods::has_ended(event)).and_then(|old| old.header.controller());
+    let set = controller.and_then(|set| view.get(&Key::new(registry::REPLICA_SET, &event.key.namespace, &set.name)));
+    set.into_iter().flat_map(|set| crate::wakes::owners(set)).filter(|key| key.kind == registry::DEPLOYMENT).collect()
 }
 
 pub(crate) fn reconcile(key: &Key, context: &mut Context) -> Plan {

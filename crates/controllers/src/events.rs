@@ -2,9 +2,12 @@
 //!
 //! Rules: kubernetes.io/docs/reference/kubernetes-api/cluster-resources/event-v1.
 
-use crate::{Action, Context, Plan};
+use crate::{Action, Context, Definition, Plan};
 use objects::{Key, Record, Timestamp, Value, ValueExt, json, registry};
 use state::View;
+
+pub(crate) const CONTROLLER: Definition =
+    Definition { name: "events", primary: Some(registry::NAMESPACE), reconcile, ..Definition::BASE };
 
 /// As in Kubernetes: an hour after it was last seen, an event goes.
 const AGE_MAX_MS: i64 = 3_600_000;

@@ -4,15 +4,46 @@
 //! Rules: kubernetes.io/docs/concepts/architecture/garbage-collection,
 //! …/overview/working-with-objects/owners-dependents.
 
-use crate::{Action, Context, Plan};
+use crate::{Action, Context, Definition, Plan};
 use objects::{Key, OwnerRef, Record, ValueExt, registry};
 use state::View;
 use std::sync::Arc;
+
+pub(crate) const CONTROLLER: Definition = Definition {
+    name: "garbage-collector",
+    watches: &[(crate::ANY_KIND, related)],
+    other_keys: candidates,
+    reconcile,
+    ..Definition::BASE
+};
 
 const FOREGROUND: &str = "foregroundDeletion";
 const ORPHAN: &str = "orphan";
 /// A pod bound by hand to a node that has not come yet waits for it this long.
 const NODE_PATIENCE_MS: i64 = 40_000;
+
+/// The object, its owners (one deleted in the foreground may be waiting for it), and what may have to go with it.
+fn related(event: &state::Event, view: &View) -> Vec<Key> {
+    let mut keys: Vec<Key> = crate::wakes::versions(event).flat_map(crate::wakes::owners).collect();
+    let leaving = event.new.as_ref().is_none_or(|new| new.header.deletion.is_some());
+    if let Some(record) = event.old.as_ref().or(event.new.as_ref()).filter(|_| leaving) {
+        keys.extend(view.owned_by(&record.header.uid).map(|dependent| dependent.key.clone()));
+    }
+    let is_bound_pod = |new: &Record| new.key.kind == registry::POD && new.header.node_name.is_some();
+    if event.new.as_ref().is_some_and(|new| leaving || !new.header.owners.is_empty() || is_bound_pod(new)) {
+        keys.push(event.key.clone());
+    }
+    if event.key.kind == registry::NODE && event.new.is_none() {
+        keys.extend(view.pods_of_node(&event.key.name).map(|pod| pod.key.clone()));
+    }
+    keys
+}
+
+fn candidates(view: &View) -> Vec<Key> {
+    let is_candidate =
+        |one: &Record| !one.header.owners.is_empty() || one.header.deletion.is_some() || one.key.kind == registry::POD;
+    view.state().records_after(None).filter(|record| is_candidate(record)).map(|record| record.key.clone()).collect()
+}
 
 pub(crate) fn reconcile(key: &Key, context: &mut Context) -> Plan {
     let mut plan = Plan::default();

@@ -4,27 +4,37 @@
 //! do. A plan's actions carry the records they were decided on, so a stale one is refused by its
 //! preconditions rather than half-applied.
 
+mod capabilities;
 mod claim;
 mod defaults;
 mod deployment;
+mod endpoints;
 mod events;
+mod exposure;
 mod garbage;
+mod ingress;
+mod load_balancer;
 mod namespace;
 mod node;
 mod pods;
 mod replicaset;
 mod rollout;
+mod slices;
+mod system_services;
+mod transaction;
 mod wakes;
 
 #[cfg(test)]
 mod tests;
 
 pub use events::event;
+pub use transaction::transaction;
 pub use wakes::{all_keys, wakes};
 
-use objects::{Key, KindId, Record, Timestamp, Value, registry};
-use state::View;
+use objects::{Key, KindId, Record, Timestamp, Value};
+use state::{Event, View};
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use stdx::Rng;
 
@@ -36,6 +46,8 @@ pub struct Facts {
     pub silent_ms: BTreeMap<String, i64>,
     /// The cluster's CA certificate, PEM.
     pub ca: String,
+    /// The API addresses of the live masters; `None` while a new leader has not heard from all of them.
+    pub masters: Option<Vec<SocketAddr>>,
 }
 
 #[derive(Clone, Debug)]
@@ -54,6 +66,11 @@ pub enum Action {
         grace: Option<i64>,
         propagation: &'static str,
     },
+    /// Actions that are applied in one transaction, and only if the objects in `reads` have not changed.
+    Together {
+        actions: Vec<Action>,
+        reads: Vec<Arc<Record>>,
+    },
 }
 
 impl Action {
@@ -61,6 +78,7 @@ impl Action {
         match self {
             Action::Create { kind, .. } => *kind,
             Action::Update { record, .. } | Action::Delete { record, .. } => record.key.kind,
+            Action::Together { actions, .. } => actions.first().map_or(ANY_KIND, Action::kind),
         }
     }
 }
@@ -79,6 +97,15 @@ impl Plan {
 
     fn update(&mut self, record: &Arc<Record>, object: Value) {
         self.actions.push(Action::Update { record: record.clone(), object });
+    }
+
+    /// Creates the object, or updates `stored` if the object differs from it.
+    fn put(&mut self, kind: KindId, stored: Option<&Arc<Record>>, object: Value) {
+        match stored {
+            None => self.create(kind, object),
+            Some(record) if record.value() != object => self.update(record, object),
+            Some(_) => {}
+        }
     }
 
     fn delete(&mut self, record: &Arc<Record>, grace: Option<i64>) {
@@ -104,37 +131,84 @@ pub struct Context<'a> {
     pub rng: &'a mut Rng,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Controller {
-    /// Notices dead nodes, taints them, evicts their pods.
-    NodeLifecycle,
-    ReplicaSet,
-    Deployment,
-    /// Collects dependents of owners that are gone, and pods of nodes that are gone.
-    Garbage,
-    Namespace,
-    /// Default ServiceAccount and root-CA ConfigMap of each namespace.
-    Defaults,
-    /// Removes the old events of each namespace.
-    Events,
-    /// Removes finished pods when there are too many; one key for all of them.
-    FinishedPods,
+/// Every controller. A new one is a file with its `Definition`, and an entry here.
+const CONTROLLERS: &[Definition] = &[
+    node::CONTROLLER,
+    replicaset::CONTROLLER,
+    deployment::CONTROLLER,
+    garbage::CONTROLLER,
+    namespace::CONTROLLER,
+    defaults::CONTROLLER,
+    events::CONTROLLER,
+    pods::CONTROLLER,
+    endpoints::CONTROLLER,
+    system_services::CONTROLLER,
+    load_balancer::CONTROLLER,
+    ingress::CONTROLLER,
+    capabilities::CONTROLLER,
+];
+
+/// In `Definition::watches`: objects of every kind.
+const ANY_KIND: KindId = KindId(0);
+
+/// Maps an event to the keys to reconcile.
+type Related = fn(&Event, &View) -> Vec<Key>;
+
+struct Definition {
+    name: &'static str,
+    /// Every object of this kind is a key, and is reconciled when it changes.
+    primary: Option<KindId>,
+    /// A change to an object of these kinds wakes its owner.
+    owns: &'static [KindId],
+    /// An object of these kinds without a controller wakes every primary object of its namespace.
+    adopts: &'static [KindId],
+    watches: &'static [(KindId, Related)],
+    /// The keys, other than the primary objects, that a new leader reconciles.
+    other_keys: fn(&View) -> Vec<Key>,
+    /// The feature level from which it runs.
+    since: u32,
+    reconcile: fn(&Key, &mut Context) -> Plan,
 }
 
-pub fn reconcile(controller: Controller, key: &Key, context: &mut Context) -> Plan {
-    match controller {
-        Controller::NodeLifecycle => node::reconcile(key, context),
-        Controller::ReplicaSet => replicaset::reconcile(key, context),
-        Controller::Deployment => deployment::reconcile(key, context),
-        Controller::Garbage => garbage::reconcile(key, context),
-        Controller::Namespace => namespace::reconcile(key, context),
-        Controller::Defaults => defaults::reconcile(key, context),
-        Controller::Events => events::reconcile(key, context),
-        Controller::FinishedPods => pods::reconcile(context),
+impl Definition {
+    const BASE: Definition = Definition {
+        name: "",
+        primary: None,
+        owns: &[],
+        adopts: &[],
+        watches: &[],
+        other_keys: |_| Vec::new(),
+        since: 1,
+        reconcile: |_, _| Plan::default(),
+    };
+}
+
+/// A controller, by its place in the list.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Controller(usize);
+
+impl Controller {
+    pub fn named(name: &str) -> Option<Controller> {
+        CONTROLLERS.iter().position(|definition| definition.name == name).map(Controller)
+    }
+
+    /// The controllers that run at the feature level in force.
+    fn active(view: &View) -> impl Iterator<Item = Controller> + use<> {
+        let level = view.state().feature_level();
+        (0..CONTROLLERS.len()).map(Controller).filter(move |controller| controller.definition().since <= level)
+    }
+
+    fn definition(self) -> &'static Definition {
+        &CONTROLLERS[self.0]
     }
 }
 
-/// The one key of `Controller::FinishedPods`.
-fn all_pods() -> Key {
-    Key::new(registry::POD, "", "")
+impl std::fmt::Debug for Controller {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(self.definition().name)
+    }
+}
+
+pub fn reconcile(controller: Controller, key: &Key, context: &mut Context) -> Plan {
+    (controller.definition().reconcile)(key, context)
 }

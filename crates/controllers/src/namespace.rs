@@ -3,9 +3,22 @@
 //! Rules: kubernetes.io/docs/concepts/overview/working-with-objects/namespaces and
 //! …/architecture/garbage-collection; conditions as in the namespace's API reference.
 
-use crate::{Context, Plan};
-use objects::{Key, Timestamp, Value, ValueExt, json};
+use crate::{Context, Definition, Plan};
+use objects::{Key, Timestamp, Value, ValueExt, json, registry};
 use std::collections::BTreeMap;
+
+pub(crate) const CONTROLLER: Definition = Definition {
+    name: "namespace",
+    primary: Some(registry::NAMESPACE),
+    // A namespace may be empty once an object in it is deleted.
+    watches: &[(crate::ANY_KIND, |event, _| {
+        let leaving = event.new.as_ref().is_none_or(|new| new.header.deletion.is_some());
+        let namespace = &event.key.namespace;
+        Vec::from_iter((leaving && !namespace.is_empty()).then(|| Key::new(registry::NAMESPACE, "", namespace)))
+    })],
+    reconcile,
+    ..Definition::BASE
+};
 
 /// Objects deleted in one plan; the next plan follows at once.
 const BURST_MAX: usize = 500;

@@ -4,10 +4,21 @@
 //! …/cluster-administration/node-shutdown (out-of-service); the times are ours.
 
 use crate::replicaset::is_active;
-use crate::{Context, Plan};
+use crate::{Context, Definition, Plan};
 use objects::kinds::node::condition;
 use objects::{Key, Record, Timestamp, Value, ValueExt, json, record, registry};
 use std::sync::Arc;
+
+pub(crate) const CONTROLLER: Definition = Definition {
+    name: "node-lifecycle",
+    primary: Some(registry::NODE),
+    watches: &[(registry::POD, |event, _| {
+        let nodes = crate::wakes::versions(event).filter_map(|pod| pod.header.node_name.as_ref());
+        nodes.map(|node| Key::new(registry::NODE, "", node)).collect()
+    })],
+    reconcile,
+    ..Definition::BASE
+};
 
 /// A node that has not been heard for this long is not ready. Workers beat every second.
 pub const NOT_READY_AFTER_MS: i64 = 4_000;
@@ -155,6 +166,7 @@ fn mark_pods(node: &str, node_is_ready: bool, context: &Context, plan: &mut Plan
             now.set("reason", MARK);
         }
         api::set_condition(&mut pod, now);
+        objects::kinds::lifecycle::apply_readiness_gates(&mut pod, &Value::Null, Some(context.now.rfc3339()));
         plan.update(record, pod);
     }
 }

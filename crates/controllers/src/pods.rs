@@ -2,14 +2,33 @@
 //!
 //! Rules: kubernetes.io/docs/concepts/workloads/pods/pod-lifecycle (garbage collection of Pods).
 
-use crate::{Context, Plan};
+use crate::{Context, Definition, Plan};
 use objects::{Record, registry};
 use std::sync::Arc;
+
+pub(crate) const CONTROLLER: Definition = Definition {
+    name: "finished-pods",
+    watches: &[(registry::POD, |event, _| Vec::from_iter((has_ended(event) && event.new.is_some()).then(all_pods)))],
+    other_keys: |_| vec![all_pods()],
+    reconcile: |_, context| reconcile(context),
+    ..Definition::BASE
+};
 
 /// Kubernetes' default of `terminated-pod-gc-threshold`.
 pub(crate) const FINISHED_MAX: usize = 12_500;
 /// Removed in one plan; what that changes brings the next.
 const BURST_MAX: usize = 500;
+
+/// The one key of this controller.
+fn all_pods() -> objects::Key {
+    objects::Key::new(registry::POD, "", "")
+}
+
+/// Whether an event removes a pod, or moves it to a final phase.
+pub(crate) fn has_ended(event: &state::Event) -> bool {
+    let is_finished = |pod: &Arc<Record>| matches!(pod.header.phase.as_deref(), Some("Succeeded" | "Failed"));
+    event.new.as_ref().is_none_or(|new| is_finished(new) && !event.old.as_ref().is_none_or(is_finished))
+}
 
 pub(crate) fn reconcile(context: &mut Context) -> Plan {
     excess(context, FINISHED_MAX)

@@ -3,13 +3,22 @@
 //! Rules: kubernetes.io/docs/concepts/workloads/controllers/replicaset.
 
 use crate::claim::{claim, is_controlled_by, owner_reference};
-use crate::{Context, Plan};
+use crate::{Context, Definition, Plan};
 use objects::selector::Selector;
 use objects::{Key, Record, Timestamp, Value, ValueExt, json, registry};
 use state::View;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+
+pub(crate) const CONTROLLER: Definition = Definition {
+    name: "replicaset",
+    primary: Some(registry::REPLICA_SET),
+    owns: &[registry::POD],
+    adopts: &[registry::POD],
+    reconcile,
+    ..Definition::BASE
+};
 
 /// Pods created or deleted in one plan; the next plan follows at once.
 const BURST_MAX: usize = 500;

@@ -7,10 +7,11 @@ mod garbage;
 mod namespaces;
 mod nodes;
 mod replicasets;
+mod services;
 
 use super::*;
 use api::Context as ApiContext;
-use objects::{ValueExt, json};
+use objects::{ValueExt, json, registry};
 use state::{LeaderId, Op, State, Txn};
 use std::collections::BTreeSet;
 
@@ -47,7 +48,13 @@ impl Cluster {
     }
 
     fn apply(&mut self, op: Op) -> bool {
-        let txn = Txn { ops: vec![op], stamp: self.now, ..Txn::default() };
+        let view = self.view();
+        let ops = api::with_claims(op, &view, &mut ApiContext { now: self.now, rng: &mut self.rng });
+        self.apply_txn(Txn { ops, ..Txn::default() })
+    }
+
+    fn apply_txn(&mut self, txn: Txn) -> bool {
+        let txn = Txn { stamp: self.now, ..txn };
         let applied = self.state.apply(LeaderId::default(), &txn);
         let view = self.view();
         self.queue.extend(applied.events.iter().flat_map(|event| wakes(event, &view)));
@@ -124,6 +131,7 @@ impl Cluster {
                 let context = ApiContext { now: self.now, rng: &mut Rng::new(3) };
                 api::deletion(record, *grace, propagation, &context).is_some()
             }
+            Action::Together { .. } => true,
         };
         for item in all_keys(&self.view()) {
             let (view, mut rng) = (self.view(), Rng::new(5));
@@ -135,19 +143,9 @@ impl Cluster {
     }
 
     fn perform(&mut self, action: Action) -> bool {
-        let op = match action {
-            Action::Create { kind, object } => {
-                let view = self.view();
-                let mut context = ApiContext { now: self.now, rng: &mut self.rng };
-                api::creation(object, registry::must(kind), &view, &mut context).ok().map(|(op, _)| op)
-            }
-            Action::Update { record, object } => api::change(&record, object),
-            Action::Delete { record, grace, propagation } => {
-                let context = ApiContext { now: self.now, rng: &mut Rng::new(3) };
-                api::deletion(&record, grace, propagation, &context)
-            }
-        };
-        op.is_some_and(|op| self.apply(op))
+        let view = self.view();
+        let txn = transaction(action, &view, &mut ApiContext { now: self.now, rng: &mut self.rng });
+        txn.ok().flatten().is_some_and(|txn| self.apply_txn(txn))
     }
 
     /// Lets time pass, stopping wherever a key asked to be looked at again.

@@ -1,129 +1,68 @@
-//! Which keys are worth another look: after an event, and at once for a new leader.
+//! Which keys to reconcile: after an event, and all of them when a master becomes leader.
 
-use crate::{Controller, all_pods};
-use objects::{Key, KindId, Record, registry};
+use crate::{ANY_KIND, Controller};
+use objects::{Key, Record, registry};
 use state::{Event, View};
 
 type Item = (Controller, Key);
 
-fn is_finished(pod: &Record) -> bool {
-    matches!(pod.header.phase.as_deref(), Some("Succeeded" | "Failed"))
+/// The old and the new version of the object of an event.
+pub(crate) fn versions(event: &Event) -> impl Iterator<Item = &Record> {
+    [&event.old, &event.new].into_iter().flatten().map(|record| &**record)
 }
 
-/// Controllers whose keys are the objects of a kind.
-fn controllers_of(kind: KindId) -> &'static [Controller] {
-    match kind {
-        registry::NODE => &[Controller::NodeLifecycle],
-        registry::REPLICA_SET => &[Controller::ReplicaSet],
-        registry::DEPLOYMENT => &[Controller::Deployment],
-        registry::NAMESPACE => &[Controller::Namespace, Controller::Defaults, Controller::Events],
-        _ => &[],
-    }
+/// The keys of the owners of an object that are of a known kind.
+pub(crate) fn owners(record: &Record) -> impl Iterator<Item = Key> {
+    record.header.owners.iter().filter_map(|owner| {
+        let kind = registry::by_kind_name(&owner.kind)?;
+        Some(Key::new(kind.id, if kind.namespaced { &record.key.namespace } else { "" }, &owner.name))
+    })
 }
 
-/// The controller that owns objects of a kind.
-fn keeper_of(kind: KindId) -> Option<(Controller, KindId)> {
-    match kind {
-        registry::POD => Some((Controller::ReplicaSet, registry::REPLICA_SET)),
-        registry::REPLICA_SET => Some((Controller::Deployment, registry::DEPLOYMENT)),
-        _ => None,
-    }
+/// The keys of all objects of a kind in a namespace, or in all namespaces if it is empty.
+pub(crate) fn keys_of(view: &View, kind: objects::KindId, namespace: &str) -> Vec<Key> {
+    view.list(kind, namespace, None).map(|record| record.key.clone()).collect()
 }
 
-/// Which keys an event makes worth another look. `view` is at or after the event.
-pub fn wakes(event: &Event, view: &View) -> Vec<Item> {
-    let key = &event.key;
-    let mut items: Vec<Item> = controllers_of(key.kind).iter().map(|c| (*c, key.clone())).collect();
-    let namespace = || Key::new(registry::NAMESPACE, "", &key.namespace);
-    for record in [&event.old, &event.new].into_iter().flatten() {
-        owners(record, &mut items);
-    }
-    let leaving = event.new.as_ref().is_none_or(|new| new.header.deletion.is_some());
-    if let Some(record) = event.old.as_ref().or(event.new.as_ref()).filter(|_| leaving) {
-        // Its dependents may have to go, and its namespace may be empty soon.
-        items.extend(view.owned_by(&record.header.uid).map(|r| (Controller::Garbage, r.key.clone())));
-        if !key.namespace.is_empty() {
-            items.push((Controller::Namespace, namespace()));
-        }
-    }
-    if event.new.as_ref().is_some_and(|new| leaving || !new.header.owners.is_empty()) {
-        items.push((Controller::Garbage, key.clone()));
-    }
-    match key.kind {
-        registry::POD => pod(event, view, &mut items),
-        registry::REPLICA_SET => orphan(event, view, &mut items),
-        registry::NODE if event.new.is_none() => {
-            items.extend(view.pods_of_node(&key.name).map(|pod| (Controller::Garbage, pod.key.clone())));
-        }
-        registry::SERVICE_ACCOUNT | registry::CONFIG_MAP if crate::defaults::NAMES.contains(&key.name.as_str()) => {
-            items.push((Controller::Defaults, namespace()));
-        }
-        _ => {}
-    }
-    items
-}
-
-/// The owners of an object: their controllers, and the collector, for one deleted in the foreground
-/// may be waiting for just this.
-fn owners(record: &Record, items: &mut Vec<Item>) {
-    for owner in &record.header.owners {
-        let Some(kind) = registry::by_kind_name(&owner.kind) else { continue };
-        let namespace = if kind.namespaced { record.key.namespace.as_str() } else { "" };
-        let owner_key = Key::new(kind.id, namespace, &owner.name);
-        items.extend(controllers_of(kind.id).iter().map(|c| (*c, owner_key.clone())));
-        items.push((Controller::Garbage, owner_key));
-    }
-}
-
-fn pod(event: &Event, view: &View, items: &mut Vec<Item>) {
-    for record in [&event.old, &event.new].into_iter().flatten() {
-        if let Some(node) = &record.header.node_name {
-            items.push((Controller::NodeLifecycle, Key::new(registry::NODE, "", node)));
-        }
-    }
-    let was_finished = event.old.as_ref().is_none_or(|old| is_finished(old));
-    let gone = event.new.as_ref().is_none_or(|new| is_finished(new) && !was_finished);
-    // A Deployment that recreates waits for the last pod of its old sets.
-    if let (true, Some(old)) = (gone, &event.old)
-        && let Some(set) = old.header.controller()
-        && let Some(set) = view.get(&Key::new(registry::REPLICA_SET, &old.key.namespace, &set.name))
-    {
-        owners(set, items);
-    }
-    match &event.new {
-        Some(new) if new.header.node_name.is_some() => items.push((Controller::Garbage, new.key.clone())),
-        _ => {}
-    }
-    if gone && event.new.is_some() {
-        items.push((Controller::FinishedPods, all_pods()));
-    }
-    orphan(event, view, items);
-}
-
-/// An object that nobody controls may be adopted by whoever selects it.
-fn orphan(event: &Event, view: &View, items: &mut Vec<Item>) {
-    let Some((controller, keeper)) = keeper_of(event.key.kind) else { return };
-    let Some(new) = &event.new else { return };
-    let is_news = event
+/// Whether an event leaves an object that a controller could newly adopt.
+fn is_new_orphan(event: &Event) -> bool {
+    let Some(new) = event.new.as_ref().map(|new| &new.header) else { return false };
+    let changed = event
         .old
         .as_ref()
-        .is_none_or(|old| old.header.labels != new.header.labels || old.header.controller() != new.header.controller());
-    if is_news && new.header.controller().is_none() && !new.header.labels.is_empty() {
-        let keepers = view.list(keeper, &event.key.namespace, None);
-        items.extend(keepers.map(|record| (controller, record.key.clone())));
-    }
+        .is_none_or(|old| old.header.labels != new.labels || old.header.controller() != new.controller());
+    changed && new.controller().is_none() && !new.labels.is_empty()
 }
 
-/// Every key that a new leader looks at once.
-pub fn all_keys(view: &View) -> Vec<Item> {
-    let mut items = vec![(Controller::FinishedPods, all_pods())];
-    for kind in objects::kinds() {
-        for record in view.list(kind.id, "", None) {
-            items.extend(controllers_of(kind.id).iter().map(|c| (*c, record.key.clone())));
-            if !record.header.owners.is_empty() || record.header.deletion.is_some() || kind.id == registry::POD {
-                items.push((Controller::Garbage, record.key.clone()));
-            }
+/// The keys that an event may have given work to. `view` is at or after the event.
+pub fn wakes(event: &Event, view: &View) -> Vec<Item> {
+    let (kind, mut items) = (event.key.kind, Vec::new());
+    for controller in Controller::active(view) {
+        let (definition, mut keys) = (controller.definition(), Vec::new());
+        if definition.primary == Some(kind) {
+            keys.push(event.key.clone());
         }
+        if definition.owns.contains(&kind) {
+            keys.extend(versions(event).flat_map(owners).filter(|owner| Some(owner.kind) == definition.primary));
+        }
+        if let Some(primary) = definition.primary.filter(|_| definition.adopts.contains(&kind) && is_new_orphan(event))
+        {
+            keys.extend(keys_of(view, primary, &event.key.namespace));
+        }
+        for (_, related) in definition.watches.iter().filter(|(watched, _)| [kind, ANY_KIND].contains(watched)) {
+            keys.extend(related(event, view));
+        }
+        items.extend(keys.into_iter().map(|key| (controller, key)));
     }
     items
+}
+
+/// Every key that a new leader reconciles once.
+pub fn all_keys(view: &View) -> Vec<Item> {
+    let keys = |controller: Controller| {
+        let definition = controller.definition();
+        let primary = definition.primary.map(|kind| keys_of(view, kind, "")).unwrap_or_default();
+        primary.into_iter().chain((definition.other_keys)(view)).map(move |key| (controller, key))
+    };
+    Controller::active(view).flat_map(keys).collect()
 }

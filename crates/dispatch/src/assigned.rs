@@ -1,11 +1,10 @@
 //! What a worker has been sent of its pods, and what is due to it: a function of what the masters hold, without a
-//! channel. A change that is not the worker's costs one look at its event; of the worker's pods only those that changed
-//! are parsed.
+//! channel. Of the worker's pods only those that changed are parsed.
 
 use crate::intake;
 use objects::{Key, Record, Revision, Value, ValueExt, registry};
 use protos::dispatch as pb;
-use state::{Event, View};
+use state::View;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -15,8 +14,6 @@ pub(crate) struct Assigned {
     pods: BTreeMap<String, Known>,
     /// The ConfigMaps and Secrets that any of the pods refers to.
     references: BTreeSet<Key>,
-    /// The newest revision that was looked at; `None` before the first.
-    as_of: Option<Revision>,
 }
 
 /// A pod when it was last looked at. The worker has been sent what the last two tell of.
@@ -38,33 +35,16 @@ pub(crate) struct Due {
 impl Assigned {
     /// Of a worker that has been sent nothing.
     pub(crate) fn new(node: &str) -> Assigned {
-        Assigned { node: node.into(), pods: BTreeMap::new(), references: BTreeSet::new(), as_of: None }
+        Assigned { node: node.into(), pods: BTreeMap::new(), references: BTreeSet::new() }
+    }
+
+    /// The ConfigMaps and Secrets that the pods referred to at the last call of `due`.
+    pub(crate) fn references(&self) -> &BTreeSet<Key> {
+        &self.references
     }
 
     /// What has changed for the worker since the last call, which counts as sent.
     pub(crate) fn due(&mut self, view: &View) -> Due {
-        let concerned = self.as_of.is_none_or(|as_of| self.is_concerned(view, as_of));
-        self.as_of = Some(view.revision());
-        match concerned {
-            true => self.look(view),
-            false => Due::default(),
-        }
-    }
-
-    /// Whether anything after `as_of` is of a pod of the node or of what one refers to. What the history has dropped may
-    /// have been.
-    fn is_concerned(&self, view: &View, as_of: Revision) -> bool {
-        let is_own = |record: &Arc<Record>| record.header.node_name.as_deref() == Some(&*self.node);
-        let is_of_own = |event: &Event| [&event.old, &event.new].into_iter().flatten().any(is_own);
-        let is_referred_to = |event: &Event| self.references.contains(&event.key);
-        view.any_after(registry::POD, as_of, is_of_own).unwrap_or(true)
-            || !self.references.is_empty()
-                && [registry::CONFIG_MAP, registry::SECRET]
-                    .into_iter()
-                    .any(|kind| view.any_after(kind, as_of, is_referred_to).unwrap_or(true))
-    }
-
-    fn look(&mut self, view: &View) -> Due {
         let mut before = std::mem::take(&mut self.pods);
         let mut changed = Vec::new();
         for record in view.pods_of_node(&self.node) {

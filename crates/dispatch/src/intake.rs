@@ -76,6 +76,7 @@ pub(crate) async fn hello(front: &Front, name: &str, hello: &pb::Hello) -> Resul
         let mut rng = front.rng();
         let mut context = api::Context { now: front.now(), rng: &mut rng };
         reported.set("metadata.annotations", json!({BOOT_ID: hello.boot_id, SESSION: session_of(hello)}));
+        set_capabilities(&mut reported, hello);
         let (op, checks) = api::creation(reported.clone(), registry::must(registry::NODE), &view, &mut context)?;
         drop(view);
         let txn = Txn { ops: vec![op], checks, ..Txn::default() };
@@ -94,11 +95,17 @@ pub(crate) async fn hello(front: &Front, name: &str, hello: &pb::Hello) -> Resul
         }
         node.object("metadata.annotations").insert(BOOT_ID.into(), hello.boot_id.as_str().into());
         node.object("metadata.annotations").insert(SESSION.into(), session_of(hello).into());
+        set_capabilities(&mut node, hello);
         merge_node_status(&mut node, reported.at("status"));
         Ok(api::change(record, node))
     })
     .await
     .map_err(unavailable)
+}
+
+fn set_capabilities(node: &mut Value, hello: &pb::Hello) {
+    node.object("metadata.annotations")
+        .insert(objects::kinds::node::CAPABILITIES.into(), hello.capabilities.join(",").into());
 }
 
 fn session_of(hello: &pb::Hello) -> String {
@@ -188,6 +195,9 @@ pub(crate) async fn pod_status(front: &Front, node: &str, boot_id: &str, report:
         kept.retain(|c| c.text("type") == "PodScheduled" || !is_reported(c.text("type")));
         pod.set("status", status.clone());
         kept.into_iter().for_each(|condition| api::set_condition(&mut pod, condition));
+        if !pod.items("spec.readinessGates").is_empty() {
+            objects::kinds::lifecycle::apply_readiness_gates(&mut pod, &record.value(), Some(front.now().rfc3339()));
+        }
         Ok(api::change(record, pod))
     };
     update(front, &key, decide).await.map_err(|error| Status::unavailable(error.to_string()))
@@ -247,7 +257,7 @@ mod tests {
         };
         let open = async |boot_id: &str, session| {
             let node = json!({"metadata": {"name": "w"}, "status": status("Opened")}).to_string().into();
-            let said = pb::Hello { boot_id: boot_id.into(), session, node, epoch: 0 };
+            let said = pb::Hello { boot_id: boot_id.into(), session, node, ..pb::Hello::default() };
             hello(&front, "w", &said).await.unwrap();
             said
         };

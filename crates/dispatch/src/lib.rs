@@ -3,24 +3,27 @@
 
 pub mod addresses;
 mod assigned;
+mod barrier;
+mod feed;
 mod intake;
 mod liveness;
 mod networks;
 mod relay;
+mod router;
 mod session;
 #[cfg(test)]
 mod tests;
 
 pub use intake::BOOT_ID;
 pub use liveness::Liveness;
-pub use relay::{RelayService, ask};
+pub use relay::{RelayService, ask, ask_settled};
 pub use session::DispatchService;
 
 use crate::networks::Networks;
 use api::WorkerCall;
 use async_trait::async_trait;
 use front::workers::{FRAMES_MAX, Frame, WorkerStream, Workers};
-use objects::Status;
+use objects::{Revision, Status};
 use parking_lot::Mutex;
 use protos::dispatch as pb;
 use protos::dispatch::to_worker;
@@ -29,7 +32,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
-use tokio::sync::{mpsc, oneshot};
+use store::Store;
+use tokio::sync::{Notify, mpsc, oneshot};
 
 /// A worker that is asked for a stream opens it within this.
 const STREAM_OPEN_MAX: Duration = Duration::from_secs(5);
@@ -42,6 +46,8 @@ type Down = mpsc::Sender<Result<pb::ToWorker, tonic::Status>>;
 #[async_trait]
 pub trait Peers: Send + Sync + 'static {
     async fn relay(&self, call: &WorkerCall, open: pb::OpenStream) -> Option<Result<WorkerStream, Status>>;
+    /// The nodes with a session on another master that have applied the feed up to `revision`.
+    async fn settled(&self, revision: Revision) -> Vec<String>;
 }
 
 /// The sessions this master holds.
@@ -53,6 +59,9 @@ pub struct Hub {
     pub liveness: Arc<Liveness>,
     networks: Mutex<networks::Newest>,
     peers: Mutex<Option<Arc<dyn Peers>>>,
+    router: Mutex<router::Router>,
+    /// Notified when a session is added to the router.
+    joined: Notify,
 }
 
 impl Hub {
@@ -64,11 +73,31 @@ impl Hub {
             liveness,
             networks: Mutex::default(),
             peers: Mutex::default(),
+            router: Mutex::default(),
+            joined: Notify::new(),
         })
     }
 
     pub fn set_peers(&self, peers: Arc<dyn Peers>) {
         *self.peers.lock() = Some(peers);
+    }
+
+    /// Wakes the sessions that each change concerns. Runs until the store closes.
+    pub async fn route_changes(self: Arc<Hub>, store: Store) {
+        let mut kinds = feed::KINDS.map(|kind| store.watch(kind));
+        loop {
+            // A master without workers does no work for a write.
+            while self.router.lock().is_idle() {
+                self.joined.notified().await;
+            }
+            kinds.iter_mut().for_each(|kind| kind.mark_unchanged());
+            let view = store.view();
+            self.router.lock().advance(&view);
+            drop(view);
+            if futures::future::select_all(kinds.iter_mut().map(|kind| Box::pin(kind.changed()))).await.0.is_err() {
+                return;
+            }
+        }
     }
 
     /// The pod networks as of `view`, or newer.

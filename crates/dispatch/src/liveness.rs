@@ -3,8 +3,14 @@
 //! Heartbeats never touch the Raft log. Every master keeps this; only the leader's is asked.
 
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 use tokio::time::Instant;
+
+/// Starts the heartbeat key of a master. No node name contains a slash.
+const MASTER_PREFIX: &str = "master/";
+/// A master is no longer live after four missed heartbeats.
+const MASTER_SILENCE_MAX_MS: u64 = 2_000;
 
 pub struct Liveness {
     heard: Mutex<BTreeMap<String, Instant>>,
@@ -56,6 +62,23 @@ impl Liveness {
         }
     }
 
+    /// The key under which a master reports its own heartbeat.
+    pub fn master_key(api_address: SocketAddr) -> String {
+        format!("{MASTER_PREFIX}{api_address}")
+    }
+
+    /// The API addresses of the live masters, with `own`; `None` until a new leader has waited for their heartbeats.
+    pub fn masters(&self, own: Option<SocketAddr>) -> Option<Vec<SocketAddr>> {
+        let (heard, now) = (self.heard.lock(), Instant::now());
+        let is_recent = |at: Instant| ms_since(at, now) < MASTER_SILENCE_MAX_MS;
+        let masters = heard
+            .range(MASTER_PREFIX.to_string()..)
+            .map_while(|(key, at)| Some((key.strip_prefix(MASTER_PREFIX)?, at)));
+        let live = masters.filter(|(_, at)| is_recent(**at)).filter_map(|(address, _)| address.parse().ok());
+        let live: BTreeSet<SocketAddr> = live.chain(own).collect();
+        (!is_recent(*self.since.lock())).then(|| live.into_iter().collect())
+    }
+
     /// A new leader gives every node a full window.
     pub fn start_window(&self) {
         *self.since.lock() = Instant::now();
@@ -71,7 +94,7 @@ impl Liveness {
         let last = |node: &String| heard.get(node).map_or(since, |at| since.max(*at));
         let silent: BTreeMap<String, i64> =
             nodes.map(|node| (node.clone(), ms_since(last(&node), now) as i64)).collect();
-        heard.retain(|node, _| silent.contains_key(node));
+        heard.retain(|node, _| silent.contains_key(node) || node.starts_with(MASTER_PREFIX));
         silent
     }
 }

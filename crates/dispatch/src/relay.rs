@@ -3,12 +3,12 @@
 use crate::Hub;
 use front::workers::{FRAMES_MAX, Frame, WorkerStream};
 use futures::{Stream, StreamExt};
-use objects::Status;
+use objects::{Revision, Status};
 use prost::Message;
 use protos::dispatch as pb;
-use protos::relay::Call;
 use protos::relay::relay_client::RelayClient;
 use protos::relay::relay_server::{Relay, RelayServer};
+use protos::relay::{Call, SettledRequest, SettledResponse};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,17 +19,23 @@ use tonic::{Request, Response, Streaming};
 
 pub struct RelayService {
     hub: Arc<Hub>,
+    store: store::Store,
 }
 
 impl RelayService {
-    pub fn server(hub: Arc<Hub>) -> RelayServer<RelayService> {
-        RelayServer::new(RelayService { hub })
+    pub fn server(hub: Arc<Hub>, store: store::Store) -> RelayServer<RelayService> {
+        RelayServer::new(RelayService { hub, store })
     }
 }
 
 #[tonic::async_trait]
 impl Relay for RelayService {
     type OpenStream = Pin<Box<dyn Stream<Item = Result<pb::Frame, tonic::Status>> + Send>>;
+
+    async fn settled(&self, request: Request<SettledRequest>) -> Result<Response<SettledResponse>, tonic::Status> {
+        let nodes = self.hub.settled_here(&self.store.view(), Revision(request.into_inner().revision));
+        Ok(Response::new(SettledResponse { nodes }))
+    }
 
     async fn open(&self, request: Request<Streaming<pb::Frame>>) -> Result<Response<Self::OpenStream>, tonic::Status> {
         let mut incoming = request.into_inner();
@@ -51,6 +57,12 @@ impl Relay for RelayService {
             ReceiverStream::new(from_worker).map(|frame| Ok(pb::Frame { channel: frame.channel, data: frame.data }));
         Ok(Response::new(Box::pin(outgoing)))
     }
+}
+
+/// Asks one peer which of its workers have applied the feed up to `revision`; `None` when it does not respond.
+pub async fn ask_settled(channel: Channel, revision: Revision) -> Option<Vec<String>> {
+    let response = RelayClient::new(channel).settled(SettledRequest { revision: revision.0 }).await;
+    Some(response.ok()?.into_inner().nodes)
 }
 
 /// Asks one peer for a stream; `None` when it does not hold the session or does not answer.

@@ -2,12 +2,14 @@
 
 use crate::assigned::{Assigned, Due};
 use crate::networks::Networks;
+use crate::router::SessionId;
 use crate::{DOWN_MAX, Down, Hub, intake};
 use front::Front;
 use front::listen::Caller;
 use front::workers::Frame;
 use futures::{Stream, StreamExt};
-use objects::{Key, registry};
+use objects::kinds::node::CAPABILITY_FEED;
+use objects::{Key, Revision, registry};
 use protos::dispatch as pb;
 use protos::dispatch::dispatch_server::{Dispatch, DispatchServer};
 use protos::dispatch::{from_worker, to_worker};
@@ -17,7 +19,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 use stdx::Backoff;
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinSet;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
@@ -27,6 +29,9 @@ const SILENCE_MAX: Duration = Duration::from_secs(10);
 
 /// Between two tries to store a report, while there is no leader or it is overloaded.
 const RETRY: Backoff = Backoff::new(20, 1_000);
+
+/// Barriers of one session that may wait at a time; a further one is not answered.
+const BARRIERS_MAX: usize = 64;
 
 pub struct DispatchService {
     front: Front,
@@ -74,21 +79,29 @@ impl DispatchService {
         let (down, receiver) = mpsc::channel(DOWN_MAX);
         let number = self.hub.register(&node, down.clone());
         self.hub.liveness.beat(&node);
+        let id: SessionId = (node.clone(), number);
+        let wake = self.hub.router.lock().add(id.clone(), reads_feed(&hello));
+        self.hub.joined.notify_one();
         tracing::info!(%node, "worker session opened");
         let (front, hub, epoch) = (self.front.clone(), self.hub.clone(), self.epoch);
         tokio::spawn(async move {
             tokio::select! {
-                () = take_in(&front, &hub, &node, &hello, incoming, &down) => {}
-                () = send_assignments(&front, &hub, epoch, (&node, &hello.boot_id), &down) => {}
+                () = take_in(&front, &hub, &id, &hello, incoming, &down) => {}
+                () = send_assignments(&front, &hub, epoch, (&id, &hello), &wake, &down) => {}
                 () = down.closed() => {}
                 () = front.store.leaderless() => tracing::info!(%node, "no leader: the session is ended so that the worker moves"),
             }
+            hub.router.lock().remove(&id);
             hub.unregister(&node, number);
             hub.liveness.session_ended(&node);
             tracing::info!(%node, "worker session closed");
         });
         Ok(receiver)
     }
+}
+
+fn reads_feed(hello: &pb::Hello) -> bool {
+    hello.capabilities.iter().any(|capability| capability == CAPABILITY_FEED)
 }
 
 /// The node a caller speaks for.
@@ -141,14 +154,14 @@ impl Dispatch for DispatchService {
 async fn take_in(
     front: &Front,
     hub: &Arc<Hub>,
-    node: &str,
+    id: &SessionId,
     hello: &pb::Hello,
     mut incoming: impl Stream<Item = Result<pb::FromWorker, Status>> + Unpin,
     down: &Down,
 ) {
     // They end with the session: each holds an end of it, and the worker would not move. What is not acknowledged it says
     // again to the next master.
-    let mut storing = JoinSet::new();
+    let (node, mut storing, mut barriers) = (id.0.as_str(), JoinSet::new(), JoinSet::new());
     loop {
         while storing.try_join_next().is_some() {}
         let message = match tokio::time::timeout(SILENCE_MAX, incoming.next()).await {
@@ -203,17 +216,36 @@ async fn take_in(
                     }
                 });
             }
+            Some(from_worker::Message::Applied(applied)) => {
+                hub.router.lock().set_applied(id, Revision(applied.revision))
+            }
+            Some(from_worker::Message::Barrier(barrier)) => {
+                while barriers.try_join_next().is_some() {}
+                let (store, hub, down) = (front.store.clone(), hub.clone(), down.clone());
+                if barriers.len() < BARRIERS_MAX {
+                    barriers.spawn(async move {
+                        if hub.barrier(&store, Revision(barrier.revision)).await {
+                            let passed = to_worker::Message::BarrierPassed(barrier);
+                            drop(down.send(Ok(pb::ToWorker { message: Some(passed) })).await);
+                        }
+                    });
+                }
+            }
             None => tracing::warn!(%node, "a message of an unknown kind; this master is older than the worker"),
         }
     }
 }
 
-/// `boot_id` is that of the worker's process.
-async fn send_assignments(front: &Front, hub: &Hub, epoch: u64, (node, boot_id): (&str, &str), down: &Down) {
-    let mut pods = front.store.watch(registry::POD);
-    let mut maps = front.store.watch(registry::CONFIG_MAP);
-    let mut secrets = front.store.watch(registry::SECRET);
-    let mut nodes = front.store.watch(registry::NODE);
+/// Sends what is due each time the router wakes the session.
+async fn send_assignments(
+    front: &Front,
+    hub: &Hub,
+    epoch: u64,
+    (id, hello): (&SessionId, &pb::Hello),
+    wake: &Notify,
+    down: &Down,
+) {
+    let (node, boot_id) = (id.0.as_str(), hello.boot_id.as_str());
     // The opening set is the truth as of now: without a quorum none is sent.
     let Ok(mut view) = front.store.read().await else { return };
     let own = Key::new(registry::NODE, "", node);
@@ -241,6 +273,20 @@ async fn send_assignments(front: &Front, hub: &Hub, epoch: u64, (node, boot_id):
         }
         looked_at = revision;
         let Due { changed, removed } = assigned.due(&view);
+        let feed = {
+            let mut router = hub.router.lock();
+            router.advance(&view);
+            if router.refer(id, assigned.references()) {
+                wake.notify_one();
+            }
+            router.take_feed(id, epoch)
+        };
+        // First, so that a pod finds the Services and policies that were created before it.
+        if let Some(feed) = feed
+            && down.send(Ok(pb::ToWorker { message: Some(to_worker::Message::Feed(feed)) })).await.is_err()
+        {
+            return;
+        }
         if complete || !changed.is_empty() || !removed.is_empty() {
             let revision = view.revision().0;
             let node_labels = labels(&view, node);
@@ -251,8 +297,8 @@ async fn send_assignments(front: &Front, hub: &Hub, epoch: u64, (node, boot_id):
             }
             complete = false;
         }
-        let networks = hub.networks(&view);
-        if !told.as_ref().is_some_and(|told| Arc::ptr_eq(told, &networks)) {
+        let networks = (!reads_feed(hello)).then(|| hub.networks(&view));
+        if let Some(networks) = networks.filter(|now| !told.as_ref().is_some_and(|told| Arc::ptr_eq(told, now))) {
             if let Some(peers) = networks.told_to(node) {
                 let message = to_worker::Message::Peers(peers);
                 if down.send(Ok(pb::ToWorker { message: Some(message) })).await.is_err() {
@@ -263,15 +309,7 @@ async fn send_assignments(front: &Front, hub: &Hub, epoch: u64, (node, boot_id):
         }
         // Who waits with a view keeps in memory whatever is replaced meanwhile.
         drop(view);
-        let changed = tokio::select! {
-            changed = pods.changed() => changed,
-            changed = maps.changed() => changed,
-            changed = secrets.changed() => changed,
-            changed = nodes.changed() => changed,
-        };
-        if changed.is_err() {
-            return;
-        }
+        wake.notified().await;
         view = front.store.view();
     }
 }

@@ -6,51 +6,22 @@ use front::Front;
 use objects::{Key, KindId, Value, ValueExt, json, registry};
 use state::{LeaderId, Refusal, Txn};
 
-/// `cluster-admin`, `admin`, `edit` and `view`, as far as there are kinds for them.
-/// (kubernetes.io, "Using RBAC Authorization", user-facing roles.)
-fn roles() -> [Value; 4] {
-    let role = |name: &str, rules: Value| json!({"metadata": {"name": name}, "rules": rules});
-    let rule = |group: &str, resources: &[&str], verbs: &[&str]| json!({"apiGroups": [group], "resources": resources, "verbs": verbs});
-    let read = ["get", "list", "watch"];
-    let all = ["get", "list", "watch", "create", "update", "patch", "delete", "deletecollection"];
-    let shown = ["configmaps", "events", "namespaces", "pods", "pods/log", "pods/status", "serviceaccounts"];
-    let workloads = ["deployments", "deployments/scale", "replicasets", "replicasets/scale"];
-    let view = vec![
-        rule("", &shown, &read),
-        rule("apps", &[&workloads[..], &["deployments/status", "replicasets/status"]].concat(), &read),
-        rule("events.k8s.io", &["events"], &read),
-    ];
-    let edit = [
-        view.clone(),
-        vec![
-            rule("", &["configmaps", "pods", "secrets", "serviceaccounts"], &all),
-            rule("", &["pods/eviction", "pods/exec"], &["create"]),
-            rule("", &["pods/exec"], &["get"]),
-            rule("apps", &workloads, &all),
-        ],
-    ]
-    .concat();
-    let admin = [edit.clone(), vec![rule("rbac.authorization.k8s.io", &["roles", "rolebindings"], &all)]].concat();
-    let everything = json!([
-        {"apiGroups": ["*"], "resources": ["*"], "verbs": ["*"]}, {"nonResourceURLs": ["*"], "verbs": ["*"]},
-    ]);
-    [
-        role("cluster-admin", everything),
-        role("admin", admin.into()),
-        role("edit", edit.into()),
-        role("view", view.into()),
-    ]
-}
-
-/// What is there stays as it is, whoever changed it.
+/// Creates what is missing, and adds the rules of new kinds to the default roles.
 pub(crate) async fn ensure(front: &Front, leader: LeaderId) -> Result<(), Failure> {
     let namespaces = api::admission::SYSTEM_NAMESPACES.map(|name| json!({"metadata": {"name": name}}));
     let first = namespaces.map(|object| (registry::NAMESPACE, object));
-    let then = roles().map(|object| (registry::CLUSTER_ROLE, object));
+    let then = api::roles::defaults().map(|object| (registry::CLUSTER_ROLE, object));
     let objects: Vec<(KindId, Value)> = first.into_iter().chain(then).collect();
     for (kind, object) in objects {
         let view = front.store.view();
-        if view.get(&Key::new(kind, "", object.text("metadata.name"))).is_some() {
+        if let Some(stored) = view.get(&Key::new(kind, "", object.text("metadata.name"))) {
+            let is_role = kind == registry::CLUSTER_ROLE;
+            let change =
+                is_role.then(|| api::change(stored, api::roles::reconciled(&stored.value(), &object))).flatten();
+            drop(view);
+            if let Some(op) = change {
+                propose(front, leader, Txn { ops: vec![op], ..Txn::default() }).await?;
+            }
             continue;
         }
         let mut rng = front.rng();

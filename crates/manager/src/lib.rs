@@ -123,6 +123,7 @@ async fn control(front: &Front, facts: &dyn FactSource, leader: LeaderId) -> End
     let view = front.store.view();
     let (mut position, mut queue) = (view.revision(), Queue::default());
     controllers::all_keys(&view).into_iter().for_each(|item| queue.push(item));
+    let mut level = view.state().feature_level();
     drop(view);
     let mut plans = FuturesUnordered::new();
     loop {
@@ -155,6 +156,10 @@ async fn control(front: &Front, facts: &dyn FactSource, leader: LeaderId) -> End
                 let view = front.store.view();
                 wake_keys(&view, position, &mut queue);
                 position = view.revision();
+                // The controllers of the new level have not seen any key yet.
+                if std::mem::replace(&mut level, view.state().feature_level()) != level {
+                    controllers::all_keys(&view).into_iter().for_each(|item| queue.push(item));
+                }
             }
             Wake::Done(item, result) => match result.as_ref().err().and_then(Failure::end) {
                 Some(end) => return end,

@@ -112,18 +112,7 @@ pub(crate) async fn propose_all(front: &Front, leader: LeaderId, txns: Vec<Txn>)
 pub(crate) fn transaction(front: &Front, action: Action) -> Result<Option<Txn>, Failure> {
     let mut rng = front.rng();
     let mut context = ApiContext { now: front.now(), rng: &mut rng };
-    let (op, checks) = match action {
-        Action::Create { kind, object } => {
-            let view = front.store.view();
-            let (op, checks) = api::creation(object, registry::must(kind), &view, &mut context)?;
-            (Some(op), checks)
-        }
-        Action::Update { record, object } => (api::change(&record, object), Vec::new()),
-        Action::Delete { record, grace, propagation } => {
-            (api::deletion(&record, grace, propagation, &context), Vec::new())
-        }
-    };
-    Ok(op.map(|op| Txn { ops: vec![op], checks, ..Txn::default() }))
+    Ok(controllers::transaction(action, &front.store.view(), &mut context)?)
 }
 
 /// Carries a plan out; the first failure, if any. Events for people are not worth failing for.

@@ -71,7 +71,7 @@ impl FactSource for AllHeard {
     fn facts(&self) -> Facts {
         let view = self.0.view();
         let nodes = view.list(registry::NODE, "", None).map(|node| (node.key.name.to_string(), 0));
-        Facts { silent_ms: nodes.collect(), ca: "CA".into() }
+        Facts { silent_ms: nodes.collect(), ca: "CA".into(), masters: None }
     }
 
     fn took_office(&self) {}
@@ -345,7 +345,7 @@ fn a_stale_transaction_does_not_hold_the_others_up() {
 }
 
 fn item(name: &str) -> Item {
-    (Controller::ReplicaSet, Key::new(registry::REPLICA_SET, "default", name))
+    (Controller::named("replicaset").unwrap(), Key::new(registry::REPLICA_SET, "default", name))
 }
 
 #[test]

@@ -6,11 +6,13 @@
 //! fields. The record of truth is JSON.
 
 pub mod field_error;
+pub mod fields;
 pub mod json;
 pub mod key;
 pub mod kinds;
 pub mod meaning;
 pub mod needs;
+pub mod network;
 pub mod patch;
 pub mod quantity;
 pub mod record;
@@ -18,6 +20,7 @@ pub mod registry;
 pub mod schema;
 pub mod selector;
 pub mod status;
+pub mod strategy;
 pub mod time;
 pub mod validate;
 

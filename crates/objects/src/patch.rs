@@ -1,8 +1,9 @@
 //! The patch types of the API: JSON Patch, JSON merge patch, strategic merge patch.
 //!
 //! Strategic merge: kubernetes/community `sig-api-machinery/strategic-merge-patch.md`. Which lists
-//! merge, and by which key, is a fact of the API, kept in `MERGE_KEYS`.
+//! merge, and by which key, is a fact of the API, kept in `fields`.
 
+use crate::fields::{self, Field, Type};
 use crate::json;
 use json_patch::PatchOperation;
 use serde_json::{Map, Value};
@@ -87,52 +88,28 @@ pub fn merge_patch(object: &mut Value, patch: &Value) -> Result<(), Error> {
     Ok(())
 }
 
-/// List fields that merge by key. The second column names the field; a field name means the same
-/// list wherever it occurs, except `ports`, whose key tells the parent apart.
-const MERGE_KEYS: &[(&str, &[&str])] = &[
-    ("containers", &["name"]),
-    ("initContainers", &["name"]),
-    ("ephemeralContainers", &["name"]),
-    ("env", &["name"]),
-    ("volumes", &["name"]),
-    ("volumeMounts", &["mountPath"]),
-    ("volumeDevices", &["devicePath"]),
-    ("imagePullSecrets", &["name"]),
-    ("secrets", &["name"]),
-    ("hostAliases", &["ip"]),
-    ("topologySpreadConstraints", &["topologyKey"]),
-    ("resourceClaims", &["name"]),
-    ("schedulingGates", &["name"]),
-    ("readinessGates", &["conditionType"]),
-    ("conditions", &["type"]),
-    ("addresses", &["type"]),
-    ("ownerReferences", &["uid"]),
-    // A container's ports merge by containerPort, a service's by port.
-    ("ports", &["containerPort", "port"]),
-    ("podIPs", &["ip"]),
-];
-
-/// Lists of primitives that merge as sets.
-const MERGE_SETS: &[&str] = &["finalizers", "podCIDRs"];
-
-/// Objects that are replaced as a whole even though they are maps (`retainKeys` and atomic structs).
-const RETAIN_KEYS: &[&str] = &["strategy", "volumes"];
-
-fn merge_key(field: &str, items: &[Value]) -> Option<&'static str> {
-    let keys = MERGE_KEYS.iter().find(|(name, _)| *name == field)?.1;
-    keys.iter().copied().find(|key| items.iter().all(|item| item.get(key).is_some() || item.get("$patch").is_some()))
+fn merge_key(facts: Option<&Field>, items: &[Value]) -> Option<&'static str> {
+    facts?.merge_key().filter(|key| items.iter().all(|item| item.get(key).is_some() || item.get("$patch").is_some()))
 }
 
-/// Applies a strategic merge patch.
-pub fn strategic_merge(object: &mut Value, patch: &Value) -> Result<(), Error> {
+/// Applies a strategic merge patch to an object of the named schema.
+pub fn strategic_merge(object: &mut Value, patch: &Value, schema: &str) -> Result<(), Error> {
     let patch = patch.as_object().ok_or(Error::NotObject)?;
     if !object.is_object() {
         *object = Value::Object(Map::new());
     }
-    merge_map(object.as_object_mut().expect("made an object above"), patch, &mut { COMPARISONS_MAX })
+    merge_map(object.as_object_mut().expect("made an object above"), patch, fields::by_schema(schema), &mut {
+        COMPARISONS_MAX
+    })
 }
 
-fn merge_map(object: &mut Map<String, Value>, patch: &Map<String, Value>, left: &mut usize) -> Result<(), Error> {
+fn merge_map(
+    object: &mut Map<String, Value>,
+    patch: &Map<String, Value>,
+    ty: Option<&Type>,
+    left: &mut usize,
+) -> Result<(), Error> {
+    let facts = |field: &str| ty.and_then(|ty| ty.field(field));
     match patch.get("$patch").and_then(Value::as_str) {
         None | Some("merge") => {}
         Some("delete") => {
@@ -161,15 +138,16 @@ fn merge_map(object: &mut Map<String, Value>, patch: &Map<String, Value>, left: 
             }
             continue;
         }
+        let inner_type = facts(field).and_then(Field::inner);
         match change {
             Value::Null => {
                 object.remove(field);
             }
             Value::Object(change) => match object.get_mut(field) {
-                Some(Value::Object(inner)) => merge_map(inner, change, left)?,
+                Some(Value::Object(inner)) => merge_map(inner, change, inner_type, left)?,
                 _ => {
                     let mut inner = Map::new();
-                    merge_map(&mut inner, change, left)?;
+                    merge_map(&mut inner, change, inner_type, left)?;
                     object.insert(field.clone(), Value::Object(inner));
                 }
             },
@@ -180,7 +158,7 @@ fn merge_map(object: &mut Map<String, Value>, patch: &Map<String, Value>, left: 
                 }
                 let items = existing.as_array_mut().expect("made an array above");
                 let order = patch.get(&format!("$setElementOrder/{field}")).and_then(Value::as_array);
-                merge_list(field, items, change, order, left)?;
+                merge_list((field, facts(field)), items, change, order, left)?;
             }
             scalar => {
                 object.insert(field.clone(), scalar.clone());
@@ -193,24 +171,26 @@ fn merge_map(object: &mut Map<String, Value>, patch: &Map<String, Value>, left: 
             continue;
         };
         if let (Some(items), Some(order)) = (object.get_mut(list).and_then(Value::as_array_mut), order.as_array()) {
-            reorder(list, items, order, left)?;
+            reorder((list, facts(list)), items, order, left)?;
         }
     }
     Ok(())
 }
 
 fn merge_list(
-    field: &str,
+    (field, facts): (&str, Option<&Field>),
     items: &mut Vec<Value>,
     change: &[Value],
     order: Option<&Vec<Value>>,
     left: &mut usize,
 ) -> Result<(), Error> {
     let is_replaced = change.iter().any(|item| item.get("$patch").and_then(Value::as_str) == Some("replace"));
-    if MERGE_SETS.contains(&field) || (!is_replaced && merge_key(field, change).is_some()) {
+    let is_set = facts.is_some_and(|facts| facts.merges() && facts.merge_key().is_none());
+    let ty = facts.and_then(Field::inner);
+    if is_set || (!is_replaced && merge_key(facts, change).is_some()) {
         compare(field, items.len() + change.len(), change.len(), left)?;
     }
-    if MERGE_SETS.contains(&field) {
+    if is_set {
         for item in change {
             if !items.contains(item) {
                 items.push(item.clone());
@@ -218,7 +198,7 @@ fn merge_list(
         }
     } else if is_replaced {
         *items = change.iter().filter(|item| item.get("$patch").is_none()).cloned().collect();
-    } else if let Some(key) = merge_key(field, change).filter(|_| change.iter().all(Value::is_object)) {
+    } else if let Some(key) = merge_key(facts, change).filter(|_| change.iter().all(Value::is_object)) {
         for item in change {
             let same =
                 items.iter().position(|existing| existing.get(key).is_some() && existing.get(key) == item.get(key));
@@ -228,10 +208,10 @@ fn merge_list(
                     items.remove(i);
                 }
                 (None, Some("delete")) => {}
-                (Some(i), _) => merge_map(items[i].as_object_mut().expect("it has a key field"), change, left)?,
+                (Some(i), _) => merge_map(items[i].as_object_mut().expect("it has a key field"), change, ty, left)?,
                 (None, _) => {
                     let mut fresh = Map::new();
-                    merge_map(&mut fresh, change, left)?;
+                    merge_map(&mut fresh, change, ty, left)?;
                     items.push(Value::Object(fresh));
                 }
             }
@@ -239,13 +219,18 @@ fn merge_list(
     } else {
         *items = change.to_vec();
     }
-    order.map_or(Ok(()), |order| reorder(field, items, order, left))
+    order.map_or(Ok(()), |order| reorder((field, facts), items, order, left))
 }
 
 /// Puts `items` in the order listed; those not listed keep their place at the end.
-fn reorder(field: &str, items: &mut [Value], order: &[Value], left: &mut usize) -> Result<(), Error> {
+fn reorder(
+    (field, facts): (&str, Option<&Field>),
+    items: &mut [Value],
+    order: &[Value],
+    left: &mut usize,
+) -> Result<(), Error> {
     compare(field, items.len(), order.len(), left)?;
-    let key = merge_key(field, items);
+    let key = merge_key(facts, items);
     let place = |item: &Value| {
         let same = |listed: &Value| match key {
             Some(key) => listed.get(key) == item.get(key),
@@ -257,24 +242,17 @@ fn reorder(field: &str, items: &mut [Value], order: &[Value], left: &mut usize) 
     Ok(())
 }
 
-/// The merge key of a list field, for the `x-kubernetes-patch-merge-key` of published schemas.
-pub fn published_merge_key(field: &str) -> Option<&'static str> {
-    MERGE_KEYS.iter().find(|(name, _)| *name == field).map(|(_, keys)| keys[0])
-}
-
-/// True for fields whose published patch strategy includes `retainKeys`.
-pub fn retains_keys(field: &str) -> bool {
-    RETAIN_KEYS.contains(&field)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use serde_json::json;
 
+    const POD_SPEC: &str = "io.k8s.api.core.v1.PodSpec";
+
     fn strategic(object: Value, patch: Value) -> Value {
         let mut object = object;
-        strategic_merge(&mut object, &patch).unwrap();
+        let schema = if object.get("env").is_some() { "io.k8s.api.core.v1.Container" } else { POD_SPEC };
+        strategic_merge(&mut object, &patch, schema).unwrap();
         object
     }
 
@@ -323,8 +301,8 @@ mod tests {
 
     #[test]
     fn unknown_directives_and_non_objects_are_refused() {
-        assert!(strategic_merge(&mut json!({}), &json!({"a": {"$patch": "explode"}})).is_err());
-        assert!(strategic_merge(&mut json!({}), &json!([])).is_err());
+        assert!(strategic_merge(&mut json!({}), &json!({"a": {"$patch": "explode"}}), POD_SPEC).is_err());
+        assert!(strategic_merge(&mut json!({}), &json!([]), POD_SPEC).is_err());
         assert!(json_patch(&mut json!({}), &json!([{"op": "remove", "path": "/a"}])).is_err());
         assert!(json_patch(&mut json!({}), &json!({"op": "add"})).is_err());
     }

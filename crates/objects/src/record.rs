@@ -1,11 +1,12 @@
 //! The record of truth: a small typed header and the compact JSON the client will be sent.
 
-use crate::{Key, Revision, Timestamp, ValueExt};
+use crate::{Key, Revision, Timestamp, ValueExt, registry};
 use bytes::Bytes;
 use compact_str::CompactString;
 use serde::Deserialize;
 use serde_json::Value;
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 
 /// One reference of `metadata.ownerReferences`, as far as the machinery needs it.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
@@ -37,6 +38,12 @@ pub struct Header {
     pub node_name: Option<CompactString>,
     /// `status.phase` of a pod or namespace.
     pub phase: Option<CompactString>,
+    /// Whether a pod's `Ready` condition is `True`.
+    pub ready: bool,
+    /// `status.podIPs` of a pod.
+    pub pod_ips: Box<[IpAddr]>,
+    /// `spec.selector` of a Service, unless it is empty.
+    pub selector: Option<Box<BTreeMap<CompactString, CompactString>>>,
 }
 
 impl Header {
@@ -106,7 +113,12 @@ impl Record {
 
     /// The record of `key` from complete bytes, as a snapshot holds them.
     pub fn restore(key: Key, revision: Revision, json: Bytes) -> Result<Record, Error> {
-        let parsed: Partial = serde_json::from_slice(&json)?;
+        // The extended parse never decides whether an object is accepted: that rule is part of feature level 1.
+        let extended = [registry::POD, registry::SERVICE].contains(&key.kind).then(|| serde_json::from_slice(&json));
+        let (parsed, extra) = match extended {
+            Some(Ok(extended)) => Extended::split(extended, key.kind == registry::POD),
+            Some(Err(_)) | None => (serde_json::from_slice::<Partial>(&json)?, Header::default()),
+        };
         let metadata = parsed.metadata;
         let header = Header {
             uid: metadata.uid,
@@ -119,6 +131,7 @@ impl Record {
             deletion: metadata.deletion_timestamp.as_deref().and_then(Timestamp::parse),
             node_name: parsed.spec.and_then(|spec| spec.node_name).filter(|name| !name.is_empty()),
             phase: parsed.status.and_then(|status| status.phase),
+            ..extra
         };
         Ok(Record { key, header, json })
     }
@@ -164,6 +177,61 @@ struct PartialSpec {
 #[derive(Deserialize)]
 struct PartialStatus {
     phase: Option<CompactString>,
+}
+
+/// `Partial`, with the fields of pods and Services that the header also holds.
+#[derive(Deserialize)]
+struct Extended {
+    #[serde(default)]
+    metadata: PartialMetadata,
+    spec: Option<ExtendedSpec>,
+    status: Option<ExtendedStatus>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct ExtendedSpec {
+    node_name: Option<CompactString>,
+    selector: Option<Box<BTreeMap<CompactString, CompactString>>>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct ExtendedStatus {
+    phase: Option<CompactString>,
+    conditions: Vec<PartialCondition>,
+    #[serde(rename = "podIP")]
+    pod_ip: CompactString,
+    #[serde(rename = "podIPs")]
+    pod_ips: Vec<PodIp>,
+}
+
+#[derive(Deserialize)]
+struct PartialCondition {
+    #[serde(rename = "type")]
+    ty: CompactString,
+    status: CompactString,
+}
+
+#[derive(Deserialize)]
+struct PodIp {
+    ip: CompactString,
+}
+
+impl Extended {
+    fn split(self, is_pod: bool) -> (Partial, Header) {
+        let (spec, status) = (self.spec.unwrap_or_default(), self.status.unwrap_or_default());
+        let primary = status.pod_ips.is_empty().then_some(&status.pod_ip);
+        let addresses = status.pod_ips.iter().map(|entry| &entry.ip).chain(primary);
+        let extra = Header {
+            ready: is_pod && status.conditions.iter().any(|c| c.ty == "Ready" && c.status == "True"),
+            pod_ips: addresses.filter_map(|text| text.parse().ok()).collect(),
+            selector: spec.selector.filter(|selector| !is_pod && !selector.is_empty()),
+            ..Header::default()
+        };
+        let (spec, status) = (PartialSpec { node_name: spec.node_name }, PartialStatus { phase: status.phase });
+        (Partial { metadata: self.metadata, spec: Some(spec), status: Some(status) }, extra)
+    }
 }
 
 #[cfg(test)]

@@ -1,11 +1,14 @@
 //! The registry of kinds: one entry says everything the generic machinery asks about a kind.
 //!
-//! Adding a kind is adding one entry here (and its rules under `kinds/`); no route, handler or
-//! table is written per kind.
+//! A new kind is one file under `kinds/` that defines its `Kind`, and its number and list entry here. Routes,
+//! discovery, schemas and default roles follow from the entry.
 
-use crate::kinds::{core, node, pod, rbac, workload};
+use crate::kinds::{self, core, lifecycle, node, pod, rbac, workload};
+use crate::schema::{self, define};
+use crate::strategy::{Strategy, Tier};
 use crate::validate::NameRule;
 use crate::{FieldErrors, KindId, Timestamp};
+use k8s_openapi::api as k;
 use serde_json::Value;
 
 /// One column of a `Table`. Priority 0 is always shown, 1 with `-o wide`.
@@ -28,6 +31,8 @@ pub struct Kind {
     pub namespaced: bool,
     /// The name of its schema in `schema::definitions`.
     pub schema: &'static str,
+    /// Adds that schema to the definitions.
+    pub define: schema::Define,
     pub name_rule: NameRule,
     /// `/status` exists, and writes to the object itself leave `status` alone.
     pub has_status: bool,
@@ -57,6 +62,12 @@ pub struct Kind {
     pub create_only: bool,
     /// The feature level (`state::FEATURE_LEVEL`) from which on every master knows it: none is created before.
     pub since: u32,
+    /// Discovery lists it below that level too, as earlier versions did.
+    pub listed_early: bool,
+    /// Stored, and not served by the API.
+    pub internal: bool,
+    pub tier: Tier,
+    pub strategy: Strategy,
 }
 
 impl std::fmt::Debug for Kind {
@@ -146,6 +157,13 @@ pub const CLUSTER_ROLE: KindId = KindId(13);
 pub const ROLE_BINDING: KindId = KindId(14);
 pub const CLUSTER_ROLE_BINDING: KindId = KindId(15);
 pub const SERVICE: KindId = KindId(16);
+pub const ENDPOINTS: KindId = KindId(17);
+pub const ENDPOINT_SLICE: KindId = KindId(18);
+pub const INGRESS: KindId = KindId(19);
+pub const INGRESS_CLASS: KindId = KindId(20);
+pub const NETWORK_POLICY: KindId = KindId(21);
+pub const IP_ADDRESS: KindId = KindId(22);
+pub const NODE_PORT_CLAIM: KindId = KindId(23);
 
 // Questions. They are never stored, so their numbers are in no log.
 pub const SELF_SUBJECT_REVIEW: KindId = KindId(0x8000);
@@ -153,14 +171,15 @@ pub const SELF_SUBJECT_ACCESS_REVIEW: KindId = KindId(0x8001);
 pub const SELF_SUBJECT_RULES_REVIEW: KindId = KindId(0x8002);
 pub const SUBJECT_ACCESS_REVIEW: KindId = KindId(0x8003);
 
-const fn column(name: &'static str, ty: &'static str) -> Column {
+pub(crate) const fn column(name: &'static str, ty: &'static str) -> Column {
     Column { name, ty, priority: 0 }
 }
-const fn wide(name: &'static str) -> Column {
+pub(crate) const fn wide(name: &'static str) -> Column {
     Column { name, ty: "string", priority: 1 }
 }
-const TEXT: &str = "string";
+pub(crate) const TEXT: &str = "string";
 const INT: &str = "integer";
+pub(crate) const PROXY_VERBS: &[&str] = &["create", "delete", "get", "patch", "update"];
 
 fn no_default(_: &mut Value) {}
 fn no_update_rule(_: &Value, _: &Value, _: &mut FieldErrors) {}
@@ -170,7 +189,7 @@ fn no_warning(_: &Value) -> Vec<String> {
 }
 
 /// What most entries share; an entry overrides what differs.
-const BASE: Kind = Kind {
+pub(crate) const BASE: Kind = Kind {
     id: KindId(0),
     group: "",
     version: "v1",
@@ -181,6 +200,7 @@ const BASE: Kind = Kind {
     categories: &[],
     namespaced: true,
     schema: "",
+    define: |_| {},
     name_rule: NameRule::Subdomain,
     has_status: false,
     has_scale: false,
@@ -198,6 +218,10 @@ const BASE: Kind = Kind {
     read_only: None,
     create_only: false,
     since: 1,
+    listed_early: false,
+    internal: false,
+    tier: Tier::Cluster,
+    strategy: Strategy::DEFAULT,
 };
 
 /// What questions share.
@@ -213,6 +237,9 @@ pub static KINDS: &[Kind] = &[
         short_names: &["ns"],
         namespaced: false,
         schema: "io.k8s.api.core.v1.Namespace",
+        define: define::<k::core::v1::Namespace>,
+        tier: Tier::Observed,
+        strategy: lifecycle::NAMESPACE,
         name_rule: NameRule::Label,
         has_status: true,
         subresources: &[("finalize", "Namespace", "v1", &["update"])],
@@ -232,6 +259,8 @@ pub static KINDS: &[Kind] = &[
         short_names: &["no"],
         namespaced: false,
         schema: "io.k8s.api.core.v1.Node",
+        define: define::<k::core::v1::Node>,
+        strategy: Strategy { creates_status: true, ..Strategy::DEFAULT },
         has_status: true,
         selectable: &["spec.unschedulable"],
         columns: &[
@@ -260,12 +289,17 @@ pub static KINDS: &[Kind] = &[
         short_names: &["po"],
         categories: &["all"],
         schema: "io.k8s.api.core.v1.Pod",
+        define: define::<k::core::v1::Pod>,
+        tier: Tier::Application,
+        strategy: lifecycle::POD,
         has_status: true,
         subresources: &[
             ("binding", "Binding", "v1", &["create"]),
             ("eviction", "Eviction", "policy/v1", &["create"]),
             ("exec", "PodExecOptions", "v1", &["create", "get"]),
             ("log", "Pod", "v1", &["get"]),
+            ("portforward", "PodPortForwardOptions", "v1", &["create", "get"]),
+            ("proxy", "PodProxyOptions", "v1", PROXY_VERBS),
         ],
         selectable: &[
             "spec.nodeName",
@@ -302,6 +336,8 @@ pub static KINDS: &[Kind] = &[
         singular: "configmap",
         short_names: &["cm"],
         schema: "io.k8s.api.core.v1.ConfigMap",
+        define: define::<k::core::v1::ConfigMap>,
+        tier: Tier::Application,
         columns: &[column("Data", TEXT), column("Age", TEXT)],
         row: core::config_map_row,
         validate: core::validate_config_map,
@@ -314,6 +350,8 @@ pub static KINDS: &[Kind] = &[
         plural: "secrets",
         singular: "secret",
         schema: "io.k8s.api.core.v1.Secret",
+        define: define::<k::core::v1::Secret>,
+        tier: Tier::Confidential,
         selectable: &["type"],
         columns: &[column("Type", TEXT), column("Data", TEXT), column("Age", TEXT)],
         row: core::secret_row,
@@ -329,20 +367,13 @@ pub static KINDS: &[Kind] = &[
         singular: "serviceaccount",
         short_names: &["sa"],
         schema: "io.k8s.api.core.v1.ServiceAccount",
+        define: define::<k::core::v1::ServiceAccount>,
+        tier: Tier::Application,
         needs_revision: true,
         ..BASE
     },
-    Kind {
-        id: SERVICE,
-        kind: "Service",
-        plural: "services",
-        singular: "service",
-        short_names: &["svc"],
-        categories: &["all"],
-        schema: "io.k8s.api.core.v1.Service",
-        read_only: Some("services are not supported by this version"),
-        ..BASE
-    },
+    kinds::service::KIND,
+    kinds::endpoints::KIND,
     Kind {
         id: EVENT,
         kind: "Event",
@@ -350,6 +381,8 @@ pub static KINDS: &[Kind] = &[
         singular: "event",
         short_names: &["ev"],
         schema: "io.k8s.api.core.v1.Event",
+        define: define::<k::core::v1::Event>,
+        tier: Tier::Observed,
         selectable: &[
             "involvedObject.kind",
             "involvedObject.namespace",
@@ -387,6 +420,8 @@ pub static KINDS: &[Kind] = &[
         short_names: &["rs"],
         categories: &["all"],
         schema: "io.k8s.api.apps.v1.ReplicaSet",
+        define: define::<k::apps::v1::ReplicaSet>,
+        tier: Tier::Application,
         has_status: true,
         has_scale: true,
         selectable: &["status.replicas"],
@@ -417,6 +452,8 @@ pub static KINDS: &[Kind] = &[
         short_names: &["deploy"],
         categories: &["all"],
         schema: "io.k8s.api.apps.v1.Deployment",
+        define: define::<k::apps::v1::Deployment>,
+        tier: Tier::Application,
         has_status: true,
         has_scale: true,
         columns: &[
@@ -444,6 +481,7 @@ pub static KINDS: &[Kind] = &[
         plural: "leases",
         singular: "lease",
         schema: "io.k8s.api.coordination.v1.Lease",
+        define: define::<k::coordination::v1::Lease>,
         columns: &[column("Holder", TEXT), column("Age", TEXT)],
         row: core::lease_row,
         validate: core::validate_lease,
@@ -459,6 +497,7 @@ pub static KINDS: &[Kind] = &[
         short_names: &["pc"],
         namespaced: false,
         schema: "io.k8s.api.scheduling.v1.PriorityClass",
+        define: define::<k::scheduling::v1::PriorityClass>,
         columns: &[
             column("Value", INT),
             column("Global-Default", "boolean"),
@@ -478,6 +517,8 @@ pub static KINDS: &[Kind] = &[
         plural: "roles",
         singular: "role",
         schema: "io.k8s.api.rbac.v1.Role",
+        define: define::<k::rbac::v1::Role>,
+        tier: Tier::Administration,
         name_rule: NameRule::PathSegment,
         columns: &[column("Created At", "date")],
         row: rbac::role_row,
@@ -492,6 +533,7 @@ pub static KINDS: &[Kind] = &[
         singular: "clusterrole",
         namespaced: false,
         schema: "io.k8s.api.rbac.v1.ClusterRole",
+        define: define::<k::rbac::v1::ClusterRole>,
         name_rule: NameRule::PathSegment,
         columns: &[column("Created At", "date")],
         row: rbac::role_row,
@@ -505,6 +547,8 @@ pub static KINDS: &[Kind] = &[
         plural: "rolebindings",
         singular: "rolebinding",
         schema: "io.k8s.api.rbac.v1.RoleBinding",
+        define: define::<k::rbac::v1::RoleBinding>,
+        tier: Tier::Administration,
         name_rule: NameRule::PathSegment,
         columns: rbac::BINDING_COLUMNS,
         row: rbac::binding_row,
@@ -521,6 +565,7 @@ pub static KINDS: &[Kind] = &[
         singular: "clusterrolebinding",
         namespaced: false,
         schema: "io.k8s.api.rbac.v1.ClusterRoleBinding",
+        define: define::<k::rbac::v1::ClusterRoleBinding>,
         name_rule: NameRule::PathSegment,
         columns: rbac::BINDING_COLUMNS,
         row: rbac::binding_row,
@@ -529,6 +574,12 @@ pub static KINDS: &[Kind] = &[
         validate_update: rbac::validate_binding_update,
         ..BASE
     },
+    kinds::endpoint_slice::KIND,
+    kinds::ingress::KIND,
+    kinds::ingress_class::KIND,
+    kinds::network_policy::KIND,
+    kinds::claim::IP_ADDRESS,
+    kinds::claim::NODE_PORT_CLAIM,
     Kind {
         id: SELF_SUBJECT_REVIEW,
         group: "authentication.k8s.io",
@@ -536,6 +587,7 @@ pub static KINDS: &[Kind] = &[
         plural: "selfsubjectreviews",
         singular: "selfsubjectreview",
         schema: "io.k8s.api.authentication.v1.SelfSubjectReview",
+        define: define::<k::authentication::v1::SelfSubjectReview>,
         ..QUESTION
     },
     Kind {
@@ -544,6 +596,7 @@ pub static KINDS: &[Kind] = &[
         plural: "selfsubjectaccessreviews",
         singular: "selfsubjectaccessreview",
         schema: "io.k8s.api.authorization.v1.SelfSubjectAccessReview",
+        define: define::<k::authorization::v1::SelfSubjectAccessReview>,
         ..QUESTION
     },
     Kind {
@@ -552,6 +605,7 @@ pub static KINDS: &[Kind] = &[
         plural: "selfsubjectrulesreviews",
         singular: "selfsubjectrulesreview",
         schema: "io.k8s.api.authorization.v1.SelfSubjectRulesReview",
+        define: define::<k::authorization::v1::SelfSubjectRulesReview>,
         ..QUESTION
     },
     Kind {
@@ -560,6 +614,7 @@ pub static KINDS: &[Kind] = &[
         plural: "subjectaccessreviews",
         singular: "subjectaccessreview",
         schema: "io.k8s.api.authorization.v1.SubjectAccessReview",
+        define: define::<k::authorization::v1::SubjectAccessReview>,
         ..QUESTION
     },
 ];
@@ -583,7 +638,7 @@ pub fn by_kind_name(name: &str) -> Option<&'static Kind> {
 
 /// Every (group, version, kind) served: each kind as stored, and Event in its newer group too.
 pub fn served() -> impl Iterator<Item = Served> {
-    let stored = KINDS.iter().map(Served::stored);
+    let stored = KINDS.iter().filter(|kind| !kind.internal).map(Served::stored);
     stored.chain([Served {
         kind: must(EVENT),
         group: "events.k8s.io",
@@ -603,7 +658,7 @@ pub fn find_served(group: &str, version: &str, plural: &str) -> Option<Served> {
 pub fn by_alias(alias: &str) -> Option<&'static Kind> {
     let (name, group) = alias.split_once('.').map_or((alias, None), |(name, group)| (name, Some(group)));
     let lower = name.to_lowercase();
-    KINDS.iter().find(|kind| {
+    KINDS.iter().filter(|kind| !kind.internal).find(|kind| {
         group.is_none_or(|group| group == kind.group)
             && (kind.plural == lower || kind.singular == lower || kind.short_names.contains(&lower.as_str()))
     })

@@ -34,6 +34,13 @@ pub struct Schemas {
     index: BTreeMap<String, usize>,
 }
 
+/// Adds a kind's schema, and the schemas that it refers to, to the definitions.
+pub type Define = fn(&mut schemars::SchemaGenerator);
+
+pub(crate) fn define<T: schemars::JsonSchema>(generator: &mut schemars::SchemaGenerator) {
+    generator.subschema_for::<T>();
+}
+
 /// The prose-laden definitions, by schema name, as JSON Schema.
 pub fn definitions() -> Map<String, Value> {
     use k8s_openapi::api as k;
@@ -41,29 +48,11 @@ pub fn definitions() -> Map<String, Value> {
     macro_rules! with {
         ($($t:ty),* $(,)?) => { $( generator.subschema_for::<$t>(); )* };
     }
+    crate::kinds().iter().for_each(|kind| (kind.define)(&mut generator));
+    // Bodies that are not stored kinds.
     with!(
-        k::core::v1::Namespace,
-        k::core::v1::Node,
-        k::core::v1::Pod,
-        k::core::v1::ConfigMap,
-        k::core::v1::Secret,
-        k::core::v1::ServiceAccount,
-        k::core::v1::Service,
-        k::core::v1::Event,
         k::core::v1::Binding,
         k::events::v1::Event,
-        k::apps::v1::ReplicaSet,
-        k::apps::v1::Deployment,
-        k::coordination::v1::Lease,
-        k::scheduling::v1::PriorityClass,
-        k::rbac::v1::Role,
-        k::rbac::v1::ClusterRole,
-        k::rbac::v1::RoleBinding,
-        k::rbac::v1::ClusterRoleBinding,
-        k::authentication::v1::SelfSubjectReview,
-        k::authorization::v1::SelfSubjectAccessReview,
-        k::authorization::v1::SelfSubjectRulesReview,
-        k::authorization::v1::SubjectAccessReview,
         k::policy::v1::Eviction,
         k::autoscaling::v1::Scale,
         k8s_openapi::apimachinery::pkg::apis::meta::v1::DeleteOptions,

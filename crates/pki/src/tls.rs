@@ -142,10 +142,10 @@ pub async fn connect_unverified(addr: &str) -> Result<tokio_rustls::client::TlsS
 }
 
 /// Turns a connection into a TLS one with whoever answers: the certificate is not verified.
-pub async fn handshake_unverified(
-    stream: tokio::net::TcpStream,
+pub async fn handshake_unverified<S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin>(
+    stream: S,
     host: &str,
-) -> std::io::Result<tokio_rustls::client::TlsStream<tokio::net::TcpStream>> {
+) -> std::io::Result<tokio_rustls::client::TlsStream<S>> {
     let name = ServerName::try_from(host.to_string()).map_err(std::io::Error::other)?;
     tokio_rustls::TlsConnector::from(Arc::new(unverified_client())).connect(name, stream).await
 }

@@ -122,6 +122,9 @@ pub(crate) fn end(
     // A shorter grace that comes meanwhile counts, a longer one does not.
     let deadline = known.map_or(asked, |known| known.min(asked));
     memory.ending.insert(id.clone(), deadline);
+    if grace_s > 0 && !crate::ending::is_detached(memory, now, step) {
+        return;
+    }
     let kind = HookKind::PreStop;
     if hook(container, kind).is_null() || !matches!(observed.state, State::Running { .. }) || grace_s <= 0 {
         step.actions.push(Action::StopContainer { id, name, grace_s });

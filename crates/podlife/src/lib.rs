@@ -1,9 +1,10 @@
 //! A worker's brain: what a pod should be, what was observed of it, and the time; out come actions,
 //! the status to report and when to look again.
 //!
-//! Pure. The states and who may move what stand in docs/design/pod-life.md.
+//! Pure. The states and who may move what stand in docs/internals/pod-life.md.
 
 mod admission;
+mod ending;
 mod hooks;
 mod images;
 mod probes;
@@ -12,11 +13,13 @@ mod status;
 mod tests;
 
 pub use admission::{Node, Rejection, admit, holds_its_place, is_admitted, seal};
+pub use ending::{DETACH_MAX_MS, detached};
 pub use hooks::{HookKind, hook, hooked};
 pub use images::{Collection, Disk, ImageMemory, StoredImage, Thresholds, collect};
 pub use probes::{Answer, ProbeKind, ProbeState, answered};
 pub use status::MESSAGE_MAX;
 
+use objects::kinds::pod::is_sidecar;
 use objects::{Quantity, Timestamp, Value, ValueExt};
 use std::collections::BTreeMap;
 use stdx::Backoff;
@@ -111,6 +114,9 @@ pub struct Memory {
     evicted: Option<String>,
     /// By container name: what people were told last of its being backed off, and which time it was.
     told_back_off: BTreeMap<String, (String, u32)>,
+    /// Whether a Service selects the pod. The caller sets it before each step.
+    pub is_selected: bool,
+    detach: ending::Detach,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -136,6 +142,8 @@ pub enum Action {
         name: String,
         grace_s: i64,
     },
+    /// Waits until no worker sends new connections to the pod, and then calls `detached`.
+    Detach,
     RemoveContainer {
         id: String,
     },
@@ -194,7 +202,13 @@ pub fn step(pod: &Value, removed: bool, world: &World, memory: &mut Memory, now:
     memory.probes.retain(|(id, _), _| known(id));
     memory.hooks.retain(|(id, _), _| known(id));
     memory.ending.retain(|id, _| known(id));
+    let is_ending =
+        |id: &String| world.containers.iter().any(|container| container.id == *id && must_be_stopped(container));
     let deleting = removed || !pod.at("metadata.deletionTimestamp").is_null();
+    // A pod whose container was restarted serves again, and must leave its Services again before the next stop.
+    if !deleting && !memory.ending.keys().any(is_ending) {
+        memory.detach = ending::Detach::NotAsked;
+    }
     let phase_was = pod.text("status.phase");
     let terminal = ["Succeeded", "Failed"].contains(&phase_was);
     if deleting {
@@ -230,7 +244,8 @@ fn must_be_stopped(container: &Observed) -> bool {
 }
 
 fn stop_all(pod: &Value, world: &World, grace_s: i64, memory: &mut Memory, now: Timestamp, step: &mut Step) {
-    for running in world.containers.iter().filter(|container| must_be_stopped(container)) {
+    let is_overdue = memory.leaves.is_some_and(|leaves| leaves <= now);
+    for running in ending::next_to_stop(pod, world, is_overdue) {
         let container = containers(pod).map(|(container, _)| container).find(|c| c.text("name") == running.name);
         let message = format!("Stopping container {}", running.name);
         hooks::end(container.unwrap_or(&Value::Null), running, (grace_s, message), memory, now, step);
@@ -247,6 +262,9 @@ fn stop(pod: &Value, removed: bool, world: &World, memory: &mut Memory, now: Tim
     let left = (leaves.since_ms(now) + 999) / 1000;
     if world.containers.iter().any(must_be_stopped) {
         stop_all(pod, world, left.max(1), memory, now, step);
+        if now < leaves && pod.items("spec.initContainers").iter().any(is_sidecar) {
+            step.wake_at(leaves);
+        }
     } else if let Some(sandbox) = &world.sandbox {
         step.actions.push(Action::RemoveSandbox { id: sandbox.id.clone() });
     } else {
@@ -312,7 +330,11 @@ fn run(pod: &Value, world: &World, memory: &mut Memory, now: Timestamp, step: &m
             return;
         }
         // Everything ran, ended or got lost, and nothing runs twice.
-        None if containers(pod).all(|(container, _)| first_attempt(pod, container.text("name")).is_none()) => return,
+        None if containers(pod)
+            .all(|(container, _)| is_sidecar(container) || first_attempt(pod, container.text("name")).is_none()) =>
+        {
+            return;
+        }
         None => {
             match memory.failures.get("") {
                 Some(failure) if is_backed_off(failure, now) => step.wake_at(retry_at(failure)),
@@ -330,6 +352,15 @@ fn run(pod: &Value, world: &World, memory: &mut Memory, now: Timestamp, step: &m
             break;
         }
         let latest = world.latest(name);
+        if is_init && is_sidecar(container) {
+            // Once the next container has started, a sidecar that restarts holds nothing up.
+            let mut later = containers(pod).skip_while(|(other, _)| other.text("name") != name).skip(1);
+            let is_passed = later.any(|(other, _)| world.latest(other.text("name")).is_some());
+            if !run_sidecar(pod, container, latest, memory, now, step) && !is_passed {
+                break;
+            }
+            continue;
+        }
         match latest {
             Some(running @ Observed { state: State::Running { .. }, .. }) => {
                 // What has begun to end goes on ending, also when its image is taken back meanwhile.
@@ -384,6 +415,44 @@ fn run(pod: &Value, world: &World, memory: &mut Memory, now: Timestamp, step: &m
     sweep(world, step);
 }
 
+/// Keeps a sidecar running, whatever the pod's restart policy. Returns whether it has started up.
+fn run_sidecar(
+    pod: &Value,
+    container: &Value,
+    latest: Option<&Observed>,
+    memory: &mut Memory,
+    now: Timestamp,
+    step: &mut Step,
+) -> bool {
+    let name = container.text("name");
+    let Some(latest) = latest else {
+        let attempt = first_attempt(pod, name).unwrap_or(0);
+        memory.forgiven.entry(name.into()).or_insert(attempt);
+        start(container, attempt, memory, now, step);
+        return false;
+    };
+    match latest.state {
+        State::Created => start(container, latest.attempt, memory, now, step),
+        State::Exited { started, finished, .. } => {
+            if finished.since_ms(started) > FORGIVEN_AFTER_MS {
+                memory.forgiven.insert(name.into(), latest.attempt);
+            }
+            restart(pod, container, latest, finished, memory, now, step);
+        }
+        State::Running { .. } if latest.image != container.text("image") || memory.ending.contains_key(&latest.id) => {
+            let message = format!("Container {name} definition changed, will be restarted");
+            hooks::end(container, latest, (grace(pod), message), memory, now, step);
+        }
+        State::Running { .. } => {
+            if hooks::begin(pod, container, latest, grace(pod), memory, now, step) {
+                probes::run(container, latest, grace(pod), memory, now, step);
+                return probes::is_started(container, &latest.id, memory);
+            }
+        }
+    }
+    false
+}
+
 /// Whether a step starts a container.
 fn starts(name: &str, step: &Step) -> bool {
     step.actions.iter().any(|action| matches!(action, Action::StartContainer { name: starts, .. } if starts == name))
@@ -399,7 +468,8 @@ fn next_sandbox(pod: &Value) -> u32 {
 fn first_attempt(pod: &Value, name: &str) -> Option<u32> {
     let ran = status::old_status(pod, name).filter(|old| !old.text("containerID").is_empty());
     let is_init = pod.items("spec.initContainers").iter().any(|container| container.text("name") == name);
-    match (ran, pod.text("spec.restartPolicy")) {
+    let always = pod.items("spec.initContainers").iter().any(|init| init.text("name") == name && is_sidecar(init));
+    match (ran, if always { "Always" } else { pod.text("spec.restartPolicy") }) {
         (Some(_), "Never") => None,
         (Some(_), "OnFailure") if !is_init && has_succeeded(pod, name) => None,
         (ran, _) => Some(ran.and_then(|old| old.at("restartCount").as_u64()).map_or(0, |n| n as u32 + 1)),
@@ -413,10 +483,12 @@ fn has_succeeded(pod: &Value, name: &str) -> bool {
 
 /// Whether a pod whose sandbox is gone has anything left to do.
 fn may_still_run(pod: &Value, world: &World) -> bool {
-    containers(pod).any(|(container, is_init)| match world.latest(container.text("name")).map(|latest| &latest.state) {
-        Some(State::Exited { code: 0, .. }) if is_init => false,
-        Some(State::Exited { code, .. }) => restarts(pod, is_init, *code),
-        _ => true,
+    containers(pod).filter(|(container, _)| !is_sidecar(container)).any(|(container, is_init)| {
+        match world.latest(container.text("name")).map(|latest| &latest.state) {
+            Some(State::Exited { code: 0, .. }) if is_init => false,
+            Some(State::Exited { code, .. }) => restarts(pod, is_init, *code),
+            _ => true,
+        }
     })
 }
 

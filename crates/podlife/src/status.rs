@@ -3,6 +3,7 @@
 //! Rules: kubernetes.io/docs/concepts/workloads/pods/pod-lifecycle.
 
 use crate::{BACKOFF, Memory, Observed, State, World, containers, hooks, probes, restarts};
+use objects::kinds::pod::is_sidecar;
 use objects::{Timestamp, Value, ValueExt, json};
 
 /// What the cluster remembers of a container.
@@ -62,6 +63,8 @@ fn seconds_text(ms: u64) -> String {
 
 fn container_status(pod: &Value, container: &Value, is_init: bool, world: &World, memory: &Memory) -> Value {
     let name = container.text("name");
+    let (is_sidecar, deleting) = (is_init && is_sidecar(container), !pod.at("metadata.deletionTimestamp").is_null());
+    let is_init = is_init && !is_sidecar;
     let old = old_status(pod, name);
     let latest = world.latest(name);
     let mut status = json!({
@@ -77,7 +80,7 @@ fn container_status(pod: &Value, container: &Value, is_init: bool, world: &World
             (Some(failure), _) => failed(failure, container),
             // What has ended stays ended; what ran and is gone ended somehow.
             (None, Some(old)) if !old.at("state.terminated").is_null() => old.at("state").clone(),
-            (None, Some(old)) if pod.text("spec.restartPolicy") == "Never" => json!({"terminated": {
+            (None, Some(old)) if pod.text("spec.restartPolicy") == "Never" && !is_sidecar => json!({"terminated": {
                 "exitCode": 137, "reason": "ContainerStatusUnknown", "containerID": old.text("containerID"),
                 "message": "The container could not be located when the pod was deleted.  The container used to be Running",
             }}),
@@ -112,12 +115,16 @@ fn container_status(pod: &Value, container: &Value, is_init: bool, world: &World
         State::Running { started } => {
             status["state"] = json!({"running": {"startedAt": started.rfc3339()}});
             status["started"] = probes::is_started(container, &latest.id, memory).into();
-            status["ready"] = (!is_init && probes::is_ready(container, &latest.id, memory)).into();
+            // A container that is about to be restarted takes its pod out of the Services first.
+            let is_leaving = memory.is_selected && !deleting && memory.ending.contains_key(&latest.id);
+            status["ready"] = (!is_init && !is_leaving && probes::is_ready(container, &latest.id, memory)).into();
         }
         State::Exited { code, .. } => {
             let ended = terminated(pod, latest).expect("it exited");
-            let deleting = !pod.at("metadata.deletionTimestamp").is_null();
-            let again = !deleting && restarts(pod, is_init, *code) && !(is_init && *code == 0);
+            let again = match is_sidecar {
+                true => !deleting && !["Succeeded", "Failed"].contains(&pod.text("status.phase")),
+                false => !deleting && restarts(pod, is_init, *code) && !(is_init && *code == 0),
+            };
             if let Some(failure) = failure.filter(|_| again) {
                 status["state"] = failed(failure, container);
                 status["lastState"] = json!({"terminated": ended});
@@ -216,7 +223,12 @@ pub(crate) fn status(pod: &Value, world: &World, memory: &Memory, now: Timestamp
         let status = container_status(pod, container, is_init, world, memory);
         if is_init { inits.push(status) } else { mains.push(status) }
     }
-    let mut phase = phase(pod, &inits, &mains);
+    // Sidecars count for readiness, and not for the phase.
+    let is_of_sidecar = |status: &Value| {
+        pod.items("spec.initContainers").iter().any(|init| is_sidecar(init) && init.at("name") == status.at("name"))
+    };
+    let (sidecars, plain_inits): (Vec<Value>, Vec<Value>) = inits.iter().cloned().partition(is_of_sidecar);
+    let mut phase = phase(pod, &plain_inits, &mains);
     let mut status = json!({
         "qosClass": objects::kinds::pod::qos_class(pod.at("spec")),
         "startTime": memory.started.unwrap_or(now).rfc3339(), "hostIP": host_ip, "hostIPs": [{"ip": host_ip}],
@@ -245,7 +257,7 @@ pub(crate) fn status(pod: &Value, world: &World, memory: &Memory, now: Timestamp
         status.set("podIPs", ips.map(|ip| json!({"ip": ip})).collect::<Vec<_>>());
         status.set("podIP", ip.as_str());
     }
-    status.set("conditions", conditions(pod, world, phase, &inits, &mains, now));
+    status.set("conditions", conditions(pod, world, phase, [&plain_inits, &sidecars, &mains], now));
     if rejected && world.containers.is_empty() {
         return status;
     }
@@ -257,13 +269,21 @@ pub(crate) fn status(pod: &Value, world: &World, memory: &Memory, now: Timestamp
     status
 }
 
-fn conditions(pod: &Value, world: &World, phase: &str, inits: &[Value], mains: &[Value], now: Timestamp) -> Vec<Value> {
+fn conditions(
+    pod: &Value,
+    world: &World,
+    phase: &str,
+    [inits, sidecars, mains]: [&[Value]; 3],
+    now: Timestamp,
+) -> Vec<Value> {
     let names = |statuses: &[Value], good: fn(&Value) -> bool| {
         let bad: Vec<&str> = statuses.iter().filter(|s| !good(s)).map(|s| s.text("name")).collect();
         bad.join(" ")
     };
-    let unready = names(mains, |status| status.at("ready") == true);
+    let unready = names(&[sidecars, mains].concat(), |status| status.at("ready") == true);
     let unfinished = names(inits, |status| status.at("state.terminated.exitCode") == 0);
+    let unfinished =
+        format!("{unfinished} {}", names(sidecars, |status| status.at("started") == true)).trim().to_string();
     let main_ran = mains.iter().any(|m| !m.text("containerID").is_empty());
     let ready: (bool, &str, String) = match phase {
         "Succeeded" => (false, "PodCompleted", String::new()),

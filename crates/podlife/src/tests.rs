@@ -2,6 +2,7 @@
 
 mod admission;
 mod conditions;
+mod detaching;
 mod ends;
 mod failures;
 mod hooks;
@@ -10,6 +11,7 @@ mod inits;
 mod probes;
 mod restarts;
 mod sandboxes;
+mod sidecars;
 
 use super::*;
 use expect_test::{Expect, expect};
@@ -84,6 +86,7 @@ impl Life {
                 self.world = World::default();
                 format!("remove {id}")
             }
+            Action::Detach => "detach".into(),
             Action::StopSandbox { id } => {
                 self.world.sandbox.as_mut().unwrap().ready = false;
                 format!("stop {id}")

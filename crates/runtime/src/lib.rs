@@ -278,6 +278,10 @@ pub trait Runtime: Send + Sync + 'static {
         terminal: Option<Terminal>,
         stdin: bool,
     ) -> Result<ExecStream, Error>;
+    /// The file of a sandbox's network namespace; `None` where pods share the worker's network.
+    async fn network_namespace(&self, _sandbox: &str) -> Result<Option<std::path::PathBuf>, Error> {
+        Ok(None)
+    }
     /// The log file was renamed: go on in a new one.
     async fn reopen_log(&self, id: &str) -> Result<(), Error>;
 }

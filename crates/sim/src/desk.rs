@@ -75,6 +75,9 @@ impl Desk {
         let Some(twin) = self.twin else { return };
         let chance = |numerator, denominator| cluster.fork_rng().chance(numerator, denominator);
         let view = self.store.view();
+        if twin == Twin::Unclaimed {
+            txn.ops.retain(|op| ![registry::IP_ADDRESS, registry::NODE_PORT_CLAIM].contains(&op.key().kind));
+        }
         for op in &mut txn.ops {
             let old = view.get(op.key()).map(|record| record.value());
             match op {

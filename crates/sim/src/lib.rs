@@ -31,6 +31,7 @@ mod network;
 mod office;
 mod onlookers;
 pub mod points;
+mod services;
 mod tenants;
 mod trace;
 mod twin;

@@ -4,18 +4,13 @@
 use crate::cluster::Cluster;
 use crate::desk::Desk;
 use crate::network::Host;
-use controllers::Facts;
-use dispatch::{DispatchService, Hub, Liveness};
+use control_plane::ControlPlane;
+use dispatch::{DispatchService, Hub};
 use front::Front;
 use front::workers::NoWorkers;
-use manager::FactSource;
-use objects::{Key, Timestamp, json, registry};
+use objects::{Key, Timestamp, json, network, registry};
 use raft_node::Node;
 use std::sync::Arc;
-use std::time::Duration;
-
-/// Followers tell the leader of their workers this often.
-const BEATS_EVERY: Duration = Duration::from_millis(500);
 
 /// The cluster was not restored from a backup.
 const EPOCH: u64 = 1;
@@ -24,24 +19,7 @@ const EPOCH: u64 = 1;
 pub(crate) struct Office {
     pub(crate) front: Front,
     pub(crate) dispatch: Arc<DispatchService>,
-    liveness: Arc<Liveness>,
-}
-
-struct LeaderFacts {
-    liveness: Arc<Liveness>,
-    front: Front,
-}
-
-impl FactSource for LeaderFacts {
-    fn facts(&self) -> Facts {
-        let view = self.front.store.view();
-        let nodes = view.list(registry::NODE, "", None).map(|record| record.key.name.to_string());
-        Facts { silent_ms: self.liveness.silent_ms(nodes), ca: "CA".into() }
-    }
-
-    fn took_office(&self) {
-        self.liveness.start_window();
-    }
+    hub: Arc<Hub>,
 }
 
 impl Office {
@@ -55,38 +33,21 @@ impl Office {
         let desk = Desk { cluster: Arc::downgrade(cluster), master, store: store.clone(), twin: cluster.twin };
         let store = store.through(Arc::new(desk));
         let front = Front::new(store, Arc::new(NoWorkers), clock, cluster.fork_rng().next_u64());
-        let liveness = Arc::new(Liveness::default());
-        let dispatch = Arc::new(DispatchService::new(front.clone(), Hub::new(liveness.clone()), EPOCH));
-        Office { front, dispatch, liveness }
+        let hub = Hub::new(Arc::default());
+        let dispatch = Arc::new(DispatchService::new(front.clone(), hub.clone(), EPOCH));
+        Office { front, dispatch, hub }
     }
 
     /// Runs the manager, and tells the leader of the workers' beats, until the boot ends.
     pub(crate) async fn keep(self, host: Host) {
-        let facts = Arc::new(LeaderFacts { liveness: self.liveness.clone(), front: self.front.clone() });
+        let (node, front) = (host.node.clone(), self.front.clone());
+        let tasks = ControlPlane { node, front, hub: self.hub, ca: "CA".into(), api_address: None }.tasks();
         tokio::select! {
             biased;
             () = host.ended() => {}
-            () = manager::run(self.front.clone(), facts) => {}
-            () = send_beats(&host.node, &self.liveness) => {}
-            () = take_beats(&host.node, &self.liveness) => {}
+            _ = futures::future::select_all(tasks) => {}
             () = found(&self.front) => {}
         }
-    }
-}
-
-async fn send_beats(node: &Node, liveness: &Liveness) {
-    let mut ticks = tokio::time::interval(BEATS_EVERY);
-    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    loop {
-        ticks.tick().await;
-        // Lost ones are superseded by the next.
-        drop(node.send_beats(liveness.own_silent_ms()).await);
-    }
-}
-
-async fn take_beats(node: &Node, liveness: &Liveness) {
-    loop {
-        liveness.reported(node.beats().await);
     }
 }
 
@@ -101,13 +62,11 @@ async fn found(front: &Front) {
             return std::future::pending().await;
         }
         if view.get(&home).is_some() {
-            let kind = registry::must(registry::CONFIG_MAP);
-            let mut request =
-                api::Request::new(authz::Identity::system(), api::Verb::Create, objects::Served::stored(kind));
-            request.namespace = key.namespace.to_string();
-            let data = json!({dispatch::addresses::CLUSTER_CIDRS: "10.244.0.0/16"});
-            request.body.value = json!({"apiVersion": "v1", "kind": "ConfigMap",
-                "metadata": {"name": key.name.as_str(), "namespace": key.namespace.as_str()}, "data": data});
+            // Small ranges, so that concurrent Services often draw the same value.
+            let request = control_plane::network_request(json!({
+                           network::POD_CIDRS: "10.244.0.0/16", network::SERVICE_CIDRS: "10.96.0.0/28", network::NODE_PORT_RANGE: "30000-30005",
+            network::LOAD_BALANCER_POOL: "192.0.2.1-192.0.2.2",
+                       }));
             // Another master may be faster, and a failure is tried again at the next change.
             drop(front.call(&request).await);
         }

@@ -129,6 +129,7 @@ impl Tenant {
 
     /// Asks for things until then; after that for little, until it is sure to have been heard.
     pub(crate) async fn run(mut self, until: Instant) {
+        tokio::spawn(crate::services::run(self.cluster.clone(), self.name.clone(), self.asked.clone(), until));
         while Instant::now() < until {
             let pause_ms = self.rng.below(self.cluster.mix.tenant_ms_max);
             sleep(Duration::from_millis(pause_ms)).await;

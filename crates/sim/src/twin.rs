@@ -43,6 +43,8 @@ pub enum Twin {
     Careless,
     /// The scheduler minds no rule about other pods, now and then.
     Unsociable,
+    /// A Service is written without the claims of its addresses and ports.
+    Unclaimed,
     /// A watch shows two events the other way round.
     SwappingWatch,
     /// A watch shows an event twice.
@@ -68,7 +70,7 @@ pub enum Twin {
 }
 
 impl Twin {
-    pub const ALL: [Twin; 31] = [
+    pub const ALL: [Twin; 32] = [
         Twin::LyingDisk,
         Twin::Amnesia,
         Twin::Garbling,
@@ -89,6 +91,7 @@ impl Twin {
         Twin::Rebinding,
         Twin::Careless,
         Twin::Unsociable,
+        Twin::Unclaimed,
         Twin::SwappingWatch,
         Twin::RepeatingWatch,
         Twin::TornWatch,
@@ -124,6 +127,7 @@ impl Twin {
             Twin::Rebinding => "rebinding",
             Twin::Careless => "careless",
             Twin::Unsociable => "unsociable",
+            Twin::Unclaimed => "unclaimed",
             Twin::SwappingWatch => "swapping-watch",
             Twin::RepeatingWatch => "repeating-watch",
             Twin::TornWatch => "torn-watch",
@@ -149,7 +153,7 @@ impl Twin {
             Twin::Unsociable => 9,
             Twin::Forgetful => 6,
             Twin::LostUpdate | Twin::DeafWatch | Twin::Crowding | Twin::Silent => 3,
-            Twin::ForgettingWatch => 2,
+            Twin::ForgettingWatch | Twin::Unclaimed => 2,
             Twin::LyingDisk
             | Twin::Amnesia
             | Twin::Garbling
@@ -200,6 +204,7 @@ impl Twin {
             Twin::Rebinding => &["binding"],
             Twin::Careless => &["eligible"],
             Twin::Unsociable => &["affinity"],
+            Twin::Unclaimed => &["unique"],
             Twin::SwappingWatch => &["watch-ordered"],
             Twin::RepeatingWatch => &["watch-unique"],
             Twin::TornWatch => &["watch-atomic"],
@@ -224,6 +229,7 @@ impl Twin {
             Twin::LeakyWatch | Twin::BareWatch | Twin::MistakenWatch | Twin::ForgettingWatch => "front, api",
             Twin::Crowding | Twin::Rebinding | Twin::Careless | Twin::Unsociable => "scheduler",
             Twin::Doubling | Twin::Restless => "controllers",
+            Twin::Unclaimed => "api",
             Twin::Forgotten | Twin::Namesake | Twin::Silent => "dispatch",
             Twin::Undead | Twin::Blind | Twin::Masking => "podlife, agent",
         }

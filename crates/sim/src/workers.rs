@@ -521,6 +521,8 @@ fn up_name(message: &pb::FromWorker) -> (&'static str, Option<Subject>) {
         Some(from_worker::Message::NodeStatus(_)) => ("node status", None),
         Some(from_worker::Message::Event(_)) => ("event", None),
         Some(from_worker::Message::Heartbeat(_)) => ("beat", None),
+        Some(from_worker::Message::Applied(_)) => ("applied", None),
+        Some(from_worker::Message::Barrier(_)) => ("barrier", None),
         None => ("nothing", None),
     }
 }
@@ -531,6 +533,8 @@ fn down_name(message: &Result<pb::ToWorker, Status>) -> (&'static str, Option<Su
         Ok(Some(to_worker::Message::Ack(_))) => ("ack", Some(Subject::Ack)),
         Ok(Some(to_worker::Message::Peers(_))) => ("peers", None),
         Ok(Some(to_worker::Message::OpenStream(_))) => ("stream", None),
+        Ok(Some(to_worker::Message::Feed(_))) => ("feed", None),
+        Ok(Some(to_worker::Message::BarrierPassed(_))) => ("barrier passed", None),
         Ok(None) | Err(_) => ("nothing", None),
     }
 }

@@ -22,6 +22,7 @@ pub struct State {
     pub(crate) pods_by_node: OrdSet<(CompactString, Key)>,
     /// (owner uid, key) of every object with owners.
     pub(crate) by_owner: OrdSet<(CompactString, Key)>,
+    pub(crate) by_label: OrdSet<crate::labels::Entry>,
     pub(crate) dedup: Dedup,
     pub(crate) history: History,
 }
@@ -163,6 +164,7 @@ impl State {
             Some(record) => self.objects.insert(key.clone(), record.clone()),
             None => self.objects.remove(key),
         };
+        crate::labels::update(&mut self.by_label, old.as_deref(), new.as_deref());
         for (record, present) in [(&old, false), (&new, true)] {
             let Some(record) = record else { continue };
             let owners = record.header.owners.iter().map(|owner| (owner.uid.clone(), key.clone()));

@@ -1,6 +1,6 @@
 //! Deletion and eviction: at once, or marked until whoever holds the object lets go of it.
 
-use super::{propose, same_name, success};
+use super::{propose, same_name, success, with_claims};
 use crate::accept::{self, accept};
 use crate::read::find;
 use crate::step::{Pending, Reply, Step};
@@ -55,7 +55,7 @@ pub(crate) fn delete(request: &Request, view: &View, context: &mut Context) -> R
     let revision_given = options.precondition_revision.is_some();
     let encoded = record::encode(&object);
     let (op, instead) = match done {
-        true if kind.id == registry::POD => (Op::Delete { key: key.clone(), assumed }, None),
+        true if kind.strategy.returns_deleted => (Op::Delete { key: key.clone(), assumed }, None),
         true => (Op::Delete { key: key.clone(), assumed }, Some(deleted_status(request, old))),
         false if Some(&object) == Some(&old.value()) => {
             let json = crate::read::in_served_form(&request.served, old);
@@ -65,7 +65,7 @@ pub(crate) fn delete(request: &Request, view: &View, context: &mut Context) -> R
     };
     let pending =
         Pending { key, written: Some(encoded), instead, created: false, warnings: Vec::new(), revision_given };
-    propose(request, Txn { ops: vec![op], ..Txn::default() }, pending)
+    propose(request, Txn { ops: with_claims(op, view, context), ..Txn::default() }, pending)
 }
 
 pub(crate) fn deleted_status(request: &Request, old: &Record) -> Value {
@@ -91,15 +91,7 @@ fn mark_deleted(kind: &Kind, object: &mut Value, grace: Option<i64>, propagation
         true => drop(object.remove_at("metadata.finalizers")),
         false => object.set("metadata.finalizers", finalizers),
     }
-    let terminal = ["Succeeded", "Failed"].contains(&object.text("status.phase"));
-    let grace = match kind.id {
-        registry::POD if object.text("spec.nodeName").is_empty() || terminal => 0,
-        registry::POD => {
-            let own = object.at("spec.terminationGracePeriodSeconds").as_i64().unwrap_or(30);
-            grace.unwrap_or(own).max(0)
-        }
-        _ => 0,
-    };
+    let grace = kind.strategy.grace_period.map_or(0, |grace_period| grace_period(object, grace));
     let deadline = context.now.plus_secs(grace);
     let earlier = objects::Timestamp::parse(object.text("metadata.deletionTimestamp"));
     if earlier.is_none_or(|earlier| deadline < earlier) {
@@ -108,12 +100,10 @@ fn mark_deleted(kind: &Kind, object: &mut Value, grace: Option<i64>, propagation
         let left = object.at("metadata.deletionGracePeriodSeconds").as_i64().unwrap_or(grace);
         object.set("metadata.deletionGracePeriodSeconds", grace.min(left));
     }
-    if kind.id == registry::NAMESPACE {
-        object.set("status.phase", "Terminating");
-    }
+    (kind.strategy.prepare_delete)(object);
     // Grace 0 is the worker's word that the pod has stopped, or a person's that it must go.
-    let at_once = kind.id != registry::POD || grace == 0;
-    if at_once && kind.id == registry::POD {
+    let at_once = grace == 0;
+    if at_once && kind.strategy.grace_period.is_some() {
         object.set("metadata.deletionGracePeriodSeconds", 0);
     }
     at_once && is_released(kind, object)
@@ -123,8 +113,7 @@ fn mark_deleted(kind: &Kind, object: &mut Value, grace: Option<i64>, propagation
 pub(super) fn is_released(kind: &Kind, object: &Value) -> bool {
     let deleting = !object.at("metadata.deletionTimestamp").is_null();
     let waits_for_worker = object.at("metadata.deletionGracePeriodSeconds").as_i64().unwrap_or(0) > 0;
-    let held_by_namespace = kind.id == registry::NAMESPACE && !object.items("spec.finalizers").is_empty();
-    deleting && !waits_for_worker && !held_by_namespace && object.items("metadata.finalizers").is_empty()
+    deleting && !waits_for_worker && !(kind.strategy.is_held)(object) && object.items("metadata.finalizers").is_empty()
 }
 
 /// The operations of a controller's deletion of one object, as the pipeline would make them.

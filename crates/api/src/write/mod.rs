@@ -4,11 +4,13 @@
 //! Rules: kubernetes.io/docs/reference/using-api/api-concepts and the API conventions.
 
 mod bind;
+mod claims;
 mod delete;
 mod update;
 
 pub(crate) use bind::bind;
 pub use bind::{bind_object, set_condition};
+pub use claims::with_claims;
 pub use delete::deletion;
 pub(crate) use delete::{delete, deleted_status, evict};
 pub use update::change;
@@ -105,7 +107,7 @@ pub(crate) fn create(request: &Request, view: &View, context: &mut Context) -> R
         revision_given: false,
     };
     let op = Op::Create { key, object: encoded };
-    propose(request, Txn { ops: vec![op], checks, ..Txn::default() }, pending)
+    propose(request, Txn { ops: with_claims(op, view, context), checks, ..Txn::default() }, pending)
 }
 
 /// Draws a name that begins as the object asks, where it has none.
@@ -138,16 +140,12 @@ fn admit_new(served: &Served, object: &mut Value, view: &View, context: &mut Con
     if !kind.generation_of.is_empty() {
         object.set("metadata.generation", 1);
     }
-    if kind.has_status && kind.id != registry::NODE {
+    if kind.has_status && !kind.strategy.creates_status {
         object.remove_at("status");
     }
+    (kind.strategy.prepare_create)(object);
     (kind.default)(object);
-    if kind.id == registry::NAMESPACE && !object.items("spec.finalizers").iter().any(|name| name == "kubernetes") {
-        // Without it a namespace would go before what is in it.
-        let mut finalizers = object.items("spec.finalizers").to_vec();
-        finalizers.push("kubernetes".into());
-        object.set("spec.finalizers", finalizers);
-    }
+    (kind.strategy.admit)(object, None, view, context.rng)?;
     admission::admit(kind, object, view)?;
     let mut errors = FieldErrors::default();
     validate::metadata(object, kind.name_rule, &mut errors);
@@ -159,6 +157,12 @@ fn admit_new(served: &Served, object: &mut Value, view: &View, context: &mut Con
         return Err(Status::invalid(kind, object.text("metadata.name"), served.in_its_words(errors)));
     }
     admission::check(kind, object, view)?;
+    // A second creation of the same name is a conflict, not a clash of the values that the first one holds.
+    let key = Key::new(kind.id, object.text("metadata.namespace"), object.text("metadata.name"));
+    if kind.strategy.claims.is_some() && view.get(&key).is_some() {
+        return Err(Status::already_exists(kind, &key.name));
+    }
+    (kind.strategy.allocate)(object, None, view, context.rng)?;
     encoded(object)
 }
 

@@ -1,12 +1,11 @@
 //! Updates and patches: what the new object is, what it must keep to, and what nobody may write by them.
 
 use super::delete::is_released;
-use super::{accept_object, check_names, propose};
+use super::{accept_object, check_names, propose, with_claims};
 use crate::accept::{self, accept, encoded};
 use crate::read::{find, scale_of};
 use crate::step::{Pending, Reply, Step};
 use crate::{Context, Patch, Request, Verb, admission};
-use objects::meaning::meaning;
 use objects::{FieldError, FieldErrors, Record, Status, Value, ValueExt, json, patch, record, registry, validate};
 use state::{Op, Txn, View};
 
@@ -25,7 +24,10 @@ fn desired(request: &Request, old: &Record) -> Result<(Value, Vec<String>), Stat
             let applied = match kind {
                 Patch::Json => patch::json_patch(&mut object, body),
                 Patch::Merge => patch::merge_patch(&mut object, body),
-                Patch::Strategic => patch::strategic_merge(&mut object, body),
+                Patch::Strategic => {
+                    let schema = if is_scale { accept::SCALE.schema } else { request.served.schema };
+                    patch::strategic_merge(&mut object, body, schema)
+                }
             };
             applied.map_err(|error| match error {
                 patch::Error::Refused(why) => Status::new(422, "Invalid", why),
@@ -137,7 +139,7 @@ fn validate_change(request: &Request, object: &Value, old: &Value) -> Result<(),
     }
 }
 
-pub(crate) fn update(request: &Request, view: &View, _: &mut Context) -> Result<Step, Status> {
+pub(crate) fn update(request: &Request, view: &View, context: &mut Context) -> Result<Step, Status> {
     let kind = request.served.kind;
     let old = find(request, view)?;
     let (mut object, warnings) = desired(request, old)?;
@@ -163,16 +165,16 @@ pub(crate) fn update(request: &Request, view: &View, _: &mut Context) -> Result<
         return Err(Status::conflict(kind, &request.name, &why).at("metadata.uid"));
     }
     keep_what_clients_may_not_write(request, &mut object, &old_object);
+    (kind.strategy.prepare_update)(&mut object, &old_object, &request.subresource);
     if request.subresource != "status" {
         (kind.default)(&mut object);
-    }
-    let (spec, old_spec) = (object.at("spec"), old_object.at("spec"));
-    if kind.id == registry::POD && spec != old_spec && meaning(spec) == meaning(old_spec) {
-        // Nothing is asked of it; it stays as its worker knows it.
-        object.set("spec", old_object.at("spec").clone());
+        (kind.strategy.admit)(&mut object, Some(&old_object), view, context.rng)?;
     }
     validate_change(request, &object, &old_object)?;
     admission::check(kind, &object, view)?;
+    if request.subresource != "status" {
+        (kind.strategy.allocate)(&mut object, Some(&old_object), view, context.rng)?;
+    }
     admission::no_escalation(&request.identity, &object, Some(&old_object), kind, view)?;
     if kind.generation_of.iter().any(|field| object.at(field) != old_object.at(field)) {
         object.set("metadata.generation", old.header.generation + 1);
@@ -205,17 +207,14 @@ pub(crate) fn update(request: &Request, view: &View, _: &mut Context) -> Result<
         warnings,
         revision_given,
     };
-    propose(request, Txn { ops: vec![op], ..Txn::default() }, pending)
+    propose(request, Txn { ops: with_claims(op, view, context), ..Txn::default() }, pending)
 }
 
 /// Restores system fields, and the half of the object (status or the rest) that this subresource
 /// does not write.
 fn keep_what_clients_may_not_write(request: &Request, object: &mut Value, old: &Value) {
     let kind = request.served.kind;
-    let restore = |object: &mut Value, path: &str| match old.at(path) {
-        Value::Null => drop(object.remove_at(path)),
-        kept => object.set(path, kept.clone()),
-    };
+    let restore = |object: &mut Value, path: &str| objects::strategy::restore(object, old, path);
     if request.subresource == "status" {
         let status = object.remove_at("status").unwrap_or(json!({}));
         let resource_version = object.at("metadata.resourceVersion").clone();
@@ -236,18 +235,6 @@ fn keep_what_clients_may_not_write(request: &Request, object: &mut Value, old: &
     object.remove_at("metadata.selfLink");
     if kind.has_status {
         restore(object, "status");
-    }
-    if kind.id == registry::NAMESPACE && request.subresource != "finalize" {
-        restore(object, "spec");
-    }
-    if kind.id == registry::POD {
-        // Set by the binding and by admission; a client that sends less does not unset them.
-        for field in ["nodeName", "priority", "preemptionPolicy", "serviceAccountName", "serviceAccount", "tolerations"]
-        {
-            if object.at("spec").get(field).is_none() {
-                restore(object, &format!("spec.{field}"));
-            }
-        }
     }
 }
 

@@ -4,7 +4,7 @@ use super::disk;
 use super::leftovers;
 use super::network;
 use super::readiness::Activity;
-use super::topology::{self, Mode, Topology};
+use super::topology::{self, IpFamily, Mode, Topology};
 use crate::files::{BOOT_ID, DataDir};
 use crate::worker;
 use anyhow::{Context, Result, bail};
@@ -81,7 +81,7 @@ fn wake_after(signal: Signal, activity: Activity) -> Option<Signal> {
 
 impl Cluster {
     /// The cluster of a folder, planned now if it is new.
-    pub(super) fn plan(dir: &Path, runtime: &str, profile: Option<&str>) -> Result<Cluster> {
+    pub(super) fn plan(dir: &Path, runtime: &str, profile: Option<&str>, family: Option<IpFamily>) -> Result<Cluster> {
         std::fs::create_dir_all(dir).with_context(|| format!("creating {}", dir.display()))?;
         let dir = dir.canonicalize()?;
         if let Some(cluster) = Cluster::known(&dir)? {
@@ -91,6 +91,9 @@ impl Cluster {
                     dir.display(),
                     cluster.topology.runtime
                 );
+            }
+            if family.is_some_and(|family| family != cluster.topology.ip_family) {
+                bail!("the cluster in {} was made with another --ip-family; run `balsa dev down` first", dir.display());
             }
             match profile {
                 Some(profile) if profile != cluster.topology.profile => {
@@ -123,10 +126,11 @@ impl Cluster {
         }
         let profile = profile.unwrap_or_default().to_string();
         let topology =
-            Topology { profile, ..Topology::of(&dir, mode, &runtime) }.in_free_slot(|topology| match mode {
-                Mode::Namespaces => network::is_taken(topology),
-                Mode::Loopback => Ok(any_port_taken(topology.all_ports())),
-            })?;
+            Topology { profile, ip_family: family.unwrap_or_default(), ..Topology::of(&dir, mode, &runtime) }
+                .in_free_slot(|topology| match mode {
+                    Mode::Namespaces => network::is_taken(topology),
+                    Mode::Loopback => Ok(any_port_taken(topology.all_ports())),
+                })?;
         let topology = topology.context("every slot for a cluster on this machine is taken; end another cluster")?;
         std::fs::write(dir.join("topology.json"), serde_json::to_string_pretty(&topology)?)?;
         Ok(Cluster { dir, topology })

@@ -24,14 +24,38 @@ impl Cluster {
     }
 }
 
+/// Adds a file or a directory tree under its own path. Symbolic links are followed.
+fn add(path: &Path, depth: usize, entries: &mut Vec<Entry>) -> Result<()> {
+    /// Deeper than this, a link probably leads in a circle.
+    const DEPTH_MAX: usize = 32;
+    let to = path.to_string_lossy().into_owned();
+    if depth > DEPTH_MAX {
+        bail!("{to} is nested deeper than {DEPTH_MAX} levels");
+    } else if std::fs::metadata(path)?.is_dir() {
+        let mut children = std::fs::read_dir(path)?.map(|entry| Ok(entry?.path())).collect::<Result<Vec<_>>>()?;
+        children.sort();
+        children.iter().try_for_each(|child| add(child, depth + 1, entries))?;
+    } else if to.ends_with(".so") || to.contains(".so.") {
+        entries.extend(image::program(path, to.trim_start_matches('/'))?);
+    } else {
+        entries.push(Entry::File { from: path.into(), to });
+    }
+    Ok(())
+}
+
 /// Makes an image of programs of this machine and gives it to the workers, or writes it to `out`.
-pub(super) fn make(name: &str, programs: &[PathBuf], out: Option<&Path>, dir: &Path) -> Result<()> {
+pub(super) fn make(name: &str, programs: &[PathBuf], added: &[PathBuf], out: Option<&Path>, dir: &Path) -> Result<()> {
     let name = reference::normalized(name).map_err(|why| anyhow!("the image's name {name:?}: {why}"))?;
     let mut recipe = Recipe { reference: name.clone(), ..Recipe::default() };
     for program in programs {
+        let given = program.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
         let program = program.canonicalize().with_context(|| format!("finding {}", program.display()))?;
         let base = program.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
         recipe.entries.extend(image::program(&program, &format!("bin/{base}"))?);
+        // Some programs, such as redis-server, are links whose name selects what they do.
+        if given != base {
+            recipe.entries.push(Entry::Link { to: format!("/bin/{given}"), target: format!("/bin/{base}") });
+        }
         if base == "busybox" {
             let listed = Command::new(&program).arg("--list").output()?;
             let applets = String::from_utf8_lossy(&listed.stdout).into_owned();
@@ -39,8 +63,12 @@ pub(super) fn make(name: &str, programs: &[PathBuf], out: Option<&Path>, dir: &P
             recipe.entries.extend(applets.lines().filter(|applet| *applet != "busybox").map(link));
             recipe.cmd = vec!["sh".into()];
         } else if recipe.cmd.is_empty() {
-            recipe.cmd = vec![format!("/bin/{base}")];
+            recipe.cmd = vec![format!("/bin/{given}")];
         }
+    }
+    for path in added {
+        add(&std::path::absolute(path)?, 0, &mut recipe.entries)
+            .with_context(|| format!("--add {}", path.display()))?;
     }
     recipe.entries.extend(["etc", "tmp", "var"].map(|to| Entry::Dir { to: to.into() }));
     if let Some(out) = out {

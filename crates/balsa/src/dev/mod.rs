@@ -52,6 +52,12 @@ pub(crate) enum Verb {
         /// The masters' timing profile; `lan` for a new cluster.
         #[arg(long, value_parser = ["lan", "wan", "slow-disk"])]
         profile: Option<String>,
+        /// The IP families of a new cluster's pods and Services; ipv4 by default.
+        #[arg(long, value_enum)]
+        ip_family: Option<topology::IpFamily>,
+        /// The file from which a new cluster's workers read their upstream DNS servers; /etc/resolv.conf by default.
+        #[arg(long, value_name = "FILE")]
+        resolv_conf: Option<PathBuf>,
         #[arg(long, default_value = ".balsa")]
         dir: PathBuf,
     },
@@ -116,6 +122,9 @@ pub(crate) enum Verb {
         name: String,
         #[arg(required = true)]
         programs: Vec<PathBuf>,
+        /// Also copies this file or directory to the same path in the image, with the libraries that it needs.
+        #[arg(long, value_name = "PATH")]
+        add: Vec<PathBuf>,
         /// Writes the image here instead.
         #[arg(long)]
         out: Option<PathBuf>,
@@ -131,8 +140,8 @@ pub(crate) enum Verb {
 
 pub(crate) fn run(verb: Verb) -> Result<()> {
     match verb {
-        Verb::Up { masters, workers, master_disk, runtime, profile, dir } => {
-            up::up(&up::Asked { masters, workers, master_disk, profile }, &runtime, &dir)
+        Verb::Up { masters, workers, master_disk, runtime, profile, ip_family, resolv_conf, dir } => {
+            up::up(&up::Asked { masters, workers, master_disk, profile, ip_family, resolv_conf }, &runtime, &dir)
         }
         Verb::Status { dir, output } => status(&Cluster::open(&dir)?, output),
         Verb::Kill { name, signal, dir } => send(&dir, &name, signal),
@@ -155,7 +164,7 @@ pub(crate) fn run(verb: Verb) -> Result<()> {
             println!("{} is on {}", image.display(), cluster.workers().join(", "));
             Ok(())
         }
-        Verb::Image { name, programs, out, dir } => images::make(&name, &programs, out.as_deref(), &dir),
+        Verb::Image { name, programs, add, out, dir } => images::make(&name, &programs, &add, out.as_deref(), &dir),
         Verb::Pause { name, dir } => send(&dir, &name, Signal::SIGSTOP),
         Verb::Resume { name, dir } => send(&dir, &name, Signal::SIGCONT),
         Verb::Down { dir } => down::down(&dir),

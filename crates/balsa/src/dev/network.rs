@@ -100,6 +100,9 @@ pub(crate) fn ensure(topology: &Topology, names: &[String]) -> Result<()> {
         ip(&format!("link add name {link} type veth peer name machine netns {switch}"))?;
         ip(&format!("-n {switch} link set machine master br0 up"))?;
         ip(&format!("link set {link} up"))?;
+        if let Some(address) = topology.ipv6_of(&topology.machine()) {
+            ip(&format!("addr add {address}/64 dev {link} nodad"))?;
+        }
         // Last: with it the switch is whole.
         ip(&format!("addr add {}/24 dev {link}", topology.machine()))?;
     }
@@ -117,6 +120,12 @@ pub(crate) fn ensure(topology: &Topology, names: &[String]) -> Result<()> {
         ip(&format!("-n {switch} link set {name} master br0 up"))?;
         ip(&format!("-n {namespace} addr add {}/24 dev eth0", topology.address(name)))?;
         ip(&format!("-n {namespace} link set eth0 up"))?;
+        if let Some((own, machine)) =
+            topology.ipv6_of(&topology.address(name)).zip(topology.ipv6_of(&topology.machine()))
+        {
+            ip(&format!("-n {namespace} addr add {own}/64 dev eth0 nodad"))?;
+            ip(&format!("-n {namespace} route add default via {machine}"))?;
+        }
         ip(&format!("-n {namespace} route add default via {}", topology.machine()))?;
     }
     Ok(())

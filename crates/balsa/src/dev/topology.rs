@@ -28,6 +28,18 @@ pub(crate) struct Topology {
     /// The masters' timing profile.
     #[serde(default = "lan")]
     pub(crate) profile: String,
+    #[serde(default)]
+    pub(crate) ip_family: IpFamily,
+}
+
+/// The IP families of pods and Services. Members always have an IPv4 address.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum IpFamily {
+    #[default]
+    Ipv4,
+    Ipv6,
+    Dual,
 }
 
 fn lan() -> String {
@@ -45,7 +57,7 @@ const PORT_BASE: u16 = 20_000;
 /// Masters in namespaces: the ports that users know from Kubernetes.
 const API_PORT: u16 = 6443;
 const PEER_PORT: u16 = 6444;
-/// Hosts 11 to 19 of the subnet are masters, 21 to 220 workers.
+/// Hosts 11 to 19 of the subnet are masters, 21 to 84 workers, and 200 to 249 the load balancer pool.
 pub(crate) const MASTERS_MAX: usize = 9;
 pub(crate) const WORKERS_MAX: usize = 64;
 
@@ -62,7 +74,7 @@ impl Topology {
         let digest = Sha256::digest(dir.to_string_lossy().as_bytes());
         let slot = u16::from_be_bytes([digest[0], digest[1]]) % n_slots(mode);
         let tag = digest[..4].iter().map(|byte| format!("{byte:02x}")).collect();
-        Topology { mode, tag, slot, runtime: runtime.into(), profile: lan() }
+        Topology { mode, tag, slot, runtime: runtime.into(), profile: lan(), ip_family: IpFamily::default() }
     }
 
     /// The same plan in the first slot from this one on that is not taken; `None` when all are.
@@ -148,7 +160,29 @@ impl Topology {
 
     /// The networks that pods get their addresses from.
     pub(crate) fn pod_network(&self) -> String {
-        format!("10.{}.{}.0/18", 160 + self.slot % SLOTS_OF_SUBNETS / 4, self.slot % 4 * 64)
+        let v4 = format!("10.{}.{}.0/18", 160 + self.slot % SLOTS_OF_SUBNETS / 4, self.slot % 4 * 64);
+        let v6 = format!("fd00:244:{:x}::/56", self.slot);
+        match self.ip_family {
+            IpFamily::Ipv4 => v4,
+            IpFamily::Ipv6 => v6,
+            IpFamily::Dual => format!("{v4},{v6}"),
+        }
+    }
+
+    /// The IPv6 address that goes with an IPv4 address of the cluster's link, if the cluster uses IPv6.
+    pub(crate) fn ipv6_of(&self, address: &str) -> Option<String> {
+        let has_ipv6 = self.mode == Mode::Namespaces && self.ip_family != IpFamily::Ipv4;
+        address.rsplit('.').next().filter(|_| has_ipv6).map(|host| format!("fd00:128:{:x}::{host}", self.slot))
+    }
+
+    /// The addresses of LoadBalancer Services; this machine reaches them over the cluster's link.
+    pub(crate) fn load_balancer_pool(&self) -> String {
+        let (first, last) = (self.host(200), self.host(249));
+        match (self.mode, self.ipv6_of(&first).zip(self.ipv6_of(&last))) {
+            (Mode::Loopback, _) => String::new(),
+            (Mode::Namespaces, None) => format!("{first}-{last}"),
+            (Mode::Namespaces, Some((first6, last6))) => format!("{first}-{last},{first6}-{last6}"),
+        }
     }
 
     pub(crate) fn namespace(&self, name: &str) -> String {

@@ -2,7 +2,7 @@
 
 use super::cluster::{BALANCER, Cluster, Started};
 use super::lock::Lock;
-use super::topology::{MASTERS_MAX, Mode, WORKERS_MAX};
+use super::topology::{IpFamily, MASTERS_MAX, Mode, WORKERS_MAX};
 use super::{disk, network, readiness, shell_word};
 use crate::config::{Join, MasterConfig, Vip, WorkerConfig};
 use crate::files::{BOOT_ID, DataDir};
@@ -38,15 +38,27 @@ fn master_config(cluster: &Cluster, name: &str, join: Option<Join>) -> MasterCon
         join,
         alt_names: Vec::new(),
         pod_network: topology.pod_network(),
+        service_network: String::new(),
+        node_port_range: String::new(),
+        load_balancer_pool: topology.load_balancer_pool(),
         backup: None,
     }
 }
 
-fn worker_config(cluster: &Cluster, name: &str, masters: Vec<String>, token: &str) -> WorkerConfig {
+fn worker_config(
+    cluster: &Cluster,
+    name: &str,
+    masters: Vec<String>,
+    token: &str,
+    resolv_conf: Option<PathBuf>,
+) -> WorkerConfig {
     WorkerConfig {
         name: name.into(),
         data_dir: cluster.data(name).0,
         address: cluster.topology.address(name),
+        secondary_address: cluster.topology.ipv6_of(&cluster.topology.address(name)).and_then(|text| text.parse().ok()),
+        resolv_conf,
+        ingress: Default::default(),
         masters,
         token: Some(token.into()),
         runtime: cluster.topology.runtime.clone(),
@@ -92,16 +104,21 @@ pub(super) struct Asked {
     pub(super) master_disk: Option<u64>,
     /// The masters' timing profile; `lan` for a new cluster.
     pub(super) profile: Option<String>,
+    pub(super) ip_family: Option<IpFamily>,
+    pub(super) resolv_conf: Option<PathBuf>,
 }
 
 pub(super) fn up(asked: &Asked, runtime: &str, dir: &Path) -> Result<()> {
-    let &Asked { masters: asked_masters, workers: asked_workers, master_disk, ref profile } = asked;
+    let &Asked { masters: asked_masters, workers: asked_workers, master_disk, ref profile, ip_family, ref resolv_conf } =
+        asked;
+    let find = |path: &PathBuf| path.canonicalize().with_context(|| format!("--resolv-conf {}", path.display()));
+    let resolv_conf = resolv_conf.as_ref().map(find).transpose()?;
     let (masters, workers) = (asked_masters.unwrap_or(3), asked_workers.unwrap_or(3));
     check_new(masters, workers).map_err(|(role, why)| anyhow::anyhow!("--{role} {why}"))?;
     let started = Instant::now();
     std::fs::create_dir_all(dir).with_context(|| format!("creating {}", dir.display()))?;
     let _lock = Lock::take(dir, Duration::ZERO)?;
-    let cluster = Cluster::plan(dir, runtime, profile.as_deref())?;
+    let cluster = Cluster::plan(dir, runtime, profile.as_deref(), ip_family)?;
     // A cluster that was complete once is never initialized again, even if a master lost its disk.
     if cluster.dir.join("complete").exists() {
         check_size(&cluster, "master", asked_masters)?;
@@ -161,7 +178,10 @@ pub(super) fn up(asked: &Asked, runtime: &str, dir: &Path) -> Result<()> {
     for name in &workers {
         std::fs::create_dir_all(cluster.node_dir(name))?;
         let masters = servers[1..].iter().map(|(_, server)| server.clone()).collect();
-        write_config(cluster.node_dir(name), &worker_config(&cluster, name, masters, &tokens.worker))?;
+        write_config(
+            cluster.node_dir(name),
+            &worker_config(&cluster, name, masters, &tokens.worker, resolv_conf.clone()),
+        )?;
     }
     if cluster.topology.mode == Mode::Loopback {
         std::fs::create_dir_all(cluster.node_dir(BALANCER))?;
@@ -197,6 +217,12 @@ fn up_again(cluster: &Cluster, dir: &Path, started: Instant) -> Result<()> {
         count(n_workers, "worker"),
         started.elapsed().as_secs_f64()
     );
+    if cluster.topology.runtime != "containerd" && n_workers > 0 {
+        eprintln!(
+            "Unavailable without root and containerd: cluster IPs, node ports, load balancers, cluster DNS, Ingress and \
+             NetworkPolicy. Their objects are accepted and have no effect. `kubectl port-forward` works."
+        );
+    }
     println!("  export KUBECONFIG={}", shell_word(&cluster.dir.join("kubeconfig").to_string_lossy()));
     println!("  balsa dev status --dir {}", shell_word(&dir.to_string_lossy()));
     Ok(())

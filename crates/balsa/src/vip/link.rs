@@ -1,8 +1,8 @@
 //! The masters' link: where the holder of the VIP announces it, and answers those who ask for it.
 
-use super::packets::{self, Mac};
 use crate::config::Vip;
 use anyhow::{Context, Result};
+use netd::neighbour::{self as packets, Mac};
 use nix::ifaddrs::InterfaceAddress;
 use nix::libc;
 use nix::sys::socket::LinkAddr;

@@ -9,7 +9,6 @@
 
 mod interface;
 mod link;
-mod packets;
 mod refusal;
 
 pub(crate) use interface::Seat;

@@ -369,7 +369,7 @@ fn pods_that_a_smaller_set_is_about_to_lose_serve_nobody() {
         });
     }
     cluster.change(&web(), |d| d.set("spec.replicas", 2));
-    let plan = cluster.look(&(Controller::Deployment, web()));
+    let plan = cluster.look(&(Controller::named("deployment").unwrap(), web()));
     for action in plan.actions {
         cluster.perform(action);
     }

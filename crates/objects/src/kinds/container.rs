@@ -315,8 +315,10 @@ fn mounts(container: &Value, base: &str, around: &Surroundings, errors: &mut Fie
             _ => {}
         }
         super::volume::descending_path(mount, &path, "subPath", errors);
-        if !mount.text("subPathExpr").is_empty() {
-            errors.forbidden(format!("{path}.subPathExpr"), "subPathExpr is not supported here; use subPath");
+        super::volume::descending_path(mount, &path, "subPathExpr", errors);
+        if !mount.text("subPathExpr").is_empty() && !mount.text("subPath").is_empty() {
+            let why = "subPathExpr and subPath are mutually exclusive";
+            errors.invalid(format!("{path}.subPathExpr"), mount.at("subPathExpr"), why);
         }
         one_of(mount, &path, "mountPropagation", &["None", "HostToContainer", "Bidirectional"], errors);
         if mount.text("mountPropagation") == "Bidirectional" && container.at("securityContext.privileged") != true {
@@ -393,10 +395,8 @@ fn what_the_list_forbids(container: &Value, list: &str, path: &str, errors: &mut
     }
     match container.text("restartPolicy") {
         "" => {}
-        "Always" => {
-            let why = "restartable init containers are not supported here; use an ordinary container";
-            errors.forbidden(format!("{path}.restartPolicy"), why);
-        }
+        // A sidecar may have probes and hooks.
+        "Always" => return,
         _ => one_of(container, path, "restartPolicy", &["Always"], errors),
     }
     for field in ["livenessProbe", "readinessProbe", "startupProbe", "lifecycle"] {

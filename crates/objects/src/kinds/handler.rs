@@ -52,7 +52,7 @@ pub(super) fn probe(container: &Value, field: &str, base: &str, errors: &mut Fie
     let path = format!("{base}.{field}");
     handler(probe, &["httpGet", "tcpSocket", "exec", "grpc"], &path, errors);
     if !probe.at("grpc").is_null() {
-        errors.forbidden(format!("{path}.grpc"), "gRPC probes are not supported here; use httpGet, tcpSocket or exec");
+        super::net::port_number(probe.at("grpc.port"), &format!("{path}.grpc.port"), errors);
     }
     for number in ["initialDelaySeconds", "timeoutSeconds", "periodSeconds", "successThreshold", "failureThreshold"] {
         non_negative(probe, &path, number, errors);

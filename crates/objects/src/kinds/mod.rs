@@ -1,13 +1,22 @@
 //! Per-kind rules: defaulting, validation and table rows, one file per family.
 
+pub mod claim;
 mod container;
 pub mod core;
+pub mod endpoint_slice;
+pub mod endpoints;
 mod handler;
+pub mod ingress;
+pub mod ingress_class;
+pub mod lifecycle;
+pub mod net;
+pub mod network_policy;
 pub mod node;
 mod placement;
 pub mod pod;
 pub mod rbac;
 mod security;
+pub mod service;
 mod volume;
 pub mod workload;
 

@@ -7,6 +7,27 @@ use std::net::IpAddr;
 
 pub const EFFECTS: &[&str] = &["NoSchedule", "PreferNoSchedule", "NoExecute"];
 
+/// The annotation that lists what a node's worker can do, separated by commas.
+pub const CAPABILITIES: &str = "balsa.dev/capabilities";
+/// The worker reads the feed of cluster-wide objects.
+pub const CAPABILITY_FEED: &str = "feed";
+/// The worker runs sidecar containers and gRPC probes, and expands `subPathExpr`.
+pub const CAPABILITY_POD_FEATURES: &str = "pod-features-2";
+/// The worker programs Services and serves DNS.
+pub const CAPABILITY_NETWORK: &str = "network";
+pub const CAPABILITY_NETWORK_POLICY: &str = "network-policy";
+pub const CAPABILITY_INGRESS: &str = "ingress";
+
+pub fn has_capability(node: &Value, capability: &str) -> bool {
+    node.annotation(CAPABILITIES).is_some_and(|list| list.split(',').any(|listed| listed == capability))
+}
+
+/// The `InternalIP` addresses of a node.
+pub fn internal_addresses(node: &Value) -> Vec<IpAddr> {
+    let internal = node.items("status.addresses").iter().filter(|address| address.text("type") == "InternalIP");
+    internal.filter_map(|address| address.text("address").parse().ok()).collect()
+}
+
 /// The status of the condition of type `ty` of any object: `True`, `False`, `Unknown` or `""`.
 pub fn condition<'a>(object: &'a Value, ty: &str) -> &'a str {
     let conditions = object.items("status.conditions");

@@ -151,7 +151,6 @@ pub fn qos_class(spec: &Value) -> &'static str {
 /// Fields that nothing here acts on. Refused: a pod that asks for them must not run without them.
 const UNSUPPORTED: &[(&str, &str)] = &[
     ("overhead", "must not be set without RuntimeClass, and runtime classes are not supported here"),
-    ("readinessGates", "readiness gates are not supported here"),
     ("resourceClaims", "resource claims are not supported here"),
     ("resources", "resources of the pod as a whole are not supported here; set them per container"),
     ("runtimeClassName", "runtime classes are not supported here"),
@@ -195,6 +194,13 @@ pub fn validate_spec(spec: &Value, base: &str, errors: &mut FieldErrors) {
     placement::tolerations(spec, base, errors);
     placement::topology_spread(spec, base, errors);
     placement::scheduling_gates(spec, base, errors);
+    for (i, gate) in spec.items("readinessGates").iter().enumerate() {
+        validate::qualified_name(
+            gate.text("conditionType"),
+            &format!("{base}.readinessGates[{i}].conditionType"),
+            errors,
+        );
+    }
     for (field, why) in UNSUPPORTED {
         let value = spec.at(field);
         let is_empty = value.as_array().is_some_and(Vec::is_empty) || value.as_object().is_some_and(Map::is_empty);
@@ -315,7 +321,11 @@ pub fn validate_pod_update(new: &Value, old: &Value, errors: &mut FieldErrors) {
 
 /// READY, STATUS and RESTARTS as `kubectl get pods` shows them.
 pub fn row(pod: &Value, now: Timestamp) -> Vec<Value> {
-    let n_containers = pod.items("spec.containers").len();
+    let sidecars: Vec<&str> =
+        pod.items("spec.initContainers").iter().filter(|init| is_sidecar(init)).map(|init| init.text("name")).collect();
+    let n_containers = pod.items("spec.containers").len() + sidecars.len();
+    let sidecar_statuses =
+        || pod.items("status.initContainerStatuses").iter().filter(|status| sidecars.contains(&status.text("name")));
     let inits = pod.items("spec.initContainers").len();
     let (mut restarts, mut n_ready, mut last_restart) = (0, 0, String::new());
     let mut status = match (pod.text("status.reason"), pod.text("status.phase")) {
@@ -338,6 +348,10 @@ pub fn row(pod: &Value, now: Timestamp) -> Vec<Value> {
     for (i, container) in pod.items("status.initContainerStatuses").iter().enumerate() {
         count(container, &mut restarts);
         let terminated = container.at("state.terminated");
+        if sidecars.contains(&container.text("name")) && container.at("started") == true {
+            n_ready += usize::from(container.at("ready") == true);
+            continue;
+        }
         if terminated.at("exitCode") == 0 {
             continue;
         }
@@ -350,7 +364,7 @@ pub fn row(pod: &Value, now: Timestamp) -> Vec<Value> {
         break;
     }
     if !initializing || node::condition(pod, "Initialized") == "True" {
-        restarts = 0;
+        restarts = sidecar_statuses().filter_map(|sidecar| sidecar.at("restartCount").as_i64()).sum();
         let mut any_running = false;
         for container in pod.items("status.containerStatuses").iter().rev() {
             count(container, &mut restarts);
@@ -387,6 +401,17 @@ pub fn row(pod: &Value, now: Timestamp) -> Vec<Value> {
         or_none(pod.text("status.podIP")),
         or_none(pod.text("spec.nodeName")),
         or_none(pod.text("status.nominatedNodeName")),
-        or_none(""),
+        match pod.items("spec.readinessGates") {
+            [] => or_none(""),
+            gates => {
+                let open = gates.iter().filter(|gate| node::condition(pod, gate.text("conditionType")) == "True");
+                format!("{}/{}", open.count(), gates.len()).into()
+            }
+        },
     ]
+}
+
+/// Whether an init container keeps running next to the pod's containers.
+pub fn is_sidecar(container: &Value) -> bool {
+    container.text("restartPolicy") == "Always"
 }

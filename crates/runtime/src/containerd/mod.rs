@@ -164,7 +164,7 @@ impl ContainerdRuntime {
         if let Some(known) = self.addresses.lock().get(sandbox) {
             return Ok(known.clone());
         }
-        let call = request(cri::PodSandboxStatusRequest { pod_sandbox_id: sandbox.into() }, QUICK);
+        let call = request(cri::PodSandboxStatusRequest { pod_sandbox_id: sandbox.into(), verbose: false }, QUICK);
         let network = match within(QUICK, self.client().pod_sandbox_status(call)).await {
             Ok(response) => response.status.and_then(|status| status.network).unwrap_or_default(),
             Err(status) if status.code() == Code::NotFound => return Ok(Vec::new()),
@@ -448,6 +448,15 @@ impl Runtime for ContainerdRuntime {
         stdin: bool,
     ) -> Result<ExecStream, Error> {
         exec::start(self.channel.clone(), &self.options.pipes, bare(id), command, terminal, stdin).await
+    }
+
+    async fn network_namespace(&self, sandbox: &str) -> Result<Option<PathBuf>, Error> {
+        let call = request(cri::PodSandboxStatusRequest { pod_sandbox_id: sandbox.into(), verbose: true }, QUICK);
+        let info = within(QUICK, self.client().pod_sandbox_status(call)).await.map_err(failed)?.info;
+        let info: Option<serde_json::Value> = info.get("info").and_then(|json| serde_json::from_str(json).ok());
+        let pid = info.and_then(|info| info["pid"].as_u64()).filter(|pid| *pid > 0);
+        let pid = pid.ok_or_else(|| Error::Failed("the runtime does not report the sandbox's process".into()))?;
+        Ok(Some(format!("/proc/{pid}/ns/net").into()))
     }
 
     async fn reopen_log(&self, id: &str) -> Result<(), Error> {

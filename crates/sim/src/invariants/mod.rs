@@ -18,6 +18,7 @@ mod plans;
 pub(crate) mod running;
 mod settled;
 mod statuses;
+mod unique;
 mod watch_atomic;
 mod watch_bookmarks;
 mod watch_created;
@@ -55,7 +56,7 @@ fn selects(selector: &Value, object: &Value) -> bool {
 
 type Check = (&'static str, fn(&Chronicle) -> Vec<String>);
 
-const CHECKS: [Check; 18] = [
+const CHECKS: [Check; 19] = [
     ("dense", dense::check),
     ("plans", plans::check),
     ("binding", binding::check),
@@ -65,6 +66,7 @@ const CHECKS: [Check; 18] = [
     ("budget", budget::check),
     ("statuses", statuses::check),
     ("settled", settled::check),
+    ("unique", unique::check),
     ("watch-ordered", watch_ordered::check),
     ("watch-unique", watch_unique::check),
     ("watch-atomic", watch_atomic::check),

@@ -1,7 +1,7 @@
 //! After healing nothing runs that nobody asked for, and nothing twice: each sandbox on a node belongs to
 //! a pod that is bound there.
 //!
-//! Source: the "no orphan after heal"; docs/design/pod-life.md.
+//! Source: the "no orphan after heal"; docs/internals/pod-life.md.
 
 use objects::registry;
 use runtime::{ContainerState, SandboxInfo};

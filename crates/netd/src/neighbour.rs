@@ -5,7 +5,7 @@
 use nix::libc::sock_filter;
 use std::net::{Ipv4Addr, Ipv6Addr};
 
-pub(super) type Mac = [u8; 6];
+pub type Mac = [u8; 6];
 
 const ICMPV6: u8 = 58;
 const NEIGHBOUR_SOLICITATION: u8 = 135;
@@ -26,7 +26,7 @@ const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
 const ALL_NODES_MAC: Mac = [0x33, 0x33, 0, 0, 0, 1];
 
 /// A gratuitous ARP request (RFC 5227, section 3): "this address is at this interface".
-pub(super) fn gratuitous_arp(mac: Mac, address: Ipv4Addr) -> Vec<u8> {
+pub fn gratuitous_arp(mac: Mac, address: Ipv4Addr) -> Vec<u8> {
     let mut frame = vec![0; 42];
     frame[..6].fill(0xff);
     frame[6..12].copy_from_slice(&mac);
@@ -40,19 +40,19 @@ pub(super) fn gratuitous_arp(mac: Mac, address: Ipv4Addr) -> Vec<u8> {
 }
 
 /// An unsolicited neighbour advertisement (RFC 4861, section 7.2.6): the same for IPv6.
-pub(super) fn unsolicited_advertisement(mac: Mac, address: Ipv6Addr) -> Vec<u8> {
+pub fn unsolicited_advertisement(mac: Mac, address: Ipv6Addr) -> Vec<u8> {
     advertisement(mac, address, ALL_NODES_MAC, ALL_NODES, OVERRIDE)
 }
 
 /// The multicast group in which neighbours ask for an address (RFC 4291, section 2.7.1).
-pub(super) fn solicited_node(address: Ipv6Addr) -> Ipv6Addr {
+pub fn solicited_node(address: Ipv6Addr) -> Ipv6Addr {
     let [.., a, b, c] = address.octets();
     Ipv6Addr::from([0xff, 2, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 0xff, a, b, c])
 }
 
 /// The answer to a frame that validly asks for `address` (RFC 4861, sections 7.1.1 and 7.2.4); to any
 /// other there is none.
-pub(super) fn answer(frame: &[u8], mac: Mac, address: Ipv6Addr) -> Option<Vec<u8>> {
+pub fn answer(frame: &[u8], mac: Mac, address: Ipv6Addr) -> Option<Vec<u8>> {
     let ip = frame.get(IPV6_AT..ICMP_AT)?;
     let length = usize::from(u16::from_be_bytes([ip[4], ip[5]]));
     let message = frame.get(ICMP_AT..ICMP_AT + length)?;
@@ -151,7 +151,7 @@ fn marks(address: Ipv6Addr) -> Vec<Check> {
 
 /// A program for the kernel (classic BPF) that passes only solicitations for `address`, so that nothing
 /// else of the link's traffic wakes us.
-pub(super) fn solicitations_only(address: Ipv6Addr) -> Vec<sock_filter> {
+pub fn solicitations_only(address: Ipv6Addr) -> Vec<sock_filter> {
     const LOAD_BYTE: u16 = 0x30;
     const LOAD_WORD: u16 = 0x20;
     const JUMP_IF_EQUAL: u16 = 0x15;

@@ -1,0 +1,164 @@
+//! This worker's copy of the feed of cluster-wide objects, in memory and on disk.
+//!
+//! The file is a snapshot followed by the increments since, each a length-delimited `Feed` message. A worker that
+//! restarts without a master replays it. It is not synced: after a power loss a damaged tail is ignored.
+
+use bytes::Bytes;
+use netplan::{Cluster, Dirty, model};
+use prost::Message;
+use protos::dispatch as pb;
+use runtime::files::{self, Owned};
+use std::collections::BTreeMap;
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+
+const FILE: &str = "feed";
+/// The file is rewritten once its increments exceed the snapshot's size by this much.
+const SLACK_BYTES: usize = 1 << 20;
+
+#[derive(Default)]
+pub(crate) struct Feed {
+    pub(crate) cluster: Cluster,
+    /// What changed since the network last looked.
+    pub(crate) dirty: Dirty,
+    /// Of the last message from a master; 0 before the first.
+    pub(crate) revision: u64,
+    entries: BTreeMap<String, Bytes>,
+    path: PathBuf,
+    /// Bytes that may be appended before the file is rewritten.
+    room: usize,
+}
+
+impl Feed {
+    /// Reads what an earlier process of this worker stored in `dir`.
+    pub(crate) fn load(dir: &Path) -> Feed {
+        let mut feed = Feed { path: dir.join(FILE), ..Feed::default() };
+        let stored = std::fs::read(&feed.path).unwrap_or_default();
+        let mut rest = &stored[..];
+        while !rest.is_empty() {
+            match pb::Feed::decode_length_delimited(&mut rest) {
+                Ok(message) => feed.merge(&message),
+                Err(error) => {
+                    tracing::warn!(%error, path = %feed.path.display(), "the end of the stored feed is damaged and is ignored");
+                    break;
+                }
+            }
+        }
+        feed
+    }
+
+    pub(crate) fn accept(&mut self, message: pb::Feed) {
+        self.merge(&message);
+        self.revision = message.revision;
+        if let Err(error) = self.store(&message) {
+            self.room = 0;
+            tracing::warn!(%error, path = %self.path.display(), "cannot store the feed");
+        }
+    }
+
+    /// Accepts what a master of feature level 1 sends in place of the feed.
+    pub(crate) fn accept_peers(&mut self, peers: &pb::Peers, own: &str, own_address: &str) {
+        let networks = |texts: &[String]| texts.iter().filter_map(|text| text.parse().ok()).collect();
+        let node = |name: &str, address: &str, cidrs: &[String]| {
+            let node = model::Node {
+                addresses: address.parse().into_iter().collect(),
+                pod_cidrs: networks(cidrs),
+                ..Default::default()
+            };
+            pb::FeedEntry { key: format!("node/{name}"), value: serde_json::to_vec(&node).unwrap_or_default().into() }
+        };
+        let settings = model::Settings { pod_cidrs: networks(&peers.cluster_pod_cidrs), ..Default::default() };
+        let settings = pb::FeedEntry {
+            key: Cluster::SETTINGS.into(),
+            value: serde_json::to_vec(&settings).unwrap_or_default().into(),
+        };
+        let others = peers.peers.iter().map(|peer| node(&peer.node, &peer.address, &peer.pod_cidrs));
+        let entries = others.chain([node(own, own_address, &peers.own_pod_cidrs), settings]).collect();
+        self.accept(pb::Feed { complete: true, entries, ..pb::Feed::default() });
+    }
+
+    fn merge(&mut self, message: &pb::Feed) {
+        let mut before = if message.complete { std::mem::take(&mut self.entries) } else { BTreeMap::new() };
+        for pb::FeedEntry { key, value } in &message.entries {
+            let value = Some(value).filter(|value| !value.is_empty());
+            if before.remove(key).is_none_or(|known| Some(&known) != value) {
+                self.set(key, value.map(|value| &value[..]));
+            }
+            match value {
+                // A copy, so that an entry does not keep its whole message in memory.
+                Some(value) => drop(self.entries.insert(key.clone(), Bytes::copy_from_slice(value))),
+                None => drop(self.entries.remove(key)),
+            }
+        }
+        before.keys().for_each(|key| self.set(key, None));
+    }
+
+    fn set(&mut self, key: &str, json: Option<&[u8]>) {
+        if let Err(error) = self.cluster.set(key, json, &mut self.dirty) {
+            tracing::error!(%error, key, "cannot read an entry of the feed; its previous version stays in effect");
+        }
+    }
+
+    fn store(&mut self, message: &pb::Feed) -> io::Result<()> {
+        // A private key that was replaced or removed must not stay in the file.
+        let has_secret = message.entries.iter().any(|entry| entry.key.starts_with("secret/"));
+        if let Some(room) = self.room.checked_sub(message.encoded_len()).filter(|_| !message.complete && !has_secret) {
+            self.room = room;
+            return std::fs::File::options()
+                .append(true)
+                .open(&self.path)?
+                .write_all(&message.encode_length_delimited_to_vec());
+        }
+        let entries = self.entries.iter().map(|(key, value)| pb::FeedEntry { key: key.clone(), value: value.clone() });
+        let snapshot = pb::Feed { complete: true, entries: entries.collect(), ..pb::Feed::default() };
+        let bytes = snapshot.encode_length_delimited_to_vec();
+        self.room = bytes.len() + SLACK_BYTES;
+        files::replace_as(&self.path, bytes, Owned { mode: 0o600, group: None })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn message(complete: bool, entries: &[(&str, &'static str)]) -> pb::Feed {
+        let entries = entries.iter().map(|(key, value)| pb::FeedEntry { key: key.to_string(), value: (*value).into() });
+        pb::Feed { complete, entries: entries.collect(), ..pb::Feed::default() }
+    }
+
+    fn services(feed: &Feed) -> Vec<&str> {
+        feed.cluster.services.keys().map(|(_, name)| name.as_str()).collect()
+    }
+
+    #[test]
+    fn a_restart_replays_the_file_up_to_a_damaged_tail() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut feed = Feed::load(dir.path());
+        feed.accept(message(true, &[("service/n/a", "{}"), ("service/n/b", "{}"), ("later-kind/n/x", "7")]));
+        feed.accept(message(false, &[("service/n/a", ""), ("service/n/c", "{}")]));
+        assert_eq!(services(&Feed::load(dir.path())), ["b", "c"]);
+        let whole = std::fs::read(&feed.path).unwrap();
+        std::fs::write(&feed.path, &whole[..whole.len() - 1]).unwrap();
+        assert_eq!(services(&Feed::load(dir.path())), ["a", "b"]);
+    }
+
+    #[test]
+    fn a_snapshot_removes_what_it_lacks_and_dirties_only_what_changed() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut feed = Feed::load(dir.path());
+        feed.accept(message(true, &[("service/n/a", "{}"), ("service/n/b", "{}")]));
+        feed.dirty = Dirty::default();
+        feed.accept(message(true, &[("service/n/b", "{}")]));
+        assert_eq!(services(&feed), ["b"]);
+        assert_eq!(feed.dirty.services, [("n".into(), "a".into())].into());
+    }
+
+    #[test]
+    fn a_removed_key_leaves_the_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut feed = Feed::load(dir.path());
+        feed.accept(message(true, &[("secret/n/tls", r#"{"key":"PRIVATE"}"#)]));
+        feed.accept(message(false, &[("secret/n/tls", "")]));
+        assert!(!String::from_utf8_lossy(&std::fs::read(&feed.path).unwrap()).contains("PRIVATE"));
+    }
+}

@@ -1,0 +1,74 @@
+//! Finds the pod, worker and port that a `portforward` or `proxy` request connects to.
+
+use crate::Request;
+use crate::read::find;
+use crate::step::{Step, WorkerCall};
+use objects::{Key, Record, Status, Value, ValueExt, registry};
+use state::View;
+
+fn call(request: &Request, pod: &Record, port: Option<i64>) -> Result<Step, Status> {
+    let name = &pod.key.name;
+    let Some(node) = &pod.header.node_name else {
+        return Err(Status::bad_request(format!("pod {name} does not have a host assigned")));
+    };
+    Ok(Step::Worker(WorkerCall {
+        node: node.to_string(),
+        namespace: pod.key.namespace.to_string(),
+        pod: name.to_string(),
+        uid: pod.header.uid.to_string(),
+        container: String::new(),
+        what: request.subresource.clone(),
+        params: port.map(|port| ("port".to_string(), port.to_string())).into_iter().collect(),
+    }))
+}
+
+pub(crate) fn port_forward(request: &Request, view: &View) -> Result<Step, Status> {
+    call(request, find(request, view)?, None)
+}
+
+/// The parameter `port` is the number or name that followed the object's name in the path.
+pub(crate) fn proxy(request: &Request, view: &View) -> Result<Step, Status> {
+    let (record, port) = (find(request, view)?, request.param("port").unwrap_or(""));
+    if record.key.kind == registry::SERVICE {
+        let (pod, number) = ready_endpoint(record, port, view)?;
+        return call(request, pod, Some(number));
+    }
+    if record.header.pod_ips.is_empty() {
+        return Err(Status::bad_request(format!("pod {} has no IP address yet", record.key.name)));
+    }
+    let pod = record.value();
+    let mut declared = pod.items("spec.containers").iter().flat_map(|container| container.items("ports"));
+    let number = match port.parse::<u16>() {
+        Ok(number) => Some(number.into()),
+        Err(_) if port.is_empty() => {
+            Some(declared.next().and_then(|first| first.at("containerPort").as_i64()).unwrap_or(80))
+        }
+        Err(_) => declared.find(|one| one.text("name") == port).and_then(|one| one.at("containerPort").as_i64()),
+    };
+    let unknown = || Status::bad_request(format!("pod {} has no port {port:?}", record.key.name));
+    call(request, record, Some(number.ok_or_else(unknown)?))
+}
+
+/// A ready pod behind a Service port, and its target port. Endpoints that are not pods of the Service's namespace
+/// are not used: the permission to proxy covers only that namespace.
+fn ready_endpoint<'a>(service: &Record, port: &str, view: &'a View) -> Result<(&'a Record, i64), Status> {
+    let (namespace, name, object) = (&service.key.namespace, &service.key.name, service.value());
+    let ports = object.items("spec.ports");
+    let is_asked = |one: &&Value| one.text("name") == port || port.parse().ok() == one.at("port").as_i64();
+    let only = ports.first().filter(|_| port.is_empty() && ports.len() == 1);
+    let Some(asked) = ports.iter().find(is_asked).or(only) else {
+        return Err(Status::unavailable(format!("no service port {port:?} found for service {name:?}")));
+    };
+    for slice in view.slices_of(namespace, name).map(|slice| slice.value()) {
+        let target = slice.items("ports").iter().find(|one| one.text("name") == asked.text("name"));
+        let Some(number) = target.and_then(|target| target.at("port").as_i64()) else { continue };
+        for endpoint in slice.items("endpoints").iter().filter(|endpoint| endpoint.at("conditions.ready") != false) {
+            let pod = view.get(&Key::new(registry::POD, namespace, endpoint.text("targetRef.name")));
+            let address = endpoint.items("addresses").first().and_then(|address| address.as_str()?.parse().ok());
+            if let Some(pod) = pod.filter(|pod| address.is_some_and(|address| pod.header.pod_ips.contains(&address))) {
+                return Ok((pod, number));
+            }
+        }
+    }
+    Err(Status::unavailable(format!("no endpoints available for service {name:?}")))
+}

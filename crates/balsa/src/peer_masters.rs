@@ -1,0 +1,74 @@
+//! Calls to the other masters about the worker sessions that they hold.
+
+use crate::files::DataDir;
+use crate::join;
+use api::WorkerCall;
+use async_trait::async_trait;
+use dispatch::Peers;
+use front::workers::WorkerStream;
+use objects::{Revision, Status};
+use parking_lot::Mutex;
+use protos::dispatch as pb;
+use raft_node::Node;
+use std::collections::BTreeMap;
+use std::time::Duration;
+use tonic::transport::Channel;
+
+/// The deadline of `Settled`, as `proto/relay.proto` states it.
+const SETTLED_DEADLINE: Duration = Duration::from_millis(250);
+
+pub(crate) struct PeerMasters {
+    node: Node,
+    dir: DataDir,
+    /// The connections on which `Settled` last succeeded, by peer address.
+    channels: Mutex<BTreeMap<String, Channel>>,
+}
+
+impl PeerMasters {
+    pub(crate) fn new(node: Node, dir: DataDir) -> PeerMasters {
+        PeerMasters { node, dir, channels: Mutex::default() }
+    }
+
+    fn addresses(&self) -> Vec<String> {
+        let others = self.node.status().members.into_iter().filter(|member| member.id != self.node.id());
+        others.map(|member| member.member.peer_addr).collect()
+    }
+
+    async fn connect(&self, address: &str) -> Option<Channel> {
+        let (credential, ca) = (self.dir.credential("master").ok()?, self.dir.ca().ok()?);
+        join::channel(address, Some(&credential), &ca).await.ok()
+    }
+
+    async fn settled_at(&self, address: String, revision: Revision) -> Option<Vec<String>> {
+        let known = self.channels.lock().get(&address).cloned();
+        let call = async {
+            let channel = if let Some(channel) = known { channel } else { self.connect(&address).await? };
+            Some((dispatch::ask_settled(channel.clone(), revision).await?, channel))
+        };
+        let (nodes, channel) = tokio::time::timeout(SETTLED_DEADLINE, call).await.ok().flatten().unzip();
+        match channel {
+            Some(channel) => self.channels.lock().insert(address, channel),
+            None => self.channels.lock().remove(&address),
+        };
+        nodes
+    }
+}
+
+#[async_trait]
+impl Peers for PeerMasters {
+    /// Uses the first master that holds the worker's session.
+    async fn relay(&self, call: &WorkerCall, open: pb::OpenStream) -> Option<Result<WorkerStream, Status>> {
+        for address in self.addresses() {
+            let Some(channel) = self.connect(&address).await else { continue };
+            if let Some(stream) = dispatch::ask(channel, &call.node, open.clone()).await {
+                return Some(stream);
+            }
+        }
+        None
+    }
+
+    async fn settled(&self, revision: Revision) -> Vec<String> {
+        let calls = self.addresses().into_iter().map(|address| self.settled_at(address, revision));
+        futures::future::join_all(calls).await.into_iter().flatten().flatten().collect()
+    }
+}

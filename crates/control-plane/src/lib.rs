@@ -1,0 +1,83 @@
+//! What runs on a master next to consensus. The binary and the simulator share this wiring, so it must not link
+//! RocksDB.
+
+use controllers::Facts;
+use dispatch::{Hub, Liveness};
+use front::Front;
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use manager::FactSource;
+use objects::{Served, Value, json, network, registry};
+use raft_node::Node;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How often each master sends its own and its workers' heartbeats to the leader.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
+
+#[derive(Clone)]
+pub struct ControlPlane {
+    pub node: Node,
+    pub front: Front,
+    pub hub: Arc<Hub>,
+    /// The cluster's CA certificate, PEM.
+    pub ca: String,
+    /// This master's endpoint of the Service `default/kubernetes`.
+    pub api_address: Option<SocketAddr>,
+}
+
+impl ControlPlane {
+    /// The loops that must run as long as the master does. The caller decides how to spawn them.
+    pub fn tasks(self) -> [BoxFuture<'static, ()>; 4] {
+        let ControlPlane { node, front, hub, api_address, .. } = self.clone();
+        let liveness = hub.liveness.clone();
+        [
+            manager::run(front.clone(), Arc::new(self)).boxed(),
+            hub.route_changes(front.store).boxed(),
+            send_heartbeats(node.clone(), liveness.clone(), api_address).boxed(),
+            receive_heartbeats(node, liveness).boxed(),
+        ]
+    }
+}
+
+impl FactSource for ControlPlane {
+    fn facts(&self) -> Facts {
+        let view = self.front.store.view();
+        let nodes = view.list(registry::NODE, "", None).map(|record| record.key.name.to_string());
+        let liveness = &self.hub.liveness;
+        Facts { silent_ms: liveness.silent_ms(nodes), ca: self.ca.clone(), masters: liveness.masters(self.api_address) }
+    }
+
+    fn took_office(&self) {
+        self.hub.liveness.start_window();
+    }
+}
+
+async fn send_heartbeats(node: Node, liveness: Arc<Liveness>, api_address: Option<SocketAddr>) {
+    let mut ticks = tokio::time::interval(HEARTBEAT_INTERVAL);
+    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    loop {
+        ticks.tick().await;
+        let mut heartbeats = liveness.own_silent_ms();
+        heartbeats.extend(api_address.map(|address| (Liveness::master_key(address), 0)));
+        if let Err(error) = node.send_beats(heartbeats).await {
+            tracing::debug!(%error, "the leader did not accept the heartbeats; the next batch supersedes them");
+        }
+    }
+}
+
+async fn receive_heartbeats(node: Node, liveness: Arc<Liveness>) {
+    loop {
+        liveness.reported(node.beats().await);
+    }
+}
+
+/// The request that stores the network settings of a new cluster.
+pub fn network_request(data: Value) -> api::Request {
+    let served = Served::stored(registry::must(registry::CONFIG_MAP));
+    let mut request = api::Request::new(authz::Identity::system(), api::Verb::Create, served);
+    request.namespace = network::NAMESPACE.into();
+    request.body.value = json!({"metadata": {"name": network::NAME}, "data": data});
+    request
+}

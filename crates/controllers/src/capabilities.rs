@@ -1,0 +1,87 @@
+//! Reports pods whose worker lacks a capability that they need, so that an old worker ignores nothing in silence.
+
+use crate::wakes::keys_of;
+use crate::{Context, Definition, Plan};
+use objects::kinds::node::{CAPABILITY_NETWORK_POLICY, CAPABILITY_POD_FEATURES, has_capability};
+use objects::kinds::pod::is_sidecar;
+use objects::selector::Selector;
+use objects::{Key, Value, ValueExt, registry};
+use state::{Event, View};
+
+pub(crate) const CONTROLLER: Definition = Definition {
+    name: "capabilities",
+    watches: &[(registry::POD, if_newly_bound), (registry::NETWORK_POLICY, pods_of_policy)],
+    other_keys: |view| {
+        keys_of(view, registry::NODE, "").iter().flat_map(|node| pods_if_lacking(&node.name, view)).collect()
+    },
+    since: 2,
+    reconcile,
+    ..Definition::BASE
+};
+
+const COMPONENT: &str = "capability-controller";
+
+fn if_newly_bound(event: &Event, _: &View) -> Vec<Key> {
+    let Some(new) = event.new.as_ref().map(|new| &new.header).filter(|new| new.node_name.is_some()) else {
+        return Vec::new();
+    };
+    let changed =
+        event.old.as_ref().is_none_or(|old| old.header.node_name.is_none() || old.header.labels != new.labels);
+    Vec::from_iter(changed.then(|| event.key.clone()))
+}
+
+fn pods_of_policy(event: &Event, view: &View) -> Vec<Key> {
+    if event.new.is_some() { keys_of(view, registry::POD, &event.key.namespace) } else { Vec::new() }
+}
+
+fn pods_if_lacking(node: &str, view: &View) -> Vec<Key> {
+    let object = view.get(&Key::new(registry::NODE, "", node)).map(|node| node.value()).unwrap_or_default();
+    let is_old = !has_capability(&object, CAPABILITY_POD_FEATURES);
+    view.pods_of_node(node).take_while(|_| is_old).map(|pod| pod.key.clone()).collect()
+}
+
+/// The first feature of a pod that workers of feature level 1 do not implement.
+fn newer_feature(pod: &Value) -> Option<&'static str> {
+    let all = || pod.items("spec.initContainers").iter().chain(pod.items("spec.containers"));
+    let has_grpc = |one: &Value| {
+        ["livenessProbe", "readinessProbe", "startupProbe"].iter().any(|probe| !one.at(probe).at("grpc").is_null())
+    };
+    let has_expression =
+        |one: &Value| one.items("volumeMounts").iter().any(|mount| !mount.text("subPathExpr").is_empty());
+    let features = [
+        ("sidecar containers", all().any(is_sidecar)),
+        ("gRPC probes", all().any(has_grpc)),
+        ("subPathExpr", all().any(has_expression)),
+    ];
+    features.into_iter().find(|(_, is_used)| *is_used).map(|(name, _)| name)
+}
+
+fn reconcile(key: &Key, context: &mut Context) -> Plan {
+    let (view, mut plan) = (context.view, Plan::default());
+    let Some(pod) = view.get(key).filter(|pod| pod.header.deletion.is_none()) else { return plan };
+    let node = pod.header.node_name.as_ref().and_then(|name| view.get(&Key::new(registry::NODE, "", name)));
+    let Some((name, node)) = node.map(|node| (&node.key.name, node.value())) else { return plan };
+    if !has_capability(&node, CAPABILITY_POD_FEATURES)
+        && let Some(feature) = newer_feature(&pod.value())
+    {
+        let message = format!("The worker on node {name} does not support {feature}; upgrade it");
+        plan.tell(pod, COMPONENT, ("Warning", "FeatureNotSupported", &message), context);
+    }
+    if !has_capability(&node, CAPABILITY_NETWORK_POLICY) {
+        let selects = |policy: &Value| {
+            Selector::from_object(policy.at("spec.podSelector")).is_some_and(|s| s.matches(&pod.header.labels))
+        };
+        if let Some(policy) =
+            view.list(registry::NETWORK_POLICY, &key.namespace, None).find(|policy| selects(&policy.value()))
+        {
+            let message = format!(
+                "NetworkPolicy {} is not enforced on node {name}: that needs a current worker with the containerd runtime \
+                 and the kernel module br_netfilter",
+                policy.key.name
+            );
+            plan.tell(pod, COMPONENT, ("Warning", "NetworkPolicyNotEnforced", &message), context);
+            plan.tell(policy, COMPONENT, ("Warning", "NetworkPolicyNotEnforced", &message), context);
+        }
+    }
+    plan
+}

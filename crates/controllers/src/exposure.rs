@@ -1,0 +1,69 @@
+//! What the load balancer and ingress controllers share: the nodes that accept outside traffic, and who holds a port of
+//! the nodes' own addresses.
+
+use objects::kinds::node::{CAPABILITY_NETWORK, condition, has_capability};
+use objects::kinds::service::{LOAD_BALANCER_CLASS, pool_addresses};
+use objects::kinds::{ingress_class, node};
+use objects::{Key, Record, Timestamp, Value, ValueExt, registry};
+use state::{Event, View};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+/// The ports of the ingress proxy.
+pub(crate) const INGRESS_PORTS: [i64; 2] = [80, 443];
+const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
+
+/// The addresses of a node, if it can accept outside traffic.
+fn entry_addresses(record: &Record) -> Option<Vec<IpAddr>> {
+    let object = record.value();
+    let is_usable = condition(&object, "Ready") == "True"
+        && has_capability(&object, CAPABILITY_NETWORK)
+        && !record.header.labels.contains_key(EXCLUDED);
+    is_usable.then(|| node::internal_addresses(&object))
+}
+
+/// The Ready nodes that run the network daemon, by name.
+pub(crate) fn entry_nodes(view: &View) -> Vec<(&str, Vec<IpAddr>)> {
+    view.list(registry::NODE, "", None)
+        .filter_map(|node| Some((node.key.name.as_str(), entry_addresses(node)?)))
+        .collect()
+}
+
+/// Whether an event about a node changes `entry_nodes`.
+pub(crate) fn changes_entry(event: &Event) -> bool {
+    event.old.as_deref().and_then(entry_addresses) != event.new.as_deref().and_then(entry_addresses)
+}
+
+/// Whether a Service may be of type LoadBalancer, without parsing it.
+pub(crate) fn may_be_balanced(record: &Record) -> bool {
+    str::from_utf8(&record.json).is_ok_and(|json| json.contains("\"LoadBalancer\""))
+}
+
+pub(crate) fn is_ours(service: &Value) -> bool {
+    service.text("spec.type") == "LoadBalancer"
+        && ["", LOAD_BALANCER_CLASS].contains(&service.text("spec.loadBalancerClass"))
+}
+
+/// The LoadBalancer Services of the built-in load balancer.
+pub(crate) fn balanced(view: &View) -> impl Iterator<Item = (&Arc<Record>, Value)> {
+    let candidates = view.list(registry::SERVICE, "", None).filter(|record| may_be_balanced(record));
+    candidates.map(|record| (record, record.value())).filter(|(_, service)| is_ours(service))
+}
+
+/// The Service that currently receives this port at the nodes' addresses. Of several, the oldest keeps it.
+pub(crate) fn service_on_port(view: &View, protocol: &str, port: i64) -> Option<Key> {
+    let holds = |service: &Value| {
+        !service.items("status.loadBalancer.ingress").is_empty()
+            && pool_addresses(service).is_empty()
+            && service.items("spec.ports").iter().any(|one| one.at("port") == port && one.text("protocol") == protocol)
+    };
+    let holders = balanced(view).filter(|(_, service)| holds(service));
+    holders.map(|(record, _)| (record.header.created, &record.key)).min().map(|(_, key)| key.clone())
+}
+
+/// When the oldest Ingress that the workers serve was created.
+pub(crate) fn oldest_ingress(view: &View) -> Option<Timestamp> {
+    let served =
+        view.list(registry::INGRESS, "", None).filter(|record| ingress_class::is_served(&record.value(), view));
+    served.filter_map(|record| record.header.created).min()
+}

@@ -1,0 +1,109 @@
+//! Distributes the endpoints of a Service over EndpointSlices, changing as few slices as possible.
+
+use crate::{Action, Plan};
+use objects::kinds::endpoint_slice::{MANAGED_BY, SERVICE_NAME};
+use objects::{Key, Record, Value, ValueExt, json, registry};
+use state::View;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// Kubernetes' default for endpoints in one slice.
+pub(crate) const ENDPOINTS_PER_SLICE: usize = 100;
+/// A full slice has about 30 kB, so a transaction stays below 1 MiB.
+const SLICES_PER_TXN: usize = 32;
+
+/// Endpoints that can share a slice: they have the same address type and ports.
+pub(crate) struct Group {
+    pub(crate) family: String,
+    pub(crate) ports: Vec<Value>,
+    pub(crate) endpoints: Vec<Value>,
+}
+
+pub(crate) type Groups = BTreeMap<String, Group>;
+
+fn group_key(family: &str, ports: &[Value]) -> String {
+    format!("{family} {}", json!(ports))
+}
+
+impl Group {
+    /// The endpoints of a group, which is created if it is missing.
+    pub(crate) fn of<'a>(groups: &'a mut Groups, family: &str, ports: &[Value]) -> &'a mut Vec<Value> {
+        let new = || Group { family: family.into(), ports: ports.to_vec(), endpoints: Vec::new() };
+        &mut groups.entry(group_key(family, ports)).or_insert_with(new).endpoints
+    }
+}
+
+fn managed<'a>(service: &Key, managers: &'a [&str], view: &'a View) -> impl Iterator<Item = &'a Arc<Record>> + use<'a> {
+    let is_managed =
+        |slice: &Record| slice.header.labels.get(MANAGED_BY).is_some_and(|by| managers.contains(&by.as_str()));
+    view.slices_of(&service.namespace, &service.name)
+        .filter(move |slice| is_managed(slice) && slice.header.deletion.is_none())
+}
+
+pub(crate) fn delete_all(service: &Key, managers: &[&str], view: &View, plan: &mut Plan) {
+    managed(service, managers, view).for_each(|slice| plan.delete(slice, None));
+}
+
+fn identity(endpoint: &Value) -> (String, String) {
+    (endpoint.at("addresses").to_string(), endpoint.text("targetRef.uid").into())
+}
+
+/// Plans the slices that `manager` keeps for `source`, a Service or its Endpoints. The changes are applied in one
+/// transaction, so that an endpoint that moves between slices is never missing.
+pub(crate) fn reconcile(
+    source: &Arc<Record>,
+    owner: Value,
+    (manager, labels): (&str, &Value),
+    groups: &Groups,
+    view: &View,
+    plan: &mut Plan,
+) {
+    let managers = [manager];
+    let mut unused: Vec<(&Arc<Record>, Value)> =
+        managed(&source.key, &managers, view).map(|one| (one, one.value())).collect();
+    let mut labels = labels.clone();
+    labels[SERVICE_NAME] = source.key.name.as_str().into();
+    labels[MANAGED_BY] = manager.into();
+    let mut changes = Plan::default();
+    // Groups first take the slices that match them; only then are the others reused.
+    let mut filled = Vec::new();
+    for (key, group) in groups {
+        let own =
+            unused.extract_if(.., |(_, slice)| group_key(slice.text("addressType"), slice.items("ports")) == *key);
+        filled.push((group, own.collect::<Vec<_>>()));
+    }
+    for (group, own) in filled {
+        let mut missing: BTreeMap<_, &Value> = group.endpoints.iter().map(|one| (identity(one), one)).collect();
+        let mut slices: Vec<(Option<&Arc<Record>>, Vec<&Value>)> = Vec::new();
+        for (record, slice) in &own {
+            let kept = slice.items("endpoints").iter().filter_map(|old| missing.remove(&identity(old)));
+            slices.push((Some(record), kept.collect()));
+        }
+        let mut missing = missing.into_values().peekable();
+        for (_, endpoints) in &mut slices {
+            endpoints.extend(missing.by_ref().take(ENDPOINTS_PER_SLICE.saturating_sub(endpoints.len())));
+        }
+        while missing.peek().is_some() || slices.is_empty() {
+            let spare = unused.iter().position(|(_, slice)| slice.text("addressType") == group.family);
+            slices.push((spare.map(|at| unused.remove(at).0), missing.by_ref().take(ENDPOINTS_PER_SLICE).collect()));
+        }
+        for (i, (record, endpoints)) in slices.into_iter().enumerate() {
+            if let Some(record) = record.filter(|_| endpoints.is_empty() && (i > 0 || !group.endpoints.is_empty())) {
+                changes.delete(record, None);
+                continue;
+            }
+            let metadata = json!({"generateName": format!("{}-", source.key.name), "namespace": source.key.namespace});
+            let mut slice =
+                record.map_or_else(|| json!({"metadata": metadata, "addressType": group.family}), |one| one.value());
+            slice.set("metadata.labels", labels.clone());
+            slice.set("metadata.ownerReferences", json!([owner]));
+            slice.set("ports", group.ports.clone());
+            slice.set("endpoints", json!(endpoints));
+            changes.put(registry::ENDPOINT_SLICE, record, slice);
+        }
+    }
+    unused.iter().for_each(|(record, _)| changes.delete(record, None));
+    for actions in changes.actions.chunks(SLICES_PER_TXN) {
+        plan.actions.push(Action::Together { actions: actions.to_vec(), reads: vec![source.clone()] });
+    }
+}

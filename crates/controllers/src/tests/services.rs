@@ -1,0 +1,189 @@
+//! Endpoints, EndpointSlices, load balancer addresses and Ingress status.
+
+use super::*;
+use objects::kinds::service::ANNOUNCED_BY;
+
+impl Cluster {
+    fn with_services(settings: Value) -> Cluster {
+        let mut cluster = Cluster::new();
+        cluster.state.raise(2);
+        cluster.create(registry::NAMESPACE, json!({"metadata": {"name": "kube-system"}}));
+        cluster.create(
+            registry::CONFIG_MAP,
+            json!({"metadata": {"namespace": "kube-system", "name": "balsa-network"}, "data": settings}),
+        );
+        cluster
+    }
+
+    fn service(&mut self, name: &str, more: Value) -> Key {
+        let mut service = json!({"metadata": {"name": name, "namespace": "default"}, "spec": {"selector": {"app": "a"}, "ports": [{"port": 80}]}});
+        objects::patch::merge_patch(&mut service, &json!({"spec": more})).unwrap();
+        self.create(registry::SERVICE, service);
+        Key::new(registry::SERVICE, "default", name)
+    }
+
+    /// A ready pod with the label `app=a` and the address 10.244.0.N.
+    fn backend(&mut self, n: u8, spec: Value) -> Key {
+        let key = self.pod(&format!("p{n}"), json!({"metadata": {"labels": {"app": "a"}}, "spec": spec}));
+        self.change(&key, |pod| {
+            pod.set("status", json!({"podIP": format!("10.244.0.{n}"), "podIPs": [{"ip": format!("10.244.0.{n}")}]}))
+        });
+        self.run_pod(&key);
+        key
+    }
+
+    /// A node with the address 192.0.2.N that runs the network daemon.
+    fn entry_node(&mut self, n: u8) -> Key {
+        let key = self.node(&format!("n{n}"));
+        self.change(&key, |node| {
+            node.set("metadata.annotations", json!({"balsa.dev/capabilities": "feed,pod-features-2,network,ingress"}));
+            node.set("status.addresses", json!([{"type": "InternalIP", "address": format!("192.0.2.{n}")}]));
+        });
+        key
+    }
+
+    fn slices(&mut self, service: &str) -> Vec<Value> {
+        self.settle().view().slices_of("default", service).map(|slice| slice.value()).collect()
+    }
+
+    /// `ADDRESS:PORT` and the true conditions of each endpoint.
+    fn endpoints(&mut self, service: &str) -> Vec<String> {
+        let mut lines = Vec::new();
+        for slice in self.slices(service) {
+            lines.extend(slice.items("endpoints").iter().map(|endpoint| {
+                let held =
+                    ["ready", "serving", "terminating"].into_iter().filter(|name| endpoint["conditions"][name] == true);
+                let target = format!("{}:{}", endpoint["addresses"][0].as_str().unwrap(), slice["ports"][0]["port"]);
+                held.fold(target, |line, name| line + " " + name)
+            }));
+        }
+        lines.sort();
+        lines
+    }
+
+    fn balanced_at(&mut self, key: &Key) -> Vec<String> {
+        let object = self.settle().get(key).unwrap();
+        object.items("status.loadBalancer.ingress").iter().map(|entry| entry.text("ip").into()).collect()
+    }
+}
+
+#[test]
+fn endpoints_follow_the_readiness_labels_and_deletion_of_pods() {
+    let mut cluster = Cluster::with_services(json!({}));
+    cluster.entry_node(1);
+    let service = cluster.service("web", json!({}));
+    let pods = [1, 2, 3, 4].map(|n| cluster.backend(n, json!({"nodeName": "n1"})));
+    assert_eq!(cluster.endpoints("web").len(), 4);
+    cluster.change(&pods[1], |pod| api::set_condition(pod, json!({"type": "Ready", "status": "False"})));
+    cluster.delete(&pods[2], "");
+    cluster.change(&pods[3], |pod| pod.set("metadata.labels.app", "b"));
+    assert_eq!(
+        cluster.endpoints("web"),
+        ["10.244.0.1:80 ready serving", "10.244.0.2:80", "10.244.0.3:80 serving terminating"]
+    );
+    let endpoints = Key { kind: registry::ENDPOINTS, ..service.clone() };
+    let subset = cluster.get(&endpoints).unwrap()["subsets"][0].clone();
+    assert_eq!((subset.items("addresses").len(), subset["notReadyAddresses"][0].text("ip")), (1, "10.244.0.2"));
+    cluster.delete(&service, "");
+    assert_eq!((cluster.slices("web").len(), cluster.get(&endpoints)), (0, None));
+}
+
+#[test]
+fn a_named_target_port_is_resolved_in_each_pod() {
+    let mut cluster = Cluster::with_services(json!({}));
+    cluster.service("web", json!({"ports": [{"port": 80, "targetPort": "http"}]}));
+    for (n, port) in [(1, 8_080), (2, 9_090)] {
+        cluster.backend(
+            n,
+            json!({"containers": [{"name": "c", "image": "i:1", "ports": [{"name": "http", "containerPort": port}]}]}),
+        );
+    }
+    assert_eq!(cluster.endpoints("web"), ["10.244.0.1:8080 ready serving", "10.244.0.2:9090 ready serving"]);
+}
+
+#[test]
+fn a_slice_has_at_most_a_hundred_endpoints_and_one_change_rewrites_one_slice() {
+    let mut cluster = Cluster::with_services(json!({}));
+    let pods: Vec<Key> = (1..=210).map(|n| cluster.backend(n, json!({}))).collect();
+    cluster.service("web", json!({}));
+    let before = cluster.slices("web");
+    let mut sizes: Vec<usize> = before.iter().map(|slice| slice.items("endpoints").len()).collect();
+    sizes.sort();
+    assert_eq!(sizes, [10, 100, 100]);
+    cluster.remove(&pods[0]);
+    assert_eq!(cluster.slices("web").iter().filter(|slice| !before.contains(slice)).count(), 1);
+}
+
+#[test]
+fn the_endpoints_of_a_service_without_a_selector_are_mirrored() {
+    let mut cluster = Cluster::with_services(json!({}));
+    let service = cluster.service("db", json!({"selector": null}));
+    let subsets = json!([{"addresses": [{"ip": "192.0.2.50"}], "ports": [{"port": 5_432}]}]);
+    cluster
+        .create(registry::ENDPOINTS, json!({"metadata": {"name": "db", "namespace": "default"}, "subsets": subsets}));
+    assert_eq!(cluster.endpoints("db"), ["192.0.2.50:5432 ready"]);
+    cluster.delete(&Key { kind: registry::ENDPOINTS, ..service }, "");
+    assert_eq!(cluster.endpoints("db"), [""; 0]);
+}
+
+#[test]
+fn the_api_service_leads_to_the_live_masters() {
+    let mut cluster = Cluster::with_services(json!({}));
+    cluster.facts.masters = Some(vec![([192, 0, 2, 1], 6_443).into(), ([192, 0, 2, 2], 6_443).into()]);
+    assert_eq!(cluster.endpoints("kubernetes"), ["192.0.2.1:6443 ready", "192.0.2.2:6443 ready"]);
+    cluster.facts.masters.as_mut().unwrap().pop();
+    cluster.delete(&Key::new(registry::SERVICE, "default", "kubernetes"), "");
+    assert_eq!(cluster.later(1_000).endpoints("kubernetes"), ["192.0.2.1:6443 ready"]);
+}
+
+#[test]
+fn a_load_balancer_waits_for_a_free_address_of_the_pool() {
+    let mut cluster = Cluster::with_services(json!({"loadBalancerPool": "192.0.2.200-192.0.2.200"}));
+    cluster.entry_node(1);
+    let first = cluster.service("a", json!({"type": "LoadBalancer"}));
+    assert_eq!(cluster.balanced_at(&first), ["192.0.2.200"]);
+    let second = cluster.service("b", json!({"type": "LoadBalancer"}));
+    assert_eq!(cluster.balanced_at(&second), [""; 0]);
+    assert!(cluster.reasons().contains("SyncLoadBalancerFailed"), "{}", cluster.reasons());
+    cluster.delete(&first, "");
+    assert_eq!(cluster.balanced_at(&second), ["192.0.2.200"]);
+}
+
+#[test]
+fn another_node_announces_the_address_of_a_failed_node() {
+    let mut cluster = Cluster::with_services(json!({"loadBalancerPool": "192.0.2.200-192.0.2.209"}));
+    let (service, _) = (cluster.service("a", json!({"type": "LoadBalancer"})), cluster.entry_node(1));
+    let announcer =
+        |cluster: &mut Cluster| cluster.settle().get(&service).unwrap().annotation(ANNOUNCED_BY).map(String::from);
+    assert_eq!(announcer(&mut cluster).as_deref(), Some("n1"));
+    cluster.entry_node(2);
+    assert_eq!(announcer(&mut cluster).as_deref(), Some("n1"));
+    cluster.facts.silent_ms.insert("n1".into(), 1);
+    assert_eq!(announcer(cluster.jump(60_000)).as_deref(), Some("n2"));
+    assert_eq!(cluster.balanced_at(&service), ["192.0.2.200"]);
+}
+
+#[test]
+fn without_a_pool_one_service_gets_a_port_of_the_nodes() {
+    let mut cluster = Cluster::with_services(json!({}));
+    cluster.entry_node(1);
+    let first = cluster.service("a", json!({"type": "LoadBalancer"}));
+    assert_eq!(cluster.balanced_at(&first), ["192.0.2.1"]);
+    let second = cluster.later(1_000).service("b", json!({"type": "LoadBalancer"}));
+    let ssh = cluster.service("c", json!({"type": "LoadBalancer", "ports": [{"port": 22}]}));
+    assert_eq!([cluster.balanced_at(&second), cluster.balanced_at(&ssh)], [[""; 0]; 2]);
+}
+
+#[test]
+fn an_ingress_gets_the_addresses_of_the_workers_and_an_event_for_a_missing_backend() {
+    let mut cluster = Cluster::with_services(json!({}));
+    cluster.entry_node(1);
+    let spec = json!({"defaultBackend": {"service": {"name": "missing", "port": {"number": 80}}}});
+    cluster.create(registry::INGRESS, json!({"metadata": {"name": "web", "namespace": "default"}, "spec": spec}));
+    let ingress = Key::new(registry::INGRESS, "default", "web");
+    assert_eq!(cluster.balanced_at(&ingress), ["192.0.2.1"]);
+    assert!(!cluster.reasons().contains("NotFullyServed"));
+    assert!(cluster.later(5_000).reasons().contains("NotFullyServed"));
+    cluster.entry_node(2);
+    assert_eq!(cluster.balanced_at(&ingress), ["192.0.2.1", "192.0.2.2"]);
+}

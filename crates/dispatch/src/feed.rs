@@ -1,0 +1,123 @@
+//! The feed of cluster-wide objects. Each entry is projected and encoded once per master, for all its workers.
+//!
+//! Pods and Namespaces are in the feed only while a NetworkPolicy exists, and a Secret only while a served Ingress
+//! refers to it.
+
+use bytes::Bytes;
+use netplan::{Cluster, project};
+use objects::kinds::ingress_class;
+use objects::{Key, KindId, Record, ValueExt, network, registry};
+use protos::dispatch as pb;
+use serde::Serialize;
+use state::View;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The kinds whose changes can change the feed.
+pub(crate) const KINDS: [KindId; 10] = [
+    registry::POD,
+    registry::CONFIG_MAP,
+    registry::SECRET,
+    registry::NODE,
+    registry::NAMESPACE,
+    registry::SERVICE,
+    registry::ENDPOINT_SLICE,
+    registry::INGRESS,
+    registry::INGRESS_CLASS,
+    registry::NETWORK_POLICY,
+];
+
+#[derive(Default)]
+pub(crate) struct Feed {
+    entries: BTreeMap<Key, Bytes>,
+    has_policies: bool,
+    level: u32,
+    /// (Secret, Ingress) for each reference of a served Ingress.
+    secrets: BTreeSet<(Key, Key)>,
+}
+
+fn encode(entry: impl Serialize) -> Option<Bytes> {
+    serde_json::to_vec(&entry).ok().map(Bytes::from)
+}
+
+fn entry(key: &Key, value: Bytes) -> pb::FeedEntry {
+    pb::FeedEntry { key: if *key == network::key() { Cluster::SETTINGS.into() } else { key.to_string() }, value }
+}
+
+impl Feed {
+    pub(crate) fn snapshot(&self) -> Vec<pb::FeedEntry> {
+        self.entries.iter().map(|(key, value)| entry(key, value.clone())).collect()
+    }
+
+    /// Brings the feed up to `view`, and returns the entries that changed. `changed` is `None` if it is unknown.
+    pub(crate) fn update(&mut self, view: &View, changed: Option<BTreeSet<Key>>) -> Vec<pb::FeedEntry> {
+        let mut rescan = BTreeSet::from_iter(changed.is_none().then_some(KINDS).into_iter().flatten());
+        let mut keys = changed.unwrap_or_default();
+        let has_policies = view.list(registry::NETWORK_POLICY, "", None).next().is_some();
+        if std::mem::replace(&mut self.has_policies, has_policies) != has_policies {
+            rescan.extend([registry::POD, registry::NAMESPACE]);
+        }
+        if keys.iter().any(|key| key.kind == registry::INGRESS_CLASS) {
+            rescan.insert(registry::INGRESS);
+        }
+        if std::mem::replace(&mut self.level, view.state().feature_level()) != self.level || !rescan.is_empty() {
+            keys.insert(network::key());
+        }
+        if !rescan.is_empty() {
+            keys.extend(self.entries.keys().filter(|key| rescan.contains(&key.kind)).cloned());
+            // The others are found through what refers to them.
+            let listed = rescan.iter().filter(|kind| ![registry::CONFIG_MAP, registry::SECRET].contains(kind));
+            keys.extend(listed.flat_map(|kind| view.list(*kind, "", None)).map(|record| record.key.clone()));
+        }
+        let ingresses: Vec<Key> = keys.iter().filter(|key| key.kind == registry::INGRESS).cloned().collect();
+        ingresses.iter().for_each(|ingress| self.track_secrets(ingress, view, &mut keys));
+        let mut changes = Vec::new();
+        for key in keys {
+            let value = view.get(&key).and_then(|record| self.project(record, view));
+            if value.as_ref() != self.entries.get(&key) {
+                changes.push(entry(&key, value.clone().unwrap_or_default()));
+                match value {
+                    Some(value) => drop(self.entries.insert(key, value)),
+                    None => drop(self.entries.remove(&key)),
+                }
+            }
+        }
+        changes
+    }
+
+    /// Updates the references of an Ingress, and adds the Secrets that it referred or now refers to to `keys`.
+    fn track_secrets(&mut self, ingress: &Key, view: &View, keys: &mut BTreeSet<Key>) {
+        keys.extend(self.secrets.extract_if(.., |(_, referrer)| referrer == ingress).map(|(secret, _)| secret));
+        let object =
+            view.get(ingress).map(|record| record.value()).filter(|object| ingress_class::is_served(object, view));
+        for tls in object.iter().flat_map(|object| object.items("spec.tls")) {
+            let secret = Key::new(registry::SECRET, &ingress.namespace, tls.text("secretName"));
+            self.secrets.insert((secret.clone(), ingress.clone()));
+            keys.insert(secret);
+        }
+    }
+
+    fn project(&self, record: &Record, view: &View) -> Option<Bytes> {
+        let is_referred_to = || {
+            let first = (record.key.clone(), Key::new(KindId(0), "", ""));
+            self.secrets.range(first..).next().is_some_and(|(secret, _)| *secret == record.key)
+        };
+        match record.key.kind {
+            registry::CONFIG_MAP if record.key == network::key() => {
+                let has_services = self.level >= registry::must(registry::SERVICE).since;
+                encode(project::settings(&network::Settings::of(view), has_services))
+            }
+            registry::NODE => encode(project::node(&record.value())),
+            registry::SERVICE => encode(project::service(&record.value())),
+            registry::ENDPOINT_SLICE => encode(project::slice(&record.value())?),
+            registry::INGRESS => {
+                let object = Some(record.value()).filter(|object| ingress_class::is_served(object, view))?;
+                encode(project::ingress(record, &object))
+            }
+            registry::SECRET if is_referred_to() => encode(project::certificate(&record.value())?),
+            registry::NETWORK_POLICY => encode(project::policy(&record.value())),
+            registry::POD if self.has_policies => encode(project::pod(record)?),
+            registry::NAMESPACE if self.has_policies => encode(&record.header.labels),
+            _ => None,
+        }
+    }
+}

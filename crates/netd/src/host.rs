@@ -1,0 +1,171 @@
+//! Applies the host plan: kernel settings, the bridge, the tunnel, routes and the CNI configuration.
+
+use crate::command::{batch, run};
+use crate::{Error, Options, failed};
+use ipnet::IpNet;
+use netplan::host::{Host, Link, ROUTE_PROTOCOL, Tunnel, mac};
+use netplan::{BRIDGE, TUNNEL, TUNNEL_PORT};
+use serde::Deserialize;
+use std::net::IpAddr;
+use std::path::Path;
+
+#[derive(Deserialize)]
+struct Interface {
+    ifname: String,
+    #[serde(default)]
+    mtu: u32,
+    #[serde(default)]
+    addr_info: Vec<Address>,
+}
+
+#[derive(Deserialize)]
+struct Address {
+    local: IpAddr,
+    prefixlen: u8,
+}
+
+/// The addresses of this machine's interfaces.
+pub(crate) async fn links() -> Result<Vec<Link>, Error> {
+    let shown = run("ip", &["-json", "address", "show"], "").await?;
+    let interfaces: Vec<Interface> = serde_json::from_str(&shown)
+        .map_err(|error| Error::Invalid(format!("cannot read the output of `ip address`: {error}")))?;
+    let links = interfaces.iter().flat_map(|interface| {
+        let networks =
+            interface.addr_info.iter().filter_map(|address| IpNet::new(address.local, address.prefixlen).ok());
+        networks.map(|network| Link { name: interface.ifname.clone(), network, mtu: interface.mtu })
+    });
+    Ok(links.collect())
+}
+
+fn read_setting(path: &str) -> String {
+    std::fs::read_to_string(Path::new("/proc/sys/net").join(path)).unwrap_or_default().trim().into()
+}
+
+fn write_setting(path: &str, value: &str) -> Result<(), Error> {
+    if read_setting(path) == value {
+        return Ok(());
+    }
+    std::fs::write(Path::new("/proc/sys/net").join(path), value).map_err(failed(format!("set net/{path} to {value}")))
+}
+
+/// Makes the kernel pass bridged packets through netfilter, and returns whether it does. Without that, policies
+/// cannot be enforced between pods of one node.
+pub async fn filter_bridges() -> bool {
+    let settings = ["bridge/bridge-nf-call-iptables", "bridge/bridge-nf-call-ip6tables"];
+    if read_setting(settings[0]).is_empty()
+        && let Err(error) = run("modprobe", &["br_netfilter"], "").await
+    {
+        tracing::warn!(%error, "the kernel module br_netfilter is not loaded: NetworkPolicies are not fully enforced");
+    }
+    settings.iter().all(|setting| write_setting(setting, "1").is_ok())
+}
+
+fn enable_forwarding(host: &Host) -> Result<(), Error> {
+    if host.pod_cidrs.iter().any(|cidr| cidr.addr().is_ipv4()) {
+        write_setting("ipv4/ip_forward", "1")?;
+    }
+    if host.pod_cidrs.iter().any(|cidr| cidr.addr().is_ipv6()) && read_setting("ipv6/conf/all/forwarding") != "1" {
+        // A forwarding host ignores router advertisements, and drops its learned default route, unless accept_ra is 2.
+        let interfaces = std::fs::read_dir("/proc/sys/net/ipv6/conf").into_iter().flatten().flatten();
+        for name in interfaces.map(|entry| entry.file_name().to_string_lossy().into_owned()) {
+            let setting = format!("ipv6/conf/{name}/accept_ra");
+            let is_uplink = !["all", "default", BRIDGE].contains(&name.as_str()) && !name.starts_with("veth");
+            if is_uplink && read_setting(&setting) == "1" {
+                write_setting(&setting, "2")?;
+            }
+        }
+        write_setting("ipv6/conf/all/forwarding", "1")?;
+    }
+    Ok(())
+}
+
+fn has_interface(name: &str) -> bool {
+    nix::net::if_::if_nametoindex(name).is_ok()
+}
+
+async fn bridge(host: &Host) -> Result<(), Error> {
+    // With an explicit MAC address the bridge does not adopt that of a pod's interface.
+    let create = format!("link add {BRIDGE} address {} type bridge", mac(&format!("{:?}", host.pod_cidrs)));
+    let mut lines = Vec::from_iter((!has_interface(BRIDGE)).then_some(create));
+    lines.push(format!("link set {BRIDGE} up"));
+    // The address must never be chosen as the source of the node's own connections.
+    lines.extend(host.dns.map(|dns| match dns {
+        IpAddr::V4(_) => format!("address replace {dns}/32 dev lo scope host"),
+        IpAddr::V6(_) => format!("address replace {dns}/128 dev lo nodad preferred_lft 0"),
+    }));
+    batch("ip", &lines).await?;
+    // A pod must not be able to advertise itself as the node's router.
+    if !read_setting(&format!("ipv6/conf/{BRIDGE}/accept_ra")).is_empty() {
+        write_setting(&format!("ipv6/conf/{BRIDGE}/accept_ra"), "0")?;
+    }
+    // Lets connections to 127.0.0.1:hostPort reach a pod. The rules guard the loopback addresses.
+    let has_ipv4 = host.pod_cidrs.iter().any(|cidr| cidr.addr().is_ipv4());
+    write_setting(&format!("ipv4/conf/{BRIDGE}/route_localnet"), if has_ipv4 { "1" } else { "0" })
+}
+
+async fn tunnel(host: &Host) -> Result<(), Error> {
+    let shown = match has_interface(TUNNEL) {
+        true => Some(run("ip", &["-details", "-oneline", "link", "show", TUNNEL], "").await?),
+        false => None,
+    };
+    let is_current = |Tunnel { local, mac, .. }: &Tunnel| {
+        shown.as_ref().is_some_and(|shown| shown.contains(&format!(" local {local} ")) && shown.contains(mac.as_str()))
+    };
+    let keep = host.tunnel.as_ref().is_some_and(is_current);
+    let mut lines = Vec::from_iter((shown.is_some() && !keep).then(|| format!("link del {TUNNEL}")));
+    let mut forwarding = Vec::new();
+    if let Some(Tunnel { local, mac, peers }) = &host.tunnel {
+        if !keep {
+            lines.push(format!(
+                "link add {TUNNEL} address {mac} type vxlan id 1 local {local} dstport {TUNNEL_PORT} nolearning"
+            ));
+        }
+        lines.push(format!("link set {TUNNEL} mtu {} up", host.mtu));
+        // The source of the node's own connections to remote pods, so that replies return through the tunnel.
+        for cidr in &host.pod_cidrs {
+            let options = if cidr.addr().is_ipv6() { " nodad" } else { "" };
+            lines.push(format!("address replace {} dev {TUNNEL}{options}", IpNet::from(cidr.network())));
+        }
+        for (remote, (mac, next_hops)) in peers {
+            lines.extend(
+                next_hops.iter().map(|hop| format!("neighbour replace {hop} lladdr {mac} dev {TUNNEL} nud permanent")),
+            );
+            forwarding.push(format!("fdb replace {mac} dev {TUNNEL} dst {remote} self permanent"));
+        }
+    }
+    batch("ip", &lines).await?;
+    batch("bridge", &forwarding).await
+}
+
+async fn routes(host: &Host) -> Result<(), Error> {
+    let mut shown = String::new();
+    for family in ["-4", "-6"] {
+        shown += &run("ip", &[family, "route", "show", "proto", ROUTE_PROTOCOL], "").await?;
+    }
+    batch("ip", &host.route_commands(&shown)).await
+}
+
+fn write_cni(host: &Host, options: &Options) -> std::io::Result<()> {
+    let (path, text) = (options.cni_conf.join("10-balsa.conflist"), host.cni(&options.ipam.to_string_lossy()));
+    if std::fs::read_to_string(&path).is_ok_and(|old| old == text) {
+        return Ok(());
+    }
+    // containerd notices a rename only within the directory.
+    let temporary = options.cni_conf.join(".10-balsa.new");
+    std::fs::create_dir_all(&options.cni_conf)?;
+    std::fs::write(&temporary, text)?;
+    std::fs::rename(temporary, path)
+}
+
+/// Applies every part, also after one has failed, and returns the failures.
+pub(crate) async fn apply(host: &Host, options: &Options) -> Vec<Error> {
+    let results = [
+        enable_forwarding(host),
+        bridge(host).await,
+        tunnel(host).await,
+        routes(host).await,
+        // Last: with this file the node accepts pods.
+        write_cni(host, options).map_err(failed("write the CNI configuration")),
+    ];
+    results.into_iter().filter_map(Result::err).collect()
+}

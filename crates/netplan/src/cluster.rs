@@ -1,0 +1,121 @@
+//! A worker's copy of the feed, and the record of what changed in it.
+
+use crate::model::{Certificate, Endpoint, Ingress, Name, Node, Pod, Policy, Port, Service, Settings, Slice};
+use compact_str::CompactString;
+use objects::selector::Labels;
+use serde::de::DeserializeOwned;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Cluster {
+    pub settings: Settings,
+    pub nodes: BTreeMap<CompactString, Node>,
+    pub services: BTreeMap<Name, Service>,
+    /// By Service, then by the slice's name.
+    slices: BTreeMap<(Name, CompactString), Slice>,
+    /// The Service of each slice.
+    slice_owners: BTreeMap<Name, CompactString>,
+    pub ingresses: BTreeMap<Name, Ingress>,
+    pub certificates: BTreeMap<Name, Certificate>,
+    pub policies: BTreeMap<Name, Policy>,
+    pub pods: BTreeMap<Name, Pod>,
+    pub namespaces: BTreeMap<CompactString, Labels>,
+}
+
+/// The parts of the plan that must be computed again.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Dirty {
+    pub everything: bool,
+    pub nodes: bool,
+    pub services: BTreeSet<Name>,
+    pub ingresses: bool,
+    pub policies: bool,
+}
+
+/// Stores or removes an entry, and returns whether that changed the map.
+fn put<K: Ord, V: DeserializeOwned + PartialEq>(
+    map: &mut BTreeMap<K, V>,
+    key: K,
+    json: Option<&[u8]>,
+) -> serde_json::Result<bool> {
+    let Some(json) = json else { return Ok(map.remove(&key).is_some()) };
+    let value = serde_json::from_slice(json)?;
+    let changed = map.get(&key) != Some(&value);
+    map.insert(key, value);
+    Ok(changed)
+}
+
+impl Cluster {
+    /// The key of the settings. All other keys are `KIND/NAME` or `KIND/NAMESPACE/NAME`.
+    pub const SETTINGS: &str = "settings";
+
+    /// Applies one entry of the feed; `None` removes it. Entries of unknown kinds are ignored.
+    pub fn set(&mut self, key: &str, json: Option<&[u8]>, dirty: &mut Dirty) -> serde_json::Result<()> {
+        let mut parts = key.splitn(3, '/');
+        let kind = parts.next().unwrap_or("");
+        let name: Name = (parts.next().unwrap_or("").into(), parts.next().unwrap_or("").into());
+        match kind {
+            Cluster::SETTINGS => {
+                let settings = json.map(serde_json::from_slice).transpose()?.unwrap_or_default();
+                dirty.everything |= self.settings != settings;
+                self.settings = settings;
+            }
+            "node" => dirty.nodes |= put(&mut self.nodes, name.0, json)?,
+            "service" if put(&mut self.services, name.clone(), json)? => drop(dirty.services.insert(name)),
+            "endpointslice" => self.set_slice(name, json.map(serde_json::from_slice).transpose()?, dirty),
+            "ingress" => dirty.ingresses |= put(&mut self.ingresses, name, json)?,
+            "secret" => dirty.ingresses |= put(&mut self.certificates, name, json)?,
+            "networkpolicy" => dirty.policies |= put(&mut self.policies, name, json)?,
+            "pod" => dirty.policies |= put(&mut self.pods, name, json)?,
+            "namespace" => dirty.policies |= put(&mut self.namespaces, name.0, json)?,
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn set_slice(&mut self, name: Name, slice: Option<Slice>, dirty: &mut Dirty) {
+        if let Some(service) = self.slice_owners.remove(&name) {
+            let service = (name.0.clone(), service);
+            self.slices.remove(&(service.clone(), name.1.clone()));
+            dirty.services.insert(service);
+        }
+        if let Some(slice) = slice {
+            let service = (name.0.clone(), slice.service.clone());
+            self.slice_owners.insert(name.clone(), slice.service.clone());
+            self.slices.insert((service.clone(), name.1), slice);
+            dirty.services.insert(service);
+        }
+    }
+
+    pub fn slices_of<'a>(&'a self, service: &'a Name) -> impl Iterator<Item = &'a Slice> {
+        let slices = self.slices.range((service.clone(), CompactString::default())..);
+        slices.take_while(move |((owner, _), _)| owner == service).map(|(_, slice)| slice)
+    }
+
+    /// The endpoints behind a Service port, each with its target port.
+    pub fn endpoints<'a>(&'a self, service: &'a Name, port: &'a Port) -> impl Iterator<Item = (&'a Endpoint, u16)> {
+        self.slices_of(service).flat_map(move |slice| {
+            let target = slice.ports.iter().find(|target| target.name == port.name && target.protocol == port.protocol);
+            target.into_iter().flat_map(|target| slice.endpoints.iter().map(|endpoint| (endpoint, target.port)))
+        })
+    }
+
+    pub fn services_in<'a>(&'a self, namespace: &'a str) -> impl Iterator<Item = (&'a Name, &'a Service)> {
+        let first: Name = (namespace.into(), CompactString::default());
+        self.services.range(first..).take_while(move |(name, _)| name.0 == namespace)
+    }
+
+    /// Whether a Service selects a pod with these labels.
+    pub fn selects(&self, namespace: &str, labels: &Labels) -> bool {
+        let matches = |selector: &Labels| selector.iter().all(|(label, value)| labels.get(label) == Some(value));
+        self.services_in(namespace).any(|(_, service)| !service.selector.is_empty() && matches(&service.selector))
+    }
+
+    /// Whether a Service of the namespace has one of these addresses as an endpoint that is serving and not leaving.
+    pub fn routes_to(&self, namespace: &str, addresses: &[IpAddr]) -> bool {
+        let selecting = self.services_in(namespace).filter(|(_, service)| !service.selector.is_empty());
+        let mut endpoints = selecting.flat_map(|(name, _)| self.slices_of(name)).flat_map(|slice| &slice.endpoints);
+        endpoints.any(|endpoint| endpoint.serving && !endpoint.terminating && addresses.contains(&endpoint.address))
+    }
+}

@@ -1,0 +1,31 @@
+//! Plans a worker's network: nftables rules, DNS records, proxy routes and host routes.
+//!
+//! Pure. The masters `project` objects to the compact entries of `model` and feed them to every worker. A worker keeps
+//! them in a `Cluster`, and a `Planner` turns each change into a `Diff` that `netd` applies.
+
+mod cluster;
+mod derived;
+pub mod dns;
+pub mod environment;
+pub mod host;
+pub mod model;
+pub mod nft;
+mod planner;
+pub mod project;
+pub mod routes;
+mod rules;
+#[cfg(test)]
+mod tests;
+
+pub use cluster::{Cluster, Dirty};
+pub use derived::{Change, Changes};
+pub use planner::{Diff, Frontend, HealthCheck, HostPort, Local, LocalPod, Planner};
+
+/// The bridge that the pods of a node are attached to.
+pub const BRIDGE: &str = "balsa0";
+/// The VXLAN device that leads to workers on other links.
+pub const TUNNEL: &str = "balsa-vxlan";
+pub const TUNNEL_PORT: u16 = 8472;
+/// The port that the DNS server listens on. Port 53 of the DNS address is translated to it, which leaves port 53 free
+/// for programs on the node.
+pub const DNS_PORT: u16 = 10_053;

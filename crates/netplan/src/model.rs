@@ -1,0 +1,225 @@
+//! The entries of the feed: what a worker needs to know of each cluster-wide object.
+//!
+//! Entries are JSON on the wire and on the worker's disk. Add fields with defaults, and never rename one.
+
+use compact_str::CompactString;
+use ipnet::IpNet;
+use objects::Value;
+use objects::selector::Labels;
+use serde::{Deserialize, Serialize};
+use std::fmt;
+use std::net::IpAddr;
+
+/// (namespace, name).
+pub type Name = (CompactString, CompactString);
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "UPPERCASE")]
+pub enum Protocol {
+    #[default]
+    Tcp,
+    Udp,
+    Sctp,
+}
+
+impl fmt::Display for Protocol {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Protocol::Tcp => "tcp",
+            Protocol::Udp => "udp",
+            Protocol::Sctp => "sctp",
+        })
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Settings {
+    pub pod_cidrs: Vec<IpNet>,
+    /// Empty while the cluster has no Services, below feature level 2.
+    pub service_cidrs: Vec<IpNet>,
+    pub dns: Option<IpAddr>,
+    pub always_vxlan: bool,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Node {
+    /// The first one is the primary address.
+    pub addresses: Vec<IpAddr>,
+    pub pod_cidrs: Vec<IpNet>,
+    pub zone: CompactString,
+}
+
+/// A port of a Service, an EndpointSlice or a pod.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Port {
+    pub name: CompactString,
+    pub protocol: Protocol,
+    #[serde(alias = "containerPort")]
+    pub port: u16,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub node_port: Option<u16>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub app_protocol: Option<CompactString>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub enum Preference {
+    #[default]
+    None,
+    #[serde(alias = "PreferClose")]
+    PreferSameZone,
+    PreferSameNode,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Service {
+    /// Empty for a headless or ExternalName Service.
+    pub cluster_ips: Vec<IpAddr>,
+    pub external_name: Option<String>,
+    pub ports: Vec<Port>,
+    pub selector: Labels,
+    pub affinity_seconds: Option<u32>,
+    pub internal_local: bool,
+    pub preference: Preference,
+    pub external: Option<Box<External>>,
+}
+
+/// The part of a Service that concerns traffic from outside the cluster.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct External {
+    pub external_ips: Vec<IpAddr>,
+    pub load_balancer_ips: Vec<IpAddr>,
+    /// The node that announces `load_balancer_ips`, if they come from the pool.
+    pub announcer: Option<CompactString>,
+    pub source_ranges: Vec<IpNet>,
+    pub local: bool,
+    pub health_port: Option<u16>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Endpoint {
+    pub address: IpAddr,
+    pub ready: bool,
+    pub serving: bool,
+    pub terminating: bool,
+    #[serde(default, skip_serializing_if = "str::is_empty")]
+    pub hostname: CompactString,
+    #[serde(default, skip_serializing_if = "str::is_empty")]
+    pub node: CompactString,
+    #[serde(default, skip_serializing_if = "str::is_empty")]
+    pub zone: CompactString,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Slice {
+    pub service: CompactString,
+    pub ports: Vec<Port>,
+    pub endpoints: Vec<Endpoint>,
+}
+
+/// A Service port by name, or else by number.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Backend {
+    pub service: CompactString,
+    pub port_name: CompactString,
+    pub port: u16,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct IngressPath {
+    pub host: String,
+    pub path: String,
+    pub exact: bool,
+    pub backend: Backend,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct IngressTls {
+    pub hosts: Vec<String>,
+    pub secret_name: CompactString,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Ingress {
+    /// Creation time in milliseconds. The older Ingress wins a conflict.
+    pub created: i64,
+    pub timeout_seconds: u32,
+    pub default_backend: Option<Backend>,
+    pub paths: Vec<IngressPath>,
+    pub tls: Vec<IngressTls>,
+}
+
+/// The certificate chain and key of a Secret, as the Secret stores them: PEM in base64.
+#[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Certificate {
+    pub chain: String,
+    pub key: String,
+}
+
+impl fmt::Debug for Certificate {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Certificate").finish_non_exhaustive()
+    }
+}
+
+/// The `spec` of a NetworkPolicy.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Policy {
+    pub pod_selector: Value,
+    pub policy_types: Vec<String>,
+    pub ingress: Vec<PolicyRule>,
+    pub egress: Vec<PolicyRule>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PolicyRule {
+    #[serde(alias = "from", alias = "to")]
+    pub peers: Vec<PolicyPeer>,
+    pub ports: Vec<PolicyPort>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct PolicyPeer {
+    pub pod_selector: Value,
+    pub namespace_selector: Value,
+    pub ip_block: Option<IpBlock>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct IpBlock {
+    pub cidr: String,
+    pub except: Vec<String>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct PolicyPort {
+    pub protocol: Protocol,
+    /// A number, a name, or null for all ports.
+    pub port: Value,
+    pub end_port: Option<u16>,
+}
+
+/// A pod as a peer of network policies.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Pod {
+    pub labels: Labels,
+    pub addresses: Vec<IpAddr>,
+    pub named_ports: Vec<Port>,
+}

@@ -1,0 +1,188 @@
+//! Keeps a worker's plan, and computes again only the owners that a change touches.
+
+use crate::derived::Derived;
+use crate::model::{Name, Node, Pod, Protocol};
+use crate::nft::{Item, Items};
+use crate::routes::Routes;
+use crate::rules::{self, Context};
+use crate::{Change, Changes, Cluster, Dirty, dns};
+use compact_str::CompactString;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+
+/// What only this worker knows.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Local {
+    pub node: String,
+    /// Whether the kernel passes bridged packets through netfilter (`br_netfilter`).
+    pub bridge_is_filtered: bool,
+    pub has_tunnel: bool,
+    /// The pods that have a network of their own here, by namespace and uid.
+    pub pods: BTreeMap<Name, LocalPod>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct LocalPod {
+    pub pod: Pod,
+    pub host_ports: Vec<HostPort>,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct HostPort {
+    pub protocol: Protocol,
+    /// `None` for every address of the node.
+    pub host_ip: Option<IpAddr>,
+    pub host_port: u16,
+    pub pod_port: u16,
+}
+
+/// An address and port that clients connect to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Frontend {
+    /// `None` for every address of the node.
+    pub address: Option<IpAddr>,
+    pub port: u16,
+}
+
+/// What a `healthCheckNodePort` reports.
+#[derive(Clone, Debug, PartialEq)]
+pub struct HealthCheck {
+    pub service: Name,
+    pub local_endpoints: usize,
+}
+
+/// How the plan changed.
+#[derive(Debug, Default)]
+pub struct Diff {
+    pub rules: Changes<Item, CompactString>,
+    /// The valid targets of each UDP frontend. Tracked flows to other targets must be deleted.
+    pub udp: Changes<Frontend, BTreeSet<SocketAddr>>,
+    pub records: Changes<dns::Key, Vec<dns::Record>>,
+    /// The load balancer addresses that this node announces.
+    pub announced: Changes<IpAddr, ()>,
+    pub health: Changes<u16, HealthCheck>,
+    /// The new routes of the ingress proxy, if they changed.
+    pub routes: Option<Arc<Routes>>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Owner {
+    Base,
+    Pods,
+    Policies,
+    Service(Arc<Name>),
+}
+
+/// Everything that one owner adds to the plan.
+#[derive(Default)]
+pub(crate) struct Contribution {
+    pub(crate) items: Items,
+    pub(crate) udp: BTreeMap<Frontend, BTreeSet<SocketAddr>>,
+    pub(crate) records: BTreeMap<dns::Key, Vec<dns::Record>>,
+    pub(crate) announced: BTreeMap<IpAddr, ()>,
+    pub(crate) health: BTreeMap<u16, HealthCheck>,
+}
+
+impl Contribution {
+    pub(crate) fn add_udp(&mut self, protocol: Protocol, frontend: Frontend, targets: &[SocketAddr]) {
+        if protocol == Protocol::Udp {
+            self.udp.entry(frontend).or_default().extend(targets);
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+pub struct Planner {
+    /// The inputs of the last update that `Dirty` does not cover.
+    seen: Option<(Local, Node)>,
+    rules: Derived<Owner, Item, CompactString>,
+    udp: Derived<Owner, Frontend, BTreeSet<SocketAddr>>,
+    records: Derived<Owner, dns::Key, Vec<dns::Record>>,
+    announced: Derived<Owner, IpAddr, ()>,
+    health: Derived<Owner, u16, HealthCheck>,
+    routes: Arc<Routes>,
+}
+
+fn as_additions<K: Ord + Clone, V: PartialEq + Clone>(derived: &Derived<Owner, K, V>) -> Changes<K, V> {
+    derived.entries().map(|(key, value)| (key.clone(), Change { old: None, new: Some(value.clone()) })).collect()
+}
+
+impl Planner {
+    /// Brings the plan up to date. `dirty` must cover every change to `cluster` since the last call.
+    pub fn update(&mut self, cluster: &Cluster, local: &Local, dirty: Dirty) -> Diff {
+        let node = cluster.nodes.get(local.node.as_str()).cloned().unwrap_or_default();
+        let context = Context { cluster, local, node: &node };
+        let seen = self.seen.replace((local.clone(), node.clone()));
+        let everything =
+            dirty.everything || seen.as_ref().is_none_or(|(before, own)| before.node != local.node || *own != node);
+        let local_changed = everything || seen.is_none_or(|(before, _)| before != *local);
+        if local_changed || dirty.nodes {
+            self.contribute(Owner::Base, |out| {
+                rules::base::plan(context, out);
+                dns::plan_zone(&mut out.records);
+            });
+            self.contribute(Owner::Pods, |out| rules::base::plan_pods(context, out));
+        }
+        if local_changed || dirty.policies {
+            self.contribute(Owner::Policies, |out| rules::policy::plan(context, &mut out.items));
+        }
+        let mut services = dirty.services;
+        if everything {
+            let owners =
+                self.rules.owners().chain(self.records.owners()).chain(self.udp.owners()).chain(self.health.owners());
+            services.extend(
+                owners
+                    .filter_map(|owner| if let Owner::Service(name) = owner { Some(Name::clone(name)) } else { None }),
+            );
+            services.extend(cluster.services.keys().cloned());
+        }
+        let reroute = everything || dirty.ingresses || services.iter().any(|name| self.routes.uses(name));
+        for name in services {
+            self.contribute(Owner::Service(Arc::new(name.clone())), |out| {
+                if let Some(service) = cluster.services.get(&name) {
+                    rules::service::plan(context, &name, service, out);
+                    dns::plan_service(cluster, &name, service, &mut out.records);
+                }
+            });
+        }
+        let routes = reroute.then(|| Routes::of(cluster)).filter(|routes| *routes != *self.routes).map(Arc::new);
+        if let Some(routes) = &routes {
+            self.routes = routes.clone();
+        }
+        Diff {
+            rules: self.rules.take_changes(),
+            udp: self.udp.take_changes(),
+            records: self.records.take_changes(),
+            announced: self.announced.take_changes(),
+            health: self.health.take_changes(),
+            routes,
+        }
+    }
+
+    fn contribute(&mut self, owner: Owner, plan: impl FnOnce(&mut Contribution)) {
+        let mut out = Contribution::default();
+        plan(&mut out);
+        self.rules.set(&owner, out.items.0);
+        self.udp.set(&owner, out.udp);
+        self.records.set(&owner, out.records);
+        self.announced.set(&owner, out.announced);
+        self.health.set(&owner, out.health);
+    }
+
+    /// All rules, as a change to empty tables.
+    pub fn all_rules(&self) -> Changes<Item, CompactString> {
+        as_additions(&self.rules)
+    }
+
+    /// All UDP frontends, as additions.
+    pub fn all_udp(&self) -> Changes<Frontend, BTreeSet<SocketAddr>> {
+        as_additions(&self.udp)
+    }
+
+    /// The chains that the kernel must have.
+    pub fn chains(&self) -> impl Iterator<Item = &Item> {
+        let items = self.rules.entries().map(|(item, _)| item);
+        items.take_while(|item| !matches!(item, Item::Element(..))).filter(|item| matches!(item, Item::Chain(..)))
+    }
+}

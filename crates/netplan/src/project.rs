@@ -1,0 +1,152 @@
+//! Reduces stored objects to the entries of the feed.
+
+use crate::model::{self, Backend, Certificate, Endpoint, External, IngressPath, Port};
+use objects::kinds::endpoint_slice::SERVICE_NAME;
+use objects::kinds::{ingress, service};
+use objects::{Record, Value, ValueExt, network};
+use serde::Deserialize;
+use std::str::FromStr;
+
+const ZONE: &str = "topology.kubernetes.io/zone";
+
+fn parsed<'a, T: FromStr>(texts: impl IntoIterator<Item = &'a Value>) -> Vec<T> {
+    texts.into_iter().filter_map(|text| text.as_str()?.trim().parse().ok()).collect()
+}
+
+fn typed<'a, T: Deserialize<'a>>(values: impl IntoIterator<Item = &'a Value>) -> Vec<T> {
+    values.into_iter().filter_map(|value| T::deserialize(value).ok()).collect()
+}
+
+fn number<T: TryFrom<i64>>(value: &Value) -> Option<T> {
+    value.as_i64().filter(|number| *number != 0)?.try_into().ok()
+}
+
+pub fn settings(settings: &network::Settings, has_services: bool) -> model::Settings {
+    model::Settings {
+        pod_cidrs: settings.pod_cidrs.clone(),
+        service_cidrs: if has_services { settings.service_cidrs.clone() } else { Vec::new() },
+        dns: settings.dns_address().filter(|_| has_services),
+        always_vxlan: settings.always_vxlan,
+    }
+}
+
+pub fn node(node: &Value) -> model::Node {
+    model::Node {
+        addresses: objects::kinds::node::internal_addresses(node),
+        pod_cidrs: parsed(node.items("spec.podCIDRs")),
+        zone: node.label(ZONE).unwrap_or("").into(),
+    }
+}
+
+pub fn service(object: &Value) -> model::Service {
+    let spec = object.at("spec");
+    // With the mode `Proxy`, traffic must pass through the external load balancer.
+    let balanced = object.items("status.loadBalancer.ingress").iter().filter(|entry| entry.text("ipMode") != "Proxy");
+    let is_pooled = !service::pool_addresses(object).is_empty();
+    let external = External {
+        external_ips: parsed(spec.items("externalIPs")),
+        load_balancer_ips: parsed(balanced.map(|entry| entry.at("ip"))),
+        announcer: is_pooled.then(|| object.annotation(service::ANNOUNCED_BY).unwrap_or("").into()),
+        source_ranges: parsed(spec.items("loadBalancerSourceRanges")),
+        local: spec.text("externalTrafficPolicy") == "Local",
+        health_port: number(spec.at("healthCheckNodePort")),
+    };
+    model::Service {
+        cluster_ips: service::cluster_ips(object),
+        external_name: (spec.text("type") == "ExternalName").then(|| spec.text("externalName").into()),
+        ports: typed(spec.items("ports")),
+        selector: Deserialize::deserialize(spec.at("selector")).unwrap_or_default(),
+        affinity_seconds: number(spec.at("sessionAffinityConfig.clientIP.timeoutSeconds")),
+        internal_local: spec.text("internalTrafficPolicy") == "Local",
+        preference: Deserialize::deserialize(spec.at("trafficDistribution")).unwrap_or_default(),
+        external: (external != External::default()).then(|| Box::new(external)),
+    }
+}
+
+/// `None` for a slice that belongs to no Service.
+pub fn slice(slice: &Value) -> Option<model::Slice> {
+    let endpoint = |endpoint: &Value| {
+        let condition = |name: &str| endpoint.at("conditions").at(name).as_bool();
+        let ready = condition("ready").unwrap_or(true);
+        Some(Endpoint {
+            address: endpoint.items("addresses").first()?.as_str()?.parse().ok()?,
+            ready,
+            serving: condition("serving").unwrap_or(ready),
+            terminating: condition("terminating").unwrap_or(false),
+            hostname: endpoint.text("hostname").into(),
+            node: endpoint.text("nodeName").into(),
+            zone: endpoint.text("zone").into(),
+        })
+    };
+    let mut ports: Vec<Port> = typed(slice.items("ports"));
+    ports.retain(|port| port.port != 0);
+    let endpoints = slice.items("endpoints").iter().filter(|_| slice.text("addressType") != "FQDN");
+    Some(model::Slice {
+        service: slice.label(SERVICE_NAME)?.into(),
+        ports,
+        endpoints: endpoints.filter_map(endpoint).collect(),
+    })
+}
+
+pub fn ingress(record: &Record, object: &Value) -> model::Ingress {
+    let backend = |backend: &Value| Backend {
+        service: backend.text("service.name").into(),
+        port_name: backend.text("service.port.name").into(),
+        port: number(backend.at("service.port.number")).unwrap_or(0),
+    };
+    let mut paths = Vec::new();
+    for rule in object.items("spec.rules") {
+        paths.extend(rule.items("http.paths").iter().map(|path| IngressPath {
+            host: rule.text("host").into(),
+            path: path.text("path").into(),
+            exact: path.text("pathType") == "Exact",
+            backend: backend(path.at("backend")),
+        }));
+    }
+    model::Ingress {
+        created: record.header.created.unwrap_or_default().0,
+        timeout_seconds: ingress::timeout_seconds(object),
+        default_backend: object.get("spec").and_then(|spec| spec.get("defaultBackend")).map(backend),
+        paths,
+        tls: typed(object.items("spec.tls")),
+    }
+}
+
+/// `None` unless the Secret has both a certificate and a key. No other data of the Secret is sent to workers.
+pub fn certificate(secret: &Value) -> Option<Certificate> {
+    let field = |name: &str| Some(secret.at("data").get(name)?.as_str()?.to_string());
+    Some(Certificate { chain: field("tls.crt")?, key: field("tls.key")? })
+}
+
+/// A spec that cannot be read isolates the whole namespace, because ignoring it would allow too much.
+pub fn policy(policy: &Value) -> model::Policy {
+    Deserialize::deserialize(policy.at("spec")).unwrap_or_else(|_| model::Policy {
+        pod_selector: objects::json!({}),
+        policy_types: vec!["Ingress".into(), "Egress".into()],
+        ..model::Policy::default()
+    })
+}
+
+/// The ports that the containers and sidecars of a pod declare.
+pub fn container_ports(pod: &Value) -> impl Iterator<Item = &Value> {
+    let sidecars = pod.items("spec.initContainers").iter().filter(|init| objects::kinds::pod::is_sidecar(init));
+    pod.items("spec.containers").iter().chain(sidecars).flat_map(|container| container.items("ports"))
+}
+
+pub fn named_ports(pod: &Value) -> Vec<Port> {
+    typed(container_ports(pod).filter(|port| !port.text("name").is_empty()))
+}
+
+/// `None` for a pod that has no address of its own.
+pub fn pod(record: &Record) -> Option<model::Pod> {
+    let header = &record.header;
+    if header.pod_ips.is_empty() || matches!(header.phase.as_deref(), Some("Succeeded" | "Failed")) {
+        return None;
+    }
+    let pod = record.value();
+    (pod.at("spec.hostNetwork") != true).then(|| model::Pod {
+        labels: header.labels.clone(),
+        addresses: header.pod_ips.to_vec(),
+        named_ports: named_ports(&pod),
+    })
+}

@@ -1,0 +1,186 @@
+//! The rules of one Service.
+//!
+//! A Service adds map elements and no rules of its own, unless it has session affinity. All frontends with the same
+//! number of endpoints share one chain, which draws a slot and looks the endpoint up in the chain's map.
+//!
+//! Rules: kubernetes.io/docs/reference/networking/virtual-ips.
+
+use super::{Context, MASQUERADE, of_family, outside};
+use crate::model::{Endpoint, External, Name, Port, Preference, Service};
+use crate::nft::{Family, digest_name};
+use crate::planner::Contribution;
+use crate::{Frontend, HealthCheck};
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
+
+/// The ready endpoints; if there are none, the terminating ones that still serve.
+pub(crate) fn usable<'a>(endpoints: impl Iterator<Item = (&'a Endpoint, u16)> + Clone) -> Vec<SocketAddr> {
+    let chosen = |wanted: fn(&Endpoint) -> bool| {
+        let chosen = endpoints.clone().filter(|(endpoint, _)| wanted(endpoint));
+        chosen.map(|(endpoint, port)| SocketAddr::new(endpoint.address, port)).collect::<BTreeSet<_>>()
+    };
+    let ready = chosen(|endpoint| endpoint.ready);
+    Vec::from_iter(if ready.is_empty() { chosen(|endpoint| endpoint.serving && endpoint.terminating) } else { ready })
+}
+
+/// One port of one Service in one family.
+struct Balanced<'a> {
+    context: Context<'a>,
+    name: &'a Name,
+    service: &'a Service,
+    port: &'a Port,
+    family: Family,
+    /// The targets of the traffic policy `Cluster`.
+    cluster: Vec<SocketAddr>,
+    /// The targets of the traffic policy `Local`.
+    local: Vec<SocketAddr>,
+}
+
+pub(crate) fn plan(context: Context, name: &Name, service: &Service, out: &mut Contribution) {
+    let default = External::default();
+    let external = service.external.as_deref().unwrap_or(&default);
+    let ranges = &context.cluster.settings.service_cidrs;
+    for cluster_ip in service.cluster_ips.iter().filter(|address| context.has(Family::of(**address))) {
+        let family = Family::of(*cluster_ip);
+        // An external address must not capture the traffic of another Service's cluster IP.
+        let is_usable = |ip: &&IpAddr| Family::of(**ip) == family && !ranges.iter().any(|range| range.contains(*ip));
+        for port in &service.ports {
+            let balanced = Balanced::new(context, name, service, port, family);
+            if Some(*cluster_ip) != context.cluster.settings.dns {
+                balanced.internal(*cluster_ip, out);
+            }
+            if let Some(node_port) = port.node_port {
+                balanced.external(Frontend { address: None, port: node_port }, external, false, out);
+            }
+            let external_ips = external.external_ips.iter().filter(is_usable).map(|ip| (ip, false));
+            for (ip, is_restricted) in
+                external.load_balancer_ips.iter().filter(is_usable).map(|ip| (ip, true)).chain(external_ips)
+            {
+                balanced.external(Frontend { address: Some(*ip), port: port.port }, external, is_restricted, out);
+            }
+        }
+        for ip in external.load_balancer_ips.iter().filter(is_usable).filter(|_| external.announcer.is_some()) {
+            out.items.element(family, "virtual", ip, "");
+            if external.announcer.as_deref() == Some(&context.local.node) {
+                out.announced.insert(*ip, ());
+            }
+        }
+    }
+    if let Some(port) = external.health_port {
+        let endpoints = context.cluster.slices_of(name).flat_map(|slice| &slice.endpoints);
+        let local = endpoints.filter(|endpoint| endpoint.ready && endpoint.node == context.local.node);
+        let local_endpoints = local.map(|endpoint| endpoint.address).collect::<BTreeSet<_>>().len();
+        out.health.insert(port, HealthCheck { service: name.clone(), local_endpoints });
+    }
+}
+
+impl<'a> Balanced<'a> {
+    fn new(context: Context<'a>, name: &'a Name, service: &'a Service, port: &'a Port, family: Family) -> Balanced<'a> {
+        let all = context.cluster.endpoints(name, port).filter(|(endpoint, _)| Family::of(endpoint.address) == family);
+        let all: Vec<(&Endpoint, u16)> = all.collect();
+        let on_node = |endpoint: &Endpoint| endpoint.node == context.local.node;
+        let in_zone = |endpoint: &Endpoint| !endpoint.zone.is_empty() && endpoint.zone == context.node.zone;
+        let among = |wanted: &dyn Fn(&Endpoint) -> bool| usable(all.iter().copied().filter(|(one, _)| wanted(one)));
+        let preferences: &[&dyn Fn(&Endpoint) -> bool] = match service.preference {
+            Preference::None => &[],
+            Preference::PreferSameZone => &[&in_zone],
+            Preference::PreferSameNode => &[&on_node, &in_zone],
+        };
+        let mut preferred = preferences.iter().map(|near| among(&|endpoint| endpoint.ready && near(endpoint)));
+        let cluster = preferred.find(|targets| !targets.is_empty()).unwrap_or_else(|| among(&|_| true));
+        let local = among(&on_node);
+        Balanced { context, name, service, port, family, cluster, local }
+    }
+
+    fn key(&self, frontend: Frontend) -> String {
+        let address = frontend.address.map(|address| format!("{address} . ")).unwrap_or_default();
+        format!("{address}{} . {}", self.port.protocol, frontend.port)
+    }
+
+    /// A cluster IP without endpoints gets no element; `unserved` refuses the whole Service range.
+    fn internal(&self, address: IpAddr, out: &mut Contribution) {
+        let (frontend, is_local) =
+            (Frontend { address: Some(address), port: self.port.port }, self.service.internal_local);
+        out.add_udp(self.port.protocol, frontend, if is_local { &self.local } else { &self.cluster });
+        if !self.cluster.is_empty() {
+            let verdict = self.pick(frontend, is_local, out);
+            out.items.element(self.family, "services", self.key(frontend), verdict);
+        }
+    }
+
+    fn external(&self, frontend: Frontend, external: &External, is_restricted: bool, out: &mut Contribution) {
+        let f = self.family;
+        out.add_udp(self.port.protocol, frontend, &self.cluster);
+        if self.cluster.is_empty() {
+            if frontend.address.is_some() {
+                out.items.element(f, "closed", self.key(frontend), "");
+            }
+            return;
+        }
+        let mut lines = Vec::new();
+        if is_restricted && !external.source_ranges.is_empty() {
+            lines.push(format!("{}drop", outside(&format!("{f} saddr"), &of_family(&external.source_ranges, f))));
+        }
+        let any = self.pick(frontend, false, out);
+        let masqueraded = format!("meta mark set meta mark | {MASQUERADE} {any}");
+        if external.local {
+            // Clients inside the cluster are not bound by the external policy.
+            let pods = of_family(&self.context.cluster.settings.pod_cidrs, f);
+            lines.extend(pods.iter().map(|pods| format!("{f} saddr {pods} {any}")));
+            lines.push(format!("fib saddr type local {masqueraded}"));
+            lines.push(self.pick(frontend, true, out));
+            out.add_udp(self.port.protocol, frontend, &self.local);
+        } else {
+            lines.push(masqueraded);
+        }
+        let chain = out.items.shared_chain(f, "external", &lines);
+        let map = if frontend.address.is_some() { "services" } else { "node_ports" };
+        out.items.element(f, map, self.key(frontend), format_args!("goto {chain}"));
+    }
+
+    /// Adds what chooses an endpoint for a frontend, and returns the verdict that leads there.
+    fn pick(&self, frontend: Frontend, is_local: bool, out: &mut Contribution) -> String {
+        let (f, targets) = (self.family, if is_local { &self.local } else { &self.cluster });
+        if targets.is_empty() {
+            return "drop".into();
+        }
+        if let Some(seconds) = self.service.affinity_seconds {
+            return format!("goto {}", self.sticky(targets, seconds, out));
+        }
+        let (scope, address) = match frontend.address {
+            Some(_) => ("address", format!("{f} daddr . ")),
+            None => ("port", String::new()),
+        };
+        let name = format!("{}_{scope}_{}", if is_local { "local" } else { "any" }, targets.len());
+        // Each chain has its own map, because nft 1.0.6 cannot add a rule that uses an existing `typeof` map.
+        let lookup = format!("{address}meta l4proto . th dport . numgen random mod {}", targets.len());
+        out.items.set(f, &name, format!("typeof {lookup} : {f} daddr . th dport"));
+        out.items.chain(f, &name, &[format!("meta l4proto {{ tcp, udp, sctp }} dnat {f} to {lookup} map @{name}")]);
+        let key = self.key(frontend);
+        for (slot, target) in targets.iter().enumerate() {
+            out.items.element(
+                f,
+                &name,
+                format_args!("{key} . {slot}"),
+                format_args!("{} . {}", target.ip(), target.port()),
+            );
+        }
+        format!("goto {name}")
+    }
+
+    /// Each endpoint has a set of its recent clients, which is deleted with the endpoint.
+    fn sticky(&self, targets: &[SocketAddr], seconds: u32, out: &mut Contribution) -> String {
+        let (f, protocol) = (self.family, self.port.protocol);
+        let (mut lines, mut slots) = (Vec::new(), Vec::new());
+        for (slot, target) in targets.iter().enumerate() {
+            let name = digest_name("clients", &format!("{:?} {} {target}", self.name, self.port.name));
+            out.items.set(f, &name, format!("type {}; flags dynamic,timeout", f.address_type()));
+            let remember = format!("update @{name} {{ {f} saddr timeout {seconds}s }}");
+            out.items.chain(f, &name, &[remember, format!("meta l4proto {protocol} dnat to {target}")]);
+            lines.push(format!("{f} saddr @{name} goto {name}"));
+            slots.push(format!("{slot} : goto {name}"));
+        }
+        lines.push(format!("numgen random mod {} vmap {{ {} }}", targets.len(), slots.join(", ")));
+        out.items.shared_chain(f, "affinity", &lines)
+    }
+}

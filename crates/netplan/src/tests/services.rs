@@ -1,0 +1,94 @@
+//! The rules and environment variables of Services.
+
+use super::Worker;
+use crate::{environment, nft};
+use expect_test::expect;
+use objects::{Value, json};
+
+fn web(extra: Value) -> Value {
+    let mut spec = json!({"clusterIPs": ["10.96.0.20"], "ports": [{"name": "http", "port": 80}]});
+    spec.as_object_mut().unwrap().extend(extra.as_object().unwrap().clone());
+    spec
+}
+
+/// The targets that the rules of a Service with these endpoints name.
+fn targets(extra: Value, endpoints: Value) -> Vec<u8> {
+    let mut worker = Worker::new();
+    worker.service("web", web(extra), endpoints);
+    let script = nft::script(&worker.update().rules);
+    (1..10).filter(|host| script.contains(&format!("10.244.2.{host} . 8080"))).collect()
+}
+
+#[test]
+fn changing_one_endpoint_changes_one_element() {
+    let mut worker = Worker::new();
+    let endpoints = |last: &str| json!([{"addresses": ["10.244.2.1"]}, {"addresses": [last]}]);
+    worker.service("web", web(json!({})), endpoints("10.244.2.2"));
+    worker.update();
+    worker.service("web", web(json!({})), endpoints("10.244.2.3"));
+    expect![[r#"
+        delete element ip balsa any_address_2 { 10.96.0.20 . tcp . 80 . 1 }
+        add element ip balsa any_address_2 { 10.96.0.20 . tcp . 80 . 1 : 10.244.2.3 . 8080 }
+    "#]]
+    .assert_eq(&nft::script(&worker.update().rules));
+}
+
+#[test]
+fn terminating_endpoints_are_used_only_when_none_is_ready() {
+    let ready = json!({"addresses": ["10.244.2.1"]});
+    let leaving =
+        json!({"addresses": ["10.244.2.2"], "conditions": {"ready": false, "serving": true, "terminating": true}});
+    let unready = json!({"addresses": ["10.244.2.3"], "conditions": {"ready": false}});
+    assert_eq!(targets(json!({}), json!([ready, leaving, unready])), [1]);
+    assert_eq!(targets(json!({}), json!([leaving, unready])), [2]);
+    assert_eq!(targets(json!({}), json!([unready])), [0; 0]);
+}
+
+#[test]
+fn a_traffic_distribution_falls_back_and_a_local_policy_does_not() {
+    let here = json!({"addresses": ["10.244.2.1"], "nodeName": "n1", "zone": "a"});
+    let near = json!({"addresses": ["10.244.2.2"], "nodeName": "n2", "zone": "a"});
+    let far = json!({"addresses": ["10.244.2.3"], "nodeName": "n3", "zone": "b"});
+    let prefer = |what: &str| json!({"trafficDistribution": what});
+    assert_eq!(targets(prefer("PreferSameNode"), json!([here, near, far])), [1]);
+    assert_eq!(targets(prefer("PreferSameNode"), json!([near, far])), [2]);
+    assert_eq!(targets(prefer("PreferClose"), json!([here, near, far])), [1, 2]);
+    assert_eq!(targets(prefer("PreferSameZone"), json!([far])), [3]);
+    assert_eq!(targets(json!({"internalTrafficPolicy": "Local"}), json!([here, near])), [1]);
+    assert_eq!(targets(json!({"internalTrafficPolicy": "Local"}), json!([near])), [0; 0]);
+}
+
+#[test]
+fn an_external_ip_cannot_capture_a_cluster_ip() {
+    let mut worker = Worker::new();
+    worker.service(
+        "web",
+        web(json!({"externalIPs": ["10.96.0.1", "192.0.2.9"]})),
+        json!([{"addresses": ["10.244.2.1"]}]),
+    );
+    let script = nft::script(&worker.update().rules);
+    assert!(script.contains("192.0.2.9 . tcp . 80") && !script.contains("10.96.0.1 . tcp"), "{script}");
+}
+
+#[test]
+fn containers_get_variables_for_the_services_of_their_namespace() {
+    let mut worker = Worker::new();
+    worker.service("my-web", web(json!({})), json!([]));
+    worker.service("headless", json!({"clusterIPs": ["None"], "ports": [{"port": 80}]}), json!([]));
+    let lines = |namespace: &str, links: bool| {
+        let variables = environment::variables(&worker.cluster, namespace, links);
+        variables.iter().map(|(name, value)| format!("{name}={value}\n")).collect::<Vec<_>>().concat()
+    };
+    expect![[r#"
+        MY_WEB_SERVICE_HOST=10.96.0.20
+        MY_WEB_SERVICE_PORT=80
+        MY_WEB_PORT=tcp://10.96.0.20:80
+        MY_WEB_SERVICE_PORT_HTTP=80
+        MY_WEB_PORT_80_TCP=tcp://10.96.0.20:80
+        MY_WEB_PORT_80_TCP_PROTO=tcp
+        MY_WEB_PORT_80_TCP_PORT=80
+        MY_WEB_PORT_80_TCP_ADDR=10.96.0.20
+    "#]]
+    .assert_eq(&lines("shop", true));
+    assert_eq!(lines("shop", false) + &lines("bank", true), "");
+}

@@ -1,0 +1,133 @@
+//! Facts about fields that the published schemas lack, keyed by (type, field): protobuf numbers, list types and
+//! patch strategies.
+//!
+//! `cargo xtask api-fields` generates `fields.txt`. Each line is a type and its fields, as
+//! `NUMBER:JSON-NAME:TYPE[:FACT]...`. The types are `s` string, `b` bytes, `i` integer, `t` boolean, `d` double,
+//! `Q` Quantity, `T` Time, `M` MicroTime, `I` IntOrString, `F` raw JSON, or the name of another type. The prefix `*`
+//! marks a list and `%` a map with string keys. A field named `^` is embedded in its parent.
+
+use std::collections::BTreeMap;
+use std::sync::OnceLock;
+
+/// One field of a type.
+#[derive(Clone, Copy, Debug)]
+pub struct Field {
+    pub number: u64,
+    pub name: &'static str,
+    pub ty: &'static str,
+    facts: &'static str,
+}
+
+/// A type of the API, such as `core.PodSpec`.
+#[derive(Debug)]
+pub struct Type(Vec<Field>);
+
+impl Field {
+    fn fact(&self, key: &'static str) -> impl Iterator<Item = &'static str> + use<> {
+        self.facts.split(':').filter_map(move |fact| fact.strip_prefix(key))
+    }
+
+    /// `atomic`, `set` or `map`.
+    pub fn list_type(&self) -> Option<&'static str> {
+        self.fact("list=").next()
+    }
+
+    /// The fields that identify an item of a list of type `map`.
+    pub fn list_keys(&self) -> Vec<&'static str> {
+        self.fact("key=").collect()
+    }
+
+    /// `merge`, `retainKeys`, both, or neither.
+    pub fn patch_strategies(&self) -> Vec<&'static str> {
+        self.fact("patch=").flat_map(|strategies| strategies.split('+')).collect()
+    }
+
+    /// The field by which a strategic merge patch matches the items of this list.
+    pub fn merge_key(&self) -> Option<&'static str> {
+        self.fact("by=").next().filter(|_| self.merges())
+    }
+
+    /// Whether a strategic merge patch merges this list. Other lists are replaced.
+    pub fn merges(&self) -> bool {
+        self.patch_strategies().contains(&"merge")
+    }
+
+    /// The type of this field or of its items, unless that is a scalar or a map.
+    pub fn inner(&self) -> Option<&'static Type> {
+        by_name(self.ty.trim_start_matches('*'))
+    }
+}
+
+impl Type {
+    pub fn by_number(&self, number: u64) -> Option<&Field> {
+        self.0.iter().find(|field| field.number == number)
+    }
+
+    /// Finds a field by its JSON name, also in embedded types.
+    pub fn field(&self, name: &str) -> Option<&Field> {
+        self.0.iter().find_map(|field| match field.name {
+            "^" => field.inner()?.field(name),
+            own => (own == name).then_some(field),
+        })
+    }
+}
+
+/// Finds a type by its name in the table.
+pub fn by_name(name: &str) -> Option<&'static Type> {
+    static TYPES: OnceLock<BTreeMap<&'static str, Type>> = OnceLock::new();
+    let field = |text: &'static str| {
+        let mut parts = text.splitn(4, ':');
+        let number = parts.next()?.parse().ok()?;
+        Some(Field { number, name: parts.next()?, ty: parts.next()?, facts: parts.next().unwrap_or("") })
+    };
+    let line = |line: &'static str| {
+        let (name, fields) = line.split_once(' ').unwrap_or((line, ""));
+        (name, Type(fields.split(' ').filter_map(field).collect()))
+    };
+    TYPES.get_or_init(|| include_str!("fields.txt").lines().map(line).collect()).get(name)
+}
+
+/// Finds a type by the name of its schema, such as `io.k8s.api.core.v1.Pod`.
+pub fn by_schema(schema: &str) -> Option<&'static Type> {
+    let mut parts = schema.rsplit('.');
+    let (name, group) = (parts.next()?, parts.nth(1)?);
+    by_name(&format!("{group}.{name}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{registry, schema};
+
+    #[test]
+    fn the_same_field_name_has_different_facts_in_different_types() {
+        let key = |ty: &str, field: &str| by_name(ty).unwrap().field(field).unwrap().merge_key();
+        assert_eq!(key("core.Container", "ports"), Some("containerPort"));
+        assert_eq!(key("core.EphemeralContainer", "ports"), Some("containerPort"));
+        assert_eq!(key("core.ServiceSpec", "ports"), Some("port"));
+        assert_eq!(key("discovery.EndpointSlice", "ports"), None);
+    }
+
+    #[test]
+    fn every_served_kind_has_a_schema_and_the_facts_of_all_its_fields() {
+        let definitions = schema::definitions();
+        for served in registry::served() {
+            assert!(definitions.contains_key(served.schema), "{} has no schema", served.kind.kind);
+            assert!(by_schema(served.schema).is_some(), "{} is not in fields.txt", served.kind.kind);
+        }
+        let mut missing = Vec::new();
+        for (name, definition) in &definitions {
+            for (field, shape) in definition["properties"].as_object().into_iter().flatten() {
+                // The envelope carries the type, and `extra` has no JSON form of the same shape.
+                if ["apiVersion", "kind", "extra"].contains(&field.as_str()) {
+                    continue;
+                }
+                match by_schema(name).and_then(|ty| ty.field(field)) {
+                    Some(found) if (shape["type"] == "array") == found.ty.starts_with('*') => {}
+                    _ => missing.push(format!("{name}.{field}")),
+                }
+            }
+        }
+        assert_eq!(missing, [""; 0], "run `cargo xtask api-fields`");
+    }
+}

@@ -1,0 +1,59 @@
+//! The claims that make cluster IPs, pool addresses and node ports unique.
+//!
+//! The API creates and deletes a claim in the transaction of the Service that holds the value. Users can read
+//! IPAddress objects; node port claims are not served.
+
+use super::age;
+use crate::registry::{self, BASE, Kind, TEXT, column};
+use crate::validate::NameRule;
+use crate::{Key, Timestamp, Value, ValueExt, json, schema};
+use k8s_openapi::api::networking::v1;
+
+pub const IP_ADDRESS: Kind = Kind {
+    id: registry::IP_ADDRESS,
+    group: "networking.k8s.io",
+    kind: "IPAddress",
+    plural: "ipaddresses",
+    singular: "ipaddress",
+    short_names: &["ip"],
+    namespaced: false,
+    schema: "io.k8s.api.networking.v1.IPAddress",
+    define: schema::define::<v1::IPAddress>,
+    name_rule: NameRule::PathSegment,
+    columns: &[column("ParentRef", TEXT)],
+    row,
+    read_only: Some("IPAddress objects are created and deleted with their Service; change the Service instead"),
+    since: 2,
+    ..BASE
+};
+
+pub const NODE_PORT_CLAIM: Kind = Kind {
+    id: registry::NODE_PORT_CLAIM,
+    group: "internal.balsa.dev",
+    kind: "NodePortClaim",
+    plural: "nodeportclaims",
+    singular: "nodeportclaim",
+    short_names: &[],
+    columns: &[column("Age", TEXT)],
+    row: |claim, now| vec![age(claim, now)],
+    internal: true,
+    ..IP_ADDRESS
+};
+
+/// The claim at `key` for the object at `holder`.
+pub fn object(key: &Key, holder: &Key, uid: &str, now: Timestamp) -> Value {
+    let (kind, holder_kind) = (registry::must(key.kind), registry::must(holder.kind));
+    json!({
+        "apiVersion": kind.api_version(), "kind": kind.kind,
+        "metadata": {"name": key.name.as_str(), "uid": uid, "creationTimestamp": now.rfc3339()},
+        "spec": {"parentRef": {
+            "group": holder_kind.group, "resource": holder_kind.plural,
+            "namespace": holder.namespace.as_str(), "name": holder.name.as_str(),
+        }},
+    })
+}
+
+fn row(claim: &Value, _: Timestamp) -> Vec<Value> {
+    let parent = claim.at("spec.parentRef");
+    vec![format!("{}/{}/{}", parent.text("resource"), parent.text("namespace"), parent.text("name")).into()]
+}

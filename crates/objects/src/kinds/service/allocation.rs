@@ -1,0 +1,207 @@
+//! Chooses the IP families, cluster IPs and node ports of a Service.
+//!
+//! A value is free if its claim object does not exist. The claims are created in the Service's transaction, so a
+//! concurrent choice of the same value fails there and is drawn again.
+
+use super::{KIND, address_claim, claims, has_node_ports, is_headless, needs_health_check, port_at, port_claim};
+use crate::kinds::net::{each, texts};
+use crate::network::{self, AddressRange, Settings, offset_address};
+use crate::strategy::Objects;
+use crate::{FieldErrors, Key, Status, Value, ValueExt, json};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use stdx::Rng;
+
+fn invalid(service: &Value, path: &str, value: &Value, why: &str) -> Status {
+    let mut errors = FieldErrors::default();
+    errors.invalid(path, value, why);
+    Status::invalid(&KIND, service.text("metadata.name"), errors)
+}
+
+/// Completes `spec.ipFamilies` and `spec.ipFamilyPolicy` from the request and the cluster's families.
+pub(super) fn choose_families(
+    service: &mut Value,
+    _: Option<&Value>,
+    objects: &dyn Objects,
+    _: &mut Rng,
+) -> Result<(), Status> {
+    if service.text("spec.type") == "ExternalName" {
+        return Ok(());
+    }
+    let configured: Vec<&str> =
+        Settings::of(objects).service_cidrs.iter().map(|cidr| network::family(cidr.addr())).collect();
+    let has_selector = service.at("spec.selector").as_object().is_some_and(|labels| !labels.is_empty());
+    // The endpoints of such a Service are the user's, so the cluster's families do not limit it.
+    let is_unlimited = is_headless(service) && !has_selector;
+    let available = if is_unlimited { [&configured[..], &["IPv4", "IPv6"]].concat() } else { configured };
+    if service.text("spec.ipFamilyPolicy").is_empty() {
+        service.set("spec.ipFamilyPolicy", if is_unlimited { "RequireDualStack" } else { "SingleStack" });
+    }
+    let policy = service.at("spec.ipFamilyPolicy").clone();
+    let mut families: Vec<String> = texts(service, "spec.ipFamilies").into_iter().map(String::from).collect();
+    for (field, what) in [("spec.clusterIPs", "cluster IPs"), ("spec.ipFamilies", "IP families")] {
+        if policy == "SingleStack" && service.items(field).len() == 2 {
+            let why = format!("must be 'RequireDualStack' or 'PreferDualStack' when multiple {what} are specified");
+            return Err(invalid(service, "spec.ipFamilyPolicy", &policy, &why));
+        }
+    }
+    let given = super::cluster_ips(service).into_iter().skip(families.len());
+    families.extend(given.map(|address| network::family(address).to_string()));
+    for (i, family) in families.iter().enumerate() {
+        if ["IPv4", "IPv6"].contains(&family.as_str()) && !available.contains(&family.as_str()) {
+            let path = format!("spec.ipFamilies[{i}]");
+            return Err(invalid(service, &path, &json!(family), "not configured on this cluster"));
+        }
+    }
+    if policy == "RequireDualStack" && available.len() < 2 {
+        let why = "this cluster is not configured for dual-stack services";
+        return Err(invalid(service, "spec.ipFamilyPolicy", &policy, why));
+    }
+    let wanted = if policy == "SingleStack" { 1 } else { 2 };
+    for family in available {
+        if families.len() < wanted && !families.iter().any(|chosen| chosen == family) {
+            families.push(family.into());
+        }
+    }
+    service.set("spec.ipFamilies", families);
+    Ok(())
+}
+
+/// Finds a free offset in `0..size`. The lowest `band` offsets are used last, which keeps them for explicit requests.
+fn draw(size: u64, band: u64, rng: &mut Rng, is_free: impl Fn(u64) -> bool) -> Option<u64> {
+    let band = if band < size { band } else { 0 };
+    let start = band + rng.below(size - band);
+    (start..size).chain(band..start).chain(0..band).find(|offset| is_free(*offset))
+}
+
+struct Allocator<'a> {
+    settings: Settings,
+    objects: &'a dyn Objects,
+    /// The claims of the stored version of the Service.
+    own: BTreeSet<Key>,
+    rng: &'a mut Rng,
+}
+
+pub(super) fn allocate(
+    service: &mut Value,
+    old: Option<&Value>,
+    objects: &dyn Objects,
+    rng: &mut Rng,
+) -> Result<(), Status> {
+    let own = old.map(claims).unwrap_or_default().into_iter().collect();
+    let mut allocator = Allocator { settings: Settings::of(objects), objects, own, rng };
+    if service.text("spec.type") != "ExternalName" && !is_headless(service) {
+        allocator.cluster_ips(service)?;
+    }
+    if has_node_ports(service) {
+        allocator.node_ports(service)?;
+    }
+    Ok(())
+}
+
+impl Allocator<'_> {
+    fn cluster_ips(&mut self, service: &mut Value) -> Result<(), Status> {
+        let mut addresses = super::cluster_ips(service);
+        let name = (service.text("metadata.namespace"), service.text("metadata.name"));
+        for (i, family) in texts(service, "spec.ipFamilies").into_iter().enumerate() {
+            let Some(cidr) = self.settings.service_cidr(family) else { continue };
+            let range = AddressRange::hosts(cidr);
+            let is_taken = |address: IpAddr| {
+                self.objects.get(&address_claim(address)).is_some()
+                    || self.settings.reserved_for(address).is_some_and(|owner| owner != name)
+            };
+            let Some(&address) = addresses.get(i) else {
+                // Kubernetes' static band: a sixteenth of the range, from 16 to 256 addresses.
+                let band = (range.size() / 16).clamp(16, 256);
+                let drawn = draw(range.size(), band, self.rng, |offset| !is_taken(offset_address(range.first, offset)));
+                let offset = drawn.ok_or_else(|| {
+                    Status::internal(format!(
+                        "failed to allocate a serviceIP: range is full: every address of {cidr} is in use; delete a \
+                         Service, or widen serviceCIDRs in the ConfigMap kube-system/balsa-network"
+                    ))
+                })?;
+                addresses.push(offset_address(range.first, offset));
+                continue;
+            };
+            let problem = match () {
+                () if self.own.contains(&address_claim(address)) => continue,
+                () if !range.contains(address) => {
+                    format!("the provided IP ({address}) is not in the valid range. The range of valid IPs is {cidr}")
+                }
+                () if is_taken(address) => "provided IP is already allocated".into(),
+                () => continue,
+            };
+            let why = format!("failed to allocate IP {address}: {problem}");
+            return Err(invalid(service, "spec.clusterIPs", service.at("spec.clusterIPs"), &why));
+        }
+        let addresses: Vec<String> = addresses.iter().map(ToString::to_string).collect();
+        service.set("spec.clusterIP", addresses.first().cloned().unwrap_or_default());
+        service.set("spec.clusterIPs", addresses);
+        Ok(())
+    }
+
+    fn node_ports(&mut self, service: &mut Value) -> Result<(), Status> {
+        let (mut used, mut by_port) = (BTreeSet::new(), BTreeMap::new());
+        for (i, port) in service.items("spec.ports").iter().enumerate() {
+            if let Some(number) = port_at(port, "nodePort") {
+                self.check_port(service, &format!("spec.ports[{i}].nodePort"), number)?;
+                used.insert(number);
+                by_port.insert(port.at("port").as_i64(), number);
+            }
+        }
+        let health = port_at(service, "spec.healthCheckNodePort");
+        if let Some(number) = health {
+            self.check_port(service, "spec.healthCheckNodePort", number)?;
+            if !used.insert(number) {
+                let why = "provided port is already allocated";
+                return Err(invalid(service, "spec.healthCheckNodePort", &json!(number), why));
+            }
+        }
+        if service.at("spec.allocateLoadBalancerNodePorts") != false {
+            for port in each(service, "spec.ports").filter(|port| port_at(port, "nodePort").is_none()) {
+                // The same port over TCP and UDP shares one node port.
+                let number = match by_port.get(&port.at("port").as_i64()) {
+                    Some(number) => *number,
+                    None => self.draw_port(&mut used)?,
+                };
+                by_port.insert(port.at("port").as_i64(), number);
+                port.set("nodePort", number);
+            }
+        }
+        if needs_health_check(service) && health.is_none() {
+            service.set("spec.healthCheckNodePort", self.draw_port(&mut used)?);
+        }
+        Ok(())
+    }
+
+    fn check_port(&self, service: &Value, path: &str, number: i64) -> Result<(), Status> {
+        let (range, claim) = (&self.settings.node_ports, port_claim(number));
+        let why = match () {
+            () if self.own.contains(&claim) => return Ok(()),
+            () if !u16::try_from(number).is_ok_and(|number| range.contains(&number)) => format!(
+                "provided port is not in the valid range. The range of valid ports is {}-{}",
+                range.start(),
+                range.end()
+            ),
+            () if self.objects.get(&claim).is_some() => "provided port is already allocated".into(),
+            () => return Ok(()),
+        };
+        Err(invalid(service, path, &json!(number), &why))
+    }
+
+    fn draw_port(&mut self, used: &mut BTreeSet<i64>) -> Result<i64, Status> {
+        let (first, last) = (i64::from(*self.settings.node_ports.start()), *self.settings.node_ports.end());
+        let size = self.settings.node_ports.len() as u64;
+        let port = |offset: u64| first + offset as i64;
+        let is_free = |offset| !used.contains(&port(offset)) && self.objects.get(&port_claim(port(offset))).is_none();
+        // Kubernetes' static band: a thirty-second of the range, from 16 to 128 ports.
+        let number = draw(size, (size / 32).clamp(16, 128), self.rng, is_free).map(port).ok_or_else(|| {
+            Status::internal(format!(
+                "failed to allocate a nodePort: range is full: every port of {first}-{last} is in use; delete a \
+                 Service, or widen nodePortRange in the ConfigMap kube-system/balsa-network"
+            ))
+        })?;
+        used.insert(number);
+        Ok(number)
+    }
+}

@@ -1,0 +1,52 @@
+//! The order in which a pod's containers end: the pod leaves its Services, then the containers stop, then the
+//! sidecars stop in the reverse order of their start.
+//!
+//! Rules: kubernetes.io/docs/concepts/workloads/pods/sidecar-containers.
+
+use crate::{Action, Memory, Observed, Step, World, must_be_stopped};
+use objects::kinds::pod::is_sidecar;
+use objects::{Timestamp, Value, ValueExt};
+
+/// The longest wait for the other workers to remove a pod from its Services.
+pub const DETACH_MAX_MS: i64 = 2_000;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(crate) enum Detach {
+    #[default]
+    NotAsked,
+    Until(Timestamp),
+    Done,
+}
+
+/// Records that the wait of `Action::Detach` is over.
+pub fn detached(memory: &mut Memory) {
+    if memory.detach != Detach::NotAsked {
+        memory.detach = Detach::Done;
+    }
+}
+
+/// Whether a container may be signalled now. If a Service selects the pod, the first call starts the wait.
+pub(crate) fn is_detached(memory: &mut Memory, now: Timestamp, step: &mut Step) -> bool {
+    if memory.detach == Detach::NotAsked && memory.is_selected {
+        memory.detach = Detach::Until(now.plus_ms(DETACH_MAX_MS));
+        step.actions.push(Action::Detach);
+    }
+    match memory.detach {
+        // The second condition fails if the clock was set back.
+        Detach::Until(deadline) if now < deadline && deadline.since_ms(now) <= DETACH_MAX_MS => {
+            step.wake_at(deadline);
+            false
+        }
+        _ => true,
+    }
+}
+
+/// The running containers that are stopped next. When the grace period is over, that is all of them.
+pub(crate) fn next_to_stop<'a>(pod: &Value, world: &'a World, is_overdue: bool) -> Vec<&'a Observed> {
+    let inits = pod.items("spec.initContainers");
+    let sidecar_rank = |one: &Observed| inits.iter().position(|init| is_sidecar(init) && init.text("name") == one.name);
+    let rank = |one: &Observed| if is_overdue { usize::MAX } else { sidecar_rank(one).unwrap_or(usize::MAX) };
+    let running = || world.containers.iter().filter(|one| must_be_stopped(one));
+    let last = running().map(rank).max();
+    running().filter(|one| Some(rank(one)) == last).collect()
+}
