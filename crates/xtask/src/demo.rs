@@ -1,113 +1,206 @@
-//! `cargo xtask demo`: from a clone to a highly available cluster that loses its leader and goes on.
+//! `cargo xtask demo`: runs a two-tier application, then rolls it and kills the leader under load.
 
+use crate::dev::{Dev, http, wait};
 use crate::setup::{self, Purpose};
-use crate::{binary, build, root};
-use anyhow::{Context, Result, bail};
+use crate::{binary, build_binaries, root};
+use anyhow::{Result, bail};
 use serde_json::Value;
-use std::process::Command;
+use std::net::{SocketAddr, TcpStream};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 const DIR: &str = ".balsa";
-/// As `cluster-configs/examples/web.yaml` asks for.
-const IMAGE: &str = "registry.local/busybox:1";
+const MANIFEST: &str = "cluster-configs/examples/visits.yaml";
+const HOST: &str = "visits.example";
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// Requests the application by its Service name, and logs one line for each request.
+const CLIENT: &str = "{apiVersion: v1, kind: Pod, metadata: {name: client, labels: {app: client}}, spec: {
+    terminationGracePeriodSeconds: 0, containers: [{name: client, image: 'registry.local/busybox:1', command: [sh, -c,
+    'while :; do timeout 5 wget -q -O - http://visits 2>&1 || echo FAILED; usleep 20000; done']}]}}";
 
-fn balsa(arguments: &[&str]) -> Result<String> {
-    let output = Command::new(binary()).args(arguments).current_dir(root()).output()?;
-    if !output.status.success() {
-        bail!("balsa {} failed: {}", arguments.join(" "), String::from_utf8_lossy(&output.stderr).trim());
-    }
-    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
-}
-
-/// Runs a verb whose words are for the person who watches.
-fn show(arguments: &[&str]) -> Result<()> {
-    let status = Command::new(binary()).args(arguments).current_dir(root()).status()?;
-    if !status.success() {
-        bail!("balsa {} failed ({status}); `balsa dev down` clears what is there", arguments.join(" "));
-    }
-    Ok(())
-}
-
-/// What a verb answers with `-o json`.
-fn asked(arguments: &[&str]) -> Result<Value> {
-    let arguments = [arguments, &["--dir", DIR, "-o", "json"]].concat();
-    serde_json::from_str(&balsa(&arguments)?)
-        .with_context(|| format!("reading what balsa {} says", arguments.join(" ")))
-}
-
-/// How the cluster runs containers.
-fn runtime() -> Result<String> {
-    let plan = std::fs::read_to_string(root().join(DIR).join("topology.json")).context("dev up left no plan")?;
-    let plan: Value = serde_json::from_str(&plan).context("reading topology.json")?;
-    Ok(plan["runtime"].as_str().context("topology.json does not tell the runtime")?.into())
+#[derive(Debug, Default)]
+struct Requests {
+    succeeded: usize,
+    failures: Vec<String>,
 }
 
 fn say(text: &str) {
     println!("\n== {text}");
 }
 
-/// Waits until `done` says so; tells the last failure when it never does.
-fn wait(what: &str, done: impl Fn() -> Result<bool>) -> Result<()> {
-    let started = Instant::now();
-    loop {
-        let told = match done() {
-            Ok(true) => return Ok(()),
-            Ok(false) => String::new(),
-            Err(error) => format!(" ({error:#})"),
-        };
-        if started.elapsed() > Duration::from_secs(60) {
-            bail!("waited 60 s in vain for {what}{told}; look at {DIR}/nodes/*/log");
-        }
-        std::thread::sleep(Duration::from_millis(100));
-    }
-}
-
-fn leader() -> Result<String> {
-    let status = asked(&["status"])?;
-    let name = status["leader"].as_str().filter(|name| !name.is_empty());
-    Ok(name.context("there is no leader")?.into())
-}
-
-/// How many of the example's pods run.
-fn running() -> Result<usize> {
-    let pods = asked(&["get", "pods", "-l", "app=web"])?;
-    let pods = pods["items"].as_array().context("no list of pods")?;
-    Ok(pods.iter().filter(|pod| pod["status"]["phase"] == "Running").count())
-}
-
 pub(crate) fn run() -> Result<()> {
-    build(&setup::prepare(Purpose::Run)?)?;
-    say("three masters, three workers");
-    show(&["dev", "up", "--dir", DIR])?;
-    if runtime()? == "containerd" {
-        say("an image, made of this machine's busybox: there may be no registry");
-        print!("{}", balsa(&["dev", "image", IMAGE, "/bin/busybox", "--dir", DIR])?);
-    } else {
-        println!("containers are plain processes here: real ones need root and containerd");
+    build_binaries(&setup::prepare(Purpose::Run)?, &["balsa"])?;
+    let dev = Dev { dir: DIR.into() };
+    say("Starting three masters and three workers");
+    if !dev.command(&["dev", "up"]).status()?.success() {
+        bail!("balsa dev up failed; `balsa dev down` removes what is left");
     }
-    say("an example: one pod a worker, by required anti-affinity");
-    print!("{}", balsa(&["apply", "--dir", DIR, "-f", "cluster-configs/examples/web.yaml"])?);
-    wait("three pods to run", || Ok(running()? >= 3))?;
-    print!("{}", balsa(&["get", "pods", "-o", "wide", "--dir", DIR])?);
-    let leader_was = leader()?;
-    say(&format!("killing the leader, {leader_was}"));
-    let killed = Instant::now();
-    balsa(&["dev", "kill", &leader_was, "--dir", DIR])?;
-    wait("a write to be taken again", || {
-        balsa(&["apply", "--dir", DIR, "-f", "cluster-configs/examples/after-failover.yaml"]).map(|_| true)
-    })?;
-    println!(
-        "a write was acknowledged {} ms after the kill; the leader is {}",
-        killed.elapsed().as_millis(),
-        leader()?
-    );
-    print!("{}", balsa(&["get", "pods", "--dir", DIR])?);
-    balsa(&["dev", "start", &leader_was, "--dir", DIR])?;
-    say("the cluster is left running");
+    let has_containers = dev.topology()?["runtime"] == "containerd";
+    let n_failed = if has_containers {
+        application(&dev)?.iter().map(|load| load.failures.len()).sum()
+    } else {
+        processes(&dev).map(|()| 0)?
+    };
+    say("The cluster is left running");
     println!("  export KUBECONFIG={}", root().join(DIR).join("kubeconfig").display());
-    println!("  kubectl get pods                 (1.30 or newer)");
-    println!("  {} get pods", binary().display());
+    println!("  kubectl get pods,services,ingresses     (kubectl 1.30 or newer)");
     println!("  {} dev status", binary().display());
-    println!("  {} dev down                 (removes it all)", binary().display());
+    println!("  {} dev down     (removes everything)", binary().display());
+    if n_failed > 0 {
+        bail!("{n_failed} requests failed; the members' logs are in {DIR}/nodes/*/log");
+    }
     Ok(())
+}
+
+/// Without containers there are no Services, so only scheduling and failover are shown.
+fn processes(dev: &Dev) -> Result<()> {
+    say("Running three pods as plain processes; the full demo needs root and containerd");
+    print!("{}", dev.run(&["apply", "-f", "cluster-configs/examples/web.yaml"])?);
+    dev.wait_for_pods("app=web", 3, |_| true)?;
+    let killed = kill_leader(dev)?;
+    print!("{}", dev.run(&["get", "pods", "-o", "wide"])?);
+    dev.run(&["dev", "start", &killed]).map(drop)
+}
+
+fn kill_leader(dev: &Dev) -> Result<String> {
+    let old = dev.leader()?;
+    let started = Instant::now();
+    dev.run(&["dev", "kill", &old])?;
+    let new = wait("a new leader", || Ok(Some(dev.leader()?).filter(|leader| *leader != old)))?;
+    println!("Killed the leader, {old}. {new} reported itself as leader {} ms later.", started.elapsed().as_millis());
+    Ok(old)
+}
+
+fn get(address: SocketAddr) -> Result<String> {
+    let stream = TcpStream::connect_timeout(&address, REQUEST_TIMEOUT)?;
+    stream.set_read_timeout(Some(REQUEST_TIMEOUT))?;
+    let body = http(stream, ("GET", HOST, "/"), "")?;
+    if !body.starts_with("visit ") {
+        bail!("unexpected response {body:?}");
+    }
+    Ok(body)
+}
+
+/// Sends requests to the workers' proxies in turn.
+fn load(addresses: &[SocketAddr], stop: &AtomicBool) -> Requests {
+    let mut requests = Requests::default();
+    for address in addresses.iter().cycle().take_while(|_| !stop.load(Ordering::Relaxed)) {
+        match get(*address) {
+            Ok(_) => requests.succeeded += 1,
+            Err(error) => requests.failures.push(format!("{address}: {error:#}")),
+        }
+        std::thread::sleep(Duration::from_millis(2));
+    }
+    requests
+}
+
+/// Deploys the first version, and returns the addresses of the Ingress.
+fn deploy(dev: &Dev, manifest: &str) -> Result<Vec<SocketAddr>> {
+    say("Making images from this machine's nginx, Redis and BusyBox");
+    let lua = [
+        "/usr/lib/nginx/modules/ndk_http_module.so",
+        "/usr/lib/nginx/modules/ngx_http_lua_module.so",
+        "/usr/share/lua/5.1",
+    ];
+    let nginx: Vec<&str> = ["registry.local/nginx:1", "/usr/sbin/nginx"]
+        .into_iter()
+        .chain(lua.into_iter().flat_map(|path| ["--add", path]))
+        .collect();
+    for image in [
+        &nginx[..],
+        &["registry.local/redis:1", "/usr/bin/redis-server"],
+        &["registry.local/busybox:1", "/bin/busybox"],
+    ] {
+        print!("{}", dev.run(&[&["dev", "image"], image].concat())?);
+    }
+    say(&format!("Deploying {MANIFEST}"));
+    print!("{}", dev.apply(manifest)?);
+    dev.wait_for_pods("app=visits", 3, has_version("v1"))?;
+    let addresses = wait("the addresses of the Ingress", || {
+        let ingress = dev.json(&["get", "ingress", "visits"])?;
+        let entries = ingress["status"]["loadBalancer"]["ingress"].as_array().into_iter().flatten();
+        let addresses: Vec<SocketAddr> =
+            entries.filter_map(|entry| Some(SocketAddr::new(entry["ip"].as_str()?.parse().ok()?, 80))).collect();
+        addresses.iter().try_for_each(|address| get(*address).map(drop))?;
+        Ok((!addresses.is_empty()).then_some(addresses))
+    })?;
+    for kind in ["pods", "services", "ingresses"] {
+        print!("\n{}", dev.run(&["get", kind])?);
+    }
+    Ok(addresses)
+}
+
+fn has_version(version: &str) -> impl Fn(&Value) -> bool {
+    move |pod| pod["spec"]["containers"][0]["env"][0]["value"] == version
+}
+
+/// Returns the requests through the Ingress, and those by Service name.
+fn application(dev: &Dev) -> Result<[Requests; 2]> {
+    let manifest = std::fs::read_to_string(root().join(MANIFEST))?;
+    let addresses = deploy(dev, &manifest)?;
+    dev.apply(CLIENT)?;
+    dev.wait_for_pods("app=client", 1, |_| true)?;
+    say("Reaching the application");
+    print!(
+        "From a pod, http://visits: {}",
+        dev.run(&["exec", "client", "--", "wget", "-q", "-O", "-", "http://visits"])?
+    );
+    print!("From this machine, curl -H 'Host: {HOST}' http://{}: {}", addresses[0].ip(), get(addresses[0])?);
+
+    say("Rolling out version v2 and killing the leader, under load");
+    let stop = AtomicBool::new(false);
+    let (rolled, through_ingress) = std::thread::scope(|scope| {
+        let loading = scope.spawn(|| load(&addresses, &stop));
+        let rolled = roll(dev, &manifest.replace("value: v1", "value: v2"));
+        stop.store(true, Ordering::Relaxed);
+        (rolled, loading.join().expect("the load does not panic"))
+    });
+    rolled?;
+    print!("The rollout is complete: {}", get(addresses[0])?);
+    let log = dev.run(&["logs", "client"])?;
+    dev.run(&["delete", "pod", "client"])?;
+    let by_name = Requests {
+        succeeded: log.lines().filter(|line| line.starts_with("visit ")).count(),
+        failures: log.lines().filter(|line| line.ends_with("FAILED")).map(String::from).collect(),
+    };
+    let all = [through_ingress, by_name];
+    for (way, requests) in ["through the Ingress", "by Service name"].iter().zip(&all) {
+        println!("Requests {way}: {}", requests.succeeded + requests.failures.len());
+        requests.failures.iter().take(5).for_each(|failure| println!("  {failure}"));
+    }
+    println!("Failed requests: {}", all.iter().map(|requests| requests.failures.len()).sum::<usize>());
+    Ok(all)
+}
+
+/// Kills the leader while pods of both versions exist.
+fn roll(dev: &Dev, manifest: &str) -> Result<()> {
+    dev.apply(manifest)?;
+    wait("the first pod of version v2", || {
+        let pods = dev.json(&["get", "pods", "-l", "app=visits"])?;
+        Ok(pods["items"].as_array().into_iter().flatten().any(has_version("v2")).then_some(()))
+    })?;
+    let killed = kill_leader(dev)?;
+    dev.wait_for_pods("app=visits", 3, has_version("v2"))?;
+    dev.run(&["dev", "start", &killed]).map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_request_fails_during_a_rollout_and_a_failover() {
+        const NAME: &str = "no_request_fails_during_a_rollout_and_a_failover";
+        if !testkit::wanted(NAME) {
+            return;
+        }
+        let run = |dev: &Dev| (dev.topology()?["runtime"] == "containerd").then(|| application(dev)).transpose();
+        let Some(all) = Dev::temporary("demo", run).unwrap() else {
+            return testkit::skip(NAME, "needs root and containerd");
+        };
+        for requests in all {
+            assert_eq!(requests.failures, [""; 0]);
+            assert!(requests.succeeded >= 20, "{requests:?}");
+        }
+    }
 }

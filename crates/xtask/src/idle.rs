@@ -58,19 +58,21 @@ fn measure_in(dir: &Path) -> Result<[f64; 3]> {
     dev("up", dir)?;
     let seconds = started.elapsed().as_secs_f64();
     std::thread::sleep(SETTLE);
-    let largest = |role: &str| -> Result<f64> {
-        let mut most: f64 = 0.0;
-        for i in 1..=3 {
-            let pid = std::fs::read_to_string(dir.join(format!("nodes/{role}-{i}/pid")))?;
-            let pid = pid.split_whitespace().next().context("an empty pid file")?;
-            let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
-            let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).context("no VmRSS")?;
-            let kib: f64 = line.trim().trim_end_matches(" kB").parse()?;
-            most = most.max(kib / 1024.0);
-        }
-        Ok(most)
-    };
-    Ok([largest("master")?, largest("worker")?, seconds])
+    Ok([largest(dir, "master")?, largest(dir, "worker")?, seconds])
+}
+
+/// The resident memory of the largest of the three members with this role, in MiB.
+pub(crate) fn largest(dir: &Path, role: &str) -> Result<f64> {
+    let mut most: f64 = 0.0;
+    for i in 1..=3 {
+        let pid = std::fs::read_to_string(dir.join(format!("nodes/{role}-{i}/pid")))?;
+        let pid = pid.split_whitespace().next().context("an empty pid file")?;
+        let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
+        let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).context("no VmRSS")?;
+        let kib: f64 = line.trim().trim_end_matches(" kB").parse()?;
+        most = most.max(kib / 1024.0);
+    }
+    Ok(most)
 }
 
 #[cfg(test)]

@@ -5,9 +5,13 @@ mod baseline;
 mod bench;
 mod check;
 mod demo;
+mod dev;
 mod failover;
+mod fields;
 mod idle;
 mod kills;
+mod lint;
+mod network;
 mod setup;
 mod test;
 
@@ -21,9 +25,17 @@ const HELP: &str = "\
 cargo xtask test [--quick] [--no-skips] [-- FILTER]
                             every test; --quick leaves out those that start
                             clusters; --no-skips fails if any was left out
+cargo xtask soak [-- FILTER]
+                            the same tests with all their repetitions
+cargo xtask lint            clippy; fails on a warning in any file that
+                            .ci/older-files does not list
+cargo xtask api-fields API APIMACHINERY
+                            regenerates the table of protobuf numbers and merge
+                            keys from checkouts of these Kubernetes repositories
 cargo xtask demo            installs what is missing, builds, starts three
-                            masters and three workers, runs an example, kills
-                            the leader, and leaves the cluster running
+                            masters and three workers, runs nginx and Redis,
+                            rolls nginx and kills the leader under load, and
+                            leaves the cluster running
 cargo xtask bench --check [--renew] [--etcd PATH] [--no-etcd]
                             a short `bench store`, beside etcd where there is
                             one, and `bench idle`: fails when a figure is worse
@@ -31,6 +43,10 @@ cargo xtask bench --check [--renew] [--etcd PATH] [--no-etcd]
                             with etcd); --renew writes that file instead
 cargo xtask bench idle      memory of an idle master and worker, and the time
                             of `dev up`; fails when a target is missed
+cargo xtask bench network [--only PART,...]
+                            Services, Ingress and DNS, compared with kube-proxy,
+                            nginx and dnsmasq (about 5 min, as root); fails when
+                            a target is missed
 cargo xtask bench kills [N] N leaders killed with -9 (30) idle, in a rollout,
                             and while 200 pods are created: what each costs;
                             fails when writes pause for longer than design asks
@@ -50,16 +66,23 @@ cargo xtask bench failover [--kills N] [--others N] [--report DIR] [-o json]
                             frozen, cut off and stopped (100 each) under 500
                             writes/s: ms until writes and binds go on; fails
                             when a target is missed
-cargo xtask build           the release binary, with RocksDB from the cache";
+cargo xtask build           the release binary, with RocksDB from the cache
+
+If ROCKSDB_LIB_DIR is set, the RocksDB library in that directory is linked
+instead: the shared one, or the static one if ROCKSDB_STATIC is set.";
 
 fn main() -> Result<()> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let words: Vec<&str> = arguments.iter().map(String::as_str).collect();
     match words.as_slice() {
-        ["test", flags @ ..] => test::run(flags),
+        ["test", flags @ ..] => test::run(flags, false),
+        ["soak", flags @ ..] => test::run(flags, true),
+        ["lint"] => lint::run(),
+        ["api-fields", api, apimachinery] => fields::run(api, apimachinery),
         ["demo"] => demo::run(),
         ["bench", "--check", flags @ ..] => check::bench(flags),
         ["bench", "idle"] => idle::bench(),
+        ["bench", "network", flags @ ..] => network::bench(flags),
         ["bench", "kills"] => kills::bench("30"),
         ["bench", "kills", n] => kills::bench(n),
         ["bench", "failover", flags @ ..] => failover::bench(flags),
@@ -98,12 +121,20 @@ pub(crate) fn step(what: &str, about: &str, command: &mut Command) -> Result<()>
 /// cargo, told where the prebuilt RocksDB is.
 pub(crate) fn cargo(setup: &setup::Setup) -> Command {
     let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    command.env("ROCKSDB_LIB_DIR", &setup.rocksdb).env("ROCKSDB_STATIC", "1");
+    if let Some(rocksdb) = &setup.rocksdb {
+        command.env("ROCKSDB_LIB_DIR", rocksdb).env("ROCKSDB_STATIC", "1");
+    }
     command
 }
 
 pub(crate) fn build(setup: &setup::Setup) -> Result<()> {
+    build_binaries(setup, &["balsa", "balsa-bench"])
+}
+
+/// Builds only these binaries. `--workspace` keeps the features of dependencies the same in every build.
+pub(crate) fn build_binaries(setup: &setup::Setup, names: &[&str]) -> Result<()> {
     let mut command = cargo(setup);
     command.args(["build", "--release", "--workspace", "--locked"]);
+    command.args(names.iter().flat_map(|name| ["--bin", name]));
     step("building", "about 8 min the first time on 2 cores, seconds after", &mut command)
 }

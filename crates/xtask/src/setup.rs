@@ -14,16 +14,28 @@ pub(crate) enum Purpose {
     /// A cluster of real containers.
     Run,
     Test,
+    /// The peers and load generators of `bench network`.
+    BenchNetwork,
 }
 
 pub(crate) struct Setup {
-    /// The folder that holds `librocksdb.a`.
-    pub(crate) rocksdb: PathBuf,
+    /// The folder that holds `librocksdb.a`; `None` if the environment sets `ROCKSDB_LIB_DIR`.
+    pub(crate) rocksdb: Option<PathBuf>,
 }
 
 pub(crate) fn prepare(purpose: Purpose) -> Result<Setup> {
     packages(purpose)?;
-    Ok(Setup { rocksdb: rocksdb()? })
+    let Some(directory) = std::env::var_os("ROCKSDB_LIB_DIR").map(PathBuf::from) else {
+        return Ok(Setup { rocksdb: Some(rocksdb()?) });
+    };
+    let library = if std::env::var_os("ROCKSDB_STATIC").is_some() { "librocksdb.a" } else { "librocksdb.so" };
+    if !directory.is_absolute() || !directory.join(library).exists() {
+        bail!(
+            "ROCKSDB_LIB_DIR={} is not the absolute path of a directory that contains {library}; unset it to compile RocksDB",
+            directory.display()
+        );
+    }
+    Ok(Setup { rocksdb: None })
 }
 
 /// A new folder for what is there for a while: what lies in it is run as root, so it must be nobody else's.
@@ -72,7 +84,8 @@ fn has_python_grpc() -> bool {
 /// runc is kept, wherever it came from.
 fn missing(purpose: Purpose) -> Vec<(Purpose, &'static str)> {
     let busybox = || Path::new("/bin/busybox").exists();
-    let table: [(Purpose, bool, &[&str]); 10] = [
+    let has = |path: &str| Path::new(path).exists();
+    let table: [(Purpose, bool, &[&str]); 15] = [
         (Purpose::Build, has_libclang(), &["libclang-dev"]),
         (Purpose::Build, exists("g++"), &["g++"]),
         (Purpose::Run, exists("containerd") && exists("ctr"), &["containerd"]),
@@ -82,6 +95,16 @@ fn missing(purpose: Purpose) -> Vec<(Purpose, &'static str)> {
         (Purpose::Run, exists("ip"), &["iproute2"]),
         // The demo's and the tests' image is made of it.
         (Purpose::Run, busybox(), &["busybox-static"]),
+        // The demo's application.
+        (
+            Purpose::Run,
+            has("/usr/sbin/nginx") && has("/usr/share/lua/5.1/nginx/redis.lua"),
+            &["nginx", "libnginx-mod-http-lua", "lua-nginx-redis"],
+        ),
+        (Purpose::Run, has("/usr/bin/redis-server"), &["redis-server"]),
+        (Purpose::BenchNetwork, has("/usr/sbin/dnsmasq"), &["dnsmasq-base"]),
+        (Purpose::BenchNetwork, exists("dnsperf") && exists("wrk"), &["dnsperf", "wrk"]),
+        (Purpose::BenchNetwork, has("/usr/bin/iperf3"), &["iperf3"]),
         // The gRPC example in Python, and the stubs of the one in Go.
         (Purpose::Test, has_python_grpc(), &["python3-grpcio", "python3-protobuf"]),
         (
@@ -92,6 +115,27 @@ fn missing(purpose: Purpose) -> Vec<(Purpose, &'static str)> {
     ];
     let needed = table.into_iter().filter(|(first, have, _)| *first <= purpose && !have);
     needed.flat_map(|(first, _, names)| names.iter().map(move |name| (first, *name))).collect()
+}
+
+/// A directory with kube-proxy and kubectl: one of PATH, or else conda-forge's, installed into the cache.
+pub(crate) fn kubernetes_programs() -> Result<PathBuf> {
+    let prefix = cache()?.join("conda-kubernetes");
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let has_both = |directory: &PathBuf| ["kube-proxy", "kubectl"].iter().all(|name| directory.join(name).exists());
+    if let Some(directory) = std::env::split_paths(&path).chain([prefix.join("bin")]).find(has_both) {
+        return Ok(directory);
+    }
+    if !exists("micromamba") {
+        bail!(
+            "kube-proxy and kubectl are not in one directory of PATH; install conda-forge's kubernetes-node and kubernetes-client"
+        );
+    }
+    let mut install = Command::new("micromamba");
+    install
+        .args(["create", "-q", "-y", "-c", "conda-forge", "kubernetes-node", "kubernetes-client", "-p"])
+        .arg(&prefix);
+    step("kube-proxy and kubectl", "a minute", &mut install)?;
+    Ok(prefix.join("bin"))
 }
 
 /// The etcd server that is installed, if one is.

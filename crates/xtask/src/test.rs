@@ -26,7 +26,7 @@ fn parse(words: &[&str]) -> Result<Flags> {
     Ok(flags)
 }
 
-pub(crate) fn run(words: &[&str]) -> Result<()> {
+pub(crate) fn run(words: &[&str], soak: bool) -> Result<()> {
     let flags = parse(words)?;
     let setup = setup::prepare(if flags.quick { Purpose::Build } else { Purpose::Test })?;
     build(&setup)?;
@@ -39,8 +39,11 @@ pub(crate) fn run(words: &[&str]) -> Result<()> {
         // Clusters share the machine's two cores: one at a time, or they time each other out.
         command.arg("--test-threads=1").env("RUN_SLOW_TESTS", "1");
     }
+    if soak {
+        command.env("BALSA_SOAK", "1");
+    }
     command.env("BALSA_BINARY", binary()).env("BALSA_SKIPS", &skips);
-    let tested = step("testing", if flags.quick { "a minute" } else { "about 15 min" }, &mut command);
+    let tested = step("testing", if flags.quick { "a minute" } else { "about 15 min; a soak, 40" }, &mut command);
     let text = std::fs::read_to_string(&skips)?;
     let skipped: Vec<&str> = text.lines().collect();
     if !skipped.is_empty() {

@@ -1,0 +1,163 @@
+//! `cargo xtask api-fields API APIMACHINERY`: regenerates `crates/objects/src/fields.txt`.
+//!
+//! The arguments are checkouts of github.com/kubernetes/api and github.com/kubernetes/apimachinery at the served
+//! release. Field numbers, types and list markers are read from `generated.proto`, and JSON names from `types.go`.
+//! `objects::fields` describes the output format.
+
+use crate::root;
+use anyhow::{Context, Result};
+use std::collections::BTreeMap;
+use std::path::Path;
+
+const OUTPUT: &str = "crates/objects/src/fields.txt";
+/// The API groups whose v1 types the table holds.
+const GROUPS: [&str; 14] = [
+    "apps",
+    "authentication",
+    "authorization",
+    "autoscaling",
+    "batch",
+    "coordination",
+    "core",
+    "discovery",
+    "events",
+    "networking",
+    "policy",
+    "rbac",
+    "scheduling",
+    "storage",
+];
+
+pub(crate) fn run(api: &str, apimachinery: &str) -> Result<()> {
+    let groups = GROUPS.iter().map(|group| (*group, Path::new(api).join(group).join("v1")));
+    let mut lines = Vec::new();
+    for (group, directory) in groups.chain([("meta", Path::new(apimachinery).join("pkg/apis/meta/v1"))]) {
+        let read = |name: &str| {
+            let path = directory.join(name);
+            std::fs::read_to_string(&path).with_context(|| format!("reading {}", path.display()))
+        };
+        lines.extend(table(group, &read("generated.proto")?, &read("types.go")?));
+    }
+    lines.sort();
+    std::fs::write(root().join(OUTPUT), lines.join("\n") + "\n")?;
+    println!("wrote {} types to {OUTPUT}", lines.len());
+    Ok(())
+}
+
+/// The value of one key in a Go struct tag.
+fn tag<'a>(line: &'a str, key: &str) -> Option<&'a str> {
+    line.split_once(&format!("{key}:\""))?.1.split('"').next()
+}
+
+/// JSON names by struct and lower-case Go field name. An embedded struct has the name `^`.
+fn json_names(go: &str) -> BTreeMap<(&str, String), &str> {
+    let (mut names, mut current) = (BTreeMap::new(), "");
+    for line in go.lines().map(str::trim).filter(|line| !line.starts_with("//")) {
+        if let Some(rest) = line.strip_prefix("type ") {
+            current = rest.split(' ').next().unwrap_or_default();
+        } else if let Some(json) = tag(line, "json") {
+            let first = line.split_whitespace().next().unwrap_or_default();
+            let mut field = first.rsplit('.').next().unwrap_or(first).to_lowercase();
+            let name = json.split(',').next().filter(|name| !name.is_empty()).unwrap_or("^");
+            names.insert((current, field.clone()), name);
+            // The protobuf name is usually the Go name or the JSON name, and sometimes neither.
+            if let Some(own) =
+                tag(line, "protobuf").and_then(|tag| tag.split(',').find_map(|p| p.strip_prefix("name=")))
+            {
+                field = own.to_lowercase();
+            }
+            names.entry((current, field)).or_insert(name);
+            names.entry((current, name.to_lowercase())).or_insert(name);
+        }
+    }
+    names
+}
+
+/// The table's notation for a protobuf type; `None` for a type that has no JSON form of the same shape.
+fn type_code(group: &str, ty: &str) -> Option<String> {
+    let parts: Vec<&str> = ty.split('.').collect();
+    let code = match *parts.last()? {
+        "string" => "s",
+        "bytes" => "b",
+        "int32" | "int64" | "uint32" | "uint64" => "i",
+        "bool" => "t",
+        "double" => "d",
+        "Quantity" => "Q",
+        "Time" => "T",
+        "MicroTime" => "M",
+        "IntOrString" => "I",
+        "FieldsV1" | "RawExtension" => "F",
+        "ExtraValue" | "Verbs" | "Duration" => return None,
+        name => return Some(format!("{}.{name}", parts.len().checked_sub(3).map_or(group, |at| parts[at]))),
+    };
+    Some(code.into())
+}
+
+/// The list facts that the comment markers of a field state.
+fn facts(markers: &[&str]) -> String {
+    let values = |key: &'static str| markers.iter().filter_map(move |marker| marker.strip_prefix(key));
+    let mut facts: Vec<String> = Vec::new();
+    facts.extend(values("listType=").map(|ty| format!("list={ty}")));
+    facts.extend(values("listMapKey=").map(|key| format!("key={key}")));
+    facts.extend(values("patchStrategy=").map(|strategy| format!("patch={}", strategy.replace(',', "+"))));
+    facts.extend(values("patchMergeKey=").map(|key| format!("by={key}")));
+    facts.iter().map(|fact| format!(":{fact}")).collect()
+}
+
+/// One line for each message of a group.
+fn table(group: &str, proto: &str, go: &str) -> Vec<String> {
+    let names = json_names(go);
+    let (mut lines, mut markers, mut message) = (Vec::<String>::new(), Vec::new(), "");
+    for line in proto.lines().map(str::trim) {
+        if let Some(comment) = line.strip_prefix("//") {
+            markers.extend(comment.trim().strip_prefix('+'));
+            continue;
+        }
+        let words: Vec<&str> = line.trim_end_matches(';').split_whitespace().collect();
+        let field = match words[..] {
+            ["message", name, ..] => {
+                message = name;
+                lines.push(format!("{group}.{name}"));
+                None
+            }
+            ["optional", ty, name, "=", number] => Some(("", ty, name, number)),
+            ["repeated", ty, name, "=", number] => Some(("*", ty, name, number)),
+            ["map<string,", ty, name, "=", number] => Some(("%", ty.trim_end_matches('>'), name, number)),
+            _ => None,
+        };
+        if let (Some((shape, ty, name, number)), Some(last)) = (field, lines.last_mut())
+            && let Some(code) = type_code(group, ty)
+        {
+            let json = names.get(&(message, name.to_lowercase())).copied().unwrap_or(name);
+            last.push_str(&format!(" {number}:{json}:{shape}{code}{}", facts(&markers)));
+        }
+        markers.clear();
+    }
+    lines
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_message_becomes_one_line() {
+        let proto = "message Spec {
+              // +patchMergeKey=port
+              // +patchStrategy=merge,retainKeys
+              // +listType=map
+              // +listMapKey=port
+              repeated Port ports = 1;
+              map<string, .k8s.io.apimachinery.pkg.api.resource.Quantity> limits = 2;
+              optional .k8s.io.api.core.v1.Common common = 3;
+            }";
+        let go = "type Spec struct {
+              Ports []Port `json:\"ports,omitempty\" protobuf:\"bytes,1,rep,name=ports\"`
+              Limits List `json:\"max\"`
+              v1.Common `json:\",inline\" protobuf:\"bytes,3,opt,name=common\"`
+            }";
+        let line =
+            "apps.Spec 1:ports:*apps.Port:list=map:key=port:patch=merge+retainKeys:by=port 2:max:%Q 3:^:core.Common";
+        assert_eq!(table("apps", proto, go), [line]);
+    }
+}
