@@ -498,6 +498,7 @@ async fn session_after(wire: &Wire, holder: &str, node: &str, epoch: u64) -> Res
     let hello = dp::Hello {
         session: 1,
         capabilities: Vec::new(),
+        links: Vec::new(),
         boot_id: "a-test".into(),
         node: json!({"metadata": {"name": node}, "status": {}}).to_string().into(),
         epoch,

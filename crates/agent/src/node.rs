@@ -133,6 +133,12 @@ pub(crate) fn node(shared: &Shared) -> Value {
     })
 }
 
+/// The node's addresses with their prefix lengths, from which other workers learn whether they share a link with it.
+pub(crate) fn links(options: &crate::Options) -> Vec<String> {
+    let own = options.node.address.parse().into_iter().chain(options.node.secondary_address);
+    own.filter(|_| options.network.is_some()).filter_map(netd::network_of).map(|network| network.to_string()).collect()
+}
+
 /// What this worker can do, for its hello.
 pub(crate) fn capabilities(options: &crate::Options) -> Vec<String> {
     use objects::kinds::node as known;

@@ -67,6 +67,7 @@ async fn hold(
         epoch: shared.newest.lock().0,
         session,
         capabilities: node::capabilities(&shared.options),
+        links: node::links(&shared.options),
     };
     let closed = |_| tonic::Status::unavailable("the session closed");
     sender.send(from(from_worker::Message::Hello(hello))).await.map_err(closed)?;

@@ -150,6 +150,12 @@ async fn serve(config: WorkerConfig, dir: DataDir) -> Result<()> {
     let ca = dir.ca()?;
     let containers = containers(&config, &dir).await?;
     let quantity = |text: &str| Quantity::parse(text).unwrap_or_default();
+    if config.address.parse::<std::net::IpAddr>().is_err() {
+        tracing::warn!(
+            address = config.address,
+            "address is a host name, so other workers cannot route to this node's pods; set an IP address"
+        );
+    }
     let node = NodeOptions {
         name: config.name.clone(),
         address: config.address.clone(),

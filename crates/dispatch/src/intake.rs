@@ -106,6 +106,12 @@ pub(crate) async fn hello(front: &Front, name: &str, hello: &pb::Hello) -> Resul
 fn set_capabilities(node: &mut Value, hello: &pb::Hello) {
     node.object("metadata.annotations")
         .insert(objects::kinds::node::CAPABILITIES.into(), hello.capabilities.join(",").into());
+    match &hello.links[..] {
+        [] => drop(node.object("metadata.annotations").remove(objects::kinds::node::LINKS)),
+        links => {
+            drop(node.object("metadata.annotations").insert(objects::kinds::node::LINKS.into(), links.join(",").into()))
+        }
+    }
 }
 
 fn session_of(hello: &pb::Hello) -> String {

@@ -5,6 +5,7 @@ use crate::{Error, Options, failed};
 use ipnet::IpNet;
 use netplan::host::{Host, Link, ROUTE_PROTOCOL, Tunnel, mac};
 use netplan::{BRIDGE, TUNNEL, TUNNEL_PORT};
+use nix::sys::socket::SockaddrStorage;
 use serde::Deserialize;
 use std::net::IpAddr;
 use std::path::Path;
@@ -35,6 +36,16 @@ pub(crate) async fn links() -> Result<Vec<Link>, Error> {
         networks.map(|network| Link { name: interface.ifname.clone(), network, mtu: interface.mtu })
     });
     Ok(links.collect())
+}
+
+/// An address of this machine with its prefix length.
+pub fn network_of(address: IpAddr) -> Option<IpNet> {
+    let ip = |socket: SockaddrStorage| {
+        let v4 = socket.as_sockaddr_in().map(|v4| IpAddr::from(v4.ip()));
+        v4.or_else(|| Some(socket.as_sockaddr_in6()?.ip().into()))
+    };
+    let found = nix::ifaddrs::getifaddrs().ok()?.find(|one| one.address.and_then(ip) == Some(address))?;
+    IpNet::with_netmask(address, ip(found.netmask?)?).ok()
 }
 
 fn read_setting(path: &str) -> String {
@@ -97,6 +108,11 @@ async fn bridge(host: &Host) -> Result<(), Error> {
     // A pod must not be able to advertise itself as the node's router.
     if !read_setting(&format!("ipv6/conf/{BRIDGE}/accept_ra")).is_empty() {
         write_setting(&format!("ipv6/conf/{BRIDGE}/accept_ra"), "0")?;
+    }
+    // The Service range is routed to the bridge. A redirect for it would use up the ICMP rate limit, and suppress the
+    // error that refuses a UDP datagram. An interface sends redirects if either setting is on, so others still do.
+    for interface in ["all", BRIDGE] {
+        write_setting(&format!("ipv4/conf/{interface}/send_redirects"), "0")?;
     }
     // Lets connections to 127.0.0.1:hostPort reach a pod. The rules guard the loopback addresses.
     let has_ipv4 = host.pod_cidrs.iter().any(|cidr| cidr.addr().is_ipv4());

@@ -13,7 +13,7 @@ mod ingress;
 pub mod neighbour;
 pub mod resolv;
 
-pub use host::filter_bridges;
+pub use host::{filter_bridges, network_of};
 pub use ingress::Ports as IngressPorts;
 
 use netplan::host::{Host, Link};

@@ -63,16 +63,17 @@ pub fn plan(cluster: &Cluster, name: &str, links: &[Link]) -> Host {
     host.routes.extend(cluster.settings.service_cidrs.iter().map(|cidr| (*cidr, Route::Bridge)));
     let in_family =
         |node: &Node, like: IpAddr| node.addresses.iter().copied().find(|own| own.is_ipv4() == like.is_ipv4());
-    // Both nodes must decide alike, so only the link of this node's own address counts.
-    let shares_link = |address: &IpAddr| {
-        let own = in_family(own, *address);
-        links.iter().any(|link| Some(link.network.addr()) == own && link.network.contains(address))
+    // Both nodes must decide alike, so each address must be in the network of the other node's own address.
+    let shares_link = |peer: &Node, address: IpAddr| {
+        let Some(own) = in_family(own, address) else { return false };
+        links.iter().any(|link| link.network.addr() == own && link.network.contains(&address))
+            && peer.links.iter().all(|link| link.addr() != address || link.contains(&own))
     };
     let mut peers: BTreeMap<IpAddr, (String, Vec<IpAddr>)> = BTreeMap::new();
     for (peer_name, peer) in cluster.nodes.iter().filter(|(other, _)| *other != name) {
         for cidr in peer.pod_cidrs.iter().map(IpNet::trunc).filter(|cidr| !own.pod_cidrs.contains(cidr)) {
-            let direct =
-                in_family(peer, cidr.addr()).filter(|address| shares_link(address) && !cluster.settings.always_vxlan);
+            let direct = in_family(peer, cidr.addr())
+                .filter(|address| shares_link(peer, *address) && !cluster.settings.always_vxlan);
             if let Some(gateway) = direct {
                 host.routes.insert(cidr, Route::Direct(gateway));
             } else if let Some(remote) = primary.and_then(|primary| in_family(peer, primary)) {

@@ -47,6 +47,8 @@ pub struct Settings {
 pub struct Node {
     /// The first one is the primary address.
     pub addresses: Vec<IpAddr>,
+    /// The addresses with their prefix lengths, as far as the node has reported them.
+    pub links: Vec<IpNet>,
     pub pod_cidrs: Vec<IpNet>,
     pub zone: CompactString,
 }

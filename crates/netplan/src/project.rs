@@ -31,8 +31,10 @@ pub fn settings(settings: &network::Settings, has_services: bool) -> model::Sett
 }
 
 pub fn node(node: &Value) -> model::Node {
+    let links = node.annotation(objects::kinds::node::LINKS).unwrap_or("");
     model::Node {
         addresses: objects::kinds::node::internal_addresses(node),
+        links: links.split(',').filter_map(|link| link.parse().ok()).collect(),
         pod_cidrs: parsed(node.items("spec.podCIDRs")),
         zone: node.label(ZONE).unwrap_or("").into(),
     }

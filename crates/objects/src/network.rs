@@ -236,6 +236,10 @@ impl Settings {
 pub fn validate(config_map: &Value, objects: &dyn Objects, errors: &mut FieldErrors) {
     let data = config_map.at("data");
     let settings = Settings::parse(data, errors);
+    if list(data.text(POD_CIDRS)).count() != settings.pod_cidrs.len() {
+        let why = "must be networks in CIDR notation, separated by commas";
+        errors.invalid(format!("data[{POD_CIDRS}]"), &json!(data.text(POD_CIDRS)), why);
+    }
     if !errors.is_empty() || settings.service_cidrs == Settings::of(objects).service_cidrs {
         return;
     }

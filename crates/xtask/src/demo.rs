@@ -16,7 +16,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Requests the application by its Service name, and logs one line for each request.
 const CLIENT: &str = "{apiVersion: v1, kind: Pod, metadata: {name: client, labels: {app: client}}, spec: {
     terminationGracePeriodSeconds: 0, containers: [{name: client, image: 'registry.local/busybox:1', command: [sh, -c,
-    'while :; do timeout 5 wget -q -O - http://visits 2>&1 || echo FAILED; usleep 20000; done']}]}}";
+    'while :; do timeout 5 wget -q -O - http://visits 2>/dev/null || echo FAILED; usleep 20000; done']}]}}";
 
 #[derive(Debug, Default)]
 struct Requests {
@@ -161,7 +161,7 @@ fn application(dev: &Dev) -> Result<[Requests; 2]> {
     dev.run(&["delete", "pod", "client"])?;
     let by_name = Requests {
         succeeded: log.lines().filter(|line| line.starts_with("visit ")).count(),
-        failures: log.lines().filter(|line| line.ends_with("FAILED")).map(String::from).collect(),
+        failures: log.lines().filter(|line| !line.starts_with("visit ")).map(String::from).collect(),
     };
     let all = [through_ingress, by_name];
     for (way, requests) in ["through the Ingress", "by Service name"].iter().zip(&all) {

@@ -69,7 +69,9 @@ pub(crate) fn plan(context: Context, name: &Name, service: &Service, out: &mut C
     if let Some(port) = external.health_port {
         let endpoints = context.cluster.slices_of(name).flat_map(|slice| &slice.endpoints);
         let local = endpoints.filter(|endpoint| endpoint.ready && endpoint.node == context.local.node);
-        let local_endpoints = local.map(|endpoint| endpoint.address).collect::<BTreeSet<_>>().len();
+        // A pod of a dual-stack Service is listed once in each family.
+        let (v4, v6): (BTreeSet<_>, BTreeSet<_>) = local.map(|endpoint| endpoint.address).partition(IpAddr::is_ipv4);
+        let local_endpoints = v4.len().max(v6.len());
         out.health.insert(port, HealthCheck { service: name.clone(), local_endpoints });
     }
 }

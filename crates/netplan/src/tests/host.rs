@@ -40,3 +40,13 @@ fn correct_routes_are_kept_and_others_are_repaired() {
     let expected = ["route del 10.244.7.0/24 proto 98", "route replace 10.244.2.0/24 via 192.0.2.2 proto 98"];
     assert_eq!(planned(&[2]).route_commands(shown), expected);
 }
+
+#[test]
+fn a_node_that_does_not_see_this_one_on_its_link_is_reached_through_the_tunnel() {
+    let links = [Link { name: "eth0".into(), network: "192.0.2.1/24".parse().unwrap(), mtu: 1_500 }];
+    for (link, has_tunnel) in [("192.0.2.2/24", false), ("192.0.2.2/32", true)] {
+        let mut worker = Worker::new();
+        worker.set("node/n2", json!({"addresses": ["192.0.2.2"], "links": [link], "pod_cidrs": ["10.244.2.0/24"]}));
+        assert_eq!(host::plan(&worker.cluster, "n1", &links).tunnel.is_some(), has_tunnel, "{link}");
+    }
+}

@@ -7,6 +7,8 @@ use std::net::IpAddr;
 
 pub const EFFECTS: &[&str] = &["NoSchedule", "PreferNoSchedule", "NoExecute"];
 
+/// The annotation that lists a node's addresses with their prefix lengths, separated by commas.
+pub const LINKS: &str = "balsa.dev/links";
 /// The annotation that lists what a node's worker can do, separated by commas.
 pub const CAPABILITIES: &str = "balsa.dev/capabilities";
 /// The worker reads the feed of cluster-wide objects.

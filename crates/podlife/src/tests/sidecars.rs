@@ -15,19 +15,19 @@ fn started(policy: &str) -> Life {
 
 #[test]
 fn sidecars_start_first_and_stop_last_in_reverse_order() {
-    started("Always").delete(30).settle().expect(expect![[]]);
+    started("Always").delete(30).settle().expect(expect![[""]]);
 }
 
 #[test]
 fn a_sidecar_restarts_whatever_the_restart_policy_of_the_pod() {
     let mut life = started("Never");
     life.trace.clear();
-    life.exit("a", 0).settle().later(10_000).settle().expect(expect![[]]);
+    life.exit("a", 0).settle().later(10_000).settle().expect(expect![[""]]);
 }
 
 #[test]
 fn sidecars_do_not_keep_a_pod_from_succeeding() {
     let mut life = started("Never");
     life.trace.clear();
-    life.exit("c", 0).settle().expect(expect![[]]);
+    life.exit("c", 0).settle().expect(expect![[""]]);
 }

@@ -48,6 +48,7 @@ pub const KIND: Kind = Kind {
     validate: validation::validate,
     validate_update: validation::validate_update,
     validate_status: validation::validate_status,
+    warn: validation::warn,
     tier: Tier::Application,
     strategy: Strategy {
         prepare_update,

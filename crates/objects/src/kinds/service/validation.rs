@@ -184,3 +184,14 @@ pub(super) fn validate_status(new: &Value, _: &Value, errors: &mut FieldErrors) 
     }
     net::load_balancer_status(new, errors);
 }
+
+pub(super) fn warn(service: &Value) -> Vec<String> {
+    let hints = ["service.kubernetes.io/topology-mode", "service.kubernetes.io/topology-aware-hints"];
+    let enabled =
+        hints.into_iter().filter(|name| service.annotation(name).is_some_and(|mode| mode.eq_ignore_ascii_case("auto")));
+    enabled
+        .map(|name| {
+            format!("metadata.annotations[{name}]: topology hints have no effect; use spec.trafficDistribution")
+        })
+        .collect()
+}
