@@ -12,6 +12,7 @@ mod grpc;
 mod house;
 mod kills;
 mod kubectl;
+mod network;
 mod ops;
 mod placing;
 mod pods;

@@ -1,0 +1,158 @@
+//! The pod network on real hosts: routes, host ports, foreign firewall rules and VXLAN.
+
+use super::lab::{Family, Lab, WEB, cluster_ips, node_ports};
+use super::probe::{PATIENCE, Probe, check, check_now, check_within, eventually, round};
+use serde_json::{Value, json};
+use std::net::{IpAddr, Ipv4Addr};
+use std::time::Duration;
+
+/// A worker inspects its host every ten seconds. The rest is for a loaded machine.
+const REPAIR: Duration = Duration::from_secs(10 + 4);
+
+/// Direct connections from pods and nodes to the `WEB` pods. Pods keep their addresses.
+pub(super) fn mesh(lab: &Lab) -> Vec<Probe> {
+    let last = format!("client-{}", lab.workers.len());
+    let clients = ["client-1", &last].map(|name| (lab.in_pod(name), lab.pod_ips(name)));
+    let mut probes = Vec::new();
+    for (pod, ip) in WEB.iter().flat_map(|pod| lab.pod_ips(pod).into_iter().map(move |ip| (*pod, ip))) {
+        for (client, own) in &clients {
+            let own = Family::of(ip).pick(own);
+            probes.extend(client.both(ip, [8080, 8080]).map(|probe| probe.reaches(&[pod]).seen_as(own)));
+        }
+        probes.extend(lab.workers.iter().map(|worker| lab.on_node(*worker).tcp(ip, 8080).reaches(&[pod])));
+    }
+    probes
+}
+
+/// `mesh`, and a Service through its cluster IP and through the node port of each worker.
+pub(super) fn all_paths(lab: &Lab) -> Vec<Probe> {
+    let (service, mut probes) = (lab.expose("paths", json!({"type": "NodePort"})), mesh(lab));
+    let pods = [lab.in_pod("web-1"), lab.in_pod(&format!("client-{}", lab.workers.len()))];
+    for ip in cluster_ips(&service) {
+        let mut paths: Vec<Probe> = pods.iter().flat_map(|pod| pod.both(ip, [80, 80])).collect();
+        for worker in &lab.workers {
+            paths.push(lab.on_node(*worker).tcp(ip, 80));
+            paths.extend(lab.outside().both(lab.node_ip(*worker, Family::of(ip)), node_ports(&service)));
+        }
+        probes.extend(paths.into_iter().map(|probe| probe.reaches(WEB)));
+    }
+    probes
+}
+
+/// Waits until worker-1 and worker-2 route to each other's pods through an interface of this kind.
+pub(super) fn wait_for_routes(lab: &Lab, kind: &str) {
+    for (worker, pod) in [("worker-1", "web-2"), ("worker-2", "web-1")] {
+        let first = |script: String| serde_json::from_str::<Value>(&lab.shell(worker, &script)).unwrap()[0].take();
+        for ip in lab.pod_ips(pod) {
+            eventually(PATIENCE, || {
+                let route = first(format!("ip -json route get {ip}"));
+                let link = first(format!("ip -json -details link show dev {}", route["dev"]));
+                let is_it = link["linkinfo"]["info_kind"] == kind;
+                is_it.then_some(()).ok_or(format!("{worker} does not route {ip} through {kind}: {route}"))
+            });
+        }
+    }
+}
+
+pub(super) fn pod_to_pod(lab: &Lab) {
+    check("the pod network", &mesh(lab));
+    let client = lab.in_pod("client-3");
+    lab.pod_ips("web-1").into_iter().for_each(|ip| client.transfer(ip));
+    // This machine has no route to the pods, so a connection to it must have the node's address.
+    for family in &lab.families {
+        let listener = std::net::TcpListener::bind((lab.outside_ip(*family), 0)).unwrap();
+        let _stream = eventually(PATIENCE, || {
+            client.connect(listener.local_addr().unwrap()).map_err(|error| format!("leaving the cluster: {error}"))
+        });
+        assert_eq!(listener.accept().unwrap().1.ip(), lab.node_ip(3, *family));
+    }
+}
+
+pub(super) fn host_ports(lab: &Lab) {
+    let loopback = IpAddr::from(Ipv4Addr::LOCALHOST);
+    let mut pod = lab.pod("host-port", 1, json!({}));
+    pod["spec"]["containers"][0]["ports"] = json!([
+        {"containerPort": 8080, "hostPort": 7100},
+        {"containerPort": 8080, "hostPort": 7100, "protocol": "UDP"},
+        {"containerPort": 8081, "hostPort": 7101, "hostIP": loopback},
+    ]);
+    lab.start(&[pod]);
+    let (node, outside) = (lab.on_node(1), lab.outside());
+    let mut probes = Vec::from(node.both(loopback, [7100, 7100]));
+    probes.push(node.tcp(loopback, 7101).on_port(8081));
+    for family in &lab.families {
+        let ip = lab.node_ip(1, *family);
+        for client in [&node, &lab.in_pod("client-1"), &lab.in_pod("client-3"), &lab.in_pod("host-port")] {
+            probes.extend(client.both(ip, [7100, 7100]));
+        }
+        probes.extend(outside.both(ip, [7100, 7100]).map(|probe| probe.seen_as(lab.outside_ip(*family))));
+    }
+    let mut probes: Vec<Probe> = probes.into_iter().map(|probe| probe.reaches(&["host-port"])).collect();
+    probes.push(outside.tcp(lab.node_ip(1, Family::V4), 7101).refused());
+    probes.push(outside.tcp(lab.node_ip(2, Family::V4), 7100).refused());
+    check("host ports", &probes);
+    lab.delete("pod", "host-port");
+    check("the host port of a deleted pod", &[node.tcp(loopback, 7100).refused()]);
+}
+
+pub(super) fn forward_policy_drop(lab: &Lab) {
+    let probes = all_paths(lab);
+    check("before the policy", &probes);
+    // Docker creates the tables of worker-1 through iptables. The table of worker-3 is typical of nftables.conf.
+    let tables = [
+        ("worker-1", "ip filter", "FORWARD"),
+        ("worker-1", "ip6 filter", "FORWARD"),
+        ("worker-3", "inet firewall", "forward"),
+    ];
+    for (worker, table, chain) in tables {
+        let hook = "{ type filter hook forward priority 0; policy drop; }";
+        lab.shell(worker, &format!("nft 'add table {table}; add chain {table} {chain} {hook}'"));
+    }
+    let repaired = std::panic::catch_unwind(|| {
+        eventually(REPAIR, || round("a FORWARD policy of DROP", &probes));
+        check_now("a FORWARD policy of DROP (second round)", &probes);
+    });
+    let listings = tables
+        .map(|(worker, table, _)| lab.shell(worker, &format!("nft list table {table}; nft delete table {table}")));
+    repaired.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+    assert!(listings.iter().all(|listing| listing.contains("policy drop")), "the policy was changed: {listings:?}");
+}
+
+/// worker-2 gets a network of its own, and the switch becomes a router that has no routes to the pods. The other
+/// workers keep their prefix lengths, so only worker-2 can see from its own addresses that it needs the tunnel.
+pub(super) fn vxlan_without_a_shared_link(lab: &Lab) {
+    let probes = all_paths(lab);
+    wait_for_routes(lab, "veth");
+    let (router, router6) = (lab.link_address(253, Family::V4), lab.link_address(253, Family::V6));
+    let script = format!(
+        "cd /proc/sys/net
+         echo 1 > ipv4/ip_forward
+         echo 1 > ipv6/conf/all/forwarding
+         echo 0 > ipv4/conf/all/send_redirects
+         echo 0 > ipv4/conf/br0/send_redirects
+         ip address add {router}/24 dev br0
+         ip address add {router6}/64 dev br0 nodad"
+    );
+    lab.shell("switch", &script);
+    let (own, own6) = (lab.node_ip(2, Family::V4), lab.node_ip(2, Family::V6));
+    let script = format!(
+        "ip address add {own}/32 dev eth0
+         ip address del {own}/24 dev eth0
+         ip route replace default via {router} dev eth0 onlink
+         ip address del {own6}/64 dev eth0
+         ip address add {own6}/128 dev eth0 nodad
+         ip route replace {router6} dev eth0
+         ip -6 route replace default via {router6} dev eth0"
+    );
+    lab.shell("worker-2", &script);
+    // A worker reports its prefix lengths when it connects to a master.
+    lab.cluster.dev(&["kill", "worker-2"]);
+    lab.cluster.dev(&["start", "worker-2"]);
+    wait_for_routes(lab, "vxlan");
+    check_within(REPAIR, "VXLAN", &probes);
+    // The standing pods are older than the tunnel and keep a larger MTU than new pods get.
+    lab.start(&[lab.pod("tunnelled", 3, json!({}))]);
+    for client in [lab.in_pod("client-3"), lab.in_pod("tunnelled"), lab.on_node(3)] {
+        lab.pod_ips("web-2").into_iter().for_each(|ip| client.transfer(ip));
+    }
+}

@@ -1,0 +1,138 @@
+//! Services, DNS, Ingress and NetworkPolicy, tested with real connections between real containers.
+//!
+//! The scenarios share one dual-stack cluster, and a failed scenario does not stop the others. To run some of them, set
+//! `BALSA_SCENARIOS` to a comma-separated list of parts of their names, such as `dns::,ingress::tls`.
+
+mod dns;
+mod dns_wire;
+mod fixture;
+mod hosts;
+mod http;
+mod ingress;
+mod kubectl;
+mod lab;
+mod load_balancers;
+mod outages;
+mod pods;
+mod policies;
+mod probe;
+mod replacement;
+mod services;
+mod single_stack;
+
+use crate::cluster::wanted;
+use lab::Lab;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::time::Instant;
+
+type Scenario = (&'static str, fn(&Lab));
+
+macro_rules! scenarios {
+    ($($function:path),* $(,)?) => { &[$((stringify!($function), $function as fn(&Lab))),*] };
+}
+
+/// The stages run in order. The scenarios of a stage run concurrently, and change only their own objects.
+const DUAL_STACK: &[&[Scenario]] = &[
+    scenarios![
+        services::cluster_ip,
+        services::ip_families,
+        services::node_port,
+        services::no_endpoints,
+        services::session_affinity,
+        services::internal_traffic_policy,
+        services::not_ready_addresses,
+        services::no_selector,
+        load_balancers::pool_address,
+        load_balancers::external_traffic_policy,
+        load_balancers::source_ranges,
+    ],
+    scenarios![
+        policies::recipes,
+        dns::service_records,
+        dns::headless_records,
+        dns::policies_and_config,
+        dns::forwarding,
+        ingress::rules,
+        ingress::forwarded_headers,
+        ingress::tls,
+        pods::service_variables,
+        pods::grpc_probes,
+        pods::sidecars,
+        pods::sub_path_expressions,
+        kubectl::readiness_gates,
+        kubectl::expose,
+        kubectl::port_forward,
+        kubectl::proxy_subresources,
+    ],
+    scenarios![hosts::pod_to_pod, hosts::host_ports, replacement::steady_udp_sender, replacement::detach_before_stop],
+    scenarios![hosts::forward_policy_drop],
+    scenarios![outages::api_service_follows_the_masters],
+    scenarios![outages::masters_down],
+    scenarios![outages::pool_address_moves],
+    // Last, because it does not restore the workers' addresses.
+    scenarios![hosts::vxlan_without_a_shared_link],
+];
+
+const IPV4: &[&[Scenario]] = &[
+    scenarios![single_stack::ipv6_forwarding_stays_off, single_stack::services_and_dns],
+    scenarios![single_stack::load_balancer_without_a_pool],
+    scenarios![single_stack::node_port_range],
+    scenarios![single_stack::forced_vxlan],
+];
+
+const IPV6: &[&[Scenario]] = &[scenarios![single_stack::services_and_dns], scenarios![single_stack::forced_vxlan]];
+
+#[test]
+fn dual_stack_cluster() {
+    run("network::dual_stack_cluster", DUAL_STACK, || Lab::up("dual", 3, 3));
+}
+
+/// The dual-stack cluster covers IPv6 in every run, so the IPv6-only cluster starts only in a soak run.
+#[test]
+fn single_stack_cluster() {
+    run("network::single_stack_cluster", IPV4, || Lab::up("ipv4", 1, 2));
+    if testkit::is_soak() {
+        run("network::single_stack_cluster", IPV6, || Lab::up("ipv6", 1, 2));
+    }
+}
+
+fn is_selected(name: &str) -> bool {
+    std::env::var("BALSA_SCENARIOS").map_or(true, |parts| parts.split(',').any(|part| name.contains(part)))
+}
+
+fn run(test: &str, stages: &[&[Scenario]], up: fn() -> Option<Lab>) {
+    let selected = |stage: &&[Scenario]| stage.iter().copied().filter(|(name, _)| is_selected(name)).collect();
+    let stages: Vec<Vec<Scenario>> = stages.iter().map(selected).filter(|stage: &Vec<_>| !stage.is_empty()).collect();
+    if !wanted(test) {
+        return;
+    }
+    if stages.is_empty() {
+        return testkit::skip(test, "BALSA_SCENARIOS selects none of its scenarios");
+    }
+    let started = Instant::now();
+    let Some(lab) = up() else { return testkit::skip(test, "needs root and the containerd runtime") };
+    let mut failures = Vec::new();
+    for stage in stages {
+        if let Some(failure) = attempt(("Lab::restore", Lab::restore), &lab, started) {
+            failures.push(failure);
+            break;
+        }
+        std::thread::scope(|scope| {
+            let lab = &lab;
+            let threads: Vec<_> = stage.iter().map(|one| scope.spawn(move || attempt(*one, lab, started))).collect();
+            failures.extend(threads.into_iter().filter_map(|thread| thread.join().expect("the panic was caught")));
+        });
+    }
+    assert!(failures.is_empty(), "{} failed:\n\n{}\n\n{}", failures.len(), failures.join("\n\n"), lab.warnings());
+}
+
+/// Runs a scenario and returns its failure.
+fn attempt((name, scenario): Scenario, lab: &Lab, test_started: Instant) -> Option<String> {
+    let started = Instant::now();
+    let result = catch_unwind(AssertUnwindSafe(|| scenario(lab)));
+    let outcome = if result.is_ok() { "ok" } else { "FAILED" };
+    println!("[{:5.1} s] {name}: {outcome} in {:.1?}", test_started.elapsed().as_secs_f64(), started.elapsed());
+    let panic = result.err()?;
+    let message = panic.downcast_ref::<String>().map(String::as_str).or_else(|| panic.downcast_ref::<&str>().copied());
+    Some(format!("{name}: {}", message.unwrap_or("panicked")))
+}

@@ -1,0 +1,114 @@
+//! The network while masters or workers are down.
+
+use super::dns::{self, address_case};
+use super::hosts::all_paths;
+use super::http::Request;
+use super::ingress::{certificate, ingress, rule};
+use super::lab::{Family, Lab, WEB, addresses, balancer_ips, cluster_ips, items, object};
+use super::load_balancers::{announcer, balance};
+use super::probe::{PATIENCE, check, check_now, check_within, eventually};
+use serde_json::json;
+use std::net::IpAddr;
+use std::time::Duration;
+
+pub(super) fn api_service_follows_the_masters(lab: &Lab) {
+    let access = ::client::Access::read(&lab.cluster.dir.join("kubeconfig")).unwrap();
+    let admin = access.identity.clone().unwrap();
+    let admin = pki::Credential { certificate: admin.certificate, key: admin.key };
+    let api = cluster_ips(&lab.get("service", "kubernetes"))[0];
+    let (clients, api_text) = ([lab.in_pod("client-1"), lab.on_node(3)], api.to_string());
+    let check_masters = |live: &[u8]| {
+        let expected: Vec<IpAddr> = live.iter().map(|n| lab.link_address(10 + n, Family::V4)).collect();
+        lab.wait_for("endpoints", "kubernetes", &format!("{expected:?}"), |endpoints| {
+            let mut all: Vec<_> =
+                items(&endpoints["subsets"]).iter().flat_map(|one| addresses(&one["addresses"])).collect();
+            all.sort();
+            all == expected
+        });
+        // Clients verify the certificate against either name. A dead master among three would get one of these 24
+        // requests in all but one of 16,000 runs.
+        let hosts = ["kubernetes.default.svc", &api_text];
+        eventually(PATIENCE, || {
+            (0..24).try_for_each(|i| {
+                let request = Request::get(hosts[i % 2], "/api/v1/namespaces/default");
+                let request = Request { ca: Some(&access.ca), identity: Some(&admin), ..request };
+                let response = request.send(&clients[i / 12], (api, 443).into())?;
+                (response.body["kind"] == "Namespace").then_some(()).ok_or(format!("{response:?}"))
+            })
+        });
+    };
+    check_masters(&[1, 2, 3]);
+    let leader = lab.cluster.leader();
+    lab.cluster.dev(&["kill", &leader]);
+    check_masters(&Vec::from_iter((1..=3).filter(|n| leader != format!("master-{n}"))));
+    lab.cluster.dev(&["start", &leader]);
+    check_masters(&[1, 2, 3]);
+}
+
+pub(super) fn masters_down(lab: &Lab) {
+    let service = balance(lab, "lasting", json!({}));
+    let (ca, secret) = certificate("lasting", "lasting.test");
+    let spec = json!({
+        "tls": [{"hosts": ["lasting.test"], "secretName": "lasting"}],
+        "rules": [rule("lasting.test", &[("Prefix", "/", "lasting")])],
+    });
+    let policy = json!({"spec": {"podSelector": {"matchLabels": {"name": "client-1"}}, "policyTypes": ["Ingress"]}});
+    lab.apply(&[secret, ingress("lasting", spec), object("networking.k8s.io/v1", "NetworkPolicy", "lasting", policy)]);
+
+    let (outside, pods) = (lab.outside(), ["client-1", "web-2", "client-3"].map(|name| lab.in_pod(name)));
+    let mut probes = all_paths(lab);
+    probes.extend(balancer_ips(&service).into_iter().map(|ip| outside.tcp(ip, 80).reaches(WEB)));
+    probes.extend(lab.pod_ips("client-1").into_iter().map(|ip| pods[2].tcp(ip, 8080).dropped()));
+    let name = "lasting.default.svc.cluster.local";
+    let records: Vec<_> = cluster_ips(&service).into_iter().map(|ip| address_case(name, &[ip])).collect();
+    let dns_server = dns::server(lab);
+    let check_servers = || {
+        dns::check_records(dns_server, &pods, &records);
+        for (worker, (ca, port)) in lab.workers.iter().flat_map(|n| [(n, (None, 80)), (n, (Some(ca.as_str()), 443))]) {
+            let request = Request { ca, ..Request::get("lasting.test", "/") };
+            let reply = request.wait_for(&outside, (lab.node_ip(*worker, Family::V4), port).into(), 200);
+            assert!(WEB.iter().any(|pod| reply["pod"] == *pod), "{reply}");
+        }
+    };
+    check("before the outage", &probes);
+    check_servers();
+
+    (1..=3).for_each(|n| drop(lab.cluster.dev(&["kill", &format!("master-{n}")])));
+    check_now("without masters", &probes);
+    check_servers();
+
+    let workers: Vec<String> = lab.workers.iter().map(|n| format!("worker-{n}")).collect();
+    workers.iter().for_each(|worker| drop(lab.cluster.dev(&["kill", worker])));
+    for worker in &workers {
+        // A reboot would also remove the rules and the routes.
+        lab.shell(worker, "nft flush ruleset; ip -4 route flush proto 98; ip -6 route flush proto 98");
+        lab.cluster.dev(&["start", worker]);
+    }
+    check("after the workers restarted without masters", &probes);
+    check_servers();
+
+    lab.cluster.dev(&["up"]);
+    check_now("after the masters returned", &probes);
+    lab.delete("networkpolicy", "lasting");
+}
+
+pub(super) fn pool_address_moves(lab: &Lab) {
+    // worker-3 has no endpoints. Services are spread over the nodes by name.
+    let name = |i| format!("moving-{i}");
+    let (name, service) = (0..20)
+        .map(|i| (name(i), balance(lab, &name(i), json!({}))))
+        .find(|(_, service)| announcer(service) == Some(3))
+        .expect("worker-3 announces one of 20 Services");
+    let ips = balancer_ips(&service);
+    let probes: Vec<_> =
+        ips.iter().flat_map(|ip| lab.outside().both(*ip, [80, 80])).map(|one| one.reaches(WEB)).collect();
+    check("before the node dies", &probes);
+    // Without the cut, the kernel of the dead worker would still forward for clients that know its MAC address.
+    lab.cluster.dev(&["cut", "worker-3"]);
+    lab.cluster.dev(&["kill", "worker-3"]);
+    let moved =
+        lab.wait_for("service", &name, "another announcer", |service| matches!(announcer(service), Some(1 | 2)));
+    assert_eq!(balancer_ips(&moved), ips);
+    // This is shorter than the lifetime of a neighbour entry, so the new node must have announced the address.
+    check_within(Duration::from_secs(4), "after the node died", &probes);
+}
