@@ -49,7 +49,9 @@ pub fn service(object: &Value) -> model::Service {
         external_ips: parsed(spec.items("externalIPs")),
         load_balancer_ips: parsed(balanced.map(|entry| entry.at("ip"))),
         announcer: is_pooled.then(|| object.annotation(service::ANNOUNCED_BY).unwrap_or("").into()),
-        source_ranges: parsed(spec.items("loadBalancerSourceRanges")),
+        source_ranges: parsed(
+            spec.items("loadBalancerSourceRanges").iter().chain(&service::annotated_source_ranges(object)),
+        ),
         local: spec.text("externalTrafficPolicy") == "Local",
         health_port: number(spec.at("healthCheckNodePort")),
     };

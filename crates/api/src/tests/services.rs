@@ -100,3 +100,22 @@ fn a_dual_stack_service_gets_an_address_of_each_family() {
     assert_eq!(both.at("spec.ipFamilies"), &json!(["IPv6", "IPv4"]));
     assert_eq!((both.text("spec.clusterIP"), cluster.claims().len()), ("fd00:96::50", 2));
 }
+
+#[test]
+fn an_external_ip_cannot_capture_a_load_balancer_or_a_reserved_port_of_a_node() {
+    let mut cluster = Cluster::with_network(json!({"loadBalancerPool": "192.0.2.200-192.0.2.209"}));
+    let node =
+        json!({"metadata": {"name": "n"}, "status": {"addresses": [{"type": "InternalIP", "address": "192.0.2.1"}]}});
+    cluster.object(&request(Verb::Create, "nodes", "", node.clone()));
+    cluster.object(&Request { subresource: "status".into(), ..request(Verb::Update, "nodes", "n", node) });
+    let spec = |address: &str, port: u16| json!({"externalIPs": [address], "ports": [{"port": port}]});
+    cluster.object(&service("a", spec("192.0.2.1", 8_080)));
+    cluster.object(&service("b", spec("192.0.2.50", 80)));
+    for request in [
+        service("c", spec("192.0.2.200", 8_080)),
+        service("c", spec("192.0.2.1", 443)),
+        patch("a", spec("192.0.2.1", 22)),
+    ] {
+        assert!(cluster.run(&request).unwrap_err().message.contains("spec.externalIPs[0]"));
+    }
+}

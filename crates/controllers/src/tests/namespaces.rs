@@ -93,3 +93,17 @@ fn finalizers_of_others_hold_the_namespace_itself() {
     let namespace = cluster.get(&default_namespace()).unwrap();
     assert_eq!(namespace.at("spec.finalizers"), &json!(["example.com/backup"]));
 }
+
+#[test]
+fn network_policies_are_deleted_after_the_last_pod() {
+    let mut cluster = Cluster::new();
+    cluster.node("n");
+    let pod = cluster.pod("slow", json!({"spec": {"nodeName": "n"}}));
+    cluster.state.raise(2);
+    let policy = json!({"metadata": {"name": "deny", "namespace": "default"}, "spec": {"podSelector": {}}});
+    cluster.create(registry::NETWORK_POLICY, policy);
+    cluster.run_pods().settle().delete(&default_namespace(), "");
+    assert_eq!(cluster.settle().n(registry::NETWORK_POLICY), 1);
+    cluster.remove(&pod);
+    assert_eq!((cluster.settle().n(registry::NETWORK_POLICY), cluster.get(&default_namespace())), (0, None));
+}

@@ -92,3 +92,14 @@ fn containers_get_variables_for_the_services_of_their_namespace() {
     .assert_eq(&lines("shop", true));
     assert_eq!(lines("shop", false) + &lines("bank", true), "");
 }
+
+#[test]
+fn the_source_ranges_annotation_applies_if_the_field_is_empty() {
+    let annotations = json!({"service.beta.kubernetes.io/load-balancer-source-ranges": "192.0.2.0/25, 192.0.2.128/26"});
+    let ranges = |field: Value| {
+        let service = json!({"metadata": {"annotations": annotations}, "spec": {"loadBalancerSourceRanges": field}});
+        format!("{:?}", crate::project::service(&service).external.unwrap().source_ranges)
+    };
+    assert_eq!(ranges(json!([])), "[192.0.2.0/25, 192.0.2.128/26]");
+    assert_eq!(ranges(json!(["198.51.100.0/24"])), "[198.51.100.0/24]");
+}

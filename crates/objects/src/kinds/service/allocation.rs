@@ -5,9 +5,10 @@
 
 use super::{KIND, address_claim, claims, has_node_ports, is_headless, needs_health_check, port_at, port_claim};
 use crate::kinds::net::{each, texts};
+use crate::kinds::node::internal_addresses;
 use crate::network::{self, AddressRange, Settings, offset_address};
 use crate::strategy::Objects;
-use crate::{FieldErrors, Key, Status, Value, ValueExt, json};
+use crate::{FieldErrors, Key, Status, Value, ValueExt, json, registry};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use stdx::Rng;
@@ -90,6 +91,10 @@ pub(super) fn allocate(
 ) -> Result<(), Status> {
     let own = old.map(claims).unwrap_or_default().into_iter().collect();
     let mut allocator = Allocator { settings: Settings::of(objects), objects, own, rng };
+    let is_unchanged = |field: &&str| old.is_some_and(|old| old.at(field) == service.at(field));
+    if !["spec.externalIPs", "spec.ports"].iter().all(is_unchanged) {
+        allocator.check_external_ips(service)?;
+    }
     if service.text("spec.type") != "ExternalName" && !is_headless(service) {
         allocator.cluster_ips(service)?;
     }
@@ -99,7 +104,33 @@ pub(super) fn allocate(
     Ok(())
 }
 
+/// The TCP ports of SSH, the ingress proxy and the masters.
+const PROTECTED_PORTS: [i64; 5] = [22, 80, 443, 6_443, 6_444];
+
 impl Allocator<'_> {
+    /// An external IP must not capture the traffic of a load balancer, or of the nodes' own servers (CVE-2020-8554).
+    fn check_external_ips(&self, service: &Value) -> Result<(), Status> {
+        let tcp = service.items("spec.ports").iter().filter(|port| port.text("protocol") == "TCP");
+        let protected = tcp.filter_map(|port| port_at(port, "port")).find(|port| PROTECTED_PORTS.contains(port));
+        let nodes = self.objects.all(registry::NODE);
+        let nodes = nodes.take_while(|_| protected.is_some() && !service.items("spec.externalIPs").is_empty());
+        let node_addresses: BTreeSet<IpAddr> = nodes.flat_map(|node| internal_addresses(&node.value())).collect();
+        for (i, entry) in service.items("spec.externalIPs").iter().enumerate() {
+            let Some(address) = entry.as_str().and_then(|text| text.trim().parse().ok()) else { continue };
+            let why = match protected {
+                _ if self.settings.load_balancer_pool.iter().any(|range| range.contains(address)) => {
+                    "is in the load balancer pool; use type LoadBalancer with spec.loadBalancerIP".into()
+                }
+                Some(port) if node_addresses.contains(&address) => {
+                    format!("is the address of a node, whose port {port} is reserved; use another port, or an Ingress")
+                }
+                _ => continue,
+            };
+            return Err(invalid(service, &format!("spec.externalIPs[{i}]"), entry, &why));
+        }
+        Ok(())
+    }
+
     fn cluster_ips(&mut self, service: &mut Value) -> Result<(), Status> {
         let mut addresses = super::cluster_ips(service);
         let name = (service.text("metadata.namespace"), service.text("metadata.name"));

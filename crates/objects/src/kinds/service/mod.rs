@@ -22,6 +22,15 @@ pub const ANNOUNCED_BY: &str = "balsa.dev/announced-by";
 pub const LOAD_BALANCER_CLASS: &str = "balsa.dev/load-balancer";
 const AFFINITY_TIMEOUT: &str = "spec.sessionAffinityConfig.clientIP.timeoutSeconds";
 
+/// The older form of `spec.loadBalancerSourceRanges`, which applies if that field is empty.
+const SOURCE_RANGES: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
+
+/// The entries of the source ranges annotation, if it applies.
+pub fn annotated_source_ranges(service: &Value) -> Vec<Value> {
+    let text = service.annotation(SOURCE_RANGES).filter(|_| service.items("spec.loadBalancerSourceRanges").is_empty());
+    text.filter(|text| !text.trim().is_empty()).into_iter().flat_map(|text| text.split(',')).map(Value::from).collect()
+}
+
 pub const KIND: Kind = Kind {
     id: registry::SERVICE,
     kind: "Service",

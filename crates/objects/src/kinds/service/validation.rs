@@ -10,6 +10,9 @@ use std::collections::BTreeSet;
 const PORTS_MAX: usize = 1_000;
 
 pub(super) fn validate(service: &Value, errors: &mut FieldErrors) {
+    for range in super::annotated_source_ranges(service) {
+        net::cidr(&range, &format!("metadata.annotations[{}]", super::SOURCE_RANGES), errors);
+    }
     let (spec, ty) = (service.at("spec"), service_type(service));
     one_of(spec, "spec", "type", &["ClusterIP", "NodePort", "LoadBalancer", "ExternalName"], errors);
     ports(service, errors);
