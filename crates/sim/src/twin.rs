@@ -146,14 +146,14 @@ impl Twin {
     /// ask again.
     pub fn seed(self) -> u64 {
         match self {
-            Twin::Namesake => 124,
-            Twin::Masking => 109,
-            Twin::Unfenced => 15,
-            Twin::Careless => 10,
+            Twin::Namesake => 395,
+            Twin::Masking => 17,
+            Twin::Unfenced => 32,
+            Twin::Careless => 27,
             Twin::Unsociable => 9,
             Twin::Forgetful => 6,
-            Twin::LostUpdate | Twin::DeafWatch | Twin::Crowding | Twin::Silent => 3,
-            Twin::ForgettingWatch | Twin::Unclaimed => 2,
+            Twin::LostUpdate | Twin::DeafWatch | Twin::Crowding | Twin::Silent | Twin::LateWatch => 3,
+            Twin::ForgettingWatch => 2,
             Twin::LyingDisk
             | Twin::Amnesia
             | Twin::Garbling
@@ -168,7 +168,7 @@ impl Twin {
             | Twin::RepeatingWatch
             | Twin::TornWatch
             | Twin::LeapingWatch
-            | Twin::LateWatch
+            | Twin::Unclaimed
             | Twin::HastyWatch
             | Twin::LeakyWatch
             | Twin::BareWatch
