@@ -53,6 +53,9 @@ impl Own {
         if let Some(name) = names.iter().find(|name| !held.contains(&canonical(name))) {
             return Some(format!("the certificate is not for {name} yet"));
         }
+        if pki::names_its_authority(&self.credential.certificate).is_ok_and(|does| !does) {
+            return Some("the certificate has no Authority Key Identifier".into());
+        }
         let is_old = pki::renew_at(&self.credential.certificate).is_ok_and(|at| at <= now);
         is_old.then(|| "half of the certificate's time is over".into())
     }

@@ -78,6 +78,7 @@ fn leaf(
     params.distinguished_name = name(&common_name(role, holder), Some(role.group()));
     (params.not_before, params.not_after) = (from.min(at).into(), (at + VALIDITY).into());
     params.is_ca = IsCa::NoCa;
+    params.use_authority_key_identifier_extension = true;
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
     if role == Role::Master {
@@ -189,6 +190,12 @@ fn instant(time: x509_parser::time::ASN1Time) -> SystemTime {
 /// The instant after which a certificate is to be issued anew: half of its time before its end.
 pub fn renew_at(pem: &str) -> Result<SystemTime, Error> {
     with_certificate(pem, |certificate| Ok(instant(certificate.validity().not_after) - VALIDITY / 2))
+}
+
+/// Whether a certificate has the Authority Key Identifier that strict verifiers, such as Python 3.13, require.
+pub fn names_its_authority(pem: &str) -> Result<bool, Error> {
+    let oid = x509_parser::oid_registry::OID_X509_EXT_AUTHORITY_KEY_IDENTIFIER;
+    with_certificate(pem, |certificate| Ok(certificate.extensions().iter().any(|extension| extension.oid == oid)))
 }
 
 /// The id of the cluster whose authority this is.
