@@ -1,6 +1,6 @@
 //! exec over WebSocket: `v5.channel.k8s.io` and `v4.channel.k8s.io`.
 //!
-//! Rules: KEP-4006. Binary messages whose first byte is the channel; the worker speaks the same
+//! Rules: KEP-4006. Messages whose first byte is the channel; the worker speaks the same
 //! channels, so this only moves frames.
 
 use crate::RawRequest;
@@ -15,8 +15,8 @@ use futures::{SinkExt, StreamExt};
 use objects::Status;
 use std::time::Duration;
 
-/// How long a client may take to answer a close.
-const CLOSING_MAX: Duration = Duration::from_secs(1);
+/// How long a client may take to respond to a close. It must first read what the sockets hold, which can be megabytes.
+const CLOSING_MAX: Duration = Duration::from_secs(600);
 const PROTOCOLS: [&str; 2] = ["v5.channel.k8s.io", "v4.channel.k8s.io"];
 
 pub(crate) async fn exec(front: &Front, request: Request, raw: RawRequest) -> Result<Response, Status> {
@@ -70,7 +70,11 @@ async fn carry(socket: WebSocket, worker: WorkerStream) {
     let WorkerStream { to_worker, mut from_worker } = worker;
     let upstream = async {
         while let Some(Ok(message)) = from_client.next().await {
-            let Message::Binary(data) = message else { continue };
+            let data = match message {
+                Message::Binary(data) => data,
+                Message::Text(text) => text.into(),
+                _ => continue,
+            };
             let Some((channel, rest)) = data.split_first() else { continue };
             let frame = Frame { channel: u32::from(*channel), data: data.slice(data.len() - rest.len()..) };
             // A command may end before its input does. Only a client that goes ends the rest too.

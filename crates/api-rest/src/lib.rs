@@ -4,6 +4,8 @@
 
 mod exec;
 mod impersonate;
+mod parameters;
+mod partial;
 mod path;
 mod pod_connection;
 mod port_forward;
@@ -174,10 +176,9 @@ impl Rest {
                 (target.namespace, target.name, target.subresource);
             return proxy::proxy(&self.front, request, &rest, raw).await;
         }
-        let query = path::query(raw.uri().query().unwrap_or(""));
+        let query = parameters::with_plain_booleans(path::query(raw.uri().query().unwrap_or("")));
         let get = |name: &str| query.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str());
-        let truthy = |name: &str| get(name).is_some_and(|value| value == "true" || value == "1" || value.is_empty());
-        let watching = truthy("watch") || target.watch_prefix;
+        let watching = get("watch") == Some("true") || target.watch_prefix;
         let collection = target.name.is_empty();
         let verb = match (raw.method(), collection) {
             (&Method::GET | &Method::HEAD, _) if watching => Verb::Watch,
@@ -219,6 +220,7 @@ impl Rest {
             read_body(&mut request, &headers, raw.into_body()).await?;
         }
         match self.front.call(&request).await? {
+            Answer::Reply(reply) if as_metadata => self.reply(&request, partial::metadata_only(reply), false, include),
             Answer::Reply(reply) => self.reply(&request, reply, as_table, include),
             Answer::Watch(watch) => {
                 let form = match (as_table, as_metadata) {
@@ -369,8 +371,9 @@ async fn read_body(request: &mut Request, headers: &HeaderMap, body: Body) -> Re
     }
     let json = match media {
         "application/yaml" => {
-            let value: Value = serde_saphyr::from_slice(&bytes)
-                .map_err(|error| Status::bad_request(format!("the object provided is not valid YAML: {error}")))?;
+            let value: Value =
+                serde_saphyr::from_slice_with_options(&bytes, serde_saphyr::options! { legacy_octal_numbers: true })
+                    .map_err(|error| Status::bad_request(format!("the object provided is not valid YAML: {error}")))?;
             value.to_string().into()
         }
         PROTOBUF if !bytes.is_empty() => {

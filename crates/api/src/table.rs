@@ -88,6 +88,10 @@ pub fn of_scale(scale: &Value, include: Include, now: Timestamp) -> Value {
 pub fn of_list(list: &ListReply, include: Include, now: Timestamp) -> Value {
     let parse = |json: &bytes::Bytes| serde_json::from_slice(json).expect("stored objects are JSON");
     let objects: Vec<Value> = list.items.iter().map(parse).collect();
+    table(list.served.kind, &objects, list_metadata(list), include, true, now)
+}
+
+pub fn list_metadata(list: &ListReply) -> Value {
     let mut metadata = json!({"resourceVersion": list.revision.to_string()});
     if !list.continue_token.is_empty() {
         metadata["continue"] = list.continue_token.as_str().into();
@@ -95,7 +99,7 @@ pub fn of_list(list: &ListReply, include: Include, now: Timestamp) -> Value {
     if let Some(remaining) = list.remaining {
         metadata["remainingItemCount"] = remaining.into();
     }
-    table(list.served.kind, &objects, metadata, include, true, now)
+    metadata
 }
 
 #[cfg(test)]
