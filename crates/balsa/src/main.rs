@@ -13,6 +13,7 @@ mod dev;
 mod files;
 mod join;
 mod kubeconfig;
+mod manifests;
 mod master;
 mod members;
 mod pause;

@@ -1,6 +1,7 @@
 //! The user's verbs on objects: apply, get, describe, delete, logs, exec. kubectl does more; these
 //! need nothing but this binary.
 
+use crate::manifests;
 use crate::output::{self, TableFormat};
 use crate::verbs::{Where, call, cluster, objects_client};
 use anyhow::{Context, Result, bail};
@@ -95,33 +96,6 @@ pub(crate) fn pod_name(verb: &str, word: &str) -> Result<String> {
     }
 }
 
-/// The documents of a manifest: YAML or JSON, several in one file, lists opened.
-fn documents(file: &PathBuf) -> Result<Vec<Value>> {
-    let text = if file.as_os_str() == "-" {
-        let mut text = String::new();
-        std::io::stdin().read_to_string(&mut text)?;
-        text
-    } else if file.is_dir() {
-        bail!("{} is a folder: name its files, each with an -f of its own", file.display())
-    } else {
-        std::fs::read_to_string(file).with_context(|| format!("reading {}", file.display()))?
-    };
-    let mut all = Vec::new();
-    for document in text.split("\n---") {
-        let document = document.trim_start_matches("---");
-        if document.lines().all(|line| line.trim().is_empty() || line.trim_start().starts_with('#')) {
-            continue;
-        }
-        let value: Value =
-            serde_saphyr::from_str(document).with_context(|| format!("{} is not valid YAML", file.display()))?;
-        match value.text("kind") {
-            "List" => all.extend(value.items("items").to_vec()),
-            _ => all.push(value),
-        }
-    }
-    Ok(all)
-}
-
 const LAST_APPLIED: &str = "balsa.dev/last-applied-configuration";
 
 /// What takes `old` to `new` as a merge patch, deletions included.
@@ -144,7 +118,7 @@ fn difference(old: &Value, new: &Value) -> Value {
 
 pub(crate) fn apply(scope: &Scope, files: &[PathBuf]) -> Result<()> {
     let access = scope.at.access()?;
-    let objects: Vec<Value> = files.iter().map(documents).collect::<Result<Vec<_>>>()?.concat();
+    let objects: Vec<Value> = manifests::read(files)?;
     if objects.is_empty() {
         bail!("no objects passed to apply");
     }
@@ -263,8 +237,11 @@ fn print_table(rows: &[Vec<String>]) {
 
 pub(crate) fn get(scope: &Scope, words: &[String], all: bool, selector: &str, output: TableFormat) -> Result<()> {
     let access = scope.at.access()?;
-    let (kind, name) = target(words)?;
     let namespace = if all { "" } else { scope.namespace(&access) };
+    if words == ["all"] {
+        return get_all(&access, namespace, selector, output);
+    }
+    let (kind, name) = target(words)?;
     let objects = match &name {
         Some(name) => vec![get_one(&access, kind, scope.namespace(&access), name)?],
         None => list(&access, kind, namespace, selector)?,
@@ -281,6 +258,34 @@ pub(crate) fn get(scope: &Scope, words: &[String], all: bool, selector: &str, ou
         eprintln!("nothing found");
         return Ok(());
     }
+    print_objects(kind, &objects, "", all, output);
+    Ok(())
+}
+
+/// Lists the kinds of the category `all`. An empty namespace means every namespace.
+fn get_all(access: &Access, namespace: &str, selector: &str, output: TableFormat) -> Result<()> {
+    let kinds = objects::kinds().iter().filter(|kind| kind.categories.contains(&"all"));
+    let mut lists =
+        kinds.map(|kind| Ok((kind, list(access, kind, namespace, selector)?))).collect::<Result<Vec<_>>>()?;
+    lists.retain(|(_, objects)| !objects.is_empty());
+    if output == TableFormat::Json {
+        let items: Vec<Value> = lists.into_iter().flat_map(|(_, objects)| objects).collect();
+        println!("{}", serde_json::to_string_pretty(&json!({"kind": "List", "apiVersion": "v1", "items": items}))?);
+        return Ok(());
+    }
+    if lists.is_empty() {
+        eprintln!("nothing found");
+    }
+    for (i, (kind, objects)) in lists.iter().enumerate() {
+        if i > 0 {
+            println!("");
+        }
+        print_objects(kind, objects, &format!("{}/", kind.singular), namespace.is_empty(), output);
+    }
+    Ok(())
+}
+
+fn print_objects(kind: &Kind, objects: &[Value], prefix: &str, all: bool, output: TableFormat) {
     let shown: Vec<usize> =
         (0..kind.columns.len()).filter(|i| output == TableFormat::Wide || kind.columns[*i].priority == 0).collect();
     let with_namespace = all && kind.namespaced;
@@ -290,10 +295,10 @@ pub(crate) fn get(scope: &Scope, words: &[String], all: bool, selector: &str, ou
         header.insert(0, "NAMESPACE".into());
     }
     let mut rows = vec![header];
-    for object in &objects {
+    for object in objects {
         let cells = (kind.row)(object, crate::now());
         let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), ToString::to_string);
-        let mut row = vec![object.text("metadata.name").to_string()];
+        let mut row = vec![format!("{prefix}{}", object.text("metadata.name"))];
         row.extend(shown.iter().map(|i| text(&cells[*i])));
         if with_namespace {
             row.insert(0, object.text("metadata.namespace").into());
@@ -301,7 +306,6 @@ pub(crate) fn get(scope: &Scope, words: &[String], all: bool, selector: &str, ou
         rows.push(row);
     }
     print_table(&rows);
-    Ok(())
 }
 
 /// The object as indented text, and its events.
@@ -361,7 +365,7 @@ pub(crate) fn describe(scope: &Scope, words: &[String]) -> Result<()> {
 pub(crate) fn delete(scope: &Scope, words: &[String], files: &[PathBuf], grace: Option<i64>) -> Result<()> {
     let access = scope.at.access()?;
     let mut targets = Vec::new();
-    for object in files.iter().map(documents).collect::<Result<Vec<_>>>()?.into_iter().flatten() {
+    for object in manifests::read(files)? {
         let kind = registry::by_kind_name(object.text("kind"))
             .with_context(|| format!("kind {:?} is not known", object.text("kind")))?;
         let namespace = match object.text("metadata.namespace") {
@@ -504,8 +508,6 @@ mod tests {
         assert_eq!(own_name(&json!({"metadata": {"name": "a", "generateName": "b-"}})).unwrap(), "a");
         let why = own_name(&json!({"metadata": {"generateName": "b-"}})).unwrap_err().to_string();
         assert!(why.starts_with("b-: cannot use generateName with apply: give it a name"), "{why}");
-        let why = documents(&std::env::temp_dir()).unwrap_err().to_string();
-        assert!(why.ends_with(" is a folder: name its files, each with an -f of its own"), "{why}");
     }
 
     #[test]

@@ -1,0 +1,145 @@
+//! Reads manifests as kubectl does: YAML 1.1 or JSON, with several documents in a file, from files and directories.
+
+use anyhow::{Context, Result, anyhow, bail};
+use objects::{Value, ValueExt};
+use serde_saphyr::options::DuplicateKeyPolicy;
+use std::io::Read;
+use std::path::{Path, PathBuf};
+
+const EXTENSIONS: [&str; 3] = ["json", "yaml", "yml"];
+
+/// The objects of all paths, in order. `-` is standard input. Subdirectories are not read.
+pub(crate) fn read(paths: &[PathBuf]) -> Result<Vec<Value>> {
+    let mut objects = Vec::new();
+    for path in paths {
+        for file in files(path)? {
+            let mut bytes = Vec::new();
+            let read = match file.as_os_str() == "-" {
+                true => std::io::stdin().read_to_end(&mut bytes),
+                false => std::fs::File::open(&file).and_then(|mut opened| opened.read_to_end(&mut bytes)),
+            };
+            read.with_context(|| format!("reading {}", file.display()))?;
+            objects.extend(parse(&bytes).with_context(|| format!("{} is not valid YAML", file.display()))?);
+        }
+    }
+    Ok(objects)
+}
+
+fn files(path: &Path) -> Result<Vec<PathBuf>> {
+    if !path.is_dir() {
+        return Ok(vec![path.into()]);
+    }
+    let entries = std::fs::read_dir(path).and_then(Iterator::collect::<std::io::Result<Vec<_>>>);
+    let mut files: Vec<PathBuf> =
+        entries.with_context(|| format!("reading {}", path.display()))?.iter().map(|entry| entry.path()).collect();
+    files.retain(|file| {
+        file.is_file() && file.extension().is_some_and(|end| EXTENSIONS.iter().any(|known| end == *known))
+    });
+    if files.is_empty() {
+        bail!("{} has no .json, .yaml or .yml file; subdirectories are not read", path.display());
+    }
+    files.sort();
+    Ok(files)
+}
+
+/// UTF-8, or UTF-16 with a byte order mark, as Windows PowerShell writes it.
+fn decode(bytes: &[u8]) -> Result<String> {
+    let utf16 = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
+        String::from_utf16(&rest.as_chunks().0.iter().copied().map(unit).collect::<Vec<u16>>())
+    };
+    Ok(match bytes {
+        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes)?,
+        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes)?,
+        [0xef, 0xbb, 0xbf, rest @ ..] | rest => str::from_utf8(rest)?.into(),
+    })
+}
+
+fn parse(bytes: &[u8]) -> Result<Vec<Value>> {
+    let text = decode(bytes)?;
+    // JSON documents follow one another without a separator.
+    let json =
+        text.trim_start().starts_with('{').then(|| serde_json::Deserializer::from_str(&text).into_iter().collect());
+    let documents: Vec<Value> = match json {
+        Some(Ok(documents)) => documents,
+        _ => {
+            // An alias bomb still meets the limit on replayed events. The other limits grow with the input.
+            let size = text.len().saturating_mul(4) + 1_000_000;
+            let options = serde_saphyr::options! {
+                budget: serde_saphyr::budget! {
+                    enforce_alias_anchor_ratio: false, max_documents: size, max_events: size, max_nodes: size,
+                    max_aliases: size, max_anchors: size, max_merge_keys: size,
+                },
+                legacy_octal_numbers: true,
+                duplicate_keys: DuplicateKeyPolicy::LastWins,
+                with_snippet: false,
+            };
+            serde_saphyr::from_multiple_with_options(&text, options).map_err(|error| anyhow!("{error}"))?
+        }
+    };
+    let mut objects = Vec::new();
+    documents.into_iter().for_each(|document| flatten(document, &mut objects));
+    Ok(objects)
+}
+
+/// The items of a typed list, such as a PodList, may leave out their kind.
+fn flatten(mut document: Value, objects: &mut Vec<Value>) {
+    let Some(kind) = document.text("kind").strip_suffix("List").map(String::from) else {
+        return objects.extend((!document.is_null()).then_some(document));
+    };
+    let Value::Array(items) = document["items"].take() else { return };
+    for mut item in items {
+        if item.is_object() && !kind.is_empty() {
+            item.default_to("kind", kind.as_str());
+            item.default_to("apiVersion", document.text("apiVersion"));
+        }
+        flatten(item, objects);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use objects::json;
+
+    fn parsed(text: &str) -> Value {
+        json!(parse(text.as_bytes()).unwrap())
+    }
+
+    #[test]
+    fn yaml_is_read_as_kubectl_reads_it() {
+        assert_eq!(
+            parsed("{mode: 0440, quoted: '0440', flag: yes}"),
+            json!([{"mode": 288, "quoted": "0440", "flag": true}])
+        );
+        assert_eq!(
+            parsed("# only a comment\n---\r\na: 1\r\n--- # next\n---\nb: |\n  x\n  ---\n...\n"),
+            json!([{"a": 1}, {"b": "x\n---\n"}])
+        );
+        assert_eq!(parsed("\u{feff}{\"a\": 1}\n{\"b\": 2}"), json!([{"a": 1}, {"b": 2}]));
+        assert_eq!(
+            parsed("{kind: PodList, apiVersion: v1, items: [{}]}"),
+            json!([{"kind": "Pod", "apiVersion": "v1"}])
+        );
+        let utf16: Vec<u8> = "\u{feff}a: \u{e9}".encode_utf16().flat_map(u16::to_le_bytes).collect();
+        assert_eq!(parse(&utf16).unwrap(), [json!({"a": "\u{e9}"})]);
+    }
+
+    #[test]
+    fn an_anchor_can_be_used_often_and_an_alias_bomb_is_rejected() {
+        let list = format!("kind: List\nitems:\n- labels: &l {{app: x}}\n{}", "- labels: *l\n".repeat(149));
+        assert_eq!(parsed(&list), json!(vec![json!({"labels": {"app": "x"}}); 150]));
+        let level = |n: usize| format!("a{n}: &a{n} [{}]\n", vec![format!("*a{}", n - 1); 9].join(","));
+        let bomb = format!("a0: &a0 [x]\n{}", (1..12).map(level).collect::<String>());
+        assert_eq!(parse(bomb.as_bytes()).unwrap_err().to_string().lines().count(), 1);
+    }
+
+    #[test]
+    fn a_directory_gives_its_manifests_in_name_order() {
+        let dir = tempfile::tempdir().unwrap();
+        assert!(read(&[dir.path().into()]).unwrap_err().to_string().contains("has no .json, .yaml or .yml file"));
+        for (name, text) in [("b.yml", "b: 1"), ("a.json", "{\"a\": 1}"), ("README.md", ": :")] {
+            std::fs::write(dir.path().join(name), text).unwrap();
+        }
+        assert_eq!(read(&[dir.path().into()]).unwrap(), [json!({"a": 1}), json!({"b": 1})]);
+    }
+}
