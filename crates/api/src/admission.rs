@@ -141,6 +141,14 @@ fn admit_pod(pod: &mut Value, view: &View) -> Result<(), Status> {
         let refused = Status::forbidden(registry::must(registry::POD), pod.text("metadata.name"), &why);
         return Err(refused.at("spec.serviceAccountName"));
     }
+    if let Some(account) =
+        view.get(&Key::new(registry::SERVICE_ACCOUNT, namespace, account)).map(|record| record.value())
+        && pod.items("spec.imagePullSecrets").is_empty()
+        && !account.items("imagePullSecrets").is_empty()
+    {
+        pod.set("spec.imagePullSecrets", account.at("imagePullSecrets").clone());
+    }
+    crate::pod_security::enforce(pod, view)?;
     merge_label_keys(pod);
     admit_priority(pod, view)?;
     for key in ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"] {

@@ -11,6 +11,7 @@ pub mod discovery;
 pub mod events;
 mod list;
 pub mod openapi;
+mod pod_security;
 mod read;
 mod replay;
 mod request;

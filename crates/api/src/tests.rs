@@ -1,6 +1,7 @@
 //! The pipeline, by requests against a small state.
 
 mod lists;
+mod pod_security;
 mod refusals;
 mod rights;
 mod services;
@@ -406,13 +407,13 @@ fn what_is_kept_and_not_acted_on_is_told() {
         Reply::List(_) => panic!("one object was made"),
     };
     let mut asking = pod("a");
-    asking.set("spec.imagePullSecrets", json!([{"name": "registry"}]));
+    asking.set("spec.automountServiceAccountToken", true);
     let warnings = told("pods", asking.clone());
     assert_eq!(warnings.len(), 1);
-    assert!(warnings[0].starts_with("spec.imagePullSecrets: not acted on here"), "{warnings:?}");
+    assert!(warnings[0].starts_with("spec.automountServiceAccountToken: not acted on here"), "{warnings:?}");
     let mut deployed = deployment("d");
-    deployed.set("spec.template.spec.imagePullSecrets", json!([{"name": "registry"}]));
-    assert!(told("deployments", deployed)[0].starts_with("spec.template.spec.imagePullSecrets"));
+    deployed.set("spec.template.spec.automountServiceAccountToken", true);
+    assert!(told("deployments", deployed)[0].starts_with("spec.template.spec.automountServiceAccountToken"));
     assert!(told("pods", pod("b")).is_empty());
 }
 
@@ -490,4 +491,17 @@ fn a_namespace_is_held_until_it_is_empty_by_who_has_seen_it_last() {
     // Go's clients leave an empty list out.
     let freed = cluster.object(&finalize("", json!({})));
     assert_eq!(freed.at("spec.finalizers"), &json!([]));
+}
+
+#[test]
+fn a_pod_gets_the_pull_secrets_of_its_service_account() {
+    let mut cluster = Cluster::new();
+    let account = json!({"metadata": {"name": "default"}, "imagePullSecrets": [{"name": "shared"}]});
+    cluster.object(&request(Verb::Create, "serviceaccounts", "", account));
+    let mut own = pod("own");
+    own.set("spec.imagePullSecrets", json!([{"name": "own"}]));
+    for (body, secret) in [(pod("plain"), "shared"), (own, "own")] {
+        let created = cluster.object(&request(Verb::Create, "pods", "", body));
+        assert_eq!(created.at("spec.imagePullSecrets"), &json!([{"name": secret}]));
+    }
 }

@@ -74,7 +74,7 @@ fn check_names(request: &Request, object: &mut Value) -> Result<(), Status> {
 
 pub(crate) fn create(request: &Request, view: &View, context: &mut Context) -> Result<Step, Status> {
     let kind = request.served.kind;
-    let (mut object, warnings) = accept_object(request, request.body.value.clone())?;
+    let (mut object, mut warnings) = accept_object(request, request.body.value.clone())?;
     check_names(request, &mut object)?;
     if !object.text("metadata.resourceVersion").is_empty() {
         let why = "resourceVersion should not be set on objects to be created";
@@ -82,6 +82,7 @@ pub(crate) fn create(request: &Request, view: &View, context: &mut Context) -> R
     }
     draw_name(&mut object, context);
     let encoded = admit_new(&request.served, &mut object, view, context)?;
+    warnings.extend(crate::pod_security::review(kind, &object, None, view)?);
     admission::no_escalation(&request.identity, &object, None, kind, view)?;
     let key = Key::new(kind.id, &request.namespace, object.text("metadata.name"));
     if view.get(&key).is_some() && !generates_name(request) {

@@ -142,7 +142,7 @@ fn validate_change(request: &Request, object: &Value, old: &Value) -> Result<(),
 pub(crate) fn update(request: &Request, view: &View, context: &mut Context) -> Result<Step, Status> {
     let kind = request.served.kind;
     let old = find(request, view)?;
-    let (mut object, warnings) = desired(request, old)?;
+    let (mut object, mut warnings) = desired(request, old)?;
     check_names(request, &mut object)?;
     let old_object = old.value();
     if request.subresource == "finalize" {
@@ -172,6 +172,7 @@ pub(crate) fn update(request: &Request, view: &View, context: &mut Context) -> R
     }
     validate_change(request, &object, &old_object)?;
     admission::check(kind, &object, view)?;
+    warnings.extend(crate::pod_security::review(kind, &object, Some(&old_object), view)?);
     if request.subresource != "status" {
         (kind.strategy.allocate)(&mut object, Some(&old_object), view, context.rng)?;
     }

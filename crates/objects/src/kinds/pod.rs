@@ -214,10 +214,8 @@ pub fn validate_spec(spec: &Value, base: &str, errors: &mut FieldErrors) {
 /// asks for them is told.
 pub fn unheeded(spec: &Value, base: &str) -> Vec<String> {
     let mut told = Vec::new();
-    if !spec.items("imagePullSecrets").is_empty() {
-        told.push(format!(
-            "{base}.imagePullSecrets: not acted on here; credentials of registries are set in the workers' configuration"
-        ));
+    if spec.at("automountServiceAccountToken") == true {
+        told.push(format!("{base}.automountServiceAccountToken: not acted on here; no token is mounted in the pod"));
     }
     for field in ["initContainers", "containers"] {
         for (i, container) in spec.items(field).iter().enumerate() {

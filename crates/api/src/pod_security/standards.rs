@@ -1,0 +1,191 @@
+//! The Pod Security Standards.
+//!
+//! Rules: kubernetes.io/docs/concepts/security/pod-security-standards.
+
+use objects::{Value, ValueExt};
+
+#[derive(Clone, Copy, PartialEq, PartialOrd)]
+pub(super) enum Level {
+    Privileged,
+    Baseline,
+    Restricted,
+}
+
+const BASELINE_CAPABILITIES: [&str; 13] = [
+    "AUDIT_WRITE",
+    "CHOWN",
+    "DAC_OVERRIDE",
+    "FOWNER",
+    "FSETID",
+    "KILL",
+    "MKNOD",
+    "NET_BIND_SERVICE",
+    "SETFCAP",
+    "SETGID",
+    "SETPCAP",
+    "SETUID",
+    "SYS_CHROOT",
+];
+const SAFE_SYSCTLS: [&str; 12] = [
+    "kernel.shm_rmid_forced",
+    "net.ipv4.ip_local_port_range",
+    "net.ipv4.ip_local_reserved_ports",
+    "net.ipv4.ip_unprivileged_port_start",
+    "net.ipv4.ping_group_range",
+    "net.ipv4.tcp_fin_timeout",
+    "net.ipv4.tcp_keepalive_intvl",
+    "net.ipv4.tcp_keepalive_probes",
+    "net.ipv4.tcp_keepalive_time",
+    "net.ipv4.tcp_rmem",
+    "net.ipv4.tcp_syncookies",
+    "net.ipv4.tcp_wmem",
+];
+const SELINUX_TYPES: [&str; 5] = ["", "container_t", "container_init_t", "container_kvm_t", "container_engine_t"];
+const RESTRICTED_VOLUMES: [&str; 9] = [
+    "configMap",
+    "csi",
+    "downwardAPI",
+    "emptyDir",
+    "ephemeral",
+    "image",
+    "persistentVolumeClaim",
+    "projected",
+    "secret",
+];
+const HANDLERS: [&str; 5] =
+    ["livenessProbe", "readinessProbe", "startupProbe", "lifecycle.postStart", "lifecycle.preStop"];
+
+impl Level {
+    pub(super) fn parse(name: &str) -> Option<Level> {
+        match name {
+            "privileged" => Some(Level::Privileged),
+            "baseline" => Some(Level::Baseline),
+            "restricted" => Some(Level::Restricted),
+            _ => None,
+        }
+    }
+}
+
+/// Collects the violations of one pod.
+struct Checks<'a> {
+    spec: &'a Value,
+    found: Vec<String>,
+}
+
+impl Checks<'_> {
+    fn pod(&mut self, is_violated: bool, control: &str, remedy: &str) {
+        self.found.extend(is_violated.then(|| format!("{control} (pod {remedy})")));
+    }
+
+    fn containers(&mut self, control: &str, remedy: &str, violates: impl Fn(&Value) -> bool) {
+        let all =
+            ["initContainers", "containers", "ephemeralContainers"].into_iter().flat_map(|list| self.spec.items(list));
+        let names: Vec<String> = all.filter(|one| violates(one)).map(|one| format!("{:?}", one.text("name"))).collect();
+        let noun = if names.len() == 1 { "container" } else { "containers" };
+        self.found.extend((!names.is_empty()).then(|| format!("{control} ({noun} {} {remedy})", names.join(", "))));
+    }
+
+    /// A control on the security context of the pod and of each container.
+    fn contexts(&mut self, control: &str, remedy: &str, violates: impl Fn(&Value) -> bool) {
+        self.pod(violates(self.spec.at("securityContext")), control, remedy);
+        self.containers(control, remedy, |one| violates(one.at("securityContext")));
+    }
+}
+
+fn adds_other_than(container: &Value, allowed: &[&str]) -> bool {
+    container.items("securityContext.capabilities.add").iter().any(|name| !allowed.iter().any(|one| name == one))
+}
+
+/// What a pod or a pod template violates, each with its remedy.
+pub(super) fn violations(pod: &Value, level: Level) -> Vec<String> {
+    let mut checks = Checks { spec: pod.at("spec"), found: Vec::new() };
+    if level >= Level::Baseline {
+        baseline(&mut checks, pod.at("metadata.annotations"));
+    }
+    if level >= Level::Restricted {
+        restricted(&mut checks);
+    }
+    checks.found
+}
+
+fn baseline(checks: &mut Checks, annotations: &Value) {
+    let spec = checks.spec;
+    for field in ["hostNetwork", "hostPID", "hostIPC"] {
+        checks.pod(spec.at(field) == true, "host namespaces", &format!("must not set {field}=true"));
+    }
+    let has_host_path = spec.items("volumes").iter().any(|volume| !volume.at("hostPath").is_null());
+    checks.pod(has_host_path, "hostPath volumes", "must not have them");
+    let is_unsafe = |sysctl: &Value| !SAFE_SYSCTLS.contains(&sysctl.text("name"));
+    checks.pod(
+        spec.items("securityContext.sysctls").iter().any(is_unsafe),
+        "forbidden sysctls",
+        "must set only safe ones",
+    );
+    let mut profiles = annotations.as_object().into_iter().flatten();
+    let is_unconfined = profiles.any(|(key, value)| {
+        key.starts_with("container.apparmor.security.beta.kubernetes.io/")
+            && value
+                .as_str()
+                .is_some_and(|name| !["", "runtime/default"].contains(&name) && !name.starts_with("localhost/"))
+    });
+    checks.pod(is_unconfined, "forbidden AppArmor profile", "must not set one in an annotation");
+    checks.containers("privileged", "must not set securityContext.privileged=true", |one| {
+        one.at("securityContext.privileged") == true
+    });
+    checks.containers("non-default capabilities", "must not add them", |one| {
+        adds_other_than(one, &BASELINE_CAPABILITIES)
+    });
+    checks.containers("hostPort", "must not use one", |one| {
+        one.items("ports").iter().any(|port| port.at("hostPort").as_i64().is_some_and(|number| number != 0))
+    });
+    checks.containers("probe or lifecycle host", "must not set host in a probe or hook", |one| {
+        HANDLERS
+            .iter()
+            .any(|name| ["httpGet.host", "tcpSocket.host"].iter().any(|host| !one.at(name).text(host).is_empty()))
+    });
+    checks.containers("procMount", "must not set securityContext.procMount", |one| {
+        !["", "Default"].contains(&one.text("securityContext.procMount"))
+    });
+    for (control, field) in
+        [("forbidden AppArmor profile", "appArmorProfile.type"), ("seccompProfile", "seccompProfile.type")]
+    {
+        let remedy = format!("must not set securityContext.{field} to \"Unconfined\"");
+        checks.contexts(control, &remedy, |context| context.text(field) == "Unconfined");
+    }
+    checks.contexts("hostProcess", "must not set it", |context| context.at("windowsOptions.hostProcess") == true);
+    checks.contexts("seLinuxOptions", "must not set a user, a role or a custom type", |context| {
+        let options = context.at("seLinuxOptions");
+        !SELINUX_TYPES.contains(&options.text("type"))
+            || !options.text("user").is_empty()
+            || !options.text("role").is_empty()
+    });
+}
+
+fn restricted(checks: &mut Checks) {
+    let (spec, shared) = (checks.spec, checks.spec.at("securityContext"));
+    let sources = spec.items("volumes").iter().filter_map(Value::as_object).flatten();
+    let mut types =
+        sources.filter(|(field, source)| *field != "name" && !source.is_null()).map(|(field, _)| field.as_str());
+    let remedy = format!("must use only {}", RESTRICTED_VOLUMES.join(", "));
+    checks.pod(types.any(|ty| !RESTRICTED_VOLUMES.contains(&ty)), "restricted volume types", &remedy);
+    checks.containers(
+        "allowPrivilegeEscalation != false",
+        "must set securityContext.allowPrivilegeEscalation=false",
+        |one| one.at("securityContext.allowPrivilegeEscalation") != false,
+    );
+    let remedy = "must set securityContext.capabilities.drop=[\"ALL\"] and add only NET_BIND_SERVICE";
+    checks.containers("unrestricted capabilities", remedy, |one| {
+        !one.items("securityContext.capabilities.drop").iter().any(|name| name == "ALL")
+            || adds_other_than(one, &["NET_BIND_SERVICE"])
+    });
+    let (control, remedy) = ("runAsNonRoot != true", "must set securityContext.runAsNonRoot=true");
+    checks.pod(shared.at("runAsNonRoot") == false, control, remedy);
+    checks.containers(control, remedy, |one| {
+        one.at("securityContext.runAsNonRoot").as_bool().or(shared.at("runAsNonRoot").as_bool()) != Some(true)
+    });
+    checks.contexts("runAsUser=0", "must not set runAsUser=0", |context| context.at("runAsUser") == 0);
+    let remedy = "must set securityContext.seccompProfile.type to \"RuntimeDefault\" or \"Localhost\"";
+    checks.containers("seccompProfile", remedy, |one| {
+        one.at("securityContext.seccompProfile").is_null() && shared.at("seccompProfile").is_null()
+    });
+}
