@@ -7,6 +7,7 @@ mod client;
 mod cluster;
 mod dev;
 mod failover;
+mod faults;
 mod group;
 mod grpc;
 mod house;

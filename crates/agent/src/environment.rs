@@ -54,6 +54,15 @@ pub(crate) fn expand_sub_paths(container: &mut Value, env: &[(String, String)]) 
     Ok(())
 }
 
+/// CRI carries the environment as text, so other bytes cannot reach a container unchanged.
+fn as_text(variable: &str, value: Vec<u8>) -> Result<String, Missing> {
+    String::from_utf8(value).ok().filter(|text| !text.contains('\0')).ok_or_else(|| {
+        format!(
+            "the value of the environment variable {variable} is not UTF-8 text; mount the Secret as a volume instead"
+        )
+    })
+}
+
 /// The environment of a container: `env`, followed by the container's own variables, which override it.
 pub(crate) fn variables_after(
     mut env: Vec<(String, String)>,
@@ -68,9 +77,13 @@ pub(crate) fn variables_after(
             }
             let name = reference.text("name");
             match sources.find(kind, name) {
-                Some(object) => env.extend(texts(object).into_iter().map(|(key, value)| {
-                    (format!("{}{key}", from.text("prefix")), String::from_utf8_lossy(&value).into_owned())
-                })),
+                Some(object) => {
+                    for (key, value) in texts(object) {
+                        let variable = format!("{}{key}", from.text("prefix"));
+                        let value = as_text(&variable, value)?;
+                        env.push((variable, value));
+                    }
+                }
                 None if reference.at("optional") == true => {}
                 None => return Err(format!("{} {name:?} not found", kind.to_lowercase())),
             }
@@ -84,7 +97,7 @@ pub(crate) fn variables_after(
             .find(|(field, _)| !from.at(field).is_null())
         {
             match sources.key(kind.1, from.at(kind.0))? {
-                Some(value) => String::from_utf8_lossy(&value).into_owned(),
+                Some(value) => as_text(&name, value)?,
                 None => continue,
             }
         } else if !from.at("fieldRef").is_null() {

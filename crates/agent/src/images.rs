@@ -32,9 +32,22 @@ impl Task<'_> {
     fn pull(&mut self, image: &str) {
         self.pulls.insert(image.into(), Pull { since: self.shared.now(), result: None });
         let (runtime, pulled) = (self.shared.options.runtime.clone(), self.pulled.clone());
+        let (logins, problems) = crate::logins::for_image(&self.assignment, image);
+        for problem in problems {
+            self.note("Warning", "FailedToRetrieveImagePullSecret", problem, "");
+        }
         let image = image.to_string();
         tokio::spawn(async move {
-            let result = match tokio::time::timeout(PULL_MAX, runtime.pull_image(&image)).await {
+            let attempts = async {
+                let mut result = runtime.pull_image(&image, logins.first()).await;
+                for login in logins.iter().skip(1) {
+                    if result.is_err() {
+                        result = runtime.pull_image(&image, Some(login)).await;
+                    }
+                }
+                result
+            };
+            let result = match tokio::time::timeout(PULL_MAX, attempts).await {
                 Ok(result) => result.map_err(|error| error.to_string()),
                 Err(_) => Err(format!("not pulled within {} s", PULL_MAX.as_secs())),
             };

@@ -16,6 +16,7 @@ mod http_get;
 mod images;
 mod kept;
 mod last_words;
+mod logins;
 mod logs;
 mod masters;
 mod names;

@@ -172,7 +172,9 @@ pub(crate) fn publish(dir: &Path, files: &[File], group: Option<u32>, now: Times
     };
     for entry in std::fs::read_dir(dir)? {
         let entry = entry?;
-        if !entry.file_name().to_str().is_some_and(keeps) {
+        // What is neither a link nor a generation is the mount point of another volume.
+        let is_ours = entry.file_type()?.is_symlink() || entry.file_name().to_string_lossy().starts_with("..");
+        if is_ours && !entry.file_name().to_str().is_some_and(keeps) {
             remove(&entry.path())?;
         }
     }

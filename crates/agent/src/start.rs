@@ -90,11 +90,19 @@ impl Task<'_> {
         environment::expand_sub_paths(&mut container, &env).map_err(config)?;
         let mounts = self.mounts(&sources, &container, attempt).map_err(config)?;
         let profiles = self.shared.options.dir.join("seccomp");
-        let security = environment::security(&self.assignment.pod, &container, &profiles).map_err(config)?;
+        let mut security = environment::security(&self.assignment.pod, &container, &profiles).map_err(config)?;
         self.image(name, &image, container.text("imagePullPolicy")).await?;
         if environment::must_not_be_root(&self.assignment.pod, &container) && security.run_as_user.is_none() {
             let user = self.inspect(&image).await?.unwrap_or_default().user;
             environment::check_not_root(&user).map_err(config)?;
+        }
+        // containerd rejects a group without a user.
+        if security.run_as_group.is_some() && security.run_as_user.is_none() {
+            let user = self.inspect(&image).await?.unwrap_or_default().user;
+            match user.parse() {
+                Ok(uid) => security.run_as_user = Some(uid),
+                Err(_) => security.run_as_username = user,
+            }
         }
         let words = |field: &str| -> Vec<String> {
             container.items(field).iter().map(|word| environment::expand(word.as_str().unwrap_or(""), &env)).collect()

@@ -280,7 +280,35 @@ pub(crate) fn mounts(sources: &Sources, container: &Value, place: &Place) -> Res
         };
         mounts.push(Mount { host, container: mount.text("mountPath").into(), read_only, propagation });
     }
+    make_mount_points(&mounts, place.dir)
+        .map_err(|error| format!("making the mount point of a nested volume failed: {error}"))?;
     Ok(mounts)
+}
+
+/// Makes the mount points inside the pod's own read-only volumes, where the runtime cannot make them.
+fn make_mount_points(mounts: &[Mount], own: &Path) -> io::Result<()> {
+    for inner in mounts {
+        let below =
+            |outer: &Mount| Some(Path::new(&inner.container).strip_prefix(&outer.container).ok()?.to_path_buf());
+        let outers = mounts.iter().filter_map(|outer| Some((outer, below(outer)?)));
+        let nearest =
+            outers.filter(|(_, path)| !path.as_os_str().is_empty()).min_by_key(|(_, path)| path.iter().count());
+        let Some((outer, path)) = nearest.filter(|(outer, _)| outer.read_only && outer.host.starts_with(own)) else {
+            continue;
+        };
+        let (mut point, mut parts) = (outer.host.clone(), path.components().peekable());
+        while let Some(std::path::Component::Normal(part)) = parts.next() {
+            point.push(part);
+            match point.symlink_metadata() {
+                // A link is never followed here; the runtime resolves it inside the container.
+                Ok(meta) if !meta.is_dir() => break,
+                Ok(_) => {}
+                Err(_) if parts.peek().is_none() && !inner.host.is_dir() => drop(std::fs::File::create_new(&point)?),
+                Err(_) => make_like(&outer.host, &point)?,
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Removes a pod's volumes and whatever is mounted in them.

@@ -17,6 +17,7 @@ mod load_balancer;
 mod namespace;
 mod node;
 mod pods;
+mod rejections;
 mod replicaset;
 mod rollout;
 mod slices;

@@ -69,6 +69,11 @@ fn scale(
     plan: &mut Plan,
 ) -> Option<String> {
     let missing = set.at("spec.replicas").as_i64().unwrap_or(1).max(0) - active.len() as i64;
+    let wait_ms = crate::rejections::back_off(pods_of(context.view, record), context.now, plan);
+    if missing > 0 && wait_ms > 0 {
+        plan.wake_after(wait_ms);
+        return None;
+    }
     if missing > 0 {
         // One pod is admitted on trial, so that a template that is refused costs one try, not hundreds.
         let trial = new_pod(record, set, context);

@@ -108,6 +108,9 @@ fn references(pod: &Value) -> BTreeSet<Key> {
             add(registry::SECRET, from.text("secretRef.name"));
         }
     }
+    for secret in spec.items("imagePullSecrets") {
+        add(registry::SECRET, secret.text("name"));
+    }
     for volume in spec.items("volumes") {
         for source in std::iter::once(volume).chain(volume.items("projected.sources")) {
             add(registry::CONFIG_MAP, source.text("configMap.name"));

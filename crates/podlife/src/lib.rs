@@ -196,6 +196,9 @@ fn containers(pod: &Value) -> impl Iterator<Item = (&Value, bool)> {
 /// Decides. `pod` is as assigned; `removed` when the cluster no longer knows it.
 pub fn step(pod: &Value, removed: bool, world: &World, memory: &mut Memory, now: Timestamp, host_ip: &str) -> Step {
     let mut step = Step::default();
+    if memory.started.is_none() {
+        probes::resume(pod, world, memory);
+    }
     memory.started.get_or_insert_with(|| Timestamp::parse(pod.text("status.startTime")).unwrap_or(now));
     // Of attempts that are gone nothing is remembered.
     let known = |id: &String| world.containers.iter().any(|container| container.id == *id);

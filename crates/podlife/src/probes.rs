@@ -2,7 +2,7 @@
 //!
 //! Rules: kubernetes.io/docs/concepts/configuration/liveness-readiness-startup-probes.
 
-use crate::{Action, Memory, Note, Observed, State, Step, hooks};
+use crate::{Action, Memory, Note, Observed, State, Step, World, hooks, status};
 use objects::{Timestamp, Value, ValueExt};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -75,6 +75,18 @@ pub fn answered(container: &Value, id: &str, kind: ProbeKind, answer: Answer, me
         Answer::Failed(why) => ("Unhealthy", format!("{} probe failed: {why}", kind.title())),
     };
     Some(Note { ty: "Warning", reason, message, container: container.text("name").into() })
+}
+
+/// Takes over the results that an earlier worker process reported for containers that are still running.
+pub(crate) fn resume(pod: &Value, world: &World, memory: &mut Memory) {
+    for observed in world.containers.iter().filter(|one| matches!(one.state, State::Running { .. })) {
+        let reported = status::old_status(pod, &observed.name).filter(|old| old.text("containerID") == observed.id);
+        for (field, kind) in [("started", ProbeKind::Startup), ("ready", ProbeKind::Readiness)] {
+            if reported.is_some_and(|old| old.at(field) == true) {
+                memory.probes.entry((observed.id.clone(), kind)).or_default().passed = Some(true);
+            }
+        }
+    }
 }
 
 /// Whether a probe lets the container count; `missing` when there is no such probe.

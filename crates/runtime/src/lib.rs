@@ -124,6 +124,8 @@ pub struct ContainerSpec {
     pub oom_score_adj: i64,
     pub privileged: bool,
     pub run_as_user: Option<i64>,
+    /// A user of the image, by name; used if `run_as_user` is not set.
+    pub run_as_username: String,
     pub run_as_group: Option<i64>,
     pub groups: Vec<i64>,
     pub add_capabilities: Vec<String>,
@@ -240,6 +242,14 @@ impl Terminal {
     }
 }
 
+/// Credentials for an image registry.
+#[derive(Clone, Default, PartialEq)]
+pub struct Login {
+    pub username: String,
+    pub password: String,
+    pub identity_token: String,
+}
+
 #[async_trait]
 pub trait Runtime: Send + Sync + 'static {
     /// For `nodeInfo.containerRuntimeVersion`.
@@ -255,7 +265,7 @@ pub trait Runtime: Send + Sync + 'static {
     async fn remove_sandbox(&self, id: &str) -> Result<(), Error>;
     /// What is known of an image that is here.
     async fn image(&self, image: &str) -> Result<Option<Image>, Error>;
-    async fn pull_image(&self, image: &str) -> Result<(), Error>;
+    async fn pull_image(&self, image: &str, login: Option<&Login>) -> Result<(), Error>;
     /// The images on the disk; `None` where there are none, or they are not this worker's alone.
     async fn stored_images(&self) -> Result<Option<ImageStore>, Error> {
         Ok(None)

@@ -224,7 +224,7 @@ impl Runtime for ProcessRuntime {
         Ok(Some(Image { user: nix::unistd::geteuid().to_string() }))
     }
 
-    async fn pull_image(&self, _: &str) -> Result<(), Error> {
+    async fn pull_image(&self, _: &str, _: Option<&crate::Login>) -> Result<(), Error> {
         Ok(())
     }
 

@@ -223,7 +223,7 @@ impl Runtime for Hollow {
         if self.is_over() { self.frozen().await } else { Ok(Some(Image::default())) }
     }
 
-    async fn pull_image(&self, _: &str) -> Result<(), Error> {
+    async fn pull_image(&self, _: &str, _: Option<&runtime::Login>) -> Result<(), Error> {
         self.call(Subject::Container).await.map(drop)
     }
 

@@ -265,3 +265,24 @@ fn a_set_that_is_being_deleted_neither_makes_nor_adopts() {
     cluster.settle();
     assert_eq!(cluster.n(registry::POD), 1);
 }
+
+#[test]
+fn pods_that_their_node_rejects_are_replaced_ever_more_slowly() {
+    let mut cluster = Cluster::new();
+    let template =
+        json!({"metadata": {"labels": {"app": "a"}}, "spec": {"containers": [{"name": "c", "image": "i:1"}]}});
+    let spec = json!({"replicas": 1, "selector": {"matchLabels": {"app": "a"}}, "template": template});
+    cluster.create(registry::REPLICA_SET, json!({"metadata": {"name": "r", "namespace": "default"}, "spec": spec}));
+    let mut attempts = Vec::new();
+    for second in 0..900 {
+        for key in cluster.settle().keys(registry::POD) {
+            if cluster.get(&key).is_some_and(|pod| pod.text("status.phase") == "Pending") {
+                attempts.push(second);
+                let status = json!({"phase": "Failed", "reason": "OutOfcpu", "message": "Pod was rejected: too large"});
+                cluster.change(&key, |pod| pod.set("status", status));
+            }
+        }
+        assert!(cluster.later(1_000).n(registry::POD) <= 10);
+    }
+    assert_eq!(attempts, [0, 1, 3, 7, 15, 31, 63, 127, 255, 511, 767]);
+}

@@ -220,3 +220,17 @@ fn a_probe_that_could_not_be_asked_says_nothing() {
         Running c:ready#0 wake=-
     "#]]);
 }
+
+#[test]
+fn probe_results_survive_a_restart_of_the_worker() {
+    let mut spec = probed("startupProbe", json!({}));
+    spec["containers"][0]["readinessProbe"] = json!({"tcpSocket": {"port": 1}});
+    let mut life = Life::new(spec);
+    life.settle().worker_restarts().settle();
+    assert!(life.trace.ends_with("probe c0 startupProbe\nRunning c:running#0 wake=-\n"), "{}", life.trace);
+    life.answer(ProbeKind::Startup, true).settle().answer(ProbeKind::Readiness, true).settle().trace.clear();
+    life.worker_restarts().settle().expect(expect![[r#"
+          probe c0 readinessProbe
+        Running c:ready#0 wake=-
+    "#]]);
+}

@@ -10,6 +10,8 @@ use super::cri::runtime_service_client::RuntimeServiceClient;
 use crate::image::{self, Recipe};
 use crate::process_id::ProcessId;
 use crate::{Error, cgroup};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -93,6 +95,9 @@ impl Daemon {
             std::fs::create_dir_all(dir).map_err(Error::io("creating", dir))?;
         }
         let daemon = Daemon { options };
+        if std::fs::read_to_string(daemon.config_file()).is_ok_and(|old| old != config(&daemon.options)) {
+            daemon.stop().await?;
+        }
         daemon.configure()?;
         if !daemon.is_alive() {
             daemon.spawn()?;
@@ -120,6 +125,27 @@ impl Daemon {
 
     fn config_file(&self) -> PathBuf {
         self.options.state.join("config.toml")
+    }
+
+    /// Stops containerd, which reads its configuration only when it starts. Containers keep running.
+    async fn stop(&self) -> Result<(), Error> {
+        let Some(id) = ProcessId::read(&self.pid_file()).filter(ProcessId::is_alive) else { return Ok(()) };
+        tracing::info!("restarting containerd, because its configuration has changed");
+        let began = tokio::time::Instant::now();
+        for (signal, until) in [(Signal::SIGTERM, START_MAX / 3), (Signal::SIGKILL, START_MAX)] {
+            if id.is_alive() && kill(Pid::from_raw(id.pid), signal).is_ok() {
+                while id.is_alive() && began.elapsed() < until {
+                    tokio::time::sleep(POLL).await;
+                }
+            }
+        }
+        match id.is_alive() {
+            true => Err(Error::Failed(format!(
+                "containerd (process {}) does not stop; end it and start the worker again",
+                id.pid
+            ))),
+            false => Ok(()),
+        }
     }
 
     fn configure(&self) -> Result<(), Error> {
@@ -312,6 +338,15 @@ pub async fn import(socket: &Path, tar: &Path) -> Result<(), Error> {
     ctr(socket, &["images", "import", &tar.display().to_string()]).await.map(drop)
 }
 
+/// Lowering an OOM score needs CAP_SYS_RESOURCE in the initial user namespace.
+fn may_lower_oom_scores() -> bool {
+    const CAP_SYS_RESOURCE: u64 = 1 << 24;
+    let read = |name: &str| std::fs::read_to_string(format!("/proc/self/{name}")).unwrap_or_default();
+    let effective = |line: &str| u64::from_str_radix(line.strip_prefix("CapEff:")?.trim(), 16).ok();
+    read("status").lines().find_map(effective).is_some_and(|set| set & CAP_SYS_RESOURCE != 0)
+        && read("uid_map").split_whitespace().eq(["0", "0", "4294967295"])
+}
+
 fn config(options: &DaemonOptions) -> String {
     let quoted = |path: &Path| serde_json::Value::from(path.display().to_string()).to_string();
     let state = &options.state;
@@ -334,7 +369,7 @@ disabled_plugins = ["io.containerd.internal.v1.opt", "io.containerd.snapshotter.
   address = {socket}
 
 [plugins."io.containerd.grpc.v1.cri"]
-  restrict_oom_score_adj = true
+  restrict_oom_score_adj = {restrict}
   sandbox_image = "{PAUSE_IMAGE}"
   netns_mounts_under_state_dir = true
   stream_server_address = "{stream}"
@@ -350,6 +385,7 @@ disabled_plugins = ["io.containerd.internal.v1.opt", "io.containerd.snapshotter.
         Root = {runc}
         SystemdCgroup = false
 "#,
+        restrict = !may_lower_oom_scores(),
         root = quoted(&options.root.join("data")),
         own_state = quoted(&state.join("containerd")),
         socket = quoted(&Daemon::socket(state)),

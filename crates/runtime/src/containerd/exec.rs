@@ -6,8 +6,9 @@
 use super::failed;
 use crate::{Error, ExecStream, Terminal};
 use bytes::Bytes;
+use nix::sys::signal::{Signal, killpg};
 use nix::sys::stat::Mode;
-use nix::unistd::mkfifo;
+use nix::unistd::{Pid, mkfifo};
 use serde_json::{Value, json};
 use std::fs::{File, OpenOptions};
 use std::os::unix::fs::OpenOptionsExt;
@@ -16,7 +17,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::unix::pipe;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 use tonic::Request;
 use tonic::transport::Channel;
 
@@ -36,9 +37,11 @@ const NAMESPACE: &str = "k8s.io";
 const PROCESS_TYPE: &str = "types.containerd.io/opencontainers/runtime-spec/1/Process";
 /// Frames waiting in each direction.
 const FRAMES_MAX: usize = 16;
-/// What is written before the end of a command arrives within this after it; a process it left behind
-/// may hold the pipe for ever.
+/// After a command has exited, its output is copied until the pipe is closed. A process that it left behind may keep the
+/// pipe open, so copying also ends after waiting this long for the pipe. Waiting for the client does not count.
 const DRAIN_MAX: Duration = Duration::from_secs(2);
+/// Or after this many bytes, which is more than the pipes between the command and the worker can hold.
+const DRAIN_BYTES_MAX: usize = 4 << 20;
 
 const STDIN: u32 = 0;
 const STDOUT: u32 = 1;
@@ -117,6 +120,14 @@ async fn process(channel: Channel, id: &str, command: &[String], terminal: Optio
     Ok(process.to_string().into_bytes())
 }
 
+/// What is killed when nobody waits for a command any more.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Abandon {
+    Command,
+    /// Also its children. runc makes the command the leader of a process group.
+    ProcessGroup,
+}
+
 pub(super) async fn start(
     channel: Channel,
     pipes_dir: &Path,
@@ -124,6 +135,7 @@ pub(super) async fn start(
     command: &[String],
     terminal: Option<Terminal>,
     stdin: bool,
+    abandon: Abandon,
 ) -> Result<ExecStream, Error> {
     let tty = terminal.is_some();
     static NEXT: AtomicU64 = AtomicU64::new(0);
@@ -153,16 +165,19 @@ pub(super) async fn start(
         exec_id: exec_id.clone(),
     };
     client.exec(scoped(call)).await.map_err(failed)?;
-    let mut command = Command { client, container: id.into(), exec: exec_id, pipes };
+    let mut command = Command { client, container: id.into(), exec: exec_id, pipes, group: None };
     let mut waiting = command.client.clone();
     let call = scoped(tasks::WaitRequest { container_id: id.into(), exec_id: command.exec.clone() });
     let end = tokio::spawn(async move { waiting.wait(call).await });
     let call = scoped(tasks::StartRequest { container_id: id.into(), exec_id: command.exec.clone() });
-    if let Err(status) = command.client.start(call).await {
-        command.pipes.release();
-        command.forget().await;
-        end.abort();
-        return Err(failed(status));
+    match command.client.start(call).await {
+        Ok(started) => command.group = (abandon == Abandon::ProcessGroup).then(|| started.into_inner().pid),
+        Err(status) => {
+            command.pipes.release();
+            command.forget().await;
+            end.abort();
+            return Err(failed(status));
+        }
     }
     let out = opened(open_out).await?;
     let err = match open_err {
@@ -186,6 +201,8 @@ struct Command {
     container: String,
     exec: String,
     pipes: Pipes,
+    /// The process group to kill with the command.
+    group: Option<u32>,
 }
 
 type End = tokio::task::JoinHandle<Result<tonic::Response<tasks::WaitResponse>, tonic::Status>>;
@@ -199,8 +216,9 @@ impl Command {
         let feeder =
             tokio::spawn(feed(self.client.clone(), self.container.clone(), self.exec.clone(), input_end, from_client));
         tokio::spawn(async move {
-            let mut pumps = vec![tokio::spawn(pump(out, STDOUT, to_client.clone()))];
-            pumps.extend(err.map(|err| tokio::spawn(pump(err, STDERR, to_client.clone()))));
+            let (exited, has_exited) = watch::channel(false);
+            let mut pumps = vec![tokio::spawn(pump(out, STDOUT, to_client.clone(), has_exited.clone()))];
+            pumps.extend(err.map(|err| tokio::spawn(pump(err, STDERR, to_client.clone(), has_exited))));
             let ended = tokio::select! {
                 ended = end => ended,
                 // Nobody listens any more: the command is ended, not left to fill its pipe.
@@ -213,8 +231,8 @@ impl Command {
                 }
             };
             drop(to_client);
-            drop(tokio::time::timeout(DRAIN_MAX, futures::future::join_all(pumps.iter_mut())).await);
-            pumps.iter().for_each(tokio::task::JoinHandle::abort);
+            exited.send_replace(true);
+            futures::future::join_all(pumps).await;
             let code = match ended {
                 Ok(Ok(response)) => Ok(i32::try_from(response.into_inner().exit_status).unwrap_or(255)),
                 Ok(Err(status)) => Err(failed(status)),
@@ -228,6 +246,15 @@ impl Command {
     }
 
     async fn kill(&mut self) {
+        // The control group shows that the number still means the command, and in this worker's PID namespace.
+        let is_ours = |pid: &u32| {
+            std::fs::read_to_string(format!("/proc/{pid}/cgroup")).is_ok_and(|groups| groups.contains(&self.container))
+        };
+        if let Some(pid) = self.group.filter(is_ours)
+            && let Err(error) = killpg(Pid::from_raw(pid as i32), Signal::SIGKILL)
+        {
+            tracing::debug!(%error, "the process group of an abandoned command was not killed");
+        }
         let call = tasks::KillRequest {
             container_id: self.container.clone(),
             exec_id: self.exec.clone(),
@@ -250,10 +277,22 @@ impl Command {
     }
 }
 
-async fn pump(file: File, channel: u32, to_client: mpsc::Sender<(u32, Bytes)>) {
+async fn pump(file: File, channel: u32, to_client: mpsc::Sender<(u32, Bytes)>, mut has_exited: watch::Receiver<bool>) {
     let Ok(mut pipe) = pipe::Receiver::from_file(file) else { return };
     let mut buffer = vec![0; 16 * 1024];
-    while let Ok(n) = pipe.read(&mut buffer).await {
+    let (mut time_left, mut bytes_left) = (DRAIN_MAX, DRAIN_BYTES_MAX);
+    while bytes_left > 0 {
+        let is_draining = *has_exited.borrow_and_update();
+        let began = tokio::time::Instant::now();
+        let n = tokio::select! {
+            biased;
+            Ok(()) = has_exited.changed(), if !is_draining => continue,
+            read = pipe.read(&mut buffer) => read.unwrap_or(0),
+            () = tokio::time::sleep(time_left), if is_draining => 0,
+        };
+        if is_draining {
+            (time_left, bytes_left) = (time_left.saturating_sub(began.elapsed()), bytes_left.saturating_sub(n));
+        }
         if n == 0 || to_client.send((channel, Bytes::copy_from_slice(&buffer[..n]))).await.is_err() {
             return;
         }

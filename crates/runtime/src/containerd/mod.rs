@@ -10,8 +10,8 @@ mod spec;
 pub use daemon::{Daemon, DaemonOptions, clean_up, image_names, import, missing_programs, mount_points, unmount_below};
 
 use crate::{
-    ContainerInfo, ContainerSpec, ContainerState, Disk, Error, ExecOutput, ExecStream, Image, ImageStore, Runtime,
-    SandboxInfo, SandboxSpec, StoredImage, Terminal, cgroup,
+    ContainerInfo, ContainerSpec, ContainerState, Disk, Error, ExecOutput, ExecStream, Image, ImageStore, Login,
+    Runtime, SandboxInfo, SandboxSpec, StoredImage, Terminal, cgroup,
 };
 use async_trait::async_trait;
 use cri::image_service_client::ImageServiceClient;
@@ -43,6 +43,9 @@ const IMAGE: &str = "balsa.dev/image";
 const QUICK: Duration = Duration::from_secs(5);
 /// Answers after work: network set-up, mounts, starting a process. A cold disk takes seconds.
 const SLOW: Duration = Duration::from_secs(60);
+/// Bytes that `exec_sync` keeps of each output stream.
+const EXEC_OUTPUT_MAX: usize = 1 << 20;
+
 pub struct ContainerdOptions {
     pub socket: PathBuf,
     /// The worker's name: labels what is ours.
@@ -121,6 +124,15 @@ fn gone_is_fine(result: Result<(), Status>) -> Result<(), Error> {
     match result {
         Err(status) if status.code() != Code::NotFound => Err(failed(status)),
         _ => Ok(()),
+    }
+}
+
+/// Other conditions, such as containerd's deprecation notices, say nothing about whether pods can run.
+fn readiness(conditions: &[cri::RuntimeCondition]) -> Result<(), Error> {
+    let mut required = conditions.iter().filter(|one| ["RuntimeReady", "NetworkReady"].contains(&one.r#type.as_str()));
+    match required.find(|condition| !condition.status) {
+        None => Ok(()),
+        Some(bad) => Err(Error::Failed(format!("{}: {} {}", bad.r#type, bad.reason, bad.message))),
     }
 }
 
@@ -250,10 +262,7 @@ impl Runtime for ContainerdRuntime {
         *self.version.lock() = format!("{}://{}", version.runtime_name, version.runtime_version);
         let call = request(cri::StatusRequest {}, QUICK);
         let status = within(QUICK, self.client().status(call)).await.map_err(failed)?.status.unwrap_or_default();
-        match status.conditions.iter().find(|condition| !condition.status) {
-            None => Ok(()),
-            Some(bad) => Err(Error::Failed(format!("{}: {} {}", bad.r#type, bad.reason, bad.message))),
-        }
+        readiness(&status.conditions)
     }
 
     async fn list(&self) -> Result<Vec<SandboxInfo>, Error> {
@@ -340,8 +349,13 @@ impl Runtime for ContainerdRuntime {
         }))
     }
 
-    async fn pull_image(&self, image: &str) -> Result<(), Error> {
-        let call = cri::PullImageRequest { image: Some(cri::ImageSpec { image: image.into() }) };
+    async fn pull_image(&self, image: &str, login: Option<&Login>) -> Result<(), Error> {
+        let auth = login.map(|login| cri::AuthConfig {
+            username: login.username.clone(),
+            password: login.password.clone(),
+            identity_token: login.identity_token.clone(),
+        });
+        let call = cri::PullImageRequest { image: Some(cri::ImageSpec { image: image.into() }), auth };
         // The caller says how long a pull may take.
         match self.images().pull_image(Request::new(call)).await {
             Ok(_) => Ok(()),
@@ -423,21 +437,26 @@ impl Runtime for ContainerdRuntime {
     }
 
     async fn exec_sync(&self, id: &str, command: &[String], timeout: Duration) -> Result<ExecOutput, Error> {
-        let seconds = i64::try_from(timeout.as_secs().max(1)).unwrap_or(i64::MAX);
-        let call = cri::ExecSyncRequest { container_id: bare(id).into(), cmd: command.to_vec(), timeout: seconds };
-        // The runtime's own clock first; ours is for a runtime that does not answer at all.
-        let deadline = timeout + Duration::from_secs(2);
-        match within(deadline, self.client().exec_sync(request(call, deadline))).await {
-            Ok(response) => {
-                let mut output = response.stdout;
-                output.extend_from_slice(&response.stderr);
-                Ok(ExecOutput { code: response.exit_code, output })
+        // CRI's ExecSync kills only the command when it times out, and leaves its children running.
+        let (channel, pipes, id, words) =
+            (self.channel.clone(), self.options.pipes.clone(), bare(id).to_string(), command.to_vec());
+        // In a task of its own: a command that starts after the timeout is then killed, and not left behind.
+        let starting = tokio::spawn(async move {
+            exec::start(channel, &pipes, &id, &words, None, false, exec::Abandon::ProcessGroup).await
+        });
+        let timed_out = |_| Error::Failed(format!("command timed out after {} s", timeout.as_secs()));
+        let started = tokio::time::timeout(timeout + Duration::from_secs(2), starting).await.map_err(timed_out)?;
+        let mut stream = started.map_err(|error| Error::Failed(error.to_string()))??;
+        let mut outputs = [Vec::new(), Vec::new()];
+        let collect = async {
+            while let Some((channel, data)) = stream.output.recv().await {
+                let output = &mut outputs[usize::from(channel != 1)];
+                output.extend_from_slice(&data[..data.len().min(EXEC_OUTPUT_MAX - output.len())]);
             }
-            Err(status) if status.code() == Code::DeadlineExceeded => {
-                Err(Error::Failed(format!("command timed out after {} s", timeout.as_secs())))
-            }
-            Err(status) => Err(failed(status)),
-        }
+            (&mut stream.exit).await.map_err(|error| Error::Failed(error.to_string()))?
+        };
+        let code = tokio::time::timeout(timeout, collect).await.map_err(timed_out)??;
+        Ok(ExecOutput { code, output: outputs.concat() })
     }
 
     async fn exec(
@@ -447,7 +466,16 @@ impl Runtime for ContainerdRuntime {
         terminal: Option<Terminal>,
         stdin: bool,
     ) -> Result<ExecStream, Error> {
-        exec::start(self.channel.clone(), &self.options.pipes, bare(id), command, terminal, stdin).await
+        exec::start(
+            self.channel.clone(),
+            &self.options.pipes,
+            bare(id),
+            command,
+            terminal,
+            stdin,
+            exec::Abandon::Command,
+        )
+        .await
     }
 
     async fn network_namespace(&self, sandbox: &str) -> Result<Option<PathBuf>, Error> {
@@ -468,4 +496,17 @@ impl Runtime for ContainerdRuntime {
 /// The runtime's own id of `containerd://ID`, the form in which statuses name containers.
 fn bare(id: &str) -> &str {
     id.rsplit_once("://").map_or(id, |(_, id)| id)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_two_conditions_make_the_runtime_unready() {
+        let is_ready =
+            |ty: &str| readiness(&[cri::RuntimeCondition { r#type: ty.into(), ..Default::default() }]).is_ok();
+        assert!(is_ready("ContainerdHasNoDeprecationWarnings"));
+        assert!(!is_ready("RuntimeReady") && !is_ready("NetworkReady"));
+    }
 }

@@ -9,8 +9,10 @@ use std::collections::HashMap;
 const CPU_PERIOD_US: i64 = 100_000;
 
 /// What an unprivileged container must not see of /proc and /sys, as container runtimes agree.
-const MASKED: [&str; 9] = [
+const MASKED: [&str; 12] = [
+    "/proc/asound",
     "/proc/acpi",
+    "/proc/interrupts",
     "/proc/kcore",
     "/proc/keys",
     "/proc/latency_stats",
@@ -19,8 +21,9 @@ const MASKED: [&str; 9] = [
     "/proc/sched_debug",
     "/proc/scsi",
     "/sys/firmware",
+    "/sys/devices/virtual/powercap",
 ];
-const READ_ONLY: [&str; 5] = ["/proc/asound", "/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys"];
+const READ_ONLY: [&str; 5] = ["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"];
 
 impl ContainerdRuntime {
     pub(super) fn pod_cgroup(&self, uid: &str) -> String {
@@ -145,6 +148,7 @@ impl ContainerdRuntime {
                     privileged: spec.privileged,
                     namespace_options: Some(Self::namespaces(pod)),
                     run_as_user: spec.run_as_user.map(|value| cri::Int64Value { value }),
+                    run_as_username: spec.run_as_username.clone(),
                     run_as_group: spec.run_as_group.map(|value| cri::Int64Value { value }),
                     readonly_rootfs: spec.read_only_root,
                     supplemental_groups: spec.groups.clone(),
