@@ -85,11 +85,11 @@ pub(crate) enum Verb {
     Apply {
         #[command(flatten)]
         scope: Scope,
-        /// A YAML or JSON file; - reads standard input. May be repeated.
+        /// A YAML or JSON file, or a directory of them; - reads standard input. May be repeated.
         #[arg(short, required = true)]
         file: Vec<PathBuf>,
     },
-    /// Shows objects: TYPE, TYPE NAME or TYPE/NAME.
+    /// Shows objects: TYPE, TYPE NAME, TYPE/NAME or `all`.
     Get {
         #[command(flatten)]
         scope: Scope,
@@ -120,7 +120,7 @@ pub(crate) enum Verb {
         scope: Scope,
         /// A type and names, or TYPE/NAME each.
         what: Vec<String>,
-        /// A YAML or JSON file of what is to go; - reads standard input. May be repeated.
+        /// A YAML or JSON file that lists the objects, or a directory of such files; - reads standard input. May be repeated.
         #[arg(short)]
         file: Vec<PathBuf>,
         /// Seconds that pods have to end; by default the object's own.

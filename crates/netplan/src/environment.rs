@@ -1,4 +1,4 @@
-//! The environment variables that tell a container of the Services that exist when it starts.
+//! The environment variables that describe the Services that exist when a container starts.
 //!
 //! Rules: kubernetes.io/docs/concepts/services-networking/service#environment-variables.
 

@@ -19,7 +19,7 @@ pub(crate) enum Purpose {
 }
 
 pub(crate) struct Setup {
-    /// The folder that holds `librocksdb.a`; `None` if the environment sets `ROCKSDB_LIB_DIR`.
+    /// The directory that contains `librocksdb.a`; `None` if the environment sets `ROCKSDB_LIB_DIR`.
     pub(crate) rocksdb: Option<PathBuf>,
 }
 

@@ -58,8 +58,8 @@ fn complete(response: &mut Message, resolved: Resolved) {
     response.additionals = resolved.additionals;
 }
 
-/// Encodes a response. One that is too long loses its additional records, and then answers; the client is told to
-/// use TCP.
+/// Encodes a response. If it is too long, its additional section is dropped. If it is still too long, it is truncated and
+/// the TC bit is set, so that the client retries over TCP.
 fn encode(mut response: Message, bytes_max: usize) -> Vec<u8> {
     loop {
         match response.to_vec() {

@@ -120,7 +120,7 @@ async fn process(channel: Channel, id: &str, command: &[String], terminal: Optio
     Ok(process.to_string().into_bytes())
 }
 
-/// What is killed when nobody waits for a command any more.
+/// The processes to kill when the client disconnects or times out.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Abandon {
     Command,
