@@ -22,7 +22,7 @@ fn members_that_are_paused_or_down_are_told_and_brought_back() {
     let cluster = Cluster::up();
     cluster.dev(&["pause", "worker-1"]);
     assert_eq!(cluster.dev(&["start", "worker-1"]), "worker-1 was paused: resumed\n");
-    assert_eq!(cluster.dev(&["start", "worker-1"]), "worker-1 runs already\n");
+    assert_eq!(cluster.dev(&["start", "worker-1"]), "worker-1 is already running\n");
     cluster.dev(&["pause", "worker-2"]);
     let started = Instant::now();
     cluster.dev(&["kill", "worker-2", "--signal", "15"]);
@@ -43,19 +43,19 @@ fn members_that_are_paused_or_down_are_told_and_brought_back() {
     }
     if cluster.mode() == "namespaces" {
         cluster.dev(&["cut", "worker-1"]);
-        fails(&cluster, &["dev", "up"], "worker-1 is not ready: it is cut off; `balsa dev heal` ends that");
+        fails(&cluster, &["dev", "up"], "worker-1 is not ready: it is partitioned; run `balsa dev heal`");
         cluster.dev(&["heal"]);
         cluster.dev(&["up"]);
     }
     let folder = std::fs::File::open(&cluster.dir).unwrap();
     folder.lock().unwrap();
-    fails(&cluster, &["dev", "up"], "another `balsa dev` is at work on the cluster in");
-    fails(&cluster, &["dev", "down"], "another `balsa dev` is at work on the cluster in");
+    fails(&cluster, &["dev", "up"], "another `balsa dev` command is running on the cluster in");
+    fails(&cluster, &["dev", "down"], "another `balsa dev` command is running on the cluster in");
     drop(folder);
     fails(&cluster, &["apply", "-f", "/dev/null"], "no objects passed to apply");
     if cluster.runtime() == "containerd" {
         let made = cluster.dev(&["image", "busybox", "/bin/busybox"]);
-        assert!(made.contains("docker.io/library/busybox:latest is on worker-1"), "{made}");
+        assert!(made.contains("loaded docker.io/library/busybox:latest on worker-1"), "{made}");
         fails(&cluster, &["dev", "image", "Busybox", "/bin/busybox"], "lower-case");
     }
 }
@@ -76,7 +76,7 @@ fn what_a_removed_folder_leaves_is_found_by_its_name() {
     std::fs::remove_dir_all(&cluster.dir).unwrap();
     assert!(!cluster.processes().is_empty(), "members outlive their folder");
     let down = cluster.dev(&["down"]);
-    assert!(down.contains("removed what ran of it"), "{down}");
+    assert!(down.contains("removed its leftovers"), "{down}");
     assert_eq!(cluster.processes(), Vec::<String>::new());
     cluster.left_nothing();
     let again = cluster.dev(&["down"]);

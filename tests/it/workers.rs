@@ -93,7 +93,7 @@ fn a_worker_that_is_cut_off_is_replaced_and_stops_what_moved_before_it_reports(c
     let cut = cluster.run(&["dev", "cut", "worker-2"]);
     if cluster.mode() == "loopback" {
         let told = String::from_utf8_lossy(&cut.stderr).into_owned();
-        assert!(!cut.status.success() && told.contains("cannot be cut"), "{told}");
+        assert!(!cut.status.success() && told.contains("cannot partition this cluster"), "{told}");
         return;
     }
     let started = Instant::now();

@@ -36,14 +36,15 @@ fn choose(runtime: &str) -> Result<(Mode, String)> {
     let runtime = match runtime {
         "auto" if mode == Mode::Loopback => {
             eprintln!(
-                "runtime: process (containers are plain processes of this machine), as members are none of their own"
+                "runtime: process (containers run as ordinary host processes), because members have no network \
+                 namespaces"
             );
             "process"
         }
         "auto" => {
             let (runtime, why) = worker::auto_runtime();
             if !why.is_empty() {
-                eprintln!("runtime: process (containers are plain processes of this machine): {why}");
+                eprintln!("runtime: process (containers run as ordinary host processes): {why}");
             }
             runtime
         }
@@ -55,7 +56,7 @@ fn choose(runtime: &str) -> Result<(Mode, String)> {
         other => bail!("--runtime {other}: use auto, containerd or process"),
     };
     if runtime == "containerd" && mode == Mode::Loopback {
-        bail!("--runtime containerd: several workers on one machine need network namespaces; use --runtime process");
+        bail!("--runtime containerd: multiple workers on one host require network namespaces; use --runtime process");
     }
     Ok((mode, runtime.into()))
 }
@@ -87,42 +88,53 @@ impl Cluster {
         if let Some(cluster) = Cluster::known(&dir)? {
             if runtime != "auto" && runtime != cluster.topology.runtime {
                 bail!(
-                    "the cluster in {} was made with --runtime {}; `balsa dev down` it first",
+                    "the cluster in {} was created with --runtime {}; run `balsa dev down` first",
                     dir.display(),
                     cluster.topology.runtime
                 );
             }
             if family.is_some_and(|family| family != cluster.topology.ip_family) {
-                bail!("the cluster in {} was made with another --ip-family; run `balsa dev down` first", dir.display());
+                bail!(
+                    "the cluster in {} was created with a different --ip-family; run `balsa dev down` first",
+                    dir.display()
+                );
             }
             match profile {
                 Some(profile) if profile != cluster.topology.profile => {
-                    bail!("the cluster in {} was made with another --profile; `balsa dev down` it first", dir.display())
+                    bail!(
+                        "the cluster in {} was created with a different --profile; run `balsa dev down` first",
+                        dir.display()
+                    )
                 }
                 Some(_) | None => return Ok(cluster),
             }
         }
         if dir.join("nodes").exists() {
             bail!(
-                "{} holds members of a cluster whose plan (topology.json) is gone; end it with `balsa dev down --dir {0}`, then remove the folder",
+                "{} contains cluster members but no topology.json; run `balsa dev down --dir {0}`, then delete the \
+                 directory",
                 dir.display()
             );
         }
         // `dev down` removes the folder with all in it.
         if std::fs::read_dir(&dir)?.next().is_some() {
             bail!(
-                "{} is not empty: a cluster has a folder of its own, which goes with it; name another with --dir",
+                "{} is not empty; a cluster requires its own directory, which `balsa dev down` deletes. Specify \
+                 another with --dir",
                 dir.display()
             );
         }
         let (mode, runtime) = choose(runtime)?;
         if runtime == "containerd" && dir.to_string_lossy().contains([':', ',']) {
-            bail!("--dir {}: overlay mounts take no path with ':' or ','; choose another folder", dir.display());
+            bail!(
+                "--dir {}: overlay mounts do not support paths that contain ':' or ','; specify another directory",
+                dir.display()
+            );
         }
         // Leftovers of a cluster whose folder was removed by hand are in the way, and of no use.
         let left = leftovers::remove(&dir)?;
         if !left.is_empty() {
-            eprintln!("removed what an earlier cluster in {} had left: {}", dir.display(), left.join(", "));
+            eprintln!("removed the leftovers of an earlier cluster in {}: {}", dir.display(), left.join(", "));
         }
         let profile = profile.unwrap_or_default().to_string();
         let topology =
@@ -131,7 +143,9 @@ impl Cluster {
                     Mode::Namespaces => network::is_taken(topology),
                     Mode::Loopback => Ok(any_port_taken(topology.all_ports())),
                 })?;
-        let topology = topology.context("every slot for a cluster on this machine is taken; end another cluster")?;
+        let topology = topology.context(
+            "no free subnet or port range for another cluster on this host; remove a cluster with `balsa dev down`",
+        )?;
         std::fs::write(dir.join("topology.json"), serde_json::to_string_pretty(&topology)?)?;
         Ok(Cluster { dir, topology })
     }
@@ -145,7 +159,9 @@ impl Cluster {
 
     pub(crate) fn open(dir: &Path) -> Result<Cluster> {
         let known = dir.canonicalize().ok().map(|dir| Cluster::known(&dir)).transpose()?.flatten();
-        known.with_context(|| format!("there is no cluster in {}; `balsa dev up --dir {0}` makes one", dir.display()))
+        known.with_context(|| {
+            format!("there is no cluster in {}; run `balsa dev up --dir {0}` to create one", dir.display())
+        })
     }
 
     pub(super) fn workers(&self) -> Vec<String> {
@@ -167,7 +183,8 @@ impl Cluster {
     fn change_cuts(&self, change: impl FnOnce(&mut Vec<Vec<String>>)) -> Result<Vec<Vec<String>>> {
         if self.topology.mode == Mode::Loopback {
             bail!(
-                "members of this cluster share the loopback interface, which cannot be cut; as root, `dev up` makes them hosts of their own"
+                "cannot partition this cluster: its members share the loopback interface. Create the cluster as root, \
+                 so that `balsa dev up` gives each member a network namespace"
             );
         }
         let mut groups = self.cuts()?;
@@ -243,7 +260,7 @@ impl Cluster {
 
     fn send(&self, name: &str, signal: Signal) -> Result<(ProcessId, Option<Signal>)> {
         self.check_name(name)?;
-        let process = self.process(name).with_context(|| format!("{name} does not run"))?;
+        let process = self.process(name).with_context(|| format!("{name} is not running"))?;
         let pid = Pid::from_raw(process.pid);
         let wake = wake_after(signal, Activity::of(Some(&process)));
         kill(pid, signal)?;
@@ -262,7 +279,7 @@ impl Cluster {
         for name in self.names() {
             let Some(process) = ProcessId::read(&self.node_dir(&name).join("pid")) else { continue };
             if let Err(error) = waitpid(Pid::from_raw(process.pid), Some(WaitPidFlag::WNOHANG)) {
-                tracing::trace!(%error, name, "is not a child of this process");
+                tracing::trace!(%error, name, "member is not a child of this process");
             }
         }
     }
@@ -354,7 +371,7 @@ fn wait_for_end(name: &str, process: &ProcessId, signal: Signal) -> Result<()> {
     if ![Signal::SIGKILL, Signal::SIGTERM].contains(&signal) {
         return Ok(());
     }
-    wait_for(&format!("{name} to end"), Duration::from_secs(15), || Ok(!process.is_alive()))
+    wait_for(&format!("{name} to exit"), Duration::from_secs(15), || Ok(!process.is_alive()))
 }
 
 /// The last five lines behind the first `start` bytes.
@@ -368,7 +385,7 @@ pub(super) fn wait_for(what: &str, patience: Duration, done: impl Fn() -> Result
     let started = Instant::now();
     while !done()? {
         if started.elapsed() > patience {
-            bail!("waited {} s in vain for {what}", patience.as_secs());
+            bail!("timed out after {} s waiting for {what}", patience.as_secs());
         }
         std::thread::sleep(Duration::from_millis(30));
     }

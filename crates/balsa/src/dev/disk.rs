@@ -45,7 +45,7 @@ pub(super) fn make(cluster: &Cluster, name: &str, mib: u64) -> Result<()> {
     let (image, data) = (cluster.node_dir(name).join(IMAGE), cluster.data(name).0);
     if !image.exists() {
         if !nix::unistd::geteuid().is_root() {
-            bail!("--master-disk: file systems are mounted by root only");
+            bail!("--master-disk: mounting a file system requires root");
         }
         std::fs::create_dir_all(cluster.node_dir(name))?;
         let unfinished = cluster.node_dir(name).join("disk.new");
@@ -76,7 +76,7 @@ pub(super) fn mount(cluster: &Cluster, name: &str) -> Result<()> {
 pub(super) fn release(cluster: &Cluster) {
     for name in cluster.names().iter().filter(|name| has(cluster, name)) {
         if let Err(error) = Disk::of(cluster, name).and_then(|disk| disk.thaw()) {
-            tracing::debug!(name, "was not frozen: {error:#}");
+            tracing::debug!(name, "disk was not frozen: {error:#}");
         }
     }
 }
@@ -91,7 +91,7 @@ pub(crate) struct Disk {
 impl Disk {
     pub(crate) fn of(cluster: &Cluster, name: &str) -> Result<Disk> {
         if !has(cluster, name) {
-            bail!("{name} has no disk of its own; make the cluster with `balsa dev up --master-disk 512`");
+            bail!("{name} has no dedicated disk; create the cluster with `balsa dev up --master-disk 512`");
         }
         let mount = cluster.data(name).0;
         let root = File::open(&mount).with_context(|| format!("opening {}", mount.display()))?;
@@ -117,7 +117,7 @@ impl Disk {
 
     /// Takes every byte that is left.
     pub(crate) fn fill(&self) -> Result<()> {
-        let filler = File::create(self.mount.join(FILLER)).context("creating what fills the disk")?;
+        let filler = File::create(self.mount.join(FILLER)).context("creating the filler file")?;
         let mut at = 0;
         for size in [1 << 20, 4096] {
             // Given out without being written, so that it is over before its victim has given up of slowness.
@@ -134,8 +134,8 @@ impl Disk {
 
     /// Gives the space back, for good: a removal that is not synced, a power cut would undo.
     pub(crate) fn free(&self) -> Result<()> {
-        std::fs::remove_file(self.mount.join(FILLER)).context("giving the disk's space back")?;
-        self.root.sync_all().context("giving the disk's space back")
+        std::fs::remove_file(self.mount.join(FILLER)).context("removing the filler file")?;
+        self.root.sync_all().context("removing the filler file")
     }
 
     /// From now on nothing reaches the disk, the journal included: what a power cut leaves is there.
@@ -143,7 +143,8 @@ impl Disk {
         let mut flags = NO_LOG_FLUSH;
         // SAFETY: the kernel reads one u32 through the pointer.
         #[expect(unsafe_code, reason = "an ioctl on a descriptor that we hold")]
-        unsafe { ioctl::shutdown(self.root.as_raw_fd(), &mut flags) }.context("cutting the disk's power")?;
+        unsafe { ioctl::shutdown(self.root.as_raw_fd(), &mut flags) }
+            .context("simulating a power failure of the disk")?;
         Ok(())
     }
 }
@@ -152,6 +153,6 @@ impl Disk {
 pub(crate) fn remount(cluster: &Cluster, name: &str) -> Result<()> {
     let data = cluster.data(name).0;
     let unmounted = || Ok(!is_mounted(&data) || run("umount", &[&data.display().to_string()]).is_ok());
-    wait_for(&format!("{}'s disk to be let go", name), Duration::from_secs(10), unmounted)?;
+    wait_for(&format!("the disk of {} to be unmounted", name), Duration::from_secs(10), unmounted)?;
     mount(cluster, name)
 }

@@ -25,7 +25,7 @@ pub(super) fn down(dir: &Path) -> Result<()> {
     for name in cluster.names() {
         if let Some(process) = cluster.process(&name) {
             kill(Pid::from_raw(process.pid), Signal::SIGKILL)?;
-            wait_for(&format!("{name} to end"), Duration::from_secs(15), || Ok(!process.is_alive()))?;
+            wait_for(&format!("{name} to exit"), Duration::from_secs(15), || Ok(!process.is_alive()))?;
         }
     }
     // Workers' containers outlive them on purpose; here they go too.
@@ -50,7 +50,7 @@ pub(super) fn down(dir: &Path) -> Result<()> {
         Err(error) if error.kind() == std::io::ErrorKind::ResourceBusy => {}
         removed => removed.with_context(|| format!("removing {}", cluster.dir.display()))?,
     }
-    println!("the cluster in {} is gone", cluster.dir.display());
+    println!("removed the cluster in {}", cluster.dir.display());
     Ok(())
 }
 
@@ -63,9 +63,9 @@ fn without_a_plan(dir: &Path, error: &anyhow::Error) -> Result<()> {
         println!("{error}");
         return Ok(());
     }
-    println!("the plan of the cluster in {} was gone; removed what ran of it: {}", dir.display(), left.join(", "));
+    println!("the cluster in {} has no topology.json; removed its leftovers: {}", dir.display(), left.join(", "));
     if dir.exists() {
-        println!("{} itself is still there; remove it if it holds nothing of yours", dir.display());
+        println!("{} was not deleted; delete it if it contains nothing that you need", dir.display());
     }
     Ok(())
 }
@@ -87,9 +87,9 @@ fn end_containers(pods: &Path) -> Result<()> {
                 && let Err(error) = nix::sys::signal::killpg(Pid::from_raw(pid.pid), Signal::SIGKILL)
                 && error != nix::errno::Errno::ESRCH
             {
-                tracing::warn!(%error, pid = pid.pid, "a container could not be ended");
+                tracing::warn!(%error, pid = pid.pid, "cannot kill container");
             }
-            wait_for("a container to end", Duration::from_secs(10), || Ok(!pid.is_alive() && !shim.is_alive()))?;
+            wait_for("a container to exit", Duration::from_secs(10), || Ok(!pid.is_alive() && !shim.is_alive()))?;
         }
     }
     Ok(())

@@ -12,13 +12,13 @@ impl Cluster {
     /// Gives an image to every worker.
     pub(super) fn load(&self, image: &Path) -> Result<()> {
         if self.topology.runtime != "containerd" {
-            bail!("the process runtime has no images: containers run this machine's own programs");
+            bail!("the process runtime does not support images: containers run programs of the host");
         }
-        let image = image.canonicalize().with_context(|| format!("finding {}", image.display()))?;
+        let image = image.canonicalize().with_context(|| format!("resolving {}", image.display()))?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         for name in self.workers() {
             let socket = Daemon::socket(&self.data(&name).run_dir()?);
-            runtime.block_on(import(&socket, &image)).with_context(|| format!("giving the image to {name}"))?;
+            runtime.block_on(import(&socket, &image)).with_context(|| format!("loading the image on {name}"))?;
         }
         Ok(())
     }
@@ -45,11 +45,11 @@ fn add(path: &Path, depth: usize, entries: &mut Vec<Entry>) -> Result<()> {
 
 /// Makes an image of programs of this machine and gives it to the workers, or writes it to `out`.
 pub(super) fn make(name: &str, programs: &[PathBuf], added: &[PathBuf], out: Option<&Path>, dir: &Path) -> Result<()> {
-    let name = reference::normalized(name).map_err(|why| anyhow!("the image's name {name:?}: {why}"))?;
+    let name = reference::normalized(name).map_err(|why| anyhow!("invalid image name {name:?}: {why}"))?;
     let mut recipe = Recipe { reference: name.clone(), ..Recipe::default() };
     for program in programs {
         let given = program.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
-        let program = program.canonicalize().with_context(|| format!("finding {}", program.display()))?;
+        let program = program.canonicalize().with_context(|| format!("resolving {}", program.display()))?;
         let base = program.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
         recipe.entries.extend(image::program(&program, &format!("bin/{base}"))?);
         // Some programs, such as redis-server, are links whose name selects what they do.
@@ -73,7 +73,7 @@ pub(super) fn make(name: &str, programs: &[PathBuf], added: &[PathBuf], out: Opt
     recipe.entries.extend(["etc", "tmp", "var"].map(|to| Entry::Dir { to: to.into() }));
     if let Some(out) = out {
         image::write(&recipe, out)?;
-        println!("{name} is in {}", out.display());
+        println!("wrote {name} to {}", out.display());
         return Ok(());
     }
     let cluster = Cluster::open(dir)?;
@@ -82,6 +82,6 @@ pub(super) fn make(name: &str, programs: &[PathBuf], added: &[PathBuf], out: Opt
     let loaded = cluster.load(&path);
     std::fs::remove_file(&path)?;
     loaded?;
-    println!("{name} is on {}", cluster.workers().join(", "));
+    println!("loaded {name} on {}", cluster.workers().join(", "));
     Ok(())
 }

@@ -19,7 +19,7 @@ const OURS: [&str; 4] = ["master", "worker", "process-shim", "balancer"];
 
 /// `dir` as it was named while it was there: links resolved as far as it exists.
 pub(super) fn absolute(dir: &Path) -> Result<PathBuf> {
-    let whole = std::path::absolute(dir).with_context(|| format!("finding {}", dir.display()))?;
+    let whole = std::path::absolute(dir).with_context(|| format!("resolving {}", dir.display()))?;
     for there in whole.ancestors() {
         if let Ok(resolved) = there.canonicalize() {
             let rest = whole.strip_prefix(there).unwrap_or(Path::new(""));
@@ -59,13 +59,13 @@ fn carried(shim: &ProcessId) -> Vec<Pid> {
 fn end(process: &ProcessId) -> Result<()> {
     for group in carried(process) {
         if let Err(error) = killpg(group, Signal::SIGKILL) {
-            tracing::debug!(%error, %group, "a container had ended already");
+            tracing::debug!(%error, %group, "container already exited");
         }
     }
     if let Err(error) = kill(Pid::from_raw(process.pid), Signal::SIGKILL) {
-        tracing::debug!(%error, pid = process.pid, "a process had ended already");
+        tracing::debug!(%error, pid = process.pid, "process already exited");
     }
-    wait_for(&format!("process {} to end", process.pid), Duration::from_secs(15), || Ok(!process.is_alive()))
+    wait_for(&format!("process {} to exit", process.pid), Duration::from_secs(15), || Ok(!process.is_alive()))
 }
 
 /// The workers that have a runtime's state or control group on this machine: their folders.

@@ -37,7 +37,7 @@ impl Lock {
                     std::thread::sleep(Duration::from_millis(20));
                 }
                 Err(TryLockError::WouldBlock) => bail!(
-                    "another `balsa dev` is at work on the cluster in {}; try again when it has ended",
+                    "another `balsa dev` command is running on the cluster in {}; try again after it finishes",
                     dir.display()
                 ),
                 Err(TryLockError::Error(error)) => {
@@ -57,7 +57,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let held = Lock::take(dir.path(), Duration::ZERO).unwrap();
         let refused = Lock::take(dir.path(), Duration::ZERO).unwrap_err().to_string();
-        assert!(refused.contains("another `balsa dev` is at work"), "{refused}");
+        assert!(refused.contains("another `balsa dev` command is running"), "{refused}");
         let path = dir.path().to_path_buf();
         let waiting = std::thread::spawn(move || Lock::take(&path, Duration::from_secs(20)).map(drop));
         drop(held);

@@ -33,106 +33,145 @@ const AT_WORK_MAX: Duration = Duration::from_secs(15);
 
 #[derive(Subcommand)]
 pub(crate) enum Verb {
-    /// Starts a cluster and returns when all of it is ready. Repeat it to start what is down and resume
-    /// what is paused.
+    /// Start a cluster and wait until all members are ready.
+    ///
+    /// On an existing cluster, starts the members that are down and resumes those that are paused.
+    #[command(after_help = "Examples:\n  balsa dev up\n  balsa dev up --masters 1 --workers 2 --dir /tmp/small")]
     Up {
-        /// 1, 3 or 5; 3 for a new cluster.
+        /// Number of masters: 1, 3 or 5. Defaults to 3 for a new cluster.
         #[arg(long)]
         masters: Option<usize>,
-        /// 3 for a new cluster.
+        /// Number of workers. Defaults to 3 for a new cluster.
         #[arg(long)]
         workers: Option<usize>,
-        /// Gives each master of a new cluster a disk of its own, of so many MiB: an ext4 file system on a
-        /// loop device, for `balsa chaos` to fill, slow and cut the power of. As root.
+        /// Give each master of a new cluster a dedicated disk of this size in MiB. The disk is an ext4 file system on a
+        /// loop device, which `balsa chaos` can fill, slow down or power off. Requires root.
         #[arg(long, value_name = "MIB", value_parser = clap::value_parser!(u64).range(64..=65536))]
         master_disk: Option<u64>,
-        /// `containerd`, `process`, or `auto`: containerd where it is installed and you are root.
+        /// Container runtime: `containerd`, `process` or `auto`. `auto` selects containerd if it is installed and you
+        /// are root.
         #[arg(long, default_value = "auto")]
         runtime: String,
-        /// The masters' timing profile; `lan` for a new cluster.
+        /// Timing profile of the masters. Defaults to `lan` for a new cluster.
         #[arg(long, value_parser = ["lan", "wan", "slow-disk"])]
         profile: Option<String>,
-        /// The IP families of a new cluster's pods and Services; ipv4 by default.
+        /// IP families of a new cluster's pods and Services. Defaults to ipv4.
         #[arg(long, value_enum)]
         ip_family: Option<topology::IpFamily>,
-        /// The file from which a new cluster's workers read their upstream DNS servers; /etc/resolv.conf by default.
+        /// File from which a new cluster's workers read their upstream DNS servers. Defaults to /etc/resolv.conf.
         #[arg(long, value_name = "FILE")]
         resolv_conf: Option<PathBuf>,
+        /// Directory of the development cluster.
         #[arg(long, default_value = ".balsa")]
         dir: PathBuf,
     },
-    /// The members of the cluster and whether they run.
+    /// Show which members are running.
+    #[command(after_help = "Examples:\n  balsa dev status\n  balsa dev status -o json")]
     Status {
+        /// Directory of the development cluster.
         #[arg(long, default_value = ".balsa")]
         dir: PathBuf,
+        /// Output format.
         #[arg(short, long, value_enum, default_value_t)]
         output: Format,
     },
-    /// Ends a member's process at once.
+    /// Kill a member's process, or send it another signal.
+    #[command(after_help = "Examples:\n  balsa dev kill master-1\n  balsa dev kill worker-2 --signal TERM")]
     Kill {
+        /// Member name, such as master-1 or worker-2.
         name: String,
-        /// A name or a number: KILL, SIGSTOP, 15.
+        /// Signal name or number, such as KILL, SIGSTOP or 15.
         #[arg(long, default_value = "KILL", value_parser = signal_of)]
         signal: Signal,
+        /// Directory of the development cluster.
         #[arg(long, default_value = ".balsa")]
         dir: PathBuf,
     },
-    /// Starts a member that is down and waits until it is at work, or resumes one that is paused.
+    /// Start a member that is down and wait until it is up, or resume a paused member.
+    #[command(after_help = "Examples:\n  balsa dev start master-1")]
     Start {
+        /// Member name, such as master-1 or worker-2.
         name: String,
+        /// Directory of the development cluster.
         #[arg(long, default_value = ".balsa")]
         dir: PathBuf,
     },
-    /// Freezes a member's process.
+    /// Pause a member's process with SIGSTOP.
+    #[command(after_help = "Examples:\n  balsa dev pause master-1")]
     Pause {
+        /// Member name, such as master-1 or worker-2.
         name: String,
+        /// Directory of the development cluster.
         #[arg(long, default_value = ".balsa")]
         dir: PathBuf,
     },
-    /// Thaws it.
+    /// Resume a paused member's process with SIGCONT.
+    #[command(after_help = "Examples:\n  balsa dev resume master-1")]
     Resume {
+        /// Member name, such as master-1 or worker-2.
         name: String,
+        /// Directory of the development cluster.
         #[arg(long, default_value = ".balsa")]
         dir: PathBuf,
     },
-    /// Cuts members off from all others (a network partition); those named together still see each
-    /// other.
+    /// Partition members from the rest of the cluster.
+    ///
+    /// Members that are specified together can still reach each other.
+    #[command(after_help = "Examples:\n  balsa dev cut master-1\n  balsa dev cut master-1 worker-1")]
     Cut {
+        /// Members to partition.
         #[arg(required = true)]
         names: Vec<String>,
+        /// Directory of the development cluster.
         #[arg(long, default_value = ".balsa")]
         dir: PathBuf,
     },
-    /// Ends the cuts: of all members, or of those named.
+    /// Remove network partitions.
+    #[command(after_help = "Examples:\n  balsa dev heal\n  balsa dev heal master-1")]
     Heal {
+        /// Members to reconnect. Defaults to all members.
         names: Vec<String>,
+        /// Directory of the development cluster.
         #[arg(long, default_value = ".balsa")]
         dir: PathBuf,
     },
-    /// Gives an image (an OCI layout in a tar, or what `docker save` writes) to every worker.
+    /// Load an image archive on every worker.
+    #[command(after_help = "Examples:\n  balsa dev load image.tar")]
     Load {
+        /// A tar archive with an OCI image layout, or the output of `docker save`.
         image: PathBuf,
+        /// Directory of the development cluster.
         #[arg(long, default_value = ".balsa")]
         dir: PathBuf,
     },
-    /// Makes an image of programs of this machine, with their libraries, and gives it to every worker:
-    /// for machines without a registry. A busybox brings all its applets.
+    /// Build an image from host programs and load it on every worker.
+    ///
+    /// Use this on hosts without a registry. The image includes the programs' shared libraries and, for busybox, all
+    /// applets.
+    #[command(after_help = "Examples:\n  \
+        balsa dev image registry.local/busybox:1 /bin/busybox\n  \
+        balsa dev image busybox /bin/busybox --out busybox.tar")]
     Image {
-        /// NAME[:TAG], as pods will ask for it: `busybox` is docker.io/library/busybox:latest.
+        /// Image name as pods refer to it, as NAME[:TAG]. `busybox` means docker.io/library/busybox:latest.
         name: String,
+        /// Paths of the programs to copy to /bin in the image.
         #[arg(required = true)]
         programs: Vec<PathBuf>,
-        /// Also copies this file or directory to the same path in the image, with the libraries that it needs.
+        /// Also copy this file or directory to the same path in the image, with the libraries that it needs. Can be
+        /// repeated.
         #[arg(long, value_name = "PATH")]
         add: Vec<PathBuf>,
-        /// Writes the image here instead.
+        /// Write the image to this file instead of loading it.
         #[arg(long)]
         out: Option<PathBuf>,
+        /// Directory of the development cluster.
         #[arg(long, default_value = ".balsa")]
         dir: PathBuf,
     },
-    /// Stops the cluster and removes everything it left.
+    /// Stop the cluster and remove its directory, containers and network.
+    #[command(after_help = "Examples:\n  balsa dev down\n  balsa dev down --dir /tmp/small")]
     Down {
+        /// Directory of the development cluster.
         #[arg(long, default_value = ".balsa")]
         dir: PathBuf,
     },
@@ -161,7 +200,7 @@ pub(crate) fn run(verb: Verb) -> Result<()> {
         Verb::Load { image, dir } => {
             let cluster = Cluster::open(&dir)?;
             cluster.load(&image)?;
-            println!("{} is on {}", image.display(), cluster.workers().join(", "));
+            println!("loaded {} on {}", image.display(), cluster.workers().join(", "));
             Ok(())
         }
         Verb::Image { name, programs, add, out, dir } => images::make(&name, &programs, &add, out.as_deref(), &dir),
@@ -175,20 +214,22 @@ fn signal_of(text: &str) -> Result<Signal, String> {
     let name = text.to_uppercase();
     let name = if name.starts_with("SIG") { name } else { format!("SIG{name}") };
     let by_number = text.parse::<i32>().ok().and_then(|number| Signal::try_from(number).ok());
-    by_number.or_else(|| name.parse().ok()).ok_or_else(|| "not a signal; say KILL, TERM, STOP, or a number as 9".into())
+    by_number
+        .or_else(|| name.parse().ok())
+        .ok_or_else(|| "unknown signal; specify a name such as KILL, TERM or STOP, or a number such as 9".into())
 }
 
 fn tell_cuts(groups: &[Vec<String>]) {
     match groups.is_empty() {
-        true => println!("nothing is cut off"),
-        false => groups.iter().for_each(|group| println!("cut off: {}", group.join(", "))),
+        true => println!("no members are partitioned"),
+        false => groups.iter().for_each(|group| println!("partitioned: {}", group.join(", "))),
     }
 }
 
 fn send(dir: &Path, name: &str, signal: Signal) -> Result<()> {
     match Cluster::open(dir)?.signal(name, signal)? {
-        Some(wake) => println!("{name}: {signal}, and {wake} as it was paused"),
-        None => println!("{name}: {signal}"),
+        Some(wake) => println!("{name}: sent {signal}, then {wake} because it was paused"),
+        None => println!("{name}: sent {signal}"),
     }
     Ok(())
 }
@@ -199,18 +240,18 @@ fn start(cluster: &Cluster, name: &str) -> Result<()> {
     let started = cluster.start(name)?;
     drop(lock);
     match started {
-        Started::RunsAlready => println!("{name} runs already"),
+        Started::RunsAlready => println!("{name} is already running"),
         Started::Resumed => println!("{name} was paused: resumed"),
         Started::Anew => {
             // What a member refuses to start for, it finds mostly before that: it ends, and its log tells why.
             let has_ended = || cluster.process(name).is_none();
             let waited = wait_for(name, AT_WORK_MAX, || Ok(has_ended() || cluster.is_at_work(name)));
             if has_ended() {
-                bail!("{name} has ended; the last lines of its log:\n{}", cluster.log_tail(name));
+                bail!("{name} exited. Last lines of its log:\n{}", cluster.log_tail(name));
             }
             match waited {
                 Ok(()) => println!("{name}: started"),
-                Err(_) => println!("{name}: started; it is not at work yet, see {}", cluster.log_path(name).display()),
+                Err(_) => println!("{name}: started, but not ready yet; see {}", cluster.log_path(name).display()),
             }
         }
     }

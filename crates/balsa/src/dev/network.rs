@@ -13,21 +13,21 @@ use std::time::{Duration, Instant};
 /// Whether members can be hosts of their own here; an error says why not.
 pub(crate) fn supported() -> Result<()> {
     if !nix::unistd::geteuid().is_root() {
-        bail!("network namespaces need root");
+        bail!("network namespaces require root");
     }
     for program in ["ip", "nsenter"] {
         if Command::new(program).arg("--version").stdout(Stdio::null()).stderr(Stdio::null()).status().is_err() {
-            bail!("network namespaces need the program {program:?} (Debian: apt-get install iproute2 util-linux)");
+            bail!("network namespaces require the program {program:?} (Debian: apt-get install iproute2 util-linux)");
         }
     }
     // The masters' common address lies on such an interface.
     if !Path::new("/dev/net/tun").exists() {
-        bail!("network namespaces are of no use without /dev/net/tun");
+        bail!("/dev/net/tun is missing, and members in network namespaces require it for the VIP");
     }
     let mut unshare = Command::new("unshare");
     unshare.args(["--net", "--mount", "true"]).stdout(Stdio::null()).stderr(Stdio::null());
     if !unshare.status().is_ok_and(|status| status.success()) {
-        bail!("this machine lets nobody make network namespaces, as an ordinary container does not");
+        bail!("this host does not permit creating network namespaces, as is usual in an unprivileged container");
     }
     Ok(())
 }
@@ -40,7 +40,7 @@ fn run(program: &str, words: &[&str], input: &str) -> Result<String> {
         .stderr(Stdio::piped())
         .spawn()
         .with_context(|| format!("starting {program}"))?;
-    child.stdin.take().context("it was piped")?.write_all(input.as_bytes())?;
+    child.stdin.take().context("cannot open the standard input of the child process")?.write_all(input.as_bytes())?;
     let output = child.wait_with_output()?;
     if !output.status.success() {
         bail!("{program} {}: {}", words.join(" "), String::from_utf8_lossy(&output.stderr).trim());
@@ -76,7 +76,7 @@ fn make_namespace(namespace: &str) -> Result<()> {
 /// Whether some other interface of this machine has an address in the cluster's subnet.
 pub(crate) fn is_taken(topology: &Topology) -> Result<bool> {
     let machine = topology.machine();
-    let (subnet, _) = machine.rsplit_once('.').context("an IPv4 address has dots")?;
+    let (subnet, _) = machine.rsplit_once('.').context("the host's address is not an IPv4 address")?;
     let shown = ip("-o -4 addr show")?;
     let in_subnet =
         |line: &&str| line.contains(&format!(" {subnet}.")) && !line.contains(&format!("{} ", topology.link()));
@@ -151,11 +151,11 @@ pub(crate) fn remove(topology: &Topology) -> Result<()> {
                     break;
                 }
                 if started.elapsed() > Duration::from_secs(15) {
-                    bail!("processes {pids:?} in namespace {namespace} do not end");
+                    bail!("timed out waiting for processes {pids:?} in namespace {namespace} to exit");
                 }
                 for pid in pids {
                     if let Err(error) = kill(Pid::from_raw(pid), Signal::SIGKILL) {
-                        tracing::debug!(%error, pid, "a process had ended already");
+                        tracing::debug!(%error, pid, "process already exited");
                     }
                 }
                 std::thread::sleep(Duration::from_millis(20));
@@ -169,7 +169,7 @@ pub(crate) fn remove(topology: &Topology) -> Result<()> {
     if Path::new("/sys/class/net").join(topology.link()).exists()
         && let Err(error) = ip(&format!("link del {}", topology.link()))
     {
-        tracing::debug!(%error, "the link went by itself");
+        tracing::debug!(%error, "link already removed");
     }
     Ok(())
 }

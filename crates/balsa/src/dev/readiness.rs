@@ -35,9 +35,9 @@ impl Activity {
 /// What keeps a member from ever being ready by itself, whatever it last said.
 pub(super) fn hindrance(activity: Activity, is_cut: bool) -> Option<&'static str> {
     match activity {
-        Activity::Down => Some("it has ended"),
-        Activity::Paused => Some("it is paused; `balsa dev resume` goes on with it"),
-        Activity::Running if is_cut => Some("it is cut off; `balsa dev heal` ends that"),
+        Activity::Down => Some("its process has exited"),
+        Activity::Paused => Some("it is paused; run `balsa dev resume NAME`"),
+        Activity::Running if is_cut => Some("it is partitioned; run `balsa dev heal`"),
         Activity::Running => None,
     }
 }
@@ -45,7 +45,7 @@ pub(super) fn hindrance(activity: Activity, is_cut: bool) -> Option<&'static str
 /// Whether a master votes and serves: `health` is its own answer to a linearizable read.
 pub(super) fn master(name: &str, voters: &[String], health: Result<&HealthResponse, String>) -> Result<(), String> {
     if !voters.iter().any(|voter| voter == name) {
-        return Err("it does not vote yet".into());
+        return Err("it is not a voter yet".into());
     }
     match health {
         Ok(health) if health.ready => Ok(()),
@@ -79,7 +79,7 @@ mod tests {
         assert!(hindrance(Activity::Running, true).unwrap().contains("balsa dev heal"));
         assert!(hindrance(Activity::Paused, false).unwrap().contains("balsa dev resume"));
         assert!(hindrance(Activity::Paused, true).unwrap().contains("paused"));
-        assert!(hindrance(Activity::Down, true).unwrap().contains("ended"));
+        assert!(hindrance(Activity::Down, true).unwrap().contains("exited"));
     }
 
     #[test]

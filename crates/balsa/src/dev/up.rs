@@ -77,7 +77,7 @@ fn check_size(cluster: &Cluster, role: &str, wanted: Option<usize>) -> Result<()
     let present = cluster.names().iter().filter(|name| name.starts_with(&format!("{role}-"))).count();
     match wanted {
         Some(wanted) if wanted != present => bail!(
-            "--{role}s {wanted}: the cluster in {} was made with {present}; `balsa dev down` it first",
+            "--{role}s {wanted}: the cluster in {} was created with {present}; run `balsa dev down` first",
             cluster.dir.display()
         ),
         _ => Ok(()),
@@ -87,11 +87,12 @@ fn check_size(cluster: &Cluster, role: &str, wanted: Option<usize>) -> Result<()
 /// Whether a cluster can be made of so many; else of which there are too many or few, and why.
 pub(crate) fn check_new(masters: usize, workers: usize) -> Result<(), (&'static str, String)> {
     if ![1, 3, 5].contains(&masters) {
-        let why = format!("{masters}: a group has 1, 3 or 5 masters (at most {MASTERS_MAX} while they are replaced)");
+        let why =
+            format!("{masters}: a cluster must have 1, 3 or 5 masters (at most {MASTERS_MAX} during a replacement)");
         return Err(("masters", why));
     }
     if workers > WORKERS_MAX {
-        return Err(("workers", format!("{workers}: a development cluster has at most {WORKERS_MAX}")));
+        return Err(("workers", format!("{workers}: a development cluster can have at most {WORKERS_MAX} workers")));
     }
     Ok(())
 }
@@ -125,7 +126,7 @@ pub(super) fn up(asked: &Asked, runtime: &str, dir: &Path) -> Result<()> {
         check_size(&cluster, "worker", asked_workers)?;
         if let (Some(_), false) = (master_disk, disk::has(&cluster, "master-1")) {
             bail!(
-                "--master-disk: the cluster in {} was made without; `balsa dev down` it first",
+                "--master-disk: the cluster in {} was created without dedicated disks; run `balsa dev down` first",
                 cluster.dir.display()
             );
         }
@@ -151,7 +152,7 @@ pub(super) fn up(asked: &Asked, runtime: &str, dir: &Path) -> Result<()> {
         // An `init` that outlived an interrupted `up` may have been first.
         if !output.status.success() && !first.join("data/identity.json").exists() {
             bail!(
-                "making the cluster failed: {}; `balsa dev down` clears what is there",
+                "cannot create the cluster: {}; run `balsa dev down` to clean up",
                 String::from_utf8_lossy(&output.stderr).trim()
             );
         }
@@ -161,7 +162,7 @@ pub(super) fn up(asked: &Asked, runtime: &str, dir: &Path) -> Result<()> {
     let common = std::iter::once(("balsa".to_string(), cluster.topology.common()));
     let servers: Vec<(String, String)> =
         common.chain(masters.iter().map(|name| (name.clone(), cluster.topology.api(name)))).collect();
-    let own = admin.identity.clone().context("a kubeconfig names its user")?;
+    let own = admin.identity.clone().context("admin.kubeconfig has no client certificate")?;
     let credential = Credential { certificate: own.certificate, key: own.key };
     let text = kubeconfig::document(&servers, "balsa", &admin.ca, &credential);
     DataDir(cluster.dir.clone()).write("kubeconfig", &text)?;
@@ -274,7 +275,7 @@ fn wait_until_ready(cluster: &Cluster, names: &[String], access: &Access) -> Res
             bail!("{name} is not ready: {why}");
         }
         if for_good || started.elapsed() > PATIENCE {
-            bail!("{name} is not ready: {why}\nthe last lines of its log:\n{}", cluster.log_tail(&name));
+            bail!("{name} is not ready: {why}\nLast lines of its log:\n{}", cluster.log_tail(&name));
         }
         std::thread::sleep(Duration::from_millis(50));
     }
@@ -290,7 +291,7 @@ fn wait_value<T>(what: &str, cluster: &Cluster, name: &str, attempt: impl Fn() -
         };
         let died = cluster.node_dir(name).exists() && cluster.process(name).is_none();
         if started.elapsed() > PATIENCE || died {
-            bail!("waiting for {what}: {error:#}\nthe last lines of {name}'s log:\n{}", cluster.log_tail(name));
+            bail!("waiting for {what}: {error:#}\nLast lines of the log of {name}:\n{}", cluster.log_tail(name));
         }
         std::thread::sleep(Duration::from_millis(50));
     }
