@@ -195,7 +195,7 @@ fn change_the_group(group: &Group) {
         });
         group.wait_voters(&["m1", "m2", "m3"]);
         // It asks the leader why it hears nothing.
-        let out = "this master was taken out of the group, which ";
+        let out = "this master was removed from the cluster (leader: ";
         group.wait("m4 to know that it is out", || group.log("m4").contains(out));
         assert!(group.ended("m4").contains("start it with a join token"));
         group.wipe("m4");
@@ -330,7 +330,7 @@ fn restore(group: &Group, file: &str, saved: &BTreeSet<String>) {
         group.kill(name);
     }
     let refused = group.local(&["backup", "restore", file, "--config", &group.config("m1")]);
-    assert!(text(&refused.stderr).contains("already holds a master"), "{}", text(&refused.stderr));
+    assert!(text(&refused.stderr).contains("already contains a master's data"), "{}", text(&refused.stderr));
     group.wipe("m1");
     // A file that is cut leaves nothing that could be taken for a master.
     let cut = group.path("cut").display().to_string();
@@ -367,7 +367,7 @@ fn restore(group: &Group, file: &str, saved: &BTreeSet<String>) {
     // A master of the old group is refused, and says what to do.
     group.start("m2");
     let told = group.ended("m2");
-    assert!(told.contains("was replaced by epoch") && told.contains("join again with a token"), "{told}");
+    assert!(told.contains("was replaced by epoch") && told.contains("start this master with a join token"), "{told}");
     for name in ["m2", "m3"] {
         group.wipe(name);
         group.join(name, json!({}));
@@ -536,11 +536,11 @@ fn a_lost_majority_is_repaired_and_a_damaged_disk_is_told() {
         let output = recover(&["--yes"]);
         assert!(output.status.success(), "{}", text(&output.stderr));
         let told = text(&output.stdout);
-        assert!(told.contains("May be lost") || told.contains("Nothing is to be repaired"), "{told}");
+        assert!(told.contains("Possible data loss") || told.contains("No recovery is needed"), "{told}");
         if i == 0 {
             print!("{told}");
         }
-        if told.contains("May be lost") {
+        if told.contains("Possible data loss") {
             takes = began.elapsed();
         }
         if i == 0 {
@@ -556,9 +556,9 @@ fn a_lost_majority_is_repaired_and_a_damaged_disk_is_told() {
         }
         let again = text(&recover(&["--yes"]).stdout);
         // Without an identity the new storage, on which nobody has run, may be what a repair left that was given up.
-        let told = if i % 3 == 2 { "May be lost" } else { "Nothing is to be repaired" };
+        let told = if i % 3 == 2 { "Possible data loss" } else { "No recovery is needed" };
         assert!(again.contains(told), "{again}");
-        assert_eq!(again.contains("It has a new certificate"), i % 3 == 2, "{again}");
+        assert_eq!(again.contains("Issued a new certificate"), i % 3 == 2, "{again}");
         group.start("m1");
         group.wait_voters(&["m1"]);
         assert_none_lost(&group, &acknowledged);
@@ -568,9 +568,9 @@ fn a_lost_majority_is_repaired_and_a_damaged_disk_is_told() {
             group.stop("m1");
             let identity = identity_of(&group, "m1");
             std::fs::write(group.path("m1").join("identity.json"), &before_repair).unwrap();
-            assert!(refused(&["--yes"]).contains("is an older copy"));
+            assert!(refused(&["--yes"]).contains("is an outdated copy"));
             group.start("m1");
-            assert!(group.ended("m1").contains("is an older copy"));
+            assert!(group.ended("m1").contains("is an outdated copy"));
             std::fs::write(group.path("m1").join("identity.json"), identity).unwrap();
             group.start("m1");
             group.wait_voters(&["m1"]);
@@ -617,15 +617,15 @@ fn two_survivors_prove_that_nothing_is_lost() {
         std::fs::write(&path, recover(name, &["--report"]).stdout).unwrap();
         path.display().to_string()
     });
-    assert_refused("m2", &["--yes", "--other", &of_m1], "the log of m1 reaches further");
-    assert_refused("m1", &["--other", &of_m1], "this survivor's own report");
+    assert_refused("m2", &["--yes", "--other", &of_m1], "m1 has a more recent log");
+    assert_refused("m1", &["--other", &of_m1], "this master's own report");
     assert_refused("m1", &[], "--yes");
     let _stranger = std::net::TcpListener::bind(group.api("m3")).unwrap();
     assert_refused("m1", &["--other", &of_m2], "--gone m3");
 
     let output = recover("m1", &["--other", &of_m2, "--gone", "m3"]);
     assert!(output.status.success(), "{}", text(&output.stderr));
-    assert!(text(&output.stdout).contains("nothing acknowledged is lost"), "{}", text(&output.stdout));
+    assert!(text(&output.stdout).contains("no acknowledged write is lost"), "{}", text(&output.stdout));
     group.start("m1");
     group.wait_voters(&["m1"]);
     assert_none_lost(&group, &acknowledged);
@@ -805,7 +805,7 @@ fn rebuild(group: &Group, name: &str, other: &str, third: &str) {
     assert!(text(&running.stderr).contains("is in use"), "{}", text(&running.stderr));
     // The same machine from an image of before, say: the name is another's by now.
     let refused = group.local(&["rejoin", "--config", &copied, &group.api(other)]);
-    assert!(text(&refused.stderr).contains(&format!("another machine is {name} by now")), "{}", text(&refused.stderr));
+    assert!(text(&refused.stderr).contains(&format!("another host has joined as {name}")), "{}", text(&refused.stderr));
 }
 
 /// Copies what a master knows of itself to another folder. Returns a configuration that names it.

@@ -107,7 +107,7 @@ impl ClusterService {
         let record = view.get(&secret_key());
         record
             .map(|record| record.value())
-            .ok_or_else(|| Status::unavailable("the cluster is still being set up; try again"))
+            .ok_or_else(|| Status::unavailable("the cluster is still initializing; try again"))
     }
 
     fn members(&self) -> Vec<pb::Member> {
@@ -132,7 +132,7 @@ impl ClusterService {
         let leader = self.members().into_iter().find(|member| member.leader);
         let leader = leader.ok_or_else(|| {
             Status::unavailable(match self.node.leaderless() {
-                NO_LEADER => format!("{NO_LEADER}; if it is gone for good, see `balsa recover --help`"),
+                NO_LEADER => format!("{NO_LEADER}; if the majority is permanently lost, see `balsa recover --help`"),
                 why => why.into(),
             })
         })?;
@@ -242,8 +242,8 @@ impl Cluster for ClusterService {
         }
         if request.epoch != self.epoch {
             return Err(Status::failed_precondition(format!(
-                "it belongs to epoch {} of the cluster, this is epoch {}: move its data folder away and start it with \
-                 a token",
+                "the joining master belongs to epoch {}, but the cluster is in epoch {}; move its data directory \
+                 aside and start it with a join token",
                 request.epoch, self.epoch
             )));
         }
@@ -323,17 +323,19 @@ impl Cluster for ClusterService {
 }
 
 fn known(caller: Option<Identity>) -> Result<Identity, Status> {
-    caller.ok_or_else(|| Status::unauthenticated("a token or a certificate is needed"))
+    caller.ok_or_else(|| Status::unauthenticated("a join token or a client certificate is required"))
 }
 
 /// The role of a renewal: the caller gets what it has, under the name it has.
 fn renewed(caller: Option<Identity>, name: &str) -> Result<Role, Status> {
     let identity = known(caller)?;
     let role = Role::ALL.into_iter().find(|role| authz::roles::has(&identity, *role));
-    let role = role.ok_or_else(|| Status::permission_denied("the certificate carries no role"))?;
+    let role = role.ok_or_else(|| Status::permission_denied("the client certificate has no role"))?;
     let own = identity.node().unwrap_or(&identity.user);
     if own != name {
-        return Err(Status::permission_denied(format!("this certificate is for {own}")));
+        return Err(Status::permission_denied(format!(
+            "the client certificate can only be renewed for the name {own}"
+        )));
     }
     Ok(role)
 }
@@ -343,7 +345,7 @@ fn renewed(caller: Option<Identity>, name: &str) -> Result<Role, Status> {
 fn for_user(caller: Option<Identity>, role: &str) -> Result<Role, Status> {
     let identity = known(caller)?;
     if ![Role::Admin, Role::Master].iter().any(|own| authz::roles::has(&identity, *own)) {
-        return Err(Status::permission_denied("certificates of users are made for administrators and masters alone"));
+        return Err(Status::permission_denied("only administrators and masters can request user certificates"));
     }
     let role = [Role::Admin, Role::Reader].into_iter().find(|known| known.name() == role).ok_or(role);
     role.map_err(|unknown| api_grpc::invalid("role", unknown, "must be admin or reader"))
@@ -356,7 +358,7 @@ fn of_token(secret: &Value, text: &str) -> Result<Role, Status> {
     // Compared by digest, so that the time taken says nothing about the secret.
     if known.is_empty() || digest(known.as_bytes()) != digest(text.trim().as_bytes()) {
         return Err(Status::permission_denied(
-            "the token is not valid (any more); `balsa token` prints the present ones",
+            "the join token is invalid or outdated; run `balsa token` to print the current tokens",
         ));
     }
     Ok(token.role)
@@ -372,16 +374,22 @@ impl CertificateAuthority for ClusterService {
             ("", "") => renewed(caller, &request.name)?,
             ("", role) => for_user(caller, role)?,
             (_, "") => of_token(&secret, &request.token)?,
-            (_, role) => return Err(api_grpc::invalid("role", role, "a token says the role by itself")),
+            (_, role) => {
+                return Err(api_grpc::invalid(
+                    "role",
+                    role,
+                    "must be empty when a token is specified, because the token determines the role",
+                ));
+            }
         };
         if !objects::validate::is_dns_subdomain(&request.name) {
-            return Err(api_grpc::invalid("name", &request.name, "must be a DNS name in lower case"));
+            return Err(api_grpc::invalid("name", &request.name, "must be a lowercase DNS name"));
         }
         let authority = authority(&secret);
         if authority.credential.certificate.trim() != self.ca.trim() {
             return Err(Status::unavailable(format!(
-                "the Secret {NAMESPACE}/{NAME} holds another authority than this cluster's: what it signs, no master would \
-                 take. Put it back, as from a backup"
+                "cannot issue a certificate: the Secret {NAMESPACE}/{NAME} contains a different CA than the one that \
+                 the masters trust. Restore the Secret, for example from a backup"
             )));
         }
         let certificate = authority.sign(role, &request.name, &request.csr);

@@ -53,7 +53,7 @@ fn sound(text: &str) -> Result<Identity> {
     if let Some(crc) = fields.remove(CRC)
         && crc != crc32c_of(&fields)?
     {
-        bail!("its checksum is of something else");
+        bail!("checksum mismatch");
     }
     Ok(serde_json::from_value(serde_json::to_value(fields)?)?)
 }
@@ -102,11 +102,13 @@ fn epoch_of(raft_folder: &str) -> Option<u64> {
 }
 
 /// Of a folder whose certificates are not what they were. The last copy of a state may lie beside them.
-pub(crate) const JOIN_ANEW: &str = "or, of a worker, or while the other masters have a quorum, remove the folder and join \
-                                    anew with a token; of a master that is the last one, run `balsa recover`";
+pub(crate) const JOIN_ANEW: &str = "Alternatively, on a worker or while the other masters have a quorum, delete the \
+                                    data directory and join again with a token. On the last surviving master, run \
+                                    `balsa recover`";
 /// Of an identity.
-const OR_ANEW: &str = "from a copy, or, of a worker, or while the other masters have a quorum, move the folder away and \
-                       join anew with a token; of a master that is the last one, run `balsa recover`";
+const OR_ANEW: &str = "from a copy. Alternatively, on a worker or while the other masters have a quorum, move the \
+                       data directory aside and join again with a token. On the last surviving master, run `balsa \
+                       recover`";
 /// The Raft folder in the making.
 pub(crate) const UNBORN: &str = "raft-new";
 
@@ -169,7 +171,7 @@ impl DataDir {
         match file.try_lock() {
             Ok(()) => Ok(Held { _file: file }),
             Err(std::fs::TryLockError::WouldBlock) => {
-                bail!("{} is in use: a balsa process runs on it; stop that first", self.0.display())
+                bail!("{} is in use by another balsa process; stop that process first", self.0.display())
             }
             Err(std::fs::TryLockError::Error(error)) => {
                 Err(error).with_context(|| format!("locking {}", path.display()))
@@ -191,8 +193,8 @@ impl DataDir {
         match self.raft_folders()?.into_iter().find(|folder| folder != UNBORN) {
             None => Ok(()),
             Some(folder) => bail!(
-                "{} holds Raft storage ({folder}) and no identity.json: if a restore was interrupted here, remove {folder} \
-                 and run it again; else put identity.json back {OR_ANEW}",
+                "{} contains Raft storage ({folder}) but no identity.json. If a restore was interrupted, delete \
+                 {folder} and run the restore again. Otherwise, restore identity.json {OR_ANEW}",
                 self.0.display(),
             ),
         }
@@ -265,7 +267,7 @@ impl DataDir {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => std::path::absolute(&self.0),
             found => found,
         };
-        let path = path.with_context(|| format!("finding {}", self.0.display()))?;
+        let path = path.with_context(|| format!("resolving {}", self.0.display()))?;
         let digest = Sha256::digest(path.to_string_lossy().as_bytes());
         Ok(digest[..6].iter().map(|byte| format!("{byte:02x}")).collect())
     }
@@ -313,7 +315,7 @@ impl DataDir {
         let Some(text) = self.read("identity.json")? else { return Ok(None) };
         sound(&text)
             .map(Some)
-            .with_context(|| format!("{} is damaged: put it back {OR_ANEW}", self.path("identity.json").display()))
+            .with_context(|| format!("{} is damaged. Restore it {OR_ANEW}", self.path("identity.json").display()))
     }
 
     /// The same for a master or a worker: refused when the folder is that of the other.
@@ -321,7 +323,11 @@ impl DataDir {
         match self.identity()? {
             Some(other) if other.role() != role => {
                 let (dir, held) = (self.0.display(), other.role().name());
-                bail!("{dir} holds the {held} {}: name another dataDir for this {}", other.name, role.name())
+                bail!(
+                    "{dir} belongs to the {held} {}; specify a different dataDir for this {}",
+                    other.name,
+                    role.name()
+                )
             }
             identity => Ok(identity),
         }
@@ -333,7 +339,8 @@ impl DataDir {
         match &identity {
             Some(other) if other.name != name => {
                 bail!(
-                    "{} belongs to {}, and the configuration says {name}: set name: {}, or dataDir to an empty folder",
+                    "{} belongs to {}, but the configured name is {name}; set `name: {}`, or set dataDir to an empty \
+                     directory",
                     self.0.display(),
                     other.name,
                     other.name
@@ -350,7 +357,7 @@ impl DataDir {
     }
 
     fn needed(&self, name: &str) -> Result<String> {
-        let missing = || format!("{} is missing: put it back from a copy, {JOIN_ANEW}", self.path(name).display());
+        let missing = || format!("{} is missing. Restore it from a copy. {JOIN_ANEW}", self.path(name).display());
         self.read(name)?.with_context(missing)
     }
 
@@ -418,7 +425,10 @@ mod tests {
         let refused = |role, name| format!("{:#}", dir.identity_of(role, name).unwrap_err());
         assert_eq!(dir.identity_of(Role::Master, "m1").unwrap().unwrap().node_id, 1);
         assert!(refused(Role::Master, "m2").contains("belongs to m1"));
-        assert!(refused(Role::Worker, "m1").contains("holds the master m1: name another dataDir for this worker"));
+        assert!(
+            refused(Role::Worker, "m1")
+                .contains("belongs to the master m1; specify a different dataDir for this worker")
+        );
         dir.write("identity.json", "{\"cluster_id\": \"c").unwrap();
         assert!(format!("{:#}", dir.identity().unwrap_err()).contains("is damaged"));
     }
@@ -466,7 +476,7 @@ mod tests {
         };
         assert_eq!(told(&written), Ok(7));
         assert!(told(&written.replace("\"node_id\":7", "\"node_id\":8")).unwrap_err().contains("is damaged"));
-        assert!(told(&written.replace("c1", "c3")).unwrap_err().contains("put it back from a copy"));
+        assert!(told(&written.replace("c1", "c3")).unwrap_err().contains("Restore it from a copy"));
         let of_an_older_build = serde_json::to_string(&identity).unwrap();
         assert_eq!(told(&of_an_older_build), Ok(7));
         let mut newer: Fields = serde_json::from_str(&of_an_older_build).unwrap();

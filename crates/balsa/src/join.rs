@@ -22,7 +22,10 @@ pub(crate) fn init(config: &Path) -> Result<()> {
     let dir = DataDir::create(&config.data_dir)?;
     let _held = dir.hold()?;
     if dir.identity_as(Role::Master)?.is_some() || dir.raft_folders()?.iter().any(|name| name != UNBORN) {
-        bail!("{} already holds a master; a new cluster needs an empty data folder", config.data_dir.display());
+        bail!(
+            "cannot create a cluster: {} already contains a master's data; use an empty data directory",
+            config.data_dir.display()
+        );
     }
     dir.remove_unborn()?;
     let mut rng = stdx::Rng::new(crate::seed());
@@ -42,10 +45,10 @@ pub(crate) fn init(config: &Path) -> Result<()> {
     first_credentials(&dir, &config, &authority)?;
     // Last: its presence means that the folder is complete.
     dir.save_identity(&Identity { cluster_id, node_id: fresh_id(), name: config.name.clone(), epoch: FIRST_EPOCH })?;
-    println!("A new cluster is ready on {}.", config.name);
-    println!("  start it          balsa master --config FILE");
-    println!("  administrator     {}", dir.path("admin.kubeconfig").display());
-    println!("  another one       balsa kubeconfig --config FILE, on any master's machine");
+    println!("Created a new cluster on {}.", config.name);
+    println!("  start the master  balsa master --config FILE");
+    println!("  admin kubeconfig  {}", dir.path("admin.kubeconfig").display());
+    println!("  new kubeconfig    balsa kubeconfig --config FILE (on any master's host)");
     println!("  join tokens       balsa token --kubeconfig {}", dir.path("admin.kubeconfig").display());
     Ok(())
 }
@@ -100,7 +103,9 @@ pub(crate) async fn status(addr: &str, own: &Credential, ca: &str) -> Result<pb:
 /// The answer to a call, or an error after `patience`. Keep-alives do not end every wait: a request that is queued at the moment
 /// its connection ends is never answered.
 pub(crate) async fn within<T>(patience: Duration, call: impl Future<Output = T>) -> Result<T> {
-    tokio::time::timeout(patience, call).await.map_err(|_| anyhow::anyhow!("no answer within {} s", patience.as_secs()))
+    tokio::time::timeout(patience, call)
+        .await
+        .map_err(|_| anyhow::anyhow!("no response within {} s", patience.as_secs()))
 }
 
 /// Tries again at once for a while, as when all of a cluster starts, then now and then; says each reason once.
@@ -118,7 +123,7 @@ impl Retries {
     pub(crate) fn tell(&mut self, server: &str, error: &anyhow::Error) {
         let why = format!("{server}: {error:#}");
         if self.told.insert(why.clone()) {
-            tracing::warn!(why, "cannot join yet; tries on");
+            tracing::warn!(why, "cannot join the cluster yet; retrying");
         }
     }
 
@@ -143,12 +148,17 @@ pub(crate) async fn join(
 ) -> Result<pb::IssueResponse> {
     let token = Token::parse(&join.token).map_err(|error| Refused(format!("join.token: {error}")))?;
     if token.role != role {
-        let why = format!("the token is for a {}, this is a {}: see `balsa token`", token.role.name(), role.name());
+        let why = format!(
+            "the join token is for a {}, but this is a {}; run `balsa token` to print both tokens",
+            token.role.name(),
+            role.name()
+        );
         return Err(Refused(why).into());
     }
     let ca = pki::tls::fetch_ca(&join.server, &token.ca_digest).await.map_err(|error| match error {
         pki::Error::OtherCluster(_) => {
-            Refused(format!("{error}: see join.server and join.token (`balsa token` prints those of a cluster)")).into()
+            Refused(format!("{error}; check join.server and join.token (`balsa token` prints a cluster's tokens)"))
+                .into()
         }
         error => anyhow::Error::from(error),
     })?;
@@ -187,7 +197,7 @@ async fn earn(
     let answer = within(ISSUE_MAX, client.issue(request)).await?;
     let response = answer.map_err(|status| match client::is_transient(&status) {
         true => anyhow::anyhow!("{}", status.message()),
-        false => Refused(format!("{server} refused a certificate: {}", status.message())).into(),
+        false => Refused(format!("{server} rejected the certificate request: {}", status.message())).into(),
     })?;
     let issued = response.into_inner();
     let credential = Credential { certificate: issued.certificate.clone(), key };
@@ -233,6 +243,6 @@ mod tests {
     #[tokio::test]
     async fn an_answer_that_never_comes_is_not_waited_for() {
         let error = unanswered(false).await;
-        assert_eq!((error.is::<Refused>(), error.to_string().as_str()), (false, "no answer within 5 s"));
+        assert_eq!((error.is::<Refused>(), error.to_string().as_str()), (false, "no response within 5 s"));
     }
 }

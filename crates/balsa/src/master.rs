@@ -59,7 +59,7 @@ fn raft_threads() -> usize {
 pub(crate) fn allow_open_files() {
     let limit = rustix::process::getrlimit(Resource::Nofile);
     if let Err(error) = rustix::process::setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }) {
-        tracing::warn!(%error, now = ?limit.current, "this process may open no more files than it was started with");
+        tracing::warn!(%error, now = ?limit.current, "cannot raise the open file limit");
     }
 }
 
@@ -67,7 +67,7 @@ pub(crate) fn run(path: &Path) -> Result<()> {
     let config = MasterConfig::load(path)?;
     // Threads that begin later have what this one has.
     if let Err(error) = rustix::process::setpriority_process(None, NICENESS) {
-        tracing::info!(%error, "this master runs at the priority of all others: only root, or CAP_SYS_NICE, may raise it");
+        tracing::info!(%error, "running at normal CPU priority; raising it requires root or CAP_SYS_NICE");
     }
     allow_open_files();
     let dir = DataDir::create(&config.data_dir)?;
@@ -91,8 +91,8 @@ async fn identity(config: &MasterConfig, dir: &DataDir) -> Result<Identity> {
     dir.remove_unborn()?;
     let Some(join) = &config.join else {
         bail!(
-            "{} holds no master yet: make a new cluster with `balsa init --config FILE`, or set join.server and join.token \
-             (`balsa token` on a running cluster prints them)",
+            "{} contains no master data. To create a cluster, run `balsa init --config FILE`. To join one, set \
+             join.server and join.token (run `balsa token` against the cluster to print the token)",
             dir.0.display()
         );
     };
@@ -166,7 +166,7 @@ async fn serve(
     let mut consensus = Consensus::begin(&config, &dir, &start, &raft_runtime).await?;
     // Not before this master's own storage has been read: they may hold the last copy.
     for folder in &start.given_up {
-        tracing::info!(folder, "removing what a repair left that was given up");
+        tracing::info!(folder, "removing storage left by an abandoned recovery");
         dir.remove_raft(folder)?;
     }
     dir.remove_unborn()?;
@@ -185,8 +185,8 @@ async fn serve(
         why = cannot_go_on(&consensus.node, &mut consensus.superseded, &start.identity, &dir) => Some(why),
         why = scrub::run(start.disk.clone(), start.raft_dir.clone()) => Some(why),
         leader = api.cluster.left_out() => Some(format!(
-            "this master was taken out of the group, which {leader} leads: remove {} and, if it is to come back, start it \
-             with a join token",
+            "this master was removed from the cluster (leader: {leader}). Delete {}. To add the master again, start \
+             it with a join token (`balsa token`)",
             dir.0.display()
         )),
     };
@@ -226,7 +226,8 @@ impl Start {
         let bootstrap: Option<Bootstrap> =
             dir.read(BOOTSTRAP)?.map(|text| serde_json::from_str(&text)).transpose().with_context(|| {
                 format!(
-                    "{} is damaged, and this cluster has not begun: empty {} and make it again with `balsa init`",
+                    "{} is damaged, and the cluster has not been initialized yet. Empty {} and run `balsa init \
+                     --config FILE` again",
                     dir.path(BOOTSTRAP).display(),
                     dir.0.display()
                 )
@@ -235,9 +236,9 @@ impl Start {
         let joining = if joined || bootstrap.is_some() { None } else { joins(config, dir)? };
         if !joined && bootstrap.is_none() && joining.is_none() {
             bail!(
-                "the Raft storage in {} is empty, but this machine was already master {} (id {}). An emptied disk must not \
-                 vote again: run `balsa rejoin --config FILE`, or remove {} and start with a join token; it joins under a new \
-                 id and replaces the old one",
+                "the Raft storage in {} is empty, but this host was already master {} (ID {}). A master that has lost \
+                 its storage must not vote under its old ID. Run `balsa rejoin --config FILE`, or delete {} and start \
+                 the master with a join token. It then joins under a new ID and replaces the old member",
                 raft_dir.display(),
                 identity.name,
                 identity.node_id,
@@ -294,7 +295,7 @@ impl Consensus {
         let hub = Hub::new(Arc::default());
         // In time for the first connection: it may have been off for longer than a certificate lasts.
         if let Err(error) = renewal::of_master(dir, config, &node.store().view()) {
-            tracing::error!("this master's certificate cannot be issued anew: {error:#}");
+            tracing::error!("cannot renew this master's certificate: {error:#}");
         }
         let tls = tls_source(dir, true)?;
         shown.send_replace(client_tls(dir)?);
@@ -308,7 +309,7 @@ impl Consensus {
         runtime.spawn(async move {
             match TcpListener::from_std(listener) {
                 Ok(listener) => listen::serve(listener, tls, routes, Intake::PEERS, Ends::at_stop(stopped)).await,
-                Err(error) => tracing::error!(%error, "the peer listener cannot be used"),
+                Err(error) => tracing::error!(%error, "cannot start the peer listener"),
             }
         });
         Ok(Consensus { node, superseded, hub, stop })
@@ -424,24 +425,29 @@ async fn readdress(node: &Node, front: &Front, own: Member) -> Result<()> {
     if members.len() > 1 {
         tracing::warn!(
             known = %known.peer_addr, configured = %own.peer_addr,
-            "the other masters know this one at another address than its configuration says, and go on to call it there: \
-             if that is not its address any more, and the others have a quorum, remove its data folder and start it with a \
-             join token; if all of them have moved, keep it, and see \"Another address\" in docs/operations.md"
+            "the configured address differs from the address in the membership, which the other masters continue to \
+             use. If this master has moved and the others have a quorum, delete its data directory and start it with \
+             a join token. If all masters have moved, keep the data directory and see \"Another address\" in \
+             docs/operations.md"
         );
         return Ok(());
     }
     leads(front).await?;
-    tracing::info!(was = %known.peer_addr, is = %own.peer_addr, "this master's new address is written down");
+    tracing::info!(was = %known.peer_addr, is = %own.peer_addr, "updating this master's address in the membership");
     // What its build knows is told once it serves.
     let own = Member { feature_level: known.feature_level, ..own };
-    node.readdress(own).await.context("writing down this master's new address")
+    node.readdress(own).await.context("updating this master's address in the membership")
 }
 
 /// Waits until the group's only member leads it.
 async fn leads(front: &Front) -> Result<()> {
     let mut leadership = front.store.leadership();
     let leading = leadership.wait_for(|now| now.active.is_some());
-    drop(tokio::time::timeout(Duration::from_secs(10), leading).await.context("the only master is not elected")??);
+    drop(
+        tokio::time::timeout(Duration::from_secs(10), leading)
+            .await
+            .context("timed out waiting for the only master to become leader")??,
+    );
     Ok(())
 }
 
@@ -485,14 +491,14 @@ fn begin_work(
 
 /// A planned stop.
 async fn end(consensus: Consensus, api: Api, raft_runtime: &tokio::runtime::Handle) -> Result<()> {
-    tracing::info!("stopping: handing leadership over");
+    tracing::info!("stopping: transferring leadership");
     let node = consensus.node.clone();
     raft_runtime.spawn(async move { node.hand_over().await }).await?;
     api.stop.send_replace(true);
     // What clients wait for here is answered once the new leader has said that it is committed: peers are
     // heard until the clients are gone.
     if tokio::time::timeout(ENDING_MAX, api.served).await.is_err() {
-        tracing::warn!("a caller that does not hang up is left");
+        tracing::warn!("stopping with client connections still open");
     }
     consensus.stop.send_replace(true);
     consensus.node.shutdown().await;
@@ -509,8 +515,7 @@ async fn cannot_go_on(
     tokio::select! {
         failure = node.failed() => match failure {
             Failure::DiskFull(_) => format!(
-                "{failure}; nothing is lost: free some space (some 100 MB to start with) for {} and start this master \
-                 again",
+                "{failure}. No data was lost. Free at least 100 MB for {} and restart this master",
                 dir.0.display()
             ),
             Failure::Storage(ref why) if why.contains(REMEDY) => failure.to_string(),
@@ -519,11 +524,12 @@ async fn cannot_go_on(
                 dir.0.display()
             ),
             Failure::Outvoted { .. } => failure.to_string(),
-            Failure::Other(_) => format!("{failure}; this master must be started again"),
+            Failure::Other(_) => format!("{failure}; restart this master"),
         },
         epoch = later_epoch(superseded) => format!(
-            "this master is of epoch {} of its cluster, which was replaced by epoch {epoch} (a restore from a backup \
-             or `balsa recover`): move {} away, as it may hold writes that the new epoch lacks, and join again with a token",
+            "this master belongs to epoch {} of the cluster, which was replaced by epoch {epoch} (by `balsa backup \
+             restore` or `balsa recover`). Move {} aside, because it may contain writes that the new epoch lacks, and \
+             start this master with a join token (`balsa token`)",
             identity.epoch,
             dir.0.display()
         ),
@@ -562,7 +568,9 @@ fn tls_source(dir: &DataDir, required: bool) -> Result<watch::Receiver<Arc<tokio
         credential.certificate.push_str(&ca);
         let server = pki::tls::server(&credential, &ca, required).with_context(|| {
             let folder = dir.0.display();
-            format!("master.crt, master.key or ca.crt in {folder} is damaged: put them back from a copy, {JOIN_ANEW}")
+            format!(
+                "master.crt, master.key or ca.crt in {folder} is damaged. Restore the files from a copy. {JOIN_ANEW}"
+            )
         });
         Ok(Arc::new(server?))
     };
@@ -581,7 +589,7 @@ async fn keep_fresh<T>(dir: DataDir, load: impl Fn(&DataDir) -> Result<T>, sende
         if now != seen {
             match load(&dir) {
                 Ok(made) => drop(sender.send_replace(made)),
-                Err(error) => tracing::warn!(why = format!("{error:#}"), "the renewed certificate cannot be used"),
+                Err(error) => tracing::warn!(why = format!("{error:#}"), "cannot load the renewed certificate"),
             }
             seen = now;
         }
@@ -621,7 +629,9 @@ async fn guard(request: Request, next: Next) -> Response {
     let caller = request.extensions().get::<Caller>().and_then(|caller| caller.0.clone());
     let refused = match may_call(caller.as_ref(), service, method) {
         Ok(()) => return next.run(request).await,
-        Err(Refusal::NoCertificate) => tonic::Status::unauthenticated("a certificate of this cluster is needed"),
+        Err(Refusal::NoCertificate) => {
+            tonic::Status::unauthenticated("a client certificate issued by this cluster is required")
+        }
         Err(Refusal::NotAllowed) => {
             let user = caller.map(|identity| identity.user).unwrap_or_default();
             tonic::Status::permission_denied(format!("user {user:?} may not call {service}/{method}"))
@@ -636,7 +646,7 @@ async fn found(node: &Node, front: &Front, bootstrap: &Bootstrap, own: Member, c
         node.initialize(own).await?;
     }
     leads(front).await?;
-    cluster_service::store_bootstrap(front, bootstrap, ca).await.context("storing the cluster's authority")?;
+    cluster_service::store_bootstrap(front, bootstrap, ca).await.context("storing the cluster's CA")?;
     tracing::info!("cluster initialized");
     Ok(())
 }
@@ -675,20 +685,21 @@ async fn add_self(dir: &DataDir, join: &Join, ca: &str, identity: &Identity, own
                 let refused = error.downcast_ref::<tonic::Status>();
                 match refused.map(|status| (status.code(), status.message())) {
                     Some((tonic::Code::FailedPrecondition, why)) => bail!(
-                        "the cluster refuses this master: {why}. (Under another name it joins from an empty folder: remove {})",
+                        "the cluster rejected this master: {why}. (To join under a different name, first delete {})",
                         dir.0.display()
                     ),
                     Some((tonic::Code::NotFound, why)) => {
                         // Nor does it come back by being started again.
                         dir.remove(JOINING)?;
                         bail!(
-                            "{why}, while it joined: remove {} and, if it is to come back, start it with a join token",
+                            "{why} while it was joining. Delete {}. To add the master again, start it with a join \
+                             token (`balsa token`)",
                             dir.0.display()
                         );
                     }
                     _ => {}
                 }
-                tracing::info!(server, "not taken in yet; trying again: {error:#}");
+                tracing::info!(server, "cannot join the cluster yet; retrying: {error:#}");
                 tokio::time::sleep(Duration::from_millis(300)).await;
             }
         }

@@ -21,54 +21,74 @@ const PATIENCE: Duration = Duration::from_secs(60);
 
 #[derive(Subcommand)]
 pub(crate) enum Verb {
-    /// The members, their roles and their lag.
+    /// List the members with their roles and replication lag.
+    #[command(after_help = "Examples:\n  balsa members list\n  balsa members list -o json")]
     List {
         #[command(flatten)]
         at: Where,
+        /// Output format.
         #[arg(short, long, value_enum, default_value_t)]
         output: Format,
     },
-    /// Prints the configuration with which a new master joins: run `balsa master --config` with it.
+    /// Print the configuration for a new master.
+    ///
+    /// The master joins the cluster when you run `balsa master --config FILE` with this configuration on the new host.
+    #[command(after_help = "Examples:\n  \
+        balsa members add master-4 --address 10.0.0.4 > master-4.yaml\n  \
+        balsa members add master-4 --address 10.0.0.4 --learner\n  \
+        balsa members add master-4 --address 10.0.0.4 --replaces master-2")]
     Add(Add),
-    /// Makes a learner a voter, once it has caught up, in the place of a lost member of its name.
+    /// Promote a learner that has caught up to a voter.
+    ///
+    /// If a lost member has the same name, the learner replaces it.
+    #[command(after_help = "Examples:\n  balsa members promote master-4")]
     Promote {
-        /// A learner's name or id.
+        /// Name or ID of the learner.
         name: String,
         #[command(flatten)]
         at: Where,
+        /// Output format.
         #[arg(short, long, value_enum, default_value_t)]
         output: Format,
     },
-    /// Takes a member out. Refused when those that are left would have no quorum.
+    /// Remove a member from the cluster.
+    ///
+    /// The change is rejected if the remaining members would have no quorum.
+    #[command(after_help = "Examples:\n  balsa members remove master-4")]
     Remove {
-        /// A member's name or id.
+        /// Name or ID of the member.
         name: String,
         #[command(flatten)]
         at: Where,
+        /// Output format.
         #[arg(short, long, value_enum, default_value_t)]
         output: Format,
     },
-    /// Puts a learner in the place of a voter, in one change.
+    /// Replace a voter with a learner in a single membership change.
+    #[command(after_help = "Examples:\n  balsa members replace master-2 master-4")]
     Replace {
-        /// A voter's name or id.
+        /// Name or ID of the voter to remove.
         old: String,
-        /// A learner's name or id, as `add --learner` makes one.
+        /// Name or ID of the learner to promote (see `balsa members add --learner`).
         new: String,
-        /// Also while the old one answers.
+        /// Replace the voter even if it is still reachable.
         #[arg(long)]
         force: bool,
         #[command(flatten)]
         at: Where,
+        /// Output format.
         #[arg(short, long, value_enum, default_value_t)]
         output: Format,
     },
-    /// Hands leadership over.
+    /// Transfer leadership to another voter.
+    #[command(after_help = "Examples:\n  balsa members transfer\n  balsa members transfer master-2")]
     Transfer {
-        /// A voter's name or id; by default the one that answers and whose log is nearest.
-        #[arg(default_value = "")]
+        /// Name or ID of the new leader. Defaults to the reachable voter with the most complete log.
+        #[arg(default_value = "", hide_default_value = true)]
         to: String,
         #[command(flatten)]
         at: Where,
+        /// Output format.
         #[arg(short, long, value_enum, default_value_t)]
         output: Format,
     },
@@ -77,22 +97,25 @@ pub(crate) enum Verb {
 /// What the configuration of a new master says.
 #[derive(clap::Args)]
 pub(crate) struct Add {
-    /// The new master's name.
+    /// Name of the new master.
     name: String,
-    /// The address other machines reach it at.
+    /// IP address or host name at which other hosts reach the new master.
     #[arg(long)]
     address: String,
+    /// TCP port of the new master's API.
     #[arg(long, default_value_t = 6443)]
     api_port: u16,
+    /// TCP port for traffic between masters.
     #[arg(long, default_value_t = 6444)]
     peer_port: u16,
+    /// Absolute path of the data directory on the new master's host.
     #[arg(long, default_value = "/var/lib/balsa")]
     data_dir: PathBuf,
-    /// It stays a learner, which does not vote, until it is promoted.
+    /// Join as a learner, which does not vote until it is promoted.
     #[arg(long)]
     learner: bool,
-    /// A member that is gone, by name or id, in whose place it comes.
-    #[arg(long, default_value = "")]
+    /// Name or ID of a lost member that the new master replaces.
+    #[arg(long, default_value = "", hide_default_value = true)]
     replaces: String,
     #[command(flatten)]
     at: Where,
@@ -106,15 +129,18 @@ impl Add {
         let address = config::bare_address("--address", address)?;
         config::check_ports(["--api-port", "--peer-port"], [*api_port, *peer_port])?;
         if !data_dir.is_absolute() {
-            bail!("--data-dir {}: name it from / on, as a service's working folder is another", data_dir.display());
+            bail!(
+                "--data-dir {}: must be an absolute path, because a service runs in a different working directory",
+                data_dir.display()
+            );
         }
         let Some(data_dir) = data_dir.to_str() else {
-            bail!("--data-dir {}: not UTF-8, which a configuration is written in", data_dir.display());
+            bail!("--data-dir {}: the path must be valid UTF-8", data_dir.display());
         };
         if *learner && !replaces.is_empty() {
             bail!(
-                "--learner: it takes nobody's place yet; leave out --replaces, and say `balsa members replace \
-                 {replaces} {name}` once it has caught up"
+                "--learner cannot be combined with --replaces; omit --replaces, and run `balsa members replace \
+                 {replaces} {name}` after the learner has caught up"
             );
         }
         Ok((address, data_dir))
@@ -126,26 +152,30 @@ impl Add {
         let access = at.access()?;
         let status = verbs::present_status(&access)?;
         if status.members.iter().any(|member| member.name == *name) {
-            bail!("{name} is a member already; a lost disk of it is replaced by starting it anew with a token");
+            bail!(
+                "{name} is already a member; if its disk is lost, start it with an empty data directory and a join \
+                 token (`balsa token`)"
+            );
         }
         if !replaces.is_empty() && !named(&status.members, replaces) {
-            bail!("--replaces {replaces}: no member is named so; `balsa members list` shows them");
+            bail!("--replaces {replaces}: no such member; run `balsa members list` to list the members");
         }
         let [api_addr, peer_addr] = [api_port, peer_port].map(|port| config::host_port(&address, *port));
         let same = |member: &&pb::Member| member.api_addr == api_addr || member.peer_addr == peer_addr;
         if let Some(taken) = status.members.iter().filter(|member| !is_called(member, replaces)).find(same) {
             let name = &taken.name;
             let remedy = match learner {
-                true => format!("`balsa members remove {name}` first"),
-                false => format!("say --replaces {name}"),
+                true => format!("run `balsa members remove {name}` first"),
+                false => format!("pass --replaces {name}"),
             };
             bail!(
-                "--address {address}: {name} has that address and port already; if {name} is gone for good, {remedy}"
+                "--address {address}: {name} already uses this address and port; if {name} is permanently lost, \
+                 {remedy}"
             );
         }
         let token = verbs::tokens(&access)?.master;
         let server = server_to_join(&verbs::present(access, &status), &status, replaces);
-        println!("# The configuration of a new master. Take over `vip`, `profile` and `backup` from another one's.");
+        println!("# Configuration of a new master. Copy `vip`, `profile` and `backup` from an existing master.");
         println!("name: {}\ndataDir: {}\naddress: {}", json!(name), json!(data_dir), json!(address));
         println!("apiPort: {api_port}\npeerPort: {peer_port}");
         println!("join:\n  server: {}\n  token: {}", json!(server), json!(token));
@@ -167,7 +197,7 @@ pub(crate) fn run(verb: Verb) -> Result<()> {
             let done = verbs::call_within(&at.access()?, PATIENCE, async |channel| {
                 ClusterClient::new(channel).promote_member(pb::PromoteMemberRequest { name: name.clone() }).await
             })?;
-            tell(output, &format!("{name} votes"), &done.warning)
+            tell(output, &format!("{name} is now a voter"), &done.warning)
         }
         Verb::Remove { name, at, output } => {
             let done = change(
@@ -178,7 +208,7 @@ pub(crate) fn run(verb: Verb) -> Result<()> {
                 },
             )?;
             let done_so =
-                format!("{name} is no longer a member; its process ends, and its data folder is to be removed");
+                format!("{name} was removed from the cluster; delete its data directory after its process exits");
             tell(output, &done_so, &done.warning)
         }
         Verb::Replace { old, new, force, at, output } => {
@@ -187,7 +217,7 @@ pub(crate) fn run(verb: Verb) -> Result<()> {
                 let request = pb::ReplaceMemberRequest { old: old.clone(), new: new.clone(), force };
                 ClusterClient::new(channel).replace_member(request).await
             })?;
-            tell(output, &format!("{new} votes in the place of {old}"), &done.warning)
+            tell(output, &format!("{new} replaced {old} as a voter"), &done.warning)
         }
         Verb::Transfer { to, at, output } => {
             let done = verbs::call(&at.access()?, async |channel| {
@@ -195,7 +225,7 @@ pub(crate) fn run(verb: Verb) -> Result<()> {
             })?;
             match output {
                 Format::Json => println!("{}", json!({"leader": done.leader, "tookMs": done.took_ms})),
-                Format::Text => println!("{} leads, after {} ms", done.leader, done.took_ms),
+                Format::Text => println!("{} is now the leader (took {} ms)", done.leader, done.took_ms),
             }
             Ok(())
         }
@@ -258,7 +288,7 @@ fn told_by_leader(access: Access) -> Result<(pb::StatusResponse, Option<BTreeSet
     let answering = match verbs::health(&teller).or_else(|_| verbs::health(&access)) {
         Ok(health) => Some(health.members.iter().filter(|member| member.answers).map(|member| member.id).collect()),
         Err(error) => {
-            eprintln!("who answers is not known: {error:#}");
+            eprintln!("warning: cannot determine which members are reachable: {error:#}");
             None
         }
     };

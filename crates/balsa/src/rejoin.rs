@@ -24,25 +24,31 @@ const LOOK_EVERY: Duration = Duration::from_millis(200);
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// The master's configuration.
+    /// Path to the configuration file of the master to rebuild.
     #[arg(long)]
     config: PathBuf,
-    /// host:port of another master's API; by default `join.server` of the configuration.
+    /// API address of another master, as HOST:PORT. Defaults to `join.server` in the configuration.
     server: Option<String>,
 }
 
 pub(crate) fn run(args: &Args) -> Result<()> {
     let config = MasterConfig::load(&args.config)?;
     if !config.data_dir.exists() {
-        bail!("{} does not exist: a new master joins with a token (`balsa token`)", config.data_dir.display());
+        bail!(
+            "cannot rejoin: {} does not exist; start a new master with a join token (`balsa token`) instead",
+            config.data_dir.display()
+        );
     }
     let dir = DataDir::create(&config.data_dir)?;
     let _held = dir.hold()?;
     let Some(identity) = dir.identity_of(Role::Master, &config.name)? else {
-        bail!("{} holds no master: a new one joins with a token (`balsa token`)", dir.0.display());
+        bail!(
+            "cannot rejoin: {} contains no master data; start a new master with a join token (`balsa token`) instead",
+            dir.0.display()
+        );
     };
     let server = args.server.clone().or_else(|| config.join.as_ref().map(|join| join.server.clone()));
-    let server = server.context("name another master's API: balsa rejoin --config FILE HOST:PORT")?;
+    let server = server.context("specify the API address of another master: balsa rejoin --config FILE HOST:PORT")?;
     dir.complete(Role::Master.name())?;
     let (own, ca) = (dir.credential(Role::Master.name())?, dir.ca()?);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -53,8 +59,11 @@ pub(crate) fn run(args: &Args) -> Result<()> {
     dir.raft_folders()?.iter().try_for_each(|folder| dir.remove_raft(folder))?;
     dir.save_identity(&Identity { node_id: join::fresh_id(), ..identity })?;
     dir.write(JOINING, &serde_json::to_string(&Join { learner, ..Join::new(server, String::new()) })?)?;
-    println!("What {} held is removed. Start it: the others send it everything.", config.name);
-    println!("  start it          balsa master --config FILE");
+    println!(
+        "Deleted the Raft storage of {}. When it starts, it will receive the state from the other masters.",
+        config.name
+    );
+    println!("  start the master  balsa master --config FILE");
     Ok(())
 }
 
@@ -66,40 +75,49 @@ async fn votes_without(
     ca: &str,
     identity: &Identity,
 ) -> Result<bool> {
-    let told = join::status(server, own, ca).await.with_context(|| format!("asking {server}: nothing was changed"))?;
-    let epochs =
-        format!("{server} is of epoch {} of the cluster, and this master of epoch {}", told.epoch, identity.epoch);
+    let told = join::status(server, own, ca)
+        .await
+        .with_context(|| format!("cannot get the status of {server} (nothing was changed)"))?;
+    let epochs = format!(
+        "cannot rejoin: {server} belongs to epoch {} of the cluster, but this master belongs to epoch {}",
+        told.epoch, identity.epoch
+    );
     if told.epoch < identity.epoch {
-        bail!("{epochs}, which has replaced that. Nothing was changed; name a master of this one's group");
+        bail!("{epochs}, which replaced it. Nothing was changed. Specify a master of the same epoch as this master");
     }
     if told.epoch > identity.epoch {
         bail!(
-            "{epochs}: the later has replaced the other, which may hold what it lacks. Nothing was changed; to give up what \
-             is here, move the data folder away and join with a token"
+            "{epochs}, which was replaced. This master may have writes that the new epoch lacks. Nothing was changed. \
+             To abandon those writes, move the data directory aside and start this master with a join token (`balsa \
+             token`)"
         );
     }
     let seats: Vec<&pb::Member> = told.members.iter().filter(|member| member.name == identity.name).collect();
     if seats.is_empty() {
-        bail!("{} was taken out of the group: nothing was changed; it comes back with a join token", identity.name);
+        bail!(
+            "cannot rejoin: {} was removed from the cluster. Nothing was changed. To add it again, start it with an \
+             empty data directory and a join token (`balsa token`)",
+            identity.name
+        );
     }
     let asking = async {
         let channel = join::channel(server, Some(own), ca).await?;
         anyhow::Ok(ClusterClient::new(channel).health(pb::HealthRequest {}).await?.into_inner())
     };
     let health = tokio::time::timeout(HEALTH_MAX, asking).await;
-    let health = health.with_context(|| format!("{server} does not answer: nothing was changed"))??;
+    let health = health.with_context(|| format!("{server} did not respond (nothing was changed)"))??;
     if !health.ready {
         bail!(
-            "the other masters have no quorum ({}): this one may hold the last copy of something. Nothing was changed; start \
-             the others, or see `balsa recover --help`",
+            "cannot rejoin: the other masters have no quorum ({}), so this master may have the only copy of some \
+             writes. Nothing was changed. Start the other masters, or see `balsa recover --help`",
             health.reason
         );
     }
     let answers = |id| health.members.iter().any(|member| member.id == id && member.answers);
     if seats.iter().any(|seat| is_another(seat, identity.node_id, &config.peer_addr(), answers(seat.id))) {
         bail!(
-            "another machine is {} by now: nothing was changed. To have this one in the group too, give it a name and an \
-             empty data folder, and let it join with a token",
+            "cannot rejoin: another host has joined as {}. Nothing was changed. To add this host too, start it with a \
+             different name, an empty data directory and a join token (`balsa token`)",
             identity.name
         );
     }
@@ -132,13 +150,17 @@ async fn held_by_others(server: &str, own: &Credential, ca: &str, name: &str) ->
                 match lacking(&told, first.1, name) {
                     None => return Ok(()),
                     Some(late) => format!(
-                        "{late} still lacks what the others hold, and this master may have a copy that counts. Nothing was \
-                         changed; `balsa members list` tells how far it is: run this again once its lag is gone"
+                        "cannot rejoin: waiting for {late} to catch up. Until then, this master may have entries that \
+                         are not on a majority without it. Nothing was changed. Run this command again when `balsa \
+                         members list` shows no lag"
                     ),
                 }
             }
             Err(error) => {
-                format!("nobody tells how far the others are: nothing was changed; run this again ({error:#})")
+                format!(
+                    "cannot rejoin: the replication lag of the other masters is unknown ({error:#}). Nothing was \
+                     changed. Run this command again"
+                )
             }
         };
         if tokio::time::Instant::now() > deadline {
@@ -150,7 +172,8 @@ async fn held_by_others(server: &str, own: &Credential, ca: &str, name: &str) ->
 
 /// The leader's status: it alone knows how far the others are.
 async fn ask_leader(server: &str, own: &Credential, ca: &str) -> Result<pb::StatusResponse> {
-    let ask = async |addr: &str| join::status(addr, own, ca).await.with_context(|| format!("asking {addr}"));
+    let ask =
+        async |addr: &str| join::status(addr, own, ca).await.with_context(|| format!("getting the status of {addr}"));
     let told = ask(server).await?;
     let leader = told.members.iter().find(|member| member.leader).context("the masters have no leader")?;
     if is_from(&told, leader) {

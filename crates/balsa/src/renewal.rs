@@ -51,13 +51,13 @@ impl Own {
             |name: &String| name.parse::<IpAddr>().map_or_else(|_| name.to_lowercase(), |ip| ip.to_string());
         let held: Vec<String> = held.iter().map(canonical).collect();
         if let Some(name) = names.iter().find(|name| !held.contains(&canonical(name))) {
-            return Some(format!("the certificate is not for {name} yet"));
+            return Some(format!("the certificate does not include the name {name}"));
         }
         if pki::names_its_authority(&self.credential.certificate).is_ok_and(|does| !does) {
             return Some("the certificate has no Authority Key Identifier".into());
         }
         let is_old = pki::renew_at(&self.credential.certificate).is_ok_and(|at| at <= now);
-        is_old.then(|| "half of the certificate's time is over".into())
+        is_old.then(|| "half of the certificate's lifetime has passed".into())
     }
 }
 
@@ -98,7 +98,7 @@ pub(crate) fn papers(dir: &DataDir, config: &MasterConfig, view: &View) -> Resul
 
 /// By the authority in the state, which must be the one that this master and all others know.
 fn issued(dir: &DataDir, config: &MasterConfig, view: &View, now: SystemTime) -> Result<Own> {
-    let secret = view.get(&secret_key()).context("the state lacks the cluster's authority")?;
+    let secret = view.get(&secret_key()).context("the stored state does not contain the cluster's CA")?;
     let authority = authority(&secret.value());
     let ca = match dir.ca() {
         Ok(own) if pki::cluster_of(&own).is_ok() => own,
@@ -108,7 +108,7 @@ fn issued(dir: &DataDir, config: &MasterConfig, view: &View, now: SystemTime) ->
     match own.is_valid(now) {
         true => Ok(own),
         false => {
-            bail!("the Secret kube-system/balsa-cluster holds another authority than {}", dir.path("ca.crt").display())
+            bail!("the Secret kube-system/balsa-cluster contains a different CA than {}", dir.path("ca.crt").display())
         }
     }
 }
@@ -119,7 +119,7 @@ pub(crate) fn of_master(dir: &DataDir, config: &MasterConfig, view: &View) -> Re
     let Papers { credential, ca, issued, failed } = papers(dir, config, view)?;
     if let Some(why) = issued {
         dir.save_credential(Role::Master.name(), &credential, &ca)?;
-        tracing::info!("this master has a new certificate: {why}");
+        tracing::info!("renewed this master's certificate: {why}");
     }
     failed.map_or(Ok(()), Err)
 }
@@ -141,7 +141,7 @@ impl Told {
     fn take(&mut self, role: &str, outcome: Result<()>) {
         let why = outcome.err().map_or_else(String::new, |error| format!("{error:#}"));
         if !why.is_empty() && why != self.0 {
-            tracing::warn!("this {role}'s certificate is not issued anew yet: {why}");
+            tracing::warn!("cannot renew this {role}'s certificate yet: {why}");
         }
         self.0 = why;
     }
@@ -182,12 +182,14 @@ async fn of_worker(dir: &DataDir, config: &WorkerConfig) -> Result<()> {
                     let via = Join::new(server.clone(), token.clone());
                     join::join(dir, &via, Role::Worker, &config.name, &[]).await.map(drop)
                 }
-                (None, None) => bail!("set token in its configuration (`balsa token` on a running cluster prints it)"),
+                (None, None) => bail!(
+                    "set `token` in the worker's configuration (run `balsa token` against the cluster to print it)"
+                ),
             }
         };
         match join::within(ISSUED_WITHIN, asked).await.flatten() {
             Ok(()) => {
-                tracing::info!("this worker has a new certificate: {why}");
+                tracing::info!("renewed this worker's certificate: {why}");
                 return Ok(());
             }
             Err(error) => refusals.push(format!("{server}: {error:#}")),
@@ -223,9 +225,9 @@ mod tests {
         let own = issued(&["10.0.0.1", "fd00::1", "m1"]);
         assert_eq!(told(own.clone(), 0, &["10.0.0.1"]), "");
         assert_eq!(told(own.clone(), 44, &["fd00:0::1", "M1"]), "");
-        assert_eq!(told(own.clone(), 46, &[]), "half of the certificate's time is over");
+        assert_eq!(told(own.clone(), 46, &[]), "half of the certificate's lifetime has passed");
         assert!(told(own.clone(), 91, &[]).contains("not valid"));
-        assert_eq!(told(own.clone(), 0, &["10.0.0.2"]), "the certificate is not for 10.0.0.2 yet");
+        assert_eq!(told(own.clone(), 0, &["10.0.0.2"]), "the certificate does not include the name 10.0.0.2");
         let foreign = Authority::generate("c").unwrap().issue(Role::Master, "m1", &[]).unwrap();
         assert!(told(foreign, 0, &[]).contains("not valid"));
         let mixed = Credential { key: issued(&[]).key, ..own.clone() };
@@ -274,7 +276,7 @@ mod tests {
         assert_eq!(kept(1, &foreign).unwrap(), "");
         assert_eq!(kept(50, &foreign).unwrap(), "", "half over, and better than none");
         let why = format!("{:#}", kept(100, &foreign).unwrap_err());
-        assert!(why.contains("not valid") && why.contains("holds another authority"), "{why}");
+        assert!(why.contains("not valid") && why.contains("contains a different CA"), "{why}");
         assert!(kept(50, &authority).unwrap().starts_with("half of"));
         assert!(kept(100, &authority).unwrap().contains("not valid"));
         dir.remove("master.key").unwrap();

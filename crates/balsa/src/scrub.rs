@@ -34,7 +34,7 @@ fn flush(disk: &dyn Disk, folder: &Path) -> io::Result<()> {
     let found = nix::sys::statvfs::statvfs(folder)?;
     let free = found.blocks_available() as u64 * found.fragment_size() as u64;
     if free < FREE_BYTES_MIN {
-        tracing::warn!(free, "the disk is nearly full: the newest part of the log is not looked at for damage");
+        tracing::warn!(free, "the disk is nearly full; skipping the corruption check of the newest log entries");
         return Ok(());
     }
     disk.flush()
@@ -48,7 +48,7 @@ pub(crate) async fn run(disk: Arc<dyn Disk>, folder: PathBuf) -> String {
         let (flushed, place) = (disk.clone(), folder.clone());
         match tokio::task::spawn_blocking(move || flush(&*flushed, &place)).await {
             Ok(Err(error)) if error.kind() == io::ErrorKind::InvalidData => return error.to_string(),
-            Ok(Err(error)) => tracing::warn!(%error, "the newest part of the log is not looked at for damage"),
+            Ok(Err(error)) => tracing::warn!(%error, "cannot check the newest log entries for corruption"),
             Ok(Ok(())) | Err(_) => {}
         }
         loop {
@@ -63,7 +63,7 @@ pub(crate) async fn run(disk: Arc<dyn Disk>, folder: PathBuf) -> String {
             };
             tokio::time::sleep(PAUSE).await;
         }
-        tracing::debug!("the Raft storage was read as a whole and is sound");
+        tracing::debug!("storage scrub completed; no corruption found");
     }
 }
 

@@ -24,7 +24,8 @@ pub(crate) fn run(path: &Path) -> Result<()> {
 /// Gets a certificate from the first master that gives one; tries until one does.
 async fn enroll(config: &WorkerConfig, dir: &DataDir) -> Result<()> {
     let token = config.token.clone().context(
-        "this worker has no certificate yet: set token in its configuration (`balsa token` on a running cluster prints it)",
+        "this worker has no certificate yet; set `token` in its configuration (run `balsa token` against the cluster \
+         to print it)",
     )?;
     let mut retries = join::Retries::default();
     loop {
@@ -70,16 +71,16 @@ async fn supervise(daemon: Option<Daemon>) {
 /// The runtime that `auto` stands for, with the reason when it is not containerd.
 pub(crate) fn auto_runtime() -> (&'static str, String) {
     if !nix::unistd::geteuid().is_root() {
-        return ("process", "containerd needs root".into());
+        return ("process", "containerd requires root".into());
     }
     match missing_programs() {
         missing if missing.is_empty() => ("containerd", String::new()),
-        missing => ("process", format!("containerd needs {}", missing.join(", "))),
+        missing => ("process", format!("containerd requires {}", missing.join(", "))),
     }
 }
 
 async fn containers(config: &WorkerConfig, dir: &DataDir) -> Result<Containers> {
-    let program = std::env::current_exe().context("finding this binary")?;
+    let program = std::env::current_exe().context("locating the balsa executable")?;
     let wanted = match config.runtime.as_str() {
         "auto" => {
             let (runtime, why) = auto_runtime();
@@ -88,9 +89,9 @@ async fn containers(config: &WorkerConfig, dir: &DataDir) -> Result<Containers> 
             // One that runs pods so already goes on: they would run with nobody to end them.
             if !why.is_empty() && nix::unistd::geteuid().is_root() && !runs_processes() {
                 bail!(
-                    "runtime: {why}; install them (Debian: apt-get install containerd runc containernetworking-plugins \
-                     nftables iproute2), or say `runtime: process`, which isolates nothing: whoever may create pods is root \
-                     of this machine then"
+                    "runtime: {why}. Install the missing programs (Debian: apt-get install containerd runc \
+                     containernetworking-plugins nftables iproute2), or set `runtime: process`. The process runtime \
+                     provides no isolation: any user who can create pods gets root access to this host"
                 );
             }
             if !why.is_empty() {
@@ -102,12 +103,12 @@ async fn containers(config: &WorkerConfig, dir: &DataDir) -> Result<Containers> 
     };
     if wanted == "process" {
         let runtime = ProcessRuntime::new(dir.path("process"), program, config.address.clone());
-        tracing::warn!("the process runtime isolates nothing: containers are plain processes of this machine");
+        tracing::warn!("the process runtime provides no isolation: containers run as ordinary host processes");
         runtime.healthy().await?;
         return Ok(Containers { runtime: Arc::new(runtime), network: None, daemon: None });
     }
     if !nix::unistd::geteuid().is_root() {
-        bail!("runtime: containerd needs root; run the worker as root or set runtime: process");
+        bail!("runtime: containerd requires root; run the worker as root, or set `runtime: process`");
     }
     let state = dir.run_dir()?;
     let network = NetworkOptions {

@@ -25,41 +25,58 @@ use tokio::sync::mpsc;
 
 #[derive(Subcommand)]
 pub(crate) enum Verb {
-    /// Writes the whole state, at one revision, to a file that its owner alone can read: it holds every
-    /// secret, and the key of the cluster's authority. Needs an administrator's certificate.
+    /// Save the entire cluster state at one revision to a file.
+    ///
+    /// The file has mode 0600 because it contains every Secret and the private key of the cluster's CA. Requires an
+    /// administrator's certificate.
+    #[command(after_help = "Examples:\n  \
+        balsa backup save cluster.backup\n  \
+        balsa backup save - | gzip > cluster.backup.gz")]
     Save {
-        /// - writes to standard output. An older backup of that name is replaced, once the new one is verified.
+        /// File to write, or - for standard output. An existing backup with this name is replaced after the new one is
+        /// verified.
         file: PathBuf,
         #[command(flatten)]
         at: Where,
+        /// Output format.
         #[arg(short, long, value_enum, default_value_t)]
         output: Format,
     },
-    /// Verifies a backup and tells what it holds.
+    /// Verify a backup and print a summary of its contents.
+    #[command(after_help = "Examples:\n  \
+        balsa backup inspect cluster.backup\n  \
+        balsa backup inspect cluster.backup -o json")]
     Inspect {
-        /// - reads standard input.
+        /// Backup file, or - for standard input.
         file: PathBuf,
+        /// Output format.
         #[arg(short, long, value_enum, default_value_t)]
         output: Format,
     },
-    /// Makes a new group of one master, of a new epoch, from a backup, on this machine's empty data folder;
-    /// other masters join it with a token.
+    /// Restore a backup into this host's empty data directory.
+    ///
+    /// This master becomes the only member of a new epoch of the cluster. Other masters then join it with a token. See
+    /// "Restore a backup" in docs/operations.md.
+    #[command(after_help = "Examples:\n  balsa backup restore cluster.backup --config master-1.yaml")]
     Restore {
-        /// - reads standard input.
+        /// Backup file, or - for standard input.
         file: PathBuf,
-        /// The master's configuration.
+        /// Path to the master's configuration file.
         #[arg(long)]
         config: PathBuf,
-        /// Begins this many revisions later still: for clocks that differ by more than 10 s. Needed where this
-        /// machine's is seen to be behind by as much.
+        /// Skip N additional revisions, to allow for clocks that differ by more than 10 s. Required if this host's
+        /// clock is found to be that far behind.
         #[arg(long, value_name = "N")]
         skip_revisions: Option<u64>,
-        /// Is of a greater epoch than this too: of a group that was made from the same backup while a clock was ahead.
+        /// Choose an epoch greater than this one. Use it if the same backup was restored before on a host whose clock
+        /// was ahead.
         #[arg(long, default_value_t = 0)]
         epoch_above: u64,
-        /// Also where this machine belongs to a group that serves without it, and that ends then.
+        /// Restore even if this host is a member of a running cluster. The other masters of that cluster will shut
+        /// down.
         #[arg(long)]
         force: bool,
+        /// Output format.
         #[arg(short, long, value_enum, default_value_t)]
         output: Format,
     },
@@ -92,8 +109,8 @@ pub(crate) fn next_revision(newest: Revision, as_of: Timestamp, skip: Option<u64
     let now = crate::now();
     if skip.is_none() && as_of.since_ms(now) > CLOCKS_DIFFER_MAX_MS {
         bail!(
-            "this machine's clock is {} s behind that of the old group: set it, or, if it is right, say how \
-             many revisions to skip: --skip-revisions, a million for each second since the old group last wrote",
+            "this host's clock is {} s behind the old cluster's clock. Correct the clock. If it is already correct, \
+             pass --skip-revisions N, where N is one million for each second since the old cluster's last write",
             as_of.since_ms(now) / 1000
         );
     }
@@ -101,8 +118,8 @@ pub(crate) fn next_revision(newest: Revision, as_of: Timestamp, skip: Option<u64
     let begins = revision_after(newest, as_of, now).0.checked_add(skip).filter(|begins| *begins <= BEGIN_MAX);
     begins.map(Revision).with_context(|| {
         format!(
-            "revisions would go on beyond {BEGIN_MAX}: --skip-revisions ({skip}) is too many, or this machine's clock is \
-             far ahead"
+            "the first revision would exceed the maximum of {BEGIN_MAX}: --skip-revisions ({skip}) is too large, or \
+             this host's clock is far ahead"
         )
     })
 }
@@ -121,7 +138,7 @@ fn create_private(path: &Path) -> Result<std::fs::File> {
 
 /// The same, for this process alone until it is closed, as are its clones. What one that was killed has left is taken over.
 fn create_alone(path: &Path) -> Result<std::fs::File> {
-    let busy = || format!("{} is being written by another `balsa backup save`: wait for it", path.display());
+    let busy = || format!("{} is being written by another `balsa backup save`; wait for it to finish", path.display());
     let told = || format!("creating {}", path.display());
     let left = match std::fs::OpenOptions::new().write(true).open(path) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
@@ -151,12 +168,15 @@ fn beside(path: &Path) -> PathBuf {
 /// Verifies a finished file and gives it its name, durably. What another cluster has there stays.
 fn publish(part: &Path, path: &Path) -> Result<Summary> {
     let summary = read_all(std::io::BufReader::new(std::fs::File::open(part)?))
-        .with_context(|| format!("the backup as written to {}", part.display()))?;
+        .with_context(|| format!("verifying the backup in {}", part.display()))?;
     // One that is damaged, or not there, tells of none.
     let old = open(path).ok().and_then(|old| Reader::open(old).ok()).map(|old| old.manifest().cluster_id.clone());
     let new = &summary.manifest.cluster_id;
     if let Some(old) = old.filter(|old| old != new) {
-        bail!("{} is a backup of another cluster, {old}, and this one is {new}: name another file", path.display());
+        bail!(
+            "cannot overwrite {}: it is a backup of cluster {old}, but this is cluster {new}; specify another file",
+            path.display()
+        );
     }
     std::fs::rename(part, path).with_context(|| format!("renaming {} to {}", part.display(), path.display()))?;
     let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
@@ -168,10 +188,10 @@ fn publish(part: &Path, path: &Path) -> Result<Summary> {
 fn refuse_others(file: &Path) -> Result<()> {
     let what = match std::fs::symlink_metadata(file) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
-        Err(error) => return Err(error).with_context(|| format!("looking at {}", file.display())),
+        Err(error) => return Err(error).with_context(|| format!("checking {}", file.display())),
         Ok(found) if found.is_file() && found.len() == 0 => return Ok(()),
         Ok(found) if found.is_file() => match open(file).map(Reader::open) {
-            Ok(Err(state::backup::Error::Magic)) => "a file, and no backup",
+            Ok(Err(state::backup::Error::Magic)) => "not a backup file",
             // Also a damaged one, or one of a newer build.
             Ok(_) => return Ok(()),
             Err(error) => return Err(error),
@@ -180,7 +200,7 @@ fn refuse_others(file: &Path) -> Result<()> {
         Ok(found) if found.is_symlink() => "a symbolic link",
         Ok(_) => "a device, a pipe or a socket",
     };
-    bail!("{} is {what}, which a backup would replace: name a file, or - for standard output", file.display())
+    bail!("cannot overwrite {}: it is {what}; specify another file, or - for standard output", file.display())
 }
 
 /// Ctrl-C and TERM: what has come of a backup by then holds secrets, and is of no use.
@@ -190,7 +210,7 @@ async fn interrupted<T>() -> Result<T> {
         taken = tokio::signal::ctrl_c() => taken?,
         _ = terminated.recv() => {}
     }
-    bail!("interrupted: no backup was made")
+    bail!("interrupted; no backup was saved")
 }
 
 fn save(file: &Path, at: &Where, output: Format) -> Result<()> {
@@ -232,10 +252,10 @@ fn save(file: &Path, at: &Where, output: Format) -> Result<()> {
     }
     drop(held);
     match (saved?, output) {
-        ((n_bytes, None), _) => eprintln!("{n_bytes} bytes; verify where they end up with `balsa backup inspect`"),
+        ((n_bytes, None), _) => eprintln!("wrote {n_bytes} bytes; verify the stored copy with `balsa backup inspect`"),
         ((_, Some(summary)), Format::Json) => println!("{}", serde_json::to_string_pretty(&summary.json())?),
         ((_, Some(summary)), Format::Text) => {
-            println!("{} holds {}, of cluster {}", file.display(), summary.line(), summary.manifest.cluster_id);
+            println!("saved {}: {}; cluster {}", file.display(), summary.line(), summary.manifest.cluster_id);
         }
     }
     Ok(())
@@ -332,7 +352,7 @@ fn open(file: &Path) -> Result<Box<dyn Read>> {
 
 fn inspect(file: &Path, output: Format) -> Result<()> {
     let summary = read_all(open(file)?).with_context(|| {
-        format!("{} cannot be restored from; take another backup, or use an older one", file.display())
+        format!("{} is not a usable backup; save a new backup, or use an older one", file.display())
     })?;
     let m = &summary.manifest;
     match output {
@@ -340,7 +360,7 @@ fn inspect(file: &Path, output: Format) -> Result<()> {
         Format::Text => {
             println!("cluster   {}, epoch {}, masters {}", m.cluster_id, m.epoch, m.members.join(", "));
             println!("taken     {}", Timestamp(m.taken_at_ms).rfc3339());
-            println!("holds     {}", summary.line());
+            println!("contents  {}", summary.line());
             println!("sha256    {}", summary.sha256);
             for (kind, n) in &summary.by_kind {
                 println!("{n:>9} {kind}");

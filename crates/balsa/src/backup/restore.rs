@@ -37,7 +37,11 @@ pub(super) fn run(file: &Path, config: &Path, knows: Knows, output: Format) -> R
     let _held = dir.hold()?;
     clear(&dir)?;
     if knows.epoch_above > u64::try_from(crate::now().0).unwrap_or(0).saturating_add(EPOCH_AHEAD_MAX) {
-        bail!("--epoch-above {}: an epoch is milliseconds since 1970, and this is years ahead", knows.epoch_above);
+        bail!(
+            "--epoch-above {} is too large: an epoch is a time in milliseconds since 1970, and this value is more \
+             than 10 years in the future",
+            knows.epoch_above
+        );
     }
     let reader = Reader::open(super::open(file)?).with_context(|| format!("{}", file.display()))?;
     let manifest = reader.manifest().clone();
@@ -51,7 +55,7 @@ pub(super) fn run(file: &Path, config: &Path, knows: Knows, output: Format) -> R
         name: config.name.clone(),
         epoch: epoch_after(manifest.epoch.max(knows.epoch_above), crate::now()),
     };
-    let told = || format!("{}: nothing was restored", file.display());
+    let told = || format!("cannot restore {} (nothing was restored)", file.display());
     let alone = || looks_around(&dir, &config, &identity, &manifest, knows.force);
     make(&dir, &config, reader, begins, &identity, alone).with_context(told).inspect_err(|_| {
         // What there is of it holds every secret, and is of no use without an identity.
@@ -87,9 +91,10 @@ fn looks_around(
     told.dedup_by_key(|told| told.answered_by_id);
     if !force && let Some(leader) = serves_without(&told, &config.peer_addr()) {
         bail!(
-            "this machine is a master of a group that serves without it ({leader} leads): restored, it would end the others, and \
-             what was written since the backup would be lost. To have it back, start it on an empty data folder with a token \
-             (`balsa token`); to go back to the backup, stop the others first, or say --force"
+            "the cluster is still running (leader: {leader}), and this host is one of its masters. Restoring would \
+             shut down the other masters and discard all writes since the backup.\n\
+             To re-add this master, start it with an empty data directory and a join token (`balsa token`).\n\
+             To roll back to the backup, stop the other masters first, or pass --force."
         );
     }
     let names = |told: Vec<&pb::StatusResponse>| {
@@ -98,15 +103,15 @@ fn looks_around(
     let (old, later): (Vec<_>, Vec<_>) = told.iter().partition(|told| told.epoch <= manifest.epoch);
     if !old.is_empty() {
         eprintln!(
-            "warning: {} of the old group still run. They end when they meet this master once it is started, and what they \
-             wrote since the backup is lost: stop them before",
+            "warning: masters of the old cluster are still running: {}. They will exit when they contact the restored \
+             master, and their writes since the backup will be lost. Stop them before you start this master.",
             names(old)
         );
     }
     if !later.is_empty() {
         eprintln!(
-            "warning: {} run a group that was restored or repaired since the backup. It will not know of this one: two \
-             clusters that take each other's place. Stop one of them",
+            "warning: the cluster was already restored or recovered after this backup, and is running on {}. Those \
+             masters will not detect this restore, which results in two conflicting clusters. Stop one of the two.",
             names(later)
         );
     }
@@ -142,7 +147,7 @@ fn make(
         }
         founding.row(&row.record.key, row.bytes).with_context(unchanged)?;
     }
-    let secret = secret.context("the backup lacks the cluster's authority (Secret kube-system/balsa-cluster)")?;
+    let secret = secret.context("the backup does not contain the cluster's CA (Secret kube-system/balsa-cluster)")?;
     let own = config.member();
     founding.finish(identity.node_id, own, reader.head_at(begins)?).with_context(unchanged)?;
     settle(dir, disk, identity, || {
@@ -155,8 +160,8 @@ fn make(
 fn clear(dir: &DataDir) -> Result<()> {
     if dir.identity_as(Role::Master)?.is_some() {
         bail!(
-            "{} already holds a master; a restore needs an empty data folder (move it away: it may be the last copy \
-             of something)",
+            "cannot restore: {} already contains a master's data. A restore requires an empty data directory. Move \
+             the directory aside instead of deleting it, because it may contain the only copy of some writes",
             dir.0.display()
         );
     }
@@ -165,7 +170,10 @@ fn clear(dir: &DataDir) -> Result<()> {
     // All stay, or none: what a repair made has not run yet, and may hold all there is.
     if folders.iter().any(has_run) {
         let paths: Vec<String> = folders.iter().map(|folder| dir.path(folder).display().to_string()).collect();
-        bail!("{}: Raft storage without an identity, on which a master has run: move it away", paths.join(", "));
+        bail!(
+            "cannot restore: found Raft storage that a master has used, but no identity.json. Move it aside first: {}",
+            paths.join(", ")
+        );
     }
     folders.iter().try_for_each(|folder| dir.remove_raft(folder))?;
     dir.remove_unborn()
@@ -188,25 +196,25 @@ fn tell(
         return Ok(());
     }
     println!(
-        "{name} holds {} objects as of {} (revision {}).",
+        "Restored {name} with {} objects from the backup taken at {} (revision {}).",
         manifest.n_objects,
         Timestamp(manifest.taken_at_ms).rfc3339(),
         manifest.revision
     );
-    println!("  of the cluster    {}, masters {}", manifest.cluster_id, manifest.members.join(", "));
-    println!("  epoch             {}: masters of the old group (epoch {}) are refused", identity.epoch, manifest.epoch);
-    println!("  revisions         go on at {begins}; older watches list again");
-    println!("  start it          balsa master --config FILE");
-    println!("  administrator     {}", admin.display());
-    println!("  more masters      join this one with the tokens of before (`balsa token`), on empty data");
-    println!("                    folders: a backup that is restored twice makes two clusters");
+    println!("  cluster           {}, masters {}", manifest.cluster_id, manifest.members.join(", "));
+    println!("  epoch             {} (masters of the old epoch {} are rejected)", identity.epoch, manifest.epoch);
+    println!("  revisions         continue at {begins}; existing watches must list again");
+    println!("  start the master  balsa master --config FILE");
+    println!("  admin kubeconfig  {}", admin.display());
+    println!("  add masters       join them with empty data directories and the existing token (`balsa token`);");
+    println!("                    restoring the backup on a second host creates a second cluster");
     Ok(())
 }
 
 /// Of a storage in the making that could not be finished.
 pub(crate) fn unchanged(dir: &DataDir) -> String {
     format!(
-        "{} could not be written: nothing was changed; if its disk is full, free some space, and run this again",
+        "cannot write {} (nothing was changed); if the disk is full, free some space and run this command again",
         dir.path(UNBORN).display()
     )
 }
@@ -215,7 +223,7 @@ pub(crate) fn unchanged(dir: &DataDir) -> String {
 pub(crate) fn fresh(dir: &DataDir) -> Result<RocksDisk> {
     RocksDisk::open(&dir.path(UNBORN)).map_err(|error| match error {
         OpenError::Full { source, .. } => anyhow::Error::from(source).context(format!(
-            "the disk of {} is full: nothing was changed; free some space and run this again",
+            "the disk of {} is full (nothing was changed); free some space and run this command again",
             dir.0.display()
         )),
         error => error.into(),

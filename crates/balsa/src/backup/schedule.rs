@@ -130,7 +130,7 @@ fn tidy(config: &Backup, series: &str) -> Result<()> {
     };
     let stay: Vec<String> = doomed.into_iter().filter_map(remove).collect();
     if !stay.is_empty() {
-        bail!("old backups could not be removed: {}", stay.join("; "));
+        bail!("cannot delete old backups: {}", stay.join("; "));
     }
     Ok(())
 }
@@ -146,7 +146,11 @@ fn write(config: &Backup, spared: u64, series: &str, view: View, manifest: Manif
         let mut file = create_private(&part)?;
         for piece in pieces {
             if spared > 0 && free(&config.directory)? < spared {
-                let why = format!("it is the disk of this master's own data, which needs {} MiB of it", spared >> 20);
+                let why = format!(
+                    "the backup directory is on the same disk as this master's data directory, where {} MiB must \
+                     remain free",
+                    spared >> 20
+                );
                 return Err(std::io::Error::new(std::io::ErrorKind::StorageFull, why).into());
             }
             file.write_all(&piece).with_context(|| format!("writing {}", part.display()))?;
@@ -185,7 +189,7 @@ pub(crate) async fn keep(config: Backup, data: PathBuf, front: Front, node: Node
             Ok(path) => tracing::info!(path = %path.display(), "backup written"),
             Err(error) => {
                 retry = Some(RETRY.min(interval));
-                tracing::error!("the scheduled backup failed: {error:#}");
+                tracing::error!("scheduled backup failed: {error:#}");
             }
         }
         // Whatever came of it: a folder that fills up takes no more of them.
@@ -195,7 +199,7 @@ pub(crate) async fn keep(config: Backup, data: PathBuf, front: Front, node: Node
             tracing::warn!("{error:#}");
         }
         if let Err(error) = tell(&front, &identity.name, interval, &outcome, &tidied).await {
-            tracing::warn!("what became of the scheduled backup could not be stored: {error:#}");
+            tracing::warn!("cannot record the result of the scheduled backup: {error:#}");
         }
     }
 }
@@ -222,7 +226,7 @@ const SPARED: u64 = 256 << 20;
 fn write_with_room(config: &Backup, data: &Path, series: &str, view: &View, manifest: &Manifest) -> Result<PathBuf> {
     let folder = &config.directory;
     let disk_of = |path: &Path| {
-        let found = std::fs::metadata(path).with_context(|| format!("looking at {}", path.display()))?;
+        let found = std::fs::metadata(path).with_context(|| format!("checking {}", path.display()))?;
         anyhow::Ok(found.dev())
     };
     let spared = if disk_of(folder)? == disk_of(data)? { SPARED } else { 0 };
@@ -235,8 +239,8 @@ fn write_with_room(config: &Backup, data: &Path, series: &str, view: &View, mani
     let again = if n_removed == 0 { written } else { write() };
     again.with_context(|| {
         format!(
-            "{} has no room for a backup; what is not of this group's present epoch ({series}) is left alone there: remove \
-             what you no longer need",
+            "not enough space for a backup in {}. Only backups of the current cluster and epoch ({series}) are \
+             deleted automatically; delete other files that you no longer need",
             config.directory.display()
         )
     })
@@ -287,7 +291,7 @@ async fn aside<T: Send + 'static>(patience: Duration, work: impl FnOnce() -> Res
         };
         tokio::task::spawn_blocking(work).await?
     };
-    let late = || anyhow::anyhow!("backup.directory did not answer within {} s", patience.as_secs());
+    let late = || anyhow::anyhow!("I/O on backup.directory timed out after {} s", patience.as_secs());
     tokio::time::timeout(patience, done).await.unwrap_or_else(|_| Err(late()))
 }
 

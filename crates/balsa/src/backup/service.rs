@@ -33,9 +33,9 @@ pub(crate) fn stream(view: View, manifest: Manifest) -> Response<Stream> {
                 let sent = async { timeout(READER_PATIENCE, sender.send(Ok(pb::BackupPiece { data }))).await };
                 match runtime.block_on(sent) {
                     Ok(Ok(())) => {}
-                    Ok(Err(_)) => return tracing::info!("a backup was given up by its reader"),
+                    Ok(Err(_)) => return tracing::info!("backup canceled by the client"),
                     Err(_) => {
-                        let why = "the backup is given up: its reader took nothing for 5 minutes";
+                        let why = "backup aborted: the client read no data for 5 minutes";
                         tracing::warn!("{why}");
                         return match last_word {
                             Ok(room) => drop(room.send(Err(Status::deadline_exceeded(why)))),

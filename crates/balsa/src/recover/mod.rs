@@ -33,27 +33,27 @@ const CONNECT_MAX: Duration = Duration::from_secs(2);
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// The survivor's configuration.
+    /// Path to the surviving master's configuration file.
     #[arg(long)]
     config: PathBuf,
-    /// Does not ask, even when the survivors cannot prove that nothing is lost.
+    /// Skip the confirmation prompt, even if acknowledged writes may be lost.
     #[arg(long)]
     yes: bool,
-    /// Changes nothing; prints what this survivor has as JSON, for --other.
+    /// Print this master's log position as JSON, for use with --other. Changes nothing.
     #[arg(long, conflicts_with_all = ["yes", "other", "gone", "skip_revisions", "output"])]
     report: bool,
-    /// What another stopped survivor printed with --report; may be given several times.
+    /// File with the --report output of another stopped survivor. Can be repeated.
     #[arg(long)]
     other: Vec<PathBuf>,
-    /// A member that is gone for good: needed where something takes connections at its address, and of each member where this
-    /// master was taken out of the group; may be given several times.
+    /// Declare a member permanently lost. Required if something still accepts connections at its address. If this
+    /// master was removed from the cluster, required for every member. Can be repeated.
     #[arg(long, value_name = "NAME")]
     gone: Vec<String>,
-    /// Begins this many revisions later still: for clocks that differ by more than 10 s. Needed where this
-    /// machine's is seen to be behind by as much.
+    /// Skip N additional revisions, to allow for clocks that differ by more than 10 s. Required if this host's clock is
+    /// found to be that far behind.
     #[arg(long, value_name = "N")]
     skip_revisions: Option<u64>,
-    /// With json the result is standard output's, and what is told on the way standard error's.
+    /// Output format. With json, the result goes to standard output and progress messages go to standard error.
     #[arg(short, long, value_enum, default_value_t)]
     output: Format,
 }
@@ -69,13 +69,16 @@ fn say(output: Format, line: std::fmt::Arguments) {
 pub(crate) fn run(args: &Args) -> Result<()> {
     let config = MasterConfig::load(&args.config)?;
     if !config.data_dir.exists() {
-        bail!("{} does not exist: run this on the machine of a master that survived", config.data_dir.display());
+        bail!(
+            "cannot recover: {} does not exist; run this command on the host of a surviving master",
+            config.data_dir.display()
+        );
     }
     let dir = DataDir::create(&config.data_dir)?;
     let _held = dir.hold()?;
     let (identity, remains, is_rebuilt) = survivor(&dir, &config)?;
     if remains.voters.is_empty() {
-        return Err(lost(anyhow!("{} was joining, and had not been sent the cluster's state yet", identity.name)));
+        return Err(lost(anyhow!("{} was still joining and had not received the cluster state", identity.name)));
     }
     let own = Survivor {
         id: identity.node_id,
@@ -122,7 +125,7 @@ pub(crate) fn run(args: &Args) -> Result<()> {
         tell_issued(output, &papers);
         if is_rebuilt {
             dir.save_identity(&identity)?;
-            say(output, format_args!("Its identity.json is written anew."));
+            say(output, format_args!("Recreated identity.json."));
         }
         Ok(())
     };
@@ -133,7 +136,10 @@ pub(crate) fn run(args: &Args) -> Result<()> {
             put_back()?;
             match output {
                 Format::Json => println!("{}", json!({"repaired": false, "name": name, "epoch": identity.epoch})),
-                Format::Text => println!("Nothing is to be repaired: {name} is the group's only voter. Start it."),
+                Format::Text => println!(
+                    "No recovery is needed: {name} is the cluster's only voter. Start it with `balsa master --config \
+                     FILE`."
+                ),
             }
             return Ok(());
         }
@@ -143,11 +149,11 @@ pub(crate) fn run(args: &Args) -> Result<()> {
         }
         Verdict::Refused(why) => bail!("{why}"),
         Verdict::Complete(why) => {
-            say(output, format_args!("Complete: {why}."));
+            say(output, format_args!("No data loss: {why}."));
             (None, begins()?)
         }
         Verdict::MayLose(what) => {
-            say(output, format_args!("May be lost: {what}."));
+            say(output, format_args!("Possible data loss: {what}."));
             let begins = begins()?;
             confirm(args.yes)?;
             (Some(what), begins)
@@ -170,15 +176,16 @@ pub(crate) fn run(args: &Args) -> Result<()> {
             })
         ),
         Format::Text => {
-            println!("{} is a group of its own now, epoch {}.", next.name, next.epoch);
-            println!("  start it          balsa master --config {}", args.config.display());
+            println!("Recovered {} as the only member of the cluster, in epoch {}.", next.name, next.epoch);
+            println!("  start the master  balsa master --config {}", args.config.display());
             println!(
-                "  the others        stay off: move their data folders away, then join with a token (`balsa token`)"
+                "  other masters     keep them stopped, move their data directories aside,\n                    then \
+                 join them with a token (`balsa token`)"
             );
             if may_be_lost.is_some() {
-                println!("                    What may be lost is perhaps there: keep those folders");
+                println!("                    keep the old directories: they may contain the lost writes");
             }
-            println!("  the old log       is kept in {} until the next repair", old_log.display());
+            println!("  old Raft log      kept in {} until the next recovery", old_log.display());
         }
     }
     Ok(())
@@ -186,7 +193,7 @@ pub(crate) fn run(args: &Args) -> Result<()> {
 
 fn tell_issued(output: Format, papers: &Papers) {
     if let Some(why) = &papers.issued {
-        say(output, format_args!("It has a new certificate: {why}."));
+        say(output, format_args!("Issued a new certificate: {why}."));
     }
 }
 
@@ -194,7 +201,9 @@ fn tell_issued(output: Format, papers: &Papers) {
 fn survivor(dir: &DataDir, config: &MasterConfig) -> Result<(Identity, Remains, bool)> {
     let lost = match dir.identity() {
         Ok(Some(_)) => {
-            let identity = dir.identity_of(Role::Master, &config.name)?.context("the identity has just been read")?;
+            let identity = dir
+                .identity_of(Role::Master, &config.name)?
+                .context("identity.json disappeared while it was being read")?;
             // Refuses an older copy of it.
             given_up(dir, &identity)?;
             let remains = read(dir, &identity.raft_dir())?;
@@ -209,16 +218,19 @@ fn survivor(dir: &DataDir, config: &MasterConfig) -> Result<(Identity, Remains, 
     let named: Vec<u64> = remains.members.iter().filter(|m| m.member.name == config.name).map(|m| m.id).collect();
     let [node_id] = named[..] else {
         bail!(
-            "{lost}; of the members in {folder}, {} are named {}, as the configuration says: put identity.json back from a \
-             copy",
+            "{lost}, and it cannot be rebuilt: {folder} lists {} members with the configured name {} (expected 1). \
+             Restore identity.json from a copy",
             named.len(),
             config.name
         );
     };
     let view = View::new(remains.state.clone());
-    let secret = view.get(&secret_key()).context("the state lacks the cluster's authority")?;
+    let secret = view.get(&secret_key()).context("the stored state does not contain the cluster's CA")?;
     let cluster_id = pki::cluster_of(&authority(&secret.value()).credential.certificate)?;
-    eprintln!("{lost}: by {folder}, this is {} (id {node_id:x}) of cluster {cluster_id}, epoch {epoch}", config.name);
+    eprintln!(
+        "{lost}; {folder} identifies this master as {} (ID {node_id:x}) of cluster {cluster_id}, epoch {epoch}",
+        config.name
+    );
     Ok((Identity { cluster_id, node_id, name: config.name.clone(), epoch }, remains, true))
 }
 
@@ -238,7 +250,7 @@ fn newest(dir: &DataDir) -> Result<(String, u64, Remains)> {
             Err(error) => return Err(error),
         }
     }
-    never_run.with_context(|| format!("{} holds no master: it is no survivor", dir.0.display()))
+    never_run.with_context(|| format!("{} contains no master data to recover from", dir.0.display()))
 }
 
 /// The storage of later epochs than the identity's: of repairs that were interrupted before the identity named it, and
@@ -247,12 +259,15 @@ pub(crate) fn given_up(dir: &DataDir, identity: &Identity) -> Result<Vec<String>
     let mut given_up = Vec::new();
     for (folder, epoch) in dir.epochs()?.into_iter().filter(|(_, epoch)| *epoch > identity.epoch) {
         let remains = read(dir, &folder).with_context(|| {
-            format!("{folder} is of a later epoch than identity.json; remove it if a repair was given up here")
+            format!(
+                "cannot read {folder}, which has a later epoch than identity.json; delete it if it was left by an \
+                 abandoned recovery"
+            )
         })?;
         if remains.has_run() {
             bail!(
-                "{} is an older copy: it is of epoch {}, and this master has run as of epoch {epoch} since ({folder}). Put a \
-                 newer copy there, or move it away and run `balsa recover`",
+                "{} is an outdated copy: it has epoch {}, but this master has since run in epoch {epoch} ({folder}). \
+                 Replace it with a newer copy, or move it aside and run `balsa recover --config FILE`",
                 dir.path("identity.json").display(),
                 identity.epoch
             );
@@ -281,17 +296,18 @@ pub(crate) fn read(dir: &DataDir, folder: &str) -> Result<Remains> {
 
 /// Not said of what can be helped, as a full disk or an older build: a sound survivor is not to be given up.
 fn lost(error: anyhow::Error) -> anyhow::Error {
-    error.context("this survivor cannot be recovered from; try another one, or `balsa backup restore`")
+    error.context("cannot recover from this master; use another survivor, or run `balsa backup restore`")
 }
 
 fn read_report(path: &std::path::Path, identity: &Identity) -> Result<Survivor> {
-    let told = || format!("--other {}: not what `balsa recover --report` prints", path.display());
+    let told = || format!("--other {}: the file is not the output of `balsa recover --report`", path.display());
     let text = std::fs::read_to_string(path).with_context(|| format!("--other {}", path.display()))?;
     let report: objects::Value = serde_json::from_str(&text).with_context(told)?;
     if report["cluster"] != identity.group().as_str() {
         bail!(
-            "--other {}: a survivor of another group ({}, and this one is of {}). Of one cluster, the group with the greater \
-             epoch has replaced the other: move the data folders of the older one's masters away, and join them to it",
+            "--other {}: the report is from a different cluster or epoch (report: {}, this master: {}). Within a \
+             cluster, the higher epoch replaces the lower. Move aside the data directories of the masters in the \
+             lower epoch, and join them to the higher one",
             path.display(),
             report["cluster"].as_str().unwrap_or_default(),
             identity.group()
@@ -302,7 +318,11 @@ fn read_report(path: &std::path::Path, identity: &Identity) -> Result<Survivor> 
 
 /// What to do with a survivor that is not needed any more.
 fn not_needed(dir: &DataDir) -> String {
-    format!("move {} away, as it may hold writes that nobody else has, and join with a token", dir.0.display())
+    format!(
+        "move {} aside (it may contain writes that no other master has) and start this master with a join token \
+         (`balsa token`)",
+        dir.0.display()
+    )
 }
 
 /// A name that is mistyped here is one that nobody looks at.
@@ -310,19 +330,22 @@ fn check_names(args: &Args, identity: &Identity, remains: &Remains, others: &[Su
     let members: Vec<&str> = remains.members.iter().map(|m| m.member.name.as_str()).collect();
     for name in &args.gone {
         if *name == identity.name {
-            bail!("--gone {name}: that is this survivor; name others");
+            bail!("--gone {name}: {name} is the master being recovered; specify only other members");
         }
         if !members.contains(&name.as_str()) {
-            bail!("--gone {name}: no member is named so; there are {}", members.join(", "));
+            bail!("--gone {name}: no such member; the members are {}", members.join(", "));
         }
     }
     let mut seen = BTreeSet::from([identity.node_id]);
     for (path, other) in args.other.iter().zip(others) {
         if other.id == identity.node_id {
-            bail!("--other {}: that is this survivor's own report; it is read anyway", path.display());
+            bail!(
+                "--other {}: the file is this master's own report; pass only the reports of other survivors",
+                path.display()
+            );
         }
         if !seen.insert(other.id) {
-            bail!("--other {}: {} was given already", path.display(), other.name);
+            bail!("--other {}: duplicate report for {}", path.display(), other.name);
         }
     }
     Ok(())
@@ -358,7 +381,7 @@ fn ask(
     let asked = others.map(async |m| {
         let status = match join::status(&m.member.api_addr, credential, ca).await {
             Ok(status) if status.cluster_id == identity.cluster_id => return (m, Ok(status)),
-            Ok(_) => "it is of another cluster".into(),
+            Ok(_) => "the master at this address belongs to a different cluster".into(),
             Err(error) => format!("{error:#}"),
         };
         // A master that is ill, or that this machine cannot speak with, is not one that is gone.
@@ -379,11 +402,12 @@ fn ask(
     if let Some(led) = runtime.block_on(futures::future::join_all(asked)).into_iter().flatten().find(is_led_without) {
         let is_member = led.epoch == identity.epoch && led.members.iter().any(|m| m.id == identity.node_id);
         let next = match is_member {
-            true => "start this master".to_string(),
+            true => "start this master with `balsa master --config FILE`".to_string(),
             false => not_needed(dir),
         };
         bail!(
-            "{}, which came when this survivor was off, says that {} leads this group: nothing is to be repaired; {next}",
+            "no recovery is needed: {}, which joined while this master was down, reports that {} is the leader. \
+             Instead, {next}",
             led.answered_by,
             led.leader
         );
@@ -394,7 +418,8 @@ fn ask(
         let what = match answer {
             Err(what) => what,
             Ok(status) if status.epoch > identity.epoch => bail!(
-                "this group (epoch {}) is replaced already, by epoch {}, which {} serves: {}",
+                "cannot recover: this master's epoch {} was already replaced by epoch {}, which is running on {}. \
+                 Instead, {}",
                 identity.epoch,
                 status.epoch,
                 status.answered_by,
@@ -408,10 +433,14 @@ fn ask(
                     && ![0, m.id].contains(&status.answered_by_id) =>
             {
                 let id = status.answered_by_id;
-                Answer::Strange(format!("another master is there now (id {id:x}), which came with an empty disk"))
+                Answer::Strange(format!(
+                    "a different master (ID {id:x}), which started with an empty disk, now uses this address"
+                ))
             }
             Ok(status) if is_same_epoch(&status) => Answer::Status(status.last_index),
-            Ok(status) => Answer::Strange(format!("it is of epoch {}, which came before", status.epoch)),
+            Ok(status) => {
+                Answer::Strange(format!("the master at this address belongs to the earlier epoch {}", status.epoch))
+            }
         };
         all.push(Heard { id: m.id, name: m.member.name.clone(), what });
     }
@@ -427,18 +456,18 @@ async fn is_open(addr: &str) -> bool {
 fn tell(output: Format, identity: &Identity, remains: &Remains, others: &[Survivor], heard: &[Heard]) {
     let (last, committed) = (remains.last, remains.committed);
     say(output, format_args!("cluster {}, epoch {}", identity.cluster_id, identity.epoch));
-    say(output, format_args!("{:<14} {:<8} {:<9} last log entry", "NAME", "ROLE", "STATE"));
+    say(output, format_args!("{:<14} {:<8} {:<11} last log entry", "NAME", "ROLE", "STATE"));
     for m in &remains.members {
         let role = if m.voter { "voter" } else { "learner" };
         let known = others.iter().find(|other| other.id == m.id);
         let (state, entry) = match (known, heard.iter().find(|heard| heard.id == m.id).map(|heard| &heard.what)) {
-            _ if m.id == identity.node_id => ("this one", last.to_string()),
+            _ if m.id == identity.node_id => ("local", last.to_string()),
             (Some(other), _) => ("stopped", other.reach().to_string()),
-            (None, Some(Answer::Status(index))) => ("answers", format!("entry {index}")),
-            (None, Some(Answer::Strange(_))) => ("strange", "unknown".into()),
-            (None, Some(Answer::Nothing(_)) | None) => ("silent", "unknown".into()),
+            (None, Some(Answer::Status(index))) => ("running", format!("entry {index}")),
+            (None, Some(Answer::Strange(_))) => ("unexpected", "unknown".into()),
+            (None, Some(Answer::Nothing(_)) | None) => ("unreachable", "unknown".into()),
         };
-        say(output, format_args!("{:<14} {role:<8} {state:<9} {entry}", m.member.name));
+        say(output, format_args!("{:<14} {role:<8} {state:<11} {entry}", m.member.name));
     }
     for heard in heard {
         if let Answer::Strange(why) | Answer::Nothing(why) = &heard.what {
@@ -449,14 +478,14 @@ fn tell(output: Format, identity: &Identity, remains: &Remains, others: &[Surviv
     say(
         output,
         format_args!(
-            "this survivor: {} objects at revision {}, last written {}; known to be committed up to entry {}; its vote is \
-         of term {}{}",
+            "this master: {} objects at revision {}, last write at {}; known to be committed up to entry {}; last \
+             vote in term {}{}",
             View::new(remains.state.clone()).n_objects(),
             remains.state.revision(),
             stamp.rfc3339(),
             committed.index,
             remains.vote.term,
-            if remains.vote_committed { "" } else { ", for a candidate" },
+            if remains.vote_committed { "" } else { " (for a candidate not known to have won)" },
         ),
     );
 }
@@ -467,14 +496,14 @@ fn confirm(yes: bool) -> Result<()> {
     }
     let stdin = std::io::stdin();
     if !stdin.is_terminal() {
-        bail!("nobody is there to be asked; say --yes to go on all the same");
+        bail!("cannot prompt for confirmation; pass --yes to continue");
     }
-    eprint!("Make sure that the other masters are off, and stay so. Go on? (yes/no) ");
+    eprint!("Make sure that the other masters are stopped and stay stopped. Continue? (yes/no) ");
     std::io::stderr().flush()?;
     let mut answer = String::new();
     stdin.lock().read_line(&mut answer)?;
     if answer.trim() != "yes" {
-        bail!("nothing was changed");
+        bail!("recovery canceled; nothing was changed");
     }
     Ok(())
 }

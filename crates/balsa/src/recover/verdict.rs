@@ -71,20 +71,22 @@ pub(crate) fn verdict(facts: &Facts) -> Verdict {
     let reachable: BTreeSet<u64> = stopped.union(&alive).copied().collect();
     let n_in = |set: &BTreeSet<u64>, ids: &BTreeSet<u64>| set.intersection(ids).count();
     if voters.iter().all(|set| n_in(set, &alive) >= majority(set)) {
-        let told = |next| format!("the other masters answer and have a quorum: nothing is to be repaired. {next}");
+        let told = |next| format!("no recovery is needed: the other masters are reachable and have a quorum. {next}");
         return match own.outvoted {
             true => Verdict::Refused(told(
-                "They had another state than this one: empty its data folder and join with a token",
+                "This master's state diverged from theirs. Empty its data directory and start it with a join token \
+                 (`balsa token`)",
             )),
             false => Verdict::Start(told(
-                "Start this master; if its disk is lost, empty its data folder and join with a token",
+                "Start this master. If its disk is lost, empty its data directory and start it with a join token \
+                 (`balsa token`)",
             )),
         };
     }
     if !taken_out_of.is_empty() {
         return Verdict::Refused(format!(
-            "{} was taken out of this group, and lacks what was written since: recover on {}; of each that is gone for good, \
-             say --gone NAME",
+            "cannot recover: {} was removed from the cluster and lacks all later writes. Run `balsa recover` on {}, \
+             or pass --gone NAME for each member that is permanently lost",
             own.name,
             taken_out_of.join(" or ")
         ));
@@ -93,7 +95,8 @@ pub(crate) fn verdict(facts: &Facts) -> Verdict {
         && let Some(name) = sound.iter().map(|other| &other.name).chain(answering.iter().map(|(_, name)| name)).next()
     {
         return Verdict::Refused(format!(
-            "a majority of the masters had another state than {}: leave it off, and start {name} or recover there",
+            "cannot recover: the state of {} diverged from a majority of the masters. Keep it stopped, and start \
+             {name} or run `balsa recover` there",
             own.name
         ));
     }
@@ -101,14 +104,15 @@ pub(crate) fn verdict(facts: &Facts) -> Verdict {
     if !own.outvoted && !calls_in_vain && voters.iter().all(|set| n_in(set, &reachable) >= majority(set)) {
         let names: Vec<&str> = others.iter().map(|o| o.name.as_str()).chain([own.name.as_str()]).collect();
         return Verdict::Start(format!(
-            "with {} started there would be a quorum, and nothing would be lost: start {}",
+            "no recovery is needed: starting {} restores a quorum without data loss; start {}",
             names.join(" and "),
             if names.len() > 1 { "them" } else { "it" }
         ));
     }
     if let Some(ahead) = others.iter().filter(|other| other.reach() > own.reach()).max_by_key(|other| other.reach()) {
         return Verdict::Refused(format!(
-            "the log of {} reaches further ({}): recover there, with this one's report",
+            "cannot recover: {} has a more recent log ({}). Run `balsa recover` there, and pass this master's \
+             --report output with --other",
             ahead.name,
             ahead.reach()
         ));
@@ -116,20 +120,21 @@ pub(crate) fn verdict(facts: &Facts) -> Verdict {
     // How far its log reaches is not known as long as it runs: its status tells an index without that entry's term.
     if let Some((_, name)) = answering.first() {
         return Verdict::Refused(format!(
-            "{name} still answers, and may hold what this one does not: stop it, run `balsa recover --report` there, \
-             and give what that prints with --other"
+            "cannot recover: {name} is still running and may have writes that this master lacks. Stop it, run `balsa \
+             recover --config FILE --report` there, and pass the output file with --other"
         ));
     }
     // It may be a master that serves, and that this machine cannot speak with: it would end when it meets the new group.
     if let Some(name) = strange.first() {
         return Verdict::Refused(format!(
-            "something takes connections at the address of {name}, and does not answer as a member: stop it, or say \
-             --gone {name} if {name} is gone for good"
+            "cannot recover: something accepts connections at the address of {name} but does not respond as a member. \
+             Stop it, or pass --gone {name} if {name} is permanently lost"
         ));
     }
     if own.outvoted {
         return Verdict::MayLose(format!(
-            "a majority of the masters had another state than {}: some of what it holds is wrong, and nobody can tell what",
+            "the state of {} diverged from a majority of the masters. Some of its data is wrong, and the affected \
+             data cannot be identified",
             own.name
         ));
     }
@@ -139,17 +144,20 @@ pub(crate) fn verdict(facts: &Facts) -> Verdict {
     // it, to the new set alone. When it holds of both, they can have gone nowhere without a survivor.
     let proven = |set: &BTreeSet<u64>| n_in(set, &stopped) > set.len() - majority(set);
     if voters.iter().all(proven) {
-        return Verdict::Complete("every majority has one of the survivors in it: nothing acknowledged is lost".into());
+        return Verdict::Complete("every possible quorum includes a survivor, so no acknowledged write is lost".into());
     }
     let n_voters = voters.iter().map(BTreeSet::len).max().unwrap_or(0);
     let n_known = voters.iter().map(|set| n_in(set, &stopped)).max().unwrap_or(0);
     let left_out = outvoted.iter().filter(|other| other.reach() > own.reach()).max_by_key(|other| other.reach());
     let left_out = left_out.map_or_else(String::new, |other| {
-        format!(", those too that {} has up to entry {}: a majority had another state than it", other.name, other.index)
+        format!(
+            ", including those that {} has up to entry {}, because its state diverged from the majority",
+            other.name, other.index
+        )
     });
     Verdict::MayLose(format!(
-        "the logs of {n_known} of {n_voters} voters are known. Writes after {} that the others \
-         acknowledged without this one are lost{left_out}",
+        "the logs of {n_known} of {n_voters} voters are available. Any writes after {} that the other masters \
+         acknowledged without this master will be lost{left_out}",
         own.reach()
     ))
 }
@@ -192,13 +200,13 @@ mod tests {
     fn what_takes_connections_is_not_taken_for_gone() {
         let with = |others| Facts { strange: vec!["m2".into()], ..facts(&[&[1, 2, 3, 4]], others, &[]) };
         assert!(refused(with(&[])).contains("--gone m2"));
-        assert!(refused(with(&[(3, 6, 1)])).contains("the log of m3 reaches further"), "first of all");
+        assert!(refused(with(&[(3, 6, 1)])).contains("m3 has a more recent log"), "first of all");
     }
 
     #[test]
     fn who_was_taken_out_is_no_survivor_while_a_member_may_be() {
         let with = |taken_out_of| Facts { taken_out_of, ..facts(&[&[2, 3]], &[], &[]) };
-        assert!(refused(with(vec!["m2".into(), "m3".into()])).contains("recover on m2 or m3"));
+        assert!(refused(with(vec!["m2".into(), "m3".into()])).contains("`balsa recover` on m2 or m3"));
         let Verdict::MayLose(why) = verdict(&with(Vec::new())) else { panic!("all others are gone") };
         assert!(why.contains("0 of 2 voters"), "{why}");
     }
@@ -215,15 +223,15 @@ mod tests {
     fn masters_that_have_all_moved_find_no_quorum_by_being_started() {
         let moved = |others| Facts { moved: true, ..facts(&[&[1, 2, 3]], others, &[]) };
         assert!(matches!(verdict(&moved(&[(2, 5, 90)])), Verdict::Complete(_)));
-        assert!(refused(moved(&[(2, 5, 101)])).contains("the log of m2 reaches further"));
+        assert!(refused(moved(&[(2, 5, 101)])).contains("m2 has a more recent log"));
     }
 
     #[test]
     fn the_survivor_that_reaches_furthest_is_the_one() {
-        assert!(refused(facts(&[&[1, 2, 3, 4, 5]], &[(2, 5, 101)], &[])).contains("the log of m2 reaches further"));
+        assert!(refused(facts(&[&[1, 2, 3, 4, 5]], &[(2, 5, 101)], &[])).contains("m2 has a more recent log"));
         assert!(refused(facts(&[&[1, 2, 3, 4, 5]], &[(2, 6, 7)], &[])).contains("(term 6, leader 1, entry 7)"));
         // It may be of a later term, with a shorter log.
-        assert!(refused(facts(&[&[1, 2, 3, 4, 5]], &[], &[2])).contains("m2 still answers"));
+        assert!(refused(facts(&[&[1, 2, 3, 4, 5]], &[], &[2])).contains("m2 is still running"));
         assert!(matches!(verdict(&facts(&[&[1, 2, 3, 4, 5]], &[(2, 5, 99)], &[])), Verdict::MayLose(_)));
     }
 
@@ -236,7 +244,7 @@ mod tests {
             verdict(&facts)
         };
         assert!(matches!(led_by(1), Verdict::MayLose(_)));
-        assert!(matches!(led_by(2), Verdict::Refused(why) if why.contains("the log of m2 reaches further")));
+        assert!(matches!(led_by(2), Verdict::Refused(why) if why.contains("m2 has a more recent log")));
     }
 
     #[test]
@@ -262,9 +270,9 @@ mod tests {
         let odd = |id, term, index| Survivor { outvoted: true, ..survivor(id, term, index) };
         let alone = Facts { own: odd(1, 5, 100), ..facts(&[&[1, 2]], &[], &[]) };
         let Verdict::MayLose(why) = verdict(&alone) else { panic!("{:?}", verdict(&alone)) };
-        assert!(why.contains("another state than m1"), "{why}");
+        assert!(why.contains("the state of m1 diverged"), "{why}");
         let with_other = Facts { others: vec![survivor(2, 5, 90)], voters: vec![[1, 2, 3].into()], ..alone.clone() };
-        assert!(refused(with_other).contains("start m2 or recover there"));
+        assert!(refused(with_other).contains("start m2 or run `balsa recover` there"));
         assert!(
             refused(Facts { answering: vec![(2, "m2".into())], voters: vec![[1, 2, 3].into()], ..alone })
                 .contains("start m2")

@@ -18,7 +18,7 @@ impl Seat {
     }
 
     fn seat(&mut self, file: &File) -> Result<()> {
-        nix::unistd::dup2(file, &mut self.0).context("giving the VIP's interface its file number")
+        nix::unistd::dup2(file, &mut self.0).context("assigning the file descriptor of the VIP interface")
     }
 
     /// Makes the interface with the address, which from now on is here.
@@ -77,7 +77,7 @@ fn make_interface() -> Result<File> {
     request[16..18].copy_from_slice(&(IFF_TUN | IFF_NO_PI).to_ne_bytes());
     // SAFETY: the kernel reads and writes at most the 40 bytes of `request`, which outlives the call.
     unsafe { tun_set_interface(file.as_raw_fd(), request.as_mut_ptr() as nix::libc::c_ulong) }
-        .context("making the interface of the VIP")?;
+        .context("creating the VIP interface")?;
     Ok(file)
 }
 

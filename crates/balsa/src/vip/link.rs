@@ -37,16 +37,15 @@ impl Announcer {
         let entries = entries_of(&vip.interface)?;
         let link = |entry: &InterfaceAddress| entry.address?.as_link_addr().and_then(LinkAddr::addr);
         let mac = entries.iter().find_map(link);
-        let mac = mac.with_context(|| format!("vip.interface: there is no Ethernet interface {:?}", vip.interface))?;
-        let index =
-            nix::net::if_::if_nametoindex(vip.interface.as_str()).context("asking for the interface's number")?;
+        let mac = mac.with_context(|| format!("vip.interface: Ethernet interface {:?} not found", vip.interface))?;
+        let index = nix::net::if_::if_nametoindex(vip.interface.as_str()).context("looking up the interface index")?;
         let (announcement, filter, asked) = match vip.address {
             IpAddr::V4(address) => (packets::gratuitous_arp(mac, address), None, None),
             IpAddr::V6(address) => {
                 let group = UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)).context("opening an IPv6 socket")?;
                 group
                     .join_multicast_v6(&packets::solicited_node(address), index)
-                    .with_context(|| format!("joining the group of those who ask for {address}"))?;
+                    .with_context(|| format!("joining the solicited-node multicast group of {address}"))?;
                 let announcement = packets::unsolicited_advertisement(mac, address);
                 let filter = packets::solicitations_only(address);
                 (announcement, Some(filter), Some(Asked { mac, address, _group: group }))
@@ -62,7 +61,7 @@ impl Announcer {
 
     fn send(&self, frame: &[u8]) {
         if let Err(error) = nix::unistd::write(self.socket.get_ref(), frame) {
-            tracing::debug!(%error, "the VIP could not be announced");
+            tracing::debug!(%error, "cannot announce the VIP");
         }
     }
 
@@ -80,7 +79,7 @@ impl Announcer {
                 }
                 Err(error) => {
                     // The interface went down, say. The caller comes again at its next tick.
-                    tracing::debug!(%error, "cannot hear who asks for the VIP");
+                    tracing::debug!(%error, "cannot receive neighbor solicitations for the VIP");
                     return std::future::pending().await;
                 }
             }
@@ -91,7 +90,7 @@ impl Announcer {
 /// What the kernel knows of an interface: /sys shows those of the namespace it was mounted in, the
 /// kernel's calls show ours.
 fn entries_of(interface: &str) -> Result<Vec<InterfaceAddress>> {
-    let all = nix::ifaddrs::getifaddrs().context("listing the interfaces of this machine")?;
+    let all = nix::ifaddrs::getifaddrs().context("listing the network interfaces")?;
     Ok(all.filter(|entry| entry.interface_name == interface).collect())
 }
 
@@ -148,7 +147,7 @@ fn packet_socket(index: u32, filter: Option<&[libc::sock_filter]>) -> Result<Asy
         }
         AsyncFd::register_with_interest(socket, Interest::READABLE)
             .map_err(|error| error.into_parts().1)
-            .context("watching a packet socket")
+            .context("registering a packet socket for polling")
     }
 }
 

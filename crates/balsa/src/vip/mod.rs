@@ -100,13 +100,19 @@ pub(crate) async fn keep(
         Ok(true) => {}
         Ok(false) => tracing::warn!(
             interface = vip.interface, network = %format!("{address}/{}", vip.prefix),
-            "vip: the interface has no address in the VIP's network; who is there may not be answered"
+            "vip.interface has no address in the VIP's network; clients on that network may not receive responses"
         ),
-        Err(error) => tracing::warn!(error = %format!("{error:#}"), "cannot see whether the VIP fits its interface"),
+        Err(error) => {
+            tracing::warn!(error = %format!("{error:#}"), "cannot check whether vip.interface is on the VIP's network")
+        }
     }
     if let Err(error) = refusal::refuse_while_absent(address, port, &vip.interface).await {
         let why = format!("{error:#}");
-        tracing::warn!(why, "clients will wait a second longer when the VIP moves");
+        tracing::warn!(
+            why,
+            "cannot install the VIP's TCP reset rule; clients will take a second longer to reconnect when the VIP \
+             moves"
+        );
     }
     let mut leadership = store.leadership();
     // And since when.
@@ -133,25 +139,25 @@ pub(crate) async fn keep(
         match (&held, wanted) {
             (None, true) => match hold(&vip, &mut seat).await {
                 Ok(new) => {
-                    tracing::info!(%address, "holding the VIP");
+                    tracing::info!(%address, "acquired the VIP");
                     held = Some((new, Instant::now()));
                     said.clear();
                 }
                 Err(error) => {
                     let why = format!("{error:#}");
                     if why != said {
-                        tracing::error!(%address, why, "the VIP cannot be held");
+                        tracing::error!(%address, why, "cannot acquire the VIP");
                     }
                     said = why;
                 }
             },
             (Some(_), false) => {
-                tracing::info!(%address, "letting go of the VIP");
+                tracing::info!(%address, "releasing the VIP");
                 leaving.send_replace(Some(address));
                 tokio::time::sleep(PARTING).await;
                 held = None;
                 if let Err(error) = seat.release() {
-                    tracing::error!(error = %format!("{error:#}"), "the VIP cannot be let go of");
+                    tracing::error!(error = %format!("{error:#}"), "cannot release the VIP");
                 }
                 leaving.send_replace(None);
             }

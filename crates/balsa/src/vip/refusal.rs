@@ -23,7 +23,7 @@ pub(super) async fn refuse_while_absent(address: IpAddr, port: u16, interface: &
     let mut command = tokio::process::Command::new("nft");
     command.args(["-f", "-"]).stdin(std::process::Stdio::piped()).stderr(std::process::Stdio::piped());
     let mut child = command.spawn().context("starting nft")?;
-    let mut stdin = child.stdin.take().context("it was piped")?;
+    let mut stdin = child.stdin.take().context("cannot open the standard input of nft")?;
     stdin.write_all(rules(address, port, interface).as_bytes()).await?;
     drop(stdin);
     let output = child.wait_with_output().await?;
