@@ -18,17 +18,17 @@ const ALL: &str = "balsa";
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// On a master's machine its configuration: the certificate is earned with that master's own. By default with
-    /// an administrator's kubeconfig, while that is valid.
+    /// Path to the configuration file of a master on this host. Authenticates with that master's certificate instead of
+    /// a valid administrator kubeconfig.
     #[arg(long, conflicts_with_all = ["kubeconfig", "dir"])]
     config: Option<PathBuf>,
-    /// `admin` may do everything, `reader` sees all but secrets.
+    /// Role of the user. `admin` has full access. `reader` can read everything except Secrets.
     #[arg(long, default_value = "admin", value_parser = ["admin", "reader"])]
     role: String,
-    /// Who it is for, as the cluster is to see him: for RBAC, and in logs.
+    /// User name, as it appears in RBAC and in logs.
     #[arg(long, default_value = "admin")]
     name: String,
-    /// A file for it, which its owner alone can read; by default standard output.
+    /// Write the kubeconfig to this file, with mode 0600, instead of to standard output.
     #[arg(long)]
     out: Option<PathBuf>,
     #[command(flatten)]
@@ -66,7 +66,7 @@ fn of_master(config: &Path) -> Result<Access> {
     let config = MasterConfig::load(config)?;
     let dir = DataDir(config.data_dir.clone());
     if dir.identity_of(Role::Master, &config.name)?.is_none() {
-        bail!("{} holds no master: run this on the machine of one", dir.0.display());
+        bail!("{} contains no master data; run this command on a master's host", dir.0.display());
     }
     let Credential { certificate, key } = dir.credential(Role::Master.name())?;
     let mut addresses = vec![config.server(), config.api_addr()];

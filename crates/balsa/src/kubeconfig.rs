@@ -28,7 +28,9 @@ pub(crate) fn document(servers: &[(String, String)], current: &str, ca: &str, us
 /// How our own verbs reach the cluster.
 pub(crate) fn read(path: &Path) -> Result<Access> {
     Access::read(path).with_context(|| match path.exists() {
-        true => format!("in {}", path.display()),
-        false => "no kubeconfig; name one with --kubeconfig or $KUBECONFIG, or a dev folder with --dir".into(),
+        true => format!("cannot load kubeconfig {}", path.display()),
+        false => {
+            "no kubeconfig found; pass --kubeconfig, set $KUBECONFIG, or pass --dir for a development cluster".into()
+        }
     })
 }

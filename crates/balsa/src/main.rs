@@ -49,55 +49,92 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Runs a master. A new one joins as its configuration says, or was made by `init`.
+    /// Run a master.
+    ///
+    /// On its first start, a master either joins the cluster in the `join` section of its configuration, or starts the
+    /// cluster that `balsa init` created.
+    #[command(after_help = "Examples:\n  balsa master --config master-1.yaml")]
     Master {
-        /// The master's configuration.
+        /// Path to the master's configuration file.
         #[arg(long)]
         config: PathBuf,
     },
-    /// Makes a new cluster on this machine's empty data folder: once, before its first `master`.
+    /// Create a new cluster in this host's empty data directory.
+    ///
+    /// Run this once, on the first master only, before `balsa master`.
+    #[command(after_help = "Examples:\n  balsa init --config master-1.yaml")]
     Init {
-        /// The master's configuration.
+        /// Path to the first master's configuration file.
         #[arg(long)]
         config: PathBuf,
     },
-    /// Runs a worker.
+    /// Run a worker.
+    #[command(after_help = "Examples:\n  balsa worker --config worker.yaml")]
     Worker {
-        /// The worker's configuration.
+        /// Path to the worker's configuration file.
         #[arg(long)]
         config: PathBuf,
     },
-    /// Backups: the whole state of the cluster in one file.
+    /// Save, inspect and restore backups of the entire cluster state.
+    #[command(after_help = "Examples:\n  \
+        balsa backup save cluster.backup\n  \
+        balsa backup inspect cluster.backup\n  \
+        balsa backup restore cluster.backup --config master-1.yaml")]
     #[command(subcommand)]
     Backup(backup::Verb),
-    /// Prints a kubeconfig with a fresh certificate, valid for 90 days. Takes an administrator's, or on a master's
-    /// machine that master's configuration (--config).
+    /// Print a kubeconfig with a new certificate that is valid for 90 days.
+    ///
+    /// Requires an administrator's kubeconfig or, on a master's host, that master's configuration file (--config).
+    #[command(after_help = "Examples:\n  \
+        balsa kubeconfig --out admin.kubeconfig\n  \
+        balsa kubeconfig --config master-2.yaml --out admin.kubeconfig\n  \
+        balsa kubeconfig --role reader --name alice --out alice.kubeconfig")]
     Kubeconfig(credentials::Args),
-    /// Repairs a cluster whose majority of masters is gone for good: makes a survivor, whose process is
-    /// stopped, a group of its own, which others join with a token.
+    /// Recover a cluster that has permanently lost a majority of its masters.
+    ///
+    /// Run this on a surviving master while it is stopped. That master becomes the only member of the cluster, and
+    /// other masters then join it with a token. See "Recover from quorum loss" in docs/operations.md.
+    #[command(after_help = "Examples:\n  \
+        balsa recover --config master-1.yaml\n  \
+        balsa recover --config master-2.yaml --report > master-2.json\n  \
+        balsa recover --config master-1.yaml --other master-2.json")]
     Recover(recover::Args),
-    /// Has the other masters rebuild this one, whose process is stopped and whose storage is damaged or lost. They must have a
-    /// quorum.
+    /// Rebuild a master whose storage is damaged or lost from the other masters.
+    ///
+    /// Deletes the local Raft storage. This master must be stopped, and the other masters must have a quorum. See
+    /// "Damaged disks" in docs/operations.md.
+    #[command(after_help = "Examples:\n  balsa rejoin --config master-3.yaml 10.0.0.1:6443")]
     Rejoin(rejoin::Args),
-    /// Development clusters on this machine.
+    /// Manage development clusters on this host.
+    #[command(after_help = "Examples:\n  balsa dev up\n  balsa dev status\n  balsa dev down")]
     #[command(subcommand)]
     Dev(dev::Verb),
-    /// Harms a cluster while clients use it, and judges what they were told.
+    /// Inject faults into a cluster under client load, and check the responses that the clients received.
+    #[command(after_help = "Examples:\n  balsa chaos run leader-kill.yaml --seed 7 --report out")]
     #[command(subcommand)]
     Chaos(chaos::Verb),
     #[command(flatten)]
     User(Box<verbs::Verb>),
-    /// Holds a pod's sandbox (handled before anything else; named here for --help's sake).
+    // `run` handles this before the arguments are parsed.
+    /// Hold a pod's sandbox open (internal).
+    #[command(after_help = "Examples:\n  balsa pause")]
     #[command(hide = true)]
     Pause,
-    /// Carries one container of the process runtime.
+    /// Supervise one container of the process runtime (internal).
+    #[command(after_help = "Examples:\n  balsa process-shim DIR")]
     #[command(hide = true)]
-    ProcessShim { dir: PathBuf },
-    /// Balances a development cluster's common address.
+    ProcessShim {
+        /// The container's state directory.
+        dir: PathBuf,
+    },
+    /// Run the API load balancer of a development cluster (internal).
+    #[command(after_help = "Examples:\n  balsa balancer --listen 127.0.0.1:20020 --target 127.0.0.1:20021")]
     #[command(hide = true)]
     Balancer {
+        /// Address to listen on, as HOST:PORT.
         #[arg(long)]
         listen: String,
+        /// API address of a master, as HOST:PORT. Can be repeated.
         #[arg(long)]
         target: Vec<String>,
     },
@@ -197,7 +234,7 @@ pub(crate) fn feature_level() -> u32 {
         tracing::warn!(
             text,
             level,
-            "{FEATURE_LEVEL} is for trying an upgrade: this build knows {}",
+            "{FEATURE_LEVEL} is only for testing upgrades; this build supports feature level {}",
             state::FEATURE_LEVEL
         );
         level.unwrap_or(state::FEATURE_LEVEL)
@@ -210,7 +247,7 @@ fn clock_skew_ms() -> i64 {
         let Ok(text) = std::env::var(CLOCK_SKEW) else { return 0 };
         match text.parse::<i64>() {
             Ok(seconds) => {
-                tracing::warn!(seconds, "the clock is off, as {CLOCK_SKEW} says");
+                tracing::warn!(seconds, "clock skew injected by {CLOCK_SKEW}");
                 seconds.saturating_mul(1_000)
             }
             Err(error) => {

@@ -17,7 +17,7 @@ use tokio_stream::StreamExt;
 pub(crate) struct Scope {
     #[command(flatten)]
     at: Where,
-    /// The namespace; by default the kubeconfig's, or `default`.
+    /// Namespace to use. Defaults to the kubeconfig's namespace, or `default`.
     #[arg(short, long)]
     namespace: Option<String>,
 }
@@ -41,7 +41,7 @@ fn key(kind: &Kind, namespace: &str, name: &str) -> pb::Key {
 fn find(alias: &str) -> Result<&'static Kind> {
     registry::by_alias(alias).with_context(|| {
         let known: Vec<&str> = objects::kinds().iter().map(|kind| kind.plural).collect();
-        format!("there is no resource {alias:?}; known are {}", known.join(", "))
+        format!("unknown resource type {alias:?}; valid types are {}", known.join(", "))
     })
 }
 
@@ -58,7 +58,7 @@ fn target(words: &[String]) -> Result<(&'static Kind, Option<String>)> {
             None => Ok((find(one)?, None)),
         },
         [kind, name] => Ok((find(kind)?, Some(name.clone()))),
-        _ => bail!("say TYPE, TYPE NAME or TYPE/NAME"),
+        _ => bail!("specify TYPE, TYPE NAME or TYPE/NAME"),
     }
 }
 
@@ -70,16 +70,16 @@ fn targets_of(words: &[String]) -> Result<Vec<(&'static Kind, String)>> {
             .iter()
             .map(|word| match word.split_once('/') {
                 Some((kind, name)) if !name.is_empty() => Ok((find(kind)?, name.to_string())),
-                _ => bail!("{word}: say TYPE/NAME here, as in the words before it"),
+                _ => bail!("{word}: expected TYPE/NAME; all arguments must use the same form"),
             })
             .collect(),
         [kind, names @ ..] => {
             let kind = find(kind)?;
             if let Some(word) = names.iter().find(|name| name.contains('/')) {
-                bail!("{word}: a name has no '/'; say either TYPE NAME NAME or TYPE/NAME TYPE/NAME");
+                bail!("{word}: a name cannot contain '/'; specify either TYPE NAME NAME or TYPE/NAME TYPE/NAME");
             }
             if names.is_empty() {
-                bail!("name what is to be deleted");
+                bail!("specify the name of at least one object to delete");
             }
             Ok(names.iter().map(|name| (kind, name.clone())).collect())
         }
@@ -92,7 +92,7 @@ pub(crate) fn pod_name(verb: &str, word: &str) -> Result<String> {
     match word.split_once('/') {
         None => Ok(word.into()),
         Some((kind, name)) if is_pod(kind) && !name.is_empty() => Ok(name.into()),
-        Some(_) => bail!("{word}: {verb} takes a pod's name; `balsa get pods` lists them"),
+        Some(_) => bail!("{word}: {verb} requires a pod name; run `balsa get pods` to list the pods"),
     }
 }
 
@@ -152,7 +152,7 @@ fn warn(warnings: &[String]) {
 fn own_name(object: &Value) -> Result<String> {
     match (object.text("metadata.name"), object.text("metadata.generateName")) {
         ("", prefix) if !prefix.is_empty() => {
-            bail!("{prefix}: cannot use generateName with apply: give it a name, or use `kubectl create`")
+            bail!("{prefix}: cannot use generateName with apply: set metadata.name, or use `kubectl create`")
         }
         (name, _) => Ok(name.into()),
     }
@@ -161,7 +161,7 @@ fn own_name(object: &Value) -> Result<String> {
 /// Makes one object as it is asked for; says what was done.
 fn apply_one(scope: &Scope, access: &Access, mut object: Value) -> Result<String> {
     let kind = registry::by_kind_name(object.text("kind"))
-        .with_context(|| format!("kind {:?} is not known", object.text("kind")))?;
+        .with_context(|| format!("unknown kind {:?}", object.text("kind")))?;
     let name = own_name(&object)?;
     let namespace = match object.text("metadata.namespace") {
         "" => scope.namespace(access).to_string(),
@@ -255,7 +255,7 @@ pub(crate) fn get(scope: &Scope, words: &[String], all: bool, selector: &str, ou
         return Ok(());
     }
     if objects.is_empty() {
-        eprintln!("nothing found");
+        eprintln!("No resources found");
         return Ok(());
     }
     print_objects(kind, &objects, "", all, output);
@@ -274,7 +274,7 @@ fn get_all(access: &Access, namespace: &str, selector: &str, output: TableFormat
         return Ok(());
     }
     if lists.is_empty() {
-        eprintln!("nothing found");
+        eprintln!("No resources found");
     }
     for (i, (kind, objects)) in lists.iter().enumerate() {
         if i > 0 {
@@ -311,7 +311,7 @@ fn print_objects(kind: &Kind, objects: &[Value], prefix: &str, all: bool, output
 /// The object as indented text, and its events.
 pub(crate) fn describe(scope: &Scope, words: &[String]) -> Result<()> {
     let access = scope.at.access()?;
-    let (kind, Some(name)) = target(words)? else { bail!("name the object to describe: TYPE NAME or TYPE/NAME") };
+    let (kind, Some(name)) = target(words)? else { bail!("specify the object to describe as TYPE NAME or TYPE/NAME") };
     let object = get_one(&access, kind, scope.namespace(&access), &name)?;
     fn show(value: &Value, indent: usize) {
         let pad = " ".repeat(indent);
@@ -367,7 +367,7 @@ pub(crate) fn delete(scope: &Scope, words: &[String], files: &[PathBuf], grace: 
     let mut targets = Vec::new();
     for object in manifests::read(files)? {
         let kind = registry::by_kind_name(object.text("kind"))
-            .with_context(|| format!("kind {:?} is not known", object.text("kind")))?;
+            .with_context(|| format!("unknown kind {:?}", object.text("kind")))?;
         let namespace = match object.text("metadata.namespace") {
             "" => scope.namespace(&access).to_string(),
             namespace => namespace.to_string(),
@@ -378,7 +378,7 @@ pub(crate) fn delete(scope: &Scope, words: &[String], files: &[PathBuf], grace: 
         targets.push((kind, scope.namespace(&access).to_string(), name));
     }
     match (targets.is_empty(), files.is_empty()) {
-        (true, true) => bail!("say TYPE NAME, or -f FILE"),
+        (true, true) => bail!("specify the objects to delete as TYPE NAME, or pass -f FILE"),
         (true, false) => bail!("no objects passed to delete"),
         (false, _) => {}
     }
@@ -464,7 +464,7 @@ pub(crate) fn exec(scope: &Scope, pod: &str, container: &str, stdin: bool, comma
                 _ => {}
             }
         }
-        bail!("the stream ended before the command did")
+        bail!("the connection closed before the command exited")
     })?;
     if code != 0 {
         std::process::exit(code);
@@ -487,9 +487,9 @@ mod tests {
         assert_eq!(targets("pod a b").unwrap(), "pods/a pods/b");
         assert_eq!(targets("po/a deploy/b").unwrap(), "pods/a deployments/b");
         assert_eq!(targets("").unwrap(), "");
-        assert_eq!(targets("pod").unwrap_err(), "name what is to be deleted");
-        assert!(targets("pod a po/b").unwrap_err().starts_with("po/b: a name has no"));
-        assert!(targets("po/a b").unwrap_err().starts_with("b: say TYPE/NAME"));
+        assert_eq!(targets("pod").unwrap_err(), "specify the name of at least one object to delete");
+        assert!(targets("pod a po/b").unwrap_err().starts_with("po/b: a name cannot contain"));
+        assert!(targets("po/a b").unwrap_err().starts_with("b: expected TYPE/NAME"));
         assert!(targets("po/").is_err());
     }
 
@@ -498,7 +498,7 @@ mod tests {
         for word in ["web", "pod/web", "pods/web", "po/web"] {
             assert_eq!(pod_name("logs", word).unwrap(), "web");
         }
-        let why = "deploy/web: logs takes a pod's name; `balsa get pods` lists them";
+        let why = "deploy/web: logs requires a pod name; run `balsa get pods` to list the pods";
         assert_eq!(pod_name("logs", "deploy/web").unwrap_err().to_string(), why);
         assert!(pod_name("exec", "pod/").is_err());
     }
@@ -507,7 +507,7 @@ mod tests {
     fn what_cannot_be_applied_is_told() {
         assert_eq!(own_name(&json!({"metadata": {"name": "a", "generateName": "b-"}})).unwrap(), "a");
         let why = own_name(&json!({"metadata": {"generateName": "b-"}})).unwrap_err().to_string();
-        assert!(why.starts_with("b-: cannot use generateName with apply: give it a name"), "{why}");
+        assert!(why.starts_with("b-: cannot use generateName with apply: set metadata.name"), "{why}");
     }
 
     #[test]

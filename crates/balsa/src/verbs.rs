@@ -19,10 +19,10 @@ use tonic::transport::Channel;
 
 #[derive(clap::Args, Clone)]
 pub(crate) struct Where {
-    /// A kubeconfig; by default the one of --dir, or $KUBECONFIG.
+    /// Path to the kubeconfig. Defaults to the kubeconfig in --dir, then $KUBECONFIG, then .balsa/kubeconfig.
     #[arg(long)]
     kubeconfig: Option<PathBuf>,
-    /// The folder of a development cluster; `.balsa` where neither is named.
+    /// Directory of the development cluster to connect to.
     #[arg(long)]
     dir: Option<PathBuf>,
 }
@@ -47,66 +47,81 @@ fn first_of(listed: &OsStr) -> Result<Option<PathBuf>> {
     let found = files.iter().find(|file| file.exists());
     if found.is_none() && !files.is_empty() {
         let names: Vec<String> = files.iter().map(|file| file.display().to_string()).collect();
-        bail!("no file that $KUBECONFIG names is there: {}", names.join(", "));
+        bail!("none of the files in $KUBECONFIG exist: {}", names.join(", "));
     }
     Ok(found.cloned())
 }
 
 #[derive(Subcommand)]
 pub(crate) enum Verb {
-    /// The cluster: its leader, term, members and their lag. Answers with any master down.
+    /// Show the cluster's leader, term, members and replication lag.
+    ///
+    /// Works as long as any master is reachable.
+    #[command(after_help = "Examples:\n  balsa status\n  balsa status --kubeconfig admin.kubeconfig -o json")]
     Status {
         #[command(flatten)]
         at: Where,
-        /// Text, or JSON for programs.
+        /// Output format.
         #[arg(short, long, value_enum, default_value_t)]
         output: Format,
     },
-    /// Prints the tokens with which machines join.
+    /// Print the join tokens for masters and workers.
+    #[command(after_help = "Examples:\n  balsa token\n  balsa token -o json")]
     Token {
         #[command(flatten)]
         at: Where,
-        /// Text, or JSON for programs.
+        /// Output format.
         #[arg(short, long, value_enum, default_value_t)]
         output: Format,
     },
-    /// Shows or changes the group of masters.
+    /// List the masters or change the membership.
+    #[command(after_help = "Examples:\n  \
+        balsa members\n  \
+        balsa members add master-4 --address 10.0.0.4 > master-4.yaml\n  \
+        balsa members remove master-4")]
     #[command(args_conflicts_with_subcommands = true)]
     Members {
         #[command(subcommand)]
         verb: Option<members::Verb>,
         #[command(flatten)]
         at: Where,
-        /// Text, or JSON for programs.
+        /// Output format.
         #[arg(short, long, value_enum, default_value_t)]
         output: Format,
     },
-    /// Makes objects as the files say: creates them, or changes what differs.
+    /// Create or update objects from manifests.
+    #[command(after_help = "Examples:\n  balsa apply -f web.yaml\n  balsa apply -n staging -f manifests/")]
     Apply {
         #[command(flatten)]
         scope: Scope,
-        /// A YAML or JSON file, or a directory of them; - reads standard input. May be repeated.
+        /// A YAML or JSON file, a directory of such files, or - for standard input. Can be repeated.
         #[arg(short, required = true)]
         file: Vec<PathBuf>,
     },
-    /// Shows objects: TYPE, TYPE NAME, TYPE/NAME or `all`.
+    /// List or show objects.
+    #[command(after_help = "Examples:\n  \
+        balsa get pods -A\n  \
+        balsa get pods -l app=web -o wide\n  \
+        balsa get deployment/web -o json\n  \
+        balsa get all")]
     Get {
         #[command(flatten)]
         scope: Scope,
-        /// A type, such as `pods`, and the name of one object.
+        /// TYPE (such as `pods`), TYPE NAME, TYPE/NAME or `all`.
         #[arg(required = true, num_args = 1..=2)]
         what: Vec<String>,
-        /// In all namespaces.
+        /// List objects in all namespaces.
         #[arg(short = 'A', long)]
         all_namespaces: bool,
-        /// Only those whose labels match, such as `app=web,tier!=db`.
+        /// Label selector to filter by, such as `app=web,tier!=db`.
         #[arg(short = 'l', long, default_value = "", hide_default_value = true)]
         selector: String,
-        /// A table, one with more columns, or JSON for programs.
+        /// Output format. `wide` adds columns to the table.
         #[arg(short, long, value_enum, default_value_t)]
         output: TableFormat,
     },
-    /// Shows all of one object, and its events.
+    /// Show all fields of an object, and its events.
+    #[command(after_help = "Examples:\n  balsa describe deployment web\n  balsa describe node/worker-1")]
     Describe {
         #[command(flatten)]
         scope: Scope,
@@ -114,51 +129,58 @@ pub(crate) enum Verb {
         #[arg(required = true, num_args = 1..=2)]
         what: Vec<String>,
     },
-    /// Deletes objects: TYPE NAME [NAME ...] or TYPE/NAME [TYPE/NAME ...].
+    /// Delete objects by name or from manifests.
+    #[command(after_help = "Examples:\n  \
+        balsa delete pod web-1 web-2\n  \
+        balsa delete deployment/web service/web\n  \
+        balsa delete -f web.yaml")]
     Delete {
         #[command(flatten)]
         scope: Scope,
-        /// A type and names, or TYPE/NAME each.
+        /// TYPE NAME [NAME ...] or TYPE/NAME [TYPE/NAME ...].
         what: Vec<String>,
-        /// A YAML or JSON file that lists the objects, or a directory of such files; - reads standard input. May be repeated.
+        /// A YAML or JSON file that lists the objects, a directory of such files, or - for standard input. Can be
+        /// repeated.
         #[arg(short)]
         file: Vec<PathBuf>,
-        /// Seconds that pods have to end; by default the object's own.
+        /// Seconds that pods are given to terminate. Defaults to the object's own grace period.
         #[arg(long)]
         grace_period: Option<i64>,
     },
-    /// Prints the log of a container.
+    /// Print the logs of a container.
+    #[command(after_help = "Examples:\n  balsa logs web-1\n  balsa logs web-1 -c app --follow --tail 20")]
     Logs {
         #[command(flatten)]
         scope: Scope,
-        /// The pod's name.
+        /// Pod name.
         pod: String,
-        /// The container's name; may be left out where the pod has one only.
+        /// Container name. Optional if the pod has only one container.
         #[arg(short, long, default_value = "", hide_default_value = true)]
         container: String,
-        /// Goes on as more is written.
+        /// Stream new log lines as they are written.
         #[arg(short, long)]
         follow: bool,
-        /// Of the attempt before this one.
+        /// Print the logs of the previous instance of the container.
         #[arg(short, long)]
         previous: bool,
-        /// The last so many lines; by default all.
+        /// Number of recent lines to print. Defaults to all lines.
         #[arg(long)]
         tail: Option<i64>,
-        /// Begins each line with when it was written.
+        /// Prefix each line with its timestamp.
         #[arg(long)]
         timestamps: bool,
     },
-    /// Runs a command in a container; its exit code becomes this one's.
+    /// Run a command in a container, and exit with the command's exit code.
+    #[command(after_help = "Examples:\n  balsa exec web-1 -- ls /etc\n  balsa exec -i web-1 -c app -- sh < script.sh")]
     Exec {
         #[command(flatten)]
         scope: Scope,
-        /// The pod's name.
+        /// Pod name.
         pod: String,
-        /// The container's name; may be left out where the pod has one only.
+        /// Container name. Optional if the pod has only one container.
         #[arg(short, long, default_value = "", hide_default_value = true)]
         container: String,
-        /// Passes standard input on.
+        /// Pass standard input to the command.
         #[arg(short = 'i', long)]
         stdin: bool,
         /// The command and its arguments, after `--`.
@@ -177,7 +199,7 @@ pub(crate) fn run(verb: Verb) -> Result<()> {
             }
             let leader = if status.leader.is_empty() { "none" } else { &status.leader };
             println!(
-                "leader {leader}   term {}   revision {}   told by {}",
+                "leader {leader}   term {}   revision {}   reported by {}",
                 status.term, status.revision, status.answered_by
             );
             print_members(&status, None);
@@ -236,18 +258,18 @@ fn backup_line(backup: &pb::BackupStatus, now: Timestamp) -> String {
     };
     let last = match backup.failure.as_str() {
         "" => format!("last scheduled backup {} by {}, {age}", backup.last_file, backup.by),
-        why => format!("the last scheduled backup FAILED on {} ({why}); the last good one: {age}", backup.by),
+        why => format!("the last scheduled backup FAILED on {} ({why}); last successful backup: {age}", backup.by),
     };
     let overdue = match is_overdue(backup, now) {
         true => {
-            ": OVERDUE; is `backup:` in the configuration of the one that leads? (If there are to be none any more, delete \
-             the ConfigMap kube-system/balsa-backups.)"
+            ": OVERDUE; check that the leader's configuration has a `backup:` section. (If you disabled scheduled \
+             backups, delete the ConfigMap kube-system/balsa-backups.)"
         }
         false => "",
     };
     let untidied = match backup.untidied.as_str() {
         "" => String::new(),
-        why => format!("; older ones are still there ({why})"),
+        why => format!("; old backups were not deleted ({why})"),
     };
     format!("{last}{overdue}{untidied}")
 }
@@ -261,7 +283,7 @@ fn waiting(status: &pb::StatusResponse) -> String {
     let behind: Vec<&str> = behind.map(|member| member.name.as_str()).collect();
     match behind.is_empty() {
         true => format!("; about to rise to {next}"),
-        false => format!("; rises to {next} once the new version runs on {}, too", behind.join(", ")),
+        false => format!("; rises to {next} after upgrading {}", behind.join(", ")),
     }
 }
 
@@ -344,7 +366,7 @@ pub(crate) fn present_status(access: &Access) -> Result<pb::StatusResponse> {
     let told = others.filter_map(|member| cluster_status(&access.at(&member.api_addr)).ok());
     match told.filter(|told| !told.leader.is_empty()).max_by_key(|told| (told.epoch, told.term)) {
         Some(told) => {
-            eprintln!("{} knows of no leader: {} was asked", status.answered_by, told.answered_by);
+            eprintln!("{} reports no leader; using the status from {}", status.answered_by, told.answered_by);
             Ok(told)
         }
         None => Ok(status),
@@ -374,7 +396,10 @@ pub(crate) fn present(mut access: Access, status: &pb::StatusResponse) -> Access
     };
     let n_gone = access.servers.iter().take_while(|server| is_gone(server)).count();
     for gone in access.servers.drain(..n_gone) {
-        eprintln!("{} is left out: it is no master's address any more, and does not answer for them", gone.address);
+        eprintln!(
+            "omitting server {}: it is no longer the address of a master, and the cluster is not reachable through it",
+            gone.address
+        );
     }
     access
 }
@@ -433,11 +458,17 @@ mod tests {
         };
         let line = |backup: pb::BackupStatus| backup_line(&backup, Timestamp(100 * hour));
         assert_eq!(line(backup(89 * hour, "")), "last scheduled backup /b/f by m1, 11h old");
-        assert!(line(backup(87 * hour, "")).contains("13h old: OVERDUE; is `backup:` in the configuration"));
-        assert!(line(backup(99 * hour, "full")).starts_with("the last scheduled backup FAILED on m1 (full); the last"));
+        assert!(line(backup(87 * hour, "")).contains("13h old: OVERDUE; check that the leader's configuration"));
+        assert!(
+            line(backup(99 * hour, "full"))
+                .starts_with("the last scheduled backup FAILED on m1 (full); last successful")
+        );
         assert!(line(backup(0, "full")).ends_with("none yet"));
         let untidied = pb::BackupStatus { untidied: "read-only".into(), ..backup(99 * hour, "") };
-        assert_eq!(line(untidied), "last scheduled backup /b/f by m1, 60m old; older ones are still there (read-only)");
+        assert_eq!(
+            line(untidied),
+            "last scheduled backup /b/f by m1, 60m old; old backups were not deleted (read-only)"
+        );
     }
 
     #[test]
@@ -447,6 +478,6 @@ mod tests {
         assert_eq!(first_of(&listed).unwrap(), Some(there));
         assert_eq!(first_of("".as_ref()).unwrap(), None);
         let why = first_of("/none/a::/none/b".as_ref()).unwrap_err().to_string();
-        assert_eq!(why, "no file that $KUBECONFIG names is there: /none/a, /none/b");
+        assert_eq!(why, "none of the files in $KUBECONFIG exist: /none/a, /none/b");
     }
 }
