@@ -10,57 +10,68 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+/// The configuration file of a master.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(crate) struct MasterConfig {
+    /// Name of this master, unique in the cluster. Use lowercase letters, digits, `-` and `.`. Required.
     pub(crate) name: String,
+    /// Directory for this master's identity, certificates and Raft storage. Created if it does not exist. Required.
     pub(crate) data_dir: PathBuf,
-    /// The address other machines reach this one at.
+    /// IP address or host name, without a port, at which other hosts reach this master. Required.
     pub(crate) address: String,
+    /// TCP port of the API (REST and gRPC), used by clients and workers. Default: 6443.
     #[serde(default = "default_api_port")]
     pub(crate) api_port: u16,
+    /// TCP port for traffic between masters. Must differ from `apiPort`. Default: 6444.
     #[serde(default = "default_peer_port")]
     pub(crate) peer_port: u16,
-    /// `lan`, `wan` or `slow-disk`.
+    /// Timing profile, which sets the heartbeat interval and the election timeout: `lan`, `wan` or `slow-disk`. Use the
+    /// same value on all masters. Default: `lan`.
     #[serde(default)]
     pub(crate) profile: String,
-    /// One address that outlives any master; held by the leader. Masters must share a link.
+    /// Virtual IP address of the API, held by the leader. All masters must be on the same link. Default: none.
     #[serde(default)]
     pub(crate) vip: Option<Vip>,
-    /// How a new master finds its cluster. Not needed once it has joined.
+    /// How a new master joins an existing cluster. Not needed after it has joined. Default: none.
     #[serde(default)]
     pub(crate) join: Option<Join>,
-    /// Further names and addresses clients use for this master.
+    /// Additional host names and IP addresses that clients use for this master. They are added to its certificate.
+    /// Default: none.
     #[serde(default)]
     pub(crate) alt_names: Vec<String>,
-    /// The networks that pods get their addresses from, separated by commas. Read by `init`; every
-    /// node is given a piece.
+    /// Comma-separated CIDRs from which pods get their addresses. Each node is assigned a subnet. Read by `balsa init`.
+    /// Default: `10.244.0.0/16`.
     #[serde(default = "default_pod_network")]
     pub(crate) pod_network: String,
-    /// The ranges of cluster IPs, one for each IP family, separated by commas. Read by `init`. The default is
-    /// 10.96.0.0/16, and fd00:10:96::/112 for IPv6.
+    /// Comma-separated CIDRs for cluster IPs, one for each IP family. Read by `balsa init`. Default: `10.96.0.0/16`,
+    /// and `fd00:10:96::/112` for IPv6.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(crate) service_network: String,
-    /// FIRST-LAST. Read by `init`. The default is 30000-32767.
+    /// Range of node ports, as `FIRST-LAST`. Read by `balsa init`. Default: `30000-32767`.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(crate) node_port_range: String,
-    /// The addresses of LoadBalancer Services: addresses, CIDRs or FIRST-LAST, separated by commas. Read by `init`.
+    /// Addresses for LoadBalancer Services, as comma-separated addresses, CIDRs or `FIRST-LAST` ranges. Read by `balsa
+    /// init`. Default: none.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(crate) load_balancer_pool: String,
-    /// Backups by itself, written by whichever master leads.
+    /// Scheduled backups. The leader writes them, so set this on every master. Default: disabled.
     #[serde(default)]
     pub(crate) backup: Option<Backup>,
 }
 
+/// The `backup` section of a master's configuration.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(crate) struct Backup {
-    /// An existing folder, best on another disk or machine than the masters'. The files hold secrets.
+    /// Absolute path of an existing directory for the backup files, preferably on a separate disk or host. The files
+    /// contain secrets. Required.
     pub(crate) directory: PathBuf,
-    /// Such as 30s, 15m, 6h or 1d; not below 10 s.
+    /// Time between backups, as a whole number with the unit `s`, `m`, `h` or `d`, such as `15m`. Minimum: `10s`.
+    /// Default: `6h`.
     #[serde(default = "default_interval")]
     pub(crate) interval: String,
-    /// How many of the newest files are kept.
+    /// Number of most recent backup files to keep. Minimum: 1. Default: 14.
     #[serde(default = "default_kept")]
     pub(crate) keep: usize,
 }
@@ -83,7 +94,7 @@ impl Backup {
         let number: u64 = number.parse().ok().filter(|n| *n <= 100_000).with_context(unknown)?;
         let period = Duration::from_secs(number * seconds);
         if period < BACKUP_INTERVAL_MIN {
-            bail!("backup.interval: {text} is below {} s", BACKUP_INTERVAL_MIN.as_secs());
+            bail!("backup.interval: {text} is below the minimum of {} s", BACKUP_INTERVAL_MIN.as_secs());
         }
         Ok(period)
     }
@@ -95,7 +106,8 @@ impl Backup {
         }
         if !self.directory.is_absolute() {
             bail!(
-                "backup.directory: {}: name it from / on, as a service's working folder is another",
+                "backup.directory: {} must be an absolute path, because a service runs in a different working \
+                 directory",
                 self.directory.display()
             );
         }
@@ -103,15 +115,16 @@ impl Backup {
     }
 }
 
+/// The `vip` section of a master's configuration.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(crate) struct Vip {
-    /// IPv4 or IPv6.
+    /// An unused IPv4 or IPv6 address in the network that the masters share. Required.
     #[serde(deserialize_with = "ip_address")]
     pub(crate) address: IpAddr,
-    /// How many of its bits name the network that the masters share.
+    /// Prefix length of that network, in bits: 1 to 32 for IPv4, or 1 to 128 for IPv6. Required.
     pub(crate) prefix: u8,
-    /// Of that network, on every master.
+    /// Name of this master's network interface on that network, such as `eth0`. Required.
     pub(crate) interface: String,
 }
 
@@ -120,16 +133,19 @@ fn ip_address<'de, D: Deserializer<'de>>(deserializer: D) -> Result<IpAddr, D::E
     text.parse().map_err(|_| D::Error::custom(format!("vip.address: {text:?} is not an IP address")))
 }
 
+/// The `join` section of a master's configuration.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(crate) struct Join {
-    /// host:port of any master's API.
+    /// API address of any running master, or the VIP, as `HOST:PORT`. Required.
     pub(crate) server: String,
+    /// The master join token, as printed by `balsa token`. Required.
     pub(crate) token: String,
-    /// A master stays a learner, which does not vote, until `balsa members promote`.
+    /// Join as a learner, which does not vote until you run `balsa members promote`. Cannot be combined with
+    /// `replaces`. Default: `false`.
     #[serde(default)]
     pub(crate) learner: bool,
-    /// The name of a member that is gone, in whose place a master comes.
+    /// Name or ID of a lost member that this master replaces. Default: none.
     #[serde(default)]
     pub(crate) replaces: String,
 }
@@ -142,8 +158,8 @@ impl Join {
     fn check(&self) -> Result<()> {
         if self.learner && !self.replaces.is_empty() {
             bail!(
-                "join: a learner takes nobody's place yet: leave out join.replaces, and say `balsa members replace {} \
-                 NEW` once it has caught up",
+                "join: a learner cannot replace a member; remove join.replaces, and run `balsa members replace {} \
+                 NEW` after the learner has caught up",
                 self.replaces
             );
         }
@@ -151,54 +167,68 @@ impl Join {
     }
 }
 
+/// The configuration file of a worker.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(crate) struct WorkerConfig {
+    /// Name of this worker and its Node, unique in the cluster. Use lowercase letters, digits, `-` and `.`. Required.
     pub(crate) name: String,
+    /// Directory for this worker's identity, certificates, images and pod data. Created if it does not exist. Required.
     pub(crate) data_dir: PathBuf,
+    /// IP address or host name of this node, without a port. Other workers can reach this node's pods only if it is an
+    /// IP address. Required.
     pub(crate) address: String,
-    /// This machine's address in the other IP family, for a dual-stack cluster.
+    /// This node's address in the other IP family, for a dual-stack cluster. Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) secondary_address: Option<IpAddr>,
-    /// The file that names the upstream DNS servers and search domains. The default is /etc/resolv.conf.
+    /// File that lists the upstream DNS servers and search domains. Default: `/etc/resolv.conf`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) resolv_conf: Option<PathBuf>,
+    /// TCP ports of the ingress proxy. 0 disables a port. Default: `httpPort` 80 and `httpsPort` 443.
     #[serde(default)]
     pub(crate) ingress: netd::IngressPorts,
-    /// host:port of the masters' APIs; one that answers is enough.
+    /// API addresses of the masters, each as `HOST:PORT`. One reachable master is enough. Required.
     pub(crate) masters: Vec<String>,
-    /// Not needed once the worker has its certificate.
+    /// The worker join token, as printed by `balsa token`. Needed only while the worker has no valid certificate.
+    /// Default: none.
     #[serde(default)]
     pub(crate) token: Option<String>,
-    /// `containerd`, `process`, or `auto`: containerd for root, who must have what it needs, and process for others.
+    /// Container runtime: `containerd`, `process` or `auto`. For root, `auto` selects containerd, which must be
+    /// installed. For other users, it selects `process`, which provides no isolation. Default: `auto`.
     #[serde(default = "default_runtime")]
     pub(crate) runtime: String,
-    /// The socket of a CRI runtime that somebody else keeps running. By default the worker runs a
-    /// containerd of its own.
+    /// Path to the socket of an externally managed CRI runtime. Default: none; the worker runs its own containerd.
     #[serde(default)]
     pub(crate) runtime_socket: Option<PathBuf>,
-    /// Mirrors and credentials of registries, in containerd's certs.d layout.
+    /// Directory with registry mirrors and credentials, in containerd's `certs.d` layout. Default: none.
     #[serde(default)]
     pub(crate) registries: Option<PathBuf>,
+    /// Labels of the Node, as a map of keys to values. Default: none.
     #[serde(default)]
     pub(crate) labels: BTreeMap<String, String>,
+    /// Taints of the Node. Default: none.
     #[serde(default)]
     pub(crate) taints: Vec<Taint>,
+    /// CPU and memory that are reserved for the host and not available to pods. Default: none.
     #[serde(default)]
     pub(crate) reserved: Reserved,
+    /// Maximum number of pods on this node. Default: 110.
     #[serde(default = "default_pods")]
     pub(crate) max_pods: i64,
+    /// Thresholds for the garbage collection of unused images. Default: the default of each key.
     #[serde(default)]
     pub(crate) images: Images,
 }
 
-/// When images that nobody uses are removed: once their disk is fuller than `highPercent`, until it is no
-/// fuller than `lowPercent`, and none that has been here for less than `minAgeSeconds`.
+/// The `images` section of a worker's configuration: garbage collection of unused images.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub(crate) struct Images {
+    /// Disk usage, in percent, above which unused images are removed. Maximum: 100. Default: 85.
     pub(crate) high_percent: u64,
+    /// Disk usage, in percent, at which the removal stops. Must not exceed `highPercent`. Default: 80.
     pub(crate) low_percent: u64,
+    /// Minimum time, in seconds, that an image must have been on the node before it can be removed. Default: 120.
     pub(crate) min_age_seconds: u32,
 }
 
@@ -209,21 +239,27 @@ impl Default for Images {
     }
 }
 
+/// An entry of `taints` in a worker's configuration.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(crate) struct Taint {
+    /// Key of the taint. Required.
     pub(crate) key: String,
+    /// Value of the taint. Default: empty.
     #[serde(default)]
     pub(crate) value: String,
+    /// Effect on pods that do not tolerate the taint: `NoSchedule`, `PreferNoSchedule` or `NoExecute`. Required.
     pub(crate) effect: String,
 }
 
-/// What the machine keeps for itself, as quantities.
+/// The `reserved` section of a worker's configuration: resources that are not available to pods.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(crate) struct Reserved {
+    /// CPU reserved for the host, as a quantity of cores, such as `500m`. Default: 0.
     #[serde(default)]
     pub(crate) cpu: String,
+    /// Memory reserved for the host, as a quantity of bytes, such as `1Gi`. Default: 0.
     #[serde(default)]
     pub(crate) memory: String,
 }
@@ -268,12 +304,14 @@ pub(crate) fn bare_address(field: &str, address: &str) -> Result<String> {
     let bare = address.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(address);
     match bare.parse::<IpAddr>() {
         Ok(ip) if ip.is_unspecified() || ip.is_multicast() => {
-            bail!("{field}: {address} is nobody's address; name the one that other machines reach this one at")
+            bail!(
+                "{field}: {address} is not a unicast address; specify the address at which other hosts reach this host"
+            )
         }
         Ok(_) => Ok(bare.into()),
         Err(_) if bare == address && objects::validate::is_dns_subdomain(&bare.to_lowercase()) => Ok(bare.into()),
         Err(_) => {
-            bail!("{field}: {address:?} is neither an IP address nor a host name (ports have fields of their own)")
+            bail!("{field}: {address:?} is not an IP address or a host name (specify ports separately)")
         }
     }
 }
@@ -282,11 +320,11 @@ pub(crate) fn bare_address(field: &str, address: &str) -> Result<String> {
 pub(crate) fn check_ports(fields: [&str; 2], [api, peer]: [u16; 2]) -> Result<()> {
     for (field, port) in fields.iter().zip([api, peer]) {
         if port == 0 {
-            bail!("{field}: 0 is no port that others could know; name one from 1 to 65535");
+            bail!("{field}: 0 is not a valid port; specify a port from 1 to 65535");
         }
     }
     if api == peer {
-        bail!("{}: {peer} is the {} too; name two", fields[1], fields[0]);
+        bail!("{}: port {peer} is already used for {}; specify different ports", fields[1], fields[0]);
     }
     Ok(())
 }
@@ -310,18 +348,24 @@ impl Vip {
             IpAddr::V6(v6) => v6.is_unicast_link_local() || v6.to_ipv4_mapped().is_some(),
         };
         if special || address.is_unspecified() || address.is_loopback() || address.is_multicast() {
-            bail!("vip.address: {address} cannot be held; name a free address of the network that the masters share");
+            bail!(
+                "vip.address: {address} cannot be used as a VIP; specify an unused address in the network that the \
+                 masters share"
+            );
         }
         if own.parse::<IpAddr>().is_ok_and(|own| own == *address) {
-            bail!("vip.address: {address} is this master's own address; the VIP is one that no machine has");
+            bail!("vip.address: {address} is this master's own address; specify an address that no host uses");
         }
         let bits_max = if address.is_ipv4() { 32 } else { 128 };
         if *prefix == 0 || *prefix > bits_max {
-            bail!("vip.prefix: {prefix} is not in 1..={bits_max}");
+            bail!("vip.prefix: {prefix} must be between 1 and {bits_max}");
         }
         // The kernel's limit for an interface's name.
         if interface.is_empty() || interface.len() > 15 || interface.contains(['/', ' ']) {
-            bail!("vip.interface: {interface:?}: name the network interface that the masters share a link on");
+            bail!(
+                "vip.interface: {interface:?} is not a valid interface name; specify the interface on the link that \
+                 the masters share"
+            );
         }
         Ok(())
     }
@@ -340,7 +384,7 @@ impl MasterConfig {
         config.join.as_ref().map_or(Ok(()), Join::check)?;
         config.raft_profile()?;
         if !dispatch::addresses::are_networks(&config.pod_network) {
-            bail!("podNetwork: {:?} is not a list of networks such as 10.244.0.0/16", config.pod_network);
+            bail!("podNetwork: {:?} is not a comma-separated list of CIDRs such as 10.244.0.0/16", config.pod_network);
         }
         if let (_, Some(problem)) = config.network() {
             bail!("{problem}");
@@ -444,13 +488,13 @@ impl WorkerConfig {
             bail!("ingress: httpPort and httpsPort must differ; 0 disables a port");
         }
         if config.masters.is_empty() {
-            bail!("masters: name at least one master as host:port");
+            bail!("masters: specify at least one master as HOST:PORT");
         }
         if !["auto", "containerd", "process"].contains(&config.runtime.as_str()) {
             bail!("runtime: {:?} is unknown; use containerd, process, or auto", config.runtime);
         }
         if config.images.high_percent > 100 || config.images.low_percent > config.images.high_percent {
-            bail!("images: lowPercent must not exceed highPercent, nor highPercent 100");
+            bail!("images: lowPercent must not exceed highPercent, and highPercent must not exceed 100");
         }
         for taint in &config.taints {
             if !objects::kinds::node::EFFECTS.contains(&taint.effect.as_str()) {
