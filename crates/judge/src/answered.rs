@@ -23,13 +23,13 @@ pub(crate) fn check(history: &History) -> Vec<String> {
         if let Some(why) = evidence.against(operation, write, &happened) {
             let changes: Vec<String> = write.changes.iter().map(ToString::to_string).collect();
             let (who, value, invoked) = (&operation.who, &write.value, operation.invoked.0);
-            wrong.push(format!("{who}: {value} to {}, begun at {invoked}, {why}", changes.join(" and ")));
+            wrong.push(format!("{who}: write of {value} to {}, started at {invoked}, {why}", changes.join(" and ")));
         }
     }
     for (value, all) in happened {
         let first = &all[0];
         wrong.push(format!(
-            "nobody wrote {value:?}, which {} holds from revision {} on, as was shown at {}",
+            "no client wrote {value:?}, but {} has that value at revision {} (observed at {})",
             first.name, first.revision, first.seen.0
         ));
     }
@@ -75,7 +75,7 @@ fn unasked(history: &History) -> Vec<String> {
             Some(i) => {
                 begun.swap_remove(i);
             }
-            None => wrong.push(format!("nobody deleted {name}, which went at revision {revision}")),
+            None => wrong.push(format!("{name} was deleted at revision {revision} without a request")),
         }
     }
     wrong
@@ -94,38 +94,42 @@ impl Evidence<'_> {
         let revisions: Vec<u64> = happened.iter().map(|one| one.revision).collect();
         let n_written = write.changes.iter().filter(|change| !change.deletes).count();
         if happened.len() > n_written {
-            return Some(format!("was applied more than once, at {revisions:?}"));
+            return Some(format!("was applied more than once, at revisions {revisions:?}"));
         }
         if !happened.is_empty() && happened.len() < n_written {
-            return Some(format!("was applied in part, at {revisions:?}"));
+            return Some(format!("was only partially applied, at revisions {revisions:?}"));
         }
         let is_asked = |one: &&Happened| write.changes.iter().any(|change| !change.deletes && change.name == one.name);
         if let Some(one) = happened.iter().find(|one| !is_asked(one)) {
-            return Some(format!("was applied to {}, at revision {}", one.name, one.revision));
+            return Some(format!("was applied to the wrong object, {}, at revision {}", one.name, one.revision));
         }
         if let Some(one) = happened.iter().find(|one| one.seen < operation.invoked) {
-            return Some(format!("was shown before, at {}, as revision {}", one.seen.0, one.revision));
+            return Some(format!("was observed before it started, at {}, as revision {}", one.seen.0, one.revision));
         }
         match &write.end {
             End::Unknown => None,
-            End::Refused(refusal @ Refusal::Unearned(_)) => Some(format!("was told {refusal}, which no write earns")),
-            End::Applied(told) => {
-                (!is_kept(self.history, write, told)).then(|| format!("was acknowledged at {told:?} and is not there"))
+            End::Refused(refusal @ Refusal::Unearned(_)) => {
+                Some(format!("was rejected with an unexpected error: {refusal}"))
             }
-            End::Never => (!happened.is_empty()).then(|| format!("was told never to apply, and did at {revisions:?}")),
+            End::Applied(told) => (!is_kept(self.history, write, told))
+                .then(|| format!("was acknowledged at revisions {told:?} but was lost")),
+            End::Never => (!happened.is_empty())
+                .then(|| format!("was reported as not applied but was applied at revisions {revisions:?}")),
             End::Refused(refusal) => {
                 // After a try of unknown outcome that one may still be under way; but what it had
                 // done before the last try must have been told.
                 let is_late = |one: &Happened| write.doubtful && one.seen > operation.tried;
                 if !happened.iter().all(is_late) {
-                    return Some(format!("was told {refusal}, and was applied at {revisions:?}"));
+                    return Some(format!("was rejected ({refusal}) but was applied at revisions {revisions:?}"));
                 }
                 // What had been told of before had been applied, even if it is of objects that nobody judges.
                 let first = self.known.before(operation.invoked);
                 let last = self.applied.at(operation.answered).max(first);
                 let due =
                     self.past.moments(refusal.name(), first, last).any(|at| is_due(&self.past, write, refusal, at));
-                (!due).then(|| format!("was told {refusal}, which was so at no revision from {first} to {last}"))
+                (!due).then(|| {
+                    format!("was rejected ({refusal}), but that was not true at any revision from {first} to {last}")
+                })
             }
         }
     }
@@ -135,7 +139,7 @@ impl Evidence<'_> {
 pub fn lost(history: &History) -> Vec<String> {
     let told = |operation: &Operation| match &operation.what {
         What::Write(write @ Write { end: End::Applied(told), .. }) if !is_kept(history, write, told) => {
-            Some(format!("{}: {} was acknowledged at {told:?} and is not there", operation.who, write.value))
+            Some(format!("{}: {} was acknowledged at revisions {told:?} but was lost", operation.who, write.value))
         }
         What::Write(_) | What::Read { .. } | What::Got { .. } => None,
     };
@@ -214,12 +218,12 @@ mod tests {
         assert_eq!(wrong(once, 2, false, End::Applied(vec![2])), [""; 0]);
         assert_eq!(wrong(once, 2, true, End::Unknown), [""; 0]);
         assert_eq!(wrong(once, 2, true, absent()), [""; 0], "an earlier try may have done it");
-        let unasked = ["nobody deleted 1/a, which went at revision 2"];
+        let unasked = ["1/a was deleted at revision 2 without a request"];
         assert_eq!(wrong(once, 2, false, absent()), unasked, "it was gone already");
         assert_eq!(wrong(once, 2, false, End::Never), unasked);
         assert_eq!(wrong(once, 3, true, End::Unknown), unasked, "begun when it had been seen gone");
         let twice = "1 a=x  2 a=-  3 a=x  4 a=-";
-        let again = ["nobody deleted 1/a, which went at revision 4"];
+        let again = ["1/a was deleted at revision 4 without a request"];
         assert_eq!(wrong(twice, 2, false, End::Applied(vec![2])), again);
         assert_eq!(wrong(twice, 2, true, End::Unknown), again, "one try deletes once");
     }

@@ -31,8 +31,8 @@ pub(crate) fn check(history: &History) -> Vec<String> {
             Assumed::Present => stood.is_some(),
         };
         (!holds).then(|| {
-            let stood = stood.map_or_else(|| "nothing".into(), |stood| format!("revision {stood}"));
-            format!("revision {revision}: {change} was applied, where {stood} stood")
+            let stood = stood.map_or_else(|| "did not exist".into(), |stood| format!("was at revision {stood}"));
+            format!("revision {revision}: a write to {change} was applied, but the object {stood}")
         })
     });
     wrong.collect()

@@ -23,11 +23,13 @@ pub(crate) fn check(history: &History) -> Vec<String> {
         let Some((term, rest)) = fenced.and_then(|value| value.split_once(':')) else { continue };
         let (Ok(term), Some((node, _))) = (term.parse::<u64>(), rest.split_once(':')) else { continue };
         if term < last_term {
-            wrong.push(format!("revision {revision}: a plan of term {term} was applied after one of term {last_term}"));
+            wrong.push(format!(
+                "revision {revision}: a write from term {term} was applied after a write from term {last_term}"
+            ));
         }
         last_term = last_term.max(term);
         if *leaders.entry(term).or_insert(node) != node {
-            wrong.push(format!("revision {revision}: both {} and {node} led term {term}", leaders[&term]));
+            wrong.push(format!("revision {revision}: both {} and {node} were leader in term {term}", leaders[&term]));
         }
     }
     wrong

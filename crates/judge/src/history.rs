@@ -155,7 +155,8 @@ impl History {
         let (known_span, known) = self.truth.entry(revision).or_insert_with(|| (span, fact.clone()));
         known_span.latest = known_span.latest.min(span.latest);
         if *known != fact {
-            self.problems.push(format!("{who} tells of {fact} at revision {revision}, another of {known}"));
+            self.problems
+                .push(format!("{who} reports {fact} at revision {revision}, but another source reports {known}"));
         }
     }
 

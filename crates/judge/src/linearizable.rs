@@ -24,10 +24,11 @@ pub(crate) fn check(history: &History) -> Vec<String> {
             let seen = seen.as_ref().map(|sight| (sight.revision, sight.value.as_str()));
             if !past.moments(name, first, last).any(|at| past.object(name, at) == seen) {
                 let (who, invoked) = (&operation.who, operation.invoked.0);
-                let saw = seen.map_or_else(|| "nothing".into(), |(revision, value)| format!("{value} of {revision}"));
+                let saw = seen
+                    .map_or_else(|| "nothing".into(), |(revision, value)| format!("{value} at revision {revision}"));
                 wrong.push(format!(
-                    "{who}: a read of {name} begun at {invoked} saw {saw}, which stood at no revision from {first} to \
-                     {last}"
+                    "{who}: a read of {name}, started at {invoked}, returned {saw}, which does not match any \
+                     revision from {first} to {last}"
                 ));
             }
         }
@@ -36,7 +37,9 @@ pub(crate) fn check(history: &History) -> Vec<String> {
         let newest = history.truth.range(..=position).next_back().map_or(0, |(revision, _)| *revision);
         if newest > applied.at(operation.answered) {
             let (who, what, answered) = (&operation.who, operation.word(), operation.answered.0);
-            wrong.push(format!("{who}: a {what} answered at {answered} tells of revision {newest}, written after"));
+            wrong.push(format!(
+                "{who}: a {what} that completed at {answered} returned revision {newest}, which was written later"
+            ));
         }
         if let What::Read { at, seen } = &operation.what {
             let mut seen = seen.clone();
@@ -45,7 +48,9 @@ pub(crate) fn check(history: &History) -> Vec<String> {
             if seen != truth {
                 let (who, invoked, told) = (&operation.who, operation.invoked.0, differences(&seen, &truth));
                 if seen_wrong.insert(told.clone()) {
-                    wrong.push(format!("{who}: a read at revision {at}, begun at {invoked}, saw {told}"));
+                    wrong.push(format!(
+                        "{who}: a read at revision {at}, started at {invoked}, returned incorrect data: {told}"
+                    ));
                 }
             }
         }
@@ -63,8 +68,8 @@ fn too_early(operation: &Operation, position: u64, known: &Known) -> Option<Stri
     let (who, what, invoked) = (&operation.who, operation.word(), operation.invoked.0);
     is_stale.then(|| {
         format!(
-            "{who}: a {what} begun at {invoked} took effect at revision {position}; revision {before} had been told of \
-             before"
+            "{who}: a {what}, started at {invoked}, took effect at revision {position}, but revision {before} had \
+             already been observed"
         )
     })
 }
@@ -87,7 +92,10 @@ pub fn stale(history: &History) -> Vec<String> {
         let changed = |sight: &Sight| past.changed(&sight.name, at).filter(|changed| *changed > sight.revision);
         let (sight, changed) = seen.iter().find_map(|sight| Some((sight, changed(sight)?)))?;
         let (name, revision) = (&sight.name, sight.revision);
-        Some(format!("{who}: a look at revision {at} saw {name} of revision {revision}, which {changed} had changed"))
+        Some(format!(
+            "{who}: a read at revision {at} returned {name} at revision {revision}, but the object changed at \
+             revision {changed}"
+        ))
     });
     early.chain(old).collect()
 }

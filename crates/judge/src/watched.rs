@@ -34,20 +34,20 @@ fn first_wrong(history: &History, who: &str, shown: &[Shown]) -> Option<String> 
         match (item, position) {
             (Shown::Listed { at, seen }, _) => {
                 if let Some(before) = position.filter(|position| at < position) {
-                    return Some(format!("was at revision {before} and then listed at {at}"));
+                    return Some(format!("went back from revision {before} to a list at revision {at}"));
                 }
                 let truth = past.objects(prefix, *at);
                 if *seen != truth {
-                    return Some(format!("was listed at revision {at} {}", differences(seen, &truth)));
+                    return Some(format!("received an incorrect list at revision {at}: {}", differences(seen, &truth)));
                 }
                 position = Some(*at);
             }
-            (Shown::Event { .. }, None) => return Some(format!("was shown {item} before any list")),
+            (Shown::Event { .. }, None) => return Some(format!("received {item} before its initial list")),
             (Shown::Event { revision, name, value }, Some(before)) => {
                 let due = due_after(before);
                 if due.is_none_or(|(due, fact)| due != *revision || fact.name != *name || fact.value != *value) {
-                    let due = due.map_or_else(|| "nothing".into(), |(due, fact)| format!("{fact} at revision {due}"));
-                    return Some(format!("was shown {item} after revision {before}, where {due} was due"));
+                    let due = due.map_or_else(|| "no event".into(), |(due, fact)| format!("{fact} at revision {due}"));
+                    return Some(format!("received {item} after revision {before}, expected {due}"));
                 }
                 position = Some(*revision);
             }
@@ -55,7 +55,7 @@ fn first_wrong(history: &History, who: &str, shown: &[Shown]) -> Option<String> 
     }
     let (revision, missed) = due_after(position.unwrap_or(0))
         .filter(|(revision, _)| history.until.is_none_or(|until| *revision <= until))?;
-    Some(format!("was never shown {missed} at revision {revision}"))
+    Some(format!("never received {missed} at revision {revision}"))
 }
 
 #[cfg(test)]

@@ -34,8 +34,8 @@ impl Display for Shown {
 
 impl Display for Change {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
-        let done = if self.deletes { "the deletion of " } else { "" };
-        write!(f, "{done}{}", self.name)?;
+        let done = if self.deletes { " (delete)" } else { "" };
+        write!(f, "{}{done}", self.name)?;
         match self.assumed {
             Assumed::Absent => f.write_str(" if absent"),
             Assumed::At(revision) => write!(f, " if at revision {revision}"),
@@ -47,10 +47,10 @@ impl Display for Change {
 impl Display for Refusal {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         match self {
-            Refusal::AlreadyExists(name) => write!(f, "that {name} exists"),
-            Refusal::NotFound(name) => write!(f, "that {name} does not exist"),
-            Refusal::Conflict(name) => write!(f, "that {name} is at another revision"),
-            Refusal::Fenced => f.write_str("that another master leads"),
+            Refusal::AlreadyExists(name) => write!(f, "{name} already exists"),
+            Refusal::NotFound(name) => write!(f, "{name} does not exist"),
+            Refusal::Conflict(name) => write!(f, "{name} is at a different revision"),
+            Refusal::Fenced => f.write_str("another master is the leader"),
             Refusal::Unearned(why) => write!(f, "{why:?}"),
         }
     }
@@ -58,7 +58,7 @@ impl Display for Refusal {
 
 /// An object as it was seen, or should have been.
 fn one(sight: Option<&Sight>) -> String {
-    sight.map_or_else(|| "nothing".into(), |sight| format!("{} of revision {}", sight.value, sight.revision))
+    sight.map_or_else(|| "nothing".into(), |sight| format!("{} at revision {}", sight.value, sight.revision))
 }
 
 /// In what a look differs from the truth: object by object, what was seen and what stood.
@@ -71,14 +71,14 @@ pub(crate) fn differences(seen: &[Sight], truth: &[Sight]) -> String {
     let names: BTreeSet<&String> = seen.keys().chain(truth.keys()).collect();
     let told = |name: &String| {
         let (saw, stood) = (seen.get(name), truth.get(name));
-        (saw != stood).then(|| format!("{name}: {}, where {} stood", one(saw), one(stood)))
+        (saw != stood).then(|| format!("{name}: got {}, expected {}", one(saw), one(stood)))
     };
     let mut differing: Vec<String> = names.into_iter().filter_map(told).collect();
     if is_twice {
-        differing.push("an object is there twice".into());
+        differing.push("an object is listed twice".into());
     }
     if differing.is_empty() {
-        return "its objects are in another order".into();
+        return "the objects are in the wrong order".into();
     }
     let further = differing.len().saturating_sub(TOLD_MAX);
     differing.truncate(TOLD_MAX);
@@ -94,13 +94,13 @@ mod tests {
     #[test]
     fn only_what_differs_is_told_and_not_all_of_it() {
         let told = |seen: &str, truth: &str| differences(&sights(seen), &sights(truth));
-        assert_eq!(told("a@1=x b@2=y", "a@1=x b@5=z"), "1/b: y of revision 2, where z of revision 5 stood");
+        assert_eq!(told("a@1=x b@2=y", "a@1=x b@5=z"), "1/b: got y at revision 2, expected z at revision 5");
         assert_eq!(
             told("a@1=x", "b@2=y"),
-            "1/a: x of revision 1, where nothing stood; 1/b: nothing, where y of revision 2 stood"
+            "1/a: got x at revision 1, expected nothing; 1/b: got nothing, expected y at revision 2"
         );
         let many = told("", "a@1=x b@2=x c@3=x d@4=x e@5=x");
         assert!(many.ends_with("; and 2 more"), "{many}");
-        assert_eq!(told("a@1=x a@1=x", "a@1=x"), "an object is there twice");
+        assert_eq!(told("a@1=x a@1=x", "a@1=x"), "an object is listed twice");
     }
 }

@@ -28,6 +28,6 @@ mod tests {
         let mut fixture = pods();
         assert_eq!(check(&fixture.chronicle), [""; 0]);
         fixture.chronicle.events.remove(&2);
-        assert_eq!(check(&fixture.chronicle), ["no master told of the revisions 2 to 2"]);
+        assert_eq!(check(&fixture.chronicle), ["no master reported revisions 2 to 2"]);
     }
 }
