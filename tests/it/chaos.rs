@@ -106,7 +106,7 @@ fn is_violated_without(report: &Path, doomed: impl Fn(&Value) -> bool) -> bool {
     std::fs::write(&history, planted.join("\n")).unwrap();
     let output = Command::new(crate::cluster::binary()).args(["chaos", "check"]).arg(report).output().unwrap();
     std::fs::write(&history, whole).unwrap();
-    output.status.code() == Some(1) && text(&output.stdout).contains("and is not there")
+    output.status.code() == Some(1) && text(&output.stdout).contains("but was lost")
 }
 
 /// The second scenario mostly waits for timeouts of `balsa chaos`, so both run concurrently, each on its own cluster.
@@ -182,13 +182,19 @@ fn masters_are_harmed_by_commands_that_do_it() {
     assert_eq!(code, Some(0), "{told}");
     // A command that does nothing succeeds too.
     let (code, told) = run("true", "true", &dir.path().join("spared"));
-    assert!(code == Some(2) && told.contains("went on as before for 5 s"), "{code:?} {told}");
+    assert!(
+        code == Some(2) && told.contains("the fault had no effect on master-") && told.contains("within 5 s"),
+        "{code:?} {told}"
+    );
     let brief = std::fs::read_to_string(&scenario).unwrap() + "\nlimits: {converges: 3s}\n";
     std::fs::write(&scenario, brief).unwrap();
     let (code, told) = run(&dev("kill"), "true", &dir.path().join("left"));
-    assert!(code == Some(2) && told.contains("did not answer for 3 s"), "{code:?} {told}");
+    assert!(code == Some(2) && told.contains("did not respond within 3 s"), "{code:?} {told}");
     let (code, told) = run(&dev("kill"), &dev("start"), &dir.path().join("after"));
-    assert!(code == Some(2) && told.contains("nothing was harmed, as the cluster is not whole"), "{code:?} {told}");
+    assert!(
+        code == Some(2) && told.contains("no faults were injected because the cluster is not healthy"),
+        "{code:?} {told}"
+    );
 }
 
 #[test]
@@ -239,10 +245,16 @@ fn what_cannot_be_done_is_refused_before_anything_starts() {
         &format!("{one}faults: [{{fault: kill, target: master-9, every: 1s, for: 1s}}]"),
         "the members are master-1",
     );
-    refused(&format!("{one}faults: [{{fault: kill, target: leader, every: 1m, for: 1s}}]"), "no fault comes within 5s");
+    refused(
+        &format!("{one}faults: [{{fault: kill, target: leader, every: 1m, for: 1s}}]"),
+        "no fault would start within 5s",
+    );
     refused(&format!("{one}faults: [{{fault: bit-flip, target: leader, bits: 1, every: 1s, for: 1s}}]"), "3 masters");
     let three = one.replace("masters: 1", "masters: 3");
-    refused(&format!("{three}faults: [{{fault: kill, target: leader, every: 1s, for: 1s}}]"), "is for 3 masters");
+    refused(
+        &format!("{three}faults: [{{fault: kill, target: leader, every: 1s, for: 1s}}]"),
+        "the scenario requires 3 masters",
+    );
     let kubeconfig = cluster.dir.join("kubeconfig");
     let commands = dir.path().join("commands.yaml");
     std::fs::write(&commands, "{kill: 'true', start: 'true'}").unwrap();

@@ -22,43 +22,41 @@ pub(crate) fn doubts(
 ) -> Vec<String> {
     let mut why = Vec::new();
     why.extend(run.interrupted.as_ref().map(|reason| format!("the run was interrupted: {reason}")));
-    why.extend(run.left.as_ref().map(|namespace| format!("namespace {namespace} could not be deleted by the run")));
+    why.extend(run.left.as_ref().map(|namespace| format!("the run could not delete namespace {namespace}")));
     why.extend(cut_short(run, faults, lines));
     why.extend(disagreements(scenario, run, faults, lines));
     for fault in faults.iter().filter(|fault| fault.begun_us > 0) {
-        why.extend(fault.error.as_ref().map(|error| format!("fault {} went wrong: {error}", fault.planned.n)));
+        why.extend(fault.error.as_ref().map(|error| format!("fault {} failed: {error}", fault.planned.n)));
     }
     why.extend(too_few(faults));
     if !is_healed(run, faults) {
         why.extend(
-            unwhole(scenario, run).map(|what| format!("{what}; but not everything is known to have been healed")),
+            unwhole(scenario, run).map(|what| format!("{what}; however, some faults may not have been reverted")),
         );
     }
     if counts.faults.is_empty() {
-        why.push("no fault was carried out".into());
+        why.push("no fault was injected".into());
     }
     why.extend(unseen(scenario, run, lines, counts));
-    why.extend(run.pods_unseen.as_ref().map(|who| format!("what became of the pods was not seen to the end: {who}")));
+    why.extend(run.pods_unseen.as_ref().map(|who| format!("the pod history is incomplete: {who}")));
     why.extend(never_came(scenario, run, faults));
     why.extend(unmet(faults));
     let limits = &scenario.limits;
     let written = failovers.iter().any(|failover| failover.writes_us.is_some());
     let bound = failovers.iter().any(|failover| failover.bind_us.is_some());
     let unmeasured = [
-        (limits.failover_p50.is_some() && !written, "limits.failoverP50: no failover was seen"),
-        (limits.failover_p99.is_some() && !written, "limits.failoverP99: no failover was seen"),
-        (limits.bind_p99.is_some() && !bound, "limits.bindP99: no pod was bound that was asked for after a failover"),
-        (limits.leader_changes.is_some() && run.terms.is_none(), "limits.leaderChanges: no master told of its term"),
+        (limits.failover_p50.is_some() && !written, "limits.failoverP50: no failover was observed"),
+        (limits.failover_p99.is_some() && !written, "limits.failoverP99: no failover was observed"),
+        (limits.bind_p99.is_some() && !bound, "limits.bindP99: no pod created after a failover was bound"),
+        (limits.leader_changes.is_some() && run.terms.is_none(), "limits.leaderChanges: no master reported its term"),
     ];
     why.extend(named(&unmeasured));
     if run.last_write.is_none() {
-        why.push("no write after all others was acknowledged and waited for: the history is not judged".into());
+        why.push("the final write was not confirmed, so the history was not checked".into());
     }
-    why.extend(
-        hole.map(|(from, to)| {
-            format!("no watcher tells of the revisions from {from} to {to}: they had left the history")
-        }),
-    );
+    why.extend(hole.map(|(from, to)| {
+        format!("no watcher received revisions {from} to {to}: they had expired from the watch history")
+    }));
     why
 }
 
@@ -69,7 +67,7 @@ fn too_few(faults: &[FaultLine]) -> Option<String> {
     let (n, first) = (missed().count(), missed().next()?);
     let why = first.error.as_deref().unwrap_or_default();
     (n * ONE_MISSED_OF > faults.len())
-        .then(|| format!("{n} of {} faults were not carried out, the first as {why}", faults.len()))
+        .then(|| format!("{n} of {} faults were not injected; first error: {why}", faults.len()))
 }
 
 /// Whether everything that was harmed is known to have been healed: what is missing in the end is the cluster's own
@@ -83,10 +81,10 @@ pub(crate) fn is_healed(run: &Run, faults: &[FaultLine]) -> bool {
 pub(crate) fn unwhole(scenario: &Scenario, run: &Run) -> Option<String> {
     let limit = scenario.limits.converges;
     if let Some(missing) = &run.missing {
-        return Some(format!("not whole {limit} after everything was healed: {missing}"));
+        return Some(format!("the cluster was not healthy {limit} after all faults were reverted: {missing}"));
     }
     let late = run.converged_ms.filter(|ms| *ms > limit.0)?;
-    Some(format!("whole {late} ms after everything was healed, and {limit} are allowed"))
+    Some(format!("recovery took {late} ms after all faults were reverted, which exceeds the limit of {limit}"))
 }
 
 /// Whether the end of the history is not there, or may not be: what each master itself holds is written last, unless the
@@ -140,7 +138,7 @@ fn cut_short(run: &Run, faults: &[FaultLine], lines: &[Line]) -> Vec<String> {
         ("faults.jsonl", faults.len() as u64, run.fault_lines),
     ];
     let differs = |(name, n, written): &(&str, u64, u64)| {
-        (n != written).then(|| format!("{name} has {n} lines, and {written} were written"))
+        (n != written).then(|| format!("{name} has {n} lines, but {written} were written"))
     };
     files.iter().filter_map(differs).collect()
 }
@@ -152,7 +150,7 @@ fn never_came(scenario: &Scenario, run: &Run, faults: &[FaultLine]) -> Vec<Strin
         due.iter().any(|fault| fault.rule == *i) && !faults.iter().any(|fault| fault.planned.rule == *i)
     });
     let told = |(i, rule): (usize, &Rule)| {
-        format!("faults[{i}] ({} of {}): none was carried out; make `duration` longer", rule.fault.name(), rule.target)
+        format!("faults[{i}] ({} of {}): the rule never ran; increase `duration`", rule.fault.name(), rule.target)
     };
     // Who ends a run early knows, and is told so.
     never.filter(|_| run.interrupted.is_none() && !faults.is_empty()).map(told).collect()
@@ -166,11 +164,11 @@ fn unmet(faults: &[FaultLine]) -> Vec<String> {
         let is_unmet = !ended.is_empty() && ended.iter().all(|ended| ended.is_empty());
         is_unmet.then(|| {
             let remedy = match kind {
-                Fault::FullDisk => "more or larger `workload.writes`, or a longer `for`, fill a log file",
-                Fault::BitFlip => "more `bits`, or more of these faults, hit what is read",
-                _ => "a longer `for` gives it time",
+                Fault::FullDisk => "increase `workload.writes`, `workload.size` or `for` to fill a log file",
+                Fault::BitFlip => "increase `bits` or the number of faults to corrupt data that is read",
+                _ => "increase `for` to give the master time to exit",
             };
-            format!("no master ended of a {}: {remedy}", kind.name())
+            format!("no {} fault caused a master to exit; {remedy}", kind.name())
         })
     });
     told.collect()
@@ -181,26 +179,26 @@ fn unseen(scenario: &Scenario, run: &Run, lines: &[Line], counts: &Counts) -> Ve
     let work = &scenario.workload;
     let nothing = [
         (work.writes > 0 && counts.acknowledged == 0, "no write was acknowledged"),
-        (work.writes > 0 && counts.shown == 0, "no watcher was shown anything"),
+        (work.writes > 0 && counts.shown == 0, "no watcher received an event"),
         (work.pods + work.deployment > 0 && counts.bound == 0, "no pod was bound"),
     ];
     let mut why = named(&nothing);
     if work.reads > 0 && counts.reads == 0 {
-        let last = run.read_error.as_ref().map_or_else(String::new, |error| format!("; the last failed: {error}"));
-        why.push(format!("no read was answered{last}"));
+        let last = run.read_error.as_ref().map_or_else(String::new, |error| format!("; last error: {error}"));
+        why.push(format!("no read succeeded{last}"));
     }
     let aims = scenario
         .faults
         .iter()
         .any(|rule| rule.fault.unseats() && matches!(&rule.target, Target::Word(word) if word == "leader"));
     if aims && work.writes > 0 && counts.failovers == 0 {
-        why.push("the leader is a target, and no failover was seen".into());
+        why.push("a fault targets the leader, but no failover was observed".into());
     }
     let listed = listed(lines);
     let n_watchers = listed.iter().filter(|who| !who.starts_with(OWN_STATE)).count();
     if n_watchers < work.watchers as usize {
-        why.push(format!("{n_watchers} of {} watchers were ever listed anything", work.watchers));
+        why.push(format!("{n_watchers} of {} watchers received an initial list", work.watchers));
     }
-    why.extend(untold(run, &listed).map(|name| format!("what {name} itself holds in the end was not seen")));
+    why.extend(untold(run, &listed).map(|name| format!("the final state of {name} was not recorded")));
     why
 }

@@ -92,14 +92,14 @@ fn each_once<'de, D: Deserializer<'de>>(from: D) -> Result<Seen, D::Error> {
         type Value = Seen;
 
         fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-            f.write_str("objects by name")
+            f.write_str("a map of object names to [revision, value]")
         }
 
         fn visit_map<M: MapAccess<'de>>(self, mut map: M) -> Result<Seen, M::Error> {
             let mut seen = Seen::new();
             while let Some((name, sight)) = map.next_entry::<String, (u64, String)>()? {
                 if seen.contains_key(&name) {
-                    return Err(M::Error::custom(format!("seen: {name} is there twice")));
+                    return Err(M::Error::custom(format!("seen: duplicate object {name}")));
                 }
                 seen.insert(name, sight);
             }
@@ -300,7 +300,7 @@ pub fn history(lines: &[Line], last_write: Option<u64>) -> History {
             let end = judge::End::Applied(vec![*revision]);
             let write = Write { value: value.clone(), changes, doubtful: false, end };
             history.operations.push(Operation {
-                who: format!("somebody before {who}"),
+                who: format!("unknown client (before the first list of {who})"),
                 invoked: Moment(0),
                 tried: Moment(0),
                 answered: Moment(*at_us),
@@ -388,7 +388,7 @@ pub fn gone_in_the_end(lines: &[Line]) -> BTreeMap<u64, String> {
         for (name, (revision, value)) in newest.iter().filter(|(_, (revision, _))| revision <= at) {
             if seen.get(*name).is_none_or(|(there, _)| there < revision) {
                 let what =
-                    format!("{value} was acknowledged at revision {revision} of {name}, and is not in the {who}");
+                    format!("{value} was acknowledged at revision {revision} of {name} but is missing from the {who}");
                 gone.entry(*revision).or_insert(what);
             }
         }

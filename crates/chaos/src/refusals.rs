@@ -24,50 +24,57 @@ const WORKERS_MAX: usize = 100;
 pub(crate) fn check(scenario: &Scenario) -> Result<(), String> {
     let spec = &scenario.cluster;
     if spec.masters == 0 || spec.masters > MASTERS_MAX {
-        return Err(format!("cluster.masters: {} is not in 1..={MASTERS_MAX}", spec.masters));
+        return Err(format!("cluster.masters: must be between 1 and {MASTERS_MAX}, got {}", spec.masters));
     }
     if spec.workers > WORKERS_MAX {
-        return Err(format!("cluster.workers: {} is more than {WORKERS_MAX}", spec.workers));
+        return Err(format!("cluster.workers: {} exceeds the maximum of {WORKERS_MAX}", spec.workers));
     }
     if scenario.duration.0 == 0 {
-        return Err("duration: a run of no length finds nothing".into());
+        return Err("duration: must be greater than 0s".into());
     }
     if scenario.faults.is_empty() {
-        return Err("faults: name at least one".into());
+        return Err("faults: specify at least one fault rule".into());
     }
     if scenario.together == 0 {
-        return Err("together: at least 1 fault must be allowed at once".into());
+        return Err("together: must be at least 1".into());
     }
     let together_max = MASTERS_MAX + WORKERS_MAX;
     if scenario.together > together_max {
-        return Err(format!("together: {} is more than {together_max}, all members there can be", scenario.together));
+        return Err(format!(
+            "together: {} exceeds the maximum of {together_max} (the largest cluster size)",
+            scenario.together
+        ));
     }
     check_workload(&scenario.workload)?;
     let n_pods = scenario.workload.pods + scenario.workload.deployment;
     if n_pods > 0 && spec.workers == 0 {
-        return Err("workload: pods need cluster.workers".into());
+        return Err("workload: pods require workers; set cluster.workers".into());
     }
     if n_pods > 0 && spec.workers == 1 && scenario.judges(BOUND_ONCE) {
         return Err(format!(
-            "cluster.workers: where there is one, no pod can be bound twice, which {BOUND_ONCE} judges; have 2 at least, \
-             or name `invariants` without it"
+            "cluster.workers: {BOUND_ONCE} cannot be checked with one worker, because no pod can be bound twice; \
+             use at least 2 workers, or set `invariants` to a list without {BOUND_ONCE}"
         ));
     }
     check_invariants(scenario)?;
     let (serves, writes) = (scenario.limits.serves, scenario.workload.writes);
     if scenario.judges(SERVES) && writes > 0 && serves.0 * u64::from(writes) < WRITES_WITHIN_MIN * 1_000 {
         return Err(format!(
-            "limits.serves: within {serves} hardly one of {writes} writes a second is begun; allow {} at least",
+            "limits.serves: {serves} is too short for a workload of {writes} writes per second; set it to at least {}",
             Millis((WRITES_WITHIN_MIN * 1_000).div_ceil(u64::from(writes)))
         ));
     }
     check_limits(scenario)?;
     let paced = scenario.faults.iter().filter(|rule| rule.every == Pace::Recovered).count();
     if paced != 0 && paced != scenario.faults.len() {
-        return Err("faults: `every: recovered` must be said of all of them or of none".into());
+        return Err("faults: `every: recovered` must be set on all rules or on none".into());
     }
     if paced != 0 && scenario.rest.is_some() {
-        return Err("rest: with `every: recovered` a fault comes as soon as the cluster is whole; leave it out".into());
+        return Err(
+            "rest: not allowed with `every: recovered`, which starts each fault as soon as the cluster is healthy; \
+             remove `rest`"
+                .into(),
+        );
     }
     scenario.faults.iter().enumerate().try_for_each(|(i, rule)| check_rule(scenario, i, rule))
 }
@@ -84,12 +91,13 @@ fn check_workload(work: &Workload) -> Result<(), String> {
         ("assuming", work.assuming, 100),
     ];
     if let Some((field, value, max)) = bounds.iter().find(|(_, value, max)| value > max) {
-        return Err(format!("workload.{field}: {value} is more than {max}"));
+        return Err(format!("workload.{field}: {value} exceeds the maximum of {max}"));
     }
     let shown = u64::from(work.keys) * u64::from(work.size);
     if shown > SHOWN_MAX {
         return Err(format!(
-            "workload.keys: {} of {} bytes are {} MiB, and every read shows them all: no more than {}",
+            "workload.keys: {} keys of {} bytes total {} MiB, which exceeds the maximum of {} MiB (every read \
+             returns all keys); reduce workload.keys or workload.size",
             work.keys,
             work.size,
             shown >> 20,
@@ -97,16 +105,18 @@ fn check_workload(work: &Workload) -> Result<(), String> {
         ));
     }
     if work.writes + work.reads + work.pods + work.deployment == 0 {
-        return Err("workload: nothing is asked of the cluster; name writes, reads, pods or deployment".into());
+        return Err("workload: no load is configured; set writes, reads, pods or deployment".into());
     }
     if work.image.is_some() && work.deployment == 0 {
-        return Err("workload.image: it is the Deployment's; say workload.deployment, or leave it out".into());
+        return Err(
+            "workload.image: applies only to the Deployment; set workload.deployment or remove workload.image".into()
+        );
     }
     if work.keys == 0 {
-        return Err("workload.keys: at least 1 is needed: a write after all others ends the history".into());
+        return Err("workload.keys: must be at least 1, because a final write marks the end of the history".into());
     }
     if work.watchers == 0 {
-        return Err("workload.watchers: at least 1 is needed: what it is shown is the truth".into());
+        return Err("workload.watchers: must be at least 1, because watch events are the reference history".into());
     }
     Ok(())
 }
@@ -115,16 +125,16 @@ fn check_invariants(scenario: &Scenario) -> Result<(), String> {
     let known = invariants();
     let lacks = |name: &str| scenario.names(name) && !scenario.has_grounds(name);
     if let Some(name) = scenario.invariants.iter().find(|name| !known.contains(&name.as_str())) {
-        return Err(format!("invariants: {name:?} is not known; use {}", known.join(", ")));
+        return Err(format!("invariants: unknown invariant {name:?}; valid values are {}", known.join(", ")));
     }
     if lacks(SERVES) {
-        return Err(format!("invariants: {SERVES} is judged by writes; see workload.writes"));
+        return Err(format!("invariants: {SERVES} requires writes; set workload.writes"));
     }
     if lacks(BOUND_ONCE) {
-        return Err(format!("invariants: {BOUND_ONCE} is judged by pods; see workload.pods"));
+        return Err(format!("invariants: {BOUND_ONCE} requires pods; set workload.pods or workload.deployment"));
     }
     if lacks(BINDS) {
-        return Err(format!("invariants: {BINDS} is judged by pods made one by one; see workload.pods"));
+        return Err(format!("invariants: {BINDS} requires pods created directly by clients; set workload.pods"));
     }
     Ok(())
 }
@@ -149,10 +159,10 @@ fn check_limits(scenario: &Scenario) -> Result<(), String> {
     ];
     for (name, _, rate, field) in named.iter().filter(|(_, limit, ..)| limit.is_some()) {
         if *rate == 0 {
-            return Err(format!("limits.{name}: is judged by {field}; see workload.{field}"));
+            return Err(format!("limits.{name}: requires {field}; set workload.{field}"));
         }
         if !has_failovers {
-            return Err(format!("limits.{name}: no fault takes a leader away; name one in faults, or leave it out"));
+            return Err(format!("limits.{name}: no fault can cause a failover; add such a fault or remove the limit"));
         }
     }
     Ok(())
@@ -161,43 +171,52 @@ fn check_limits(scenario: &Scenario) -> Result<(), String> {
 fn check_rule(scenario: &Scenario, i: usize, rule: &Rule) -> Result<(), String> {
     check_target(scenario, i, &rule.target)?;
     if rule.every == Pace::Between(0, 0) {
-        return Err(format!("faults[{i}].every: 0s would never end"));
+        return Err(format!("faults[{i}].every: must be greater than 0s"));
     }
     if rule.times == Some(0) {
-        return Err(format!("faults[{i}].times: 0 is never; leave the rule out"));
+        return Err(format!("faults[{i}].times: must be at least 1; to disable the rule, remove it"));
     }
     if rule.first.is_some() && rule.every == Pace::Recovered {
-        return Err(format!("faults[{i}].first: with `every: recovered` no fault comes by the clock; leave it out"));
+        return Err(format!(
+            "faults[{i}].first: not allowed with `every: recovered`, which uses no fixed start times; remove `first`"
+        ));
     }
     if !rule.fault.harms() {
         check_transfer(scenario, i, rule)?;
     }
     if rule.lasts == Pace::Recovered && !rule.fault.unseats() {
-        return Err(format!("faults[{i}].for: {} unseats no leader; say how long", rule.fault.name()));
+        return Err(format!(
+            "faults[{i}].for: `recovered` is not allowed for {}, which causes no failover; specify a duration",
+            rule.fault.name()
+        ));
     }
     if rule.lasts == Pace::Recovered && scenario.workload.writes == 0 {
-        return Err(format!("faults[{i}].for: without workload.writes nobody sees a recovery; say how long"));
+        return Err(format!(
+            "faults[{i}].for: `recovered` needs writes to detect recovery; set workload.writes or specify a duration"
+        ));
     }
     if (rule.fault == Fault::SlowDisk) != rule.stall.is_some() {
-        return Err(format!("faults[{i}].stall: a slow-disk, and nothing else, says how long a stall is"));
+        return Err(format!("faults[{i}].stall: required for slow-disk and not allowed for other faults"));
     }
     if let (Some(stall), Pace::Between(shortest, _)) = (rule.stall, rule.lasts)
         && (stall.0 == 0 || stall.0 > shortest)
     {
         let shortest = Millis(shortest);
-        return Err(format!("faults[{i}].stall: a stall of {stall} is not in 1ms..{shortest}, the shortest `for`"));
+        return Err(format!("faults[{i}].stall: must be between 1ms and {shortest} (the shortest `for`), got {stall}"));
     }
     if (rule.fault == Fault::ClockSkew) != rule.seconds.is_some() {
-        return Err(format!("faults[{i}].seconds: a clock-skew, and nothing else, says by how many"));
+        return Err(format!("faults[{i}].seconds: required for clock-skew and not allowed for other faults"));
     }
     if rule.seconds.is_some_and(|seconds| seconds == 0 || seconds.unsigned_abs() > SECONDS_MAX) {
-        return Err(format!("faults[{i}].seconds: not 0, and at most ten years ({SECONDS_MAX}), either way"));
+        return Err(format!(
+            "faults[{i}].seconds: must be nonzero and between -{SECONDS_MAX} and {SECONDS_MAX} (ten years)"
+        ));
     }
     if (rule.fault == Fault::BitFlip) != rule.bits.is_some_and(|bits| bits > 0) {
-        return Err(format!("faults[{i}].bits: a bit-flip, and nothing else, says how many, at least 1"));
+        return Err(format!("faults[{i}].bits: required for bit-flip (at least 1) and not allowed for other faults"));
     }
     if rule.bits.is_some_and(|bits| bits > BITS_MAX) {
-        return Err(format!("faults[{i}].bits: more than {BITS_MAX}"));
+        return Err(format!("faults[{i}].bits: exceeds the maximum of {BITS_MAX}"));
     }
     if rule.fault == Fault::BitFlip { check_bit_flip(scenario, i, &rule.target) } else { Ok(()) }
 }
@@ -205,18 +224,19 @@ fn check_rule(scenario: &Scenario, i: usize, rule: &Rule) -> Result<(), String> 
 /// Only who leads can hand leadership over, and once another leads it is over.
 fn check_transfer(scenario: &Scenario, i: usize, rule: &Rule) -> Result<(), String> {
     if rule.target != Target::Word("leader".into()) {
-        return Err(format!("faults[{i}].target: a transfer is of the leader; say `leader`"));
+        return Err(format!("faults[{i}].target: must be `leader` for a transfer"));
     }
     if rule.lasts != Pace::Recovered {
         return Err(format!(
-            "faults[{i}].for: a transfer harms nobody, and lasts until another leads; say `recovered`"
+            "faults[{i}].for: must be `recovered` for a transfer, which disrupts no member and lasts until there is \
+             a new leader"
         ));
     }
     if scenario.workload.writes == 0 {
-        return Err(format!("faults[{i}]: whether another leads is seen by writes; see workload.writes"));
+        return Err(format!("faults[{i}]: a transfer needs writes to detect the new leader; set workload.writes"));
     }
     if scenario.cluster.masters < 2 {
-        return Err(format!("faults[{i}]: a transfer needs another master to lead; see cluster.masters"));
+        return Err(format!("faults[{i}]: a transfer requires at least 2 masters; increase cluster.masters"));
     }
     Ok(())
 }
@@ -227,14 +247,17 @@ fn check_bit_flip(scenario: &Scenario, i: usize, target: &Target) -> Result<(), 
         matches!(target, Target::Word(word) if !["masters", "worker", "workers"].contains(&word.as_str()));
     if !is_one_master {
         return Err(format!(
-            "faults[{i}].target: a bit-flip takes one master: those that are damaged at once are lost"
+            "faults[{i}].target: bit-flip must target a single master, because corrupting several at once can lose data"
         ));
     }
     if scenario.cluster.masters < 3 {
-        return Err(format!("faults[{i}]: a bit-flip needs 3 masters, as one joins anew; see cluster.masters"));
+        return Err(format!(
+            "faults[{i}]: bit-flip requires at least 3 masters, because the corrupted master must rejoin; increase \
+             cluster.masters"
+        ));
     }
     if scenario.together > 1 {
-        return Err(format!("faults[{i}]: beside a bit-flip no other fault may go on; leave `together` at 1"));
+        return Err(format!("faults[{i}]: bit-flip cannot run concurrently with other faults; set `together` to 1"));
     }
     Ok(())
 }
@@ -245,12 +268,14 @@ fn check_target(scenario: &Scenario, i: usize, target: &Target) -> Result<(), St
         Target::Word(word) if ["leader", "master", "masters"].contains(&word.as_str()) => {}
         Target::Word(word) if word == "follower" => {
             if masters < 2 {
-                return Err(format!("faults[{i}].target: a group of {masters} has no follower"));
+                return Err(format!(
+                    "faults[{i}].target: a cluster with {masters} master has no follower; increase cluster.masters"
+                ));
             }
         }
         Target::Word(word) if ["worker", "workers"].contains(&word.as_str()) => {
             if workers == 0 {
-                return Err(format!("faults[{i}].target: there are no workers; see cluster.workers"));
+                return Err(format!("faults[{i}].target: the cluster has no workers; set cluster.workers"));
             }
         }
         // A member's name, as `schedule::check_names` finds out.
@@ -263,7 +288,8 @@ fn check_target(scenario: &Scenario, i: usize, target: &Target) -> Result<(), St
             };
             if *any == 0 || *any > there {
                 return Err(format!(
-                    "faults[{i}].target.any: {any} of {there}; at least 1, and no more than there are"
+                    "faults[{i}].target.any: cannot select {any} of {there} members; must be at least 1 and at most \
+                     the number available"
                 ));
             }
         }

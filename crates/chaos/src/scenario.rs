@@ -188,8 +188,8 @@ impl Fault {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(
     untagged,
-    expecting = "a target is leader, follower, master, worker, masters, workers, a member's name, or \
-                 {any: 2, of: masters} (followers, workers)"
+    expecting = "target must be leader, follower, master, worker, masters, workers, a member's name, or \
+                 {any: 2, of: masters} (`of` can also be followers or workers)"
 )]
 pub enum Target {
     /// `leader`, `follower`, `master`, `worker`, `masters`, `workers`, or a member's name.
@@ -322,7 +322,9 @@ impl Default for Limits {
 fn at_least_one<'a, D: serde::Deserializer<'a>>(from: D) -> Result<Vec<String>, D::Error> {
     let named = Vec::<String>::deserialize(from)?;
     match named.is_empty() {
-        true => Err(serde::de::Error::custom("invariants: name at least one, or leave it out, and all are judged")),
+        true => {
+            Err(serde::de::Error::custom("invariants: specify at least one, or omit the field to check all invariants"))
+        }
         false => Ok(named),
     }
 }

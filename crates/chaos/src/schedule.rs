@@ -146,12 +146,14 @@ fn apart(all: Vec<(u64, Planned)>, scenario: &Scenario) -> Vec<Planned> {
 pub fn never_come(scenario: &Scenario, planned: &[Planned]) -> Result<Vec<String>, String> {
     let duration = scenario.duration;
     if planned.is_empty() {
-        return Err(format!("duration: no fault comes within {duration}; make it longer, or say `first` of a rule"));
+        return Err(format!(
+            "duration: no fault would start within {duration}; increase `duration` or set `first` on a rule"
+        ));
     }
     let rules = scenario.faults.iter().enumerate();
     let never = rules.filter(|(i, _)| planned.iter().all(|fault| fault.rule != *i));
     let told = never.map(|(i, rule)| {
-        format!("faults[{i}] ({} of {}): does not come within {duration}", rule.fault.name(), rule.target)
+        format!("faults[{i}] ({} of {}): will not start within {duration}", rule.fault.name(), rule.target)
     });
     Ok(told.collect())
 }
@@ -167,14 +169,14 @@ pub fn check_names(scenario: &Scenario, masters: &[String], workers: &[String]) 
         if !workers.contains(name) {
             let members = [masters, workers].concat().join(", ");
             return Err(format!(
-                "faults[{i}].target: no member is named {name:?}; the members are {members}; or use {}, or \
-                 {{any: 2, of: masters}} (followers, workers)",
+                "faults[{i}].target: no member is named {name:?}; the members are {members}. Other valid targets \
+                 are {} and {{any: 2, of: masters}} (`of` can also be followers or workers)",
                 words.join(", ")
             ));
         }
         if rule.fault == Fault::BitFlip {
             let masters = masters.join(", ");
-            return Err(format!("faults[{i}].target: {name} is a worker, and a bit-flip takes a master: {masters}"));
+            return Err(format!("faults[{i}].target: {name} is a worker, but bit-flip requires a master: {masters}"));
         }
     }
     Ok(())
@@ -190,19 +192,19 @@ pub fn resolve(
     is_whole: impl Fn(&String) -> bool,
 ) -> Result<Vec<String>, String> {
     let followers = || -> Result<Vec<String>, String> {
-        let leader = leader.ok_or("there is no leader, and so no follower")?;
+        let leader = leader.ok_or("cannot select a follower: there is no leader")?;
         Ok(masters.iter().filter(|name| *name != leader).cloned().collect())
     };
     let all = |names: Vec<String>| match names.iter().find(|name| !is_whole(name)) {
         None => Ok(names),
-        Some(name) => Err(format!("{name} is harmed already")),
+        Some(name) => Err(format!("{name} already has an active fault")),
     };
     let mut rng = Rng::new(fault.draw);
     let mut pick = |mut from: Vec<String>, k: usize| -> Result<Vec<String>, String> {
         let there = from.len();
         from.retain(&is_whole);
         if from.len() < k {
-            return Err(format!("{k} cannot be chosen, as {} of {there} are whole", from.len()));
+            return Err(format!("cannot select {k} members: only {} of {there} are healthy", from.len()));
         }
         let mut chosen: Vec<String> = (0..k).map(|_| from.remove(rng.below(from.len() as u64) as usize)).collect();
         chosen.sort();

@@ -34,10 +34,11 @@ pub(crate) fn unserved(scenario: &Scenario, run: &Run, faults: &[FaultLine], tim
             let before = faults.iter().filter(|fault| fault.begun_us > 0 && fault.begun_us <= from + limit_us);
             let last = before.max_by_key(|fault| fault.begun_us).map_or_else(String::new, |fault| {
                 let (n, kind, members) = (fault.planned.n, fault.planned.fault.name(), fault.members.join(", "));
-                format!("; the last fault until then is {n} ({kind} of {members})")
+                format!("; the most recent fault was fault {n} ({kind} of {members})")
             });
             wrong.push(format!(
-                "no write was accepted for {:.1} s, from {:.1} s on, though a majority of the masters was whole{last}",
+                "no write was accepted for {:.1} s, starting at {:.1} s, although a majority of the masters was \
+                 healthy{last}",
                 (to - from) as f64 / 1e6,
                 from as f64 / 1e6,
             ));

@@ -6,8 +6,8 @@ use serde_json::Value;
 
 fn from_one(revision: u64, field: &str) -> Result<(), String> {
     match revision {
-        0 => Err(format!("{field}: revisions begin at 1")),
-        REVISION_MAX.. => Err(format!("{field}: no group issues as many revisions")),
+        0 => Err(format!("{field}: revisions start at 1")),
+        REVISION_MAX.. => Err(format!("{field}: must be less than {REVISION_MAX}")),
         _ => Ok(()),
     }
 }
@@ -26,10 +26,10 @@ pub(crate) const MOMENT_US_MAX: u64 = MILLIS_MAX * 1_000;
 /// Moments that cannot come one before the other, each with its field.
 fn in_order(moments: &[(&str, u64)]) -> Result<(), String> {
     if let Some((field, _)) = moments.iter().find(|(_, moment)| *moment > MOMENT_US_MAX) {
-        return Err(format!("{field}: no run lasts so long"));
+        return Err(format!("{field}: exceeds the maximum run length of 30 days"));
     }
     let wrong = moments.windows(2).find(|pair| pair[0].1 > pair[1].1);
-    wrong.map_or(Ok(()), |pair| Err(format!("{}: is before {}", pair[1].0, pair[0].0)))
+    wrong.map_or(Ok(()), |pair| Err(format!("{}: must not be earlier than {}", pair[1].0, pair[0].0)))
 }
 
 /// An error of a file's one line, of which it would say that it is the first.
@@ -49,12 +49,12 @@ impl Line {
         match self {
             Line::Write { creates, assumed, invoked_us, tried_us, answered_us, end, revision, .. } => {
                 if *creates && assumed.is_some() {
-                    return Err("assumed: a write that creates its object assumes no revision of it".into());
+                    return Err("assumed: not allowed when `creates` is true".into());
                 }
                 match (end, revision) {
-                    (WriteEnd::Applied, None) => return Err("revision: a write that was applied has one".into()),
+                    (WriteEnd::Applied, None) => return Err("revision: required for an applied write".into()),
                     (WriteEnd::Applied, Some(_)) | (_, None) => {}
-                    (_, Some(_)) => return Err("revision: only a write that was applied has one".into()),
+                    (_, Some(_)) => return Err("revision: allowed only for an applied write".into()),
                 }
                 for (field, revision) in [("revision", revision), ("assumed", assumed)] {
                     revision.map_or(Ok(()), |revision| from_one(revision, field))?;
@@ -93,7 +93,7 @@ impl FaultLine {
         let is_known = |field: &str| known.get(field).is_some() || SOMETIMES.contains(&field);
         let fields = given.as_object().into_iter().flat_map(|fields| fields.keys());
         if let Some(field) = fields.into_iter().find(|field| !is_known(field)) {
-            return Err(format!("{field}: is not known"));
+            return Err(format!("{field}: unknown field"));
         }
         line.check()?;
         Ok(line)

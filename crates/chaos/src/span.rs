@@ -42,7 +42,7 @@ impl TryFrom<String> for Millis {
         let number = digits.parse::<u64>().ok();
         let millis = number.zip(unit).and_then(|(number, unit)| number.checked_mul(unit));
         if millis.is_some_and(|millis| millis > MILLIS_MAX) {
-            return Err(format!("{text:?} is longer than 30 days"));
+            return Err(format!("{text:?} exceeds the maximum duration of 30 days"));
         }
         millis.map(Millis).ok_or_else(|| format!("{text:?} is not a duration such as 250ms, 10s or 2m"))
     }
@@ -77,12 +77,12 @@ impl TryFrom<String> for Pace {
         }
         let (from, to) = text.split_once("..").unwrap_or((&text, &text));
         let read = |part: &str| {
-            let wrong = |why| format!("{why}; a range of them such as 2s..5s; or `recovered`");
+            let wrong = |why| format!("{why}; this field also accepts a range such as 2s..5s, or `recovered`");
             Millis::try_from(part.trim().to_string()).map_err(wrong)
         };
         let (from, to) = (read(from)?, read(to)?);
         if from > to {
-            return Err(format!("{text:?} ends before it begins"));
+            return Err(format!("invalid range {text:?}: the start is greater than the end"));
         }
         Ok(Pace::Between(from.0, to.0))
     }

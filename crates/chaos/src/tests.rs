@@ -33,23 +33,23 @@ fn a_wrong_scenario_is_refused_by_the_field() {
     };
     refused("duration: 60s", "duration: 0s", "duration");
     refused("duration: 60s", "duration: 60", "is not a duration");
-    refused("any: 2", "any: 6", "faults[1].target.any: 6 of 5");
+    refused("any: 2", "any: 6", "faults[1].target.any: cannot select 6 of 5");
     refused("fault: kill", "fault: murder", "murder");
     refused("fault: kill", "fault: slow-disk", "faults[0].stall");
     refused("fault: kill", "fault: clock-skew", "faults[0].seconds");
     refused("fault: kill", "fault: bit-flip", "faults[0].bits");
     refused("fault: kill", "fault: kill, bits: 3", "faults[0].bits");
-    refused("fault: kill", "fault: transfer", "faults[0].for: a transfer harms nobody");
-    refused("fault: cut", "fault: transfer", "faults[1].target: a transfer is of the leader");
+    refused("fault: kill", "fault: transfer", "faults[0].for: must be `recovered` for a transfer");
+    refused("fault: cut", "fault: transfer", "faults[1].target: must be `leader` for a transfer");
     refused("every: 7s", "every: recovered", "faults: `every: recovered`");
     refused("every: 7s", "evry: 7s", "evry");
     refused("name: kills", "name: kills\ninvariants: [sane]", "invariants");
-    refused("name: kills", "name: kills\ninvariants: []", "name at least one, or leave it out");
+    refused("name: kills", "name: kills\ninvariants: []", "specify at least one, or omit the field");
     refused("fault: kill", "fault: clock-skew, seconds: 400000000", "faults[0].seconds");
     refused("watchers: 1", "watchers: 1, keys: 5000, size: 200000", "workload.keys");
     refused("watchers: 1", "watchers: 0", "workload.watchers");
-    refused("target: leader", "target: [leader]", "{any: 2, of: masters} (followers, workers)");
-    refused("any: 2", "some: 2", "{any: 2, of: masters} (followers, workers)");
+    refused("target: leader", "target: [leader]", "{any: 2, of: masters} (`of` can also be followers or workers)");
+    refused("any: 2", "some: 2", "{any: 2, of: masters} (`of` can also be followers or workers)");
 }
 
 #[test]
@@ -65,7 +65,7 @@ fn what_could_not_be_done_or_judged_is_refused() {
     for stall in ["0s", "2001ms"] {
         refused("kill, target: leader", &format!("slow-disk, stall: {stall}, target: leader"), "faults[0].stall");
     }
-    refused("watchers: 1", "writes: 0, reads: 0", "workload: nothing is asked");
+    refused("watchers: 1", "writes: 0, reads: 0", "workload: no load is configured");
     refused("watchers: 1", "keys: 0", "workload.keys");
     for (field, value) in [
         ("keys", 10_001),
@@ -75,7 +75,7 @@ fn what_could_not_be_done_or_judged_is_refused() {
         ("assuming", 101),
         ("writes", u32::MAX),
     ] {
-        refused("watchers: 1", &format!("{field}: {value}"), &format!("workload.{field}: {value} is more than"));
+        refused("watchers: 1", &format!("{field}: {value}"), &format!("workload.{field}: {value} exceeds the maximum"));
     }
     refused("name: kills", "name: kills\ninvariants: [bound-once]", "invariants: bound-once");
     assert!(
@@ -100,12 +100,16 @@ fn what_could_not_be_done_or_judged_is_refused() {
     let paced = "{name: x, duration: 9s, faults: [{fault: kill, target: leader, every: 1s, for: recovered}],
         workload: {writes: 0}}";
     assert!(Scenario::parse(paced).unwrap_err().contains("faults[0].for"));
-    refused("name: kills", "name: kills\ntogether: 108", "together: 108 is more than 107");
+    refused("name: kills", "name: kills\ntogether: 108", "together: 108 exceeds the maximum of 107");
     refused("name: kills", "name: kills\ninvariants: [binds]", "invariants: binds");
     refused("fault: kill", "fault: bit-flip, bits: 1000001", "faults[0].bits");
     let flips = "{name: x, duration: 9s, faults: [{fault: bit-flip, target: master, every: 1s, for: 1s, bits: 1}]";
     assert!(Scenario::parse(&format!("{flips}}}")).is_ok());
-    assert!(Scenario::parse(&format!("{flips}, cluster: {{masters: 1}}}}")).unwrap_err().contains("needs 3 masters"));
+    assert!(
+        Scenario::parse(&format!("{flips}, cluster: {{masters: 1}}}}"))
+            .unwrap_err()
+            .contains("requires at least 3 masters")
+    );
     assert!(Scenario::parse(&format!("{flips}, together: 2}}")).unwrap_err().contains("together"));
 }
 
@@ -118,8 +122,8 @@ fn rules_that_never_come_are_told_and_a_run_without_faults_is_refused() {
     assert_eq!(of(KILLS), Ok(Vec::new()));
     let late = "{name: x, duration: 4s, faults: [{fault: kill, target: leader, every: 1m, for: 1s, first: 2s},
         {fault: cut, target: follower, every: 1m, for: 1s}]}";
-    assert_eq!(of(late), Ok(vec!["faults[1] (cut of follower): does not come within 4s".into()]));
-    assert!(of(&late.replace(", first: 2s", "")).unwrap_err().contains("no fault comes within 4s"));
+    assert_eq!(of(late), Ok(vec!["faults[1] (cut of follower): will not start within 4s".into()]));
+    assert!(of(&late.replace(", first: 2s", "")).unwrap_err().contains("no fault would start within 4s"));
 }
 
 #[test]
@@ -143,8 +147,8 @@ fn members_are_named_as_they_are_there() {
     assert_eq!(of("fault: power-cut, target: node-1"), Ok(()));
     assert_eq!(of("fault: kill, target: workers"), Ok(()));
     assert!(of("fault: kill, target: master-9").unwrap_err().contains("no member is named \"master-9\""));
-    assert!(of("fault: kill, target: ledaer").unwrap_err().contains("or use leader, follower"));
-    assert!(of("fault: bit-flip, bits: 1, target: node-1").unwrap_err().contains("takes a master: master-1"));
+    assert!(of("fault: kill, target: ledaer").unwrap_err().contains("valid targets are leader, follower"));
+    assert!(of("fault: bit-flip, bits: 1, target: node-1").unwrap_err().contains("requires a master: master-1"));
 }
 
 #[test]
@@ -173,10 +177,14 @@ fn a_hand_over_takes_no_place_of_a_harm_and_is_no_lost_leader() {
     let starts = |all: &[Planned]| all.iter().filter(|one| one.fault.harms()).map(|one| one.start).collect::<Vec<_>>();
     assert_eq!(starts(&harms), starts(&all));
     assert!(all.len() > harms.len() + 20, "{} and {}", all.len(), harms.len());
-    assert!(with("writes: 0, reads: 9").unwrap_err().contains("faults[2]: whether another leads is seen by writes"));
+    assert!(
+        with("writes: 0, reads: 9")
+            .unwrap_err()
+            .contains("faults[2]: a transfer needs writes to detect the new leader")
+    );
     let alone = KILLS.replace("fault: kill", "fault: transfer").replace("for: 2s", "for: recovered");
     let limited = alone.replace("fault: cut", "fault: slow-disk, stall: 9ms") + "limits: {failoverP50: 1s}\n";
-    assert!(Scenario::parse(&limited).unwrap_err().contains("no fault takes a leader away"));
+    assert!(Scenario::parse(&limited).unwrap_err().contains("no fault can cause a failover"));
 }
 
 #[test]
@@ -213,9 +221,9 @@ fn targets_are_chosen_by_the_draw() {
     assert_ne!(others, drawn);
     let all_but_one: Vec<&str> = names[1..].iter().map(String::as_str).collect();
     assert_eq!(without(word("master"), None, &all_but_one).unwrap(), ["master-1"]);
-    assert_eq!(without(two, None, &all_but_one).unwrap_err(), "2 cannot be chosen, as 1 of 5 are whole");
+    assert_eq!(without(two, None, &all_but_one).unwrap_err(), "cannot select 2 members: only 1 of 5 are healthy");
     for target in ["leader", "masters", "master-3"] {
         let error = without(word(target), Some("master-3"), &["master-3"]).unwrap_err();
-        assert_eq!(error, "master-3 is harmed already");
+        assert_eq!(error, "master-3 already has an active fault");
     }
 }

@@ -31,12 +31,13 @@ impl Report {
             Some(planned) if planned > n => format!("{n} of {planned} {name}"),
             Some(_) | None => format!("{n} {name}"),
         };
-        let lost = counts.lost.map_or_else(|| "lost unknown".into(), |n| format!("{n} lost"));
+        let lost = counts.lost.map_or_else(|| "loss not checked".into(), |n| format!("{n} lost"));
         let faults: Vec<String> = counts.faults.iter().map(told).collect();
         let faults = if faults.is_empty() { vec!["none".into()] } else { faults };
         let faults = row("faults", &faults);
         let mut text = format!(
-            "{}, seed {}: {verdict}\n{faults}  writes   {} acknowledged ({lost}), {} refused, {} never, {} unknown\n  reads    {} answered, {} failed; {} changes shown to watchers\n",
+            "{}, seed {}: {verdict}\n{faults}  writes   {} acknowledged ({lost}), {} rejected, {} not applied, {} \
+             unknown\n  reads    {} succeeded, {} failed; {} watch events received\n",
             self.scenario,
             self.seed,
             counts.acknowledged,
@@ -48,29 +49,31 @@ impl Report {
             counts.shown,
         );
         if self.judged.len() < invariants().len() {
-            text.push_str(&row("judged", &self.judged));
+            text.push_str(&row("checked", &self.judged));
         }
         if counts.pods + counts.bound > 0 {
             let (pods, bound, doubles) = (counts.pods, counts.bound, counts.double_binds);
-            text.push_str(&format!("  pods     {pods} made by clients, {bound} bound in all, {doubles} doubly\n"));
+            text.push_str(&format!(
+                "  pods     {pods} created by clients, {bound} bound in total, {doubles} bound twice\n"
+            ));
         }
         if counts.unsent > 0 {
-            text.push_str(&format!("  unsent   {} requests, as too many were under way\n", counts.unsent));
+            text.push_str(&format!("  unsent   {} requests (too many in flight)\n", counts.unsent));
         }
         if let Some(ms) = self.converged_ms {
-            text.push_str(&format!("  whole again {ms} ms after the last fault was healed\n"));
+            text.push_str(&format!("  cluster healthy {ms} ms after the last fault was reverted\n"));
         }
         if !self.writes.is_empty() {
             text.push_str(&format!(
                 "\n  {:<34} {:>5} {:>8} {:>8} {:>8} {:>8}\n",
-                "leader lost, ms until", "n", "p50", "p90", "p99", "max"
+                "after leader loss, in ms", "n", "p50", "p90", "p99", "max"
             ));
         }
         let tables = [
-            ("writes", &self.writes),
+            ("first write", &self.writes),
             ("longest gap", &self.gaps),
-            ("gap at the return", &self.return_gaps),
-            ("a new bind", &self.binds),
+            ("gap on rejoin", &self.return_gaps),
+            ("first new binding", &self.binds),
         ];
         for (what, table) in tables {
             for (fault, p) in table.iter().filter(|(fault, _)| table.len() > 2 || *fault != "all") {
@@ -82,7 +85,7 @@ impl Report {
             }
         }
         if !self.violations.is_empty() {
-            text.push_str("\n  a number after `begun at` is a moment of history.jsonl, in microseconds\n");
+            text.push_str("\n  the number after `started at` is a history.jsonl timestamp in microseconds\n");
         }
         for violation in &self.violations {
             text.push_str(&format!("\nviolated {}: {}\n", violation.invariant, violation.what));

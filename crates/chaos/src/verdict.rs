@@ -257,7 +257,10 @@ fn wrongly_bound(lines: &[Line]) -> Vec<WronglyBound> {
         if let Line::Pod { name, invoked_us, made: is_made, .. } = line {
             asked.entry(name).or_insert(*invoked_us);
             if *is_made && !made.insert(name) {
-                wrong.insert((name.as_str(), "asked"), format!("{name} was made twice, as who asked for it was told"));
+                wrong.insert(
+                    (name.as_str(), "asked"),
+                    format!("{name} was created twice: both create requests succeeded"),
+                );
             }
         }
     }
@@ -266,21 +269,21 @@ fn wrongly_bound(lines: &[Line]) -> Vec<WronglyBound> {
     for line in lines {
         let Line::Bound { who, at_us, revision, pod, uid, node } = line else { continue };
         let mut tell = |kind, what: String| {
-            let told = || format!("{what} (shown to {who} at {at_us}, revision {revision})");
+            let told = || format!("{what} (observed by {who} at {at_us}, revision {revision})");
             wrong.entry((pod.as_str(), kind)).or_insert_with(told);
         };
         let (named, first) = nodes.entry(uid).or_insert((pod, node));
         if named != pod {
-            tell("uid", format!("{named} and {pod} have one uid, {uid}"));
+            tell("uid", format!("{named} and {pod} have the same UID {uid}"));
         } else if first != node {
-            tell("node", format!("{pod} ({uid}) was bound to {first}, and to {node}"));
+            tell("node", format!("{pod} ({uid}) was bound to both {first} and {node}"));
         }
         let made = uids.entry(pod).or_insert(uid);
         if made != uid {
-            tell("made", format!("{pod} was made twice, as {made} and as {uid}"));
+            tell("made", format!("{pod} was created twice, with UIDs {made} and {uid}"));
         }
         if asked.get(pod.as_str()).is_some_and(|asked| at_us < asked) {
-            tell("early", format!("{pod} was bound before it was asked for"));
+            tell("early", format!("{pod} was bound before its create request was sent"));
         }
     }
     wrong.into_iter().map(|((_, kind), what)| WronglyBound { is_double: kind == "node", what }).collect()
@@ -295,7 +298,7 @@ fn unbound(lines: &[Line]) -> Vec<String> {
     let bound: BTreeSet<&str> = bound.collect();
     let never = lines.iter().filter_map(|line| match line {
         Line::Pod { name, made: true, invoked_us, .. } if !bound.contains(name.as_str()) => {
-            Some(format!("{name}, made at {:.1} s, was never bound", *invoked_us as f64 / 1e6))
+            Some(format!("{name}, created at {:.1} s, was never bound", *invoked_us as f64 / 1e6))
         }
         _ => None,
     });
@@ -322,7 +325,7 @@ fn never(scenario: &Scenario, failovers: &[Failover]) -> Vec<String> {
 fn too_many_leaders(scenario: &Scenario, run: &Run) -> Option<String> {
     let (limit, [first, last]) = (scenario.limits.leader_changes?, run.terms?);
     let n = last.saturating_sub(first);
-    (n > limit).then(|| format!("limits.leaderChanges: {n} (from term {first} to {last}), and {limit} are allowed"))
+    (n > limit).then(|| format!("limits.leaderChanges: {n} (from term {first} to {last}) exceeds the limit of {limit}"))
 }
 
 fn over_limits(
@@ -339,7 +342,7 @@ fn over_limits(
     ];
     let over = |(name, limit, value): &(&str, Option<Millis>, Option<f64>)| {
         let (limit, value) = ((*limit)?, (*value)?);
-        (value > limit.0 as f64).then(|| format!("limits.{name}: {value:.1} ms, and {limit} are allowed"))
+        (value > limit.0 as f64).then(|| format!("limits.{name}: {value:.1} ms exceeds the limit of {limit}"))
     };
     told.iter().filter_map(over).collect()
 }

@@ -42,7 +42,7 @@ pub(super) fn flip(data: &Path, n_bits: u32, draw: u64) -> Result<()> {
     let sizes: Vec<u64> = files.iter().map(|file| file.n_bytes).collect();
     let places = places(&sizes, n_bits, draw);
     if places.is_empty() {
-        bail!("{} holds no Raft storage", data.display());
+        bail!("{} contains no Raft storage", data.display());
     }
     for (i, at, bit) in places {
         let file = OpenOptions::new().read(true).write(true).open(&files[i].path)?;

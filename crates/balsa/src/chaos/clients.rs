@@ -194,10 +194,10 @@ impl Maps {
     pub(super) async fn create(&self, stop: &watch::Sender<bool>) -> Result<()> {
         for i in 0..self.world.scenario.workload.keys as usize {
             if *stop.borrow() {
-                bail!("{i} of the ConfigMaps had been made");
+                bail!("stopped after creating {i} ConfigMaps");
             }
             if self.write(i, true, None).await != WriteEnd::Applied {
-                bail!("ConfigMap {} could not be made in namespace {}", name(i), NAMESPACE);
+                bail!("cannot create ConfigMap {} in namespace {}", name(i), NAMESPACE);
             }
         }
         Ok(())
@@ -322,7 +322,7 @@ pub(super) async fn readers(world: Arc<World>, stop: watch::Receiver<bool>) {
                     world.recorder.line(&Line::Read { who: "reader".into(), invoked_us, answered_us, revision, seen });
                 }
                 Ok(Err(status)) => world.read_failed(status.message().into()),
-                Err(_) => world.read_failed(format!("no answer within {} ms", TRY_MAX.as_millis())),
+                Err(_) => world.read_failed(format!("no response within {} ms", TRY_MAX.as_millis())),
             }
         }
     };
@@ -357,7 +357,7 @@ pub(super) async fn end_pod(world: &World, name: &str) {
     };
     let told = until_told(world, Request::Delete(request)).await;
     if told.end != WriteEnd::Applied {
-        tracing::debug!(name, end = ?told.end, "a pod was not deleted");
+        tracing::debug!(name, end = ?told.end, "cannot delete pod");
     }
 }
 
@@ -453,7 +453,7 @@ pub(super) async fn deploy(world: &World) -> Result<()> {
     let told = until_told(world, Request::Create(request)).await;
     match told.end {
         WriteEnd::Applied => Ok(()),
-        end => bail!("the Deployment could not be made: {}", told.why.unwrap_or(format!("{end:?}"))),
+        end => bail!("cannot create the Deployment: {}", told.why.unwrap_or(format!("{end:?}"))),
     }
 }
 
@@ -461,7 +461,7 @@ pub(super) async fn deploy(world: &World) -> Result<()> {
 pub(super) async fn missing(world: &World, maps: &Maps) -> Option<String> {
     match maps.write_any().await {
         end @ (WriteEnd::Unknown | WriteEnd::Never | WriteEnd::Refused) => {
-            return Some(format!("no write is accepted: one ended as {end:?}"));
+            return Some(format!("the cluster does not accept writes (outcome of the last attempt: {end:?})"));
         }
         WriteEnd::Applied | WriteEnd::Exists | WriteEnd::NotFound | WriteEnd::Conflict => {}
     }
@@ -477,8 +477,8 @@ pub(super) async fn missing_replicas(world: &World) -> Option<String> {
     let mut client = objects_client(world.any_master().channel.clone());
     let found = match timeout(TRY_MAX, client.get(request)).await {
         Ok(Ok(found)) => found.into_inner(),
-        Ok(Err(status)) => return Some(format!("the Deployment cannot be read: {}", status.message())),
-        Err(_) => return Some("the Deployment cannot be read".into()),
+        Ok(Err(status)) => return Some(format!("cannot read the Deployment: {}", status.message())),
+        Err(_) => return Some("cannot read the Deployment: request timed out".into()),
     };
     let object: Value = serde_json::from_slice(&found.json).unwrap_or_default();
     let available = object.at("status.availableReplicas").as_i64().unwrap_or(0);
@@ -492,7 +492,7 @@ pub(super) async fn clean_up(world: &World) -> Result<()> {
     let told = until_told(world, Request::Delete(request)).await;
     match told.end {
         WriteEnd::Applied | WriteEnd::NotFound => Ok(()),
-        _ => bail!("namespace {} could not be deleted; delete it by hand", NAMESPACE),
+        _ => bail!("cannot delete namespace {NAMESPACE}; run `kubectl delete namespace {NAMESPACE}`"),
     }
 }
 

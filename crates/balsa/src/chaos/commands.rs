@@ -72,7 +72,7 @@ impl Commands {
     /// Runs what begins a fault on one member.
     pub(super) fn harm(&self, planned: &Planned, name: &str, address: &str) -> Result<()> {
         let command = self.of(planned.fault).and_then(|[(_, command), _]| command);
-        let command = filled(command.context("no command begins this fault")?, name, address);
+        let command = filled(command.context("--commands has no command to inject this fault")?, name, address);
         let command = with_measures(command, planned);
         shell(&command, COMMAND_MAX).with_context(|| format!("{name}: {command:?}"))
     }
@@ -85,9 +85,9 @@ impl Commands {
 
     /// Runs what ends it, more than once if it fails.
     pub(super) fn end(&self, fault: Fault, name: &str, address: &str) -> Result<()> {
-        let command = self.ends(fault, name, address).context("no command ends this fault")?;
+        let command = self.ends(fault, name, address).context("--commands has no command to revert this fault")?;
         let healed = again_and_again(TRIES, BETWEEN_TRIES, || shell(&command, COMMAND_MAX));
-        healed.with_context(|| format!("{name} is still harmed; run by hand: {command}"))
+        healed.with_context(|| format!("the fault on {name} is still active; revert it manually with `{command}`"))
     }
 }
 
@@ -110,7 +110,7 @@ fn again_and_again(tries: u32, between: Duration, mut one: impl FnMut() -> Resul
     for _ in 1..tries {
         match one() {
             Ok(()) => return Ok(()),
-            Err(error) => tracing::warn!("trying again: {error:#}"),
+            Err(error) => tracing::warn!("command failed, retrying: {error:#}"),
         }
         std::thread::sleep(between);
     }
@@ -121,7 +121,8 @@ fn again_and_again(tries: u32, between: Duration, mut one: impl FnMut() -> Resul
 /// it.
 fn shell(command: &str, patience: Duration) -> Result<()> {
     // No pipe, which would stay open for as long as a member does that the command has started.
-    let mut said = File::from(memfd_create("said", MFdFlags::MFD_CLOEXEC).context("making room for what is said")?);
+    let mut said =
+        File::from(memfd_create("said", MFdFlags::MFD_CLOEXEC).context("creating a buffer for the command's stderr")?);
     let mut child = Command::new("sh")
         .arg("-c")
         .arg(command)
@@ -132,15 +133,15 @@ fn shell(command: &str, patience: Duration) -> Result<()> {
         .spawn()
         .context("starting sh")?;
     let Some(status) = ended(&mut child, patience)? else {
-        killpg(Pid::from_raw(i32::try_from(child.id())?), Signal::SIGKILL).context("ending a command")?;
+        killpg(Pid::from_raw(i32::try_from(child.id())?), Signal::SIGKILL).context("killing the command")?;
         child.wait()?;
-        bail!("was ended as it took longer than {} s", patience.as_secs());
+        bail!("command timed out after {} s and was killed", patience.as_secs());
     };
     if !status.success() {
         let mut text = Vec::new();
         said.rewind()?;
         said.read_to_end(&mut text)?;
-        bail!("ended with {status}: {}", String::from_utf8_lossy(&text).trim());
+        bail!("command failed ({status}): {}", String::from_utf8_lossy(&text).trim());
     }
     Ok(())
 }
@@ -169,7 +170,7 @@ mod tests {
         assert!(failed.contains("exit status: 3") && failed.ends_with("no such host"), "{failed}");
         let begun = Instant::now();
         assert!(
-            shell("sleep 1000 & sleep 1000", Duration::from_millis(50)).unwrap_err().to_string().contains("longer")
+            shell("sleep 1000 & sleep 1000", Duration::from_millis(50)).unwrap_err().to_string().contains("timed out")
         );
         shell("sleep 5 &", long).unwrap();
         assert!(begun.elapsed() < Duration::from_secs(4), "what it leaves behind is not waited for");
@@ -184,6 +185,7 @@ mod tests {
         assert!(again_and_again(3, Duration::ZERO, || shell("false", COMMAND_MAX)).is_err());
         let commands = Commands { heal: Some("false {name} {address}".into()), ..Commands::default() };
         let told = format!("{:#}", commands.end(Fault::Cut, "m1", "10.0.0.1").unwrap_err());
-        assert!(told.starts_with("m1 is still harmed; run by hand: false m1 10.0.0.1: ended with"), "{told}");
+        let expected = "the fault on m1 is still active; revert it manually with `false m1 10.0.0.1`: command failed";
+        assert!(told.starts_with(expected), "{told}");
     }
 }

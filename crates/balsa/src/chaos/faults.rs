@@ -77,7 +77,7 @@ impl Faults {
     async fn recovered(&self) {
         let patience = Duration::from_millis(self.world.scenario.limits.converges.0);
         if let Err(missing) = self.world.until_whole(patience).await {
-            tracing::warn!(missing, "the cluster does not become whole between two faults");
+            tracing::warn!(missing, "cluster did not become healthy between faults");
         }
     }
 
@@ -150,7 +150,7 @@ impl Faults {
             world.mark(line.harmed(), false);
         }
         if let Some(error) = &line.error {
-            eprintln!("fault {} went wrong: {error}", planned.n);
+            eprintln!("fault {} failed: {error}", planned.n);
         }
         world.recorder.fault(&line, healed);
     }
@@ -188,7 +188,7 @@ impl Faults {
             drop(choosing);
             if Instant::now() > deadline {
                 return Err(format!(
-                    "nobody to harm: {} was not to be had for {} s: {why_not}",
+                    "target `{}` was not available within {} s: {why_not}",
                     fault.target,
                     patience.as_secs()
                 ));
@@ -222,7 +222,7 @@ impl Faults {
         let (target, world) = (self.target.clone(), self.world.clone());
         let end = move || target.end(harm, |name, why| world.ended_by_itself(name, why));
         let healed = tokio::task::spawn_blocking(end).await;
-        healed.map_err(|error| error.to_string())?.map_err(|error| format!("not healed: {error:#}"))
+        healed.map_err(|error| error.to_string())?.map_err(|error| format!("cannot revert the fault: {error:#}"))
     }
 
     /// Waits until each master that an operator's command was to take away is seen to be gone: a command that does nothing
@@ -233,14 +233,16 @@ impl Faults {
             leader.is_none() || line.leader.is_some() && leader != line.leader
         };
         let never = self.seen(line, FELT_MAX, is_gone).await;
-        never.map_err(|names| format!("{names} went on as before for {}", what_of_it(line, FELT_MAX)))
+        never.map_err(|names| format!("the fault had no effect on {names} within {}", what_of_it(line, FELT_MAX)))
     }
 
     /// And until each answers again that another was to give back, or the next fault would take one more.
     async fn back(&self, line: &FaultLine) -> Result<(), String> {
         let patience = Duration::from_millis(self.world.scenario.limits.converges.0);
         let never = self.seen(line, patience, |status| status.is_some()).await;
-        never.map_err(|names| format!("not healed: {names} did not answer for {}", what_of_it(line, patience)))
+        never.map_err(|names| {
+            format!("the fault was not reverted: {names} did not respond within {}", what_of_it(line, patience))
+        })
     }
 
     /// Waits until this has been so of each master that a fault takes away by an operator's command; the names of those
@@ -301,13 +303,13 @@ impl Faults {
 
 fn what_of_it(line: &FaultLine, patience: Duration) -> String {
     let (seconds, fault) = (patience.as_secs(), line.planned.fault.name());
-    format!("{seconds} s: do the commands of {fault:?} do what they are for?")
+    format!("{seconds} s; check the commands for {fault:?} in the --commands file")
 }
 
 fn story(line: &FaultLine) -> String {
     let fault = line.planned.fault.name();
     let was = line.leader.as_ref().filter(|leader| line.members.contains(leader));
-    let was = was.map(|leader| format!(" ({leader} leads)")).unwrap_or_default();
+    let was = was.map(|leader| format!(" (leader: {leader})")).unwrap_or_default();
     let seconds = line.begun_us as f64 / 1e6;
     format!("{seconds:>8.1} s  fault {}: {fault} {}{was}", line.planned.n, line.members.join(", "))
 }

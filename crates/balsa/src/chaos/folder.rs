@@ -25,7 +25,7 @@ impl Folder {
 
     pub(super) fn check_is_new(path: &Path) -> Result<()> {
         if path.join("scenario.yaml").exists() {
-            bail!("--report: {} holds a report already; name another folder", path.display());
+            bail!("--report: {} already contains a report; specify another directory", path.display());
         }
         Ok(())
     }
@@ -49,7 +49,7 @@ impl Folder {
         let path = self.0.join(STANDING);
         if path.exists() {
             bail!(
-                "--report: {} tells what an earlier run left, with the commands that end it: run them, and remove the file",
+                "--report: an earlier run did not clean up; run the commands in {}, then remove that file",
                 path.display()
             );
         }
@@ -107,7 +107,7 @@ impl Folder {
         let path = self.0.join(name);
         let file = File::open(&path).with_context(|| format!("reading {}", path.display()))?;
         let read = |(i, line): (usize, std::io::Result<String>)| -> Result<T> {
-            let damaged = || format!("{} line {} is damaged", path.display(), i + 1);
+            let damaged = || format!("{} line {} is invalid", path.display(), i + 1);
             parse(&line.with_context(damaged)?).map_err(anyhow::Error::msg).with_context(damaged)
         };
         let is_blank = |line: &std::io::Result<String>| line.as_ref().is_ok_and(|line| line.trim().is_empty());
@@ -121,20 +121,22 @@ impl Folder {
         let has = |name: &str| self.0.join(name).exists();
         if (has("scenario.yaml") || has(STANDING)) && !has("run.json") {
             let standing = match has(STANDING) {
-                true => format!("; {} tells what still stands, with the commands that end it", named(STANDING)),
+                true => {
+                    format!("; to remove its remaining faults and resources, run the commands in {}", named(STANDING))
+                }
                 false => String::new(),
             };
-            bail!("{} is missing: the run did not come to its end, and is not judged{standing}", named("run.json"));
+            bail!("{} is missing: the run did not finish and cannot be checked{standing}", named("run.json"));
         }
         let scenario = Scenario::parse(&self.read("scenario.yaml")?).map_err(anyhow::Error::msg);
         let scenario = scenario.with_context(|| named("scenario.yaml"))?;
         let run: Run = serde_json::from_str(&self.read("run.json")?)
-            .with_context(|| format!("{} is damaged", named("run.json")))?;
+            .with_context(|| format!("{} is invalid", named("run.json")))?;
         let faults = self.lines("faults.jsonl", FaultLine::parse)?;
         let report = verdict::judge(&scenario, &run, &faults, &self.lines("history.jsonl", Line::parse)?);
         let json = serde_json::to_string_pretty(&report)? + "\n";
         if let Err(error) = self.write("report.json", &json).and_then(|()| self.write("report.txt", &report.text())) {
-            eprintln!("warning: the verdict is not kept: {error:#}");
+            eprintln!("warning: cannot save the result: {error:#}");
         }
         Ok(report)
     }
@@ -230,8 +232,8 @@ impl Recorder {
     fn fail(&self, error: &std::io::Error) {
         let mut failed = self.failed.lock();
         if failed.is_none() {
-            let why = format!("the report could not be written: {error}");
-            eprintln!("{why}; the run ends");
+            let why = format!("cannot write the report: {error}");
+            eprintln!("{why}; stopping the run");
             *failed = Some(why);
             self.stop.send_replace(true);
         }
@@ -332,17 +334,17 @@ mod tests {
             std::fs::write(&path, before).unwrap();
         };
         let and = |more: &[u8]| [&whole[..], more].concat();
-        damaged("history.jsonl", &and(b"{\"op\":\"po"), "line 2 is damaged");
-        damaged("history.jsonl", &and(b"\xff\n"), "line 2 is damaged");
+        damaged("history.jsonl", &and(b"{\"op\":\"po"), "line 2 is invalid");
+        damaged("history.jsonl", &and(b"\xff\n"), "line 2 is invalid");
         damaged(
             "history.jsonl",
             &and(br#"{"op":"pod","name":"q","invokedUs":2,"answeredUs":1,"made":true}"#),
             "answeredUs",
         );
-        damaged("faults.jsonl", b"{}", "line 1 is damaged");
+        damaged("faults.jsonl", b"{}", "line 1 is invalid");
         damaged("scenario.yaml", b"{name: x}", "duration");
-        damaged("run.json", b"{}", "is damaged");
+        damaged("run.json", b"{}", "is invalid");
         std::fs::write(dir.path().join("history.jsonl"), "").unwrap();
-        assert!(folder.judge().unwrap().inconclusive.contains(&"history.jsonl has 0 lines, and 1 were written".into()));
+        assert!(folder.judge().unwrap().inconclusive.contains(&"history.jsonl has 0 lines, but 1 were written".into()));
     }
 }

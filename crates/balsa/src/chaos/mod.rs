@@ -44,37 +44,61 @@ const WHOLE_AT_FIRST_MAX: Duration = Duration::from_secs(20);
 const DEPLOYED_MAX: Duration = Duration::from_secs(120);
 
 #[derive(Subcommand)]
+#[command(after_help = "Examples:
+  balsa chaos run cluster-configs/chaos/leader-kill.yaml --report out
+  balsa chaos check out")]
 pub(crate) enum Verb {
-    /// Runs a scenario. Exit code 0: clean, 1: an invariant was violated, 2: inconclusive. Without --dir
-    /// and --kubeconfig a development cluster is made for it, and removed. Ctrl-C ends the run early: what was
-    /// harmed is healed, what was made is removed, and what was seen is judged.
+    /// Run a fault-injection scenario and check the recorded history.
+    ///
+    /// Without --dir or --kubeconfig, a temporary development cluster is created and removed afterward.
+    ///
+    /// Ctrl-C stops the run early. The command reverts all faults, removes what it created and checks the history
+    /// recorded so far.
+    ///
+    /// Exit codes: 0 clean, 1 an invariant was violated, 2 inconclusive.
+    #[command(after_help = "Examples:
+  # Run on a temporary development cluster
+  balsa chaos run cluster-configs/chaos/leader-kill.yaml --report out
+
+  # Repeat a fault schedule on an existing development cluster
+  balsa chaos run scenario.yaml --seed 7 --dir ./cluster --report out
+
+  # Run on your own hosts
+  balsa chaos run scenario.yaml --kubeconfig admin.kubeconfig \\
+    --commands commands.yaml --allow-production --report out")]
     Run {
-        /// YAML; examples are in cluster-configs/chaos, docs/chaos.md describes the fields.
+        /// Scenario file (YAML). See docs/chaos.md for the fields and cluster-configs/chaos for examples.
         scenario: PathBuf,
-        /// Fixes the schedule of faults; drawn and told by default.
+        /// Seed that determines the fault schedule. By default, a random seed is chosen and printed.
         #[arg(long)]
         seed: Option<u64>,
-        /// Where the report is written: a folder that holds none yet.
+        /// Directory to write the report to. It must not already contain a report.
         #[arg(long)]
         report: PathBuf,
-        /// The development cluster to harm.
+        /// Directory of an existing development cluster to inject faults into.
         #[arg(long)]
         dir: Option<PathBuf>,
-        /// A cluster of machines: how to reach it as an administrator.
+        /// Administrator kubeconfig of a cluster on your own hosts. Requires --commands and --allow-production.
         #[arg(long, requires = "commands", conflicts_with = "dir")]
         kubeconfig: Option<PathBuf>,
-        /// How its machines are killed, started, cut: YAML, as docs/chaos.md describes.
+        /// YAML file with the shell commands that inject and revert faults on your own hosts. See docs/chaos.md.
         #[arg(long, requires = "kubeconfig", conflicts_with = "dir")]
         commands: Option<PathBuf>,
-        /// Without it no cluster but a development cluster is harmed.
+        /// Allow injecting faults into a cluster that is not a development cluster.
         #[arg(long, conflicts_with = "dir")]
         allow_production: bool,
+        /// Output format.
         #[arg(short, long, value_enum, default_value_t)]
         output: Format,
     },
-    /// Judges a report again, from its files.
+    /// Check a saved report again.
+    ///
+    /// Exit codes: 0 clean, 1 an invariant was violated, 2 inconclusive.
+    #[command(after_help = "Examples:\n  balsa chaos check out\n  balsa chaos check out -o json")]
     Check {
+        /// Report directory written by `balsa chaos run`.
         report: PathBuf,
+        /// Output format.
         #[arg(short, long, value_enum, default_value_t)]
         output: Format,
     },
@@ -89,7 +113,9 @@ pub(crate) fn run(verb: Verb) -> Result<u8> {
             let removed = match (kubeconfig, commands) {
                 (Some(kubeconfig), Some(commands)) => {
                     if !allow_production {
-                        bail!("this is not a development cluster: say --allow-production if it is to be harmed");
+                        bail!(
+                            "the target is not a development cluster; pass --allow-production to inject faults into it"
+                        );
                     }
                     let access = kubeconfig::read(&kubeconfig)?;
                     let members = world::members(&access)?;
@@ -98,7 +124,10 @@ pub(crate) fn run(verb: Verb) -> Result<u8> {
                     Ok(())
                 }
                 _ if allow_production => {
-                    bail!("--allow-production is of a cluster of machines: name it with --kubeconfig and --commands")
+                    bail!(
+                        "--allow-production applies only to a cluster on your own hosts; pass --kubeconfig and \
+                         --commands"
+                    )
                 }
                 _ => match dir {
                     Some(dir) => {
@@ -171,7 +200,7 @@ fn harmed_by_one(dir: &Path) -> Result<File> {
     match file.try_lock() {
         Ok(()) => Ok(file),
         Err(TryLockError::WouldBlock) => {
-            bail!("another `balsa chaos run` harms the cluster in {}: try again when it has ended", dir.display())
+            bail!("another `balsa chaos run` is using the cluster in {}; try again after it finishes", dir.display())
         }
         Err(TryLockError::Error(error)) => Err(error).with_context(|| format!("locking {}", path.display())),
     }
@@ -207,8 +236,9 @@ impl Plan {
         target::check_disks(&self.scenario)?;
         dev::check_new(spec.masters, spec.workers).map_err(|(role, why)| anyhow::anyhow!("cluster.{role}: {why}"))?;
         if let Some(i) = self.scenario.faults.iter().position(|rule| rule.fault == Fault::Cut) {
-            dev::can_have_hosts()
-                .with_context(|| format!("faults[{i}]: members that can be cut off are hosts of their own"))?;
+            dev::can_have_hosts().with_context(|| {
+                format!("faults[{i}]: a cut fault requires a separate network namespace for each member")
+            })?;
         }
         let folder = Folder::create(report)?;
         let (masters, workers, disk) = (spec.masters.to_string(), spec.workers.to_string(), DISK_MIB.to_string());
@@ -222,19 +252,19 @@ impl Plan {
         let on_disk = || Some(PathBuf::from("/var/tmp")).filter(|dir| dir.exists());
         let parent = std::env::var_os("TMPDIR").map(PathBuf::from).or_else(on_disk).unwrap_or_else(std::env::temp_dir);
         let made = tempfile::Builder::new().prefix("balsa-chaos-").tempdir_in(parent);
-        let made = made.context("making a folder for the cluster")?;
+        let made = made.context("creating a directory for the cluster")?;
         let down = format!("balsa dev down --dir {}", made.path().display());
         folder.stands("the cluster of the run", &down)?;
         let dir = made.keep();
         // An `up` is not cut short: what it has not written down, no `down` finds.
         let ran = of_dev(&words, &dir).and_then(|()| self.on_dev(&dir, report));
         let removed = of_dev(&["down"], &dir)
-            .with_context(|| format!("the cluster in {} may still be there; end it with `{down}`", dir.display()))
+            .with_context(|| format!("the cluster in {} may still exist; remove it with `{down}`", dir.display()))
             .and_then(|()| folder.stands_nothing());
         match (ran, removed) {
             (Ok(()), removed) => Ok(removed),
             (Err(error), Ok(())) => Err(error),
-            (Err(error), Err(and)) => Err(error.context(format!("and {and:#}"))),
+            (Err(error), Err(and)) => Err(error.context(format!("cleanup also failed ({and:#}) after this error"))),
         }
     }
 
@@ -245,7 +275,7 @@ impl Plan {
     /// The run itself; its files are complete when this returns, also after Ctrl-C.
     fn on(&self, target: Target, kubeconfig: &Path, report: &Path) -> Result<()> {
         if *self.stop.borrow() {
-            bail!("interrupted before it began");
+            bail!("interrupted before the scenario started");
         }
         let access = kubeconfig::read(kubeconfig)?;
         let members = world::members(&access)?;
@@ -254,7 +284,7 @@ impl Plan {
         let spec = &self.scenario.cluster;
         if names.len() < spec.masters || workers.len() < spec.workers {
             bail!(
-                "cluster: the scenario is for {} masters and {} workers, and here are {} and {}",
+                "cluster: the scenario requires {} masters and {} workers, but the cluster has {} and {}",
                 spec.masters,
                 spec.workers,
                 names.len(),
@@ -284,7 +314,7 @@ impl Plan {
         // What clients draw need not be told again: only faults are fixed by the seed.
         let rng = Rng::new(crate::seed());
         let world = Arc::new(World::new(self.scenario.clone(), recorder, masters, workers, rng));
-        eprintln!("seed {}: {} faults are planned", self.seed, self.planned.len());
+        eprintln!("seed {}: {} faults planned", self.seed, self.planned.len());
         let kubectl = format!("kubectl --kubeconfig {}", std::path::absolute(kubeconfig)?.display());
         let played = self.runtime.block_on(self.play(&world, target, &mut run, &kubectl));
         run.unsent = world.unsent.load(Ordering::Relaxed);
@@ -307,7 +337,10 @@ impl Plan {
     /// What was made is removed whatever comes of the rest; with `kubectl`, by hand.
     async fn play(&self, world: &Arc<World>, target: Target, run: &mut Run, kubectl: &str) -> Result<()> {
         if let Err(missing) = world.until_whole(WHOLE_AT_FIRST_MAX).await {
-            bail!("nothing was harmed, as the cluster is not whole: {missing}; `balsa status` tells of its masters");
+            bail!(
+                "no faults were injected because the cluster is not healthy: {missing}; run `balsa status` to check \
+                 the masters"
+            );
         }
         let namespace = format!("namespace {NAMESPACE}");
         let delete = format!("{kubectl} delete {namespace}");
@@ -317,8 +350,9 @@ impl Plan {
             (WriteEnd::Exists, _) => {
                 world.recorder.is_gone(&namespace);
                 bail!(
-                    "nothing was harmed, as {namespace} is there: another `balsa chaos run` harms this cluster, and is to \
-                     end first; or one was killed: end what its report's standing.json tells of, and `{delete}`"
+                    "no faults were injected because {namespace} already exists. If another `balsa chaos run` is \
+                     using this cluster, wait for it to finish. If an earlier run was killed, run the cleanup \
+                     commands in its report's standing.json, then `{delete}`"
                 );
             }
             (end, why) => {
@@ -326,7 +360,7 @@ impl Plan {
                     WriteEnd::Unknown => run.left = Some(NAMESPACE.into()),
                     _ => world.recorder.is_gone(&namespace),
                 }
-                bail!("{namespace} could not be made: {}", why.unwrap_or(format!("{end:?}")));
+                bail!("cannot create {namespace}: {}", why.unwrap_or(format!("{end:?}")));
             }
         }
         let played = self.work_and_faults(world, target, run).await;
@@ -376,7 +410,7 @@ impl Plan {
         // The last write: whoever is shown it has been shown all.
         if let Some(last) = maps.write_last().await {
             if of_maps.end(last).await > 0 {
-                tracing::warn!("a watcher was not shown the last write in time");
+                tracing::warn!("timed out waiting for a watcher to receive the final write");
             }
             run.last_write = Some(last);
             if let Some(missing) = watchers::own_states(world, last).await {
@@ -393,13 +427,14 @@ impl Plan {
     async fn until_deployed(&self, world: &World) -> Result<()> {
         let mut stopped = self.stop.subscribe();
         let deployed = tokio::select! {
-            _ = stopped.wait_for(|stop| *stop) => bail!("interrupted before it began"),
+            _ = stopped.wait_for(|stop| *stop) => bail!("interrupted before the scenario started"),
             deployed = until_nothing(DEPLOYED_MAX, async || clients::missing_replicas(world).await) => deployed,
         };
         if let Err(missing) = deployed {
             bail!(
-                "nothing was harmed, as the workload is not whole after {} s: {missing}. Have the workers room for all of \
-                 them, and the image {}? `workload.image` names another",
+                "no faults were injected because the workload is not ready after {} s: {missing}. Check that the \
+                 workers have capacity for all replicas and have the image {}. To use another image, set \
+                 `workload.image`",
                 DEPLOYED_MAX.as_secs(),
                 clients::image(world)
             );
@@ -424,10 +459,10 @@ impl Plan {
 
 /// Waits until all watchers of pods have been shown what became of them; says why they were not.
 async fn watched_pods(world: &World, watchers: Watchers) -> Result<(), String> {
-    let last = clients::last_pod(world).await.ok_or("a pod after all others could not be made")?;
+    let last = clients::last_pod(world).await.ok_or("cannot create the final pod")?;
     match watchers.end(last).await {
         0 => Ok(()),
-        n => Err(format!("{n} of their watchers were not shown the last pod in time")),
+        n => Err(format!("{n} pod watchers did not receive the final pod in time")),
     }
 }
 
@@ -484,7 +519,7 @@ fn until_interrupted(runtime: &Runtime) -> Result<Arc<watch::Sender<bool>>> {
                     say_no_more();
                 }
                 if !stop.send_replace(true) {
-                    eprintln!("interrupted: healing what was harmed, and ending what was begun");
+                    eprintln!("interrupted: reverting faults and cleaning up");
                 }
             }
         });
@@ -496,7 +531,7 @@ fn until_interrupted(runtime: &Runtime) -> Result<Arc<watch::Sender<bool>>> {
 fn say_no_more() {
     if let Ok(nowhere) = std::fs::OpenOptions::new().write(true).open("/dev/null") {
         let shut = nix::unistd::dup2_stdout(&nowhere).and_then(|()| nix::unistd::dup2_stderr(&nowhere));
-        shut.unwrap_or_else(|error| tracing::debug!(%error, "the terminal stays open"));
+        shut.unwrap_or_else(|error| tracing::debug!(%error, "cannot redirect output to /dev/null"));
     }
 }
 

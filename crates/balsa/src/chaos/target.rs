@@ -63,7 +63,7 @@ pub(super) fn check_disks(scenario: &Scenario) -> Result<()> {
     match scenario.faults.iter().position(wrong) {
         Some(i) => {
             let name = scenario.faults[i].fault.name();
-            bail!("faults[{i}]: only masters have disks of their own; {name} takes no workers")
+            bail!("faults[{i}]: {name} cannot target workers, because only masters have dedicated disks")
         }
         None => Ok(()),
     }
@@ -73,7 +73,10 @@ impl Target {
     /// Refuses, before anything starts, what cannot be done here.
     pub(super) fn check(&self, scenario: &Scenario, masters: &[String]) -> Result<()> {
         if !self.sees_for_itself() && scenario.names(STAYS_UP) {
-            bail!("invariants: {STAYS_UP} is judged of development clusters alone: on machines nobody sees who ended");
+            bail!(
+                "invariants: {STAYS_UP} requires a development cluster, because member exits are not monitored on \
+                 your own hosts; remove it from `invariants`"
+            );
         }
         if self.sees_for_itself() {
             check_disks(scenario)?;
@@ -84,20 +87,23 @@ impl Target {
                 Target::Machines(commands, _) => {
                     for (field, command) in commands.of(fault).into_iter().flatten() {
                         if command.is_none() {
-                            bail!("faults[{i}]: {name} needs a command {field:?} in --commands");
+                            bail!("faults[{i}]: {name} requires a {field:?} command in the --commands file");
                         }
                     }
                 }
                 Target::Dev(cluster) => {
                     if fault == Fault::Cut && !cluster.has_hosts() {
                         bail!(
-                            "faults[{i}]: members of this cluster share the loopback interface, which cannot be cut; as root, `balsa dev up` makes them hosts of their own"
+                            "faults[{i}]: cannot partition this cluster, because its members share the loopback \
+                             interface; create the cluster with `balsa dev up` as root to give each member its own \
+                             network namespace"
                         );
                     }
                     let without = masters.iter().find(|name| !disk::has(cluster, name));
                     if let (true, Some(without)) = (fault.needs_disk(), without) {
                         bail!(
-                            "faults[{i}]: {name} needs masters with disks of their own, which {without} has not; as root, make the cluster with `balsa dev up --master-disk 512`"
+                            "faults[{i}]: {name} requires a dedicated disk for each master, but {without} has none; \
+                             as root, create the cluster with `balsa dev up --master-disk 512`"
                         );
                     }
                 }
@@ -120,9 +126,9 @@ impl Target {
         for name in names.iter().filter(|name| !cluster.runs(name)) {
             let last_words = cluster.log_tail(name);
             if may_end(name) && ended_of_storage(&last_words) {
-                eprintln!("{name} had ended of its storage: started");
+                eprintln!("{name} exited with a storage error; restarting it");
             } else {
-                eprintln!("{name} had ended by itself: started");
+                eprintln!("{name} exited unexpectedly; restarting it");
                 by_itself(name, &last_words);
             }
             cluster.start(name)?;
@@ -162,7 +168,9 @@ impl Target {
         if let Err(error) = self.begin(fault, &mut harm) {
             return Err(match self.end(harm, |_, _| {}) {
                 Ok(()) => NotDone { why: format!("{error:#}"), undone: true },
-                Err(and) => NotDone { why: format!("{error:#}; and it could not be undone: {and:#}"), undone: false },
+                Err(and) => {
+                    NotDone { why: format!("{error:#}; reverting the fault also failed: {and:#}"), undone: false }
+                }
             });
         }
         Ok(harm)
@@ -241,7 +249,9 @@ impl Target {
             cluster.reap();
             let ended = names.iter().filter(|name| !cluster.runs(name)).map(|name| (name, cluster.log_tail(name)));
             let mute = ended.filter(|(_, last_words)| !bits::names_remedy(last_words));
-            mute.for_each(|(name, last_words)| by_itself(name, &format!("of damage, naming no remedy: {last_words}")));
+            mute.for_each(|(name, last_words)| {
+                by_itself(name, &format!("storage is corrupt, but no repair procedure was logged: {last_words}"))
+            });
         }
         let let_go = match fault {
             Fault::Cut => {
@@ -264,9 +274,9 @@ impl Target {
             }
             Fault::Kill | Fault::Stop | Fault::Pause | Fault::ClockSkew | Fault::BitFlip | Fault::Transfer => Ok(()),
         };
-        let healed = each(&names, |name| heal(cluster, fault, name).with_context(|| format!("healing {name}")));
+        let healed = each(&names, |name| heal(cluster, fault, name).with_context(|| format!("restoring {name}")));
         match (let_go, healed) {
-            (Err(error), Err(and)) => Err(error.context(format!("and {and:#}"))),
+            (Err(error), Err(and)) => Err(error.context(format!("recovery also failed ({and:#}) after this error"))),
             (let_go, healed) => let_go.and(healed),
         }
     }
@@ -324,7 +334,7 @@ fn kill_if_it_runs(cluster: &Cluster, name: &str) -> Result<()> {
 }
 
 fn address_of<'a>(addresses: &'a BTreeMap<String, String>, name: &str) -> Result<&'a str> {
-    addresses.get(name).map(String::as_str).with_context(|| format!("the cluster tells no address of {name}"))
+    addresses.get(name).map(String::as_str).with_context(|| format!("the cluster reports no address for {name}"))
 }
 
 /// A disk between two stalls: long enough for what waited to be written.
@@ -352,7 +362,7 @@ fn freeze(disks: &[Disk]) -> Result<()> {
         if let Err(error) = disk.freeze() {
             return match thaw(&disks[..i]) {
                 Ok(()) => Err(error),
-                Err(and) => Err(error.context(format!("and others stay frozen: {and:#}"))),
+                Err(and) => Err(error.context(format!("other disks remain frozen ({and:#}) after this error"))),
             };
         }
     }

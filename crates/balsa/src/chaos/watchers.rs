@@ -56,7 +56,7 @@ pub(super) async fn of_maps(world: &Arc<World>) -> Result<Watchers> {
     }
     let all_listed = timeout(FIRST_LIST_MAX, futures::future::try_join_all(lists)).await;
     if !matches!(all_listed, Ok(Ok(_))) {
-        bail!("not every watcher was served within {} s", FIRST_LIST_MAX.as_secs());
+        bail!("not all watchers received their initial list within {} s", FIRST_LIST_MAX.as_secs());
     }
     Ok(Watchers { until, all })
 }
@@ -161,7 +161,7 @@ impl Viewer for Maps {
         let (who, at_us) = (self.who.clone(), world.recorder.now_us());
         world.recorder.line(&Line::Listed { who, at_us, revision, seen: seen(&items) });
         if let Some(Err(())) = self.first.take().map(|first| first.send(())) {
-            tracing::debug!(who = %self.who, "nobody waits for the first list any more");
+            tracing::debug!(who = %self.who, "initial list arrived after the run stopped waiting for it");
         }
     }
 

@@ -37,7 +37,7 @@ pub(super) async fn until_nothing(patience: Duration, missing: impl AsyncFn() ->
     let whole = async {
         while let Some(missing) = missing().await {
             if told != missing {
-                tracing::debug!(missing, "not whole yet");
+                tracing::debug!(missing, "waiting for the cluster to become healthy");
             }
             told = missing;
             tokio::time::sleep(LOOK_EVERY).await;
@@ -233,7 +233,7 @@ impl World {
     /// Takes down that a member ended though nothing that ends one had harmed it.
     pub(super) fn ended_by_itself(&self, name: &str, last_words: &str) {
         if !self.unhealed.lock().contains(name) {
-            self.ended.lock().push(format!("{name} ended by itself: {last_words}"));
+            self.ended.lock().push(format!("{name} exited unexpectedly: {last_words}"));
         }
     }
 
@@ -294,12 +294,12 @@ impl World {
     /// Has the leader hand leadership over; returns once another leads.
     pub(super) async fn transfer(&self, leader: &str) -> Result<(), String> {
         let leader = self.masters.iter().find(|master| master.name == leader);
-        let mut client = ClusterClient::new(leader.ok_or("no master leads")?.channel.clone());
+        let mut client = ClusterClient::new(leader.ok_or("there is no leader")?.channel.clone());
         let handed_over = client.transfer_leader(pb::TransferLeaderRequest { to: String::new() });
         let answered = tokio::time::timeout(TRANSFER_PATIENCE, handed_over).await;
         let seconds = TRANSFER_PATIENCE.as_secs();
-        let answer = answered.map_err(|_| format!("leadership was not handed over within {seconds} s"))?;
-        answer.map(drop).map_err(|status| format!("leadership was not handed over: {}", status.message()))
+        let answer = answered.map_err(|_| format!("leadership transfer timed out after {seconds} s"))?;
+        answer.map(drop).map_err(|status| format!("leadership transfer failed: {}", status.message()))
     }
 
     /// Waits until nothing is missing to a whole cluster; what still was when the patience was over.
@@ -314,24 +314,24 @@ impl World {
         let statuses = self.statuses().await;
         let silent = self.masters.iter().zip(&statuses).find(|(_, status)| status.is_none());
         if let Some((master, _)) = silent {
-            return Some(format!("{} does not answer", master.name));
+            return Some(format!("{} is unreachable", master.name));
         }
         let told: Vec<pb::StatusResponse> = statuses.into_iter().flatten().collect();
         let first = &told[0].leader;
         if first.is_empty() || told.iter().any(|status| status.leader != *first) {
             let leaders: Vec<String> =
-                told.iter().map(|status| format!("{:?} by {}", status.leader, status.answered_by)).collect();
-            return Some(format!("the leader is told to be {}", leaders.join(", ")));
+                told.iter().map(|status| format!("{} reports {:?}", status.answered_by, status.leader)).collect();
+            return Some(format!("the masters have not agreed on a leader: {}", leaders.join(", ")));
         }
         let Some(leading) = told.iter().find(|status| status.answered_by == *first) else {
-            return Some(format!("{first} leads and does not say so"));
+            return Some(format!("{first} is reported as the leader but did not confirm it"));
         };
         let votes = |name: &str| leading.members.iter().any(|member| member.name == name && member.voter);
         if let Some(master) = self.masters.iter().find(|master| !votes(&master.name)) {
-            return Some(format!("{} does not vote", master.name));
+            return Some(format!("{} is not a voter", master.name));
         }
         let late = leading.members.iter().find(|member| member.lag.is_none_or(|lag| lag > LAG_MAX) && !member.leader);
-        late.map(|member| format!("{} is behind the leader", member.name))
+        late.map(|member| format!("{} has not caught up with the leader", member.name))
     }
 }
 
@@ -343,7 +343,7 @@ pub(super) struct Members {
 }
 
 pub(super) fn members(access: &Access) -> Result<Members> {
-    let status = crate::verbs::cluster_status(access).context("the cluster does not answer")?;
+    let status = crate::verbs::cluster_status(access).context("cannot get the cluster status")?;
     let masters = status.members.into_iter().filter(|member| member.voter).map(|m| (m.name, m.api_addr));
     let workers = crate::verbs::nodes(access)?.into_iter().map(|(name, node)| {
         let address = address(&node, &name);
@@ -363,7 +363,7 @@ pub(super) fn members(access: &Access) -> Result<Members> {
 fn is_address(name: &str, address: &str) -> Result<()> {
     bare_address(name, address)
         .map(drop)
-        .context("the cluster tells an address that is none, and no command is run with it")
+        .context("the cluster reported an invalid member address, which is not safe to use in a command")
 }
 
 /// Where a Node is reached: its own address, or what it calls itself.

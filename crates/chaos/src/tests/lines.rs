@@ -17,18 +17,21 @@ fn a_line_that_no_run_can_have_written_is_refused_by_the_field() {
     assert_eq!(write(r#""answeredUs":3,"end":"applied","revision":7"#), "");
     assert_eq!(write(r#""answeredUs":3,"end":"unknown""#), "");
     let refused = |told: String, field: &str| assert!(told.contains(field), "{field}: {told}");
-    refused(write(r#""answeredUs":3,"end":"applied""#), "revision: a write that was applied");
-    refused(write(r#""answeredUs":3,"end":"applied","revision":0"#), "revision: revisions begin at 1");
+    refused(write(r#""answeredUs":3,"end":"applied""#), "revision: required for an applied write");
+    refused(write(r#""answeredUs":3,"end":"applied","revision":0"#), "revision: revisions start at 1");
     refused(write(r#""answeredUs":3,"end":"applied","revision":7,"assumed":0"#), "assumed");
-    refused(write(r#""answeredUs":3,"end":"unknown","revision":7"#), "revision: only a write");
-    refused(write(r#""answeredUs":1,"end":"unknown""#), "answeredUs: is before triedUs");
+    refused(write(r#""answeredUs":3,"end":"unknown","revision":7"#), "revision: allowed only for an applied write");
+    refused(write(r#""answeredUs":1,"end":"unknown""#), "answeredUs: must not be earlier than triedUs");
     refused(write(r#""answeredUs":3,"end":"unknown","revsion":7"#), "revsion");
-    refused(write(r#""answeredUs":3,"end":"applied","revision":9007199254740992"#), "no group issues");
+    refused(
+        write(r#""answeredUs":3,"end":"applied","revision":9007199254740992"#),
+        "must be less than 9007199254740992",
+    );
     refused(write(r#""answeredUs":3,"end":"unknown","creates":true,"assumed":4"#), "assumed");
     refused(wrong(r#"{"op":"shown","who":"w","atUs":1,"revision":2,"name":"k"}"#), "value");
     refused(
         wrong(r#"{"op":"listed","who":"w","atUs":1,"revision":3,"seen":{"k":[1,"v"],"k":[2,"w"]}}"#),
-        "k is there twice",
+        "duplicate object k",
     );
     refused(wrong(r#"{"op":"listed","who":"w","atUs":1,"revision":0,"seen":{}}"#), "revision");
     refused(wrong(r#"{"op":"listed","who":"w","atUs":1,"revision":3,"seen":{"k":[0,"v"]}}"#), "seen.k");
@@ -84,11 +87,11 @@ fn a_fault_is_over_only_after_it_has_begun() {
     let fault = FaultLine::parse(faults.trim()).unwrap();
     let told = |fault: &FaultLine| FaultLine::parse(&serde_json::to_string(fault).unwrap()).map(drop);
     let disordered = FaultLine { held_us: fault.ended_us + 1, ..fault.clone() };
-    assert_eq!(told(&disordered), Err("endedUs: is before heldUs".into()));
+    assert_eq!(told(&disordered), Err("endedUs: must not be earlier than heldUs".into()));
     let failed = FaultLine { error: Some("no disk".into()), ..disordered };
     assert_eq!(told(&failed), Ok(()), "one that went wrong need not have come to its end");
     let misspelt = faults.trim().replacen('{', "{\"eror\":\"not healed\",", 1);
-    assert_eq!(FaultLine::parse(&misspelt).map(drop), Err("eror: is not known".into()));
+    assert_eq!(FaultLine::parse(&misspelt).map(drop), Err("eror: unknown field".into()));
     let twice = faults.trim().replacen('{', "{\"error\":\"not healed\",\"error\":null,", 1);
     assert!(FaultLine::parse(&twice).unwrap_err().contains("duplicate field `error`"));
     let leaderless = faults.trim().replacen("\"leader\":\"m1\",", "", 1);

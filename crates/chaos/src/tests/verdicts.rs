@@ -135,7 +135,7 @@ fn changes_of_leaders_are_counted_where_they_are_limited() {
         let report = judged_as(&text, |run| run.terms = terms, &clean());
         (report.verdict, report.violations.into_iter().map(|violation| violation.what).collect::<Vec<_>>())
     };
-    let told = "limits.leaderChanges: 2 (from term 7 to 9), and 1 are allowed".to_string();
+    let told = "limits.leaderChanges: 2 (from term 7 to 9) exceeds the limit of 1".to_string();
     assert_eq!(of("leaderChanges: 1", Some([7, 9])), (Verdict::Violated, vec![told]));
     assert_eq!(of("leaderChanges: 2", Some([7, 9])).0, Verdict::Clean);
     assert_eq!(of("leaderChanges: 0", None).0, Verdict::Inconclusive);
@@ -234,7 +234,7 @@ fn a_lost_write_is_found_though_another_has_its_value() {
     lines.push(write(10, WriteEnd::Applied, Some(25)));
     let report = judged(&lines);
     assert_eq!((report.verdict, report.counts.lost), (Verdict::Violated, Some(1)), "{}", report.text());
-    assert!(report.text().contains("w-10 was acknowledged at [25] and is not there"), "{}", report.text());
+    assert!(report.text().contains("w-10 was acknowledged at revisions [25] but was lost"), "{}", report.text());
 }
 
 #[test]
@@ -377,7 +377,7 @@ fn a_harm_that_nobody_met_concludes_nothing() {
     let unmet = of(Some(Vec::new()));
     assert_eq!(unmet.verdict, Verdict::Inconclusive);
     assert!(
-        unmet.inconclusive[0].starts_with("no master ended of a bit-flip: more `bits`"),
+        unmet.inconclusive[0].starts_with("no bit-flip fault caused a master to exit; increase `bits`"),
         "{:?}",
         unmet.inconclusive
     );
@@ -417,7 +417,7 @@ fn a_pod_that_is_made_twice_is_found() {
     let mut lines = clean();
     lines.push(bound_as("u-2", "worker-1"));
     assert_eq!(broken(&lines), ["bound-once"]);
-    assert!(judged(&lines).text().contains("p-1 was made twice"));
+    assert!(judged(&lines).text().contains("p-1 was created twice"));
 }
 
 #[test]
@@ -450,7 +450,7 @@ fn a_read_staler_than_what_a_watcher_was_shown_is_found() {
 
 #[test]
 fn a_member_that_ends_by_itself_is_found() {
-    let report = judged_as(ONE_RULE, |run| run.ended.push("master-2 ended by itself".into()), &clean());
+    let report = judged_as(ONE_RULE, |run| run.ended.push("master-2 exited unexpectedly".into()), &clean());
     assert_eq!(report.verdict, Verdict::Violated);
     assert_eq!(report.violations[0].invariant, "stays-up");
 }
@@ -467,9 +467,9 @@ fn what_was_not_carried_out_or_not_judged_is_told() {
     assert_eq!(unseen.verdict, Verdict::Inconclusive);
     let cuts = ONE_RULE.replace("workload:", "- {fault: cut, target: follower, every: 7s, for: 1s}\nworkload:");
     let never = judged_as(&cuts, |_| {}, &clean());
-    assert!(never.text().contains("faults[1] (cut of follower): none was carried out"), "{}", never.text());
+    assert!(never.text().contains("faults[1] (cut of follower): the rule never ran"), "{}", never.text());
     let failed = judged_as(ONE_RULE, |run| run.reads_failed = 3, &clean());
-    assert!(failed.text().contains("answered, 3 failed"), "{}", failed.text());
+    assert!(failed.text().contains("succeeded, 3 failed"), "{}", failed.text());
 }
 
 #[test]
@@ -498,34 +498,34 @@ fn too_little_seen_concludes_nothing() {
         assert!(report.inconclusive.iter().any(|told| told.contains(why)), "{why}: {:?}", report.inconclusive);
     };
     assert_eq!(of(&[fault()], &clean(), &|_| {}).verdict, Verdict::Clean);
-    doubted(of(&[], &clean(), &|_| {}), "no fault was carried out");
+    doubted(of(&[], &clean(), &|_| {}), "no fault was injected");
     let short = |run: &mut Run| run.over_us = 11_000;
     doubted(of(&[fault()], &clean()[..1], &short), "no write was acknowledged");
-    doubted(of(&[fault()], &clean()[..1], &short), "no read was answered");
+    doubted(of(&[fault()], &clean()[..1], &short), "no read succeeded");
     doubted(of(&[fault()], &[], &short), "0 of 1 watchers");
     doubted(of(&[fault()], &clean(), &|run| run.interrupted = Some("by the user".into())), "interrupted: by the user");
     doubted(of(&[fault()], &clean(), &|run| run.left = Some("chaos-x".into())), "namespace chaos-x");
-    doubted(of(&[fault()], &clean(), &|run| run.last_write = None), "the history is not judged");
+    doubted(of(&[fault()], &clean(), &|run| run.last_write = None), "the history was not checked");
     doubted(of(&[fault()], &clean(), &|run| run.history_lines += 1), "history.jsonl has");
-    doubted(of(&[fault()], &clean(), &|run| run.fault_lines = 2), "faults.jsonl has 1 lines, and 2 were written");
-    doubted(of(&[fault()], &clean(), &|run| run.masters.push("master-6".into())), "what master-6 itself holds");
+    doubted(of(&[fault()], &clean(), &|run| run.fault_lines = 2), "faults.jsonl has 1 lines, but 2 were written");
+    doubted(of(&[fault()], &clean(), &|run| run.masters.push("master-6".into())), "the final state of master-6");
     let list = |who: &str| Line::Listed { who: who.into(), at_us: 12_000_000, revision: 99, seen: Seen::default() };
     let and = |line: Line| clean().into_iter().chain([line]).collect::<Vec<_>>();
     let later = |run: &mut Run| run.last_write = Some(99);
-    doubted(of(&[fault()], &and(list("late")), &later), "no watcher tells of the revisions from 20 to 99");
+    doubted(of(&[fault()], &and(list("late")), &later), "no watcher received revisions 20 to 99");
     let after = of(&[fault()], &and(list("late")), &|_| {});
     assert_eq!(after.verdict, Verdict::Violated, "what was there with the last write is gone");
     let failed =
         FaultLine { planned: Planned { n: 9, ..fault().planned }, error: Some("no such disk".into()), ..fault() };
     doubted(of(&[fault(), failed.clone()], &clean(), &|_| {}), "no such disk");
     let missed = FaultLine { begun_us: 0, held_us: 0, ended_us: 0, healed_us: 0, members: Vec::new(), ..failed };
-    doubted(of(&[fault(), missed], &clean(), &|_| {}), "1 of 2 faults were not carried out, the first as no such disk");
-    let gone = |run: &mut Run| run.missing = Some("master-1 does not answer".into());
+    doubted(of(&[fault(), missed], &clean(), &|_| {}), "1 of 2 faults were not injected; first error: no such disk");
+    let gone = |run: &mut Run| run.missing = Some("master-1 is unreachable".into());
     assert_eq!(of(&[fault()], &clean(), &gone).verdict, Verdict::Violated);
     let unhealed = FaultLine { error: Some("not healed: no route".into()), ..fault() };
     doubted(
         of(&[unhealed], &clean(), &gone),
-        "master-1 does not answer; but not everything is known to have been healed",
+        "master-1 is unreachable; however, some faults may not have been reverted",
     );
 }
 
@@ -553,23 +553,23 @@ fn a_report_that_contradicts_itself_concludes_nothing() {
         assert!(report.inconclusive.iter().any(|told| told.contains(why)), "{why}: {:?}", report.inconclusive);
     };
     let run = |change: &dyn Fn(&mut Run), why: &str| doubted(of(change, &|_| {}), why);
-    run(&|run| run.masters.clear(), "0 different masters in 0");
-    run(&|run| run.masters[1] = "master-1".into(), "4 different masters in 5");
-    run(&|run| run.workers.clear(), "0 different workers");
-    run(&|run| run.converged_ms = None, "neither convergedMs");
-    run(&|run| run.last_write = Some(19), "revision 19 was written last, and the history has 20");
-    run(&|run| run.over_us = 8_000_000, "the run was over after 8s");
-    run(&|run| run.begun_us = 1_000_000, "the run was over after 9s");
+    run(&|run| run.masters.clear(), "0 distinct masters in 0");
+    run(&|run| run.masters[1] = "master-1".into(), "4 distinct masters in 5");
+    run(&|run| run.workers.clear(), "0 distinct workers");
+    run(&|run| run.converged_ms = None, "neither `convergedMs`");
+    run(&|run| run.last_write = Some(19), "is 19, but the last write in the history is at revision 20");
+    run(&|run| run.over_us = 8_000_000, "the run stopped after 8s");
+    run(&|run| run.begun_us = 1_000_000, "the run stopped after 9s");
     let fault = |change: &dyn Fn(&mut FaultLine), why: &str| doubted(of(&|_| {}, change), why);
     fault(&|fault| fault.planned.rule = 9, "no rule 9");
-    fault(&|fault| fault.planned.fault = Fault::Pause, "rule 0 is a kill, not a pause");
-    fault(&|fault| fault.members.clear(), "harmed nobody");
-    fault(&|fault| fault.members[0] = "zz".into(), "\"zz\" is no member");
-    fault(&|fault| fault.leader = Some("zz".into()), "\"zz\", who led");
-    fault(&|fault| fault.majority = false, "majority is false, and 4 of 5");
+    fault(&|fault| fault.planned.fault = Fault::Pause, "rule 0 injects kill, not pause");
+    fault(&|fault| fault.members.clear(), "affected no members");
+    fault(&|fault| fault.members[0] = "zz".into(), "\"zz\" is not a member");
+    fault(&|fault| fault.leader = Some("zz".into()), "leader \"zz\" is not a master");
+    fault(&|fault| fault.majority = false, "majority is false, but 4 of 5");
     let late = of(&|run| run.converged_ms = Some(99_999_999), &|_| {});
     assert_eq!((late.verdict, late.violations[0].invariant.as_str()), (Verdict::Violated, "converges"));
     let twice = [self::fault(), self::fault()];
     let run = Run { fault_lines: 2, ..whole(&lines) };
-    doubted(verdict::judge(&scenario(ONE_RULE), &run, &twice, &lines), "tells of fault 1 twice");
+    doubted(verdict::judge(&scenario(ONE_RULE), &run, &twice, &lines), "lists fault 1 twice");
 }
