@@ -1,5 +1,5 @@
-# The disk of one master after the other decays while it is down: it refuses what is damaged, says what to do,
-# and is replaced.
+# Corrupts the storage of one stopped master at a time. The master must reject the corrupt data and report the repair
+# procedure. It is then replaced.
 name: bit-flip
 description: A master is killed and started with bits of its storage inverted; it is emptied and joins anew.
 cluster: {masters: 3, workers: 0}

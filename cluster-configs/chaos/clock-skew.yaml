@@ -1,4 +1,4 @@
-# A master whose clock is an hour ahead, and one whose clock is an hour behind.
+# Runs a master with its clock one hour ahead, then a master with its clock one hour behind.
 name: clock-skew
 description: A master is started with a clock that is off, and later with the right one.
 cluster: {masters: 3, workers: 0}

@@ -1,4 +1,4 @@
-# The leader's disk fails under it, then a follower's: every write and every sync is an error. As root.
+# Fails the leader's disk, then a follower's, so that every write and sync returns an error. Requires root.
 name: failing-disk
 description: Nothing reaches the disk any more while the master runs; it ends or falls silent, and others lead.
 cluster: {masters: 3, workers: 0}

@@ -1,4 +1,4 @@
-# Leadership moves as planned, again and again, and now and then just as a follower dies: nobody should feel it.
+# Transfers leadership repeatedly, sometimes just as a follower is killed. Clients should not be affected.
 name: hand-over
 description: The leader hands leadership over; followers are killed and started meanwhile.
 cluster: {masters: 3, workers: 0}

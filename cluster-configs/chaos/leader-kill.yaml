@@ -1,4 +1,4 @@
-# The leader dies, again and again, while clients write, read and watch through the survivors.
+# Kills the leader repeatedly while clients write, read and watch through the surviving masters.
 name: leader-kill
 description: The leader is killed (SIGKILL) and started again a few seconds later.
 cluster: {masters: 3, workers: 0}

@@ -1,5 +1,5 @@
-# What can be done to a group of three masters, one fault after the other, with workers for the pods: a pod can be
-# bound twice where there is more than one. As root.
+# Injects a mix of faults into three masters, one at a time. The cluster has several workers, so that a pod that is
+# bound twice can be detected. Requires root.
 name: mixed
 description: Kills, stops, freezes, cuts, slow and full disks, power cuts and wrong clocks, of any one master.
 cluster: {masters: 3, workers: 3}
@@ -15,5 +15,5 @@ faults:
 - {fault: full-disk, target: master, every: 40s..60s, for: 4s..10s}
 - {fault: slow-disk, target: master, stall: 50ms, every: 30s..60s, for: 2s..5s}
 - {fault: clock-skew, target: master, seconds: 3600, every: 40s..60s, for: 2s..4s}
-# A log writes over files it has already: values of a kilobyte outgrow them within some of the seconds without space.
+# The log reuses its existing files. With 1 KiB values, it needs new space during some of the full-disk faults.
 workload: {writes: 200, size: 1024, reads: 20, watchers: 3, pods: 2}

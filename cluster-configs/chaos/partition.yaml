@@ -1,4 +1,4 @@
-# The network parts: the leader alone, then a follower alone. As root (members are hosts of their own).
+# Isolates the leader from the network, then a follower. Requires root, because each member needs a network namespace.
 name: partition
 description: The leader or a follower is cut off from everybody, clients included.
 cluster: {masters: 3, workers: 0}

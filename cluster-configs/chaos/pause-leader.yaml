@@ -1,4 +1,4 @@
-# The leader freezes: it neither dies nor answers, and wakes up believing that it still leads.
+# Pauses the leader. It neither exits nor responds, and it resumes unaware that it is no longer the leader.
 name: pause-leader
 description: The leader is frozen (SIGSTOP) and thawed (SIGCONT) some seconds later.
 cluster: {masters: 3, workers: 0}

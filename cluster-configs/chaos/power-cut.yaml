@@ -1,4 +1,4 @@
-# The power fails: what a master had not synced is lost, its journal's end included. As root.
+# Simulates a power failure: a master loses all unsynced data, including the tail of its journal. Requires root.
 name: power-cut
 description: The leader's file system is shut down without a flush, its process killed, the disk mounted anew.
 cluster: {masters: 3, workers: 0}

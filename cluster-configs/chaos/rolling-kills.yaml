@@ -1,4 +1,4 @@
-# One master after the other dies at random, planned stops among the kills.
+# Kills or gracefully stops one random master at a time.
 name: rolling-kills
 description: Any one master is killed or stopped; leadership is handed over before a stop.
 cluster: {masters: 3, workers: 0}

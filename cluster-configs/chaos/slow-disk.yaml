@@ -1,4 +1,4 @@
-# A disk that stalls for 50 ms again and again, under the leader and under a follower. As root.
+# Repeatedly stalls the leader's disk for 50 ms, then a follower's. Requires root.
 name: slow-disk
 description: Every write of the disk waits for the end of a stall; fsync takes up to 50 ms.
 cluster: {masters: 3, workers: 0}

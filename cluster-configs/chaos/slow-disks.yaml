@@ -1,4 +1,4 @@
-# Every disk stalls for 50 ms, again and again, and no leader is lost of it. As root.
+# Repeatedly stalls every master's disk for 50 ms. The leader must not change. Requires root.
 name: slow-disks
 description: All masters write to disks on which a sync takes up to 50 ms, with the profile for such disks.
 cluster: {masters: 3, workers: 0, profile: slow-disk}

@@ -1,4 +1,4 @@
-# Two of five masters are gone at once, in three ways; the other three go on.
+# Kills, pauses or partitions two of five masters at once. The other three must continue to serve.
 name: two-of-five
 description: Any two of five masters are killed, frozen, or cut off together.
 cluster: {masters: 5, workers: 0}

@@ -1,4 +1,5 @@
-# Workers die and are cut off while pods are placed; no pod may be bound twice, and a Deployment stays whole.
+# Kills and partitions workers while pods are scheduled. No pod may be bound twice, and a Deployment must have all its
+# replicas at the end.
 name: workers
 description: A worker, and now and then the leader, are killed while pods are created, bound and deleted.
 cluster: {masters: 3, workers: 3}
