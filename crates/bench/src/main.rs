@@ -35,12 +35,12 @@ pub(crate) enum Output {
 /// What is measured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Part {
-    /// Transactions proposed at the leader's peer port with a master's certificate, beside etcd's puts.
+    /// Transactions proposed at the leader's peer port with a master's certificate, compared with etcd puts.
     Raw,
-    /// Objects created and replaced through the whole API pipeline, beside etcd's puts.
+    /// Objects created and replaced through the full API pipeline, compared with etcd puts.
     Admitted,
-    /// As raw, with 128 transactions in each request, beside the most puts that etcd's clients reach, and beside
-    /// its transactions of 128 puts.
+    /// Like raw, with 128 transactions per request, compared with etcd's peak put rate and with etcd transactions of
+    /// 128 puts.
     Batched,
     /// Linearizable reads of one object.
     Reads,
@@ -48,36 +48,39 @@ pub(crate) enum Part {
     Watch,
 }
 
-/// Runs three masters and three members of etcd in turn, over TLS, with fsync, and prints how many
-/// writes and reads each serves, how late, and at what cost. Fails when a target is missed.
+/// Compare the write and read throughput, latency and resource usage of Balsa and etcd.
+///
+/// Runs three masters and three etcd members in turn, with TLS and fsync. Fails if a target is missed.
 #[derive(clap::Args)]
 pub(crate) struct Options {
-    /// One short round: 256 B values, all clients; under two minutes.
+    /// Run one short round with 256-byte values and all client counts. Takes less than two minutes.
     #[arg(long)]
     quick: bool,
-    /// Rounds; each runs every system once. Medians and extremes are over rounds.
+    /// Number of rounds [default: 3, or 1 with --quick]. Each round runs every system once. Medians and extremes are
+    /// computed across rounds.
     #[arg(long)]
     rounds: Option<usize>,
-    /// How long each row is measured in a round.
+    /// Seconds to measure each row in each round [default: 3, or 1 with --quick].
     #[arg(long)]
     seconds: Option<f64>,
-    /// How long its clients run before that.
+    /// Seconds to run the clients before each measurement.
     #[arg(long, default_value_t = 0.5)]
     warm_up: f64,
-    /// Bytes of a value, by default 256,2048.
+    /// Value sizes in bytes, comma-separated [default: 256,2048, or 256 with --quick].
     #[arg(long, value_delimiter = ',')]
     sizes: Vec<usize>,
-    /// Clients with one outstanding request each.
+    /// Client counts, comma-separated. Each client has one outstanding request.
     #[arg(long, value_delimiter = ',', default_values_t = [1, 64, 1000])]
     clients: Vec<usize>,
-    /// Only these parts; all by default.
+    /// Parts to run, comma-separated [default: all].
     #[arg(long, value_delimiter = ',')]
     only: Vec<Part>,
+    /// Number of watchers in the watch part.
     #[arg(long, default_value_t = 1000)]
     watchers: usize,
     #[command(flatten)]
     at: At,
-    /// An etcd server to measure beside it. Repeat it for more columns; none measures Balsa alone.
+    /// Path of an etcd binary to compare with. Repeat the flag to add columns. With no etcd, only Balsa is measured.
     #[arg(long)]
     etcd: Vec<PathBuf>,
 }
@@ -85,12 +88,13 @@ pub(crate) struct Options {
 /// What every bench is told.
 #[derive(clap::Args)]
 pub(crate) struct At {
-    /// The `balsa` to measure.
+    /// Path of the `balsa` binary to measure.
     #[arg(long)]
     balsa: PathBuf,
-    /// Where the data of all systems lies while they run: one folder, so one disk.
+    /// Data directory. All systems share it, so that they use the same disk.
     #[arg(long)]
     dir: PathBuf,
+    /// Output format.
     #[arg(short, long, value_enum, default_value = "text")]
     output: Output,
 }
@@ -99,16 +103,22 @@ pub(crate) struct At {
 #[derive(Parser)]
 #[command(name = "cargo xtask bench", disable_help_subcommand = true, args_override_self = true)]
 enum Bench {
+    #[command(after_help = "Examples:
+  cargo xtask bench store --quick
+  cargo xtask bench store --etcd /usr/bin/etcd --only raw,reads")]
     Store(Options),
+    #[command(after_help = "Examples:\n  cargo xtask bench scale --objects 200000 --listed 20000")]
     Scale(scale::Options),
+    #[command(after_help = "Examples:\n  cargo xtask bench churn --writes 10000000")]
     Churn(churn::Options),
+    #[command(after_help = "Examples:\n  cargo xtask bench steady --profile wan --round-trip 20 --clients 16")]
     Steady(steady::Options),
 }
 
 impl Options {
     fn check(&self) -> Result<()> {
         if [self.watchers, self.rounds()].contains(&0) || self.clients.contains(&0) {
-            bail!("--clients, --watchers and --rounds are at least 1");
+            bail!("--clients, --watchers and --rounds must be at least 1");
         }
         Ok(())
     }

@@ -20,37 +20,46 @@ const CATCH_MAX: u64 = 1_000;
 /// One cause has many effects; the first few tell enough, and the first of each invariant.
 const SHOWN_MAX: usize = 10;
 
-/// Plays seeds: each is a cluster, those who use it, and what goes wrong with it, the same each time. Exits with 1 when one
-/// fails. RUST_LOG=openraft=debug shows the product's own log.
+/// Run deterministic simulations of a cluster, its clients and injected faults.
+///
+/// The same seed always produces the same run. Exits with 1 if any seed fails. Set RUST_LOG=openraft=debug to print the
+/// simulated cluster's log.
 #[derive(Debug, Parser)]
 #[command(name = "sim")]
+#[command(after_help = "Examples:
+  sim --seeds 1000         # run seeds 1 to 1000
+  sim 42 --trace           # replay one seed
+  sim 1..=100 --twice      # check that runs are deterministic
+  sim --catch              # check that every planted fault is detected")]
 struct Arguments {
-    /// One seed, or FIRST..=LAST: each in a process of its own then, as many at once as there are processors.
+    /// A seed, or a range FIRST..=LAST. Each seed of a range runs in its own process, one per CPU at a time.
     #[arg(value_name = "SEED")]
     which: Option<Which>,
-    /// So many seeds, as a range.
+    /// Run N consecutive seeds.
     #[arg(long, value_name = "N", conflicts_with = "which", value_parser = clap::value_parser!(u64).range(1..))]
     seeds: Option<u64>,
-    /// The first of them [default: 1].
+    /// First seed for --seeds or --catch [default: 1].
     #[arg(long, value_name = "FIRST", conflicts_with = "which")]
     from: Option<u64>,
-    /// Plants this fault (see --twins).
+    /// Plant the named fault (see --twins).
     #[arg(long, value_name = "NAME", value_parser = PossibleValuesParser::new(Twin::ALL.map(Twin::name)), hide_possible_values = true)]
     twin: Option<String>,
-    /// Prints what happens in one seed.
+    /// Print the event trace of a single seed.
     #[arg(long)]
     trace: bool,
-    /// Plays all of them again, and holds the traces of both runs against each other.
+    /// Run each seed twice and compare the traces.
     #[arg(long, conflicts_with = "trace")]
     twice: bool,
-    /// Plants each fault, or the one named, and tells the first of N seeds (1,000) where an invariant that has to notices it,
-    /// and which passes without it; exits with 1 when there is none.
+    /// Check that each planted fault, or only the one given by --twin, is detected.
+    ///
+    /// Prints the first of N seeds (default 1,000) that violates an expected invariant with the fault and passes
+    /// without it. Exits with 1 if there is no such seed.
     #[arg(long, conflicts_with_all = ["which", "trace", "twice"])]
     catch: bool,
-    /// Lists the failpoints.
+    /// List the failpoints.
     #[arg(long, exclusive = true)]
     points: bool,
-    /// Lists the faults that can be planted, each with its room and the invariants that have to notice.
+    /// List the faults that can be planted, each with its component and the invariants expected to detect it.
     #[arg(long, exclusive = true)]
     twins: bool,
 }
@@ -65,11 +74,14 @@ impl FromStr for Which {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Which, String> {
-        let number = |text: &str| text.parse::<u64>().map_err(|_| format!("{text:?} is no seed: 17, or 1..=1000"));
+        let number = |text: &str| {
+            text.parse::<u64>()
+                .map_err(|_| format!("invalid seed {text:?}: expected a number such as 17 or a range such as 1..=1000"))
+        };
         let Some((first, last)) = text.split_once("..=") else { return Ok(Which::One(number(text)?)) };
         let (first, last) = (number(first)?, number(last)?);
         if first > last {
-            return Err(format!("no seed lies in {text}"));
+            return Err(format!("seed range {text} is empty"));
         }
         Ok(Which::All(first..last.saturating_add(1)))
     }
@@ -83,11 +95,11 @@ impl Arguments {
             (Some(which), _) => which.clone(),
             (None, Some(n)) => Which::All(first..first.saturating_add(n)),
             (None, None) if self.catch => Which::All(first..first.saturating_add(CATCH_MAX)),
-            (None, None) => return Err("which seed? SEED, FIRST..=LAST, or --seeds N (--help)".into()),
+            (None, None) => return Err("no seed specified; pass SEED, FIRST..=LAST or --seeds N (see --help)".into()),
         };
         match which {
             Which::One(seed) if self.twice => Ok(Which::All(seed..seed.saturating_add(1))),
-            Which::All(_) if self.trace => Err("--trace prints one seed: sim SEED --trace".into()),
+            Which::All(_) if self.trace => Err("--trace requires a single seed; run `sim SEED --trace`".into()),
             which => Ok(which),
         }
     }
@@ -133,7 +145,7 @@ fn batch(seeds: Range<u64>, twin: Option<Twin>, twice: bool) -> bool {
     println!("{batch}");
     let differing = if twice { batch.differing(&sim::batch(&program(), seeds, twin, true)) } else { Vec::new() };
     if twice {
-        println!("{} seeds went another way when they were played again: {differing:?}", differing.len());
+        println!("{} seeds produced a different trace on the second run: {differing:?}", differing.len());
     }
     batch.failed.is_empty() && differing.is_empty()
 }
@@ -146,7 +158,7 @@ fn catch_all(seeds: Range<u64>, twin: Option<Twin>) -> bool {
             Some(caught) => println!("{caught}"),
             None => {
                 n_missed += 1;
-                println!("no seed of {seeds:?} notices {}", twin.name());
+                println!("no seed in {seeds:?} detects {}", twin.name());
             }
         }
     }
@@ -193,9 +205,9 @@ mod tests {
         assert_eq!(which("--seeds 2 --from 7 --twin careless"), Ok(Which::All(7..9)));
         assert_eq!(which("--catch"), Ok(Which::All(1..1_001)));
         for (text, told) in [
-            ("", "which seed?"),
-            ("x", "\"x\" is no seed"),
-            ("5..=3", "no seed lies in 5..=3"),
+            ("", "no seed specified"),
+            ("x", "invalid seed \"x\""),
+            ("5..=3", "seed range 5..=3 is empty"),
             ("--seeds 0", "--seeds"),
             ("17 --from 3", "--from"),
             ("17 --seeds 3", "--seeds"),
