@@ -43,7 +43,7 @@ impl Shared {
             None => kept::remove(dir, uid),
         };
         if let Err(error) = saved {
-            tracing::warn!(%error, pod = uid, "an assignment could not be kept on disk");
+            tracing::warn!(%error, pod = uid, "failed to save a pod assignment to disk");
         }
     }
 }
@@ -51,7 +51,7 @@ impl Shared {
 /// Masters of an earlier epoch than the last heard are not obeyed.
 pub(crate) fn remember_epoch(shared: &Shared) {
     let epoch = epoch::kept(&shared.options.dir).unwrap_or_else(|why| {
-        tracing::error!(%why, "the epoch kept on disk is damaged; the first master that answers is obeyed");
+        tracing::error!(%why, "the stored epoch is corrupt; accepting the epoch of the first master that responds");
         None
     });
     shared.newest.lock().0 = epoch.unwrap_or(0);
@@ -63,10 +63,10 @@ pub(crate) fn resume(shared: &Arc<Shared>) {
     let Kept { assignments, damaged } = kept::read(&shared.options.dir);
     if !damaged.is_empty() {
         let why = damaged.join("; ");
-        tracing::error!(why, "what was kept of pods is damaged; waiting for the masters' list");
+        tracing::error!(why, "stored pod assignments are corrupt; waiting for the pod list from a master");
         let message = format!(
-            "What was kept of pods on disk is damaged: {why}. What runs of them is left alone until a master tells \
-             what is to run here"
+            "Pod assignments stored on disk are corrupt: {why}. The affected pods are left untouched until a master \
+             sends the assignments for this node"
         );
         events::about_node(shared, ("Warning", "AssignmentsDamaged", &message));
     }
@@ -118,11 +118,7 @@ fn take(shared: &Arc<Shared>, mut assignment: Assignment) -> bool {
         };
         podlife::seal(&mut assignment.pod, &verdict, shared.now());
         if let Err(rejection) = verdict {
-            tracing::info!(
-                pod = assignment.pod.text("metadata.name"),
-                why = rejection.message,
-                "a pod is not admitted"
-            );
+            tracing::info!(pod = assignment.pod.text("metadata.name"), why = rejection.message, "pod admission denied");
             events::about_pod(shared, &assignment.pod, ("Warning", &rejection.reason, &rejection.message), "");
         }
     }
@@ -153,18 +149,20 @@ fn hear(changed: &[pb::Assignment]) -> Heard {
         let pod = match serde_json::from_slice::<Value>(&item.pod) {
             Ok(pod) if !pod.text("metadata.uid").is_empty() => pod,
             Ok(_) => {
-                heard.damaged.push("a pod without a uid".into());
+                heard.damaged.push("pod has no uid".into());
                 continue;
             }
             Err(error) => {
-                heard.damaged.push(format!("a pod: {error}"));
+                heard.damaged.push(format!("invalid pod: {error}"));
                 continue;
             }
         };
         heard.present.push(pod.text("metadata.uid").into());
         match item.objects.iter().map(|bytes| serde_json::from_slice(bytes)).collect() {
             Ok(objects) => heard.assignments.push(Assignment { pod, objects, ..Assignment::default() }),
-            Err(error) => heard.damaged.push(format!("what pod {} refers to: {error}", pod.text("metadata.name"))),
+            Err(error) => {
+                heard.damaged.push(format!("invalid object referenced by pod {}: {error}", pod.text("metadata.name")))
+            }
         }
     }
     // As they were made: of two that do not both fit, the elder has the place.
@@ -180,7 +178,7 @@ pub(crate) async fn accept(shared: &Arc<Shared>, message: pb::Assignments) {
         let mut newest = shared.newest.lock();
         let order = (message.epoch, message.revision);
         if order < *newest {
-            tracing::warn!(?order, newest = ?*newest, "older assignments ignored");
+            tracing::warn!(?order, newest = ?*newest, "ignoring stale assignments");
             return;
         }
         *newest = order;
@@ -192,7 +190,7 @@ pub(crate) async fn accept(shared: &Arc<Shared>, message: pb::Assignments) {
         && !is_kept()
         && let Err(error) = epoch::keep(&shared.options.dir, message.epoch)
     {
-        tracing::warn!(%error, "the masters' epoch could not be kept on disk");
+        tracing::warn!(%error, "failed to save the cluster epoch to disk");
     }
     if !message.node_labels.is_empty() {
         let labels = message.node_labels.into_iter().map(|(key, value)| (key.into(), value.into()));
@@ -200,10 +198,10 @@ pub(crate) async fn accept(shared: &Arc<Shared>, message: pb::Assignments) {
     }
     let Heard { assignments, present, damaged } = hear(&message.changed);
     for what in &damaged {
-        tracing::error!(what, "an assignment cannot be read; what runs of it goes on as it is");
+        tracing::error!(what, "cannot decode an assignment; its running containers are left unchanged");
         events::about_node(
             shared,
-            ("Warning", "AssignmentUnreadable", &format!("An assignment cannot be read: {what}")),
+            ("Warning", "AssignmentUnreadable", &format!("Cannot decode an assignment: {what}")),
         );
     }
     // A set with an unreadable pod does not say which pods are not in it: nobody is taken to be gone.
@@ -260,7 +258,7 @@ fn remove_leavings(shared: &Shared) {
             }
             let removed = if path.is_dir() { volumes::remove(&path) } else { std::fs::remove_file(&path) };
             if let Err(error) = removed {
-                tracing::warn!(%error, path = %path.display(), "what a pod left could not be removed");
+                tracing::warn!(%error, path = %path.display(), "failed to remove leftover pod files");
             }
         }
     }

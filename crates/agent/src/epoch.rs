@@ -21,7 +21,7 @@ pub(crate) fn kept(dir: &Path) -> Result<Option<u64>, String> {
         Err(error) => Err(format!("reading {} failed: {error}", path.display())),
         Ok(text) => match text.trim().parse() {
             Ok(epoch) => Ok(Some(epoch)),
-            Err(_) => Err(format!("{} does not hold a number", path.display())),
+            Err(_) => Err(format!("{} does not contain a number", path.display())),
         },
     }
 }

@@ -33,7 +33,7 @@ pub(crate) async fn carry_out(
         }
         Ok(())
     };
-    let late = || Err(format!("it was not done within {} s", within.as_secs()));
+    let late = || Err(format!("timed out after {} s", within.as_secs()));
     tokio::time::timeout(within, done).await.unwrap_or_else(|_| late())
 }
 

@@ -141,7 +141,7 @@ async fn exchange(
             Some(source) => format!("{error}: {source}"),
             None => error.to_string(),
         }),
-        () = driven => Err("the connection ended".into()),
+        () = driven => Err("connection closed".into()),
     }
 }
 

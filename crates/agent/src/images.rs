@@ -49,7 +49,7 @@ impl Task<'_> {
             };
             let result = match tokio::time::timeout(PULL_MAX, attempts).await {
                 Ok(result) => result.map_err(|error| error.to_string()),
-                Err(_) => Err(format!("not pulled within {} s", PULL_MAX.as_secs())),
+                Err(_) => Err(format!("image pull timed out after {} s", PULL_MAX.as_secs())),
             };
             drop(pulled.send((image, result)).await);
         });
@@ -97,7 +97,7 @@ impl Task<'_> {
             // `Always` means "ask for news"; an image that is here and cannot be asked about runs.
             Err(error) if present => {
                 let message = format!(
-                    "Container image {image:?} already present on machine; asking for a newer one failed: {error}"
+                    "Container image {image:?} already present on machine; failed to check for a newer image: {error}"
                 );
                 self.note("Warning", "Pulled", message, name);
                 Ok(())
@@ -137,7 +137,7 @@ pub(crate) async fn keep_few(shared: &Arc<Shared>) {
     loop {
         ticks.tick().await;
         if let Err(error) = look(shared, &mut memory).await {
-            tracing::warn!(%error, "the images on the disk could not be looked at");
+            tracing::warn!(%error, "failed to inspect the images on disk");
         }
     }
 }
@@ -159,8 +159,8 @@ async fn look(shared: &Arc<Shared>, memory: &mut ImageMemory) -> Result<(), runt
         let names = images.iter().find(|image| image.id == *id).map(|image| image.names.join(" "));
         // A container may have come since: the runtime keeps an image that one is made from.
         match runtime.remove_image(id).await {
-            Ok(()) => tracing::info!(%id, names, "an image that nobody uses is removed: the disk is full"),
-            Err(error) => tracing::warn!(%id, %error, "an image could not be removed"),
+            Ok(()) => tracing::info!(%id, names, "removing an unused image to free disk space"),
+            Err(error) => tracing::warn!(%id, %error, "failed to remove an image"),
         }
     }
     if found < wanted {
@@ -168,7 +168,7 @@ async fn look(shared: &Arc<Shared>, memory: &mut ImageMemory) -> Result<(), runt
             "Failed to garbage collect required amount of images. Attempted to free {wanted} bytes, but only found \
              {found} bytes eligible to free."
         );
-        tracing::warn!(wanted, found, "the disk is fuller than it may be, and no unused image is left to remove");
+        tracing::warn!(wanted, found, "disk usage is above the threshold and no unused images are left to remove");
         events::about_node(shared, ("Warning", "FreeDiskSpaceFailed", &message));
     }
     Ok(())

@@ -73,15 +73,15 @@ fn read_file(path: &Path, uid: &str) -> Result<Option<Assignment>, String> {
     read.map(Some).map_err(|why| {
         let aside = path.with_extension("json.damaged");
         match std::fs::rename(path, &aside) {
-            Ok(()) => format!("{why}; it is kept as {}", aside.display()),
-            Err(error) => format!("{}: {why}; it could not be put aside: {error}", path.display()),
+            Ok(()) => format!("{why}; the file was moved to {}", aside.display()),
+            Err(error) => format!("{}: {why}; failed to rename the file: {error}", path.display()),
         }
     })
 }
 
 fn parse(bytes: &[u8], uid: &str) -> Result<Assignment, String> {
     let assignment: Assignment = serde_json::from_slice(bytes).map_err(|error| error.to_string())?;
-    if assignment.uid() == uid { Ok(assignment) } else { Err(format!("it does not hold the pod {uid}")) }
+    if assignment.uid() == uid { Ok(assignment) } else { Err(format!("the file does not contain pod {uid}")) }
 }
 
 #[cfg(test)]

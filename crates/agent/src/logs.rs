@@ -35,7 +35,7 @@ pub(crate) async fn keep_short(shared: &Arc<Shared>) {
                 if std::fs::metadata(&path).is_ok_and(|meta| meta.len() > BYTES_MAX)
                     && let Err(error) = begin_anew(shared, &container.id, &path).await
                 {
-                    tracing::warn!(path = %path.display(), error, "a long log could not be begun anew");
+                    tracing::warn!(path = %path.display(), error, "failed to rotate a container log");
                 }
             }
         }

@@ -74,7 +74,7 @@ pub(crate) fn hosts(pod: &Value, container: &Value, dir: &Path, pod_ip: &str) ->
     if mounted || (on_node && pod.items("spec.hostAliases").is_empty()) {
         return Ok(None);
     }
-    let failed = |error: io::Error| format!("making /etc/hosts failed: {error}");
+    let failed = |error: io::Error| format!("failed to create /etc/hosts: {error}");
     let node = if on_node { std::fs::read_to_string("/etc/hosts").map_err(failed)? } else { String::new() };
     std::fs::create_dir_all(dir).map_err(failed)?;
     let host = dir.join(".hosts");

@@ -82,7 +82,7 @@ fn disk_bytes(dir: &Path) -> i64 {
     match nix::sys::statvfs::statvfs(dir) {
         Ok(stat) => i64::try_from(stat.blocks() * stat.fragment_size()).unwrap_or(i64::MAX),
         Err(error) => {
-            tracing::warn!(%error, dir = %dir.display(), "the size of the disk is not known");
+            tracing::warn!(%error, dir = %dir.display(), "cannot determine the disk size");
             0
         }
     }

@@ -422,8 +422,13 @@ impl Task<'_> {
             Sources { assignment: &self.assignment, host_ip: &node.address, pod_ip, allocatable: &allocatable };
         let left = volumes::refresh(&sources, &self.place(&self.volumes()));
         for why in left.iter().filter(|why| !self.left.contains(why)) {
-            tracing::warn!(pod = %self.uid, why, "a volume is left as it was");
-            self.note("Warning", "FailedMount", format!("A volume is left as it was: {why}"), "");
+            tracing::warn!(pod = %self.uid, why, "failed to update a volume; keeping its previous contents");
+            self.note(
+                "Warning",
+                "FailedMount",
+                format!("Failed to update a volume; keeping its previous contents: {why}"),
+                "",
+            );
         }
         if left.is_empty() {
             self.refresh_at = None;
@@ -449,7 +454,7 @@ impl Task<'_> {
             if let Err(error) = std::fs::remove_file(&path)
                 && error.kind() != std::io::ErrorKind::NotFound
             {
-                tracing::warn!(%error, path = %path.display(), "an old log is left");
+                tracing::warn!(%error, path = %path.display(), "failed to remove an old log file");
             }
         }
     }

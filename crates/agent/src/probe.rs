@@ -20,7 +20,7 @@ pub(crate) fn port(container: &Value, port: &Value) -> Result<u16, String> {
         }
         other => other.as_i64(),
     };
-    number.and_then(|n| u16::try_from(n).ok()).ok_or_else(|| format!("port {port} is not known"))
+    number.and_then(|n| u16::try_from(n).ok()).ok_or_else(|| format!("unknown port {port}"))
 }
 
 /// Asks once.
@@ -44,7 +44,7 @@ pub(crate) async fn ask(runtime: &dyn Runtime, container: &Value, id: &str, kind
     };
     match tokio::time::timeout(timeout, asked).await {
         Ok(answer) => answer.unwrap_or_else(Answer::Failed),
-        Err(_) => Answer::Failed(format!("no answer within {seconds} s")),
+        Err(_) => Answer::Failed(format!("no response within {seconds} s")),
     }
 }
 

@@ -35,14 +35,14 @@ pub(crate) async fn keep(shared: &Arc<Shared>, mut up: mpsc::Receiver<from_worke
         match hold(shared, &master, session, &mut up).await {
             Ok(()) => {
                 n_failures = 0;
-                tracing::info!(%master, "the session ended");
+                tracing::info!(%master, "session closed");
             }
             Err(error) => {
                 n_failures += 1;
-                tracing::debug!(%master, %error, "no session");
+                tracing::debug!(%master, %error, "failed to open a session");
                 // Some seconds of an election are no news.
                 if n_failures == ROUNDS_MAX * n_masters {
-                    tracing::warn!(%error, "no master takes a session; `masters` in this worker's configuration names those it asks");
+                    tracing::warn!(%error, "cannot open a session with any master; check `masters` in the worker configuration");
                 }
             }
         }
@@ -147,8 +147,8 @@ async fn handle(shared: &Arc<Shared>, master: &str, message: pb::ToWorker) -> Re
         Some(to_worker::Message::Assignments(assignments)) => {
             let (told, newest) = (assignments.epoch, shared.newest.lock().0);
             if told < newest {
-                let why = format!("{master} is of epoch {told}, which epoch {newest} has replaced");
-                tracing::warn!("{why}; looking for another master");
+                let why = format!("{master} is at epoch {told}, which was superseded by epoch {newest}");
+                tracing::warn!("{why}; trying another master");
                 return Err(tonic::Status::failed_precondition(why));
             }
             accept(shared, assignments).await;
@@ -182,11 +182,11 @@ async fn handle(shared: &Arc<Shared>, master: &str, message: pb::ToWorker) -> Re
             let (shared, master) = (shared.clone(), master.to_string());
             tokio::spawn(async move {
                 if let Err(error) = streams::serve(&shared, &master, open).await {
-                    tracing::debug!(%error, "a stream ended");
+                    tracing::debug!(%error, "stream closed");
                 }
             });
         }
-        None => tracing::warn!("a message of an unknown kind was ignored; this worker is older than its master"),
+        None => tracing::warn!("ignoring a message of unknown type; this worker is older than its master"),
     }
     Ok(())
 }

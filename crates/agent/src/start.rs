@@ -56,7 +56,7 @@ impl Task<'_> {
         let name = container.text("name");
         if !self.shared.options.can_mount {
             if attempt == 0 && !container.items("volumeMounts").is_empty() {
-                let why = "the process runtime does not mount volumes; use the containerd runtime for that";
+                let why = "the process runtime does not mount volumes; use the containerd runtime";
                 self.note("Warning", "VolumesNotMounted", why.into(), name);
             }
             return Ok(Vec::new());
@@ -66,7 +66,7 @@ impl Task<'_> {
         let mut mounts = volumes::mounts(sources, container, &self.place(&dir))?;
         mounts.extend(names::hosts(&self.assignment.pod, container, &dir, sources.pod_ip)?);
         let words = last_words::mount(container, &log);
-        mounts.extend(words.map_err(|error| format!("making the file of last words failed: {error}"))?);
+        mounts.extend(words.map_err(|error| format!("failed to create the termination message file: {error}"))?);
         Ok(mounts)
     }
 
@@ -75,7 +75,8 @@ impl Task<'_> {
         let runtime = self.shared.options.runtime.clone();
         let mut container = self.container(name);
         let image = container.text("image").to_string();
-        let sandbox = world.sandbox.as_ref().ok_or(("RunContainerError", "the sandbox is gone".to_string()))?;
+        let sandbox =
+            world.sandbox.as_ref().ok_or(("RunContainerError", "the pod sandbox no longer exists".to_string()))?;
         let ip = sandbox.ips.first().cloned().unwrap_or_default();
         let node = &self.shared.options.node;
         let (address, allocatable) = (node.address.clone(), node::allocatable(node));

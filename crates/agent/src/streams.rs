@@ -29,7 +29,7 @@ pub(crate) async fn serve(shared: &Arc<Shared>, master: &str, open: pb::OpenStre
         "log" => log(shared, &open, &sender, &mut incoming).await,
         "exec" => exec(shared, &open, &sender, &mut incoming).await,
         "portforward" | "proxy" => crate::dial::carry(shared, &open, &sender, &mut incoming).await,
-        other => Err((400, format!("this worker does not know the stream {other:?}"))),
+        other => Err((400, format!("this worker does not support stream type {other:?}"))),
     };
     if let Err((code, message)) = result {
         let reason = if code == 404 { "NotFound" } else { "InternalError" };
@@ -44,7 +44,7 @@ pub(crate) async fn serve(shared: &Arc<Shared>, master: &str, open: pb::OpenStre
     drop(sender);
     let drained = async { while let Some(Ok(_)) = incoming.next().await {} };
     if tokio::time::timeout(DRAIN_MAX, drained).await.is_err() {
-        tracing::debug!("the master did not end the stream in time");
+        tracing::debug!("timed out waiting for the master to close the stream");
     }
     Ok(())
 }
@@ -178,7 +178,7 @@ async fn exec(
     let code = match exit.await {
         Ok(Ok(code)) => code,
         Ok(Err(error)) => return Err((500, error.to_string())),
-        Err(_) => return Err((500, "the command's end was not seen".into())),
+        Err(_) => return Err((500, "the command's exit status is unknown".into())),
     };
     let status: Value = match code {
         0 => json!({"metadata": {}, "status": "Success"}),

@@ -23,7 +23,7 @@ pub(crate) fn measure(dir: &Path, names: &[String]) -> BTreeMap<String, i64> {
     let bytes = |name: &String| match below(&dir.join(name)) {
         Ok(bytes) => bytes,
         Err(error) => {
-            tracing::debug!(%error, name, "a volume could not be measured");
+            tracing::debug!(%error, name, "failed to measure volume usage");
             0
         }
     };

@@ -100,7 +100,9 @@ fn beneath(volume: &Path, sub: &str) -> Result<PathBuf, Missing> {
         path.push(part);
         match path.symlink_metadata() {
             Ok(meta) if meta.is_symlink() => {
-                return Err(format!("subPath {sub:?} is a symbolic link or leads through one; none is followed"));
+                return Err(format!(
+                    "subPath {sub:?} is or traverses a symbolic link; symbolic links are not followed"
+                ));
             }
             Ok(_) => {}
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -176,7 +178,7 @@ fn empty_dir(pod: &Value, spec: &Value, path: &Path, place: &Place) -> io::Resul
 
 /// Makes a volume out of objects. What may hold secrets touches no disk.
 fn made(sources: &Sources, source: &str, spec: &Value, path: &Path, place: &Place) -> Result<(), Missing> {
-    let failed = |error: io::Error| format!("making a volume failed: {error}");
+    let failed = |error: io::Error| format!("failed to create a volume: {error}");
     let files = files(sources, source, spec, mode_of(spec, "defaultMode").unwrap_or(0o644))?;
     let group = fs_group(&sources.assignment.pod);
     create_dir(path, 0o755).map_err(failed)?;
@@ -193,7 +195,7 @@ fn made(sources: &Sources, source: &str, spec: &Value, path: &Path, place: &Plac
 
 fn host_path(spec: &Value) -> Result<PathBuf, Missing> {
     let path = PathBuf::from(spec.text("path"));
-    let failed = |error: io::Error| format!("making hostPath {} failed: {error}", path.display());
+    let failed = |error: io::Error| format!("failed to create hostPath {}: {error}", path.display());
     let kind = path.metadata().map(|meta| meta.file_type());
     let is = |test: fn(&std::fs::FileType) -> bool| kind.as_ref().is_ok_and(test);
     let fits = match spec.text("type") {
@@ -244,7 +246,7 @@ pub(crate) fn mounts(sources: &Sources, container: &Value, place: &Place) -> Res
     let pod = &sources.assignment.pod;
     let mut mounts = Vec::new();
     // Containers come in by their mounts; nobody else has business here.
-    create_dir(place.dir, 0o700).map_err(|error| format!("making the folder of volumes failed: {error}"))?;
+    create_dir(place.dir, 0o700).map_err(|error| format!("failed to create the volumes directory: {error}"))?;
     for mount in container.items("volumeMounts") {
         let name = mount.text("name");
         let volume = pod.items("spec.volumes").iter().find(|volume| volume.text("name") == name);
@@ -254,7 +256,7 @@ pub(crate) fn mounts(sources: &Sources, container: &Value, place: &Place) -> Res
         let host = match source {
             "hostPath" => host_path(spec)?,
             "emptyDir" => {
-                empty_dir(pod, spec, &own, place).map_err(|error| format!("making a volume failed: {error}"))?;
+                empty_dir(pod, spec, &own, place).map_err(|error| format!("failed to create a volume: {error}"))?;
                 own
             }
             source => {
@@ -281,7 +283,7 @@ pub(crate) fn mounts(sources: &Sources, container: &Value, place: &Place) -> Res
         mounts.push(Mount { host, container: mount.text("mountPath").into(), read_only, propagation });
     }
     make_mount_points(&mounts, place.dir)
-        .map_err(|error| format!("making the mount point of a nested volume failed: {error}"))?;
+        .map_err(|error| format!("failed to create the mount point of a nested volume: {error}"))?;
     Ok(mounts)
 }
 

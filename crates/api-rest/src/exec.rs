@@ -23,10 +23,13 @@ pub(crate) async fn exec(front: &Front, request: Request, raw: RawRequest) -> Re
     let (mut parts, _) = raw.into_parts();
     let call = match front.call(&request).await? {
         Answer::Worker(call) => call,
-        Answer::Reply(_) | Answer::Watch(..) => return Err(Status::internal("exec led elsewhere")),
+        Answer::Reply(_) | Answer::Watch(..) => return Err(Status::internal("unexpected result for an exec request")),
     };
     let upgrade = WebSocketUpgrade::from_request_parts(&mut parts, &()).await.map_err(|_| {
-        Status::bad_request("exec needs a WebSocket upgrade (v5.channel.k8s.io or v4.channel.k8s.io); kubectl 1.30 and newer ask for it, 1.29 with KUBECTL_REMOTE_COMMAND_WEBSOCKETS=true")
+        Status::bad_request(
+            "exec requires a WebSocket upgrade (v5.channel.k8s.io or v4.channel.k8s.io); use kubectl 1.30 or newer, or \
+             1.29 with KUBECTL_REMOTE_COMMAND_WEBSOCKETS=true",
+        )
     })?;
     let worker = front.workers.open(&call).await;
     // Told where kubectl reads it: of an upgrade that is refused it makes another try, in the older protocol.
@@ -86,7 +89,7 @@ async fn carry(socket: WebSocket, worker: WorkerStream) {
             // A stream that ends without a status has broken off: that is not a success.
             let broken = || Frame {
                 channel: ERROR,
-                data: Status::internal("the worker's stream broke off").to_json().to_string().into(),
+                data: Status::internal("the stream from the worker was interrupted").to_json().to_string().into(),
             };
             let frame = from_worker.recv().await.unwrap_or_else(broken);
             let ends = frame.channel == ERROR;

@@ -19,13 +19,15 @@ pub(crate) fn identity(view: &View, caller: Identity, headers: &HeaderMap) -> Re
     };
     if let Some(name) = headers.keys().find(other) {
         return Err(Status::bad_request(format!(
-            "the header {name} is not supported here; impersonate users and groups"
+            "the header {name} is not supported by Balsa; only users and groups can be impersonated"
         )));
     }
     let user = match users.as_slice() {
         [] if groups.is_empty() => return Ok(caller),
         [user] if !user.is_empty() => user.clone(),
-        _ => return Err(Status::bad_request("requested impersonation without a user: name one in Impersonate-User")),
+        _ => {
+            return Err(Status::bad_request("requested impersonation without a user; set the Impersonate-User header"));
+        }
     };
     let account = match user.strip_prefix("system:serviceaccount:").and_then(|rest| rest.split_once(':')) {
         Some((namespace, name)) => ("serviceaccounts", namespace, name),

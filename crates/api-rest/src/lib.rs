@@ -105,7 +105,7 @@ impl Rest {
             "/readyz" => {
                 return match (self.ready)() {
                     true => Ok(Response::new("ok".into())),
-                    false => Err(Status::unavailable("this master knows no leader")),
+                    false => Err(Status::unavailable("this master has no leader")),
                 };
             }
             _ => {}

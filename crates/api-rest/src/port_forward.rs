@@ -44,7 +44,7 @@ pub(crate) async fn port_forward(
     mut raw: RawRequest,
 ) -> Result<Response, Status> {
     let Answer::Worker(call) = front.call(&request).await? else {
-        return Err(Status::internal("portforward led elsewhere"));
+        return Err(Status::internal("unexpected result for a portforward request"));
     };
     let pod = Pod { front: front.clone(), call };
     if raw.headers().get(header::UPGRADE).is_some_and(|protocol| protocol.as_bytes().eq_ignore_ascii_case(b"SPDY/3.1"))
@@ -147,7 +147,7 @@ async fn forward(
     };
     let from_pod = async {
         while let Some(data) = pod_connection::receive(&mut from_worker).await? {
-            output.send(frame(&data)).await.map_err(|_| "the client is gone")?;
+            output.send(frame(&data)).await.map_err(|_| "the client disconnected")?;
         }
         Ok(())
     };
@@ -163,7 +163,7 @@ async fn serve_spdy(pod: Pod, input: impl Stream<Item = Bytes>, output: mpsc::Se
     let mut error_streams: BTreeMap<String, u32> = BTreeMap::new();
     let mut connections: BTreeMap<u32, (Option<mpsc::Sender<Bytes>>, AbortHandle)> = BTreeMap::new();
     let mut tasks = JoinSet::new();
-    let send = async |frame: Bytes| output.send(frame).await.map_err(|_| "the client is gone".to_string());
+    let send = async |frame: Bytes| output.send(frame).await.map_err(|_| "the client disconnected".to_string());
     loop {
         let Some(frame) = codec.decode(&mut buffer)? else {
             let Some(bytes) = input.next().await else { return Ok(()) };
@@ -237,7 +237,7 @@ async fn serve_channels(
     let (mut senders, mut tasks) = (Vec::new(), JoinSet::new());
     for (i, port) in ports.into_iter().enumerate() {
         for channel in [2 * i, 2 * i + 1] {
-            output.send(frame(channel, &port.to_le_bytes())).await.map_err(|_| "the client is gone")?;
+            output.send(frame(channel, &port.to_le_bytes())).await.map_err(|_| "the client disconnected")?;
         }
         let ((sender, receiver), pod, output) = (mpsc::channel(QUEUE_MAX), pod.clone(), output.clone());
         senders.push(sender);

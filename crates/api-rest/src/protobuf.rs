@@ -43,18 +43,18 @@ fn next<'a>(rest: &mut &'a [u8]) -> Result<Option<(u64, Wire<'a>)>, String> {
     }
     let tag = varint(rest)?;
     let mut take = |n: usize| -> Result<&'a [u8], String> {
-        let (head, tail) = rest.split_at_checked(n).ok_or("the message ends early")?;
+        let (head, tail) = rest.split_at_checked(n).ok_or("the message is truncated")?;
         *rest = tail;
         Ok(head)
     };
     let wire = match tag & 7 {
         0 => Wire::Number(varint(rest)?),
-        1 => Wire::Number(u64::from_le_bytes(take(8)?.try_into().map_err(|_| "the message ends early")?)),
-        5 => Wire::Number(u64::from(u32::from_le_bytes(take(4)?.try_into().map_err(|_| "the message ends early")?))),
+        1 => Wire::Number(u64::from_le_bytes(take(8)?.try_into().map_err(|_| "the message is truncated")?)),
+        5 => Wire::Number(u64::from(u32::from_le_bytes(take(4)?.try_into().map_err(|_| "the message is truncated")?))),
         2 => {
             let n = varint(rest)?;
             let n = usize::try_from(n).map_err(|_| "a length is too large")?;
-            let (head, tail) = rest.split_at_checked(n).ok_or("the message ends early")?;
+            let (head, tail) = rest.split_at_checked(n).ok_or("the message is truncated")?;
             *rest = tail;
             Wire::Bytes(head)
         }
@@ -66,7 +66,7 @@ fn next<'a>(rest: &mut &'a [u8]) -> Result<Option<(u64, Wire<'a>)>, String> {
 fn varint(rest: &mut &[u8]) -> Result<u64, String> {
     let mut value = 0_u64;
     for shift in (0..64).step_by(7) {
-        let (byte, tail) = rest.split_first().ok_or("the message ends early")?;
+        let (byte, tail) = rest.split_first().ok_or("the message is truncated")?;
         *rest = tail;
         value |= u64::from(byte & 0x7F) << shift;
         if byte & 0x80 == 0 {
@@ -133,16 +133,16 @@ fn value(ty: &str, wire: &Wire, depth: usize) -> Result<Value, String> {
             _ => Value::Null,
         },
         (name, Wire::Bytes(bytes)) => Value::Object(message(name, bytes, depth + 1)?),
-        (ty, Wire::Number(_)) => return Err(format!("a number stands where {ty} is expected")),
+        (ty, Wire::Number(_)) => return Err(format!("found a number where {ty} is expected")),
     })
 }
 
 fn message(name: &str, bytes: &[u8], depth: usize) -> Result<Map<String, Value>, String> {
     if depth > DEPTH_MAX {
-        return Err("the message nests too deep".into());
+        return Err("the message is nested too deeply".into());
     }
     let fields = objects::fields::by_name(name)
-        .ok_or_else(|| format!("the type {name} is not known in protobuf form; send JSON"))?;
+        .ok_or_else(|| format!("the type {name} is not supported in protobuf encoding; send JSON"))?;
     let mut object = Map::new();
     let mut rest = bytes;
     while let Some((number, wire)) = next(&mut rest)? {
@@ -155,7 +155,9 @@ fn message(name: &str, bytes: &[u8], depth: usize) -> Result<Map<String, Value>,
         } else if let Some(item) = ty.strip_prefix('%') {
             let Wire::Bytes(entry) = wire else { return Err(format!("{field} is not a map")) };
             let entry = parts(entry)?;
-            let Value::String(key) = string(&entry, 1)? else { return Err(format!("{field} has a nameless entry")) };
+            let Value::String(key) = string(&entry, 1)? else {
+                return Err(format!("{field} has an entry without a key"));
+            };
             let inner = match entry.get(&2) {
                 Some(wire) => value(item, wire, depth)?,
                 None => "".into(),
@@ -190,7 +192,7 @@ fn message_name(api_version: &str, kind: &str) -> String {
 pub(crate) fn decode(body: &[u8]) -> Result<Value, String> {
     let body = body.strip_prefix(MAGIC).ok_or("the body does not start with k8s\\0")?;
     let envelope = parts(body)?;
-    let Some(Wire::Bytes(types)) = envelope.get(&1) else { return Err("the envelope names no type".into()) };
+    let Some(Wire::Bytes(types)) = envelope.get(&1) else { return Err("the envelope does not specify a type".into()) };
     let types = parts(types)?;
     let (api_version, kind) = (string(&types, 1)?, string(&types, 2)?);
     let (api_version, kind) = (api_version.as_str().unwrap_or(""), kind.as_str().unwrap_or(""));

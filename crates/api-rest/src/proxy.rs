@@ -61,7 +61,9 @@ pub(crate) async fn proxy(
     let full_name = std::mem::take(&mut request.name);
     let (scheme, name, port) = split_name(&full_name)?;
     (request.name, request.params) = (name.into(), vec![("port".into(), port.into())]);
-    let Answer::Worker(call) = front.call(&request).await? else { return Err(Status::internal("proxy led elsewhere")) };
+    let Answer::Worker(call) = front.call(&request).await? else {
+        return Err(Status::internal("unexpected result for a proxy request"));
+    };
     let failed = |error: &dyn std::fmt::Display| Status::unavailable(format!("error trying to reach service: {error}"));
     let stream =
         pod_connection::as_io(pod_connection::open(front, &call).await.map_err(|status| failed(&status.message))?);

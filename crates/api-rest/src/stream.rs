@@ -163,7 +163,7 @@ pub(crate) async fn log(front: &Front, call: &WorkerCall) -> Result<Response, St
             Some(frame) if frame.channel == STDOUT => Some((Ok(frame.data), Some((None, worker)))),
             Some(frame) if frame.channel == CLOSE => None,
             // Broken off: the client must not take what it has for all there is.
-            Some(_) | None => Some((Err(std::io::Error::other("the log stream broke off")), None)),
+            Some(_) | None => Some((Err(std::io::Error::other("the log stream was interrupted")), None)),
         }
     });
     let mut response = Response::new(Body::from_stream(body));

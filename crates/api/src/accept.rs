@@ -47,7 +47,8 @@ pub(crate) fn accept(
 ) -> Result<(Value, Vec<String>), Status> {
     if !object.is_object() {
         let what = schema::type_name(&object);
-        let why = format!("the request must hold one {} as a JSON object; its body is of type {what}", expected.kind);
+        let why =
+            format!("the request body must contain one {} as a JSON object, but is of type {what}", expected.kind);
         return Err(Status::bad_request(why));
     }
     claims(expected, &object)?;
@@ -140,7 +141,7 @@ pub(crate) fn encoded(object: &Value) -> Result<Bytes, Status> {
     }
     let path = heaviest(object);
     let why = format!(
-        "Request entity too large: the object takes {} bytes, most of them in {path}: limit is {OBJECT_BYTES_MAX}",
+        "Request entity too large: the object is {} bytes, most of them in {path}: limit is {OBJECT_BYTES_MAX}",
         encoded.len()
     );
     Err(Status { message: why, ..Status::too_large(OBJECT_BYTES_MAX) }.at(path))

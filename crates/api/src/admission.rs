@@ -104,7 +104,8 @@ pub(crate) fn no_escalation(
     let n_rights = authz::n_rights(&rules);
     if n_rights > RIGHTS_MAX {
         let why = format!(
-            "they give {n_rights} rights, more than the {RIGHTS_MAX} that can be looked at: name fewer at once"
+            "the rules grant {n_rights} permissions, but at most {RIGHTS_MAX} can be checked; grant fewer permissions \
+             at a time"
         );
         return Err(Status::bad_request(why).at("rules"));
     }

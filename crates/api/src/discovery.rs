@@ -30,7 +30,7 @@ pub(crate) fn absent_subresource(kind: &Kind, name: &str) -> String {
         ("Pod", "ephemeralcontainers") => "ephemeral containers are",
         ("Pod", "resize") => "resizing pods in place is",
         ("Node", "proxy") => "proxying to nodes is",
-        ("ServiceAccount", "token") => "tokens of service accounts are",
+        ("ServiceAccount", "token") => "service account tokens are",
         _ => return "the server could not find the requested resource".into(),
     };
     format!("{what} not supported by this version")

@@ -69,7 +69,7 @@ pub(crate) fn expired(error: ListError) -> Status {
 }
 
 fn parse_token(token: &str, request: &Request) -> Result<(Revision, Key), Status> {
-    let invalid = || Status::bad_request("continue key is not valid: it was not given by this server").at("continue");
+    let invalid = || Status::bad_request("continue key is not valid: it was not issued by this server").at("continue");
     let bytes = URL_SAFE_NO_PAD.decode(token).map_err(|_| invalid())?;
     let text = String::from_utf8(bytes).map_err(|_| invalid())?;
     let mut parts = text.splitn(3, '\n');

@@ -76,7 +76,7 @@ fn check_log_options(request: &Request) -> Result<(), Status> {
     match request.param("stream") {
         None | Some("" | "All") => Ok(()),
         Some(other) => {
-            let why = format!("stream: Unsupported value: {other:?}: here both are shown, All");
+            let why = format!("stream: Unsupported value: {other:?}: supported values: \"All\" (stdout and stderr)");
             Err(Status::bad_request(why).at("stream"))
         }
     }

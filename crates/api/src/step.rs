@@ -172,7 +172,9 @@ pub fn concluded(request: &Request, pending: Pending, outcome: Outcome) -> Resul
             }
             Refusal::NamespaceTerminating(namespace) => Some(write::terminating(kind, name, &namespace)),
             Refusal::Fenced => Some(Status::unavailable("the leader changed; try again")),
-            Refusal::Forgotten => Some(Status::timeout("too old to know whether the write was applied")),
+            Refusal::Forgotten => {
+                Some(Status::timeout("the request is too old to determine whether the write was applied"))
+            }
             Refusal::Malformed(why) => Some(Status::internal(why)),
         }),
     }

@@ -97,8 +97,8 @@ fn as_dependent(record: &Arc<Record>, context: &mut Context, plan: &mut Plan) {
     let owners = &record.header.owners;
     let fates: Vec<Fate> = owners.iter().map(|owner| fate(context.view, record, owner)).collect();
     if fates.contains(&Fate::Unresolvable) {
-        let message = "ownerRef of a namespaced kind is not resolvable from a cluster-scoped object: \
-                       set an owner that is cluster-scoped, too";
+        let message =
+            "ownerRef of a namespaced kind is not resolvable from a cluster-scoped object; set a cluster-scoped owner";
         let said = plan_says(context, record, message);
         if !said {
             plan.tell(

@@ -28,7 +28,9 @@ const DOWNWARDS_MAX: usize = 100;
 /// Takes the comparisons of so many items with as many others from what is `left`, or refuses them.
 fn compare(field: &str, n: usize, with: usize, left: &mut usize) -> Result<(), Error> {
     let rest = left.checked_sub(n.saturating_mul(with));
-    *left = rest.ok_or_else(|| Error::Refused(format!("the patch compares too many items, of {field} last")))?;
+    *left = rest.ok_or_else(|| {
+        Error::Refused(format!("the patch requires too many list item comparisons (limit reached at {field})"))
+    })?;
     Ok(())
 }
 
@@ -52,7 +54,7 @@ pub fn json_patch(object: &mut Value, patch: &Value) -> Result<(), Error> {
                 n_down += 1;
                 if n_down > DOWNWARDS_MAX {
                     return Err(Error::Refused(format!(
-                        "the patch moves more than {DOWNWARDS_MAX} values further down"
+                        "the patch moves more than {DOWNWARDS_MAX} values to a deeper level"
                     )));
                 }
                 object.pointer(moved.from.as_str()).map_or(0, json::depth)
@@ -68,7 +70,7 @@ pub fn json_patch(object: &mut Value, patch: &Value) -> Result<(), Error> {
             return Err(Error::Refused(format!("the patch copies more than {COPIED_BYTES_MAX} bytes")));
         }
         if operation.path().tokens().count() + depth > json::DEPTH_MAX {
-            return Err(Error::Refused(format!("the patch nests deeper than {} levels", json::DEPTH_MAX)));
+            return Err(Error::Refused(format!("the patch is nested deeper than {} levels", json::DEPTH_MAX)));
         }
         // One that fails is not undone: that cannot always be.
         json_patch::patch_unsafe(object, std::slice::from_ref(operation)).map_err(|mut error| {
@@ -317,7 +319,7 @@ mod tests {
         assert_eq!(told, "the patch copies more than 3145728 bytes");
         let nest = |i: usize| json!({"op": "add", "path": format!("/data{}", "/a".repeat(i + 1)), "value": {}});
         let told = patched(&object, (0..200).map(nest).collect()).unwrap_err();
-        assert_eq!(told, "the patch nests deeper than 100 levels");
+        assert_eq!(told, "the patch is nested deeper than 100 levels");
         // The target of a move has no parent, and what was added before cannot be taken back from where it was.
         let told = patched(
             &object,

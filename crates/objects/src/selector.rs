@@ -158,7 +158,8 @@ fn parse_term(term: &str) -> Result<Requirement, String> {
         return Ok(Requirement::NotExists(checked_key(key.trim())?));
     }
     if let Some((key, set)) = term.split_once('(') {
-        let values = set.strip_suffix(')').ok_or_else(|| format!("unable to parse requirement: {term:?} lacks ')'"))?;
+        let values =
+            set.strip_suffix(')').ok_or_else(|| format!("unable to parse requirement: {term:?} is missing ')'"))?;
         let values = values.split(',').map(|value| value.trim().to_string()).collect();
         let mut words = key.split_whitespace();
         return match (words.next(), words.next(), words.next()) {

@@ -58,7 +58,7 @@ fn remove_tree(dir: &Path) {
     if let Err(error) = std::fs::remove_dir(dir)
         && error.kind() != std::io::ErrorKind::NotFound
     {
-        tracing::debug!(%error, path = %dir.display(), "a control group is still in use");
+        tracing::debug!(%error, path = %dir.display(), "cgroup is still in use");
     }
 }
 
@@ -73,7 +73,7 @@ pub fn remove(parent: &str) {
 pub fn remove_if_empty(parent: &str) {
     for tree in trees(root()) {
         if let Err(error) = std::fs::remove_dir(tree.join(parent.trim_start_matches('/'))) {
-            tracing::debug!(%error, parent, "a control group stays");
+            tracing::debug!(%error, parent, "failed to remove a cgroup");
         }
     }
 }

@@ -95,7 +95,7 @@ fn layer(entries: &[Entry]) -> std::io::Result<Vec<u8>> {
 
 /// Writes the image as a tar that containerd (and every OCI tool) imports.
 pub fn write(recipe: &Recipe, path: &Path) -> Result<(), Error> {
-    let failed = |source| Error::Io { action: "making the image", path: path.display().to_string(), source };
+    let failed = |source| Error::Io { action: "creating the image", path: path.display().to_string(), source };
     let layer = layer(&recipe.entries).map_err(failed)?;
     let config = json!({
         "architecture": architecture(), "os": "linux",

@@ -14,7 +14,7 @@ pub fn close() {
     // The handle that listed them is closed by now: closing it again is an error, and no harm.
     for number in open.into_iter().filter(|number| *number >= FIRST) {
         if let Err(error) = nix::unistd::close(number) {
-            tracing::trace!(%error, number, "not open");
+            tracing::trace!(%error, number, "file descriptor is not open");
         }
     }
 }

@@ -246,7 +246,9 @@ impl Runtime for ProcessRuntime {
         env.extend(spec.env.iter().cloned());
         let argv: Vec<String> = spec.command.iter().chain(&spec.args).cloned().collect();
         if argv.is_empty() {
-            return Err(Error::Failed("the process runtime has no images: the container must name its command".into()));
+            return Err(Error::Failed(
+                "the process runtime does not use images; the container must specify a command".into(),
+            ));
         }
         let saved = SavedContainer {
             name: spec.name.clone(),
@@ -302,11 +304,11 @@ impl Runtime for ProcessRuntime {
         }
         // A shim that does not see its child's end is ended too.
         if let Err(error) = kill(Pid::from_raw(shim.pid), Signal::SIGKILL) {
-            tracing::debug!(%error, "the shim is gone already");
+            tracing::debug!(%error, "the shim has already exited");
         }
         match self.wait_gone(id, Duration::from_secs(1)).await {
             true => Ok(()),
-            false => Err(Error::Failed(format!("container {id} does not end"))),
+            false => Err(Error::Failed(format!("container {id} did not exit"))),
         }
     }
 
@@ -369,7 +371,7 @@ impl Runtime for ProcessRuntime {
                 () = ended => {}
                 _ = abandoned => {
                     if let Err(error) = child.start_kill() {
-                        tracing::debug!(%error, "an abandoned command has ended already");
+                        tracing::debug!(%error, "abandoned command has already exited");
                     }
                 }
             }

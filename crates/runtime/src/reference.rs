@@ -11,7 +11,7 @@ const DEFAULT_DOMAIN: &str = "docker.io";
 /// The whole name that `name` stands for; the error says which part is wrong.
 pub fn normalized(name: &str) -> Result<String, String> {
     if name.contains('@') {
-        return Err("an image is named by NAME:TAG here; its digest follows from what is in it".into());
+        return Err("the image must be specified as NAME:TAG; its digest is computed from its contents".into());
     }
     // A colon before the last slash is a port's.
     let (named, tag) = match name.rsplit_once(':') {
@@ -29,21 +29,22 @@ pub fn normalized(name: &str) -> Result<String, String> {
         _ => (domain, path),
     };
     if !is_domain(domain) {
-        return Err(format!("{domain:?} is no host or host:port of a registry"));
+        return Err(format!("{domain:?} is not a valid registry host or host:port"));
     }
     if let Some(component) = path.split('/').find(|component| !is_component(component)) {
         return Err(format!(
-            "{component:?}: a name is of lower-case letters and digits, joined by '.', '_', '__' or '-'"
+            "{component:?}: a name must consist of lowercase letters and digits, separated by '.', '_', '__' or '-'"
         ));
     }
     if !is_tag(tag) {
         return Err(format!(
-            "{tag:?}: a tag is of at most {TAG_MAX} letters, digits, '_', '.' and '-', and begins with none of the last two"
+            "{tag:?}: a tag must consist of at most {TAG_MAX} letters, digits, '_', '.' and '-', and must not start \
+             with '.' or '-'"
         ));
     }
     let whole = format!("{domain}/{path}");
     if whole.len() > NAME_MAX {
-        return Err(format!("the name has {} characters; {NAME_MAX} are allowed", whole.len()));
+        return Err(format!("the name has {} characters; the limit is {NAME_MAX}", whole.len()));
     }
     Ok(format!("{whole}:{tag}"))
 }
@@ -54,7 +55,7 @@ pub fn asked_for(name: &str) -> Result<String, String> {
     let parsed = match name.split_once('@') {
         None => normalized(name),
         Some((_, digest)) if !is_digest(digest) => {
-            Err(format!("{digest:?}: a digest is ALGORITHM:HEX, such as sha256 and 64 digits"))
+            Err(format!("{digest:?}: a digest must be ALGORITHM:HEX, such as sha256 followed by 64 hex digits"))
         }
         // The tag is what follows the last colon of a normalized name.
         Some((named, digest)) => normalized(named)

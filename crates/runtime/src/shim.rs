@@ -61,7 +61,7 @@ pub fn run(dir: &Path) -> std::io::Result<()> {
         Err(error) => return fail(error),
     };
     let Some((program, args)) = spec.argv.split_first() else {
-        return fail(std::io::Error::other("the container names no command"));
+        return fail(std::io::Error::other("the container does not specify a command"));
     };
     let mut command = Command::new(program);
     command.args(args).env_clear().envs(spec.env).stdin(Stdio::null());
@@ -86,7 +86,7 @@ pub fn run(dir: &Path) -> std::io::Result<()> {
     if let Err(error) = nix::sys::signal::killpg(group, nix::sys::signal::Signal::SIGKILL)
         && error != nix::errno::Errno::ESRCH
     {
-        tracing::debug!(%error, "ending the group failed");
+        tracing::debug!(%error, "failed to kill the process group");
     }
     for pump in [out, err].into_iter().flatten() {
         drop(pump.join());

@@ -114,12 +114,12 @@ fn baseline(checks: &mut Checks, annotations: &Value) {
         checks.pod(spec.at(field) == true, "host namespaces", &format!("must not set {field}=true"));
     }
     let has_host_path = spec.items("volumes").iter().any(|volume| !volume.at("hostPath").is_null());
-    checks.pod(has_host_path, "hostPath volumes", "must not have them");
+    checks.pod(has_host_path, "hostPath volumes", "must not use hostPath volumes");
     let is_unsafe = |sysctl: &Value| !SAFE_SYSCTLS.contains(&sysctl.text("name"));
     checks.pod(
         spec.items("securityContext.sysctls").iter().any(is_unsafe),
         "forbidden sysctls",
-        "must set only safe ones",
+        "must set only safe sysctls",
     );
     let mut profiles = annotations.as_object().into_iter().flatten();
     let is_unconfined = profiles.any(|(key, value)| {
@@ -128,14 +128,14 @@ fn baseline(checks: &mut Checks, annotations: &Value) {
                 .as_str()
                 .is_some_and(|name| !["", "runtime/default"].contains(&name) && !name.starts_with("localhost/"))
     });
-    checks.pod(is_unconfined, "forbidden AppArmor profile", "must not set one in an annotation");
+    checks.pod(is_unconfined, "forbidden AppArmor profile", "must not set a forbidden profile in an annotation");
     checks.containers("privileged", "must not set securityContext.privileged=true", |one| {
         one.at("securityContext.privileged") == true
     });
-    checks.containers("non-default capabilities", "must not add them", |one| {
+    checks.containers("non-default capabilities", "must not add non-default capabilities", |one| {
         adds_other_than(one, &BASELINE_CAPABILITIES)
     });
-    checks.containers("hostPort", "must not use one", |one| {
+    checks.containers("hostPort", "must not set hostPort", |one| {
         one.items("ports").iter().any(|port| port.at("hostPort").as_i64().is_some_and(|number| number != 0))
     });
     checks.containers("probe or lifecycle host", "must not set host in a probe or hook", |one| {
@@ -152,7 +152,9 @@ fn baseline(checks: &mut Checks, annotations: &Value) {
         let remedy = format!("must not set securityContext.{field} to \"Unconfined\"");
         checks.contexts(control, &remedy, |context| context.text(field) == "Unconfined");
     }
-    checks.contexts("hostProcess", "must not set it", |context| context.at("windowsOptions.hostProcess") == true);
+    checks.contexts("hostProcess", "must not set securityContext.windowsOptions.hostProcess=true", |context| {
+        context.at("windowsOptions.hostProcess") == true
+    });
     checks.contexts("seLinuxOptions", "must not set a user, a role or a custom type", |context| {
         let options = context.at("seLinuxOptions");
         !SELINUX_TYPES.contains(&options.text("type"))

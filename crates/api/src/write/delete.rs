@@ -46,7 +46,7 @@ pub(crate) fn delete(request: &Request, view: &View, context: &mut Context) -> R
         return Err(Status::conflict(kind, &request.name, &why).at("preconditions.resourceVersion"));
     }
     if admission::is_needed(&old.key) {
-        return Err(Status::forbidden(kind, &request.name, "the cluster needs it: it may not be deleted"));
+        return Err(Status::forbidden(kind, &request.name, "it is required by the cluster and may not be deleted"));
     }
     let mut object = old.value();
     let done = mark_deleted(kind, &mut object, options.grace_period_seconds, &options.propagation, context);

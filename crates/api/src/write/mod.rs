@@ -127,8 +127,8 @@ fn admit_new(served: &Served, object: &mut Value, view: &View, context: &mut Con
     let in_force = view.state().feature_level();
     if kind.since > in_force {
         return Err(Status::unavailable(format!(
-            "{} come with feature level {}, and {in_force} is in force: masters of an older version, which `balsa status` \
-             names, do not know them; upgrade those first",
+            "{} require feature level {}, but the cluster is at level {in_force}; upgrade the masters that run an \
+             older version first (`balsa status` lists them)",
             kind.resource(),
             kind.since
         )));

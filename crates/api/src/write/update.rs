@@ -69,7 +69,7 @@ fn assumed_revision(request: &Request, object: &Value, old: &Record) -> Result<b
         return Ok(false);
     }
     match given.parse::<u64>() {
-        Err(_) => wrong("must be an unsigned integer, as the server gave it"),
+        Err(_) => wrong("must be an unsigned integer, as returned by the server"),
         Ok(given) if given != old.header.revision.0 => Err(Status::modified(kind, &request.name)),
         Ok(_) => Ok(true),
     }

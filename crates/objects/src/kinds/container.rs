@@ -138,7 +138,7 @@ fn resources(container: &Value, base: &str, errors: &mut FieldErrors) {
     let base = format!("{base}.resources");
     let resources = container.at("resources");
     if !resources.items("claims").is_empty() {
-        errors.forbidden(format!("{base}.claims"), "resource claims are not supported here");
+        errors.forbidden(format!("{base}.claims"), "resource claims are not supported by Balsa");
     }
     for list in ["limits", "requests"] {
         for (resource, value) in resources.at(list).as_object().into_iter().flatten() {
@@ -197,7 +197,7 @@ pub(super) fn field_reference(reference: &Value, path: &str, supported: &[&str],
         _ if field.is_empty() => errors.required(at, ""),
         Some(rest) => match rest.strip_suffix("']") {
             Some(key) => qualified_name(&key.to_lowercase(), &at, errors),
-            None => errors.invalid(at, &json!(field), "the key lacks its closing \"']\""),
+            None => errors.invalid(at, &json!(field), "the key is missing its closing \"']\""),
         },
         None if !supported.contains(&field) => errors.unsupported(at, &json!(field), supported),
         None => {}
@@ -218,7 +218,7 @@ fn variable_source(variable: &Value, path: &str, errors: &mut FieldErrors) {
     let sources = ["fieldRef", "resourceFieldRef", "configMapKeyRef", "secretKeyRef"];
     let n_sources = sources.iter().filter(|source| !from.at(source).is_null()).count();
     if !from.at("fileKeyRef").is_null() {
-        errors.forbidden(format!("{path}.fileKeyRef"), "variables from files are not supported here");
+        errors.forbidden(format!("{path}.fileKeyRef"), "environment variables from files are not supported by Balsa");
     } else if n_sources == 0 {
         let why =
             "must specify one of: `fieldRef`, `resourceFieldRef`, `configMapKeyRef`, `secretKeyRef` or `fileKeyRef`";
@@ -294,7 +294,7 @@ fn recursive_read_only(mount: &Value, path: &str, errors: &mut FieldErrors) {
         errors.forbidden(at.clone(), "may only be specified when mountPropagation is None or not specified");
     }
     if mount.text(field) == "Enabled" {
-        errors.forbidden(at, "mounts that are read-only all the way down are not supported here; use IfPossible");
+        errors.forbidden(at, "recursive read-only mounts are not supported by Balsa; use IfPossible");
     }
 }
 
@@ -328,7 +328,7 @@ fn mounts(container: &Value, base: &str, around: &Surroundings, errors: &mut Fie
         recursive_read_only(mount, &path, errors);
     }
     if !container.items("volumeDevices").is_empty() {
-        errors.forbidden(format!("{base}.volumeDevices"), "block devices are not supported here");
+        errors.forbidden(format!("{base}.volumeDevices"), "block devices are not supported by Balsa");
     }
 }
 
@@ -343,10 +343,11 @@ fn container(container: &Value, base: &str, around: &Surroundings, errors: &mut 
     one_of(container, base, "imagePullPolicy", PULL_POLICIES, errors);
     one_of(container, base, "terminationMessagePolicy", &["File", "FallbackToLogsOnError"], errors);
     if !container.items("resizePolicy").is_empty() {
-        errors.forbidden(format!("{base}.resizePolicy"), "resizing containers in place is not supported here");
+        errors.forbidden(format!("{base}.resizePolicy"), "resizing containers in place is not supported by Balsa");
     }
     if !container.items("restartPolicyRules").is_empty() {
-        errors.forbidden(format!("{base}.restartPolicyRules"), "restart rules per exit code are not supported here");
+        errors
+            .forbidden(format!("{base}.restartPolicyRules"), "restart rules per exit code are not supported by Balsa");
     }
     ports(container, base, around, errors);
     environment(container, base, errors);

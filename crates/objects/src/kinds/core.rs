@@ -132,7 +132,7 @@ pub fn validate_secret(object: &Value, errors: &mut FieldErrors) {
         let Some(text) = data.get(key).and_then(Value::as_str) else { continue };
         let bytes = base64::engine::general_purpose::STANDARD.decode(text).unwrap_or_default();
         if serde_json::from_slice::<serde_json::Map<String, Value>>(&bytes).is_err() {
-            errors.invalid(format!("data[{key}]"), &json!("<secret contents redacted>"), "must hold a JSON object");
+            errors.invalid(format!("data[{key}]"), &json!("<secret contents redacted>"), "must contain a JSON object");
         }
     }
     let account = "kubernetes.io/service-account.name";

@@ -78,7 +78,7 @@ pub(super) fn lifecycle(lifecycle: &Value, path: &str, grace_s: i64, errors: &mu
         }
         handler(hook, &["exec", "httpGet", "tcpSocket", "sleep"], &path, errors);
         if !hook.at("tcpSocket").is_null() {
-            let why = "a connection is not supported as a lifecycle hook; use exec, httpGet or sleep";
+            let why = "tcpSocket is not supported as a lifecycle hook; use exec, httpGet or sleep";
             errors.forbidden(format!("{path}.tcpSocket"), why);
         }
         let seconds = hook.at("sleep").at("seconds");
@@ -89,7 +89,7 @@ pub(super) fn lifecycle(lifecycle: &Value, path: &str, grace_s: i64, errors: &mu
         }
     }
     if !lifecycle.text("stopSignal").is_empty() {
-        let why = "a stop signal of the container's own is not supported here; set STOPSIGNAL in the image";
+        let why = "a per-container stop signal is not supported by Balsa; set STOPSIGNAL in the image";
         errors.forbidden(format!("{path}.stopSignal"), why);
     }
 }

@@ -150,11 +150,11 @@ pub fn qos_class(spec: &Value) -> &'static str {
 
 /// Fields that nothing here acts on. Refused: a pod that asks for them must not run without them.
 const UNSUPPORTED: &[(&str, &str)] = &[
-    ("overhead", "must not be set without RuntimeClass, and runtime classes are not supported here"),
-    ("resourceClaims", "resource claims are not supported here"),
-    ("resources", "resources of the pod as a whole are not supported here; set them per container"),
-    ("runtimeClassName", "runtime classes are not supported here"),
-    ("schedulingGroup", "pods that are scheduled as a group are not supported here"),
+    ("overhead", "must not be set without RuntimeClass, and runtime classes are not supported by Balsa"),
+    ("resourceClaims", "resource claims are not supported by Balsa"),
+    ("resources", "pod-level resources are not supported by Balsa; set resources per container"),
+    ("runtimeClassName", "runtime classes are not supported by Balsa"),
+    ("schedulingGroup", "scheduling groups are not supported by Balsa"),
 ];
 
 /// Validates a pod spec at `base` (`spec`, or `spec.template.spec`).
@@ -185,7 +185,7 @@ pub fn validate_spec(spec: &Value, base: &str, errors: &mut FieldErrors) {
     if spec.at("hostUsers") == false {
         errors.forbidden(
             format!("{base}.hostUsers"),
-            "user namespaces are not supported here; leave it out, or set it to true",
+            "user namespaces are not supported by Balsa; omit the field or set it to true",
         );
     }
     container::host_names(spec, base, errors);
@@ -215,14 +215,16 @@ pub fn validate_spec(spec: &Value, base: &str, errors: &mut FieldErrors) {
 pub fn unheeded(spec: &Value, base: &str) -> Vec<String> {
     let mut told = Vec::new();
     if spec.at("automountServiceAccountToken") == true {
-        told.push(format!("{base}.automountServiceAccountToken: not acted on here; no token is mounted in the pod"));
+        told.push(format!(
+            "{base}.automountServiceAccountToken: has no effect in Balsa; no token is mounted in the pod"
+        ));
     }
     for field in ["initContainers", "containers"] {
         for (i, container) in spec.items(field).iter().enumerate() {
             if container.at("resources.limits").get("ephemeral-storage").is_some() {
                 told.push(format!(
-                    "{base}.{field}[{i}].resources.limits[ephemeral-storage]: not enforced here; the request counts \
-                     where the pod is placed"
+                    "{base}.{field}[{i}].resources.limits[ephemeral-storage]: not enforced by Balsa; the request is \
+                     used for scheduling"
                 ));
             }
         }
@@ -237,7 +239,7 @@ pub fn warn_pod(pod: &Value) -> Vec<String> {
 pub fn validate_pod(pod: &Value, errors: &mut FieldErrors) {
     validate_spec(pod.at("spec"), "spec", errors);
     if !pod.items("spec.ephemeralContainers").is_empty() {
-        errors.forbidden("spec.ephemeralContainers", "ephemeral containers are not supported here");
+        errors.forbidden("spec.ephemeralContainers", "ephemeral containers are not supported by Balsa");
     }
     if !pod.items("spec.schedulingGates").is_empty() && !pod.text("spec.nodeName").is_empty() {
         errors.forbidden("spec.nodeName", "cannot be set until all schedulingGates have been cleared");

@@ -48,11 +48,11 @@ fn common(context: &Value, path: &str, errors: &mut FieldErrors) {
     profile(context, path, ("seccompProfile", "seccomp"), errors);
     profile(context, path, ("appArmorProfile", "AppArmor"), errors);
     if context.text("appArmorProfile.type") == "Localhost" {
-        let why = "profiles of the node's own are not supported here; use RuntimeDefault or Unconfined";
+        let why = "Localhost profiles are not supported by Balsa; use RuntimeDefault or Unconfined";
         errors.forbidden(format!("{path}.appArmorProfile.type"), why);
     }
     for (field, why) in [
-        ("seLinuxOptions", "SELinux labels are not supported here; leave them out"),
+        ("seLinuxOptions", "SELinux labels are not supported by Balsa; omit the field"),
         ("windowsOptions", "windows options cannot be set for a linux pod"),
     ] {
         if context.at(field).as_object().is_some_and(|options| !options.is_empty()) {
@@ -69,7 +69,7 @@ pub(super) fn of_pod(context: &Value, path: &str, errors: &mut FieldErrors) {
     one_of(context, path, "seLinuxChangePolicy", &["MountOption", "Recursive"], errors);
     one_of(context, path, "supplementalGroupsPolicy", &["Merge", "Strict"], errors);
     if context.text("supplementalGroupsPolicy") == "Strict" {
-        let why = "leaving out the groups that the image gives its user is not supported here; use Merge";
+        let why = "excluding the supplemental groups defined in the image is not supported by Balsa; use Merge";
         errors.forbidden(format!("{path}.supplementalGroupsPolicy"), why);
     }
 }
@@ -80,7 +80,7 @@ pub(super) fn of_container(context: &Value, path: &str, errors: &mut FieldErrors
     one_of(context, path, "procMount", &["Default", "Unmasked"], errors);
     if context.text("procMount") == "Unmasked" {
         let why =
-            "`hostUsers` must be false to use `Unmasked`, and user namespaces are not supported here; use Default";
+            "`hostUsers` must be false to use `Unmasked`, and user namespaces are not supported by Balsa; use Default";
         errors.forbidden(format!("{path}.procMount"), why);
     }
     if context.at("allowPrivilegeEscalation") == false && context.at("privileged") == true {

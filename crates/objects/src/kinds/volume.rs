@@ -120,7 +120,7 @@ fn projection(projected: &Value, base: &str, errors: &mut FieldErrors) {
                 }
                 "downwardAPI" => downward_items(inner, &at, errors),
                 _ => {
-                    let why = "this source is not supported here; supported: configMap, downwardAPI, secret";
+                    let why = "this volume source is not supported by Balsa; supported: configMap, downwardAPI, secret";
                     errors.forbidden(at, why);
                 }
             }
@@ -160,7 +160,7 @@ fn source(name: &str, inner: &Value, path: &str, errors: &mut FieldErrors) {
         }
         "projected" => projection(inner, &at, errors),
         _ => {
-            let why = format!("this volume type is not supported here; supported: {}", SOURCES.join(", "));
+            let why = format!("this volume type is not supported by Balsa; supported: {}", SOURCES.join(", "));
             errors.forbidden(at, &why);
         }
     }

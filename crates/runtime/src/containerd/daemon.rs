@@ -88,7 +88,7 @@ impl Daemon {
         }
         let layout = cgroup::layout(cgroup::root());
         if layout == cgroup::Layout::Absent {
-            return Err(Error::Failed("no control groups are mounted at /sys/fs/cgroup; containers need them".into()));
+            return Err(Error::Failed("no cgroups are mounted at /sys/fs/cgroup; containers require them".into()));
         }
         tracing::info!(cgroups = layout.name(), "starting the container runtime");
         for dir in [&options.root, &options.state, &options.cni_conf] {
@@ -141,7 +141,7 @@ impl Daemon {
         }
         match id.is_alive() {
             true => Err(Error::Failed(format!(
-                "containerd (process {}) does not stop; end it and start the worker again",
+                "containerd (process {}) did not stop; kill it and restart the worker",
                 id.pid
             ))),
             false => Ok(()),
@@ -184,7 +184,10 @@ impl Daemon {
                 let log = std::fs::read_to_string(self.log_file()).unwrap_or_default();
                 let last: Vec<&str> = log.lines().rev().take(3).collect();
                 let last: Vec<&str> = last.into_iter().rev().collect();
-                return Err(Error::Failed(format!("containerd does not answer; its log ends:\n{}", last.join("\n"))));
+                return Err(Error::Failed(format!(
+                    "containerd is not responding; last lines of its log:\n{}",
+                    last.join("\n")
+                )));
             }
             tokio::time::sleep(POLL).await;
         }
@@ -221,7 +224,7 @@ impl Daemon {
                 continue;
             }
             tokio::time::sleep(Duration::from_millis(RESTART.delay_ms(n_failures))).await;
-            tracing::warn!(n_failures, "containerd has ended; starting it again");
+            tracing::warn!(n_failures, "containerd exited; restarting it");
             n_failures += 1;
             since = tokio::time::Instant::now();
             let started = match self.spawn() {
@@ -229,7 +232,7 @@ impl Daemon {
                 Err(error) => Err(error),
             };
             if let Err(error) = started {
-                tracing::error!(%error, "containerd could not be started again");
+                tracing::error!(%error, "failed to restart containerd");
             }
         }
     }
@@ -241,7 +244,7 @@ pub fn clean_up(state: &Path, cgroup_parent: &str) {
     use nix::sys::signal::{Signal, kill};
     let end = |pid: i32| {
         if let Err(error) = kill(nix::unistd::Pid::from_raw(pid), Signal::SIGKILL) {
-            tracing::debug!(%error, pid, "a process had ended already");
+            tracing::debug!(%error, pid, "process has already exited");
         }
     };
     // The daemon first, so that nothing new starts; then its shims; then what ran in them.
@@ -264,7 +267,7 @@ pub fn clean_up(state: &Path, cgroup_parent: &str) {
         }
         left.into_iter().for_each(end);
         if std::time::Instant::now() > deadline {
-            tracing::warn!(group = cgroup_parent, "processes of ended containers do not go away");
+            tracing::warn!(group = cgroup_parent, "timed out waiting for the processes of stopped containers to exit");
             break;
         }
         std::thread::sleep(Duration::from_millis(20));
@@ -283,7 +286,7 @@ fn forget_networks(state: &Path) {
         if told.contains(&below)
             && let Err(error) = std::fs::remove_file(entry.path())
         {
-            tracing::warn!(%error, path = %entry.path().display(), "a file of CNI's is left");
+            tracing::warn!(%error, path = %entry.path().display(), "failed to remove a CNI file");
         }
     }
 }
@@ -308,7 +311,7 @@ pub fn unmount_below(dir: &Path) {
     below.sort_by_key(|path| std::cmp::Reverse(path.len()));
     for path in below {
         if let Err(error) = nix::mount::umount2(path.as_str(), nix::mount::MntFlags::MNT_DETACH) {
-            tracing::warn!(%error, path, "a mount is left");
+            tracing::warn!(%error, path, "failed to unmount");
         }
     }
 }

@@ -93,7 +93,7 @@ impl Drop for Pipes {
     fn drop(&mut self) {
         self.release();
         if let Err(error) = std::fs::remove_dir_all(&self.dir) {
-            tracing::debug!(%error, "the pipes of an exec are left");
+            tracing::debug!(%error, "failed to remove the exec pipes");
         }
     }
 }
@@ -144,7 +144,8 @@ pub(super) async fn start(
     let mut names = vec!["out"];
     names.extend((!tty).then_some("err"));
     names.extend(stdin.then_some("in"));
-    let failed_pipes = |source| Error::Io { action: "making pipes in", path: pipes_dir.display().to_string(), source };
+    let failed_pipes =
+        |source| Error::Io { action: "creating pipes in", path: pipes_dir.display().to_string(), source };
     let pipes = Pipes::make(pipes_dir.join(&exec_id), &names).map_err(failed_pipes)?;
     let named = |name: &str| match names.contains(&name) {
         true => pipes.path(name).display().to_string(),
@@ -253,7 +254,7 @@ impl Command {
         if let Some(pid) = self.group.filter(is_ours)
             && let Err(error) = killpg(Pid::from_raw(pid as i32), Signal::SIGKILL)
         {
-            tracing::debug!(%error, "the process group of an abandoned command was not killed");
+            tracing::debug!(%error, "failed to kill the process group of an abandoned command");
         }
         let call = tasks::KillRequest {
             container_id: self.container.clone(),
@@ -262,7 +263,7 @@ impl Command {
             all: false,
         };
         if let Err(status) = self.client.kill(scoped(call)).await {
-            tracing::debug!(%status, "an abandoned command has ended already");
+            tracing::debug!(%status, "abandoned command has already exited");
         }
         let call = scoped(tasks::WaitRequest { container_id: self.container.clone(), exec_id: self.exec.clone() });
         drop(tokio::time::timeout(DRAIN_MAX, self.client.wait(call)).await);
@@ -272,7 +273,7 @@ impl Command {
     async fn forget(&mut self) {
         let call = tasks::DeleteProcessRequest { container_id: self.container.clone(), exec_id: self.exec.clone() };
         if let Err(status) = self.client.delete_process(scoped(call)).await {
-            tracing::debug!(%status, "containerd did not forget a command");
+            tracing::debug!(%status, "failed to delete the exec process in containerd");
         }
     }
 }
@@ -313,7 +314,7 @@ async fn feed(
         match channel {
             STDIN => match stdin.as_mut() {
                 Some(pipe) => close = pipe.write_all(&data).await.is_err(),
-                None => tracing::debug!("input without an open standard input is dropped"),
+                None => tracing::debug!("dropping input because stdin is not open"),
             },
             CLOSE => close = data.first().is_none_or(|channel| u32::from(*channel) == STDIN),
             RESIZE => {
@@ -325,16 +326,16 @@ async fn feed(
                     height: height.into(),
                 };
                 if let Err(status) = client.resize_pty(scoped(call)).await {
-                    tracing::debug!(%status, "the terminal was not resized");
+                    tracing::debug!(%status, "failed to resize the terminal");
                 }
             }
-            other => tracing::debug!(channel = other, "a frame on an unknown channel is dropped"),
+            other => tracing::debug!(channel = other, "dropping a frame on an unknown channel"),
         }
         if close && stdin.take().is_some() {
             let call =
                 tasks::CloseIoRequest { container_id: container_id.clone(), exec_id: exec_id.clone(), stdin: true };
             if let Err(status) = client.close_io(scoped(call)).await {
-                tracing::debug!(%status, "standard input was not closed");
+                tracing::debug!(%status, "failed to close stdin");
             }
         }
     }

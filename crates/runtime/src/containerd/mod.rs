@@ -93,9 +93,7 @@ const KILLED: i32 = 128 + 9;
 fn failed(status: Status) -> Error {
     match status.code() {
         Code::NotFound => Error::NotFound(status.message().to_string()),
-        Code::DeadlineExceeded | Code::Cancelled => {
-            Error::Failed("the container runtime did not answer in time".into())
-        }
+        Code::DeadlineExceeded | Code::Cancelled => Error::Failed("timed out waiting for the container runtime".into()),
         // With a source it is none of the runtime's own words.
         Code::Unavailable => Error::Unreachable(status.message().to_string()),
         _ if std::error::Error::source(&status).is_some() => Error::Unreachable(status.message().to_string()),
@@ -213,7 +211,7 @@ impl ContainerdRuntime {
         if status.state() == cri::ContainerState::ContainerUnknown {
             // After its own restart the runtime has lost sight of it, and it may run still: another one would run beside it.
             if let Err(error) = self.stop_container(&container.id, Duration::ZERO).await {
-                tracing::warn!(container = container.id, %error, "a container that the runtime has lost sight of stays");
+                tracing::warn!(container = container.id, %error, "failed to stop a container in unknown state");
             }
             let Some(now) = ask().await? else { return Ok(None) };
             status = now;
@@ -379,10 +377,11 @@ impl Runtime for ContainerdRuntime {
         let call = request(cri::ImageFsInfoRequest {}, QUICK);
         let told = within(QUICK, self.images().image_fs_info(call)).await.map_err(failed)?.image_filesystems;
         let mount = told.into_iter().find_map(|usage| usage.fs_id).map(|id| id.mountpoint);
-        let path =
-            PathBuf::from(mount.ok_or_else(|| Error::Failed("the runtime does not say where images are".into()))?);
+        let path = PathBuf::from(
+            mount.ok_or_else(|| Error::Failed("the runtime does not report its image file system".into()))?,
+        );
         let stat = nix::sys::statvfs::statvfs(&path).map_err(std::io::Error::from);
-        let stat = stat.map_err(Error::io("looking at the file system of", &path))?;
+        let stat = stat.map_err(Error::io("inspecting the file system of", &path))?;
         let bytes = |blocks: u64| blocks.saturating_mul(stat.fragment_size());
         // As `df` counts: what the file system keeps back is neither full nor free.
         let (used, available) = (bytes(stat.blocks() - stat.blocks_free()), bytes(stat.blocks_available()));
