@@ -37,6 +37,6 @@ mod tests {
         keep(dir.path(), 7).unwrap();
         assert_eq!(kept(dir.path()), Ok(Some(7)));
         std::fs::write(path(dir.path()), "seven").unwrap();
-        assert!(kept(dir.path()).unwrap_err().ends_with("/epoch does not hold a number"));
+        assert!(kept(dir.path()).unwrap_err().ends_with("/epoch does not contain a number"));
     }
 }
