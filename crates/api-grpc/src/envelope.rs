@@ -21,7 +21,7 @@ pub async fn envelope(request: Request, next: Next) -> Response {
         Some(limit) => match tokio::time::timeout(limit, next.run(request)).await {
             Ok(response) => response,
             Err(_) => {
-                let why = format!("no answer within {limit:?}; the outcome of a write is unknown");
+                let why = format!("no response within {limit:?}; the outcome of a write is unknown");
                 Status::deadline_exceeded(why).into_http()
             }
         },
@@ -46,7 +46,7 @@ fn amend(headers: &mut HeaderMap) {
     }
     let detailed = with_details(status);
     if let Err(error) = detailed.add_header(headers) {
-        tracing::warn!(%error, "the details of a refusal cannot be sent");
+        tracing::warn!(%error, "failed to encode the error details");
     }
 }
 

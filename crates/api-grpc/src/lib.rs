@@ -105,7 +105,9 @@ impl ObjectsService {
     pub(crate) async fn call(&self, request: &Request) -> Result<Reply, Status> {
         match self.front.call(request).await.map_err(|status| to_tonic(&status))? {
             Answer::Reply(reply) => Ok(reply),
-            Answer::Watch(..) | Answer::Worker(_) => Err(Status::internal("not a request with an answer")),
+            Answer::Watch(..) | Answer::Worker(_) => {
+                Err(Status::internal("the request does not produce a single response"))
+            }
         }
     }
 
@@ -115,7 +117,7 @@ impl ObjectsService {
             Reply::Value { value, warnings, .. } => {
                 Ok(Response::new(pb::Object { warnings, ..object(value.to_string().into()) }))
             }
-            Reply::List(_) => Err(Status::internal("a list came instead of an object")),
+            Reply::List(_) => Err(Status::internal("expected an object, got a list")),
         }
     }
 
@@ -170,7 +172,7 @@ impl Objects for ObjectsService {
                 revision: list.revision.0,
                 r#continue: list.continue_token,
             })),
-            Reply::Object { .. } | Reply::Value { .. } => Err(Status::internal("an object came instead of a list")),
+            Reply::Object { .. } | Reply::Value { .. } => Err(Status::internal("expected a list, got an object")),
         }
     }
 
@@ -186,7 +188,7 @@ impl Objects for ObjectsService {
         request.options.allow_bookmarks = true;
         match self.front.call(&request).await.map_err(|status| to_tonic(&status))? {
             Answer::Watch(watch) => Ok(Response::new(streams::watch(self.front.clone(), watch))),
-            Answer::Reply(_) | Answer::Worker(_) => Err(Status::internal("not a watch")),
+            Answer::Reply(_) | Answer::Worker(_) => Err(Status::internal("unexpected result for a watch request")),
         }
     }
 

@@ -42,7 +42,7 @@ impl Observe for ObserveService {
         }
         request.options.resource_version = (raw.after_revision > 0).then_some(raw.after_revision);
         let Answer::Watch(watch) = self.front.call(&request).await.map_err(|status| to_tonic(&status))? else {
-            return Err(Status::internal("not a watch"));
+            return Err(Status::internal("unexpected result for a watch request"));
         };
         // Before the first SYNCED of a stream without a past there is no point to resume from.
         let resumes = raw.after_revision > 0;

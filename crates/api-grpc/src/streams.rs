@@ -67,9 +67,9 @@ pub(crate) fn follow<C: Send + 'static, T: Send + 'static>(
             // The view is let go of before anybody waits for the reader.
             let stepped = match turn {
                 Turn::Look(view) => step(&mut watch, &view),
-                Turn::Leaderless => {
-                    Err(objects::Status::unavailable("this master hears from no leader; resume at another"))
-                }
+                Turn::Leaderless => Err(objects::Status::unavailable(
+                    "this master has lost contact with the leader; resume on another master",
+                )),
                 Turn::Over => return,
             };
             let changes = match stepped {
@@ -120,7 +120,7 @@ pub(crate) async fn logs(
     params.extend(raw.tail_lines.map(|lines| ("tailLines".to_string(), lines.to_string())));
     let request = pod_request(identity, "log", raw.namespace, raw.pod, params)?;
     let Answer::Worker(call) = front.call(&request).await.map_err(|status| to_tonic(&status))? else {
-        return Err(Status::internal("not a stream"));
+        return Err(Status::internal("unexpected result for a stream request"));
     };
     let worker = front.workers.open(&call).await.map_err(|status| to_tonic(&status))?;
     let chunks = futures::stream::unfold(Some(worker), |worker| async move {
@@ -129,7 +129,7 @@ pub(crate) async fn logs(
             Some(frame) if frame.channel == STDOUT => Some((Ok(pb::LogChunk { data: frame.data }), Some(worker))),
             Some(frame) if frame.channel == CLOSE => None,
             Some(frame) => Some((Err(from_worker(&frame.data)), None)),
-            None => Some((Err(Status::unavailable("the log stream broke off")), None)),
+            None => Some((Err(Status::unavailable("the log stream was interrupted")), None)),
         }
     });
     Ok(Response::new(Box::pin(chunks)))
@@ -141,7 +141,7 @@ pub(crate) async fn exec(
     mut incoming: Streaming<pb::ExecRequest>,
 ) -> Result<Response<Outgoing<dp::Frame>>, Status> {
     let first = tokio::time::timeout(START_PATIENCE, incoming.next()).await;
-    let first = first.map_err(|_| Status::deadline_exceeded("the first message of an exec did not come"))?;
+    let first = first.map_err(|_| Status::deadline_exceeded("timed out waiting for the first exec message"))?;
     let start = first.ok_or_else(|| required("start"))??.start.ok_or_else(|| required("start"))?;
     let mut params = vec![
         ("container".to_string(), start.container),
@@ -152,7 +152,7 @@ pub(crate) async fn exec(
     let mut request = pod_request(identity, "exec", start.namespace, start.pod, params)?;
     request.verb = Verb::Create;
     let Answer::Worker(call) = front.call(&request).await.map_err(|status| to_tonic(&status))? else {
-        return Err(Status::internal("not a stream"));
+        return Err(Status::internal("unexpected result for a stream request"));
     };
     let worker = front.workers.open(&call).await.map_err(|status| to_tonic(&status))?;
     let to_worker = worker.to_worker;

@@ -126,7 +126,7 @@ fn server(cluster: &Value) -> Server {
 
 fn named<'a>(config: &'a Value, list: &str, name: &str) -> Result<&'a Value, Error> {
     let found = config[list].as_array().into_iter().flatten().find(|entry| entry["name"] == name);
-    found.ok_or_else(|| Error::Kubeconfig(format!("{name:?} is not among its {list}")))
+    found.ok_or_else(|| Error::Kubeconfig(format!("{name:?} not found in {list}")))
 }
 
 /// A field's text. An empty one says nothing, as with kubectl.
@@ -141,18 +141,18 @@ fn pem(of: &Value, field: &str, folder: &Path) -> Result<String, Error> {
         (Some(text), _) => {
             let bytes = STANDARD.decode(text).ok();
             let text = bytes.and_then(|bytes| String::from_utf8(bytes).ok()).filter(|text| !text.is_empty());
-            text.ok_or_else(|| Error::Kubeconfig(format!("{data} is not base64 of PEM")))
+            text.ok_or_else(|| Error::Kubeconfig(format!("{data} is not base64-encoded PEM")))
         }
         (None, Some(file)) => {
             let path = folder.join(file);
-            let named = || format!("{}, which {field} names", path.display());
+            let named = || format!("{} (referenced by {field})", path.display());
             let text = std::fs::read_to_string(&path).map_err(|source| Error::Read { path: named(), source })?;
             if !text.contains("-----BEGIN ") {
-                return Err(Error::Kubeconfig(format!("{}, holds no PEM", named())));
+                return Err(Error::Kubeconfig(format!("{} contains no PEM data", named())));
             }
             Ok(text)
         }
-        (None, None) => Err(Error::Kubeconfig(format!("{data} is missing, and so is {field}"))),
+        (None, None) => Err(Error::Kubeconfig(format!("neither {data} nor {field} is set"))),
     }
 }
 
@@ -229,9 +229,9 @@ users:
         assert_eq!((access.ca.as_str(), access.servers.len()), ("-----BEGIN CA", 2));
         assert_eq!(access.identity.unwrap().certificate, "-----BEGIN CERT");
         let file = |name: &str| folder.join(name).display().to_string();
-        let why = format!("cannot read {}, which client-key names", file("pki/none"));
+        let why = format!("cannot read {} (referenced by client-key)", file("pki/none"));
         assert_eq!(told(read("client-key: pki/none")), why);
-        let why = format!("not a kubeconfig: {}, which client-key names, holds no PEM", file("pki/empty"));
+        let why = format!("invalid kubeconfig: {} (referenced by client-key) contains no PEM data", file("pki/empty"));
         assert_eq!(told(read("client-key: pki/empty")), why);
         std::fs::remove_dir_all(&folder).unwrap();
     }
@@ -239,11 +239,11 @@ users:
     #[test]
     fn what_is_missing_is_named() {
         let told = |text: &str| told(Access::parse(text));
-        assert_eq!(told("{}"), "not a kubeconfig: \"\" is not among its contexts");
+        assert_eq!(told("{}"), "invalid kubeconfig: \"\" not found in contexts");
         let without = |field: &str| TEXT.replace(field, "other");
-        assert!(told(&without("client-key-data")).contains("client-key-data is missing, and so is client-key"));
-        assert!(told(&TEXT.replace("S0VZ", "'%'")).contains("client-key-data is not base64 of PEM"));
-        assert!(told(&without("name: me")).contains("is not among its users"));
-        assert!(told("[").contains("not a kubeconfig"));
+        assert!(told(&without("client-key-data")).contains("neither client-key-data nor client-key is set"));
+        assert!(told(&TEXT.replace("S0VZ", "'%'")).contains("client-key-data is not base64-encoded PEM"));
+        assert!(told(&without("name: me")).contains("not found in users"));
+        assert!(told("[").contains("invalid kubeconfig"));
     }
 }

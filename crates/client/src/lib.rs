@@ -50,15 +50,15 @@ use tonic::{Response, Status};
 pub enum Error {
     #[error("cannot read {path}")]
     Read { path: String, source: std::io::Error },
-    #[error("not a kubeconfig: {0}")]
+    #[error("invalid kubeconfig: {0}")]
     Kubeconfig(String),
-    #[error("{server}: not a server that can be connected to")]
+    #[error("{server}: invalid server address or TLS configuration")]
     Server { server: String, source: tonic::transport::Error },
-    #[error("{server} takes no connection within {ms} ms")]
+    #[error("connecting to {server} timed out after {ms} ms")]
     Deaf { server: String, ms: u128 },
     #[error("connecting to {server}")]
     Connect { server: String, source: tonic::transport::Error },
-    #[error("{server} does not answer")]
+    #[error("{server} is not responding")]
     Silent { server: String },
     /// A server's answer.
     #[error("{}", .0.message())]
@@ -68,13 +68,14 @@ pub enum Error {
     GivenUp(Box<Status>),
     /// What one server said, while another was asked, too, and was not waited for.
     #[error(
-        "{refused}; {server} was asked, too, and did not answer in the time that was left: a write may have been applied"
+        "{refused}; the request was also sent to {server}, which did not respond before the deadline, so a write may \
+         have been applied"
     )]
     Doubtful { refused: Box<Error>, server: String },
     /// With the first of why nothing was heard.
     #[error(
-        "no master that the kubeconfig names answers; if others do, `balsa kubeconfig` on the machine of one of them names all \
-         of today"
+        "no master in the kubeconfig is reachable (if other masters are running, run `balsa kubeconfig` on one of them \
+         to get the current list)"
     )]
     Unanswered { source: Box<Error> },
 }
@@ -229,7 +230,7 @@ impl Client {
 }
 
 fn unanswered(why: Option<Error>) -> Error {
-    match why.unwrap_or_else(|| Error::Kubeconfig("no server is named".into())) {
+    match why.unwrap_or_else(|| Error::Kubeconfig("no server is specified".into())) {
         // One has answered, and said what is wrong. A status with a source is the connection's, and no server's.
         Error::Refused(status) if std::error::Error::source(&*status).is_none() => Error::GivenUp(status),
         doubtful @ Error::Doubtful { .. } => doubtful,

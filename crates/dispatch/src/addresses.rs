@@ -85,7 +85,7 @@ fn choose(
     let (all, live) = (of(false), of(true));
     let pick = |network: &Cidr| {
         let free = |taken: &BTreeSet<&String>| network.pieces().map(Cidr::text).find(|piece| !taken.contains(piece));
-        let full = || format!("every piece of the pod network {} is given to a node", network.text());
+        let full = || format!("all subnets of the pod network {} are allocated to nodes", network.text());
         free(&all).or_else(|| free(&live)).ok_or_else(full)
     };
     networks.iter().map(pick).collect()
@@ -151,7 +151,9 @@ pub(crate) async fn ensure(front: &Front, name: &str) -> Result<(), Status> {
             Outcome::Refused(_) => view = front.store.read().await.map_err(unavailable)?,
         }
     }
-    Err(Status::unavailable(format!("the pod network changes too fast to give node {name} a piece")))
+    Err(Status::unavailable(format!(
+        "cannot allocate a pod subnet to node {name}: too many concurrent changes to the pod network"
+    )))
 }
 
 #[cfg(test)]
@@ -181,7 +183,7 @@ mod tests {
         let net = ["10.0.0.0/23"];
         assert_eq!(chosen(&net, &[("a", "10.0.0.0/24"), ("gone", "10.0.1.0/24")], "b"), "10.0.1.0/24");
         let full = chosen(&net, &[("a", "10.0.0.0/24"), ("c", "10.0.1.0/24")], "b");
-        assert_eq!(full, "every piece of the pod network 10.0.0.0/23 is given to a node");
+        assert_eq!(full, "all subnets of the pod network 10.0.0.0/23 are allocated to nodes");
     }
 
     #[test]

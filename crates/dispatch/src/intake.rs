@@ -55,7 +55,7 @@ async fn update(
         op = look(front.store.read().await?);
         fresh = true;
     }
-    Err(store::Error::Unavailable(format!("{key} changes too fast")))
+    Err(store::Error::Unavailable(format!("too many concurrent changes to {key}")))
 }
 
 /// Creates or refreshes the Node of a worker that opens a session.
@@ -179,7 +179,7 @@ pub(crate) async fn pod_status(front: &Front, node: &str, boot_id: &str, report:
         }
         // One that is over must not have the last word, nor its master, which may have been away meanwhile.
         if !is_boot(view, node, boot_id) {
-            return Err(store::Error::Unavailable(format!("the worker of {node} has been started anew")));
+            return Err(store::Error::Unavailable(format!("the worker on node {node} has restarted")));
         }
         let mut pod = record.value();
         // An older report of the same worker process, come late through another session.
@@ -227,7 +227,7 @@ pub(crate) async fn event(front: &Front, node: &str, report: &pb::Event) -> Resu
         // This master may not know of the pod's binding yet.
         view = front.store.read().await.map_err(|error| Status::unavailable(error.to_string()))?;
         if !is_about(&view, node, &object) {
-            let why = format!("node {node} may report events of itself and of its own pods");
+            let why = format!("node {node} may only report events about itself and its own pods");
             return Err(Status::forbidden(registry::must(registry::EVENT), "", &why));
         }
     }

@@ -173,6 +173,6 @@ impl Workers for Hub {
         {
             return stream;
         }
-        Err(Status::unavailable(format!("node {} has no session with any master that answers", call.node)))
+        Err(Status::unavailable(format!("node {} is not connected to any reachable master", call.node)))
     }
 }

@@ -39,8 +39,10 @@ impl Relay for RelayService {
 
     async fn open(&self, request: Request<Streaming<pb::Frame>>) -> Result<Response<Self::OpenStream>, tonic::Status> {
         let mut incoming = request.into_inner();
-        let first =
-            incoming.next().await.ok_or_else(|| tonic::Status::invalid_argument("a relay starts with its call"))??;
+        let first = incoming
+            .next()
+            .await
+            .ok_or_else(|| tonic::Status::invalid_argument("the first frame of a relay stream must be a Call"))??;
         let call = Call::decode(first.data).map_err(|error| tonic::Status::invalid_argument(error.to_string()))?;
         let stream = self.hub.open_here(&call.node, call.open.unwrap_or_default()).await;
         let stream = stream.ok_or_else(|| tonic::Status::not_found("this master does not hold the session"))?;

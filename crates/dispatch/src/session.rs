@@ -58,15 +58,17 @@ impl DispatchService {
         node: String,
         mut incoming: impl Stream<Item = Result<pb::FromWorker, Status>> + Send + Unpin + 'static,
     ) -> Result<mpsc::Receiver<ToWorker>, Status> {
-        let first =
-            incoming.next().await.ok_or_else(|| Status::invalid_argument("the session ended before its hello"))??;
+        let first = incoming
+            .next()
+            .await
+            .ok_or_else(|| Status::invalid_argument("the session closed before the Hello message"))??;
         let Some(from_worker::Message::Hello(hello)) = first.message else {
-            return Err(Status::invalid_argument("the first message of a session must be a hello"));
+            return Err(Status::invalid_argument("the first message of a session must be Hello"));
         };
         if hello.epoch > self.epoch {
-            tracing::error!(%node, own = self.epoch, newer = hello.epoch, "a worker serves a newer epoch: this group was replaced");
+            tracing::error!(%node, own = self.epoch, newer = hello.epoch, "a worker reports a newer epoch; this cluster has been replaced");
             return Err(Status::failed_precondition(format!(
-                "this master is of epoch {}, which epoch {} has replaced",
+                "this master is at epoch {}, which was superseded by epoch {}",
                 self.epoch, hello.epoch
             )));
         }
@@ -89,7 +91,7 @@ impl DispatchService {
                 () = take_in(&front, &hub, &id, &hello, incoming, &down) => {}
                 () = send_assignments(&front, &hub, epoch, (&id, &hello), &wake, &down) => {}
                 () = down.closed() => {}
-                () = front.store.leaderless() => tracing::info!(%node, "no leader: the session is ended so that the worker moves"),
+                () = front.store.leaderless() => tracing::info!(%node, "no leader; closing the session so the worker fails over"),
             }
             hub.router.lock().remove(&id);
             hub.unregister(&node, number);
@@ -107,7 +109,7 @@ fn reads_feed(hello: &pb::Hello) -> bool {
 /// The node a caller speaks for.
 fn node_of<T>(request: &Request<T>) -> Result<String, Status> {
     let caller = request.extensions().get::<Caller>().and_then(|caller| caller.0.clone());
-    let identity = caller.ok_or_else(|| Status::unauthenticated("a worker's certificate is needed"))?;
+    let identity = caller.ok_or_else(|| Status::unauthenticated("a worker certificate is required"))?;
     match identity.node() {
         Some(node) => Ok(node.to_string()),
         None => Err(Status::permission_denied(format!("user {:?} is not a worker", identity.user))),
@@ -134,10 +136,13 @@ impl Dispatch for DispatchService {
     async fn stream(&self, request: Request<Streaming<pb::Frame>>) -> Result<Response<Self::StreamStream>, Status> {
         let node = node_of(&request)?;
         let mut incoming = request.into_inner();
-        let first = incoming.next().await.ok_or_else(|| Status::invalid_argument("a stream starts with its id"))??;
+        let first = incoming
+            .next()
+            .await
+            .ok_or_else(|| Status::invalid_argument("the first frame of a stream must contain the stream id"))??;
         let id = String::from_utf8_lossy(&first.data).into_owned();
         let (from_client, to_client) =
-            self.hub.opened(&node, &id).ok_or_else(|| Status::not_found("no such stream is waited for"))?;
+            self.hub.opened(&node, &id).ok_or_else(|| Status::not_found("no pending stream has this id"))?;
         tokio::spawn(async move {
             while let Some(Ok(frame)) = incoming.next().await {
                 if to_client.send(Frame { channel: frame.channel, data: frame.data }).await.is_err() {
@@ -168,7 +173,7 @@ async fn take_in(
             Ok(Some(Ok(message))) => message,
             Ok(Some(Err(error))) => return tracing::debug!(%node, %error, "session failed"),
             Ok(None) => return,
-            Err(_) => return tracing::info!(%node, "worker is silent"),
+            Err(_) => return tracing::info!(%node, "worker session timed out"),
         };
         hub.liveness.beat(node);
         match message.message {
@@ -185,10 +190,10 @@ async fn take_in(
                         match intake::pod_status(&front, &node, &boot_id, &report).await {
                             Ok(()) => break true,
                             Err(status) if status.code < 500 => {
-                                tracing::warn!(%node, %status, "a pod status was refused");
+                                tracing::warn!(%node, %status, "pod status rejected");
                                 break true;
                             }
-                            Err(status) => tracing::debug!(%node, %status, "a pod status is not stored yet"),
+                            Err(status) => tracing::debug!(%node, %status, "failed to store a pod status; the worker will resend it"),
                         }
                         n_failures += 1;
                         // A worker that is gone says it again to the next master.
@@ -205,14 +210,14 @@ async fn take_in(
             }
             Some(from_worker::Message::NodeStatus(report)) => {
                 if let Err(status) = intake::node_status(front, node, hello, &report).await {
-                    tracing::debug!(%node, %status, "a node status was not stored; the next one will be");
+                    tracing::debug!(%node, %status, "failed to store a node status; the next update supersedes it");
                 }
             }
             Some(from_worker::Message::Event(report)) => {
                 let (front, node) = (front.clone(), node.to_string());
                 tokio::spawn(async move {
                     if let Err(status) = intake::event(&front, &node, &report).await {
-                        tracing::debug!(%status, "an event was not stored");
+                        tracing::debug!(%status, "failed to store an event");
                     }
                 });
             }
@@ -231,7 +236,7 @@ async fn take_in(
                     });
                 }
             }
-            None => tracing::warn!(%node, "a message of an unknown kind; this master is older than the worker"),
+            None => tracing::warn!(%node, "ignoring a message of unknown type; this master is older than the worker"),
         }
     }
 }
@@ -261,14 +266,14 @@ async fn send_assignments(
         // at the next look is another, without the pod network that a session's beginning gives.
         let (uid, revision) = found(&view).unzip();
         if registered.is_none() || uid != registered {
-            return tracing::info!(%node, "its Node was deleted: the session is ended so that the worker registers again");
+            return tracing::info!(%node, "the Node was deleted; closing the session so that the worker registers again");
         }
         // Of a process that is over a session may be opened late, by a master that was away meanwhile.
         if revision != looked_at && !intake::is_boot(&view, node, boot_id) {
             return tracing::warn!(
                 %node,
-                "another process of this worker has registered: its session is ended. If this comes again and again, two \
-                 machines have one name"
+                "another worker process registered as this node; closing the session. If this repeats, two machines \
+                 have the same name"
             );
         }
         looked_at = revision;

@@ -40,7 +40,9 @@ pub struct Front {
 
 fn unavailable(error: store::Error) -> Status {
     match error {
-        store::Error::Unavailable(why) => Status::unavailable(format!("the cluster cannot serve this now: {why}")),
+        store::Error::Unavailable(why) => {
+            Status::unavailable(format!("the cluster is currently unable to handle the request: {why}"))
+        }
         store::Error::Unknown(why) => Status::timeout(format!("the outcome of the request is unknown: {why}")),
     }
 }
@@ -79,7 +81,7 @@ impl Front {
     async fn view_for(&self, request: &Request) -> Result<View, Status> {
         // It would be shown nothing here, and come back as soon as it is sent away.
         if request.verb == Verb::Watch && !self.store.is_led().await {
-            return Err(Status::unavailable("this master hears from no leader; watch at another"));
+            return Err(Status::unavailable("this master has lost contact with the leader; watch on another master"));
         }
         match request.options.resource_version {
             // Any state will do, but not none: a master that joins has yet to be sent one.
@@ -122,7 +124,7 @@ impl Front {
                 Step::Watch(watch) => return Ok(Answer::Watch(watch)),
                 Step::Worker(call) => return Ok(Answer::Worker(call)),
                 Step::Fail(status) => return Err(status),
-                Step::Propose(..) => return Err(Status::internal("a read asked to write")),
+                Step::Propose(..) => return Err(Status::internal("a read request unexpectedly produced a write")),
             };
         }
     }
@@ -151,7 +153,9 @@ impl Front {
                 Step::Fail(status) if fresh => return Err(status),
                 Step::Worker(call) if fresh => return Ok(Answer::Worker(call)),
                 Step::Answer(_) | Step::Fail(_) | Step::Worker(_) => {}
-                Step::List(_) | Step::Watch(_) => return Err(Status::internal("a write asked to list or watch")),
+                Step::List(_) | Step::Watch(_) => {
+                    return Err(Status::internal("a write request unexpectedly produced a list or watch"));
+                }
             }
             step = self.step(request, &self.store.read().await.map_err(unavailable)?);
             fresh = true;
@@ -165,8 +169,11 @@ impl Front {
         // object, not the one decided here.
         if let (Some(_), state::Outcome::Applied(revisions)) = (request.client_request, &outcome) {
             let written = revisions.first().copied().unwrap_or_default();
-            let lags =
-                || Some(Status::timeout(format!("applied at revision {written}, which this master has not seen yet")));
+            let lags = || {
+                Some(Status::timeout(format!(
+                    "the write was applied at revision {written}, which this master has not reached yet"
+                )))
+            };
             let view = self.store.view_since(written, REVISION_PATIENCE).await.map_err(|_| lags())?;
             if let Some(reply) = api::replay(request, &view) {
                 return Ok(reply);
@@ -180,7 +187,7 @@ impl Front {
     async fn delete_collection(&self, request: &Request) -> Result<Reply, Status> {
         let view = self.store.read().await.map_err(unavailable)?;
         let Answer::Reply(Reply::List(matches)) = self.read(request, view).await? else {
-            return Err(Status::internal("a collection led elsewhere"));
+            return Err(Status::internal("unexpected result for a collection request"));
         };
         let mut forbidden = None;
         for item in &matches.items {
@@ -208,7 +215,9 @@ impl Front {
         request.identity = Identity::system();
         match self.call(&request).await? {
             Answer::Reply(reply) => Ok(reply),
-            Answer::Watch(..) | Answer::Worker(_) => Err(Status::internal("not a request with an answer")),
+            Answer::Watch(..) | Answer::Worker(_) => {
+                Err(Status::internal("the request does not produce a single response"))
+            }
         }
     }
 }

@@ -102,7 +102,7 @@ pub async fn serve(
             let _slot = slot;
             tokio::select! {
                 () = connection(stream, peer, acceptor, router, intake, ends.stop) => {}
-                () = left(&mut leaving, own) => tracing::debug!(%peer, "the address moves: connection ended"),
+                () = left(&mut leaving, own) => tracing::debug!(%peer, "address is moving; connection closed"),
             }
         });
     }
@@ -131,7 +131,7 @@ async fn connection(
             tracing::debug!(%peer, %error, "TLS handshake failed");
             return part(stream.into_inner()).await;
         }
-        Err(_) => return tracing::debug!(%peer, "TLS handshake took too long"),
+        Err(_) => return tracing::debug!(%peer, "TLS handshake timed out"),
     };
     let certificate = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
     let caller = Caller(certificate.and_then(|der| pki::identity_of(der).ok()));
@@ -154,7 +154,7 @@ async fn connection(
     tokio::select! {
         result = stream.drive(serving.as_mut()) => {
             if let Err(error) = result {
-                tracing::debug!(%peer, %error, "connection ended");
+                tracing::debug!(%peer, %error, "connection closed");
             }
         }
         () = stopped(&mut stop) => {

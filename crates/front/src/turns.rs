@@ -17,7 +17,7 @@ pub const READER_MAX: Duration = Duration::from_secs(5 * 60);
 /// The last word to a reader that is given up. After a plain end it would resume from the last object that it was shown,
 /// and never hear of older ones that were still to come.
 pub fn left_behind() -> Status {
-    Status::new(410, "Expired", "the watch has ended before its reader took all there was; list again")
+    Status::new(410, "Expired", "the watch was closed before the client read all events; list again")
 }
 
 /// What a watcher does next.

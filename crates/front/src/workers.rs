@@ -42,6 +42,6 @@ pub struct NoWorkers;
 #[async_trait]
 impl Workers for NoWorkers {
     async fn open(&self, call: &WorkerCall) -> Result<WorkerStream, Status> {
-        Err(Status::unavailable(format!("node {} has no session", call.node)))
+        Err(Status::unavailable(format!("node {} is not connected to a master", call.node)))
     }
 }

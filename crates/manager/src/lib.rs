@@ -48,7 +48,7 @@ pub async fn run(front: Front, facts: Arc<dyn FactSource>) {
             Err(_) => return,
         };
         let Some(leader) = active else { continue };
-        tracing::info!(term = leader.term, "leading: scheduler and controllers start");
+        tracing::info!(term = leader.term, "became leader; starting the scheduler and controllers");
         facts.took_office();
         let mut watched = leadership.clone();
         let deposed = async { drop(watched.wait_for(|now| now.active != Some(leader)).await) };
@@ -61,14 +61,14 @@ pub async fn run(front: Front, facts: Arc<dyn FactSource>) {
             () = work => {}
             () = deposed => {}
         }
-        tracing::info!(term = leader.term, "no longer leading: scheduler and controllers stop");
+        tracing::info!(term = leader.term, "lost leadership; stopping the scheduler and controllers");
     }
 }
 
 /// Works until another leader is known to be in office.
 async fn lead(front: &Front, facts: &dyn FactSource, leader: LeaderId) {
     while sit(front, facts, leader).await == End::Unsure {
-        tracing::info!("the outcome of a plan is unknown: everything is looked at again once it is decided");
+        tracing::info!("the outcome of a plan is unknown; all objects will be reconciled again once it is resolved");
     }
 }
 
@@ -80,7 +80,7 @@ async fn settle(front: &Front, leader: LeaderId) -> Result<(), End> {
         match propose(front, leader, Txn::default()).await {
             Ok(()) => return Ok(()),
             Err(error) if error.is_fence() => return Err(End::Deposed),
-            Err(error) => tracing::debug!(%error, "earlier plans are not decided yet"),
+            Err(error) => tracing::debug!(%error, "earlier plans are still pending"),
         }
         tokio::time::sleep(BOOTSTRAP_PAUSE).await;
     }
@@ -95,7 +95,7 @@ async fn sit(front: &Front, facts: &dyn FactSource, leader: LeaderId) -> End {
         if error.is_fence() {
             return End::Deposed;
         }
-        tracing::warn!(%error, "the cluster's own namespaces could not be made yet");
+        tracing::warn!(%error, "failed to create the system namespaces; retrying");
         tokio::time::sleep(BOOTSTRAP_PAUSE).await;
     }
     tokio::select! {
@@ -182,9 +182,9 @@ fn conclude(queue: &mut Queue, item: Item, result: Result<(), Failure>) {
     match result {
         Ok(()) => return queue.done(&item),
         Err(Failure::Refused(refusal)) => {
-            tracing::debug!(%key, ?controller, ?refusal, "a plan was refused; looking again");
+            tracing::debug!(%key, ?controller, ?refusal, "plan rejected; reconciling again");
         }
-        Err(error) => tracing::warn!(%key, ?controller, %error, "a plan could not be carried out"),
+        Err(error) => tracing::warn!(%key, ?controller, %error, "failed to apply a plan"),
     }
     queue.failed(&item, Instant::now());
 }

@@ -148,14 +148,14 @@ impl Placing {
                     self.verdicts.told(pod, now);
                 }
                 (Some(pod), Err(error)) => {
-                    tracing::debug!(%pod, %error, "a decision was refused");
+                    tracing::debug!(%pod, %error, "scheduling decision rejected");
                     failed = true;
                     if is_binding {
                         // The place it was given is free again.
                         self.model.forget(pod);
                     }
                 }
-                (None, Err(error)) => tracing::debug!(%error, "a gated pod was not marked"),
+                (None, Err(error)) => tracing::debug!(%error, "failed to mark a pod as scheduling gated"),
                 (_, Ok(())) => {}
             }
         }

@@ -18,11 +18,11 @@ const IN_FLIGHT_MAX: usize = 16;
 #[derive(Clone, Debug, thiserror::Error)]
 pub(crate) enum Failure {
     /// The world had changed, or the leader has: look again.
-    #[error("the plan was refused: {0:?}")]
+    #[error("the plan was rejected: {0:?}")]
     Refused(Refusal),
     #[error(transparent)]
     Store(#[from] store::Error),
-    #[error("the API refused it: {0}")]
+    #[error("the API rejected the request: {0}")]
     Admission(#[from] objects::Status),
 }
 

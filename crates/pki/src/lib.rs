@@ -24,12 +24,12 @@ const CLOCK_SLACK: Duration = Duration::from_secs(365 * 24 * 3600);
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("cannot make a certificate")]
+    #[error("cannot create a certificate")]
     Make(#[from] rcgen::Error),
     #[error("cannot read a certificate: {0}")]
     Read(String),
     /// At this address.
-    #[error("{0} belongs to another cluster than the token")]
+    #[error("{0} belongs to a different cluster than the token")]
     OtherCluster(String),
     #[error("cannot set up TLS: {0}")]
     Tls(#[from] rustls::Error),
@@ -203,7 +203,7 @@ pub fn cluster_of(ca: &str) -> Result<String, Error> {
     with_certificate(ca, |certificate| {
         let name = certificate.subject().iter_common_name().next().and_then(|name| name.as_str().ok());
         let id = name.and_then(|name| name.strip_prefix(CA_NAME));
-        id.map(String::from).ok_or_else(|| Error::Read("not an authority of a cluster".into()))
+        id.map(String::from).ok_or_else(|| Error::Read("not a cluster CA certificate".into()))
     })
 }
 

@@ -48,7 +48,7 @@ pub fn server(credential: &Credential, ca: &str, required: bool) -> Result<Serve
 pub fn check(credential: &Credential, ca: &str, now: SystemTime) -> Result<(), Error> {
     server(credential, ca, true)?;
     let (chain, _) = parse(credential)?;
-    let leaf = chain.first().ok_or_else(|| Error::Read("there is none".into()))?;
+    let leaf = chain.first().ok_or_else(|| Error::Read("no certificate found".into()))?;
     let verifier = WebPkiClientVerifier::builder(Arc::new(roots(ca)?));
     let verifier = verifier.build().map_err(|error| Error::Verifier(error.to_string()))?;
     let since = now.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
@@ -137,7 +137,7 @@ pub async fn connect_unverified(addr: &str) -> Result<tokio_rustls::client::TlsS
         let stream = stream.map_err(|e| read(format!("cannot connect to {addr}: {e}")))?;
         handshake_unverified(stream, &host).await.map_err(|e| read(format!("TLS with {addr}: {e}")))
     };
-    let given_up = |_| read(format!("{addr} has not answered within {} s", CONNECT_MAX.as_secs()));
+    let given_up = |_| read(format!("{addr} did not respond within {} s", CONNECT_MAX.as_secs()));
     tokio::time::timeout(CONNECT_MAX, connecting).await.map_err(given_up)?
 }
 
@@ -155,7 +155,7 @@ pub async fn handshake_unverified<S: tokio::io::AsyncRead + tokio::io::AsyncWrit
 pub async fn fetch_ca(addr: &str, ca_digest: &str) -> Result<String, Error> {
     let stream = connect_unverified(addr).await?;
     let ca = stream.get_ref().1.peer_certificates().and_then(|chain| chain.last());
-    let ca = ca.ok_or_else(|| Error::Read("the server shows no certificate".into()))?;
+    let ca = ca.ok_or_else(|| Error::Read("the server presented no certificate".into()))?;
     if crate::token::digest(ca) != ca_digest {
         return Err(Error::OtherCluster(addr.into()));
     }

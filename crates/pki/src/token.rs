@@ -15,7 +15,7 @@ pub struct Token {
 }
 
 #[derive(Debug, thiserror::Error)]
-#[error("not a join token: expected balsa.ROLE.SECRET.CADIGEST, as `balsa token` prints it")]
+#[error("invalid join token: expected balsa.ROLE.SECRET.CADIGEST, as printed by `balsa token`")]
 pub struct Malformed;
 
 pub fn hex(bytes: &[u8]) -> String {

@@ -52,14 +52,14 @@ fn do_all(log: &DB, queue: &mpsc::Receiver<Chore>) {
         match chore {
             Chore::Unlink(last) => {
                 if let Err(error) = log.delete_file_in_range(&b""[..], &last) {
-                    tracing::warn!(%error, "tables of the log that are of no use take room until the next checkpoint");
+                    tracing::warn!(%error, "failed to delete obsolete log tables; they use disk space until the next checkpoint");
                 }
             }
             Chore::Evict => {
                 // Each once: what is read of it later is read ahead, for a follower that needs the rest, too.
                 let tables = new_tables(log, &mut evicted);
                 if let Err(error) = tables.and_then(|tables| tables.iter().try_for_each(|table| evict(table))) {
-                    tracing::warn!(%error, "tables of the log stay in the page cache until its room is needed");
+                    tracing::warn!(%error, "failed to evict log tables from the page cache; they stay cached until the memory is needed");
                 }
             }
         }
@@ -77,7 +77,9 @@ impl Chores {
     /// Has it done after those that were added before.
     pub(crate) fn add(&self, chore: Chore) {
         if self.queue.as_ref().is_none_or(|queue| queue.send(chore).is_err()) {
-            tracing::warn!("nothing unlinks or evicts the log's tables any more; they take room until the next start");
+            tracing::warn!(
+                "the log table cleanup thread has stopped; obsolete tables use disk space until the next restart"
+            );
         }
     }
 }
@@ -87,7 +89,7 @@ impl Drop for Chores {
     fn drop(&mut self) {
         self.queue = None;
         if self.thread.take().is_some_and(|thread| thread.join().is_err()) {
-            tracing::warn!("the thread that unlinks and evicts the log's tables has panicked");
+            tracing::warn!("the log table cleanup thread panicked");
         }
     }
 }

@@ -115,29 +115,29 @@ fn remove_table(path: &Path) -> io::Result<()> {
 pub enum OpenError {
     #[error("cannot open the Raft storage in {path}; if the disk lost data, {REMEDY}")]
     Rocks { path: String, source: rocksdb::Error },
-    #[error("the Raft storage in {path} is damaged ({why}): {REMEDY}")]
+    #[error("the Raft storage in {path} is damaged ({why}); {REMEDY}")]
     Damaged { path: String, why: String },
     #[error(
-        "the disk of the Raft storage in {path} is full: nothing is lost; free some space (some 100 MB to start with) \
-         and start this master again"
+        "the disk that holds the Raft storage in {path} is full. No data is lost; free some space (at least about 100 \
+         MB) and restart this master"
     )]
     Full { path: String, source: rocksdb::Error },
     #[error("cannot open the Raft storage in {path}")]
     Io { path: String, source: io::Error },
     #[error(
-        "the Raft storage in {path} was written by an earlier build, which laid it out differently. Upgrade one master \
-         at a time, while the others have a quorum: empty this master's data folder and join again with a token \
-         (`balsa token` prints it)"
+        "the Raft storage in {path} was written by an earlier build with a different layout. Upgrade one master at a \
+         time, while the other masters have quorum: empty this master's data directory and join again with a token \
+         (`balsa token`)"
     )]
     Earlier { path: String },
     #[error(
-        "the Raft storage in {path} has lost its newest writes: it was synced up to {synced} and reaches {found}. It \
-         must not vote again: {REMEDY}"
+        "the Raft storage in {path} has lost its most recent writes: it was synced up to {synced}, but ends at \
+         {found}. This master must not vote again; {REMEDY}"
     )]
     LostTail { path: String, synced: u64, found: u64 },
     #[error(
-        "this processor lacks what the Raft storage is compiled for (x86-64-v2: SSE4.2 and POPCNT, as all since 2009 \
-         have): run the master on one that has it; of a virtual machine, choose a processor model that does"
+        "this CPU does not support x86-64-v2 (SSE4.2 and POPCNT, standard since 2009), which the Raft storage \
+         requires; run the master on a CPU that supports it, or select such a CPU model for the virtual machine"
     )]
     Processor,
 }
@@ -346,7 +346,7 @@ impl RocksDisk {
         manifest::check(&folder)?;
         // RocksDB would make the folder.
         if !folder.join(EXISTS).exists() {
-            let why = format!("{} holds no database", folder.display());
+            let why = format!("{} contains no database", folder.display());
             let source = io::Error::new(io::ErrorKind::NotFound, why);
             return Err(OpenError::Io { path: path.display().to_string(), source });
         }
@@ -442,7 +442,7 @@ fn is_sound(log: &DB, folder: &Path) -> Result<(), OpenError> {
     if synced.is_none() && found > 0 {
         tracing::warn!(
             path,
-            "the mark {} is missing or damaged: that the log's end is there cannot be told",
+            "the sync marker {} is missing or damaged; cannot verify that the end of the log is intact",
             mark::NAME
         );
     }
@@ -458,18 +458,18 @@ fn is_sound(log: &DB, folder: &Path) -> Result<(), OpenError> {
 }
 
 fn read_only() -> io::Error {
-    io::Error::new(io::ErrorKind::ReadOnlyFilesystem, "the Raft storage is open for looking")
+    io::Error::new(io::ErrorKind::ReadOnlyFilesystem, "the Raft storage is open read-only")
 }
 
 fn failed(error: rocksdb::Error) -> io::Error {
     match error.kind() {
         rocksdb::ErrorKind::Corruption => {
-            io::Error::new(io::ErrorKind::InvalidData, format!("the Raft storage is damaged ({error}): {REMEDY}"))
+            io::Error::new(io::ErrorKind::InvalidData, format!("the Raft storage is damaged ({error}); {REMEDY}"))
         }
         _ if error.to_string().contains(NO_SPACE) => io::Error::new(io::ErrorKind::StorageFull, error),
         // A sector that cannot be read any more, for one.
         rocksdb::ErrorKind::IOError => io::Error::other(format!(
-            "the Raft storage cannot be read or written ({error}); if it is its disk that fails: {REMEDY}"
+            "the Raft storage cannot be read or written ({error}); if the disk is failing, {REMEDY}"
         )),
         _ => io::Error::other(error),
     }
@@ -479,10 +479,16 @@ impl Disk for RocksDisk {
     fn write(&self, batch: Batch, sync: bool) -> io::Result<()> {
         let (puts, cuts) = (batch.puts.iter().map(|(key, _)| key), batch.delete_ranges.iter().map(|(_, to)| to));
         if let Some(key) = puts.clone().find(|key| key[..] >= *ROWS_START) {
-            return Err(io::Error::new(io::ErrorKind::InvalidInput, format!("{key:?} is a row's key")));
+            return Err(io::Error::new(
+                io::ErrorKind::InvalidInput,
+                format!("{key:?} is in the key range reserved for rows"),
+            ));
         }
         if let Some(key) = cuts.chain(&batch.forgotten).find(|key| key[..] > *SINGLES_START) {
-            return Err(io::Error::new(io::ErrorKind::InvalidInput, format!("{key:?} is behind the entries' keys")));
+            return Err(io::Error::new(
+                io::ErrorKind::InvalidInput,
+                format!("{key:?} is beyond the key range of log entries"),
+            ));
         }
         let singles = singles_of(&self.log)?;
         let n_bytes = batch.n_bytes();
@@ -531,7 +537,7 @@ impl Disk for RocksDisk {
         remove_table(&path)?;
         self.write_table(&path, origin, rows).inspect_err(|_| {
             if let Err(error) = remove_table(&path) {
-                tracing::warn!(%error, "a table that was not finished takes room until the next start");
+                tracing::warn!(%error, "failed to delete an incomplete table; it uses disk space until the next restart");
             }
         })
     }

@@ -40,7 +40,7 @@ fn untold(bytes: &[u8]) -> Option<String> {
         while let Some(&[a, b, c, d, low, high, kind]) = block.get(at..at + HEAD_BYTES) {
             let (length, begins) = (usize::from(u16::from_le_bytes([low, high])), i * BLOCK_BYTES + at);
             if is_of_recycled_files(kind) {
-                return Some(format!("the record at byte {begins} is of a kind that no manifest has"));
+                return Some(format!("the record at byte {begins} has an invalid type"));
             }
             // The rest of such a block is passed over: a file system had not written it.
             if kind == 0 && length == 0 {
@@ -53,7 +53,7 @@ fn untold(bytes: &[u8]) -> Option<String> {
                 // RocksDB looks no further, and tells.
                 Some(_) => return None,
                 None if has_a_whole(stored, &block[at + HEAD_BYTES - 1..]) => {
-                    return Some(format!("the record at byte {begins} is said to be longer than the file"));
+                    return Some(format!("the record at byte {begins} extends past the end of the file"));
                 }
                 None => break,
             }
@@ -73,7 +73,7 @@ fn is_new(folder: &Path) -> Result<(), OpenError> {
     for file in files {
         let path = file.map_err(failed)?.path();
         if path.extension().is_some_and(|extension| extension == "sst" || extension == "log") {
-            let why = format!("{EXISTS} is missing, and {} is there", path.display());
+            let why = format!("{EXISTS} is missing, but {} exists", path.display());
             return Err(OpenError::Damaged { path: folder.display().to_string(), why });
         }
     }
@@ -122,7 +122,7 @@ mod tests {
         let more = |kind: u8| [&whole[..], &[0; 7], &record(4, 10), &record(kind, 3)].concat();
         assert!(is_sound(&more(1)) && is_sound(&more(130)));
         let said = |kind| untold(&more(kind)).unwrap_or_default();
-        assert_eq!(said(5), "the record at byte 32785 is of a kind that no manifest has");
+        assert_eq!(said(5), "the record at byte 32785 has an invalid type");
         assert_eq!((said(11), said(131)), (said(5), said(5)));
         assert!(!is_sound(&record(8, 0)));
     }

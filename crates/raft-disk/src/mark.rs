@@ -62,7 +62,7 @@ fn keep_synced(file: &File, newest: &Mutex<u64>, mut synced: u64, ended: &mpsc::
         }
         match file.sync_data() {
             Ok(()) => synced = now,
-            Err(error) => tracing::warn!(%error, "the mark of the Raft log could not be synced"),
+            Err(error) => tracing::warn!(%error, "failed to sync the Raft log's sync marker"),
         }
     }
 }

@@ -58,7 +58,9 @@ fn invalid(what: &str, why: impl std::fmt::Display) -> io::Error {
 fn body<'a>(what: &str, bytes: &'a [u8]) -> io::Result<&'a [u8]> {
     match bytes.split_first() {
         Some((&VERSION, body)) => Ok(body),
-        Some((version, _)) => Err(invalid(what, format!("format {version} is unknown to this binary; upgrade it"))),
+        Some((version, _)) => {
+            Err(invalid(what, format!("format {version} is not supported by this binary; upgrade it")))
+        }
         None => Err(invalid(what, "empty")),
     }
 }
@@ -137,8 +139,10 @@ pub(crate) fn entry_from_bytes(bytes: &Bytes) -> io::Result<Entry> {
         Some((&BLANK, _)) => EntryPayload::Blank,
         Some((&TXN, txn)) => EntryPayload::Normal(Command { txn: bytes.slice_ref(txn), entry: Some(bytes.clone()) }),
         Some((&MEMBERSHIP, image)) => EntryPayload::Membership(membership_from(image)?),
-        Some((kind, _)) => return Err(invalid(WHAT, format!("holds {kind}, which is unknown to this binary"))),
-        None => return Err(invalid(WHAT, "cut short")),
+        Some((kind, _)) => {
+            return Err(invalid(WHAT, format!("contains {kind}, which is not supported by this binary")));
+        }
+        None => return Err(invalid(WHAT, "truncated")),
     };
     Ok(Entry { log_id: log_id_from(log_id), payload })
 }
@@ -186,7 +190,7 @@ impl Command {
     pub(crate) fn fits(&self) -> io::Result<()> {
         match self.txn.len() {
             n if n > TXN_BYTES_MAX => {
-                Err(invalid("transaction", format!("{n} bytes, and {TXN_BYTES_MAX} are allowed")))
+                Err(invalid("transaction", format!("size is {n} bytes; the limit is {TXN_BYTES_MAX}")))
             }
             _ => Ok(()),
         }
@@ -423,12 +427,12 @@ mod tests {
         let refusal = |bytes: Vec<u8>| entries_from_peer(&[bytes.into()]).unwrap_err().to_string();
         assert!(refusal(vec![]).contains("empty"));
         assert!(refusal(vec![9, 0]).contains("upgrade"));
-        assert!(refusal(vec![VERSION, 1, 1, 1]).contains("cut short"));
-        assert!(refusal(vec![VERSION, 1, 1, 1, 9]).contains("unknown"));
+        assert!(refusal(vec![VERSION, 1, 1, 1]).contains("truncated"));
+        assert!(refusal(vec![VERSION, 1, 1, 1, 9]).contains("not supported by this binary"));
         assert!(refusal(vec![VERSION, 1, 1, 1, TXN, 200]).contains("transaction"));
         assert!(Command::from_peer(&Bytes::from_static(&[VERSION, 200])).is_err());
         let too_large = Command { txn: vec![0; TXN_BYTES_MAX + 1].into(), entry: None };
-        assert!(too_large.fits().unwrap_err().to_string().contains("are allowed"));
-        assert!(Command::from_peer(&too_large.forwarded()).unwrap_err().to_string().contains("are allowed"));
+        assert!(too_large.fits().unwrap_err().to_string().contains("bytes; the limit is"));
+        assert!(Command::from_peer(&too_large.forwarded()).unwrap_err().to_string().contains("bytes; the limit is"));
     }
 }

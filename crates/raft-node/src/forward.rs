@@ -115,9 +115,9 @@ fn attempt(reply: &Result<PeerReply, TransportError>, i: usize) -> Attempt {
         Ok(PeerReply::Propose(answer)) => Attempt::answered(answer),
         Ok(PeerReply::ProposeBatch(reply)) => match reply.answers.get(i) {
             Some(answer) => Attempt::answered(answer),
-            None => Attempt::Unknown("the leader answered fewer proposals than it was sent".into()),
+            None => Attempt::Unknown("the leader returned fewer results than the number of proposals sent".into()),
         },
-        Ok(_) => Attempt::Unknown("the leader answered something else".into()),
+        Ok(_) => Attempt::Unknown("unexpected response from the leader".into()),
     }
 }
 

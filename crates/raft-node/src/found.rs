@@ -57,7 +57,7 @@ impl Founding {
         let leader_id = openraft::impls::leader_id_adv::LeaderId { term: FOUNDED.term, node_id };
         // The log begins after an entry that stands for all that was before.
         let begins = LogId { leader_id, index: FOUNDED.index };
-        let invalid = |error: &dyn std::fmt::Display| io::Error::other(format!("the first membership: {error}"));
+        let invalid = |error: &dyn std::fmt::Display| io::Error::other(format!("initial membership: {error}"));
         let membership =
             Membership::new(voters, BTreeMap::from([(node_id, member)])).map_err(|error| invalid(&error))?;
         let meta = SnapshotMeta {

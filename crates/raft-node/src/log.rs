@@ -114,7 +114,7 @@ impl Log {
         let (voted, reached) = (vote.as_ref().map_or(0, term), last.map_or(0, |last| last.leader_id.term));
         if voted < reached {
             return Err(lost(format!(
-                "this master's vote: its log reaches term {reached}, its vote is of term {voted}"
+                "this master's vote: the log reaches term {reached}, but the vote is for term {voted}"
             )));
         }
         let shared = Shared {
@@ -171,8 +171,8 @@ impl Log {
             tracing::warn!(
                 held,
                 upto,
-                "entries go that a master needs after the snapshot it is being sent, as the log is full: it will be sent \
-                 another; fewer writes meanwhile, or a faster network, let it catch up"
+                "the log is full; purging entries that a master needs after the snapshot it is receiving, so it will \
+                 be sent another snapshot. Reduce the write load or use a faster network to let it catch up"
             );
         }
         if let Some(purge) = trim.purge.filter(|_| trim.is_overdue) {

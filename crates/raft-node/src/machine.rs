@@ -61,7 +61,11 @@ pub(crate) fn raise(state: &mut State, membership: &Membership, knows: u32) -> i
     let before = state.feature_level();
     state.raise(level);
     if state.feature_level() > before {
-        tracing::info!(from = before, to = level, "the feature level has risen: no older build can go on from here");
+        tracing::info!(
+            from = before,
+            to = level,
+            "feature level raised; older builds can no longer run in this cluster"
+        );
     }
     Ok(())
 }
@@ -85,8 +89,8 @@ impl Machine {
         if purged > last {
             let [purged, last] = [purged, last].map(|id| id.map_or(0, |id| id.index));
             let why = format!(
-                "the Raft storage has lost the applied state: its log begins after entry {purged}, its checkpoint ends \
-                 at {last}; {REMEDY}"
+                "the Raft storage has lost the applied state: the log starts after entry {purged}, but the checkpoint \
+                 ends at {last}; {REMEDY}"
             );
             return Err(io::Error::new(io::ErrorKind::InvalidData, why));
         }

@@ -120,7 +120,7 @@ pub(crate) fn append_response(reply: pb::AppendResponse) -> AppendEntriesRespons
 }
 
 fn unexpected() -> RPCError<TypeConfig> {
-    RPCError::Network(NetworkError::from_string("the peer answered something else"))
+    RPCError::Network(NetworkError::from_string("unexpected response from the peer"))
 }
 
 impl RaftNetworkFactory<TypeConfig> for Network {
@@ -213,7 +213,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         // A leader that was replaced a moment ago may still be sending, what it has applied of its successor's log too.
         if is_later(&snapshot.meta, &vote) {
-            return Err(Unreachable::<TypeConfig>::from_string("this master does not lead any more").into());
+            return Err(Unreachable::<TypeConfig>::from_string("this master is no longer the leader").into());
         }
         // To encode a large state takes seconds, in vain for a peer that is down, whom openraft tries again and again.
         self.call(PeerRequest::Greet(pb::GreetRequest { to: self.to(), applied: None }), GREETING_TIMEOUT).await?;
@@ -235,7 +235,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
                 Ok(PeerReply::Snapshot(reply)) => Ok(SnapshotResponse::new(codec::vote_from_pb(reply.vote))),
                 Ok(_) => Err(unexpected().into()),
                 Err(error) => {
-                    tracing::warn!(to = %self.addr, n_bytes, %error, "a snapshot did not arrive; it is sent anew");
+                    tracing::warn!(to = %self.addr, n_bytes, %error, "snapshot transfer failed; retrying");
                     Err(error.into())
                 }
             },

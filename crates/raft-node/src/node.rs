@@ -48,9 +48,9 @@ use tokio::task::JoinHandle;
 /// What whoever asks is told while nobody leads.
 pub const NO_LEADER: &str = "there is no leader; a majority of the masters must be up and reach each other";
 /// What whoever asks a master is told that cannot follow.
-const STALLED: &str = "the disk of this master takes nothing: ask another one";
+const STALLED: &str = "this master's disk is stalled; try another master";
 /// And one that was taken out, until it ends.
-const NO_MEMBER: &str = "this master is no member of the group any more: ask another one";
+const NO_MEMBER: &str = "this master is no longer a member of the cluster; try another master";
 /// openraft has this long to end.
 const SHUTDOWN_MAX: Duration = Duration::from_secs(5);
 
@@ -60,21 +60,23 @@ pub enum Error {
     Storage(#[source] std::io::Error),
     #[error("consensus stopped: {0}")]
     Fatal(String),
-    #[error("the message is for cluster {cluster} node {node}, which this is not")]
+    #[error("this master is not the intended recipient of the message (cluster {cluster}, node {node})")]
     Misdirected { cluster: String, node: u64 },
     #[error("{0}")]
     Refused(String),
-    #[error("member {0:x} has been removed meanwhile")]
+    #[error("member {0:x} has been removed")]
     Removed(u64),
     #[error("not the leader")]
     NotLeader,
-    #[error("another change of the group is under way")]
+    #[error("another membership change is in progress")]
     Changing,
     /// Of a leader: nothing was begun.
-    #[error("the leader has just now not heard from a quorum; try again")]
+    #[error("the leader has temporarily lost contact with a quorum; try again")]
     LeaseExpired,
     /// Of a change of the group: it may take effect yet.
-    #[error("the change is begun and not committed yet; `balsa members list` shows what becomes of it")]
+    #[error(
+        "the membership change has started but is not committed yet; run `balsa members list` to check the outcome"
+    )]
     Undecided,
     #[error(transparent)]
     Transport(#[from] TransportError),
@@ -91,8 +93,8 @@ pub enum Failure {
     Storage(String),
     /// It must not start again.
     #[error(
-        "a majority of the masters agrees on another state than this one has, since entry {upto} of the log or shortly \
-         before: its memory may be faulty, or its build another than theirs. When that is mended, {REMEDY}"
+        "this master's state differs from that of a majority of the masters, starting at or shortly before log entry \
+         {upto}. Its memory may be faulty, or it may run a different build. Fix the cause, then {REMEDY}"
     )]
     Outvoted { upto: u64 },
     #[error("consensus stopped: {0}")]
@@ -380,7 +382,7 @@ impl Node {
         match tokio::time::timeout(SHUTDOWN_MAX, ending).await.map(Result::flatten) {
             Ok(Ok(())) => {}
             Ok(Err(error)) => tracing::warn!(%error, "consensus did not stop cleanly"),
-            Err(_) => tracing::warn!("consensus waits for the disk, and is left behind"),
+            Err(_) => tracing::warn!("timed out stopping consensus, which is blocked on the disk; continuing shutdown"),
         }
     }
 
@@ -401,7 +403,7 @@ impl Node {
         };
         match self.0.disk.failure() {
             Some((std::io::ErrorKind::StorageFull, why)) => Failure::DiskFull(why.clone()),
-            Some((_, why)) => Failure::Storage(format!("the disk took no more: {why}")),
+            Some((_, why)) => Failure::Storage(format!("a disk write failed: {why}")),
             None => failure,
         }
     }
@@ -415,7 +417,7 @@ impl Node {
         match &self.0.raft.metrics().borrow_watched().running_state {
             Err(Fatal::StorageError(error)) => Failure::Storage(error.to_string()),
             Err(error @ (Fatal::Panicked | Fatal::Stopped)) => Failure::Other(error.to_string()),
-            Ok(()) => Failure::Other("the Raft core is gone".into()),
+            Ok(()) => Failure::Other("the Raft core has stopped".into()),
         }
     }
 }

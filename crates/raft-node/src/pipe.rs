@@ -102,7 +102,7 @@ impl<'a> Pipe<'a> {
                 },
                 request = request => match request {
                     Some(request) if self.is_overdue(&request) => {
-                        return Some(Err(failed("it is to be sent a checkpoint: these entries are overdue to go")));
+                        return Some(Err(failed("these entries are overdue for purging; the peer needs a snapshot")));
                     }
                     Some(request) => match self.known(&request) {
                         Some(answer) => return Some(Ok(answer)),
@@ -121,7 +121,7 @@ impl<'a> Pipe<'a> {
                     }
                 },
                 () = reached(due) => self.send_held(),
-                () = reached(until) => return Some(Err(failed("no answer in time"))),
+                () = reached(until) => return Some(Err(failed("timed out waiting for a response"))),
             }
         }
     }
@@ -170,10 +170,11 @@ impl<'a> Pipe<'a> {
         &mut self,
         answer: Option<Result<pb::AppendResponse, TransportError>>,
     ) -> Result<(StreamAppendResult<TypeConfig>, Option<LogId>), RPCError<TypeConfig>> {
-        let answer = append_response(answer.ok_or_else(|| failed("the peer hung up"))?.map_err(rpc_error)?);
-        let Sent { prev, last, .. } = self.sent.pop_front().ok_or_else(|| failed("an answer to nothing"))?;
+        let answer = append_response(answer.ok_or_else(|| failed("the peer closed the stream"))?.map_err(rpc_error)?);
+        let Sent { prev, last, .. } =
+            self.sent.pop_front().ok_or_else(|| failed("received a response without a matching request"))?;
         if prev.is_none() && matches!(answer, AppendEntriesResponse::Conflict) {
-            return Err(failed("a conflict before the first entry"));
+            return Err(failed("the peer reported a conflict before the first entry"));
         }
         let result = answer.into_stream_result(prev, last);
         if let Ok(Some(matching)) = &result {

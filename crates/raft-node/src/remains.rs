@@ -75,7 +75,7 @@ fn damaged(why: String) -> io::Error {
 pub fn read_remains(disk: Arc<dyn Disk>) -> io::Result<Remains> {
     let log_id = |key: &[u8]| disk.get(key)?.map(|bytes| codec::log_id_from_bytes(&bytes)).transpose();
     let vote = disk.get(disk::VOTE)?.map(|bytes| codec::vote_from_bytes(&bytes)).transpose()?;
-    let vote = vote.ok_or_else(|| damaged("it holds no vote: no master has run on this disk".into()))?;
+    let vote = vote.ok_or_else(|| damaged("it contains no vote, so no master has run on this disk".into()))?;
     let committed = log_id(disk::COMMITTED)?;
     let (mut applied, mut membership, mut state) = Machine::checkpoint_of(&*disk, state::FEATURE_LEVEL)?;
     let mut next = applied.map_or(0, |id| id.index + 1);

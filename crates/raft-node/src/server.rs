@@ -51,7 +51,7 @@ macro_rules! unary {
     ($self:ident, $request:ident, $wrap:ident, $reply:ident) => {
         match $self.handle(PeerRequest::$wrap($request.into_inner())).await? {
             PeerReply::$reply(reply) => Ok(Response::new(reply)),
-            _ => Err(Status::internal("the node answered something else")),
+            _ => Err(Status::internal("unexpected response from the Raft node")),
         }
     };
 }
@@ -88,13 +88,16 @@ impl Raft for RaftService {
         request: Request<Streaming<pb::SnapshotChunk>>,
     ) -> Result<Response<pb::SnapshotResponse>, Status> {
         let mut chunks = request.into_inner();
-        let first = chunks.message().await?.ok_or_else(|| Status::invalid_argument("an empty snapshot stream"))?;
+        let first = chunks.message().await?.ok_or_else(|| Status::invalid_argument("the snapshot stream is empty"))?;
         let (to, vote) = (first.to.clone().unwrap_or_default(), first.vote.unwrap_or_default());
         let (meta, mut data) = (first.meta.to_vec(), Vec::new());
         let mut next = Some(first);
         while let Some(chunk) = next {
             if crc32c::crc32c(&chunk.data) != chunk.crc {
-                return Err(Status::data_loss(format!("a snapshot chunk at byte {} fails its checksum", data.len())));
+                return Err(Status::data_loss(format!(
+                    "checksum mismatch in the snapshot chunk at byte {}",
+                    data.len()
+                )));
             }
             data.extend_from_slice(&chunk.data);
             if data.len() > SNAPSHOT_BYTES_MAX {
@@ -105,7 +108,7 @@ impl Raft for RaftService {
         let request = PeerRequest::Snapshot { to, vote, meta, data: data.into() };
         match self.handle(request).await? {
             PeerReply::Snapshot(reply) => Ok(Response::new(reply)),
-            _ => Err(Status::internal("the node answered something else")),
+            _ => Err(Status::internal("unexpected response from the Raft node")),
         }
     }
 

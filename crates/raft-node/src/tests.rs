@@ -162,7 +162,7 @@ async fn who_does_not_answer_a_greeting_is_sent_no_snapshot() {
     let snapshot = Snapshot { meta, snapshot: state::State::default() };
     let vote = Vote { leader_id: LeaderId { term: 0, node_id: 3 }, committed: true };
     let told = peer.full_snapshot(vote, snapshot, std::future::pending(), RPCOption::new(Duration::MAX)).await;
-    assert!(told.unwrap_err().to_string().contains("does not lead any more"));
+    assert!(told.unwrap_err().to_string().contains("is no longer the leader"));
 }
 
 /// A group in one process. Counts appends that carry entries, by whom they are meant for.
@@ -402,14 +402,14 @@ async fn a_newer_build_raises_the_feature_level_and_an_older_one_stops() {
     level_in_force(&node, 2).await;
     let old = Member { name: "master-2".into(), feature_level: 1, ..Member::default() };
     let refusal = node.add_learner(2, old).await.unwrap_err().to_string();
-    assert!(refusal.contains("the build of master-2 knows 1"), "{refusal}");
+    assert!(refusal.contains("the build of master-2 supports only level 1"), "{refusal}");
     node.shutdown().await;
 
     let told = match boot_as(disk.clone(), 1).await {
         Ok(node) => node.failed().await.to_string(),
         Err(error) => format!("{error:?}"),
     };
-    assert!(told.contains("feature level 2, and this build knows 1"), "{told}");
+    assert!(told.contains("feature level 2, but this build supports only level 1"), "{told}");
     level_in_force(&boot_as(disk, 2).await.unwrap(), 2).await;
 }
 
@@ -427,7 +427,7 @@ async fn an_older_build_that_is_sent_a_newer_state_stops() {
         data: state::snapshot::encode(&newer).into(),
     };
     assert!(matches!(node.handle(snapshot).await, Err(Error::Refused(_))));
-    assert!(node.failed().await.to_string().contains("feature level 2, and this build knows 1"));
+    assert!(node.failed().await.to_string().contains("feature level 2, but this build supports only level 1"));
 }
 
 /// openraft's core ends of such a pair.
@@ -459,7 +459,10 @@ async fn who_cannot_read_what_the_leader_sends_ends_and_says_so() {
     };
     assert!(matches!(node.handle(PeerRequest::Append(append)).await, Err(Error::Storage(_))));
     let why = node.failed().await.to_string();
-    assert!(why.contains("cannot be read by this build") && why.contains("install the leader's"), "{why}");
+    assert!(
+        why.contains("this build cannot decode an entry") && why.contains("install the version that the leader runs"),
+        "{why}"
+    );
 }
 
 /// A log of 4,000 entries halved, step by step, would take nine messages to each.
@@ -501,7 +504,12 @@ async fn a_joiner_that_cannot_be_reached_does_not_vote() {
     let group = Group::founded(2).await;
     let changes = Changes::new(group.node(1));
     let told = changes.take_in(joiner(2, "behind a firewall")).await.unwrap_err().to_string();
-    assert!(told.contains("has acknowledged nothing yet: is it to be reached at behind a firewall"), "{told}");
+    assert!(
+        told.contains(
+            "has not acknowledged any entries yet; check that the other masters can reach it at behind a firewall"
+        ),
+        "{told}"
+    );
     group.node(1).store().propose(state::Txn::default()).await.unwrap();
     changes.take_in(joiner(2, "2")).await.unwrap();
     let members = group.node(1).status().members;
@@ -629,12 +637,15 @@ async fn a_master_whose_state_is_another_than_the_others_ends_for_good() {
         write(format!("a{i}")).await;
     }
     let why = group.node(3).failed().await.to_string();
-    assert!(why.contains("a majority of the masters agrees on another state") && why.contains("balsa token"), "{why}");
+    assert!(
+        why.contains("state differs from that of a majority of the masters") && why.contains("balsa token"),
+        "{why}"
+    );
     group.nodes.lock().remove("3").unwrap().shutdown().await;
     let disk = group.disks.lock()[&3].clone();
     disk.crash(0);
     let told = boot_in(3, group.clone(), disk, 1, spawn_inline()).await.map(drop).unwrap_err();
-    assert!(format!("{told:?}").contains("a majority of the masters agrees on another state"), "{told:?}");
+    assert!(format!("{told:?}").contains("state differs from that of a majority of the masters"), "{told:?}");
     write("b".into()).await;
     let others = [1, 2].map(|id| group.node(id));
     for node in &others {

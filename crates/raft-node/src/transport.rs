@@ -102,7 +102,7 @@ fn one_by_one<'a, T: Transport + ?Sized>(
         let patience = append_timeout(request.encoded_len());
         match transport.call(Lane::Replication, addr, PeerRequest::Append(request), patience).await? {
             PeerReply::Append(answer) => Ok(answer),
-            _ => Err(TransportError::Failed("the peer answered something else".into())),
+            _ => Err(TransportError::Failed("unexpected response from the peer".into())),
         }
     });
     answers.boxed()
@@ -164,9 +164,8 @@ impl TonicTransport {
         let mut channels = self.channels.lock();
         if !channels.contains_key(&key) {
             let unreachable = |error: tonic::transport::Error| TransportError::Unreachable(format!("{error:?}"));
-            let tls = (self.tls)().ok_or_else(|| {
-                TransportError::Unreachable("this master has no certificate that could be read".into())
-            })?;
+            let tls = (self.tls)()
+                .ok_or_else(|| TransportError::Unreachable("this master has no readable certificate".into()))?;
             let endpoint = Endpoint::from_shared(format!("https://{addr}"))
                 .and_then(|endpoint| endpoint.tls_config(tls.timeout(CONNECT_TIMEOUT)))
                 .map_err(unreachable)?
@@ -247,7 +246,7 @@ impl Transport for TonicTransport {
         let reply = match tokio::time::timeout(timeout, call).await {
             Ok(Ok(reply)) => Ok(reply),
             Ok(Err(status)) => Err(self.failed(&status)),
-            Err(_) => Err(TransportError::Failed(format!("no answer within {} ms", timeout.as_millis()))),
+            Err(_) => Err(TransportError::Failed(format!("no response within {} ms", timeout.as_millis()))),
         };
         if greets && reply.is_err() {
             // What is on its way there goes on; who comes next has a new connection.

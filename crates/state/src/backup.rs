@@ -41,21 +41,21 @@ pub struct Manifest {
 pub enum Error {
     #[error("cannot be read")]
     Io(#[from] io::Error),
-    #[error("is not a backup, or one of an unknown format")]
+    #[error("is not a backup, or has an unknown format")]
     Magic,
     #[error("is truncated or damaged: it ends after {items} items, without its trailer")]
     Short { items: u64 },
-    #[error("is damaged: item {item} fails its checksum")]
+    #[error("is damaged: checksum mismatch in item {item}")]
     Checksum { item: u64 },
-    #[error("is damaged: its bytes are not those that were written (SHA-256 differs)")]
+    #[error("is damaged: SHA-256 mismatch")]
     Hash,
-    #[error("goes on after its trailer")]
+    #[error("has unexpected data after its trailer")]
     Trailing,
     #[error("is damaged: {why}")]
     Decode { why: String },
-    #[error("needs feature level {needs}; this binary knows {knows}: upgrade it")]
+    #[error("requires feature level {needs}, but this binary supports only level {knows}; upgrade the binary")]
     FeatureLevel { needs: u32, knows: u32 },
-    #[error("holds {found} objects but announces {announced}")]
+    #[error("contains {found} objects but declares {announced}")]
     Count { found: u64, announced: u64 },
 }
 
@@ -161,7 +161,7 @@ impl<R: Read> Reader<R> {
         let mut reader = Reader { source, hash, n_items: 0, n_rows: 0, manifest, head, digest: None };
         let first = reader.item()?.ok_or(Error::Short { items: 0 })?;
         let manifest = serde_json::from_slice(&first);
-        reader.manifest = manifest.map_err(|error| Error::Decode { why: format!("the manifest: {error}") })?;
+        reader.manifest = manifest.map_err(|error| Error::Decode { why: format!("invalid manifest: {error}") })?;
         if reader.manifest.feature_level > crate::FEATURE_LEVEL {
             let needs = reader.manifest.feature_level;
             return Err(Error::FeatureLevel { needs, knows: crate::FEATURE_LEVEL });

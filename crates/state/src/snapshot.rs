@@ -16,24 +16,27 @@ const MAGIC: &[u8; 8] = b"balsasn1";
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("not a snapshot, or one of an unknown format")]
+    #[error("not a snapshot, or an unknown snapshot format")]
     Magic,
-    #[error("the snapshot ends early")]
+    #[error("the snapshot is truncated")]
     Short,
-    #[error("item {item} fails its checksum")]
+    #[error("checksum mismatch in item {item}")]
     Checksum { item: usize },
     #[error("item {item} cannot be decoded")]
     Decode { item: usize, source: postcard::Error },
     #[error("item {item} is not an object")]
     Record { item: usize, source: objects::record::Error },
-    #[error("the state is of feature level {needs}, and this build knows {knows}: install the version that wrote it")]
+    #[error(
+        "the state requires feature level {needs}, but this build supports only level {knows}; install the version \
+         that wrote it"
+    )]
     FeatureLevel { needs: u32, knows: u32 },
     #[error(
-        "the state was written by an earlier build, which this one does not read: restore it with that build, or empty \
-         the data folder and join again with a token"
+        "the state was written by an earlier build in a format that this build cannot read; restore it with that \
+         build, or empty the data directory and join again with a token"
     )]
     Earlier,
-    #[error("the snapshot holds {found} objects but announces {announced}")]
+    #[error("the snapshot contains {found} objects but declares {announced}")]
     Count { found: u64, announced: u64 },
 }
 

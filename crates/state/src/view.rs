@@ -11,9 +11,9 @@ pub struct View(Arc<State>);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ListError {
-    #[error("revision {asked} has left the history, which starts at {oldest}")]
+    #[error("revision {asked} has been compacted; the oldest available revision is {oldest}")]
     Compacted { asked: Revision, oldest: Revision },
-    #[error("revision {asked} is not reached yet; this master is at {current}")]
+    #[error("revision {asked} is a future revision; this master is at revision {current}")]
     Future { asked: Revision, current: Revision },
 }
 

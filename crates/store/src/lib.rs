@@ -39,7 +39,7 @@ pub enum Route {
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum Error {
     /// Certainly not applied: safe to retry.
-    #[error("the cluster cannot take writes now: {0}")]
+    #[error("the cluster cannot accept writes: {0}")]
     Unavailable(String),
     /// It may or may not have been applied, or may yet be.
     #[error("the outcome of the write is unknown: {0}")]
@@ -99,7 +99,7 @@ impl Store {
             Ok(Ok(_)) => Ok(self.view()),
             Ok(Err(_)) => Err(Error::Unavailable("this master is stopping".into())),
             Err(_) => Err(Error::Unavailable(format!(
-                "this master is at revision {}, behind the asked {revision}",
+                "this master is at revision {}, behind the requested revision {revision}",
                 self.view().revision()
             ))),
         }

@@ -35,8 +35,8 @@ pub enum Refusal {
 impl From<Error> for Refusal {
     fn from(error: Error) -> Refusal {
         match error {
-            Error::NotLeader => Refusal::Again("leadership has moved meanwhile; try again".into()),
-            Error::Changing => Refusal::Busy("another change of the group is under way; try again".into()),
+            Error::NotLeader => Refusal::Again("the leader changed; try again".into()),
+            Error::Changing => Refusal::Busy("another membership change is in progress; try again".into()),
             Error::Refused(why) => Refusal::Refused(why),
             Error::Removed(_) => Refusal::NotFound(error.to_string()),
             other => Refusal::Again(other.to_string()),
@@ -106,7 +106,7 @@ pub async fn end_changes(node: Node, store: Store) {
                 () = node.left_half_done(END_RETRY) => {}
             },
             Err(error) => {
-                tracing::info!(%error, "a change of the group is half done; trying to end it");
+                tracing::info!(%error, "a membership change is incomplete; trying to finish it");
                 tokio::time::sleep(END_RETRY).await;
             }
         }
@@ -122,7 +122,8 @@ impl Changes {
         let mut current = self.current.lock();
         if let Some(other) = &*current {
             return Err(Refusal::Busy(format!(
-                "another change of the group is under way ({other}); try again once `balsa members list` shows it done"
+                "another membership change is in progress ({other}); try again when `balsa members list` shows that it \
+                 has finished"
             )));
         }
         *current = Some(what);
@@ -163,7 +164,7 @@ impl Changes {
         let Joiner { id, member, learner, replaces } = joiner;
         let name = member.name.clone();
         {
-            let turn = self.turn(format!("{name} joins"))?;
+            let turn = self.turn(format!("adding {name}"))?;
             let present = self.seats(&turn).await.map_err(unfinished)?;
             if present.iter().any(|seat| seat.id == id && seat.voter) {
                 return Ok(());
@@ -185,7 +186,7 @@ impl Changes {
             }
         }
         self.node.caught_up(id, CATCH_UP_MAX).await.map_err(unfinished)?;
-        let turn = self.turn(format!("{name} becomes a voter"))?;
+        let turn = self.turn(format!("promoting {name}"))?;
         let present = self.seats(&turn).await.map_err(unfinished)?;
         let decided = plan(&present, Change::Join { id, replaces: &replaces });
         let decided = decided.map_err(unfinished)?;
@@ -196,19 +197,19 @@ impl Changes {
 
     /// Makes a learner a voter, in the place of a lost member of its name. Returns a warning, or nothing.
     pub async fn promote(&self, name: &str) -> Result<String, Refusal> {
-        let warning = self.change(Change::Promote { name }, format!("{name} becomes a voter")).await?;
+        let warning = self.change(Change::Promote { name }, format!("promoting {name}")).await?;
         tracing::info!(member = name, "member promoted");
         Ok(warning)
     }
 
     pub async fn remove(&self, name: &str) -> Result<String, Refusal> {
-        let warning = self.change(Change::Remove { name }, format!("{name} is removed")).await?;
+        let warning = self.change(Change::Remove { name }, format!("removing {name}")).await?;
         tracing::info!(member = name, "member removed");
         Ok(warning)
     }
 
     pub async fn replace(&self, old: &str, new: &str, force: bool) -> Result<String, Refusal> {
-        let warning = self.change(Change::Replace { old, new, force }, format!("{new} replaces {old}")).await?;
+        let warning = self.change(Change::Replace { old, new, force }, format!("replacing {old} with {new}")).await?;
         tracing::info!(old, new, "member replaced");
         Ok(warning)
     }
@@ -235,23 +236,24 @@ impl Changes {
             name => Some(self.named(name)?),
         };
         let me = self.node.id();
-        let target = target.ok_or_else(|| Refusal::Refused("there is no other voter to hand over to".into()))?;
+        let target =
+            target.ok_or_else(|| Refusal::Refused("there is no other voter to transfer leadership to".into()))?;
         let name = &target.member.name;
         if target.id == me {
             return Ok((name.clone(), 0));
         }
         if !target.voter {
             return Err(Refusal::Refused(format!(
-                "{name} is a learner, which cannot lead; `balsa members promote {name}` makes it a voter"
+                "{name} is a learner and cannot become leader; run `balsa members promote {name}` to make it a voter"
             )));
         }
         if !self.node.answers(target.id, &target.member).await {
-            return Err(Refusal::Refused(format!("{name} does not answer")));
+            return Err(Refusal::Refused(format!("{name} is unreachable")));
         }
         let started = Instant::now();
         self.node.hand_over_to(target.id).await?;
         let took_ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
-        tracing::info!(to = %name, took_ms, "leadership handed over");
+        tracing::info!(to = %name, took_ms, "leadership transferred");
         Ok((name.clone(), took_ms))
     }
 
@@ -262,7 +264,7 @@ impl Changes {
         members.iter().filter(is_named).max_by_key(|m| m.voter).cloned().ok_or_else(|| {
             let mut there: Vec<&str> = members.iter().map(|m| m.member.name.as_str()).collect();
             there.sort_unstable();
-            Refusal::NotFound(format!("no member is named {name:?}; there are {}", there.join(", ")))
+            Refusal::NotFound(format!("no member is named {name:?}; members: {}", there.join(", ")))
         })
     }
 }

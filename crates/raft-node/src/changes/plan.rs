@@ -64,16 +64,16 @@ fn named<'a>(seats: &'a [Seat], name: &str, fits: impl Fn(&Seat) -> bool) -> Res
     let known: Vec<&Seat> = seats.iter().filter(|seat| is_called(seat, name)).collect();
     let fitting: Vec<&Seat> = known.iter().copied().filter(|seat| fits(seat)).collect();
     match (&known[..], &fitting[..]) {
-        ([], _) => Err(No::NotFound(format!("no member is named {name:?}; there are {}", names(seats.iter())))),
+        ([], _) => Err(No::NotFound(format!("no member is named {name:?}; members: {}", names(seats.iter())))),
         ([one], _) | (_, [one]) => Ok(one),
         (several, _) => {
             let told = several.iter().map(|seat| {
-                let role = if seat.voter { "a voter" } else { "a learner" };
-                let state = if seat.answers { "answers" } else { "does not answer" };
-                format!("{:x} ({role} that {state})", seat.id)
+                let role = if seat.voter { "voter" } else { "learner" };
+                let state = if seat.answers { "reachable" } else { "unreachable" };
+                format!("{:x} ({role}, {state})", seat.id)
             });
             let told = told.collect::<Vec<_>>().join(" and ");
-            Err(No::Refused(format!("{} members are named {name}: say the id, {told}", several.len())))
+            Err(No::Refused(format!("{} members are named {name}; specify one by id: {told}", several.len())))
         }
     }
 }
@@ -96,7 +96,8 @@ fn replaced_by<'a>(seats: &'a [Seat], id: u64, name: &str, replaces: &str) -> Re
     let old: Vec<&Seat> = seats.iter().filter(is_old).collect();
     match old.iter().find(|seat| seat.answers) {
         Some(alive) if alive.name != name => Err(No::Refused(format!(
-            "join.replaces: {} (id {:x}) is a member and answers; leave that out if it is to stay, or stop it first",
+            "join.replaces: member {} (id {:x}) is still reachable; omit join.replaces to keep that member, or stop it \
+             first",
             alive.name, alive.id
         ))),
         Some(alive) => Err(still_answers(alive)),
@@ -109,8 +110,8 @@ pub(crate) fn admit(seats: &[Seat], new: &Seat, replaces: &str) -> Result<(), No
     // More often a name given twice than the machine that is to be replaced.
     if let Some(alive) = seats.iter().find(|seat| seat.id != new.id && seat.name == new.name && seat.answers) {
         return Err(No::Refused(format!(
-            "name: {} is that of a member that answers (id {:x}): give this master another name; that one is stopped \
-             first only if this one is to take its place",
+            "name: {} is already used by a reachable member (id {:x}); choose another name for this master, or, to \
+             replace that member, stop it first",
             alive.name, alive.id
         )));
     }
@@ -118,18 +119,18 @@ pub(crate) fn admit(seats: &[Seat], new: &Seat, replaces: &str) -> Result<(), No
     let is_known = seats.iter().any(|seat| seat.id == new.id) || comes_back(seats, new.id, &new.name);
     if !replaces.is_empty() && !is_known && !seats.iter().any(|seat| is_called(seat, replaces)) {
         let there = names(seats.iter());
-        return Err(No::Refused(format!("join.replaces: no member is named {replaces:?}; there are {there}")));
+        return Err(No::Refused(format!("join.replaces: no member is named {replaces:?}; members: {there}")));
     }
     let others = seats.iter().filter(|seat| seat.id != new.id && !old.iter().any(|old| old.id == seat.id));
     let same = |seat: &&Seat| seat.peer_addr == new.peer_addr || seat.api_addr == new.api_addr;
     match others.clone().find(same) {
         Some(Seat { name, answers, peer_addr, .. }) => Err(No::Refused(format!(
-            "address: {} is that of {name} already: each master needs an address, or ports, of its own{}",
+            "address: {} is already used by {name}; each master needs its own address or ports{}",
             if *peer_addr == new.peer_addr { peer_addr } else { &new.api_addr },
             if *answers {
                 String::new()
             } else {
-                format!("; if {name} is gone, say join.replaces: {name}, or remove it first")
+                format!(". If {name} is permanently lost, set join.replaces: {name}, or remove it first")
             }
         ))),
         None => Ok(()),
@@ -151,7 +152,7 @@ pub(crate) fn plan(seats: &[Seat], change: Change) -> Result<Plan, No> {
             if !seat.voter {
                 if !seat.answers {
                     return Err(No::Refused(format!(
-                        "{name} does not answer: a voter that is down only makes the quorum larger; start it first"
+                        "{name} is unreachable, and promoting it would only increase the quorum size; start it first"
                     )));
                 }
                 plan.remove = replaced_by(seats, seat.id, &seat.name, "")?.iter().map(|seat| seat.id).collect();
@@ -168,20 +169,20 @@ pub(crate) fn plan(seats: &[Seat], change: Change) -> Result<Plan, No> {
             }
             if !out.voter {
                 return Err(No::Refused(format!(
-                    "{old} is a learner, which has no vote to take over: `balsa members promote {new}`, and `balsa members \
-                     remove {old}`"
+                    "{old} is a learner, and only a voter can be replaced; run `balsa members promote {new}` and \
+                     `balsa members remove {old}`"
                 )));
             }
             if into.voter {
                 return Err(No::Refused(format!(
-                    "{new} votes already: `balsa members remove {old}` is what is left to do"
+                    "{new} is already a voter; run `balsa members remove {old}` to finish the replacement"
                 )));
             }
             if out.answers && !force {
                 return Err(still_answers(out));
             }
             if !into.answers {
-                return Err(No::Refused(format!("{new} does not answer; start it first")));
+                return Err(No::Refused(format!("{new} is unreachable; start it first")));
             }
             plan.promote.insert(into.id);
             plan.remove.insert(out.id);
@@ -195,8 +196,8 @@ pub(crate) fn plan(seats: &[Seat], change: Change) -> Result<Plan, No> {
 /// The refusal to replace a member that is alive.
 pub(crate) fn still_answers(seat: &Seat) -> No {
     No::Refused(format!(
-        "{} (id {:x}) is a member and answers; stop it first, or have the new one come as a learner (join.learner) and use \
-         `balsa members replace OLD NEW --force`",
+        "member {} (id {:x}) is still reachable; stop it first, or add the new master as a learner (join.learner) and \
+         run `balsa members replace OLD NEW --force`",
         seat.name, seat.id
     ))
 }
@@ -220,8 +221,8 @@ fn keeps_quorum(seats: &[Seat], plan: &Plan) -> Result<(), No> {
         if up < majority {
             let down = names(voters.iter().filter(|seat| !seat.answers).copied());
             return Err(No::Refused(format!(
-                "{up} of {} voters would answer {when}, a quorum is {majority}: start one of {down}, or replace it \
-                 by a new master (join.replaces in its configuration)",
+                "only {up} of {} voters would be reachable {when}, but quorum requires {majority}; start one of \
+                 {down}, or replace it with a new master (set join.replaces in the new master's configuration)",
                 voters.len()
             )));
         }
@@ -230,8 +231,8 @@ fn keeps_quorum(seats: &[Seat], plan: &Plan) -> Result<(), No> {
         after.iter().copied().filter(|seat| seat.answers).partition(|seat| seat.behind);
     if near.len() <= after.len() / 2 {
         return Err(No::Refused(format!(
-            "{} is far behind the leader, and after this change every write would wait for it: try again once `balsa members \
-             list` shows that it has caught up",
+            "{} is far behind the leader, and after this change every write would wait for it; try again when `balsa \
+             members list` shows that it has caught up",
             names(behind.into_iter())
         )));
     }
@@ -244,12 +245,13 @@ fn warning(seats: &[Seat], plan: &Plan) -> String {
     let may_die = up - (after.len() / 2 + 1);
     let mut text = String::new();
     if may_die == 0 && after.len() > 1 {
-        text = format!("{up} of {} voters answer: none of them may die now", after.len());
+        text = format!("{up} of {} voters are reachable: one more failure loses quorum", after.len());
     }
     if after.len().is_multiple_of(2) {
         let separator = if text.is_empty() { "" } else { "; " };
         let odd = after.len() - 1;
-        let _ = write!(text, "{separator}{} voters survive only as many deaths as {odd}: add one", after.len());
+        let _ =
+            write!(text, "{separator}{} voters tolerate no more failures than {odd}: add another voter", after.len());
     }
     text
 }
@@ -320,7 +322,7 @@ mod tests {
         );
         check("a*", remove("a"), expect!["no: the last voter cannot be removed"]);
         check("a* b?-", remove("b"), expect!["promote {} remove {2}"]);
-        check("a* b*", remove("x"), expect![[r#"not found: no member is named "x"; there are a, b"#]]);
+        check("a* b*", remove("x"), expect![[r#"not found: no member is named "x"; members: a, b"#]]);
         check(
             "a* b- c-",
             remove("c"),
@@ -374,14 +376,19 @@ mod tests {
             Err(No::NotFound(why) | No::Refused(why)) => why,
         };
         assert_eq!(told(seat(3, "c", true, 3), ""), "in");
-        assert!(told(seat(3, "c", true, 1), "").contains("address: 10.0.0.1:1 is that of a already"));
-        assert!(told(seat(3, "c", true, 2), "").ends_with("; if b is gone, say join.replaces: b, or remove it first"));
-        assert!(told(seat(3, "a", true, 3), "").contains("name: a is that of a member that answers (id 1): give"));
+        assert!(told(seat(3, "c", true, 1), "").contains("address: 10.0.0.1:1 is already used by a"));
+        assert!(
+            told(seat(3, "c", true, 2), "")
+                .ends_with(". If b is permanently lost, set join.replaces: b, or remove it first")
+        );
+        assert!(
+            told(seat(3, "a", true, 3), "").contains("name: a is already used by a reachable member (id 1); choose")
+        );
         assert!(
             told(seat(3, "c", true, 3), "a")
-                .contains("join.replaces: a (id 1) is a member and answers; leave that out")
+                .contains("join.replaces: member a (id 1) is still reachable; omit join.replaces")
         );
-        assert!(told(seat(3, "c", true, 3), "bb").contains("join.replaces: no member is named \"bb\"; there are a, b"));
+        assert!(told(seat(3, "c", true, 3), "bb").contains("join.replaces: no member is named \"bb\"; members: a, b"));
         // It takes over what the lost one had, and asks again once it is a member.
         assert_eq!(told(seat(3, "c", true, 2), "b"), "in");
         assert_eq!(told(seat(3, "b", true, 2), ""), "in");

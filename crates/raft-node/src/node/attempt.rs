@@ -18,7 +18,7 @@ pub(crate) enum Attempt {
 
 impl Attempt {
     pub(super) fn too_late() -> Attempt {
-        Attempt::Unknown("the leader did not commit it in time".into())
+        Attempt::Unknown("the leader did not commit the write in time".into())
     }
 
     pub(super) fn of(written: Result<Outcome, RaftError<TypeConfig, ClientWriteError<TypeConfig>>>) -> Attempt {

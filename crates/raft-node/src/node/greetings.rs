@@ -50,7 +50,7 @@ impl Inner {
     async fn greet(&self, lane: Lane, id: &u64, member: &Member, applied: Option<pb::Applied>) {
         let request = PeerRequest::Greet(pb::GreetRequest { to: Some(self.to(*id)), applied });
         if let Err(error) = self.transport.call(lane, &member.peer_addr, request, EVERY).await {
-            tracing::debug!(master = %member.name, ?lane, %error, "no connection is kept");
+            tracing::debug!(master = %member.name, ?lane, %error, "keepalive to peer failed");
         }
     }
 
@@ -70,8 +70,8 @@ impl Inner {
             tracing::error!(
                 master = %member.name,
                 upto = end,
-                "that master has applied something else than this one. One that a majority contradicts ends; while both go on, \
-                 see \"Damaged disks\" in docs/operations.md"
+                "the peer's applied state differs from this master's. A master that disagrees with a majority exits; \
+                 if both keep running, see \"Damaged disks\" in docs/operations.md"
             );
         }
         // Who has ended since has no say: of two that are faulty, both would end.
@@ -93,8 +93,12 @@ async fn end_for_good(inner: Arc<Inner>, why: Failure) {
     batch.put(OUTVOTED, why.to_string());
     match tokio::time::timeout(MARK_MAX, aside(move || disk.write(batch, true))).await {
         Ok(Ok(Ok(()))) => {}
-        Ok(Ok(Err(error))) => tracing::error!(%error, "this master cannot be kept from starting again"),
-        Ok(Err(_)) | Err(_) => tracing::error!("the disk takes nothing: this master is not kept from starting again"),
+        Ok(Ok(Err(error))) => {
+            tracing::error!(%error, "failed to write the marker that prevents this master from restarting")
+        }
+        Ok(Err(_)) | Err(_) => {
+            tracing::error!("the disk is stalled; cannot write the marker that prevents this master from restarting")
+        }
     }
     inner.refused.send_replace(Some(why));
 }

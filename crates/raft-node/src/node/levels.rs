@@ -80,15 +80,15 @@ async fn write_down(inner: &Inner, term: u64, effective: Option<LogId>) -> bool 
         return true;
     }
     for Member { name, feature_level, .. } in due.values() {
-        tracing::info!(master = %name, feature_level, "a master's build is written down");
+        tracing::info!(master = %name, feature_level, "recording a master's feature level");
     }
     // Of another group than that which was looked at it might take in again who has just been removed.
     let unchanged = Precondition::LastMembershipLogId { last_membership_log_id: effective };
     let change = inner.raft.change_membership_if(ChangeMembers::SetNodes(due), false, [unchanged]);
     match tokio::time::timeout(SETTLE_MAX, change).await {
         Ok(Ok(_)) => return true,
-        Ok(Err(error)) => tracing::debug!(%error, "it is not written down yet"),
-        Err(_) => tracing::debug!("it is not written down yet: nothing is committed"),
+        Ok(Err(error)) => tracing::debug!(%error, "failed to record feature levels"),
+        Err(_) => tracing::debug!("timed out waiting for feature levels to be committed"),
     }
     false
 }

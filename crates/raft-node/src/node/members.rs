@@ -36,7 +36,8 @@ impl Node {
         let needs = self.needed_level();
         if member.feature_level < needs {
             return Err(Error::Refused(format!(
-                "the group is of feature level {needs}, and the build of {} knows {}: install the version of the others",
+                "the cluster is at feature level {needs}, but the build of {} supports only level {}; install the \
+                 version that the other masters run",
                 member.name, member.feature_level
             )));
         }
@@ -80,14 +81,14 @@ impl Node {
             }
             match tokio::time::timeout_at(deadline, metrics.changed()).await {
                 Ok(Ok(())) => {}
-                Ok(Err(_)) => return Err(Error::Fatal("the Raft core is gone".into())),
+                Ok(Err(_)) => return Err(Error::Fatal("the Raft core has stopped".into())),
                 Err(_) => {
                     let Member { name, peer_addr, .. } = &member.member;
                     return Err(Error::Refused(match member.lag {
                         Some(lag) => format!("{name} is still {lag} entries behind; try again later"),
                         None => format!(
-                            "{name} has acknowledged nothing yet: is it to be reached at {peer_addr} from the other \
-                             masters? See its `address` and `peerPort`, and firewalls"
+                            "{name} has not acknowledged any entries yet; check that the other masters can reach it at \
+                             {peer_addr} (its `address` and `peerPort` settings, and firewalls)"
                         ),
                     }));
                 }
@@ -165,8 +166,8 @@ impl Node {
         let level = stay.min().unwrap_or_default();
         match remove.contains(&self.0.id) && level > self.0.feature_level {
             true => Err(Error::Refused(format!(
-                "it leads, and its build knows feature level {}, those that stay {level}: hand leadership over first \
-                 (`balsa members transfer`)",
+                "the member is the leader and supports only feature level {}, while the remaining members support \
+                 level {level}; transfer leadership first (`balsa members transfer`)",
                 self.0.feature_level
             ))),
             false => Ok(()),
@@ -212,7 +213,7 @@ impl Node {
         let over = |m: &openraft::RaftMetrics<TypeConfig>| {
             m.current_leader != Some(me) || m.last_applied >= *m.membership_config.log_id()
         };
-        match self.0.raft.wait(Some(SETTLE_MAX)).metrics(over, "the group is settled").await {
+        match self.0.raft.wait(Some(SETTLE_MAX)).metrics(over, "membership change is complete").await {
             Ok(metrics) if metrics.current_leader == Some(me) => Ok(()),
             Ok(_) => Err(Error::NotLeader),
             Err(_) => Err(Error::Changing),
@@ -255,7 +256,7 @@ impl Node {
         for (candidate, _) in self.present_successors().await.iter().take(2) {
             match self.hand_over_to(candidate.id).await {
                 Ok(()) | Err(Error::NotLeader) => return,
-                Err(error) => tracing::warn!(to = %candidate.member.name, %error, "leadership was not taken over"),
+                Err(error) => tracing::warn!(to = %candidate.member.name, %error, "leadership transfer failed"),
             }
         }
     }
@@ -283,11 +284,11 @@ impl Node {
         let target = self.offer_leadership(id).await?;
         let me = self.0.id;
         let wait = self.0.raft.wait(Some(TAKEOVER_MAX));
-        match wait.metrics(|m| m.current_leader.is_some_and(|l| l != me), "hand over").await {
+        match wait.metrics(|m| m.current_leader.is_some_and(|l| l != me), "leadership transfer").await {
             Ok(metrics) if metrics.current_leader == Some(id) => Ok(()),
             Ok(_) => Err(Error::Refused(format!("another master was elected before {}", target.member.name))),
             Err(_) => Err(Error::Refused(format!(
-                "{} did not take over within {} ms",
+                "{} did not become leader within {} ms",
                 target.member.name,
                 TAKEOVER_MAX.as_millis()
             ))),

@@ -66,7 +66,9 @@ impl Node {
                 let reply = inner.raft.vote(vote_request(request)).await.map_err(|error| fatal(&error))?;
                 PeerReply::Vote(vote_response(&reply))
             }
-            PeerRequest::PreVote(_) if inner.log.is_voting() => return Err(Error::Refused("it is voting".into())),
+            PeerRequest::PreVote(_) if inner.log.is_voting() => {
+                return Err(Error::Refused("a vote is in progress".into()));
+            }
             PeerRequest::PreVote(request) => {
                 let reply = inner.raft.pre_vote(vote_request(request)).await.map_err(|error| fatal(&error))?;
                 PeerReply::Vote(vote_response(&reply))
@@ -76,7 +78,7 @@ impl Node {
                 let vote = codec::vote_from_pb(Some(vote));
                 // Such a pair ends openraft's core, and with it the process.
                 if is_later(&meta, &vote) {
-                    return Err(Error::Refused("the snapshot is of a later term than its leader".into()));
+                    return Err(Error::Refused("the snapshot's term is later than its leader's term".into()));
                 }
                 // Who waits for its turn holds the bytes alone, and gives them up with the leader that has sent them.
                 let turn = inner.installing.clone().lock_owned().await;
@@ -161,12 +163,12 @@ impl Node {
         let upto = AppendEntriesRequest { vote, prev_log_id: last, entries: Vec::new(), leader_commit: None };
         match inner.raft.append_entries(upto).await.map_err(|error| fatal(&error))? {
             AppendEntriesResponse::Success => {
-                tracing::info!(n_bytes, "caught up by snapshot");
+                tracing::info!(n_bytes, "caught up from a snapshot");
                 Ok(vote)
             }
             AppendEntriesResponse::HigherVote(higher) => Ok(higher),
             AppendEntriesResponse::PartialSuccess(_) | AppendEntriesResponse::Conflict => {
-                Err(Error::Refused("the log here does not reach as far as the snapshot that it took".into()))
+                Err(Error::Refused("the local log does not reach the index of the installed snapshot".into()))
             }
         }
     }
@@ -213,15 +215,17 @@ impl Inner {
         let prev_log_id = request.prev_log_id.map(codec::log_id_from_pb);
         let entries = codec::entries_from_peer(&request.entries).map_err(|error| {
             // It would be sent again and again, and who cannot follow must not look as if it did.
-            let why =
-                format!("an entry that the leader sent cannot be read by this build: {error}; install the leader's");
+            let why = format!(
+                "this build cannot decode an entry from the leader: {error}; install the version that the leader \
+                     runs"
+            );
             self.refused.send_replace(Some(Failure::Other(why)));
             Error::Storage(error)
         })?;
         // openraft looks at the first and the last of them: a hole between would be taken for the log.
         let first = prev_log_id.map_or(0, |prev| prev.index + 1);
         if !entries.iter().zip(first..).all(|(entry, index)| entry.log_id.index == index) {
-            return Err(Error::Refused(format!("the entries sent do not follow each other from {first} on")));
+            return Err(Error::Refused(format!("the received entries are not consecutive from index {first}")));
         }
         Ok(AppendEntriesRequest {
             vote,

@@ -57,7 +57,8 @@ impl Inner {
         (self.log.n_bytes_open(applied) > BACKLOG_MAX).then(|| {
             let mib = BACKLOG_MAX >> 20;
             Attempt::NotAppended(format!(
-                "the leader has more than {mib} MiB to write or to commit already; ask for less at once"
+                "the leader already has more than {mib} MiB waiting to be written or committed; send fewer writes at a \
+                 time"
             ))
         })
     }
@@ -69,7 +70,7 @@ impl Inner {
                 Some(refusal) if route != Route::Here => refusal,
                 Some(_) | None => self.propose_here(command.clone()).await,
             },
-            Some(_) if route == Route::Here => Attempt::NotAppended("this master does not lead".into()),
+            Some(_) if route == Route::Here => Attempt::NotAppended("this master is not the leader".into()),
             Some((id, member)) => self.forwarder.propose(id, member.peer_addr, command).await,
         }
     }
@@ -95,7 +96,7 @@ impl Proposer for Inner {
             return Ok(Outcome::Refused(Refusal::Malformed(error.to_string())));
         }
         let mut ambiguous = None;
-        let mut why = String::from("no attempt was made in time");
+        let mut why = String::from("timed out before the first attempt");
         loop {
             let left = DEADLINE.saturating_sub(started.elapsed());
             if left.is_zero() {
@@ -112,7 +113,7 @@ impl Proposer for Inner {
                 }
                 Ok(Attempt::NotAppended(reason)) => why = reason,
                 Ok(Attempt::Unknown(reason)) => ambiguous = Some(reason),
-                Err(_) => ambiguous = Some("the leader did not answer in time".into()),
+                Err(_) => ambiguous = Some("the leader did not respond in time".into()),
             }
             self.settle().await;
         }
@@ -144,7 +145,7 @@ impl Proposer for Inner {
                     }
                 }
                 Ok(Err(reason)) => why = reason,
-                Err(_) => why = "the leader did not answer in time".into(),
+                Err(_) => why = "the leader did not respond in time".into(),
             }
             self.settle().await;
         }

@@ -23,7 +23,7 @@ impl Inner {
                 Err(format!("not the leader ({:?})", why.reason))
             }
             Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => {
-                Err("the leader does not hear from a quorum".into())
+                Err("the leader cannot reach a quorum".into())
             }
             Err(RaftError::Fatal(error)) => Err(error.to_string()),
         }
@@ -51,7 +51,7 @@ impl Inner {
         match self.transport.call(Lane::Client, &leader.peer_addr, request, patience).await {
             Ok(PeerReply::ReadIndex(reply)) if reply.not_leader.is_empty() => Ok(reply.index),
             Ok(PeerReply::ReadIndex(reply)) => Err(reply.not_leader),
-            Ok(_) => Err("the leader answered something else".into()),
+            Ok(_) => Err("unexpected response from the leader".into()),
             Err(error) => Err(error.to_string()),
         }
     }

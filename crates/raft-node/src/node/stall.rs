@@ -45,7 +45,7 @@ pub(super) async fn keep_off(inner: Weak<Inner>) {
                 is_over,
                 written = stall.written,
                 applied,
-                "the disk takes nothing for seconds, or does so again"
+                "disk stall state changed (is_over=true: no write has completed for several seconds; false: recovered)"
             );
         }
         if !is_over || node.0.leadership.borrow().active.is_none() {
@@ -54,13 +54,18 @@ pub(super) async fn keep_off(inner: Weak<Inner>) {
         }
         if n_offers == 0 {
             let (seconds, written) = (STALL_MAX.as_secs(), stall.written);
-            tracing::error!(seconds, written, applied, "the disk takes nothing any more: another master is to lead");
+            tracing::error!(
+                seconds,
+                written,
+                applied,
+                "the disk is stalled; transferring leadership to another master"
+            );
         }
         let successors = node.successors();
         if let Some(successor) = successors.get(n_offers % successors.len().max(1))
             && let Err(error) = node.offer_leadership(successor.id).await
         {
-            tracing::warn!(to = %successor.member.name, %error, "leadership could not be offered");
+            tracing::warn!(to = %successor.member.name, %error, "failed to start a leadership transfer");
         }
         n_offers += 1;
     }
