@@ -529,7 +529,7 @@ fn a_worker_speaks_for_its_own_node_and_pods_only() {
         // One that has served a later group of this cluster has no use for a master of an earlier one.
         let refused = session_after(&wire, "worker-9", "worker-9", 2).await.map(|_| ()).unwrap_err();
         assert_eq!(refused.code(), Code::FailedPrecondition, "{refused}");
-        assert!(refused.message().contains("epoch 1, which epoch 2 has replaced"), "{refused}");
+        assert!(refused.message().contains("epoch 1, which was superseded by epoch 2"), "{refused}");
         let (up, mut down) = session(&wire, "worker-9", "worker-9").await.unwrap();
         // Its assignments are its own: it has none, so it is told of no pod, ConfigMap or Secret.
         let assigned = loop {

@@ -56,7 +56,7 @@ fn members_that_are_paused_or_down_are_told_and_brought_back() {
     if cluster.runtime() == "containerd" {
         let made = cluster.dev(&["image", "busybox", "/bin/busybox"]);
         assert!(made.contains("loaded docker.io/library/busybox:latest on worker-1"), "{made}");
-        fails(&cluster, &["dev", "image", "Busybox", "/bin/busybox"], "lower-case");
+        fails(&cluster, &["dev", "image", "Busybox", "/bin/busybox"], "lowercase");
     }
 }
 

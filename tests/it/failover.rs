@@ -171,7 +171,7 @@ fn a_master_with_a_lost_disk_is_refused_and_rejoins_as_new() {
     std::fs::remove_dir_all(data.join("raft")).unwrap();
     let refused = cluster.run(&["dev", "start", victim]);
     let told = String::from_utf8_lossy(&refused.stderr).into_owned();
-    assert!(!refused.status.success() && told.contains("An emptied disk must not vote again"), "{told}");
+    assert!(!refused.status.success() && told.contains("must not vote under its old ID"), "{told}");
     std::fs::remove_dir_all(&data).unwrap();
     // More entries than a log keeps: who starts with nothing cannot be caught up from it.
     write_past_the_log(&cluster);
@@ -182,7 +182,7 @@ fn a_master_with_a_lost_disk_is_refused_and_rejoins_as_new() {
         all.len() == 3 && all.iter().all(|m| m["voter"] == true) && id(&cluster) != old
     });
     let log = std::fs::read_to_string(cluster.dir.join("nodes").join(victim).join("log")).unwrap();
-    assert!(log.contains("caught up by snapshot"), "{log}");
+    assert!(log.contains("caught up from a snapshot"), "{log}");
 }
 
 fn a_cluster_survives_the_death_of_everything_and_leaves_nothing_behind(cluster: &Cluster) {

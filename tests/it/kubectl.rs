@@ -239,7 +239,7 @@ impl Tour<'_> {
         self.says("auth whoami", "admin");
         self.fails("delete pod none --as=somebody", "cannot delete resource \"pods\"");
         self.says("expose deployment made --port=80", "service/made exposed");
-        self.fails("create token made", "tokens of service accounts are not supported by this version");
+        self.fails("create token made", "service account tokens are not supported by this version");
         self.ok("create service nodeport ported --tcp=80:8080");
         self.ok("create ingress made --rule=made.example/*=made:80");
         self.says("get services,endpointslices,ingresses", "made.example");

@@ -174,10 +174,10 @@ fn change_the_group(group: &Group) {
         let no = group.refused(&["members", "transfer", "m4"]);
         assert!(no.contains("is a learner") && no.contains("members promote m4"), "{no}");
         let no = group.refused(&["members", "replace", "m3", "m4"]);
-        assert!(no.contains("m3") && no.contains("answers; stop it first"), "{no}");
+        assert!(no.contains("m3") && no.contains("is still reachable; stop it first"), "{no}");
         group.stop("m3");
         let no = group.refused(&["members", "remove", "m2"]);
-        assert!(no.contains("1 of 2 voters would answer after this change, a quorum is 2: start one of m3"), "{no}");
+        assert!(no.contains("1 of 2 voters would be reachable after this change, but quorum requires 2; start one of m3"), "{no}");
         let no = group.refused(&["members", "remove", "m9"]);
         assert!(no.contains("no member is named \"m9\""), "{no}");
         longest(group, written, "m4 in the place of m3", || {
@@ -189,7 +189,7 @@ fn change_the_group(group: &Group) {
         group.join("m3", json!({"learner": true}));
         group.wait("the learner", || group.members().iter().any(|m| m["name"] == "m3"));
         let told = group.json(&["members", "promote", "m3"]);
-        assert!(told["warning"].as_str().unwrap().contains("add one"), "{told}");
+        assert!(told["warning"].as_str().unwrap().contains("add another voter"), "{told}");
         longest(group, written, "m4 removed", || {
             group.ok(&["members", "remove", "m4"]);
         });
@@ -657,7 +657,7 @@ fn a_group_is_upgraded_one_master_at_a_time() {
     group.stop(order[0]);
     group.start(order[0]);
     let told = group.ended(order[0]);
-    assert!(told.contains("the state is of feature level 3, and this build knows 2"), "{told}");
+    assert!(told.contains("the state requires feature level 3, but this build supports only level 2"), "{told}");
     group.start_version(order[0], "3");
     group.wait("it to be level", || lag(&group, order[0]) == Some(0));
 }

@@ -11,22 +11,25 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// Writes over and over the same keys of three masters and compares the last quarter of the run with the
-/// second.
+/// Repeatedly overwrite the same keys on three masters, and compare resource usage in the last quarter of the run with
+/// the second quarter.
 #[derive(clap::Args)]
 pub(crate) struct Options {
     #[command(flatten)]
     at: At,
+    /// Total number of writes.
     #[arg(long, default_value_t = 20_000_000)]
     writes: u64,
+    /// Number of keys.
     #[arg(long, default_value_t = 10_000)]
     keys: usize,
-    /// Bytes of an object.
+    /// Object size in bytes.
     #[arg(long, default_value_t = 256)]
     size: usize,
+    /// Number of concurrent clients.
     #[arg(long, default_value_t = 32)]
     clients: usize,
-    /// Writes in a transaction.
+    /// Number of writes per transaction.
     #[arg(long, default_value_t = 16)]
     batch: usize,
 }
@@ -43,7 +46,7 @@ type Use = [f64; 3];
 
 pub(crate) async fn run(options: &Options) -> Result<()> {
     if options.clients == 0 || options.batch == 0 || options.keys < options.clients * options.batch {
-        bail!("--keys {}: at least --clients times --batch, so that no two writes meet", options.keys);
+        bail!("--keys {}: must be at least --clients times --batch, so that writes do not conflict", options.keys);
     }
     let root = Folder::create(options.at.dir.join(format!("bench-churn-{}", std::process::id())))?;
     let balsa = Balsa::start(&options.at.balsa, &root.0).await?;

@@ -14,25 +14,26 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-/// Fills three masters with objects, and measures lists beside writes, a restart, and a master that lost its disk and is
-/// rebuilt, without and beside writes.
+/// Fill three masters with objects, then measure lists during writes, a restart, and the rebuild of a master that lost
+/// its disk, with and without concurrent writes.
 #[derive(clap::Args)]
 pub(crate) struct Options {
     #[command(flatten)]
     at: At,
+    /// Number of objects to create.
     #[arg(long, default_value_t = 1_000_000)]
     objects: usize,
-    /// Bytes of an object.
+    /// Object size in bytes.
     #[arg(long, default_value_t = 1024)]
     size: usize,
-    /// Of the objects, how many lie in the namespace that is listed.
+    /// Number of objects in the namespace that is listed.
     #[arg(long, default_value_t = 100_000)]
     listed: usize,
-    /// How long writes are measured, alone and beside lists, in each round.
+    /// Seconds to measure writes in each round, with and without concurrent lists.
     #[arg(long, default_value_t = 10.0)]
     seconds: f64,
-    /// How often writes are measured alone, then beside lists, each time once the masters are quiet: of the state that has just
-    /// been written each merges its tables, seconds of work. Latencies are medians over rounds.
+    /// Number of rounds. Each measures writes alone and then during lists, after waiting for the masters to finish
+    /// compaction, which takes seconds. Latencies are medians across rounds.
     #[arg(long, default_value_t = 7)]
     rounds: usize,
 }
@@ -52,10 +53,10 @@ const ELSEWHERE: &str = "kube-public";
 
 pub(crate) async fn run(options: &Options) -> Result<()> {
     if options.listed > options.objects || options.listed == 0 {
-        bail!("--listed {}: from 1 to --objects {}", options.listed, options.objects);
+        bail!("--listed {}: must be between 1 and --objects ({})", options.listed, options.objects);
     }
     if options.rounds == 0 {
-        bail!("--rounds 0: at least 1");
+        bail!("--rounds 0: must be at least 1");
     }
     let window = Window::of(WARM_UP_S, options.seconds)?;
     let root = Folder::create(options.at.dir.join(format!("bench-scale-{}", std::process::id())))?;

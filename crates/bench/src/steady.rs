@@ -10,8 +10,8 @@ use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-/// Writes to three masters without a pause, beside a command that takes the processors, and counts the
-/// elections. Fails when there is one.
+/// Write continuously to three masters while a command competes for CPU, and count elections. Fails if an election
+/// occurs.
 #[derive(clap::Args)]
 pub(crate) struct Options {
     #[command(flatten)]
@@ -19,19 +19,20 @@ pub(crate) struct Options {
     /// The masters' election timing: lan, wan or slow-disk.
     #[arg(long, default_value = "lan")]
     profile: String,
+    /// Duration of the run in minutes.
     #[arg(long, default_value_t = 60.0)]
     minutes: f64,
-    /// Of messages between the masters, in milliseconds; above 0 as root, with the programs ip and nft, and
-    /// the command beside them has no network either.
+    /// Round-trip time between masters in milliseconds. A value above 0 requires root, ip and nft, and leaves the
+    /// --beside command without network access.
     #[arg(long, default_value_t = 0)]
     round_trip: u64,
-    /// Clients with one outstanding write each.
+    /// Number of clients. Each client has one outstanding write.
     #[arg(long, default_value_t = 64)]
     clients: usize,
-    /// Bytes of a value.
+    /// Value size in bytes.
     #[arg(long, default_value_t = 256)]
     size: usize,
-    /// Run by the shell beside them, again whenever it ends, such as a release build.
+    /// Shell command to run concurrently, such as a release build. It is restarted whenever it exits.
     #[arg(long)]
     beside: Option<String>,
 }
