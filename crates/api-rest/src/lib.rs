@@ -195,7 +195,7 @@ impl Rest {
         let mut request = Request::new(identity, verb, target.served);
         (request.namespace, request.name) = (target.namespace, target.name);
         request.subresource = target.subresource;
-        request.options = options(&query)?;
+        request.options = options(verb, &query)?;
         if ["log", "exec"].contains(&request.subresource.as_str()) {
             request.params = query.clone();
         }
@@ -205,8 +205,15 @@ impl Rest {
             Some("Object") => Include::Object,
             _ => Include::Metadata,
         };
-        let asked = accept(&headers).split(',').next().unwrap_or("");
+        let is_stream = ["log", "exec", "portforward"].contains(&request.subresource.as_str());
+        let asked = if is_stream { "" } else { parameters::negotiate(accept(&headers))? };
         let (as_table, as_metadata) = (asked.contains("as=Table"), asked.contains("as=PartialObjectMetadata"));
+        let is_apply = headers
+            .get(header::CONTENT_TYPE)
+            .is_some_and(|media| media.as_bytes().starts_with(b"application/apply-patch"));
+        if verb == Verb::Patch && get("force").is_some() && !is_apply {
+            return Err(verb.invalid_option("force", "Forbidden: may not be specified for non-apply patch".into()));
+        }
         if request.subresource == "exec" {
             return exec::exec(&self.front, request, raw).await;
         }
@@ -283,7 +290,7 @@ impl Rest {
     }
 }
 
-fn options(query: &[(String, String)]) -> Result<Options, Status> {
+fn options(verb: Verb, query: &[(String, String)]) -> Result<Options, Status> {
     let get = |name: &str| query.iter().find(|(key, _)| key == name).map_or("", |(_, value)| value.as_str());
     let number = |name: &str| match get(name) {
         "" => Ok(None),
@@ -292,12 +299,19 @@ fn options(query: &[(String, String)]) -> Result<Options, Status> {
             Status::bad_request(format!("{name}: Invalid value: {text:?}: {why}")).at(name)
         }),
     };
+    if get("fieldManager").len() > 128 {
+        return Err(verb.invalid_option("fieldManager", "Too long: may not be more than 128 bytes".into()));
+    }
+    if !get("orphanDependents").is_empty() && !get("propagationPolicy").is_empty() {
+        return Err(verb
+            .invalid_option("propagationPolicy", "orphanDependents and propagationPolicy cannot both be set".into()));
+    }
     let dry_run = match get("dryRun") {
         "" => false,
         "All" => true,
         other => {
-            let why = format!("dryRun: Unsupported value: {other:?}: supported values: \"All\"");
-            return Err(Status::bad_request(why).at("dryRun"));
+            let why = format!("Unsupported value: {other:?}: supported values: \"All\"");
+            return Err(verb.invalid_option("dryRun", why));
         }
     };
     Ok(Options {
@@ -314,7 +328,7 @@ fn options(query: &[(String, String)]) -> Result<Options, Status> {
             mode => mode.into(),
         },
         grace_period_seconds: number("gracePeriodSeconds")?.and_then(|seconds| i64::try_from(seconds).ok()),
-        propagation: get("propagationPolicy").into(),
+        propagation: if get("orphanDependents") == "true" { "Orphan" } else { get("propagationPolicy") }.into(),
         precondition_uid: String::new(),
         precondition_revision: None,
         allow_bookmarks: get("allowWatchBookmarks") == "true",

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use objects::json::{DEPTH_MAX, depth};
 use objects::registry::api_version;
 use objects::schema::{self, Findings, schemas};
-use objects::{Served, Status, Value, ValueExt, json, record};
+use objects::{FieldErrors, Served, Status, Value, ValueExt, json, record};
 
 /// What a body should be: the object a path names, or one of the small kinds that subresources and
 /// verbs take.
@@ -62,8 +62,8 @@ pub(crate) fn accept(
     if !findings.unknown.is_empty() {
         schemas().prune(expected.schema, &mut object);
     }
-    schemas().normalize(expected.schema, &mut object);
     drop_nulls(&mut object);
+    schemas().normalize(expected.schema, &mut object);
     Ok((object, warnings))
 }
 
@@ -182,10 +182,9 @@ pub(crate) fn options(request: &Request) -> Result<(), Status> {
     ];
     for (name, word, supported) in words {
         if !supported.contains(&word.as_str()) {
-            let mut status = Status::bad_request("");
-            status.causes.unsupported(name, &json!(word), &supported[1..]);
-            status.message = status.causes.0[0].to_string();
-            return Err(status);
+            let mut causes = FieldErrors::default();
+            causes.unsupported(name, &json!(word), &supported[1..]);
+            return Err(Status::invalid_options(request.verb.options_kind(), causes));
         }
     }
     Ok(())

@@ -94,11 +94,11 @@ pub(crate) fn list(request: &Request, view: &View) -> Result<Step, Status> {
             (Some(revision), "Exact") if revision > 0 => (view.at(kind.id, Revision(revision)).map_err(expired)?, None),
             (None, "Exact" | "NotOlderThan") => {
                 let why = "resourceVersionMatch is forbidden unless resourceVersion is provided";
-                return Err(Status::bad_request(why).at("resourceVersionMatch"));
+                return Err(request.verb.invalid_option("resourceVersionMatch", why.into()));
             }
             (Some(0), "Exact") => {
                 let why = "resourceVersionMatch \"Exact\" is forbidden for resourceVersion \"0\"";
-                return Err(Status::bad_request(why).at("resourceVersionMatch"));
+                return Err(request.verb.invalid_option("resourceVersionMatch", why.into()));
             }
             _ => (view.clone(), None),
         }

@@ -123,7 +123,10 @@ pub(crate) fn worker_call(request: &Request, view: &View) -> Result<Step, Status
         let message = format!("container {container:?} in pod {name:?} is waiting to start: {why}");
         return Err(Status::bad_request(message));
     }
-    if request.subresource == "exec" && status.is_none_or(|status| status.at("state.running").is_null()) {
+    // A container is reported as waiting while its postStart hook runs.
+    let is_starting = ever_ran && ["ContainerCreating", "PodInitializing"].contains(&waiting);
+    if request.subresource == "exec" && !is_starting && status.is_none_or(|status| status.at("state.running").is_null())
+    {
         return Err(Status::bad_request(format!("container {container:?} of pod {name:?} is not running")));
     }
     debug_assert!(matches!(request.verb, Verb::Get | Verb::Create));

@@ -18,6 +18,25 @@ pub enum Verb {
 }
 
 impl Verb {
+    /// The kind that holds the options of such a request.
+    pub fn options_kind(self) -> &'static str {
+        match self {
+            Verb::Get => "GetOptions",
+            Verb::List | Verb::Watch => "ListOptions",
+            Verb::Create => "CreateOptions",
+            Verb::Update => "UpdateOptions",
+            Verb::Patch => "PatchOptions",
+            Verb::Delete | Verb::DeleteCollection => "DeleteOptions",
+        }
+    }
+
+    /// The error for an option whose value is well-formed and not allowed.
+    pub fn invalid_option(self, name: &str, why: String) -> Status {
+        let mut causes = objects::FieldErrors::default();
+        causes.told(name, why);
+        Status::invalid_options(self.options_kind(), causes)
+    }
+
     /// RBAC's word for it.
     pub fn name(self) -> &'static str {
         match self {
@@ -100,14 +119,14 @@ impl Options {
         }
         if !body.at("orphanDependents").is_null() && !propagation.is_empty() {
             let why = "orphanDependents and deletionPropagation cannot be both set".to_string();
-            return Err(wrong("propagationPolicy", why));
+            return Err(Verb::Delete.invalid_option("propagationPolicy", why));
         }
         if body.at("orphanDependents") == true {
             self.propagation = "Orphan".into();
         }
         for (i, word) in body.items("dryRun").iter().enumerate() {
             if word != "All" {
-                return Err(wrong(
+                return Err(Verb::Delete.invalid_option(
                     &format!("dryRun[{i}]"),
                     format!("Unsupported value: {word}: supported values: \"All\""),
                 ));

@@ -3,12 +3,16 @@
 //! Rules: kubernetes.io/docs/reference/access-authn-authz/rbac#user-facing-roles.
 
 use objects::strategy::Tier;
-use objects::{Served, Value, ValueExt, json, registry};
+use objects::{Key, Served, Value, ValueExt, json, registry};
+use state::View;
 
 const READ: &[&str] = &["get", "list", "watch"];
 const WRITE: &[&str] = &["create", "update", "patch", "delete", "deletecollection"];
 /// A role with this annotation set to `false` does not gain the rules of new kinds.
 const AUTO_UPDATE: &str = "rbac.authorization.kubernetes.io/autoupdate";
+const AGGREGATE_TO: &str = "rbac.authorization.k8s.io/aggregate-to-";
+/// The prefix of the roles that hold the built-in rules of `view`, `edit` and `admin`.
+const BUILT_IN: &str = "system:aggregate-to-";
 /// Subresources that `edit` may use. The others are for the scheduler and the controllers.
 const EDITABLE: [&str; 4] = ["eviction", "exec", "portforward", "proxy"];
 
@@ -45,25 +49,60 @@ fn rules_of(served: Served, rank: Rank) -> Vec<Value> {
     rules
 }
 
-/// `cluster-admin`, `admin`, `edit` and `view`.
-pub fn defaults() -> [Value; 4] {
-    let role = |name: &str, rules: Value| json!({"metadata": {"name": name}, "rules": rules});
-    let rules = |rank: Rank| registry::served().flat_map(|served| rules_of(served, rank)).collect();
+/// `cluster-admin`, and `view`, `edit` and `admin`, each after the role that holds its built-in rules.
+pub fn defaults() -> Vec<Value> {
     let everything = json!([
         {"apiGroups": ["*"], "resources": ["*"], "verbs": ["*"]}, {"nonResourceURLs": ["*"], "verbs": ["*"]},
     ]);
-    [
-        role("cluster-admin", everything),
-        role("admin", rules(Rank::Admin)),
-        role("edit", rules(Rank::Edit)),
-        role("view", rules(Rank::View)),
-    ]
+    let mut roles = vec![json!({"metadata": {"name": "cluster-admin"}, "rules": everything})];
+    let label = |name: &str| json!({format!("{AGGREGATE_TO}{name}"): "true"});
+    for (name, rank, above) in [("view", Rank::View, "edit"), ("edit", Rank::Edit, "admin"), ("admin", Rank::Admin, "")]
+    {
+        let rules: Vec<Value> = registry::served().flat_map(|served| rules_of(served, rank)).collect();
+        roles.push(json!({"metadata": {"name": format!("{BUILT_IN}{name}"), "labels": label(name)}, "rules": rules}));
+        let rule = json!({"clusterRoleSelectors": [{"matchLabels": label(name)}]});
+        let mut role = json!({"metadata": {"name": name}, "aggregationRule": rule});
+        if !above.is_empty() {
+            role.set("metadata.labels", label(above));
+        }
+        roles.push(role);
+    }
+    roles
+}
+
+/// Whether the roles were written by a version that never overwrote the rules of an aggregated role.
+pub fn needs_migration(view: &View) -> bool {
+    view.get(&Key::new(registry::CLUSTER_ROLE, "", &format!("{BUILT_IN}view"))).is_none()
+}
+
+/// Prepares a role of such a version for aggregation. Returns the changed role, and a new role that it selects and that
+/// holds the rules that aggregation would overwrite.
+pub fn migrated(stored: &Value) -> Option<(Value, Value)> {
+    let (defaults, name) = (defaults(), stored.text("metadata.name"));
+    let find = |name: &str| defaults.iter().find(|role| role.text("metadata.name") == name);
+    let (mut role, mut rules) = (stored.clone(), stored.items("rules").to_vec());
+    let mut selectors = stored.items("aggregationRule.clusterRoleSelectors").to_vec();
+    if let (Some(default), Some(built_in)) = (find(name), find(&format!("{BUILT_IN}{name}")))
+        && stored.annotation(AUTO_UPDATE) != Some("false")
+    {
+        selectors.extend_from_slice(default.items("aggregationRule.clusterRoleSelectors"));
+        role.object("metadata.labels").extend(default.at("metadata.labels").as_object().cloned().unwrap_or_default());
+        rules.retain(|rule| !built_in.items("rules").contains(rule));
+    }
+    if selectors.is_empty() {
+        return None;
+    }
+    let labels = json!({"balsa.dev/aggregate-to": stored.text("metadata.uid")});
+    selectors.extend((!rules.is_empty()).then(|| json!({"matchLabels": labels})));
+    selectors.dedup();
+    role.set("aggregationRule.clusterRoleSelectors", selectors);
+    Some((role, json!({"metadata": {"name": format!("{name}:own-rules"), "labels": labels}, "rules": rules})))
 }
 
 /// The stored role with the default rules that it lacks. Rules that an administrator added are kept.
 pub fn reconciled(stored: &Value, default: &Value) -> Value {
     let mut role = stored.clone();
-    if stored.annotation(AUTO_UPDATE) == Some("false") {
+    if stored.annotation(AUTO_UPDATE) == Some("false") || default.at("rules").is_null() {
         return role;
     }
     let covers = |rule: &Value, wanted: &Value| {
@@ -81,6 +120,20 @@ pub fn reconciled(stored: &Value, default: &Value) -> Value {
 mod tests {
     use super::*;
 
+    fn built_in(name: &str) -> Value {
+        defaults().into_iter().find(|role| role.text("metadata.name") == format!("{BUILT_IN}{name}")).unwrap()
+    }
+
+    #[test]
+    fn a_migration_keeps_the_rules_that_an_administrator_added() {
+        let added = json!({"apiGroups": [""], "resources": ["nodes"], "verbs": READ});
+        let stored = json!({"metadata": {"name": "view", "uid": "u"}, "rules": [built_in("view")["rules"][0], added]});
+        let (role, own) = migrated(&stored).unwrap();
+        assert_eq!(own["rules"], json!([added]));
+        assert_eq!(role["aggregationRule"]["clusterRoleSelectors"][1]["matchLabels"], own["metadata"]["labels"]);
+        assert_eq!(migrated(&json!({"metadata": {"name": "plain"}, "rules": [added]})), None);
+    }
+
     fn verbs(role: &Value, resource: &str) -> String {
         let rules = role.items("rules").iter().filter(|rule| rule.items("resources").contains(&json!(resource)));
         rules.flat_map(|rule| rule.items("verbs")).filter_map(Value::as_str).collect::<Vec<_>>().join(" ")
@@ -88,7 +141,7 @@ mod tests {
 
     #[test]
     fn view_cannot_reach_into_pods_and_edit_cannot_write_endpoints() {
-        let [_, _, edit, view] = defaults();
+        let (view, edit) = (built_in("view"), built_in("edit"));
         for resource in ["secrets", "pods/exec", "pods/portforward", "pods/proxy", "services/proxy", "roles"] {
             assert_eq!(verbs(&view, resource), "", "{resource}");
         }
@@ -100,7 +153,7 @@ mod tests {
 
     #[test]
     fn an_older_role_gains_new_kinds_unless_it_opts_out() {
-        let [.., view] = defaults();
+        let view = built_in("view");
         let mut stored = json!({"rules": [{"apiGroups": [""], "resources": ["pods", "nodes"], "verbs": READ}]});
         let role = reconciled(&stored, &view);
         assert_eq!(["pods", "nodes", "services"].map(|resource| verbs(&role, resource)), ["get list watch"; 3]);

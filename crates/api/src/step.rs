@@ -105,6 +105,7 @@ fn decide(request: &Request, view: &View, context: &mut Context) -> Result<Step,
         (Verb::List, "") => list::list(request, view),
         (Verb::Watch, "") => Ok(Step::Watch(Watch::new(request, view)?)),
         (Verb::Create, "") => write::create(request, view, context),
+        (Verb::Update, "") if write::creates_by_update(request, view) => write::create(request, view, context),
         (Verb::Create, "binding") => write::bind(request, view, context),
         (Verb::Create, "eviction") => write::evict(request, view, context),
         (Verb::Update | Verb::Patch, "" | "status" | "scale" | "finalize") => write::update(request, view, context),
@@ -124,6 +125,7 @@ fn authorize(request: &Request, view: &View) -> Result<(), Status> {
     // A stream into a container is opened by a GET too, but running a command is no reading.
     let verbs: &[&str] = match (request.subresource.as_str(), request.verb) {
         ("exec" | "portforward", Verb::Get) => &["get", "create"],
+        _ if write::creates_by_update(request, view) => &["update", "create"],
         _ => &[request.verb.name()],
     };
     for verb in verbs {
@@ -149,11 +151,14 @@ pub fn concluded(request: &Request, pending: Pending, outcome: Outcome) -> Resul
     let name = pending.key.name.as_str();
     match outcome {
         Outcome::Applied(revisions) => {
-            if let Some(value) = pending.instead {
+            let revision = revisions.first().copied().unwrap_or_default();
+            if let Some(mut value) = pending.instead {
+                if request.subresource == "scale" {
+                    value["metadata"]["resourceVersion"] = revision.to_string().into();
+                }
                 return Ok(Reply::Value { value, created: pending.created, warnings: pending.warnings });
             }
             let written = pending.written.unwrap_or_default();
-            let revision = revisions.first().copied().unwrap_or_default();
             let sealed = Record::seal(pending.key, revision, &written);
             let record = sealed.map_err(|error| Status::internal(error.to_string()))?;
             let json = read::in_served_form(&request.served, &record);
@@ -164,6 +169,7 @@ pub fn concluded(request: &Request, pending: Pending, outcome: Outcome) -> Resul
             Refusal::AlreadyExists(key) if key != pending.key => None,
             // A generated name was taken: draw another.
             Refusal::AlreadyExists(_) if request.name.is_empty() && write::generates_name(request) => None,
+            Refusal::AlreadyExists(_) if request.verb == Verb::Update => None,
             Refusal::AlreadyExists(_) => Some(Status::already_exists(kind, name)),
             Refusal::Conflict(_) if pending.revision_given => Some(Status::modified(kind, name)),
             Refusal::Conflict(_) | Refusal::NotFound(_) => None,

@@ -1,5 +1,6 @@
 //! The pipeline, by requests against a small state.
 
+mod conformance;
 mod lists;
 mod pod_security;
 mod refusals;

@@ -70,7 +70,7 @@ pub(crate) fn rules_of_binding(view: &View, binding: &Value) -> Vec<Value> {
     let role = record.value();
     let selectors = role.items("aggregationRule.clusterRoleSelectors");
     let mut rules = role.items("rules").to_vec();
-    // An aggregated role has the rules of those it selects.
+    // The leader copies these rules into the role, but a leader of feature level 1 does not.
     for selector in selectors.iter().filter_map(Selector::from_object) {
         let others = view.list(registry::CLUSTER_ROLE, "", None);
         let selected = others.filter(|other| other.key != record.key && selector.matches(&other.header.labels));

@@ -4,6 +4,7 @@
 //! do. A plan's actions carry the records they were decided on, so a stale one is refused by its
 //! preconditions rather than half-applied.
 
+mod aggregation;
 mod capabilities;
 mod claim;
 mod defaults;
@@ -147,6 +148,7 @@ const CONTROLLERS: &[Definition] = &[
     load_balancer::CONTROLLER,
     ingress::CONTROLLER,
     capabilities::CONTROLLER,
+    aggregation::CONTROLLER,
 ];
 
 /// In `Definition::watches`: objects of every kind.

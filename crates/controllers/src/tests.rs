@@ -1,6 +1,7 @@
 //! A small cluster that runs the controllers on the keys that events wake, as the manager does,
 //! until nothing changes; every settled state is checked against a look at every key.
 
+mod aggregation;
 mod deployments;
 mod events;
 mod garbage;

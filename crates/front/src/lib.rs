@@ -207,7 +207,7 @@ impl Front {
         if let Some(status) = forbidden {
             return Err(status);
         }
-        Ok(Reply::Value { value: api::success(), created: false, warnings: Vec::new() })
+        Ok(Reply::List(matches))
     }
 
     /// A request of the cluster itself.

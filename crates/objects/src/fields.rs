@@ -6,6 +6,7 @@
 //! `Q` Quantity, `T` Time, `M` MicroTime, `I` IntOrString, `F` raw JSON, or the name of another type. The prefix `*`
 //! marks a list and `%` a map with string keys. A field named `^` is embedded in its parent.
 
+use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
 
@@ -52,6 +53,11 @@ impl Field {
         self.patch_strategies().contains(&"merge")
     }
 
+    /// Whether the zero value of this field (`""`, `0`, `false`, an empty list or map) is the same as no value.
+    pub fn omits_zero(&self) -> bool {
+        self.fact("omit").next().is_some()
+    }
+
     /// The type of this field or of its items, unless that is a scalar or a map.
     pub fn inner(&self) -> Option<&'static Type> {
         by_name(self.ty.trim_start_matches('*'))
@@ -69,6 +75,29 @@ impl Type {
             "^" => field.inner()?.field(name),
             own => (own == name).then_some(field),
         })
+    }
+}
+
+/// Removes the zero values that Kubernetes does not store, so that objects that mean the same are equal.
+pub fn drop_zeros(ty: &Type, value: &mut Value) {
+    let is_zero = |value: &Value| match value {
+        Value::String(text) => text.is_empty(),
+        Value::Array(items) => items.is_empty(),
+        Value::Object(entries) => entries.is_empty(),
+        other => *other == false || other.as_i64() == Some(0),
+    };
+    match value {
+        Value::Array(items) => items.iter_mut().for_each(|item| drop_zeros(ty, item)),
+        Value::Object(entries) => entries.retain(|name, inner| {
+            let Some(field) = ty.field(name) else { return true };
+            if (inner.is_object() || inner.is_array())
+                && let Some(ty) = field.inner()
+            {
+                drop_zeros(ty, inner);
+            }
+            !(is_zero(inner) && field.omits_zero())
+        }),
+        _ => {}
     }
 }
 

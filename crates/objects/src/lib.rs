@@ -7,6 +7,7 @@
 
 pub mod field_error;
 pub mod fields;
+pub mod ignored;
 pub mod json;
 pub mod key;
 pub mod kinds;

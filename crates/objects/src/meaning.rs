@@ -17,6 +17,8 @@ pub fn meaning(value: &Value) -> Value {
         Value::Array(items) => items.iter().map(meaning).collect(),
         Value::Object(fields) => {
             let says = |key: &str, value: &Value| match value {
+                // Earlier versions did not default the `apiVersion` of every `fieldRef`.
+                Value::String(text) if key == "apiVersion" && fields.contains_key("fieldPath") => text != "v1",
                 Value::String(text) => !text.is_empty(),
                 Value::Array(items) => !items.is_empty(),
                 Value::Object(fields) => !fields.is_empty() || !EMPTY_IS_NONE.contains(&key),

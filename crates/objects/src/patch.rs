@@ -7,6 +7,7 @@ use crate::fields::{self, Field, Type};
 use crate::json;
 use json_patch::PatchOperation;
 use serde_json::{Map, Value};
+use std::collections::BTreeMap;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -71,6 +72,13 @@ pub fn json_patch(object: &mut Value, patch: &Value) -> Result<(), Error> {
         }
         if operation.path().tokens().count() + depth > json::DEPTH_MAX {
             return Err(Error::Refused(format!("the patch is nested deeper than {} levels", json::DEPTH_MAX)));
+        }
+        // Kubernetes replaces a member that is absent, because it does not store zero values.
+        if let PatchOperation::Replace(replace) = operation
+            && let Some((parent, member)) = replace.path.split_back()
+            && let Some(Value::Object(members)) = object.pointer_mut(parent.as_str())
+        {
+            members.entry(member.decoded()).or_insert(Value::Null);
         }
         // One that fails is not undone: that cannot always be.
         json_patch::patch_unsafe(object, std::slice::from_ref(operation)).map_err(|mut error| {
@@ -173,7 +181,8 @@ fn merge_map(
             continue;
         };
         if let (Some(items), Some(order)) = (object.get_mut(list).and_then(Value::as_array_mut), order.as_array()) {
-            reorder((list, facts(list)), items, order, left)?;
+            let stored = identities(merge_key(facts(list), items), items);
+            reorder((list, facts(list)), items, order, &stored, left)?;
         }
     }
     Ok(())
@@ -189,9 +198,15 @@ fn merge_list(
     let is_replaced = change.iter().any(|item| item.get("$patch").and_then(Value::as_str) == Some("replace"));
     let is_set = facts.is_some_and(|facts| facts.merges() && facts.merge_key().is_none());
     let ty = facts.and_then(Field::inner);
-    if is_set || (!is_replaced && merge_key(facts, change).is_some()) {
+    let merges = is_set || (!is_replaced && merge_key(facts, change).is_some());
+    if merges {
         compare(field, items.len() + change.len(), change.len(), left)?;
     }
+    if let Some(key) = merge_key(facts, change).filter(|_| merges) {
+        let deleted = || change.iter().filter(|item| item.get("$patch").is_some_and(|directive| directive == "delete"));
+        items.retain(|item| item.get(key).is_none() || !deleted().any(|gone| gone.get(key) == item.get(key)));
+    }
+    let stored = identities(merge_key(facts, change), items);
     if is_set {
         for item in change {
             if !items.contains(item) {
@@ -206,10 +221,7 @@ fn merge_list(
                 items.iter().position(|existing| existing.get(key).is_some() && existing.get(key) == item.get(key));
             let change = item.as_object().expect("checked above");
             match (same, item.get("$patch").and_then(Value::as_str)) {
-                (Some(i), Some("delete")) => {
-                    items.remove(i);
-                }
-                (None, Some("delete")) => {}
+                (_, Some("delete")) => {}
                 (Some(i), _) => merge_map(items[i].as_object_mut().expect("it has a key field"), change, ty, left)?,
                 (None, _) => {
                     let mut fresh = Map::new();
@@ -221,26 +233,44 @@ fn merge_list(
     } else {
         *items = change.to_vec();
     }
-    order.map_or(Ok(()), |order| reorder((field, facts), items, order, left))
+    match order.map(Vec::as_slice).or(merges.then_some(change)) {
+        Some(order) => reorder((field, facts), items, order, &stored, left),
+        None => Ok(()),
+    }
 }
 
-/// Puts `items` in the order listed; those not listed keep their place at the end.
+/// What identifies an item: its merge key, or else its value.
+fn identity(key: Option<&str>, item: &Value) -> String {
+    key.and_then(|key| item.get(key)).unwrap_or(item).to_string()
+}
+
+/// The position of the first item with each identity.
+fn identities(key: Option<&str>, items: &[Value]) -> BTreeMap<String, usize> {
+    items.iter().enumerate().rev().map(|(position, item)| (identity(key, item), position)).collect()
+}
+
+/// Puts the items that `order` names in that order. Another item goes before a named one only if it did so in the stored
+/// list, so new items come first.
 fn reorder(
     (field, facts): (&str, Option<&Field>),
-    items: &mut [Value],
+    items: &mut Vec<Value>,
     order: &[Value],
+    stored: &BTreeMap<String, usize>,
     left: &mut usize,
 ) -> Result<(), Error> {
     compare(field, items.len(), order.len(), left)?;
     let key = merge_key(facts, items);
-    let place = |item: &Value| {
-        let same = |listed: &Value| match key {
-            Some(key) => listed.get(key) == item.get(key),
-            None => listed == item,
-        };
-        order.iter().position(same).unwrap_or(order.len())
-    };
-    items.sort_by_cached_key(place);
+    let order = identities(key, order);
+    let (mut named, others): (Vec<_>, Vec<_>) =
+        items.drain(..).map(|item| (identity(key, &item), item)).partition(|(id, _)| order.contains_key(id));
+    named.sort_by_key(|(id, _)| order[id]);
+    let mut others = others.into_iter().peekable();
+    for (id, item) in named {
+        let was_before = |other: &String| stored.get(other).zip(stored.get(&id)).is_some_and(|(a, b)| a < b);
+        items.extend(std::iter::from_fn(|| others.next_if(|(other, _)| was_before(other))).map(|(_, other)| other));
+        items.push(item);
+    }
+    items.extend(others.map(|(_, other)| other));
     Ok(())
 }
 

@@ -54,7 +54,7 @@ pub struct Kind {
     pub validate_status: fn(new: &Value, old: &Value, &mut FieldErrors),
     /// A PUT must name the revision it assumes: for what several writers contend for.
     pub needs_revision: bool,
-    /// Fields (top level) whose change counts as a new generation; empty: generation is not kept.
+    /// Fields whose change counts as a new generation; empty: generation is not kept.
     pub generation_of: &'static [&'static str],
     /// Served for clients that look, but nothing acts on it yet: writes are refused with this.
     pub read_only: Option<&'static str>,
@@ -260,7 +260,7 @@ pub static KINDS: &[Kind] = &[
         namespaced: false,
         schema: "io.k8s.api.core.v1.Node",
         define: define::<k::core::v1::Node>,
-        strategy: Strategy { creates_status: true, ..Strategy::DEFAULT },
+        strategy: node::STRATEGY,
         has_status: true,
         selectable: &["spec.unschedulable"],
         columns: &[
@@ -324,7 +324,7 @@ pub static KINDS: &[Kind] = &[
         row: pod::row,
         default: pod::default_pod,
         validate: pod::validate_pod,
-        warn: pod::warn_pod,
+        warn: kinds::pod_warnings::of_pod,
         validate_update: pod::validate_pod_update,
         generation_of: &["spec"],
         ..BASE
@@ -356,6 +356,7 @@ pub static KINDS: &[Kind] = &[
         columns: &[column("Type", TEXT), column("Data", TEXT), column("Age", TEXT)],
         row: core::secret_row,
         default: core::default_secret,
+        warn: core::warn_secret,
         validate: core::validate_secret,
         validate_update: core::validate_secret_update,
         ..BASE
@@ -369,7 +370,7 @@ pub static KINDS: &[Kind] = &[
         schema: "io.k8s.api.core.v1.ServiceAccount",
         define: define::<k::core::v1::ServiceAccount>,
         tier: Tier::Application,
-        needs_revision: true,
+        strategy: Strategy { returns_deleted: true, ..Strategy::DEFAULT },
         ..BASE
     },
     kinds::service::KIND,
@@ -409,6 +410,7 @@ pub static KINDS: &[Kind] = &[
         ],
         row: core::event_row,
         validate: core::validate_event,
+        strategy: Strategy::CREATES_ON_UPDATE,
         ..BASE
     },
     Kind {
@@ -471,7 +473,8 @@ pub static KINDS: &[Kind] = &[
         warn: workload::warn,
         validate_update: workload::validate_selector_kept,
         validate_status: workload::validate_deployment_status,
-        generation_of: &["spec"],
+        // Annotations are copied to the ReplicaSets.
+        generation_of: &["spec", "metadata.annotations"],
         ..BASE
     },
     Kind {
@@ -485,6 +488,7 @@ pub static KINDS: &[Kind] = &[
         columns: &[column("Holder", TEXT), column("Age", TEXT)],
         row: core::lease_row,
         validate: core::validate_lease,
+        strategy: Strategy::CREATES_ON_UPDATE,
         needs_revision: true,
         ..BASE
     },
@@ -508,6 +512,7 @@ pub static KINDS: &[Kind] = &[
         default: core::default_priority_class,
         validate: core::validate_priority_class,
         validate_update: core::validate_priority_class_update,
+        generation_of: &["value"],
         ..BASE
     },
     Kind {
@@ -523,6 +528,7 @@ pub static KINDS: &[Kind] = &[
         columns: &[column("Created At", "date")],
         row: rbac::role_row,
         validate: rbac::validate_role,
+        strategy: Strategy::CREATES_ON_UPDATE,
         ..BASE
     },
     Kind {
@@ -538,6 +544,7 @@ pub static KINDS: &[Kind] = &[
         columns: &[column("Created At", "date")],
         row: rbac::role_row,
         validate: rbac::validate_cluster_role,
+        strategy: Strategy::CREATES_ON_UPDATE,
         ..BASE
     },
     Kind {
@@ -554,6 +561,7 @@ pub static KINDS: &[Kind] = &[
         row: rbac::binding_row,
         default: rbac::default_binding,
         validate: rbac::validate_role_binding,
+        strategy: Strategy::CREATES_ON_UPDATE,
         validate_update: rbac::validate_binding_update,
         ..BASE
     },
@@ -571,6 +579,7 @@ pub static KINDS: &[Kind] = &[
         row: rbac::binding_row,
         default: rbac::default_binding,
         validate: rbac::validate_cluster_role_binding,
+        strategy: Strategy::CREATES_ON_UPDATE,
         validate_update: rbac::validate_binding_update,
         ..BASE
     },

@@ -139,9 +139,13 @@ impl Schemas {
     }
 
     /// Writes quantities in their one text: numbers become strings, `0.5` becomes `500m`. The same of bytes and some times.
+    /// Zero values that Kubernetes does not store are removed.
     pub fn normalize(&self, name: &str, object: &mut Value) {
         if let Some(i) = self.index.get(name) {
             self.normalize_shape(&Shape::Ref(*i), object);
+        }
+        if let Some(ty) = crate::fields::by_schema(name) {
+            crate::fields::drop_zeros(ty, object);
         }
     }
 
@@ -150,13 +154,12 @@ impl Schemas {
             (Shape::Ref(i), value) => self.normalize_shape(&self.types[*i], value),
             (Shape::Object(fields), Value::Object(object)) => {
                 for (field, inner) in object {
-                    if let Some(shape) = fields.get(field.as_str()) {
-                        self.normalize_shape(shape, inner);
-                    }
                     if MICRO_TIMES.contains(&field.as_str())
                         && let Some(text) = inner.as_str().and_then(time::micro)
                     {
                         *inner = text.into();
+                    } else if let Some(shape) = fields.get(field.as_str()) {
+                        self.normalize_shape(shape, inner);
                     }
                 }
             }
@@ -168,6 +171,11 @@ impl Schemas {
             }
             (Shape::Bytes, Value::String(text)) if text.contains(['\r', '\n']) => {
                 *text = text.replace(['\r', '\n'], "")
+            }
+            (Shape::Time, Value::String(text)) => {
+                if let Some(time) = Timestamp::parse(text) {
+                    *text = time.rfc3339();
+                }
             }
             (Shape::Quantity, value) => {
                 let text = match &*value {

@@ -15,7 +15,7 @@ pub enum Requirement {
     NotIn(String, Vec<String>),
     Exists(String),
     NotExists(String),
-    /// The label is an integer above (`Gt`) or below (`Lt`) the bound; node affinity only.
+    /// The label is an integer above (`Gt`) or below (`Lt`) the bound.
     Gt(String, i64),
     Lt(String, i64),
 }
@@ -55,7 +55,7 @@ impl Selector {
         self.0.iter().all(|requirement| requirement.matches(labels))
     }
 
-    /// Parses `a=b,c!=d,e in (f,g),h,!i`.
+    /// Parses `a=b,c!=d,e in (f,g),h,!i,j>1`.
     pub fn parse(text: &str) -> Result<Selector, String> {
         let mut requirements = Vec::new();
         for term in split_outside_parentheses(text) {
@@ -160,13 +160,24 @@ fn parse_term(term: &str) -> Result<Requirement, String> {
     if let Some((key, set)) = term.split_once('(') {
         let values =
             set.strip_suffix(')').ok_or_else(|| format!("unable to parse requirement: {term:?} is missing ')'"))?;
-        let values = values.split(',').map(|value| value.trim().to_string()).collect();
+        let values: Vec<String> = values.split(',').map(|value| value.trim().to_string()).collect();
+        if let Some(value) = values.iter().find(|value| !validate::is_label_value(value)) {
+            return Err(format!("unable to parse requirement: {term:?}: {value:?} is not a valid label value"));
+        }
         let mut words = key.split_whitespace();
         return match (words.next(), words.next(), words.next()) {
             (Some(key), Some("in"), None) => Ok(Requirement::In(checked_key(key)?, values)),
             (Some(key), Some("notin"), None) => Ok(Requirement::NotIn(checked_key(key)?, values)),
             _ => Err(format!("unable to parse requirement: {term:?}, expected 'key in (…)' or 'key notin (…)'")),
         };
+    }
+    if let Some((key, bound)) = term.split_once(['>', '<']) {
+        let bound =
+            Some(bound.trim()).filter(|bound| validate::is_label_value(bound)).and_then(|bound| bound.parse().ok());
+        let why =
+            || format!("unable to parse requirement: {term:?}: for 'Gt', 'Lt' operators, the value must be an integer");
+        let (key, bound) = (checked_key(key.trim())?, bound.ok_or_else(why)?);
+        return Ok(if term.contains('>') { Requirement::Gt(key, bound) } else { Requirement::Lt(key, bound) });
     }
     for (operator, negated) in [("!=", true), ("==", false), ("=", false)] {
         if let Some((key, value)) = term.split_once(operator) {
@@ -183,6 +194,22 @@ fn parse_term(term: &str) -> Result<Requirement, String> {
     Ok(Requirement::Exists(checked_key(term)?))
 }
 
+/// In the value of a field selector, a backslash escapes `\`, `,` and `=`.
+fn unescape(value: &str) -> Result<String, String> {
+    let (mut chars, mut plain) = (value.chars(), String::new());
+    while let Some(c) = chars.next() {
+        let next = match c {
+            '\\' => chars.next().filter(|next| "\\,=".contains(*next)),
+            '=' => None,
+            other => Some(other),
+        };
+        plain.push(next.ok_or_else(|| {
+            format!("invalid field selector: {value:?}: escape only \\, ',' and '=' with a backslash")
+        })?);
+    }
+    Ok(plain)
+}
+
 /// `path=value` and `path!=value` terms over the kind's selectable fields.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct FieldSelector(Vec<(String, String, bool)>);
@@ -191,17 +218,23 @@ impl FieldSelector {
     /// Parses; refuses paths outside `selectable` (`metadata.name` and `.namespace` always are).
     pub fn parse(text: &str, selectable: &[&str]) -> Result<FieldSelector, String> {
         let mut terms = Vec::new();
-        for term in text.split(',').map(str::trim).filter(|term| !term.is_empty()) {
+        let mut escaped = false;
+        let is_separator = |c: char| {
+            let is_separator = c == ',' && !escaped;
+            escaped = c == '\\' && !escaped;
+            is_separator
+        };
+        for term in text.split(is_separator).map(str::trim).filter(|term| !term.is_empty()) {
             let (path, value, equal) = match (term.split_once("!="), term.split_once("=")) {
                 (Some((path, value)), _) => (path, value, false),
-                (None, Some((path, value))) => (path, value.trim_start_matches('='), true),
+                (None, Some((path, value))) => (path, value.strip_prefix('=').unwrap_or(value), true),
                 (None, None) => return Err(format!("invalid selector: {term:?}; can't understand {term:?}")),
             };
             let path = path.trim();
             if !["metadata.name", "metadata.namespace"].contains(&path) && !selectable.contains(&path) {
                 return Err(format!("field label not supported: {path}"));
             }
-            terms.push((path.to_string(), value.trim().to_string(), equal));
+            terms.push((path.to_string(), unescape(value.trim())?, equal));
         }
         Ok(FieldSelector(terms))
     }

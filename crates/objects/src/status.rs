@@ -79,6 +79,13 @@ impl Status {
         status
     }
 
+    /// An invalid option of a request. `options` is the kind of the options, such as `DeleteOptions`.
+    pub fn invalid_options(options: &str, causes: FieldErrors) -> Status {
+        let list: Vec<String> = causes.0.iter().map(ToString::to_string).collect();
+        let message = format!("{options}.meta.k8s.io \"\" is invalid: {}", list.join(", "));
+        Status { group: "meta.k8s.io".into(), kind: options.into(), causes, ..Status::new(422, "Invalid", message) }
+    }
+
     pub fn bad_request(message: impl Into<String>) -> Status {
         Status::new(400, "BadRequest", message)
     }

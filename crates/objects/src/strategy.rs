@@ -52,6 +52,8 @@ pub struct Strategy {
     /// The response to a deletion is the object and not a `Status`.
     pub returns_deleted: bool,
     pub deletes_collections: bool,
+    /// A PUT to a name that does not exist creates the object.
+    pub creates_on_update: bool,
 }
 
 impl Strategy {
@@ -67,7 +69,10 @@ impl Strategy {
         creates_status: false,
         returns_deleted: false,
         deletes_collections: true,
+        creates_on_update: false,
     };
+
+    pub const CREATES_ON_UPDATE: Strategy = Strategy { creates_on_update: true, ..Strategy::DEFAULT };
 }
 
 /// Sets `path` of `object` to what `old` has there.

@@ -49,8 +49,9 @@ fn tag<'a>(line: &'a str, key: &str) -> Option<&'a str> {
     line.split_once(&format!("{key}:\""))?.1.split('"').next()
 }
 
-/// JSON names by struct and lower-case Go field name. An embedded struct has the name `^`.
-fn json_names(go: &str) -> BTreeMap<(&str, String), &str> {
+/// JSON names by struct and lower-case Go field name, each with whether Go omits the zero value. An embedded struct has
+/// the name `^`.
+fn json_names(go: &str) -> BTreeMap<(&str, String), (&str, bool)> {
     let (mut names, mut current) = (BTreeMap::new(), "");
     for line in go.lines().map(str::trim).filter(|line| !line.starts_with("//")) {
         if let Some(rest) = line.strip_prefix("type ") {
@@ -59,15 +60,17 @@ fn json_names(go: &str) -> BTreeMap<(&str, String), &str> {
             let first = line.split_whitespace().next().unwrap_or_default();
             let mut field = first.rsplit('.').next().unwrap_or(first).to_lowercase();
             let name = json.split(',').next().filter(|name| !name.is_empty()).unwrap_or("^");
-            names.insert((current, field.clone()), name);
+            let is_pointer = line.split_whitespace().nth(1).is_some_and(|ty| ty.starts_with('*'));
+            let entry = (name, json.contains(",omitempty") && !is_pointer);
+            names.insert((current, field.clone()), entry);
             // The protobuf name is usually the Go name or the JSON name, and sometimes neither.
             if let Some(own) =
                 tag(line, "protobuf").and_then(|tag| tag.split(',').find_map(|p| p.strip_prefix("name=")))
             {
                 field = own.to_lowercase();
             }
-            names.entry((current, field)).or_insert(name);
-            names.entry((current, name.to_lowercase())).or_insert(name);
+            names.entry((current, field)).or_insert(entry);
+            names.entry((current, name.to_lowercase())).or_insert(entry);
         }
     }
     names
@@ -128,8 +131,10 @@ fn table(group: &str, proto: &str, go: &str) -> Vec<String> {
         if let (Some((shape, ty, name, number)), Some(last)) = (field, lines.last_mut())
             && let Some(code) = type_code(group, ty)
         {
-            let json = names.get(&(message, name.to_lowercase())).copied().unwrap_or(name);
-            last.push_str(&format!(" {number}:{json}:{shape}{code}{}", facts(&markers)));
+            let (json, omits) = names.get(&(message, name.to_lowercase())).copied().unwrap_or((name, false));
+            // Go never omits a struct.
+            let omit = if omits && (!shape.is_empty() || "sbitd".contains(&code)) { ":omit" } else { "" };
+            last.push_str(&format!(" {number}:{json}:{shape}{code}{}{omit}", facts(&markers)));
         }
         markers.clear();
     }
@@ -156,8 +161,7 @@ mod tests {
               Limits List `json:\"max\"`
               v1.Common `json:\",inline\" protobuf:\"bytes,3,opt,name=common\"`
             }";
-        let line =
-            "apps.Spec 1:ports:*apps.Port:list=map:key=port:patch=merge+retainKeys:by=port 2:max:%Q 3:^:core.Common";
+        let line = "apps.Spec 1:ports:*apps.Port:list=map:key=port:patch=merge+retainKeys:by=port:omit 2:max:%Q 3:^:core.Common";
         assert_eq!(table("apps", proto, go), [line]);
     }
 }

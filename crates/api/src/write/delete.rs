@@ -53,7 +53,8 @@ pub(crate) fn delete(request: &Request, view: &View, context: &mut Context) -> R
     let assumed = old.header.revision;
     let key = old.key.clone();
     let revision_given = options.precondition_revision.is_some();
-    let encoded = record::encode(&object);
+    let encoded =
+        record::encode(&if done && kind.strategy.grace_period.is_none() { old.value() } else { object.clone() });
     let (op, instead) = match done {
         true if kind.strategy.returns_deleted => (Op::Delete { key: key.clone(), assumed }, None),
         true => (Op::Delete { key: key.clone(), assumed }, Some(deleted_status(request, old))),
@@ -94,6 +95,9 @@ fn mark_deleted(kind: &Kind, object: &mut Value, grace: Option<i64>, propagation
     let grace = kind.strategy.grace_period.map_or(0, |grace_period| grace_period(object, grace));
     let deadline = context.now.plus_secs(grace);
     let earlier = objects::Timestamp::parse(object.text("metadata.deletionTimestamp"));
+    if let Some(generation) = object.at("metadata.generation").as_i64().filter(|_| earlier.is_none()) {
+        object.set("metadata.generation", generation + 1);
+    }
     if earlier.is_none_or(|earlier| deadline < earlier) {
         object.set("metadata.deletionTimestamp", deadline.rfc3339());
         // Of a pod that has stopped it is 0, and stays so.

@@ -18,31 +18,47 @@ pub(crate) use update::update;
 
 use crate::accept::{Expected, accept, encoded};
 use crate::step::{Pending, Reply, Step};
-use crate::{Context, Request, admission};
+use crate::{Context, Request, Verb, admission};
 use bytes::Bytes;
-use objects::{FieldErrors, Key, Kind, Revision, Served, Status, Value, ValueExt, json, registry, validate};
+use objects::{
+    FieldError, FieldErrors, Key, Kind, Revision, Served, Status, Value, ValueExt, json, registry, validate,
+};
 use state::{Check, Op, Txn, View};
 
 /// The name of the reason behind a namespace that refuses new content.
 pub(crate) fn terminating(kind: &Kind, name: &str, namespace: &str) -> Status {
     let why = format!("unable to create new content in namespace {namespace} because it is being terminated");
-    Status::forbidden(kind, name, &why)
+    let mut status = Status::forbidden(kind, name, &why);
+    let message = format!("namespace {namespace} is being terminated");
+    status.causes.0.push(FieldError { path: "metadata.namespace".into(), reason: "NamespaceTerminating", message });
+    status
 }
 
 pub(crate) fn generates_name(request: &Request) -> bool {
-    request.body.value.text("metadata.name").is_empty()
+    request.object_name().is_empty()
+}
+
+/// Whether a request is a PUT that creates its object.
+pub(crate) fn creates_by_update(request: &Request, view: &View) -> bool {
+    request.verb == Verb::Update
+        && request.subresource.is_empty()
+        && request.served.kind.strategy.creates_on_update
+        && request.body.value.text("metadata.uid").is_empty()
+        && crate::read::find(request, view).is_err()
 }
 
 /// Takes the body as an object of the request's kind; returns the stored form and the warnings.
 fn accept_object(request: &Request, object: Value) -> Result<(Value, Vec<String>), Status> {
-    let (mut object, mut warnings) = accept(request, &Expected::of(&request.served), object)?;
+    let (mut object, warnings) = accept(request, &Expected::of(&request.served), object)?;
     if let Some((_, from)) = request.served.convert {
         from(&mut object);
     }
-    if request.subresource.is_empty() {
-        warnings.extend((request.served.kind.warn)(&object));
-    }
     Ok((object, warnings))
+}
+
+/// The warnings about the content of an object.
+fn warnings_of(kind: &Kind, object: &Value) -> Vec<String> {
+    [(kind.warn)(object), objects::ignored::warnings(kind.id, object)].concat()
 }
 
 fn check_names(request: &Request, object: &mut Value) -> Result<(), Status> {
@@ -64,10 +80,9 @@ fn check_names(request: &Request, object: &mut Value) -> Result<(), Status> {
             return Err(Status::bad_request(why).at("metadata.namespace"));
         }
         object.set("metadata.namespace", in_path);
-    } else if !in_body.is_empty() {
-        let mut errors = FieldErrors::default();
-        errors.forbidden("metadata.namespace", "not allowed on this type");
-        return Err(Status::invalid(request.served.kind, object.text("metadata.name"), errors));
+    } else {
+        // Helm charts set it on every object.
+        object.remove_at("metadata.namespace");
     }
     Ok(())
 }
@@ -75,7 +90,11 @@ fn check_names(request: &Request, object: &mut Value) -> Result<(), Status> {
 pub(crate) fn create(request: &Request, view: &View, context: &mut Context) -> Result<Step, Status> {
     let kind = request.served.kind;
     let (mut object, mut warnings) = accept_object(request, request.body.value.clone())?;
+    warnings.extend(warnings_of(kind, &object));
     check_names(request, &mut object)?;
+    if request.verb == Verb::Update {
+        object.remove_at("metadata.resourceVersion");
+    }
     if !object.text("metadata.resourceVersion").is_empty() {
         let why = "resourceVersion should not be set on objects to be created";
         return Err(Status::bad_request(why).at("metadata.resourceVersion"));

@@ -1,12 +1,14 @@
 //! Updates and patches: what the new object is, what it must keep to, and what nobody may write by them.
 
 use super::delete::is_released;
-use super::{accept_object, check_names, propose, with_claims};
+use super::{accept_object, check_names, propose, warnings_of, with_claims};
 use crate::accept::{self, accept, encoded};
 use crate::read::{find, scale_of};
 use crate::step::{Pending, Reply, Step};
 use crate::{Context, Patch, Request, Verb, admission};
-use objects::{FieldError, FieldErrors, Record, Status, Value, ValueExt, json, patch, record, registry, validate};
+use objects::{
+    FieldError, FieldErrors, Kind, Record, Status, Value, ValueExt, json, patch, record, registry, validate,
+};
 use state::{Op, Txn, View};
 
 /// The object an update or patch asks for, made from the present one.
@@ -38,7 +40,7 @@ fn desired(request: &Request, old: &Record) -> Result<(Value, Vec<String>), Stat
         _ => request.body.value.clone(),
     };
     if is_scale {
-        let (asked, warnings) = accept(request, &accept::SCALE, asked)?;
+        let (asked, warnings) = accept(request, &accept::SCALE, asked).map_err(|status| of_result(request, status))?;
         let mut object = old.value();
         object.set("spec.replicas", asked.at("spec.replicas").as_i64().unwrap_or(0));
         object.remove_at("metadata.resourceVersion");
@@ -49,7 +51,24 @@ fn desired(request: &Request, old: &Record) -> Result<(Value, Vec<String>), Stat
         }
         return Ok((object, warnings));
     }
-    accept_object(request, asked)
+    accept_object(request, asked).map_err(|status| of_result(request, status))
+}
+
+/// A patch is well-formed even if its result has mistyped or unknown fields, so that error is 422 and not 400.
+fn of_result(request: &Request, status: Status) -> Status {
+    let is_about_type = status.causes.0.iter().any(|cause| ["apiVersion", "kind"].contains(&cause.path.as_str()));
+    match request.verb == Verb::Patch && status.code == 400 && !status.causes.is_empty() && !is_about_type {
+        true => Status { code: 422, reason: "Invalid", ..status },
+        false => status,
+    }
+}
+
+/// The stored object as this version would write it. Earlier versions kept zero values, and had fewer defaults.
+fn in_current_form(kind: &Kind, stored: &Value) -> Value {
+    let mut object = stored.clone();
+    objects::schema::schemas().normalize(kind.schema, &mut object);
+    (kind.default)(&mut object);
+    object
 }
 
 /// The revision an update assumes, when it names one.
@@ -65,7 +84,7 @@ fn assumed_revision(request: &Request, object: &Value, old: &Record) -> Result<b
     if given.is_empty() && kind.needs_revision && request.verb == Verb::Update {
         return wrong("must be specified for an update");
     }
-    if given.is_empty() || !named {
+    if given.is_empty() || !named || (given == "0" && !kind.needs_revision) {
         return Ok(false);
     }
     match given.parse::<u64>() {
@@ -160,26 +179,42 @@ pub(crate) fn update(request: &Request, view: &View, context: &mut Context) -> R
     }
     let revision_given = assumed_revision(request, &object, old)?;
     let uid = object.text("metadata.uid");
-    if !uid.is_empty() && uid != old.header.uid {
+    // In a patch, another UID is a change to an immutable field.
+    if !uid.is_empty() && uid != old.header.uid && (request.verb == Verb::Update || !request.subresource.is_empty()) {
         let why = format!("Precondition failed: UID in precondition: {uid}, UID in object meta: {}", old.header.uid);
         return Err(Status::conflict(kind, &request.name, &why).at("metadata.uid"));
     }
+    let advice = if request.subresource.is_empty() { warnings_of(kind, &object) } else { Vec::new() };
     keep_what_clients_may_not_write(request, &mut object, &old_object);
+    let current = in_current_form(kind, &old_object);
     (kind.strategy.prepare_update)(&mut object, &old_object, &request.subresource);
     if request.subresource != "status" {
         (kind.default)(&mut object);
         (kind.strategy.admit)(&mut object, Some(&old_object), view, context.rng)?;
     }
-    validate_change(request, &object, &old_object)?;
+    // A form that differs from the stored one only in zero values and defaults is not a change.
+    for field in ["spec", "data", "binaryData", "metadata.labels", "metadata.annotations"] {
+        if object.at(field) != old_object.at(field) && object.at(field) == current.at(field) {
+            objects::strategy::restore(&mut object, &old_object, field);
+        }
+    }
+    let base = if object.at("spec") == old_object.at("spec") { &old_object } else { &current };
+    validate_change(request, &object, base)?;
     admission::check(kind, &object, view)?;
     warnings.extend(crate::pod_security::review(kind, &object, Some(&old_object), view)?);
     if request.subresource != "status" {
         (kind.strategy.allocate)(&mut object, Some(&old_object), view, context.rng)?;
     }
     admission::no_escalation(&request.identity, &object, Some(&old_object), kind, view)?;
-    if kind.generation_of.iter().any(|field| object.at(field) != old_object.at(field)) {
+    let is_new_generation = request.subresource != "status"
+        && kind.generation_of.iter().any(|field| object.at(field) != old_object.at(field));
+    if is_new_generation {
         object.set("metadata.generation", old.header.generation + 1);
     }
+    // A new generation of a workload repeats the warnings about its template. Other updates return only new warnings.
+    let repeats = advice.is_empty() || (is_new_generation && kind.id != registry::POD) || kind.id == registry::SERVICE;
+    let known = if repeats { Vec::new() } else { warnings_of(kind, &old_object) };
+    warnings.extend(advice.into_iter().filter(|warning| !known.contains(warning)));
     object.remove_at("metadata.resourceVersion");
     let mut unchanged = old_object;
     unchanged.remove_at("metadata.resourceVersion");
@@ -219,15 +254,29 @@ fn keep_what_clients_may_not_write(request: &Request, object: &mut Value, old: &
     if request.subresource == "status" {
         let status = object.remove_at("status").unwrap_or(json!({}));
         let resource_version = object.at("metadata.resourceVersion").clone();
-        *object = old.clone();
+        let mut metadata = std::mem::replace(object, old.clone())["metadata"].take();
+        // Controllers write labels and annotations together with the status.
+        for field in
+            ["labels", "annotations"].into_iter().filter(|field| *field != "labels" || kind.id != registry::DEPLOYMENT)
+        {
+            if let Some(map) = metadata.remove_at(field) {
+                object["metadata"][field] = map;
+            }
+        }
         object.set("status", status);
         object.set("metadata.resourceVersion", resource_version);
         return;
     }
     restore(object, "metadata.generation");
-    restore(object, "metadata.generateName");
+    if request.verb == Verb::Update && object.at("metadata.generateName").is_null() {
+        restore(object, "metadata.generateName");
+    }
+    restore(object, "metadata.creationTimestamp");
+    if !old.at("metadata.deletionTimestamp").is_null() {
+        restore(object, "metadata.deletionTimestamp");
+    }
     // Left out, these stay as they are; changed, they are refused below.
-    for field in ["uid", "creationTimestamp", "deletionTimestamp", "deletionGracePeriodSeconds"] {
+    for field in ["uid", "deletionGracePeriodSeconds"] {
         if object.at("metadata").get(field).is_none() {
             restore(object, &format!("metadata.{field}"));
         }
@@ -244,7 +293,9 @@ fn keep_what_clients_may_not_write(request: &Request, object: &mut Value, old: &
 pub fn change(old: &Record, mut object: Value) -> Option<Op> {
     let kind = registry::must(old.key.kind);
     let mut before = old.value();
-    if kind.generation_of.iter().any(|field| object.at(field) != before.at(field)) {
+    // The annotations that a controller writes are part of its status.
+    let mut fields = kind.generation_of.iter().filter(|field| **field != "metadata.annotations");
+    if fields.any(|field| object.at(field) != before.at(field)) {
         object.set("metadata.generation", old.header.generation + 1);
     }
     object.remove_at("metadata.resourceVersion");

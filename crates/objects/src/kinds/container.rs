@@ -378,7 +378,7 @@ pub(super) fn containers(spec: &Value, base: &str, around: &Surroundings, errors
                 }
             }
             container(one, &path, around, errors);
-            if list == "containers" {
+            if list == "containers" || super::pod::is_sidecar(one) {
                 handler::lifecycle(one.at("lifecycle"), &format!("{path}.lifecycle"), around.grace_s, errors);
             }
             what_the_list_forbids(one, list, &path, errors);
@@ -432,6 +432,10 @@ pub(super) fn name_resolution(spec: &Value, base: &str, errors: &mut FieldErrors
             let why = "must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)";
             errors.invalid(format!("{base}.dnsConfig.nameservers[{i}]"), server, why);
         }
+    }
+    let n_searches = spec.items("dnsConfig.searches").len();
+    if n_searches > 32 {
+        errors.too_many(format!("{base}.dnsConfig.searches"), n_searches, 32);
     }
     let max = 3;
     if servers.len() > max {

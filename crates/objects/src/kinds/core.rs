@@ -111,6 +111,20 @@ pub fn default_secret(secret: &mut Value) {
     }
 }
 
+pub fn warn_secret(secret: &Value) -> Vec<String> {
+    let is_pem = |key: &&str| {
+        let encoded = secret.at("data").get(key).and_then(Value::as_str).unwrap_or("");
+        let decoded = base64::engine::general_purpose::STANDARD.decode(encoded).unwrap_or_default();
+        let plain = secret.at("stringData").get(key).and_then(Value::as_str).map(Into::into);
+        plain.unwrap_or_else(|| String::from_utf8_lossy(&decoded)).contains("-----BEGIN ")
+    };
+    let broken = ["tls.crt", "tls.key"]
+        .into_iter()
+        .filter(|_| secret.text("type") == "kubernetes.io/tls")
+        .find(|key| !is_pem(key));
+    Vec::from_iter(broken.map(|key| format!("data[{key}]: contains no PEM data")))
+}
+
 pub fn validate_secret(object: &Value, errors: &mut FieldErrors) {
     data_keys(object, &[("data", true)], errors);
     let data = object.at("data");

@@ -5,7 +5,7 @@
 use super::age;
 use super::net::{self, default_text, each};
 use crate::registry::{self, BASE, Kind, TEXT, column};
-use crate::strategy::Tier;
+use crate::strategy::{Strategy, Tier};
 use crate::validate::{self, NameRule};
 use crate::{FieldErrors, Timestamp, Value, ValueExt, schema};
 use k8s_openapi::api::core::v1;
@@ -25,6 +25,7 @@ pub const KIND: Kind = Kind {
     // A writer of endpoints can direct an Ingress to pods of any namespace.
     tier: Tier::Observed,
     since: 2,
+    strategy: Strategy::CREATES_ON_UPDATE,
     ..BASE
 };
 

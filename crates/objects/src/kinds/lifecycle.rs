@@ -8,6 +8,16 @@ use crate::{Value, ValueExt, json};
 const GATES_NOT_READY: &str = "ReadinessGatesNotReady";
 
 pub const POD: Strategy = Strategy {
+    prepare_create: |pod| {
+        if !pod.items("spec.schedulingGates").is_empty() {
+            let gated = json!([{
+                "type": "PodScheduled", "status": "False", "reason": "SchedulingGated", "lastProbeTime": null,
+                "message": "Scheduling is blocked due to non-empty scheduling gates",
+                "lastTransitionTime": pod.at("metadata.creationTimestamp"),
+            }]);
+            pod.set("status.conditions", gated);
+        }
+    },
     prepare_update: prepare_pod_update,
     admit: |pod, old, _, _| {
         // A spec that means the same stays as its worker knows it.

@@ -1,6 +1,7 @@
 //! Node: rows, defaulting, validation.
 
 use super::{age, or_none};
+use crate::strategy::Strategy;
 use crate::{FieldErrors, Quantity, Timestamp, Value, ValueExt, json, validate};
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -19,6 +20,21 @@ pub const CAPABILITY_POD_FEATURES: &str = "pod-features-2";
 pub const CAPABILITY_NETWORK: &str = "network";
 pub const CAPABILITY_NETWORK_POLICY: &str = "network-policy";
 pub const CAPABILITY_INGRESS: &str = "ingress";
+
+pub const STRATEGY: Strategy = Strategy {
+    // The node controller removes this taint when the node is ready.
+    prepare_create: |node| {
+        let (key, mut taints) = ("node.kubernetes.io/not-ready", node.items("spec.taints").to_vec());
+        let is_it = |taint: &Value| taint.text("key") == key && taint.text("effect") == "NoSchedule";
+        if condition(node, "Ready") != "True" && !taints.iter().any(is_it) {
+            taints.push(json!({"key": key, "effect": "NoSchedule"}));
+            node.set("spec.taints", taints);
+        }
+    },
+    prepare_update: |node, _, _| default_allocatable(node),
+    creates_status: true,
+    ..Strategy::DEFAULT
+};
 
 pub fn has_capability(node: &Value, capability: &str) -> bool {
     node.annotation(CAPABILITIES).is_some_and(|list| list.split(',').any(|listed| listed == capability))
@@ -75,6 +91,17 @@ pub fn row(node: &Value, now: Timestamp) -> Vec<Value> {
 }
 
 pub fn default(node: &mut Value) {
+    // `podCIDR` is the first of `podCIDRs`, and takes precedence.
+    match (node.at("spec.podCIDR").clone(), node.items("spec.podCIDRs").first().cloned()) {
+        (Value::Null, Some(first)) => node.set("spec.podCIDR", first),
+        (Value::Null, None) => {}
+        (cidr, first) if first.as_ref() != Some(&cidr) => node.set("spec.podCIDRs", json!([cidr])),
+        _ => {}
+    }
+    default_allocatable(node);
+}
+
+fn default_allocatable(node: &mut Value) {
     let capacity = node.at("status.capacity").clone();
     if !capacity.is_null() {
         node.default_to("status.allocatable", capacity);
@@ -99,18 +126,12 @@ fn taints(node: &Value, errors: &mut FieldErrors) {
     }
 }
 
-fn is_cidr(text: &str) -> Option<IpAddr> {
-    let (address, bits) = text.split_once('/')?;
-    let (address, bits) = (address.parse::<IpAddr>().ok()?, bits.parse::<u8>().ok()?);
-    (bits <= if address.is_ipv4() { 32 } else { 128 }).then_some(address)
-}
-
 fn pod_cidrs(node: &Value, errors: &mut FieldErrors) {
     let cidrs = node.items("spec.podCIDRs");
     let mut families = Vec::new();
     for (i, cidr) in cidrs.iter().enumerate() {
-        match is_cidr(cidr.as_str().unwrap_or("")) {
-            Some(address) => families.push(address.is_ipv4()),
+        match cidr.as_str().and_then(|text| text.parse::<ipnet::IpNet>().ok()) {
+            Some(network) => families.push(network.addr().is_ipv4()),
             None => {
                 let why = "must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:db8::/64)";
                 errors.invalid(format!("spec.podCIDRs[{i}]"), cidr, why);
@@ -120,10 +141,6 @@ fn pod_cidrs(node: &Value, errors: &mut FieldErrors) {
     if cidrs.len() > 2 || matches!(families.as_slice(), [a, b] if a == b) {
         let why = "may specify no more than one CIDR for each IP family";
         errors.invalid("spec.podCIDRs", node.at("spec.podCIDRs"), why);
-    }
-    let first = cidrs.first().and_then(Value::as_str).unwrap_or("");
-    if !node.text("spec.podCIDR").is_empty() && !cidrs.is_empty() && node.text("spec.podCIDR") != first {
-        errors.invalid("spec.podCIDR", node.at("spec.podCIDR"), "must be the first of `spec.podCIDRs`");
     }
 }
 
@@ -138,8 +155,12 @@ pub fn validate_status(node: &Value, _: &Value, errors: &mut FieldErrors) {
         for (resource, value) in node.at("status").at(list).as_object().into_iter().flatten() {
             let at = format!("status.{list}[{resource}]");
             validate::qualified_name(resource, &at, errors);
-            if value.as_str().and_then(Quantity::parse).is_some_and(Quantity::is_negative) {
-                errors.invalid(at, value, "must be greater than or equal to 0");
+            match value.as_str().and_then(Quantity::parse) {
+                Some(amount) if amount.is_negative() => errors.invalid(at, value, "must be greater than or equal to 0"),
+                Some(amount) if resource == "pods" && !amount.is_whole() => {
+                    errors.invalid(at, value, "must be an integer")
+                }
+                _ => {}
             }
         }
     }

@@ -205,3 +205,23 @@ pub(super) fn scheduling_gates(spec: &Value, base: &str, errors: &mut FieldError
         }
     }
 }
+
+/// While a pod has scheduling gates, its choice of nodes may be narrowed.
+pub(super) fn narrowed(new: &Value, old: &Value, errors: &mut FieldErrors) {
+    let mut old_labels = old.at("nodeSelector").as_object().into_iter().flatten();
+    if old_labels.any(|(label, value)| new.at("nodeSelector").get(label) != Some(value)) {
+        let why = "only additions to spec.nodeSelector are allowed (no mutations or deletions)";
+        errors.invalid("spec.nodeSelector", new.at("nodeSelector"), why);
+    }
+    let path = "affinity.nodeAffinity.requiredDuringSchedulingIgnoredDuringExecution.nodeSelectorTerms";
+    let (new_terms, old_terms) = (new.items(path), old.items(path));
+    if !old_terms.is_empty() && new_terms.len() != old_terms.len() {
+        let why = "no additions/deletions to non-empty NodeSelectorTerms list are allowed";
+        return errors.invalid(format!("spec.{path}"), new.at(path), why);
+    }
+    for (i, (new, old)) in new_terms.iter().zip(old_terms).enumerate() {
+        if !["matchExpressions", "matchFields"].iter().all(|list| new.items(list).starts_with(old.items(list))) {
+            errors.invalid(format!("spec.{path}[{i}]"), new, "only additions are allowed (no mutations or deletions)");
+        }
+    }
+}

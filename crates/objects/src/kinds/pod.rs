@@ -46,6 +46,12 @@ fn default_pull_policy(image: &str) -> &'static str {
     if !digest && matches!(tag, None | Some("latest")) { "Always" } else { "IfNotPresent" }
 }
 
+fn default_field_reference(source: &mut Value) {
+    if !source.at("fieldRef").is_null() {
+        source.default_to("fieldRef.apiVersion", "v1");
+    }
+}
+
 fn default_container(container: &mut Value) {
     let policy = default_pull_policy(container.text("image"));
     container.default_to("imagePullPolicy", policy);
@@ -55,11 +61,7 @@ fn default_container(container: &mut Value) {
     for port in each(container, "ports") {
         port.default_to("protocol", "TCP");
     }
-    for variable in each(container, "env") {
-        if !variable.at("valueFrom.fieldRef").is_null() {
-            variable.default_to("valueFrom.fieldRef.apiVersion", "v1");
-        }
-    }
+    each(container, "env").filter_map(|variable| variable.get_mut("valueFrom")).for_each(default_field_reference);
     for probe in ["livenessProbe", "readinessProbe", "startupProbe"] {
         if let Some(probe) = container.get_mut(probe).filter(|probe| probe.is_object()) {
             default_probe(probe);
@@ -80,9 +82,10 @@ pub fn default_spec(spec: &mut Value) {
     spec.default_to("securityContext", json!({}));
     spec.default_to("terminationGracePeriodSeconds", 30);
     spec.default_to("schedulerName", "default-scheduler");
-    let account = spec.text("serviceAccountName").to_string();
-    if !account.is_empty() {
-        spec.default_to("serviceAccount", account);
+    // `serviceAccount` is a deprecated alias.
+    let names = ["serviceAccountName", "serviceAccount"];
+    if let Some(account) = names.iter().map(|name| spec.at(name)).find(|name| !name.is_null() && *name != "").cloned() {
+        names.iter().for_each(|name| spec.set(name, account.clone()));
     }
     for list in ["containers", "initContainers"] {
         each(spec, list).for_each(default_container);
@@ -95,6 +98,10 @@ pub fn default_spec(spec: &mut Value) {
             if volume.get(source).is_some_and(Value::is_object) {
                 volume.default_to(&format!("{source}.defaultMode"), 0o644);
             }
+        }
+        each(volume, "downwardAPI.items").for_each(default_field_reference);
+        for source in each(volume, "projected.sources") {
+            each(source, "downwardAPI.items").for_each(default_field_reference);
         }
         if volume.get("hostPath").is_some_and(Value::is_object) {
             volume.default_to("hostPath.type", "");
@@ -176,11 +183,6 @@ pub fn validate_spec(spec: &Value, base: &str, errors: &mut FieldErrors) {
             validate::name(validate::NameRule::Subdomain, spec.at(name), &format!("{base}.{name}"), errors);
         }
     }
-    for (i, secret) in spec.items("imagePullSecrets").iter().enumerate() {
-        if secret.text("name").is_empty() {
-            errors.required(format!("{base}.imagePullSecrets[{i}].name"), "");
-        }
-    }
     security::of_pod(spec.at("securityContext"), &format!("{base}.securityContext"), errors);
     if spec.at("hostUsers") == false {
         errors.forbidden(
@@ -210,34 +212,9 @@ pub fn validate_spec(spec: &Value, base: &str, errors: &mut FieldErrors) {
     }
 }
 
-/// Fields of a pod spec at `base` that are kept, and that nothing acts on: the pod runs all the same, so whoever
-/// asks for them is told.
-pub fn unheeded(spec: &Value, base: &str) -> Vec<String> {
-    let mut told = Vec::new();
-    if spec.at("automountServiceAccountToken") == true {
-        told.push(format!(
-            "{base}.automountServiceAccountToken: has no effect in Balsa; no token is mounted in the pod"
-        ));
-    }
-    for field in ["initContainers", "containers"] {
-        for (i, container) in spec.items(field).iter().enumerate() {
-            if container.at("resources.limits").get("ephemeral-storage").is_some() {
-                told.push(format!(
-                    "{base}.{field}[{i}].resources.limits[ephemeral-storage]: not enforced by Balsa; the request is \
-                     used for scheduling"
-                ));
-            }
-        }
-    }
-    told
-}
-
-pub fn warn_pod(pod: &Value) -> Vec<String> {
-    unheeded(pod.at("spec"), "spec")
-}
-
 pub fn validate_pod(pod: &Value, errors: &mut FieldErrors) {
     validate_spec(pod.at("spec"), "spec", errors);
+    security::app_armor_annotations(pod.at("metadata"), "metadata", errors);
     if !pod.items("spec.ephemeralContainers").is_empty() {
         errors.forbidden("spec.ephemeralContainers", "ephemeral containers are not supported by Balsa");
     }
@@ -290,6 +267,10 @@ pub fn validate_pod_update(new: &Value, old: &Value, errors: &mut FieldErrors) {
             errors.forbidden(format!("spec.schedulingGates[{i}]"), &why);
         }
     }
+    let is_gated = !old.items("spec.schedulingGates").is_empty();
+    if is_gated {
+        placement::narrowed(new.at("spec"), old.at("spec"), errors);
+    }
     if !errors.is_empty() {
         return;
     }
@@ -300,6 +281,10 @@ pub fn validate_pod_update(new: &Value, old: &Value, errors: &mut FieldErrors) {
         }
         for field in ["activeDeadlineSeconds", "tolerations", "schedulingGates"] {
             spec.remove_at(field);
+        }
+        if is_gated {
+            spec.remove_at("nodeSelector");
+            spec.object("affinity").remove("nodeAffinity");
         }
     }
     if new != old && meaning(&new) != meaning(&old) {
@@ -332,6 +317,9 @@ pub fn row(pod: &Value, now: Timestamp) -> Vec<Value> {
         ("", phase) => phase.to_string(),
         (reason, _) => reason.to_string(),
     };
+    if pod.items("status.conditions").iter().any(|condition| condition.text("reason") == "SchedulingGated") {
+        status = "SchedulingGated".into();
+    }
     let mut count = |container: &Value, restarts: &mut i64| {
         *restarts += container.at("restartCount").as_i64().unwrap_or(0);
         let finished = container.text("lastState.terminated.finishedAt");

@@ -88,3 +88,16 @@ pub(super) fn of_container(context: &Value, path: &str, errors: &mut FieldErrors
         errors.invalid(path, context, why);
     }
 }
+
+/// The prefix of the annotations that select a container's AppArmor profile. The field `appArmorProfile` replaces them.
+pub const APP_ARMOR: &str = "container.apparmor.security.beta.kubernetes.io/";
+
+/// The annotations support the same profiles as the field.
+pub(super) fn app_armor_annotations(metadata: &Value, path: &str, errors: &mut FieldErrors) {
+    const SUPPORTED: [&str; 2] = ["runtime/default", "unconfined"];
+    for (key, profile) in metadata.at("annotations").as_object().into_iter().flatten() {
+        if key.starts_with(APP_ARMOR) && *profile != "" && !SUPPORTED.iter().any(|name| profile == name) {
+            errors.unsupported(format!("{path}.annotations[{key}]"), profile, &SUPPORTED);
+        }
+    }
+}

@@ -8,7 +8,13 @@ use crate::{FieldErrors, Timestamp, Value, ValueExt, json, validate};
 
 /// A selector as kubectl prints it: `app=web,tier in (a,b)`.
 pub fn selector_text(selector: &Value) -> String {
-    let Some(selector) = Selector::from_object(selector) else { return String::new() };
+    let Some(mut selector) = Selector::from_object(selector) else { return String::new() };
+    selector.0.sort_by(|a, b| a.key().cmp(b.key()));
+    for requirement in &mut selector.0 {
+        if let Requirement::In(_, values) | Requirement::NotIn(_, values) = requirement {
+            values.sort();
+        }
+    }
     let text = |requirement: &Requirement| match requirement {
         Requirement::In(key, values) if values.len() == 1 => format!("{key}={}", values[0]),
         Requirement::In(key, values) => format!("{key} in ({})", values.join(",")),
@@ -105,6 +111,7 @@ fn validate_workload(object: &Value, errors: &mut FieldErrors) {
     validate::labels(metadata.at("labels"), "spec.template.metadata.labels", errors);
     validate::annotations(metadata.at("annotations"), "spec.template.metadata.annotations", errors);
     validate::finalizers(metadata.at("finalizers"), "spec.template.metadata.finalizers", errors);
+    super::security::app_armor_annotations(metadata, "spec.template.metadata", errors);
     let template = object.at("spec.template.spec");
     pod::validate_spec(template, "spec.template.spec", errors);
     if !template.items("ephemeralContainers").is_empty() {
@@ -126,7 +133,9 @@ fn validate_workload(object: &Value, errors: &mut FieldErrors) {
 }
 
 pub fn warn(object: &Value) -> Vec<String> {
-    pod::unheeded(object.at("spec.template.spec"), "spec.template.spec")
+    let mut warnings = super::pod_warnings::of_template(object.at("spec.template"), "spec.template.");
+    warnings.extend(super::pod_warnings::of_name(object));
+    warnings
 }
 
 pub fn validate_replica_set(object: &Value, errors: &mut FieldErrors) {

@@ -61,6 +61,7 @@ pub const KIND: Kind = Kind {
     tier: Tier::Application,
     strategy: Strategy {
         prepare_update,
+        creates_on_update: true,
         admit: allocation::choose_families,
         allocate: allocation::allocate,
         claims: Some(claims),

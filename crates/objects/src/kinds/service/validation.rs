@@ -192,9 +192,25 @@ pub(super) fn warn(service: &Value) -> Vec<String> {
     let hints = ["service.kubernetes.io/topology-mode", "service.kubernetes.io/topology-aware-hints"];
     let enabled =
         hints.into_iter().filter(|name| service.annotation(name).is_some_and(|mode| mode.eq_ignore_ascii_case("auto")));
+    let is_headless = service.text("spec.clusterIP") == "None";
+    let unused = [
+        (
+            is_headless && service.text("spec.sessionAffinity") == "ClientIP",
+            "spec.sessionAffinity is ignored for headless services",
+        ),
+        (
+            is_headless && !service.text("spec.loadBalancerIP").is_empty(),
+            "spec.loadBalancerIP is ignored for headless services",
+        ),
+        (
+            service_type(service) != "ExternalName" && !service.text("spec.externalName").is_empty(),
+            "spec.externalName is ignored unless spec.type is \"ExternalName\"",
+        ),
+    ];
     enabled
         .map(|name| {
             format!("metadata.annotations[{name}]: topology hints have no effect; use spec.trafficDistribution")
         })
+        .chain(unused.into_iter().filter(|(applies, _)| *applies).map(|(_, warning)| warning.into()))
         .collect()
 }
