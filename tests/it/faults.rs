@@ -79,6 +79,34 @@ fn a_probe_that_times_out_leaves_no_children(cluster: &Cluster) {
     assert!(processes.lines().filter(|line| *line == "sleep 777").count() <= 1, "{processes}");
 }
 
+fn exec_and_logs_work_during_hooks_and_between_restarts(cluster: &Cluster) {
+    let hook =
+        |file: &str| json!({"exec": {"command": ["sh", "-c", format!("until [ -e /{file} ]; do sleep 0.1; done")]}});
+    let container = json!({"name": "c", "image": IMAGE, "command": ["sh", "-c", "echo up; exec sleep 1000"],
+        "lifecycle": {"postStart": hook("started"), "preStop": hook("stopped")}});
+    apply(cluster, "Pod", "hooks", json!({"spec": {"containers": [container]}}));
+    let touch = |file: &str| cluster.run(&["exec", "hooks", "--", "touch", file]).status.success();
+    cluster.wait("exec during postStart", PATIENCE, || touch("/started"));
+    wait_for(cluster, "hooks", "ready");
+    cluster.ok(&["delete", "pod", "hooks"]);
+    assert_eq!(cluster.ok(&["logs", "hooks"]), "up\n");
+    assert!(touch("/stopped"));
+
+    let crash = json!({"name": "c", "image": IMAGE, "command": ["sh", "-c", "echo >> /n/runs; wc -l < /n/runs; false"],
+        "volumeMounts": [{"name": "n", "mountPath": "/n"}]});
+    apply(cluster, "Pod", "crash", json!({"spec": {"containers": [crash], "volumes": [{"name": "n"}]}}));
+    let is_backed_off =
+        || status(cluster, "crash")["containerStatuses"][0]["state"]["waiting"]["reason"] == "CrashLoopBackOff";
+    cluster.wait("the back-off", PATIENCE, is_backed_off);
+    assert_eq!(cluster.ok(&["logs", "crash", "--previous"]), cluster.ok(&["logs", "crash"]));
+}
+
+fn the_node_reports_its_images(cluster: &Cluster) {
+    cluster.wait("the image", PATIENCE, || {
+        cluster.json(&["get", "node", "worker-1"])["status"]["images"].to_string().contains(IMAGE)
+    });
+}
+
 /// The output is larger than all buffers together, and the reader is slower than they drain in two seconds.
 fn a_slow_reader_gets_all_output(cluster: &Cluster) {
     const BYTES: usize = 8_000_000;
@@ -128,6 +156,8 @@ fn pods_and_streams_withstand_ordinary_trouble() {
     a_secret_that_is_not_text_is_not_altered(&cluster);
     a_group_needs_no_user_and_the_kernel_is_protected(&cluster);
     a_probe_that_times_out_leaves_no_children(&cluster);
+    exec_and_logs_work_during_hooks_and_between_restarts(&cluster);
+    the_node_reports_its_images(&cluster);
     a_slow_reader_gets_all_output(&cluster);
     a_restart_of_the_worker_changes_nothing(&cluster);
     let all = cluster.ok(&["get", "all"]);

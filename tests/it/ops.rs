@@ -177,7 +177,10 @@ fn change_the_group(group: &Group) {
         assert!(no.contains("m3") && no.contains("is still reachable; stop it first"), "{no}");
         group.stop("m3");
         let no = group.refused(&["members", "remove", "m2"]);
-        assert!(no.contains("1 of 2 voters would be reachable after this change, but quorum requires 2; start one of m3"), "{no}");
+        assert!(
+            no.contains("1 of 2 voters would be reachable after this change, but quorum requires 2; start one of m3"),
+            "{no}"
+        );
         let no = group.refused(&["members", "remove", "m9"]);
         assert!(no.contains("no member is named \"m9\""), "{no}");
         longest(group, written, "m4 in the place of m3", || {

@@ -141,6 +141,8 @@ pub(crate) fn security(pod: &Value, container: &Value, profiles: &Path) -> Resul
         |field: &str| own.items(field).iter().filter_map(Value::as_str).map(ToString::to_string).collect::<Vec<_>>();
     let either = |field: &str| if own.at(field).is_null() { shared.at(field) } else { own.at(field) };
     let seccomp = either("seccompProfile");
+    let annotated = pod.annotation(&format!("{}{}", objects::kinds::security::APP_ARMOR, container.text("name")));
+    let annotated = annotated.filter(|_| own.at("appArmorProfile").is_null());
     let groups = shared.items("supplementalGroups").iter().filter_map(Value::as_i64);
     Ok(ContainerSpec {
         privileged: own.at("privileged") == true,
@@ -155,9 +157,9 @@ pub(crate) fn security(pod: &Value, container: &Value, profiles: &Path) -> Resul
             "Localhost" => profiles.join(seccomp.text("localhostProfile")).display().to_string(),
             _ => String::new(),
         },
-        app_armor: match either("appArmorProfile").text("type") {
-            "Unconfined" => AppArmor::Unconfined,
-            "RuntimeDefault" => AppArmor::RuntimeDefault,
+        app_armor: match annotated.unwrap_or(either("appArmorProfile").text("type")) {
+            "Unconfined" | "unconfined" => AppArmor::Unconfined,
+            "RuntimeDefault" | "runtime/default" => AppArmor::RuntimeDefault,
             _ => AppArmor::Unsaid,
         },
         read_only_root: own.at("readOnlyRootFilesystem") == true,
@@ -170,6 +172,7 @@ pub(crate) fn security(pod: &Value, container: &Value, profiles: &Path) -> Resul
 /// Rule: kubernetes.io/docs/concepts/scheduling-eviction/node-pressure-eviction, "Node out of memory".
 pub(crate) fn oom_score(pod: &Value, container: &Value, memory_bytes: i64) -> i64 {
     match objects::kinds::pod::qos_class(pod.at("spec")) {
+        _ if pod.text("spec.priorityClassName") == "system-node-critical" => -997,
         "Guaranteed" => -997,
         "BestEffort" => 1000,
         _ => {

@@ -9,8 +9,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A pull that takes longer fails and is tried again.
-const PULL_MAX: Duration = Duration::from_secs(600);
+/// How often the node's list of images is read.
+const REPORT_EVERY: Duration = Duration::from_secs(10);
+/// The list has the largest images, as the kubelet's does.
+const REPORTED_MAX: usize = 50;
+const NAMES_MAX: usize = 5;
 /// How often the disk is looked at; as often as images grow old enough to go, where that is sooner.
 const LOOK_EVERY: Duration = Duration::from_secs(300);
 /// Why a container does not start yet: no failure, its image is on its way.
@@ -32,25 +35,15 @@ impl Task<'_> {
     fn pull(&mut self, image: &str) {
         self.pulls.insert(image.into(), Pull { since: self.shared.now(), result: None });
         let (runtime, pulled) = (self.shared.options.runtime.clone(), self.pulled.clone());
-        let (logins, problems) = crate::logins::for_image(&self.assignment, image);
+        let (logins, problems) =
+            crate::logins::for_image(&self.assignment, self.shared.options.registry_auth.as_deref(), image);
         for problem in problems {
             self.note("Warning", "FailedToRetrieveImagePullSecret", problem, "");
         }
         let image = image.to_string();
         tokio::spawn(async move {
-            let attempts = async {
-                let mut result = runtime.pull_image(&image, logins.first()).await;
-                for login in logins.iter().skip(1) {
-                    if result.is_err() {
-                        result = runtime.pull_image(&image, Some(login)).await;
-                    }
-                }
-                result
-            };
-            let result = match tokio::time::timeout(PULL_MAX, attempts).await {
-                Ok(result) => result.map_err(|error| error.to_string()),
-                Err(_) => Err(format!("image pull timed out after {} s", PULL_MAX.as_secs())),
-            };
+            let attempts = crate::pull::with_logins(&*runtime, &image, &logins);
+            let result = crate::pull::unless_stalled(attempts, || runtime.pull_progress()).await;
             drop(pulled.send((image, result)).await);
         });
     }
@@ -69,7 +62,7 @@ impl Task<'_> {
                 self.note("Warning", "ErrImageNeverPull", message.clone(), name);
                 return Err(("ErrImageNeverPull", message));
             }
-            ("Never", true) | ("IfNotPresent", true) => {
+            ("Never" | "IfNotPresent", true) if !self.pulls.contains_key(image) => {
                 let message = format!("Container image {image:?} already present on machine");
                 self.note("Normal", "Pulled", message, name);
                 return Ok(());
@@ -125,6 +118,23 @@ fn in_use(shared: &Shared) -> BTreeSet<String> {
         used.extend(names.filter_map(|name| reference::asked_for(name).ok()));
     }
     used
+}
+
+/// Keeps `status.images` up to date, by which the scheduler prefers nodes that already have an image.
+pub(crate) async fn report(shared: &Shared) {
+    loop {
+        if let Ok(mut images) = shared.options.runtime.images().await {
+            images.retain(|image| !image.names.is_empty());
+            images.sort_by(|a, b| (b.bytes, &a.id).cmp(&(a.bytes, &b.id)));
+            let entry = |mut image: runtime::StoredImage| {
+                image.names.sort();
+                image.names.truncate(NAMES_MAX);
+                objects::json!({"names": image.names, "sizeBytes": image.bytes})
+            };
+            *shared.images.lock() = images.into_iter().take(REPORTED_MAX).map(entry).collect();
+        }
+        tokio::time::sleep(REPORT_EVERY).await;
+    }
 }
 
 /// Keeps the disk from filling up with images that nobody uses, for as long as the worker runs.

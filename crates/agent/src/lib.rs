@@ -25,6 +25,7 @@ mod node;
 mod pod;
 mod probe;
 mod published;
+mod pull;
 mod resolver;
 mod session;
 mod sources;
@@ -34,6 +35,7 @@ mod streams;
 mod usage;
 mod volumes;
 
+pub use logins::read_auth_file;
 pub use masters::{Incoming, Masters, TonicMasters};
 pub use netd::Options as NetworkOptions;
 pub use node::{Machine, NodeOptions};
@@ -70,6 +72,8 @@ pub struct Options {
     pub runtime: Arc<dyn Runtime>,
     /// When images that nobody uses are removed.
     pub images: podlife::Thresholds,
+    /// A Docker `config.json` with registry credentials for all pods. It is read before each pull.
+    pub registry_auth: Option<PathBuf>,
     /// The process runtime cannot mount; pods are warned instead.
     pub can_mount: bool,
     /// Where pods have a network of their own; without it they share the node's.
@@ -91,6 +95,8 @@ pub(crate) struct Shared {
     /// The node's labels as the masters last told them.
     pub(crate) labels: Mutex<Option<Labels>>,
     pub(crate) n_events: AtomicU64,
+    /// `status.images` of the node.
+    pub(crate) images: Mutex<Vec<objects::Value>>,
     pub(crate) feed: Mutex<feed::Feed>,
     /// Counts the requests to update the network.
     pub(crate) network_requests: watch::Sender<u64>,
@@ -185,6 +191,7 @@ pub async fn run(options: Options, mut stop: watch::Receiver<bool>) {
         newest: Mutex::default(),
         labels: Mutex::default(),
         n_events: AtomicU64::default(),
+        images: Mutex::default(),
         network_requests: watch::Sender::new(0),
         network_applied: watch::Sender::default(),
         barrier_passed: watch::Sender::new(0),
@@ -219,6 +226,7 @@ pub async fn run(options: Options, mut stop: watch::Receiver<bool>) {
             () = network::keep(&shared) => {}
             () = logs::keep_short(&shared) => {}
             () = images::keep_few(&shared) => {}
+            () = images::report(&shared) => {}
         }
     };
     tokio::select! {

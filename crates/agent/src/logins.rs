@@ -1,4 +1,4 @@
-//! Finds the registry credentials for an image in a pod's `imagePullSecrets`.
+//! Finds the registry credentials for an image in a pod's `imagePullSecrets` and in the worker's configuration.
 //!
 //! Rules: kubernetes.io/docs/concepts/containers/images#config-json.
 
@@ -7,26 +7,55 @@ use crate::sources::entries;
 use base64::Engine;
 use objects::{Value, ValueExt};
 use runtime::{Login, reference};
+use std::path::Path;
 
 /// The logins to try, most specific first within each Secret, and what is wrong with the Secrets that cannot be used.
-pub(crate) fn for_image(assignment: &Assignment, image: &str) -> (Vec<Login>, Vec<String>) {
+pub(crate) fn for_image(assignment: &Assignment, node_file: Option<&Path>, image: &str) -> (Vec<Login>, Vec<String>) {
     let (mut logins, mut problems) = (Vec::new(), Vec::new());
     let image = reference::asked_for(image).unwrap_or_default();
-    for name in assignment.pod.items("spec.imagePullSecrets").iter().map(|secret| secret.text("name")) {
+    for name in assignment
+        .pod
+        .items("spec.imagePullSecrets")
+        .iter()
+        .map(|secret| secret.text("name"))
+        .filter(|name| !name.is_empty())
+    {
         let is_it = |object: &&Value| object.text("kind") == "Secret" && object.text("metadata.name") == name;
         match assignment.objects.iter().find(is_it).map(registries) {
             None => problems.push(format!("the image pull Secret {name:?} does not exist")),
             Some(None) => problems.push(format!(
                 "the image pull Secret {name:?} has no valid .dockerconfigjson; create it with kubectl create secret docker-registry"
             )),
-            Some(Some(registries)) => {
-                let mut matching: Vec<_> = registries.iter().filter(|(pattern, _)| covers(pattern, &image)).collect();
-                matching.sort_by_key(|(pattern, _)| std::cmp::Reverse(pattern.len()));
-                logins.extend(matching.into_iter().map(|(_, entry)| login(entry)));
-            }
+            Some(Some(registries)) => logins.extend(matching(&registries, &image)),
         }
     }
+    match node_file.map(read_auth_file) {
+        Some(Ok(registries)) => logins.extend(matching(&registries, &image)),
+        Some(Err(why)) => problems.push(format!("the worker's registryAuthFile cannot be used: {why}")),
+        None => {}
+    }
     (logins, problems)
+}
+
+/// The `auths` of a Docker `config.json`.
+pub fn read_auth_file(path: &Path) -> Result<objects::Map<String, Value>, String> {
+    let bytes = std::fs::read(path).map_err(|error| format!("{}: {error}", path.display()))?;
+    let config = serde_json::from_slice::<Value>(bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes))
+        .unwrap_or_default();
+    if !config.at("credsStore").is_null() || !config.at("credHelpers").is_null() {
+        return Err(format!(
+            "{}: credential helpers are not supported; put the credentials under \"auths\"",
+            path.display()
+        ));
+    }
+    let why = || format!("{}: expected JSON with an \"auths\" object, as `docker login` writes it", path.display());
+    config.at("auths").as_object().cloned().ok_or_else(why)
+}
+
+fn matching(registries: &objects::Map<String, Value>, image: &str) -> Vec<Login> {
+    let mut matching: Vec<_> = registries.iter().filter(|(pattern, _)| covers(pattern, image)).collect();
+    matching.sort_by_key(|(pattern, _)| std::cmp::Reverse(pattern.len()));
+    matching.into_iter().map(|(_, entry)| login(entry)).collect()
 }
 
 fn registries(secret: &Value) -> Option<objects::Map<String, Value>> {
@@ -97,7 +126,8 @@ mod tests {
             secret("unnamed", json!({"auths": auths})),
         ];
         let pod = json!({"spec": {"imagePullSecrets": [{"name": "good"}, {"name": "bad"}, {"name": "gone"}]}});
-        let (logins, problems) = for_image(&Assignment { pod, objects, ..Assignment::default() }, "r.example/team/app");
+        let (logins, problems) =
+            for_image(&Assignment { pod, objects, ..Assignment::default() }, None, "r.example/team/app");
         let pairs: Vec<_> = logins.iter().map(|login| (login.username.as_str(), login.password.as_str())).collect();
         assert_eq!((pairs, problems.len()), (vec![("t", "p"), ("a", "b:c")], 2));
     }

@@ -62,6 +62,10 @@ impl Machine {
 }
 
 impl NodeOptions {
+    pub(crate) fn addresses(&self) -> Vec<String> {
+        std::iter::once(self.address.clone()).chain(self.secondary_address.map(|ip| ip.to_string())).collect()
+    }
+
     /// Bytes of memory that pods may have.
     pub(crate) fn memory_for_pods(&self) -> i64 {
         (self.machine.memory_bytes - self.reserved_memory).max(0)
@@ -185,10 +189,10 @@ pub(crate) fn status(shared: &Shared) -> Value {
         None => condition("Ready", true, "KubeletReady", "balsa worker is posting ready status"),
         Some(why) => condition("Ready", false, "KubeletNotReady", &format!("container runtime is down: {why}")),
     };
-    let internal = std::iter::once(options.address.clone()).chain(options.secondary_address.map(|ip| ip.to_string()));
+    let internal = options.addresses().into_iter();
     let mut addresses: Vec<Value> = internal.map(|address| json!({"type": "InternalIP", "address": address})).collect();
     addresses.push(json!({"type": "Hostname", "address": options.name}));
-    json!({
+    let mut status = json!({
         "capacity": {
             "cpu": machine.n_cpus.to_string(), "memory": format!("{}Ki", machine.memory_bytes / 1024),
             "ephemeral-storage": format!("{}Ki", machine.disk_bytes / 1024),
@@ -210,5 +214,10 @@ pub(crate) fn status(shared: &Shared) -> Value {
             "machineID": machine.machine_id, "systemUUID": "",
             "bootID": machine.boot_id,
         },
-    })
+    });
+    let images = shared.images.lock();
+    if !images.is_empty() {
+        status["images"] = images.clone().into();
+    }
+    status
 }

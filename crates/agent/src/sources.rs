@@ -12,6 +12,7 @@ pub(crate) type Missing = String;
 /// What a pod refers to, and where it runs.
 pub(crate) struct Sources<'a> {
     pub(crate) assignment: &'a Assignment,
+    /// These two list one address per IP family, separated by a comma.
     pub(crate) host_ip: &'a str,
     pub(crate) pod_ip: &'a str,
     /// What pods may have of the node, as its status says.
@@ -56,8 +57,10 @@ impl Sources<'_> {
             return pod.annotation(key).unwrap_or("").into();
         }
         match path {
-            "status.podIP" | "status.podIPs" => self.pod_ip.into(),
-            "status.hostIP" | "status.hostIPs" => self.host_ip.into(),
+            "status.podIP" => primary(self.pod_ip).into(),
+            "status.podIPs" => self.pod_ip.into(),
+            "status.hostIP" => primary(self.host_ip).into(),
+            "status.hostIPs" => self.host_ip.into(),
             "metadata.labels" | "metadata.annotations" => list(pod.at(path)),
             path => pod.text(path).into(),
         }
@@ -84,6 +87,11 @@ impl Sources<'_> {
         let divisor = divisor.unwrap_or(1000);
         (amount.saturating_add(divisor - 1) / divisor).to_string()
     }
+}
+
+/// The first address of a list.
+pub(crate) fn primary(addresses: &str) -> &str {
+    addresses.split(',').next().unwrap_or("")
 }
 
 /// All entries of a ConfigMap or Secret, decoded.

@@ -64,7 +64,7 @@ impl Task<'_> {
         let dir = self.volumes();
         let log = log_dir(self.shared, &self.uid).join(log_file(name, attempt));
         let mut mounts = volumes::mounts(sources, container, &self.place(&dir))?;
-        mounts.extend(names::hosts(&self.assignment.pod, container, &dir, sources.pod_ip)?);
+        mounts.extend(names::hosts(&self.assignment.pod, container, &dir, crate::sources::primary(sources.pod_ip))?);
         let words = last_words::mount(container, &log);
         mounts.extend(words.map_err(|error| format!("failed to create the termination message file: {error}"))?);
         Ok(mounts)
@@ -77,9 +77,9 @@ impl Task<'_> {
         let image = container.text("image").to_string();
         let sandbox =
             world.sandbox.as_ref().ok_or(("RunContainerError", "the pod sandbox no longer exists".to_string()))?;
-        let ip = sandbox.ips.first().cloned().unwrap_or_default();
+        let ip = sandbox.ips.join(",");
         let node = &self.shared.options.node;
-        let (address, allocatable) = (node.address.clone(), node::allocatable(node));
+        let (address, allocatable) = (node.addresses().join(","), node::allocatable(node));
         let config = |message: String| ("CreateContainerConfigError", message);
         let sources =
             Sources { assignment: &self.assignment, host_ip: &address, pod_ip: &ip, allocatable: &allocatable };

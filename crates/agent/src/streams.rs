@@ -3,7 +3,7 @@
 use crate::masters::Incoming;
 use crate::{Shared, logs};
 use futures::StreamExt;
-use objects::Value;
+use objects::{Value, ValueExt};
 use protos::dispatch as pb;
 use runtime::Terminal;
 use serde_json::json;
@@ -55,6 +55,18 @@ pub(crate) fn param<'a>(open: &'a pb::OpenStream, name: &str) -> Option<&'a str>
     open.params.iter().find(|param| param.name == name).map(|param| param.value.as_str())
 }
 
+fn is_waiting(shared: &Shared, open: &pb::OpenStream) -> bool {
+    let pods = shared.pods.lock();
+    let Some(assignment) = pods.get(&open.pod_uid).map(|sender| sender.borrow()) else { return false };
+    let lists = ["status.containerStatuses", "status.initContainerStatuses"].map(|list| assignment.pod.items(list));
+    lists.into_iter().flatten().any(|one| one.text("name") == open.container && !one.at("state.waiting").is_null())
+}
+
+fn has_exited(sandbox: &runtime::SandboxInfo, container: &str) -> bool {
+    let newest = sandbox.containers.iter().filter(|one| one.name == container).max_by_key(|one| one.attempt);
+    newest.is_some_and(|one| matches!(one.state, runtime::ContainerState::Exited { .. }))
+}
+
 async fn log(
     shared: &Shared,
     open: &pb::OpenStream,
@@ -80,6 +92,10 @@ async fn log(
     attempts.sort_unstable();
     let attempt = match previous {
         false => attempts.last(),
+        // While a container waits to be restarted, its last state is its newest attempt.
+        true if is_waiting(shared, open) && sandbox.is_some_and(|sandbox| has_exited(sandbox, &open.container)) => {
+            attempts.last()
+        }
         true => attempts.iter().rev().nth(1),
     };
     let Some(attempt) = attempt else {

@@ -203,6 +203,10 @@ pub(crate) struct WorkerConfig {
     /// Directory with registry mirrors and credentials, in containerd's `certs.d` layout. Default: none.
     #[serde(default)]
     pub(crate) registries: Option<PathBuf>,
+    /// A Docker `config.json` with registry credentials for every pod on this node. It is read before each pull.
+    /// Default: none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) registry_auth_file: Option<PathBuf>,
     /// Labels of the Node, as a map of keys to values. Default: none.
     #[serde(default)]
     pub(crate) labels: BTreeMap<String, String>,
@@ -483,6 +487,14 @@ impl WorkerConfig {
         }
         if let Some(path) = config.resolv_conf.as_ref().filter(|path| !path.is_file()) {
             bail!("resolvConf: {} is not a file; remove the field to use /etc/resolv.conf", path.display());
+        }
+        if let Some(Err(why)) = config.registry_auth_file.as_deref().map(agent::read_auth_file) {
+            bail!("registryAuthFile: {why}");
+        }
+        if config.runtime_socket.is_some() && config.registries.is_some() {
+            tracing::warn!(
+                "registries has no effect with runtimeSocket; set config_path in containerd's configuration"
+            );
         }
         if config.ingress.http_port == config.ingress.https_port && config.ingress.http_port != 0 {
             bail!("ingress: httpPort and httpsPort must differ; 0 disables a port");

@@ -7,7 +7,7 @@ use agent::{Machine, NetworkOptions, NodeOptions, TonicMasters};
 use anyhow::{Context, Result, bail};
 use authz::Role;
 use objects::Quantity;
-use runtime::containerd::{ContainerdOptions, ContainerdRuntime, Daemon, DaemonOptions, missing_programs};
+use runtime::containerd::{ContainerdOptions, ContainerdRuntime, Daemon, DaemonOptions, External, missing_programs};
 use runtime::{ProcessRuntime, Runtime};
 use std::path::Path;
 use std::sync::Arc;
@@ -111,8 +111,13 @@ async fn containers(config: &WorkerConfig, dir: &DataDir) -> Result<Containers> 
         bail!("runtime: containerd requires root; run the worker as root, or set `runtime: process`");
     }
     let state = dir.run_dir()?;
+    let external = match &config.runtime_socket {
+        Some(socket) => Some(External::inspect(socket).await?),
+        None => None,
+    };
+    let cgroup = dir.cgroup()?;
     let network = NetworkOptions {
-        cni_conf: state.join("cni"),
+        cni_conf: external.as_ref().map_or_else(|| state.join("cni"), |external| external.cni_conf.clone()),
         ipam: dir.path("ipam"),
         resolv_conf: config.resolv_conf.clone().unwrap_or_else(|| "/etc/resolv.conf".into()),
         ingress: config.ingress,
@@ -135,7 +140,7 @@ async fn containers(config: &WorkerConfig, dir: &DataDir) -> Result<Containers> 
     let runtime = ContainerdRuntime::new(ContainerdOptions {
         socket: config.runtime_socket.clone().unwrap_or_else(|| Daemon::socket(&state)),
         worker: config.name.clone(),
-        cgroup_parent: dir.cgroup()?,
+        cgroup_parent: external.map(|external| external.cgroup_parent(&cgroup)).unwrap_or(cgroup),
         pipes: state.join("exec"),
         host_ip: config.address.clone(),
         is_private: config.runtime_socket.is_none(),
@@ -188,6 +193,7 @@ async fn serve(config: WorkerConfig, dir: DataDir) -> Result<()> {
             low_percent: config.images.low_percent,
             min_age_ms: i64::from(config.images.min_age_seconds) * 1000,
         },
+        registry_auth: config.registry_auth_file,
         can_mount: containers.network.is_some(),
         network: containers.network,
         clock: Arc::new(crate::now),

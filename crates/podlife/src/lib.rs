@@ -265,6 +265,7 @@ fn stop(pod: &Value, removed: bool, world: &World, memory: &mut Memory, now: Tim
     let left = (leaves.since_ms(now) + 999) / 1000;
     if world.containers.iter().any(must_be_stopped) {
         stop_all(pod, world, left.max(1), memory, now, step);
+        probes::run_while_terminating(pod, world, memory, now, step);
         if now < leaves && pod.items("spec.initContainers").iter().any(is_sidecar) {
             step.wake_at(leaves);
         }

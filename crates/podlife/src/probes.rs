@@ -115,9 +115,30 @@ pub(crate) fn run(
     now: Timestamp,
     step: &mut Step,
 ) {
+    let all = [ProbeKind::Startup, ProbeKind::Liveness, ProbeKind::Readiness];
+    run_kinds(&all, (container, observed), grace_s, memory, now, step);
+}
+
+/// While a pod terminates only its readiness probes run. They decide whether its endpoints are still serving.
+pub(crate) fn run_while_terminating(pod: &Value, world: &World, memory: &mut Memory, now: Timestamp, step: &mut Step) {
+    for (container, _) in crate::containers(pod) {
+        if let Some(observed) = world.latest(container.text("name")) {
+            run_kinds(&[ProbeKind::Readiness], (container, observed), 0, memory, now, step);
+        }
+    }
+}
+
+fn run_kinds(
+    kinds: &[ProbeKind],
+    (container, observed): (&Value, &Observed),
+    grace_s: i64,
+    memory: &mut Memory,
+    now: Timestamp,
+    step: &mut Step,
+) {
     let State::Running { started } = observed.state else { return };
     let id = &observed.id;
-    for kind in [ProbeKind::Startup, ProbeKind::Liveness, ProbeKind::Readiness] {
+    for kind in kinds.iter().copied() {
         let probe = container.at(kind.field());
         let started_up = is_started(container, id, memory);
         if probe.is_null() || (kind != ProbeKind::Startup && !started_up) || (kind == ProbeKind::Startup && started_up)

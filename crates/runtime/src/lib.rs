@@ -266,6 +266,14 @@ pub trait Runtime: Send + Sync + 'static {
     /// What is known of an image that is here.
     async fn image(&self, image: &str) -> Result<Option<Image>, Error>;
     async fn pull_image(&self, image: &str, login: Option<&Login>) -> Result<(), Error>;
+    /// A number that changes while any download makes progress.
+    async fn pull_progress(&self) -> u64 {
+        0
+    }
+    /// Every image that the runtime has.
+    async fn images(&self) -> Result<Vec<StoredImage>, Error> {
+        Ok(Vec::new())
+    }
     /// The images on the disk; `None` where there are none, or they are not this worker's alone.
     async fn stored_images(&self) -> Result<Option<ImageStore>, Error> {
         Ok(None)

@@ -43,6 +43,11 @@ impl NodeInfo {
             let size = image.at("sizeBytes").as_i64().unwrap_or(0);
             let names: Vec<String> =
                 image.items("names").iter().filter_map(Value::as_str).map(ToString::to_string).collect();
+            // Runtimes report full names, and pods may leave out the default registry.
+            let short = |name: &String| {
+                ["", "docker.io/", "docker.io/library/"].map(|prefix| name.strip_prefix(prefix).map(String::from))
+            };
+            let names: Vec<String> = names.iter().flat_map(short).flatten().collect();
             names.into_iter().map(move |name| (name, size))
         };
         NodeInfo {

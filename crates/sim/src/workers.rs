@@ -211,6 +211,7 @@ impl Workers {
             dir: dir(boot),
             runtime: Arc::new(hollow),
             images: podlife::Thresholds::default(),
+            registry_auth: None,
             can_mount: false,
             network: None,
             clock: Arc::new(move || weak.upgrade().map(|cluster| cluster.workers.now(worker)).unwrap_or_default()),

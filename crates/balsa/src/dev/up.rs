@@ -64,6 +64,7 @@ fn worker_config(
         runtime: cluster.topology.runtime.clone(),
         runtime_socket: None,
         registries: None,
+        registry_auth_file: None,
         labels: Default::default(),
         taints: Vec::new(),
         reserved: Default::default(),

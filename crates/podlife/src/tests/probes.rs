@@ -234,3 +234,24 @@ fn probe_results_survive_a_restart_of_the_worker() {
         Running c:ready#0 wake=-
     "#]]);
 }
+
+#[test]
+fn only_readiness_is_probed_while_a_pod_terminates() {
+    let mut spec = probed("readinessProbe", json!({"failureThreshold": 1}));
+    spec["containers"][0]["livenessProbe"] = json!({"tcpSocket": {"port": 1}});
+    spec["containers"][0]["lifecycle"] = json!({"preStop": {"sleep": {"seconds": 20}}});
+    let mut life = Life::new(spec);
+    life.settle()
+        .answer(ProbeKind::Readiness, true)
+        .answer(ProbeKind::Liveness, true)
+        .delete(30)
+        .settle()
+        .trace
+        .clear();
+    life.later(10_000).settle().answer(ProbeKind::Readiness, false).settle();
+    life.expect(expect![[r#"
+          probe c0 readinessProbe
+        Running c:ready#0 wake=+20000
+        Running c:running#0 wake=+10000
+    "#]]);
+}

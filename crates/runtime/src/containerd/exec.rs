@@ -49,7 +49,7 @@ const STDERR: u32 = 2;
 const RESIZE: u32 = 4;
 const CLOSE: u32 = 255;
 
-fn scoped<T>(message: T) -> Request<T> {
+pub(super) fn scoped<T>(message: T) -> Request<T> {
     let mut request = Request::new(message);
     request.metadata_mut().insert("containerd-namespace", NAMESPACE.parse().expect("it is a valid header"));
     request

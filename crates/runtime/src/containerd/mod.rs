@@ -5,9 +5,11 @@
 
 mod daemon;
 mod exec;
+mod external;
 mod spec;
 
 pub use daemon::{Daemon, DaemonOptions, clean_up, image_names, import, missing_programs, mount_points, unmount_below};
+pub use external::External;
 
 use crate::{
     ContainerInfo, ContainerSpec, ContainerState, Disk, Error, ExecOutput, ExecStream, Image, ImageStore, Login,
@@ -28,6 +30,11 @@ use tonic::{Code, Request, Status};
 mod cri {
     #![allow(clippy::all, missing_docs)]
     tonic::include_proto!("runtime.v1");
+}
+
+mod content {
+    #![allow(clippy::all, missing_docs)]
+    tonic::include_proto!("containerd.services.content.v1");
 }
 
 const POD_UID: &str = "io.kubernetes.pod.uid";
@@ -154,7 +161,7 @@ impl ContainerdRuntime {
         RuntimeServiceClient::new(self.channel.clone()).max_decoding_message_size(64 << 20)
     }
 
-    fn images(&self) -> ImageServiceClient<Channel> {
+    fn image_client(&self) -> ImageServiceClient<Channel> {
         ImageServiceClient::new(self.channel.clone()).max_decoding_message_size(64 << 20)
     }
 
@@ -258,7 +265,7 @@ impl Runtime for ContainerdRuntime {
         let call = request(cri::VersionRequest { version: "v1".into() }, QUICK);
         let version = within(QUICK, self.client().version(call)).await.map_err(failed)?;
         *self.version.lock() = format!("{}://{}", version.runtime_name, version.runtime_version);
-        let call = request(cri::StatusRequest {}, QUICK);
+        let call = request(cri::StatusRequest { verbose: false }, QUICK);
         let status = within(QUICK, self.client().status(call)).await.map_err(failed)?.status.unwrap_or_default();
         readiness(&status.conditions)
     }
@@ -329,7 +336,7 @@ impl Runtime for ContainerdRuntime {
         let uid = known.iter().find(|sandbox| sandbox.id == id).and_then(|sandbox| sandbox.labels.get(POD_UID));
         let call = request(cri::RemovePodSandboxRequest { pod_sandbox_id: id.into() }, SLOW);
         gone_is_fine(within(SLOW, self.client().remove_pod_sandbox(call)).await.map(drop))?;
-        if let Some(uid) = uid {
+        if let Some(uid) = uid.filter(|_| !self.uses_systemd()) {
             cgroup::remove(&self.pod_cgroup(uid));
         }
         Ok(())
@@ -337,7 +344,7 @@ impl Runtime for ContainerdRuntime {
 
     async fn image(&self, image: &str) -> Result<Option<Image>, Error> {
         let call = cri::ImageStatusRequest { image: Some(cri::ImageSpec { image: image.into() }) };
-        let status = within(QUICK, self.images().image_status(request(call, QUICK))).await.map_err(failed)?;
+        let status = within(QUICK, self.image_client().image_status(request(call, QUICK))).await.map_err(failed)?;
         Ok(status.image.map(|image| Image {
             user: match (image.uid, image.username.as_str()) {
                 (Some(uid), _) => uid.value.to_string(),
@@ -355,27 +362,37 @@ impl Runtime for ContainerdRuntime {
         });
         let call = cri::PullImageRequest { image: Some(cri::ImageSpec { image: image.into() }), auth };
         // The caller says how long a pull may take.
-        match self.images().pull_image(Request::new(call)).await {
+        match self.image_client().pull_image(Request::new(call)).await {
             Ok(_) => Ok(()),
             Err(status) => Err(Error::Image(status.message().to_string())),
         }
     }
 
-    async fn stored_images(&self) -> Result<Option<ImageStore>, Error> {
-        if !self.options.is_private {
-            return Ok(None);
-        }
+    async fn pull_progress(&self) -> u64 {
+        let mut client = content::content_client::ContentClient::new(self.channel.clone());
+        let downloads = within(QUICK, client.list_statuses(exec::scoped(content::ListStatusesRequest {}))).await;
+        downloads.map_or(0, |list| list.statuses.iter().map(|status| status.offset.unsigned_abs()).sum())
+    }
+
+    async fn images(&self) -> Result<Vec<StoredImage>, Error> {
         let call = request(cri::ListImagesRequest {}, QUICK);
-        let list = within(QUICK, self.images().list_images(call)).await.map_err(failed)?.images;
+        let list = within(QUICK, self.image_client().list_images(call)).await.map_err(failed)?.images;
         let image = |image: cri::Image| {
             let names: Vec<String> = image.repo_tags.into_iter().chain(image.repo_digests).collect();
             // Runtimes before containerd 1.7 do not say what they need.
             let pinned = image.pinned || names.iter().any(|name| name == daemon::PAUSE_IMAGE);
             StoredImage { id: image.id, names, bytes: image.size, pinned }
         };
-        let images = list.into_iter().map(image).collect();
+        Ok(list.into_iter().map(image).collect())
+    }
+
+    async fn stored_images(&self) -> Result<Option<ImageStore>, Error> {
+        if !self.options.is_private {
+            return Ok(None);
+        }
+        let images = self.images().await?;
         let call = request(cri::ImageFsInfoRequest {}, QUICK);
-        let told = within(QUICK, self.images().image_fs_info(call)).await.map_err(failed)?.image_filesystems;
+        let told = within(QUICK, self.image_client().image_fs_info(call)).await.map_err(failed)?.image_filesystems;
         let mount = told.into_iter().find_map(|usage| usage.fs_id).map(|id| id.mountpoint);
         let path = PathBuf::from(
             mount.ok_or_else(|| Error::Failed("the runtime does not report its image file system".into()))?,
@@ -391,7 +408,7 @@ impl Runtime for ContainerdRuntime {
 
     async fn remove_image(&self, id: &str) -> Result<(), Error> {
         let call = cri::RemoveImageRequest { image: Some(cri::ImageSpec { image: id.into() }) };
-        gone_is_fine(within(SLOW, self.images().remove_image(request(call, SLOW))).await.map(drop))
+        gone_is_fine(within(SLOW, self.image_client().remove_image(request(call, SLOW))).await.map(drop))
     }
 
     async fn start_container(&self, sandbox: &str, pod: &SandboxSpec, spec: &ContainerSpec) -> Result<String, Error> {

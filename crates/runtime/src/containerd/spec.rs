@@ -26,7 +26,15 @@ const MASKED: [&str; 12] = [
 const READ_ONLY: [&str; 5] = ["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"];
 
 impl ContainerdRuntime {
+    pub(super) fn uses_systemd(&self) -> bool {
+        self.options.cgroup_parent.ends_with(".slice")
+    }
+
     pub(super) fn pod_cgroup(&self, uid: &str) -> String {
+        // systemd keeps an empty slice, so all pods share one. Limits are set per container.
+        if self.uses_systemd() {
+            return self.options.cgroup_parent.clone();
+        }
         format!("{}/pod{uid}", self.options.cgroup_parent)
     }
 
