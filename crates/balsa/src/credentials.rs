@@ -50,7 +50,7 @@ pub(crate) fn run(args: &Args) -> Result<()> {
     let credential = Credential { certificate: issued.certificate, key };
     let document = kubeconfig::document(&servers, &current, &issued.ca, &credential);
     match &args.out {
-        None => print!("{document}"),
+        None => crate::output::print(format_args!("{document}")),
         Some(path) => {
             replace_as(path, document, Owned { mode: 0o600, group: None })
                 .with_context(|| format!("writing {}", path.display()))?;

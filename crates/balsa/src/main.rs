@@ -10,6 +10,7 @@ mod cluster_service;
 mod config;
 mod credentials;
 mod dev;
+mod exit;
 mod files;
 mod join;
 mod kubeconfig;
@@ -212,7 +213,7 @@ fn run() -> u8 {
         Ok(()) => 0,
         Err(error) => {
             if daemon {
-                tracing::error!("{error:#}");
+                exit::log(&error);
             }
             eprintln!("error: {error:#}");
             1

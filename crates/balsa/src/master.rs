@@ -3,11 +3,12 @@
 use crate::backup;
 use crate::cluster_service::{self, ClusterService};
 use crate::config::{Join, MasterConfig};
+use crate::exit::Cause;
 use crate::files::{BOOTSTRAP, Bootstrap, DataDir, Identity, JOIN_ANEW, JOINING};
 use crate::join;
 use crate::peer_masters::PeerMasters;
 use crate::{recover, renewal, scrub, vip};
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, anyhow, bail};
 use authz::Role;
 use axum::Router;
 use axum::extract::Request;
@@ -22,7 +23,7 @@ use protos::cluster::certificate_authority_server::CertificateAuthorityServer;
 use protos::cluster::cluster_client::ClusterClient;
 use protos::cluster::cluster_server::ClusterServer;
 use raft_disk::RocksDisk;
-use raft_node::{Changes, Disk, Failure, Member, Node, Options, REMEDY, RaftService, TonicTransport};
+use raft_node::{Changes, Disk, Failure, Member, Node, Options, RaftService, TonicTransport};
 use rustix::process::{Resource, Rlimit};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::{Path, PathBuf};
@@ -183,15 +184,15 @@ async fn serve(
             None
         }
         why = cannot_go_on(&consensus.node, &mut consensus.superseded, &start.identity, &dir) => Some(why),
-        why = scrub::run(start.disk.clone(), start.raft_dir.clone()) => Some(why),
-        leader = api.cluster.left_out() => Some(format!(
+        why = scrub::run(start.disk.clone(), start.raft_dir.clone()) => Some(Cause::Storage.error(why)),
+        leader = api.cluster.left_out() => Some(anyhow!(
             "this master was removed from the cluster (leader: {leader}). Delete {}. To add the master again, start \
              it with a join token (`balsa token`)",
             dir.0.display()
         )),
     };
     if let Some(why) = failed {
-        bail!("{why}");
+        return Err(why);
     }
     end(consensus, api, &raft_runtime).await
 }
@@ -216,8 +217,8 @@ impl Start {
         let given_up = recover::given_up(dir, &identity)?;
         let ca = dir.ca()?;
         let raft_dir = dir.path(&identity.raft_dir());
-        let disk = Arc::new(RocksDisk::open(&raft_dir)?);
-        let joined = disk.get(JOINED)?.is_some();
+        let disk = Arc::new(RocksDisk::open(&raft_dir).map_err(storage_error)?);
+        let joined = disk.get(JOINED).map_err(storage_error)?.is_some();
         if joined {
             // A start that ended before it could: with a later disk they would say that it may be empty.
             dir.remove(BOOTSTRAP)?;
@@ -235,7 +236,7 @@ impl Start {
         // An interrupted join goes on; a lost disk does not.
         let joining = if joined || bootstrap.is_some() { None } else { joins(config, dir)? };
         if !joined && bootstrap.is_none() && joining.is_none() {
-            bail!(
+            return Err(Cause::Storage.error(format!(
                 "the Raft storage in {} is empty, but this host was already master {} (ID {}). A master that has lost \
                  its storage must not vote under its old ID. Run `balsa rejoin --config FILE`, or delete {} and start \
                  the master with a join token. It then joins under a new ID and replaces the old member",
@@ -243,7 +244,7 @@ impl Start {
                 identity.name,
                 identity.node_id,
                 dir.0.display()
-            );
+            )));
         }
         Ok(Start { identity, ca, raft_dir, disk, given_up, bootstrap, joining })
     }
@@ -291,7 +292,7 @@ impl Consensus {
             feature_level: crate::feature_level(),
             clock: Arc::new(crate::now),
         };
-        let node = runtime.spawn(Node::start(options)).await??;
+        let node = runtime.spawn(Node::start(options)).await?.map_err(storage_error)?;
         let hub = Hub::new(Arc::default());
         // In time for the first connection: it may have been off for longer than a certificate lasts.
         if let Err(error) = renewal::of_master(dir, config, &node.store().view()) {
@@ -511,22 +512,21 @@ async fn cannot_go_on(
     superseded: &mut watch::Receiver<Option<u64>>,
     identity: &Identity,
     dir: &DataDir,
-) -> String {
+) -> anyhow::Error {
     tokio::select! {
         failure = node.failed() => match failure {
-            Failure::DiskFull(_) => format!(
+            Failure::DiskFull(_) => Cause::DiskFull.error(format!(
                 "{failure}. No data was lost. Free at least 100 MB for {} and restart this master",
                 dir.0.display()
-            ),
-            Failure::Storage(ref why) if why.contains(REMEDY) => failure.to_string(),
-            Failure::Storage(_) => format!(
-                "{failure}; start this master again, and if {} is damaged, as it says then: {REMEDY}",
+            )),
+            Failure::Storage(_) => Cause::Storage.error(format!(
+                "{failure}. Restart this master. If {} is damaged, see \"Damaged disks\" in docs/operations.md",
                 dir.0.display()
-            ),
-            Failure::Outvoted { .. } => failure.to_string(),
-            Failure::Other(_) => format!("{failure}; restart this master"),
+            )),
+            Failure::Outvoted { .. } => Cause::Diverged.error(failure),
+            Failure::Other(_) => anyhow!("{failure}; restart this master"),
         },
-        epoch = later_epoch(superseded) => format!(
+        epoch = later_epoch(superseded) => anyhow!(
             "this master belongs to epoch {} of the cluster, which was replaced by epoch {epoch} (by `balsa backup \
              restore` or `balsa recover`). Move {} aside, because it may contain writes that the new epoch lacks, and \
              start this master with a join token (`balsa token`)",
@@ -534,6 +534,10 @@ async fn cannot_go_on(
             dir.0.display()
         ),
     }
+}
+
+fn storage_error(error: impl Into<anyhow::Error>) -> anyhow::Error {
+    Cause::Storage.error(error.into())
 }
 
 async fn later_epoch(superseded: &mut watch::Receiver<Option<u64>>) -> u64 {

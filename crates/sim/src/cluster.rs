@@ -456,7 +456,9 @@ impl Cluster {
         let expected = {
             let master = self.masters[i].lock();
             // Of who is taken out, those that stay do not ask what its build knows.
-            let is_outgrown = !master.member && why.to_string().contains("is of feature level");
+            let is_outgrown = !master.member
+                && matches!(why, raft_node::Failure::Storage(_))
+                && host.node.feature_level() < FEATURE_LEVEL;
             match &master.state {
                 State::Up(up) if up.boot == host.boot => up.mount.was_failed() || is_outgrown,
                 State::Up(_) | State::Starting | State::Down => return,

@@ -1,8 +1,8 @@
 //! Decay of a stopped master's stored bytes, and the remedy that a damaged master names: its data folder is
 //! emptied, and it joins anew.
 
+use crate::exit::Cause;
 use anyhow::{Context, Result, bail};
-use raft_node::REMEDY;
 use std::fs::OpenOptions;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
@@ -56,7 +56,7 @@ pub(super) fn flip(data: &Path, n_bits: u32, draw: u64) -> Result<()> {
 
 /// Whether the last words of a master that ended tell its operator what to do.
 pub(super) fn names_remedy(last_words: &str) -> bool {
-    last_words.contains(REMEDY)
+    matches!(Cause::logged_in(last_words), Some(Cause::Storage | Cause::Diverged))
 }
 
 /// Empties a data folder. The folder itself stays, as a disk may be mounted there.

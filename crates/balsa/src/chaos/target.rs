@@ -5,6 +5,7 @@ use super::bits;
 use super::commands::Commands;
 use crate::dev::disk::{self, Disk};
 use crate::dev::{Cluster, shell_word};
+use crate::exit::Cause;
 use anyhow::{Context, Result, bail};
 use chaos::scenario::STAYS_UP;
 use chaos::{Fault, Planned, Scenario};
@@ -48,9 +49,9 @@ fn each(names: &[String], one: impl Fn(&str) -> Result<()>) -> Result<()> {
 /// What is cut off is written down in one file.
 static CUTTING: Mutex<()> = Mutex::new(());
 
-/// Whether these last words tell of storage: they hold what `Failure` and `OpenError` say.
+/// Whether these last words tell of storage.
 fn ended_of_storage(last_words: &str) -> bool {
-    ["the disk is full", "Raft storage"].iter().any(|why| last_words.contains(why))
+    matches!(Cause::logged_in(last_words), Some(Cause::DiskFull | Cause::Storage))
 }
 
 /// Refuses faults of disks that no development cluster has.
@@ -377,8 +378,6 @@ fn thaw(disks: &[Disk]) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use raft_disk::OpenError;
-    use raft_node::Failure;
 
     #[test]
     fn each_fault_can_be_healed_by_hand() {
@@ -398,19 +397,7 @@ mod tests {
 
     #[test]
     fn whoever_ends_of_storage_is_known_by_the_last_words() {
-        let (path, why) = (String::from("/d"), String::from("x"));
-        let io = || std::io::Error::other("x");
-        let told = [
-            Failure::DiskFull(why.clone()).to_string(),
-            Failure::Storage(why.clone()).to_string(),
-            OpenError::Damaged { path: path.clone(), why }.to_string(),
-            OpenError::LostTail { path: path.clone(), synced: 2, found: 1 }.to_string(),
-            OpenError::Earlier { path: path.clone() }.to_string(),
-            OpenError::Io { path, source: io() }.to_string(),
-        ];
-        told.iter().for_each(|words| assert!(ended_of_storage(words), "{words}"));
-        [Failure::Other("panicked".into()).to_string(), "killed".into()]
-            .iter()
-            .for_each(|words| assert!(!ended_of_storage(words), "{words}"));
+        let ended = ["x cause=disk-full\nerror: x", "x cause=storage", "x cause=diverged", "panicked", "killed"];
+        assert_eq!(ended.map(ended_of_storage), [true, true, false, false, false]);
     }
 }
