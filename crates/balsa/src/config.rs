@@ -78,21 +78,16 @@ pub(crate) struct Backup {
 
 /// Backups are not taken more often: each reads the whole state.
 const BACKUP_INTERVAL_MIN: Duration = Duration::from_secs(10);
+const BACKUP_INTERVAL_MAX: Duration = Duration::from_secs(100_000 * 86_400);
 
 impl Backup {
     pub(crate) fn period(&self) -> Result<Duration> {
         let text = self.interval.as_str();
         let unknown = || format!("backup.interval: {text:?} is not a number and a unit, such as 30s, 15m, 6h or 1d");
-        let (number, unit) = text.split_at_checked(text.len().saturating_sub(1)).with_context(unknown)?;
-        let seconds = match unit {
-            "s" => 1,
-            "m" => 60,
-            "h" => 3_600,
-            "d" => 86_400,
-            _ => bail!(unknown()),
-        };
-        let number: u64 = number.parse().ok().filter(|n| *n <= 100_000).with_context(unknown)?;
-        let period = Duration::from_secs(number * seconds);
+        let span = text.parse::<jiff::Span>().ok().filter(|span| !text.contains(' ') && span.get_weeks() == 0);
+        let duration = span.and_then(|span| span.to_duration(jiff::SpanRelativeTo::days_are_24_hours()).ok());
+        let period = duration.and_then(|duration| Duration::try_from(duration).ok());
+        let period = period.filter(|period| *period <= BACKUP_INTERVAL_MAX).with_context(unknown)?;
         if period < BACKUP_INTERVAL_MIN {
             bail!("backup.interval: {text} is below the minimum of {} s", BACKUP_INTERVAL_MIN.as_secs());
         }

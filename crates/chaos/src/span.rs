@@ -31,16 +31,8 @@ impl TryFrom<String> for Millis {
     type Error = String;
 
     fn try_from(text: String) -> Result<Millis, String> {
-        let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
-        let unit = match &text[digits.len()..] {
-            "ms" => Some(1),
-            "s" => Some(1_000),
-            "m" => Some(60_000),
-            "h" => Some(3_600_000),
-            _ => None,
-        };
-        let number = digits.parse::<u64>().ok();
-        let millis = number.zip(unit).and_then(|(number, unit)| number.checked_mul(unit));
+        let duration = text.parse::<jiff::SignedDuration>().ok();
+        let millis = duration.and_then(|duration| u64::try_from(duration.as_millis()).ok());
         if millis.is_some_and(|millis| millis > MILLIS_MAX) {
             return Err(format!("{text:?} exceeds the maximum duration of 30 days"));
         }

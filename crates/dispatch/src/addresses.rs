@@ -4,10 +4,10 @@
 //! gets its piece in the transaction that writes it down there, so that no two ever have the same.
 
 use front::Front;
+use ipnet::IpNet;
 use objects::{Key, Status, Value, ValueExt, registry};
 use state::{Op, Outcome, Txn, View};
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
 
 pub const NAMESPACE: &str = "kube-system";
 pub const NAME: &str = api::admission::NETWORK;
@@ -21,56 +21,25 @@ const NODE_BITS_V6: u8 = 64;
 /// Two nodes that come at once race for the same piece; each race is won by one.
 const RACES_MAX: usize = 100;
 
-/// A network: its first address as a number, its prefix length, and its family.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Cidr {
-    first: u128,
-    bits: u8,
-    v6: bool,
+fn parse(text: &str) -> Option<IpNet> {
+    text.trim().parse().ok().filter(|network: &IpNet| network.prefix_len() > 0).map(|network| network.trunc())
 }
 
-impl Cidr {
-    fn parse(text: &str) -> Option<Cidr> {
-        let (address, bits) = text.trim().split_once('/')?;
-        let bits: u8 = bits.parse().ok()?;
-        let (first, v6) = match address.parse().ok()? {
-            IpAddr::V4(address) => (u128::from(address.to_bits()), false),
-            IpAddr::V6(address) => (address.to_bits(), true),
-        };
-        let width = if v6 { 128 } else { 32 };
-        let host_bits = width - u32::from(bits.min(width as u8));
-        let mask = u128::MAX.checked_shl(host_bits).unwrap_or(0);
-        (u32::from(bits) <= width && bits > 0).then_some(Cidr { first: first & mask, bits, v6 })
-    }
-
-    fn text(self) -> String {
-        let address = match self.v6 {
-            true => IpAddr::V6(self.first.into()),
-            false => IpAddr::V4((self.first as u32).into()),
-        };
-        format!("{address}/{}", self.bits)
-    }
-
-    /// Its pieces for nodes, in order.
-    fn pieces(self) -> impl Iterator<Item = Cidr> {
-        let (width, wanted) = if self.v6 { (128, NODE_BITS_V6) } else { (32, NODE_BITS_V4) };
-        // A network no larger than one piece is one piece.
-        let bits = wanted.max(self.bits);
-        let size = 1_u128 << (width - u32::from(bits));
-        let n = 1_u128 << u32::from(bits - self.bits).min(64);
-        (0..n).map(move |i| Cidr { first: self.first + i * size, bits, v6: self.v6 })
-    }
+/// The subnets of a network that nodes get, in order. A network no larger than one subnet is one subnet.
+fn pieces(network: IpNet) -> impl Iterator<Item = String> {
+    let bits = if network.addr().is_ipv6() { NODE_BITS_V6 } else { NODE_BITS_V4 };
+    network.subnets(bits.max(network.prefix_len())).into_iter().flatten().map(|subnet| subnet.to_string())
 }
 
 /// Whether a text names networks, separated by commas.
 pub fn are_networks(text: &str) -> bool {
-    !text.is_empty() && text.split(',').all(|part| Cidr::parse(part).is_some())
+    !text.is_empty() && text.split(',').all(|part| parse(part).is_some())
 }
 
 /// The pieces for `node`: those it has, else one of each network that nobody has, else one whose node
 /// is gone. An error names the network that is used up.
 fn choose(
-    networks: &[Cidr],
+    networks: &[IpNet],
     given: &BTreeMap<String, Vec<String>>,
     exists: impl Fn(&str) -> bool,
     node: &str,
@@ -83,9 +52,9 @@ fn choose(
         nodes.flat_map(|(_, pieces)| pieces).collect()
     };
     let (all, live) = (of(false), of(true));
-    let pick = |network: &Cidr| {
-        let free = |taken: &BTreeSet<&String>| network.pieces().map(Cidr::text).find(|piece| !taken.contains(piece));
-        let full = || format!("all subnets of the pod network {} are allocated to nodes", network.text());
+    let pick = |network: &IpNet| {
+        let free = |taken: &BTreeSet<&String>| pieces(*network).find(|piece| !taken.contains(piece));
+        let full = || format!("all subnets of the pod network {} are allocated to nodes", network);
         free(&all).or_else(|| free(&live)).ok_or_else(full)
     };
     networks.iter().map(pick).collect()
@@ -130,7 +99,7 @@ pub(crate) async fn ensure(front: &Front, name: &str) -> Result<(), Status> {
         let given = data.iter().filter_map(|(key, value)| {
             Some((key.strip_prefix(NODE_PREFIX)?.to_string(), split(value.as_str().unwrap_or(""))))
         });
-        let networks: Vec<Cidr> = cluster_cidrs(&view).iter().filter_map(|text| Cidr::parse(text)).collect();
+        let networks: Vec<IpNet> = cluster_cidrs(&view).iter().filter_map(|text| parse(text)).collect();
         let exists = |name: &str| view.get(&Key::new(registry::NODE, "", name)).is_some();
         let pieces = choose(&networks, &given.collect(), exists, name).map_err(Status::unavailable)?;
         // A piece taken over from a node that is gone is no longer that node's.
@@ -161,7 +130,7 @@ mod tests {
     use super::*;
 
     fn chosen(networks: &[&str], given: &[(&str, &str)], node: &str) -> String {
-        let networks: Vec<Cidr> = networks.iter().map(|text| Cidr::parse(text).unwrap()).collect();
+        let networks: Vec<IpNet> = networks.iter().map(|text| parse(text).unwrap()).collect();
         let given = given.iter().map(|(name, pieces)| (name.to_string(), split(pieces))).collect();
         match choose(&networks, &given, |name| !name.starts_with("gone"), node) {
             Ok(pieces) => pieces.join(" "),

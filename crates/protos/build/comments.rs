@@ -70,13 +70,7 @@ impl Facts {
 
     /// The deadline that the master itself keeps for callers who name none, in milliseconds.
     pub fn deadline_ms(&self) -> Option<u64> {
-        let text = self.deadline.trim_end_matches('.');
-        let (number, unit) = text.split_once(' ')?;
-        let number: u64 = number.parse().ok()?;
-        match unit {
-            "s" => Some(number * 1000),
-            "ms" => Some(number),
-            _ => None,
-        }
+        let duration: jiff::SignedDuration = self.deadline.trim_end_matches('.').parse().ok()?;
+        duration.as_millis().try_into().ok()
     }
 }
