@@ -13,7 +13,7 @@ const CHECK_EVERY: Duration = Duration::from_millis(200);
 const CHECK_MAX: Duration = Duration::from_millis(700);
 
 pub(crate) fn run(listen: &str, targets: Vec<String>) -> Result<()> {
-    crate::multi_thread("balancer", 1)?.block_on(serve(listen, targets))
+    cli_support::multi_thread("balancer", 1)?.block_on(serve(listen, targets))
 }
 
 struct Target {

@@ -2,10 +2,10 @@
 
 use crate::config::MasterConfig;
 use crate::files::DataDir;
-use crate::kubeconfig;
-use crate::verbs::{self, Where};
 use anyhow::{Context, Result, bail};
 use authz::Role;
+use cli_support::connection::{self, Where};
+use cli_support::kubeconfig;
 use client::{Access, Server};
 use pki::Credential;
 use protos::cluster as pb;
@@ -42,15 +42,16 @@ pub(crate) fn run(args: &Args) -> Result<()> {
     };
     let (key, csr) = pki::signing_request(&args.name, &[])?;
     let request = pb::IssueRequest { token: String::new(), name: args.name.clone(), csr, role: args.role.clone() };
-    let issued =
-        verbs::call(&access, async |channel| CertificateAuthorityClient::new(channel).issue(request.clone()).await)?;
-    let status = verbs::present_status(&access)?;
-    let servers = servers(&verbs::present(access, &status), &status);
+    let issued = connection::call(&access, async |channel| {
+        CertificateAuthorityClient::new(channel).issue(request.clone()).await
+    })?;
+    let status = connection::present_status(&access)?;
+    let servers = servers(&connection::present(access, &status), &status);
     let current = servers.first().map(|(name, _)| name.clone()).unwrap_or_default();
     let credential = Credential { certificate: issued.certificate, key };
     let document = kubeconfig::document(&servers, &current, &issued.ca, &credential);
     match &args.out {
-        None => crate::output::print(format_args!("{document}")),
+        None => cli_support::output::print(format_args!("{document}")),
         Some(path) => {
             replace_as(path, document, Owned { mode: 0o600, group: None })
                 .with_context(|| format!("writing {}", path.display()))?;
@@ -85,7 +86,7 @@ fn of_master(config: &Path) -> Result<Access> {
 fn servers(access: &Access, status: &pb::StatusResponse) -> Vec<(String, String)> {
     let mut members: Vec<&pb::Member> = status.members.iter().collect();
     members.sort_by_key(|member| !member.leader);
-    let all = verbs::stands_for_all(access, status).map(|address| (ALL.to_string(), address.to_string()));
+    let all = connection::stands_for_all(access, status).map(|address| (ALL.to_string(), address.to_string()));
     all.into_iter().chain(members.iter().map(|member| (member.name.clone(), member.api_addr.clone()))).collect()
 }
 
@@ -95,7 +96,7 @@ mod tests {
 
     #[test]
     fn every_master_is_named_and_what_stands_for_all_first() {
-        let (status, access) = verbs::two_masters();
+        let (status, access) = crate::verbs::two_masters();
         let told = |first: &str| {
             let servers = servers(&access.at(first), &status);
             servers.iter().map(|(name, address)| format!("{name}={address}")).collect::<Vec<_>>().join(" ")

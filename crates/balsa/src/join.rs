@@ -2,9 +2,9 @@
 
 use crate::config::{self, Join, MasterConfig};
 use crate::files::{Bootstrap, DataDir, FIRST_EPOCH, Identity, UNBORN};
-use crate::kubeconfig;
 use anyhow::{Context, Result, bail};
 use authz::Role;
+use cli_support::kubeconfig;
 use pki::token::Token;
 use pki::{Authority, Credential};
 use protos::cluster as pb;
@@ -28,7 +28,7 @@ pub(crate) fn init(config: &Path) -> Result<()> {
         );
     }
     dir.remove_unborn()?;
-    let mut rng = stdx::Rng::new(crate::seed());
+    let mut rng = stdx::Rng::new(cli_support::seed());
     let cluster_id = rng.uuid();
     let authority = Authority::generate(&cluster_id)?;
     let ca = authority.credential.certificate.clone();
@@ -85,7 +85,7 @@ pub(crate) async fn channel(addr: &str, credential: Option<&Credential>, ca: &st
 
 /// A master's id in the Raft group: of a group's whole life each has another. JSON carries 53 bits.
 pub(crate) fn fresh_id() -> u64 {
-    stdx::Rng::new(crate::seed()).next_u64() >> 11
+    stdx::Rng::new(cli_support::seed()).next_u64() >> 11
 }
 
 /// A master that does not answer by then counts as gone.

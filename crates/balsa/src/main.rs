@@ -1,7 +1,8 @@
 //! The one binary: masters, workers, development clusters, and the verbs of operators and users.
 
+// `println!` and `eprintln!` that do not panic when the reader closes the pipe.
 #[macro_use]
-mod output;
+extern crate cli_support;
 
 mod backup;
 mod balancer;
@@ -13,7 +14,6 @@ mod dev;
 mod exit;
 mod files;
 mod join;
-mod kubeconfig;
 mod manifests;
 mod master;
 mod members;
@@ -154,7 +154,7 @@ fn leave(code: u8) -> ! {
     use std::io::Write;
     // Whoever read it may be gone: then there is nobody to tell, either.
     let is_written = std::io::stdout().flush().is_ok();
-    let code = if code == 0 && !is_written { output::UNWRITTEN } else { code };
+    let code = if code == 0 && !is_written { cli_support::output::UNWRITTEN } else { code };
     #[expect(unsafe_code, reason = "the one way to end without destructors")]
     unsafe {
         nix::libc::_exit(code.into())
@@ -221,9 +221,6 @@ fn run() -> u8 {
     }
 }
 
-/// Seconds by which this process's clock is off: set by `balsa chaos`, on members of development clusters.
-pub(crate) const CLOCK_SKEW: &str = "BALSA_DEV_CLOCK_SKEW_S";
-
 /// The feature level that this process says it knows: for trying an upgrade with one binary, which has the same rules at each.
 const FEATURE_LEVEL: &str = "BALSA_DEV_FEATURE_LEVEL";
 
@@ -240,36 +237,4 @@ pub(crate) fn feature_level() -> u32 {
         );
         level.unwrap_or(state::FEATURE_LEVEL)
     })
-}
-
-fn clock_skew_ms() -> i64 {
-    static SKEW: std::sync::OnceLock<i64> = std::sync::OnceLock::new();
-    *SKEW.get_or_init(|| {
-        let Ok(text) = std::env::var(CLOCK_SKEW) else { return 0 };
-        match text.parse::<i64>() {
-            Ok(seconds) => {
-                tracing::warn!(seconds, "clock skew injected by {CLOCK_SKEW}");
-                seconds.saturating_mul(1_000)
-            }
-            Err(error) => {
-                tracing::error!(%error, text, "{CLOCK_SKEW} is not a number of seconds");
-                0
-            }
-        }
-    })
-}
-
-/// The process's clock: the one place that reads it.
-pub(crate) fn now() -> objects::Timestamp {
-    let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
-    objects::Timestamp(i64::try_from(since.as_millis()).unwrap_or(i64::MAX)).plus_ms(clock_skew_ms())
-}
-
-/// A seed from the operating system.
-pub(crate) fn seed() -> u64 {
-    rand::random()
-}
-
-pub(crate) fn multi_thread(name: &str, n_threads: usize) -> anyhow::Result<tokio::runtime::Runtime> {
-    Ok(tokio::runtime::Builder::new_multi_thread().worker_threads(n_threads).thread_name(name).enable_all().build()?)
 }

@@ -14,6 +14,7 @@ use axum::Router;
 use axum::extract::Request;
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
+use cli_support::{allow_open_files, stop_signal};
 use control_plane::ControlPlane;
 use dispatch::{DispatchService, Hub, RelayService};
 use front::Front;
@@ -24,7 +25,6 @@ use protos::cluster::cluster_client::ClusterClient;
 use protos::cluster::cluster_server::ClusterServer;
 use raft_disk::RocksDisk;
 use raft_node::{Changes, Disk, Failure, Member, Node, Options, RaftService, TonicTransport};
-use rustix::process::{Resource, Rlimit};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -55,15 +55,6 @@ fn raft_threads() -> usize {
     if std::thread::available_parallelism().is_ok_and(|n| n.get() > 2) { 2 } else { 1 }
 }
 
-/// As many open files as the system lets this process have: shells and service managers begin with 1,024, which so many
-/// watchers use up, and the storage finds none left.
-pub(crate) fn allow_open_files() {
-    let limit = rustix::process::getrlimit(Resource::Nofile);
-    if let Err(error) = rustix::process::setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }) {
-        tracing::warn!(%error, now = ?limit.current, "cannot raise the open file limit");
-    }
-}
-
 pub(crate) fn run(path: &Path) -> Result<()> {
     let config = MasterConfig::load(path)?;
     // Threads that begin later have what this one has.
@@ -75,8 +66,8 @@ pub(crate) fn run(path: &Path) -> Result<()> {
     let _held = dir.hold()?;
     let seat = vip::Seat::take()?;
     // Consensus has threads of its own: no LIST may delay a heartbeat.
-    let raft_runtime = crate::multi_thread("raft", raft_threads())?;
-    let api_runtime = crate::multi_thread("api", 2)?;
+    let raft_runtime = cli_support::multi_thread("raft", raft_threads())?;
+    let api_runtime = cli_support::multi_thread("api", 2)?;
     let ended = api_runtime.block_on(serve(config, dir, seat, raft_runtime.handle().clone()));
     raft_runtime.shutdown_timeout(ENDING_MAX);
     api_runtime.shutdown_timeout(ENDING_MAX);
@@ -285,12 +276,12 @@ impl Consensus {
             name: start.identity.name.clone(),
             profile: config.raft_profile()?,
             checkpoints: raft_node::Checkpoints::default(),
-            seed: crate::seed(),
+            seed: cli_support::seed(),
             disk: start.disk.clone(),
             transport,
             spawn_writer: raft_node::spawn_thread(),
             feature_level: crate::feature_level(),
-            clock: Arc::new(crate::now),
+            clock: Arc::new(cli_support::now),
         };
         let node = runtime.spawn(Node::start(options)).await?.map_err(storage_error)?;
         let hub = Hub::new(Arc::default());
@@ -333,7 +324,7 @@ impl Api {
         let Consensus { node, hub, .. } = consensus;
         let tls = tls_source(dir, false)?;
         let store = node.store();
-        let front = Front::new(store.clone(), hub.clone(), Arc::new(crate::now), crate::seed());
+        let front = Front::new(store.clone(), hub.clone(), Arc::new(cli_support::now), cli_support::seed());
         let credential_dir = dir.clone();
         let own_credential = dir.credential("master")?;
         let cluster = Arc::new(ClusterService {
@@ -552,16 +543,6 @@ pub(crate) fn mark_joined(disk: &dyn Disk) -> Result<()> {
     let mut batch = raft_node::Batch::default();
     batch.put(JOINED, b"1".to_vec());
     disk.write(batch, true).context("recording that this master has joined")
-}
-
-pub(crate) async fn stop_signal() -> Result<()> {
-    use tokio::signal::unix::{SignalKind, signal};
-    let (mut term, mut int) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
-    tokio::select! {
-        _ = term.recv() => {}
-        _ = int.recv() => {}
-    }
-    Ok(())
 }
 
 /// The TLS configuration of a listener; renewed certificates are picked up when the files change.

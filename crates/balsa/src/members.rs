@@ -1,10 +1,10 @@
 //! `balsa members`: shows and changes the group of masters.
 
 use crate::config;
-use crate::output::Format;
-use crate::verbs::{self, Where};
 use anyhow::{Result, bail};
 use clap::Subcommand;
+use cli_support::connection::{self, Where};
+use cli_support::output::Format;
 use client::Access;
 use objects::{ValueExt, json};
 use protos::cluster as pb;
@@ -150,7 +150,7 @@ impl Add {
         let (address, data_dir) = self.check()?;
         let Add { name, api_port, peer_port, learner, replaces, at, .. } = self;
         let access = at.access()?;
-        let status = verbs::present_status(&access)?;
+        let status = connection::present_status(&access)?;
         if status.members.iter().any(|member| member.name == *name) {
             bail!(
                 "{name} is already a member; if its disk is lost, start it with an empty data directory and a join \
@@ -173,8 +173,8 @@ impl Add {
                  {remedy}"
             );
         }
-        let token = verbs::tokens(&access)?.master;
-        let server = server_to_join(&verbs::present(access, &status), &status, replaces);
+        let token = connection::tokens(&access)?.master;
+        let server = server_to_join(&connection::present(access, &status), &status, replaces);
         println!("# Configuration of a new master. Copy `vip`, `profile` and `backup` from an existing master.");
         println!("name: {}\ndataDir: {}\naddress: {}", json!(name), json!(data_dir), json!(address));
         println!("apiPort: {api_port}\npeerPort: {peer_port}");
@@ -194,7 +194,7 @@ pub(crate) fn run(verb: Verb) -> Result<()> {
         Verb::List { at, output } => list(&at, output),
         Verb::Add(add) => add.run(),
         Verb::Promote { name, at, output } => {
-            let done = verbs::call_within(&at.access()?, PATIENCE, async |channel| {
+            let done = connection::call_within(&at.access()?, PATIENCE, async |channel| {
                 ClusterClient::new(channel).promote_member(pb::PromoteMemberRequest { name: name.clone() }).await
             })?;
             tell(output, &format!("{name} is now a voter"), &done.warning)
@@ -220,7 +220,7 @@ pub(crate) fn run(verb: Verb) -> Result<()> {
             tell(output, &format!("{new} replaced {old} as a voter"), &done.warning)
         }
         Verb::Transfer { to, at, output } => {
-            let done = verbs::call(&at.access()?, async |channel| {
+            let done = connection::call(&at.access()?, async |channel| {
                 ClusterClient::new(channel).transfer_leader(pb::TransferLeaderRequest { to: to.clone() }).await
             })?;
             match output {
@@ -247,14 +247,14 @@ fn change<T: Default>(
     is_done: impl Fn(&[pb::Member]) -> bool,
     ask: impl AsyncFn(Channel) -> Result<tonic::Response<T>, tonic::Status>,
 ) -> Result<T> {
-    let was_done = is_done(&verbs::present_status(access)?.members);
+    let was_done = is_done(&connection::present_status(access)?.members);
     let n_asked = Cell::new(0);
-    let done = verbs::call_within(access, PATIENCE, async |channel| {
+    let done = connection::call_within(access, PATIENCE, async |channel| {
         n_asked.set(n_asked.get() + 1);
         ask(channel).await
     });
     let is_repeated = done.is_err() && n_asked.get() > 1 && !was_done;
-    match is_repeated && verbs::present_status(access).is_ok_and(|status| is_done(&status.members)) {
+    match is_repeated && connection::present_status(access).is_ok_and(|status| is_done(&status.members)) {
         true => Ok(T::default()),
         false => done,
     }
@@ -265,7 +265,7 @@ fn change<T: Default>(
 /// machine's own.)
 fn server_to_join(access: &Access, status: &pb::StatusResponse, replaces: &str) -> String {
     let is_loopback = |address: &str| config::host_of(address).parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
-    let of_all = verbs::stands_for_all(access, status).filter(|address| !is_loopback(address));
+    let of_all = connection::stands_for_all(access, status).filter(|address| !is_loopback(address));
     let stay = status.members.iter().filter(|member| member.voter && !is_called(member, replaces));
     let leader = || stay.max_by_key(|member| member.leader).map(|leader| leader.api_addr.as_str());
     let named = || access.servers.first().map(|server| server.address.as_str());
@@ -275,17 +275,17 @@ fn server_to_join(access: &Access, status: &pb::StatusResponse, replaces: &str) 
 /// The members as the leader tells of them, who alone knows their lag; as any master does when that does
 /// not answer. With the ids of those who answered it; none when it could not be asked.
 fn told_by_leader(access: Access) -> Result<(pb::StatusResponse, Option<BTreeSet<u64>>)> {
-    let mut status = verbs::present_status(&access)?;
+    let mut status = connection::present_status(&access)?;
     let of = |member: &pb::Member| access.at(&member.api_addr);
     let leader = status.members.iter().find(|member| member.leader && member.name != status.answered_by).map(of);
     if let Some(leader) = leader
-        && let Ok(told) = verbs::cluster_status(&leader)
+        && let Ok(told) = connection::cluster_status(&leader)
     {
         status = told;
     }
     let teller = status.members.iter().find(|member| member.name == status.answered_by).map_or(access.clone(), of);
     // Members' own addresses may not lead anywhere from here.
-    let answering = match verbs::health(&teller).or_else(|_| verbs::health(&access)) {
+    let answering = match connection::health(&teller).or_else(|_| connection::health(&access)) {
         Ok(health) => Some(health.members.iter().filter(|member| member.answers).map(|member| member.id).collect()),
         Err(error) => {
             eprintln!("warning: cannot determine which members are reachable: {error:#}");
@@ -299,13 +299,13 @@ pub(crate) fn list(at: &Where, output: Format) -> Result<()> {
     let (status, answering) = told_by_leader(at.access()?)?;
     match output {
         Format::Json => {
-            let mut members = verbs::status_json(&status)["members"].take();
+            let mut members = connection::status_json(&status)["members"].take();
             for (told, member) in members.as_array_mut().into_iter().flatten().zip(&status.members) {
                 told.set("answers", json!(answering.as_ref().map(|ids| ids.contains(&member.id))));
             }
             println!("{}", serde_json::to_string_pretty(&members)?);
         }
-        Format::Text => verbs::print_members(&status, answering.as_ref()),
+        Format::Text => crate::verbs::print_members(&status, answering.as_ref()),
     }
     Ok(())
 }
@@ -329,7 +329,7 @@ mod tests {
 
     #[test]
     fn a_new_master_is_sent_to_one_that_answers() {
-        let (status, access) = verbs::two_masters();
+        let (status, access) = crate::verbs::two_masters();
         let server = |named: &str| server_to_join(&access.at(named), &status, "");
         assert_eq!(server("m1:6443"), "m2:6443", "m1 may be the one that is gone");
         assert_eq!(server("127.0.0.1:6443"), "m2:6443");

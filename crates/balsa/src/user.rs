@@ -2,9 +2,9 @@
 //! need nothing but this binary.
 
 use crate::manifests;
-use crate::output::{self, TableFormat};
-use crate::verbs::{Where, call, cluster, objects_client};
 use anyhow::{Context, Result, bail};
+use cli_support::connection::{Where, call, cluster, objects_client};
+use cli_support::output::{self, TableFormat};
 use client::Access;
 use objects::{Kind, Value, ValueExt, json, registry};
 use protos::dispatch::Frame;
@@ -47,7 +47,7 @@ fn find(alias: &str) -> Result<&'static Kind> {
 
 /// A name for a write, so that a retry through another master is applied once.
 fn request_id() -> String {
-    stdx::Rng::new(crate::seed()).uuid()
+    stdx::Rng::new(cli_support::seed()).uuid()
 }
 
 /// `TYPE NAME`, or `TYPE/NAME`.
@@ -296,7 +296,7 @@ fn print_objects(kind: &Kind, objects: &[Value], prefix: &str, all: bool, output
     }
     let mut rows = vec![header];
     for object in objects {
-        let cells = (kind.row)(object, crate::now());
+        let cells = (kind.row)(object, cli_support::now());
         let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), ToString::to_string);
         let mut row = vec![format!("{prefix}{}", object.text("metadata.name"))];
         row.extend(shown.iter().map(|i| text(&cells[*i])));

@@ -15,10 +15,10 @@ use std::sync::Arc;
 pub(crate) fn run(path: &Path) -> Result<()> {
     let config = WorkerConfig::load(path)?;
     // The ingress proxy has two sockets for each client.
-    crate::master::allow_open_files();
+    cli_support::allow_open_files();
     let dir = DataDir::create(&config.data_dir)?;
     let _held = dir.hold_as_worker()?;
-    crate::multi_thread("worker", 2)?.block_on(serve(config, dir))
+    cli_support::multi_thread("worker", 2)?.block_on(serve(config, dir))
 }
 
 /// Gets a certificate from the first master that gives one; tries until one does.
@@ -173,7 +173,7 @@ async fn serve(config: WorkerConfig, dir: DataDir) -> Result<()> {
         pods_max: config.max_pods,
         machine: Machine::here(&dir.0),
     };
-    let boot_id = stdx::Rng::new(crate::seed()).uuid();
+    let boot_id = stdx::Rng::new(cli_support::seed()).uuid();
     // Whoever started this worker can tell its reports from those of an earlier start.
     dir.write(BOOT_ID, &boot_id)?;
     let (stop_sender, stop) = tokio::sync::watch::channel(false);
@@ -196,12 +196,12 @@ async fn serve(config: WorkerConfig, dir: DataDir) -> Result<()> {
         registry_auth: config.registry_auth_file,
         can_mount: containers.network.is_some(),
         network: containers.network,
-        clock: Arc::new(crate::now),
+        clock: Arc::new(cli_support::now),
         boot_id,
     };
     let agent = tokio::spawn(agent::run(options, stop));
     tokio::select! {
-        signal = crate::master::stop_signal() => signal?,
+        signal = cli_support::stop_signal() => signal?,
         () = supervise(containers.daemon) => {}
     }
     stop_sender.send_replace(true);

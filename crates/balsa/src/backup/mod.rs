@@ -6,10 +6,10 @@ pub(crate) mod service;
 
 pub(crate) use restore::{fresh, settle, unchanged};
 
-use crate::output::Format;
-use crate::verbs::{self, Where};
 use anyhow::{Context, Result, bail};
 use clap::Subcommand;
+use cli_support::connection::{self, Where};
+use cli_support::output::Format;
 use client::Access;
 use objects::{Revision, Timestamp, Value, json, registry};
 use protos::cluster as pb;
@@ -106,7 +106,7 @@ const CLOCKS_DIFFER_MAX_MS: i64 = 10_000;
 /// Where a group goes on whose newest revision was this one at `as_of`. Refused when this machine's clock is further behind
 /// that, and nobody says how many to skip: how long ago it was tells how many there may have been.
 pub(crate) fn next_revision(newest: Revision, as_of: Timestamp, skip: Option<u64>) -> Result<Revision> {
-    let now = crate::now();
+    let now = cli_support::now();
     if skip.is_none() && as_of.since_ms(now) > CLOCKS_DIFFER_MAX_MS {
         bail!(
             "this host's clock is {} s behind the old cluster's clock. Correct the clock. If it is already correct, \
@@ -264,7 +264,7 @@ fn save(file: &Path, at: &Where, output: Format) -> Result<()> {
 /// Writes what a master sends, on a thread of its own: where it goes may take its time, and the connection must stay
 /// alive meanwhile. Returns how many bytes it was.
 async fn receive(access: &Access, mut out: Box<dyn Write + Send>) -> Result<u64> {
-    let cluster = verbs::cluster(access);
+    let cluster = connection::cluster(access);
     let begun = cluster.call(async |channel| {
         let mut client = ClusterClient::new(channel).max_decoding_message_size(service::PIECE_BYTES_MAX * 2);
         client.backup(pb::BackupRequest {}).await

@@ -6,10 +6,10 @@
 use crate::cluster_service::{authority, secret_key};
 use crate::config::MasterConfig;
 use crate::files::{DataDir, Identity, UNBORN};
-use crate::output::Format;
 use crate::{join, master, recover};
 use anyhow::{Context, Result, bail};
 use authz::Role;
+use cli_support::output::Format;
 use objects::{Revision, Timestamp, json};
 use protos::cluster as pb;
 use raft_disk::{OpenError, RocksDisk};
@@ -36,7 +36,7 @@ pub(super) fn run(file: &Path, config: &Path, knows: Knows, output: Format) -> R
     let dir = DataDir::create(&config.data_dir)?;
     let _held = dir.hold()?;
     clear(&dir)?;
-    if knows.epoch_above > u64::try_from(crate::now().0).unwrap_or(0).saturating_add(EPOCH_AHEAD_MAX) {
+    if knows.epoch_above > u64::try_from(cli_support::now().0).unwrap_or(0).saturating_add(EPOCH_AHEAD_MAX) {
         bail!(
             "--epoch-above {} is too large: an epoch is a time in milliseconds since 1970, and this value is more \
              than 10 years in the future",
@@ -53,7 +53,7 @@ pub(super) fn run(file: &Path, config: &Path, knows: Knows, output: Format) -> R
         cluster_id: manifest.cluster_id.clone(),
         node_id: join::fresh_id(),
         name: config.name.clone(),
-        epoch: epoch_after(manifest.epoch.max(knows.epoch_above), crate::now()),
+        epoch: epoch_after(manifest.epoch.max(knows.epoch_above), cli_support::now()),
     };
     let told = || format!("cannot restore {} (nothing was restored)", file.display());
     let alone = || looks_around(&dir, &config, &identity, &manifest, knows.force);

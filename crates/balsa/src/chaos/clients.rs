@@ -1,9 +1,9 @@
 //! The clients that write and read: open loop, so that a cluster that stalls is not asked less.
 
 use super::world::{NAMESPACE, UNDER_WAY_MAX, World};
-use crate::verbs::objects_client;
 use anyhow::{Result, bail};
 use chaos::lines::{Line, Seen, WriteEnd};
+use cli_support::connection::objects_client;
 use objects::{Value, ValueExt, json};
 use parking_lot::Mutex;
 use protos::objects as pb;

@@ -11,12 +11,12 @@ mod watchers;
 mod world;
 
 use crate::dev::{self, Cluster};
-use crate::kubeconfig;
-use crate::output::Format;
 use anyhow::{Context, Result, bail};
 use chaos::lines::{Run, WriteEnd};
 use chaos::{Fault, Planned, Report, Scenario, Verdict, schedule};
 use clap::Subcommand;
+use cli_support::kubeconfig;
+use cli_support::output::Format;
 use commands::Commands;
 use faults::Faults;
 use folder::Folder;
@@ -165,7 +165,7 @@ fn judged(report: &Path, output: Format) -> Result<Verdict> {
 fn show(report: &Report, output: Format) -> Result<()> {
     match output {
         Format::Json => println!("{}", serde_json::to_string_pretty(report)?),
-        Format::Text => crate::output::print(format_args!("{}", report.text())),
+        Format::Text => cli_support::output::print(format_args!("{}", report.text())),
     }
     Ok(())
 }
@@ -212,12 +212,12 @@ impl Plan {
         let told = |why: String| anyhow::anyhow!("{}: {why}", path.display());
         let text = std::fs::read_to_string(path).with_context(|| format!("reading {}", path.display()))?;
         let scenario = Scenario::parse(&text).map_err(told)?;
-        let seed = seed.unwrap_or_else(crate::seed);
+        let seed = seed.unwrap_or_else(cli_support::seed);
         let planned = schedule::plan(&scenario, seed);
         for rule in schedule::never_come(&scenario, &planned).map_err(told)? {
             eprintln!("{rule}");
         }
-        let runtime = crate::multi_thread("chaos", 2)?;
+        let runtime = cli_support::multi_thread("chaos", 2)?;
         let stop = until_interrupted(&runtime)?;
         Ok(Plan { scenario, text, seed, planned, runtime, stop })
     }
@@ -305,14 +305,14 @@ impl Plan {
         let mut run = Run {
             seed: self.seed,
             version: env!("CARGO_PKG_VERSION").into(),
-            started: crate::now().rfc3339(),
+            started: cli_support::now().rfc3339(),
             masters: names,
             workers: workers.clone(),
             ends_unseen: !target.sees_for_itself(),
             ..Run::default()
         };
         // What clients draw need not be told again: only faults are fixed by the seed.
-        let rng = Rng::new(crate::seed());
+        let rng = Rng::new(cli_support::seed());
         let world = Arc::new(World::new(self.scenario.clone(), recorder, masters, workers, rng));
         eprintln!("seed {}: {} faults planned", self.seed, self.planned.len());
         let kubectl = format!("kubectl --kubeconfig {}", std::path::absolute(kubeconfig)?.display());

@@ -215,7 +215,7 @@ impl Target {
                 signal(Signal::SIGKILL)?;
                 let seconds = fault.seconds.unwrap_or(0).to_string();
                 for name in &names {
-                    cluster.start_with(name, &[(crate::CLOCK_SKEW, &seconds)])?;
+                    cluster.start_with(name, &[(cli_support::CLOCK_SKEW, &seconds)])?;
                 }
             }
             Fault::BitFlip => {

@@ -3,9 +3,9 @@
 
 use super::clients::{self, ASKED, LABEL, list_request, seen};
 use super::world::World;
-use crate::verbs::objects_client;
 use anyhow::{Result, bail};
 use chaos::lines::{DAMAGED, Line, OWN_STATE, Seen};
+use cli_support::connection::objects_client;
 use objects::{Value, ValueExt};
 use protos::objects as pb;
 use protos::objects::watch_event::Type;

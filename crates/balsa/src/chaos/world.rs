@@ -343,9 +343,9 @@ pub(super) struct Members {
 }
 
 pub(super) fn members(access: &Access) -> Result<Members> {
-    let status = crate::verbs::cluster_status(access).context("cannot get the cluster status")?;
+    let status = cli_support::connection::cluster_status(access).context("cannot get the cluster status")?;
     let masters = status.members.into_iter().filter(|member| member.voter).map(|m| (m.name, m.api_addr));
-    let workers = crate::verbs::nodes(access)?.into_iter().map(|(name, node)| {
+    let workers = cli_support::connection::nodes(access)?.into_iter().map(|(name, node)| {
         let address = address(&node, &name);
         (name, address)
     });

@@ -14,10 +14,10 @@ mod readiness;
 mod topology;
 mod up;
 
-use crate::output::Format;
-use crate::{kubeconfig, verbs};
 use anyhow::{Result, bail};
 use clap::Subcommand;
+use cli_support::output::Format;
+use cli_support::{connection, kubeconfig};
 pub(crate) use cluster::Cluster;
 use cluster::{Started, wait_for};
 use lock::Lock;
@@ -269,11 +269,11 @@ pub(crate) fn shell_word(word: &str) -> String {
 
 fn status(cluster: &Cluster, output: Format) -> Result<()> {
     let access = kubeconfig::read(&cluster.dir.join("kubeconfig"))?;
-    let told = verbs::cluster_status(&access);
+    let told = connection::cluster_status(&access);
     let state = |name: &str| cluster.activity(name).name();
     if output == Format::Json {
         let mut value = match &told {
-            Ok(status) => verbs::status_json(status),
+            Ok(status) => connection::status_json(status),
             Err(error) => objects::json!({"leader": "", "term": 0, "members": [], "error": format!("{error:#}")}),
         };
         let processes: objects::Map<String, Value> =

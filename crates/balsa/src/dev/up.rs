@@ -6,8 +6,8 @@ use super::topology::{IpFamily, MASTERS_MAX, Mode, WORKERS_MAX};
 use super::{disk, network, readiness, shell_word};
 use crate::config::{Join, MasterConfig, Vip, WorkerConfig};
 use crate::files::{BOOT_ID, DataDir};
-use crate::{kubeconfig, verbs};
 use anyhow::{Context, Result, bail};
+use cli_support::{connection, kubeconfig};
 use client::Access;
 use pki::Credential;
 use std::path::{Path, PathBuf};
@@ -169,7 +169,7 @@ pub(super) fn up(asked: &Asked, runtime: &str, dir: &Path) -> Result<()> {
     DataDir(cluster.dir.clone()).write("kubeconfig", &text)?;
     // Before there is a common address, the first master answers at its own.
     let at_first = admin.at(&cluster.topology.api("master-1"));
-    let tokens = wait_value("the first master", &cluster, "master-1", || verbs::tokens(&at_first))?;
+    let tokens = wait_value("the first master", &cluster, "master-1", || connection::tokens(&at_first))?;
     for name in &masters {
         std::fs::create_dir_all(cluster.node_dir(name))?;
         // Through the common address: any master lets a new one in. The first needs it if it ever
@@ -251,15 +251,15 @@ fn first_unready(cluster: &Cluster, names: &[String], access: &Access) -> Result
         let name = name.to_string();
         move |error: anyhow::Error| not_yet(&name, format!("{error:#}"))
     };
-    let status = verbs::cluster_status(access).map_err(told("master-1"))?;
+    let status = connection::cluster_status(access).map_err(told("master-1"))?;
     let voters: Vec<String> =
         status.members.into_iter().filter(|member| member.voter).map(|member| member.name).collect();
     for name in names.iter().filter(|name| name.starts_with("master-")) {
         let own = access.at(&cluster.topology.api(name));
-        let health = verbs::health(&own).map_err(|error| format!("{error:#}"));
+        let health = connection::health(&own).map_err(|error| format!("{error:#}"));
         readiness::master(name, &voters, health.as_ref().map_err(Clone::clone)).map_err(|why| not_yet(name, why))?;
     }
-    let nodes = verbs::nodes(access).map_err(told("master-1"))?;
+    let nodes = connection::nodes(access).map_err(told("master-1"))?;
     for name in cluster.workers() {
         let boot_id = cluster.data(&name).read(BOOT_ID).map_err(|error| not_yet(&name, format!("{error:#}")))?;
         readiness::worker(nodes.get(&name), boot_id.as_deref()).map_err(|why| not_yet(&name, why))?;

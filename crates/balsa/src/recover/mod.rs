@@ -11,10 +11,10 @@ use crate::cluster_service::{authority, secret_key};
 use crate::config::MasterConfig;
 use crate::files::{DataDir, Identity};
 use crate::join;
-use crate::output::Format;
 use crate::renewal::{Papers, papers};
 use anyhow::{Context, Result, anyhow, bail};
 use authz::Role;
+use cli_support::output::Format;
 use objects::{Revision, Timestamp, json};
 use protos::cluster as pb;
 use raft_disk::{OpenError, RocksDisk};
@@ -530,7 +530,7 @@ fn refound(
     let identity = Identity {
         // Another id too: nothing that was meant for the old master is meant for this one.
         node_id: join::fresh_id(),
-        epoch: epoch_after(old.epoch, crate::now()),
+        epoch: epoch_after(old.epoch, cli_support::now()),
         ..old.clone()
     };
     dir.sweep(&old.raft_dir())?;

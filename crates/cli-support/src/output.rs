@@ -10,7 +10,7 @@ use std::io::{ErrorKind, Write, stdout};
 
 /// `-o`: for people, 80 columns wide, or for programs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Format {
+pub enum Format {
     #[default]
     Text,
     Json,
@@ -18,7 +18,7 @@ pub(crate) enum Format {
 
 /// `-o` of a table that has columns for the curious, too.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
-pub(crate) enum TableFormat {
+pub enum TableFormat {
     #[default]
     Text,
     Wide,
@@ -29,7 +29,7 @@ pub(crate) enum TableFormat {
 const READER_LEFT: i32 = 141;
 /// The exit code when standard output takes no more, as sysexits.h has it (EX_IOERR): never what a verb says with its
 /// own.
-pub(crate) const UNWRITTEN: u8 = 74;
+pub const UNWRITTEN: u8 = 74;
 
 /// Ends the process when what was printed cannot be: quietly when nobody reads any more.
 fn printed(result: std::io::Result<()>) {
@@ -43,29 +43,31 @@ fn printed(result: std::io::Result<()>) {
     }
 }
 
-pub(crate) fn print(text: Arguments) {
+pub fn print(text: Arguments) {
     printed(stdout().write_fmt(text));
 }
 
 /// Bytes as they come, shown at once.
-pub(crate) fn bytes(bytes: &[u8]) {
+pub fn bytes(bytes: &[u8]) {
     let mut out = stdout().lock();
     printed(out.write_all(bytes).and_then(|()| out.flush()));
 }
 
 /// What is told on the way. That nobody listens any more is no reason to leave what was begun: a run of chaos has harm to
 /// heal.
-pub(crate) fn tell(text: Arguments) {
+pub fn tell(text: Arguments) {
     drop(std::io::stderr().write_fmt(text));
 }
 
 /// In the place of the standard library's, which panics when the reader has left.
+#[macro_export]
 macro_rules! println {
     () => { $crate::output::print(format_args!("\n")) };
     ($text:literal $($rest:tt)*) => { $crate::output::print(format_args!("{}\n", format_args!($text $($rest)*))) };
 }
 
 /// The same of standard error's.
+#[macro_export]
 macro_rules! eprintln {
     ($text:literal $($rest:tt)*) => { $crate::output::tell(format_args!("{}\n", format_args!($text $($rest)*))) };
 }

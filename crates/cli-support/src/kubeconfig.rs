@@ -9,7 +9,7 @@ use pki::Credential;
 use std::path::Path;
 
 /// A kubeconfig with a context per (name, host:port), `current` chosen.
-pub(crate) fn document(servers: &[(String, String)], current: &str, ca: &str, user: &Credential) -> String {
+pub fn document(servers: &[(String, String)], current: &str, ca: &str, user: &Credential) -> String {
     let encode = |text: &str| STANDARD.encode(text);
     let cluster = |(name, server): &(String, String)| json!({"name": name, "cluster": {"server": format!("https://{server}"), "certificate-authority-data": encode(ca)}});
     let context = |(name, _): &(String, String)| json!({"name": name, "context": {"cluster": name, "user": "admin"}});
@@ -26,7 +26,7 @@ pub(crate) fn document(servers: &[(String, String)], current: &str, ca: &str, us
 }
 
 /// How our own verbs reach the cluster.
-pub(crate) fn read(path: &Path) -> Result<Access> {
+pub fn read(path: &Path) -> Result<Access> {
     Access::read(path).with_context(|| match path.exists() {
         true => format!("cannot load kubeconfig {}", path.display()),
         false => {

@@ -1,0 +1,10 @@
+//! What all subcommands share: output, kubeconfigs, connections to a cluster, and the process's clock.
+
+#[macro_use]
+pub mod output;
+
+pub mod connection;
+pub mod kubeconfig;
+mod process;
+
+pub use process::{CLOCK_SKEW, allow_open_files, multi_thread, now, seed, stop_signal};
