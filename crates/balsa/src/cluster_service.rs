@@ -1,11 +1,12 @@
 //! The Cluster and CertificateAuthority services: members, tokens, certificates.
 
 use crate::backup;
-use crate::files::Bootstrap;
 use authz::{Identity, Role};
 use dispatch::addresses;
 use front::Front;
 use front::listen::Caller;
+use member::authority::{NAME, NAMESPACE, authority, decoded, secret_key};
+use member::files::Bootstrap;
 use objects::{Key, Status as ApiStatus, Value, ValueExt, json, registry};
 use pki::token::{Token, digest};
 use pki::{Authority, Credential};
@@ -18,10 +19,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tonic::{Request, Response, Status};
-
-/// Where the authority and the join tokens live: a Secret that only administrators can read.
-pub(crate) const NAMESPACE: &str = "kube-system";
-pub(crate) const NAME: &str = api::admission::AUTHORITY;
 
 pub(crate) struct ClusterService {
     pub(crate) node: Node,
@@ -47,24 +44,6 @@ fn refused(refusal: Refusal) -> Status {
         Refusal::Busy(why) => Status::aborted(why),
         Refusal::Again(why) => Status::unavailable(why),
     }
-}
-
-/// A value of the cluster's secret.
-pub(crate) fn decoded(secret: &Value, key: &str) -> String {
-    use base64::Engine;
-    let text = secret.at("data").get(key).and_then(Value::as_str).unwrap_or("");
-    let bytes = base64::engine::general_purpose::STANDARD.decode(text).unwrap_or_default();
-    String::from_utf8(bytes).unwrap_or_default()
-}
-
-/// The object that holds the cluster's authority.
-pub(crate) fn secret_key() -> Key {
-    Key::new(registry::SECRET, NAMESPACE, NAME)
-}
-
-/// Of that object.
-pub(crate) fn authority(secret: &Value) -> Authority {
-    Authority { credential: Credential { certificate: decoded(secret, "ca.crt"), key: decoded(secret, "ca.key") } }
 }
 
 /// Stores what `init` made, once this master leads its new cluster.
@@ -140,7 +119,8 @@ impl ClusterService {
             return Ok(None);
         }
         let credential = (self.credential)();
-        let channel = crate::join::channel(&leader.api_addr, Some(&credential), &self.ca).await.map_err(unavailable)?;
+        let channel =
+            member::join::channel(&leader.api_addr, Some(&credential), &self.ca).await.map_err(unavailable)?;
         Ok(Some(ClusterClient::new(channel)))
     }
 }
@@ -178,7 +158,7 @@ impl ClusterService {
         let others = self.members().into_iter().filter(|member| member.id != own).map(|member| member.api_addr);
         // All that this master knew may have been replaced while it was off.
         let others: BTreeSet<String> = others.chain(self.join_server.clone()).collect();
-        let asked = others.iter().map(async |addr| crate::join::status(addr, &credential, &self.ca).await.ok());
+        let asked = others.iter().map(async |addr| member::join::status(addr, &credential, &self.ca).await.ok());
         let told = futures::future::join_all(asked).await.into_iter().flatten();
         let is_without = |told: &pb::StatusResponse| {
             let goes_on = told.epoch == self.epoch && told.term >= term && told.members.iter().all(|m| m.id != own);

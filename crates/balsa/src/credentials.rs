@@ -1,12 +1,12 @@
 //! `balsa kubeconfig`: a fresh certificate for an administrator or a reader, in a kubeconfig that names every master.
 
-use crate::config::MasterConfig;
-use crate::files::DataDir;
 use anyhow::{Context, Result, bail};
 use authz::Role;
 use cli_support::connection::{self, Where};
 use cli_support::kubeconfig;
 use client::{Access, Server};
+use member::config::MasterConfig;
+use member::files::DataDir;
 use pki::Credential;
 use protos::cluster as pb;
 use protos::cluster::certificate_authority_client::CertificateAuthorityClient;

@@ -8,12 +8,8 @@ mod backup;
 mod balancer;
 mod chaos;
 mod cluster_service;
-mod config;
 mod credentials;
 mod dev;
-mod exit;
-mod files;
-mod join;
 mod manifests;
 mod master;
 mod members;
@@ -21,7 +17,6 @@ mod pause;
 mod peer_masters;
 mod recover;
 mod rejoin;
-mod renewal;
 mod scrub;
 mod user;
 mod verbs;
@@ -190,7 +185,7 @@ fn run() -> u8 {
     told.log_internal_errors(false).init();
     let result = match cli.command {
         Command::Master { config } => master::run(&config),
-        Command::Init { config } => join::init(&config),
+        Command::Init { config } => member::join::init(&config),
         Command::Worker { config } => worker::run(&config),
         Command::Kubeconfig(args) => credentials::run(&args),
         Command::Backup(verb) => backup::run(verb),
@@ -213,28 +208,10 @@ fn run() -> u8 {
         Ok(()) => 0,
         Err(error) => {
             if daemon {
-                exit::log(&error);
+                member::exit::log(&error);
             }
             eprintln!("error: {error:#}");
             1
         }
     }
-}
-
-/// The feature level that this process says it knows: for trying an upgrade with one binary, which has the same rules at each.
-const FEATURE_LEVEL: &str = "BALSA_DEV_FEATURE_LEVEL";
-
-pub(crate) fn feature_level() -> u32 {
-    static LEVEL: std::sync::OnceLock<u32> = std::sync::OnceLock::new();
-    *LEVEL.get_or_init(|| {
-        let Ok(text) = std::env::var(FEATURE_LEVEL) else { return state::FEATURE_LEVEL };
-        let level = text.parse().ok().filter(|level| *level >= state::FEATURE_LEVEL);
-        tracing::warn!(
-            text,
-            level,
-            "{FEATURE_LEVEL} is only for testing upgrades; this build supports feature level {}",
-            state::FEATURE_LEVEL
-        );
-        level.unwrap_or(state::FEATURE_LEVEL)
-    })
 }

@@ -2,12 +2,10 @@
 
 use crate::backup;
 use crate::cluster_service::{self, ClusterService};
-use crate::config::{Join, MasterConfig};
-use crate::exit::Cause;
-use crate::files::{BOOTSTRAP, Bootstrap, DataDir, Identity, JOIN_ANEW, JOINING};
-use crate::join;
 use crate::peer_masters::PeerMasters;
-use crate::{recover, renewal, scrub, vip};
+use crate::recover;
+use crate::scrub;
+use crate::vip;
 use anyhow::{Context, Result, anyhow, bail};
 use authz::Role;
 use axum::Router;
@@ -19,6 +17,11 @@ use control_plane::ControlPlane;
 use dispatch::{DispatchService, Hub, RelayService};
 use front::Front;
 use front::listen::{self, Caller, Ends, Intake};
+use member::config::{Join, MasterConfig};
+use member::exit::Cause;
+use member::files::{BOOTSTRAP, Bootstrap, DataDir, Identity, JOIN_ANEW, JOINING};
+use member::join;
+use member::renewal;
 use nix::sys::socket::{setsockopt, sockopt};
 use protos::cluster::certificate_authority_server::CertificateAuthorityServer;
 use protos::cluster::cluster_client::ClusterClient;
@@ -280,7 +283,7 @@ impl Consensus {
             disk: start.disk.clone(),
             transport,
             spawn_writer: raft_node::spawn_thread(),
-            feature_level: crate::feature_level(),
+            feature_level: member::feature_level(),
             clock: Arc::new(cli_support::now),
         };
         let node = runtime.spawn(Node::start(options)).await?.map_err(storage_error)?;

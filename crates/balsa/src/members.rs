@@ -1,11 +1,11 @@
 //! `balsa members`: shows and changes the group of masters.
 
-use crate::config;
 use anyhow::{Result, bail};
 use clap::Subcommand;
 use cli_support::connection::{self, Where};
 use cli_support::output::Format;
 use client::Access;
+use member::config;
 use objects::{ValueExt, json};
 use protos::cluster as pb;
 use protos::cluster::cluster_client::ClusterClient;

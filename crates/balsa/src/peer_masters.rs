@@ -1,11 +1,11 @@
 //! Calls to the other masters about the worker sessions that they hold.
 
-use crate::files::DataDir;
-use crate::join;
 use api::WorkerCall;
 use async_trait::async_trait;
 use dispatch::Peers;
 use front::workers::WorkerStream;
+use member::files::DataDir;
+use member::join;
 use objects::{Revision, Status};
 use parking_lot::Mutex;
 use protos::dispatch as pb;

@@ -5,11 +5,11 @@
 //! not vote again under the old one, and with the certificate it has: no token is needed. Interrupted at any moment,
 //! it can be run again.
 
-use crate::config::{Join, MasterConfig};
-use crate::files::{BOOTSTRAP, DataDir, Identity, JOINING};
-use crate::join;
 use anyhow::{Context, Result, bail};
 use authz::Role;
+use member::config::{Join, MasterConfig};
+use member::files::{BOOTSTRAP, DataDir, Identity, JOINING};
+use member::join;
 use pki::Credential;
 use protos::cluster as pb;
 use protos::cluster::cluster_client::ClusterClient;

@@ -1,13 +1,15 @@
 //! `balsa worker`: wires a worker together.
 
-use crate::config::{Join, WorkerConfig};
-use crate::files::{BOOT_ID, DataDir, Identity};
-use crate::{join, renewal};
 use agent::{Machine, NetworkOptions, NodeOptions, TonicMasters};
 use anyhow::{Context, Result, bail};
 use authz::Role;
+use member::auto_runtime;
+use member::config::{Join, WorkerConfig};
+use member::files::{BOOT_ID, DataDir, Identity};
+use member::join;
+use member::renewal;
 use objects::Quantity;
-use runtime::containerd::{ContainerdOptions, ContainerdRuntime, Daemon, DaemonOptions, External, missing_programs};
+use runtime::containerd::{ContainerdOptions, ContainerdRuntime, Daemon, DaemonOptions, External};
 use runtime::{ProcessRuntime, Runtime};
 use std::path::Path;
 use std::sync::Arc;
@@ -65,17 +67,6 @@ async fn supervise(daemon: Option<Daemon>) {
     match daemon {
         Some(daemon) => daemon.supervise().await,
         None => std::future::pending().await,
-    }
-}
-
-/// The runtime that `auto` stands for, with the reason when it is not containerd.
-pub(crate) fn auto_runtime() -> (&'static str, String) {
-    if !nix::unistd::geteuid().is_root() {
-        return ("process", "containerd requires root".into());
-    }
-    match missing_programs() {
-        missing if missing.is_empty() => ("containerd", String::new()),
-        missing => ("process", format!("containerd requires {}", missing.join(", "))),
     }
 }
 

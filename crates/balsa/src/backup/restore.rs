@@ -4,12 +4,14 @@
 //! valid at once. An interrupted restore is run again; what it says is to be removed before, when it came that far.
 
 use crate::cluster_service::{authority, secret_key};
-use crate::config::MasterConfig;
-use crate::files::{DataDir, Identity, UNBORN};
-use crate::{join, master, recover};
+use crate::master;
+use crate::recover;
 use anyhow::{Context, Result, bail};
 use authz::Role;
 use cli_support::output::Format;
+use member::config::MasterConfig;
+use member::files::{DataDir, Identity, UNBORN};
+use member::join;
 use objects::{Revision, Timestamp, json};
 use protos::cluster as pb;
 use raft_disk::{OpenError, RocksDisk};
@@ -248,7 +250,7 @@ pub(crate) fn settle(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::files::FIRST_EPOCH;
+    use member::files::FIRST_EPOCH;
 
     #[test]
     fn who_belongs_to_a_group_that_serves_does_not_replace_it_unasked() {

@@ -4,10 +4,10 @@
 //! that every master and every leader after this one can tell.
 
 use super::{PART, beside, create_private, manifest, publish};
-use crate::config::Backup;
-use crate::files::{FIRST_EPOCH, Identity};
 use anyhow::{Context, Result, bail};
 use front::Front;
+use member::config::Backup;
+use member::files::{FIRST_EPOCH, Identity};
 use objects::{Key, Timestamp, Value, ValueExt, json, registry};
 use protos::cluster as pb;
 use raft_node::Node;

@@ -1,8 +1,8 @@
 //! Decay of a stopped master's stored bytes, and the remedy that a damaged master names: its data folder is
 //! emptied, and it joins anew.
 
-use crate::exit::Cause;
 use anyhow::{Context, Result, bail};
+use member::exit::Cause;
 use std::fs::OpenOptions;
 use std::os::unix::fs::FileExt;
 use std::path::Path;

@@ -2,11 +2,11 @@
 //! had acknowledged.
 
 use super::folder::Recorder;
-use crate::config::{bare_address, host_of};
 use anyhow::{Context, Result};
 use chaos::Scenario;
 use chaos::scenario::Through;
 use client::Access;
+use member::config::{bare_address, host_of};
 use objects::{Value, ValueExt};
 use parking_lot::Mutex;
 use protos::cluster::cluster_client::ClusterClient;

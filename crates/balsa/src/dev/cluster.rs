@@ -5,9 +5,8 @@ use super::leftovers;
 use super::network;
 use super::readiness::Activity;
 use super::topology::{self, IpFamily, Mode, Topology};
-use crate::files::{BOOT_ID, DataDir};
-use crate::worker;
 use anyhow::{Context, Result, bail};
+use member::files::{BOOT_ID, DataDir};
 use nix::sys::signal::{Signal, kill};
 use nix::sys::wait::{WaitPidFlag, waitpid};
 use nix::unistd::Pid;
@@ -42,13 +41,13 @@ fn choose(runtime: &str) -> Result<(Mode, String)> {
             "process"
         }
         "auto" => {
-            let (runtime, why) = worker::auto_runtime();
+            let (runtime, why) = member::auto_runtime();
             if !why.is_empty() {
                 eprintln!("runtime: process (containers run as ordinary host processes): {why}");
             }
             runtime
         }
-        "containerd" => match worker::auto_runtime() {
+        "containerd" => match member::auto_runtime() {
             ("containerd", _) => "containerd",
             (_, why) => bail!("--runtime containerd: {why}"),
         },

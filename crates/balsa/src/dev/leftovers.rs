@@ -4,8 +4,8 @@
 use super::cluster::wait_for;
 use super::network;
 use super::topology::{Mode, Topology, WORKERS_MAX};
-use crate::files::DataDir;
 use anyhow::{Context, Result};
+use member::files::DataDir;
 use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::Pid;
 use runtime::cgroup;

@@ -8,13 +8,13 @@ mod verdict;
 
 use crate::backup::{fresh, next_revision, settle, unchanged};
 use crate::cluster_service::{authority, secret_key};
-use crate::config::MasterConfig;
-use crate::files::{DataDir, Identity};
-use crate::join;
-use crate::renewal::{Papers, papers};
 use anyhow::{Context, Result, anyhow, bail};
 use authz::Role;
 use cli_support::output::Format;
+use member::config::MasterConfig;
+use member::files::{DataDir, Identity};
+use member::join;
+use member::renewal::{Papers, papers};
 use objects::{Revision, Timestamp, json};
 use protos::cluster as pb;
 use raft_disk::{OpenError, RocksDisk};

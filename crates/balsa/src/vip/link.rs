@@ -1,7 +1,7 @@
 //! The masters' link: where the holder of the VIP announces it, and answers those who ask for it.
 
-use crate::config::Vip;
 use anyhow::{Context, Result};
+use member::config::Vip;
 use netd::neighbour::{self as packets, Mac};
 use nix::ifaddrs::InterfaceAddress;
 use nix::libc;

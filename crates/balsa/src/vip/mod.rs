@@ -13,9 +13,9 @@ mod refusal;
 
 pub(crate) use interface::Seat;
 
-use crate::config::Vip;
 use anyhow::Result;
 use link::Announcer;
+use member::config::Vip;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 use store::{Leadership, Store};

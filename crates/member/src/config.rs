@@ -13,67 +13,67 @@ use std::time::Duration;
 /// The configuration file of a master.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub(crate) struct MasterConfig {
+pub struct MasterConfig {
     /// Name of this master, unique in the cluster. Use lowercase letters, digits, `-` and `.`. Required.
-    pub(crate) name: String,
+    pub name: String,
     /// Directory for this master's identity, certificates and Raft storage. Created if it does not exist. Required.
-    pub(crate) data_dir: PathBuf,
+    pub data_dir: PathBuf,
     /// IP address or host name, without a port, at which other hosts reach this master. Required.
-    pub(crate) address: String,
+    pub address: String,
     /// TCP port of the API (REST and gRPC), used by clients and workers. Default: 6443.
     #[serde(default = "default_api_port")]
-    pub(crate) api_port: u16,
+    pub api_port: u16,
     /// TCP port for traffic between masters. Must differ from `apiPort`. Default: 6444.
     #[serde(default = "default_peer_port")]
-    pub(crate) peer_port: u16,
+    pub peer_port: u16,
     /// Timing profile, which sets the heartbeat interval and the election timeout: `lan`, `wan` or `slow-disk`. Use the
     /// same value on all masters. Default: `lan`.
     #[serde(default)]
-    pub(crate) profile: String,
+    pub profile: String,
     /// Virtual IP address of the API, held by the leader. All masters must be on the same link. Default: none.
     #[serde(default)]
-    pub(crate) vip: Option<Vip>,
+    pub vip: Option<Vip>,
     /// How a new master joins an existing cluster. Not needed after it has joined. Default: none.
     #[serde(default)]
-    pub(crate) join: Option<Join>,
+    pub join: Option<Join>,
     /// Additional host names and IP addresses that clients use for this master. They are added to its certificate.
     /// Default: none.
     #[serde(default)]
-    pub(crate) alt_names: Vec<String>,
+    pub alt_names: Vec<String>,
     /// Comma-separated CIDRs from which pods get their addresses. Each node is assigned a subnet. Read by `balsa init`.
     /// Default: `10.244.0.0/16`.
     #[serde(default = "default_pod_network")]
-    pub(crate) pod_network: String,
+    pub pod_network: String,
     /// Comma-separated CIDRs for cluster IPs, one for each IP family. Read by `balsa init`. Default: `10.96.0.0/16`,
     /// and `fd00:10:96::/112` for IPv6.
     #[serde(default, skip_serializing_if = "String::is_empty")]
-    pub(crate) service_network: String,
+    pub service_network: String,
     /// Range of node ports, as `FIRST-LAST`. Read by `balsa init`. Default: `30000-32767`.
     #[serde(default, skip_serializing_if = "String::is_empty")]
-    pub(crate) node_port_range: String,
+    pub node_port_range: String,
     /// Addresses for LoadBalancer Services, as comma-separated addresses, CIDRs or `FIRST-LAST` ranges. Read by `balsa
     /// init`. Default: none.
     #[serde(default, skip_serializing_if = "String::is_empty")]
-    pub(crate) load_balancer_pool: String,
+    pub load_balancer_pool: String,
     /// Scheduled backups. The leader writes them, so set this on every master. Default: disabled.
     #[serde(default)]
-    pub(crate) backup: Option<Backup>,
+    pub backup: Option<Backup>,
 }
 
 /// The `backup` section of a master's configuration.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub(crate) struct Backup {
+pub struct Backup {
     /// Absolute path of an existing directory for the backup files, preferably on a separate disk or host. The files
     /// contain secrets. Required.
-    pub(crate) directory: PathBuf,
+    pub directory: PathBuf,
     /// Time between backups, as a whole number with the unit `s`, `m`, `h` or `d`, such as `15m`. Minimum: `10s`.
     /// Default: `6h`.
     #[serde(default = "default_interval")]
-    pub(crate) interval: String,
+    pub interval: String,
     /// Number of most recent backup files to keep. Minimum: 1. Default: 14.
     #[serde(default = "default_kept")]
-    pub(crate) keep: usize,
+    pub keep: usize,
 }
 
 /// Backups are not taken more often: each reads the whole state.
@@ -81,7 +81,7 @@ const BACKUP_INTERVAL_MIN: Duration = Duration::from_secs(10);
 const BACKUP_INTERVAL_MAX: Duration = Duration::from_secs(100_000 * 86_400);
 
 impl Backup {
-    pub(crate) fn period(&self) -> Result<Duration> {
+    pub fn period(&self) -> Result<Duration> {
         let text = self.interval.as_str();
         let unknown = || format!("backup.interval: {text:?} is not a number and a unit, such as 30s, 15m, 6h or 1d");
         let span = text.parse::<jiff::Span>().ok().filter(|span| !text.contains(' ') && span.get_weeks() == 0);
@@ -113,14 +113,14 @@ impl Backup {
 /// The `vip` section of a master's configuration.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub(crate) struct Vip {
+pub struct Vip {
     /// An unused IPv4 or IPv6 address in the network that the masters share. Required.
     #[serde(deserialize_with = "ip_address")]
-    pub(crate) address: IpAddr,
+    pub address: IpAddr,
     /// Prefix length of that network, in bits: 1 to 32 for IPv4, or 1 to 128 for IPv6. Required.
-    pub(crate) prefix: u8,
+    pub prefix: u8,
     /// Name of this master's network interface on that network, such as `eth0`. Required.
-    pub(crate) interface: String,
+    pub interface: String,
 }
 
 fn ip_address<'de, D: Deserializer<'de>>(deserializer: D) -> Result<IpAddr, D::Error> {
@@ -131,22 +131,22 @@ fn ip_address<'de, D: Deserializer<'de>>(deserializer: D) -> Result<IpAddr, D::E
 /// The `join` section of a master's configuration.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub(crate) struct Join {
+pub struct Join {
     /// API address of any running master, or the VIP, as `HOST:PORT`. Required.
-    pub(crate) server: String,
+    pub server: String,
     /// The master join token, as printed by `balsa token`. Required.
-    pub(crate) token: String,
+    pub token: String,
     /// Join as a learner, which does not vote until you run `balsa members promote`. Cannot be combined with
     /// `replaces`. Default: `false`.
     #[serde(default)]
-    pub(crate) learner: bool,
+    pub learner: bool,
     /// Name or ID of a lost member that this master replaces. Default: none.
     #[serde(default)]
-    pub(crate) replaces: String,
+    pub replaces: String,
 }
 
 impl Join {
-    pub(crate) fn new(server: String, token: String) -> Join {
+    pub fn new(server: String, token: String) -> Join {
         Join { server, token, learner: false, replaces: String::new() }
     }
 
@@ -165,70 +165,70 @@ impl Join {
 /// The configuration file of a worker.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub(crate) struct WorkerConfig {
+pub struct WorkerConfig {
     /// Name of this worker and its Node, unique in the cluster. Use lowercase letters, digits, `-` and `.`. Required.
-    pub(crate) name: String,
+    pub name: String,
     /// Directory for this worker's identity, certificates, images and pod data. Created if it does not exist. Required.
-    pub(crate) data_dir: PathBuf,
+    pub data_dir: PathBuf,
     /// IP address or host name of this node, without a port. Other workers can reach this node's pods only if it is an
     /// IP address. Required.
-    pub(crate) address: String,
+    pub address: String,
     /// This node's address in the other IP family, for a dual-stack cluster. Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) secondary_address: Option<IpAddr>,
+    pub secondary_address: Option<IpAddr>,
     /// File that lists the upstream DNS servers and search domains. Default: `/etc/resolv.conf`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) resolv_conf: Option<PathBuf>,
+    pub resolv_conf: Option<PathBuf>,
     /// TCP ports of the ingress proxy. 0 disables a port. Default: `httpPort` 80 and `httpsPort` 443.
     #[serde(default)]
-    pub(crate) ingress: netd::IngressPorts,
+    pub ingress: netd::IngressPorts,
     /// API addresses of the masters, each as `HOST:PORT`. One reachable master is enough. Required.
-    pub(crate) masters: Vec<String>,
+    pub masters: Vec<String>,
     /// The worker join token, as printed by `balsa token`. Needed only while the worker has no valid certificate.
     /// Default: none.
     #[serde(default)]
-    pub(crate) token: Option<String>,
+    pub token: Option<String>,
     /// Container runtime: `containerd`, `process` or `auto`. For root, `auto` selects containerd, which must be
     /// installed. For other users, it selects `process`, which provides no isolation. Default: `auto`.
     #[serde(default = "default_runtime")]
-    pub(crate) runtime: String,
+    pub runtime: String,
     /// Path to the socket of an externally managed CRI runtime. Default: none; the worker runs its own containerd.
     #[serde(default)]
-    pub(crate) runtime_socket: Option<PathBuf>,
+    pub runtime_socket: Option<PathBuf>,
     /// Directory with registry mirrors and credentials, in containerd's `certs.d` layout. Default: none.
     #[serde(default)]
-    pub(crate) registries: Option<PathBuf>,
+    pub registries: Option<PathBuf>,
     /// A Docker `config.json` with registry credentials for every pod on this node. It is read before each pull.
     /// Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) registry_auth_file: Option<PathBuf>,
+    pub registry_auth_file: Option<PathBuf>,
     /// Labels of the Node, as a map of keys to values. Default: none.
     #[serde(default)]
-    pub(crate) labels: BTreeMap<String, String>,
+    pub labels: BTreeMap<String, String>,
     /// Taints of the Node. Default: none.
     #[serde(default)]
-    pub(crate) taints: Vec<Taint>,
+    pub taints: Vec<Taint>,
     /// CPU and memory that are reserved for the host and not available to pods. Default: none.
     #[serde(default)]
-    pub(crate) reserved: Reserved,
+    pub reserved: Reserved,
     /// Maximum number of pods on this node. Default: 110.
     #[serde(default = "default_pods")]
-    pub(crate) max_pods: i64,
+    pub max_pods: i64,
     /// Thresholds for the garbage collection of unused images. Default: the default of each key.
     #[serde(default)]
-    pub(crate) images: Images,
+    pub images: Images,
 }
 
 /// The `images` section of a worker's configuration: garbage collection of unused images.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
-pub(crate) struct Images {
+pub struct Images {
     /// Disk usage, in percent, above which unused images are removed. Maximum: 100. Default: 85.
-    pub(crate) high_percent: u64,
+    pub high_percent: u64,
     /// Disk usage, in percent, at which the removal stops. Must not exceed `highPercent`. Default: 80.
-    pub(crate) low_percent: u64,
+    pub low_percent: u64,
     /// Minimum time, in seconds, that an image must have been on the node before it can be removed. Default: 120.
-    pub(crate) min_age_seconds: u32,
+    pub min_age_seconds: u32,
 }
 
 impl Default for Images {
@@ -241,26 +241,26 @@ impl Default for Images {
 /// An entry of `taints` in a worker's configuration.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub(crate) struct Taint {
+pub struct Taint {
     /// Key of the taint. Required.
-    pub(crate) key: String,
+    pub key: String,
     /// Value of the taint. Default: empty.
     #[serde(default)]
-    pub(crate) value: String,
+    pub value: String,
     /// Effect on pods that do not tolerate the taint: `NoSchedule`, `PreferNoSchedule` or `NoExecute`. Required.
-    pub(crate) effect: String,
+    pub effect: String,
 }
 
 /// The `reserved` section of a worker's configuration: resources that are not available to pods.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub(crate) struct Reserved {
+pub struct Reserved {
     /// CPU reserved for the host, as a quantity of cores, such as `500m`. Default: 0.
     #[serde(default)]
-    pub(crate) cpu: String,
+    pub cpu: String,
     /// Memory reserved for the host, as a quantity of bytes, such as `1Gi`. Default: 0.
     #[serde(default)]
-    pub(crate) memory: String,
+    pub memory: String,
 }
 
 fn default_api_port() -> u16 {
@@ -290,7 +290,7 @@ fn load<T: for<'a> Deserialize<'a>>(path: &Path) -> Result<T> {
     serde_saphyr::from_str(&text).with_context(|| format!("{} is not a valid configuration", path.display()))
 }
 
-pub(crate) fn check_name(name: &str) -> Result<()> {
+pub fn check_name(name: &str) -> Result<()> {
     if !objects::validate::is_dns_subdomain(name) {
         bail!("name: {name:?} is not a valid name; use lower case letters, digits, '-' and '.'");
     }
@@ -299,7 +299,7 @@ pub(crate) fn check_name(name: &str) -> Result<()> {
 
 /// An address that others can reach this machine at: of IP or a host name, without a port, and without the brackets in
 /// which an IPv6 address may come.
-pub(crate) fn bare_address(field: &str, address: &str) -> Result<String> {
+pub fn bare_address(field: &str, address: &str) -> Result<String> {
     let bare = address.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(address);
     match bare.parse::<IpAddr>() {
         Ok(ip) if ip.is_unspecified() || ip.is_multicast() => {
@@ -316,7 +316,7 @@ pub(crate) fn bare_address(field: &str, address: &str) -> Result<String> {
 }
 
 /// Two ports that can be listened on side by side. `fields` are what the user calls them.
-pub(crate) fn check_ports(fields: [&str; 2], [api, peer]: [u16; 2]) -> Result<()> {
+pub fn check_ports(fields: [&str; 2], [api, peer]: [u16; 2]) -> Result<()> {
     for (field, port) in fields.iter().zip([api, peer]) {
         if port == 0 {
             bail!("{field}: 0 is not a valid port; specify a port from 1 to 65535");
@@ -329,12 +329,12 @@ pub(crate) fn check_ports(fields: [&str; 2], [api, peer]: [u16; 2]) -> Result<()
 }
 
 /// host:port as sockets and URLs take it: an IPv6 address stands in brackets.
-pub(crate) fn host_port(host: &str, port: u16) -> String {
+pub fn host_port(host: &str, port: u16) -> String {
     if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
 /// The other way: a host without its brackets.
-pub(crate) fn host_of(addr: &str) -> &str {
+pub fn host_of(addr: &str) -> &str {
     addr.rsplit_once(':').map_or(addr, |(host, _)| host).trim_matches(['[', ']'])
 }
 
@@ -369,13 +369,13 @@ impl Vip {
         Ok(())
     }
 
-    pub(crate) fn server(&self, port: u16) -> String {
+    pub fn server(&self, port: u16) -> String {
         host_port(&self.address.to_string(), port)
     }
 }
 
 impl MasterConfig {
-    pub(crate) fn load(path: &Path) -> Result<MasterConfig> {
+    pub fn load(path: &Path) -> Result<MasterConfig> {
         let mut config: MasterConfig = load(path)?;
         check_name(&config.name)?;
         config.address = bare_address("address", &config.address)?;
@@ -406,7 +406,7 @@ impl MasterConfig {
         ]
     }
 
-    pub(crate) fn network_entries(&self) -> BTreeMap<String, String> {
+    pub fn network_entries(&self) -> BTreeMap<String, String> {
         let given = self.network_fields().into_iter().filter(|(.., value)| !value.is_empty());
         given.map(|(_, key, value)| (key.to_string(), value.clone())).collect()
     }
@@ -424,7 +424,7 @@ impl MasterConfig {
     }
 
     /// The names for its certificate, with the cluster IP of `default/kubernetes` as the cluster has it.
-    pub(crate) fn alt_names_in(&self, view: &state::View) -> Vec<String> {
+    pub fn alt_names_in(&self, view: &state::View) -> Vec<String> {
         let stored = view.get(&network::key()).and_then(|_| network::Settings::of(view).api_address());
         let mut names = self.alt_names();
         names.extend(stored.map(|address| address.to_string()).filter(|address| !names.contains(address)));
@@ -432,25 +432,25 @@ impl MasterConfig {
     }
 
     /// This master, as the membership is to know it.
-    pub(crate) fn member(&self) -> raft_node::Member {
+    pub fn member(&self) -> raft_node::Member {
         let (peer_addr, api_addr) = (self.peer_addr(), self.api_addr());
         raft_node::Member { name: self.name.clone(), peer_addr, api_addr, feature_level: crate::feature_level() }
     }
 
-    pub(crate) fn api_addr(&self) -> String {
+    pub fn api_addr(&self) -> String {
         host_port(&self.address, self.api_port)
     }
 
     /// Where clients reach the cluster: at its VIP, or at this master.
-    pub(crate) fn server(&self) -> String {
+    pub fn server(&self) -> String {
         self.vip.as_ref().map_or(self.api_addr(), |vip| vip.server(self.api_port))
     }
 
-    pub(crate) fn peer_addr(&self) -> String {
+    pub fn peer_addr(&self) -> String {
         host_port(&self.address, self.peer_port)
     }
 
-    pub(crate) fn raft_profile(&self) -> Result<raft_node::Profile> {
+    pub fn raft_profile(&self) -> Result<raft_node::Profile> {
         Ok(match self.profile.as_str() {
             "" | "lan" => raft_node::Profile::Lan,
             "wan" => raft_node::Profile::Wan,
@@ -460,7 +460,7 @@ impl MasterConfig {
     }
 
     /// Every name and address its certificate must cover.
-    pub(crate) fn alt_names(&self) -> Vec<String> {
+    pub fn alt_names(&self) -> Vec<String> {
         let mut names = self.alt_names.clone();
         names.push(self.address.clone());
         names.extend(self.vip.iter().map(|vip| vip.address.to_string()));
@@ -471,7 +471,7 @@ impl MasterConfig {
 }
 
 impl WorkerConfig {
-    pub(crate) fn load(path: &Path) -> Result<WorkerConfig> {
+    pub fn load(path: &Path) -> Result<WorkerConfig> {
         let mut config: WorkerConfig = load(path)?;
         check_name(&config.name)?;
         config.address = bare_address("address", &config.address)?;

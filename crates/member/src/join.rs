@@ -17,7 +17,7 @@ use tonic::transport::{Channel, Endpoint};
 
 /// `balsa init`: makes the cluster's authority, the first master's identity, the join tokens and an
 /// administrator's kubeconfig. Explicit and once: an empty master never initializes by itself.
-pub(crate) fn init(config: &Path) -> Result<()> {
+pub fn init(config: &Path) -> Result<()> {
     let config = MasterConfig::load(config)?;
     let dir = DataDir::create(&config.data_dir)?;
     let _held = dir.hold()?;
@@ -55,7 +55,7 @@ pub(crate) fn init(config: &Path) -> Result<()> {
 
 /// What the first master of a group begins with, issued by the one who holds the authority: its own certificate, and an
 /// administrator's kubeconfig.
-pub(crate) fn first_credentials(dir: &DataDir, config: &MasterConfig, authority: &Authority) -> Result<()> {
+pub fn first_credentials(dir: &DataDir, config: &MasterConfig, authority: &Authority) -> Result<()> {
     let ca = &authority.credential.certificate;
     let own = authority.issue(Role::Master, &config.name, &config.alt_names())?;
     dir.save_credential(Role::Master.name(), &own, ca)?;
@@ -72,7 +72,7 @@ const KEEP_ALIVE: Duration = Duration::from_secs(5);
 /// For a connection, and as long for its TLS handshake.
 const CONNECT_MAX: Duration = Duration::from_secs(2);
 
-pub(crate) async fn channel(addr: &str, credential: Option<&Credential>, ca: &str) -> Result<Channel> {
+pub async fn channel(addr: &str, credential: Option<&Credential>, ca: &str) -> Result<Channel> {
     // The kernel of a master that is frozen takes connections, and nobody shakes hands.
     let tls = pki::tls::tonic_client(credential, ca, config::host_of(addr)).timeout(CONNECT_MAX);
     let endpoint = Endpoint::from_shared(format!("https://{addr}"))?
@@ -84,7 +84,7 @@ pub(crate) async fn channel(addr: &str, credential: Option<&Credential>, ca: &st
 }
 
 /// A master's id in the Raft group: of a group's whole life each has another. JSON carries 53 bits.
-pub(crate) fn fresh_id() -> u64 {
+pub fn fresh_id() -> u64 {
     stdx::Rng::new(cli_support::seed()).next_u64() >> 11
 }
 
@@ -92,7 +92,7 @@ pub(crate) fn fresh_id() -> u64 {
 const STATUS_MAX: Duration = Duration::from_secs(2);
 
 /// What the master at this address says of its group; an error says why nothing.
-pub(crate) async fn status(addr: &str, own: &Credential, ca: &str) -> Result<pb::StatusResponse> {
+pub async fn status(addr: &str, own: &Credential, ca: &str) -> Result<pb::StatusResponse> {
     let asking = async {
         let channel = channel(addr, Some(own), ca).await?;
         anyhow::Ok(ClusterClient::new(channel).status(pb::StatusRequest {}).await?.into_inner())
@@ -102,7 +102,7 @@ pub(crate) async fn status(addr: &str, own: &Credential, ca: &str) -> Result<pb:
 
 /// The answer to a call, or an error after `patience`. Keep-alives do not end every wait: a request that is queued at the moment
 /// its connection ends is never answered.
-pub(crate) async fn within<T>(patience: Duration, call: impl Future<Output = T>) -> Result<T> {
+pub async fn within<T>(patience: Duration, call: impl Future<Output = T>) -> Result<T> {
     tokio::time::timeout(patience, call)
         .await
         .map_err(|_| anyhow::anyhow!("no response within {} s", patience.as_secs()))
@@ -110,7 +110,7 @@ pub(crate) async fn within<T>(patience: Duration, call: impl Future<Output = T>)
 
 /// Tries again at once for a while, as when all of a cluster starts, then now and then; says each reason once.
 #[derive(Default)]
-pub(crate) struct Retries {
+pub struct Retries {
     n: u32,
     told: BTreeSet<String>,
 }
@@ -120,14 +120,14 @@ impl Retries {
     const N_SOON: u32 = 40;
     const LATER: Duration = Duration::from_secs(5);
 
-    pub(crate) fn tell(&mut self, server: &str, error: &anyhow::Error) {
+    pub fn tell(&mut self, server: &str, error: &anyhow::Error) {
         let why = format!("{server}: {error:#}");
         if self.told.insert(why.clone()) {
             tracing::warn!(why, "cannot join the cluster yet; retrying");
         }
     }
 
-    pub(crate) async fn wait(&mut self) {
+    pub async fn wait(&mut self) {
         self.n = self.n.saturating_add(1);
         tokio::time::sleep(if self.n <= Retries::N_SOON { Retries::SOON } else { Retries::LATER }).await;
     }
@@ -136,10 +136,10 @@ impl Retries {
 /// A join that will not get better by trying again.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub(crate) struct Refused(String);
+pub struct Refused(String);
 
 /// Earns a certificate of the token's role and keeps it in `dir`.
-pub(crate) async fn join(
+pub async fn join(
     dir: &DataDir,
     join: &Join,
     role: Role,
@@ -167,7 +167,7 @@ pub(crate) async fn join(
 }
 
 /// Has the certificate in `dir`, which is still valid, replaced by one that lasts longer.
-pub(crate) async fn renew(
+pub async fn renew(
     dir: &DataDir,
     server: &str,
     own: &Credential,

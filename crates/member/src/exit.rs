@@ -3,7 +3,7 @@
 use std::fmt::Display;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Cause {
+pub enum Cause {
     DiskFull,
     /// The Raft storage is damaged, or cannot be read or written.
     Storage,
@@ -14,7 +14,7 @@ pub(crate) enum Cause {
 /// An error whose cause is known.
 #[derive(Debug, thiserror::Error)]
 #[error("{message}")]
-pub(crate) struct Fatal {
+pub struct Fatal {
     cause: Cause,
     message: String,
 }
@@ -28,19 +28,19 @@ impl Cause {
         }
     }
 
-    pub(crate) fn error(self, message: impl Display) -> anyhow::Error {
+    pub fn error(self, message: impl Display) -> anyhow::Error {
         Fatal { cause: self, message: format!("{message:#}") }.into()
     }
 
     /// The cause that `log` wrote to these log lines.
-    pub(crate) fn logged_in(lines: &str) -> Option<Cause> {
+    pub fn logged_in(lines: &str) -> Option<Cause> {
         let name = lines.split_whitespace().rev().find_map(|field| field.strip_prefix("cause="))?;
         [Cause::DiskFull, Cause::Storage, Cause::Diverged].into_iter().find(|cause| cause.name() == name)
     }
 }
 
 /// Logs the error with which a daemon exits.
-pub(crate) fn log(error: &anyhow::Error) {
+pub fn log(error: &anyhow::Error) {
     match error.downcast_ref::<Fatal>() {
         Some(Fatal { cause, .. }) => {
             tracing::error!(cause = %cause.name(), runbook = "docs/operations.md#damaged-disks", "{error:#}");

@@ -5,7 +5,7 @@
 //! Listeners and connections take the files as they are when they need them (`master::tls_source`). What is of use is
 //! never given up for what is not.
 
-use crate::cluster_service::{authority, secret_key};
+use crate::authority::{authority, secret_key};
 use crate::config::{Join, MasterConfig, WorkerConfig};
 use crate::files::DataDir;
 use crate::join;
@@ -62,18 +62,18 @@ impl Own {
 }
 
 /// A master's, by whose word others take it for one.
-pub(crate) struct Papers {
-    pub(crate) credential: Credential,
-    pub(crate) ca: String,
+pub struct Papers {
+    pub credential: Credential,
+    pub ca: String,
     /// Why they were issued just now; they are not in the data folder yet.
-    pub(crate) issued: Option<String>,
+    pub issued: Option<String>,
     /// Why they could not be, though it is time: those of the folder are still valid.
     failed: Option<anyhow::Error>,
 }
 
 /// Those of the data folder, or, where they are of no use any more, new ones out of the state. Fails where there are none
 /// that are valid.
-pub(crate) fn papers(dir: &DataDir, config: &MasterConfig, view: &View) -> Result<Papers> {
+pub fn papers(dir: &DataDir, config: &MasterConfig, view: &View) -> Result<Papers> {
     dir.complete(Role::Master.name())?;
     let (names, now) = (config.alt_names_in(view), SystemTime::now());
     let (own, why) = match Own::read(dir, Role::Master) {
@@ -115,7 +115,7 @@ fn issued(dir: &DataDir, config: &MasterConfig, view: &View, now: SystemTime) ->
 
 /// Has a master's certificate in its folder be one that is valid, and will be for long. An error when it could not be issued
 /// anew.
-pub(crate) fn of_master(dir: &DataDir, config: &MasterConfig, view: &View) -> Result<()> {
+pub fn of_master(dir: &DataDir, config: &MasterConfig, view: &View) -> Result<()> {
     let Papers { credential, ca, issued, failed } = papers(dir, config, view)?;
     if let Some(why) = issued {
         dir.save_credential(Role::Master.name(), &credential, &ca)?;
@@ -125,7 +125,7 @@ pub(crate) fn of_master(dir: &DataDir, config: &MasterConfig, view: &View) -> Re
 }
 
 /// Keeps a master's certificate valid, for ever.
-pub(crate) async fn keep_master(dir: DataDir, config: MasterConfig, store: Store) {
+pub async fn keep_master(dir: DataDir, config: MasterConfig, store: Store) {
     let mut told = Told::default();
     loop {
         tokio::time::sleep(EVERY).await;
@@ -148,7 +148,7 @@ impl Told {
 }
 
 /// Keeps a worker's certificate valid, for ever.
-pub(crate) async fn keep_worker(dir: DataDir, config: WorkerConfig) {
+pub async fn keep_worker(dir: DataDir, config: WorkerConfig) {
     let mut told = Told::default();
     loop {
         let outcome = of_worker(&dir, &config).await;

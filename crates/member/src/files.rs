@@ -11,27 +11,27 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 /// A master's file that `init` hands to its first start.
-pub(crate) const BOOTSTRAP: &str = "bootstrap.json";
+pub const BOOTSTRAP: &str = "bootstrap.json";
 /// A master's file while it has not been taken in: that its disk is empty is as it should be. Holds a `Join` where `balsa rejoin`
 /// wrote it, and nothing where the configuration says how.
-pub(crate) const JOINING: &str = "joining";
+pub const JOINING: &str = "joining";
 /// A worker's file with the id of its present start (`Hello.boot_id`).
-pub(crate) const BOOT_ID: &str = "boot-id";
+pub const BOOT_ID: &str = "boot-id";
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Identity {
-    pub(crate) cluster_id: String,
+pub struct Identity {
+    pub cluster_id: String,
     /// A master's Raft id; 0 for workers.
-    pub(crate) node_id: u64,
-    pub(crate) name: String,
+    pub node_id: u64,
+    pub name: String,
     /// Which of the groups that this cluster had, one after the other: a restore and a quorum repair
     /// begin another.
     #[serde(default = "first_epoch")]
-    pub(crate) epoch: u64,
+    pub epoch: u64,
 }
 
 impl Identity {
-    pub(crate) fn role(&self) -> Role {
+    pub fn role(&self) -> Role {
         if self.node_id == 0 { Role::Worker } else { Role::Master }
     }
 }
@@ -59,7 +59,7 @@ fn sound(text: &str) -> Result<Identity> {
 }
 
 /// The epoch of the group that `init` makes.
-pub(crate) const FIRST_EPOCH: u64 = 1;
+pub const FIRST_EPOCH: u64 = 1;
 
 fn first_epoch() -> u64 {
     FIRST_EPOCH
@@ -67,7 +67,7 @@ fn first_epoch() -> u64 {
 
 impl Identity {
     /// What masters call their group between themselves: calls that name another are refused.
-    pub(crate) fn group(&self) -> String {
+    pub fn group(&self) -> String {
         match self.epoch {
             FIRST_EPOCH => self.cluster_id.clone(),
             epoch => format!("{}/{epoch}", self.cluster_id),
@@ -75,7 +75,7 @@ impl Identity {
     }
 
     /// The epoch of a group of the same cluster that came after this one.
-    pub(crate) fn superseded_by(&self, group: &str) -> Option<u64> {
+    pub fn superseded_by(&self, group: &str) -> Option<u64> {
         let epoch = match group.strip_prefix(&self.cluster_id)? {
             "" => FIRST_EPOCH,
             rest => rest.strip_prefix('/')?.parse().ok()?,
@@ -85,7 +85,7 @@ impl Identity {
 
     /// The folder of its log and state. Each epoch has its own: that the identity names another is what
     /// makes a restore or a repair valid, at once and as a whole.
-    pub(crate) fn raft_dir(&self) -> String {
+    pub fn raft_dir(&self) -> String {
         match self.epoch {
             FIRST_EPOCH => "raft".into(),
             epoch => format!("raft-{epoch}"),
@@ -102,7 +102,7 @@ fn epoch_of(raft_folder: &str) -> Option<u64> {
 }
 
 /// Of a folder whose certificates are not what they were. The last copy of a state may lie beside them.
-pub(crate) const JOIN_ANEW: &str = "Alternatively, on a worker or while the other masters have a quorum, delete the \
+pub const JOIN_ANEW: &str = "Alternatively, on a worker or while the other masters have a quorum, delete the \
                                     data directory and join again with a token. On the last surviving master, run \
                                     `balsa recover`";
 /// Of an identity.
@@ -110,33 +110,33 @@ const OR_ANEW: &str = "from a copy. Alternatively, on a worker or while the othe
                        data directory aside and join again with a token. On the last surviving master, run `balsa \
                        recover`";
 /// The Raft folder in the making.
-pub(crate) const UNBORN: &str = "raft-new";
+pub const UNBORN: &str = "raft-new";
 
 /// What `init` hands to the first start.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Bootstrap {
-    pub(crate) ca_key: String,
-    pub(crate) master_token: String,
-    pub(crate) worker_token: String,
+pub struct Bootstrap {
+    pub ca_key: String,
+    pub master_token: String,
+    pub worker_token: String,
     /// The networks of all pods.
-    pub(crate) pod_cidrs: String,
+    pub pod_cidrs: String,
     /// The other entries of the network settings.
     #[serde(default)]
-    pub(crate) network: std::collections::BTreeMap<String, String>,
+    pub network: std::collections::BTreeMap<String, String>,
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct DataDir(pub(crate) PathBuf);
+pub struct DataDir(pub PathBuf);
 
 /// Held while a process works with a data folder; the kernel lets go of it when that ends, however it does.
 #[derive(Debug)]
-pub(crate) struct Held {
+pub struct Held {
     _file: std::fs::File,
 }
 
 impl DataDir {
     /// Makes it, for its owner alone, unless it is there: then whoever made it has said who may enter it.
-    pub(crate) fn create(path: &Path) -> Result<DataDir> {
+    pub fn create(path: &Path) -> Result<DataDir> {
         let create = || -> std::io::Result<()> {
             if let Some(parent) = path.parent() {
                 std::fs::create_dir_all(parent)?;
@@ -150,17 +150,17 @@ impl DataDir {
         Ok(DataDir(path.to_path_buf()))
     }
 
-    pub(crate) fn path(&self, name: &str) -> PathBuf {
+    pub fn path(&self, name: &str) -> PathBuf {
         self.0.join(name)
     }
 
     /// Keeps other masters away, and whoever repairs one. Refused while another process holds the folder.
-    pub(crate) fn hold(&self) -> Result<Held> {
+    pub fn hold(&self) -> Result<Held> {
         self.hold_as("lock")
     }
 
     /// Keeps other workers away.
-    pub(crate) fn hold_as_worker(&self) -> Result<Held> {
+    pub fn hold_as_worker(&self) -> Result<Held> {
         self.hold_as("worker.lock")
     }
 
@@ -180,7 +180,7 @@ impl DataDir {
     }
 
     /// The folders of Raft storage, of all epochs.
-    pub(crate) fn raft_folders(&self) -> Result<Vec<String>> {
+    pub fn raft_folders(&self) -> Result<Vec<String>> {
         let entries = std::fs::read_dir(&self.0).with_context(|| format!("reading {}", self.0.display()))?;
         let names = entries.flatten().map(|entry| entry.file_name().to_string_lossy().into_owned());
         // Those, and one in the making: what an operator has put beside them stays.
@@ -189,7 +189,7 @@ impl DataDir {
     }
 
     /// Refuses a folder whose Raft storage no identity names.
-    pub(crate) fn refuse_unnamed(&self) -> Result<()> {
+    pub fn refuse_unnamed(&self) -> Result<()> {
         match self.raft_folders()?.into_iter().find(|folder| folder != UNBORN) {
             None => Ok(()),
             Some(folder) => bail!(
@@ -201,7 +201,7 @@ impl DataDir {
     }
 
     /// The folders of Raft storage and their epochs, the newest first.
-    pub(crate) fn epochs(&self) -> Result<Vec<(String, u64)>> {
+    pub fn epochs(&self) -> Result<Vec<(String, u64)>> {
         let with_epoch = |name: String| epoch_of(&name).map(|epoch| (name, epoch));
         let mut epochs: Vec<(String, u64)> = self.raft_folders()?.into_iter().filter_map(with_epoch).collect();
         epochs.sort_by_key(|(_, epoch)| std::cmp::Reverse(*epoch));
@@ -209,12 +209,12 @@ impl DataDir {
     }
 
     /// Removes what a restore or a repair left that did not come to its end.
-    pub(crate) fn remove_unborn(&self) -> Result<()> {
+    pub fn remove_unborn(&self) -> Result<()> {
         self.remove_all(UNBORN)
     }
 
     /// Removes a folder, if there is one.
-    pub(crate) fn remove_all(&self, name: &str) -> Result<()> {
+    pub fn remove_all(&self, name: &str) -> Result<()> {
         let path = self.path(name);
         match std::fs::remove_dir_all(&path) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
@@ -225,7 +225,7 @@ impl DataDir {
     }
 
     /// Removes a Raft folder. What an interruption leaves of it has another name: under its own it would be damaged storage.
-    pub(crate) fn remove_raft(&self, name: &str) -> Result<()> {
+    pub fn remove_raft(&self, name: &str) -> Result<()> {
         self.remove_unborn()?;
         if name != UNBORN && self.path(name).exists() {
             self.rename(name, UNBORN)?;
@@ -235,13 +235,13 @@ impl DataDir {
 
     /// Removes the Raft folders that are not to be kept: what an interrupted repair left, and those of
     /// epochs long gone.
-    pub(crate) fn sweep(&self, keep: &str) -> Result<()> {
+    pub fn sweep(&self, keep: &str) -> Result<()> {
         let names = self.raft_folders()?.into_iter().filter(|name| name != keep);
         names.into_iter().try_for_each(|name| self.remove_raft(&name))
     }
 
     /// Removes a file, durably. Does nothing where there is none.
-    pub(crate) fn remove(&self, name: &str) -> Result<()> {
+    pub fn remove(&self, name: &str) -> Result<()> {
         let remove = || -> std::io::Result<()> {
             match std::fs::remove_file(self.path(name)) {
                 Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
@@ -253,7 +253,7 @@ impl DataDir {
     }
 
     /// Gives a finished file or folder its name, durably.
-    pub(crate) fn rename(&self, from: &str, to: &str) -> Result<()> {
+    pub fn rename(&self, from: &str, to: &str) -> Result<()> {
         let rename = || -> std::io::Result<()> {
             std::fs::rename(self.path(from), self.path(to))?;
             std::fs::File::open(&self.0)?.sync_all()
@@ -274,17 +274,17 @@ impl DataDir {
 
     /// Where what must not survive a reboot lies: sockets and mounts. Short, as a socket's path is
     /// limited to 107 bytes.
-    pub(crate) fn run_dir(&self) -> Result<PathBuf> {
+    pub fn run_dir(&self) -> Result<PathBuf> {
         Ok(Path::new("/run/balsa").join(self.tag()?))
     }
 
     /// The control group under which this worker's pods are.
-    pub(crate) fn cgroup(&self) -> Result<String> {
+    pub fn cgroup(&self) -> Result<String> {
         Ok(format!("/balsa/{}", self.tag()?))
     }
 
     /// None where there is none. One that cannot be read is not one that is missing.
-    pub(crate) fn read(&self, name: &str) -> Result<Option<String>> {
+    pub fn read(&self, name: &str) -> Result<Option<String>> {
         let path = self.path(name);
         match std::fs::read_to_string(&path) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
@@ -293,7 +293,7 @@ impl DataDir {
     }
 
     /// Writes a file as a whole, readable by its owner only.
-    pub(crate) fn write(&self, name: &str, text: &str) -> Result<()> {
+    pub fn write(&self, name: &str, text: &str) -> Result<()> {
         self.prepare(name, text)?;
         self.rename(&unfinished(name), name)
     }
@@ -311,7 +311,7 @@ impl DataDir {
     }
 
     /// None in a folder that holds nobody's. One that cannot be read is no reason to take the folder for empty.
-    pub(crate) fn identity(&self) -> Result<Option<Identity>> {
+    pub fn identity(&self) -> Result<Option<Identity>> {
         let Some(text) = self.read("identity.json")? else { return Ok(None) };
         sound(&text)
             .map(Some)
@@ -319,7 +319,7 @@ impl DataDir {
     }
 
     /// The same for a master or a worker: refused when the folder is that of the other.
-    pub(crate) fn identity_as(&self, role: Role) -> Result<Option<Identity>> {
+    pub fn identity_as(&self, role: Role) -> Result<Option<Identity>> {
         match self.identity()? {
             Some(other) if other.role() != role => {
                 let (dir, held) = (self.0.display(), other.role().name());
@@ -334,7 +334,7 @@ impl DataDir {
     }
 
     /// The same for a configuration of that name: refused when the folder is another's.
-    pub(crate) fn identity_of(&self, role: Role, name: &str) -> Result<Option<Identity>> {
+    pub fn identity_of(&self, role: Role, name: &str) -> Result<Option<Identity>> {
         let identity = self.identity_as(role)?;
         match &identity {
             Some(other) if other.name != name => {
@@ -350,7 +350,7 @@ impl DataDir {
         }
     }
 
-    pub(crate) fn save_identity(&self, identity: &Identity) -> Result<()> {
+    pub fn save_identity(&self, identity: &Identity) -> Result<()> {
         let mut fields: Fields = serde_json::from_value(serde_json::to_value(identity)?)?;
         fields.insert(CRC.into(), crc32c_of(&fields)?.into());
         self.write("identity.json", &serde_json::to_string(&fields)?)
@@ -361,17 +361,17 @@ impl DataDir {
         self.read(name)?.with_context(missing)
     }
 
-    pub(crate) fn ca(&self) -> Result<String> {
+    pub fn ca(&self) -> Result<String> {
         self.needed("ca.crt")
     }
 
-    pub(crate) fn credential(&self, role: &str) -> Result<Credential> {
+    pub fn credential(&self, role: &str) -> Result<Credential> {
         let read = |extension: &str| self.needed(&format!("{role}.{extension}"));
         Ok(Credential { certificate: read("crt")?, key: read("key")? })
     }
 
     /// A key and its certificate come together or not at all, as far as `complete` is called before they are read next.
-    pub(crate) fn save_credential(&self, role: &str, credential: &Credential, ca: &str) -> Result<()> {
+    pub fn save_credential(&self, role: &str, credential: &Credential, ca: &str) -> Result<()> {
         let [key, certificate] = ["key", "crt"].map(|extension| format!("{role}.{extension}"));
         if self.read("ca.crt").ok().flatten().as_deref() != Some(ca) {
             self.write("ca.crt", ca)?;
@@ -384,7 +384,7 @@ impl DataDir {
 
     /// Ends a `save_credential` that was interrupted between the key and its certificate, which lies there alone then. Not
     /// while one is under way.
-    pub(crate) fn complete(&self, role: &str) -> Result<()> {
+    pub fn complete(&self, role: &str) -> Result<()> {
         let [key, certificate] = ["key", "crt"].map(|extension| format!("{role}.{extension}"));
         let waits = |name: &str| self.path(&unfinished(name)).exists();
         match waits(&certificate) && !waits(&key) {

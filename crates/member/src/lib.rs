@@ -1,0 +1,15 @@
+//! What masters and workers share: configuration, the data directory, joining and certificate renewal.
+
+// `println!` and `eprintln!` that do not panic when the reader closes the pipe.
+#[macro_use]
+extern crate cli_support;
+
+pub mod authority;
+pub mod config;
+pub mod exit;
+pub mod files;
+mod host;
+pub mod join;
+pub mod renewal;
+
+pub use host::{auto_runtime, feature_level};
