@@ -4,26 +4,19 @@
 #[macro_use]
 extern crate cli_support;
 
-mod backup;
 mod balancer;
 mod chaos;
-mod cluster_service;
 mod credentials;
 mod dev;
 mod manifests;
-mod master;
 mod members;
 mod pause;
-mod peer_masters;
-mod recover;
-mod rejoin;
-mod scrub;
 mod user;
 mod verbs;
-mod vip;
 mod worker;
 
 use clap::{Parser, Subcommand};
+use master::{backup, recover, rejoin};
 use std::path::PathBuf;
 
 /// Freed memory goes back to the system after a second, and two arenas serve our few threads: an idle

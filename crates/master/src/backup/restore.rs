@@ -3,12 +3,12 @@
 //! The new state is made in a folder that nothing names; the identity, written last, makes all of it
 //! valid at once. An interrupted restore is run again; what it says is to be removed before, when it came that far.
 
-use crate::cluster_service::{authority, secret_key};
-use crate::master;
 use crate::recover;
+use crate::serve;
 use anyhow::{Context, Result, bail};
 use authz::Role;
 use cli_support::output::Format;
+use member::authority::{authority, secret_key};
 use member::config::MasterConfig;
 use member::files::{DataDir, Identity, UNBORN};
 use member::join;
@@ -240,7 +240,7 @@ pub(crate) fn settle(
     identity: &Identity,
     rest: impl FnOnce() -> Result<()>,
 ) -> Result<()> {
-    master::mark_joined(&*disk as &dyn Disk)?;
+    serve::mark_joined(&*disk as &dyn Disk)?;
     drop(disk);
     rest()?;
     dir.rename(UNBORN, &identity.raft_dir())?;
@@ -297,6 +297,6 @@ mod tests {
         settled(7, || Ok(())).unwrap();
         assert_eq!(named().epoch, 7);
         let disk = RocksDisk::open(&dir.path(&named().raft_dir())).unwrap();
-        assert!(disk.get(master::JOINED).unwrap().is_some(), "an empty disk is refused");
+        assert!(disk.get(serve::JOINED).unwrap().is_some(), "an empty disk is refused");
     }
 }

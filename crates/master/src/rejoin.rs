@@ -23,7 +23,7 @@ const HELD_MAX: Duration = Duration::from_secs(5);
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 
 #[derive(clap::Args)]
-pub(crate) struct Args {
+pub struct Args {
     /// Path to the configuration file of the master to rebuild.
     #[arg(long)]
     config: PathBuf,
@@ -31,7 +31,7 @@ pub(crate) struct Args {
     server: Option<String>,
 }
 
-pub(crate) fn run(args: &Args) -> Result<()> {
+pub fn run(args: &Args) -> Result<()> {
     let config = MasterConfig::load(&args.config)?;
     if !config.data_dir.exists() {
         bail!(

@@ -58,7 +58,7 @@ fn raft_threads() -> usize {
     if std::thread::available_parallelism().is_ok_and(|n| n.get() > 2) { 2 } else { 1 }
 }
 
-pub(crate) fn run(path: &Path) -> Result<()> {
+pub fn run(path: &Path) -> Result<()> {
     let config = MasterConfig::load(path)?;
     // Threads that begin later have what this one has.
     if let Err(error) = rustix::process::setpriority_process(None, NICENESS) {

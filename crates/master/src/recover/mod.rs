@@ -7,10 +7,10 @@
 mod verdict;
 
 use crate::backup::{fresh, next_revision, settle, unchanged};
-use crate::cluster_service::{authority, secret_key};
 use anyhow::{Context, Result, anyhow, bail};
 use authz::Role;
 use cli_support::output::Format;
+use member::authority::{authority, secret_key};
 use member::config::MasterConfig;
 use member::files::{DataDir, Identity};
 use member::join;
@@ -32,7 +32,7 @@ use verdict::{Facts, Survivor, Verdict, verdict};
 const CONNECT_MAX: Duration = Duration::from_secs(2);
 
 #[derive(clap::Args)]
-pub(crate) struct Args {
+pub struct Args {
     /// Path to the surviving master's configuration file.
     #[arg(long)]
     config: PathBuf,
@@ -66,7 +66,7 @@ fn say(output: Format, line: std::fmt::Arguments) {
     }
 }
 
-pub(crate) fn run(args: &Args) -> Result<()> {
+pub fn run(args: &Args) -> Result<()> {
     let config = MasterConfig::load(&args.config)?;
     if !config.data_dir.exists() {
         bail!(

@@ -24,7 +24,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 
 #[derive(Subcommand)]
-pub(crate) enum Verb {
+pub enum Verb {
     /// Save the entire cluster state at one revision to a file.
     ///
     /// The file has mode 0600 because it contains every Secret and the private key of the cluster's CA. Requires an
@@ -82,7 +82,7 @@ pub(crate) enum Verb {
     },
 }
 
-pub(crate) fn run(verb: Verb) -> Result<()> {
+pub fn run(verb: Verb) -> Result<()> {
     match verb {
         Verb::Save { file, at, output } => save(&file, &at, output),
         Verb::Inspect { file, output } => inspect(&file, output),

@@ -1,0 +1,16 @@
+//! A master: start-up, listeners, the cluster service, the virtual IP, backups and repairs.
+
+// `println!` and `eprintln!` that do not panic when the reader closes the pipe.
+#[macro_use]
+extern crate cli_support;
+
+pub mod backup;
+mod cluster_service;
+mod peer_masters;
+pub mod recover;
+pub mod rejoin;
+mod scrub;
+mod serve;
+mod vip;
+
+pub use serve::run;
