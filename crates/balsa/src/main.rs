@@ -4,10 +4,8 @@
 #[macro_use]
 extern crate cli_support;
 
-mod balancer;
 mod chaos;
 mod credentials;
-mod dev;
 mod manifests;
 mod members;
 mod pause;
@@ -97,7 +95,7 @@ enum Command {
     /// Manage development clusters on this host.
     #[command(after_help = "Examples:\n  balsa dev up\n  balsa dev status\n  balsa dev down")]
     #[command(subcommand)]
-    Dev(dev::Verb),
+    Dev(dev_cluster::Verb),
     /// Inject faults into a cluster under client load, and check the responses that the clients received.
     #[command(after_help = "Examples:\n  balsa chaos run leader-kill.yaml --seed 7 --report out")]
     #[command(subcommand)]
@@ -184,7 +182,7 @@ fn run() -> u8 {
         Command::Backup(verb) => backup::run(verb),
         Command::Recover(args) => recover::run(&args),
         Command::Rejoin(args) => rejoin::run(&args),
-        Command::Dev(verb) => dev::run(verb),
+        Command::Dev(verb) => dev_cluster::run(verb),
         Command::Chaos(verb) => match chaos::run(verb) {
             Ok(code) => return code,
             Err(error) => {
@@ -195,7 +193,7 @@ fn run() -> u8 {
         Command::User(verb) => verbs::run(*verb),
         Command::Pause => pause::run(),
         Command::ProcessShim { dir } => runtime::shim::run(&dir).map_err(Into::into),
-        Command::Balancer { listen, target } => balancer::run(&listen, target),
+        Command::Balancer { listen, target } => dev_cluster::balancer::run(&listen, target),
     };
     match result {
         Ok(()) => 0,

@@ -10,7 +10,6 @@ mod target;
 mod watchers;
 mod world;
 
-use crate::dev::{self, Cluster};
 use anyhow::{Context, Result, bail};
 use chaos::lines::{Run, WriteEnd};
 use chaos::{Fault, Planned, Report, Scenario, Verdict, schedule};
@@ -18,6 +17,7 @@ use clap::Subcommand;
 use cli_support::kubeconfig;
 use cli_support::output::Format;
 use commands::Commands;
+use dev_cluster::{self, Cluster};
 use faults::Faults;
 use folder::Folder;
 use std::fs::{File, TryLockError};

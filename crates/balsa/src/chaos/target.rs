@@ -3,11 +3,11 @@
 
 use super::bits;
 use super::commands::Commands;
-use crate::dev::disk::{self, Disk};
-use crate::dev::{Cluster, shell_word};
 use anyhow::{Context, Result, bail};
 use chaos::scenario::STAYS_UP;
 use chaos::{Fault, Planned, Scenario};
+use dev_cluster::disk::{self, Disk};
+use dev_cluster::{Cluster, shell_word};
 use member::exit::Cause;
 use nix::sys::signal::Signal;
 use parking_lot::Mutex;

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 const IMAGE: &str = "disk.img";
 /// What fills a disk; in its root, beside the member's files.
-pub(crate) const FILLER: &str = "filler";
+pub const FILLER: &str = "filler";
 
 mod ioctl {
     nix::ioctl_readwrite!(freeze, b'X', 119, i32);
@@ -58,7 +58,7 @@ pub(super) fn make(cluster: &Cluster, name: &str, mib: u64) -> Result<()> {
     mount(cluster, name)
 }
 
-pub(crate) fn has(cluster: &Cluster, name: &str) -> bool {
+pub fn has(cluster: &Cluster, name: &str) -> bool {
     cluster.node_dir(name).join(IMAGE).exists()
 }
 
@@ -82,14 +82,14 @@ pub(super) fn release(cluster: &Cluster) {
 }
 
 /// A member's mounted disk.
-pub(crate) struct Disk {
+pub struct Disk {
     mount: PathBuf,
     /// Opened before any harm: a frozen or dead file system opens nothing.
     root: File,
 }
 
 impl Disk {
-    pub(crate) fn of(cluster: &Cluster, name: &str) -> Result<Disk> {
+    pub fn of(cluster: &Cluster, name: &str) -> Result<Disk> {
         if !has(cluster, name) {
             bail!("{name} has no dedicated disk; create the cluster with `balsa dev up --master-disk 512`");
         }
@@ -99,7 +99,7 @@ impl Disk {
     }
 
     /// Every write waits from now on. Waits itself until what is under way has been written.
-    pub(crate) fn freeze(&self) -> Result<()> {
+    pub fn freeze(&self) -> Result<()> {
         let mut unused = 0;
         // SAFETY: the kernel reads and writes nothing through the pointer of FIFREEZE.
         #[expect(unsafe_code, reason = "an ioctl on a descriptor that we hold")]
@@ -107,7 +107,7 @@ impl Disk {
         Ok(())
     }
 
-    pub(crate) fn thaw(&self) -> Result<()> {
+    pub fn thaw(&self) -> Result<()> {
         let mut unused = 0;
         // SAFETY: as above, for FITHAW.
         #[expect(unsafe_code, reason = "an ioctl on a descriptor that we hold")]
@@ -116,7 +116,7 @@ impl Disk {
     }
 
     /// Takes every byte that is left.
-    pub(crate) fn fill(&self) -> Result<()> {
+    pub fn fill(&self) -> Result<()> {
         let filler = File::create(self.mount.join(FILLER)).context("creating the filler file")?;
         let mut at = 0;
         for size in [1 << 20, 4096] {
@@ -133,13 +133,13 @@ impl Disk {
     }
 
     /// Gives the space back, for good: a removal that is not synced, a power cut would undo.
-    pub(crate) fn free(&self) -> Result<()> {
+    pub fn free(&self) -> Result<()> {
         std::fs::remove_file(self.mount.join(FILLER)).context("removing the filler file")?;
         self.root.sync_all().context("removing the filler file")
     }
 
     /// From now on nothing reaches the disk, the journal included: what a power cut leaves is there.
-    pub(crate) fn cut_power(&self) -> Result<()> {
+    pub fn cut_power(&self) -> Result<()> {
         let mut flags = NO_LOG_FLUSH;
         // SAFETY: the kernel reads one u32 through the pointer.
         #[expect(unsafe_code, reason = "an ioctl on a descriptor that we hold")]
@@ -150,7 +150,7 @@ impl Disk {
 }
 
 /// Mounts a disk anew, which recovers its journal as a start after a power cut does. Its member has ended.
-pub(crate) fn remount(cluster: &Cluster, name: &str) -> Result<()> {
+pub fn remount(cluster: &Cluster, name: &str) -> Result<()> {
     let data = cluster.data(name).0;
     let unmounted = || Ok(!is_mounted(&data) || run("umount", &[&data.display().to_string()]).is_ok());
     wait_for(&format!("the disk of {} to be unmounted", name), Duration::from_secs(10), unmounted)?;

@@ -12,7 +12,7 @@ use tokio::sync::watch;
 const CHECK_EVERY: Duration = Duration::from_millis(200);
 const CHECK_MAX: Duration = Duration::from_millis(700);
 
-pub(crate) fn run(listen: &str, targets: Vec<String>) -> Result<()> {
+pub fn run(listen: &str, targets: Vec<String>) -> Result<()> {
     cli_support::multi_thread("balancer", 1)?.block_on(serve(listen, targets))
 }
 

@@ -17,8 +17,8 @@ use std::time::{Duration, Instant};
 
 pub(super) const BALANCER: &str = "balancer";
 
-pub(crate) struct Cluster {
-    pub(crate) dir: PathBuf,
+pub struct Cluster {
+    pub dir: PathBuf,
     pub(super) topology: Topology,
 }
 
@@ -67,7 +67,7 @@ fn any_port_taken(mut ports: std::ops::Range<u16>) -> bool {
 
 /// What `start` did.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Started {
+pub enum Started {
     Anew,
     Resumed,
     RunsAlready,
@@ -156,7 +156,7 @@ impl Cluster {
         Ok(Some(Cluster { dir: dir.to_path_buf(), topology }))
     }
 
-    pub(crate) fn open(dir: &Path) -> Result<Cluster> {
+    pub fn open(dir: &Path) -> Result<Cluster> {
         let known = dir.canonicalize().ok().map(|dir| Cluster::known(&dir)).transpose()?.flatten();
         known.with_context(|| {
             format!("there is no cluster in {}; run `balsa dev up --dir {0}` to create one", dir.display())
@@ -167,7 +167,7 @@ impl Cluster {
         self.names().into_iter().filter(|name| name.starts_with("worker-")).collect()
     }
 
-    pub(crate) fn data(&self, name: &str) -> DataDir {
+    pub fn data(&self, name: &str) -> DataDir {
         DataDir(self.node_dir(name).join("data"))
     }
 
@@ -194,17 +194,17 @@ impl Cluster {
     }
 
     /// Whether members are hosts of their own, and so can be cut off.
-    pub(crate) fn has_hosts(&self) -> bool {
+    pub fn has_hosts(&self) -> bool {
         self.topology.mode == Mode::Namespaces
     }
 
     /// The groups that are cut off then.
-    pub(crate) fn cut(&self, names: &[String]) -> Result<Vec<Vec<String>>> {
+    pub fn cut(&self, names: &[String]) -> Result<Vec<Vec<String>>> {
         names.iter().try_for_each(|name| self.check_name(name))?;
         self.change_cuts(|groups| topology::cut(groups, names))
     }
 
-    pub(crate) fn heal(&self, names: &[String]) -> Result<Vec<Vec<String>>> {
+    pub fn heal(&self, names: &[String]) -> Result<Vec<Vec<String>>> {
         names.iter().try_for_each(|name| self.check_name(name))?;
         self.change_cuts(|groups| match names {
             [] => groups.clear(),
@@ -242,14 +242,14 @@ impl Cluster {
     }
 
     /// Returns the signal that had to follow.
-    pub(crate) fn signal(&self, name: &str, signal: Signal) -> Result<Option<Signal>> {
+    pub fn signal(&self, name: &str, signal: Signal) -> Result<Option<Signal>> {
         let (process, wake) = self.send(name, signal)?;
         wait_for_end(name, &process, signal)?;
         Ok(wake)
     }
 
     /// Sends all of them the signal before it waits for any to end of it.
-    pub(crate) fn signal_all(&self, names: &[String], signal: Signal) -> Result<()> {
+    pub fn signal_all(&self, names: &[String], signal: Signal) -> Result<()> {
         let sent: Vec<_> = names.iter().map(|name| self.send(name, signal)).collect();
         for (name, sent) in names.iter().zip(sent) {
             wait_for_end(name, &sent?.0, signal)?;
@@ -269,12 +269,12 @@ impl Cluster {
         Ok((process, wake))
     }
 
-    pub(crate) fn runs(&self, name: &str) -> bool {
+    pub fn runs(&self, name: &str) -> bool {
         self.process(name).is_some()
     }
 
     /// Lets go of the ended members that this very process had started.
-    pub(crate) fn reap(&self) {
+    pub fn reap(&self) {
         for name in self.names() {
             let Some(process) = ProcessId::read(&self.node_dir(&name).join("pid")) else { continue };
             if let Err(error) = waitpid(Pid::from_raw(process.pid), Some(WaitPidFlag::WNOHANG)) {
@@ -284,12 +284,12 @@ impl Cluster {
     }
 
     /// Makes a member run, whatever it does now.
-    pub(crate) fn start(&self, name: &str) -> Result<Started> {
+    pub fn start(&self, name: &str) -> Result<Started> {
         self.start_with(name, &[])
     }
 
     /// The same; one that has to be started gets these variables.
-    pub(crate) fn start_with(&self, name: &str, environment: &[(&str, &str)]) -> Result<Started> {
+    pub fn start_with(&self, name: &str, environment: &[(&str, &str)]) -> Result<Started> {
         if let Some(process) = self.process(name) {
             return match Activity::of(Some(&process)) {
                 Activity::Paused => {
@@ -359,7 +359,7 @@ impl Cluster {
 
     /// The last lines that a member has logged since it was started, for an error that explains itself. What it said in
     /// an earlier life explains nothing.
-    pub(crate) fn log_tail(&self, name: &str) -> String {
+    pub fn log_tail(&self, name: &str) -> String {
         let start = std::fs::read_to_string(self.log_start_path(name)).ok().and_then(|text| text.parse().ok());
         let log = std::fs::read(self.log_path(name)).unwrap_or_default();
         last_lines(&log, start.unwrap_or(0))

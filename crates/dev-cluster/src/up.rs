@@ -86,7 +86,7 @@ fn check_size(cluster: &Cluster, role: &str, wanted: Option<usize>) -> Result<()
 }
 
 /// Whether a cluster can be made of so many; else of which there are too many or few, and why.
-pub(crate) fn check_new(masters: usize, workers: usize) -> Result<(), (&'static str, String)> {
+pub fn check_new(masters: usize, workers: usize) -> Result<(), (&'static str, String)> {
     if ![1, 3, 5].contains(&masters) {
         let why =
             format!("{masters}: a cluster must have 1, 3 or 5 masters (at most {MASTERS_MAX} during a replacement)");

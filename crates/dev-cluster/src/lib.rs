@@ -3,8 +3,13 @@
 //! Everything about a cluster lies in its folder: `topology.json` says where everything is,
 //! `nodes/NAME/` holds a member's configuration, data, process id and log.
 
+// `println!` and `eprintln!` that do not panic when the reader closes the pipe.
+#[macro_use]
+extern crate cli_support;
+
+pub mod balancer;
 mod cluster;
-pub(crate) mod disk;
+pub mod disk;
 mod down;
 mod images;
 mod leftovers;
@@ -18,21 +23,21 @@ use anyhow::{Result, bail};
 use clap::Subcommand;
 use cli_support::output::Format;
 use cli_support::{connection, kubeconfig};
-pub(crate) use cluster::Cluster;
+pub use cluster::Cluster;
 use cluster::{Started, wait_for};
 use lock::Lock;
-pub(crate) use network::supported as can_have_hosts;
+pub use network::supported as can_have_hosts;
 use nix::sys::signal::Signal;
 use objects::{Value, ValueExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-pub(crate) use up::check_new;
+pub use up::check_new;
 
 /// `start` waits so long for a member to be at work. One that has yet to join may take longer.
 const AT_WORK_MAX: Duration = Duration::from_secs(15);
 
 #[derive(Subcommand)]
-pub(crate) enum Verb {
+pub enum Verb {
     /// Start a cluster and wait until all members are ready.
     ///
     /// On an existing cluster, starts the members that are down and resumes those that are paused.
@@ -177,7 +182,7 @@ pub(crate) enum Verb {
     },
 }
 
-pub(crate) fn run(verb: Verb) -> Result<()> {
+pub fn run(verb: Verb) -> Result<()> {
     match verb {
         Verb::Up { masters, workers, master_disk, runtime, profile, ip_family, resolv_conf, dir } => {
             up::up(&up::Asked { masters, workers, master_disk, profile, ip_family, resolv_conf }, &runtime, &dir)
@@ -259,7 +264,7 @@ fn start(cluster: &Cluster, name: &str) -> Result<()> {
 }
 
 /// A word as a shell takes it.
-pub(crate) fn shell_word(word: &str) -> String {
+pub fn shell_word(word: &str) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "_-./:@%+=,".contains(c);
     match !word.is_empty() && word.chars().all(is_plain) {
         true => word.into(),

@@ -11,7 +11,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 /// Whether members can be hosts of their own here; an error says why not.
-pub(crate) fn supported() -> Result<()> {
+pub fn supported() -> Result<()> {
     if !nix::unistd::geteuid().is_root() {
         bail!("network namespaces require root");
     }
@@ -53,7 +53,7 @@ fn ip(words: &str) -> Result<String> {
     run("ip", &words.split_whitespace().collect::<Vec<_>>(), "")
 }
 
-pub(crate) fn namespace_path(namespace: &str) -> PathBuf {
+pub fn namespace_path(namespace: &str) -> PathBuf {
     Path::new("/run/netns").join(namespace)
 }
 
@@ -74,7 +74,7 @@ fn make_namespace(namespace: &str) -> Result<()> {
 }
 
 /// Whether some other interface of this machine has an address in the cluster's subnet.
-pub(crate) fn is_taken(topology: &Topology) -> Result<bool> {
+pub fn is_taken(topology: &Topology) -> Result<bool> {
     let machine = topology.machine();
     let (subnet, _) = machine.rsplit_once('.').context("the host's address is not an IPv4 address")?;
     let shown = ip("-o -4 addr show")?;
@@ -89,7 +89,7 @@ fn has_address(words: &[&str], address: &str) -> bool {
 }
 
 /// Makes what is missing of the links for `names`.
-pub(crate) fn ensure(topology: &Topology, names: &[String]) -> Result<()> {
+pub fn ensure(topology: &Topology, names: &[String]) -> Result<()> {
     let (switch, link) = (topology.switch(), topology.link());
     if !(exists(&switch) && has_address(&["-o", "-4", "addr", "show", "dev", &link], &topology.machine())) {
         // Of an `up` that was cut short nothing is worth keeping.
@@ -132,7 +132,7 @@ pub(crate) fn ensure(topology: &Topology, names: &[String]) -> Result<()> {
 }
 
 /// Every namespace of the cluster that is there.
-pub(crate) fn namespaces(topology: &Topology) -> Vec<String> {
+pub fn namespaces(topology: &Topology) -> Vec<String> {
     let prefix = topology.namespace("");
     let entries = std::fs::read_dir("/run/netns").into_iter().flatten().flatten();
     let names = entries.map(|entry| entry.file_name().to_string_lossy().into_owned());
@@ -140,7 +140,7 @@ pub(crate) fn namespaces(topology: &Topology) -> Vec<String> {
 }
 
 /// Removes every link and namespace of the cluster, and ends what still runs in them.
-pub(crate) fn remove(topology: &Topology) -> Result<()> {
+pub fn remove(topology: &Topology) -> Result<()> {
     let started = Instant::now();
     for namespace in namespaces(topology) {
         if exists(&namespace) {
@@ -175,7 +175,7 @@ pub(crate) fn remove(topology: &Topology) -> Result<()> {
 }
 
 /// Makes the switch pass only what these cuts let through.
-pub(crate) fn apply_cuts(topology: &Topology, groups: &[Vec<String>]) -> Result<()> {
+pub fn apply_cuts(topology: &Topology, groups: &[Vec<String>]) -> Result<()> {
     let inside = format!("--net={}", namespace_path(&topology.switch()).display());
     run("nsenter", &[&inside, "nft", "-f", "-"], &cut_rules(groups)).map(drop)
 }

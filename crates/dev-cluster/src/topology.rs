@@ -11,31 +11,31 @@ use std::path::Path;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub(crate) enum Mode {
+pub enum Mode {
     Namespaces,
     Loopback,
 }
 
 /// The plan of one cluster; kept in its folder, as what it was made with is what it stays with.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Topology {
-    pub(crate) mode: Mode,
+pub struct Topology {
+    pub mode: Mode,
     /// Tells this cluster's namespaces and links from those of others on the machine.
-    pub(crate) tag: String,
+    pub tag: String,
     /// Which of the machine's slots for clusters this one has: its subnets or its ports.
-    pub(crate) slot: u16,
-    pub(crate) runtime: String,
+    pub slot: u16,
+    pub runtime: String,
     /// The masters' timing profile.
     #[serde(default = "lan")]
-    pub(crate) profile: String,
+    pub profile: String,
     #[serde(default)]
-    pub(crate) ip_family: IpFamily,
+    pub ip_family: IpFamily,
 }
 
 /// The IP families of pods and Services. Members always have an IPv4 address.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "kebab-case")]
-pub(crate) enum IpFamily {
+pub enum IpFamily {
     #[default]
     Ipv4,
     Ipv6,
@@ -58,8 +58,8 @@ const PORT_BASE: u16 = 20_000;
 const API_PORT: u16 = 6443;
 const PEER_PORT: u16 = 6444;
 /// Hosts 11 to 19 of the subnet are masters, 21 to 84 workers, and 200 to 249 the load balancer pool.
-pub(crate) const MASTERS_MAX: usize = 9;
-pub(crate) const WORKERS_MAX: usize = 64;
+pub const MASTERS_MAX: usize = 9;
+pub const WORKERS_MAX: usize = 64;
 
 fn n_slots(mode: Mode) -> u16 {
     match mode {
@@ -70,7 +70,7 @@ fn n_slots(mode: Mode) -> u16 {
 
 impl Topology {
     /// The first choice for the cluster in `dir`; another slot is tried when this one is taken.
-    pub(crate) fn of(dir: &Path, mode: Mode, runtime: &str) -> Topology {
+    pub fn of(dir: &Path, mode: Mode, runtime: &str) -> Topology {
         let digest = Sha256::digest(dir.to_string_lossy().as_bytes());
         let slot = u16::from_be_bytes([digest[0], digest[1]]) % n_slots(mode);
         let tag = digest[..4].iter().map(|byte| format!("{byte:02x}")).collect();
@@ -78,7 +78,7 @@ impl Topology {
     }
 
     /// The same plan in the first slot from this one on that is not taken; `None` when all are.
-    pub(crate) fn in_free_slot(self, is_taken: impl Fn(&Topology) -> Result<bool>) -> Result<Option<Topology>> {
+    pub fn in_free_slot(self, is_taken: impl Fn(&Topology) -> Result<bool>) -> Result<Option<Topology>> {
         let n_slots = n_slots(self.mode);
         for further in 0..n_slots {
             let topology = Topology { slot: (self.slot + further) % n_slots, ..self.clone() };
@@ -94,21 +94,21 @@ impl Topology {
     }
 
     /// This machine's own address on the cluster's link.
-    pub(crate) fn machine(&self) -> String {
+    pub fn machine(&self) -> String {
         self.host(254)
     }
 
     /// Of a cluster in namespaces: those have one of fewer than 256 slots.
-    pub(crate) fn vip(&self) -> Ipv4Addr {
+    pub fn vip(&self) -> Ipv4Addr {
         Ipv4Addr::new(10, 128, self.slot as u8, 250)
     }
 
     /// `master-3` is 3.
-    pub(crate) fn number(name: &str) -> usize {
+    pub fn number(name: &str) -> usize {
         name.rsplit_once('-').and_then(|(_, number)| number.parse().ok()).unwrap_or(0)
     }
 
-    pub(crate) fn address(&self, name: &str) -> String {
+    pub fn address(&self, name: &str) -> String {
         let number = Topology::number(name);
         match self.mode {
             Mode::Loopback => "127.0.0.1".into(),
@@ -122,12 +122,12 @@ impl Topology {
     }
 
     /// Every port of loopback that the cluster may come to use.
-    pub(crate) fn all_ports(&self) -> std::ops::Range<u16> {
+    pub fn all_ports(&self) -> std::ops::Range<u16> {
         self.port_base()..self.port_base() + PORTS_PER_CLUSTER
     }
 
     /// A master's ports: the API's and the peers'.
-    pub(crate) fn ports(&self, name: &str) -> (u16, u16) {
+    pub fn ports(&self, name: &str) -> (u16, u16) {
         match self.mode {
             Mode::Namespaces => (API_PORT, PEER_PORT),
             Mode::Loopback => {
@@ -138,12 +138,12 @@ impl Topology {
     }
 
     /// host:port of a master's API.
-    pub(crate) fn api(&self, name: &str) -> String {
+    pub fn api(&self, name: &str) -> String {
         format!("{}:{}", self.address(name), self.ports(name).0)
     }
 
     /// host:port that outlives any master.
-    pub(crate) fn common(&self) -> String {
+    pub fn common(&self) -> String {
         let port = self.common_port();
         match self.mode {
             Mode::Namespaces => format!("{}:{port}", self.vip()),
@@ -159,7 +159,7 @@ impl Topology {
     }
 
     /// The networks that pods get their addresses from.
-    pub(crate) fn pod_network(&self) -> String {
+    pub fn pod_network(&self) -> String {
         let v4 = format!("10.{}.{}.0/18", 160 + self.slot % SLOTS_OF_SUBNETS / 4, self.slot % 4 * 64);
         let v6 = format!("fd00:244:{:x}::/56", self.slot);
         match self.ip_family {
@@ -170,13 +170,13 @@ impl Topology {
     }
 
     /// The IPv6 address that goes with an IPv4 address of the cluster's link, if the cluster uses IPv6.
-    pub(crate) fn ipv6_of(&self, address: &str) -> Option<String> {
+    pub fn ipv6_of(&self, address: &str) -> Option<String> {
         let has_ipv6 = self.mode == Mode::Namespaces && self.ip_family != IpFamily::Ipv4;
         address.rsplit('.').next().filter(|_| has_ipv6).map(|host| format!("fd00:128:{:x}::{host}", self.slot))
     }
 
     /// The addresses of LoadBalancer Services; this machine reaches them over the cluster's link.
-    pub(crate) fn load_balancer_pool(&self) -> String {
+    pub fn load_balancer_pool(&self) -> String {
         let (first, last) = (self.host(200), self.host(249));
         match (self.mode, self.ipv6_of(&first).zip(self.ipv6_of(&last))) {
             (Mode::Loopback, _) => String::new(),
@@ -185,24 +185,24 @@ impl Topology {
         }
     }
 
-    pub(crate) fn namespace(&self, name: &str) -> String {
+    pub fn namespace(&self, name: &str) -> String {
         format!("balsa-{}-{name}", self.tag)
     }
 
     /// The namespace of the bridge that all members are plugged into.
-    pub(crate) fn switch(&self) -> String {
+    pub fn switch(&self) -> String {
         self.namespace("switch")
     }
 
     /// This machine's interface on the cluster's link.
-    pub(crate) fn link(&self) -> String {
+    pub fn link(&self) -> String {
         format!("balsa-{}", self.tag)
     }
 }
 
 /// The switch's rules while groups of members are cut off: within a group everything passes, between
 /// a group and anything else nothing does.
-pub(crate) fn cut_rules(groups: &[Vec<String>]) -> String {
+pub fn cut_rules(groups: &[Vec<String>]) -> String {
     let mut text = String::from("table bridge balsa\ndelete table bridge balsa\n");
     if groups.is_empty() {
         return text;
@@ -219,13 +219,13 @@ pub(crate) fn cut_rules(groups: &[Vec<String>]) -> String {
 }
 
 /// Cuts `names` off as one group; a member that was in another group leaves it.
-pub(crate) fn cut(groups: &mut Vec<Vec<String>>, names: &[String]) {
+pub fn cut(groups: &mut Vec<Vec<String>>, names: &[String]) {
     heal(groups, names);
     groups.push(names.to_vec());
 }
 
 /// Takes `names` out of their groups.
-pub(crate) fn heal(groups: &mut Vec<Vec<String>>, names: &[String]) {
+pub fn heal(groups: &mut Vec<Vec<String>>, names: &[String]) {
     for group in groups.iter_mut() {
         group.retain(|member| !names.contains(member));
     }
