@@ -4,7 +4,6 @@
 #[macro_use]
 extern crate cli_support;
 
-mod chaos;
 mod credentials;
 mod manifests;
 mod members;
@@ -99,7 +98,7 @@ enum Command {
     /// Inject faults into a cluster under client load, and check the responses that the clients received.
     #[command(after_help = "Examples:\n  balsa chaos run leader-kill.yaml --seed 7 --report out")]
     #[command(subcommand)]
-    Chaos(chaos::Verb),
+    Chaos(chaos_run::Verb),
     #[command(flatten)]
     User(Box<verbs::Verb>),
     // `run` handles this before the arguments are parsed.
@@ -183,7 +182,7 @@ fn run() -> u8 {
         Command::Recover(args) => recover::run(&args),
         Command::Rejoin(args) => rejoin::run(&args),
         Command::Dev(verb) => dev_cluster::run(verb),
-        Command::Chaos(verb) => match chaos::run(verb) {
+        Command::Chaos(verb) => match chaos_run::run(verb) {
             Ok(code) => return code,
             Err(error) => {
                 eprintln!("error: {error:#}");

@@ -1,6 +1,10 @@
 //! `balsa chaos`: harms a cluster as a scenario and a seed say, while clients use it, and judges what they
 //! were told. docs/chaos.md is its manual; what is decided is decided in the `chaos` crate.
 
+// `println!` and `eprintln!` that do not panic when the reader closes the pipe.
+#[macro_use]
+extern crate cli_support;
+
 mod bits;
 mod clients;
 mod commands;
@@ -17,7 +21,7 @@ use clap::Subcommand;
 use cli_support::kubeconfig;
 use cli_support::output::Format;
 use commands::Commands;
-use dev_cluster::{self, Cluster};
+use dev_cluster::Cluster;
 use faults::Faults;
 use folder::Folder;
 use std::fs::{File, TryLockError};
@@ -47,7 +51,7 @@ const DEPLOYED_MAX: Duration = Duration::from_secs(120);
 #[command(after_help = "Examples:
   balsa chaos run cluster-configs/chaos/leader-kill.yaml --report out
   balsa chaos check out")]
-pub(crate) enum Verb {
+pub enum Verb {
     /// Run a fault-injection scenario and check the recorded history.
     ///
     /// Without --dir or --kubeconfig, a temporary development cluster is created and removed afterward.
@@ -105,7 +109,7 @@ pub(crate) enum Verb {
 }
 
 /// Returns the exit code.
-pub(crate) fn run(verb: Verb) -> Result<u8> {
+pub fn run(verb: Verb) -> Result<u8> {
     match verb {
         Verb::Check { report, output } => Ok(judged(&report, output)?.exit_code()),
         Verb::Run { scenario, seed, report, dir, kubeconfig, commands, allow_production, output } => {
@@ -234,9 +238,10 @@ impl Plan {
         let named = |role: &str, n: usize| (1..=n).map(|i| format!("{role}-{i}")).collect::<Vec<String>>();
         self.check_names(&named("master", spec.masters), &named("worker", spec.workers))?;
         target::check_disks(&self.scenario)?;
-        dev::check_new(spec.masters, spec.workers).map_err(|(role, why)| anyhow::anyhow!("cluster.{role}: {why}"))?;
+        dev_cluster::check_new(spec.masters, spec.workers)
+            .map_err(|(role, why)| anyhow::anyhow!("cluster.{role}: {why}"))?;
         if let Some(i) = self.scenario.faults.iter().position(|rule| rule.fault == Fault::Cut) {
-            dev::can_have_hosts().with_context(|| {
+            dev_cluster::can_have_hosts().with_context(|| {
                 format!("faults[{i}]: a cut fault requires a separate network namespace for each member")
             })?;
         }
