@@ -18,7 +18,6 @@ mod ops;
 mod placing;
 mod pods;
 mod refusals;
-mod rules;
 mod vip6;
 mod wire;
 mod workers;

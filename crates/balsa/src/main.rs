@@ -205,3 +205,22 @@ fn run() -> u8 {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use clap::CommandFactory;
+
+    #[test]
+    fn every_flag_has_help_and_every_subcommand_an_example() {
+        let root = super::Cli::command();
+        let mut pending: Vec<&clap::Command> = root.get_subcommands().collect();
+        while let Some(command) = pending.pop() {
+            let examples = command.get_after_help().or(command.get_after_long_help()).map(ToString::to_string);
+            assert!(examples.is_some_and(|text| text.contains("balsa ")), "{} has no example", command.get_name());
+            for argument in command.get_arguments() {
+                assert!(argument.get_help().is_some(), "{} {} has no help", command.get_name(), argument.get_id());
+            }
+            pending.extend(command.get_subcommands());
+        }
+    }
+}

@@ -10,6 +10,8 @@ pub mod exit;
 pub mod files;
 mod host;
 pub mod join;
+#[cfg(test)]
+mod reference;
 pub mod renewal;
 
 pub use host::{auto_runtime, feature_level};
