@@ -224,8 +224,8 @@ fn bodies_have_limits_and_strangeness_is_told_as_asked() {
     assert_eq!((ignored.code, ignored.headers.get("warning")), (201, None));
     let dry = post("?dryRun=All", json_type, &odd.replace("odd", "odder"));
     assert_eq!((dry.code, dry.headers.get_all("warning").iter().count()), (201, 2));
-    assert_eq!(post("?fieldValidation=Maybe", json_type, odd).code, 400);
-    assert_eq!(post("?dryRun=Some", json_type, odd).code, 400);
+    assert_eq!(post("?fieldValidation=Maybe", json_type, odd).code, 422);
+    assert_eq!(post("?dryRun=Some", json_type, odd).code, 422);
     assert_eq!(post("", "text/csv", odd).code, 415);
     assert_eq!(post("", json_type, "{\"metadata\":").code, 400);
     let apply = wire

@@ -124,14 +124,14 @@ mod tests {
     #[test]
     fn what_no_runtime_would_take_is_refused() {
         for (name, why) in [
-            ("", "lower-case"),
-            ("Busybox", "lower-case"),
-            ("a//b", "lower-case"),
-            ("a/", "lower-case"),
-            ("a..b", "lower-case"),
-            ("a___b", "lower-case"),
-            ("-a", "lower-case"),
-            ("a b", "lower-case"),
+            ("", "lowercase"),
+            ("Busybox", "lowercase"),
+            ("a//b", "lowercase"),
+            ("a/", "lowercase"),
+            ("a..b", "lowercase"),
+            ("a___b", "lowercase"),
+            ("-a", "lowercase"),
+            ("a b", "lowercase"),
             ("https://registry/x", "host"),
             ("registry:port/x", "host"),
             ("-x.y/a", "host"),

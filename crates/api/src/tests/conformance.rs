@@ -145,5 +145,11 @@ fn doubtful_and_ignored_settings_return_warnings() {
         ),
         warnings("pods", pod("plain")),
     ];
-    expect![[""]].assert_eq(&all.concat().join("\n"));
+    expect![[r#"
+        metadata.annotations[kubernetes.io/egress-bandwidth]: has no effect; traffic is not shaped
+        spec.nodeSelector[beta.kubernetes.io/os]: beta.kubernetes.io/os is deprecated, and workers do not set it; use "kubernetes.io/os" instead
+        spec.containers[0].env[1]: hides previous definition of "A", which may be dropped when using apply
+        spec.containers[0].resources.requests[memory]: fractional byte value "100m" is invalid, must be an integer
+        type: "bootstrap.kubernetes.io/token" has no effect: use `balsa token` to join machines
+        metadata.annotations[scheduler.alpha.kubernetes.io/node-selector] has no effect: the admission plugin that reads it is not supported"#]].assert_eq(&all.concat().join("\n"));
 }

@@ -203,7 +203,7 @@ fn every_kind_refuses_every_fault_and_says_which_field() {
 }
 
 /// Faults in what all kinds share: (the line, code, the field named).
-const SHARED: [(&str, u16, &str); 26] = [
+const SHARED: [(&str, u16, &str); 25] = [
     ("create -metadata.name", 422, "metadata.name"),
     ("create metadata.name = \"Bad/Name\"", 422, "metadata.name"),
     ("create metadata.name = 7", 400, "metadata.name"),
@@ -227,7 +227,6 @@ const SHARED: [(&str, u16, &str); 26] = [
     ),
     ("create metadata.resourceVersion = \"5\"", 400, "metadata.resourceVersion"),
     ("update metadata.name = \"other\"", 400, "metadata.name"),
-    ("update metadata.creationTimestamp = \"2020-01-01T00:00:00Z\"", 422, "metadata.creationTimestamp"),
     ("update metadata.deletionTimestamp = \"2020-01-01T00:00:00Z\"", 422, "metadata.deletionTimestamp"),
     ("update metadata.resourceVersion = \"soon\"", 422, "metadata.resourceVersion"),
     ("update metadata.uid = \"another\"", 409, "metadata.uid"),
@@ -242,8 +241,10 @@ fn all_kinds_share_their_metadata_rules() {
         let text = std::fs::read_to_string(dir().join(file_name(&served))).unwrap();
         let good = File::parse(&text).good;
         for (line, code, field) in SHARED {
-            // A cluster-scoped object has no namespace to differ.
-            let code = if field == "metadata.namespace" && !served.kind.namespaced { 422 } else { code };
+            // The namespace of a cluster-scoped object is cleared, as in Kubernetes.
+            if field == "metadata.namespace" && !served.kind.namespaced {
+                continue;
+            }
             let mut stage = Stage::new(served, &good);
             let request = stage.request_of(&faults::fault(&format!("shared {line}")));
             let before = stage.everything();

@@ -41,7 +41,9 @@ pub fn binding_row(object: &Value, now: Timestamp) -> Vec<Value> {
 }
 
 pub fn default_binding(object: &mut Value) {
-    object.default_to("roleRef.apiGroup", GROUP);
+    if object.text("roleRef.apiGroup").is_empty() {
+        object.set("roleRef.apiGroup", GROUP);
+    }
     if let Some(subjects) = object.get_mut("subjects").and_then(Value::as_array_mut) {
         for subject in subjects {
             if matches!(subject.text("kind"), "User" | "Group") {

@@ -289,35 +289,35 @@ mod tests {
             "a* b* c*",
             remove("c"),
             expect![
-                "promote {} remove {3} 2 of 2 voters answer: none of them may die now; 2 voters survive only as many deaths as 1: add one"
+                "promote {} remove {3} 2 of 2 voters are reachable: one more failure loses quorum; 2 voters tolerate no more failures than 1: add another voter"
             ],
         );
         check(
             "a* b* c-",
             remove("c"),
             expect![
-                "promote {} remove {3} 2 of 2 voters answer: none of them may die now; 2 voters survive only as many deaths as 1: add one"
+                "promote {} remove {3} 2 of 2 voters are reachable: one more failure loses quorum; 2 voters tolerate no more failures than 1: add another voter"
             ],
         );
         check(
             "a* b* c-",
             remove("b"),
             expect![
-                "no: 1 of 2 voters would answer after this change, a quorum is 2: start one of c, or replace it by a new master (join.replaces in its configuration)"
+                "no: only 1 of 2 voters would be reachable after this change, but quorum requires 2; start one of c, or replace it with a new master (set join.replaces in the new master's configuration)"
             ],
         );
         check(
             "a* b*~ c*",
             remove("c"),
             expect![
-                "no: b is far behind the leader, and after this change every write would wait for it: try again once `balsa members list` shows that it has caught up"
+                "no: b is far behind the leader, and after this change every write would wait for it; try again when `balsa members list` shows that it has caught up"
             ],
         );
         check(
             "a* b*~ c*",
             remove("b"),
             expect![
-                "promote {} remove {2} 2 of 2 voters answer: none of them may die now; 2 voters survive only as many deaths as 1: add one"
+                "promote {} remove {2} 2 of 2 voters are reachable: one more failure loses quorum; 2 voters tolerate no more failures than 1: add another voter"
             ],
         );
         check("a*", remove("a"), expect!["no: the last voter cannot be removed"]);
@@ -327,7 +327,7 @@ mod tests {
             "a* b- c-",
             remove("c"),
             expect![
-                "no: 1 of 3 voters would answer now, a quorum is 2: start one of b, c, or replace it by a new master (join.replaces in its configuration)"
+                "no: only 1 of 3 voters would be reachable now, but quorum requires 2; start one of b, c, or replace it with a new master (set join.replaces in the new master's configuration)"
             ],
         );
     }
@@ -341,7 +341,7 @@ mod tests {
             "a* b* c* c?",
             promote("c"),
             expect![
-                "no: c (id 3) is a member and answers; stop it first, or have the new one come as a learner (join.learner) and use `balsa members replace OLD NEW --force`"
+                "no: member c (id 3) is still reachable; stop it first, or add the new master as a learner (join.learner) and run `balsa members replace OLD NEW --force`"
             ],
         );
         check("a* b* c- c?", Change::Replace { old: "c", new: "c", force: false }, expect!["promote {4} remove {3}"]);
@@ -349,13 +349,13 @@ mod tests {
             "a* b* c- c?",
             remove("c"),
             expect![
-                "no: 2 members are named c: say the id, 3 (a voter that does not answer) and 4 (a learner that answers)"
+                "no: 2 members are named c; specify one by id: 3 (voter, unreachable) and 4 (learner, reachable)"
             ],
         );
         check(
             "a* b* c- c?",
             remove("4"),
-            expect!["promote {} remove {4} 2 of 3 voters answer: none of them may die now"],
+            expect!["promote {} remove {4} 2 of 3 voters are reachable: one more failure loses quorum"],
         );
     }
 
@@ -402,20 +402,20 @@ mod tests {
         check(
             "a* b* c?-",
             promote("c"),
-            expect!["no: c does not answer: a voter that is down only makes the quorum larger; start it first"],
+            expect!["no: c is unreachable, and promoting it would only increase the quorum size; start it first"],
         );
         check(
             "a* b?",
             promote("b"),
             expect![
-                "promote {2} remove {} 2 of 2 voters answer: none of them may die now; 2 voters survive only as many deaths as 1: add one"
+                "promote {2} remove {} 2 of 2 voters are reachable: one more failure loses quorum; 2 voters tolerate no more failures than 1: add another voter"
             ],
         );
         check(
             "a* b* c- d?",
             promote("d"),
             expect![
-                "promote {4} remove {} 3 of 4 voters answer: none of them may die now; 4 voters survive only as many deaths as 3: add one"
+                "promote {4} remove {} 3 of 4 voters are reachable: one more failure loses quorum; 4 voters tolerate no more failures than 3: add another voter"
             ],
         );
     }
@@ -428,22 +428,22 @@ mod tests {
             "a* b* c* d?",
             replace("c", "d", false),
             expect![
-                "no: c (id 3) is a member and answers; stop it first, or have the new one come as a learner (join.learner) and use `balsa members replace OLD NEW --force`"
+                "no: member c (id 3) is still reachable; stop it first, or add the new master as a learner (join.learner) and run `balsa members replace OLD NEW --force`"
             ],
         );
         check("a* b* c* d?", replace("c", "d", true), expect!["promote {4} remove {3}"]);
-        check("a* b* c- d?-", replace("c", "d", false), expect!["no: d does not answer; start it first"]);
+        check("a* b* c- d?-", replace("c", "d", false), expect!["no: d is unreachable; start it first"]);
         check(
             "a* b* c- d*",
             replace("c", "d", false),
-            expect!["no: d votes already: `balsa members remove c` is what is left to do"],
+            expect!["no: d is already a voter; run `balsa members remove c` to finish the replacement"],
         );
         check("a* b*", replace("b", "b", true), expect!["no: b cannot replace itself"]);
         check(
             "a* b* c?- d?",
             replace("c", "d", false),
             expect![
-                "no: c is a learner, which has no vote to take over: `balsa members promote d`, and `balsa members remove c`"
+                "no: c is a learner, and only a voter can be replaced; run `balsa members promote d` and `balsa members remove c`"
             ],
         );
     }
@@ -456,7 +456,7 @@ mod tests {
             "a* b* c* c?",
             join(4, ""),
             expect![
-                "no: c (id 3) is a member and answers; stop it first, or have the new one come as a learner (join.learner) and use `balsa members replace OLD NEW --force`"
+                "no: member c (id 3) is still reachable; stop it first, or add the new master as a learner (join.learner) and run `balsa members replace OLD NEW --force`"
             ],
         );
         check("a* b* c- d?", join(4, "c"), expect!["promote {4} remove {3}"]);
@@ -466,13 +466,13 @@ mod tests {
             "a* b* c* d?",
             join(4, "c"),
             expect![
-                "no: join.replaces: c (id 3) is a member and answers; leave that out if it is to stay, or stop it first"
+                "no: join.replaces: member c (id 3) is still reachable; omit join.replaces to keep that member, or stop it first"
             ],
         );
         check(
             "a* b* c* d?",
             join(4, ""),
-            expect!["promote {4} remove {} 4 voters survive only as many deaths as 3: add one"],
+            expect!["promote {4} remove {} 4 voters tolerate no more failures than 3: add another voter"],
         );
     }
 }
