@@ -1,4 +1,4 @@
-# Master 1 of a group of five, which goes on with two of them dead. The first is made with `balsa init`.
+# Master 1 of a group of five, which tolerates two failures. The first is created with `balsa init`.
 name: master-1
 dataDir: /var/lib/balsa
 address: 10.0.0.1

@@ -1,4 +1,4 @@
-# Master 4 of a group of five, which goes on with two of them dead. It joins with a token.
+# Master 4 of a group of five, which tolerates two failures. It joins with a token.
 name: master-4
 dataDir: /var/lib/balsa
 address: 10.0.0.4

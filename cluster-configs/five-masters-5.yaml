@@ -1,4 +1,4 @@
-# Master 5 of a group of five, which goes on with two of them dead. It joins with a token.
+# Master 5 of a group of five, which tolerates two failures. It joins with a token.
 name: master-5
 dataDir: /var/lib/balsa
 address: 10.0.0.5

@@ -1,11 +1,11 @@
-# Master 3 of a group of three. The first is made with `balsa init`; the others join with a token.
+# Master 3 of a group of three. The first is created with `balsa init`; the others join with a token.
 name: master-3
 dataDir: /var/lib/balsa
 address: 10.0.0.3
 apiPort: 6443
 peerPort: 6444
 profile: lan
-# One address for clients (IPv4 or IPv6), held by the leader; free on the network that the masters share.
+# A virtual IP for clients (IPv4 or IPv6), held by the leader. Use an unused address in the masters' network.
 vip:
   address: 10.0.0.100
   prefix: 24

@@ -1,5 +1,4 @@
-# Three replicas, at most one a worker. The command is named, so that it also runs where there are no
-# images.
+# Three replicas, at most one on each worker. The command is explicit, so the pods also run under the process runtime.
 apiVersion: apps/v1
 kind: Deployment
 metadata:

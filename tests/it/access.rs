@@ -536,7 +536,7 @@ fn a_worker_speaks_for_its_own_node_and_pods_only() {
             match down.message().await.unwrap().unwrap().message.unwrap() {
                 to_worker::Message::Assignments(assignments) => break assignments,
                 to_worker::Message::Ack(_) | to_worker::Message::OpenStream(_) | to_worker::Message::Peers(_) => {}
-                unasked @ (to_worker::Message::Feed(_) | to_worker::Message::BarrierPassed(_)) => {
+                unasked => {
                     panic!("a worker of feature level 1 was sent {unasked:?}")
                 }
             }

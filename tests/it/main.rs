@@ -21,3 +21,4 @@ mod refusals;
 mod vip6;
 mod wire;
 mod workers;
+mod workloads;

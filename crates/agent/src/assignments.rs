@@ -19,6 +19,16 @@ pub(crate) struct Assignment {
     pub(crate) removed: bool,
     /// It was deleted and nothing of it is left here: its place is free.
     pub(crate) stopped: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) evicted: Option<Evicted>,
+}
+
+/// The worker's decision to end a pod.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Evicted {
+    pub(crate) message: String,
+    /// The cause is pressure on the node, and not a limit of the pod.
+    pub(crate) is_disruption: bool,
 }
 
 impl Assignment {
@@ -27,7 +37,7 @@ impl Assignment {
     }
 
     /// Whether it takes a place that another pod cannot have.
-    fn holds_its_place(&self) -> bool {
+    pub(crate) fn holds_its_place(&self) -> bool {
         !self.removed && !self.stopped && podlife::holds_its_place(&self.pod)
     }
 }
@@ -95,6 +105,7 @@ fn take(shared: &Arc<Shared>, mut assignment: Assignment) -> bool {
                 assignment.pod.set(field, known.pod.at(field).clone());
             }
             assignment.stopped = known.stopped;
+            assignment.evicted = known.evicted.clone();
             let is_news = *known != assignment;
             if is_news {
                 *known = assignment;

@@ -137,6 +137,21 @@ pub(crate) async fn report(shared: &Shared) {
     }
 }
 
+/// Under disk pressure, removes the largest image that no pod uses and that was pulled from a registry, from which it can
+/// be pulled again. Returns whether there was one.
+pub(crate) async fn reclaim(shared: &Shared) -> bool {
+    let Ok(Some(store)) = shared.options.runtime.stored_images().await else { return false };
+    let used = in_use(shared);
+    let is_unused = |image: &&runtime::StoredImage| {
+        !image.pinned && !used.contains(&image.id) && !image.names.iter().any(|name| used.contains(name))
+    };
+    let was_pulled = |image: &&runtime::StoredImage| image.names.iter().any(|name| name.contains('@'));
+    let Some(image) = store.images.iter().filter(is_unused).filter(was_pulled).max_by_key(|image| image.bytes) else {
+        return false;
+    };
+    shared.options.runtime.remove_image(&image.id).await.is_ok()
+}
+
 /// Keeps the disk from filling up with images that nobody uses, for as long as the worker runs.
 pub(crate) async fn keep_few(shared: &Arc<Shared>) {
     let thresholds = &shared.options.images;

@@ -4,12 +4,14 @@
 //! acted on whether or not a session is open.
 
 mod assignments;
+mod claims;
 mod detach;
 mod dial;
 mod environment;
 mod epoch;
 mod events;
 mod feed;
+mod fence;
 mod grpc_probe;
 mod hook;
 mod http_get;
@@ -22,8 +24,11 @@ mod masters;
 mod names;
 mod network;
 mod node;
+mod ownership;
 mod pod;
 mod probe;
+mod protection;
+mod provision;
 mod published;
 mod pull;
 mod resolver;
@@ -40,6 +45,8 @@ pub use masters::{Incoming, Masters, TonicMasters};
 pub use netd::Options as NetworkOptions;
 pub use node::{Machine, NodeOptions};
 pub use podlife::Thresholds as ImageThresholds;
+pub use podlife::pressure::Threshold;
+pub use protection::Protection;
 
 use assignments::Assignment;
 use objects::Timestamp;
@@ -78,6 +85,10 @@ pub struct Options {
     pub can_mount: bool,
     /// Where pods have a network of their own; without it they share the node's.
     pub network: Option<NetworkOptions>,
+    /// Kills pods whose lease has expired. Without it, `balsa.dev/fence-after` has no effect on this node.
+    pub guard: Option<Arc<dyn runtime::guard::Guard>>,
+    /// The eviction thresholds; `None` if the runtime does not measure usage.
+    pub protection: Option<Protection>,
     pub clock: Arc<dyn Fn() -> Timestamp + Send + Sync>,
     pub boot_id: String,
 }
@@ -104,6 +115,14 @@ pub(crate) struct Shared {
     /// The highest revision of the feed that every Ready worker is known to have applied.
     pub(crate) barrier_passed: watch::Sender<u64>,
     pub(crate) health: watch::Sender<Option<String>>,
+    /// The resources that the node is short of.
+    pub(crate) pressure: watch::Sender<Vec<podlife::pressure::Resource>>,
+    pub(crate) volume_tasks: watch::Sender<Vec<pb::VolumeTask>>,
+    /// The expiry time of each lease that the guard is known to enforce, by pod UID.
+    pub(crate) leases: Mutex<BTreeMap<String, i64>>,
+    /// Held while leases are read and written back.
+    pub(crate) renewing: Mutex<()>,
+    pub(crate) renewed: watch::Sender<()>,
     /// Whether what runs here is known. Nothing that a master says is taken before.
     pub(crate) resumed: watch::Sender<bool>,
     /// Held while an assignment is written, so that an older one never lands on a newer one.
@@ -196,10 +215,16 @@ pub async fn run(options: Options, mut stop: watch::Receiver<bool>) {
         network_applied: watch::Sender::default(),
         barrier_passed: watch::Sender::new(0),
         health: watch::Sender::new(None),
+        pressure: watch::Sender::default(),
+        volume_tasks: watch::Sender::default(),
+        leases: Mutex::default(),
+        renewing: Mutex::default(),
+        renewed: watch::Sender::default(),
         resumed: watch::Sender::new(false),
         saving: Mutex::default(),
         refreshing: tokio::sync::Mutex::default(),
     });
+    let started_ms = shared.options.guard.as_ref().map_or(0, |guard| guard.now_ms());
     shared.check_health().await;
     assignments::remember_epoch(&shared);
     let poll = {
@@ -227,6 +252,9 @@ pub async fn run(options: Options, mut stop: watch::Receiver<bool>) {
             () = logs::keep_short(&shared) => {}
             () = images::keep_few(&shared) => {}
             () = images::report(&shared) => {}
+            () = fence::keep(&shared, started_ms) => {}
+            () = provision::keep(&shared) => {}
+            () = protection::keep(&shared) => {}
         }
     };
     tokio::select! {

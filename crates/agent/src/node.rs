@@ -4,6 +4,7 @@ use crate::Shared;
 use objects::needs::amounts;
 use objects::selector::Labels;
 use objects::{Timestamp, Value};
+use podlife::pressure::Resource;
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -150,6 +151,8 @@ pub(crate) fn capabilities(options: &crate::Options) -> Vec<String> {
     let all = [
         (known::CAPABILITY_FEED, true),
         (known::CAPABILITY_POD_FEATURES, true),
+        (known::CAPABILITY_VOLUMES, options.can_mount),
+        (known::CAPABILITY_FENCING, options.guard.is_some()),
         (known::CAPABILITY_NETWORK, network.is_some()),
         (known::CAPABILITY_NETWORK_POLICY, network.is_some_and(|network| network.bridge_is_filtered)),
         (
@@ -189,6 +192,21 @@ pub(crate) fn status(shared: &Shared) -> Value {
         None => condition("Ready", true, "KubeletReady", "balsa worker is posting ready status"),
         Some(why) => condition("Ready", false, "KubeletNotReady", &format!("container runtime is down: {why}")),
     };
+    let memory = match shared.pressure.borrow().contains(&Resource::Memory) {
+        true => condition(
+            "MemoryPressure",
+            true,
+            "KubeletHasInsufficientMemory",
+            "worker has insufficient memory available",
+        ),
+        false => {
+            condition("MemoryPressure", false, "KubeletHasSufficientMemory", "worker has sufficient memory available")
+        }
+    };
+    let disk = match shared.pressure.borrow().contains(&Resource::Disk) {
+        true => condition("DiskPressure", true, "KubeletHasDiskPressure", "worker has disk pressure"),
+        false => condition("DiskPressure", false, "KubeletHasNoDiskPressure", "worker has no disk pressure"),
+    };
     let internal = options.addresses().into_iter();
     let mut addresses: Vec<Value> = internal.map(|address| json!({"type": "InternalIP", "address": address})).collect();
     addresses.push(json!({"type": "Hostname", "address": options.name}));
@@ -201,8 +219,8 @@ pub(crate) fn status(shared: &Shared) -> Value {
         "allocatable": allocatable(options),
         "addresses": addresses,
         "conditions": [
-            condition("MemoryPressure", false, "KubeletHasSufficientMemory", "worker has sufficient memory available"),
-            condition("DiskPressure", false, "KubeletHasNoDiskPressure", "worker has no disk pressure"),
+            memory,
+            disk,
             condition("PIDPressure", false, "KubeletHasSufficientPID", "worker has sufficient PID available"),
             ready,
         ],

@@ -3,7 +3,7 @@
 use crate::images::{PULLING, Pull};
 use crate::sources::Sources;
 use crate::stop::Stop;
-use crate::{Assignment, Shared, events, hook, last_words, logs, node, probe, usage, volumes};
+use crate::{Assignment, Shared, events, fence, hook, last_words, logs, node, probe, usage, volumes};
 use objects::kinds::pod::OBSERVATION;
 use objects::{Timestamp, Value, ValueExt};
 use podlife::{Action, Answer, Failure, HookKind, Memory, Note, Observed, ProbeKind, Sandbox, State, Step, World};
@@ -149,13 +149,17 @@ pub(crate) async fn live(shared: &Arc<Shared>, mut assigned: watch::Receiver<Ass
         asked: JoinSet::new(),
         detaching: JoinSet::new(),
     };
-    let mut worlds = shared.worlds.subscribe();
+    let (mut worlds, mut renewed) = (shared.worlds.subscribe(), shared.renewed.subscribe());
     loop {
         let seen: Vec<SandboxInfo> = own(&task.uid, &worlds.borrow_and_update()).cloned().collect();
         let world = task.world(&seen).await;
         let removed = task.assignment.removed;
         let address = &shared.options.node.address;
         task.memory.is_selected = task.is_selected();
+        if let Some(evicted) = &task.assignment.evicted {
+            podlife::evict(&evicted.message, evicted.is_disruption, &mut task.memory);
+        }
+        renewed.mark_unchanged();
         let step = podlife::step(&task.assignment.pod, removed, &world, &mut task.memory, shared.now(), address);
         task.report(&step);
         // The brain reads its own last word back: conditions keep their times, ends stay ended.
@@ -171,16 +175,22 @@ pub(crate) async fn live(shared: &Arc<Shared>, mut assigned: watch::Receiver<Ass
         }
         let runs = world.containers.iter().any(|container| matches!(container.state, State::Running { .. }));
         let rests = !task.is_alive() && !runs && step.actions.is_empty();
-        if rests {
+        if rests && task.assignment.pod.text("status.reason") == "Evicted" {
+            task.clean();
+        } else if rests {
             // Of a finished pod the logs stay.
             task.clean_volumes();
         }
         if task.refresh_at.is_some_and(|at| at <= shared.now()) {
             task.refresh_volumes(&world);
         }
-        let mut acted = false;
+        let (mut acted, mut needs_lease) = (false, false);
         for action in step.actions {
-            if task.perform(action, &world).await {
+            if matches!(action, Action::StartSandbox { .. } | Action::StartContainer { .. })
+                && !fence::may_start(shared, &task.assignment)
+            {
+                needs_lease = true;
+            } else if task.perform(action, &world).await {
                 acted = true;
                 // By what was there before, a sandbox just started would be started again, or left when the pod goes.
                 shared.refreshed().await;
@@ -205,6 +215,7 @@ pub(crate) async fn live(shared: &Arc<Shared>, mut assigned: watch::Receiver<Ass
             },
             () = news(&task.uid, &seen, &mut worlds) => Wake::World,
             () = timer => Wake::Timer,
+            _ = renewed.changed(), if needs_lease => Wake::Timer,
             Some(answered) = answered.recv() => Wake::Answered(answered),
             Some(hooked) = hooks.recv() => Wake::Hooked(hooked),
             Some(Ok(())) = task.detaching.join_next() => Wake::Detached,

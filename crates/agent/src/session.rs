@@ -1,7 +1,7 @@
 //! The one session with a master: any of them; the next one when it ends.
 
 use crate::assignments::accept;
-use crate::{Shared, node, streams};
+use crate::{Shared, fence, node, streams};
 use futures::StreamExt;
 use protos::dispatch as pb;
 use protos::dispatch::{from_worker, to_worker};
@@ -79,6 +79,8 @@ async fn hold(
     let mut statuses = tokio::time::interval_at(tokio::time::Instant::now() + NODE_STATUS_FIRST, NODE_STATUS_EVERY);
     let mut unacked = shared.unacked_changed.subscribe();
     let mut health = shared.health.subscribe();
+    let mut pressure = shared.pressure.subscribe();
+    shared.volume_tasks.send_replace(Vec::new());
     let mut resumed = shared.resumed.subscribe();
     let (mut applied, mut has_feed) = (shared.network_applied.subscribe(), false);
     let mut reported = 0;
@@ -111,11 +113,17 @@ async fn hold(
             _ = beats.tick() => {
                 let beat = from_worker::Message::Heartbeat(pb::Heartbeat {});
                 sender.send(from(beat)).await.map_err(closed)?;
+                if let Some(renew) = fence::request(shared) {
+                    sender.send(from(from_worker::Message::Renew(renew))).await.map_err(closed)?;
+                }
             }
             _ = statuses.tick() => {
                 sender.send(from(node_status(shared))).await.map_err(closed)?;
             }
             _ = health.changed() => {
+                sender.send(from(node_status(shared))).await.map_err(closed)?;
+            }
+            _ = pressure.changed() => {
                 sender.send(from(node_status(shared))).await.map_err(closed)?;
             }
             _ = unacked.changed() => {
@@ -178,6 +186,8 @@ async fn handle(shared: &Arc<Shared>, master: &str, message: pb::ToWorker) -> Re
             shared.feed.lock().accept_peers(&peers, &shared.options.node.name, &shared.options.node.address);
             shared.update_network();
         }
+        Some(to_worker::Message::Renewal(renewal)) => fence::renew(shared, &renewal),
+        Some(to_worker::Message::VolumeTasks(pending)) => drop(shared.volume_tasks.send_replace(pending.tasks)),
         Some(to_worker::Message::OpenStream(open)) => {
             let (shared, master) = (shared.clone(), master.to_string());
             tokio::spawn(async move {

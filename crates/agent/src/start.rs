@@ -3,7 +3,7 @@
 use crate::pod::{Refused, Task, log_dir, log_file};
 use crate::sources::{Missing, Sources};
 use crate::volumes::Place;
-use crate::{environment, last_words, names, node, volumes};
+use crate::{claims, environment, last_words, names, node, volumes};
 use objects::{Quantity, Value, ValueExt};
 use podlife::World;
 use runtime::{ContainerSpec, Mount, SandboxSpec};
@@ -89,6 +89,10 @@ impl Task<'_> {
         let services = netplan::environment::variables(&self.shared.feed.lock().cluster, namespace, links != false);
         let env = environment::variables_after(services, &sources, &container).map_err(config)?;
         environment::expand_sub_paths(&mut container, &env).map_err(config)?;
+        if self.shared.options.can_mount {
+            let attached = claims::attach(&sources, &self.volumes(), &self.shared.options.dir).await;
+            attached.inspect_err(|why| self.note("Warning", "FailedMount", why.clone(), "")).map_err(config)?;
+        }
         let mounts = self.mounts(&sources, &container, attempt).map_err(config)?;
         let profiles = self.shared.options.dir.join("seccomp");
         let mut security = environment::security(&self.assignment.pod, &container, &profiles).map_err(config)?;
@@ -133,6 +137,9 @@ impl Task<'_> {
             ..security
         };
         let pod = self.sandbox_spec(sandbox.attempt).map_err(config)?;
+        if !crate::fence::may_start(self.shared, &self.assignment) {
+            return Err(config("the pod's lease has expired".into()));
+        }
         let started = runtime.start_container(&sandbox.id, &pod, &spec).await;
         started.map_err(|error| ("RunContainerError", error.to_string()))?;
         self.note("Normal", "Created", "Container created".into(), name);

@@ -3,6 +3,7 @@
 //! Rules: kubernetes.io/docs/concepts/storage/volumes and …/projected-volumes; fsGroup: …/tasks/
 //! configure-pod-container/security-context.
 
+use crate::claims;
 use crate::published::{File, give, give_to_readers, newest, publish};
 use crate::sources::{Missing, Sources, entries};
 use objects::{Quantity, Timestamp, Value, ValueExt};
@@ -24,7 +25,7 @@ pub(crate) struct Place<'a> {
 /// What fsGroup adds to what a group may do with folders that it may write to.
 const GROUP_WRITES: u32 = 0o2770;
 
-fn fs_group(pod: &Value) -> Option<u32> {
+pub(crate) fn fs_group(pod: &Value) -> Option<u32> {
     pod.at("spec.securityContext.fsGroup").as_u64().and_then(|group| u32::try_from(group).ok())
 }
 
@@ -133,7 +134,7 @@ fn memory_limit(pod: &Value, volume: &Value, node_memory: i64) -> i64 {
 }
 
 /// Whether something is mounted here: what an earlier worker mounted is still there.
-fn is_mounted(path: &Path) -> io::Result<bool> {
+pub(crate) fn is_mounted(path: &Path) -> io::Result<bool> {
     let above = path.parent().unwrap_or(path);
     Ok(path.symlink_metadata()?.dev() != above.metadata()?.dev())
 }
@@ -146,7 +147,7 @@ fn mount_memory(path: &Path, options: &str, flags: nix::mount::MsFlags) -> io::R
     nix::mount::mount(Some("tmpfs"), path, Some("tmpfs"), flags, Some(options)).map_err(io::Error::from)
 }
 
-fn create_dir(path: &Path, mode: u32) -> io::Result<()> {
+pub(crate) fn create_dir(path: &Path, mode: u32) -> io::Result<()> {
     std::fs::DirBuilder::new().recursive(true).mode(mode).create(path)
 }
 
@@ -193,7 +194,7 @@ fn made(sources: &Sources, source: &str, spec: &Value, path: &Path, place: &Plac
     publish(path, &files, group, place.now).map_err(failed)
 }
 
-fn host_path(spec: &Value) -> Result<PathBuf, Missing> {
+pub(crate) fn host_path(spec: &Value) -> Result<PathBuf, Missing> {
     let path = PathBuf::from(spec.text("path"));
     let failed = |error: io::Error| format!("failed to create hostPath {}: {error}", path.display());
     let kind = path.metadata().map(|meta| meta.file_type());
@@ -222,7 +223,7 @@ fn source(volume: &Value) -> Option<(&str, &Value)> {
 }
 
 fn is_from_objects(source: &str) -> bool {
-    !["hostPath", "emptyDir"].contains(&source)
+    !["hostPath", "emptyDir"].contains(&source) && !claims::SOURCES.contains(&source)
 }
 
 /// Brings the volumes that are made from objects, and are there, up to date; returns why some stay as they
@@ -259,6 +260,9 @@ pub(crate) fn mounts(sources: &Sources, container: &Value, place: &Place) -> Res
                 empty_dir(pod, spec, &own, place).map_err(|error| format!("failed to create a volume: {error}"))?;
                 own
             }
+            source if claims::SOURCES.contains(&source) => own
+                .canonicalize()
+                .map_err(|error| format!("the data of volume {name:?} is not on this node: {error}"))?,
             source => {
                 made(sources, source, spec, &own, place)?;
                 own
@@ -274,7 +278,8 @@ pub(crate) fn mounts(sources: &Sources, container: &Value, place: &Place) -> Res
             sub => beneath(&host, sub)?,
         };
         // What is made from objects is theirs: a container only reads it.
-        let read_only = is_from_objects(source) || mount.at("readOnly") == true;
+        let read_only =
+            is_from_objects(source) || mount.at("readOnly") == true || claims::is_read_only(sources, volume);
         let propagation = match mount.text("mountPropagation") {
             "HostToContainer" => Propagation::HostToContainer,
             "Bidirectional" => Propagation::Bidirectional,
@@ -319,6 +324,9 @@ pub(crate) fn remove(dir: &Path) -> io::Result<()> {
         return Ok(());
     }
     runtime::containerd::unmount_below(dir);
+    if runtime::containerd::has_mounts_below(dir) {
+        return Err(io::Error::other("a volume is still mounted, and its data must not be deleted"));
+    }
     std::fs::remove_dir_all(dir)
 }
 

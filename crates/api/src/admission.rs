@@ -150,6 +150,7 @@ fn admit_pod(pod: &mut Value, view: &View) -> Result<(), Status> {
         pod.set("spec.imagePullSecrets", account.at("imagePullSecrets").clone());
     }
     crate::pod_security::enforce(pod, view)?;
+    admit_exclusive_claims(pod, view)?;
     merge_label_keys(pod);
     admit_priority(pod, view)?;
     for key in ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"] {
@@ -164,6 +165,29 @@ fn admit_pod(pod: &mut Value, view: &View) -> Result<(), Status> {
             pod.default_to("spec.tolerations", json!([]));
             let list = pod.get_mut("spec").and_then(|spec| spec.get_mut("tolerations")).and_then(Value::as_array_mut);
             list.into_iter().for_each(|list| list.push(toleration.clone()));
+        }
+    }
+    Ok(())
+}
+
+/// The scheduler keeps a ReadWriteOncePod claim to one pod, but it does not see a pod that names its node.
+fn admit_exclusive_claims(pod: &Value, view: &View) -> Result<(), Status> {
+    use objects::storage::{Claim, claims_of, may_have_claims};
+    let is_exclusive = |key: &Key| view.get(key).is_some_and(|claim| Claim::of(claim).has_only("ReadWriteOncePod"));
+    for used in claims_of(pod).iter().filter(|used| !pod.text("spec.nodeName").is_empty() && is_exclusive(&used.claim))
+    {
+        let mut others = view.list(registry::POD, &used.claim.namespace, None).filter(|other| {
+            other.header.node_name.is_some()
+                && !matches!(other.header.phase.as_deref(), Some("Succeeded" | "Failed"))
+                && may_have_claims(other)
+        });
+        if let Some(other) =
+            others.find(|other| claims_of(&other.value()).iter().any(|theirs| theirs.claim == used.claim))
+        {
+            let why = format!("the ReadWriteOncePod claim {} is in use by pod {}", used.claim.name, other.key.name);
+            return Err(
+                Status::forbidden(registry::must(registry::POD), pod.text("metadata.name"), &why).at("spec.volumes")
+            );
         }
     }
     Ok(())

@@ -8,6 +8,7 @@ mod accept;
 pub mod admission;
 mod connect;
 pub mod discovery;
+pub mod disruption;
 pub mod events;
 mod list;
 pub mod openapi;

@@ -42,7 +42,7 @@ pub(crate) fn scale_of(object: &Value) -> Value {
         "spec": {"replicas": object.at("spec.replicas").as_i64().unwrap_or(0)},
         "status": {
             "replicas": object.at("status.replicas").as_i64().unwrap_or(0),
-            "selector": objects::kinds::workload::selector_text(object.at("spec.selector")),
+            "selector": objects::kinds::workload::selector_text(&objects::kinds::workload::selector_of(object)),
         },
     })
 }

@@ -411,7 +411,10 @@ fn what_is_kept_and_not_acted_on_is_told() {
     asking.set("spec.automountServiceAccountToken", true);
     let warnings = told("pods", asking.clone());
     assert_eq!(warnings.len(), 1);
-    assert!(warnings[0].starts_with("spec.automountServiceAccountToken: has no effect; no token is mounted"), "{warnings:?}");
+    assert!(
+        warnings[0].starts_with("spec.automountServiceAccountToken: has no effect; no token is mounted"),
+        "{warnings:?}"
+    );
     let mut deployed = deployment("d");
     deployed.set("spec.template.spec.automountServiceAccountToken", true);
     assert!(told("deployments", deployed)[0].starts_with("spec.template.spec.automountServiceAccountToken"));

@@ -8,6 +8,7 @@ mod credentials;
 mod manifests;
 mod members;
 mod pause;
+mod rollout;
 mod user;
 mod verbs;
 mod worker;
@@ -113,6 +114,15 @@ enum Command {
         /// The container's state directory.
         dir: PathBuf,
     },
+    /// Kill pods whose lease has expired (internal).
+    #[command(after_help = "Examples:\n  balsa fence-guard DIR CGROUP")]
+    #[command(hide = true)]
+    FenceGuard {
+        /// The directory of the leases.
+        dir: PathBuf,
+        /// The parent of the pods' cgroups.
+        cgroup: String,
+    },
     /// Run the API load balancer of a development cluster (internal).
     #[command(after_help = "Examples:\n  balsa balancer --listen 127.0.0.1:20020 --target 127.0.0.1:20021")]
     #[command(hide = true)]
@@ -192,6 +202,7 @@ fn run() -> u8 {
         Command::User(verb) => verbs::run(*verb),
         Command::Pause => pause::run(),
         Command::ProcessShim { dir } => runtime::shim::run(&dir).map_err(Into::into),
+        Command::FenceGuard { dir, cgroup } => runtime::guard::run(&dir, &cgroup).map_err(Into::into),
         Command::Balancer { listen, target } => dev_cluster::balancer::run(&listen, target),
     };
     match result {

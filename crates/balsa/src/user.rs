@@ -16,19 +16,19 @@ use tokio_stream::StreamExt;
 #[derive(clap::Args)]
 pub(crate) struct Scope {
     #[command(flatten)]
-    at: Where,
+    pub(crate) at: Where,
     /// Namespace to use. Defaults to the kubeconfig's namespace, or `default`.
     #[arg(short, long)]
     namespace: Option<String>,
 }
 
 impl Scope {
-    fn namespace<'a>(&'a self, access: &'a Access) -> &'a str {
+    pub(crate) fn namespace<'a>(&'a self, access: &'a Access) -> &'a str {
         self.namespace.as_deref().or(access.namespace.as_deref()).unwrap_or("default")
     }
 }
 
-fn key(kind: &Kind, namespace: &str, name: &str) -> pb::Key {
+pub(crate) fn key(kind: &Kind, namespace: &str, name: &str) -> pb::Key {
     pb::Key {
         group: kind.group.into(),
         version: kind.version.into(),
@@ -46,7 +46,7 @@ fn find(alias: &str) -> Result<&'static Kind> {
 }
 
 /// A name for a write, so that a retry through another master is applied once.
-fn request_id() -> String {
+pub(crate) fn request_id() -> String {
     stdx::Rng::new(cli_support::seed()).uuid()
 }
 

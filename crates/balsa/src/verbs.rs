@@ -106,6 +106,9 @@ pub(crate) enum Verb {
         #[arg(long)]
         grace_period: Option<i64>,
     },
+    /// Show, promote or abort the rollout of a Deployment.
+    #[command(subcommand, after_help = "Examples:\n  balsa rollout status web\n  balsa rollout promote web")]
+    Rollout(crate::rollout::Verb),
     /// Print the logs of a container.
     #[command(after_help = "Examples:\n  balsa logs web-1\n  balsa logs web-1 -c app --follow --tail 20")]
     Logs {
@@ -183,6 +186,7 @@ pub(crate) fn run(verb: Verb) -> Result<()> {
         Verb::Get { scope, what, all_namespaces, selector, output } => {
             user::get(&scope, &what, all_namespaces, &selector, output)
         }
+        Verb::Rollout(verb) => crate::rollout::run(verb),
         Verb::Describe { scope, what } => user::describe(&scope, &what),
         Verb::Delete { scope, what, file, grace_period } => user::delete(&scope, &what, &file, grace_period),
         Verb::Logs { scope, pod, container, follow, previous, tail, timestamps } => {
@@ -242,8 +246,8 @@ fn waiting(status: &pb::StatusResponse) -> String {
 
 /// `answering`: the ids of who answers, where that was asked.
 pub(crate) fn print_members(status: &pb::StatusResponse, answering: Option<&BTreeSet<u64>>) {
-    let answers = |text: &str| answering.map(|_| format!("{text:<8}")).unwrap_or_default();
-    println!("{:<12} {:<8} {}{:>6}  {:<22} {}", "NAME", "ROLE", answers("ANSWERS"), "LAG", "API", "ID");
+    let answers = |text: &str| answering.map(|_| format!("{text:<10}")).unwrap_or_default();
+    println!("{:<12} {:<8} {}{:>6}  {:<22} {}", "NAME", "ROLE", answers("REACHABLE"), "LAG", "API", "ID");
     for member in &status.members {
         let role = match (member.leader, member.voter) {
             (true, _) => "leader",

@@ -10,6 +10,7 @@ use member::join;
 use member::renewal;
 use objects::Quantity;
 use runtime::containerd::{ContainerdOptions, ContainerdRuntime, Daemon, DaemonOptions, External};
+use runtime::guard::{Guard, ProcessGuard};
 use runtime::{ProcessRuntime, Runtime};
 use std::path::Path;
 use std::sync::Arc;
@@ -61,6 +62,7 @@ struct Containers {
     network: Option<NetworkOptions>,
     /// The containerd of our own, to be kept alive.
     daemon: Option<Daemon>,
+    guard: Option<Arc<dyn Guard>>,
 }
 
 async fn supervise(daemon: Option<Daemon>) {
@@ -96,7 +98,7 @@ async fn containers(config: &WorkerConfig, dir: &DataDir) -> Result<Containers> 
         let runtime = ProcessRuntime::new(dir.path("process"), program, config.address.clone());
         tracing::warn!("the process runtime provides no isolation: containers run as ordinary host processes");
         runtime.healthy().await?;
-        return Ok(Containers { runtime: Arc::new(runtime), network: None, daemon: None });
+        return Ok(Containers { runtime: Arc::new(runtime), network: None, daemon: None, guard: None });
     }
     if !nix::unistd::geteuid().is_root() {
         bail!("runtime: containerd requires root; run the worker as root, or set `runtime: process`");
@@ -128,15 +130,19 @@ async fn containers(config: &WorkerConfig, dir: &DataDir) -> Result<Containers> 
             Some(Daemon::start(options).await?)
         }
     };
+    let cgroup_parent = external.map_or(cgroup.clone(), |external| external.cgroup_parent(&cgroup));
+    // With the systemd driver, a pod has no cgroup of its own that the guard could kill.
+    let guard = (cgroup_parent == cgroup)
+        .then(|| Arc::new(ProcessGuard::new(&state, &Machine::here(&dir.0).boot_id, cgroup)) as Arc<dyn Guard>);
     let runtime = ContainerdRuntime::new(ContainerdOptions {
         socket: config.runtime_socket.clone().unwrap_or_else(|| Daemon::socket(&state)),
         worker: config.name.clone(),
-        cgroup_parent: external.map(|external| external.cgroup_parent(&cgroup)).unwrap_or(cgroup),
+        cgroup_parent,
         pipes: state.join("exec"),
         host_ip: config.address.clone(),
         is_private: config.runtime_socket.is_none(),
     });
-    Ok(Containers { runtime: Arc::new(runtime), network: Some(network), daemon })
+    Ok(Containers { runtime: Arc::new(runtime), network: Some(network), daemon, guard })
 }
 
 async fn serve(config: WorkerConfig, dir: DataDir) -> Result<()> {
@@ -186,6 +192,8 @@ async fn serve(config: WorkerConfig, dir: DataDir) -> Result<()> {
         },
         registry_auth: config.registry_auth_file,
         can_mount: containers.network.is_some(),
+        protection: containers.network.is_some().then_some(config.eviction.protection()?),
+        guard: containers.guard,
         network: containers.network,
         clock: Arc::new(cli_support::now),
         boot_id,

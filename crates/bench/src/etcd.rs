@@ -197,6 +197,15 @@ impl Etcd {
         Ok(Etcd { servers, access, ports, leader })
     }
 
+    pub(crate) fn access(&self) -> &Access {
+        &self.access
+    }
+
+    /// The client URLs of all members, separated by commas.
+    pub(crate) fn urls(&self) -> String {
+        self.ports.iter().map(|port| format!("https://127.0.0.1:{port}")).collect::<Vec<_>>().join(",")
+    }
+
     /// Finds who leads now: a member that does not would only pass requests on.
     pub(crate) async fn follow_leader(&mut self) -> Result<()> {
         self.leader = wait_for_leader(&mut self.servers, &self.access, &self.ports).await?;

@@ -1,9 +1,12 @@
 //! `balsa-bench`: Balsa's consensus core under load, beside etcd or alone. `cargo xtask bench` runs it.
 
+mod api;
 mod balsa;
 mod body;
 mod churn;
+mod controllers;
 mod etcd;
+mod kubernetes;
 mod load;
 mod process;
 mod proposer;
@@ -113,6 +116,8 @@ enum Bench {
     Churn(churn::Options),
     #[command(after_help = "Examples:\n  cargo xtask bench steady --profile wan --round-trip 20 --clients 16")]
     Steady(steady::Options),
+    #[command(after_help = "Examples:\n  cargo xtask bench controllers --deployments 100")]
+    Controllers(controllers::Options),
 }
 
 impl Options {
@@ -186,6 +191,7 @@ async fn run(bench: &Bench) -> Result<()> {
             }
         }
         Bench::Scale(options) => scale::run(options).await,
+        Bench::Controllers(options) => controllers::run(options).await,
         Bench::Churn(options) => churn::run(options).await,
         Bench::Steady(options) => steady::run(options).await,
     }

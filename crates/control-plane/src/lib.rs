@@ -46,11 +46,18 @@ impl FactSource for ControlPlane {
         let view = self.front.store.view();
         let nodes = view.list(registry::NODE, "", None).map(|record| record.key.name.to_string());
         let liveness = &self.hub.liveness;
-        Facts { silent_ms: liveness.silent_ms(nodes), ca: self.ca.clone(), masters: liveness.masters(self.api_address) }
+        let (id, elapsed_ms) = liveness.window();
+        Facts {
+            silent_ms: liveness.silent_ms(nodes),
+            ca: self.ca.clone(),
+            masters: liveness.masters(self.api_address),
+            tenure: controllers::Tenure { id, elapsed_ms },
+        }
     }
 
     fn took_office(&self) {
         self.hub.liveness.start_window();
+        self.hub.liveness.name_window(self.front.rng().next_u64());
     }
 }
 

@@ -2,7 +2,7 @@
 
 use crate::wakes::keys_of;
 use crate::{Context, Definition, Plan};
-use objects::kinds::node::{CAPABILITY_NETWORK_POLICY, CAPABILITY_POD_FEATURES, has_capability};
+use objects::kinds::node::{CAPABILITY_FENCING, CAPABILITY_NETWORK_POLICY, CAPABILITY_POD_FEATURES, has_capability};
 use objects::kinds::pod::is_sidecar;
 use objects::selector::Selector;
 use objects::{Key, Value, ValueExt, registry};
@@ -65,6 +65,12 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
         && let Some(feature) = newer_feature(&pod.value())
     {
         let message = format!("The worker on node {name} does not support {feature}; upgrade it");
+        plan.tell(pod, COMPONENT, ("Warning", "FeatureNotSupported", &message), context);
+    }
+    if !has_capability(&node, CAPABILITY_FENCING) && objects::fence::period_ms(&pod.value()).is_some() {
+        let message = format!(
+            "The worker on node {name} cannot fence pods: that needs a current worker with containerd and the cgroupfs driver"
+        );
         plan.tell(pod, COMPONENT, ("Warning", "FeatureNotSupported", &message), context);
     }
     if !has_capability(&node, CAPABILITY_NETWORK_POLICY) {

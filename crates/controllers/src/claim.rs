@@ -48,7 +48,7 @@ pub(crate) fn claim(
     let is_orphan = |record: &&Arc<Record>| {
         record.header.controller().is_none() && record.header.deletion.is_none() && selects(record) && may_adopt(record)
     };
-    for orphan in view.list(kind, &owner.key.namespace, None).filter(is_orphan) {
+    for orphan in view.orphans(kind, &owner.key.namespace).filter(is_orphan) {
         let mut object = orphan.value();
         let mut owners = object.items("metadata.ownerReferences").to_vec();
         owners.push(owner_reference(owner));

@@ -7,8 +7,9 @@
 
 use crate::claim::{claim, owner_reference};
 use crate::replicaset::pods_of;
-use crate::rollout;
 use crate::{Context, Definition, Plan};
+use crate::{rollout, strategy};
+use objects::kinds::workload::scaled;
 use objects::selector::Selector;
 use objects::{Key, Record, Value, ValueExt, json, registry};
 use sha2::{Digest, Sha256};
@@ -19,13 +20,19 @@ pub(crate) const CONTROLLER: Definition = Definition {
     primary: Some(registry::DEPLOYMENT),
     owns: &[registry::REPLICA_SET],
     adopts: &[registry::REPLICA_SET],
-    watches: &[(registry::POD, owner_of_ended_pod)],
+    watches: &[
+        (registry::POD, owner_of_ended_pod),
+        (registry::POD, strategy::owner_of_failing_pod),
+        (registry::SERVICE, strategy::blue_green::deployments_of_service),
+        (registry::CONFIG_MAP, strategy::configuration::deployments_of),
+        (registry::SECRET, strategy::configuration::deployments_of),
+    ],
     reconcile,
     ..Definition::BASE
 };
 
-const COMPONENT: &str = "deployment-controller";
-const HASH_LABEL: &str = "pod-template-hash";
+pub(crate) const COMPONENT: &str = "deployment-controller";
+pub(crate) const HASH_LABEL: &str = "pod-template-hash";
 const REVISION: &str = "deployment.kubernetes.io/revision";
 const HISTORY: &str = "deployment.kubernetes.io/revision-history";
 pub(crate) const DESIRED: &str = "deployment.kubernetes.io/desired-replicas";
@@ -38,6 +45,8 @@ const OWN_ANNOTATIONS: [&str; 5] =
 pub(crate) struct Set {
     pub(crate) record: Arc<Record>,
     pub(crate) value: Value,
+    /// With the annotations that a strategy has changed.
+    pub(crate) next: Value,
     /// `spec.replicas` as planned so far.
     pub(crate) replicas: i64,
 }
@@ -46,7 +55,7 @@ impl Set {
     fn new(record: Arc<Record>) -> Set {
         let value = record.value();
         let replicas = value.at("spec.replicas").as_i64().unwrap_or(0);
-        Set { record, value, replicas }
+        Set { record, next: value.clone(), value, replicas }
     }
 
     pub(crate) fn status(&self, field: &str) -> i64 {
@@ -61,7 +70,7 @@ impl Set {
         self.value.annotation(annotation)?.parse().ok()
     }
 
-    fn revision(&self) -> i64 {
+    pub(crate) fn revision(&self) -> i64 {
         self.number(REVISION).unwrap_or(0)
     }
 }
@@ -79,18 +88,7 @@ pub(crate) struct Rollout {
     pub(crate) unavailable: i64,
     pub(crate) paused: bool,
     pub(crate) recreates: bool,
-}
-
-fn int_or_percent(value: &Value, of: i64, round_up: bool) -> i64 {
-    match value {
-        Value::Number(number) => number.as_i64().unwrap_or(0),
-        Value::String(text) => {
-            let percent: i64 = text.trim_end_matches('%').parse().unwrap_or(0);
-            let product = percent * of;
-            if round_up { (product + 99).div_euclid(100) } else { product.div_euclid(100) }
-        }
-        _ => 0,
-    }
+    pub(crate) guidance: strategy::Guidance,
 }
 
 /// (surge, unavailable) in pods. Surge rounds up, unavailable rounds down, and both are never 0.
@@ -99,8 +97,8 @@ pub(crate) fn fenceposts(deployment: &Value, replicas: i64) -> (i64, i64) {
     if deployment.text("spec.strategy.type") != "RollingUpdate" {
         return (0, 0);
     }
-    let surge = int_or_percent(rolling.at("maxSurge"), replicas, true);
-    let unavailable = int_or_percent(rolling.at("maxUnavailable"), replicas, false);
+    let surge = scaled(rolling.at("maxSurge"), replicas, true);
+    let unavailable = scaled(rolling.at("maxUnavailable"), replicas, false);
     match (surge, unavailable) {
         (0, 0) => (0, 1.min(replicas)),
         (surge, unavailable) => (surge, unavailable.min(replicas)),
@@ -108,14 +106,14 @@ pub(crate) fn fenceposts(deployment: &Value, replicas: i64) -> (i64, i64) {
 }
 
 /// The hash of a pod template, in characters that cannot spell a word.
-fn template_hash(template: &Value, collisions: i64) -> String {
+pub(crate) fn template_hash(template: &Value, collisions: i64) -> String {
     let digest = Sha256::digest(format!("{template}{collisions}").as_bytes());
     const ALPHABET: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
     digest.iter().take(10).map(|byte| char::from(ALPHABET[*byte as usize % ALPHABET.len()])).collect()
 }
 
 /// A template without the label that tells ReplicaSets apart.
-fn bare_template(template: &Value) -> Value {
+pub(crate) fn bare_template(template: &Value) -> Value {
     let mut template = template.clone();
     if let Some(labels) = template.get_mut("metadata").and_then(|m| m.get_mut("labels")).and_then(Value::as_object_mut)
     {
@@ -156,6 +154,7 @@ pub(crate) fn reconcile(key: &Key, context: &mut Context) -> Plan {
         newest: set_of(&sets, value.at("spec.template")),
         paused: value.at("spec.paused") == true,
         recreates: value.text("spec.strategy.type") == "Recreate",
+        guidance: strategy::Guidance::default(),
         record,
         sets,
         replicas,
@@ -168,10 +167,24 @@ pub(crate) fn reconcile(key: &Key, context: &mut Context) -> Plan {
         rollout::write_status(&rollout, next, None, context, &mut plan);
         return plan;
     }
-    let scales_only = rollout.paused || rollout.is_scaled_elsewhere();
+    if !strategy::guide(&mut rollout, &mut next, context, &mut plan) {
+        strategy::announce(&rollout, context, &mut plan);
+        // A new template and what it means for the ReplicaSets are written together.
+        let mut together = Plan::default();
+        rollout.sets.iter().for_each(|set| together.put(registry::REPLICA_SET, Some(&set.record), set.next.clone()));
+        rollout::write_status(&rollout, next, None, context, &mut together);
+        plan.together(together, Vec::new());
+        return plan;
+    }
+    strategy::announce(&rollout, context, &mut plan);
+    // The bounds of a step follow `replicas` by themselves.
+    let has_step = rollout.guidance.bounds.is_some();
+    let scales_only = rollout.paused || (rollout.is_scaled_elsewhere() && !has_step);
     let mut created = None;
     if scales_only {
-        rollout.scale_in_proportion();
+        if !has_step {
+            rollout.scale_in_proportion();
+        }
     } else if rollout.recreates {
         let waits = rollout.retire() || old_pods_left(&rollout, context);
         match rollout.newest {
@@ -245,7 +258,9 @@ fn create_set(
 /// What the newest set takes over from its deployment.
 fn copy_annotations(rollout: &Rollout, set: &mut Value) {
     let own = rollout.value.at("metadata.annotations").as_object().into_iter().flatten();
-    let copied: Vec<_> = own.filter(|(key, _)| !OWN_ANNOTATIONS.contains(&key.as_str())).collect();
+    let copied: Vec<_> = own
+        .filter(|(key, _)| !OWN_ANNOTATIONS.contains(&key.as_str()) && !objects::rollout::STATE.contains(&key.as_str()))
+        .collect();
     let annotations = set.object("metadata.annotations");
     annotations.extend(copied.into_iter().map(|(key, value)| (key.clone(), value.clone())));
     note_sizes(rollout, set);
@@ -271,7 +286,7 @@ fn tell_scaled(rollout: &Rollout, set: &str, from: i64, to: i64, context: &Conte
 fn write_sets(rollout: &Rollout, deployment: &mut Value, context: &Context, plan: &mut Plan) {
     let old_max = rollout.olds().map(|i| rollout.sets[i].revision()).max().unwrap_or(0);
     for (i, set) in rollout.sets.iter().enumerate() {
-        let mut next = set.value.clone();
+        let mut next = set.next.clone();
         if set.replicas != set.spec_replicas() {
             next.set("spec.replicas", set.replicas);
         }
@@ -312,6 +327,13 @@ fn clean_up(rollout: &Rollout, plan: &mut Plan) {
     let mut old: Vec<&Set> = rollout.olds().map(|i| &rollout.sets[i]).collect();
     old.retain(|set| set.record.header.deletion.is_none());
     old.sort_by_key(|set| set.revision());
+    // An automatic rollback needs the last ReplicaSet that completed, whatever the limit.
+    if let Some(last_good) = old.iter().rposition(|set| set.next.annotation(objects::rollout::COMPLETED).is_some()) {
+        let is_kept = old.len() - last_good <= limit;
+        if !is_kept {
+            old.remove(last_good);
+        }
+    }
     let n_excess = old.len().saturating_sub(limit);
     let is_idle = |set: &&Set| set.replicas == 0 && set.spec_replicas() == 0 && set.status("replicas") == 0;
     let is_observed = |set: &&Set| set.status("observedGeneration") >= set.record.header.generation;

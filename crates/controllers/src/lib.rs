@@ -7,6 +7,17 @@
 mod aggregation;
 mod capabilities;
 mod claim;
+mod cron_job;
+mod daemon_set;
+mod disruption;
+mod fencing;
+mod history;
+mod job;
+mod stateful_set;
+mod storage;
+mod strategy;
+mod workload;
+
 mod defaults;
 mod deployment;
 mod endpoints;
@@ -50,6 +61,15 @@ pub struct Facts {
     pub ca: String,
     /// The API addresses of the live masters; `None` while a new leader has not heard from all of them.
     pub masters: Option<Vec<SocketAddr>>,
+    pub tenure: Tenure,
+}
+
+/// A monotonic clock that starts when this master becomes leader.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Tenure {
+    /// Random. Readings with different IDs cannot be compared.
+    pub id: u64,
+    pub elapsed_ms: i64,
 }
 
 #[derive(Clone, Debug)]
@@ -114,6 +134,13 @@ impl Plan {
         self.actions.push(Action::Delete { record: record.clone(), grace, propagation: "Background" });
     }
 
+    /// Applies the actions of another plan in one transaction, if the objects in `reads` have not changed.
+    fn together(&mut self, other: Plan, reads: Vec<Arc<Record>>) {
+        if !other.actions.is_empty() {
+            self.actions.push(Action::Together { actions: other.actions, reads });
+        }
+    }
+
     /// Writes an Event about `record` for people.
     fn tell(&mut self, record: &Record, component: &str, (ty, reason, message): (&str, &str, &str), context: &Context) {
         self.actions.push(event(context.view, record, component, (ty, reason, message), context.now));
@@ -149,6 +176,19 @@ const CONTROLLERS: &[Definition] = &[
     ingress::CONTROLLER,
     capabilities::CONTROLLER,
     aggregation::CONTROLLER,
+    replicaset::REPLICATION_CONTROLLER,
+    stateful_set::CONTROLLER,
+    daemon_set::CONTROLLER,
+    job::CONTROLLER,
+    job::release::CONTROLLER,
+    cron_job::CONTROLLER,
+    disruption::CONTROLLER,
+    fencing::CONTROLLER,
+    storage::claims::CONTROLLER,
+    storage::volumes::CONTROLLER,
+    storage::ephemeral::CONTROLLER,
+    storage::LOCAL_CLASS_CONTROLLER,
+    strategy::blue_green::UNPIN,
 ];
 
 /// In `Definition::watches`: objects of every kind.

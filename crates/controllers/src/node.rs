@@ -213,7 +213,10 @@ fn evict(record: &Record, node: &Value, context: &mut Context, plan: &mut Plan) 
     }
     for pod_record in context.view.pods_of_node(&record.key.name).filter(|pod| is_active(pod)) {
         let pod = pod_record.value();
-        match taints.iter().filter_map(|taint| leaves_at(&pod, taint, context.now)).min() {
+        // A pod on a local volume could not start anywhere else, so it waits for its node.
+        let is_pinned = objects::storage::is_pinned(&pod, |key| context.view.get(key).map(|found| found.value()));
+        let applying = taints.iter().filter(|taint| !(is_pinned && is_health(taint)));
+        match applying.filter_map(|taint| leaves_at(&pod, taint, context.now)).min() {
             None => {}
             Some(at) if at > context.now => plan.wake_after(at.since_ms(context.now)),
             Some(_) => {

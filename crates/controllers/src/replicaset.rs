@@ -2,7 +2,7 @@
 //!
 //! Rules: kubernetes.io/docs/concepts/workloads/controllers/replicaset.
 
-use crate::claim::{claim, is_controlled_by, owner_reference};
+use crate::claim::{claim, is_controlled_by};
 use crate::{Context, Definition, Plan};
 use objects::selector::Selector;
 use objects::{Key, Record, Timestamp, Value, ValueExt, json, registry};
@@ -20,6 +20,14 @@ pub(crate) const CONTROLLER: Definition = Definition {
     ..Definition::BASE
 };
 
+/// A ReplicationController differs only in the form of its selector.
+pub(crate) const REPLICATION_CONTROLLER: Definition = Definition {
+    name: "replicationcontroller",
+    primary: Some(registry::REPLICATION_CONTROLLER),
+    since: 2,
+    ..CONTROLLER
+};
+
 /// Pods created or deleted in one plan; the next plan follows at once.
 const BURST_MAX: usize = 500;
 /// And the bytes of all of them: what a plan makes is in memory until it is carried out.
@@ -33,7 +41,7 @@ pub(crate) fn is_active(pod: &Record) -> bool {
     pod.header.deletion.is_none() && !matches!(pod.header.phase.as_deref(), Some("Succeeded" | "Failed"))
 }
 
-fn ready_since(pod: &Value) -> Option<Timestamp> {
+pub(crate) fn ready_since(pod: &Value) -> Option<Timestamp> {
     let conditions = pod.items("status.conditions");
     let ready = conditions.iter().find(|c| c.text("type") == "Ready" && c.text("status") == "True")?;
     Some(Timestamp::parse(ready.text("lastTransitionTime")).unwrap_or_default())
@@ -49,7 +57,7 @@ pub(crate) fn reconcile(key: &Key, context: &mut Context) -> Plan {
     let mut plan = Plan::default();
     let Some(record) = context.view.get(key).cloned() else { return plan };
     let set = record.value();
-    let Some(selector) = Selector::from_object(set.at("spec.selector")) else { return plan };
+    let Some(selector) = Selector::from_object(&objects::kinds::workload::selector_of(&set)) else { return plan };
     let mut active = claim(&record, &selector, registry::POD, is_active, context.view, &mut plan);
     active.retain(|pod| is_active(pod));
     let failure = match record.header.deletion {
@@ -108,19 +116,8 @@ fn scale(
 }
 
 fn new_pod(record: &Record, set: &Value, context: &mut Context) -> Value {
-    let template = set.at("spec.template");
-    let mut pod = json!({"metadata": {}, "spec": template.at("spec")});
-    for field in ["labels", "annotations", "finalizers"] {
-        if !template.at("metadata").at(field).is_null() {
-            pod.set(&format!("metadata.{field}"), template.at("metadata").at(field).clone());
-        }
-    }
-    // 57 characters, a dash and 5 drawn ones make a DNS label of 63.
-    let base: String = record.key.name.chars().take(57).collect();
-    pod.set("metadata.name", format!("{base}-{}", context.rng.suffix(5)));
-    pod.set("metadata.generateName", format!("{base}-"));
-    pod.set("metadata.namespace", record.key.namespace.as_str());
-    pod.set("metadata.ownerReferences", json!([owner_reference(record)]));
+    let mut pod = crate::workload::from_template(set.at("spec.template"), record);
+    crate::workload::generate_name(&mut pod, &record.key.name, context);
     pod
 }
 

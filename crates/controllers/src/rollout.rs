@@ -5,6 +5,7 @@
 
 use crate::deployment::{DESIRED, MAX, Rollout, Set};
 use crate::{Context, Plan};
+use objects::rollout::CONDITION;
 use objects::{Timestamp, Value, ValueExt, json};
 
 /// `progressDeadlineSeconds` of this value means that there is none.
@@ -15,6 +16,22 @@ impl Rollout {
     pub(crate) fn olds(&self) -> impl Iterator<Item = usize> + use<> {
         let newest = self.newest;
         (0..self.sets.len()).filter(move |i| Some(*i) != newest)
+    }
+
+    /// The revision of the current template, which its ReplicaSet has or is about to get.
+    pub(crate) fn revision(&self) -> i64 {
+        let next = self.olds().map(|i| self.sets[i].revision()).max().unwrap_or(0) + 1;
+        self.newest.map_or(next, |newest| self.sets[newest].revision().max(next))
+    }
+
+    /// Whether a ReplicaSet is numbered as the current revision already.
+    pub(crate) fn has_revision(&self, set: usize) -> bool {
+        self.sets[set].revision() == self.revision()
+    }
+
+    /// The size that the newest set grows to.
+    fn target(&self) -> i64 {
+        self.guidance.bounds.map_or(self.replicas, |bounds| bounds.new)
     }
 
     fn total(&self) -> i64 {
@@ -43,8 +60,9 @@ impl Rollout {
     /// How many pods a new set may start with.
     pub(crate) fn room_for_new(&self) -> i64 {
         let current = self.newest.map_or(0, |newest| self.sets[newest].replicas);
-        let room = (self.replicas + self.surge - self.total()).max(0);
-        room.min(self.replicas - current).max(0)
+        let in_step = self.guidance.bounds.map_or(0, |bounds| bounds.new + bounds.old.1);
+        let room = ((self.replicas + self.surge).max(in_step) - self.total()).max(0);
+        room.min(self.target() - current).max(0)
     }
 
     /// Recreate: the old sets go to nothing; true when that changes something.
@@ -62,7 +80,7 @@ impl Rollout {
         let Some(newest) = self.newest else { return };
         let total = self.total();
         let grown = self.sets[newest].replicas + self.room_for_new();
-        self.sets[newest].replicas = grown.min(self.replicas);
+        self.sets[newest].replicas = grown.min(self.target());
         let min_available = self.replicas - self.unavailable;
         // A set that has just been made smaller still tells of pods that are about to go: nobody counts on them.
         let serving = |set: &Set| set.status("availableReplicas").min(set.spec_replicas());
@@ -71,19 +89,24 @@ impl Rollout {
         let new_unavailable = new.spec_replicas() - serving(new);
         let mut may_go = (total - min_available - new_unavailable).max(0);
         let olds: Vec<usize> = self.olds().collect();
+        let kept = self.guidance.bounds.map(|bounds| bounds.old);
+        let floor = |set: usize| kept.filter(|(kept, _)| *kept == set).map_or(0, |(_, floor)| floor);
         // Pods that serve nobody go first.
         for i in &olds {
             let set = &mut self.sets[*i];
             let unhealthy = (set.replicas - set.status("availableReplicas")).max(0);
-            let gone = unhealthy.min(may_go);
+            let gone = unhealthy.min(may_go).min((set.replicas - floor(*i)).max(0));
             set.replicas -= gone;
             may_go -= gone;
         }
         let mut spare = (available - min_available).min(may_go).max(0);
         for i in olds {
-            let gone = self.sets[i].replicas.min(spare);
+            let gone = (self.sets[i].replicas - floor(i)).clamp(0, spare);
             self.sets[i].replicas -= gone;
             spare -= gone;
+        }
+        if let Some((kept, floor)) = kept {
+            self.sets[kept].replicas = self.sets[kept].replicas.max(floor);
         }
     }
 
@@ -168,6 +191,12 @@ pub(crate) fn write_status(
     let mut conditions = vec![said("Available", enough, find("Available"), context.now)];
     conditions.extend(progressing(rollout, &next, created.as_deref(), find("Progressing"), context.now, plan));
     conditions.extend(failure(rollout, find("ReplicaFailure"), context.now));
+    let reported = rollout
+        .guidance
+        .report
+        .as_ref()
+        .map(|(status, reason, message)| said(CONDITION, (status, reason, message), find(CONDITION), context.now));
+    conditions.extend(reported.or(find(CONDITION).cloned()));
     next.set("status.conditions", conditions);
     if &next != old {
         plan.update(&rollout.record, next);
@@ -225,6 +254,23 @@ fn progressing(
     }
     let Some(newest) = rollout.newest else { return was.cloned() };
     let name = rollout.sets[newest].record.key.name.as_str();
+    if rollout.guidance.is_waiting {
+        return Some(said(
+            ty,
+            ("True", "StepReached", &format!("ReplicaSet {name:?} waits at a step of the rollout.")),
+            was,
+            now,
+        ));
+    }
+    // The deadline starts again after a pause, and for the ReplicaSet that a rollback returns to.
+    if reason == "StepReached" || (reason == "ProgressDeadlineExceeded" && !rollout.has_revision(newest)) {
+        return Some(fresh(
+            ty,
+            ("True", "ReplicaSetUpdated", &format!("ReplicaSet {name:?} is progressing.")),
+            was,
+            now,
+        ));
+    }
     let number = |object: &Value, field: &str| object.at("status").at(field).as_i64().unwrap_or(0);
     let n_old = |object: &Value| number(object, "replicas") - number(object, "updatedReplicas");
     if reason == "NewReplicaSetAvailable" && n_old(next) == 0 {

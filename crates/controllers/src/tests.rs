@@ -2,6 +2,8 @@
 //! until nothing changes; every settled state is checked against a look at every key.
 
 mod aggregation;
+mod batch;
+mod daemon_sets;
 mod deployments;
 mod events;
 mod garbage;
@@ -9,6 +11,10 @@ mod namespaces;
 mod nodes;
 mod replicasets;
 mod services;
+mod stateful_sets;
+mod storage;
+mod strategies;
+mod workloads;
 
 use super::*;
 use api::Context as ApiContext;

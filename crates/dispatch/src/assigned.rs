@@ -12,7 +12,7 @@ pub(crate) struct Assigned {
     node: String,
     /// By uid.
     pods: BTreeMap<String, Known>,
-    /// The ConfigMaps and Secrets that any of the pods refers to.
+    /// The objects that any of the pods refers to.
     references: BTreeSet<Key>,
 }
 
@@ -38,7 +38,7 @@ impl Assigned {
         Assigned { node: node.into(), pods: BTreeMap::new(), references: BTreeSet::new() }
     }
 
-    /// The ConfigMaps and Secrets that the pods referred to at the last call of `due`.
+    /// The objects that the pods referred to at the last call of `due`.
     pub(crate) fn references(&self) -> &BTreeSet<Key> {
         &self.references
     }
@@ -53,7 +53,7 @@ impl Assigned {
                 known => {
                     let pod = record.value();
                     let objects: Vec<(Key, Option<&Arc<Record>>)> =
-                        references(&pod).into_iter().map(|key| (key.clone(), view.get(&key))).collect();
+                        references(&pod, view).into_iter().map(|key| (key.clone(), view.get(&key))).collect();
                     let now = Known {
                         revision: record.header.revision,
                         references: objects.iter().map(|(key, object)| (key.clone(), revision_of(*object))).collect(),
@@ -88,35 +88,20 @@ fn revision_of(record: Option<&Arc<Record>>) -> Option<Revision> {
     record.map(|record| record.header.revision)
 }
 
-/// The ConfigMaps and Secrets a pod refers to.
-fn references(pod: &Value) -> BTreeSet<Key> {
+/// The objects that a pod refers to: ConfigMaps, Secrets, claims, and the volumes of those claims.
+fn references(pod: &Value, view: &View) -> BTreeSet<Key> {
     let namespace = pod.text("metadata.namespace");
-    let mut keys = BTreeSet::new();
-    let mut add = |kind, name: &str| {
-        if !name.is_empty() {
-            keys.insert(Key::new(kind, namespace, name));
-        }
-    };
-    let spec = pod.at("spec");
-    for container in spec.items("containers").iter().chain(spec.items("initContainers")) {
-        for variable in container.items("env") {
-            add(registry::CONFIG_MAP, variable.text("valueFrom.configMapKeyRef.name"));
-            add(registry::SECRET, variable.text("valueFrom.secretKeyRef.name"));
-        }
-        for from in container.items("envFrom") {
-            add(registry::CONFIG_MAP, from.text("configMapRef.name"));
-            add(registry::SECRET, from.text("secretRef.name"));
-        }
-    }
-    for secret in spec.items("imagePullSecrets") {
-        add(registry::SECRET, secret.text("name"));
-    }
-    for volume in spec.items("volumes") {
-        for source in std::iter::once(volume).chain(volume.items("projected.sources")) {
-            add(registry::CONFIG_MAP, source.text("configMap.name"));
-            add(registry::SECRET, source.text("secret.secretName"));
-            add(registry::SECRET, source.text("secret.name"));
-        }
+    let mut keys = objects::references::configuration(namespace, pod.at("spec"));
+    keys.extend(
+        pod.items("spec.imagePullSecrets")
+            .iter()
+            .map(|secret| Key::new(registry::SECRET, namespace, secret.text("name"))),
+    );
+    for used in objects::storage::claims_of(pod) {
+        let claim =
+            view.get(&used.claim).map(|claim| claim.value()).filter(|claim| claim.text("status.phase") == "Bound");
+        keys.extend(claim.map(|claim| Key::new(registry::PERSISTENT_VOLUME, "", claim.text("spec.volumeName"))));
+        keys.insert(used.claim);
     }
     keys
 }

@@ -33,7 +33,7 @@ fn parse(what: &str, schema: &str, bytes: &[u8]) -> Result<Value, Status> {
 
 /// Proposes what `decide` makes of the record until it holds; `None` means nothing to do, an error that nothing is to be
 /// done now.
-async fn update(
+pub(crate) async fn update(
     front: &Front,
     key: &Key,
     decide: impl Fn(&View, &Record) -> Result<Option<Op>, store::Error>,

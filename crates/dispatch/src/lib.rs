@@ -6,6 +6,7 @@ mod assigned;
 mod barrier;
 mod feed;
 mod intake;
+mod leases;
 mod liveness;
 mod networks;
 mod relay;
@@ -13,6 +14,7 @@ mod router;
 mod session;
 #[cfg(test)]
 mod tests;
+mod volume_tasks;
 
 pub use intake::BOOT_ID;
 pub use liveness::Liveness;
@@ -84,7 +86,7 @@ impl Hub {
 
     /// Wakes the sessions that each change concerns. Runs until the store closes.
     pub async fn route_changes(self: Arc<Hub>, store: Store) {
-        let mut kinds = feed::KINDS.map(|kind| store.watch(kind));
+        let mut kinds = router::kinds().map(|kind| store.watch(kind)).collect::<Vec<_>>();
         loop {
             // A master without workers does no work for a write.
             while self.router.lock().is_idle() {

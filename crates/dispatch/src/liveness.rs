@@ -18,11 +18,18 @@ pub struct Liveness {
     own: Mutex<BTreeMap<String, Instant>>,
     /// Since when this master judges: silence before it does not count.
     since: Mutex<Instant>,
+    /// Identifies the window that started at `since`.
+    window: Mutex<u64>,
 }
 
 impl Default for Liveness {
     fn default() -> Liveness {
-        Liveness { heard: Mutex::default(), own: Mutex::default(), since: Mutex::new(Instant::now()) }
+        Liveness {
+            heard: Mutex::default(),
+            own: Mutex::default(),
+            since: Mutex::new(Instant::now()),
+            window: Mutex::default(),
+        }
     }
 }
 
@@ -82,6 +89,15 @@ impl Liveness {
     /// A new leader gives every node a full window.
     pub fn start_window(&self) {
         *self.since.lock() = Instant::now();
+    }
+
+    pub fn name_window(&self, id: u64) {
+        *self.window.lock() = id;
+    }
+
+    /// The ID of the current window, and its age in milliseconds.
+    pub fn window(&self) -> (u64, i64) {
+        (*self.window.lock(), ms_since(*self.since.lock(), Instant::now()) as i64)
     }
 
     /// How long each of `nodes` has been silent. The others are forgotten.

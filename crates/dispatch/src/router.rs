@@ -16,13 +16,18 @@ const BACKLOG_MAX: usize = 256;
 /// (node, session number).
 pub(crate) type SessionId = (String, u64);
 
+/// The kinds whose changes can concern a session.
+pub(crate) fn kinds() -> impl Iterator<Item = objects::KindId> {
+    feed::KINDS.into_iter().chain([registry::PERSISTENT_VOLUME_CLAIM, registry::PERSISTENT_VOLUME])
+}
+
 #[derive(Default)]
 pub(crate) struct Router {
     /// The revision up to which changes are routed; `None` while there are no sessions.
     position: Option<Revision>,
     feed: Feed,
     routes: BTreeMap<SessionId, Route>,
-    /// The sessions whose pods refer to a ConfigMap or Secret.
+    /// The sessions whose pods refer to an object.
     referrers: BTreeMap<Key, BTreeSet<SessionId>>,
 }
 
@@ -113,18 +118,23 @@ impl Router {
                 .for_each(|(_, route)| route.wake.notify_one());
         };
         let mut changed = BTreeSet::new();
-        for kind in feed::KINDS {
+        for kind in kinds() {
             for event in view.events_after(kind, position).ok()? {
                 let versions = [&event.old, &event.new].into_iter().flatten();
                 match kind {
                     registry::POD => versions.filter_map(|pod| pod.header.node_name.as_deref()).for_each(wake_node),
                     registry::NODE => wake_node(&event.key.name),
                     _ => {
+                        if kind == registry::PERSISTENT_VOLUME {
+                            versions
+                                .filter_map(|volume| crate::volume_tasks::task_of(volume))
+                                .for_each(|(node, _)| wake_node(&node));
+                        }
                         let sessions = self.referrers.get(&event.key).into_iter().flatten();
                         sessions.filter_map(|id| self.routes.get(id)).for_each(|route| route.wake.notify_one());
                     }
                 }
-                changed.insert(event.key.clone());
+                changed.extend(feed::KINDS.contains(&kind).then(|| event.key.clone()));
             }
         }
         Some(changed)

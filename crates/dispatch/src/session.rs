@@ -3,7 +3,7 @@
 use crate::assigned::{Assigned, Due};
 use crate::networks::Networks;
 use crate::router::SessionId;
-use crate::{DOWN_MAX, Down, Hub, intake};
+use crate::{DOWN_MAX, Down, Hub, intake, leases, volume_tasks};
 use front::Front;
 use front::listen::Caller;
 use front::workers::Frame;
@@ -32,6 +32,9 @@ const RETRY: Backoff = Backoff::new(20, 1_000);
 
 /// Barriers of one session that may wait at a time; a further one is not answered.
 const BARRIERS_MAX: usize = 64;
+
+/// Lease renewals of one session that may wait for a quorum at a time; a further one is dropped.
+const RENEWALS_MAX: usize = 8;
 
 pub struct DispatchService {
     front: Front,
@@ -167,7 +170,9 @@ async fn take_in(
     // They end with the session: each holds an end of it, and the worker would not move. What is not acknowledged it says
     // again to the next master.
     let (node, mut storing, mut barriers) = (id.0.as_str(), JoinSet::new(), JoinSet::new());
+    let mut renewals = JoinSet::new();
     loop {
+        while renewals.try_join_next().is_some() {}
         while storing.try_join_next().is_some() {}
         let message = match tokio::time::timeout(SILENCE_MAX, incoming.next()).await {
             Ok(Some(Ok(message))) => message,
@@ -236,6 +241,25 @@ async fn take_in(
                     });
                 }
             }
+            Some(from_worker::Message::Renew(_)) if renewals.len() >= RENEWALS_MAX => {}
+            Some(from_worker::Message::Renew(request)) => {
+                let (store, node, boot_id, down) =
+                    (front.store.clone(), node.to_string(), hello.boot_id.clone(), down.clone());
+                renewals.spawn(async move {
+                    let renewal = store.read().await.map(|view| leases::renew(&view, &node, &boot_id, request));
+                    if let Ok(renewal) = renewal {
+                        drop(down.send(Ok(pb::ToWorker { message: Some(to_worker::Message::Renewal(renewal)) })).await);
+                    }
+                });
+            }
+            Some(from_worker::Message::VolumeDone(task)) => {
+                let (front, node) = (front.clone(), node.to_string());
+                storing.spawn(async move {
+                    if let Err(error) = volume_tasks::done(&front, &node, &task).await {
+                        tracing::debug!(%node, %error, "failed to store a finished volume task; the worker will resend it");
+                    }
+                });
+            }
             None => tracing::warn!(%node, "ignoring a message of unknown type; this master is older than the worker"),
         }
     }
@@ -260,6 +284,7 @@ async fn send_assignments(
     let mut assigned = Assigned::new(node);
     let mut told: Option<Arc<Networks>> = None;
     let mut complete = true;
+    let mut volumes = volume_tasks::Sent::default();
     loop {
         // The session's hello had stored the Node. Whoever deletes it while its worker lives sees it come
         // back, registered anew, with the worker's next session: it is not in a limbo of its own. One that is there again
@@ -301,6 +326,11 @@ async fn send_assignments(
                 return;
             }
             complete = false;
+        }
+        if let Some(tasks) = volumes.due(&view, node)
+            && down.send(Ok(pb::ToWorker { message: Some(to_worker::Message::VolumeTasks(tasks)) })).await.is_err()
+        {
+            return;
         }
         let networks = (!reads_feed(hello)).then(|| hub.networks(&view));
         if let Some(networks) = networks.filter(|now| !told.as_ref().is_some_and(|told| Arc::ptr_eq(told, now))) {

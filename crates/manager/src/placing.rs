@@ -17,6 +17,16 @@ const RETRY_AFTER: Duration = Duration::from_millis(50);
 /// Rounds shorter than this need no pause between them.
 const ROUND_SHORT: Duration = Duration::from_millis(10);
 
+/// The kinds whose changes can let a pod fit.
+const WATCHED: [objects::KindId; 6] = [
+    registry::POD,
+    registry::NODE,
+    registry::NAMESPACE,
+    registry::PERSISTENT_VOLUME_CLAIM,
+    registry::PERSISTENT_VOLUME,
+    registry::STORAGE_CLASS,
+];
+
 const COMPONENT: &str = scheduler::NAME;
 
 #[derive(Default)]
@@ -38,14 +48,10 @@ enum Next {
 /// Places pods whenever something has changed that they could depend on, until the leader is
 /// another.
 pub(crate) async fn run(front: &Front, leader: LeaderId) -> End {
-    let mut pods = front.store.watch(registry::POD);
-    let mut nodes = front.store.watch(registry::NODE);
-    let mut namespaces = front.store.watch(registry::NAMESPACE);
+    let mut watched = WATCHED.map(|kind| front.store.watch(kind));
     let mut placing = Placing::default();
     loop {
-        for changes in [&mut pods, &mut nodes, &mut namespaces] {
-            changes.borrow_and_update();
-        }
+        watched.iter_mut().for_each(|changes| changes.mark_unchanged());
         let view = front.store.view();
         let started = Instant::now();
         let decisions = placing.decide(&view);
@@ -73,9 +79,7 @@ pub(crate) async fn run(front: &Front, leader: LeaderId) -> End {
             }
         };
         let closed = tokio::select! {
-            changed = pods.changed() => changed.is_err(),
-            changed = nodes.changed() => changed.is_err(),
-            changed = namespaces.changed() => changed.is_err(),
+            (changed, ..) = futures::future::select_all(watched.iter_mut().map(|changes| Box::pin(changes.changed()))) => changed.is_err(),
             () = due => false,
         };
         if closed {

@@ -71,7 +71,7 @@ impl FactSource for AllHeard {
     fn facts(&self) -> Facts {
         let view = self.0.view();
         let nodes = view.list(registry::NODE, "", None).map(|node| (node.key.name.to_string(), 0));
-        Facts { silent_ms: nodes.collect(), ca: "CA".into(), masters: None }
+        Facts { silent_ms: nodes.collect(), ca: "CA".into(), ..Facts::default() }
     }
 
     fn took_office(&self) {}

@@ -98,7 +98,8 @@ impl ClusterService {
             api_addr: m.member.api_addr.clone(),
             voter: m.voter,
             leader: status.leader == Some(m.id),
-            lag: m.lag,
+            // A master that has lost its leadership still holds the last figures.
+            lag: m.lag.filter(|_| status.leader.is_some()),
             feature_level: m.member.feature_level,
         };
         let mut members: Vec<pb::Member> = status.members.iter().map(member).collect();

@@ -217,6 +217,43 @@ pub struct WorkerConfig {
     /// Thresholds for the garbage collection of unused images. Default: the default of each key.
     #[serde(default)]
     pub images: Images,
+    /// Thresholds below which the worker evicts pods. Ignored by the process runtime. Default: the default of each key.
+    #[serde(default)]
+    pub eviction: Eviction,
+}
+
+/// The `eviction` section of a worker's configuration.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+pub struct Eviction {
+    /// Memory that must stay available, as a quantity or a percentage. `0` disables the check. Default: `100Mi`.
+    pub memory_available: String,
+    /// Space that must stay available on the file system of `dataDir`, as a quantity or a percentage. `0` disables the
+    /// check. Default: `10%`.
+    pub disk_available: String,
+    /// Time, in seconds, for which a pressure condition stays true after the pressure has ended. Default: 300.
+    pub transition_seconds: u32,
+}
+
+impl Default for Eviction {
+    fn default() -> Eviction {
+        Eviction { memory_available: "100Mi".into(), disk_available: "10%".into(), transition_seconds: 300 }
+    }
+}
+
+impl Eviction {
+    pub fn protection(&self) -> Result<agent::Protection> {
+        let parse = |field: &str, text: &str| {
+            agent::Threshold::parse(text).with_context(|| {
+                format!("eviction.{field}: {text:?} is not a quantity such as 100Mi, or a percentage below 100%")
+            })
+        };
+        Ok(agent::Protection {
+            memory: parse("memoryAvailable", &self.memory_available)?,
+            disk: parse("diskAvailable", &self.disk_available)?,
+            transition: Duration::from_secs(self.transition_seconds.into()),
+        })
+    }
 }
 
 /// The `images` section of a worker's configuration: garbage collection of unused images.
@@ -503,6 +540,7 @@ impl WorkerConfig {
         if config.images.high_percent > 100 || config.images.low_percent > config.images.high_percent {
             bail!("images: lowPercent must not exceed highPercent, and highPercent must not exceed 100");
         }
+        config.eviction.protection()?;
         for taint in &config.taints {
             if !objects::kinds::node::EFFECTS.contains(&taint.effect.as_str()) {
                 bail!("taints: effect {:?} is unknown; use {}", taint.effect, objects::kinds::node::EFFECTS.join(", "));

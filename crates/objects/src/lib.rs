@@ -5,9 +5,11 @@
 //! `objects::k8s`. User objects never round-trip through those structs: they would lose unknown
 //! fields. The record of truth is JSON.
 
+pub mod fence;
 pub mod field_error;
 pub mod fields;
 pub mod ignored;
+pub mod indexes;
 pub mod json;
 pub mod key;
 pub mod kinds;
@@ -17,10 +19,14 @@ pub mod network;
 pub mod patch;
 pub mod quantity;
 pub mod record;
+pub mod references;
 pub mod registry;
+pub mod rollout;
+pub mod schedule;
 pub mod schema;
 pub mod selector;
 pub mod status;
+pub mod storage;
 pub mod strategy;
 pub mod time;
 pub mod validate;

@@ -66,6 +66,8 @@ pub struct Kind {
     pub listed_early: bool,
     /// Stored, and not served by the API.
     pub internal: bool,
+    /// The path of its pod template; empty if it has none.
+    pub template: &'static str,
     pub tier: Tier,
     pub strategy: Strategy,
 }
@@ -164,6 +166,17 @@ pub const INGRESS_CLASS: KindId = KindId(20);
 pub const NETWORK_POLICY: KindId = KindId(21);
 pub const IP_ADDRESS: KindId = KindId(22);
 pub const NODE_PORT_CLAIM: KindId = KindId(23);
+pub const STATEFUL_SET: KindId = KindId(24);
+pub const DAEMON_SET: KindId = KindId(25);
+pub const CONTROLLER_REVISION: KindId = KindId(26);
+pub const REPLICATION_CONTROLLER: KindId = KindId(27);
+pub const POD_TEMPLATE: KindId = KindId(28);
+pub const JOB: KindId = KindId(29);
+pub const CRON_JOB: KindId = KindId(30);
+pub const POD_DISRUPTION_BUDGET: KindId = KindId(31);
+pub const PERSISTENT_VOLUME: KindId = KindId(32);
+pub const PERSISTENT_VOLUME_CLAIM: KindId = KindId(33);
+pub const STORAGE_CLASS: KindId = KindId(34);
 
 // Questions. They are never stored, so their numbers are in no log.
 pub const SELF_SUBJECT_REVIEW: KindId = KindId(0x8000);
@@ -178,7 +191,7 @@ pub(crate) const fn wide(name: &'static str) -> Column {
     Column { name, ty: "string", priority: 1 }
 }
 pub(crate) const TEXT: &str = "string";
-const INT: &str = "integer";
+pub(crate) const INT: &str = "integer";
 pub(crate) const PROXY_VERBS: &[&str] = &["create", "delete", "get", "patch", "update"];
 
 fn no_default(_: &mut Value) {}
@@ -220,6 +233,7 @@ pub(crate) const BASE: Kind = Kind {
     since: 1,
     listed_early: false,
     internal: false,
+    template: "",
     tier: Tier::Cluster,
     strategy: Strategy::DEFAULT,
 };
@@ -436,6 +450,7 @@ pub static KINDS: &[Kind] = &[
             wide("Images"),
             wide("Selector"),
         ],
+        template: "spec.template",
         row: workload::replica_set_row,
         default: workload::default_replica_set,
         validate: workload::validate_replica_set,
@@ -467,10 +482,11 @@ pub static KINDS: &[Kind] = &[
             wide("Images"),
             wide("Selector"),
         ],
+        template: "spec.template",
         row: workload::deployment_row,
         default: workload::default_deployment,
         validate: workload::validate_deployment,
-        warn: workload::warn,
+        warn: |deployment| [workload::warn(deployment), crate::rollout::warnings(deployment)].concat(),
         validate_update: workload::validate_selector_kept,
         validate_status: workload::validate_deployment_status,
         // Annotations are copied to the ReplicaSets.
@@ -589,6 +605,17 @@ pub static KINDS: &[Kind] = &[
     kinds::network_policy::KIND,
     kinds::claim::IP_ADDRESS,
     kinds::claim::NODE_PORT_CLAIM,
+    kinds::stateful_set::KIND,
+    kinds::daemon_set::KIND,
+    kinds::controller_revision::KIND,
+    kinds::replication_controller::KIND,
+    kinds::pod_template::KIND,
+    kinds::job::KIND,
+    kinds::cron_job::KIND,
+    kinds::disruption_budget::KIND,
+    kinds::persistent_volume::KIND,
+    kinds::volume_claim::KIND,
+    kinds::storage_class::KIND,
     Kind {
         id: SELF_SUBJECT_REVIEW,
         group: "authentication.k8s.io",

@@ -274,6 +274,12 @@ impl FieldSelector {
                     let old = event.text("source.component");
                     if old.is_empty() { event.text("reportingComponent").into() } else { old.into() }
                 }
+                "status.successful" => parsed
+                    .get_or_insert_with(|| record.value())
+                    .at("status.succeeded")
+                    .as_i64()
+                    .unwrap_or(0)
+                    .to_string(),
                 path => match parsed.get_or_insert_with(|| record.value()).at(path) {
                     Value::String(text) => text.clone(),
                     Value::Null if ["spec.unschedulable", "spec.hostNetwork"].contains(&path) => "false".into(),

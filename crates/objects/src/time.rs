@@ -43,6 +43,12 @@ pub fn micro(text: &str) -> Option<String> {
     Some(instant.strftime("%Y-%m-%dT%H:%M:%S.%6fZ").to_string())
 }
 
+/// Parses a duration such as `30s` or `1h30m` to milliseconds. Negative durations are rejected.
+pub fn parse_duration_ms(text: &str) -> Option<i64> {
+    let duration = text.trim().parse::<jiff::SignedDuration>().ok()?;
+    i64::try_from(duration.as_millis()).ok().filter(|ms| *ms >= 0)
+}
+
 /// A duration as kubectl prints ages: `45s`, `3m12s`, `5h`, `12d`. Rules of `duration.HumanDuration`.
 pub fn human(ms: i64) -> String {
     let secs = (ms / 1000).max(0);

@@ -7,6 +7,7 @@ mod admission;
 mod ending;
 mod hooks;
 mod images;
+pub mod pressure;
 mod probes;
 mod status;
 #[cfg(test)]
@@ -112,6 +113,10 @@ pub struct Memory {
     leaves: Option<Timestamp>,
     /// Why the pod must end, when it took more than it was given.
     evicted: Option<String>,
+    /// The eviction is due to the state of the node, and not to the pod's own limits.
+    is_disrupted: bool,
+    /// A container was still running at `activeDeadlineSeconds`.
+    overran: bool,
     /// By container name: what people were told last of its being backed off, and which time it was.
     told_back_off: BTreeMap<String, (String, u32)>,
     /// Whether a Service selects the pod. The caller sets it before each step.
@@ -222,6 +227,7 @@ pub fn step(pod: &Value, removed: bool, world: &World, memory: &mut Memory, now:
         // It is not asked to end in its own time: it goes on taking meanwhile.
         stop_all(pod, world, 1, memory, now, &mut step);
     } else if past_deadline(pod, memory, now, &mut step) {
+        memory.overran |= world.containers.iter().any(must_be_stopped);
         stop_all(pod, world, grace(pod), memory, now, &mut step);
     } else {
         run(pod, world, memory, now, &mut step);
@@ -278,6 +284,12 @@ fn stop(pod: &Value, removed: bool, world: &World, memory: &mut Memory, now: Tim
 
 /// A finished pod keeps its containers (for logs) and nothing else.
 fn rest(pod: &Value, world: &World, memory: &mut Memory, now: Timestamp, step: &mut Step) {
+    // An evicted pod gives its disk space back, once the final state of its containers is in its status.
+    if pod.text("status.reason") == "Evicted" && !world.containers.iter().any(must_be_stopped) {
+        return step
+            .actions
+            .extend(world.sandbox.iter().map(|sandbox| Action::RemoveSandbox { id: sandbox.id.clone() }));
+    }
     if let Some(sandbox) = world.sandbox.as_ref().filter(|sandbox| sandbox.ready) {
         if world.containers.iter().any(must_be_stopped) {
             let left = if pod.text("status.reason") == "Evicted" { 1 } else { grace(pod) };
@@ -316,6 +328,13 @@ pub fn measured(pod: &Value, usage: &BTreeMap<String, i64>, memory: &mut Memory)
     })?;
     memory.evicted = Some(message.clone());
     Some(Note { ty: "Warning", reason: "Evicted", message, container: String::new() })
+}
+
+/// Ends a pod for good. `is_disruption` is true if the cause is pressure on the node.
+pub fn evict(message: &str, is_disruption: bool, memory: &mut Memory) {
+    if memory.evicted.is_none() {
+        (memory.evicted, memory.is_disrupted) = (Some(message.into()), is_disruption);
+    }
 }
 
 /// Keeps a live pod as it should be.

@@ -122,7 +122,12 @@ fn container_status(pod: &Value, container: &Value, is_init: bool, world: &World
         State::Exited { code, .. } => {
             let ended = terminated(pod, latest).expect("it exited");
             let again = match is_sidecar {
-                true => !deleting && !["Succeeded", "Failed"].contains(&pod.text("status.phase")),
+                true => {
+                    !deleting
+                        && memory.evicted.is_none()
+                        && !["Succeeded", "Failed"].contains(&pod.text("status.phase"))
+                }
+                false if memory.evicted.is_some() || memory.overran => false,
                 false => !deleting && restarts(pod, is_init, *code) && !(is_init && *code == 0),
             };
             if let Some(failure) = failure.filter(|_| again) {
@@ -233,18 +238,26 @@ pub(crate) fn status(pod: &Value, world: &World, memory: &Memory, now: Timestamp
         "qosClass": objects::kinds::pod::qos_class(pod.at("spec")),
         "startTime": memory.started.unwrap_or(now).rfc3339(), "hostIP": host_ip, "hostIPs": [{"ip": host_ip}],
     });
-    if let (Some(seconds), Some(started)) = (pod.at("spec.activeDeadlineSeconds").as_i64(), memory.started)
-        && now >= started.plus_secs(seconds)
-        && !["Succeeded", "Failed"].contains(&phase)
-    {
+    let is_terminal = |phase: &str| ["Succeeded", "Failed"].contains(&phase);
+    let deadline = pod
+        .at("spec.activeDeadlineSeconds")
+        .as_i64()
+        .zip(memory.started)
+        .map(|(seconds, started)| started.plus_secs(seconds));
+    let is_overdue = deadline.is_some_and(|deadline| now >= deadline) && (memory.overran || !is_terminal(phase));
+    let overdue =
+        is_overdue.then_some(("DeadlineExceeded", "Pod was active on the node longer than the specified deadline"));
+    let cause = memory.evicted.as_deref().map(|why| ("Evicted", why)).or(overdue);
+    let is_ending = cause.is_some() || !pod.at("metadata.deletionTimestamp").is_null();
+    if is_terminal(pod.text("status.phase")) {
+        // The phase and its reason are final.
+    } else if is_ending && world.containers.iter().any(crate::must_be_stopped) {
+        // A pod in a terminal phase is replaced at once, so none of its containers may still run.
+        phase = if is_terminal(phase) { "Running" } else { phase };
+    } else if let Some((reason, message)) = cause {
         phase = "Failed";
-        status.set("reason", "DeadlineExceeded");
-        status.set("message", "Pod was active on the node longer than the specified deadline");
-    }
-    if let Some(why) = memory.evicted.as_ref().filter(|_| !["Succeeded", "Failed"].contains(&phase)) {
-        phase = "Failed";
-        status.set("reason", "Evicted");
-        status.set("message", why.as_str());
+        status.set("reason", reason);
+        status.set("message", message);
     }
     for kept in ["reason", "message", "nominatedNodeName"] {
         if pod.text("status.phase") == phase && !pod.at("status").at(kept).is_null() && status.get(kept).is_none() {
@@ -257,7 +270,12 @@ pub(crate) fn status(pod: &Value, world: &World, memory: &Memory, now: Timestamp
         status.set("podIPs", ips.map(|ip| json!({"ip": ip})).collect::<Vec<_>>());
         status.set("podIP", ip.as_str());
     }
-    status.set("conditions", conditions(pod, world, phase, [&plain_inits, &sidecars, &mains], now));
+    let mut conditions = conditions(pod, world, phase, [&plain_inits, &sidecars, &mains], now);
+    if memory.is_disrupted {
+        let old = pod.items("status.conditions").iter().find(|old| old.text("reason") == "TerminationByKubelet");
+        conditions.push(old.cloned().unwrap_or_else(|| json!({"type": "DisruptionTarget", "status": "True", "reason": "TerminationByKubelet", "message": memory.evicted, "lastTransitionTime": now.rfc3339()})));
+    }
+    status.set("conditions", conditions);
     if rejected && world.containers.is_empty() {
         return status;
     }

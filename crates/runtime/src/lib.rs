@@ -6,6 +6,7 @@
 pub mod cgroup;
 pub mod containerd;
 pub mod files;
+pub mod guard;
 pub mod image;
 pub mod inherited;
 mod process;
@@ -242,6 +243,14 @@ impl Terminal {
     }
 }
 
+/// What one container uses, in bytes.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct ContainerUsage {
+    /// The working set.
+    pub memory: i64,
+    pub writable_layer: i64,
+}
+
 /// Credentials for an image registry.
 #[derive(Clone, Default, PartialEq)]
 pub struct Login {
@@ -299,6 +308,10 @@ pub trait Runtime: Send + Sync + 'static {
     /// The file of a sandbox's network namespace; `None` where pods share the worker's network.
     async fn network_namespace(&self, _sandbox: &str) -> Result<Option<std::path::PathBuf>, Error> {
         Ok(None)
+    }
+    /// By container ID; empty if the runtime does not measure usage.
+    async fn usage(&self) -> Result<BTreeMap<String, ContainerUsage>, Error> {
+        Ok(BTreeMap::new())
     }
     /// The log file was renamed: go on in a new one.
     async fn reopen_log(&self, id: &str) -> Result<(), Error>;

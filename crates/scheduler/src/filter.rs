@@ -15,6 +15,7 @@ const FILTERS: &[(&str, Filter)] = &[
     ("NodeAffinity", node_affinity),
     ("NodePorts", ports),
     ("NodeResourcesFit", resources::fit),
+    ("VolumeBinding", crate::volumes::filter),
     ("PodTopologySpread", spread::filter),
     ("InterPodAffinity", affinity::filter),
 ];

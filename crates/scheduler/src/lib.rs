@@ -15,6 +15,7 @@ mod resources;
 mod score;
 mod spread;
 mod verdict;
+mod volumes;
 
 #[cfg(test)]
 mod tests;
@@ -55,11 +56,18 @@ pub(crate) struct Case<'a> {
     pub(crate) pod: &'a PodInfo,
     pub(crate) spread: Vec<spread::Counted<'a>>,
     pub(crate) affinity: affinity::Counted<'a>,
+    pub(crate) volumes: volumes::Needs<'a>,
 }
 
 impl<'a> Case<'a> {
     pub(crate) fn new(model: &'a Model, pod: &'a PodInfo) -> Case<'a> {
-        Case { model, pod, spread: spread::count_hard(model, pod), affinity: affinity::count(model, pod) }
+        Case {
+            model,
+            pod,
+            spread: spread::count_hard(model, pod),
+            affinity: affinity::count(model, pod),
+            volumes: volumes::needs(model, pod),
+        }
     }
 }
 

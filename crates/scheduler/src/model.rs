@@ -5,7 +5,7 @@ use crate::{NodeInfo, PodInfo};
 use compact_str::CompactString;
 use objects::needs::{Resources, add, subtract};
 use objects::selector::{Labels, Selector};
-use objects::{Key, Record, Revision, ValueExt, registry};
+use objects::{Key, Record, Revision, registry};
 use state::View;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,7 +18,8 @@ pub struct Model {
     /// Where pods are, by node; also of nodes that are gone or not known yet.
     places: BTreeMap<CompactString, Place>,
     namespaces: BTreeMap<CompactString, Labels>,
-    /// Selectors of ReplicaSets, for the spread that pods get by default.
+    pub(crate) storage: crate::volumes::Storage,
+    /// Selectors of replicated workloads, for the spread that pods get by default.
     sets: BTreeMap<Key, (Revision, Option<Selector>)>,
     /// Grows with every change that could let a waiting pod fit.
     changes: u64,
@@ -42,6 +43,7 @@ struct Place {
     pods: BTreeMap<Key, Arc<PodInfo>>,
     /// Those that have any say about the pods around them.
     opinionated: BTreeMap<Key, Arc<PodInfo>>,
+    with_claims: BTreeMap<Key, Arc<PodInfo>>,
     used: Resources,
     scored: [i64; 2],
 }
@@ -53,6 +55,9 @@ impl Place {
         if pod.has_affinity() {
             self.opinionated.insert(pod.key.clone(), pod.clone());
         }
+        if !pod.claims.is_empty() {
+            self.with_claims.insert(pod.key.clone(), pod.clone());
+        }
         self.pods.insert(pod.key.clone(), pod.clone());
     }
 
@@ -60,6 +65,7 @@ impl Place {
         subtract(&mut self.used, &pod.requests);
         (0..2).for_each(|i| self.scored[i] -= pod.scored[i]);
         self.opinionated.remove(&pod.key);
+        self.with_claims.remove(&pod.key);
         self.pods.remove(&pod.key);
     }
 }
@@ -80,9 +86,11 @@ impl Model {
             self.changes += 1;
         }
         let mut sets = std::mem::take(&mut self.sets);
-        for record in view.list(registry::REPLICA_SET, "", None) {
+        self.changes += u64::from(self.storage.sync(view));
+        let kinds = [registry::REPLICA_SET, registry::STATEFUL_SET, registry::REPLICATION_CONTROLLER];
+        for record in kinds.into_iter().flat_map(|kind| view.list(kind, "", None)) {
             let kept = sets.remove(&record.key).filter(|(revision, _)| *revision == record.header.revision);
-            let selector = || Selector::from_object(record.value().at("spec.selector"));
+            let selector = || Selector::from_object(&objects::kinds::workload::selector_of(&record.value()));
             self.sets.insert(record.key.clone(), kept.unwrap_or_else(|| (record.header.revision, selector())));
         }
     }
@@ -156,6 +164,19 @@ impl Model {
 
     pub fn nodes(&self) -> impl Iterator<Item = &NodeInfo> {
         self.nodes.values().map(|(_, node)| node)
+    }
+
+    pub(crate) fn node(&self, name: &str) -> Option<&NodeInfo> {
+        self.nodes.get(name).map(|(_, node)| node)
+    }
+
+    /// Every use of a claim by a placed pod, with the pod's node.
+    pub(crate) fn claim_users(&self) -> impl Iterator<Item = (&str, &PodInfo, &objects::storage::ClaimUse)> {
+        let pods = self
+            .places
+            .iter()
+            .flat_map(|(node, place)| place.with_claims.values().map(move |pod| (node.as_str(), &**pod)));
+        pods.flat_map(|(node, pod)| pod.claims.iter().map(move |used| (node, pod, used)))
     }
 
     pub fn pods_on(&self, node: &str) -> impl Iterator<Item = &Arc<PodInfo>> {

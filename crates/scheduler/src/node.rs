@@ -1,6 +1,7 @@
 //! A node as placement needs it.
 
 use compact_str::CompactString;
+use objects::kinds::node::{CAPABILITY_VOLUMES, has_capability};
 use objects::needs::{Resources, amounts};
 use objects::selector::Labels;
 use objects::{Record, Value, ValueExt};
@@ -27,6 +28,8 @@ pub struct NodeInfo {
     pub unschedulable: bool,
     pub taints: Vec<Taint>,
     pub allocatable: Resources,
+    /// Its worker can create local volumes.
+    pub has_volumes: bool,
     /// Bytes of each image the node holds, by every name it has.
     pub images: BTreeMap<String, i64>,
 }
@@ -56,6 +59,7 @@ impl NodeInfo {
             unschedulable: node.at("spec.unschedulable") == true,
             taints: node.items("spec.taints").iter().map(taint).collect(),
             allocatable: amounts(node.at("status.allocatable")),
+            has_volumes: has_capability(&node, CAPABILITY_VOLUMES),
             images: node.items("status.images").iter().flat_map(named).collect(),
         }
     }

@@ -71,7 +71,8 @@ pub struct PodInfo {
     pub preferences: Vec<(i64, PodTerm)>,
     pub spread: Vec<Spread>,
     pub images: Vec<String>,
-    /// The ReplicaSet that controls it.
+    pub claims: Vec<objects::storage::ClaimUse>,
+    /// The ReplicaSet, StatefulSet or ReplicationController that controls it.
     pub set: Option<Key>,
     pub gated: bool,
     pub scheduler: String,
@@ -145,7 +146,7 @@ impl PodInfo {
             family.items(PREFERRED).iter().map(term).collect()
         };
         let images = spec.items("containers").iter().chain(spec.items("initContainers"));
-        let set = record.header.controller().filter(|owner| owner.kind == "ReplicaSet");
+        let set = record.header.controller().and_then(|owner| Some((registry::by_kind_name(&owner.kind)?.id, owner)));
         PodInfo {
             key: record.key.clone(),
             created: record.header.created.map_or(0, |at| at.0),
@@ -166,7 +167,8 @@ impl PodInfo {
             preferences: [preferred(near, 1), preferred(apart, -1)].concat(),
             spread: spec.items("topologySpreadConstraints").iter().map(|c| spread(c, labels)).collect(),
             images: images.map(|container| container.text("image").to_string()).collect(),
-            set: set.map(|owner| Key::new(registry::REPLICA_SET, &record.key.namespace, &owner.name)),
+            claims: objects::storage::claims_of(&pod),
+            set: set.map(|(kind, owner)| Key::new(kind, &record.key.namespace, &owner.name)),
             gated: !spec.items("schedulingGates").is_empty(),
             scheduler: spec.text("schedulerName").into(),
             leaving: record.header.deletion.is_some(),

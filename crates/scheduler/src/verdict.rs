@@ -17,6 +17,11 @@ pub(crate) enum Reason {
     Ports,
     TooManyPods,
     Insufficient(String),
+    /// A problem with a claim, on whichever node.
+    Claim(String),
+    VolumeAffinity,
+    VolumeElsewhere,
+    NoVolume,
     Spread,
     SpreadLabel,
     Affinity,
@@ -34,6 +39,10 @@ impl fmt::Display for Reason {
             Reason::Ports => f.write_str("node(s) didn't have free ports for the requested pod ports"),
             Reason::TooManyPods => f.write_str("Too many pods"),
             Reason::Insufficient(resource) => write!(f, "Insufficient {resource}"),
+            Reason::Claim(why) => write!(f, "node(s) rejected because {why}"),
+            Reason::VolumeAffinity => f.write_str("node(s) didn't match PersistentVolume's node affinity"),
+            Reason::VolumeElsewhere => f.write_str("node(s) cannot use a claim that is in use on another node"),
+            Reason::NoVolume => f.write_str("node(s) didn't find available persistent volumes to bind"),
             Reason::Spread => f.write_str("node(s) didn't match pod topology spread constraints"),
             Reason::SpreadLabel => {
                 f.write_str("node(s) didn't match pod topology spread constraints (missing required label)")

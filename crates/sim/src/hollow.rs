@@ -2,7 +2,7 @@
 
 use crate::Twin;
 use crate::cluster::Cluster;
-use crate::invariants::once;
+use crate::invariants::{at_most_one, once};
 use crate::points::{Edge, Subject};
 use crate::workers::label;
 use async_trait::async_trait;
@@ -24,11 +24,15 @@ const BY_ITSELF: i32 = 1;
 /// The name of a container that has done its work as soon as it is started.
 pub(crate) const INIT: &str = "init";
 
+/// The name of a container that ends as soon as it is started, and fails one time in five.
+pub(crate) const TASK: &str = "task";
+
 /// What runs on a machine; outlives the worker's process, not the machine's power.
 #[derive(Default)]
 pub(crate) struct Machine {
     sandboxes: Mutex<BTreeMap<String, SandboxInfo>>,
     n_made: Mutex<u64>,
+    pub(crate) leases: Mutex<BTreeMap<String, i64>>,
 }
 
 impl Machine {
@@ -39,6 +43,17 @@ impl Machine {
     /// The machine starts again: nothing runs.
     pub(crate) fn reboot(&self) {
         self.sandboxes.lock().clear();
+        self.leases.lock().clear();
+    }
+
+    /// Kills every process of a pod, including that of its sandbox.
+    pub(crate) fn kill_pod(&self, uid: &str, now: Timestamp) {
+        let mut containers = Vec::new();
+        for sandbox in self.sandboxes.lock().values_mut().filter(|sandbox| sandbox.uid == uid) {
+            sandbox.ready = false;
+            containers.extend(sandbox.containers.iter().map(|container| container.id.clone()));
+        }
+        containers.iter().for_each(|id| self.end(id, now, 137));
     }
 
     /// A container that has ended by itself runs again.
@@ -231,6 +246,10 @@ impl Runtime for Hollow {
         let cluster = self.call(Subject::Container).await?;
         let id = self.machine.name(&format!("container-{}", self.worker));
         let objection = once::objection(&cluster.workers.worlds(), &label(self.worker), &pod.uid, &spec.name);
+        if let Some(why) = at_most_one::objection(&cluster.workers.worlds(), &pod.name, &pod.uid) {
+            self.problem("at-most-one", why);
+        }
+        let code = i32::from(spec.name == TASK && self.rng.lock().chance(1, 5)) * 2;
         {
             let mut sandboxes = self.machine.sandboxes.lock();
             let Some(sandbox) = sandboxes.get_mut(sandbox) else {
@@ -243,14 +262,14 @@ impl Runtime for Hollow {
             }
             let (now, running) = (self.now(), ContainerState::Running { started: self.now() });
             let (reason, message) = ("Completed".into(), String::new());
-            let done = ContainerState::Exited { started: now, finished: now, code: 0, reason, message };
+            let done = ContainerState::Exited { started: now, finished: now, code, reason, message };
             sandbox.containers.push(ContainerInfo {
                 id: id.clone(),
                 name: spec.name.clone(),
                 attempt: spec.attempt,
                 image: spec.image.clone(),
                 image_id: String::new(),
-                state: if spec.name == INIT { done } else { running },
+                state: if [INIT, TASK].contains(&spec.name.as_str()) { done } else { running },
             });
         }
         if let Some(why) = objection {

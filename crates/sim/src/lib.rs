@@ -23,6 +23,7 @@ mod cluster;
 mod connection;
 mod desk;
 mod disk;
+mod guard;
 mod history;
 mod hollow;
 mod invariants;
@@ -36,6 +37,7 @@ mod tenants;
 mod trace;
 mod twin;
 mod workers;
+mod workloads;
 mod world;
 
 pub use batch::{Batch, FIRED, PASSED, WRONG, batch, invariant, noticed};

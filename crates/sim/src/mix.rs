@@ -127,6 +127,8 @@ pub(crate) struct Mix {
     pub(crate) profile: Profile,
     /// Tenants have rules about places, and one node is not for everybody.
     pub(crate) has_places: bool,
+    /// The client of `workloads` takes part.
+    pub(crate) has_workloads: bool,
 }
 
 pub(crate) fn pick<T: Copy>(rng: &mut Rng, from: &[T]) -> T {
@@ -183,6 +185,7 @@ impl Mix {
                 &[Profile::Lan, Profile::Lan, Profile::Lan, Profile::Lan, Profile::Wan, Profile::SlowDisk],
             ),
             has_places: n_workers > 0 && rng.chance(1, 2),
+            has_workloads: false,
         }
     }
 

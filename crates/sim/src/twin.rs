@@ -67,10 +67,14 @@ pub enum Twin {
     ForgettingWatch,
     /// A Deployment's status is stored otherwise than its controller says, which says it again.
     Restless,
+    /// The pods of a StatefulSet are removed without waiting for their workers.
+    Impatient,
+    /// The fence guard lets a pod run after its lease has expired.
+    Unguarded,
 }
 
 impl Twin {
-    pub const ALL: [Twin; 32] = [
+    pub const ALL: [Twin; 34] = [
         Twin::LyingDisk,
         Twin::Amnesia,
         Twin::Garbling,
@@ -103,6 +107,8 @@ impl Twin {
         Twin::MistakenWatch,
         Twin::ForgettingWatch,
         Twin::Restless,
+        Twin::Impatient,
+        Twin::Unguarded,
     ];
 
     pub fn name(self) -> &'static str {
@@ -139,6 +145,8 @@ impl Twin {
             Twin::MistakenWatch => "mistaken-watch",
             Twin::ForgettingWatch => "forgetting-watch",
             Twin::Restless => "restless",
+            Twin::Impatient => "impatient",
+            Twin::Unguarded => "unguarded",
         }
     }
 
@@ -173,6 +181,8 @@ impl Twin {
             | Twin::LeakyWatch
             | Twin::BareWatch
             | Twin::MistakenWatch
+            | Twin::Impatient
+            | Twin::Unguarded
             | Twin::Restless => 1,
         }
     }
@@ -214,6 +224,7 @@ impl Twin {
             Twin::BareWatch => &["watch-previous"],
             Twin::MistakenWatch => &["watch-created"],
             Twin::Restless => &["settled"],
+            Twin::Impatient | Twin::Unguarded => &["at-most-one"],
         }
     }
 
@@ -228,10 +239,10 @@ impl Twin {
             Twin::TornWatch | Twin::LeapingWatch | Twin::LateWatch | Twin::HastyWatch => "front, api",
             Twin::LeakyWatch | Twin::BareWatch | Twin::MistakenWatch | Twin::ForgettingWatch => "front, api",
             Twin::Crowding | Twin::Rebinding | Twin::Careless | Twin::Unsociable => "scheduler",
-            Twin::Doubling | Twin::Restless => "controllers",
+            Twin::Doubling | Twin::Restless | Twin::Impatient => "controllers",
             Twin::Unclaimed => "api",
             Twin::Forgotten | Twin::Namesake | Twin::Silent => "dispatch",
-            Twin::Undead | Twin::Blind | Twin::Masking => "podlife, agent",
+            Twin::Undead | Twin::Blind | Twin::Masking | Twin::Unguarded => "podlife, agent",
         }
     }
 }

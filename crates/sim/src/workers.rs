@@ -181,6 +181,12 @@ impl Workers {
             return cluster.problem("folder", format!("{} has no folder: {error}", label(worker)));
         }
         cluster.trace.note(format_args!("{} starts, boot {boot}", label(worker)));
+        let guard = crate::guard::Guard {
+            machine: machine.clone(),
+            cluster: self.cluster.clone(),
+            worker,
+            started: self.started,
+        };
         let hollow = Hollow {
             machine,
             cluster: self.cluster.clone(),
@@ -214,6 +220,8 @@ impl Workers {
             registry_auth: None,
             can_mount: false,
             network: None,
+            guard: Some(Arc::new(guard)),
+            protection: None,
             clock: Arc::new(move || weak.upgrade().map(|cluster| cluster.workers.now(worker)).unwrap_or_default()),
             boot_id: rng.uuid(),
         };
@@ -524,6 +532,8 @@ fn up_name(message: &pb::FromWorker) -> (&'static str, Option<Subject>) {
         Some(from_worker::Message::Heartbeat(_)) => ("beat", None),
         Some(from_worker::Message::Applied(_)) => ("applied", None),
         Some(from_worker::Message::Barrier(_)) => ("barrier", None),
+        Some(from_worker::Message::Renew(_)) => ("renew", None),
+        Some(from_worker::Message::VolumeDone(_)) => ("volume done", None),
         None => ("nothing", None),
     }
 }
@@ -536,6 +546,8 @@ fn down_name(message: &Result<pb::ToWorker, Status>) -> (&'static str, Option<Su
         Ok(Some(to_worker::Message::OpenStream(_))) => ("stream", None),
         Ok(Some(to_worker::Message::Feed(_))) => ("feed", None),
         Ok(Some(to_worker::Message::BarrierPassed(_))) => ("barrier passed", None),
+        Ok(Some(to_worker::Message::Renewal(_))) => ("renewal", None),
+        Ok(Some(to_worker::Message::VolumeTasks(_))) => ("volume tasks", None),
         Ok(None) | Err(_) => ("nothing", None),
     }
 }

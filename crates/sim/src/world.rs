@@ -46,7 +46,10 @@ pub(crate) enum Phase {
 
 pub(crate) async fn play(options: Options) -> Report {
     let mut rng = Rng::new(options.seed);
-    let mix = Mix::draw(&mut rng);
+    let mut mix = Mix::draw(&mut rng);
+    let wants_workloads =
+        options.twin.map_or(options.seed.is_multiple_of(2), |twin| twin.noticed_by().contains(&"at-most-one"));
+    mix.has_workloads = mix.n_workers > 0 && wants_workloads;
     let cluster = Cluster::new(mix, Rng::new(rng.next_u64()), options.twin, options.printed);
     drop(std::fs::remove_dir_all(workers::folder()));
     cluster.trace.note(format_args!("{:?}", cluster.mix));
@@ -141,6 +144,9 @@ async fn run(cluster: &Arc<Cluster>, rng: &mut Rng, counts: &mut Counts) {
         let app = (number > 0).then(|| format!("app-{}", number - 1));
         watchers.spawn(Onlooker::new(cluster, number, app).run(phase.subscribe()));
     }
+    if cluster.mix.has_workloads {
+        users.spawn(crate::workloads::run(cluster.clone(), until));
+    }
     cluster.network.points.arm(true);
     let repairs = torment(cluster, rng, until, counts).await;
     heal(cluster, repairs).await;
@@ -150,6 +156,10 @@ async fn run(cluster: &Arc<Cluster>, rng: &mut Rng, counts: &mut Counts) {
     }
     if cluster.mix.n_workers > 0 {
         counts.converged = converge(cluster).await;
+    }
+    if cluster.mix.has_workloads {
+        crate::workloads::expect_move(cluster).await;
+        converge(cluster).await;
     }
     agree(cluster).await;
     if cluster.mix.n_workers > 0 {

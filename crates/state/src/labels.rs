@@ -6,7 +6,7 @@ use crate::View;
 use compact_str::{CompactString, format_compact};
 use imbl::OrdSet;
 use objects::kinds::endpoint_slice::SERVICE_NAME;
-use objects::selector::Labels;
+use objects::selector::{Labels, Requirement, Selector};
 use objects::strategy::Objects;
 use objects::{Key, KindId, Record, registry};
 use std::sync::Arc;
@@ -14,22 +14,29 @@ use std::sync::Arc;
 /// (kind, namespace, `label=value`, name).
 pub(crate) type Entry = (KindId, CompactString, CompactString, CompactString);
 
+/// An object of these kinds that has no controller also has an entry with the empty term.
+const ADOPTABLE: [KindId; 3] = [registry::POD, registry::REPLICA_SET, registry::CONTROLLER_REVISION];
+
 /// A pod is indexed by all its labels, a slice by its Service, and a Service by the first term of its selector.
 fn entries(record: &Record) -> Vec<Entry> {
     let (key, header) = (&record.key, &record.header);
     let entry =
         |(label, value)| (key.kind, key.namespace.clone(), format_compact!("{label}={value}"), key.name.clone());
-    match key.kind {
+    let is_orphan = ADOPTABLE.contains(&key.kind) && header.controller().is_none();
+    let mut entries: Vec<Entry> = match key.kind {
         registry::POD => header.labels.iter().map(entry).collect(),
         registry::ENDPOINT_SLICE => header.labels.get_key_value(SERVICE_NAME).map(entry).into_iter().collect(),
         registry::SERVICE => header.selector.iter().filter_map(|terms| terms.first_key_value()).map(entry).collect(),
         _ => Vec::new(),
-    }
+    };
+    entries.extend(is_orphan.then(|| (key.kind, key.namespace.clone(), CompactString::default(), key.name.clone())));
+    entries
 }
 
 pub(crate) fn update(index: &mut OrdSet<Entry>, old: Option<&Record>, new: Option<&Record>) {
     if let (Some(old), Some(new)) = (old, new)
         && (&old.header.labels, &old.header.selector) == (&new.header.labels, &new.header.selector)
+        && old.header.controller().is_some() == new.header.controller().is_some()
     {
         return;
     }
@@ -69,6 +76,26 @@ impl View {
             }
         }
         shortest.unwrap_or_default().into_iter().filter(|pod| contains(&pod.header.labels, selector)).collect()
+    }
+
+    /// The pods, ReplicaSets or ControllerRevisions of a namespace that have no controller, in key order.
+    pub fn orphans(&self, kind: KindId, namespace: &str) -> impl Iterator<Item = &Arc<Record>> + use<'_> {
+        self.indexed(kind, namespace, CompactString::default())
+    }
+
+    /// The pods of a namespace that a selector matches, in key order.
+    pub fn pods_selected<'a>(&'a self, namespace: &'a str, selector: &Selector) -> Vec<&'a Arc<Record>> {
+        let equal = |requirement: &Requirement| match requirement {
+            Requirement::In(label, values) if values.len() == 1 => Some((label.into(), values[0].as_str().into())),
+            _ => None,
+        };
+        let labels: Labels = selector.0.iter().filter_map(equal).collect();
+        let mut pods = match labels.is_empty() {
+            true => self.list(registry::POD, namespace, None).collect(),
+            false => self.pods_labelled(namespace, &labels),
+        };
+        pods.retain(|pod| selector.matches(&pod.header.labels));
+        pods
     }
 
     /// The Services whose selector matches a pod.

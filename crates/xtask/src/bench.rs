@@ -43,3 +43,20 @@ pub(crate) fn store(flags: &[&str]) -> Result<()> {
     // In this process's place, so that Ctrl-C and the exit code are the bench's.
     Err(command.exec()).context("running balsa-bench; `cargo xtask build` makes it")
 }
+
+/// Hands over to `balsa-bench`, with conda-forge's Kubernetes as the peer unless `--no-kubernetes` is given.
+pub(crate) fn beside_kubernetes(what: &str, flags: &[&str]) -> Result<()> {
+    let mut command = command(what);
+    if !flags.iter().any(|flag| ["-h", "--help"].contains(flag)) {
+        build(&setup::prepare(Purpose::Build)?)?;
+        if !flags.contains(&"--no-kubernetes") {
+            let etcd = setup::etcd()?.context("etcd is not installed; install etcd-server, or pass --no-kubernetes")?;
+            let programs = setup::kubernetes_programs(
+                &["kube-apiserver", "kube-controller-manager", "kube-scheduler"],
+                &["kubernetes-server"],
+            )?;
+            command.arg("--etcd").arg(etcd).arg("--kubernetes").arg(programs);
+        }
+    }
+    Err(command.args(flags.iter().filter(|flag| **flag != "--no-kubernetes")).exec()).context("running balsa-bench")
+}

@@ -47,6 +47,10 @@ cargo xtask bench network [--only PART,...]
                             Services, Ingress and DNS, compared with kube-proxy,
                             nginx and dnsmasq (about 5 min, as root); fails when
                             a target is missed
+cargo xtask bench controllers [--no-kubernetes]
+                            time from creating 500 Deployments until all pods
+                            exist, compared with kube-controller-manager; fails
+                            when a target is missed
 cargo xtask bench kills [N] N leaders killed with -9 (30) idle, in a rollout,
                             and while 200 pods are created: what each costs;
                             fails when writes pause for longer than design asks
@@ -86,6 +90,7 @@ fn main() -> Result<()> {
         ["bench", "kills"] => kills::bench("30"),
         ["bench", "kills", n] => kills::bench(n),
         ["bench", "failover", flags @ ..] => failover::bench(flags),
+        ["bench", "controllers", flags @ ..] => bench::beside_kubernetes("controllers", flags),
         ["bench", "store", flags @ ..] => bench::store(flags),
         ["bench", what @ ("scale" | "churn" | "steady"), flags @ ..] => bench::alone(what, flags),
         ["build"] => build(&setup::prepare(Purpose::Build)?),

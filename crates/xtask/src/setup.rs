@@ -85,7 +85,7 @@ fn has_python_grpc() -> bool {
 fn missing(purpose: Purpose) -> Vec<(Purpose, &'static str)> {
     let busybox = || Path::new("/bin/busybox").exists();
     let has = |path: &str| Path::new(path).exists();
-    let table: [(Purpose, bool, &[&str]); 15] = [
+    let table: [(Purpose, bool, &[&str]); 16] = [
         (Purpose::Build, has_libclang(), &["libclang-dev"]),
         (Purpose::Build, exists("g++"), &["g++"]),
         (Purpose::Run, exists("containerd") && exists("ctr"), &["containerd"]),
@@ -105,6 +105,8 @@ fn missing(purpose: Purpose) -> Vec<(Purpose, &'static str)> {
         (Purpose::BenchNetwork, has("/usr/sbin/dnsmasq"), &["dnsmasq-base"]),
         (Purpose::BenchNetwork, exists("dnsperf") && exists("wrk"), &["dnsperf", "wrk"]),
         (Purpose::BenchNetwork, has("/usr/bin/iperf3"), &["iperf3"]),
+        // The StatefulSet test runs it in containers.
+        (Purpose::Test, has("/usr/lib/postgresql") && exists("pg_ctlcluster"), &["postgresql"]),
         // The gRPC example in Python, and the stubs of the one in Go.
         (Purpose::Test, has_python_grpc(), &["python3-grpcio", "python3-protobuf"]),
         (
@@ -117,24 +119,24 @@ fn missing(purpose: Purpose) -> Vec<(Purpose, &'static str)> {
     needed.flat_map(|(first, _, names)| names.iter().map(move |name| (first, *name))).collect()
 }
 
-/// A directory with kube-proxy and kubectl: one of PATH, or else conda-forge's, installed into the cache.
-pub(crate) fn kubernetes_programs() -> Result<PathBuf> {
-    let prefix = cache()?.join("conda-kubernetes");
+/// A directory with all of `programs`: one of PATH, or else conda-forge's `packages`, installed into the cache.
+pub(crate) fn kubernetes_programs(programs: &[&str], packages: &[&str]) -> Result<PathBuf> {
+    let prefix = cache()?.join(format!("conda-{}", packages.join("-")));
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let has_both = |directory: &PathBuf| ["kube-proxy", "kubectl"].iter().all(|name| directory.join(name).exists());
-    if let Some(directory) = std::env::split_paths(&path).chain([prefix.join("bin")]).find(has_both) {
+    let has_all = |directory: &PathBuf| programs.iter().all(|name| directory.join(name).exists());
+    if let Some(directory) = std::env::split_paths(&path).chain([prefix.join("bin")]).find(has_all) {
         return Ok(directory);
     }
     if !exists("micromamba") {
         bail!(
-            "kube-proxy and kubectl are not in one directory of PATH; install conda-forge's kubernetes-node and kubernetes-client"
+            "no directory of PATH contains {}; install conda-forge's {}",
+            programs.join(" and "),
+            packages.join(" and ")
         );
     }
     let mut install = Command::new("micromamba");
-    install
-        .args(["create", "-q", "-y", "-c", "conda-forge", "kubernetes-node", "kubernetes-client", "-p"])
-        .arg(&prefix);
-    step("kube-proxy and kubectl", "a minute", &mut install)?;
+    install.args(["create", "-q", "-y", "-c", "conda-forge"]).args(packages).arg("-p").arg(&prefix);
+    step(&packages.join(" and "), "a minute", &mut install)?;
     Ok(prefix.join("bin"))
 }
 

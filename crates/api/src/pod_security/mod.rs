@@ -43,10 +43,10 @@ pub(crate) fn review(kind: &Kind, object: &Value, old: Option<&Value>, view: &Vi
     if kind.id == registry::NAMESPACE {
         return review_namespace(kind, object, old.unwrap_or(&Value::Null), view);
     }
-    let pod = if kind.id == registry::POD { object } else { object.at("spec.template") };
+    let pod = if kind.id == registry::POD { object } else { object.at(kind.template) };
     let is_unchanged = |old: &Value| match kind.id {
         registry::POD => ["spec.containers", "spec.initContainers"].iter().all(|list| old.at(list) == object.at(list)),
-        _ => old.at("spec.template") == pod,
+        _ => old.at(kind.template) == pod,
     };
     if pod.is_null() || old.is_some_and(is_unchanged) {
         return Ok(Vec::new());

@@ -17,8 +17,10 @@ pub(crate) fn evict(request: &Request, view: &View, context: &mut Context) -> Re
     same_name(request, &eviction)?;
     let mut inner = request.clone();
     inner.options.take_delete_options(eviction.at("deleteOptions"))?;
+    let charge = crate::disruption::charge(find(request, view)?, view, context.now)?;
     match delete(&inner, view, context)? {
-        Step::Propose(txn, pending) => {
+        Step::Propose(mut txn, pending) => {
+            txn.ops.extend(charge);
             Ok(Step::Propose(txn, Pending { instead: Some(success()), created: true, warnings, ..pending }))
         }
         Step::Answer(_) => Ok(Step::Answer(Reply::Value { value: success(), created: true, warnings })),
@@ -49,6 +51,11 @@ pub(crate) fn delete(request: &Request, view: &View, context: &mut Context) -> R
         return Err(Status::forbidden(kind, &request.name, "it is required by the cluster and may not be deleted"));
     }
     let mut object = old.value();
+    if request.subresource == "eviction" && old.header.deletion.is_none() {
+        let disrupted = json!({"type": "DisruptionTarget", "status": "True", "reason": "EvictionByEvictionAPI",
+            "message": "Eviction API: evicting", "lastTransitionTime": context.now.rfc3339()});
+        super::set_condition(&mut object, disrupted);
+    }
     let done = mark_deleted(kind, &mut object, options.grace_period_seconds, &options.propagation, context);
     let assumed = old.header.revision;
     let key = old.key.clone();

@@ -351,9 +351,8 @@ fn open(file: &Path) -> Result<Box<dyn Read>> {
 }
 
 fn inspect(file: &Path, output: Format) -> Result<()> {
-    let summary = read_all(open(file)?).with_context(|| {
-        format!("{} is not a usable backup; save a new backup, or use an older one", file.display())
-    })?;
+    let summary = read_all(open(file)?)
+        .with_context(|| format!("cannot use this backup (save a new one, or use an older one): {}", file.display()))?;
     let m = &summary.manifest;
     match output {
         Format::Json => println!("{}", serde_json::to_string_pretty(&summary.json())?),

@@ -9,6 +9,7 @@ const GATES_NOT_READY: &str = "ReadinessGatesNotReady";
 
 pub const POD: Strategy = Strategy {
     prepare_create: |pod| {
+        crate::fence::keep_mark(pod, &Value::Null, "");
         if !pod.items("spec.schedulingGates").is_empty() {
             let gated = json!([{
                 "type": "PodScheduled", "status": "False", "reason": "SchedulingGated", "lastProbeTime": null,
@@ -54,6 +55,7 @@ pub const NAMESPACE: Strategy = Strategy {
 };
 
 fn prepare_pod_update(pod: &mut Value, old: &Value, subresource: &str) {
+    crate::fence::keep_mark(pod, old, subresource);
     if subresource == "status" {
         return apply_readiness_gates(pod, old, None);
     }

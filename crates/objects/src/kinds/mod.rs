@@ -2,23 +2,35 @@
 
 pub mod claim;
 mod container;
+pub mod controller_revision;
 pub mod core;
+pub mod cron_job;
+pub mod daemon_set;
+pub mod disruption_budget;
 pub mod endpoint_slice;
 pub mod endpoints;
 mod handler;
 pub mod ingress;
 pub mod ingress_class;
+pub mod job;
+mod job_policy;
 pub mod lifecycle;
 pub mod net;
 pub mod network_policy;
 pub mod node;
+pub mod persistent_volume;
 mod placement;
 pub mod pod;
+pub mod pod_template;
 pub mod pod_warnings;
 pub mod rbac;
+pub mod replication_controller;
 pub mod security;
 pub mod service;
+pub mod stateful_set;
+pub mod storage_class;
 mod volume;
+pub mod volume_claim;
 pub mod workload;
 
 use crate::{Timestamp, Value, ValueExt, time};

@@ -20,6 +20,10 @@ pub const CAPABILITY_POD_FEATURES: &str = "pod-features-2";
 pub const CAPABILITY_NETWORK: &str = "network";
 pub const CAPABILITY_NETWORK_POLICY: &str = "network-policy";
 pub const CAPABILITY_INGRESS: &str = "ingress";
+/// The worker mounts persistent volumes, and creates and deletes local ones.
+pub const CAPABILITY_VOLUMES: &str = "volumes";
+/// The worker has a guard that kills a pod whose lease has expired.
+pub const CAPABILITY_FENCING: &str = "fencing";
 
 pub const STRATEGY: Strategy = Strategy {
     // The node controller removes this taint when the node is ready.

@@ -11,7 +11,7 @@ const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
 
 /// One node selector term or preference: expressions over labels or fields.
-fn node_term(term: &Value, base: &str, errors: &mut FieldErrors) {
+pub(super) fn node_term(term: &Value, base: &str, errors: &mut FieldErrors) {
     for list in ["matchExpressions", "matchFields"] {
         for (i, expression) in term.items(list).iter().enumerate() {
             let path = format!("{base}.{list}[{i}]");

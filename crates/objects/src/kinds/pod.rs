@@ -99,6 +99,9 @@ pub fn default_spec(spec: &mut Value) {
                 volume.default_to(&format!("{source}.defaultMode"), 0o644);
             }
         }
+        if !volume.at("ephemeral.volumeClaimTemplate.spec").is_null() {
+            volume.default_to("ephemeral.volumeClaimTemplate.spec.volumeMode", "Filesystem");
+        }
         each(volume, "downwardAPI.items").for_each(default_field_reference);
         for source in each(volume, "projected.sources") {
             each(source, "downwardAPI.items").for_each(default_field_reference);
@@ -214,6 +217,7 @@ pub fn validate_spec(spec: &Value, base: &str, errors: &mut FieldErrors) {
 
 pub fn validate_pod(pod: &Value, errors: &mut FieldErrors) {
     validate_spec(pod.at("spec"), "spec", errors);
+    crate::fence::validate(pod, "metadata", errors);
     security::app_armor_annotations(pod.at("metadata"), "metadata", errors);
     if !pod.items("spec.ephemeralContainers").is_empty() {
         errors.forbidden("spec.ephemeralContainers", "ephemeral containers are not supported by Balsa");
@@ -259,6 +263,7 @@ pub fn validate_pod_update(new: &Value, old: &Value, errors: &mut FieldErrors) {
             return;
         }
     }
+    crate::fence::validate_update(new, old, errors);
     deadline_update(new, old, errors);
     tolerations_update(new, old, errors);
     for (i, gate) in new.items("spec.schedulingGates").iter().enumerate() {

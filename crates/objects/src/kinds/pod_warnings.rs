@@ -136,9 +136,6 @@ fn container(container: &Value, path: &str, ports: &mut BTreeSet<String>, warnin
             if list == "limits" && resource.starts_with("hugepages-") {
                 warnings.push(format!("{at}: is not enforced, and workers report no huge pages"));
             }
-            if list == "limits" && resource == "ephemeral-storage" {
-                warnings.push(format!("{at}: is not enforced; only the scheduler uses the request"));
-            }
         }
     }
     for (i, port) in container.items("ports").iter().enumerate() {

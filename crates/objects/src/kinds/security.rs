@@ -64,7 +64,6 @@ fn common(context: &Value, path: &str, errors: &mut FieldErrors) {
 /// `spec.securityContext`.
 pub(super) fn of_pod(context: &Value, path: &str, errors: &mut FieldErrors) {
     common(context, path, errors);
-    // Both say how volumes that outlive a pod are changed; there are none, so nothing is left undone.
     one_of(context, path, "fsGroupChangePolicy", &["Always", "OnRootMismatch"], errors);
     one_of(context, path, "seLinuxChangePolicy", &["MountOption", "Recursive"], errors);
     one_of(context, path, "supplementalGroupsPolicy", &["Merge", "Strict"], errors);

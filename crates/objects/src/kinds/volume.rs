@@ -8,7 +8,17 @@ use crate::{FieldErrors, Quantity, Value, ValueExt, json};
 use std::collections::BTreeSet;
 
 /// The volume sources a worker can realize. Others are refused rather than ignored.
-const SOURCES: &[&str] = &["configMap", "secret", "emptyDir", "hostPath", "downwardAPI", "projected"];
+const SOURCES: &[&str] = &[
+    "configMap",
+    "secret",
+    "emptyDir",
+    "hostPath",
+    "downwardAPI",
+    "projected",
+    "persistentVolumeClaim",
+    "ephemeral",
+    "nfs",
+];
 const HOST_PATH_TYPES: &[&str] =
     &["", "BlockDevice", "CharDevice", "Directory", "DirectoryOrCreate", "File", "FileOrCreate", "Socket"];
 const KEY_BYTES_MAX: usize = 253;
@@ -129,7 +139,7 @@ fn projection(projected: &Value, base: &str, errors: &mut FieldErrors) {
     mode(projected, base, "defaultMode", errors);
 }
 
-fn source(name: &str, inner: &Value, path: &str, errors: &mut FieldErrors) {
+pub(super) fn source(name: &str, inner: &Value, path: &str, errors: &mut FieldErrors) {
     let at = format!("{path}.{name}");
     match name {
         "configMap" | "secret" => {
@@ -159,6 +169,24 @@ fn source(name: &str, inner: &Value, path: &str, errors: &mut FieldErrors) {
             downward_items(inner, &at, errors);
         }
         "projected" => projection(inner, &at, errors),
+        "persistentVolumeClaim" if inner.text("claimName").is_empty() => errors.required(format!("{at}.claimName"), ""),
+        "persistentVolumeClaim" => {}
+        "ephemeral" => match inner.at("volumeClaimTemplate") {
+            Value::Null => errors.required(format!("{at}.volumeClaimTemplate"), ""),
+            template => super::volume_claim::validate_template(template, &format!("{at}.volumeClaimTemplate"), errors),
+        },
+        "nfs" => {
+            match inner.text("server") {
+                "" => errors.required(format!("{at}.server"), ""),
+                server if server.starts_with('-') || server.contains(char::is_whitespace) => {
+                    errors.invalid(format!("{at}.server"), inner.at("server"), "must be a host name or an IP address");
+                }
+                _ => {}
+            }
+            if !inner.text("path").starts_with('/') {
+                errors.invalid(format!("{at}.path"), inner.at("path"), "must be an absolute path");
+            }
+        }
         _ => {
             let why = format!("this volume type is not supported by Balsa; supported: {}", SOURCES.join(", "));
             errors.forbidden(at, &why);

@@ -6,6 +6,25 @@ use super::{age, or_none, pod};
 use crate::selector::{Requirement, Selector, validate_label_selector};
 use crate::{FieldErrors, Timestamp, Value, ValueExt, json, validate};
 
+/// The selector of a workload as a `LabelSelector`. That of a ReplicationController is a plain map.
+pub fn selector_of(object: &Value) -> Value {
+    match object.text("kind") {
+        "ReplicationController" => json!({"matchLabels": object.at("spec.selector")}),
+        _ => object.at("spec.selector").clone(),
+    }
+}
+
+/// A number, or a percentage of `total`.
+pub fn scaled(value: &Value, total: i64, round_up: bool) -> i64 {
+    match value.as_str() {
+        None => value.as_i64().unwrap_or(0),
+        Some(text) => {
+            let hundredths = text.trim_end_matches('%').parse::<i64>().unwrap_or(0).saturating_mul(total);
+            hundredths.saturating_add(if round_up { 99 } else { 0 }).div_euclid(100)
+        }
+    }
+}
+
 /// A selector as kubectl prints it: `app=web,tier in (a,b)`.
 pub fn selector_text(selector: &Value) -> String {
     let Some(mut selector) = Selector::from_object(selector) else { return String::new() };
@@ -27,13 +46,13 @@ pub fn selector_text(selector: &Value) -> String {
     selector.0.iter().map(text).collect::<Vec<_>>().join(",")
 }
 
-fn wide_cells(object: &Value) -> [Value; 3] {
+pub(super) fn wide_cells(object: &Value) -> [Value; 3] {
     let containers = object.items("spec.template.spec.containers");
     let joined = |field: &str| containers.iter().map(|c| c.text(field)).collect::<Vec<_>>().join(",");
-    [joined("name").into(), joined("image").into(), or_none(&selector_text(object.at("spec.selector")))]
+    [joined("name").into(), joined("image").into(), or_none(&selector_text(&selector_of(object)))]
 }
 
-fn number(object: &Value, path: &str) -> i64 {
+pub(super) fn number(object: &Value, path: &str) -> i64 {
     object.at(path).as_i64().unwrap_or(0)
 }
 
@@ -59,9 +78,14 @@ pub fn deployment_row(object: &Value, now: Timestamp) -> Vec<Value> {
 }
 
 fn default_template(object: &mut Value) {
-    object.object("spec.template.spec");
-    let spec = object.get_mut("spec").and_then(|s| s.get_mut("template")).and_then(|t| t.get_mut("spec"));
-    pod::default_spec(spec.expect("made on the line above"));
+    default_template_at(object, "spec.template");
+}
+
+pub(super) fn default_template_at(object: &mut Value, path: &str) {
+    let path = format!("{path}.spec");
+    let mut spec = object.remove_at(&path).unwrap_or(json!({}));
+    pod::default_spec(&mut spec);
+    object.set(&path, spec);
 }
 
 pub fn default_replica_set(object: &mut Value) {
@@ -83,11 +107,21 @@ pub fn default_deployment(object: &mut Value) {
     default_template(object);
 }
 
-fn validate_workload(object: &Value, errors: &mut FieldErrors) {
+pub(super) fn validate_workload(object: &Value, errors: &mut FieldErrors) {
     validate::non_negative(object, "", "spec.replicas", errors);
     validate::non_negative(object, "", "spec.minReadySeconds", errors);
-    let selector = object.at("spec.selector");
-    if selector.is_null() {
+    validate_selector(object, errors);
+    validate_template(object, "spec.template", &["Always"], errors);
+    if !object.at("spec.template.spec.activeDeadlineSeconds").is_null() {
+        let why = format!("activeDeadlineSeconds in {} is not Supported", object.text("kind"));
+        errors.forbidden("spec.template.spec.activeDeadlineSeconds", &why);
+    }
+}
+
+/// The selector must select the template.
+pub(super) fn validate_selector(object: &Value, errors: &mut FieldErrors) {
+    let selector = &selector_of(object);
+    if object.at("spec.selector").is_null() {
         errors.required("spec.selector", "");
     }
     validate_label_selector(selector, "spec.selector", errors);
@@ -107,33 +141,32 @@ fn validate_workload(object: &Value, errors: &mut FieldErrors) {
             }
         }
     }
-    let metadata = object.at("spec.template.metadata");
-    validate::labels(metadata.at("labels"), "spec.template.metadata.labels", errors);
-    validate::annotations(metadata.at("annotations"), "spec.template.metadata.annotations", errors);
-    validate::finalizers(metadata.at("finalizers"), "spec.template.metadata.finalizers", errors);
-    super::security::app_armor_annotations(metadata, "spec.template.metadata", errors);
-    let template = object.at("spec.template.spec");
-    pod::validate_spec(template, "spec.template.spec", errors);
-    if !template.items("ephemeralContainers").is_empty() {
-        let why = "ephemeral containers not allowed in pod template";
-        errors.forbidden("spec.template.spec.ephemeralContainers", why);
+}
+
+/// Validates the pod template at `path`, whose restart policy must be one of `policies`.
+pub(super) fn validate_template(object: &Value, path: &str, policies: &[&str], errors: &mut FieldErrors) {
+    let (metadata, spec) = (object.at(path).at("metadata"), object.at(path).at("spec"));
+    validate::labels(metadata.at("labels"), &format!("{path}.metadata.labels"), errors);
+    validate::annotations(metadata.at("annotations"), &format!("{path}.metadata.annotations"), errors);
+    validate::finalizers(metadata.at("finalizers"), &format!("{path}.metadata.finalizers"), errors);
+    super::security::app_armor_annotations(metadata, &format!("{path}.metadata"), errors);
+    crate::fence::validate(object.at(path), &format!("{path}.metadata"), errors);
+    pod::validate_spec(spec, &format!("{path}.spec"), errors);
+    if !spec.items("ephemeralContainers").is_empty() {
+        errors
+            .forbidden(format!("{path}.spec.ephemeralContainers"), "ephemeral containers not allowed in pod template");
     }
-    match template.text("restartPolicy") {
-        "Always" => {}
-        // Another valid policy is not one for what must run for ever; an invalid one is told above.
-        "OnFailure" | "Never" => {
-            errors.unsupported("spec.template.spec.restartPolicy", template.at("restartPolicy"), &["Always"]);
-        }
-        _ => {}
-    }
-    if !template.at("activeDeadlineSeconds").is_null() {
-        let why = "activeDeadlineSeconds in ReplicaSet is not Supported";
-        errors.forbidden("spec.template.spec.activeDeadlineSeconds", why);
+    // `validate_spec` reports a policy that no pod may have.
+    let policy = spec.text("restartPolicy");
+    if ["Always", "OnFailure", "Never"].contains(&policy) && !policies.contains(&policy) {
+        errors.unsupported(format!("{path}.spec.restartPolicy"), spec.at("restartPolicy"), policies);
     }
 }
 
 pub fn warn(object: &Value) -> Vec<String> {
     let mut warnings = super::pod_warnings::of_template(object.at("spec.template"), "spec.template.");
+    warnings.extend(crate::fence::misplaced(object));
+    warnings.extend(crate::rollout::misplaced(object));
     warnings.extend(super::pod_warnings::of_name(object));
     warnings
 }
@@ -143,7 +176,7 @@ pub fn validate_replica_set(object: &Value, errors: &mut FieldErrors) {
 }
 
 /// An int or a percentage of at most 100 %; returns whether it is zero.
-fn int_or_percent(object: &Value, path: &str, most_100: bool, errors: &mut FieldErrors) -> bool {
+pub(super) fn int_or_percent(object: &Value, path: &str, most_100: bool, errors: &mut FieldErrors) -> bool {
     let value = object.at(path);
     match value {
         Value::Number(number) => {
@@ -172,6 +205,7 @@ fn int_or_percent(object: &Value, path: &str, most_100: bool, errors: &mut Field
 
 pub fn validate_deployment(object: &Value, errors: &mut FieldErrors) {
     validate_workload(object, errors);
+    crate::rollout::Policy::read(object, errors);
     let strategy = object.at("spec.strategy");
     match strategy.text("type") {
         "RollingUpdate" => {
@@ -200,7 +234,7 @@ pub fn validate_deployment(object: &Value, errors: &mut FieldErrors) {
 }
 
 /// Counts are not negative, and none is more than the pods there are.
-fn counts(new: &Value, total: &str, parts: &[&str], errors: &mut FieldErrors) {
+pub(super) fn counts(new: &Value, total: &str, parts: &[&str], errors: &mut FieldErrors) {
     let replicas = number(new, total);
     for path in parts {
         validate::non_negative(new, "", path, errors);

@@ -348,9 +348,7 @@ mod tests {
         check(
             "a* b* c- c?",
             remove("c"),
-            expect![
-                "no: 2 members are named c; specify one by id: 3 (voter, unreachable) and 4 (learner, reachable)"
-            ],
+            expect!["no: 2 members are named c; specify one by id: 3 (voter, unreachable) and 4 (learner, reachable)"],
         );
         check(
             "a* b* c- c?",

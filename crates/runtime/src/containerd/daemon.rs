@@ -303,6 +303,12 @@ pub fn mount_points() -> Vec<String> {
     mounts.lines().filter_map(|line| line.split(' ').nth(1)).map(|path| path.replace("\\040", " ")).collect()
 }
 
+/// Whether anything is mounted at or below `dir`.
+pub fn has_mounts_below(dir: &Path) -> bool {
+    let dir = dir.canonicalize().unwrap_or_else(|_| dir.into());
+    mount_points().iter().any(|path| Path::new(path).starts_with(&dir))
+}
+
 /// Unmounts everything mounted at or below `dir`, the innermost first.
 pub fn unmount_below(dir: &Path) {
     // The kernel tells where links lead to.

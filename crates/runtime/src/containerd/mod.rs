@@ -8,7 +8,10 @@ mod exec;
 mod external;
 mod spec;
 
-pub use daemon::{Daemon, DaemonOptions, clean_up, image_names, import, missing_programs, mount_points, unmount_below};
+pub use daemon::{
+    Daemon, DaemonOptions, clean_up, has_mounts_below, image_names, import, missing_programs, mount_points,
+    unmount_below,
+};
 pub use external::External;
 
 use crate::{
@@ -404,6 +407,19 @@ impl Runtime for ContainerdRuntime {
         let (used, available) = (bytes(stat.blocks() - stat.blocks_free()), bytes(stat.blocks_available()));
         let disk = Disk { capacity: used + available, available };
         Ok(Some(ImageStore { images, disk }))
+    }
+
+    async fn usage(&self) -> Result<std::collections::BTreeMap<String, crate::ContainerUsage>, Error> {
+        let call = request(cri::ListContainerStatsRequest {}, QUICK);
+        let stats = within(QUICK, self.client().list_container_stats(call)).await.map_err(failed)?.stats;
+        let bytes =
+            |value: Option<cri::UInt64Value>| value.map_or(0, |bytes| i64::try_from(bytes.value).unwrap_or(i64::MAX));
+        let usage = |one: cri::ContainerStats| {
+            let memory = bytes(one.memory.and_then(|memory| memory.working_set_bytes));
+            let writable_layer = bytes(one.writable_layer.and_then(|layer| layer.used_bytes));
+            Some((one.attributes?.id, crate::ContainerUsage { memory, writable_layer }))
+        };
+        Ok(stats.into_iter().filter_map(usage).collect())
     }
 
     async fn remove_image(&self, id: &str) -> Result<(), Error> {

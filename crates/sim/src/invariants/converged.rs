@@ -10,6 +10,34 @@ use objects::kinds::node::condition;
 use objects::{ValueExt, registry};
 use state::View;
 
+fn unfinished_workloads(view: &View) -> impl Iterator<Item = String> {
+    let kinds = [
+        registry::STATEFUL_SET,
+        registry::DAEMON_SET,
+        registry::REPLICATION_CONTROLLER,
+        registry::JOB,
+        registry::PERSISTENT_VOLUME_CLAIM,
+    ];
+    kinds.into_iter().flat_map(|kind| view.list(kind, "", None)).filter_map(|record| {
+        let (object, generation) = (record.value(), record.header.generation);
+        let status = object.at("status");
+        let has = |fields: &[&str], wanted: &str| {
+            status.at("observedGeneration") == generation
+                && fields.iter().all(|field| status.at(field) == object.at(wanted))
+        };
+        let is_done = match record.key.kind {
+            registry::STATEFUL_SET => has(&["replicas", "updatedReplicas", "availableReplicas"], "spec.replicas"),
+            registry::DAEMON_SET => {
+                has(&["updatedNumberScheduled", "numberAvailable"], "status.desiredNumberScheduled")
+            }
+            registry::REPLICATION_CONTROLLER => has(&["replicas", "availableReplicas"], "spec.replicas"),
+            registry::JOB => objects::kinds::job::outcome(&object).is_some(),
+            _ => status.text("phase") == "Bound",
+        };
+        (!is_done).then(|| format!("{} has the status {status}", record.key))
+    })
+}
+
 /// What is still missing, in words.
 pub(crate) fn missing(view: &View, n_workers: usize) -> Vec<String> {
     let mut missing = Vec::new();
@@ -35,6 +63,7 @@ pub(crate) fn missing(view: &View, n_workers: usize) -> Vec<String> {
             missing.push(format!("{} has {counts:?} of {wanted}, observed {observed} of {generation}", record.key));
         }
     }
+    missing.extend(unfinished_workloads(view));
     for record in view.list(registry::POD, "", None) {
         let pod = record.value();
         // One that has ended stays for people to look at.

@@ -5,6 +5,7 @@
 //! tests/robustness in etcd's repository), as far as the API shows them.
 
 mod affinity;
+pub(crate) mod at_most_one;
 mod binding;
 mod budget;
 mod capacity;
@@ -12,6 +13,7 @@ pub(crate) mod converged;
 mod dense;
 mod eligible;
 pub(crate) mod hashes;
+mod jobs;
 pub(crate) mod once;
 pub(crate) mod orphans;
 mod plans;
@@ -56,7 +58,7 @@ fn selects(selector: &Value, object: &Value) -> bool {
 
 type Check = (&'static str, fn(&Chronicle) -> Vec<String>);
 
-const CHECKS: [Check; 19] = [
+const CHECKS: [Check; 21] = [
     ("dense", dense::check),
     ("plans", plans::check),
     ("binding", binding::check),
@@ -67,6 +69,8 @@ const CHECKS: [Check; 19] = [
     ("statuses", statuses::check),
     ("settled", settled::check),
     ("unique", unique::check),
+    ("ticks", jobs::ticks),
+    ("counts", jobs::counts),
     ("watch-ordered", watch_ordered::check),
     ("watch-unique", watch_unique::check),
     ("watch-atomic", watch_atomic::check),

@@ -1,0 +1,88 @@
+//! Keeps the leases of pods with `balsa.dev/fence-after`. `objects::fence` describes the protocol.
+
+use crate::Shared;
+use crate::assignments::Assignment;
+use objects::{Key, ValueExt, fence, registry, storage};
+use protos::dispatch as pb;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+const CHECK_EVERY: Duration = Duration::from_secs(1);
+
+/// A pod on a local volume is never moved, so killing it would gain nothing.
+fn period_ms(assignment: &Assignment) -> Option<i64> {
+    let find = |key: &Key| {
+        let kind = registry::must(key.kind).kind;
+        assignment
+            .objects
+            .iter()
+            .find(|object| object.text("kind") == kind && object.text("metadata.name") == key.name)
+            .cloned()
+    };
+    fence::period_ms(&assignment.pod).filter(|_| !storage::is_pinned(&assignment.pod, find))
+}
+
+/// The lease period of each guarded pod, by UID.
+fn periods(shared: &Shared) -> BTreeMap<String, i64> {
+    shared.pods.lock().iter().filter_map(|(uid, pod)| Some((uid.clone(), period_ms(&pod.borrow())?))).collect()
+}
+
+fn set(shared: &Shared, uid: &str, until_ms: i64) {
+    let Some(guard) = &shared.options.guard else { return };
+    match guard.set(uid, until_ms) {
+        Ok(()) => drop(shared.leases.lock().insert(uid.into(), until_ms)),
+        Err(error) => {
+            shared.leases.lock().remove(uid);
+            tracing::warn!(%error, pod = uid, "failed to update the lease of a pod");
+        }
+    }
+}
+
+/// Whether the pod needs no lease, or has one that is valid.
+pub(crate) fn may_start(shared: &Shared, assignment: &Assignment) -> bool {
+    let Some(guard) = shared.options.guard.as_ref().filter(|_| period_ms(assignment).is_some()) else { return true };
+    shared.leases.lock().get(&assignment.uid()).is_some_and(|until_ms| guard.now_ms() < *until_ms)
+}
+
+/// The request to send with a heartbeat, if any pod is guarded.
+pub(crate) fn request(shared: &Shared) -> Option<pb::Renew> {
+    let guard = shared.options.guard.as_ref().filter(|_| !periods(shared).is_empty())?;
+    Some(pb::Renew { sent_ms: guard.now_ms() })
+}
+
+pub(crate) fn renew(shared: &Shared, renewal: &pb::Renewal) {
+    let Some(guard) = &shared.options.guard else { return };
+    let (_writing, leases) = (shared.renewing.lock(), guard.leases());
+    for (uid, period_ms) in periods(shared).iter().filter(|(uid, _)| renewal.uids.contains(uid)) {
+        set(shared, uid, leases.get(uid).copied().unwrap_or(0).max(renewal.sent_ms + period_ms));
+    }
+    shared.renewed.send_replace(());
+}
+
+/// Keeps the guard running, and removes the leases that are no longer needed. `started_ms` is when this worker started.
+pub(crate) async fn keep(shared: &Shared, started_ms: i64) {
+    let Some(guard) = &shared.options.guard else { return std::future::pending().await };
+    loop {
+        let periods = periods(shared);
+        let runs = |uid: &str| shared.worlds.borrow().iter().any(|sandbox| sandbox.uid == uid);
+        {
+            let (_writing, leases) = (shared.renewing.lock(), guard.leases());
+            for (uid, period_ms) in &periods {
+                match leases.get(uid) {
+                    Some(until_ms) => set(shared, uid, *until_ms),
+                    // A worker without a guard started this pod. No leader can have fenced it before this worker's hello.
+                    None if runs(uid) => set(shared, uid, started_ms + period_ms),
+                    None => {}
+                }
+            }
+            let is_pinned = |uid: &str| {
+                shared.pods.lock().get(uid).is_some_and(|pod| fence::period_ms(&pod.borrow().pod).is_some())
+            };
+            for uid in leases.keys().filter(|uid| !periods.contains_key(*uid) && (is_pinned(uid) || !runs(uid))) {
+                guard.clear(uid);
+                shared.leases.lock().remove(uid);
+            }
+        }
+        tokio::time::sleep(CHECK_EVERY).await;
+    }
+}

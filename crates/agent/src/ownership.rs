@@ -1,0 +1,75 @@
+//! Applies a pod's `fsGroup` to the files of a persistent volume.
+//!
+//! Rules: kubernetes.io/docs/tasks/configure-pod-container/security-context.
+
+use nix::fcntl::OFlag;
+use std::fs::{File, Permissions};
+use std::io;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+
+const FILE_BITS: u32 = 0o660;
+const DIRECTORY_BITS: u32 = 0o2770;
+/// Each level keeps two files open.
+const DEPTH_MAX: usize = 256;
+
+pub(crate) fn give_to_group(root: &Path, group: u32, only_on_mismatch: bool) -> io::Result<()> {
+    let meta = root.metadata()?;
+    if only_on_mismatch && meta.gid() == group && meta.mode() & DIRECTORY_BITS == DIRECTORY_BITS {
+        return Ok(());
+    }
+    change(&root.canonicalize()?, group, 0)
+}
+
+fn change(path: &Path, group: u32, depth: usize) -> io::Result<()> {
+    if depth > DEPTH_MAX {
+        return Err(io::Error::other(format!(
+            "cannot apply fsGroup: directories are nested deeper than {DEPTH_MAX} levels"
+        )));
+    }
+    // Another pod may be changing the volume. Each file is changed through a handle, so no link leads out of the volume.
+    let handle = File::options().read(true).custom_flags((OFlag::O_PATH | OFlag::O_NOFOLLOW).bits()).open(path)?;
+    let (own, meta) = (PathBuf::from(format!("/proc/self/fd/{}", handle.as_raw_fd())), handle.metadata()?);
+    if meta.is_symlink() {
+        return Ok(());
+    }
+    // The root comes last, so that an interrupted change is repeated under OnRootMismatch.
+    for entry in meta.is_dir().then(|| std::fs::read_dir(&own)).transpose()?.into_iter().flatten() {
+        match change(&entry?.path(), group, depth + 1) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            changed => changed?,
+        }
+    }
+    let mode = meta.mode() | if meta.is_dir() { DIRECTORY_BITS } else { FILE_BITS };
+    if (meta.gid(), meta.mode()) != (group, mode) {
+        std::os::unix::fs::chown(&own, None, Some(group))?;
+        std::fs::set_permissions(&own, Permissions::from_mode(mode))?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn files_become_writable_for_the_group_and_links_are_not_followed() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = |name: &str| dir.path().join(name);
+        let mode = |name: &str| path(name).metadata().unwrap().mode() & 0o7777;
+        let restrict = |name: &str| std::fs::set_permissions(path(name), Permissions::from_mode(0o600)).unwrap();
+        std::fs::create_dir_all(path("volume/sub")).unwrap();
+        for file in ["outside", "volume/sub/file"] {
+            std::fs::write(path(file), "").unwrap();
+            restrict(file);
+        }
+        std::os::unix::fs::symlink(path("outside"), path("volume/link")).unwrap();
+        let group = dir.path().metadata().unwrap().gid();
+        give_to_group(&path("volume"), group, true).unwrap();
+        assert_eq!((mode("outside"), mode("volume/sub/file"), mode("volume/sub") & 0o2770), (0o600, 0o660, 0o2770));
+        restrict("volume/sub/file");
+        give_to_group(&path("volume"), group, true).unwrap();
+        assert_eq!(mode("volume/sub/file"), 0o600);
+    }
+}

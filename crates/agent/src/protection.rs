@@ -1,0 +1,161 @@
+//! Measures the node and its pods, reports pressure, and evicts the pods that `podlife::pressure` selects.
+
+use crate::assignments::Evicted;
+use crate::{Shared, events, pod, usage};
+use objects::{Value, ValueExt};
+use podlife::pressure::{self, Resource, Threshold, Usage};
+use std::collections::BTreeMap;
+use std::time::Duration;
+use tokio::time::Instant;
+
+const CHECK_EVERY: Duration = Duration::from_secs(1);
+const LIMITS_EVERY: Duration = Duration::from_secs(10);
+/// The longest wait for an evicted pod to free its resources before the next is evicted.
+const RECLAIM_MAX: Duration = Duration::from_secs(30);
+
+#[derive(Clone, Copy, Debug)]
+pub struct Protection {
+    pub memory: Threshold,
+    pub disk: Threshold,
+    /// How long a pressure condition stays true after the pressure has ended.
+    pub transition: Duration,
+}
+
+/// (available, capacity) in bytes.
+fn amounts(shared: &Shared, resource: Resource) -> Option<(i64, i64)> {
+    let machine = &shared.options.node.machine;
+    match resource {
+        Resource::Memory => {
+            let text = std::fs::read_to_string("/proc/meminfo").ok()?;
+            let kib: i64 = text
+                .lines()
+                .find_map(|line| line.strip_prefix("MemAvailable:"))?
+                .split_whitespace()
+                .next()?
+                .parse()
+                .ok()?;
+            Some((kib * 1024, machine.memory_bytes))
+        }
+        Resource::Disk => {
+            let stat = nix::sys::statvfs::statvfs(&shared.options.dir).ok()?;
+            Some((i64::try_from(stat.blocks_available() * stat.fragment_size()).ok()?, machine.disk_bytes))
+        }
+    }
+}
+
+/// The usage of the active pods that `is_wanted` selects. Directories are measured only `with_disk`.
+async fn measure(shared: &Shared, is_wanted: fn(&Value) -> bool, with_disk: bool) -> Vec<(Value, Usage)> {
+    let pods: Vec<Value> = {
+        let pods = shared.pods.lock();
+        let assignments = pods.values().map(|pod| pod.borrow());
+        assignments
+            .filter(|one| one.holds_its_place() && one.evicted.is_none() && is_wanted(&one.pod))
+            .map(|one| one.pod.clone())
+            .collect()
+    };
+    if pods.is_empty() {
+        return Vec::new();
+    }
+    let containers = shared
+        .options
+        .runtime
+        .usage()
+        .await
+        .inspect_err(|error| tracing::warn!(%error, "failed to read container usage"))
+        .unwrap_or_default();
+    let (sandboxes, volumes, logs) = (shared.worlds.borrow().clone(), pod::volumes_dir(shared), pod::logs_dir(shared));
+    let of_pod = move |pod: Value| {
+        let (uid, mut used) = (pod.text("metadata.uid"), Usage::default());
+        for container in sandboxes.iter().filter(|sandbox| sandbox.uid == uid).flat_map(|sandbox| &sandbox.containers) {
+            let own = containers.get(&container.id).copied().unwrap_or_default();
+            used.memory += own.memory;
+            let largest = used.containers.entry(container.name.clone()).or_default();
+            *largest = own.writable_layer.max(*largest);
+        }
+        if with_disk {
+            let names: Vec<String> = used.containers.keys().cloned().collect();
+            usage::measure(&logs.join(uid), &names)
+                .into_iter()
+                .for_each(|(name, bytes)| *used.containers.entry(name).or_default() += bytes);
+            let on_disk = pod
+                .items("spec.volumes")
+                .iter()
+                .filter(|volume| !volume.at("emptyDir").is_null() && volume.text("emptyDir.medium").is_empty());
+            let names: Vec<String> = on_disk.map(|volume| volume.text("name").into()).collect();
+            used.volumes = usage::measure(&volumes.join(uid), &names).values().sum();
+        }
+        (pod, used)
+    };
+    tokio::task::spawn_blocking(move || pods.into_iter().map(of_pod).collect()).await.unwrap_or_default()
+}
+
+fn evict(shared: &Shared, pod: &Value, evicted: Evicted) {
+    tracing::warn!(pod = pod.text("metadata.name"), why = evicted.message, "evicting a pod");
+    events::about_pod(shared, pod, ("Warning", "Evicted", &evicted.message), "");
+    if let Some(sender) = shared.pods.lock().get(pod.text("metadata.uid")) {
+        sender.send_modify(|assignment| assignment.evicted = Some(evicted));
+    }
+    shared.save(pod.text("metadata.uid"));
+}
+
+async fn enforce_limits(shared: &Shared) {
+    loop {
+        tokio::time::sleep(LIMITS_EVERY).await;
+        for (pod, usage) in measure(shared, pressure::has_storage_limit, true).await {
+            if let Some(message) = pressure::over_limit(&pod, &usage) {
+                evict(shared, &pod, Evicted { message, is_disruption: false });
+            }
+        }
+    }
+}
+
+async fn relieve(shared: &Shared, protection: Protection) {
+    let mut last_short: BTreeMap<Resource, Instant> = BTreeMap::new();
+    loop {
+        tokio::time::sleep(CHECK_EVERY).await;
+        let shortage = |(resource, threshold): (Resource, Threshold)| {
+            let (available, capacity) = amounts(shared, resource)?;
+            (available < threshold.of(capacity)).then_some((resource, threshold.of(capacity), available))
+        };
+        let short: Vec<_> = [(Resource::Memory, protection.memory), (Resource::Disk, protection.disk)]
+            .into_iter()
+            .filter_map(shortage)
+            .collect();
+        last_short.retain(|_, at| at.elapsed() < protection.transition);
+        for (resource, ..) in &short {
+            if last_short.insert(*resource, Instant::now()).is_none() {
+                events::about_node(
+                    shared,
+                    ("Warning", "EvictionThresholdMet", &format!("Attempting to reclaim {}", resource.name())),
+                );
+            }
+        }
+        let now: Vec<Resource> = last_short.keys().copied().collect();
+        shared.pressure.send_if_modified(|pressure| std::mem::replace(pressure, now.clone()) != now);
+        let Some(&(resource, threshold, available)) = short.first() else { continue };
+        if resource == Resource::Disk && crate::images::reclaim(shared).await {
+            continue;
+        }
+        let pods = measure(shared, |_| true, resource == Resource::Disk).await;
+        let Some(pod) = pressure::victim(resource, &pods) else { continue };
+        let message = format!(
+            "The node was low on resource: {}. Threshold quantity: {}Ki, available: {}Ki. ",
+            resource.name(),
+            threshold / 1024,
+            available / 1024
+        );
+        evict(shared, pod, Evicted { message, is_disruption: true });
+        let (uid, deadline) = (pod.text("metadata.uid"), Instant::now() + RECLAIM_MAX);
+        while Instant::now() < deadline
+            && (pod::volumes_dir(shared).join(uid).exists()
+                || shared.worlds.borrow().iter().any(|sandbox| sandbox.uid == uid))
+        {
+            tokio::time::sleep(CHECK_EVERY / 4).await;
+        }
+    }
+}
+
+pub(crate) async fn keep(shared: &Shared) {
+    let Some(protection) = shared.options.protection else { return std::future::pending().await };
+    tokio::join!(enforce_limits(shared), relieve(shared, protection));
+}

@@ -1,0 +1,141 @@
+//! PodDisruptionBudgets: their status, and whether they allow an eviction.
+//!
+//! An eviction computes the status from the pods, and writes the budget in the transaction that deletes the pod. Two
+//! concurrent evictions therefore conflict, and the second is decided again.
+//!
+//! Rules: kubernetes.io/docs/tasks/run-application/configure-pdb.
+
+use objects::kinds::workload::scaled;
+use objects::selector::Selector;
+use objects::{FieldError, Key, Record, Status, Timestamp, Value, ValueExt, json, record, registry};
+use state::{Op, View};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+struct Counts {
+    expected: i64,
+    desired: i64,
+    healthy: i64,
+    /// Why `expected` is unknown.
+    problem: Option<String>,
+}
+
+impl Counts {
+    fn allowed(&self) -> i64 {
+        if self.problem.is_some() || self.expected == 0 { 0 } else { (self.healthy - self.desired).max(0) }
+    }
+}
+
+fn is_healthy(pod: &Record) -> bool {
+    pod.header.ready && pod.header.deletion.is_none()
+}
+
+/// The budgets that select a pod.
+pub fn budgets_of<'a>(pod: &'a Record, view: &'a View) -> impl Iterator<Item = &'a Arc<Record>> {
+    let selects = |budget: &&Arc<Record>| {
+        Selector::from_object(budget.value().at("spec.selector"))
+            .is_some_and(|selector| selector.matches(&pod.header.labels))
+    };
+    view.list(registry::POD_DISRUPTION_BUDGET, &pod.key.namespace, None).filter(selects)
+}
+
+fn controller_of<'a>(object: &Record, view: &'a View) -> Option<&'a Arc<Record>> {
+    let owner = object.header.controller()?;
+    let kind = registry::by_kind_name(&owner.kind).filter(|kind| kind.has_scale)?;
+    view.get(&Key::new(kind.id, &object.key.namespace, &owner.name)).filter(|found| found.header.uid == owner.uid)
+}
+
+/// The sum of the replicas of the workloads that the pods belong to.
+fn expected_replicas(pods: &[&Arc<Record>], view: &View) -> Result<i64, String> {
+    let mut workloads = BTreeMap::new();
+    for pod in pods.iter().filter(|pod| pod.header.controller().is_some()) {
+        let why = || {
+            format!("the controller of pod {} has no scale subresource; set minAvailable to an integer", pod.key.name)
+        };
+        let owner = controller_of(pod, view).ok_or_else(why)?;
+        let workload = controller_of(owner, view).unwrap_or(owner);
+        workloads.insert(&workload.key, workload);
+    }
+    Ok(workloads.values().filter_map(|workload| workload.value().at("spec.replicas").as_i64()).sum())
+}
+
+fn count(budget: &Value, view: &View) -> Counts {
+    let selector = Selector::from_object(budget.at("spec.selector"));
+    let pods =
+        selector.map(|selector| view.pods_selected(budget.text("metadata.namespace"), &selector)).unwrap_or_default();
+    let healthy = pods.iter().filter(|pod| is_healthy(pod)).count() as i64;
+    let (least, most) = (budget.at("spec.minAvailable"), budget.at("spec.maxUnavailable"));
+    let expected =
+        if least.is_string() || !most.is_null() { expected_replicas(&pods, view) } else { Ok(pods.len() as i64) };
+    let (expected, problem) = (*expected.as_ref().unwrap_or(&0), expected.err());
+    let desired =
+        if most.is_null() { scaled(least, expected, true) } else { (expected - scaled(most, expected, true)).max(0) };
+    Counts { expected, desired, healthy, problem }
+}
+
+fn write(budget: &mut Value, counts: &Counts, now: Timestamp) {
+    let (status, reason) = match (&counts.problem, counts.allowed()) {
+        (Some(_), _) => ("False", "SyncFailed"),
+        (None, 0) => ("False", "InsufficientPods"),
+        _ => ("True", "SufficientPods"),
+    };
+    let same = budget.items("status.conditions").iter().find(|old| old.text("status") == status);
+    let since = same.map_or_else(|| now.rfc3339(), |old| old.text("lastTransitionTime").into());
+    let generation = budget.at("metadata.generation").clone();
+    budget["status"] = json!({
+        "observedGeneration": generation, "disruptionsAllowed": counts.allowed(), "currentHealthy": counts.healthy,
+        "desiredHealthy": counts.desired, "expectedPods": counts.expected,
+        "conditions": [{"type": "DisruptionAllowed", "status": status, "reason": reason, "observedGeneration": generation,
+            "message": counts.problem.as_deref().unwrap_or(""), "lastTransitionTime": since}],
+    });
+}
+
+/// The budget with its current status.
+pub fn with_status(budget: &Record, view: &View, now: Timestamp) -> Value {
+    let mut budget = budget.value();
+    let counts = count(&budget, view);
+    write(&mut budget, &counts, now);
+    budget
+}
+
+/// Decides whether a pod may be evicted. Returns the write to its budget, if the eviction uses the budget.
+pub(crate) fn charge(pod: &Record, view: &View, now: Timestamp) -> Result<Option<Op>, Status> {
+    if pod.header.deletion.is_some() || matches!(pod.header.phase.as_deref(), Some("Pending" | "Succeeded" | "Failed"))
+    {
+        return Ok(None);
+    }
+    let record = match budgets_of(pod, view).collect::<Vec<_>>()[..] {
+        [] => return Ok(None),
+        [record] => record,
+        _ => {
+            return Err(Status::internal(
+                "This pod has more than one PodDisruptionBudget, which the eviction subresource does not support.",
+            ));
+        }
+    };
+    let mut budget = record.value();
+    let mut counts = count(&budget, view);
+    let is_met = counts.problem.is_none() && counts.healthy >= counts.desired;
+    if !is_healthy(pod) && (is_met || budget.text("spec.unhealthyPodEvictionPolicy") == "AlwaysAllow") {
+        return Ok(None);
+    }
+    if counts.allowed() == 0 {
+        let needs = || {
+            format!(
+                "The disruption budget {} needs {} healthy pods and has {} currently",
+                record.key.name, counts.desired, counts.healthy
+            )
+        };
+        let mut status =
+            Status::new(429, "TooManyRequests", "Cannot evict pod as it would violate the pod's disruption budget.");
+        status.causes.0.push(FieldError {
+            path: String::new(),
+            reason: "DisruptionBudget",
+            message: counts.problem.clone().unwrap_or_else(needs),
+        });
+        return Err(status);
+    }
+    counts.healthy -= 1;
+    write(&mut budget, &counts, now);
+    Ok(Some(Op::Update { key: record.key.clone(), assumed: record.header.revision, object: record::encode(&budget) }))
+}

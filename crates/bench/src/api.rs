@@ -1,0 +1,81 @@
+//! A REST client of the Kubernetes API, the same for Balsa and for Kubernetes.
+
+use crate::wire::{Access, Answer, Connection};
+use anyhow::{Context, Result, bail};
+use http_body_util::{BodyExt, Full};
+use objects::Value;
+use prost::bytes::Bytes;
+use tower::Service;
+
+/// Clients that create objects at the same time.
+const N_CLIENTS: usize = 32;
+const METADATA_ONLY: &str = "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1";
+
+pub(crate) struct Api {
+    pool: Vec<Connection>,
+}
+
+async fn body_of(mut answer: Answer) -> Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    while let Some(frame) = answer.frame().await {
+        bytes.extend(frame?.into_data().unwrap_or_default());
+    }
+    Ok(bytes)
+}
+
+impl Api {
+    pub(crate) async fn connect(access: &Access, addr: &str) -> Result<Api> {
+        Ok(Api { pool: access.pool(addr, N_CLIENTS).await? })
+    }
+
+    async fn send(&self, client: usize, (method, path): (&str, &str), accept: &str, body: String) -> Result<Answer> {
+        let request = http::Request::builder()
+            .method(method)
+            .uri(path)
+            .header("content-type", "application/json")
+            .header("accept", accept);
+        let mut connection = self.pool[client % self.pool.len()].clone();
+        std::future::poll_fn(|context| connection.poll_ready(context)).await?;
+        let response = connection.call(request.body(tonic::body::Body::new(Full::new(Bytes::from(body))))?).await?;
+        let status = response.status();
+        if !status.is_success() {
+            bail!("{method} {path}: {status}: {}", String::from_utf8_lossy(&body_of(response.into_body()).await?));
+        }
+        Ok(response.into_body())
+    }
+
+    pub(crate) async fn get(&self, path: &str) -> Result<Vec<u8>> {
+        body_of(self.send(0, ("GET", path), "application/json", String::new()).await?).await
+    }
+
+    /// Creates `object(0)` to `object(n - 1)`.
+    pub(crate) async fn create_all(&self, path: &str, n: usize, object: impl Fn(usize) -> Value) -> Result<()> {
+        let client = async |client: usize| {
+            for i in (client..n).step_by(N_CLIENTS) {
+                body_of(self.send(client, ("POST", path), "application/json", object(i).to_string()).await?).await?;
+            }
+            anyhow::Ok(())
+        };
+        futures::future::try_join_all((0..N_CLIENTS).map(client)).await.map(drop)
+    }
+
+    /// Opens a watch, and returns a future that ends when it has shown `n` objects as added.
+    pub(crate) async fn count_added(&self, path: &str, n: usize) -> Result<impl Future<Output = Result<()>> + use<>> {
+        let mut stream = self.send(0, ("GET", path), METADATA_ONLY, String::new()).await?;
+        Ok(async move {
+            let (mut n_added, mut unread) = (0, Vec::new());
+            while n_added < n {
+                let frame =
+                    stream.frame().await.with_context(|| format!("the watch ended after {n_added} of {n} objects"))?;
+                unread.extend(frame?.into_data().unwrap_or_default());
+                let end = unread.iter().rposition(|byte| *byte == b'\n').map_or(0, |last| last + 1);
+                n_added += str::from_utf8(&unread[..end])?
+                    .lines()
+                    .filter(|line| line.starts_with(r#"{"type":"ADDED""#))
+                    .count();
+                unread.drain(..end);
+            }
+            Ok(())
+        })
+    }
+}

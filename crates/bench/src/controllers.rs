@@ -1,0 +1,92 @@
+//! `bench controllers`: the time from creating Deployments until all of their pods exist.
+
+use crate::api::Api;
+use crate::balsa::Balsa;
+use crate::kubernetes::{Kubernetes, Programs};
+use crate::process::Folder;
+use crate::{At, show};
+use anyhow::{Context, Result, bail};
+use objects::{Value, json};
+use std::time::{Duration, Instant};
+
+const REPLICAS: usize = 10;
+const SPEED_UP_MIN: f64 = 10.0;
+/// The most that ten times the objects may cost.
+const GROWTH_MAX: f64 = 12.0;
+const RUN_MAX: Duration = Duration::from_secs(400);
+
+/// Create Deployments of 10 replicas on three masters without nodes, and measure the time until all pods exist.
+///
+/// Repeats this on a new cluster with ten times as many, and on Kubernetes with three etcd members. Fails if a target is missed.
+#[derive(clap::Args)]
+pub(crate) struct Options {
+    #[command(flatten)]
+    at: At,
+    #[command(flatten)]
+    peer: Programs,
+    /// Number of Deployments.
+    #[arg(long, default_value_t = 500)]
+    deployments: usize,
+}
+
+fn deployment(name: String) -> Value {
+    let template =
+        json!({"metadata": {"labels": {"app": name}}, "spec": {"containers": [{"name": "c", "image": "app:1"}]}});
+    let spec = json!({"replicas": REPLICAS, "selector": {"matchLabels": {"app": name}}, "template": template});
+    json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": name}, "spec": spec})
+}
+
+async fn create(api: &Api, group: &str, n: usize, existing: usize) -> Result<f64> {
+    let all_exist = api.count_added("/api/v1/namespaces/default/pods?watch=true", (existing + n) * REPLICAS).await?;
+    let started = Instant::now();
+    let created =
+        api.create_all("/apis/apps/v1/namespaces/default/deployments", n, |i| deployment(format!("{group}-{i}")));
+    tokio::time::timeout(RUN_MAX, futures::future::try_join(created, all_exist))
+        .await
+        .context("the pods were not created in time")??;
+    Ok(started.elapsed().as_secs_f64())
+}
+
+/// One Deployment goes first, so that the controllers are known to run.
+async fn measure(api: &Api, n: usize) -> Result<f64> {
+    create(api, "first", 1, 0).await?;
+    create(api, "app", n, 1).await
+}
+
+pub(crate) async fn run(options: &Options) -> Result<()> {
+    let (root, n) = (
+        Folder::create(options.at.dir.join(format!("bench-controllers-{}", std::process::id())))?,
+        options.deployments,
+    );
+    let of_balsa = async |n: usize| {
+        let balsa = Balsa::start(&options.at.balsa, &root.0.join(n.to_string())).await?;
+        measure(&Api::connect(balsa.access(), balsa.api()).await?, n).await
+    };
+    let (base, tenfold) = (of_balsa(n).await?, of_balsa(10 * n).await?);
+    let mut peer = None;
+    if let Some(mut kubernetes) =
+        Kubernetes::start(&options.peer, "kube-controller-manager", &root.0.join("peer")).await?
+    {
+        let seconds = measure(&kubernetes.api, n).await;
+        kubernetes.check()?;
+        peer = Some((kubernetes.version.clone(), seconds?));
+    }
+    let text = || {
+        let compared = peer.as_ref().map(|(version, seconds)| format!("{n} Deployments, Kubernetes {version}: {seconds:.2} s ({:.1} times Balsa; target at least {SPEED_UP_MIN})\n", seconds / base));
+        format!(
+            "{n} Deployments, Balsa: {base:.2} s\n{}{} Deployments, Balsa: {tenfold:.2} s ({:.1} times; target at most {GROWTH_MAX})\n",
+            compared.unwrap_or_default(),
+            10 * n,
+            tenfold / base
+        )
+    };
+    show(
+        &options.at,
+        text,
+        || json!({"deployments": n, "seconds": base, "tenfoldSeconds": tenfold, "kubernetesSeconds": peer.as_ref().map(|peer| peer.1)}),
+    )?;
+    if tenfold > GROWTH_MAX * base || peer.is_some_and(|(_, seconds)| seconds < SPEED_UP_MIN * base) {
+        bail!("a target was missed");
+    }
+    Ok(())
+}

@@ -1,0 +1,39 @@
+//! Persistent storage: binding and provisioning (`claims`), reclaiming (`volumes`), and generic ephemeral volumes.
+//!
+//! Rules: kubernetes.io/docs/concepts/storage/persistent-volumes.
+
+pub(crate) mod claims;
+pub(crate) mod ephemeral;
+pub(crate) mod volumes;
+
+use crate::{Context, Definition, Plan};
+use objects::storage::{self, DEFAULT_CLASS, LOCAL_CLASS, LOCAL_DRIVER};
+use objects::{Key, json, registry};
+
+const COMPONENT: &str = "persistentvolume-controller";
+const BOUND_BY_CONTROLLER: &str = "pv.kubernetes.io/bound-by-controller";
+const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
+
+/// Creates the built-in class. It is the default class unless the cluster has one already.
+pub(crate) const LOCAL_CLASS_CONTROLLER: Definition = Definition {
+    name: "local-storage-class",
+    watches: &[(registry::STORAGE_CLASS, |_, _| vec![local_class()])],
+    other_keys: |_| vec![local_class()],
+    since: 2,
+    reconcile: ensure_local_class,
+    ..Definition::BASE
+};
+
+fn local_class() -> Key {
+    Key::new(registry::STORAGE_CLASS, "", LOCAL_CLASS)
+}
+
+fn ensure_local_class(key: &Key, context: &mut Context) -> Plan {
+    let mut plan = Plan::default();
+    if context.view.get(key).is_none() {
+        let annotations = json!({DEFAULT_CLASS: storage::default_class(context.view).is_none().to_string()});
+        let class = json!({"metadata": {"name": LOCAL_CLASS, "annotations": annotations}, "provisioner": LOCAL_DRIVER, "allowVolumeExpansion": true});
+        plan.create(key.kind, class);
+    }
+    plan
+}

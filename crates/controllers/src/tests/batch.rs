@@ -1,0 +1,129 @@
+//! Job and CronJob: counts, back-off, policies, deadlines and ticks.
+
+use super::workloads::template;
+use super::*;
+
+const MINUTE: i64 = 60_000;
+
+fn job_spec() -> Value {
+    let mut template = template();
+    template.set("spec.restartPolicy", "Never");
+    json!({"spec": {"template": template}})
+}
+
+fn job(spec: Value) -> (Cluster, Key) {
+    let mut cluster = Cluster::at_level_2();
+    let job = cluster.add(registry::JOB, "j", job_spec(), json!({"spec": spec}));
+    (cluster, job)
+}
+
+fn cron(spec: Value) -> (Cluster, Key) {
+    let mut cluster = Cluster::at_level_2();
+    let cron = cluster.add(
+        registry::CRON_JOB,
+        "c",
+        json!({"spec": {"schedule": "* * * * *", "jobTemplate": job_spec()}}),
+        json!({"spec": spec}),
+    );
+    (cluster, cron)
+}
+
+impl Cluster {
+    fn active(&self) -> Vec<Key> {
+        self.all_pods()
+            .into_iter()
+            .filter(|(_, pod)| pod.text("status.phase") == "Pending")
+            .map(|(key, _)| key)
+            .collect()
+    }
+
+    /// The first active pod exits with this code.
+    fn exit(&mut self, code: i64) -> &mut Cluster {
+        let state = json!({"terminated": {"exitCode": code, "finishedAt": self.now.rfc3339()}});
+        let status = json!({"phase": if code == 0 { "Succeeded" } else { "Failed" }, "containerStatuses": [{"name": "c", "state": state}]});
+        self.patch(&self.active()[0], json!({"status": status}))
+    }
+
+    /// `SUCCEEDED/FAILED` and the reason of the outcome.
+    fn outcome(&self, job: &Key) -> String {
+        let job = self.get(job).unwrap();
+        let [succeeded, failed] = ["status.succeeded", "status.failed"].map(|path| job.at(path).as_i64().unwrap_or(0));
+        format!(
+            "{succeeded}/{failed} {}",
+            objects::kinds::job::outcome(&job).map_or("-", |outcome| outcome.text("reason"))
+        )
+    }
+}
+
+#[test]
+fn counts_survive_the_removal_of_finished_pods_and_the_job_expires() {
+    let (mut cluster, job) = job(json!({"completions": 3, "parallelism": 2, "ttlSecondsAfterFinished": 60}));
+    let first = cluster.active().remove(0);
+    assert_eq!(cluster.exit(0).active().len(), 2);
+    cluster.remove(&first);
+    assert_eq!(cluster.exit(0).active().len(), 1);
+    assert_eq!(cluster.exit(0).outcome(&job), "3/0 CompletionsReached");
+    assert_eq!(cluster.later(MINUTE - 1).n(registry::JOB), 1);
+    assert_eq!((cluster.later(1).n(registry::JOB), cluster.n(registry::POD)), (0, 0));
+}
+
+#[test]
+fn failures_back_off_until_the_limit() {
+    let (mut cluster, job) = job(json!({"backoffLimit": 2}));
+    for delay_ms in [10_000, 20_000] {
+        assert_eq!((cluster.exit(1).later(delay_ms - 1).active().len(), cluster.later(1).active().len()), (0, 1));
+    }
+    assert_eq!(cluster.exit(1).outcome(&job), "0/3 BackoffLimitExceeded");
+}
+
+#[test]
+fn a_failure_policy_ignores_a_failure_or_fails_the_job() {
+    let rule = |action: &str, code: i64| json!({"action": action, "onExitCodes": {"operator": "In", "values": [code]}});
+    let (mut cluster, job) = job(json!({"podFailurePolicy": {"rules": [rule("Ignore", 2), rule("FailJob", 3)]}}));
+    assert_eq!(cluster.exit(2).later(MINUTE).outcome(&job), "0/0 -");
+    assert_eq!(cluster.exit(3).outcome(&job), "0/1 PodFailurePolicy");
+}
+
+#[test]
+fn an_index_fails_on_its_own_and_a_success_policy_ends_early() {
+    let (mut cluster, key) = job(json!({"completionMode": "Indexed", "completions": 2, "backoffLimitPerIndex": 1}));
+    cluster.exit(1).exit(0).later(MINUTE).exit(1);
+    let indexes = ["status.completedIndexes", "status.failedIndexes"].map(|path| cluster.field(&key, path));
+    assert_eq!((cluster.outcome(&key), indexes), ("1/2 FailedIndexes".into(), [json!("1"), json!("0")]));
+    let (mut cluster, key) = job(
+        json!({"completionMode": "Indexed", "completions": 3, "parallelism": 3, "successPolicy": {"rules": [{"succeededIndexes": "0"}]}}),
+    );
+    assert_eq!((cluster.exit(0).outcome(&key), cluster.active().len()), ("1/0 SuccessPolicy".into(), 0));
+}
+
+#[test]
+fn the_deadline_does_not_run_while_the_job_is_suspended() {
+    let (mut cluster, job) = job(json!({"activeDeadlineSeconds": 60}));
+    let suspend = |suspend: bool| json!({"spec": {"suspend": suspend}});
+    assert_eq!(cluster.patch(&job, suspend(true)).later(5 * MINUTE).n(registry::POD), 0);
+    assert_eq!(cluster.patch(&job, suspend(false)).later(MINUTE - 1).outcome(&job), "0/0 -");
+    assert_eq!(cluster.later(1).outcome(&job), "0/1 DeadlineExceeded");
+}
+
+#[test]
+fn the_concurrency_policy_decides_what_a_tick_does_to_a_running_job() {
+    for (policy, jobs) in [("Allow", "c-28333334 c-28333335"), ("Forbid", "c-28333334"), ("Replace", "c-28333335")] {
+        assert_eq!(cron(json!({"concurrencyPolicy": policy})).0.later(2 * MINUTE).names(registry::JOB), jobs);
+    }
+}
+
+#[test]
+fn only_the_latest_missed_tick_starts_and_none_starts_twice() {
+    let (mut cluster, _) = cron(json!({"successfulJobsHistoryLimit": 0}));
+    assert_eq!(cluster.jump(600 * MINUTE).names(registry::JOB), "c-28333933");
+    assert_eq!(cluster.exit(0).jump(-5 * MINUTE).later(5 * MINUTE).names(registry::JOB), "");
+    assert_eq!(cluster.later(MINUTE).names(registry::JOB), "c-28333934");
+    let (mut late, _) = cron(json!({"startingDeadlineSeconds": 10}));
+    assert_eq!((late.jump(MINUTE).n(registry::JOB), late.reasons().contains("MissSchedule")), (0, true));
+}
+
+#[test]
+fn a_schedule_follows_its_time_zone() {
+    let (mut cluster, cron) = cron(json!({"schedule": "0 9 * * *", "timeZone": "Asia/Kolkata"}));
+    assert_eq!(cluster.jump(24 * 60 * MINUTE).field(&cron, "status.lastScheduleTime"), "2023-11-15T03:30:00Z");
+}

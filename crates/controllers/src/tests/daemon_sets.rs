@@ -1,0 +1,52 @@
+//! DaemonSet: which nodes get a pod, and rolling updates with and without surge.
+
+use super::workloads::key;
+use super::*;
+
+fn on_three_nodes(changes: Value) -> (Cluster, Key) {
+    let mut cluster = Cluster::at_level_2();
+    ["a", "b", "c"].iter().for_each(|name| drop(cluster.node(name)));
+    let set = cluster.workload(registry::DAEMON_SET, changes);
+    cluster.run_all();
+    (cluster, set)
+}
+
+fn sorted_tags(cluster: &Cluster) -> String {
+    let mut tags: Vec<char> = cluster.tags().chars().collect();
+    tags.sort_unstable();
+    tags.into_iter().collect()
+}
+
+#[test]
+fn pods_follow_the_labels_and_taints_of_nodes() {
+    let (mut cluster, set) = on_three_nodes(json!({"spec": {"template": {"spec": {"nodeSelector": {"role": "x"}}}}}));
+    let mut patch = |node: &str, changes: Value| cluster.patch(&key(registry::NODE, node), changes).n(registry::POD);
+    let taint = |effect: &str| json!({"spec": {"taints": [{"key": "k", "effect": effect}]}});
+    let label = json!({"metadata": {"labels": {"role": "x"}}});
+    assert_eq!(patch("a", label.clone()), 1);
+    assert_eq!([patch("b", json!({"spec": {"unschedulable": true}})), patch("b", label.clone())], [1, 2]);
+    assert_eq!(
+        [
+            patch("c", taint("NoSchedule")),
+            patch("c", label),
+            patch("a", taint("NoSchedule")),
+            patch("a", taint("NoExecute"))
+        ],
+        [2, 2, 2, 1]
+    );
+    assert_eq!(cluster.field(&set, "status.desiredNumberScheduled"), 1);
+}
+
+#[test]
+fn an_update_replaces_one_pod_at_a_time_and_a_surge_starts_the_new_pod_first() {
+    for (surge, during) in [(0, "112"), (1, "1112")] {
+        let rolling = json!({"maxSurge": surge, "maxUnavailable": 1 - surge});
+        let (mut cluster, set) =
+            on_three_nodes(json!({"spec": {"updateStrategy": {"type": "RollingUpdate", "rollingUpdate": rolling}}}));
+        assert_eq!(sorted_tags(cluster.set_image(&set, "i:2")), during);
+        assert_eq!(
+            (cluster.run_all().tags(), cluster.field(&set, "status.updatedNumberScheduled")),
+            ("222".into(), json!(3))
+        );
+    }
+}

@@ -1,0 +1,97 @@
+//! Claims and volumes: binding, provisioning, protection and reclaiming.
+
+use super::workloads::key;
+use super::*;
+use objects::storage::{SELECTED_NODE, TASK};
+
+impl Cluster {
+    fn claim(&mut self, spec: Value) -> Key {
+        let claim = json!({"spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "2Gi"}}}});
+        self.add(registry::PERSISTENT_VOLUME_CLAIM, "c", claim, json!({"spec": spec}))
+    }
+
+    fn volume(&mut self, name: &str, size: &str, spec: Value) -> Key {
+        let volume = json!({"spec": {"accessModes": ["ReadWriteOnce"], "capacity": {"storage": size}, "hostPath": {"path": "/v"}}});
+        self.add(registry::PERSISTENT_VOLUME, name, volume, json!({"spec": spec}))
+    }
+
+    fn consumer(&mut self, volume: Value) -> Key {
+        self.node("a");
+        let pod = self.pod("p", json!({"spec": {"nodeName": "a", "volumes": [volume]}}));
+        self.settle();
+        pod
+    }
+}
+
+fn claimed() -> Value {
+    json!({"name": "v", "persistentVolumeClaim": {"claimName": "c"}})
+}
+
+#[test]
+fn the_smallest_volume_that_fits_is_bound_and_is_retained_afterwards() {
+    let mut cluster = Cluster::at_level_2();
+    let volumes = [("small", "1Gi"), ("large", "9Gi"), ("right", "3Gi")]
+        .map(|(name, size)| cluster.volume(name, size, json!({})));
+    let claim = cluster.claim(json!({"storageClassName": ""}));
+    assert_eq!(
+        (cluster.field(&claim, "spec.volumeName"), cluster.field(&claim, "status.capacity.storage")),
+        (json!("right"), json!("3Gi"))
+    );
+    cluster.delete(&claim, "Background");
+    cluster.settle().claim(json!({"storageClassName": ""}));
+    assert_eq!(volumes.map(|volume| cluster.field(&volume, "status.phase")), ["Available", "Bound", "Released"]);
+}
+
+#[test]
+fn a_built_in_volume_waits_for_its_consumer_and_is_deleted_only_under_the_delete_policy() {
+    for (policy, task) in [("Delete", json!("delete")), ("Retain", Value::Null)] {
+        let mut cluster = Cluster::at_level_2();
+        let claim = cluster.claim(json!({}));
+        assert_eq!(cluster.n(registry::PERSISTENT_VOLUME), 0);
+        let pod = cluster.consumer(claimed());
+        let volume = cluster.keys(registry::PERSISTENT_VOLUME).remove(0);
+        assert_eq!(
+            (cluster.get(&volume).unwrap().annotation(SELECTED_NODE), cluster.field(&claim, "status.phase")),
+            (Some("a"), json!("Pending"))
+        );
+        cluster.patch(
+            &volume,
+            json!({"metadata": {"labels": {TASK: null}}, "spec": {"persistentVolumeReclaimPolicy": policy}}),
+        );
+        cluster.patch(&claim, json!({"spec": {"resources": {"requests": {"storage": "5Gi"}}}}));
+        assert_eq!(cluster.field(&claim, "status.capacity.storage"), "5Gi");
+        cluster.delete(&claim, "Background");
+        assert_eq!(cluster.settle().field(&volume, "status.phase"), "Bound");
+        cluster.remove(&pod);
+        assert_eq!((cluster.settle().get(&claim), cluster.field(&volume, "status.phase")), (None, json!("Released")));
+        assert_eq!(cluster.field(&volume, "metadata.labels")[TASK], task);
+    }
+}
+
+#[test]
+fn an_external_provisioner_is_asked_and_its_volume_is_bound_and_protected() {
+    let mut cluster = Cluster::at_level_2();
+    cluster.add(registry::STORAGE_CLASS, "disks", json!({"provisioner": "example.com/disks"}), json!({}));
+    let claim = cluster.claim(json!({"storageClassName": "disks"}));
+    assert_eq!(
+        cluster.get(&claim).unwrap().annotation("volume.kubernetes.io/storage-provisioner"),
+        Some("example.com/disks")
+    );
+    let reference = json!({"namespace": "default", "name": "c", "uid": cluster.field(&claim, "metadata.uid")});
+    let volume = cluster.volume("made", "2Gi", json!({"storageClassName": "disks", "claimRef": reference}));
+    cluster.delete(&volume, "Background");
+    assert_eq!(
+        (cluster.settle().field(&claim, "status.phase"), cluster.field(&volume, "status.phase")),
+        (json!("Bound"), json!("Bound"))
+    );
+}
+
+#[test]
+fn the_claim_of_an_ephemeral_volume_lives_as_long_as_its_pod() {
+    let mut cluster = Cluster::at_level_2();
+    let spec = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
+    let pod = cluster.consumer(json!({"name": "v", "ephemeral": {"volumeClaimTemplate": {"spec": spec}}}));
+    assert_eq!(cluster.field(&key(registry::PERSISTENT_VOLUME_CLAIM, "p-v"), "spec.storageClassName"), "local");
+    cluster.remove(&pod);
+    assert_eq!(cluster.settle().n(registry::PERSISTENT_VOLUME_CLAIM), 0);
+}

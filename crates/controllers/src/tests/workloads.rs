@@ -1,0 +1,108 @@
+//! Helpers for the tests of workload controllers, and the tests of ReplicationControllers and disruption budgets.
+
+use super::*;
+
+pub(super) fn key(kind: KindId, name: &str) -> Key {
+    Key::new(kind, if registry::must(kind).namespaced { "default" } else { "" }, name)
+}
+
+pub(super) fn template() -> Value {
+    json!({"metadata": {"labels": {"app": "w"}}, "spec": {"containers": [{"name": "c", "image": "i:1"}]}})
+}
+
+impl Cluster {
+    pub(super) fn at_level_2() -> Cluster {
+        let mut cluster = Cluster::new();
+        cluster.state.raise(2);
+        cluster.poll();
+        cluster
+    }
+
+    pub(super) fn add(&mut self, kind: KindId, name: &str, mut object: Value, changes: Value) -> Key {
+        objects::patch::merge_patch(&mut object, &changes).unwrap();
+        object.set("metadata.name", name);
+        if registry::must(kind).namespaced {
+            object.set("metadata.namespace", "default");
+        }
+        self.create(kind, object);
+        self.settle();
+        key(kind, name)
+    }
+
+    /// A workload named `w` that selects its template.
+    pub(super) fn workload(&mut self, kind: KindId, changes: Value) -> Key {
+        self.add(
+            kind,
+            "w",
+            json!({"spec": {"selector": {"matchLabels": {"app": "w"}}, "template": template()}}),
+            changes,
+        )
+    }
+
+    pub(super) fn patch(&mut self, key: &Key, changes: Value) -> &mut Cluster {
+        self.change(key, |object| objects::patch::merge_patch(object, &changes).unwrap());
+        self.settle()
+    }
+
+    pub(super) fn set_image(&mut self, key: &Key, image: &str) -> &mut Cluster {
+        self.change(key, |object| object["spec"]["template"]["spec"]["containers"][0].set("image", image));
+        self.settle()
+    }
+
+    pub(super) fn field(&self, key: &Key, path: &str) -> Value {
+        self.get(key).unwrap().at(path).clone()
+    }
+
+    pub(super) fn names(&self, kind: KindId) -> String {
+        self.keys(kind).iter().map(|key| key.name.as_str()).collect::<Vec<_>>().join(" ")
+    }
+
+    pub(super) fn all_pods(&self) -> Vec<(Key, Value)> {
+        self.view().list(registry::POD, "", None).map(|pod| (pod.key.clone(), pod.value())).collect()
+    }
+
+    /// The image tag of each pod, in the order of their names.
+    pub(super) fn tags(&self) -> String {
+        self.all_pods().iter().map(|(_, pod)| pod.items("spec.containers")[0].text("image")[2..].to_string()).collect()
+    }
+
+    /// Makes new pods ready until no more appear.
+    pub(super) fn run_all(&mut self) -> &mut Cluster {
+        while self.settle().view().list(registry::POD, "", None).any(|pod| !pod.header.ready) {
+            self.run_pods();
+        }
+        self
+    }
+}
+
+#[test]
+fn a_replication_controller_keeps_its_replicas() {
+    let mut cluster = Cluster::at_level_2();
+    let controller = cluster.add(
+        registry::REPLICATION_CONTROLLER,
+        "w",
+        json!({"spec": {"replicas": 3, "template": template()}}),
+        json!({}),
+    );
+    let pod = cluster.run_all().keys(registry::POD).remove(0);
+    cluster.remove(&pod);
+    assert_eq!((cluster.settle().tags(), cluster.field(&controller, "status.readyReplicas")), ("111".into(), json!(2)));
+    assert_eq!(cluster.patch(&controller, json!({"spec": {"replicas": 1}})).tags(), "1");
+}
+
+#[test]
+fn a_budget_counts_the_healthy_pods_against_the_scale_of_their_owner() {
+    let mut cluster = Cluster::at_level_2();
+    cluster.workload(registry::DEPLOYMENT, json!({"spec": {"replicas": 5}}));
+    let spec = json!({"spec": {"maxUnavailable": "30%", "selector": {"matchLabels": {"app": "w"}}}});
+    let budget = cluster.add(registry::POD_DISRUPTION_BUDGET, "b", spec, json!({}));
+    let counts = |cluster: &Cluster| {
+        ["expectedPods", "desiredHealthy", "currentHealthy", "disruptionsAllowed"]
+            .map(|field| cluster.field(&budget, "status")[field].as_i64().unwrap())
+    };
+    assert_eq!(counts(&cluster), [5, 3, 0, 0]);
+    assert_eq!(counts(cluster.run_all()), [5, 3, 5, 2]);
+    let pod = cluster.keys(registry::POD).remove(0);
+    cluster.remove(&pod);
+    assert_eq!(counts(cluster.settle()), [5, 3, 4, 1]);
+}

@@ -1,0 +1,99 @@
+//! CronJob: Jobs on a schedule.
+//!
+//! Rules: kubernetes.io/docs/concepts/workloads/controllers/cron-jobs.
+
+use super::{age, job, or_none, pod_warnings, workload};
+use crate::registry::{self, BASE, INT, Kind, TEXT, column, wide};
+use crate::schedule::{self, Schedule};
+use crate::strategy::Tier;
+use crate::{FieldErrors, Timestamp, Value, ValueExt, json, schema, time, validate};
+
+const TEMPLATE: &str = "spec.jobTemplate.spec.template";
+/// The name of a Job has 11 more characters, and must be a label value.
+const NAME_BYTES_MAX: usize = 52;
+
+pub const KIND: Kind = Kind {
+    id: registry::CRON_JOB,
+    group: "batch",
+    kind: "CronJob",
+    plural: "cronjobs",
+    singular: "cronjob",
+    short_names: &["cj"],
+    categories: &["all"],
+    schema: "io.k8s.api.batch.v1.CronJob",
+    define: schema::define::<k8s_openapi::api::batch::v1::CronJob>,
+    has_status: true,
+    columns: &[
+        column("Schedule", TEXT),
+        column("Timezone", TEXT),
+        column("Suspend", "boolean"),
+        column("Active", INT),
+        column("Last Schedule", TEXT),
+        column("Age", TEXT),
+        wide("Containers"),
+        wide("Images"),
+        wide("Selector"),
+    ],
+    row,
+    default,
+    validate,
+    warn: |object| pod_warnings::of_template(object.at(TEMPLATE), "spec.jobTemplate.spec.template."),
+    generation_of: &["spec"],
+    template: TEMPLATE,
+    tier: Tier::Application,
+    since: 2,
+    ..BASE
+};
+
+fn row(object: &Value, now: Timestamp) -> Vec<Value> {
+    let last = object.at("status.lastScheduleTime").as_str().map(|last| time::age(Some(last), now));
+    let suspend = if object.at("spec.suspend") == true { "True" } else { "False" };
+    let cells = [
+        object.at("spec.schedule").clone(),
+        or_none(object.text("spec.timeZone")),
+        suspend.into(),
+        object.items("status.active").len().into(),
+        or_none(&last.unwrap_or_default()),
+        age(object, now),
+    ];
+    cells.into_iter().chain(workload::wide_cells(object.at("spec.jobTemplate"))).collect()
+}
+
+fn default(object: &mut Value) {
+    object.default_to("spec.concurrencyPolicy", "Allow");
+    object.default_to("spec.suspend", false);
+    object.default_to("spec.successfulJobsHistoryLimit", 3);
+    object.default_to("spec.failedJobsHistoryLimit", 1);
+    object.default_to("status", json!({}));
+    workload::default_template_at(object, TEMPLATE);
+}
+
+fn validate(object: &Value, errors: &mut FieldErrors) {
+    if object.text("metadata.name").len() > NAME_BYTES_MAX {
+        errors.invalid("metadata.name", object.at("metadata.name"), &validate::too_many_bytes(NAME_BYTES_MAX));
+    }
+    match object.text("spec.schedule") {
+        "" => errors.required("spec.schedule", ""),
+        text => {
+            Schedule::parse(text, None).err().iter().for_each(|why| errors.invalid("spec.schedule", &json!(text), why))
+        }
+    }
+    if let Some(Err(why)) = object.at("spec.timeZone").as_str().map(schedule::time_zone) {
+        errors.invalid("spec.timeZone", object.at("spec.timeZone"), &why);
+    }
+    validate::one_of(object, "", "spec.concurrencyPolicy", &["Allow", "Forbid", "Replace"], errors);
+    for field in ["startingDeadlineSeconds", "successfulJobsHistoryLimit", "failedJobsHistoryLimit"] {
+        validate::non_negative(object.at("spec"), "spec", field, errors);
+    }
+    let template = object.at("spec.jobTemplate");
+    if !template.at("spec.selector").is_null() || template.at("spec.manualSelector") == true {
+        errors.invalid(
+            "spec.jobTemplate.spec.selector",
+            template.at("spec.selector"),
+            "`selector` will be auto-generated",
+        );
+    }
+    validate::labels(template.at("metadata.labels"), "spec.jobTemplate.metadata.labels", errors);
+    validate::annotations(template.at("metadata.annotations"), "spec.jobTemplate.metadata.annotations", errors);
+    job::validate_spec(object, "spec.jobTemplate.spec", errors);
+}

@@ -1,0 +1,101 @@
+//! DaemonSet: one pod on each eligible node.
+//!
+//! Rules: kubernetes.io/docs/concepts/workloads/controllers/daemonset.
+
+use super::workload::{self, number};
+use super::{age, or_none};
+use crate::registry::{self, BASE, INT, Kind, TEXT, column, wide};
+use crate::strategy::{Strategy, Tier};
+use crate::{FieldErrors, Timestamp, Value, ValueExt, json, schema, validate};
+
+/// Counts the changes to the template.
+pub const TEMPLATE_GENERATION: &str = "deprecated.daemonset.template.generation";
+const COUNTS: [&str; 5] =
+    ["desiredNumberScheduled", "currentNumberScheduled", "numberReady", "updatedNumberScheduled", "numberAvailable"];
+
+pub const KIND: Kind = Kind {
+    id: registry::DAEMON_SET,
+    group: "apps",
+    kind: "DaemonSet",
+    plural: "daemonsets",
+    singular: "daemonset",
+    short_names: &["ds"],
+    categories: &["all"],
+    schema: "io.k8s.api.apps.v1.DaemonSet",
+    define: schema::define::<k8s_openapi::api::apps::v1::DaemonSet>,
+    has_status: true,
+    columns: &[
+        column("Desired", INT),
+        column("Current", INT),
+        column("Ready", INT),
+        column("Up-to-date", INT),
+        column("Available", INT),
+        column("Node Selector", TEXT),
+        column("Age", TEXT),
+        wide("Containers"),
+        wide("Images"),
+        wide("Selector"),
+    ],
+    row,
+    default,
+    validate,
+    warn: workload::warn,
+    validate_update: workload::validate_selector_kept,
+    validate_status: |new, _, errors| {
+        COUNTS.iter().for_each(|count| validate::non_negative(new.at("status"), "status", count, errors))
+    },
+    generation_of: &["spec"],
+    template: "spec.template",
+    tier: Tier::Application,
+    strategy: Strategy {
+        admit: |set, old, _, _| {
+            count_template(set, old);
+            Ok(())
+        },
+        ..Strategy::DEFAULT
+    },
+    since: 2,
+    ..BASE
+};
+
+fn row(set: &Value, now: Timestamp) -> Vec<Value> {
+    let selector = workload::selector_text(&json!({"matchLabels": set.at("spec.template.spec.nodeSelector")}));
+    let counts = COUNTS.iter().map(|count| number(set.at("status"), count).into());
+    counts.chain([or_none(&selector), age(set, now)]).chain(workload::wide_cells(set)).collect()
+}
+
+fn count_template(set: &mut Value, old: Option<&Value>) {
+    let before: i64 = old.and_then(|old| old.annotation(TEMPLATE_GENERATION)?.parse().ok()).unwrap_or(0);
+    let changed = old.is_none_or(|old| old.at("spec.template") != set.at("spec.template"));
+    set.object("metadata.annotations")
+        .insert(TEMPLATE_GENERATION.into(), (before + i64::from(changed)).to_string().into());
+}
+
+fn default(set: &mut Value) {
+    set.default_to("spec.revisionHistoryLimit", 10);
+    set.default_to("spec.updateStrategy.type", "RollingUpdate");
+    if set.text("spec.updateStrategy.type") == "RollingUpdate" {
+        set.default_to("spec.updateStrategy.rollingUpdate.maxUnavailable", 1);
+        set.default_to("spec.updateStrategy.rollingUpdate.maxSurge", 0);
+    }
+    set.default_to(
+        "status",
+        json!({"currentNumberScheduled": 0, "numberMisscheduled": 0, "desiredNumberScheduled": 0, "numberReady": 0}),
+    );
+    workload::default_template_at(set, "spec.template");
+}
+
+fn validate(set: &Value, errors: &mut FieldErrors) {
+    workload::validate_workload(set, errors);
+    validate::non_negative(set, "", "spec.revisionHistoryLimit", errors);
+    validate::one_of(set, "", "spec.updateStrategy.type", &["OnDelete", "RollingUpdate"], errors);
+    if set.text("spec.updateStrategy.type") == "RollingUpdate" {
+        let [unavailable, surge] =
+            ["maxUnavailable", "maxSurge"].map(|field| format!("spec.updateStrategy.rollingUpdate.{field}"));
+        match [&unavailable, &surge].map(|path| workload::int_or_percent(set, path, true, errors)) {
+            [true, true] => errors.required(unavailable, "cannot be 0 when maxSurge is 0"),
+            [false, false] => errors.invalid(&surge, set.at(&surge), "may not be set when maxUnavailable is non-zero"),
+            _ => {}
+        }
+    }
+}

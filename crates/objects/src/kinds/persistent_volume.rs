@@ -1,0 +1,173 @@
+//! PersistentVolume: storage that outlives a pod.
+//!
+//! Rules: kubernetes.io/docs/concepts/storage/persistent-volumes.
+
+use super::{age, placement, volume, volume_claim};
+use crate::registry::{self, BASE, Kind, TEXT, column, wide};
+use crate::storage::{self, LOCAL_DRIVER};
+use crate::strategy::Strategy;
+use crate::{FieldErrors, Timestamp, Value, ValueExt, json, schema, validate};
+
+/// The fields of the spec that are not a volume source.
+const SETTINGS: [&str; 9] = [
+    "accessModes",
+    "capacity",
+    "claimRef",
+    "mountOptions",
+    "nodeAffinity",
+    "persistentVolumeReclaimPolicy",
+    "storageClassName",
+    "volumeAttributesClassName",
+    "volumeMode",
+];
+
+pub const KIND: Kind = Kind {
+    id: registry::PERSISTENT_VOLUME,
+    kind: "PersistentVolume",
+    plural: "persistentvolumes",
+    singular: "persistentvolume",
+    short_names: &["pv"],
+    schema: "io.k8s.api.core.v1.PersistentVolume",
+    define: schema::define::<k8s_openapi::api::core::v1::PersistentVolume>,
+    namespaced: false,
+    has_status: true,
+    columns: &[
+        column("Capacity", TEXT),
+        column("Access Modes", TEXT),
+        column("Reclaim Policy", TEXT),
+        column("Status", TEXT),
+        column("Claim", TEXT),
+        column("StorageClass", TEXT),
+        column("VolumeAttributesClass", TEXT),
+        column("Reason", TEXT),
+        column("Age", TEXT),
+        wide("VolumeMode"),
+    ],
+    row,
+    default,
+    validate,
+    warn,
+    validate_update,
+    strategy: Strategy { prepare_create, returns_deleted: true, ..Strategy::DEFAULT },
+    since: 2,
+    ..BASE
+};
+
+fn sources(volume: &Value) -> impl Iterator<Item = (&String, &Value)> {
+    volume.at("spec").as_object().into_iter().flatten().filter(|(field, _)| !SETTINGS.contains(&field.as_str()))
+}
+
+/// Why workers cannot mount this volume.
+pub fn unmountable(volume: &Value) -> Option<String> {
+    let supported = "workers mount only local, hostPath and nfs volumes";
+    match sources(volume).next()? {
+        _ if volume.text("spec.volumeMode") == "Block" => {
+            Some("spec.volumeMode: workers do not support raw block volumes".into())
+        }
+        (name, _) if ["local", "hostPath", "nfs"].contains(&name.as_str()) => None,
+        (_, csi) if csi.text("driver") == LOCAL_DRIVER => None,
+        (name, _) => Some(format!("spec.{name}: {supported}")),
+    }
+}
+
+fn row(volume: &Value, now: Timestamp) -> Vec<Value> {
+    let claim = volume.at("spec.claimRef");
+    let claim =
+        if claim.is_null() { String::new() } else { format!("{}/{}", claim.text("namespace"), claim.text("name")) };
+    let modes = volume_claim::short_modes(volume.at("spec"));
+    let cells = [
+        volume.text("spec.capacity.storage"),
+        &modes,
+        volume.text("spec.persistentVolumeReclaimPolicy"),
+        volume_claim::shown_phase(volume),
+        &claim,
+        storage::class_name(volume),
+        "<unset>",
+        volume.text("status.reason"),
+    ];
+    cells.into_iter().map(Value::from).chain([age(volume, now), volume.at("spec.volumeMode").clone()]).collect()
+}
+
+fn prepare_create(volume: &mut Value) {
+    storage::add_finalizer(volume, storage::VOLUME_PROTECTION);
+    volume
+        .set("status", json!({"phase": "Pending", "lastPhaseTransitionTime": volume.at("metadata.creationTimestamp")}));
+}
+
+fn default(volume: &mut Value) {
+    volume.default_to("spec.persistentVolumeReclaimPolicy", "Retain");
+    volume.default_to("spec.volumeMode", "Filesystem");
+    if !volume.at("spec.hostPath").is_null() {
+        volume.default_to("spec.hostPath.type", "");
+    }
+}
+
+fn validate(object: &Value, errors: &mut FieldErrors) {
+    let spec = object.at("spec");
+    volume_claim::validate_common(spec, "spec", "capacity.storage", errors);
+    validate::one_of(spec, "spec", "persistentVolumeReclaimPolicy", &["Delete", "Recycle", "Retain"], errors);
+    if sources(object).next().is_none() {
+        errors.required("spec", "must specify a volume type");
+    }
+    for (n, (name, source)) in sources(object).enumerate() {
+        match name.as_str() {
+            _ if n > 0 => errors.forbidden(format!("spec.{name}"), "may not specify more than 1 volume type"),
+            "hostPath" | "nfs" => volume::source(name, source, "spec", errors),
+            "local"
+                if !source.text("path").starts_with('/') || source.text("path").split('/').any(|step| step == "..") =>
+            {
+                errors.invalid("spec.local.path", source.at("path"), "must be an absolute path without '..'");
+            }
+            "csi" if source.text("driver") == LOCAL_DRIVER => {
+                validate::name(
+                    validate::NameRule::Subdomain,
+                    source.at("volumeHandle"),
+                    "spec.csi.volumeHandle",
+                    errors,
+                );
+            }
+            "csi" => ["driver", "volumeHandle"]
+                .into_iter()
+                .filter(|field| source.text(field).is_empty())
+                .for_each(|field| errors.required(format!("spec.csi.{field}"), "")),
+            _ => {}
+        }
+    }
+    let (path, terms) =
+        ("spec.nodeAffinity.required.nodeSelectorTerms", spec.items("nodeAffinity.required.nodeSelectorTerms"));
+    if terms.is_empty()
+        && (!spec.at("nodeAffinity").is_null()
+            || !spec.at("local").is_null()
+            || spec.text("csi.driver") == LOCAL_DRIVER)
+    {
+        errors.required(
+            if spec.at("nodeAffinity").is_null() { "spec.nodeAffinity" } else { path },
+            "a local volume requires node affinity with at least one term",
+        );
+    }
+    terms.iter().enumerate().for_each(|(i, term)| placement::node_term(term, &format!("{path}[{i}]"), errors));
+}
+
+fn warn(volume: &Value) -> Vec<String> {
+    // The volume controller reports other CSI drivers with an event.
+    let mut warnings = Vec::from_iter(unmountable(volume).filter(|_| volume.at("spec.csi").is_null()));
+    if volume.text("spec.persistentVolumeReclaimPolicy") == "Recycle" {
+        warnings.push("spec.persistentVolumeReclaimPolicy: Recycle is deprecated, and is treated as Retain".into());
+    }
+    if !volume.items("spec.mountOptions").is_empty()
+        && ["spec.local", "spec.hostPath"].iter().any(|source| !volume.at(source).is_null())
+    {
+        warnings.push("spec.mountOptions: has no effect on local and hostPath volumes".into());
+    }
+    warnings
+}
+
+fn validate_update(new: &Value, old: &Value, errors: &mut FieldErrors) {
+    if !sources(new).eq(sources(old)) {
+        errors.forbidden("spec.persistentvolumesource", "spec.persistentvolumesource is immutable after creation");
+    }
+    validate::immutable(new, old, "spec.volumeMode", errors);
+    if !old.at("spec.nodeAffinity").is_null() {
+        validate::immutable(new, old, "spec.nodeAffinity", errors);
+    }
+}

@@ -1,0 +1,163 @@
+//! PersistentVolumeClaim: a namespace's request for a volume.
+//!
+//! Rules: kubernetes.io/docs/concepts/storage/persistent-volumes#persistentvolumeclaims.
+
+use super::age;
+use super::net::texts;
+use crate::registry::{self, BASE, Kind, TEXT, column, wide};
+use crate::selector::validate_label_selector;
+use crate::storage::{self, bytes};
+use crate::strategy::{Objects, Strategy, Tier};
+use crate::{FieldErrors, Key, Status, Timestamp, Value, ValueExt, schema, validate};
+
+const MODES: [(&str, &str); 4] =
+    [("ReadWriteOnce", "RWO"), ("ReadOnlyMany", "ROX"), ("ReadWriteMany", "RWX"), ("ReadWriteOncePod", "RWOP")];
+const REQUEST: &str = "spec.resources.requests.storage";
+
+pub const KIND: Kind = Kind {
+    id: registry::PERSISTENT_VOLUME_CLAIM,
+    kind: "PersistentVolumeClaim",
+    plural: "persistentvolumeclaims",
+    singular: "persistentvolumeclaim",
+    short_names: &["pvc"],
+    schema: "io.k8s.api.core.v1.PersistentVolumeClaim",
+    define: schema::define::<k8s_openapi::api::core::v1::PersistentVolumeClaim>,
+    has_status: true,
+    columns: &[
+        column("Status", TEXT),
+        column("Volume", TEXT),
+        column("Capacity", TEXT),
+        column("Access Modes", TEXT),
+        column("StorageClass", TEXT),
+        column("VolumeAttributesClass", TEXT),
+        column("Age", TEXT),
+        wide("VolumeMode"),
+    ],
+    row,
+    default,
+    validate: |claim, errors| validate_spec(claim.at("spec"), "spec", errors),
+    warn,
+    validate_update,
+    tier: Tier::Application,
+    strategy: Strategy {
+        prepare_create: |claim| storage::add_finalizer(claim, storage::CLAIM_PROTECTION),
+        admit: |claim, old, objects, _| admit(claim, old, objects),
+        returns_deleted: true,
+        ..Strategy::DEFAULT
+    },
+    since: 2,
+    ..BASE
+};
+
+pub(super) fn short_modes(holder: &Value) -> String {
+    let present = MODES.iter().filter(|(mode, _)| texts(holder, "accessModes").contains(mode));
+    present.map(|(_, short)| *short).collect::<Vec<_>>().join(",")
+}
+
+pub(super) fn shown_phase(object: &Value) -> &str {
+    if object.at("metadata.deletionTimestamp").is_null() { object.text("status.phase") } else { "Terminating" }
+}
+
+fn row(claim: &Value, now: Timestamp) -> Vec<Value> {
+    let modes = short_modes(claim.at("status"));
+    let cells = [
+        shown_phase(claim),
+        claim.text("spec.volumeName"),
+        claim.text("status.capacity.storage"),
+        &modes,
+        storage::class_name(claim),
+        "<unset>",
+    ];
+    cells.into_iter().map(Value::from).chain([age(claim, now), claim.at("spec.volumeMode").clone()]).collect()
+}
+
+pub(super) fn default(claim: &mut Value) {
+    claim.default_to("spec.volumeMode", "Filesystem");
+    claim.default_to("status.phase", "Pending");
+}
+
+/// Gives a new claim the default class, and lets a claim grow only if its class allows that.
+fn admit(claim: &mut Value, old: Option<&Value>, objects: &dyn Objects) -> Result<(), Status> {
+    let Some(old) = old else {
+        storage::assign_default_class(claim, objects);
+        return Ok(());
+    };
+    let class = objects.get(&Key::new(registry::STORAGE_CLASS, "", storage::class_name(old)));
+    let grows = old.text("status.phase") == "Bound" && bytes(claim.at(REQUEST)) > bytes(old.at(REQUEST));
+    if grows && class.is_none_or(|class| class.value().at("allowVolumeExpansion") != true) {
+        let why = "only dynamically provisioned pvc can be resized and the storageclass that provisions the pvc must support resize";
+        return Err(Status::forbidden(registry::must(KIND.id), claim.text("metadata.name"), why).at(REQUEST));
+    }
+    Ok(())
+}
+
+/// The rules that claims and volumes share. `size` is the path of the amount of storage.
+pub(super) fn validate_common(spec: &Value, base: &str, size: &str, errors: &mut FieldErrors) {
+    let (path, modes, known) = (format!("{base}.accessModes"), texts(spec, "accessModes"), MODES.map(|(mode, _)| mode));
+    if modes.is_empty() {
+        errors.required(&path, "at least 1 access mode is required");
+    }
+    for mode in modes.iter().filter(|mode| !known.contains(mode)) {
+        errors.unsupported(&path, &Value::from(*mode), &known);
+    }
+    if modes.contains(&"ReadWriteOncePod") && modes.iter().any(|mode| *mode != "ReadWriteOncePod") {
+        errors.forbidden(&path, "may not use ReadWriteOncePod with other access modes");
+    }
+    match spec.at(size) {
+        Value::Null => errors.required(format!("{base}.{size}"), ""),
+        amount if bytes(amount) <= 0 => errors.invalid(format!("{base}.{size}"), amount, "must be greater than zero"),
+        _ => {}
+    }
+    if !spec.text("storageClassName").is_empty() {
+        validate::name(
+            validate::NameRule::Subdomain,
+            spec.at("storageClassName"),
+            &format!("{base}.storageClassName"),
+            errors,
+        );
+    }
+    validate::one_of(spec, base, "volumeMode", &["Block", "Filesystem"], errors);
+    if !spec.text("volumeAttributesClassName").is_empty() {
+        errors.forbidden(format!("{base}.volumeAttributesClassName"), "volume attributes classes are not supported");
+    }
+}
+
+fn validate_spec(spec: &Value, base: &str, errors: &mut FieldErrors) {
+    validate_common(spec, base, "resources.requests.storage", errors);
+    validate_label_selector(spec.at("selector"), &format!("{base}.selector"), errors);
+}
+
+/// Validates the template of a claim, in a StatefulSet or an ephemeral volume.
+pub(super) fn validate_template(template: &Value, path: &str, errors: &mut FieldErrors) {
+    validate::labels(template.at("metadata.labels"), &format!("{path}.metadata.labels"), errors);
+    validate::annotations(template.at("metadata.annotations"), &format!("{path}.metadata.annotations"), errors);
+    validate_spec(template.at("spec"), &format!("{path}.spec"), errors);
+}
+
+fn warn(claim: &Value) -> Vec<String> {
+    Vec::from_iter(
+        (claim.text("spec.volumeMode") == "Block")
+            .then(|| "spec.volumeMode: workers do not support raw block volumes".into()),
+    )
+}
+
+fn validate_update(new: &Value, old: &Value, errors: &mut FieldErrors) {
+    let is_bound = old.text("status.phase") == "Bound";
+    let fixed = |claim: &Value| {
+        let mut claim = crate::json!({"spec": claim.at("spec")});
+        let set_once = ["spec.volumeName", "spec.storageClassName"].into_iter().filter(|path| old.at(path).is_null());
+        set_once.chain(is_bound.then_some(REQUEST)).for_each(|path| drop(claim.remove_at(path)));
+        claim
+    };
+    if fixed(new) != fixed(old) {
+        let changed = crate::json::differences(&fixed(old), &fixed(new)).join(", ");
+        errors.forbidden(
+            "spec",
+            &format!("spec is immutable after creation except resources.requests for bound claims; changed: {changed}"),
+        );
+    }
+    let size = bytes(new.at(REQUEST));
+    if is_bound && size < bytes(old.at(REQUEST)) && size <= bytes(old.at("status.capacity.storage")) {
+        errors.forbidden(REQUEST, "field can not be less than status.capacity");
+    }
+}

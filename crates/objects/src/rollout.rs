@@ -1,0 +1,140 @@
+//! The annotations with which a Deployment opts in to automatic rollback, canary steps, blue-green rollouts and
+//! rollouts on configuration changes.
+
+use crate::{FieldErrors, Value, ValueExt, json, time, validate};
+
+pub const AUTO_ROLLBACK: &str = "balsa.dev/auto-rollback";
+pub const CANARY: &str = "balsa.dev/canary";
+/// The Service to switch.
+pub const BLUE_GREEN: &str = "balsa.dev/blue-green";
+pub const BLUE_GREEN_PAUSE: &str = "balsa.dev/blue-green-pause";
+pub const ON_CONFIG_CHANGE: &str = "balsa.dev/rollout-on-config-change";
+/// Written by the controller: `REVISION/STEP` of a rollout that has steps.
+pub const STEP: &str = "balsa.dev/step";
+/// Written by a user: the value of `STEP` to leave, or `REVISION/all`.
+pub const PROMOTE: &str = "balsa.dev/promote";
+/// Written by a user: the revision to roll back.
+pub const ABORT: &str = "balsa.dev/abort";
+/// Written by the controller: hashes of the referenced ConfigMaps and Secrets.
+pub const CONFIG_HASH: &str = "balsa.dev/config-hash";
+/// Written by the controller on ReplicaSets. `kubectl rollout undo` copies them to the Deployment.
+pub const COMPLETED: &str = "balsa.dev/completed";
+pub const PROGRESS: &str = "balsa.dev/progress";
+/// The annotations that record the state of a rollout. They are not copied to ReplicaSets.
+pub const STATE: [&str; 6] = [STEP, PROMOTE, ABORT, CONFIG_HASH, COMPLETED, PROGRESS];
+const SETTINGS: [&str; 5] = [AUTO_ROLLBACK, CANARY, BLUE_GREEN, BLUE_GREEN_PAUSE, ON_CONFIG_CHANGE];
+/// The type of the condition that reports the current step or the last rollback.
+pub const CONDITION: &str = "Rollout";
+
+/// A share of the replicas, and how long the rollout stays there once they are available.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct Step {
+    pub percent: i64,
+    /// `None` waits for a promotion.
+    pub pause_ms: Option<i64>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Policy {
+    pub auto_rollback: bool,
+    /// A blue-green rollout has one step of 100%, during which the old pods stay.
+    pub steps: Vec<Step>,
+    pub service: Option<String>,
+    pub on_config_change: bool,
+}
+
+fn pause(text: &str) -> Option<Option<i64>> {
+    if text.trim() == "manual" { Some(None) } else { time::parse_duration_ms(text).map(Some) }
+}
+
+fn canary_steps(text: &str) -> Option<Vec<Step>> {
+    let step = |step: &str| {
+        let (percent, wait) = step.split_once(':').unwrap_or((step, "manual"));
+        Some(Step { percent: percent.trim().trim_end_matches('%').parse().ok()?, pause_ms: pause(wait)? })
+    };
+    let mut steps: Vec<Step> = text.split(',').map(step).collect::<Option<_>>()?;
+    let is_valid =
+        steps.is_sorted_by(|a, b| a.percent < b.percent) && steps.iter().all(|step| (1..=100).contains(&step.percent));
+    // At 100% the old pods are gone, so there is nothing to wait for.
+    if steps.pop_if(|last| last.percent == 100).is_some_and(|last| last.pause_ms.is_some()) {
+        return None;
+    }
+    is_valid.then_some(steps)
+}
+
+impl Policy {
+    /// Reads the annotations. A malformed one is reported and ignored.
+    pub fn read(deployment: &Value, errors: &mut FieldErrors) -> Policy {
+        let mut invalid = |key: &str, why: &str| {
+            errors.invalid(format!("metadata.annotations[{key}]"), &json!(deployment.annotation(key)), why)
+        };
+        let [auto_rollback, on_config_change] = [AUTO_ROLLBACK, ON_CONFIG_CHANGE].map(|key| {
+            deployment.annotation(key).is_some_and(|text| {
+                text.parse().unwrap_or_else(|_| {
+                    invalid(key, "must be \"true\" or \"false\"");
+                    false
+                })
+            })
+        });
+        let mut policy = Policy { auto_rollback, on_config_change, ..Policy::default() };
+        let (canary, service, wait) =
+            (deployment.annotation(CANARY), deployment.annotation(BLUE_GREEN), deployment.annotation(BLUE_GREEN_PAUSE));
+        if wait.is_some() && service.is_none() {
+            invalid(BLUE_GREEN_PAUSE, &format!("requires {BLUE_GREEN}"));
+        }
+        match (canary, service) {
+            (None, None) => {}
+            (Some(_), Some(_)) => invalid(CANARY, &format!("cannot be combined with {BLUE_GREEN}")),
+            _ if deployment.text("spec.strategy.type") == "Recreate" => {
+                invalid(
+                    if canary.is_some() { CANARY } else { BLUE_GREEN },
+                    "requires spec.strategy.type RollingUpdate",
+                );
+            }
+            (Some(text), _) => match canary_steps(text) {
+                Some(steps) => policy.steps = steps,
+                None => invalid(
+                    CANARY,
+                    "must be increasing percentages, each but 100% with an optional pause, such as \"10%:5m,50%:manual,100%\"",
+                ),
+            },
+            (_, Some(name)) if !validate::is_dns_label(name) => invalid(BLUE_GREEN, "must be the name of a Service"),
+            (_, Some(name)) => match pause(wait.unwrap_or("0s")) {
+                Some(pause_ms) => {
+                    (policy.steps, policy.service) = (vec![Step { percent: 100, pause_ms }], Some(name.into()))
+                }
+                None => invalid(BLUE_GREEN_PAUSE, "must be a duration such as 5m, or \"manual\""),
+            },
+        }
+        policy
+    }
+
+    pub fn of(deployment: &Value) -> Policy {
+        Policy::read(deployment, &mut FieldErrors::default())
+    }
+}
+
+/// Warns of misspelled and misplaced annotations.
+pub(crate) fn warnings(deployment: &Value) -> Vec<String> {
+    let keys = deployment.at("metadata.annotations").as_object().into_iter().flatten().map(|(key, _)| key.as_str());
+    let is_known = |key: &&str| SETTINGS.contains(key) || STATE.contains(key) || *key == crate::fence::AFTER;
+    let unknown = keys.filter(|key| key.starts_with("balsa.dev/") && !is_known(key));
+    let unknown = unknown.map(|key| {
+        format!("metadata.annotations[{key}]: unknown annotation; the known ones are {}", SETTINGS.join(", "))
+    });
+    unknown.collect()
+}
+
+/// Warns of these annotations on a pod template, or on a workload other than a Deployment.
+pub(crate) fn misplaced(workload: &Value) -> Vec<String> {
+    let own = (!["Deployment", "ReplicaSet"].contains(&workload.text("kind"))).then_some(("", workload));
+    let places = own.into_iter().chain([("spec.template.", workload.at("spec.template"))]);
+    let found = places.flat_map(|(path, object)| {
+        SETTINGS.iter().filter(|key| object.annotation(key).is_some()).map(move |key| (path, key))
+    });
+    found
+        .map(|(path, key)| {
+            format!("{path}metadata.annotations[{key}]: has an effect only in the metadata of a Deployment")
+        })
+        .collect()
+}

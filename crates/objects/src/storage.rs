@@ -1,0 +1,261 @@
+//! Claims, volumes and classes as the scheduler, the controllers and the workers read them, and the rule that matches a
+//! claim with a volume.
+//!
+//! Rules: kubernetes.io/docs/concepts/storage/persistent-volumes#binding.
+
+use crate::kinds::net::texts;
+use crate::needs::NodeTerm;
+use crate::selector::{Labels, Requirement, Selector};
+use crate::strategy::Objects;
+use crate::{Key, Quantity, Record, Value, ValueExt, registry};
+
+/// The built-in provisioner, and the CSI driver name of its volumes: directories on one node.
+pub const LOCAL_DRIVER: &str = "local.balsa.dev";
+/// The class that every cluster has.
+pub const LOCAL_CLASS: &str = "local";
+/// The provisioner of a class whose volumes are created by hand.
+pub const NO_PROVISIONER: &str = "kubernetes.io/no-provisioner";
+pub const WAIT: &str = "WaitForFirstConsumer";
+pub const DEFAULT_CLASS: &str = "storageclass.kubernetes.io/is-default-class";
+pub const CLAIM_PROTECTION: &str = "kubernetes.io/pvc-protection";
+pub const VOLUME_PROTECTION: &str = "kubernetes.io/pv-protection";
+/// On a claim, the node of its first consumer. On a built-in volume, the node that holds it.
+pub const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
+/// The label of a built-in volume whose worker must `create` or `delete` its directory.
+pub const TASK: &str = "balsa.dev/volume-task";
+const BETA_CLASS: &str = "volume.beta.kubernetes.io/storage-class";
+
+pub fn bytes(quantity: &Value) -> i64 {
+    quantity.as_str().and_then(Quantity::parse).map_or(0, Quantity::value)
+}
+
+pub fn add_finalizer(object: &mut Value, name: &str) {
+    let mut finalizers = object.items("metadata.finalizers").to_vec();
+    if !finalizers.iter().any(|present| present == name) {
+        finalizers.push(name.into());
+        object.set("metadata.finalizers", finalizers);
+    }
+}
+
+/// The class of a claim or volume; empty if it has none.
+pub fn class_name(object: &Value) -> &str {
+    object.annotation(BETA_CLASS).unwrap_or(object.text("spec.storageClassName"))
+}
+
+/// The newest class that is marked as the default.
+pub fn default_class(objects: &dyn Objects) -> Option<&Record> {
+    let is_default = |class: &Value| {
+        [DEFAULT_CLASS, "storageclass.beta.kubernetes.io/is-default-class"]
+            .iter()
+            .any(|key| class.annotation(key) == Some("true"))
+    };
+    let defaults = objects.all(registry::STORAGE_CLASS).filter(|class| is_default(&class.value()));
+    defaults.max_by_key(|class| (class.header.created, class.key.name != LOCAL_CLASS)).map(|class| &**class)
+}
+
+/// Sets the class of a claim that names none. The empty name means that the claim wants no class.
+pub fn assign_default_class(claim: &mut Value, objects: &dyn Objects) {
+    if claim.annotation(BETA_CLASS).is_none()
+        && let Some(class) = default_class(objects)
+    {
+        claim.default_to("spec.storageClassName", class.key.name.as_str());
+    }
+}
+
+/// One volume of a pod that is backed by a claim.
+#[derive(Clone, Debug, PartialEq)]
+pub struct ClaimUse {
+    pub volume: String,
+    pub claim: Key,
+    /// For a generic ephemeral volume, the UID of the pod, which must own the claim.
+    pub owner: Option<String>,
+}
+
+/// Whether a pod can have claims. Most have none, and need not be parsed.
+pub fn may_have_claims(pod: &Record) -> bool {
+    str::from_utf8(&pod.json)
+        .is_ok_and(|json| json.contains("\"claimName\"") || json.contains("\"volumeClaimTemplate\""))
+}
+
+pub fn claims_of(pod: &Value) -> Vec<ClaimUse> {
+    let claim = |volume: &Value| {
+        let is_ephemeral = !volume.at("ephemeral").is_null();
+        let name = match is_ephemeral {
+            true => format!("{}-{}", pod.text("metadata.name"), volume.text("name")),
+            false => volume.at("persistentVolumeClaim.claimName").as_str()?.into(),
+        };
+        let claim = Key::new(registry::PERSISTENT_VOLUME_CLAIM, pod.text("metadata.namespace"), &name);
+        Some(ClaimUse {
+            volume: volume.text("name").into(),
+            claim,
+            owner: is_ephemeral.then(|| pod.text("metadata.uid").into()),
+        })
+    };
+    pod.items("spec.volumes").iter().filter_map(claim).collect()
+}
+
+/// Whether the data of a volume is on one node's disk.
+pub fn is_node_local(volume: &Value) -> bool {
+    let spec = volume.at("spec");
+    !spec.at("nodeAffinity").is_null()
+        && (!spec.at("local").is_null() || !spec.at("hostPath").is_null() || spec.text("csi.driver") == LOCAL_DRIVER)
+}
+
+/// Whether a pod cannot run on another node, because one of its volumes that outlives it is local. `get` finds objects.
+pub fn is_pinned(pod: &Value, get: impl Fn(&Key) -> Option<Value>) -> bool {
+    let volume =
+        |used: &ClaimUse| get(&Key::new(registry::PERSISTENT_VOLUME, "", get(&used.claim)?.text("spec.volumeName")));
+    claims_of(pod).iter().filter(|used| used.owner.is_none()).filter_map(volume).any(|volume| is_node_local(&volume))
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct Claim {
+    pub key: Key,
+    pub uid: String,
+    pub class: String,
+    /// `spec.volumeName`.
+    pub volume: String,
+    pub is_bound: bool,
+    pub is_deleting: bool,
+    pub controller: Option<String>,
+    pub selected_node: Option<String>,
+    pub modes: Vec<String>,
+    bytes: i64,
+    is_block: bool,
+    selector: Option<Selector>,
+    has_source: bool,
+}
+
+impl Claim {
+    pub fn of(record: &Record) -> Claim {
+        let claim = record.value();
+        Claim {
+            key: record.key.clone(),
+            uid: record.header.uid.to_string(),
+            class: class_name(&claim).into(),
+            volume: claim.text("spec.volumeName").into(),
+            is_bound: claim.text("status.phase") == "Bound",
+            is_deleting: record.header.deletion.is_some(),
+            controller: record.header.controller().map(|owner| owner.uid.to_string()),
+            selected_node: claim.annotation(SELECTED_NODE).map(String::from),
+            modes: texts(&claim, "spec.accessModes").into_iter().map(String::from).collect(),
+            bytes: bytes(claim.at("spec.resources.requests.storage")),
+            is_block: claim.text("spec.volumeMode") == "Block",
+            selector: Selector::from_object(claim.at("spec.selector")),
+            has_source: !claim.at("spec.dataSource").is_null() || !claim.at("spec.dataSourceRef").is_null(),
+        }
+    }
+
+    pub fn has_only(&self, mode: &str) -> bool {
+        self.modes.iter().all(|own| own == mode)
+    }
+
+    /// Why the built-in provisioner cannot provide a volume for this claim.
+    pub fn unsupported_locally(&self) -> Option<&'static str> {
+        let features = [
+            (self.is_block, "volumeMode Block"),
+            (self.selector.is_some(), "a selector"),
+            (self.has_source, "a data source"),
+        ];
+        features.into_iter().find(|(is_used, _)| *is_used).map(|(_, name)| name)
+    }
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct Volume {
+    pub name: String,
+    /// The claim that it is bound to or reserved for, and that claim's UID, which may be empty.
+    pub claim: Option<(Key, String)>,
+    class: String,
+    bytes: i64,
+    modes: Vec<String>,
+    is_block: bool,
+    is_available: bool,
+    labels: Labels,
+    /// Alternatives; empty if every node can use the volume.
+    terms: Vec<NodeTerm>,
+}
+
+impl Volume {
+    pub fn of(record: &Record) -> Volume {
+        let volume = record.value();
+        let reference = |claim: &Value| {
+            (
+                Key::new(registry::PERSISTENT_VOLUME_CLAIM, claim.text("namespace"), claim.text("name")),
+                claim.text("uid").into(),
+            )
+        };
+        Volume {
+            name: record.key.name.to_string(),
+            claim: volume.at("spec").get("claimRef").map(reference),
+            class: class_name(&volume).into(),
+            bytes: bytes(volume.at("spec.capacity.storage")),
+            modes: texts(&volume, "spec.accessModes").into_iter().map(String::from).collect(),
+            is_block: volume.text("spec.volumeMode") == "Block",
+            is_available: record.header.deletion.is_none() && !record.header.labels.contains_key(TASK),
+            labels: record.header.labels.clone(),
+            terms: volume.items("spec.nodeAffinity.required.nodeSelectorTerms").iter().map(NodeTerm::of).collect(),
+        }
+    }
+
+    pub fn allows(&self, node: &str, labels: &Labels) -> bool {
+        self.terms.is_empty() || self.terms.iter().any(|term| term.matches(node, labels))
+    }
+
+    pub fn is_reserved_for(&self, claim: &Claim) -> bool {
+        self.claim.as_ref().is_some_and(|(key, uid)| *key == claim.key && (uid.is_empty() || *uid == claim.uid))
+    }
+
+    /// Why this volume does not satisfy a claim. A reservation overrides the class and the selector.
+    pub fn mismatch(&self, claim: &Claim) -> Option<&'static str> {
+        let is_reserved = self.is_reserved_for(claim);
+        let problems = [
+            (!self.is_available, "it is being created or deleted"),
+            (self.claim.is_some() && !is_reserved, "it is bound to another claim"),
+            (self.bytes < claim.bytes, "it is too small"),
+            (self.is_block != claim.is_block, "its volumeMode is different"),
+            (!claim.modes.iter().all(|mode| self.modes.contains(mode)), "it lacks an access mode"),
+            (!is_reserved && self.class != claim.class, "its storageClassName is different"),
+            (
+                !is_reserved && claim.selector.as_ref().is_some_and(|selector| !selector.matches(&self.labels)),
+                "the selector does not match it",
+            ),
+        ];
+        problems.into_iter().find(|(applies, _)| *applies).map(|(_, why)| why)
+    }
+}
+
+/// The volume that is reserved for a claim, or else the smallest that satisfies it.
+pub fn best_match<'a>(claim: &Claim, volumes: impl Iterator<Item = &'a Volume>) -> Option<&'a Volume> {
+    volumes
+        .filter(|volume| volume.mismatch(claim).is_none())
+        .min_by_key(|volume| (!volume.is_reserved_for(claim), volume.modes.len(), volume.bytes))
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct Class {
+    pub provisioner: String,
+    /// Its claims are bound only when a pod that uses them has a node.
+    pub waits: bool,
+    topologies: Vec<Selector>,
+}
+
+impl Class {
+    pub fn of(record: &Record) -> Class {
+        let class = record.value();
+        let requirement = |one: &Value| {
+            Requirement::In(one.text("key").into(), texts(one, "values").into_iter().map(String::from).collect())
+        };
+        let topology = |term: &Value| Selector(term.items("matchLabelExpressions").iter().map(requirement).collect());
+        Class {
+            provisioner: class.text("provisioner").into(),
+            waits: class.text("volumeBindingMode") == WAIT,
+            topologies: class.items("allowedTopologies").iter().map(topology).collect(),
+        }
+    }
+
+    pub fn can_provision_on(&self, labels: &Labels) -> bool {
+        self.provisioner != NO_PROVISIONER
+            && (self.topologies.is_empty() || self.topologies.iter().any(|topology| topology.matches(labels)))
+    }
+}

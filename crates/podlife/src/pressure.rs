@@ -1,0 +1,157 @@
+//! Which pod a node evicts when it runs short of memory or disk space, or when a pod exceeds its storage limit.
+//!
+//! Rules: kubernetes.io/docs/concepts/scheduling-eviction/node-pressure-eviction, and
+//! kubernetes.io/docs/concepts/storage/ephemeral-storage.
+
+use objects::{Quantity, Value, ValueExt};
+use std::collections::BTreeMap;
+
+/// Pods of this priority or higher are never evicted.
+const CRITICAL: i64 = 2_000_000_000;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Resource {
+    Memory,
+    Disk,
+}
+
+impl Resource {
+    pub fn name(self) -> &'static str {
+        match self {
+            Resource::Memory => "memory",
+            Resource::Disk => "ephemeral-storage",
+        }
+    }
+}
+
+/// The least amount of a resource that must stay available.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Threshold {
+    Bytes(i64),
+    Percent(f64),
+}
+
+impl Threshold {
+    /// A quantity such as `100Mi`, or a percentage such as `10%`.
+    pub fn parse(text: &str) -> Option<Threshold> {
+        match text.strip_suffix('%') {
+            Some(number) => {
+                number.parse().ok().filter(|percent| (0.0..100.0).contains(percent)).map(Threshold::Percent)
+            }
+            None => Quantity::parse(text).map(Quantity::value).filter(|bytes| *bytes >= 0).map(Threshold::Bytes),
+        }
+    }
+
+    pub fn of(self, capacity: i64) -> i64 {
+        match self {
+            Threshold::Bytes(bytes) => bytes,
+            Threshold::Percent(percent) => (capacity as f64 * percent / 100.0) as i64,
+        }
+    }
+}
+
+/// What a pod uses, in bytes.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Usage {
+    pub memory: i64,
+    /// The writable layer and the logs of each container, by name.
+    pub containers: BTreeMap<String, i64>,
+    /// All `emptyDir` volumes on disk.
+    pub volumes: i64,
+}
+
+impl Usage {
+    fn of(&self, resource: Resource) -> i64 {
+        match resource {
+            Resource::Memory => self.memory,
+            Resource::Disk => self.volumes + self.containers.values().sum::<i64>(),
+        }
+    }
+}
+
+fn storage_limit(container: &Value) -> Option<i64> {
+    Quantity::parse(container.text("resources.limits.ephemeral-storage"))
+        .map(Quantity::value)
+        .filter(|bytes| *bytes > 0)
+}
+
+pub fn has_storage_limit(pod: &Value) -> bool {
+    crate::containers(pod).any(|(container, _)| storage_limit(container).is_some())
+}
+
+/// Why a pod must be evicted for its use of local storage.
+pub fn over_limit(pod: &Value, usage: &Usage) -> Option<String> {
+    let (mut together, mut largest_init) = (0_i64, 0);
+    for (container, is_init) in crate::containers(pod) {
+        let (name, Some(limit)) = (container.text("name"), storage_limit(container)) else { continue };
+        if usage.containers.get(name).is_some_and(|used| *used > limit) {
+            let limit = container.text("resources.limits.ephemeral-storage");
+            return Some(format!("Container {name} exceeded its local ephemeral storage limit {limit:?}. "));
+        }
+        match is_init && !objects::kinds::pod::is_sidecar(container) {
+            true => largest_init = largest_init.max(limit),
+            false => together = together.saturating_add(limit),
+        }
+    }
+    let limit = together.max(largest_init);
+    (limit > 0 && usage.of(Resource::Disk) > limit)
+        .then(|| format!("Pod ephemeral local storage usage exceeds the total limit of containers, {limit} bytes. "))
+}
+
+/// The pod to evict first: one that exceeds its request, then the lowest priority, then the largest excess.
+pub fn victim(resource: Resource, pods: &[(Value, Usage)]) -> Option<&Value> {
+    let rank = |(pod, usage): &&(Value, Usage)| {
+        let excess = usage.of(resource) - objects::needs::requests(pod).get(resource.name()).copied().unwrap_or(0);
+        (excess <= 0, pod.at("spec.priority").as_i64().unwrap_or(0), -excess)
+    };
+    pods.iter().filter(|pod| rank(pod).1 < CRITICAL).min_by_key(rank).map(|(pod, _)| pod)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use objects::json;
+
+    #[test]
+    fn pods_are_ranked_by_request_then_priority_then_excess() {
+        let pod = |name: &str, priority: i64, request: &str, memory: i64| {
+            let containers = json!([{"name": "c", "resources": {"requests": {"memory": request}}}]);
+            let pod = json!({"metadata": {"name": name}, "spec": {"priority": priority, "containers": containers}});
+            (pod, Usage { memory, ..Usage::default() })
+        };
+        let mut pods = vec![
+            pod("within", -5, "900", 800),
+            pod("critical", CRITICAL, "0", 9_000),
+            pod("important", 10, "0", 5_000),
+            pod("small", 0, "100", 150),
+            pod("large", 0, "100", 700),
+        ];
+        let mut order = Vec::new();
+        while let Some(name) = victim(Resource::Memory, &pods).map(|pod| pod.text("metadata.name").to_string()) {
+            pods.retain(|(pod, _)| pod.text("metadata.name") != name);
+            order.push(name);
+        }
+        assert_eq!(order, ["large", "small", "important", "within"]);
+    }
+
+    #[test]
+    fn storage_limits_apply_to_each_container_and_to_the_pod() {
+        let limited = |name: &str| json!({"name": name, "resources": {"limits": {"ephemeral-storage": "100"}}});
+        let pod = json!({"spec": {"containers": [limited("a"), limited("b")]}});
+        let usage =
+            |a: i64, volumes: i64| Usage { memory: 0, containers: [("a".into(), a), ("b".into(), 50)].into(), volumes };
+        assert_eq!(over_limit(&pod, &usage(100, 50)), None);
+        assert!(over_limit(&pod, &usage(101, 0)).unwrap().starts_with("Container a exceeded"));
+        assert!(over_limit(&pod, &usage(100, 51)).unwrap().starts_with("Pod ephemeral"));
+        assert_eq!(over_limit(&json!({"spec": {"containers": [{"name": "a"}]}}), &usage(999, 999)), None);
+    }
+
+    #[test]
+    fn a_threshold_is_a_quantity_or_a_percentage() {
+        let of = |text: &str| Threshold::parse(text).map(|threshold| threshold.of(2_000));
+        assert_eq!(
+            ["1Ki", "2.5%", "0", "100%", "-1", "much"].map(of),
+            [Some(1_024), Some(50), Some(0), None, None, None]
+        );
+    }
+}
