@@ -25,6 +25,11 @@ pub(crate) struct Pull {
     pub(crate) result: Option<Result<(), String>>,
 }
 
+/// CRI reports every pull failure with one code, so the registry's status is found only in containerd's text.
+fn is_denial(error: &str) -> bool {
+    ["401 Unauthorized", "403 Forbidden", "authoriz", "access denied"].iter().any(|sign| error.contains(sign))
+}
+
 impl Task<'_> {
     pub(crate) async fn inspect(&self, image: &str) -> Result<Option<Image>, Refused> {
         let told = self.shared.options.runtime.image(image).await;
@@ -46,6 +51,12 @@ impl Task<'_> {
             let result = crate::pull::unless_stalled(attempts, || runtime.pull_progress()).await;
             drop(pulled.send((image, result)).await);
         });
+    }
+
+    /// Whether the local image came from a registry. An imported image has no repository digest.
+    async fn was_pulled(&self, image: &str) -> bool {
+        let (Ok(name), Ok(images)) = (reference::asked_for(image), self.shared.options.runtime.images().await) else { return true };
+        images.iter().any(|stored| stored.names.contains(&name) && stored.names.iter().any(|name| name.contains('@')))
     }
 
     /// Sees to it that a container's image is here.
@@ -87,8 +98,9 @@ impl Task<'_> {
                 self.note("Normal", "Pulled", format!("Successfully pulled image {image:?} in {took}ms"), name);
                 Ok(())
             }
-            // `Always` means "ask for news"; an image that is here and cannot be asked about runs.
-            Err(error) if present => {
+            // A local image runs while its registry is unreachable. A pod that the registry denies must not get the
+            // copy that another pod's credentials pulled.
+            Err(error) if present && !(is_denial(&error) && self.was_pulled(image).await) => {
                 let message = format!(
                     "Container image {image:?} already present on machine; failed to check for a newer image: {error}"
                 );

@@ -53,6 +53,16 @@ pub struct Pending {
     pub(crate) revision_given: bool,
 }
 
+impl Pending {
+    /// Adds the warnings of this write to a reply that was rebuilt from the history.
+    pub fn warn_in(self, mut reply: Reply) -> Reply {
+        if let Reply::Object { warnings, .. } | Reply::Value { warnings, .. } = &mut reply {
+            *warnings = self.warnings;
+        }
+        reply
+    }
+}
+
 /// A call that only the worker of a pod can answer.
 #[derive(Debug, Clone, PartialEq)]
 pub struct WorkerCall {

@@ -78,12 +78,27 @@ fn parse(bytes: &[u8]) -> Result<Vec<Value>> {
     };
     let mut objects = Vec::new();
     documents.into_iter().for_each(|document| flatten(document, &mut objects));
+    objects.iter_mut().for_each(make_integers);
     Ok(objects)
+}
+
+/// kubectl sends `288.0` as `288`.
+fn make_integers(value: &mut Value) {
+    match value {
+        Value::Array(items) => items.iter_mut().for_each(make_integers),
+        Value::Object(fields) => fields.values_mut().for_each(make_integers),
+        Value::Number(number) if number.is_f64() => {
+            if let Some(whole) = number.as_f64().filter(|float| float.fract() == 0.0 && float.abs() < 1e15) {
+                *value = (whole as i64).into();
+            }
+        }
+        _ => {}
+    }
 }
 
 /// The items of a typed list, such as a PodList, may leave out their kind.
 fn flatten(mut document: Value, objects: &mut Vec<Value>) {
-    let Some(kind) = document.text("kind").strip_suffix("List").map(String::from) else {
+    let Some(kind) = document.text("kind").strip_suffix("List").filter(|_| document.get("items").is_some()).map(String::from) else {
         return objects.extend((!document.is_null()).then_some(document));
     };
     let Value::Array(items) = document["items"].take() else { return };
@@ -120,6 +135,7 @@ mod tests {
             parsed("{kind: PodList, apiVersion: v1, items: [{}]}"),
             json!([{"kind": "Pod", "apiVersion": "v1"}])
         );
+        assert_eq!(parsed("{kind: AllowList, mode: 288.0}"), json!([{"kind": "AllowList", "mode": 288}]));
         let utf16: Vec<u8> = "\u{feff}a: \u{e9}".encode_utf16().flat_map(u16::to_le_bytes).collect();
         assert_eq!(parse(&utf16).unwrap(), [json!({"a": "\u{e9}"})]);
     }

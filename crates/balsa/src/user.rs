@@ -366,8 +366,7 @@ pub(crate) fn delete(scope: &Scope, words: &[String], files: &[PathBuf], grace: 
     let access = scope.at.access()?;
     let mut targets = Vec::new();
     for object in manifests::read(files)? {
-        let kind = registry::by_kind_name(object.text("kind"))
-            .with_context(|| format!("unknown kind {:?}", object.text("kind")))?;
+        let kind = registry::by_kind_name(object.text("kind")).with_context(|| format!("unknown kind {:?}", object.text("kind")));
         let namespace = match object.text("metadata.namespace") {
             "" => scope.namespace(&access).to_string(),
             namespace => namespace.to_string(),
@@ -375,7 +374,7 @@ pub(crate) fn delete(scope: &Scope, words: &[String], files: &[PathBuf], grace: 
         targets.push((kind, namespace, object.text("metadata.name").to_string()));
     }
     for (kind, name) in targets_of(words)? {
-        targets.push((kind, scope.namespace(&access).to_string(), name));
+        targets.push((Ok(kind), scope.namespace(&access).to_string(), name));
     }
     match (targets.is_empty(), files.is_empty()) {
         (true, true) => bail!("specify the objects to delete as TYPE NAME, or pass -f FILE"),
@@ -383,6 +382,7 @@ pub(crate) fn delete(scope: &Scope, words: &[String], files: &[PathBuf], grace: 
         (false, _) => {}
     }
     each(targets, |(kind, namespace, name)| {
+        let kind = kind?;
         let request = pb::DeleteRequest {
             key: Some(key(kind, &namespace, &name)),
             grace_period_seconds: grace,

@@ -176,7 +176,7 @@ impl Front {
             };
             let view = self.store.view_since(written, REVISION_PATIENCE).await.map_err(|_| lags())?;
             if let Some(reply) = api::replay(request, &view) {
-                return Ok(reply);
+                return Ok(pending.warn_in(reply));
             }
         }
         api::concluded(request, pending, outcome)

@@ -154,13 +154,13 @@ impl Twin {
     /// ask again.
     pub fn seed(self) -> u64 {
         match self {
-            Twin::Namesake => 395,
+            Twin::Namesake => 67,
             Twin::Masking => 17,
             Twin::Unfenced => 32,
             Twin::Careless => 27,
             Twin::Unsociable => 9,
             Twin::Forgetful => 6,
-            Twin::LostUpdate | Twin::DeafWatch | Twin::Crowding | Twin::Silent | Twin::LateWatch => 3,
+            Twin::Undead | Twin::LostUpdate | Twin::DeafWatch | Twin::Crowding | Twin::Silent | Twin::LateWatch => 3,
             Twin::ForgettingWatch => 2,
             Twin::LyingDisk
             | Twin::Amnesia
@@ -169,7 +169,6 @@ impl Twin {
             | Twin::SkippingWatch
             | Twin::Doubling
             | Twin::Forgotten
-            | Twin::Undead
             | Twin::Blind
             | Twin::Rebinding
             | Twin::SwappingWatch

@@ -160,6 +160,12 @@ async fn run(cluster: &Arc<Cluster>, rng: &mut Rng, counts: &mut Counts) {
     if cluster.mix.has_workloads {
         crate::workloads::expect_move(cluster).await;
         converge(cluster).await;
+    } else if cluster.mix.n_workers > 0 {
+        // During the faults, most pods whose container exits are replaced for another reason before the end.
+        let worker = any_worker(cluster, rng);
+        let ended = cluster.workers.exit_one(worker, rng);
+        cluster.trace.note(format_args!("worker-{worker}: {ended:?} ends by itself"));
+        converge(cluster).await;
     }
     agree(cluster).await;
     if cluster.mix.n_workers > 0 {

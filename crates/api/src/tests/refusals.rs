@@ -232,7 +232,7 @@ const SHARED: [(&str, u16, &str); 25] = [
     ("update metadata.uid = \"another\"", 409, "metadata.uid"),
     ("delete preconditions.uid = \"another\"", 409, "preconditions.uid"),
     ("delete preconditions.resourceVersion = \"soon\"", 400, "preconditions.resourceVersion"),
-    ("delete propagationPolicy = \"Sideways\"", 400, "propagationPolicy"),
+    ("delete propagationPolicy = \"Sideways\"", 422, "propagationPolicy"),
 ];
 
 #[test]

@@ -100,6 +100,7 @@ fn network_policies_are_deleted_after_the_last_pod() {
     cluster.node("n");
     let pod = cluster.pod("slow", json!({"spec": {"nodeName": "n"}}));
     cluster.state.raise(2);
+    cluster.poll();
     let policy = json!({"metadata": {"name": "deny", "namespace": "default"}, "spec": {"podSelector": {}}});
     cluster.create(registry::NETWORK_POLICY, policy);
     cluster.run_pods().settle().delete(&default_namespace(), "");

@@ -12,6 +12,7 @@ impl Cluster {
             registry::CONFIG_MAP,
             json!({"metadata": {"namespace": "kube-system", "name": "balsa-network"}, "data": settings}),
         );
+        cluster.poll();
         cluster
     }
 

@@ -144,6 +144,7 @@ fn a_pod_whose_volume_outgrew_its_limit_is_evicted() {
         Running c:ready#0 wake=-
           stop c0 within 1s
           stop s0
+          remove s0
         Failed c:Error#0 wake=-
         Failed c:Error#0 wake=-
     "#]]);

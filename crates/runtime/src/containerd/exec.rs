@@ -197,6 +197,25 @@ async fn opened(open: tokio::task::JoinHandle<std::io::Result<File>>) -> Result<
     file.map_err(|error| Error::Failed(format!("opening a pipe: {error}")))
 }
 
+/// Kills the youngest generation first, so that each parent can reap its children. The first process of a container
+/// often reaps no orphans, and every probe timeout would leave a zombie.
+async fn kill_descendants(root: u32) {
+    const GENERATIONS_MAX: usize = 8;
+    const REAP_TIME: Duration = Duration::from_millis(20);
+    let children = |pid: &u32| -> Vec<u32> {
+        let listed = std::fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap_or_default();
+        listed.split_whitespace().filter_map(|child| child.parse().ok()).collect()
+    };
+    let next = |parents: &Vec<u32>| Some(parents.iter().flat_map(children).collect::<Vec<u32>>()).filter(|pids| !pids.is_empty());
+    let generations: Vec<Vec<u32>> = std::iter::successors(Some(vec![root]), next).skip(1).take(GENERATIONS_MAX).collect();
+    for generation in generations.into_iter().rev() {
+        for pid in generation {
+            nix::sys::signal::kill(Pid::from_raw(pid as i32), Signal::SIGKILL).ok();
+        }
+        tokio::time::sleep(REAP_TIME).await;
+    }
+}
+
 struct Command {
     client: TasksClient<Channel>,
     container: String,
@@ -251,10 +270,11 @@ impl Command {
         let is_ours = |pid: &u32| {
             std::fs::read_to_string(format!("/proc/{pid}/cgroup")).is_ok_and(|groups| groups.contains(&self.container))
         };
-        if let Some(pid) = self.group.filter(is_ours)
-            && let Err(error) = killpg(Pid::from_raw(pid as i32), Signal::SIGKILL)
-        {
-            tracing::debug!(%error, "failed to kill the process group of an abandoned command");
+        if let Some(pid) = self.group.filter(is_ours) {
+            kill_descendants(pid).await;
+            if let Err(error) = killpg(Pid::from_raw(pid as i32), Signal::SIGKILL) {
+                tracing::debug!(%error, "failed to kill the process group of an abandoned command");
+            }
         }
         let call = tasks::KillRequest {
             container_id: self.container.clone(),

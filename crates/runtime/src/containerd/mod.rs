@@ -417,7 +417,7 @@ impl Runtime for ContainerdRuntime {
         let usage = |one: cri::ContainerStats| {
             let memory = bytes(one.memory.and_then(|memory| memory.working_set_bytes));
             let writable_layer = bytes(one.writable_layer.and_then(|layer| layer.used_bytes));
-            Some((one.attributes?.id, crate::ContainerUsage { memory, writable_layer }))
+            Some((format!("containerd://{}", one.attributes?.id), crate::ContainerUsage { memory, writable_layer }))
         };
         Ok(stats.into_iter().filter_map(usage).collect())
     }
