@@ -100,6 +100,21 @@ impl Cluster {
         child.wait_with_output().expect("the binary ends")
     }
 
+    /// Runs a kubectl command that must succeed, and returns its standard output.
+    pub(crate) fn kubectl(&self, arguments: &[&str], input: &str) -> String {
+        let mut command = Command::new(std::env::var("KUBECTL").unwrap_or_else(|_| "kubectl".into()));
+        command
+            .env("KUBECONFIG", self.dir.join("kubeconfig"))
+            .env("KUBECACHEDIR", self.dir.join("kubectl-cache"))
+            .args(arguments);
+        let mut child =
+            command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("kubectl runs");
+        child.stdin.take().expect("it was piped").write_all(input.as_bytes()).expect("kubectl reads its input");
+        let output = child.wait_with_output().expect("kubectl exits");
+        assert!(output.status.success(), "kubectl {arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
+        String::from_utf8_lossy(&output.stdout).into_owned()
+    }
+
     /// Runs a verb that must work.
     pub(crate) fn ok(&self, arguments: &[&str]) -> String {
         let output = self.run(arguments);

@@ -4,7 +4,8 @@ use expect_test::expect_file;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-const BRAINS: [&str; 9] = ["netplan", "state", "authz", "api", "scheduler", "controllers", "podlife", "judge", "chaos"];
+const BRAINS: [&str; 10] =
+    ["metering", "netplan", "state", "authz", "api", "scheduler", "controllers", "podlife", "judge", "chaos"];
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")

@@ -284,7 +284,6 @@ impl Tour<'_> {
         child.stdin.take().unwrap().write_all(b"through and back").unwrap();
         assert_eq!(child.wait_with_output().unwrap().stdout, b"through and back");
         self.fails("exec talker -c none -- true", "none");
-        self.fails("attach talker", "attaching to containers is not supported by this version");
         self.fails("debug talker --image=x", "ephemeral containers are not supported by this version");
         self.ok("wait --for=jsonpath={.status.phase}=Running pod/talker --timeout=5s");
         self.fails("logs talker -c none", "none");

@@ -13,6 +13,7 @@ mod grpc;
 mod house;
 mod kills;
 mod kubectl;
+mod monitoring;
 mod network;
 mod ops;
 mod placing;

@@ -264,7 +264,7 @@ fn remove_leavings(shared: &Shared) {
             let (name, path) = (entry.file_name().to_string_lossy().into_owned(), entry.path());
             // A uid has no dots; a file that is damaged, or half written, has more of them.
             let uid = name.trim_start_matches('.').split('.').next().unwrap_or_default();
-            if shared.pods.lock().contains_key(uid) {
+            if shared.pods.lock().contains_key(uid) || crate::logs::retention::is_retained(&path) {
                 continue;
             }
             let removed = if path.is_dir() { volumes::remove(&path) } else { std::fs::remove_file(&path) };

@@ -55,7 +55,9 @@ impl Task<'_> {
 
     /// Whether the local image came from a registry. An imported image has no repository digest.
     async fn was_pulled(&self, image: &str) -> bool {
-        let (Ok(name), Ok(images)) = (reference::asked_for(image), self.shared.options.runtime.images().await) else { return true };
+        let (Ok(name), Ok(images)) = (reference::asked_for(image), self.shared.options.runtime.images().await) else {
+            return true;
+        };
         images.iter().any(|stored| stored.names.contains(&name) && stored.names.iter().any(|name| name.contains('@')))
     }
 

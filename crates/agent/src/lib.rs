@@ -21,6 +21,7 @@ mod last_words;
 mod logins;
 mod logs;
 mod masters;
+mod monitor;
 mod names;
 mod network;
 mod node;
@@ -41,6 +42,8 @@ mod usage;
 mod volumes;
 
 pub use logins::read_auth_file;
+pub use logs::Options as LogOptions;
+pub use logs::shipping::Collector;
 pub use masters::{Incoming, Masters, TonicMasters};
 pub use netd::Options as NetworkOptions;
 pub use node::{Machine, NodeOptions};
@@ -89,6 +92,9 @@ pub struct Options {
     pub guard: Option<Arc<dyn runtime::guard::Guard>>,
     /// The eviction thresholds; `None` if the runtime does not measure usage.
     pub protection: Option<Protection>,
+    pub logs: LogOptions,
+    /// Whether usage is measured. A simulated worker has none.
+    pub measures: bool,
     pub clock: Arc<dyn Fn() -> Timestamp + Send + Sync>,
     pub boot_id: String,
 }
@@ -123,6 +129,9 @@ pub(crate) struct Shared {
     /// Held while leases are read and written back.
     pub(crate) renewing: Mutex<()>,
     pub(crate) renewed: watch::Sender<()>,
+    /// The usage report that waits for the next heartbeat, or nothing.
+    pub(crate) usage: Mutex<Vec<u8>>,
+    pub(crate) ingress_counts: std::sync::OnceLock<Arc<netd::IngressCounts>>,
     /// Whether what runs here is known. Nothing that a master says is taken before.
     pub(crate) resumed: watch::Sender<bool>,
     /// Held while an assignment is written, so that an older one never lands on a newer one.
@@ -220,6 +229,8 @@ pub async fn run(options: Options, mut stop: watch::Receiver<bool>) {
         leases: Mutex::default(),
         renewing: Mutex::default(),
         renewed: watch::Sender::default(),
+        usage: Mutex::default(),
+        ingress_counts: std::sync::OnceLock::new(),
         resumed: watch::Sender::new(false),
         saving: Mutex::default(),
         refreshing: tokio::sync::Mutex::default(),
@@ -249,7 +260,10 @@ pub async fn run(options: Options, mut stop: watch::Receiver<bool>) {
         tokio::select! {
             () = poll => {}
             () = network::keep(&shared) => {}
-            () = logs::keep_short(&shared) => {}
+            () = logs::rotation::keep(&shared) => {}
+            () = logs::retention::keep(&shared) => {}
+            () = logs::shipping::keep(&shared) => {}
+            () = monitor::keep(&shared) => {}
             () = images::keep_few(&shared) => {}
             () = images::report(&shared) => {}
             () = fence::keep(&shared, started_ms) => {}

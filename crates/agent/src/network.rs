@@ -92,6 +92,7 @@ pub(crate) async fn keep(shared: &Arc<Shared>) {
     let Some(options) = shared.options.network.clone() else { return std::future::pending().await };
     let node = shared.options.node.name.as_str();
     let mut daemon = Daemon::new(node.into(), options);
+    shared.ingress_counts.get_or_init(|| daemon.ingress_counts());
     let (mut requests, mut worlds) = (shared.network_requests.subscribe(), shared.worlds.subscribe());
     let (mut inspect_at, mut problems) = (Instant::now(), Problems::default());
     loop {
@@ -113,7 +114,10 @@ pub(crate) async fn keep(shared: &Arc<Shared>) {
             let dirty = std::mem::take(&mut feed.dirty);
             (daemon.plan(&feed.cluster, dirty, pods), feed.revision)
         };
-        match daemon.apply(update).await {
+        let (started, applied) = (Instant::now(), daemon.apply(update).await);
+        let result = if applied.is_ok() { "success" } else { "failure" };
+        telemetry::metrics::NETWORK_UPDATES.with_label_values(&[result]).observe(started.elapsed().as_secs_f64());
+        match applied {
             Ok(()) => drop(shared.network_applied.send_replace(Applied { request, revision })),
             Err(error) => {
                 problems.report(shared, &error);

@@ -379,7 +379,7 @@ impl Task<'_> {
 
     pub(crate) fn container(&self, name: &str) -> Value {
         let spec = self.assignment.pod.at("spec");
-        let all = spec.items("containers").iter().chain(spec.items("initContainers"));
+        let all = ["containers", "initContainers", "ephemeralContainers"].into_iter().flat_map(|list| spec.items(list));
         all.clone().find(|container| container.text("name") == name).cloned().unwrap_or_default()
     }
 
@@ -451,6 +451,11 @@ impl Task<'_> {
     fn clean(&self) {
         self.clean_volumes();
         let logs = log_dir(self.shared, &self.uid);
+        if self.assignment.pod.text("status.reason") != "Evicted"
+            && logs::retention::retain(self.shared, &self.assignment.pod)
+        {
+            return;
+        }
         if let Err(error) = std::fs::remove_dir_all(&logs)
             && error.kind() != std::io::ErrorKind::NotFound
         {
@@ -461,7 +466,8 @@ impl Task<'_> {
     /// Removes the logs and last words of an attempt that nobody can ask about any more.
     fn forget_attempt(&self, name: &str, attempt: u32) {
         let log = log_dir(self.shared, &self.uid).join(log_file(name, attempt));
-        for path in [log.clone(), logs::older(&log), last_words::beside(&log)] {
+        let rotated = logs::rotation::rotated(&log).into_iter().map(|(_, path)| path);
+        for path in rotated.chain([log.clone(), logs::shipping::position_file(&log), last_words::beside(&log)]) {
             if let Err(error) = std::fs::remove_file(&path)
                 && error.kind() != std::io::ErrorKind::NotFound
             {

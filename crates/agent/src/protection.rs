@@ -133,7 +133,9 @@ async fn relieve(shared: &Shared, protection: Protection) {
         let now: Vec<Resource> = last_short.keys().copied().collect();
         shared.pressure.send_if_modified(|pressure| std::mem::replace(pressure, now.clone()) != now);
         let Some(&(resource, threshold, available)) = short.first() else { continue };
-        if resource == Resource::Disk && crate::images::reclaim(shared).await {
+        if resource == Resource::Disk
+            && (crate::logs::retention::expire(shared, Duration::ZERO) || crate::images::reclaim(shared).await)
+        {
             continue;
         }
         let pods = measure(shared, |_| true, resource == Resource::Disk).await;

@@ -111,7 +111,7 @@ async fn hold(
                 }
             }
             _ = beats.tick() => {
-                let beat = from_worker::Message::Heartbeat(pb::Heartbeat {});
+                let beat = from_worker::Message::Heartbeat(pb::Heartbeat { usage: std::mem::take(&mut *shared.usage.lock()).into() });
                 sender.send(from(beat)).await.map_err(closed)?;
                 if let Some(renew) = fence::request(shared) {
                     sender.send(from(from_worker::Message::Renew(renew))).await.map_err(closed)?;

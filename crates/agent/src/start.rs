@@ -133,6 +133,10 @@ impl Task<'_> {
             tty: container.at("tty") == true,
             stdin: container.at("stdin") == true,
             stdin_once: container.at("stdinOnce") == true,
+            process_namespace_of: world
+                .latest(container.text("targetContainerName"))
+                .filter(|target| matches!(target.state, podlife::State::Running { .. }))
+                .map(|target| target.id.clone()),
             env,
             ..security
         };

@@ -17,6 +17,7 @@ pub(crate) const CLOSE: u32 = 255;
 /// A terminal's size is waited for this long, past this many frames of input.
 const FIRST_SIZE_MAX: std::time::Duration = std::time::Duration::from_millis(200);
 const EARLY_MAX: usize = 8;
+const SEARCHES_MAX: usize = 32;
 /// A reader that does not take the rest by then is cut off.
 const DRAIN_MAX: std::time::Duration = std::time::Duration::from_secs(30);
 
@@ -27,7 +28,9 @@ pub(crate) async fn serve(shared: &Arc<Shared>, master: &str, open: pb::OpenStre
     let mut incoming = shared.options.masters.stream(master, receiver).await?;
     let result = match open.what.as_str() {
         "log" => log(shared, &open, &sender, &mut incoming).await,
-        "exec" => exec(shared, &open, &sender, &mut incoming).await,
+        "exec" | "attach" => exec(shared, &open, &sender, &mut incoming).await,
+        "search" => search(shared, &sender, &mut incoming).await,
+        "metrics" => metrics(shared, &sender).await,
         "portforward" | "proxy" => crate::dial::carry(shared, &open, &sender, &mut incoming).await,
         other => Err((400, format!("this worker does not support stream type {other:?}"))),
     };
@@ -35,7 +38,7 @@ pub(crate) async fn serve(shared: &Arc<Shared>, master: &str, open: pb::OpenStre
         let reason = if code == 404 { "NotFound" } else { "InternalError" };
         let status = json!({"metadata": {}, "status": "Failure", "message": message, "reason": reason, "code": code});
         drop(sender.send(pb::Frame { channel: ERROR, data: status.to_string().into() }).await);
-    } else if open.what == "log" {
+    } else if ["log", "metrics"].contains(&open.what.as_str()) {
         // A log that is whole says so: a stream that breaks off must not look like its end.
         drop(sender.send(pb::Frame { channel: CLOSE, data: bytes::Bytes::from_static(&[1]) }).await);
     }
@@ -119,6 +122,42 @@ async fn log(
     }
 }
 
+async fn metrics(shared: &Arc<Shared>, sender: &mpsc::Sender<pb::Frame>) -> Result<(), Failed> {
+    let shared = shared.clone();
+    let text = tokio::task::spawn_blocking(move || crate::monitor::scrape(&shared))
+        .await
+        .map_err(|error| (500, error.to_string()))?;
+    for piece in text.as_bytes().chunks(256 << 10) {
+        drop(sender.send(pb::Frame { channel: STDOUT, data: piece.to_vec().into() }).await);
+    }
+    Ok(())
+}
+
+/// The first frame from the master is the encoded request.
+async fn search(
+    shared: &Arc<Shared>,
+    sender: &mpsc::Sender<pb::Frame>,
+    incoming: &mut Incoming<pb::Frame>,
+) -> Result<(), Failed> {
+    static SEARCHES: tokio::sync::Semaphore = tokio::sync::Semaphore::const_new(SEARCHES_MAX);
+    let slot = SEARCHES
+        .try_acquire()
+        .map_err(|_| (500, format!("more than {SEARCHES_MAX} searches are running; try again later")))?;
+    let Some(Ok(first)) = incoming.next().await else { return Ok(()) };
+    let request = prost::Message::decode(first.data).map_err(|error| (400, error.to_string()))?;
+    let (shared, (out, mut batches)) = (shared.clone(), mpsc::channel(1));
+    let searching = tokio::task::spawn_blocking(move || (logs::search::run(&shared, request, &out), slot).0);
+    let forwarding = async {
+        while let Some(batch) = batches.recv().await {
+            drop(sender.send(batch).await);
+        }
+    };
+    tokio::select! {
+        () = forwarding => searching.await.map_err(std::io::Error::from).flatten().map_err(|error| (500, error.to_string())),
+        _ = incoming.next() => Ok(()),
+    }
+}
+
 /// The size a terminal begins with, and what came before it: a command that asks at once should not find
 /// a terminal without a size. Clients tell it first; one that does not is not waited for long.
 async fn first_size(incoming: &mut Incoming<pb::Frame>) -> (Option<Terminal>, Vec<pb::Frame>) {
@@ -139,6 +178,16 @@ async fn first_size(incoming: &mut Incoming<pb::Frame>) -> (Option<Terminal>, Ve
     (Some(terminal), early)
 }
 
+/// The end of the input closes such a container's standard input. From any other container it detaches the client.
+fn has_stdin_once(shared: &Shared, open: &pb::OpenStream) -> bool {
+    use objects::ValueExt;
+    let Some(pod) = shared.pods.lock().get(&open.pod_uid).map(|known| known.borrow().pod.clone()) else { return false };
+    let mut containers = ["spec.containers", "spec.initContainers", "spec.ephemeralContainers"]
+        .into_iter()
+        .flat_map(|list| pod.items(list));
+    containers.any(|container| container.text("name") == open.container && container.at("stdinOnce") == true)
+}
+
 async fn exec(
     shared: &Shared,
     open: &pb::OpenStream,
@@ -148,7 +197,7 @@ async fn exec(
     let yes = |name| param(open, name).is_some_and(|value| value == "true" || value == "1");
     let command: Vec<String> =
         open.params.iter().filter(|param| param.name == "command").map(|param| param.value.clone()).collect();
-    if command.is_empty() {
+    if command.is_empty() && open.what == "exec" {
         return Err((400, "you must specify at least one command for the container".into()));
     }
     let worlds = shared.worlds.borrow().clone();
@@ -157,22 +206,31 @@ async fn exec(
     let Some(container) = running.filter(|c| c.name == open.container).max_by_key(|c| c.attempt) else {
         return Err((500, format!("container not found ({:?})", open.container)));
     };
-    let (terminal, early) = match yes("tty") {
+    let (terminal, early) = match yes("tty") && open.what == "exec" {
         true => first_size(incoming).await,
         false => (None, Vec::new()),
     };
-    let started = shared.options.runtime.exec(&container.id, &command, terminal, yes("stdin")).await;
+    let started = match open.what.as_str() {
+        "exec" => shared.options.runtime.exec(&container.id, &command, terminal, yes("stdin")).await,
+        _ => shared.options.runtime.attach(&container.id, yes("tty"), yes("stdin")).await,
+    };
     let runtime::ExecStream { input, mut output, exit } = started.map_err(|error| (500, error.to_string()))?;
+    let detaches = open.what == "attach" && (yes("tty") || !has_stdin_once(shared, open));
+    // Both return whether the client is still there.
     let upstream = async {
         for frame in early {
             drop(input.send((frame.channel, frame.data)).await);
         }
         while let Some(Ok(frame)) = incoming.next().await {
+            if detaches && frame.channel == CLOSE {
+                return true;
+            }
             if input.send((frame.channel, frame.data)).await.is_err() {
                 // The command takes no more input; it goes on until its output ends.
                 std::future::pending::<()>().await;
             }
         }
+        false
     };
     let downstream = async {
         while let Some((channel, data)) = output.recv().await {
@@ -182,16 +240,16 @@ async fn exec(
         }
         true
     };
-    let is_over = tokio::select! {
-        () = upstream => false,
-        is_over = downstream => is_over,
+    let (is_over, is_detached) = tokio::select! {
+        is_detached = upstream => (is_detached, is_detached),
+        is_over = downstream => (is_over, false),
     };
     if !is_over {
         // Whoever asked is gone (the end of its input alone is a frame): dropping the streams ends the
         // command.
         return Ok(());
     }
-    let code = match exit.await {
+    let code = match if is_detached { Ok(Ok(0)) } else { exit.await } {
         Ok(Ok(code)) => code,
         Ok(Err(error)) => return Err((500, error.to_string())),
         Err(_) => return Err((500, "the command's exit status is unknown".into())),

@@ -28,6 +28,15 @@ impl ObserveService {
 impl Observe for ObserveService {
     type ContainersStream = streams::Outgoing<pb::ContainerEvent>;
 
+    type SearchLogsStream = streams::Outgoing<pb::LogBatch>;
+
+    async fn search_logs(
+        &self,
+        raw: tonic::Request<pb::SearchLogsRequest>,
+    ) -> Result<Response<Self::SearchLogsStream>, Status> {
+        crate::search::search(&self.front, &identity(&raw)?, raw.into_inner()).map(Response::new)
+    }
+
     async fn containers(
         &self,
         raw: tonic::Request<pb::ContainersRequest>,

@@ -4,10 +4,10 @@
 
 mod exec;
 mod impersonate;
+mod monitoring;
 mod parameters;
 mod partial;
 mod path;
-mod pod_connection;
 mod port_forward;
 mod protobuf;
 mod proxy;
@@ -16,7 +16,7 @@ mod stream;
 
 use api::table::{self, Include};
 use api::{Body as ParsedBody, Options, Patch, Reply, Request, Verb};
-use authz::{Attributes, Identity, Verdict};
+use authz::{Attributes, Identity};
 use axum::Router;
 use axum::body::{Body, Bytes};
 use axum::extract::State;
@@ -38,11 +38,18 @@ pub struct Rest {
     address: String,
     /// Whether this master hears from a leader, for `/readyz`.
     ready: Arc<dyn Fn() -> bool + Send + Sync>,
+    /// Renders this master's Prometheus metrics.
+    metrics: Arc<dyn Fn() -> String + Send + Sync>,
 }
 
 /// The whole face as a router, to be merged with the gRPC services.
-pub fn router(front: Front, address: String, ready: Arc<dyn Fn() -> bool + Send + Sync>) -> Router {
-    Router::new().fallback(handle).with_state(Arc::new(Rest { front, address, ready }))
+pub fn router(
+    front: Front,
+    address: String,
+    ready: Arc<dyn Fn() -> bool + Send + Sync>,
+    metrics: Arc<dyn Fn() -> String + Send + Sync>,
+) -> Router {
+    Router::new().fallback(handle).with_state(Arc::new(Rest { front, address, ready, metrics }))
 }
 
 type RawRequest = http::Request<Body>;
@@ -112,6 +119,20 @@ impl Rest {
         }
         let identity = caller.ok_or_else(Status::unauthorized)?;
         let identity = impersonate::identity(&self.front.store.view(), identity, request.headers())?;
+        let parts: Vec<&str> = path.split('/').filter(|part| !part.is_empty()).collect();
+        if monitoring::is_served(&parts) {
+            return monitoring::serve(&self.front, &identity, &parts, &request);
+        }
+        if path == "/metrics/targets" && request.method() == Method::GET {
+            return self.authorize_path(&identity, "/metrics").map(|()| monitoring::targets(&self.front, &request));
+        }
+        if path == "/metrics" && request.method() == Method::GET {
+            self.authorize_path(&identity, &path)?;
+            return Ok(axum::response::IntoResponse::into_response((
+                [(header::CONTENT_TYPE, telemetry::CONTENT_TYPE)],
+                (self.metrics)(),
+            )));
+        }
         match path::parse(&path) {
             Target::Resource(target) => self.resource(identity, target, request).await,
             Target::Document(parts) => {
@@ -126,11 +147,7 @@ impl Rest {
     }
 
     fn authorize_path(&self, identity: &Identity, path: &str) -> Result<(), Status> {
-        let attributes = Attributes { verb: "get", path, ..Attributes::default() };
-        match authz::authorize(&self.front.store.view(), identity, &attributes) {
-            Verdict::Yes(_) => Ok(()),
-            Verdict::No(why) => Err(Status::new(403, "Forbidden", format!("forbidden: {why}"))),
-        }
+        self.front.authorize(identity, &Attributes { verb: "get", path, ..Attributes::default() })
     }
 
     fn discovery(&self, parts: &[&str], headers: &HeaderMap) -> Result<Response, Status> {
@@ -140,13 +157,14 @@ impl Rest {
         match parts {
             ["version"] => document(Some(discovery::version("unknown"))),
             [root @ ("api" | "apis")] if let Some((version, content_type)) = aggregated => {
-                let body = discovery::aggregated(*root == "api", version, level).to_string();
-                let mut response = json_response(200, body);
+                let body = discovery::aggregated(*root == "api", version, level);
+                let mut response =
+                    json_response(200, if *root == "api" { body } else { monitoring::listed_in(body) }.to_string());
                 response.headers_mut().insert(header::CONTENT_TYPE, header::HeaderValue::from_static(content_type));
                 Ok(response)
             }
             ["api"] => document(Some(discovery::legacy_root(true, &self.address, level))),
-            ["apis"] => document(Some(discovery::legacy_root(false, &self.address, level))),
+            ["apis"] => document(Some(monitoring::listed_in(discovery::legacy_root(false, &self.address, level)))),
             ["api", version] => document(discovery::resources("", version, level)),
             ["apis", group] => document(discovery::group(group, level)),
             ["apis", group, version] => document(discovery::resources(group, version, level)),
@@ -196,7 +214,7 @@ impl Rest {
         (request.namespace, request.name) = (target.namespace, target.name);
         request.subresource = target.subresource;
         request.options = options(verb, &query)?;
-        if ["log", "exec"].contains(&request.subresource.as_str()) {
+        if ["log", "exec", "attach"].contains(&request.subresource.as_str()) {
             request.params = query.clone();
         }
         let headers = raw.headers().clone();
@@ -205,7 +223,7 @@ impl Rest {
             Some("Object") => Include::Object,
             _ => Include::Metadata,
         };
-        let is_stream = ["log", "exec", "portforward"].contains(&request.subresource.as_str());
+        let is_stream = ["log", "exec", "attach", "portforward", "metrics"].contains(&request.subresource.as_str());
         let asked = if is_stream { "" } else { parameters::negotiate(accept(&headers))? };
         let (as_table, as_metadata) = (asked.contains("as=Table"), asked.contains("as=PartialObjectMetadata"));
         let is_apply = headers
@@ -214,7 +232,7 @@ impl Rest {
         if verb == Verb::Patch && get("force").is_some() && !is_apply {
             return Err(verb.invalid_option("force", "Forbidden: may not be specified for non-apply patch".into()));
         }
-        if request.subresource == "exec" {
+        if ["exec", "attach"].contains(&request.subresource.as_str()) {
             return exec::exec(&self.front, request, raw).await;
         }
         if request.subresource == "portforward" {
@@ -432,7 +450,7 @@ mod tests {
         };
         let ops = (0..1_000).map(create).collect();
         front.store.propose(state::Txn { ops, ..state::Txn::default() }).await.unwrap();
-        let rest = Rest { front, address: String::new(), ready: Arc::new(|| true) };
+        let rest = Rest { front, address: String::new(), ready: Arc::new(|| true), metrics: Arc::new(String::new) };
         let admin = Identity { user: "ann".into(), groups: vec!["system:masters".into()] };
         let ask = http::Request::get(format!("/api/v1/namespaces/default/configmaps?watch=true{query}"));
         let ask = ask.extension(Caller(Some(admin))).body(Body::empty()).unwrap();

@@ -40,6 +40,10 @@ pub(crate) fn parse(path: &str) -> Target<'_> {
         ["namespaces", namespace, resource, name] => (*namespace, *resource, *name, ""),
         ["namespaces", namespace, resource, name, sub] => (*namespace, *resource, *name, *sub),
         ["namespaces", namespace, resource, name, "proxy", ..] => (*namespace, *resource, *name, "proxy"),
+        // The paths at which Prometheus configurations expect a kubelet.
+        ["nodes", name, "proxy", "metrics"] | ["nodes", name, "proxy", "metrics", "resource"] => {
+            ("", "nodes", *name, "metrics")
+        }
         [resource] => ("", *resource, "", ""),
         [resource, name] => ("", *resource, *name, ""),
         [resource, name, sub] => ("", *resource, *name, *sub),

@@ -3,13 +3,14 @@
 //!
 //! Rules: KEP-4006. Each forwarded connection is a stream of its own to the pod's worker.
 
+use crate::RawRequest;
 use crate::spdy::{self, Codec, Frame};
-use crate::{RawRequest, pod_connection};
 use api::{Request, WorkerCall};
 use axum::extract::FromRequestParts;
 use axum::extract::ws::{Message, WebSocket, WebSocketUpgrade};
 use axum::response::Response;
 use bytes::{Bytes, BytesMut};
+use front::pod_connection;
 use front::workers::WorkerStream;
 use front::{Answer, Front};
 use futures::{Sink, SinkExt, Stream, StreamExt};

@@ -184,8 +184,8 @@ fn message_name(api_version: &str, kind: &str) -> String {
     if kind == "DeleteOptions" {
         return "meta.DeleteOptions".into();
     }
-    let group = api_version.split_once('/').map_or("core", |(group, _)| group);
-    format!("{}.{kind}", group.split('.').next().unwrap_or(group))
+    let (group, version) = api_version.split_once('/').unwrap_or(("core", api_version));
+    objects::fields::name_of(group.split('.').next().unwrap_or(group), version, kind)
 }
 
 /// Decodes a body: the envelope names the type, the rest is the object.

@@ -2,10 +2,11 @@
 //!
 //! Rules: kubernetes.io/docs/tasks/access-application-cluster/access-cluster-services.
 
-use crate::{RawRequest, pod_connection};
+use crate::RawRequest;
 use api::{Request, Verb};
 use axum::body::Body;
 use axum::response::Response;
+use front::pod_connection;
 use front::{Answer, Front};
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use hyper::client::conn::http1;

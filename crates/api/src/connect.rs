@@ -72,3 +72,11 @@ fn ready_endpoint<'a>(service: &Record, port: &str, view: &'a View) -> Result<(&
     }
     Err(Status::unavailable(format!("no endpoints available for service {name:?}")))
 }
+
+pub(crate) fn metrics(request: &Request, view: &View) -> Result<Step, Status> {
+    Ok(Step::Worker(WorkerCall {
+        node: find(request, view)?.key.name.to_string(),
+        what: "metrics".into(),
+        ..WorkerCall::default()
+    }))
+}

@@ -26,8 +26,6 @@ pub fn has_subresource(kind: &Kind, name: &str) -> bool {
 /// What a subresource that is not there is called by who looks for it: those of Kubernetes by what they do.
 pub(crate) fn absent_subresource(kind: &Kind, name: &str) -> String {
     let what = match (kind.kind, name) {
-        ("Pod", "attach") => "attaching to containers is",
-        ("Pod", "ephemeralcontainers") => "ephemeral containers are",
         ("Pod", "resize") => "resizing pods in place is",
         ("Node", "proxy") => "proxying to nodes is",
         ("ServiceAccount", "token") => "service account tokens are",

@@ -93,7 +93,9 @@ pub(crate) fn worker_call(request: &Request, view: &View) -> Result<Step, Status
     if node.is_empty() {
         return Err(Status::bad_request(format!("pod {name} does not have a host assigned")));
     }
-    let all = || ["containers", "initContainers"].into_iter().flat_map(|list| pod.at("spec").items(list));
+    let all = || {
+        ["containers", "initContainers", "ephemeralContainers"].into_iter().flat_map(|list| pod.at("spec").items(list))
+    };
     let container = match request.param("container").filter(|container| !container.is_empty()) {
         Some(container) if all().any(|c| c.text("name") == container) => container,
         Some(container) => {
@@ -111,7 +113,7 @@ pub(crate) fn worker_call(request: &Request, view: &View) -> Result<Step, Status
             }
         },
     };
-    let lists = ["containerStatuses", "initContainerStatuses"];
+    let lists = ["containerStatuses", "initContainerStatuses", "ephemeralContainerStatuses"];
     let status = lists.iter().flat_map(|list| pod.at("status").items(list)).find(|c| c.text("name") == container);
     let waiting = status.map(|status| status.text("state.waiting.reason")).unwrap_or("ContainerCreating");
     let ever_ran = status.is_some_and(|s| !s.at("lastState.terminated").is_null() || !s.text("containerID").is_empty());
@@ -125,7 +127,7 @@ pub(crate) fn worker_call(request: &Request, view: &View) -> Result<Step, Status
     }
     // A container is reported as waiting while its postStart hook runs.
     let is_starting = ever_ran && ["ContainerCreating", "PodInitializing"].contains(&waiting);
-    if request.subresource == "exec" && !is_starting && status.is_none_or(|status| status.at("state.running").is_null())
+    if request.subresource != "log" && !is_starting && status.is_none_or(|status| status.at("state.running").is_null())
     {
         return Err(Status::bad_request(format!("container {container:?} of pod {name:?} is not running")));
     }

@@ -14,7 +14,7 @@ const AGGREGATE_TO: &str = "rbac.authorization.k8s.io/aggregate-to-";
 /// The prefix of the roles that hold the built-in rules of `view`, `edit` and `admin`.
 const BUILT_IN: &str = "system:aggregate-to-";
 /// Subresources that `edit` may use. The others are for the scheduler and the controllers.
-const EDITABLE: [&str; 4] = ["eviction", "exec", "portforward", "proxy"];
+const EDITABLE: [&str; 5] = ["attach", "eviction", "exec", "portforward", "proxy"];
 
 #[derive(Clone, Copy, PartialEq, PartialOrd)]
 enum Rank {
@@ -55,10 +55,18 @@ pub fn defaults() -> Vec<Value> {
         {"apiGroups": ["*"], "resources": ["*"], "verbs": ["*"]}, {"nonResourceURLs": ["*"], "verbs": ["*"]},
     ]);
     let mut roles = vec![json!({"metadata": {"name": "cluster-admin"}, "rules": everything})];
+    let scraping = json!([
+        {"nonResourceURLs": ["/metrics"], "verbs": ["get"]}, {"apiGroups": [""], "resources": ["nodes", "nodes/metrics"], "verbs": READ},
+    ]);
+    roles.push(json!({"metadata": {"name": "system:monitoring"}, "rules": scraping}));
     let label = |name: &str| json!({format!("{AGGREGATE_TO}{name}"): "true"});
     for (name, rank, above) in [("view", Rank::View, "edit"), ("edit", Rank::Edit, "admin"), ("admin", Rank::Admin, "")]
     {
-        let rules: Vec<Value> = registry::served().flat_map(|served| rules_of(served, rank)).collect();
+        let mut rules: Vec<Value> = registry::served()
+            .filter(|served| served.version == served.kind.version)
+            .flat_map(|served| rules_of(served, rank))
+            .collect();
+        rules.push(json!({"apiGroups": ["metrics.k8s.io"], "resources": ["pods", "nodes"], "verbs": READ}));
         roles.push(json!({"metadata": {"name": format!("{BUILT_IN}{name}"), "labels": label(name)}, "rules": rules}));
         let rule = json!({"clusterRoleSelectors": [{"matchLabels": label(name)}]});
         let mut role = json!({"metadata": {"name": name}, "aggregationRule": rule});
@@ -136,6 +144,7 @@ mod tests {
 
     fn verbs(role: &Value, resource: &str) -> String {
         let rules = role.items("rules").iter().filter(|rule| rule.items("resources").contains(&json!(resource)));
+        let rules = rules.filter(|rule| rule.at("apiGroups")[0] != "metrics.k8s.io");
         rules.flat_map(|rule| rule.items("verbs")).filter_map(Value::as_str).collect::<Vec<_>>().join(" ")
     }
 

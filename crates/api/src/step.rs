@@ -64,14 +64,14 @@ impl Pending {
 }
 
 /// A call that only the worker of a pod can answer.
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone, Default, PartialEq)]
 pub struct WorkerCall {
     pub node: String,
     pub namespace: String,
     pub pod: String,
     pub uid: String,
     pub container: String,
-    /// `log`, `exec`, `portforward` or `proxy`.
+    /// `log`, `search`, `exec`, `attach`, `portforward`, `proxy` or `metrics`.
     pub what: String,
     pub params: Vec<(String, String)>,
 }
@@ -105,20 +105,23 @@ fn decide(request: &Request, view: &View, context: &mut Context) -> Result<Step,
         return Ok(Step::Answer(reply));
     }
     match (request.verb, request.subresource.as_str()) {
-        (Verb::Get, "log") | (Verb::Get | Verb::Create, "exec") => read::worker_call(request, view),
+        (Verb::Get, "log") | (Verb::Get | Verb::Create, "exec" | "attach") => read::worker_call(request, view),
+        (Verb::Get, "metrics") => crate::connect::metrics(request, view),
         (Verb::Get | Verb::Create, "portforward") => crate::connect::port_forward(request, view),
         (Verb::Get | Verb::Create | Verb::Update | Verb::Patch | Verb::Delete, "proxy") => {
             crate::connect::proxy(request, view)
         }
         (Verb::Get, "scale") => Ok(Step::Answer(read::scale(request, view)?)),
-        (Verb::Get, "" | "status") => Ok(Step::Answer(read::get(request, view)?)),
+        (Verb::Get, "" | "status" | "ephemeralcontainers") => Ok(Step::Answer(read::get(request, view)?)),
         (Verb::List, "") => list::list(request, view),
         (Verb::Watch, "") => Ok(Step::Watch(Watch::new(request, view)?)),
         (Verb::Create, "") => write::create(request, view, context),
         (Verb::Update, "") if write::creates_by_update(request, view) => write::create(request, view, context),
         (Verb::Create, "binding") => write::bind(request, view, context),
         (Verb::Create, "eviction") => write::evict(request, view, context),
-        (Verb::Update | Verb::Patch, "" | "status" | "scale" | "finalize") => write::update(request, view, context),
+        (Verb::Update | Verb::Patch, "" | "status" | "scale" | "finalize" | "ephemeralcontainers") => {
+            write::update(request, view, context)
+        }
         (Verb::Delete, "") => write::delete(request, view, context),
         // The shell deletes each of these.
         (Verb::DeleteCollection, "") if kind.strategy.deletes_collections => list::list(request, view),
@@ -134,7 +137,7 @@ fn authorize(request: &Request, view: &View) -> Result<(), Status> {
     };
     // A stream into a container is opened by a GET too, but running a command is no reading.
     let verbs: &[&str] = match (request.subresource.as_str(), request.verb) {
-        ("exec" | "portforward", Verb::Get) => &["get", "create"],
+        ("exec" | "attach" | "portforward", Verb::Get) => &["get", "create"],
         _ if write::creates_by_update(request, view) => &["update", "create"],
         _ => &[request.verb.name()],
     };

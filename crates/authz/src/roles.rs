@@ -117,6 +117,9 @@ pub(crate) fn allows(identity: &Identity, attributes: &Attributes) -> Option<Str
     if has(identity, Role::Reader) && READS.contains(&attributes.verb) && path.is_empty() && is_readable(attributes) {
         return by(Role::Reader);
     }
+    if has(identity, Role::Reader) && attributes.verb == "get" && path == "/metrics" {
+        return by(Role::Reader);
+    }
     // A worker reads its own node over REST (for tools on the machine); its session does the rest.
     if let Some(node) = identity.node()
         && attributes.verb == "get"
@@ -136,7 +139,7 @@ const READS: [&str; 3] = ["get", "list", "watch"];
 fn is_readable(attributes: &Attributes) -> bool {
     let (resource, subresource) = attributes.resource.split_once('/').unwrap_or((&attributes.resource, ""));
     resource != "secrets"
-        && ["", "status", "scale", "log"].contains(&subresource)
+        && ["", "status", "scale", "log", "metrics"].contains(&subresource)
         && !attributes.resource.contains('*')
         && attributes.group != "*"
 }
@@ -158,7 +161,9 @@ pub(crate) fn rules(identity: &Identity) -> Vec<Value> {
         {
             rules.push(json!({"verbs": READS, "apiGroups": [kind.group], "resources": [kind.plural]}));
         }
-        rules.push(json!({"verbs": ["get"], "apiGroups": [""], "resources": ["pods/log"]}));
+        rules.push(json!({"verbs": ["get"], "apiGroups": [""], "resources": ["pods/log", "nodes/metrics"]}));
+        rules.push(json!({"verbs": READS, "apiGroups": ["metrics.k8s.io"], "resources": ["nodes", "pods"]}));
+        rules.push(json!({"verbs": ["get"], "nonResourceURLs": ["/metrics"]}));
     }
     if let Some(node) = identity.node() {
         rules.push(json!({"verbs": ["get"], "apiGroups": [""], "resources": ["nodes"], "resourceNames": [node]}));

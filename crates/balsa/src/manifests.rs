@@ -98,7 +98,9 @@ fn make_integers(value: &mut Value) {
 
 /// The items of a typed list, such as a PodList, may leave out their kind.
 fn flatten(mut document: Value, objects: &mut Vec<Value>) {
-    let Some(kind) = document.text("kind").strip_suffix("List").filter(|_| document.get("items").is_some()).map(String::from) else {
+    let Some(kind) =
+        document.text("kind").strip_suffix("List").filter(|_| document.get("items").is_some()).map(String::from)
+    else {
         return objects.extend((!document.is_null()).then_some(document));
     };
     let Value::Array(items) = document["items"].take() else { return };

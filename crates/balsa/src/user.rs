@@ -366,7 +366,8 @@ pub(crate) fn delete(scope: &Scope, words: &[String], files: &[PathBuf], grace: 
     let access = scope.at.access()?;
     let mut targets = Vec::new();
     for object in manifests::read(files)? {
-        let kind = registry::by_kind_name(object.text("kind")).with_context(|| format!("unknown kind {:?}", object.text("kind")));
+        let kind = registry::by_kind_name(object.text("kind"))
+            .with_context(|| format!("unknown kind {:?}", object.text("kind")));
         let namespace = match object.text("metadata.namespace") {
             "" => scope.namespace(&access).to_string(),
             namespace => namespace.to_string(),

@@ -109,28 +109,22 @@ pub(crate) enum Verb {
     /// Show, promote or abort the rollout of a Deployment.
     #[command(subcommand, after_help = "Examples:\n  balsa rollout status web\n  balsa rollout promote web")]
     Rollout(crate::rollout::Verb),
-    /// Print the logs of a container.
-    #[command(after_help = "Examples:\n  balsa logs web-1\n  balsa logs web-1 -c app --follow --tail 20")]
-    Logs {
+    /// Print the logs of a container, or search the logs of many pods.
+    #[command(
+        after_help = "Examples:\n  balsa logs web-1\n  balsa logs web-1 -c app --follow --tail 20\n  balsa logs -l app=web --grep 'error|panic' --since 10m -f"
+    )]
+    Logs(crate::logs::Args),
+    /// Serve the web dashboard on this host, with the credentials of your kubeconfig.
+    #[command(after_help = "Examples:\n  balsa ui\n  balsa ui --port 8001 --no-browser")]
+    Ui {
         #[command(flatten)]
-        scope: Scope,
-        /// Pod name.
-        pod: String,
-        /// Container name. Optional if the pod has only one container.
-        #[arg(short, long, default_value = "", hide_default_value = true)]
-        container: String,
-        /// Stream new log lines as they are written.
-        #[arg(short, long)]
-        follow: bool,
-        /// Print the logs of the previous instance of the container.
-        #[arg(short, long)]
-        previous: bool,
-        /// Number of recent lines to print. Defaults to all lines.
+        at: Where,
+        /// Port on 127.0.0.1. Defaults to a free port.
+        #[arg(long, default_value_t = 0, hide_default_value = true)]
+        port: u16,
+        /// Only print the address; do not open a browser.
         #[arg(long)]
-        tail: Option<i64>,
-        /// Prefix each line with its timestamp.
-        #[arg(long)]
-        timestamps: bool,
+        no_browser: bool,
     },
     /// Run a command in a container, and exit with the command's exit code.
     #[command(after_help = "Examples:\n  balsa exec web-1 -- ls /etc\n  balsa exec -i web-1 -c app -- sh < script.sh")]
@@ -189,19 +183,8 @@ pub(crate) fn run(verb: Verb) -> Result<()> {
         Verb::Rollout(verb) => crate::rollout::run(verb),
         Verb::Describe { scope, what } => user::describe(&scope, &what),
         Verb::Delete { scope, what, file, grace_period } => user::delete(&scope, &what, &file, grace_period),
-        Verb::Logs { scope, pod, container, follow, previous, tail, timestamps } => {
-            let pod = user::pod_name("logs", &pod)?;
-            let request = protos::objects::LogsRequest {
-                namespace: String::new(),
-                pod,
-                container,
-                follow,
-                previous,
-                tail_lines: tail,
-                timestamps,
-            };
-            user::logs(&scope, request)
-        }
+        Verb::Logs(args) => crate::logs::run(args),
+        Verb::Ui { at, port, no_browser } => dashboard::run(at.access()?, port, !no_browser),
         Verb::Exec { scope, pod, container, stdin, command } => {
             user::exec(&scope, &user::pod_name("exec", &pod)?, &container, stdin, &command)
         }

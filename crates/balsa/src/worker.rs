@@ -194,6 +194,8 @@ async fn serve(config: WorkerConfig, dir: DataDir) -> Result<()> {
         can_mount: containers.network.is_some(),
         protection: containers.network.is_some().then_some(config.eviction.protection()?),
         guard: containers.guard,
+        logs: config.logs.options()?,
+        measures: true,
         network: containers.network,
         clock: Arc::new(cli_support::now),
         boot_id,

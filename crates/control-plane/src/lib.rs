@@ -25,6 +25,7 @@ pub struct ControlPlane {
     pub ca: String,
     /// This master's endpoint of the Service `default/kubernetes`.
     pub api_address: Option<SocketAddr>,
+    pub autoscalers: controllers::autoscaler::Memories,
 }
 
 impl ControlPlane {
@@ -52,11 +53,14 @@ impl FactSource for ControlPlane {
             ca: self.ca.clone(),
             masters: liveness.masters(self.api_address),
             tenure: controllers::Tenure { id, elapsed_ms },
+            usage: self.hub.usage.history.clone(),
+            autoscalers: self.autoscalers.clone(),
         }
     }
 
     fn took_office(&self) {
         self.hub.liveness.start_window();
+        self.autoscalers.lock().clear();
         self.hub.liveness.name_window(self.front.rng().next_u64());
     }
 }

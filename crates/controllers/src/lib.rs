@@ -5,6 +5,7 @@
 //! preconditions rather than half-applied.
 
 mod aggregation;
+pub mod autoscaler;
 mod capabilities;
 mod claim;
 mod cron_job;
@@ -62,6 +63,8 @@ pub struct Facts {
     /// The API addresses of the live masters; `None` while a new leader has not heard from all of them.
     pub masters: Option<Vec<SocketAddr>>,
     pub tenure: Tenure,
+    pub usage: Arc<parking_lot::RwLock<metering::History>>,
+    pub autoscalers: autoscaler::Memories,
 }
 
 /// A monotonic clock that starts when this master becomes leader.
@@ -183,6 +186,7 @@ const CONTROLLERS: &[Definition] = &[
     job::release::CONTROLLER,
     cron_job::CONTROLLER,
     disruption::CONTROLLER,
+    autoscaler::CONTROLLER,
     fencing::CONTROLLER,
     storage::claims::CONTROLLER,
     storage::volumes::CONTROLLER,
@@ -239,6 +243,10 @@ impl Controller {
     fn active(view: &View) -> impl Iterator<Item = Controller> + use<> {
         let level = view.state().feature_level();
         (0..CONTROLLERS.len()).map(Controller).filter(move |controller| controller.definition().since <= level)
+    }
+
+    pub fn name(self) -> &'static str {
+        self.definition().name
     }
 
     fn definition(self) -> &'static Definition {

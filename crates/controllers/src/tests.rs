@@ -2,6 +2,7 @@
 //! until nothing changes; every settled state is checked against a look at every key.
 
 mod aggregation;
+mod autoscalers;
 mod batch;
 mod daemon_sets;
 mod deployments;

@@ -35,7 +35,10 @@ fn add(path: &Path, depth: usize, entries: &mut Vec<Entry>) -> Result<()> {
         let mut children = std::fs::read_dir(path)?.map(|entry| Ok(entry?.path())).collect::<Result<Vec<_>>>()?;
         children.sort();
         children.iter().try_for_each(|child| add(child, depth + 1, entries))?;
-    } else if to.ends_with(".so") || to.contains(".so.") {
+    } else if to.ends_with(".so")
+        || to.contains(".so.")
+        || std::os::unix::fs::MetadataExt::mode(&path.metadata()?) & 0o111 != 0
+    {
         entries.extend(image::program(path, to.trim_start_matches('/'))?);
     } else {
         entries.push(Entry::File { from: path.into(), to });

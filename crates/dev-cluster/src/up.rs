@@ -70,6 +70,7 @@ fn worker_config(
         reserved: Default::default(),
         max_pods: 110,
         images: Default::default(),
+        logs: Default::default(),
         // A development machine often has less than a tenth of its disk free.
         eviction: member::config::Eviction { disk_available: "256Mi".into(), ..Default::default() },
     }

@@ -14,11 +14,12 @@ mod router;
 mod session;
 #[cfg(test)]
 mod tests;
+mod usage;
 mod volume_tasks;
 
 pub use intake::BOOT_ID;
 pub use liveness::Liveness;
-pub use relay::{RelayService, ask, ask_settled};
+pub use relay::{RelayService, ask, ask_settled, ask_usage};
 pub use session::DispatchService;
 
 use crate::networks::Networks;
@@ -59,6 +60,7 @@ pub struct Hub {
     waiting: Mutex<BTreeMap<String, (String, oneshot::Sender<WorkerStream>)>>,
     next: AtomicU64,
     pub liveness: Arc<Liveness>,
+    pub usage: usage::Usage,
     networks: Mutex<networks::Newest>,
     peers: Mutex<Option<Arc<dyn Peers>>>,
     router: Mutex<router::Router>,
@@ -73,11 +75,16 @@ impl Hub {
             waiting: Mutex::default(),
             next: AtomicU64::new(1),
             liveness,
+            usage: usage::Usage::default(),
             networks: Mutex::default(),
             peers: Mutex::default(),
             router: Mutex::default(),
             joined: Notify::new(),
         })
+    }
+
+    pub fn n_sessions(&self) -> usize {
+        self.sessions.lock().len()
     }
 
     pub fn set_peers(&self, peers: Arc<dyn Peers>) {
@@ -154,6 +161,10 @@ impl Hub {
 
 #[async_trait]
 impl Workers for Hub {
+    fn usage(&self) -> Arc<parking_lot::RwLock<metering::History>> {
+        self.usage.history.clone()
+    }
+
     async fn open(&self, call: &WorkerCall) -> Result<WorkerStream, Status> {
         let open = pb::OpenStream {
             id: String::new(),

@@ -8,7 +8,7 @@ use prost::Message;
 use protos::dispatch as pb;
 use protos::relay::relay_client::RelayClient;
 use protos::relay::relay_server::{Relay, RelayServer};
-use protos::relay::{Call, SettledRequest, SettledResponse};
+use protos::relay::{Call, SettledRequest, SettledResponse, UsageRequest, UsageResponse};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,6 +35,12 @@ impl Relay for RelayService {
     async fn settled(&self, request: Request<SettledRequest>) -> Result<Response<SettledResponse>, tonic::Status> {
         let nodes = self.hub.settled_here(&self.store.view(), Revision(request.into_inner().revision));
         Ok(Response::new(SettledResponse { nodes }))
+    }
+
+    async fn usage(&self, request: Request<UsageRequest>) -> Result<Response<UsageResponse>, tonic::Status> {
+        Ok(Response::new(UsageResponse {
+            reports: self.hub.usage.recent(Duration::from_millis(request.into_inner().max_age_ms)),
+        }))
     }
 
     async fn open(&self, request: Request<Streaming<pb::Frame>>) -> Result<Response<Self::OpenStream>, tonic::Status> {
@@ -65,6 +71,12 @@ impl Relay for RelayService {
 pub async fn ask_settled(channel: Channel, revision: Revision) -> Option<Vec<String>> {
     let response = RelayClient::new(channel).settled(SettledRequest { revision: revision.0 }).await;
     Some(response.ok()?.into_inner().nodes)
+}
+
+/// Asks one peer for the recent usage reports of its workers; `None` when it does not respond.
+pub async fn ask_usage(channel: Channel, age_max: Duration) -> Option<UsageResponse> {
+    let mut client = RelayClient::new(channel).max_decoding_message_size(256 << 20);
+    Some(client.usage(UsageRequest { max_age_ms: age_max.as_millis() as u64 }).await.ok()?.into_inner())
 }
 
 /// Asks one peer for a stream; `None` when it does not hold the session or does not answer.

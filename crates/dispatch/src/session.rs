@@ -182,7 +182,8 @@ async fn take_in(
         };
         hub.liveness.beat(node);
         match message.message {
-            Some(from_worker::Message::Heartbeat(_)) | Some(from_worker::Message::Hello(_)) => {}
+            Some(from_worker::Message::Heartbeat(beat)) => hub.usage.receive(node, beat.usage, front.now()),
+            Some(from_worker::Message::Hello(_)) => {}
             Some(from_worker::Message::PodStatus(report)) => {
                 // The worker sends a pod's next report once this one is acknowledged; different pods
                 // need not wait for each other.

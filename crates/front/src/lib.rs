@@ -3,6 +3,8 @@
 
 pub mod gathered;
 pub mod listen;
+mod outgoing;
+pub mod pod_connection;
 pub mod turns;
 pub mod workers;
 
@@ -15,6 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use stdx::Rng;
 use store::Store;
+use telemetry::{metrics, trace};
 use workers::Workers;
 
 /// A patch that loses a race is tried again this often before the caller is told.
@@ -96,7 +99,7 @@ impl Front {
                 },
                 None => self.store.view(),
             }),
-            None => self.store.read().await.map_err(unavailable),
+            None => trace::span(|| "raft read".into(), self.store.read()).await.map_err(unavailable),
             Some(revision) => {
                 let wanted = objects::Revision(revision);
                 self.store.view_since(wanted, REVISION_PATIENCE).await.map_err(|error| {
@@ -131,6 +134,24 @@ impl Front {
 
     /// Runs a request to its answer.
     pub async fn call(&self, request: &Request) -> Result<Answer, Status> {
+        let (verb, resource) = (request.verb.name(), request.served.kind.plural);
+        let timer = metrics::API_DURATION.with_label_values(&[verb]).start_timer();
+        let answer = trace::span(|| format!("{verb} {resource}"), self.run(request)).await;
+        timer.observe_duration();
+        let code = answer.as_ref().err().map(|status| status.code.to_string());
+        metrics::API_REQUESTS.with_label_values(&[verb, resource, code.as_deref().unwrap_or("200")]).inc();
+        answer
+    }
+
+    /// Whether the caller may do this.
+    pub fn authorize(&self, identity: &Identity, attributes: &authz::Attributes) -> Result<(), Status> {
+        match authz::authorize(&self.store.view(), identity, attributes) {
+            authz::Verdict::Yes(_) => Ok(()),
+            authz::Verdict::No(why) => Err(Status::new(403, "Forbidden", format!("forbidden: {why}"))),
+        }
+    }
+
+    async fn run(&self, request: &Request) -> Result<Answer, Status> {
         if request.verb == Verb::DeleteCollection {
             return self.delete_collection(request).await.map(Answer::Reply);
         }
@@ -164,7 +185,11 @@ impl Front {
     }
 
     async fn conclude(&self, request: &Request, txn: Txn, pending: Pending) -> Result<Reply, Option<Status>> {
-        let outcome = self.store.propose(txn).await.map_err(|error| Some(unavailable(error)))?;
+        let timer = metrics::COMMIT_DURATION.start_timer();
+        let outcome = trace::span(|| "raft commit".into(), self.store.propose(txn))
+            .await
+            .map_err(|error| Some(unavailable(error)))?;
+        timer.observe_duration();
         // A retry may have overtaken its first attempt's answer: then what was applied is that attempt's
         // object, not the one decided here.
         if let (Some(_), state::Outcome::Applied(revisions)) = (request.client_request, &outcome) {

@@ -34,6 +34,10 @@ pub struct WorkerStream {
 pub trait Workers: Send + Sync + 'static {
     /// Opens a stream to the worker of `call`, through whichever master holds its session.
     async fn open(&self, call: &WorkerCall) -> Result<WorkerStream, Status>;
+    /// What the workers have reported of their usage.
+    fn usage(&self) -> std::sync::Arc<parking_lot::RwLock<metering::History>> {
+        std::sync::Arc::default()
+    }
 }
 
 /// Opens none: for tests of everything above, and for the simulator.

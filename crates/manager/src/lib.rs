@@ -143,6 +143,7 @@ async fn control(front: &Front, facts: &dyn FactSource, leader: LeaderId) -> End
                 plans.push(async move { (item, carry_out(front, leader, plan.actions).await) });
             }
         }
+        telemetry::metrics::PLANS_IN_FLIGHT.set(plans.len() as i64);
         let more = plans.len() < PLANS_MAX && queue.has_ready(Instant::now());
         let wake = tokio::select! {
             biased;
@@ -174,6 +175,7 @@ async fn control(front: &Front, facts: &dyn FactSource, leader: LeaderId) -> End
 fn look(front: &Front, facts: &Facts, (controller, key): &Item) -> Plan {
     let (view, mut rng) = (front.store.view(), front.rng());
     let mut context = Context { view: &view, facts, now: front.now(), rng: &mut rng };
+    let _timer = telemetry::metrics::RECONCILE_DURATION.with_label_values(&[controller.name()]).start_timer();
     controllers::reconcile(*controller, key, &mut context)
 }
 
@@ -186,6 +188,7 @@ fn conclude(queue: &mut Queue, item: Item, result: Result<(), Failure>) {
         }
         Err(error) => tracing::warn!(%key, ?controller, %error, "failed to apply a plan"),
     }
+    telemetry::metrics::RECONCILE_FAILURES.with_label_values(&[controller.name()]).inc();
     queue.failed(&item, Instant::now());
 }
 

@@ -56,6 +56,15 @@ pub(crate) async fn run(front: &Front, leader: LeaderId) -> End {
         let started = Instant::now();
         let decisions = placing.decide(&view);
         let took = started.elapsed();
+        telemetry::metrics::SCHEDULER_DURATION.observe(took.as_secs_f64());
+        for decision in &decisions {
+            let result = match decision {
+                Decision::Bind { .. } => "scheduled",
+                Decision::Unschedulable { .. } => "unschedulable",
+                Decision::Gated { .. } => "gated",
+            };
+            telemetry::metrics::SCHEDULER_DECISIONS.with_label_values(&[result]).inc();
+        }
         let binds = decisions.iter().any(|decision| matches!(decision, Decision::Bind { .. }));
         let next = match placing.carry_out(front, leader, view, decisions).await {
             Ok(next) => next,

@@ -6,6 +6,8 @@ extern crate cli_support;
 
 pub mod backup;
 mod cluster_service;
+mod metrics;
+mod monitoring;
 mod peer_masters;
 pub mod recover;
 pub mod rejoin;

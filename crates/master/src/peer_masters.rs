@@ -16,11 +16,12 @@ use tonic::transport::Channel;
 
 /// The deadline of `Settled`, as `proto/relay.proto` states it.
 const SETTLED_DEADLINE: Duration = Duration::from_millis(250);
+const USAGE_DEADLINE: Duration = Duration::from_secs(1);
 
 pub(crate) struct PeerMasters {
     node: Node,
     dir: DataDir,
-    /// The connections on which `Settled` last succeeded, by peer address.
+    /// The connections on which a call last succeeded, by peer address.
     channels: Mutex<BTreeMap<String, Channel>>,
 }
 
@@ -39,18 +40,32 @@ impl PeerMasters {
         join::channel(address, Some(&credential), &ca).await.ok()
     }
 
-    async fn settled_at(&self, address: String, revision: Revision) -> Option<Vec<String>> {
+    /// The recent usage reports of the other masters' workers, by node.
+    pub(crate) async fn usage(&self, age_max: Duration) -> Vec<(String, bytes::Bytes)> {
+        let calls = self
+            .addresses()
+            .into_iter()
+            .map(|address| self.call(address, USAGE_DEADLINE, |channel| dispatch::ask_usage(channel, age_max)));
+        futures::future::join_all(calls).await.into_iter().flatten().flat_map(|response| response.reports).collect()
+    }
+
+    async fn call<T, F: Future<Output = Option<T>>>(
+        &self,
+        address: String,
+        deadline: Duration,
+        ask: impl FnOnce(Channel) -> F,
+    ) -> Option<T> {
         let known = self.channels.lock().get(&address).cloned();
         let call = async {
             let channel = if let Some(channel) = known { channel } else { self.connect(&address).await? };
-            Some((dispatch::ask_settled(channel.clone(), revision).await?, channel))
+            Some((ask(channel.clone()).await?, channel))
         };
-        let (nodes, channel) = tokio::time::timeout(SETTLED_DEADLINE, call).await.ok().flatten().unzip();
+        let (result, channel) = tokio::time::timeout(deadline, call).await.ok().flatten().unzip();
         match channel {
             Some(channel) => self.channels.lock().insert(address, channel),
             None => self.channels.lock().remove(&address),
         };
-        nodes
+        result
     }
 }
 
@@ -68,7 +83,10 @@ impl Peers for PeerMasters {
     }
 
     async fn settled(&self, revision: Revision) -> Vec<String> {
-        let calls = self.addresses().into_iter().map(|address| self.settled_at(address, revision));
+        let calls = self
+            .addresses()
+            .into_iter()
+            .map(|address| self.call(address, SETTLED_DEADLINE, |channel| dispatch::ask_settled(channel, revision)));
         futures::future::join_all(calls).await.into_iter().flatten().flatten().collect()
     }
 }

@@ -343,7 +343,9 @@ impl Api {
             changes: Changes::new(node.clone()),
             join_server: config.join.as_ref().map(|join| join.server.clone()),
         });
-        hub.set_peers(Arc::new(PeerMasters::new(node.clone(), dir.clone())));
+        let peers = Arc::new(PeerMasters::new(node.clone(), dir.clone()));
+        hub.set_peers(peers.clone());
+        crate::monitoring::start(&front, hub, peers, &start.identity.name);
         let (stop, stopped) = watch::channel(false);
         let health = api_grpc::health::server(&store, stopped.clone()).await;
         let reflection = tonic_reflection::server::Builder::configure()
@@ -361,7 +363,9 @@ impl Api {
             .into_axum_router();
         let leadership = store.leadership();
         let ready = Arc::new(move || leadership.borrow().leader.is_some());
-        let router = faces(grpc, api_rest::router(front.clone(), config.api_addr(), ready));
+        let scraped = (node.clone(), hub.clone(), dir.clone());
+        let metrics = Arc::new(move || crate::metrics::scrape(&scraped.0, &scraped.1, &scraped.2));
+        let router = faces(grpc, api_rest::router(front.clone(), config.api_addr(), ready, metrics));
         let listener = bind(config, config.api_port).await?;
         let (leaving, left) = watch::channel(None);
         let served =
@@ -464,8 +468,14 @@ fn begin_work(
     tokio::spawn(renewal::keep_master(dir.clone(), config.clone(), store.clone()));
     tokio::spawn(raft_node::end_changes(node.clone(), store.clone()));
     let api_address = std::net::ToSocketAddrs::to_socket_addrs(&config.api_addr()).ok().and_then(|mut all| all.next());
-    let plane =
-        ControlPlane { node: node.clone(), front: front.clone(), hub: hub.clone(), ca: start.ca.clone(), api_address };
+    let plane = ControlPlane {
+        autoscalers: Default::default(),
+        node: node.clone(),
+        front: front.clone(),
+        hub: hub.clone(),
+        ca: start.ca.clone(),
+        api_address,
+    };
     plane.tasks().into_iter().for_each(|task| drop(tokio::spawn(task)));
     let Some(vip) = config.vip.clone() else { return Ok(()) };
     let (members, own) = (node.clone(), start.identity.name.clone());
@@ -605,7 +615,10 @@ fn faces(grpc: Router, rest: Router) -> Router {
             }
         }
     };
-    Router::new().fallback(choose).layer(axum::middleware::from_fn(api_grpc::envelope))
+    Router::new()
+        .fallback(choose)
+        .layer(axum::middleware::from_fn(api_grpc::envelope))
+        .layer(axum::middleware::from_fn(crate::monitoring::traced))
 }
 
 /// The role table at the door of every gRPC service. It does not ask what a request says of its

@@ -220,6 +220,67 @@ pub struct WorkerConfig {
     /// Thresholds below which the worker evicts pods. Ignored by the process runtime. Default: the default of each key.
     #[serde(default)]
     pub eviction: Eviction,
+    /// Rotation, retention and shipping of container logs. Default: the default of each key.
+    #[serde(default)]
+    pub logs: Logs,
+}
+
+/// The `logs` section of a worker's configuration.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+pub struct Logs {
+    /// Size at which a container's log file is rotated, as a quantity. Minimum: `64Ki`. Default: `10Mi`.
+    pub max_size: String,
+    /// Number of log files of one container, the current one included, from 2 to 100. Default: 5.
+    pub max_files: u64,
+    /// Time, in seconds, for which the logs of a deleted pod remain searchable. Default: 900.
+    pub retention_seconds: u32,
+    /// URL to which all container logs are sent with POST. Default: none.
+    pub collector_url: Option<String>,
+    /// Format for the collector: `otlp` (OTLP/HTTP with JSON encoding) or `jsonl` (JSON lines). Default: `jsonl`.
+    pub collector_format: String,
+    /// HTTP headers for the collector, such as `Authorization`. Default: none.
+    pub collector_headers: BTreeMap<String, String>,
+}
+
+impl Default for Logs {
+    fn default() -> Logs {
+        Logs {
+            max_size: "10Mi".into(),
+            max_files: 5,
+            retention_seconds: 900,
+            collector_url: None,
+            collector_format: "jsonl".into(),
+            collector_headers: BTreeMap::new(),
+        }
+    }
+}
+
+impl Logs {
+    pub fn options(&self) -> Result<agent::LogOptions> {
+        let size =
+            objects::Quantity::parse(&self.max_size).map(objects::Quantity::value).filter(|bytes| *bytes >= 64 << 10);
+        let size =
+            size.with_context(|| format!("logs.maxSize: {:?} is not a quantity of at least 64Ki", self.max_size))?;
+        if !(2..=100).contains(&self.max_files) {
+            bail!("logs.maxFiles: {} must be between 2 and 100", self.max_files);
+        }
+        if !["otlp", "jsonl"].contains(&self.collector_format.as_str()) {
+            bail!("logs.collectorFormat: {:?} is unknown; use otlp or jsonl", self.collector_format);
+        }
+        let url = self.collector_url.as_deref().map(outbound::parse_url).transpose().context("logs.collectorUrl")?;
+        let headers = http::HeaderMap::try_from(
+            &self.collector_headers.clone().into_iter().collect::<std::collections::HashMap<_, _>>(),
+        )
+        .context("logs.collectorHeaders")?;
+        let collector = url.map(|url| agent::Collector { url, is_otlp: self.collector_format == "otlp", headers });
+        Ok(agent::LogOptions {
+            file_bytes: size as u64,
+            n_files: self.max_files,
+            retention: Duration::from_secs(self.retention_seconds.into()),
+            collector,
+        })
+    }
 }
 
 /// The `eviction` section of a worker's configuration.
@@ -541,6 +602,7 @@ impl WorkerConfig {
             bail!("images: lowPercent must not exceed highPercent, and highPercent must not exceed 100");
         }
         config.eviction.protection()?;
+        config.logs.options()?;
         for taint in &config.taints {
             if !objects::kinds::node::EFFECTS.contains(&taint.effect.as_str()) {
                 bail!("taints: effect {:?} is unknown; use {}", taint.effect, objects::kinds::node::EFFECTS.join(", "));

@@ -15,6 +15,7 @@ pub mod resolv;
 
 pub use host::{filter_bridges, network_of};
 pub use ingress::Ports as IngressPorts;
+pub use ingress::counts::Counts as IngressCounts;
 
 use netplan::host::{Host, Link};
 use netplan::model::Name;
@@ -102,6 +103,10 @@ impl Daemon {
             health: health::Servers::default(),
             problems: Vec::new(),
         }
+    }
+
+    pub fn ingress_counts(&self) -> std::sync::Arc<IngressCounts> {
+        self.proxy.counts()
     }
 
     /// The failures since the last call that did not prevent the rules from being applied.

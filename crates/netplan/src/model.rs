@@ -156,6 +156,8 @@ pub struct Ingress {
     /// Creation time in milliseconds. The older Ingress wins a conflict.
     pub created: i64,
     pub timeout_seconds: u32,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub waits: bool,
     pub default_backend: Option<Backend>,
     pub paths: Vec<IngressPath>,
     pub tls: Vec<IngressTls>,

@@ -110,6 +110,7 @@ pub fn ingress(record: &Record, object: &Value) -> model::Ingress {
     model::Ingress {
         created: record.header.created.unwrap_or_default().0,
         timeout_seconds: ingress::timeout_seconds(object),
+        waits: object.annotation(ingress::WAIT_ANNOTATION) == Some("true"),
         default_backend: object.get("spec").and_then(|spec| spec.get("defaultBackend")).map(backend),
         paths,
         tls: typed(object.items("spec.tls")),

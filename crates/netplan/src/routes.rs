@@ -30,6 +30,17 @@ pub struct Upstream {
     /// The Service has `sessionAffinity: ClientIP`.
     pub sticky: bool,
     pub timeout_seconds: u32,
+    /// A request waits for an endpoint if there is none.
+    pub waits: bool,
+    pub origin: Arc<Origin>,
+}
+
+/// The names under which requests are counted.
+#[derive(Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Origin {
+    pub namespace: String,
+    pub ingress: String,
+    pub service: String,
 }
 
 #[derive(Debug, PartialEq)]
@@ -56,6 +67,7 @@ pub struct Routes {
     pub certificates: BTreeMap<String, Certificate>,
     services: BTreeSet<Name>,
     pub has_ingresses: bool,
+    pub origins: BTreeSet<Arc<Origin>>,
 }
 
 /// The keys under which a host name is looked up, most specific first. A wildcard covers one label.
@@ -63,8 +75,7 @@ pub fn host_keys(host: &str) -> [&str; 3] {
     [host, host.find('.').map_or("", |at| &host[at..]), ""]
 }
 
-fn upstream(cluster: &Cluster, name: &Name, backend: &Backend, timeout_seconds: u32) -> Upstream {
-    let missing = Upstream { timeout_seconds, ..Upstream::default() };
+fn upstream(cluster: &Cluster, name: &Name, backend: &Backend, missing: Upstream) -> Upstream {
     let Some(service) = cluster.services.get(name) else { return missing };
     let mut ports = service.ports.iter().filter(|port| port.protocol == Protocol::Tcp);
     let found =
@@ -84,7 +95,7 @@ fn upstream(cluster: &Cluster, name: &Name, backend: &Backend, timeout_seconds: 
         targets: usable(endpoints.iter().copied()),
         scheme,
         sticky: service.affinity_seconds.is_some(),
-        timeout_seconds,
+        ..missing
     }
 }
 
@@ -120,13 +131,27 @@ impl Routes {
         let mut ingresses = Vec::from_iter(&cluster.ingresses);
         ingresses.sort_by_key(|(name, ingress)| (ingress.created, *name));
         let key = |host: &str| host.trim_start_matches('*').to_string();
-        let mut upstreams = BTreeMap::new();
-        for ((namespace, _), ingress) in ingresses {
+        for ((namespace, ingress_name), ingress) in ingresses {
+            let mut upstreams = BTreeMap::new();
             let mut resolve = |backend: &Backend| {
-                let (name, timeout) = ((namespace.clone(), backend.service.clone()), ingress.timeout_seconds);
-                let known = upstreams.entry((namespace, backend.clone(), timeout));
-                let known = known.or_insert_with(|| Arc::new(upstream(cluster, &name, backend, timeout))).clone();
+                let name = (namespace.clone(), backend.service.clone());
+                let origin = Origin {
+                    namespace: namespace.to_string(),
+                    ingress: ingress_name.to_string(),
+                    service: backend.service.to_string(),
+                };
+                let missing = Upstream {
+                    timeout_seconds: ingress.timeout_seconds,
+                    waits: ingress.waits,
+                    origin: origin.into(),
+                    ..Upstream::default()
+                };
+                let known = upstreams
+                    .entry(backend.clone())
+                    .or_insert_with(|| Arc::new(upstream(cluster, &name, backend, missing)))
+                    .clone();
                 routes.services.insert(name);
+                routes.origins.insert(known.origin.clone());
                 known
             };
             let fallback = ingress.default_backend.as_ref().map(&mut resolve);

@@ -4,7 +4,8 @@
 //! `cargo xtask api-fields` generates `fields.txt`. Each line is a type and its fields, as
 //! `NUMBER:JSON-NAME:TYPE[:FACT]...`. The types are `s` string, `b` bytes, `i` integer, `t` boolean, `d` double,
 //! `Q` Quantity, `T` Time, `M` MicroTime, `I` IntOrString, `F` raw JSON, or the name of another type. The prefix `*`
-//! marks a list and `%` a map with string keys. A field named `^` is embedded in its parent.
+//! marks a list and `%` a map with string keys. A field named `^` is embedded in its parent. The word `atomic` after
+//! the name of a type means that server-side apply treats its values as a whole.
 
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -21,7 +22,10 @@ pub struct Field {
 
 /// A type of the API, such as `core.PodSpec`.
 #[derive(Debug)]
-pub struct Type(Vec<Field>);
+pub struct Type {
+    fields: Vec<Field>,
+    pub is_atomic: bool,
+}
 
 impl Field {
     fn fact(&self, key: &'static str) -> impl Iterator<Item = &'static str> + use<> {
@@ -36,6 +40,16 @@ impl Field {
     /// The fields that identify an item of a list of type `map`.
     pub fn list_keys(&self) -> Vec<&'static str> {
         self.fact("key=").collect()
+    }
+
+    /// Whether server-side apply treats this map or struct as a whole.
+    pub fn is_atomic(&self) -> bool {
+        self.fact("atomic").next().is_some()
+    }
+
+    /// The default of a string field.
+    pub fn default(&self) -> Option<&'static str> {
+        self.fact("default=").next()
     }
 
     /// `merge`, `retainKeys`, both, or neither.
@@ -66,12 +80,12 @@ impl Field {
 
 impl Type {
     pub fn by_number(&self, number: u64) -> Option<&Field> {
-        self.0.iter().find(|field| field.number == number)
+        self.fields.iter().find(|field| field.number == number)
     }
 
     /// Finds a field by its JSON name, also in embedded types.
     pub fn field(&self, name: &str) -> Option<&Field> {
-        self.0.iter().find_map(|field| match field.name {
+        self.fields.iter().find_map(|field| match field.name {
             "^" => field.inner()?.field(name),
             own => (own == name).then_some(field),
         })
@@ -111,7 +125,7 @@ pub fn by_name(name: &str) -> Option<&'static Type> {
     };
     let line = |line: &'static str| {
         let (name, fields) = line.split_once(' ').unwrap_or((line, ""));
-        (name, Type(fields.split(' ').filter_map(field).collect()))
+        (name, Type { fields: fields.split(' ').filter_map(field).collect(), is_atomic: fields.starts_with("atomic") })
     };
     TYPES.get_or_init(|| include_str!("fields.txt").lines().map(line).collect()).get(name)
 }
@@ -119,8 +133,13 @@ pub fn by_name(name: &str) -> Option<&'static Type> {
 /// Finds a type by the name of its schema, such as `io.k8s.api.core.v1.Pod`.
 pub fn by_schema(schema: &str) -> Option<&'static Type> {
     let mut parts = schema.rsplit('.');
-    let (name, group) = (parts.next()?, parts.nth(1)?);
-    by_name(&format!("{group}.{name}"))
+    let (name, version, group) = (parts.next()?, parts.next()?, parts.next()?);
+    by_name(&name_of(group, version, name))
+}
+
+/// The name of a type in the table. `group` is the first word of the API group.
+pub fn name_of(group: &str, version: &str, name: &str) -> String {
+    format!("{group}{}.{name}", if version == "v2" { "2" } else { "" })
 }
 
 #[cfg(test)]

@@ -14,6 +14,7 @@ pub mod json;
 pub mod key;
 pub mod kinds;
 pub mod meaning;
+pub mod monitoring;
 pub mod needs;
 pub mod network;
 pub mod patch;

@@ -177,6 +177,7 @@ pub const POD_DISRUPTION_BUDGET: KindId = KindId(31);
 pub const PERSISTENT_VOLUME: KindId = KindId(32);
 pub const PERSISTENT_VOLUME_CLAIM: KindId = KindId(33);
 pub const STORAGE_CLASS: KindId = KindId(34);
+pub const AUTOSCALER: KindId = KindId(35);
 
 // Questions. They are never stored, so their numbers are in no log.
 pub const SELF_SUBJECT_REVIEW: KindId = KindId(0x8000);
@@ -275,6 +276,7 @@ pub static KINDS: &[Kind] = &[
         schema: "io.k8s.api.core.v1.Node",
         define: define::<k::core::v1::Node>,
         strategy: node::STRATEGY,
+        subresources: &[("metrics", "Node", "v1", &["get"])],
         has_status: true,
         selectable: &["spec.unschedulable"],
         columns: &[
@@ -308,7 +310,9 @@ pub static KINDS: &[Kind] = &[
         strategy: lifecycle::POD,
         has_status: true,
         subresources: &[
+            ("attach", "PodAttachOptions", "v1", &["create", "get"]),
             ("binding", "Binding", "v1", &["create"]),
+            ("ephemeralcontainers", "Pod", "v1", &["get", "patch", "update"]),
             ("eviction", "Eviction", "policy/v1", &["create"]),
             ("exec", "PodExecOptions", "v1", &["create", "get"]),
             ("log", "Pod", "v1", &["get"]),
@@ -354,7 +358,10 @@ pub static KINDS: &[Kind] = &[
         tier: Tier::Application,
         columns: &[column("Data", TEXT), column("Age", TEXT)],
         row: core::config_map_row,
-        validate: core::validate_config_map,
+        validate: |config_map, errors| {
+            core::validate_config_map(config_map, errors);
+            crate::monitoring::validate(config_map, errors);
+        },
         validate_update: core::validate_config_map_update,
         ..BASE
     },
@@ -616,6 +623,7 @@ pub static KINDS: &[Kind] = &[
     kinds::persistent_volume::KIND,
     kinds::volume_claim::KIND,
     kinds::storage_class::KIND,
+    kinds::autoscaler::KIND,
     Kind {
         id: SELF_SUBJECT_REVIEW,
         group: "authentication.k8s.io",
@@ -672,18 +680,21 @@ pub fn by_kind_name(name: &str) -> Option<&'static Kind> {
     KINDS.iter().find(|kind| kind.kind == name)
 }
 
-/// Every (group, version, kind) served: each kind as stored, and Event in its newer group too.
+/// Every (group, version, kind) served: each kind as stored, Event in its newer group, and the older HorizontalPodAutoscaler.
 pub fn served() -> impl Iterator<Item = Served> {
     let stored = KINDS.iter().filter(|kind| !kind.internal).map(Served::stored);
-    stored.chain([Served {
-        kind: must(EVENT),
-        group: "events.k8s.io",
-        version: "v1",
-        schema: "io.k8s.api.events.v1.Event",
-        convert: Some((core::event_to_events_group, core::event_from_events_group)),
-        validate: Some(core::validate_strict_event),
-        field: core::events_group_field,
-    }])
+    stored.chain([
+        Served {
+            kind: must(EVENT),
+            group: "events.k8s.io",
+            version: "v1",
+            schema: "io.k8s.api.events.v1.Event",
+            convert: Some((core::event_to_events_group, core::event_from_events_group)),
+            validate: Some(core::validate_strict_event),
+            field: core::events_group_field,
+        },
+        kinds::autoscaler_v1::served(),
+    ])
 }
 
 pub fn find_served(group: &str, version: &str, plural: &str) -> Option<Served> {

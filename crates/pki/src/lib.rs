@@ -192,6 +192,10 @@ pub fn renew_at(pem: &str) -> Result<SystemTime, Error> {
     with_certificate(pem, |certificate| Ok(instant(certificate.validity().not_after) - VALIDITY / 2))
 }
 
+pub fn expires_at(pem: &str) -> Result<SystemTime, Error> {
+    with_certificate(pem, |certificate| Ok(instant(certificate.validity().not_after)))
+}
+
 /// Whether a certificate has the Authority Key Identifier that strict verifiers, such as Python 3.13, require.
 pub fn names_its_authority(pem: &str) -> Result<bool, Error> {
     let oid = x509_parser::oid_registry::OID_X509_EXT_AUTHORITY_KEY_IDENTIFIER;

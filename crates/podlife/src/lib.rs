@@ -231,6 +231,7 @@ pub fn step(pod: &Value, removed: bool, world: &World, memory: &mut Memory, now:
         stop_all(pod, world, grace(pod), memory, now, &mut step);
     } else {
         run(pod, world, memory, now, &mut step);
+        run_ephemeral(pod, world, memory, now, &mut step);
     }
     step.status = status::status(pod, world, memory, now, host_ip);
     if !deleting && ["Succeeded", "Failed"].contains(&step.status.text("phase")) && step.actions.is_empty() {
@@ -436,6 +437,21 @@ fn run(pod: &Value, world: &World, memory: &mut Memory, now: Timestamp, step: &m
         }
     }
     sweep(world, step);
+}
+
+/// An ephemeral container starts at once, even before the init containers have finished, and runs only once.
+fn run_ephemeral(pod: &Value, world: &World, memory: &mut Memory, now: Timestamp, step: &mut Step) {
+    for container in pod
+        .items("spec.ephemeralContainers")
+        .iter()
+        .filter(|_| world.sandbox.as_ref().is_some_and(|sandbox| sandbox.ready))
+    {
+        let name = container.text("name");
+        let has_run = status::old_status(pod, name).is_some_and(|old| !old.text("containerID").is_empty());
+        if world.latest(name).map_or(!has_run, |latest| latest.state == State::Created) {
+            start(container, 0, memory, now, step);
+        }
+    }
 }
 
 /// Keeps a sidecar running, whatever the pod's restart policy. Returns whether it has started up.

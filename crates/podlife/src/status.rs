@@ -8,7 +8,7 @@ use objects::{Timestamp, Value, ValueExt, json};
 
 /// What the cluster remembers of a container.
 pub(crate) fn old_status<'a>(pod: &'a Value, name: &str) -> Option<&'a Value> {
-    let lists = ["containerStatuses", "initContainerStatuses"];
+    let lists = ["containerStatuses", "initContainerStatuses", "ephemeralContainerStatuses"];
     lists.iter().flat_map(|list| pod.at("status").items(list)).find(|status| status.text("name") == name)
 }
 
@@ -281,6 +281,19 @@ pub(crate) fn status(pod: &Value, world: &World, memory: &Memory, now: Timestamp
     }
     if !inits.is_empty() {
         status.set("initContainerStatuses", inits);
+    }
+    if !pod.items("spec.ephemeralContainers").is_empty() {
+        let mut once = pod.clone();
+        once.set("spec.restartPolicy", "Never");
+        let of = |container: &Value| {
+            let mut status = container_status(&once, container, false, world, memory);
+            status["ready"] = false.into();
+            status
+        };
+        status.set(
+            "ephemeralContainerStatuses",
+            pod.items("spec.ephemeralContainers").iter().map(of).collect::<Vec<_>>(),
+        );
     }
     mains.sort_by(|a, b| a.text("name").cmp(b.text("name")));
     status.set("containerStatuses", mains);

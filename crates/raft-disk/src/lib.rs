@@ -512,6 +512,7 @@ impl Disk for RocksDisk {
         let (before, n_writes) = (self.log.latest_sequence_number(), writes.len() as u64);
         // What this sync covers, and not what another's batch says meanwhile.
         let mut durable = self.forgotten.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let _timer = sync.then(|| telemetry::metrics::SYNC_DURATION.start_timer());
         let written = self.log.write_opt(writes, &options).map_err(failed);
         durable = batch.forgotten.max(durable);
         if !sync || written.is_err() {

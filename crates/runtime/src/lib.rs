@@ -5,6 +5,7 @@
 
 pub mod cgroup;
 pub mod containerd;
+pub mod counters;
 pub mod files;
 pub mod guard;
 pub mod image;
@@ -139,6 +140,8 @@ pub struct ContainerSpec {
     pub tty: bool,
     pub stdin: bool,
     pub stdin_once: bool,
+    /// The ID of a container whose processes this one sees.
+    pub process_namespace_of: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -312,6 +315,14 @@ pub trait Runtime: Send + Sync + 'static {
     /// By container ID; empty if the runtime does not measure usage.
     async fn usage(&self) -> Result<BTreeMap<String, ContainerUsage>, Error> {
         Ok(BTreeMap::new())
+    }
+    /// The cgroup of a container of the pod `uid`; `None` if containers have none.
+    fn cgroup(&self, _uid: &str, _id: &str) -> Option<String> {
+        None
+    }
+    /// Connects to the standard streams of a running container. Its exit code is not reported.
+    async fn attach(&self, _id: &str, _tty: bool, _stdin: bool) -> Result<ExecStream, Error> {
+        Err(Error::Failed("this runtime cannot attach to containers; use the containerd runtime".into()))
     }
     /// The log file was renamed: go on in a new one.
     async fn reopen_log(&self, id: &str) -> Result<(), Error>;

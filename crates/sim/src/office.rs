@@ -41,7 +41,15 @@ impl Office {
     /// Runs the manager, and tells the leader of the workers' beats, until the boot ends.
     pub(crate) async fn keep(self, host: Host) {
         let (node, front) = (host.node.clone(), self.front.clone());
-        let tasks = ControlPlane { node, front, hub: self.hub, ca: "CA".into(), api_address: None }.tasks();
+        let tasks = ControlPlane {
+            autoscalers: Default::default(),
+            node,
+            front,
+            hub: self.hub,
+            ca: "CA".into(),
+            api_address: None,
+        }
+        .tasks();
         tokio::select! {
             biased;
             () = host.ended() => {}

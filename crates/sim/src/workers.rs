@@ -222,6 +222,8 @@ impl Workers {
             network: None,
             guard: Some(Arc::new(guard)),
             protection: None,
+            logs: agent::LogOptions::default(),
+            measures: false,
             clock: Arc::new(move || weak.upgrade().map(|cluster| cluster.workers.now(worker)).unwrap_or_default()),
             boot_id: rng.uuid(),
         };

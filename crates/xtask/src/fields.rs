@@ -1,7 +1,8 @@
-//! `cargo xtask api-fields API APIMACHINERY`: regenerates `crates/objects/src/fields.txt`.
+//! `cargo xtask api-fields CHECKOUTS`: regenerates `crates/objects/src/fields.txt`.
 //!
-//! The arguments are checkouts of github.com/kubernetes/api and github.com/kubernetes/apimachinery at the served
-//! release. Field numbers, types and list markers are read from `generated.proto`, and JSON names from `types.go`.
+//! The directory holds checkouts of `api`, `apimachinery`, `apiextensions-apiserver` and `kube-aggregator` from
+//! github.com/kubernetes, at the served release. Field numbers, types and list markers are read from `generated.proto`,
+//! and JSON names from `types.go`.
 //! `objects::fields` describes the output format.
 
 use crate::root;
@@ -11,7 +12,12 @@ use std::path::Path;
 
 const OUTPUT: &str = "crates/objects/src/fields.txt";
 /// The API groups whose v1 types the table holds.
-const GROUPS: [&str; 14] = [
+const GROUPS: [&str; 19] = [
+    "admissionregistration",
+    "certificates",
+    "flowcontrol",
+    "node",
+    "resource",
     "apps",
     "authentication",
     "authorization",
@@ -28,15 +34,24 @@ const GROUPS: [&str; 14] = [
     "storage",
 ];
 
-pub(crate) fn run(api: &str, apimachinery: &str) -> Result<()> {
-    let groups = GROUPS.iter().map(|group| (*group, Path::new(api).join(group).join("v1")));
+/// The other packages, with the prefix of their types in the table.
+const OTHERS: [(&str, &str); 4] = [
+    ("autoscaling2", "api/autoscaling/v2"),
+    ("meta", "apimachinery/pkg/apis/meta/v1"),
+    ("apiextensions", "apiextensions-apiserver/pkg/apis/apiextensions/v1"),
+    ("apiregistration", "kube-aggregator/pkg/apis/apiregistration/v1"),
+];
+
+pub(crate) fn run(checkouts: &str) -> Result<()> {
+    let groups = GROUPS.iter().map(|group| (*group, Path::new(checkouts).join("api").join(group).join("v1")));
     let mut lines = Vec::new();
-    for (group, directory) in groups.chain([("meta", Path::new(apimachinery).join("pkg/apis/meta/v1"))]) {
+    for (group, directory) in groups.chain(OTHERS.map(|(group, path)| (group, Path::new(checkouts).join(path)))) {
         let read = |name: &str| {
             let path = directory.join(name);
             std::fs::read_to_string(&path).with_context(|| format!("reading {}", path.display()))
         };
-        lines.extend(table(group, &read("generated.proto")?, &read("types.go")?));
+        let go = read("types.go")? + &read("types_jsonschema.go").unwrap_or_default();
+        lines.extend(table(group, &read("generated.proto")?, &go));
     }
     lines.sort();
     std::fs::write(root().join(OUTPUT), lines.join("\n") + "\n")?;
@@ -89,11 +104,15 @@ fn type_code(group: &str, ty: &str) -> Option<String> {
         "Time" => "T",
         "MicroTime" => "M",
         "IntOrString" => "I",
-        "FieldsV1" | "RawExtension" => "F",
+        "FieldsV1" | "RawExtension" | "JSON" => "F",
         "ExtraValue" | "Verbs" | "Duration" => return None,
         name => return Some(format!("{}.{name}", parts.len().checked_sub(3).map_or(group, |at| parts[at]))),
     };
     Some(code.into())
+}
+
+fn is_atomic(markers: &[&str]) -> bool {
+    markers.iter().any(|marker| ["structType=atomic", "mapType=atomic"].contains(marker))
 }
 
 /// The list facts that the comment markers of a field state.
@@ -104,6 +123,10 @@ fn facts(markers: &[&str]) -> String {
     facts.extend(values("listMapKey=").map(|key| format!("key={key}")));
     facts.extend(values("patchStrategy=").map(|strategy| format!("patch={}", strategy.replace(',', "+"))));
     facts.extend(values("patchMergeKey=").map(|key| format!("by={key}")));
+    facts.extend(values("default=\"").filter_map(|rest| {
+        Some(format!("default={}", rest.strip_suffix('"').filter(|text| !text.contains([' ', ':']))?))
+    }));
+    facts.extend(is_atomic(markers).then(|| "atomic".into()));
     facts.iter().map(|fact| format!(":{fact}")).collect()
 }
 
@@ -120,7 +143,7 @@ fn table(group: &str, proto: &str, go: &str) -> Vec<String> {
         let field = match words[..] {
             ["message", name, ..] => {
                 message = name;
-                lines.push(format!("{group}.{name}"));
+                lines.push(format!("{group}.{name}{}", if is_atomic(&markers) { " atomic" } else { "" }));
                 None
             }
             ["optional", ty, name, "=", number] => Some(("", ty, name, number)),

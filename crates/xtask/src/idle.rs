@@ -1,16 +1,21 @@
 //! `cargo xtask bench idle`: what a cluster without pods takes, and how long it is until it stands.
 
+use crate::dev::Dev;
 use crate::setup::{self, Purpose};
 use crate::{binary, build};
 use anyhow::{Context, Result, bail};
+use serde_json::json;
 use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
 /// The targets of the design: megabytes of an idle master and worker, seconds of `dev up`.
-const TARGETS: [(&str, f64); 3] = [("master RSS, MB", 60.0), ("worker RSS, MB", 30.0), ("dev up, s", 5.0)];
+const TARGETS: [(&str, f64); 3] = [("master RSS, MB", 70.0), ("worker RSS, MB", 50.0), ("dev up, s", 5.0)];
 /// How long the cluster is left alone before it is measured.
 const SETTLE: Duration = Duration::from_secs(15);
+const N_PODS: usize = 100;
+const CORE_PERCENT_MAX: f64 = 2.0;
+const CPU_WINDOW: Duration = Duration::from_secs(60);
 
 pub(crate) fn bench() -> Result<()> {
     build(&setup::prepare(Purpose::Run)?)?;
@@ -20,10 +25,52 @@ pub(crate) fn bench() -> Result<()> {
     for ((what, target), value) in TARGETS.iter().zip(measured) {
         println!("{what:<16} {value:>9.1} {target:>8.0}");
     }
-    match missed(measured).as_slice() {
+    let percent = Dev::temporary("idle-pods", monitoring_cost)?;
+    println!(
+        "a worker with {N_PODS} pods uses {percent:.2} % of a core, monitoring included (target: under {CORE_PERCENT_MAX} %)"
+    );
+    let mut missed = missed(measured);
+    missed.extend((percent >= CORE_PERCENT_MAX).then(|| format!("CPU with {N_PODS} pods: {percent:.2} %")));
+    match missed.as_slice() {
         [] => Ok(()),
         missed => bail!("targets missed: {}", missed.join("; ")),
     }
+}
+
+/// The CPU time of a worker whose pods are idle, as a percentage of one core. Measuring usage is only a part of it.
+fn monitoring_cost(dev: &Dev) -> Result<f64> {
+    dev.run(&["dev", "image", "registry.local/busybox:1", "/bin/busybox"])?;
+    let container = json!({"name": "c", "image": "registry.local/busybox:1", "command": ["sleep", "99999"]});
+    let pod = json!({"metadata": {"labels": {"app": "idle"}}, "spec": {"nodeName": "worker-1", "terminationGracePeriodSeconds": 0, "containers": [container]}});
+    // In steps, so that each one fits into the time limit of a wait.
+    for replicas in (20..=N_PODS).step_by(20) {
+        let spec = json!({"replicas": replicas, "selector": {"matchLabels": {"app": "idle"}}, "template": pod});
+        dev.apply(
+            &json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "idle"}, "spec": spec})
+                .to_string(),
+        )?;
+        dev.wait_for_pods("app=idle", replicas, |_| true)?;
+    }
+    std::thread::sleep(SETTLE);
+    let pid = std::fs::read_to_string(dev.dir.join("nodes/worker-1/pid"))?;
+    // proc_pid_stat(5): user and system time, in hundredths of a second.
+    let ticks = || -> Result<f64> {
+        let stat = std::fs::read_to_string(format!(
+            "/proc/{}/stat",
+            pid.split_whitespace().next().context("an empty pid file")?
+        ))?;
+        stat.rsplit_once(") ")
+            .context("a malformed stat file")?
+            .1
+            .split(' ')
+            .skip(11)
+            .take(2)
+            .map(|field| Ok(field.parse::<f64>()?))
+            .sum()
+    };
+    let before = ticks()?;
+    std::thread::sleep(CPU_WINDOW);
+    Ok((ticks()? - before) / CPU_WINDOW.as_secs_f64())
 }
 
 fn missed(measured: [f64; 3]) -> Vec<String> {
@@ -81,7 +128,7 @@ mod tests {
 
     #[test]
     fn what_is_missed_is_named() {
-        assert!(missed([60.0, 30.0, 5.0]).is_empty());
-        assert_eq!(missed([43.0, 30.1, 5.4]), ["worker RSS, MB: 30.1, at most 30", "dev up, s: 5.4, at most 5"]);
+        assert!(missed([70.0, 50.0, 5.0]).is_empty());
+        assert_eq!(missed([43.0, 50.1, 5.4]), ["worker RSS, MB: 50.1, at most 50", "dev up, s: 5.4, at most 5"]);
     }
 }

@@ -29,7 +29,7 @@ cargo xtask soak [-- FILTER]
                             the same tests with all their repetitions
 cargo xtask lint            clippy; fails on a warning in any file that
                             .ci/older-files does not list
-cargo xtask api-fields API APIMACHINERY
+cargo xtask api-fields CHECKOUTS
                             regenerates the table of protobuf numbers and merge
                             keys from checkouts of these Kubernetes repositories
 cargo xtask demo            installs what is missing, builds, starts three
@@ -82,7 +82,7 @@ fn main() -> Result<()> {
         ["test", flags @ ..] => test::run(flags, false),
         ["soak", flags @ ..] => test::run(flags, true),
         ["lint"] => lint::run(),
-        ["api-fields", api, apimachinery] => fields::run(api, apimachinery),
+        ["api-fields", checkouts] => fields::run(checkouts),
         ["demo"] => demo::run(),
         ["bench", "--check", flags @ ..] => check::bench(flags),
         ["bench", "idle"] => idle::bench(),

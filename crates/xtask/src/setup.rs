@@ -85,7 +85,7 @@ fn has_python_grpc() -> bool {
 fn missing(purpose: Purpose) -> Vec<(Purpose, &'static str)> {
     let busybox = || Path::new("/bin/busybox").exists();
     let has = |path: &str| Path::new(path).exists();
-    let table: [(Purpose, bool, &[&str]); 16] = [
+    let table: [(Purpose, bool, &[&str]); 18] = [
         (Purpose::Build, has_libclang(), &["libclang-dev"]),
         (Purpose::Build, exists("g++"), &["g++"]),
         (Purpose::Run, exists("containerd") && exists("ctr"), &["containerd"]),
@@ -107,6 +107,8 @@ fn missing(purpose: Purpose) -> Vec<(Purpose, &'static str)> {
         (Purpose::BenchNetwork, has("/usr/bin/iperf3"), &["iperf3"]),
         // The StatefulSet test runs it in containers.
         (Purpose::Test, has("/usr/lib/postgresql") && exists("pg_ctlcluster"), &["postgresql"]),
+        (Purpose::Test, exists("prometheus") && exists("promtool"), &["prometheus"]),
+        (Purpose::Test, exists("chromium"), &["chromium", "fonts-dejavu-core"]),
         // The gRPC example in Python, and the stubs of the one in Go.
         (Purpose::Test, has_python_grpc(), &["python3-grpcio", "python3-protobuf"]),
         (

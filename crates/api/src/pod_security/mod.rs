@@ -45,7 +45,9 @@ pub(crate) fn review(kind: &Kind, object: &Value, old: Option<&Value>, view: &Vi
     }
     let pod = if kind.id == registry::POD { object } else { object.at(kind.template) };
     let is_unchanged = |old: &Value| match kind.id {
-        registry::POD => ["spec.containers", "spec.initContainers"].iter().all(|list| old.at(list) == object.at(list)),
+        registry::POD => ["spec.containers", "spec.initContainers", "spec.ephemeralContainers"]
+            .iter()
+            .all(|list| old.at(list) == object.at(list)),
         _ => old.at(kind.template) == pod,
     };
     if pod.is_null() || old.is_some_and(is_unchanged) {

@@ -180,20 +180,24 @@ fn run(served: Served, text: &str) -> (String, BTreeSet<String>) {
     (out, classes)
 }
 
+fn check_file(served: Served) {
+    let (kind, name) = (served.kind.kind, file_name(&served));
+    let text = std::fs::read_to_string(dir().join(&name));
+    let text = text.unwrap_or_else(|_| panic!("{kind} is served: give it a test_data/refusals/{name}"));
+    let (answered, classes) = run(served, &text);
+    for class in classes_of(&served) {
+        assert!(classes.contains(*class), "{name} has no fault of the class {class}");
+    }
+    expect_file![dir().join(&name)].assert_eq(&answered);
+}
+
 #[test]
 fn every_kind_refuses_every_fault_and_says_which_field() {
-    let mut files = BTreeSet::new();
-    for served in registry::served() {
-        let (kind, name) = (served.kind.kind, file_name(&served));
-        let text = std::fs::read_to_string(dir().join(&name));
-        let text = text.unwrap_or_else(|_| panic!("{kind} is served: give it a test_data/refusals/{name}"));
-        let (answered, classes) = run(served, &text);
-        for class in classes_of(&served) {
-            assert!(classes.contains(*class), "{name} has no fault of the class {class}");
-        }
-        expect_file![dir().join(&name)].assert_eq(&answered);
-        files.insert(name);
-    }
+    let check = |served: Served| {
+        std::thread::Builder::new().name(file_name(&served)).spawn(move || check_file(served)).unwrap().join()
+    };
+    assert_eq!(registry::served().filter(|served| check(*served).is_err()).count(), 0);
+    let files: BTreeSet<String> = registry::served().map(|served| file_name(&served)).collect();
     let there: BTreeSet<String> = std::fs::read_dir(dir())
         .unwrap()
         .flatten()

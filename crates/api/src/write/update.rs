@@ -11,6 +11,15 @@ use objects::{
 };
 use state::{Op, Txn, View};
 
+const EPHEMERAL: &str = "spec.ephemeralContainers";
+
+/// Adding one needs its own permission.
+fn misplaced_ephemeral(pod: &str) -> Status {
+    let mut errors = FieldErrors::default();
+    errors.forbidden(EPHEMERAL, "can be set only through the ephemeralcontainers subresource; use `kubectl debug`");
+    Status::invalid(registry::must(registry::POD), pod, errors)
+}
+
 /// The object an update or patch asks for, made from the present one.
 fn desired(request: &Request, old: &Record) -> Result<(Value, Vec<String>), Status> {
     let mut base = old.value();
@@ -197,6 +206,12 @@ pub(crate) fn update(request: &Request, view: &View, context: &mut Context) -> R
         if object.at(field) != old_object.at(field) && object.at(field) == current.at(field) {
             objects::strategy::restore(&mut object, &old_object, field);
         }
+    }
+    if kind.id == registry::POD
+        && request.subresource.is_empty()
+        && object.items(EPHEMERAL) != old_object.items(EPHEMERAL)
+    {
+        return Err(misplaced_ephemeral(&request.name));
     }
     let base = if object.at("spec") == old_object.at("spec") { &old_object } else { &current };
     validate_change(request, &object, base)?;

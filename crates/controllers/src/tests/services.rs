@@ -131,6 +131,7 @@ fn the_endpoints_of_a_service_without_a_selector_are_mirrored() {
 fn the_api_service_leads_to_the_live_masters() {
     let mut cluster = Cluster::with_services(json!({}));
     cluster.facts.masters = Some(vec![([192, 0, 2, 1], 6_443).into(), ([192, 0, 2, 2], 6_443).into()]);
+    cluster.poll();
     assert_eq!(cluster.endpoints("kubernetes"), ["192.0.2.1:6443 ready", "192.0.2.2:6443 ready"]);
     cluster.facts.masters.as_mut().unwrap().pop();
     cluster.delete(&Key::new(registry::SERVICE, "default", "kubernetes"), "");

@@ -19,6 +19,8 @@ use std::time::Duration;
 
 /// Endpoints that are tried for one request.
 const ATTEMPTS_MAX: usize = 3;
+/// How often a waiting request looks for an endpoint.
+const WAIT_STEP_MS: u32 = 50;
 
 /// A response of the proxy itself.
 type Failure = (StatusCode, &'static str);
@@ -32,12 +34,15 @@ const TIMED_OUT: Failure = (StatusCode::GATEWAY_TIMEOUT, "the backend did not re
 
 pub(super) async fn handle(request: Request<Incoming>, client: &Arc<Client>) -> Response<Body> {
     client.progress();
-    forward(request, client).await.unwrap_or_else(|(status, text)| {
+    let mut pending = None;
+    let response = forward(request, client, &mut pending).await.unwrap_or_else(|(status, text)| {
         let mut response = Response::new(Body::fixed(text));
         *response.status_mut() = status;
         response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/plain"));
         response
-    })
+    });
+    pending.iter_mut().for_each(|pending| pending.status = Some(response.status().as_u16()));
+    response
 }
 
 /// The authority that the client asked for. An absolute request target takes precedence (RFC 9112, section 3.2.2).
@@ -63,17 +68,28 @@ fn host_name(authority: &HeaderValue) -> Option<Cow<'_, str>> {
     })
 }
 
-async fn forward(mut request: Request<Incoming>, client: &Arc<Client>) -> Result<Response<Body>, Failure> {
+async fn forward<'a>(
+    mut request: Request<Incoming>,
+    client: &'a Arc<Client>,
+    pending: &mut Option<super::counts::Pending<'a>>,
+) -> Result<Response<Body>, Failure> {
     if request.method() == Method::CONNECT {
         return Err(NO_TUNNELS);
     }
     let authority = authority(&request).ok_or(BAD_HOST)?;
     let host = host_name(&authority).ok_or(BAD_HOST)?;
-    let upstream = client.shared.routes.read().find(&host, request.uri().path()).cloned().ok_or(NO_ROUTE)?;
-    if upstream.targets.is_empty() {
-        return Err(NO_ENDPOINTS);
+    let find = |path: &str| client.shared.routes.read().find(&host, path).cloned().ok_or(NO_ROUTE);
+    let mut upstream = find(request.uri().path())?;
+    *pending = Some(client.shared.counts.receive(&upstream.origin));
+    let (in_progress, mut waited_ms) = (client.begin(upstream.timeout_seconds), 0);
+    while upstream.targets.is_empty() {
+        if !upstream.waits || waited_ms >= upstream.timeout_seconds * 1_000 {
+            return Err(NO_ENDPOINTS);
+        }
+        tokio::time::sleep(Duration::from_millis(WAIT_STEP_MS.into())).await;
+        client.progress();
+        (upstream, waited_ms) = (find(request.uri().path())?, waited_ms + WAIT_STEP_MS);
     }
-    let in_progress = client.begin(upstream.timeout_seconds);
     let is_http2 = request.version() == Version::HTTP_2;
     let is_websocket = !is_http2 && headers::asks_for_websocket(request.headers());
     let upgrade = is_websocket.then(|| hyper::upgrade::on(&mut request));

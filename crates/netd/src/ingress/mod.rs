@@ -4,6 +4,7 @@
 
 mod body;
 mod connection;
+pub mod counts;
 mod forward;
 mod headers;
 mod pool;
@@ -48,6 +49,7 @@ impl Default for Ports {
 struct Shared {
     routes: RwLock<Arc<Routes>>,
     certificates: Arc<tls::Certificates>,
+    counts: Arc<counts::Counts>,
 }
 
 /// One thread of the proxy. It stops when this is dropped.
@@ -101,9 +103,14 @@ impl Proxy {
         Proxy { ports, shared: Arc::default(), lanes: Arc::new([]), slots, listeners: [None, None] }
     }
 
+    pub(crate) fn counts(&self) -> Arc<counts::Counts> {
+        self.shared.counts.clone()
+    }
+
     /// Switches to new routes, and returns the certificates that cannot be used.
     pub(crate) fn set_routes(&mut self, routes: Arc<Routes>) -> Vec<Error> {
         let problems = self.shared.certificates.load(&routes.certificates);
+        self.shared.counts.retain(&routes);
         *self.shared.routes.write() = routes;
         problems
     }

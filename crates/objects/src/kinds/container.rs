@@ -365,7 +365,7 @@ pub(super) fn containers(spec: &Value, base: &str, around: &Surroundings, errors
         errors.required(format!("{base}.containers"), "");
     }
     let mut names = BTreeSet::new();
-    for list in ["initContainers", "containers"] {
+    for list in ["initContainers", "containers", "ephemeralContainers"] {
         for (i, one) in spec.items(list).iter().enumerate() {
             let path = format!("{base}.{list}[{i}]");
             match one.text("name") {
@@ -381,7 +381,10 @@ pub(super) fn containers(spec: &Value, base: &str, around: &Surroundings, errors
             if list == "containers" || super::pod::is_sidecar(one) {
                 handler::lifecycle(one.at("lifecycle"), &format!("{path}.lifecycle"), around.grace_s, errors);
             }
-            what_the_list_forbids(one, list, &path, errors);
+            match list {
+                "ephemeralContainers" => super::ephemeral::validate(one, spec, &path, errors),
+                _ => what_the_list_forbids(one, list, &path, errors),
+            }
         }
     }
     host_port_conflicts(spec, base, errors);

@@ -13,6 +13,8 @@ use stdx::Rng;
 
 /// The annotation for the seconds that the proxy waits for a backend to respond or to send more data.
 pub const TIMEOUT_ANNOTATION: &str = "balsa.dev/timeout-seconds";
+/// If `true`, a request for a Service without endpoints waits for one, up to the timeout.
+pub const WAIT_ANNOTATION: &str = "balsa.dev/wait-for-endpoints";
 const TIMEOUT_DEFAULT_S: u32 = 60;
 const TIMEOUT_MAX_S: u32 = 86_400;
 
@@ -110,6 +112,9 @@ fn validate(ingress: &Value, errors: &mut FieldErrors) {
     }
     if !spec.at("ingressClassName").is_null() {
         validate::name(NameRule::Subdomain, spec.at("ingressClassName"), "spec.ingressClassName", errors);
+    }
+    if let Some(text) = ingress.annotation(WAIT_ANNOTATION).filter(|text| text.parse::<bool>().is_err()) {
+        errors.unsupported(format!("metadata.annotations[{WAIT_ANNOTATION}]"), &json!(text), &["false", "true"]);
     }
     if let Some(text) = ingress.annotation(TIMEOUT_ANNOTATION).filter(|text| annotated_timeout(text).is_none()) {
         let why = format!("must be a number of seconds between 1 and {TIMEOUT_MAX_S}");

@@ -21,6 +21,15 @@ pub const POD: Strategy = Strategy {
     },
     prepare_update: prepare_pod_update,
     admit: |pod, old, _, _| {
+        if old.is_none() && !pod.items("spec.ephemeralContainers").is_empty() {
+            let mut errors = crate::FieldErrors::default();
+            errors.forbidden("spec.ephemeralContainers", "cannot be set on create; use `kubectl debug`");
+            return Err(crate::Status::invalid(
+                crate::registry::must(crate::registry::POD),
+                pod.text("metadata.name"),
+                errors,
+            ));
+        }
         // A spec that means the same stays as its worker knows it.
         if let Some(old) = old.filter(|old| old.at("spec") != pod.at("spec"))
             && meaning(pod.at("spec")) == meaning(old.at("spec"))
@@ -55,6 +64,9 @@ pub const NAMESPACE: Strategy = Strategy {
 };
 
 fn prepare_pod_update(pod: &mut Value, old: &Value, subresource: &str) {
+    if subresource == "ephemeralcontainers" {
+        return super::ephemeral::keep_the_rest(pod, old);
+    }
     crate::fence::keep_mark(pod, old, subresource);
     if subresource == "status" {
         return apply_readiness_gates(pod, old, None);

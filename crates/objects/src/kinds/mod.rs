@@ -1,5 +1,7 @@
 //! Per-kind rules: defaulting, validation and table rows, one file per family.
 
+pub mod autoscaler;
+pub mod autoscaler_v1;
 pub mod claim;
 mod container;
 pub mod controller_revision;
@@ -9,6 +11,7 @@ pub mod daemon_set;
 pub mod disruption_budget;
 pub mod endpoint_slice;
 pub mod endpoints;
+mod ephemeral;
 mod handler;
 pub mod ingress;
 pub mod ingress_class;

@@ -87,7 +87,7 @@ pub fn default_spec(spec: &mut Value) {
     if let Some(account) = names.iter().map(|name| spec.at(name)).find(|name| !name.is_null() && *name != "").cloned() {
         names.iter().for_each(|name| spec.set(name, account.clone()));
     }
-    for list in ["containers", "initContainers"] {
+    for list in ["containers", "initContainers", "ephemeralContainers"] {
         each(spec, list).for_each(default_container);
     }
     for volume in each(spec, "volumes") {
@@ -219,9 +219,6 @@ pub fn validate_pod(pod: &Value, errors: &mut FieldErrors) {
     validate_spec(pod.at("spec"), "spec", errors);
     crate::fence::validate(pod, "metadata", errors);
     security::app_armor_annotations(pod.at("metadata"), "metadata", errors);
-    if !pod.items("spec.ephemeralContainers").is_empty() {
-        errors.forbidden("spec.ephemeralContainers", "ephemeral containers are not supported by Balsa");
-    }
     if !pod.items("spec.schedulingGates").is_empty() && !pod.text("spec.nodeName").is_empty() {
         errors.forbidden("spec.nodeName", "cannot be set until all schedulingGates have been cleared");
     }
@@ -264,6 +261,7 @@ pub fn validate_pod_update(new: &Value, old: &Value, errors: &mut FieldErrors) {
         }
     }
     crate::fence::validate_update(new, old, errors);
+    super::ephemeral::validate_update(new, old, errors);
     deadline_update(new, old, errors);
     tolerations_update(new, old, errors);
     for (i, gate) in new.items("spec.schedulingGates").iter().enumerate() {
@@ -284,7 +282,7 @@ pub fn validate_pod_update(new: &Value, old: &Value, errors: &mut FieldErrors) {
         for list in ["containers", "initContainers"] {
             each(spec, list).for_each(|container| container.set("image", ""));
         }
-        for field in ["activeDeadlineSeconds", "tolerations", "schedulingGates"] {
+        for field in ["activeDeadlineSeconds", "tolerations", "schedulingGates", "ephemeralContainers"] {
             spec.remove_at(field);
         }
         if is_gated {

@@ -206,8 +206,11 @@ async fn kill_descendants(root: u32) {
         let listed = std::fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap_or_default();
         listed.split_whitespace().filter_map(|child| child.parse().ok()).collect()
     };
-    let next = |parents: &Vec<u32>| Some(parents.iter().flat_map(children).collect::<Vec<u32>>()).filter(|pids| !pids.is_empty());
-    let generations: Vec<Vec<u32>> = std::iter::successors(Some(vec![root]), next).skip(1).take(GENERATIONS_MAX).collect();
+    let next = |parents: &Vec<u32>| {
+        Some(parents.iter().flat_map(children).collect::<Vec<u32>>()).filter(|pids| !pids.is_empty())
+    };
+    let generations: Vec<Vec<u32>> =
+        std::iter::successors(Some(vec![root]), next).skip(1).take(GENERATIONS_MAX).collect();
     for generation in generations.into_iter().rev() {
         for pid in generation {
             nix::sys::signal::kill(Pid::from_raw(pid as i32), Signal::SIGKILL).ok();

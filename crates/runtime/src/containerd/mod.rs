@@ -3,6 +3,7 @@
 //! Only what this worker made is looked at: a socket may be shared with others. The labels are those
 //! that CRI tools know (`io.kubernetes.pod.uid`, …) and one that names the worker.
 
+mod attach;
 mod daemon;
 mod exec;
 mod external;
@@ -420,6 +421,26 @@ impl Runtime for ContainerdRuntime {
             Some((format!("containerd://{}", one.attributes?.id), crate::ContainerUsage { memory, writable_layer }))
         };
         Ok(stats.into_iter().filter_map(usage).collect())
+    }
+
+    fn cgroup(&self, uid: &str, id: &str) -> Option<String> {
+        Some(self.container_cgroup(uid, bare(id)))
+    }
+
+    async fn attach(&self, id: &str, tty: bool, stdin: bool) -> Result<ExecStream, Error> {
+        let url = async |is_input: bool| {
+            let call = cri::AttachRequest {
+                container_id: bare(id).into(),
+                tty,
+                // containerd takes a connection without standard input for one whose input has ended.
+                stdin: true,
+                stdout: !is_input,
+                stderr: !is_input && !tty,
+            };
+            within(QUICK, self.client().attach(request(call, QUICK))).await.map(|response| response.url).map_err(failed)
+        };
+        let input = if stdin { Some(url(true).await?) } else { None };
+        attach::open(&url(false).await?, input.as_deref()).await
     }
 
     async fn remove_image(&self, id: &str) -> Result<(), Error> {

@@ -52,7 +52,28 @@ impl ContainerdRuntime {
             network: mode(pod.host_network, cri::NamespaceMode::Pod).into(),
             pid: mode(pod.host_pid, pid).into(),
             ipc: mode(pod.host_ipc, cri::NamespaceMode::Pod).into(),
+            target_id: String::new(),
         }
+    }
+
+    fn container_namespaces(pod: &SandboxSpec, spec: &ContainerSpec) -> cri::NamespaceOption {
+        match spec.process_namespace_of.as_deref().filter(|_| !pod.host_pid && !pod.share_pid) {
+            Some(target) => cri::NamespaceOption {
+                pid: cri::NamespaceMode::Target.into(),
+                target_id: super::bare(target).into(),
+                ..Self::namespaces(pod)
+            },
+            None => Self::namespaces(pod),
+        }
+    }
+
+    /// systemd nests the slice `a-b.slice` in `a.slice`.
+    pub(super) fn container_cgroup(&self, uid: &str, id: &str) -> String {
+        let Some(slice) = self.options.cgroup_parent.strip_suffix(".slice") else {
+            return format!("{}/{id}", self.pod_cgroup(uid));
+        };
+        let parents: String = slice.match_indices('-').map(|(at, _)| format!("{}.slice/", &slice[..at])).collect();
+        format!("{parents}{slice}.slice/cri-containerd-{id}.scope")
     }
 
     pub(super) fn sandbox_config(&self, pod: &SandboxSpec) -> cri::PodSandboxConfig {
@@ -154,7 +175,7 @@ impl ContainerdRuntime {
                         drop_capabilities: spec.drop_capabilities.clone(),
                     }),
                     privileged: spec.privileged,
-                    namespace_options: Some(Self::namespaces(pod)),
+                    namespace_options: Some(Self::container_namespaces(pod, spec)),
                     run_as_user: spec.run_as_user.map(|value| cri::Int64Value { value }),
                     run_as_username: spec.run_as_username.clone(),
                     run_as_group: spec.run_as_group.map(|value| cri::Int64Value { value }),

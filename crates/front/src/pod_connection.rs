@@ -1,9 +1,9 @@
 //! A TCP connection to a pod, carried over a worker's stream.
 
+use crate::Front;
+use crate::workers::{CLOSE, ERROR, Frame, STDIN, STDOUT, WorkerStream};
 use api::WorkerCall;
 use bytes::Bytes;
-use front::Front;
-use front::workers::{CLOSE, ERROR, Frame, STDIN, STDOUT, WorkerStream};
 use objects::{Status, Value, ValueExt};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
@@ -14,7 +14,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(25);
 const BUFFER_BYTES: usize = 32 << 10;
 
 /// The next data from the pod; `None` once the pod has closed its side.
-pub(crate) async fn receive(from_worker: &mut mpsc::Receiver<Frame>) -> Result<Option<Bytes>, String> {
+pub async fn receive(from_worker: &mut mpsc::Receiver<Frame>) -> Result<Option<Bytes>, String> {
     match from_worker.recv().await {
         Some(Frame { channel: STDOUT, data }) => Ok(Some(data)),
         Some(Frame { channel: ERROR, data }) => {
@@ -26,7 +26,7 @@ pub(crate) async fn receive(from_worker: &mut mpsc::Receiver<Frame>) -> Result<O
 }
 
 /// The frame that carries data to the pod, or closes its input.
-pub(crate) fn input(data: Option<Bytes>) -> Frame {
+pub fn input(data: Option<Bytes>) -> Frame {
     data.map_or(Frame { channel: CLOSE, data: Bytes::from_static(&[STDIN as u8]) }, |data| Frame {
         channel: STDIN,
         data,
@@ -34,7 +34,7 @@ pub(crate) fn input(data: Option<Bytes>) -> Frame {
 }
 
 /// Opens a stream, and waits until the worker has connected to the pod.
-pub(crate) async fn open(front: &Front, call: &WorkerCall) -> Result<WorkerStream, Status> {
+pub async fn open(front: &Front, call: &WorkerCall) -> Result<WorkerStream, Status> {
     let mut stream = front.workers.open(call).await?;
     match tokio::time::timeout(CONNECT_TIMEOUT, receive(&mut stream.from_worker)).await {
         Ok(connected) => connected.map(|_| stream).map_err(Status::unavailable),
@@ -43,7 +43,7 @@ pub(crate) async fn open(front: &Front, call: &WorkerCall) -> Result<WorkerStrea
 }
 
 /// The stream as a byte stream. It ends when the result is dropped.
-pub(crate) fn as_io(WorkerStream { to_worker, mut from_worker }: WorkerStream) -> DuplexStream {
+pub fn as_io(WorkerStream { to_worker, mut from_worker }: WorkerStream) -> DuplexStream {
     let (near, far) = tokio::io::duplex(BUFFER_BYTES);
     tokio::spawn(async move {
         let (mut reader, mut writer) = tokio::io::split(far);

@@ -1,0 +1,53 @@
+# Prometheus alert rules for the jobs of prometheus.yml.
+groups:
+  - name: balsa
+    rules:
+      - alert: BalsaNoLeader
+        expr: max(balsa_raft_has_leader) == 0 or absent(balsa_raft_has_leader)
+        for: 15s
+        labels: {severity: critical}
+        annotations:
+          summary: The cluster has no leader and accepts no writes.
+          description: Start the masters that are down. If a majority is lost, see "Recover from quorum loss" in docs/operations.md.
+      - alert: BalsaMasterDown
+        expr: up{job="balsa-masters"} == 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: Master {{ $labels.instance }} is unreachable.
+          description: The cluster tolerates one failure fewer. Start or replace the master.
+      - alert: BalsaFollowerLag
+        expr: max by (member) (balsa_raft_follower_lag_entries) > 1000
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: Master {{ $labels.member }} is {{ $value }} entries behind the leader.
+          description: Check its disk and its network connection.
+      - alert: BalsaSlowFsync
+        expr: histogram_quantile(0.99, rate(balsa_disk_fsync_duration_seconds_bucket[5m])) > 0.25
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: One in a hundred log writes on {{ $labels.instance }} takes more than 250 ms.
+          description: Move the data directory to a faster or less busy disk.
+      - alert: BalsaCertificateExpiring
+        expr: balsa_certificate_expiration_timestamp_seconds - time() < 7 * 86400
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: The {{ $labels.certificate }} certificate on {{ $labels.instance }} expires in less than 7 days.
+          description: Masters and workers renew their certificates earlier than this. Check the log of this member.
+      - alert: BalsaBackupOverdue
+        expr: time() - max(balsa_backup_last_success_timestamp_seconds) > 2 * max(balsa_backup_interval_seconds)
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: No scheduled backup has been written for two intervals.
+          description: Run `balsa status` to see the last failure.
+      - alert: BalsaNodeDown
+        expr: max by (node) (balsa_node_ready) == 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: Node {{ $labels.node }} is not ready.
+          description: Run `kubectl describe node {{ $labels.node }}`.

@@ -1,0 +1,92 @@
+//! Keeps the logs of deleted pods for a while, and lists all logs of this node with the pods that wrote them.
+
+use crate::{Shared, pod};
+use objects::{Value, ValueExt, json};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// In the log directory of a deleted pod: its name, namespace and labels.
+const MARKER: &str = "deleted.json";
+const CHECK_EVERY: Duration = Duration::from_secs(10);
+/// Of all deleted pods together. The oldest go first.
+const PODS_MAX: usize = 200;
+const BYTES_MAX: i64 = 256 << 20;
+
+fn identity(pod: &Value) -> Value {
+    json!({"metadata": {"namespace": pod.at("metadata.namespace"), "name": pod.at("metadata.name"), "labels": pod.at("metadata.labels")}})
+}
+
+pub(crate) fn is_retained(dir: &Path) -> bool {
+    dir.join(MARKER).exists()
+}
+
+/// Marks the logs of a deleted pod. Returns `false` if they must be removed now.
+pub(crate) fn retain(shared: &Shared, pod: &Value) -> bool {
+    let dir = pod::log_dir(shared, pod.text("metadata.uid"));
+    !shared.options.logs.retention.is_zero()
+        && (is_retained(&dir) || runtime::files::replace(&dir.join(MARKER), identity(pod).to_string()).is_ok())
+}
+
+fn children(dir: &Path) -> impl Iterator<Item = (String, PathBuf)> + use<> {
+    std::fs::read_dir(dir)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .filter_map(|entry| Some((entry.file_name().into_string().ok()?, entry.path())))
+}
+
+/// The log of one attempt at a container.
+pub(super) struct Log {
+    pub(super) pod: Value,
+    pub(super) container: String,
+    pub(super) path: PathBuf,
+}
+
+pub(super) fn all(shared: &Shared, is_wanted: impl Fn(&Value) -> bool) -> Vec<Log> {
+    let mut logs = Vec::new();
+    for (uid, dir) in children(&pod::logs_dir(shared)) {
+        let live = shared.pods.lock().get(&uid).map(|pod| identity(&pod.borrow().pod));
+        let Some(pod) =
+            live.or_else(|| serde_json::from_slice(&std::fs::read(dir.join(MARKER)).ok()?).ok()).filter(&is_wanted)
+        else {
+            continue;
+        };
+        for (container, dir) in children(&dir) {
+            // The current file is briefly absent during a rotation.
+            let attempts: std::collections::BTreeSet<u32> =
+                children(&dir).filter_map(|(name, _)| name.split_once(".log")?.0.parse().ok()).collect();
+            logs.extend(attempts.into_iter().map(|attempt| Log {
+                pod: pod.clone(),
+                container: container.clone(),
+                path: dir.join(format!("{attempt}.log")),
+            }));
+        }
+    }
+    logs
+}
+
+/// Removes retained logs that are older than `age_max` or beyond the bounds. Returns whether there were any.
+pub(crate) fn expire(shared: &Shared, age_max: Duration) -> bool {
+    let logs = pod::logs_dir(shared);
+    let age = |dir: &Path| Some(dir.join(MARKER).metadata().ok()?.modified().ok()?.elapsed().unwrap_or_default());
+    let mut retained: Vec<(Duration, String)> =
+        children(&logs).filter_map(|(uid, dir)| Some((age(&dir)?, uid))).collect();
+    // A pod can come back with a restored backup.
+    retained.retain(|(_, uid)| shared.pods.lock().get(uid).is_none_or(|pod| pod.borrow().stopped));
+    retained.sort();
+    let (mut total, mut has_removed) = (0, false);
+    for (i, (age, uid)) in retained.into_iter().enumerate() {
+        total += crate::usage::measure(&logs, std::slice::from_ref(&uid))[&uid];
+        if age >= age_max || i >= PODS_MAX || total > BYTES_MAX {
+            has_removed |= std::fs::remove_dir_all(logs.join(uid)).is_ok();
+        }
+    }
+    has_removed
+}
+
+pub(crate) async fn keep(shared: &Shared) {
+    loop {
+        tokio::time::sleep(CHECK_EVERY).await;
+        expire(shared, shared.options.logs.retention);
+    }
+}

@@ -1,0 +1,91 @@
+//! Bounds the logs of running containers by size and count. `N.log` is rotated to `N.log.1`, `N.log.2` and so on.
+
+use super::Options;
+use crate::{Shared, pod};
+use runtime::ContainerState;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+const CHECK_EVERY: Duration = Duration::from_secs(1);
+/// For a while after a rotation, because a container can write many megabytes in a second.
+const CHECK_BUSY_EVERY: Duration = Duration::from_millis(50);
+const BUSY_FOR: Duration = Duration::from_secs(5);
+
+/// The rotated files of a log with their numbers, oldest first.
+pub(crate) fn rotated(path: &Path) -> Vec<(u64, PathBuf)> {
+    let prefix = format!("{}.", path.file_name().unwrap_or_default().display());
+    let entries = path.parent().and_then(|dir| std::fs::read_dir(dir).ok()).into_iter().flatten().flatten();
+    let mut files: Vec<_> = entries
+        .filter_map(|entry| Some((entry.file_name().to_str()?.strip_prefix(&prefix)?.parse().ok()?, entry.path())))
+        .collect();
+    files.sort();
+    files
+}
+
+/// How many of the newest rotated files are kept, given their sizes. A file can be larger than the limit, so the total
+/// counts too. The newest one always stays, because it has the latest lines.
+fn n_kept(sizes_newest_first: impl Iterator<Item = u64>, options: &Options) -> usize {
+    let mut total = 0;
+    let fits = |size: &u64| {
+        total += size;
+        total <= options.file_bytes.saturating_mul(options.n_files)
+    };
+    sizes_newest_first.take(options.n_files as usize - 1).take_while(fits).count().max(1)
+}
+
+async fn rotate(shared: &Shared, id: &str, path: &Path) -> io::Result<()> {
+    let mut files = rotated(path);
+    let number = files.last().map_or(1, |(number, _)| number + 1);
+    let next = path.with_extension(format!("log.{number}"));
+    std::fs::rename(path, &next)?;
+    if let Err(error) = shared.options.runtime.reopen_log(id).await {
+        // The runtime goes on writing to the same file, so it gets its name back.
+        if !path.exists() {
+            std::fs::rename(next, path)?;
+        }
+        return Err(io::Error::other(error));
+    }
+    files.push((number, next));
+    let n =
+        n_kept(files.iter().rev().map(|(_, path)| path.metadata().map_or(0, |meta| meta.len())), &shared.options.logs);
+    files[..files.len() - n].iter().try_for_each(|(_, path)| std::fs::remove_file(path))
+}
+
+pub(crate) async fn keep(shared: &Shared) {
+    let mut rotated_at: Option<Instant> = None;
+    loop {
+        tokio::time::sleep(if rotated_at.is_some_and(|at| at.elapsed() < BUSY_FOR) {
+            CHECK_BUSY_EVERY
+        } else {
+            CHECK_EVERY
+        })
+        .await;
+        let sandboxes = shared.worlds.borrow().clone();
+        for sandbox in sandboxes.iter() {
+            for container in sandbox.containers.iter().filter(|one| matches!(one.state, ContainerState::Running { .. }))
+            {
+                let path = pod::log_dir(shared, &sandbox.uid).join(pod::log_file(&container.name, container.attempt));
+                if path.metadata().is_ok_and(|meta| meta.len() > shared.options.logs.file_bytes) {
+                    match rotate(shared, &container.id, &path).await {
+                        Ok(()) => rotated_at = Some(Instant::now()),
+                        Err(error) => {
+                            tracing::warn!(path = %path.display(), %error, "failed to rotate a container log")
+                        }
+                    }
+                }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rotated_files_are_bounded_by_count_and_by_their_total() {
+        let options = Options { file_bytes: 10, n_files: 5, ..Options::default() };
+        assert_eq!([11, 20, 90].map(|size| n_kept([size; 9].into_iter(), &options)), [4, 2, 1]);
+    }
+}

@@ -1,0 +1,134 @@
+//! This node's part of a log search: the matching lines of its pods, merged in time order.
+
+use super::lines::Lines;
+use super::retention::{self, Log};
+use crate::Shared;
+use crate::streams::STDOUT;
+use metering::merge::{END, Merge};
+use objects::selector::Selector;
+use objects::{Value, ValueExt};
+use prost::Message;
+use protos::dispatch::Frame;
+use protos::observe::{LogBatch, LogLine, SearchLogsRequest};
+use std::collections::BTreeSet;
+use std::io;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+use tokio::sync::mpsc;
+
+const POLL: Duration = Duration::from_millis(200);
+/// A line is in its file this long after its timestamp, at the latest.
+const WRITE_DELAY_NS: i64 = 300_000_000;
+const BATCH_BYTES_MAX: usize = 512 << 10;
+
+struct Search<'a> {
+    shared: &'a Shared,
+    request: SearchLogsRequest,
+    selector: Selector,
+    /// A source that has ended is `None`.
+    sources: Vec<Option<(PathBuf, Lines)>>,
+    known: BTreeSet<PathBuf>,
+    merge: Merge<LogLine>,
+}
+
+impl Search<'_> {
+    /// Adds the logs that are new.
+    fn discover(&mut self) -> io::Result<()> {
+        let request = &self.request;
+        let is_any_or = |wanted: &str, name: &str| wanted.is_empty() || wanted == name;
+        let is_selected = |pod: &Value| {
+            is_any_or(&request.namespace, pod.text("metadata.namespace"))
+                && is_any_or(&request.pod, pod.text("metadata.name"))
+                && self.selector.matches(&crate::network::labels(pod))
+        };
+        let logs: Vec<Log> = retention::all(self.shared, is_selected)
+            .into_iter()
+            .filter(|log| is_any_or(&request.container, &log.container))
+            .collect();
+        for log in logs.into_iter().filter(|log| self.known.insert(log.path.clone())) {
+            let mut lines = match Lines::open(&log) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+                lines => lines?,
+            };
+            if !request.follow {
+                lines.cursor.stop_at_present_end()?;
+            }
+            self.merge.push(self.sources.len(), [], i64::MIN);
+            self.sources.push(Some((log.path, lines)));
+        }
+        Ok(())
+    }
+
+    /// Reads one block of a source. At its end, a followed source is complete up to `horizon`.
+    fn advance(&mut self, source: usize, pattern: &regex::bytes::Regex, horizon: i64) -> io::Result<()> {
+        let Some((path, lines)) = &mut self.sources[source] else { return Ok(()) };
+        match lines.read(|time_ns, text| time_ns >= self.request.since_ns && pattern.is_match(text))? {
+            Some((lines, latest)) => {
+                self.merge.push(source, lines.into_iter().map(|line| (line.time_ns, line)), latest.min(horizon - 1))
+            }
+            None if self.request.follow && (path.exists() || !super::rotation::rotated(path).is_empty()) => {
+                self.merge.push(source, [], horizon)
+            }
+            None => {
+                self.merge.push(source, [], END);
+                self.sources[source] = None;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns `false` if the master has closed the stream.
+fn send(mut lines: &[LogLine], watermark_ns: i64, out: &mpsc::Sender<Frame>) -> bool {
+    loop {
+        let mut bytes = 0;
+        let fills_batch = |line: &LogLine| {
+            bytes += line.encoded_len();
+            bytes >= BATCH_BYTES_MAX
+        };
+        let n = lines.iter().position(fills_batch).map_or(lines.len(), |last| last + 1);
+        let (now, later) = lines.split_at(n);
+        let batch = LogBatch {
+            lines: now.to_vec(),
+            watermark_ns: later.first().map_or(watermark_ns, |next| next.time_ns),
+            warnings: Vec::new(),
+        };
+        if out.blocking_send(Frame { channel: STDOUT, data: batch.encode_to_vec().into() }).is_err() || later.is_empty()
+        {
+            return !out.is_closed();
+        }
+        lines = later;
+    }
+}
+
+/// Runs on a thread of its own. A batch is sent at least every `POLL`, so the master can tell a slow search from a lost one.
+pub(crate) fn run(shared: &Shared, request: SearchLogsRequest, out: &mpsc::Sender<Frame>) -> io::Result<()> {
+    let pattern = regex::bytes::Regex::new(&request.pattern).map_err(io::Error::other)?;
+    let selector = Selector::parse(&request.label_selector).map_err(io::Error::other)?;
+    let mut search =
+        Search { shared, request, selector, sources: Vec::new(), known: BTreeSet::new(), merge: Merge::default() };
+    loop {
+        let horizon = if search.request.follow { shared.now().0 * 1_000_000 - WRITE_DELAY_NS } else { END };
+        search.discover()?;
+        let mut sent_at = Instant::now();
+        loop {
+            let lagging = search.merge.lagging().filter(|(_, watermark)| *watermark < horizon);
+            lagging.map_or(Ok(()), |(source, _)| search.advance(source, &pattern, horizon))?;
+            let (lines, watermark) = search.merge.drain();
+            if !lines.is_empty() || lagging.is_none() || sent_at.elapsed() > POLL {
+                // Only the last batch says that the search has ended.
+                if !send(&lines, watermark.min(horizon - i64::from(lagging.is_some())), out) {
+                    return Ok(());
+                }
+                sent_at = Instant::now();
+            }
+            if lagging.is_none() {
+                break;
+            }
+        }
+        if !search.request.follow {
+            return Ok(());
+        }
+        std::thread::sleep(POLL);
+    }
+}

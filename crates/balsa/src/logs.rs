@@ -1,0 +1,113 @@
+//! `balsa logs`: the log of one container, or a search across pods.
+
+use crate::user::{self, Scope};
+use anyhow::{Result, bail};
+use cli_support::connection::cluster;
+use cli_support::output;
+use protos::observe::observe_client::ObserveClient;
+use protos::observe::{LogLine, SearchLogsRequest};
+use std::time::Duration;
+
+const RECONNECT_AFTER: Duration = Duration::from_millis(500);
+
+#[derive(clap::Args)]
+pub(crate) struct Args {
+    #[command(flatten)]
+    scope: Scope,
+    /// Pod name. Optional with --selector, --all-namespaces, --grep or --since.
+    #[arg(required_unless_present_any = ["selector", "all_namespaces", "grep", "since"])]
+    pod: Option<String>,
+    /// Container name. Optional if the pod has only one container; a search covers all containers by default.
+    #[arg(short, long, default_value = "", hide_default_value = true)]
+    container: String,
+    /// Search the pods with these labels, including recently deleted ones, and merge their lines in time order.
+    #[arg(short = 'l', long)]
+    selector: Option<String>,
+    /// Search all namespaces.
+    #[arg(short = 'A', long)]
+    all_namespaces: bool,
+    /// Print only the lines that match this regular expression.
+    #[arg(long, value_name = "RE")]
+    grep: Option<String>,
+    /// Print only the lines that are newer than this duration, such as 30s, 10m or 1h.
+    #[arg(long, value_parser = parse_since)]
+    since: Option<i64>,
+    /// Stream new log lines as they are written.
+    #[arg(short, long)]
+    follow: bool,
+    /// Print the logs of the previous instance of the container.
+    #[arg(short, long, conflicts_with_all = ["selector", "all_namespaces", "grep", "since"])]
+    previous: bool,
+    /// Number of recent lines to print. Defaults to all lines.
+    #[arg(long, conflicts_with_all = ["selector", "all_namespaces", "grep", "since"])]
+    tail: Option<i64>,
+    /// Prefix each line with its timestamp.
+    #[arg(long)]
+    timestamps: bool,
+}
+
+fn parse_since(text: &str) -> Result<i64, &'static str> {
+    objects::time::parse_duration_ms(text).ok_or("must be a duration such as 30s, 10m or 1h")
+}
+
+fn shown(line: &LogLine, args: &Args) -> Vec<u8> {
+    let time = if args.timestamps {
+        objects::Timestamp(line.time_ns / 1_000_000).rfc3339_micro() + " "
+    } else {
+        String::new()
+    };
+    let namespace = if args.all_namespaces { format!("{}/", line.namespace) } else { String::new() };
+    [format!("{time}[{namespace}{}/{}] ", line.pod, line.container).as_bytes(), &line.text, b"\n"].concat()
+}
+
+async fn search(args: &Args, pod: String) -> Result<()> {
+    let access = args.scope.at.access()?;
+    let mut request = SearchLogsRequest {
+        namespace: if args.all_namespaces { "" } else { args.scope.namespace(&access) }.into(),
+        label_selector: args.selector.clone().unwrap_or_default(),
+        pod,
+        container: args.container.clone(),
+        pattern: args.grep.clone().unwrap_or_default(),
+        since_ns: args.since.map_or(0, |ms| (cli_support::now().0 - ms).max(0) * 1_000_000),
+        follow: args.follow,
+    };
+    let (client, mut is_incomplete) = (cluster(&access), false);
+    loop {
+        let mut batches =
+            client.call(async |channel| ObserveClient::new(channel).search_logs(request.clone()).await).await?;
+        let error = loop {
+            let batch = match batches.message().await {
+                Ok(Some(batch)) => batch,
+                Ok(None) if is_incomplete => bail!("the result is incomplete"),
+                Ok(None) => return Ok(()),
+                Err(status) => break status,
+            };
+            batch.warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
+            is_incomplete |= !batch.warnings.is_empty();
+            output::bytes(&batch.lines.iter().flat_map(|line| shown(line, args)).collect::<Vec<u8>>());
+            request.since_ns = batch.lines.last().map_or(request.since_ns, |last| last.time_ns + 1);
+        };
+        eprintln!("warning: the stream was interrupted ({}); resuming", error.message());
+        tokio::time::sleep(RECONNECT_AFTER).await;
+    }
+}
+
+pub(crate) fn run(args: Args) -> Result<()> {
+    let pod = args.pod.as_deref().map(|pod| user::pod_name("logs", pod)).transpose()?.unwrap_or_default();
+    if args.selector.is_some() || args.all_namespaces || args.grep.is_some() || args.since.is_some() {
+        return tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(search(&args, pod));
+    }
+    let Args { scope, container, follow, previous, tail, timestamps, .. } = args;
+    user::logs(
+        &scope,
+        protos::objects::LogsRequest {
+            namespace: String::new(),
+            pod,
+            container,
+            follow,
+            previous,
+            tail_lines: tail,
+            timestamps,
+        },
+    )
+}

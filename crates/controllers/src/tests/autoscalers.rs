@@ -1,0 +1,100 @@
+//! HorizontalPodAutoscaler: from reports of workers to the replicas of a Deployment.
+
+use super::*;
+use metering::{Amount, Report, Traffic};
+
+struct Scaled {
+    cluster: Cluster,
+    deployment: Key,
+    autoscaler: Key,
+}
+
+fn scaled(spec: Value) -> Scaled {
+    let mut cluster = Cluster::at_level_2();
+    cluster.node("n");
+    let containers = json!([{"name": "c", "image": "i:1", "resources": {"requests": {"cpu": "100m"}}}]);
+    let deployment = cluster.workload(
+        registry::DEPLOYMENT,
+        json!({"spec": {"replicas": 2, "template": {"spec": {"containers": containers}}}}),
+    );
+    cluster.add(registry::SERVICE, "s", json!({"spec": {"ports": [{"port": 80}]}}), json!({}));
+    let base = json!({"spec": {"scaleTargetRef": {"apiVersion": "apps/v1", "kind": "Deployment", "name": "w"}, "maxReplicas": 10}});
+    let autoscaler = cluster.add(registry::AUTOSCALER, "h", base, json!({"spec": spec}));
+    Scaled { cluster, deployment, autoscaler }
+}
+
+impl Scaled {
+    /// Runs for a while, with this load shared between the pods. `None` means that the worker reports nothing.
+    fn run(&mut self, seconds: i64, load: Option<i64>) -> i64 {
+        for _ in 0..seconds / 5 {
+            let cluster = &mut self.cluster;
+            cluster.keys(registry::POD).iter().for_each(|pod| cluster.change(pod, |pod| pod.set("spec.nodeName", "n")));
+            cluster
+                .view()
+                .list(registry::POD, "", None)
+                .filter(|pod| pod.header.deletion.is_some())
+                .for_each(|pod| cluster.remove(&pod.key));
+            let pods = cluster.run_pods().all_pods();
+            (cluster.now, cluster.facts.tenure.elapsed_ms) =
+                (cluster.now.plus_secs(5), cluster.facts.tenure.elapsed_ms + 5_000);
+            if let Some(load) = load {
+                let share = Amount { cpu_nano: load * 1_000_000 / pods.len().max(1) as i64, memory: 0 };
+                let pods = pods
+                    .iter()
+                    .map(|(_, pod)| (pod.text("metadata.uid").into(), [("c".into(), share)].into()))
+                    .collect();
+                let traffic = vec![Traffic {
+                    namespace: "default".into(),
+                    service: "s".into(),
+                    per_second: load as f64,
+                    ..Traffic::default()
+                }];
+                cluster.facts.usage.write().record(
+                    "n",
+                    Report { sequence: cluster.now.0 as u64, window_ms: 5_000, pods, traffic, ..Report::default() },
+                    cluster.now,
+                );
+            }
+            cluster.jump(0);
+        }
+        self.cluster.field(&self.deployment, "spec.replicas").as_i64().unwrap()
+    }
+
+    fn conditions(&self) -> String {
+        conditions(&self.cluster.get(&self.autoscaler).unwrap())
+    }
+}
+
+#[test]
+fn replicas_follow_cpu_up_at_once_and_down_after_the_window() {
+    let mut scaled = scaled(json!({}));
+    assert_eq!(
+        [scaled.run(5, Some(400)), scaled.run(60, Some(400)), scaled.run(290, Some(10)), scaled.run(15, Some(10))],
+        [5, 5, 5, 1]
+    );
+    // Once the scale-down has left the policy's period, one replica can grow by four.
+    assert_eq!([scaled.run(20, Some(10)), scaled.run(5, Some(9_000)), scaled.run(60, Some(9_000))], [1, 5, 10]);
+    assert!(scaled.conditions().contains("ScalingLimited=True TooManyReplicas"), "{}", scaled.conditions());
+}
+
+#[test]
+fn a_metric_that_is_missing_prevents_a_scale_down_and_not_a_scale_up() {
+    let cpu = json!({"type": "Resource", "resource": {"name": "cpu", "target": {"type": "Utilization", "averageUtilization": 100}}});
+    let queue = json!({"type": "External", "external": {"metric": {"name": "queue"}, "target": {"type": "Value", "value": "1"}}});
+    let mut scaled = scaled(json!({"metrics": [cpu, queue]}));
+    assert_eq!([scaled.run(600, None), scaled.run(10, Some(400)), scaled.run(600, Some(0))], [2, 4, 4]);
+    assert!(
+        scaled.conditions().contains("ScalingActive=False FailedGetExternalMetric: cannot read the metric queue"),
+        "{}",
+        scaled.conditions()
+    );
+}
+
+#[test]
+fn requests_scale_a_deployment_to_zero_and_back() {
+    let object = json!({"describedObject": {"kind": "Service", "name": "s"}, "metric": {"name": "requests-per-second"}, "target": {"type": "AverageValue", "averageValue": "10"}});
+    let mut scaled = scaled(
+        json!({"minReplicas": 0, "metrics": [{"type": "Object", "object": object}], "behavior": {"scaleDown": {"stabilizationWindowSeconds": 30}}}),
+    );
+    assert_eq!([scaled.run(60, Some(0)), scaled.run(5, Some(1)), scaled.run(20, Some(35))], [0, 1, 4]);
+}

@@ -1,0 +1,98 @@
+// @ts-check
+// Building blocks of the pages. Strings only ever become text nodes and attribute values, never markup.
+
+/** @typedef {Node | string | number} Content */
+/** @typedef {{question: string, number?: number, run: (number: number) => Promise<unknown>}} Action */
+
+const ROWS_MAX = 500;
+const CHART_MS = 15 * 60_000;
+/** @type {WeakMap<Node, Action>} */
+export const actions = new WeakMap();
+
+/** @param {string} tag @param {Record<string, string | number>} attributes @param {Content[]} children */
+export function element(tag, attributes, ...children) {
+  const isSvg = tag === "svg" || tag === "polyline";
+  const made = isSvg ? document.createElementNS("http://www.w3.org/2000/svg", tag) : document.createElement(tag);
+  for (const [name, value] of Object.entries(attributes)) made.setAttribute(name, String(value));
+  made.append(...children.map((child) => (child instanceof Node ? child : String(child))));
+  return made;
+}
+
+/** Changes `old` to equal `fresh` in place, which keeps the focus, the selection and scrolling. @param {Node} old @param {Node} fresh */
+export function update(old, fresh) {
+  const [before, after] = [[...old.childNodes], [...fresh.childNodes]];
+  before.slice(after.length).forEach((extra) => extra.remove());
+  after.forEach((wanted, at) => {
+    const present = before[at];
+    if (!present) old.appendChild(wanted);
+    else if (present.nodeName !== wanted.nodeName) present.replaceWith(wanted);
+    else if (present instanceof Element && wanted instanceof Element) {
+      present.getAttributeNames().filter((name) => !wanted.hasAttribute(name)).forEach((name) => present.removeAttribute(name));
+      for (const { name, value } of wanted.attributes) if (present.getAttribute(name) !== value) present.setAttribute(name, value);
+      const action = actions.get(wanted);
+      if (action) actions.set(present, action);
+      update(present, wanted);
+    } else if (present.nodeValue !== wanted.nodeValue) present.nodeValue = wanted.nodeValue;
+  });
+}
+
+/** @param {string} label @param {string[]} path */
+export const link = (label, ...path) => element("a", { href: `#/${path.map(encodeURIComponent).join("/")}` }, label);
+
+/** @param {string} title @param {Content[]} content */
+export const section = (title, ...content) => element("section", {}, element("h2", {}, title), ...content);
+
+/** @param {Content} content */
+export const muted = (content) => element("span", { class: "muted" }, content);
+
+/** @param {"good" | "warn" | "bad" | "muted"} tone @param {string} label */
+export const state = (tone, label) => element("span", { class: `state ${tone}` }, label);
+
+/** @param {Record<string, Content>} values */
+export function tiles(values) {
+  return element("div", { class: "tiles" }, ...Object.entries(values).map(([name, value]) => element("section", {}, muted(name), element("b", {}, value))));
+}
+
+/** @template T @param {T[]} items @param {Record<string, (item: T) => Content>} columns */
+export function table(items, columns) {
+  if (items.length === 0) return muted("None");
+  const head = element("tr", {}, ...Object.keys(columns).map((name) => element("th", { scope: "col" }, name)));
+  const rows = items.slice(0, ROWS_MAX).map((item) => element("tr", {}, ...Object.values(columns).map((cell) => element("td", {}, cell(item)))));
+  const more = items.length > ROWS_MAX ? muted(`Showing the first ${ROWS_MAX} of ${items.length}.`) : "";
+  return element("div", {}, element("table", {}, element("thead", {}, head), element("tbody", {}, ...rows)), more);
+}
+
+/** @param {Record<string, Action | false>} offered */
+export function buttons(offered) {
+  const made = Object.entries(offered).flatMap(([label, action]) => {
+    if (!action) return [];
+    const button = element("button", { title: action.question }, label);
+    actions.set(button, action);
+    return [button];
+  });
+  return element("div", { class: "actions" }, ...made);
+}
+
+/** @param {number} done @param {number} total */
+export function progress(done, total) {
+  return element("span", { class: "chart" }, element("progress", { value: Math.min(done, total), max: total || 1 }), `${done}/${total}`);
+}
+
+/** One column of (time, value, value) points, with the latest value. @param {number[][] | undefined} points @param {number} column @param {string} unit */
+export function chart(points, column, unit, size = "") {
+  const last = points?.at(-1);
+  if (!points || !last) return muted("No data");
+  const [span, top] = [Math.min(CHART_MS, last[0] - points[0][0]) || 1, Math.max(1, ...points.map((point) => point[column]))];
+  const line = points.map((point) => `${(100 - (100 * (last[0] - point[0])) / span).toFixed(1)},${(98 - (94 * point[column]) / top).toFixed(1)}`);
+  const label = `Last ${Math.ceil(span / 60_000)} min, from 0 to ${Number(top.toFixed(1))}${unit}`;
+  const drawing = element("svg", { viewBox: "0 0 100 100", preserveAspectRatio: "none", role: "img", "aria-label": label }, element("polyline", { points: line.join(" ") }));
+  return element("span", { class: `chart ${size}`, title: label }, drawing, `${Number(last[column].toFixed(last[column] < 10 ? 1 : 0))}${unit}`);
+}
+
+/** @param {string | number | undefined} time */
+export function age(time) {
+  if (!time) return "";
+  const seconds = Math.max(0, (Date.now() - new Date(time).getTime()) / 1000);
+  const [length, unit] = /** @type {const} */ ([[86400, "d"], [3600, "h"], [60, "m"]]).find(([length]) => seconds >= 2 * length) ?? [1, "s"];
+  return `${Math.floor(seconds / length)}${unit}`;
+}

@@ -1,0 +1,107 @@
+//! The Prometheus metrics that a master reads from Raft and from the state at the time of a scrape.
+
+use crate::backup;
+use dispatch::Hub;
+use member::files::DataDir;
+use objects::kinds::node::condition;
+use objects::registry;
+use raft_node::Node;
+use state::View;
+use std::collections::BTreeMap;
+use telemetry::Scrape;
+
+fn add_raft(node: &Node, scrape: &mut Scrape) {
+    let (status, leadership) = (node.status(), node.store().leadership());
+    let is_leader = leadership.borrow().active.is_some();
+    scrape.add(
+        "balsa_raft_has_leader",
+        "Whether this master has a leader with a quorum.",
+        &[],
+        leadership.borrow().leader.is_some().into(),
+    );
+    scrape.add("balsa_raft_is_leader", "Whether this master is the leader.", &[], is_leader.into());
+    scrape.add("balsa_raft_term", "The current term.", &[], status.term as f64);
+    scrape.add("balsa_raft_last_index", "The index of the last log entry.", &[], status.last_index as f64);
+    scrape.add("balsa_raft_applied_index", "The index of the last applied entry.", &[], status.applied_index as f64);
+    for member in status.members.iter().filter(|member| is_leader && member.id != node.id()) {
+        let labels = [("member", member.member.name.as_str()), ("id", &format!("{:x}", member.id))];
+        scrape.add(
+            "balsa_raft_follower_lag_entries",
+            "Entries by which a member is behind. Only the leader reports it.",
+            &labels,
+            member.lag.unwrap_or(status.last_index) as f64,
+        );
+    }
+}
+
+/// Only the leader reports these, so that they are not counted once for each master.
+fn add_cluster(view: &View, scrape: &mut Scrape) {
+    for kind in registry::kinds().iter().filter(|kind| !kind.create_only && !kind.internal) {
+        scrape.add(
+            "balsa_objects",
+            "Stored objects.",
+            &[("resource", &kind.resource())],
+            view.list(kind.id, "", None).count() as f64,
+        );
+    }
+    let mut phases = BTreeMap::from(["Pending", "Running", "Succeeded", "Failed"].map(|phase| (phase, 0.0)));
+    let mut n_unscheduled = 0.0;
+    for pod in view.list(registry::POD, "", None) {
+        phases.entry(pod.header.phase.as_deref().unwrap_or("")).and_modify(|n| *n += 1.0);
+        n_unscheduled += f64::from(pod.header.node_name.is_none());
+    }
+    phases.into_iter().for_each(|(phase, n)| scrape.add("balsa_pods", "Pods in the cluster.", &[("phase", phase)], n));
+    scrape.add("balsa_scheduler_pending_pods", "Pods without a node.", &[], n_unscheduled);
+    for node in view.list(registry::NODE, "", None) {
+        scrape.add(
+            "balsa_node_ready",
+            "Whether a node is Ready.",
+            &[("node", &node.key.name)],
+            (condition(&node.value(), "Ready") == "True").into(),
+        );
+    }
+    if let Some(backup) = backup::schedule::told(view) {
+        scrape.add(
+            "balsa_backup_last_success_timestamp_seconds",
+            "When the last scheduled backup was written; 0 if none was.",
+            &[],
+            backup.last_at_ms as f64 / 1e3,
+        );
+        scrape.add(
+            "balsa_backup_interval_seconds",
+            "The time between scheduled backups.",
+            &[],
+            backup.interval_ms as f64 / 1e3,
+        );
+    }
+}
+
+pub(crate) fn scrape(node: &Node, hub: &Hub, dir: &DataDir) -> String {
+    let mut scrape = Scrape::default();
+    add_raft(node, &mut scrape);
+    if node.store().leadership().borrow().active.is_some() {
+        add_cluster(&node.store().view(), &mut scrape);
+    }
+    scrape.add("balsa_worker_sessions", "Workers that are connected to this master.", &[], hub.n_sessions() as f64);
+    if let Ok(disk) = nix::sys::statvfs::statvfs(&dir.0) {
+        scrape.add(
+            "balsa_disk_available_bytes",
+            "Free space on the file system of the data directory.",
+            &[],
+            (disk.blocks_available() * disk.fragment_size()) as f64,
+        );
+    }
+    for (name, pem) in
+        [("ca", dir.ca().ok()), ("master", dir.credential("master").ok().map(|credential| credential.certificate))]
+    {
+        if let Some(at) = pem.and_then(|pem| pki::expires_at(&pem).ok()?.duration_since(std::time::UNIX_EPOCH).ok()) {
+            scrape.add(
+                "balsa_certificate_expiration_timestamp_seconds",
+                "When a certificate expires.",
+                &[("certificate", name)],
+                at.as_secs_f64(),
+            );
+        }
+    }
+    scrape.text()
+}

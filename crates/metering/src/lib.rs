@@ -1,0 +1,54 @@
+//! Usage that workers report, the recent history that masters keep of it, and the merging of logs by time.
+//!
+//! None of this enters the Raft log. Each master keeps its own copy in memory.
+
+pub mod documents;
+mod history;
+pub mod merge;
+
+pub use history::{FRESH_MS, History, Point};
+
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// How often a worker measures.
+pub const REPORT_EVERY_MS: i64 = 5_000;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Amount {
+    /// Billionths of a core, averaged over the report's window.
+    pub cpu_nano: i64,
+    /// The working set, in bytes.
+    pub memory: i64,
+}
+
+impl std::iter::Sum for Amount {
+    fn sum<I: Iterator<Item = Amount>>(amounts: I) -> Amount {
+        amounts.fold(Amount::default(), |a, b| Amount {
+            cpu_nano: a.cpu_nano.saturating_add(b.cpu_nano),
+            memory: a.memory.saturating_add(b.memory),
+        })
+    }
+}
+
+/// The rate of requests that a worker's proxy receives for one backend of an Ingress.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Traffic {
+    pub namespace: String,
+    pub ingress: String,
+    pub service: String,
+    pub per_second: f64,
+}
+
+/// One measurement of a node.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Report {
+    /// Differs from that of the worker's previous report.
+    pub sequence: u64,
+    pub window_ms: i64,
+    pub node: Amount,
+    /// By pod UID and container name.
+    pub pods: BTreeMap<String, BTreeMap<String, Amount>>,
+    pub traffic: Vec<Traffic>,
+}

@@ -1,0 +1,92 @@
+//! Autoscalers that follow CPU load, requests through the Ingress, and a Prometheus query.
+
+use super::{http, prometheus};
+use crate::cluster::Cluster;
+use crate::workloads::{PATIENCE, template};
+use serde_json::{Value, json};
+use std::time::{Duration, Instant};
+
+fn deploy(cluster: &Cluster, name: &str, script: &str, least: u32, metric: Value) {
+    let mut pod = template(name, script);
+    pod["spec"]["containers"][0]["resources"] = json!({"requests": {"cpu": "50m"}, "limits": {"cpu": "200m"}});
+    if script.contains("httpd") {
+        pod["spec"]["containers"][0]["readinessProbe"] = json!({"tcpSocket": {"port": 8080}, "periodSeconds": 1});
+    }
+    cluster.put("Deployment", name, json!({"spec": {"selector": {"matchLabels": {"app": name}}, "template": pod}}));
+    let target = json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": name});
+    let behavior = json!({"scaleDown": {"stabilizationWindowSeconds": 5}});
+    cluster.put("HorizontalPodAutoscaler", name, json!({"spec": {"scaleTargetRef": target, "minReplicas": least, "maxReplicas": 3, "metrics": [metric], "behavior": behavior}}));
+}
+
+fn reaches(cluster: &Cluster, name: &str, replicas: u32) {
+    cluster.until("hpa", name, |_| cluster.object("deployment", name)["spec"]["replicas"] == replicas);
+}
+
+pub(super) fn replicas_follow_cpu(cluster: &Cluster) {
+    let metric = json!({"type": "Resource", "resource": {"name": "cpu", "target": {"type": "Utilization", "averageUtilization": 50}}});
+    deploy(cluster, "cpu", "while :; do [ -e /busy ] || sleep 1; done", 1, metric);
+    cluster.until("hpa", "cpu", |hpa| {
+        hpa["status"]["currentMetrics"][0]["resource"]["current"]["averageUtilization"]
+            .as_i64()
+            .is_some_and(|percent| percent < 40)
+    });
+    reaches(cluster, "cpu", 1);
+    cluster.wait("one pod", PATIENCE, || cluster.items("pods", "app=cpu").len() == 1);
+    let first = cluster.items("pods", "app=cpu")[0]["metadata"]["name"].as_str().unwrap().to_string();
+    cluster.ok(&["exec", &first, "--", "touch", "/busy"]);
+    let started = Instant::now();
+    cluster.until("deployment", "cpu", |deployment| deployment["spec"]["replicas"] != 1);
+    eprintln!("the autoscaler reacted to CPU load after {:.1?}", started.elapsed());
+    reaches(cluster, "cpu", 3);
+    assert!(
+        cluster.kubectl(&["top", "pods"], "").contains(&first)
+            && cluster.kubectl(&["top", "nodes"], "").contains("worker-3")
+    );
+    cluster.ok(&["exec", &first, "--", "rm", "/busy"]);
+    reaches(cluster, "cpu", 1);
+}
+
+pub(super) fn replicas_follow_requests_from_zero(cluster: &Cluster) {
+    cluster.put(
+        "Service",
+        "shop",
+        json!({"spec": {"selector": {"app": "shop"}, "ports": [{"port": 80, "targetPort": 8080}]}}),
+    );
+    let backend = json!({"service": {"name": "shop", "port": {"number": 80}}});
+    cluster.put("Ingress", "shop", json!({"metadata": {"annotations": {"balsa.dev/wait-for-endpoints": "true"}}, "spec": {"defaultBackend": backend}}));
+    let object = json!({"describedObject": {"apiVersion": "networking.k8s.io/v1", "kind": "Ingress", "name": "shop"}, "metric": {"name": "requests-per-second"}, "target": {"type": "AverageValue", "averageValue": "2"}});
+    deploy(
+        cluster,
+        "shop",
+        "mkdir /www; echo open > /www/index.html; exec httpd -f -p 8080 -h /www",
+        0,
+        json!({"type": "Object", "object": object}),
+    );
+    reaches(cluster, "shop", 0);
+    cluster.wait("no pod", PATIENCE, || cluster.items("pods", "app=shop").is_empty());
+    let (proxy, started) = ((cluster.node_ip("worker-2"), 80).into(), Instant::now());
+    let get = || assert_eq!(http(proxy, "GET / HTTP/1.0\r\nHost: shop", "").unwrap(), (200, "open\n".into()));
+    get();
+    eprintln!("the first request to a Deployment at zero was served after {:.1?}", started.elapsed());
+    cluster.wait("three replicas", PATIENCE, || {
+        (0..10).for_each(|_| get());
+        std::thread::sleep(Duration::from_millis(300));
+        cluster.object("deployment", "shop")["spec"]["replicas"] == 3
+    });
+    reaches(cluster, "shop", 0);
+}
+
+pub(super) fn replicas_follow_a_query(cluster: &Cluster, server: &prometheus::Server) {
+    cluster.put("ConfigMap", "balsa-monitoring", json!({"metadata": {"namespace": "kube-system"}, "data": {"prometheusURL": format!("http://{}", server.address)}}));
+    let external = json!({"metric": {"name": "classes"}, "target": {"type": "AverageValue", "averageValue": "1"}});
+    deploy(cluster, "queue", "exec sleep 9999", 1, json!({"type": "External", "external": external}));
+    // The number of StorageClasses stands in for the length of a queue.
+    let query = r#"query.balsa.dev/classes=max(balsa_objects{resource=~"storageclasses.*"})"#;
+    cluster.kubectl(&["annotate", "hpa", "queue", query], "");
+    for name in ["a", "b"] {
+        cluster.put("StorageClass", name, json!({"provisioner": "local.balsa.dev"}));
+    }
+    reaches(cluster, "queue", 3);
+    cluster.ok(&["delete", "storageclass/a", "storageclass/b"]);
+    reaches(cluster, "queue", 1);
+}

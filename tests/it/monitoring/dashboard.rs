@@ -1,0 +1,104 @@
+//! Every page and action of the dashboard in a browser, and a leader change while it is open.
+
+use super::browser::Browser;
+use super::{Running, http};
+use crate::cluster::{Cluster, binary};
+use crate::workloads::{PATIENCE, template};
+use serde_json::{Value, json};
+use std::io::{BufRead, BufReader};
+use std::process::{Command, Stdio};
+
+const HTML: &str = "<img src=x onerror=document.title=1><b id=injected>bold</b>";
+
+/// Presses the button whose question contains `question`, and confirms.
+fn press(browser: &mut Browser, question: &str, number: u32) {
+    let script = format!(
+        "document.querySelector('button[title*=\"{question}\"]').click(); document.querySelector('#number').value = {number}; document.querySelector('#confirm').click(); true"
+    );
+    assert_eq!(browser.run(&script), true, "{question}");
+}
+
+pub(super) fn shows_and_changes_the_cluster(cluster: &Cluster) {
+    cluster.put(
+        "Deployment",
+        "web",
+        json!({"spec": {"selector": {"matchLabels": {"app": "web"}}, "template": template("web", "exec sleep 9999")}}),
+    );
+    cluster.put("Service", "web", json!({"spec": {"selector": {"app": "web"}, "ports": [{"port": 80}]}}));
+    cluster.put("Pod", "markup", template("markup", &format!("echo '{HTML}'; exec sleep 9999")));
+    let mut huge = template("huge", "true");
+    huge["spec"]["containers"][0]["resources"] = json!({"requests": {"cpu": "900"}});
+    cluster.put("Pod", "huge", huge);
+    cluster.ready("markup", &Value::Null);
+
+    let mut ui = Running(
+        Command::new(binary())
+            .args(["ui", "--no-browser", "--dir"])
+            .arg(&cluster.dir)
+            .stdout(Stdio::piped())
+            .spawn()
+            .unwrap(),
+    );
+    let line = BufReader::new(ui.0.stdout.as_mut().unwrap()).lines().next().unwrap().unwrap();
+    let url = line.strip_prefix("Dashboard: ").unwrap();
+    let (address, token) = url.trim_start_matches("http://").split_once("/#token=").unwrap();
+    let status = |headers: &str| {
+        http(address.parse().unwrap(), &format!("GET /cluster/api/v1/pods HTTP/1.0\r\n{headers}"), "").unwrap().0
+    };
+    let (host, token) = (format!("Host: {address}"), format!("x-balsa-token: {token}"));
+    let attempts = [
+        format!("{host}\r\n{token}"),
+        host.clone(),
+        format!("Host: other.example\r\n{token}"),
+        format!("{host}\r\n{token}\r\nOrigin: http://other.example"),
+    ];
+    assert_eq!(attempts.map(|headers| status(&headers)), [200, 401, 403, 403]);
+
+    let browser = &mut Browser::start(&cluster.dir.join("chromium"));
+    browser.call("Page.navigate", json!({"url": url}));
+    browser.wait_for("Masters");
+    let pages = [
+        ("cluster", "Insufficient cpu"),
+        ("nodes", "worker-3"),
+        ("nodes/worker-1", "Conditions"),
+        ("pods", "default/markup"),
+        ("services", "80/TCP"),
+        ("events", "FailedScheduling"),
+        ("pods/default/markup", HTML),
+    ];
+    for (page, text) in pages {
+        browser.run(&format!("location.hash = '#/{page}'; document.querySelector('main').replaceChildren()"));
+        browser.wait_for(text);
+        browser.capture(&page.replace('/', "-"));
+    }
+    assert_eq!(
+        browser.run("[document.title, document.querySelectorAll('img, #injected').length]"),
+        json!(["Balsa", 0])
+    );
+
+    browser.run("location.hash = '#/cluster'");
+    let old = cluster.leader();
+    cluster.dev(&["kill", &old]);
+    cluster.wait("a new leader", PATIENCE, || ![old.as_str(), ""].contains(&cluster.leader().as_str()));
+    browser.wait_for(&format!("Leader\n{}", cluster.leader()));
+    browser.wait_for("Unreachable");
+    press(browser, "Cordon worker-3", 0);
+    browser.wait_for("Cordoned");
+    cluster.dev(&["start", &old]);
+
+    browser.run("location.hash = '#/workloads'");
+    browser.wait_for("Autoscalers");
+    browser.capture("workloads");
+    press(browser, "Scale default/web", 2);
+    cluster.until("deployment", "web", |web| web["spec"]["replicas"] == 2);
+    for (question, revision, is_restarted) in
+        [("Restart the pods of default/web", "2", true), ("Roll default/web back", "3", false)]
+    {
+        press(browser, question, 0);
+        let web = cluster.until("deployment", "web", |web| {
+            web["metadata"]["annotations"]["deployment.kubernetes.io/revision"] == revision
+        });
+        assert_eq!(web["spec"]["template"]["metadata"]["annotations"].is_object(), is_restarted);
+    }
+    assert_eq!(browser.errors, [Value::Null; 0]);
+}
