@@ -201,6 +201,7 @@ fn routes_of(served: &Served, wire: &Wire, admin: Option<&Credential>) -> Vec<Ro
                 ("create", "exec") => Route::send("POST", format!("{path}?command=true&stdout=true"), &Value::Null),
                 ("create", _) => Route::send("POST", path, &json!({})),
                 ("update", _) => Route::send("PUT", path, &present(wire, admin, &one)),
+                ("patch", _) => Route::send("PATCH", path, &touch),
                 (other, _) => panic!("a verb without a try: {other} {name}"),
             });
         }
@@ -221,6 +222,8 @@ fn other_routes() -> Vec<Route> {
         "/livez",
         "/readyz",
         "/metrics",
+        "/apis/metrics.k8s.io/v1beta1/nodes",
+        "/apis/metrics.k8s.io/v1beta1/pods",
         "/api",
         "/apis",
         "/api/v1",

@@ -245,9 +245,9 @@ impl Tour<'_> {
         self.says("get services,endpointslices,ingresses", "made.example");
         self.says("describe service ported", "8080/TCP");
         self.ok("delete service/made service/ported ingress/made");
-        self.fails("create job made --image=x", "this version serves no jobs.batch");
-        self.fails("autoscale deployment web --max=5", "autoscaling");
-        self.fails("top nodes", "Metrics API not available");
+        self.says("create job made --image=x --dry-run=server", "job.batch/made created");
+        self.says("autoscale deployment web --max=5 --dry-run=server", "autoscaled");
+        self.says("top nodes", "worker-1");
         self.follows("get configmaps --watch", "seen", || {
             // The watch is there once it shows what was there before; what comes now is news either way.
             self.ok("create configmap seen");
@@ -284,7 +284,8 @@ impl Tour<'_> {
         child.stdin.take().unwrap().write_all(b"through and back").unwrap();
         assert_eq!(child.wait_with_output().unwrap().stdout, b"through and back");
         self.fails("exec talker -c none -- true", "none");
-        self.fails("debug talker --image=x", "ephemeral containers are not supported by this version");
+        self.ok("debug talker --image=x --container=extra");
+        self.says("get pod talker -o jsonpath={.spec.ephemeralContainers[*].name}", "extra");
         self.ok("wait --for=jsonpath={.status.phase}=Running pod/talker --timeout=5s");
         self.fails("logs talker -c none", "none");
         self.ok("delete pod talker --grace-period=0 --force");

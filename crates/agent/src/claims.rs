@@ -53,7 +53,12 @@ fn bound<'a>(sources: &'a Sources, name: &str) -> Result<(&'a Value, &'a Value),
     }
     let volume = sources.find("PersistentVolume", claim.text("spec.volumeName"));
     let volume = volume.filter(|volume| volume.at("spec.claimRef.uid") == claim.at("metadata.uid"));
-    Ok((claim, volume.ok_or_else(|| format!("persistentvolumeclaim {claim_name:?} is not bound"))?))
+    Ok((
+        claim,
+        volume.ok_or_else(|| {
+            format!("persistentvolumeclaim {claim_name:?} is not bound to a volume that this node can use")
+        })?,
+    ))
 }
 
 pub(crate) fn is_read_only(sources: &Sources, volume: &Value) -> bool {

@@ -6,9 +6,10 @@ use cli_support::connection::cluster;
 use cli_support::output;
 use protos::observe::observe_client::ObserveClient;
 use protos::observe::{LogLine, SearchLogsRequest};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 const RECONNECT_AFTER: Duration = Duration::from_millis(500);
+const RECONNECT_FOR: Duration = Duration::from_secs(60);
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
@@ -52,7 +53,11 @@ fn parse_since(text: &str) -> Result<i64, &'static str> {
 
 fn shown(line: &LogLine, args: &Args) -> Vec<u8> {
     let time = if args.timestamps {
-        objects::Timestamp(line.time_ns / 1_000_000).rfc3339_micro() + " "
+        format!(
+            "{}.{:09}Z ",
+            objects::Timestamp(line.time_ns / 1_000_000).rfc3339().trim_end_matches('Z'),
+            line.time_ns % 1_000_000_000
+        )
     } else {
         String::new()
     };
@@ -72,9 +77,14 @@ async fn search(args: &Args, pod: String) -> Result<()> {
         follow: args.follow,
     };
     let (client, mut is_incomplete) = (cluster(&access), false);
+    let mut interrupted: Option<Instant> = None;
     loop {
-        let mut batches =
-            client.call(async |channel| ObserveClient::new(channel).search_logs(request.clone()).await).await?;
+        let opened = client.call(async |channel| ObserveClient::new(channel).search_logs(request.clone()).await).await;
+        if opened.is_err() && interrupted.is_some_and(|since| since.elapsed() < RECONNECT_FOR) {
+            tokio::time::sleep(RECONNECT_AFTER).await;
+            continue;
+        }
+        let mut batches = opened?;
         let error = loop {
             let batch = match batches.message().await {
                 Ok(Some(batch)) => batch,
@@ -88,6 +98,7 @@ async fn search(args: &Args, pod: String) -> Result<()> {
             request.since_ns = batch.lines.last().map_or(request.since_ns, |last| last.time_ns + 1);
         };
         eprintln!("warning: the stream was interrupted ({}); resuming", error.message());
+        interrupted = Some(Instant::now());
         tokio::time::sleep(RECONNECT_AFTER).await;
     }
 }

@@ -63,6 +63,10 @@ impl Access {
         let context = named(&config, "contexts", current)?;
         let cluster = named(&config, "clusters", context["context"]["cluster"].as_str().unwrap_or(""))?;
         let user = &named(&config, "users", context["context"]["user"].as_str().unwrap_or(""))?["user"];
+        if let Some(field) = ["as", "as-uid", "as-groups", "as-user-extra"].iter().find(|field| !user[field].is_null())
+        {
+            return Err(Error::Kubeconfig(format!("impersonation is not supported; remove {field:?} from the user")));
+        }
         let own = server(cluster);
         let all = config["clusters"].as_array().into_iter().flatten().map(server);
         let others = all.filter(|other| other.address != own.address && !is_another_s(&config, other, context));

@@ -23,6 +23,7 @@ pub(crate) const CONTROLLER: Definition = Definition {
 };
 
 const COMPONENT: &str = "cronjob-controller";
+const SCHEDULED_AT: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
 /// Timers are monotonic, so the wall clock is read at least this often.
 const CHECK_EVERY_MS: i64 = 10_000;
 
@@ -35,8 +36,9 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
     let mut jobs: Vec<(&Arc<Record>, Value)> =
         owned.filter(|job| job.header.deletion.is_none()).map(|job| (job, job.value())).collect();
     jobs.sort_by_key(|(job, _)| job.header.created);
-    let active: Vec<&Arc<Record>> =
-        jobs.iter().filter(|(_, job)| outcome(job).is_none()).map(|(job, _)| *job).collect();
+    // A Job from `kubectl create job --from` is owned too, but the concurrency policy does not apply to it.
+    let is_active = |job: &Value| outcome(job).is_none() && job.annotation(SCHEDULED_AT).is_some();
+    let active: Vec<&Arc<Record>> = jobs.iter().filter(|(_, job)| is_active(job)).map(|(job, _)| *job).collect();
     write_status(&mut cron, &jobs, &active);
     for (ty, limit) in [("Complete", "spec.successfulJobsHistoryLimit"), ("Failed", "spec.failedJobsHistoryLimit")] {
         let finished =
@@ -116,6 +118,6 @@ fn due(
     let unit_ms = if matches!(schedule, Schedule::Every(..60_000)) { 1_000 } else { 60_000 };
     let mut job = workload::from_template(cron.at("spec.jobTemplate"), record);
     job.set("metadata.name", format!("{}-{}", record.key.name, tick.0 / unit_ms));
-    set_annotation(&mut job, "batch.kubernetes.io/cronjob-scheduled-timestamp", tick.rfc3339());
+    set_annotation(&mut job, SCHEDULED_AT, tick.rfc3339());
     workload::is_admitted(registry::JOB, &job, (record, COMPONENT), context, plan).then_some((tick, job))
 }

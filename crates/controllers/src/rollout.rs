@@ -196,7 +196,7 @@ pub(crate) fn write_status(
         .report
         .as_ref()
         .map(|(status, reason, message)| said(CONDITION, (status, reason, message), find(CONDITION), context.now));
-    conditions.extend(reported.or(find(CONDITION).cloned()));
+    conditions.extend(reported.or(find(CONDITION).filter(|_| !rollout.guidance.withdraws_report).cloned()));
     next.set("status.conditions", conditions);
     if &next != old {
         plan.update(&rollout.record, next);

@@ -100,7 +100,16 @@ fn references(pod: &Value, view: &View) -> BTreeSet<Key> {
     for used in objects::storage::claims_of(pod) {
         let claim =
             view.get(&used.claim).map(|claim| claim.value()).filter(|claim| claim.text("status.phase") == "Bound");
-        keys.extend(claim.map(|claim| Key::new(registry::PERSISTENT_VOLUME, "", claim.text("spec.volumeName"))));
+        let volume = claim.map(|claim| Key::new(registry::PERSISTENT_VOLUME, "", claim.text("spec.volumeName")));
+        // A pod that names its node has bypassed the scheduler's check of the volume's node affinity.
+        let node = view.get(&Key::new(registry::NODE, "", pod.text("spec.nodeName")));
+        let is_elsewhere = |key: &Key| {
+            let allows = |(volume, node): (&Arc<Record>, &Arc<Record>)| {
+                objects::storage::Volume::of(volume).allows(&node.key.name, &node.header.labels)
+            };
+            pod.text("status.phase") == "Pending" && !view.get(key).zip(node).is_none_or(allows)
+        };
+        keys.extend(volume.filter(|key| !is_elsewhere(key)));
         keys.insert(used.claim);
     }
     keys

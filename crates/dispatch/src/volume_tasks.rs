@@ -11,6 +11,13 @@ use state::{Op, View};
 pub(crate) fn task_of(record: &Record) -> Option<(String, pb::VolumeTask)> {
     let delete = record.header.labels.get(TASK)? == "delete";
     let volume = record.value();
+    // The label alone is not enough: it can be left over from before a change of the policy, or be set by hand.
+    let is_reclaimed = volume.text("spec.persistentVolumeReclaimPolicy") == "Delete"
+        && volume.text("status.phase") == "Released"
+        && !volume.text("spec.claimRef.uid").is_empty();
+    if delete && !is_reclaimed {
+        return None;
+    }
     let (name, uid) = (record.key.name.to_string(), record.header.uid.to_string());
     let task = pb::VolumeTask { name, uid, handle: volume.text("spec.csi.volumeHandle").into(), delete };
     Some((volume.annotation(SELECTED_NODE)?.into(), task))
@@ -50,4 +57,30 @@ pub(crate) async fn done(front: &Front, node: &str, task: &pb::VolumeTask) -> Re
         Ok(api::change(record, volume))
     };
     intake::update(front, &Key::new(registry::PERSISTENT_VOLUME, "", &task.name), decide).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use objects::json;
+
+    #[test]
+    fn only_a_released_volume_with_the_delete_policy_is_deleted() {
+        for (policy, phase, claim, is_due) in [
+            ("Delete", "Released", "u", true),
+            ("Retain", "Released", "u", false),
+            ("Delete", "Bound", "u", false),
+            ("Delete", "Released", "", false),
+        ] {
+            let volume = json!({
+                "metadata": {"name": "v", "labels": {TASK: "delete"}, "annotations": {SELECTED_NODE: "a"}},
+                "spec": {"persistentVolumeReclaimPolicy": policy, "claimRef": {"uid": claim}},
+                "status": {"phase": phase},
+            });
+            let record =
+                Record::restore(Key::new(registry::PERSISTENT_VOLUME, "", "v"), Revision(1), volume.to_string().into())
+                    .unwrap();
+            assert_eq!(task_of(&record).is_some(), is_due, "{volume}");
+        }
+    }
 }

@@ -16,6 +16,10 @@ pub struct Settings {
     pub trace_percent: f64,
 }
 
+fn has_valid_port(url: &http::Uri) -> bool {
+    url.authority().is_some_and(|authority| authority.as_str() == authority.host() || authority.port().is_some())
+}
+
 impl Settings {
     fn parse(data: &Value, errors: &mut FieldErrors) -> Settings {
         let mut settings = Settings { trace_percent: 1.0, ..Settings::default() };
@@ -24,6 +28,7 @@ impl Settings {
             let is_url = ["http://", "https://"]
                 .iter()
                 .any(|scheme| text.strip_prefix(scheme).is_some_and(|rest| !rest.is_empty()))
+                && text.parse::<http::Uri>().is_ok_and(|url| has_valid_port(&url))
                 && !text.contains([' ', '@', '?', '#']);
             match key.as_str() {
                 PROMETHEUS_URL | TRACES_URL if !is_url => {

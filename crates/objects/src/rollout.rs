@@ -22,7 +22,7 @@ pub const COMPLETED: &str = "balsa.dev/completed";
 pub const PROGRESS: &str = "balsa.dev/progress";
 /// The annotations that record the state of a rollout. They are not copied to ReplicaSets.
 pub const STATE: [&str; 6] = [STEP, PROMOTE, ABORT, CONFIG_HASH, COMPLETED, PROGRESS];
-const SETTINGS: [&str; 5] = [AUTO_ROLLBACK, CANARY, BLUE_GREEN, BLUE_GREEN_PAUSE, ON_CONFIG_CHANGE];
+pub const SETTINGS: [&str; 5] = [AUTO_ROLLBACK, CANARY, BLUE_GREEN, BLUE_GREEN_PAUSE, ON_CONFIG_CHANGE];
 /// The type of the condition that reports the current step or the last rollback.
 pub const CONDITION: &str = "Rollout";
 
@@ -50,7 +50,8 @@ fn pause(text: &str) -> Option<Option<i64>> {
 fn canary_steps(text: &str) -> Option<Vec<Step>> {
     let step = |step: &str| {
         let (percent, wait) = step.split_once(':').unwrap_or((step, "manual"));
-        Some(Step { percent: percent.trim().trim_end_matches('%').parse().ok()?, pause_ms: pause(wait)? })
+        let percent = percent.trim();
+        Some(Step { percent: percent.strip_suffix('%').unwrap_or(percent).parse().ok()?, pause_ms: pause(wait)? })
     };
     let mut steps: Vec<Step> = text.split(',').map(step).collect::<Option<_>>()?;
     let is_valid =
@@ -76,6 +77,14 @@ impl Policy {
                 })
             })
         });
+        let is_number = |text: &str| text.parse::<u64>().is_ok();
+        if deployment.annotation(ABORT).is_some_and(|text| !is_number(text)) {
+            invalid(ABORT, "must be a revision; use `balsa rollout abort`");
+        }
+        let is_step = |(revision, step): (&str, &str)| is_number(revision) && (step == "all" || is_number(step));
+        if deployment.annotation(PROMOTE).is_some_and(|text| !text.split_once('/').is_some_and(is_step)) {
+            invalid(PROMOTE, "must be REVISION/STEP or REVISION/all; use `balsa rollout promote`");
+        }
         let mut policy = Policy { auto_rollback, on_config_change, ..Policy::default() };
         let (canary, service, wait) =
             (deployment.annotation(CANARY), deployment.annotation(BLUE_GREEN), deployment.annotation(BLUE_GREEN_PAUSE));

@@ -7,6 +7,8 @@ use protos::observe::LogLine;
 use std::io;
 
 const LINE_BYTES_MAX: usize = 1 << 20;
+/// The runtime splits a long line into pieces of whole KiB. A shorter partial piece ends output that has no final newline.
+const PIECE_UNIT: usize = 1024;
 
 pub(super) struct Lines {
     pub(super) cursor: Cursor,
@@ -30,9 +32,10 @@ impl Lines {
             let time = parts.next().and_then(|time| str::from_utf8(time).ok()?.parse::<jiff::Timestamp>().ok());
             let (Some(time), Some(stream), Some(tag)) = (time, parts.next(), parts.next()) else { continue };
             let (text, time_ns) = (&mut self.partial[usize::from(stream == b"stderr")], time.as_nanosecond() as i64);
-            text.extend_from_slice(parts.next().unwrap_or_default());
+            let piece = parts.next().unwrap_or_default();
+            text.extend_from_slice(piece);
             latest = latest.max(time_ns);
-            if tag.first() == Some(&b'F') || text.len() >= LINE_BYTES_MAX {
+            if tag.first() == Some(&b'F') || !piece.len().is_multiple_of(PIECE_UNIT) || text.len() >= LINE_BYTES_MAX {
                 lines.extend(is_wanted(time_ns, text).then(|| LogLine {
                     time_ns,
                     text: text.clone().into(),
@@ -41,6 +44,24 @@ impl Lines {
                 text.clear();
             }
         }
+        // The runtime copies stdout and stderr independently.
+        lines.sort_by_key(|line| line.time_ns);
         Ok((!block.is_empty()).then_some((lines, latest)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pieces_are_joined_and_a_last_line_needs_no_newline() {
+        let dir = tempfile::tempdir().unwrap();
+        let (path, long) = (dir.path().join("0.log"), "x".repeat(16_384));
+        let entries = [format!("P {long}"), "F y".into(), "P fatal".into()];
+        std::fs::write(&path, entries.map(|entry| format!("2026-01-01T00:00:00Z stdout {entry}\n")).concat()).unwrap();
+        let mut lines = Lines::open(&Log { pod: objects::Value::Null, container: "c".into(), path }).unwrap();
+        let (lines, _) = lines.read(|_, _| true).unwrap().unwrap();
+        assert_eq!(lines.iter().map(|line| line.text.len()).collect::<Vec<_>>(), [16_385, 5]);
     }
 }

@@ -109,6 +109,12 @@ async fn deliver(collector: &Collector, node: &str, lines: &[LogLine]) {
             Ok(status) if status.is_success() => {
                 return SHIPPED_LINES.with_label_values(&["accepted"]).inc_by(lines.len() as u64);
             }
+            Ok(status) if status.as_u16() == 413 && lines.len() > 1 => {
+                for half in lines.chunks(lines.len().div_ceil(2)) {
+                    Box::pin(deliver(collector, node, half)).await;
+                }
+                return;
+            }
             Ok(status) if [400, 413, 422].contains(&status.as_u16()) => {
                 tracing::warn!(%status, lines = lines.len(), "the log collector rejected a batch; dropping it");
                 return SHIPPED_LINES.with_label_values(&["rejected"]).inc_by(lines.len() as u64);

@@ -69,6 +69,7 @@ fn read(record: &Record, source: &Value, history: &History, now: Timestamp) -> (
         Timestamp::parse(pod.text("status.startTime")).is_none_or(|start| now.since_ms(start) < INITIALIZATION_MS);
     let reading = match measured {
         _ if pod.text("status.phase") == "Pending" => Reading::Unready,
+        None if is_between_restarts(&pod) => Reading::Unready,
         None => Reading::Missing,
         Some((_, since))
             if is_cpu && is_new && (!record.header.ready || ready_since(&pod).is_some_and(|ready| ready > since)) =>
@@ -78,6 +79,12 @@ fn read(record: &Record, source: &Value, history: &History, now: Timestamp) -> (
         Some((value, _)) => Reading::Value(value),
     };
     (reading, request)
+}
+
+/// The usage of a crashed container is not unknown, so it does not block a scale-down.
+fn is_between_restarts(pod: &Value) -> bool {
+    let is_down = |status: &Value| status.at("state.running").is_null();
+    pod.items("status.containerStatuses").iter().any(is_down)
 }
 
 fn of_pods(

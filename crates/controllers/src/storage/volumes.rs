@@ -53,11 +53,18 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
     if let Some(why) = unmountable(&volume) {
         plan.tell(record, COMPONENT, ("Warning", "VolumeNotSupported", &why), context);
     }
+    // `reclaim` sets the task again if it is still due. The worker may not have received it yet.
+    if volume.label(TASK) == Some("delete") {
+        volume.object("metadata.labels").remove(TASK);
+    }
     match Volume::of(record).claim.filter(|(_, uid)| !uid.is_empty()) {
         None => set_phase(&mut volume, "Available", context.now),
         Some((claim, uid)) => match view.get(&claim).map(|claim| Claim::of(claim)).filter(|claim| claim.uid == uid) {
             // The claim controller completes and maintains the binding.
-            Some(claim) if ["", key.name.as_str()].contains(&claim.volume.as_str()) => return plan,
+            Some(claim) if ["", key.name.as_str()].contains(&claim.volume.as_str()) => {
+                plan.put(key.kind, Some(record), volume);
+                return plan;
+            }
             Some(_) if volume.annotation(PROVISIONED_BY).is_none() => {
                 match volume.annotation(BOUND_BY_CONTROLLER) {
                     Some(_) => volume.remove_at("spec.claimRef"),
@@ -79,14 +86,10 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
 
 fn reclaim(record: &Record, volume: &mut Value, context: &Context, plan: &mut Plan) {
     let is_built_in = volume.text("spec.csi.driver") == LOCAL_DRIVER && volume.annotation(SELECTED_NODE).is_some();
-    if volume.text("spec.persistentVolumeReclaimPolicy") != "Delete" {
-        // The worker may not have received the task yet.
-        if volume.label(TASK) == Some("delete") {
-            volume.object("metadata.labels").remove(TASK);
-        }
-    } else if is_built_in {
+    let deletes = volume.text("spec.persistentVolumeReclaimPolicy") == "Delete";
+    if deletes && is_built_in {
         set_label(volume, TASK, "delete");
-    } else if volume.annotation(PROVISIONED_BY).is_none() {
+    } else if deletes && volume.annotation(PROVISIONED_BY).is_none() {
         let message = "no provisioner can delete this volume; remove its data and the PersistentVolume by hand";
         set_phase(volume, "Failed", context.now);
         volume.set("status.message", message);

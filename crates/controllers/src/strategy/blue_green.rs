@@ -17,10 +17,10 @@ const PINNED_BY: &str = "balsa.dev/pinned-by";
 pub(crate) const UNPIN: Definition = Definition {
     name: "blue-green-unpin",
     primary: Some(registry::SERVICE),
-    watches: &[(registry::DEPLOYMENT, |event, _| {
-        let service =
-            event.old.iter().filter(|old| mentions(old, BLUE_GREEN)).filter_map(|old| Policy::of(&old.value()).service);
-        service.map(|name| Key::new(registry::SERVICE, &event.key.namespace, &name)).collect()
+    watches: &[(registry::DEPLOYMENT, |event, view| {
+        let was_switching = event.old.as_ref().is_some_and(|old| mentions(old, BLUE_GREEN));
+        let services = view.list(registry::SERVICE, &event.key.namespace, None).take_while(|_| was_switching);
+        services.filter(|service| mentions(service, PINNED_BY)).map(|service| service.key.clone()).collect()
     })],
     since: 2,
     reconcile: unpin,
@@ -45,7 +45,10 @@ fn unpin(key: &Key, context: &mut Context) -> Plan {
     let mut service = record.value();
     let Some(name) = service.annotation(PINNED_BY) else { return plan };
     let deployment = context.view.get(&Key::new(registry::DEPLOYMENT, &key.namespace, name));
-    if deployment.is_none_or(|deployment| deployment.value().annotation(BLUE_GREEN) != Some(&key.name)) {
+    // A misspelled name stops the rollout, and must not expose the pods of an unpromoted revision.
+    let exists = |name: &str| context.view.get(&Key::new(registry::SERVICE, &key.namespace, name)).is_some();
+    let wanted = deployment.and_then(|deployment| Policy::of(&deployment.value()).service);
+    if wanted.is_none_or(|wanted| wanted != key.name && exists(&wanted)) {
         service.object("spec.selector").remove(HASH_LABEL);
         remove_annotation(&mut service, PINNED_BY);
         plan.update(record, service);

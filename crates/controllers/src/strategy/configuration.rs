@@ -12,7 +12,7 @@ use state::{Event, View};
 use std::collections::BTreeMap;
 
 /// The annotation of the pod template whose change starts the rollout.
-const VERSION: &str = "balsa.dev/config-version";
+pub(super) const VERSION: &str = "balsa.dev/config-version";
 
 pub(crate) fn deployments_of(event: &Event, view: &View) -> Vec<Key> {
     let opted_in =

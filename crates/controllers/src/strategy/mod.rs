@@ -11,7 +11,7 @@ mod steps;
 use crate::deployment::{COMPONENT, Rollout};
 use crate::workload::{remove_annotation, set_annotation};
 use crate::{Context, Plan};
-use objects::rollout::{ABORT, COMPLETED, CONDITION, Policy, STEP};
+use objects::rollout::{ABORT, COMPLETED, CONDITION, Policy, SETTINGS, STEP};
 use objects::{Timestamp, Value, ValueExt};
 
 pub(crate) use rollback::owner_of_failing_pod;
@@ -24,6 +24,8 @@ pub(crate) struct Guidance {
     pub(crate) is_waiting: bool,
     /// The status, reason and message of the `Rollout` condition; `None` keeps the stored one.
     pub(crate) report: Option<(&'static str, &'static str, String)>,
+    /// The Deployment has no strategy, so the `Rollout` condition is removed.
+    pub(crate) withdraws_report: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -56,6 +58,30 @@ fn stable(rollout: &mut Rollout, now: Timestamp) -> Option<usize> {
     rollout.olds().filter_map(|set| Some((completed(rollout, set)?.0, set))).max().map(|(_, set)| set)
 }
 
+/// `kubectl rollout undo` replaces the annotations of a Deployment with those of an old ReplicaSet, so every ReplicaSet
+/// carries the current settings.
+fn share_settings(rollout: &mut Rollout) {
+    for (set, key) in (0..rollout.sets.len()).flat_map(|set| SETTINGS.map(|key| (set, key))) {
+        match rollout.value.annotation(key) {
+            Some(value) => set_annotation(&mut rollout.sets[set].next, key, value),
+            None => remove_annotation(&mut rollout.sets[set].next, key),
+        }
+    }
+}
+
+fn stored_report(rollout: &Rollout) -> &Value {
+    let conditions = rollout.value.items("status.conditions");
+    conditions.iter().find(|one| one.text("type") == CONDITION).unwrap_or(&Value::Null)
+}
+
+/// Whether a user has just returned to an earlier template. The return that a rollback makes keeps its report.
+fn is_report_superseded(rollout: &Rollout) -> bool {
+    let left = rollout.olds().max_by_key(|set| rollout.sets[*set].revision());
+    let is_rollback =
+        stored_report(rollout).text("status") == "False" && left.is_some_and(|left| completed(rollout, left).is_none());
+    !is_rollback && rollout.newest.is_some_and(|newest| !rollout.has_revision(newest))
+}
+
 /// Applies the Deployment's strategy. Returns `false` if the sizes of the ReplicaSets must not change this time.
 pub(crate) fn guide(rollout: &mut Rollout, next: &mut Value, context: &Context, plan: &mut Plan) -> bool {
     let policy = Policy::of(&rollout.value);
@@ -63,7 +89,10 @@ pub(crate) fn guide(rollout: &mut Rollout, next: &mut Value, context: &Context, 
         return false;
     }
     remove_annotation(next, STEP);
+    share_settings(rollout);
+    let is_superseded = is_report_superseded(rollout);
     if !policy.auto_rollback && policy.steps.is_empty() && rollout.value.annotation(ABORT).is_none() {
+        rollout.guidance.withdraws_report = true;
         return true;
     }
     let stable = stable(rollout, context.now);
@@ -91,7 +120,7 @@ pub(crate) fn guide(rollout: &mut Rollout, next: &mut Value, context: &Context, 
             && rollout.is_complete()
             && rollout.replicas > 0
     }) {
-        if completed(rollout, newest).is_none() {
+        if completed(rollout, newest).is_none() || is_superseded || stored_report(rollout).text("status") == "Unknown" {
             rollout.guidance.report = Some((
                 "True",
                 "Completed",
@@ -99,7 +128,7 @@ pub(crate) fn guide(rollout: &mut Rollout, next: &mut Value, context: &Context, 
             ));
         }
         mark_completed(rollout, newest, context.now);
-    } else if rollout.newest.is_none() && rollout.guidance.report.is_none() {
+    } else if (rollout.newest.is_none() || is_superseded) && rollout.guidance.report.is_none() {
         rollout.guidance.report = Some(("Unknown", "Started", "A new revision is being rolled out".into()));
     }
     proceeds
@@ -107,9 +136,8 @@ pub(crate) fn guide(rollout: &mut Rollout, next: &mut Value, context: &Context, 
 
 /// Writes an event if the report differs from the stored condition.
 pub(crate) fn announce(rollout: &Rollout, context: &Context, plan: &mut Plan) {
-    let stored = rollout.value.items("status.conditions").iter().find(|one| one.text("type") == CONDITION);
     if let Some((status, reason, message)) = &rollout.guidance.report
-        && stored.is_none_or(|stored| stored.text("message") != message)
+        && stored_report(rollout).text("message") != message
     {
         plan.tell(
             &rollout.record,

@@ -45,8 +45,16 @@ pub(super) fn reason(
 ) -> Option<(&'static str, String)> {
     let newest = rollout.newest.filter(|newest| rollout.has_revision(*newest))?;
     let (revision, set) = (rollout.revision(), &rollout.sets[newest]);
-    let message =
-        |why: &str| format!("Rolled revision {revision} back to revision {}: {why}", rollout.sets[stable].revision());
+    let version = |set: usize| rollout.sets[set].value.at("spec.template").annotation(super::configuration::VERSION);
+    let advice = match version(newest) == version(stable) {
+        true => "",
+        false => {
+            ". A changed ConfigMap or Secret started the rollout; restore its data, because new pods still read it"
+        }
+    };
+    let message = |why: &str| {
+        format!("Rolled revision {revision} back to revision {}: {why}{advice}", rollout.sets[stable].revision())
+    };
     let own = completed(rollout, newest);
     let is_complete = own.is_some_and(|(completed, _)| completed == revision);
     // The return to the last good template is not rolled back in turn.
@@ -78,6 +86,8 @@ pub(super) fn reason(
 
 pub(super) fn perform(rollout: &mut Rollout, stable: usize, next: &mut Value) {
     next.set("spec.template", bare_template(rollout.sets[stable].value.at("spec.template")));
+    // A paused Deployment would keep the pods of the aborted revision.
+    next.remove_at("spec.paused");
     match rollout.sets[stable].value.annotation("kubernetes.io/change-cause") {
         Some(cause) => crate::workload::set_annotation(next, "kubernetes.io/change-cause", cause),
         None => remove_annotation(next, "kubernetes.io/change-cause"),

@@ -62,6 +62,7 @@ pub(super) fn guide(
         };
         let message = format!("Revision {revision}, step {} of {} ({}%): {state}", at + 1, steps.len(), step.percent);
         rollout.guidance = super::Guidance {
+            withdraws_report: false,
             bounds: Some(bounds),
             is_waiting: since.is_some(),
             report: Some(("Unknown", reason, message)),

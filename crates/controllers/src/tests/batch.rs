@@ -113,6 +113,16 @@ fn the_concurrency_policy_decides_what_a_tick_does_to_a_running_job() {
 }
 
 #[test]
+fn the_concurrency_policy_ignores_a_manual_job() {
+    for policy in ["Forbid", "Replace"] {
+        let (mut cluster, _) = cron(json!({"concurrencyPolicy": policy}));
+        let first = cluster.later(MINUTE).keys(registry::JOB).remove(0);
+        cluster.patch(&first, json!({"metadata": {"annotations": null}}));
+        assert_eq!(cluster.later(MINUTE).names(registry::JOB), "c-28333334 c-28333335");
+    }
+}
+
+#[test]
 fn only_the_latest_missed_tick_starts_and_none_starts_twice() {
     let (mut cluster, _) = cron(json!({"successfulJobsHistoryLimit": 0}));
     assert_eq!(cluster.jump(600 * MINUTE).names(registry::JOB), "c-28333933");

@@ -65,6 +65,8 @@ fn a_built_in_volume_waits_for_its_consumer_and_is_deleted_only_under_the_delete
         cluster.remove(&pod);
         assert_eq!((cluster.settle().get(&claim), cluster.field(&volume, "status.phase")), (None, json!("Released")));
         assert_eq!(cluster.field(&volume, "metadata.labels")[TASK], task);
+        cluster.patch(&volume, json!({"spec": {"persistentVolumeReclaimPolicy": "Retain", "claimRef": null}}));
+        assert_eq!(cluster.field(&volume, "metadata.labels")[TASK], Value::Null);
     }
 }
 

@@ -75,6 +75,25 @@ fn an_aborted_canary_returns_without_steps() {
 }
 
 #[test]
+fn aborting_a_paused_canary_resumes_it() {
+    let (mut cluster, web) = deployed(json!({CANARY: "50%"}));
+    cluster.set_image(&web, "i:2").run_all().patch(&web, json!({"spec": {"paused": true}}));
+    assert_eq!(cluster.annotate(&web, ABORT, "2").run_all().stage(&web), (10, 0, "Aborted".into()));
+    cluster.patch(&web, json!({"metadata": {"annotations": {ABORT: null, CANARY: null}}}));
+    assert_eq!(cluster.stage(&web), (10, 0, "".into()));
+}
+
+#[test]
+fn an_undo_at_a_step_completes_and_keeps_the_settings() {
+    let (mut cluster, web) = deployed(json!({}));
+    cluster.annotate(&web, CANARY, "50%").set_image(&web, "i:2").run_all().annotate(&web, CANARY, "40%");
+    for set in cluster.keys(registry::REPLICA_SET) {
+        assert_eq!(cluster.get(&set).unwrap().annotation(CANARY), Some("40%"));
+    }
+    assert_eq!(cluster.set_image(&web, "i:1").run_all().stage(&web), (10, 0, "Completed".into()));
+}
+
+#[test]
 fn blue_green_switches_the_service_when_all_new_pods_are_available() {
     let (mut cluster, web) = deployed(json!({BLUE_GREEN: "s", BLUE_GREEN_PAUSE: "manual"}));
     let service = cluster.add(

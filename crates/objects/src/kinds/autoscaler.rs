@@ -217,6 +217,12 @@ fn validate_rules(rules: &Value, path: &str, errors: &mut FieldErrors) {
 fn validate(autoscaler: &Value, errors: &mut FieldErrors) {
     let (spec, metrics) = (autoscaler.at("spec"), autoscaler.items("spec.metrics"));
     require(spec, "spec", &["scaleTargetRef.kind", "scaleTargetRef.name"], errors);
+    for (field, slashes_max) in [("kind", 0), ("name", 0), ("apiVersion", 1)] {
+        let value = spec.at("scaleTargetRef").at(field);
+        if value.as_str().is_some_and(|text| text.matches('/').count() > slashes_max) {
+            errors.invalid(format!("spec.scaleTargetRef.{field}"), value, "has too many '/'");
+        }
+    }
     let [least, most] = ["minReplicas", "maxReplicas"].map(|field| spec.at(field).as_i64().unwrap_or(0));
     at_least(spec, "spec", "minReplicas", 0, errors);
     if least == 0 && !metrics.iter().any(|metric| ["Object", "External"].contains(&metric.text("type"))) {
