@@ -102,6 +102,11 @@ impl Cluster {
 
     /// Runs a kubectl command that must succeed, and returns its standard output.
     pub(crate) fn kubectl(&self, arguments: &[&str], input: &str) -> String {
+        self.try_kubectl(arguments, input).unwrap_or_else(|error| panic!("kubectl {arguments:?}: {error}"))
+    }
+
+    /// The standard output of a kubectl command, or its standard error if it failed.
+    pub(crate) fn try_kubectl(&self, arguments: &[&str], input: &str) -> Result<String, String> {
         let mut command = Command::new(std::env::var("KUBECTL").unwrap_or_else(|_| "kubectl".into()));
         command
             .env("KUBECONFIG", self.dir.join("kubeconfig"))
@@ -111,8 +116,8 @@ impl Cluster {
             command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("kubectl runs");
         child.stdin.take().expect("it was piped").write_all(input.as_bytes()).expect("kubectl reads its input");
         let output = child.wait_with_output().expect("kubectl exits");
-        assert!(output.status.success(), "kubectl {arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
-        String::from_utf8_lossy(&output.stdout).into_owned()
+        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+        if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
     }
 
     /// Runs a verb that must work.

@@ -4,8 +4,22 @@ use expect_test::expect_file;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-const BRAINS: [&str; 10] =
-    ["metering", "netplan", "state", "authz", "api", "scheduler", "controllers", "podlife", "judge", "chaos"];
+const BRAINS: [&str; 14] = [
+    "gateway",
+    "expression",
+    "custom",
+    "managed",
+    "metering",
+    "netplan",
+    "state",
+    "authz",
+    "api",
+    "scheduler",
+    "controllers",
+    "podlife",
+    "judge",
+    "chaos",
+];
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")

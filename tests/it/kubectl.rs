@@ -142,7 +142,7 @@ impl Tour<'_> {
         let grown = self.write("web3.yaml", &deployment("web", 3, ""));
         let differs = self.output(&format!("diff -f {}", grown.display()));
         assert!(differs.status.code() == Some(1) && Tour::text(&differs).contains("+  replicas: 3"), "{differs:?}");
-        self.fails(&format!("apply --server-side -f {manifest}"), "Server-side apply not available on the server");
+        self.says(&format!("apply --server-side --dry-run=server -f {manifest}"), "serverside-applied");
 
         self.says("get deployments", "2/2");
         self.says("get deployment web -o yaml", "kind: Deployment");
@@ -239,7 +239,7 @@ impl Tour<'_> {
         self.says("auth whoami", "admin");
         self.fails("delete pod none --as=somebody", "cannot delete resource \"pods\"");
         self.says("expose deployment made --port=80", "service/made exposed");
-        self.fails("create token made", "service account tokens are not supported by this version");
+        self.says("create token default", "eyJ");
         self.ok("create service nodeport ported --tcp=80:8080");
         self.ok("create ingress made --rule=made.example/*=made:80");
         self.says("get services,endpointslices,ingresses", "made.example");

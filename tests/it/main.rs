@@ -6,6 +6,7 @@ mod chaos;
 mod client;
 mod cluster;
 mod dev;
+mod ecosystem;
 mod failover;
 mod faults;
 mod group;

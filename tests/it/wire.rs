@@ -69,12 +69,13 @@ pub(crate) struct RestCall<'a> {
     path: &'a str,
     content_type: &'a str,
     body: &'a str,
+    token: &'a str,
 }
 
 impl<'a> RestCall<'a> {
     /// Without a body.
     pub(crate) fn new(credential: Option<&'a Credential>, method: &'a str, path: &'a str) -> RestCall<'a> {
-        RestCall { credential, method, path, content_type: "", body: "" }
+        RestCall { credential, method, path, content_type: "", body: "", token: "" }
     }
 
     pub(crate) fn get(credential: Option<&'a Credential>, path: &'a str) -> RestCall<'a> {
@@ -83,6 +84,10 @@ impl<'a> RestCall<'a> {
 
     pub(crate) fn sending(self, content_type: &'a str, body: &'a str) -> RestCall<'a> {
         RestCall { content_type, body, ..self }
+    }
+
+    pub(crate) fn bearing(self, token: &'a str) -> RestCall<'a> {
+        RestCall { token, ..self }
     }
 
     pub(crate) fn json(self, body: &'a str) -> RestCall<'a> {
@@ -183,11 +188,14 @@ impl Wire {
     }
 
     async fn rest_now(&self, call: RestCall<'_>) -> Result<RestAnswer, Box<dyn std::error::Error>> {
-        let RestCall { credential, method, path, content_type, body } = call;
+        let RestCall { credential, method, path, content_type, body, token } = call;
         let stream = self.connect(&self.api, credential, "http/1.1").await?;
         let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
         let serving = tokio::spawn(connection);
         let mut request = Request::builder().method(method).uri(path).header("host", "localhost");
+        if !token.is_empty() {
+            request = request.header("authorization", format!("Bearer {token}"));
+        }
         if !content_type.is_empty() {
             request = request.header("content-type", content_type);
         }

@@ -55,7 +55,12 @@ impl Task<'_> {
     fn mounts(&self, sources: &Sources, container: &Value, attempt: u32) -> Result<Vec<Mount>, Missing> {
         let name = container.text("name");
         if !self.shared.options.can_mount {
-            if attempt == 0 && !container.items("volumeMounts").is_empty() {
+            if attempt == 0
+                && container
+                    .items("volumeMounts")
+                    .iter()
+                    .any(|mount| !mount.text("name").starts_with(objects::token::VOLUME_PREFIX))
+            {
                 let why = "the process runtime does not mount volumes; use the containerd runtime";
                 self.note("Warning", "VolumesNotMounted", why.into(), name);
             }

@@ -73,13 +73,15 @@ fn files(sources: &Sources, source: &str, spec: &Value, mode: u32) -> Result<Vec
             };
             Ok(spec.items("items").iter().map(|item| file(item, value(item).into_bytes())).collect())
         }
+        "serviceAccountToken" => {
+            let token = sources.find(objects::token::ASSIGNED_KIND, &objects::token::assigned_name(spec));
+            let token = token.ok_or("no token was issued; the pod's ServiceAccount must exist")?;
+            Ok(vec![file(spec, token.text("token").into())])
+        }
         "projected" => {
             let mut all = Vec::new();
             for part in spec.items("sources") {
                 for (source, spec) in part.as_object().into_iter().flatten() {
-                    if source == "serviceAccountToken" {
-                        return Err("service account tokens are not issued by this version".into());
-                    }
                     all.extend(files(sources, source, spec, mode)?);
                 }
             }

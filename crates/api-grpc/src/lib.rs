@@ -14,8 +14,7 @@ use api::{Body, Patch, Reply, Request, Verb};
 use authz::Identity;
 use front::listen::Caller;
 use front::{Answer, Front};
-use objects::registry::{find_served, served};
-use objects::{Served, Value};
+use objects::Value;
 use protos::objects as pb;
 use protos::objects::objects_server::{Objects, ObjectsServer};
 use sha2::{Digest, Sha256};
@@ -43,22 +42,27 @@ pub(crate) fn identity<T>(request: &tonic::Request<T>) -> Result<Identity, Statu
     caller.ok_or_else(|| to_tonic(&objects::Status::unauthorized()))
 }
 
-fn find(key: &pb::Key) -> Result<Served, Status> {
-    let found = match key.version.as_str() {
-        "" => served().find(|s| s.group == key.group && s.kind.plural == key.resource),
-        version => find_served(&key.group, version, &key.resource),
-    };
-    found.ok_or_else(|| {
-        let mut status = objects::Status::new(404, "NotFound", "the server could not find the requested resource");
-        status.causes.not_found("key.resource", &Value::from(key.resource.as_str()));
-        to_tonic(&status)
-    })
+/// Who calls, and from where.
+pub(crate) type Sender = (Identity, api::Origin);
+
+pub(crate) fn sender<T>(request: &tonic::Request<T>) -> Result<Sender, Status> {
+    Ok((identity(request)?, front::bearer::origin(request.metadata().as_ref(), request.extensions())))
 }
 
 /// A pipeline request for `key`.
-pub(crate) fn request(identity: Identity, verb: Verb, key: Option<pb::Key>) -> Result<Request, Status> {
+pub(crate) async fn request(
+    front: &Front,
+    (identity, origin): Sender,
+    verb: Verb,
+    key: Option<pb::Key>,
+) -> Result<Request, Status> {
     let key = key.ok_or_else(|| required("key"))?;
-    let mut request = Request::new(identity, verb, find(&key)?);
+    let served = front.find_served(&key.group, &key.version, &key.resource).await.ok_or_else(|| {
+        let mut status = objects::Status::new(404, "NotFound", "the server could not find the requested resource");
+        status.causes.not_found("key.resource", &Value::from(key.resource.as_str()));
+        to_tonic(&status)
+    })?;
+    let mut request = Request { origin, ..Request::new(identity, verb, served) };
     let kind = request.served.kind;
     (request.namespace, request.name) = (key.namespace, key.name);
     let single = !matches!(verb, Verb::List | Verb::Watch | Verb::Create);
@@ -123,12 +127,12 @@ impl ObjectsService {
     }
 
     async fn write(&self, verb: Verb, raw: tonic::Request<pb::WriteRequest>) -> Result<Response<pb::Object>, Status> {
-        let identity = identity(&raw)?;
+        let sender = sender(&raw)?;
         let mut raw = raw.into_inner();
         // The name of a new object stands in the object; one in the key must be the same.
         let is_new = verb == Verb::Create && raw.subresource.is_empty();
         let key_name = raw.key.as_mut().filter(|_| is_new).map(|key| std::mem::take(&mut key.name));
-        let mut request = request(identity, verb, raw.key)?;
+        let mut request = request(&self.front, sender, verb, raw.key).await?;
         request.subresource = raw.subresource;
         request.body = Body::parse(&raw.json).map_err(|status| to_tonic(&status))?;
         if let Some(name) = key_name.filter(|name| !name.is_empty() && name != request.object_name()) {
@@ -150,18 +154,18 @@ fn strictness(asked: &str) -> String {
 #[tonic::async_trait]
 impl Objects for ObjectsService {
     async fn get(&self, raw: tonic::Request<pb::GetRequest>) -> Result<Response<pb::Object>, Status> {
-        let identity = identity(&raw)?;
+        let sender = sender(&raw)?;
         let raw = raw.into_inner();
-        let mut request = request(identity, Verb::Get, raw.key)?;
+        let mut request = request(&self.front, sender, Verb::Get, raw.key).await?;
         request.subresource = raw.subresource;
         request.options.resource_version = raw.stale.then_some(0);
         self.one(&request).await
     }
 
     async fn list(&self, raw: tonic::Request<pb::ListRequest>) -> Result<Response<pb::ListResponse>, Status> {
-        let identity = identity(&raw)?;
+        let sender = sender(&raw)?;
         let raw = raw.into_inner();
-        let mut request = request(identity, Verb::List, raw.key)?;
+        let mut request = request(&self.front, sender, Verb::List, raw.key).await?;
         request.options.label_selector = raw.label_selector;
         request.options.field_selector = raw.field_selector;
         request.options.limit = raw.limit as usize;
@@ -180,9 +184,9 @@ impl Objects for ObjectsService {
     type WatchStream = streams::Outgoing<pb::WatchEvent>;
 
     async fn watch(&self, raw: tonic::Request<pb::WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
-        let identity = identity(&raw)?;
+        let sender = sender(&raw)?;
         let raw = raw.into_inner();
-        let mut request = request(identity, Verb::Watch, raw.key)?;
+        let mut request = request(&self.front, sender, Verb::Watch, raw.key).await?;
         request.options.label_selector = raw.label_selector;
         request.options.field_selector = raw.field_selector;
         request.options.resource_version = (raw.after_revision > 0).then_some(raw.after_revision);
@@ -202,16 +206,18 @@ impl Objects for ObjectsService {
     }
 
     async fn patch(&self, raw: tonic::Request<pb::PatchRequest>) -> Result<Response<pb::Object>, Status> {
-        let identity = identity(&raw)?;
+        let sender = sender(&raw)?;
         let raw = raw.into_inner();
         let patch = match raw.r#type() {
             pb::patch_request::Type::Merge => Patch::Merge,
             pb::patch_request::Type::StrategicMerge => Patch::Strategic,
             pb::patch_request::Type::JsonPatch => Patch::Json,
+            pb::patch_request::Type::Apply => Patch::Apply,
         };
-        let mut request = request(identity, Verb::Patch, raw.key)?;
+        let mut request = request(&self.front, sender, Verb::Patch, raw.key).await?;
         request.subresource = raw.subresource;
         request.patch = Some(patch);
+        (request.options.field_manager, request.options.force) = (raw.field_manager, raw.force);
         request.body = Body::parse(&raw.patch).map_err(|status| to_tonic(&status))?;
         request.options.field_validation = strictness(&raw.field_validation);
         request.options.dry_run = raw.dry_run;
@@ -220,9 +226,9 @@ impl Objects for ObjectsService {
     }
 
     async fn delete(&self, raw: tonic::Request<pb::DeleteRequest>) -> Result<Response<pb::Object>, Status> {
-        let identity = identity(&raw)?;
+        let sender = sender(&raw)?;
         let raw = raw.into_inner();
-        let mut request = request(identity, Verb::Delete, raw.key)?;
+        let mut request = request(&self.front, sender, Verb::Delete, raw.key).await?;
         request.options.grace_period_seconds = raw.grace_period_seconds;
         request.options.propagation = raw.propagation;
         request.options.precondition_uid = raw.precondition_uid;
@@ -235,8 +241,8 @@ impl Objects for ObjectsService {
     type LogsStream = streams::Outgoing<pb::LogChunk>;
 
     async fn logs(&self, raw: tonic::Request<pb::LogsRequest>) -> Result<Response<Self::LogsStream>, Status> {
-        let identity = identity(&raw)?;
-        streams::logs(&self.front, identity, raw.into_inner()).await
+        let sender = sender(&raw)?;
+        streams::logs(&self.front, sender, raw.into_inner()).await
     }
 
     type ExecStream = streams::Outgoing<protos::dispatch::Frame>;
@@ -245,7 +251,7 @@ impl Objects for ObjectsService {
         &self,
         raw: tonic::Request<tonic::Streaming<pb::ExecRequest>>,
     ) -> Result<Response<Self::ExecStream>, Status> {
-        let identity = identity(&raw)?;
-        streams::exec(&self.front, identity, raw.into_inner()).await
+        let sender = sender(&raw)?;
+        streams::exec(&self.front, sender, raw.into_inner()).await
     }
 }

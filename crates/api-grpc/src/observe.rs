@@ -1,7 +1,7 @@
 //! Container status, typed: the watch of pods, told container by container.
 
 use crate::status::to_tonic;
-use crate::{identity, request, streams};
+use crate::{identity, request, sender, streams};
 use api::Verb;
 use api::watch::{Change, Watch};
 use front::{Answer, Front};
@@ -41,10 +41,10 @@ impl Observe for ObserveService {
         &self,
         raw: tonic::Request<pb::ContainersRequest>,
     ) -> Result<Response<Self::ContainersStream>, Status> {
-        let identity = identity(&raw)?;
+        let sender = sender(&raw)?;
         let raw = raw.into_inner();
         let pods = Key { resource: "pods".into(), namespace: raw.namespace, ..Key::default() };
-        let mut request = request(identity, Verb::Watch, Some(pods))?;
+        let mut request = request(&self.front, sender, Verb::Watch, Some(pods)).await?;
         request.options.label_selector = raw.label_selector;
         if !raw.node.is_empty() {
             request.options.field_selector = format!("spec.nodeName={}", raw.node);
@@ -62,7 +62,7 @@ impl Observe for ObserveService {
             containers: Vec::new(),
         };
         let step = |watch: &mut Watch, view: &View| watch.changes(view);
-        Ok(Response::new(streams::follow(self.front.clone(), watch, step, tell, synced)))
+        Ok(Response::new(streams::follow(self.front.clone(), watch, step, |_| None, tell, synced)))
     }
 }
 

@@ -22,6 +22,7 @@ pub(crate) const CODES: &[(u16, &str, Code)] = &[
     (412, "PreconditionFailed", Code::FailedPrecondition),
     (410, "Expired", Code::OutOfRange),
     (429, "TooManyRequests", Code::ResourceExhausted),
+    (507, "InsufficientStorage", Code::ResourceExhausted),
     (500, "InternalError", Code::Internal),
     (503, "ServiceUnavailable", Code::Unavailable),
     (504, "Timeout", Code::DeadlineExceeded),

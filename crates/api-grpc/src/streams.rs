@@ -1,10 +1,9 @@
 //! Streaming answers: watches, logs, exec.
 
 use crate::status::{from_worker, required, to_tonic};
-use crate::{object, request};
+use crate::{Sender, object, request};
 use api::Verb;
 use api::watch::{Shown, Watch};
-use authz::Identity;
 use bytes::Bytes;
 use front::turns::{READER_MAX, Turn, Turns, left_behind};
 use front::workers::{CLOSE, ERROR, Frame, STDOUT};
@@ -40,7 +39,7 @@ fn event(shown: &Shown) -> pb::WatchEvent {
 
 pub(crate) fn watch(front: Front, watch: Watch) -> Outgoing<pb::WatchEvent> {
     let step = |watch: &mut Watch, view: &View| watch.next(view);
-    follow(front, watch, step, |shown, _| Some(event(shown)), |watch| event(&watch.bookmark()))
+    follow(front, watch, step, Shown::object_mut, |shown, _| Some(event(shown)), |watch| event(&watch.bookmark()))
 }
 
 /// Carries a watch on until its reader goes, or takes nothing for minutes: the changes that `step` takes, as `tell`
@@ -50,6 +49,7 @@ pub(crate) fn follow<C: Send + 'static, T: Send + 'static>(
     front: Front,
     mut watch: Watch,
     step: impl Fn(&mut Watch, &View) -> Result<Vec<C>, objects::Status> + Send + 'static,
+    object_of: fn(&mut C) -> Option<&mut Bytes>,
     tell: impl Fn(&C, bool) -> Option<T> + Send + 'static,
     position: impl Fn(&Watch) -> T + Send + 'static,
 ) -> Outgoing<T> {
@@ -72,10 +72,14 @@ pub(crate) fn follow<C: Send + 'static, T: Send + 'static>(
                 )),
                 Turn::Over => return,
             };
-            let changes = match stepped {
+            let mut changes = match stepped {
                 Ok(changes) => changes,
                 Err(status) => break status,
             };
+            let objects: Vec<&mut Bytes> = changes.iter_mut().filter_map(object_of).collect();
+            if let Err(status) = front.present(watch.served.kind, objects.into_iter()).await {
+                break status;
+            }
             for change in changes {
                 let Some(told) = tell(&change, is_first) else { continue };
                 if sender.send_timeout(Ok(told), READER_MAX).await.is_err() {
@@ -92,15 +96,16 @@ pub(crate) fn follow<C: Send + 'static, T: Send + 'static>(
     Box::pin(ReceiverStream::new(receiver))
 }
 
-fn pod_request(
-    identity: Identity,
+async fn pod_request(
+    front: &Front,
+    sender: Sender,
     what: &str,
     namespace: String,
     pod: String,
     params: Vec<(String, String)>,
 ) -> Result<api::Request, Status> {
     let key = pb::Key { resource: "pods".into(), namespace, name: pod, ..Default::default() };
-    let mut request = request(identity, Verb::Get, Some(key))?;
+    let mut request = request(front, sender, Verb::Get, Some(key)).await?;
     request.subresource = what.into();
     request.params = params;
     Ok(request)
@@ -108,7 +113,7 @@ fn pod_request(
 
 pub(crate) async fn logs(
     front: &Front,
-    identity: Identity,
+    sender: Sender,
     raw: pb::LogsRequest,
 ) -> Result<Response<Outgoing<pb::LogChunk>>, Status> {
     let mut params = vec![
@@ -118,7 +123,7 @@ pub(crate) async fn logs(
         ("timestamps".into(), raw.timestamps.to_string()),
     ];
     params.extend(raw.tail_lines.map(|lines| ("tailLines".to_string(), lines.to_string())));
-    let request = pod_request(identity, "log", raw.namespace, raw.pod, params)?;
+    let request = pod_request(front, sender, "log", raw.namespace, raw.pod, params).await?;
     let Answer::Worker(call) = front.call(&request).await.map_err(|status| to_tonic(&status))? else {
         return Err(Status::internal("unexpected result for a stream request"));
     };
@@ -137,7 +142,7 @@ pub(crate) async fn logs(
 
 pub(crate) async fn exec(
     front: &Front,
-    identity: Identity,
+    sender: Sender,
     mut incoming: Streaming<pb::ExecRequest>,
 ) -> Result<Response<Outgoing<dp::Frame>>, Status> {
     let first = tokio::time::timeout(START_PATIENCE, incoming.next()).await;
@@ -149,7 +154,7 @@ pub(crate) async fn exec(
         ("tty".into(), start.tty.to_string()),
     ];
     params.extend(start.command.into_iter().map(|word| ("command".to_string(), word)));
-    let mut request = pod_request(identity, "exec", start.namespace, start.pod, params)?;
+    let mut request = pod_request(front, sender, "exec", start.namespace, start.pod, params).await?;
     request.verb = Verb::Create;
     let Answer::Worker(call) = front.call(&request).await.map_err(|status| to_tonic(&status))? else {
         return Err(Status::internal("unexpected result for a stream request"));

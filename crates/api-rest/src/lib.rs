@@ -2,7 +2,12 @@
 //!
 //! No handler per kind: a path names a registry entry, and everything else is the pipeline's.
 
+mod aggregation;
+mod body;
+mod documents;
 mod exec;
+#[cfg(test)]
+mod fuzz;
 mod impersonate;
 mod monitoring;
 mod parameters;
@@ -15,7 +20,7 @@ mod spdy;
 mod stream;
 
 use api::table::{self, Include};
-use api::{Body as ParsedBody, Options, Patch, Reply, Request, Verb};
+use api::{Options, Reply, Request, Verb};
 use authz::{Attributes, Identity};
 use axum::Router;
 use axum::body::{Body, Bytes};
@@ -25,11 +30,9 @@ use front::listen::Caller;
 use front::{Answer, Front};
 use futures::StreamExt;
 use http::{HeaderMap, Method, StatusCode, header};
-use http_body_util::{BodyExt, Limited};
 use objects::{Status, Value, ValueExt, json};
 use path::Target;
 use std::sync::Arc;
-use std::time::Duration;
 use stream::Form;
 
 pub struct Rest {
@@ -87,22 +90,6 @@ fn accept(headers: &HeaderMap) -> &str {
     headers.get(header::ACCEPT).and_then(|value| value.to_str().ok()).unwrap_or("")
 }
 
-/// The aggregated form of discovery that a client asks for: its version, and how the answer is marked.
-/// Clients name all that they know; the newest is the best. kubectl before 1.30 knows only v2beta1.
-fn aggregated_version(accept: &str) -> Option<(&'static str, &'static str)> {
-    let asks_for = |version: &str| {
-        accept.split(',').any(|media| {
-            let parameters: Vec<&str> = media.split(';').map(str::trim).collect();
-            parameters.contains(&"g=apidiscovery.k8s.io") && parameters.contains(&format!("v={version}").as_str())
-        })
-    };
-    let known = [
-        ("v2", "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList"),
-        ("v2beta1", "application/json;g=apidiscovery.k8s.io;v=v2beta1;as=APIGroupDiscoveryList"),
-    ];
-    known.into_iter().find(|(version, _)| asks_for(version))
-}
-
 impl Rest {
     async fn answer(&self, request: RawRequest) -> Result<Response, Status> {
         let caller = request.extensions().get::<Caller>().and_then(|caller| caller.0.clone());
@@ -118,8 +105,24 @@ impl Rest {
             _ => {}
         }
         let identity = caller.ok_or_else(Status::unauthorized)?;
-        let identity = impersonate::identity(&self.front.store.view(), identity, request.headers())?;
+        let mut origin = front::bearer::origin(request.headers(), request.extensions());
+        let impersonated = impersonate::identity(&self.front.store.view(), identity.clone(), request.headers());
+        let impersonated = impersonated
+            .inspect_err(|status| self.front.audit_path(&identity, &origin, ("impersonate", &path), status.code))?;
+        origin.impersonator = (impersonated != identity).then_some(identity);
+        let identity = impersonated;
         let parts: Vec<&str> = path.split('/').filter(|part| !part.is_empty()).collect();
+        let extension = aggregation::server_of(&self.front.store.view(), &parts);
+        if let Some(spec) = extension {
+            return aggregation::forward(&self.front, (&identity, &origin), &spec, request).await;
+        }
+        if [authn::DISCOVERY_PATH, authn::KEYS_PATH].contains(&path.trim_end_matches('/')) {
+            return document(self.front.services.authenticator.document(
+                &self.front.store.view(),
+                path.trim_end_matches('/'),
+                &self.address,
+            ));
+        }
         if monitoring::is_served(&parts) {
             return monitoring::serve(&self.front, &identity, &parts, &request);
         }
@@ -133,14 +136,21 @@ impl Rest {
                 (self.metrics)(),
             )));
         }
-        match path::parse(&path) {
-            Target::Resource(target) => self.resource(identity, target, request).await,
+        let mut target = path::parse(&path, &self.front.store.view());
+        // The definition of a custom resource may be newer than this master's state.
+        if matches!((&target, &parts[..]), (Target::Unknown | Target::Document(_), ["apis", ..]))
+            && let Ok(view) = self.front.store.read().await
+        {
+            target = path::parse(&path, &view);
+        }
+        match target {
+            Target::Resource(target) => self.resource((identity, origin), target, request).await,
             Target::Document(parts) => {
                 self.authorize_path(&identity, &path)?;
                 if request.method() != Method::GET {
                     return Err(Status::method_not_allowed());
                 }
-                self.discovery(&parts, request.headers())
+                documents::serve(&self.front.store.view(), &self.address, &parts, request.headers())
             }
             Target::Unknown => Err(Status::new(404, "NotFound", path::not_found(&path))),
         }
@@ -150,46 +160,16 @@ impl Rest {
         self.front.authorize(identity, &Attributes { verb: "get", path, ..Attributes::default() })
     }
 
-    fn discovery(&self, parts: &[&str], headers: &HeaderMap) -> Result<Response, Status> {
-        use api::{discovery, openapi};
-        let (aggregated, level) =
-            (aggregated_version(accept(headers)), self.front.store.view().state().feature_level());
-        match parts {
-            ["version"] => document(Some(discovery::version("unknown"))),
-            [root @ ("api" | "apis")] if let Some((version, content_type)) = aggregated => {
-                let body = discovery::aggregated(*root == "api", version, level);
-                let mut response =
-                    json_response(200, if *root == "api" { body } else { monitoring::listed_in(body) }.to_string());
-                response.headers_mut().insert(header::CONTENT_TYPE, header::HeaderValue::from_static(content_type));
-                Ok(response)
-            }
-            ["api"] => document(Some(discovery::legacy_root(true, &self.address, level))),
-            ["apis"] => document(Some(monitoring::listed_in(discovery::legacy_root(false, &self.address, level)))),
-            ["api", version] => document(discovery::resources("", version, level)),
-            ["apis", group] => document(discovery::group(group, level)),
-            ["apis", group, version] => document(discovery::resources(group, version, level)),
-            ["openapi", "v2"] => {
-                let mut response = Response::new(Body::from(openapi::EMPTY_V2_PROTOBUF));
-                let kind = "application/com.github.proto-openapi.spec.v2.v1.0+protobuf";
-                response.headers_mut().insert(header::CONTENT_TYPE, header::HeaderValue::from_static(kind));
-                Ok(response)
-            }
-            ["openapi", "v3"] => document(Some(openapi::index())),
-            ["openapi", "v3", rest @ ..] => document(openapi::document(&rest.join("/"))),
-            _ => document(None),
-        }
-    }
-
     async fn resource(
         &self,
-        identity: Identity,
+        (identity, origin): (Identity, api::Origin),
         target: path::ResourceTarget,
         raw: RawRequest,
     ) -> Result<Response, Status> {
         // The query and the body of a proxied request belong to the pod.
         if let Some(rest) = target.proxied {
             let verb = proxy::verb(raw.method()).ok_or_else(Status::method_not_allowed)?;
-            let mut request = Request::new(identity, verb, target.served);
+            let mut request = Request { origin, ..Request::new(identity, verb, target.served) };
             (request.namespace, request.name, request.subresource) =
                 (target.namespace, target.name, target.subresource);
             return proxy::proxy(&self.front, request, &rest, raw).await;
@@ -210,7 +190,7 @@ impl Rest {
             (&Method::DELETE, false) => Verb::Delete,
             _ => return Err(Status::method_not_allowed()),
         };
-        let mut request = Request::new(identity, verb, target.served);
+        let mut request = Request { origin, ..Request::new(identity, verb, target.served) };
         (request.namespace, request.name) = (target.namespace, target.name);
         request.subresource = target.subresource;
         request.options = options(verb, &query)?;
@@ -242,7 +222,7 @@ impl Rest {
         // What is sent to a door that is not there, or is closed, is not read.
         let (kind, door) = (request.served.kind, request.subresource.as_str());
         if writes && kind.read_only.is_none() && (door.is_empty() || api::discovery::has_subresource(kind, door)) {
-            read_body(&mut request, &headers, raw.into_body()).await?;
+            body::read(&mut request, &headers, raw.into_body()).await?;
         }
         match self.front.call(&request).await? {
             Answer::Reply(reply) if as_metadata => self.reply(&request, partial::metadata_only(reply), false, include),
@@ -351,84 +331,9 @@ fn options(verb: Verb, query: &[(String, String)]) -> Result<Options, Status> {
         precondition_revision: None,
         allow_bookmarks: get("allowWatchBookmarks") == "true",
         send_initial_events: get("sendInitialEvents") == "true",
+        field_manager: get("fieldManager").into(),
+        force: get("force") == "true",
     })
-}
-
-const WRITE_TYPES: [&str; 3] = ["application/json", "application/yaml", PROTOBUF];
-const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
-const PATCH_TYPES: [&str; 3] =
-    ["application/json-patch+json", "application/merge-patch+json", "application/strategic-merge-patch+json"];
-
-/// Of a body that is too large so much more is read, and thrown away, before that is said: a client that is
-/// still writing when its connection ends hears of that, and not of the reason.
-const DISCARDED_MAX: usize = 32 << 20;
-const DISCARDING_MAX: Duration = Duration::from_secs(2);
-
-/// The whole body, up to `api::BODY_BYTES_MAX`.
-async fn collected(mut body: Body) -> Result<Bytes, Status> {
-    let unread = |error: axum::Error| Status::bad_request(format!("the body could not be read: {error}"));
-    match Limited::new(&mut body, api::BODY_BYTES_MAX).collect().await {
-        Ok(bytes) => return Ok(bytes.to_bytes()),
-        Err(error) => match error.downcast::<axum::Error>() {
-            Ok(error) => return Err(unread(*error)),
-            // The limit is what else can go wrong.
-            Err(_) => {}
-        },
-    }
-    let discard = async {
-        let mut n_discarded = 0;
-        while let Some(Ok(frame)) = body.frame().await {
-            n_discarded += frame.data_ref().map_or(0, Bytes::len);
-            if n_discarded > DISCARDED_MAX {
-                return;
-            }
-        }
-    };
-    // Whoever takes longer is told, and may not hear it.
-    drop(tokio::time::timeout(DISCARDING_MAX, discard).await);
-    Err(Status::too_large(api::BODY_BYTES_MAX))
-}
-
-async fn read_body(request: &mut Request, headers: &HeaderMap, body: Body) -> Result<(), Status> {
-    let bytes = collected(body).await?;
-    let content_type = headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or("");
-    let media = content_type.split(';').next().unwrap_or("").trim();
-    if request.verb == Verb::Patch {
-        request.patch = Some(match media {
-            "application/json-patch+json" => Patch::Json,
-            "application/merge-patch+json" => Patch::Merge,
-            "application/strategic-merge-patch+json" => Patch::Strategic,
-            other => return Err(Status::unsupported_media(other, &PATCH_TYPES)),
-        });
-    }
-    let json = match media {
-        "application/yaml" => {
-            let value: Value =
-                serde_saphyr::from_slice_with_options(&bytes, serde_saphyr::options! { legacy_octal_numbers: true })
-                    .map_err(|error| Status::bad_request(format!("the object provided is not valid YAML: {error}")))?;
-            value.to_string().into()
-        }
-        PROTOBUF if !bytes.is_empty() => {
-            let value = protobuf::decode(&bytes)
-                .map_err(|error| Status::bad_request(format!("the object provided is not valid protobuf: {error}")))?;
-            value.to_string().into()
-        }
-        "" | "application/json" => bytes,
-        _ if request.verb == Verb::Patch => bytes,
-        _ if bytes.is_empty() => bytes,
-        other => return Err(Status::unsupported_media(other, &WRITE_TYPES)),
-    };
-    request.body = ParsedBody::parse(&json)?;
-    if matches!(request.verb, Verb::Delete | Verb::DeleteCollection) {
-        delete_options(request)?;
-    }
-    Ok(())
-}
-
-/// The body of a DELETE is `DeleteOptions`; it overrides the query.
-fn delete_options(request: &mut Request) -> Result<(), Status> {
-    let body = std::mem::take(&mut request.body).value;
-    request.options.take_delete_options(&body)
 }
 
 #[cfg(test)]
@@ -438,6 +343,7 @@ mod tests {
     use front::turns::READER_MAX;
     use front::workers::NoWorkers;
     use objects::{Key, Timestamp, record, registry};
+    use std::time::Duration;
     use store::MemoryProposer;
 
     /// The lines of a watch of 1,000 objects, of the revisions 1 to 1,000.
@@ -485,17 +391,5 @@ mod tests {
         tokio::time::sleep(Duration::from_secs(2)).await;
         assert_eq!(end_of(present).await, (17, Some(410)));
         assert_eq!(end_of(changes).await, (16, None));
-    }
-
-    #[test]
-    fn clients_of_every_age_get_the_discovery_they_know() {
-        let of = |accept: &str| aggregated_version(accept).map(|(version, _)| version);
-        let beta = "application/json;g=apidiscovery.k8s.io;v=v2beta1;as=APIGroupDiscoveryList";
-        let v2 = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
-        assert_eq!(of(&format!("{beta},application/json")), Some("v2beta1"));
-        assert_eq!(of(&format!("{v2},{beta},application/json")), Some("v2"));
-        assert_eq!(of("application/json;as=APIGroupDiscoveryList; g=apidiscovery.k8s.io; v=v2"), Some("v2"));
-        assert_eq!(of("application/json;g=apidiscovery.k8s.io;v=v3"), None);
-        assert_eq!(of("application/json"), None);
     }
 }

@@ -28,7 +28,8 @@ pub(crate) fn with_plain_booleans(mut query: Vec<(String, String)>) -> Vec<(Stri
 /// The media range of an `Accept` header that the response follows. Responses are JSON, which clients that ask for YAML
 /// or protobuf also read.
 pub(crate) fn negotiate(accept: &str) -> Result<&str, Status> {
-    const KNOWN: [&str; 6] = ["", "*/*", "application/*", "application/json", "application/yaml", crate::PROTOBUF];
+    const KNOWN: [&str; 6] =
+        ["", "*/*", "application/*", "application/json", "application/yaml", crate::body::PROTOBUF];
     fn parameter<'a>(range: &'a str, name: &str) -> Option<&'a str> {
         range.split(';').find_map(|part| part.trim().strip_prefix(name))
     }

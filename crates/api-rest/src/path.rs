@@ -1,7 +1,6 @@
 //! Paths of the Kubernetes API, and query strings.
 
 use objects::Served;
-use objects::registry::find_served;
 
 pub(crate) struct ResourceTarget {
     pub(crate) served: Served,
@@ -21,7 +20,7 @@ pub(crate) enum Target<'a> {
     Unknown,
 }
 
-pub(crate) fn parse(path: &str) -> Target<'_> {
+pub(crate) fn parse<'a>(path: &'a str, view: &state::View) -> Target<'a> {
     let parts: Vec<&str> = path.split('/').filter(|part| !part.is_empty()).collect();
     let (group, version, rest) = match parts.as_slice() {
         ["api", version, rest @ ..] if !rest.is_empty() => ("", *version, rest),
@@ -49,7 +48,7 @@ pub(crate) fn parse(path: &str) -> Target<'_> {
         [resource, name, sub] => ("", *resource, *name, *sub),
         _ => return Target::Unknown,
     };
-    let Some(served) = find_served(group, version, resource) else { return Target::Unknown };
+    let Some(served) = custom::find_served(view, group, version, resource) else { return Target::Unknown };
     // One object of a namespaced kind needs its namespace; a cluster kind has none.
     if served.kind.namespaced == namespace.is_empty() && !(served.kind.namespaced && name.is_empty()) {
         return Target::Unknown;
@@ -104,7 +103,7 @@ mod tests {
     use super::*;
 
     fn read(path: &str) -> String {
-        match parse(path) {
+        match parse(path, &state::View::new(state::State::new())) {
             Target::Resource(t) => {
                 format!("{} ns={} name={} sub={}", t.served.kind.plural, t.namespace, t.name, t.subresource)
             }

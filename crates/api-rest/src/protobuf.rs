@@ -132,6 +132,11 @@ fn value(ty: &str, wire: &Wire, depth: usize) -> Result<Value, String> {
             Some(Wire::Bytes(raw)) => serde_json::from_slice(raw).map_err(|error| error.to_string())?,
             _ => Value::Null,
         },
+        // In JSON such a message is one of its alternatives.
+        (name, Wire::Bytes(bytes)) if name.starts_with("apiextensions.JSONSchemaPropsOr") => {
+            let mut alternatives = message(name, bytes, depth + 1)?;
+            alternatives.remove("schema").or_else(|| alternatives.into_values().next()).unwrap_or_default()
+        }
         (name, Wire::Bytes(bytes)) => Value::Object(message(name, bytes, depth + 1)?),
         (ty, Wire::Number(_)) => return Err(format!("found a number where {ty} is expected")),
     })

@@ -100,7 +100,15 @@ impl Watching {
             }
             let Ok(Turn::Look(view)) = timeout_at(self.ends, self.turns.next()).await else { return None };
             self.is_initial = self.watch.is_initial();
-            match self.watch.next(&view) {
+            let mut next = self.watch.next(&view);
+            drop(view);
+            if let Ok(shown) = &mut next
+                && let Err(status) =
+                    self.front.present(self.watch.served.kind, shown.iter_mut().filter_map(Shown::object_mut)).await
+            {
+                next = Err(status);
+            }
+            match next {
                 Ok(shown) => self.ready.extend(shown.into_iter().map(Ok)),
                 Err(status) => {
                     self.over = true;

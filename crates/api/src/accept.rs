@@ -2,12 +2,13 @@
 //!
 //! Rules: kubernetes.io/docs/reference/using-api/api-concepts (field validation).
 
-use crate::{OBJECT_BYTES_MAX, Request};
+use crate::{OBJECT_BYTES_MAX, Patch, Request, conversion};
 use bytes::Bytes;
 use objects::json::{DEPTH_MAX, depth};
 use objects::registry::api_version;
-use objects::schema::{self, Findings, schemas};
+use objects::schema::{self, Findings, OBJECT_META, schemas};
 use objects::{FieldErrors, Served, Status, Value, ValueExt, json, record};
+use state::View;
 
 /// What a body should be: the object a path names, or one of the small kinds that subresources and
 /// verbs take.
@@ -40,11 +41,48 @@ impl Expected {
 
 /// Checks an object against what is expected; returns it without unknown fields and nulls, its
 /// quantities in their one text, and the warnings for the caller.
-pub(crate) fn accept(
-    request: &Request,
+pub(crate) fn accept(request: &Request, expected: &Expected, object: Value) -> Result<(Value, Vec<String>), Status> {
+    let (object, findings) = shaped(expected, None, object)?;
+    Ok((object, unknown(request, expected, &findings)?))
+}
+
+/// The same for an object of the request's own kind, which may be a custom one.
+pub(crate) fn accept_own(request: &Request, view: &View, object: Value) -> Result<(Value, Vec<String>), Status> {
+    let (expected, definition) = (Expected::of(&request.served), conversion::definition(request.served.kind, view)?);
+    let (object, findings) = shaped(&expected, definition.as_deref(), object)?;
+    Ok((object, unknown(request, &expected, &findings)?))
+}
+
+/// What a webhook has patched. Its unknown fields are dropped without a warning.
+pub(crate) fn mutated(served: &Served, view: &View, object: Value) -> Result<Value, Status> {
+    shaped(&Expected::of(served), conversion::definition(served.kind, view)?.as_deref(), object)
+        .map(|(object, _)| object)
+}
+
+/// Only the metadata of a custom resource has fixed types. The rest is validated later, by its schema.
+fn shape_custom(schema: &custom::Schema, expected: &Expected, object: &mut Value) -> Result<Findings, Status> {
+    let mut findings = schemas().check(OBJECT_META, object.at("metadata"));
+    findings
+        .unknown
+        .iter_mut()
+        .chain(findings.mistyped.iter_mut().map(|(path, _)| path))
+        .for_each(|path| *path = format!("metadata.{path}").trim_end_matches('.').into());
+    if !findings.mistyped.is_empty() {
+        return Err(mistyped(expected, &findings, object));
+    }
+    object.object("metadata");
+    schema.prune(object, &mut String::new(), &mut findings.unknown);
+    drop_nulls(&mut object["metadata"]);
+    schemas().normalize(OBJECT_META, &mut object["metadata"]);
+    schema.fill(object);
+    Ok(findings)
+}
+
+fn shaped(
     expected: &Expected,
+    definition: Option<&custom::Definition>,
     mut object: Value,
-) -> Result<(Value, Vec<String>), Status> {
+) -> Result<(Value, Findings), Status> {
     if !object.is_object() {
         let what = schema::type_name(&object);
         let why =
@@ -54,17 +92,19 @@ pub(crate) fn accept(
     claims(expected, &object)?;
     object.set("apiVersion", api_version(expected.group, expected.version));
     object.set("kind", expected.kind);
+    if let Some(version) = definition.and_then(|definition| definition.version(expected.version)) {
+        return shape_custom(version.schema(), expected, &mut object).map(|findings| (object, findings));
+    }
     let findings = schemas().check(expected.schema, &object);
     if !findings.mistyped.is_empty() {
         return Err(mistyped(expected, &findings, &object));
     }
-    let warnings = unknown(request, expected, &findings)?;
     if !findings.unknown.is_empty() {
         schemas().prune(expected.schema, &mut object);
     }
     drop_nulls(&mut object);
     schemas().normalize(expected.schema, &mut object);
-    Ok((object, warnings))
+    Ok((object, findings))
 }
 
 /// A body that says what it is must say what the path says.
@@ -106,7 +146,8 @@ fn unknown(request: &Request, expected: &Expected, findings: &Findings) -> Resul
     }
     let told: Vec<String> = found.iter().map(|(what, path)| format!("{what} field {path:?}")).collect();
     match request.options.field_validation.as_str() {
-        "Strict" => {
+        // A manager cannot own a field that does not exist.
+        mode if mode == "Strict" || (request.patch == Some(Patch::Apply) && !findings.unknown.is_empty()) => {
             let mut status = expected.unfit(&format!("strict decoding error: {}", told.join(", ")));
             for ((_, path), told) in found.iter().zip(&told) {
                 status.causes.told(path.as_str(), told.clone());
@@ -175,6 +216,17 @@ fn heaviest(object: &Value) -> String {
 /// The options of a request that are words: each has its few, whatever the face.
 pub(crate) fn options(request: &Request) -> Result<(), Status> {
     let options = &request.options;
+    if request.patch == Some(Patch::Apply) && options.field_manager.is_empty() {
+        let mut causes = FieldErrors::default();
+        causes.required("fieldManager", "is required for apply patch");
+        return Err(Status::invalid_options(request.verb.options_kind(), causes));
+    }
+    if request.patch == Some(Patch::Strategic) && request.served.kind.id.is_custom() {
+        return Err(Status::unsupported_media(
+            "application/strategic-merge-patch+json",
+            &["application/json-patch+json", "application/merge-patch+json", "application/apply-patch+yaml"],
+        ));
+    }
     let words = [
         ("fieldValidation", &options.field_validation, &["", "Ignore", "Strict", "Warn"][..]),
         ("propagationPolicy", &options.propagation, &["", "Background", "Foreground", "Orphan"][..]),

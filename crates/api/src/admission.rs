@@ -20,7 +20,12 @@ pub const NETWORK: &str = objects::network::NAME;
 /// Whether an object must stay for as long as the cluster does.
 pub(crate) fn is_needed(key: &Key) -> bool {
     let in_system = key.namespace == "kube-system";
-    let is_one = [(registry::SECRET, AUTHORITY), (registry::CONFIG_MAP, NETWORK)].contains(&(key.kind, &key.name));
+    let is_one = [
+        (registry::SECRET, AUTHORITY),
+        (registry::SECRET, objects::token::SIGNING_SECRET),
+        (registry::CONFIG_MAP, NETWORK),
+    ]
+    .contains(&(key.kind, &key.name));
     let is_system_namespace = key.kind == registry::NAMESPACE && SYSTEM_NAMESPACES.contains(&key.name.as_str());
     is_system_namespace || in_system && is_one
 }
@@ -29,8 +34,158 @@ const SYSTEM_PRIORITIES: [(&str, i64); 2] =
     [("system-cluster-critical", 2_000_000_000), ("system-node-critical", 2_000_001_000)];
 
 /// What a new object is given before it is validated.
-pub(crate) fn admit(kind: &Kind, object: &mut Value, view: &View) -> Result<(), Status> {
-    if kind.id == registry::POD { admit_pod(object, view) } else { Ok(()) }
+/// Running it again changes nothing, so it runs both before and after the webhooks.
+pub(crate) fn complete(kind: &Kind, object: &mut Value, view: &View, rng: &mut stdx::Rng) -> Result<(), Status> {
+    if kind.id == registry::POD { complete_pod(object, view, rng) } else { Ok(()) }
+}
+
+/// What a new object must meet once nothing changes it any more.
+pub(crate) fn admit(kind: &Kind, object: &mut Value, view: &View, rng: &mut stdx::Rng) -> Result<(), Status> {
+    match kind.id {
+        registry::POD => {
+            crate::pod_security::enforce(object, view)?;
+            admit_exclusive_claims(object, view)?;
+            merge_label_keys(object);
+            Ok(())
+        }
+        registry::DEFINITION => draw_kind_id(object, view, rng),
+        _ => Ok(()),
+    }
+}
+
+/// Draws UIDs until the ID that follows from it has no claim, no objects and no history.
+fn draw_kind_id(crd: &mut Value, view: &View, rng: &mut stdx::Rng) -> Result<(), Status> {
+    const DEFINITIONS_MAX: usize = 2_000;
+    if view.list(registry::DEFINITION, "", None).count() >= DEFINITIONS_MAX {
+        return Err(Status::forbidden(
+            registry::must(registry::DEFINITION),
+            crd.text("metadata.name"),
+            &format!("a cluster can have at most {DEFINITIONS_MAX} definitions"),
+        ));
+    }
+    let is_free = |uid: &String| {
+        let id = objects::kinds::definition::id_of(uid);
+        view.get(&Key::new(registry::KIND_ID_CLAIM, "", &id.0.to_string())).is_none()
+            && view.list(id, "", None).next().is_none()
+            && !view.has_history(id)
+    };
+    let uid = std::iter::repeat_with(|| rng.uuid()).take(1_000).find(is_free);
+    crd.set("metadata.uid", uid.ok_or_else(|| Status::unavailable("no kind ID is free; try again in five minutes"))?);
+    Ok(())
+}
+
+/// The validation that needs more than the kind's own rules: schemas and expressions.
+pub(crate) fn validate(
+    kind: &Kind,
+    object: &mut Value,
+    old: Option<&Value>,
+    view: &View,
+    errors: &mut objects::FieldErrors,
+) -> Result<(), Status> {
+    if let Some(version) =
+        crate::conversion::definition(kind, view)?.as_ref().and_then(|definition| definition.version(kind.version))
+    {
+        version.schema().fill(object);
+        version.schema().validate(object, old, errors);
+        if kind.has_scale
+            && !object.at(kind.scale_paths[0]).is_null()
+            && !object.at(kind.scale_paths[0]).as_i64().is_some_and(|n| (0..=i32::MAX.into()).contains(&n))
+        {
+            errors.invalid(
+                format!(".{}", kind.scale_paths[0]),
+                object.at(kind.scale_paths[0]),
+                "should be a non-negative integer",
+            );
+        }
+    }
+    if kind.id == registry::DEFINITION {
+        custom::check_definition(object, old, errors);
+    }
+    crate::hooks::check_expressions(kind, object, errors);
+    Ok(())
+}
+
+/// Pods are checked when they are created, and claims also when they grow.
+pub(crate) fn within_limits(kind: &Kind, object: &Value, old: Option<&Value>, view: &View) -> Result<(), Status> {
+    let is_checked = (kind.id == registry::POD && old.is_none())
+        || (kind.id == registry::PERSISTENT_VOLUME_CLAIM
+            && old.is_none_or(|old| old.at("spec.resources") != object.at("spec.resources")));
+    let ranges = view.list(registry::LIMIT_RANGE, object.text("metadata.namespace"), None).take_while(|_| is_checked);
+    let found: Vec<String> =
+        ranges.flat_map(|range| objects::kinds::limit_range::violations(&range.parsed(), kind, object)).collect();
+    if found.is_empty() {
+        Ok(())
+    } else {
+        Err(Status::forbidden(kind, object.text("metadata.name"), &found.join(", ")))
+    }
+}
+
+/// Approving a signing request, and issuing its certificate, each need a permission for its signer.
+pub(crate) fn may_decide(
+    identity: &Identity,
+    subresource: &str,
+    request: &Value,
+    old: &Value,
+    view: &View,
+) -> Result<(), Status> {
+    let (signer, verb) = (old.text("spec.signerName"), if subresource == "approval" { "approve" } else { "sign" });
+    let allows = |name: &str| {
+        matches!(
+            authz::authorize(
+                view,
+                identity,
+                &Attributes {
+                    verb,
+                    group: "certificates.k8s.io",
+                    resource: "signers".into(),
+                    name,
+                    ..Attributes::default()
+                }
+            ),
+            Verdict::Yes(_)
+        )
+    };
+    if request.at("status") == old.at("status")
+        || allows(signer)
+        || allows(&format!("{}/*", signer.split('/').next().unwrap_or("")))
+    {
+        return Ok(());
+    }
+    Err(Status::forbidden(
+        registry::must(registry::SIGNING_REQUEST),
+        old.text("metadata.name"),
+        &format!("user not permitted to {verb} requests with signerName {signer:?}"),
+    ))
+}
+
+/// A policy can show the content of its parameters, so its author must be allowed to read them.
+pub(crate) fn may_read_parameters(identity: &Identity, kind: &Kind, object: &Value, view: &View) -> Result<(), Status> {
+    let (policy, reference) = match kind.id {
+        registry::ADMISSION_POLICY => (object.clone(), &Value::Null),
+        registry::ADMISSION_POLICY_BINDING if object.at("spec.paramRef").is_object() => {
+            let policy = view.get(&Key::new(registry::ADMISSION_POLICY, "", object.text("spec.policyName")));
+            (policy.map_or(json!({"spec": {"paramKind": {}}}), |policy| policy.value()), object.at("spec.paramRef"))
+        }
+        _ => return Ok(()),
+    };
+    let Some(named) = policy.at("spec").get("paramKind") else { return Ok(()) };
+    let (group, plural) = custom::kind_named(view, named.text("apiVersion"), named.text("kind"))
+        .map_or(("*", "*"), |kind| (kind.group, kind.plural));
+    match authz::authorize(
+        view,
+        identity,
+        &Attributes {
+            verb: "get",
+            group,
+            resource: plural.into(),
+            namespace: reference.text("namespace"),
+            name: reference.text("name"),
+            path: "",
+        },
+    ) {
+        Verdict::Yes(_) => Ok(()),
+        Verdict::No(why) => Err(Status::forbidden(kind, object.text("metadata.name"), &why)),
+    }
 }
 
 /// What is asked of valid objects, new or changed, in view of the others.
@@ -129,7 +284,7 @@ pub(crate) fn no_escalation(
     Err(Status::forbidden(kind, object.text("metadata.name"), &why).at(field))
 }
 
-fn admit_pod(pod: &mut Value, view: &View) -> Result<(), Status> {
+fn complete_pod(pod: &mut Value, view: &View, rng: &mut stdx::Rng) -> Result<(), Status> {
     if pod.text("spec.serviceAccountName").is_empty() {
         pod.set("spec.serviceAccountName", "default");
         pod.set("spec.serviceAccount", "default");
@@ -142,16 +297,19 @@ fn admit_pod(pod: &mut Value, view: &View) -> Result<(), Status> {
         let refused = Status::forbidden(registry::must(registry::POD), pod.text("metadata.name"), &why);
         return Err(refused.at("spec.serviceAccountName"));
     }
-    if let Some(account) =
-        view.get(&Key::new(registry::SERVICE_ACCOUNT, namespace, account)).map(|record| record.value())
-        && pod.items("spec.imagePullSecrets").is_empty()
-        && !account.items("imagePullSecrets").is_empty()
-    {
+    let account = view
+        .get(&Key::new(registry::SERVICE_ACCOUNT, namespace, account))
+        .map(|record| record.parsed())
+        .unwrap_or_default();
+    let namespace = namespace.to_string();
+    for range in view.list(registry::LIMIT_RANGE, &namespace, None) {
+        objects::kinds::limit_range::give_defaults(&range.parsed(), pod);
+        pod["status"]["qosClass"] = objects::kinds::pod::qos_class(pod.at("spec")).into();
+    }
+    if pod.items("spec.imagePullSecrets").is_empty() && !account.items("imagePullSecrets").is_empty() {
         pod.set("spec.imagePullSecrets", account.at("imagePullSecrets").clone());
     }
-    crate::pod_security::enforce(pod, view)?;
-    admit_exclusive_claims(pod, view)?;
-    merge_label_keys(pod);
+    crate::tokens::mount(pod, &account, view, rng);
     admit_priority(pod, view)?;
     for key in ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"] {
         let tolerated = pod.items("spec.tolerations").iter().any(|toleration| {

@@ -22,6 +22,24 @@ fn call(request: &Request, pod: &Record, port: Option<i64>) -> Result<Step, Stat
     }))
 }
 
+/// Shows a connection to webhooks and policies, with the options that Kubernetes gives it.
+pub(crate) fn admit(request: &Request, view: &View) -> Result<(), crate::Stop> {
+    let kind = request
+        .served
+        .kind
+        .subresources
+        .iter()
+        .find(|(name, ..)| *name == request.subresource)
+        .map(|(_, kind, ..)| *kind);
+    let command: Vec<&str> =
+        request.params.iter().filter(|(name, _)| name == "command").map(|(_, word)| word.as_str()).collect();
+    let mut options = objects::json!({"apiVersion": "v1", "kind": kind, "command": command, "container": request.param("container").unwrap_or("")});
+    ["stdin", "stdout", "stderr", "tty"]
+        .iter()
+        .for_each(|name| options[name] = matches!(request.param(name), Some("true" | "1")).into());
+    crate::hooks::Attempt { request, view, operation: "CONNECT", old: &Value::Null }.check(&options).map(drop)
+}
+
 pub(crate) fn port_forward(request: &Request, view: &View) -> Result<Step, Status> {
     call(request, find(request, view)?, None)
 }

@@ -2,6 +2,7 @@
 
 use objects::registry::{self, Served};
 use objects::{Kind, Value, json};
+use state::View;
 use std::collections::BTreeMap;
 
 const VERBS: [&str; 7] = ["create", "delete", "get", "list", "patch", "update", "watch"];
@@ -28,26 +29,29 @@ pub(crate) fn absent_subresource(kind: &Kind, name: &str) -> String {
     let what = match (kind.kind, name) {
         ("Pod", "resize") => "resizing pods in place is",
         ("Node", "proxy") => "proxying to nodes is",
-        ("ServiceAccount", "token") => "service account tokens are",
         _ => return "the server could not find the requested resource".into(),
     };
     format!("{what} not supported by this version")
 }
 
-/// What discovery lists while feature level `level` is in force.
-fn listed(level: u32) -> impl Iterator<Item = Served> {
-    registry::served().filter(move |served| served.kind.since <= level || served.kind.listed_early)
+/// What discovery lists at the feature level in force.
+fn listed(view: &View) -> impl Iterator<Item = Served> {
+    custom::served(view)
+        .filter(move |served| served.kind.since <= view.state().feature_level() || served.kind.listed_early)
 }
 
 /// Groups in order of preference, each with its versions.
-fn groups(level: u32) -> BTreeMap<&'static str, Vec<&'static str>> {
+fn groups(view: &View) -> BTreeMap<&'static str, Vec<&'static str>> {
     let mut groups: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-    for served in listed(level) {
+    for served in listed(view) {
         let versions = groups.entry(served.group).or_default();
         if !versions.contains(&served.version) {
             versions.push(served.version);
         }
     }
+    groups
+        .values_mut()
+        .for_each(|versions| versions.sort_by_key(|version| objects::kinds::definition::version_order(version)));
     groups
 }
 
@@ -67,7 +71,7 @@ fn subresources(kind: &Kind) -> Vec<(&'static str, &'static str, &'static str, &
 }
 
 /// `/api` or `/apis`, in the old form.
-pub fn legacy_root(core: bool, server: &str, level: u32) -> Value {
+pub fn legacy_root(core: bool, server: &str, view: &View) -> Value {
     if core {
         return json!({
             "kind": "APIVersions", "versions": ["v1"],
@@ -75,31 +79,31 @@ pub fn legacy_root(core: bool, server: &str, level: u32) -> Value {
         });
     }
     let all: Vec<Value> =
-        groups(level).keys().filter(|group| !group.is_empty()).map(|group| group_document(group, level)).collect();
+        groups(view).keys().filter(|group| !group.is_empty()).map(|group| group_document(group, view)).collect();
     json!({"kind": "APIGroupList", "apiVersion": "v1", "groups": all})
 }
 
-fn group_document(group: &str, level: u32) -> Value {
+fn group_document(group: &str, view: &View) -> Value {
     let version = |version: &&str| json!({"groupVersion": format!("{group}/{version}"), "version": version});
-    let versions: Vec<Value> = groups(level).get(group).into_iter().flatten().map(version).collect();
+    let versions: Vec<Value> = groups(view).get(group).into_iter().flatten().map(version).collect();
     json!({"name": group, "versions": versions, "preferredVersion": versions.first()})
 }
 
 /// `/apis/GROUP`; `None` when the group is not served.
-pub fn group(group: &str, level: u32) -> Option<Value> {
-    let mut document = groups(level).contains_key(group).then(|| group_document(group, level))?;
+pub fn group(group: &str, view: &View) -> Option<Value> {
+    let mut document = groups(view).contains_key(group).then(|| group_document(group, view))?;
     document["kind"] = "APIGroup".into();
     document["apiVersion"] = "v1".into();
     Some(document)
 }
 
-fn of_group_version(group: &str, version: &str, level: u32) -> Vec<Served> {
-    listed(level).filter(|served| served.group == group && served.version == version).collect()
+fn of_group_version(group: &str, version: &str, view: &View) -> Vec<Served> {
+    listed(view).filter(|served| served.group == group && served.version == version).collect()
 }
 
 /// `/api/v1` and `/apis/GROUP/VERSION`; `None` when it is not served.
-pub fn resources(group: &str, version: &str, level: u32) -> Option<Value> {
-    let served = of_group_version(group, version, level);
+pub fn resources(group: &str, version: &str, view: &View) -> Option<Value> {
+    let served = of_group_version(group, version, view);
     if served.is_empty() {
         return None;
     }
@@ -148,14 +152,14 @@ fn verbs(kind: &Kind) -> Vec<&'static str> {
 }
 
 /// `/api` or `/apis` in the aggregated form; `version` is `v2` or `v2beta1`, which differ in name only.
-pub fn aggregated(core: bool, version: &str, level: u32) -> Value {
-    let items: Vec<Value> = groups(level)
+pub fn aggregated(core: bool, version: &str, view: &View) -> Value {
+    let items: Vec<Value> = groups(view)
         .into_iter()
         .filter(|(group, _)| group.is_empty() == core)
         .map(|(group, versions)| {
             let versions: Vec<Value> = versions
                 .iter()
-                .map(|version| json!({"version": version, "freshness": "Current", "resources": of_version(group, version, level)}))
+                .map(|version| json!({"version": version, "freshness": "Current", "resources": of_version(group, version, view)}))
                 .collect();
             json!({"metadata": {"name": group, "creationTimestamp": null}, "versions": versions})
         })
@@ -163,7 +167,7 @@ pub fn aggregated(core: bool, version: &str, level: u32) -> Value {
     json!({"kind": "APIGroupDiscoveryList", "apiVersion": format!("apidiscovery.k8s.io/{version}"), "metadata": {}, "items": items})
 }
 
-fn of_version(group: &str, version: &str, level: u32) -> Vec<Value> {
+fn of_version(group: &str, version: &str, view: &View) -> Vec<Value> {
     let resource = |served: Served| {
         let kind = served.kind;
         let kind_reference =
@@ -190,5 +194,5 @@ fn of_version(group: &str, version: &str, level: u32) -> Vec<Value> {
         }
         entry
     };
-    of_group_version(group, version, level).into_iter().map(resource).collect()
+    of_group_version(group, version, view).into_iter().map(resource).collect()
 }

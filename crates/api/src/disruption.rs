@@ -41,7 +41,7 @@ pub fn budgets_of<'a>(pod: &'a Record, view: &'a View) -> impl Iterator<Item = &
 
 fn controller_of<'a>(object: &Record, view: &'a View) -> Option<&'a Arc<Record>> {
     let owner = object.header.controller()?;
-    let kind = registry::by_kind_name(&owner.kind).filter(|kind| kind.has_scale)?;
+    let kind = custom::kind_named(view, &owner.api_version, &owner.kind).filter(|kind| kind.has_scale)?;
     view.get(&Key::new(kind.id, &object.key.namespace, &owner.name)).filter(|found| found.header.uid == owner.uid)
 }
 
@@ -56,7 +56,12 @@ fn expected_replicas(pods: &[&Arc<Record>], view: &View) -> Result<i64, String> 
         let workload = controller_of(owner, view).unwrap_or(owner);
         workloads.insert(&workload.key, workload);
     }
-    Ok(workloads.values().filter_map(|workload| workload.value().at("spec.replicas").as_i64()).sum())
+    Ok(workloads
+        .values()
+        .filter_map(|workload| {
+            workload.value().at(custom::kind_by_id(view, workload.key.kind)?.scale_paths[0]).as_i64()
+        })
+        .sum())
 }
 
 fn count(budget: &Value, view: &View) -> Counts {

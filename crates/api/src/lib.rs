@@ -6,13 +6,17 @@
 
 mod accept;
 pub mod admission;
+mod calls;
 mod connect;
+pub mod conversion;
 pub mod discovery;
 pub mod disruption;
 pub mod events;
+pub mod hooks;
 mod list;
 pub mod openapi;
 mod pod_security;
+pub mod quota;
 mod read;
 mod replay;
 mod request;
@@ -20,17 +24,20 @@ mod review;
 pub mod roles;
 mod step;
 pub mod table;
+pub mod tokens;
 pub mod watch;
 mod write;
 
 #[cfg(test)]
 mod tests;
 
+pub use calls::{Call, Responses, Stop};
 pub use list::{ListReply, Listing, continues_at};
 pub use replay::replay;
-pub use request::{Body, Context, Options, Patch, Request, Verb};
+pub use request::{Body, Context, Options, Origin, Patch, Request, Verb};
+pub use review::user_info;
 pub use step::{Pending, Reply, Step, WorkerCall, concluded, step};
-pub use write::{bind_object, change, creation, deletion, set_condition, success, with_claims};
+pub use write::{bind_object, change, creation, deletion, reviewed_creation, set_condition, success, with_claims};
 
 /// The largest object stored, as in Kubernetes (etcd's request limit): 1.5 MiB.
 pub const OBJECT_BYTES_MAX: usize = 3 << 19;

@@ -220,8 +220,12 @@ impl ListReply {
             metadata["remainingItemCount"] = remaining.into();
         }
         let head = format!(
-            "{{\"kind\":\"{}List\",\"apiVersion\":\"{}\",\"metadata\":{metadata},\"items\":[",
-            self.served.kind.kind,
+            "{{\"kind\":\"{}\",\"apiVersion\":\"{}\",\"metadata\":{metadata},\"items\":[",
+            if self.served.kind.list_kind.is_empty() {
+                format!("{}List", self.served.kind.kind)
+            } else {
+                self.served.kind.list_kind.into()
+            },
             self.served.api_version()
         );
         let (mut items, mut pending, mut first) = (self.items.into_iter(), Some(head.into_bytes()), true);

@@ -1,12 +1,14 @@
 //! OpenAPI v3 documents: the schemas of `k8s-openapi` with the extensions kubectl looks for.
 
 use objects::registry::{self, Served};
-use objects::{Map, Value, fields, json, schema};
+use objects::{Map, Value, ValueExt, fields, json, schema};
+use state::View;
+use std::sync::{LazyLock, Mutex, PoisonError};
 
 /// Every group-version's path under `/openapi/v3`.
-fn paths() -> Vec<(String, &'static str, &'static str)> {
+fn paths(view: &View) -> Vec<(String, &'static str, &'static str)> {
     let mut all: Vec<(String, &str, &str)> = Vec::new();
-    for served in registry::served() {
+    for served in custom::served(view) {
         let path = match served.group {
             "" => format!("api/{}", served.version),
             group => format!("apis/{group}/{}", served.version),
@@ -19,33 +21,81 @@ fn paths() -> Vec<(String, &'static str, &'static str)> {
 }
 
 /// `/openapi/v3`.
-pub fn index() -> Value {
-    let entries: Map<String, Value> = paths()
+pub fn index(view: &View) -> Value {
+    let entries: Map<String, Value> = paths(view)
         .into_iter()
-        .map(|(path, _, _)| {
-            let url = format!("/openapi/v3/{path}?hash={}-{}", env!("CARGO_PKG_VERSION"), registry::kinds().len());
+        .map(|(path, group, _)| {
+            let revisions = custom::definitions(view)
+                .filter(|definition| definition.storage().kind.group == group)
+                .map(|definition| definition.revision.0);
+            let url = format!(
+                "/openapi/v3/{path}?hash={}-{}-{}",
+                env!("CARGO_PKG_VERSION"),
+                registry::kinds().len(),
+                revisions.sum::<u64>()
+            );
             (path, json!({"serverRelativeURL": url}))
         })
         .collect();
     json!({"paths": entries})
 }
 
-/// `/openapi/v3/PATH`; `None` when the group-version is not served.
-pub fn document(path: &str) -> Option<Value> {
-    let (_, group, version) = paths().into_iter().find(|(known, _, _)| known == path)?;
+/// `/openapi/v3/PATH`; `None` when the group-version is not served. The document of a built-in group is made once.
+pub fn document(path: &str, view: &View) -> Option<bytes::Bytes> {
+    static BUILT_IN: LazyLock<Mutex<std::collections::BTreeMap<String, bytes::Bytes>>> = LazyLock::new(Mutex::default);
+    let (_, group, version) = paths(view).into_iter().find(|(known, _, _)| known == path)?;
     let served: Vec<Served> =
-        registry::served().filter(|served| served.group == group && served.version == version).collect();
-    let mut schemas = schema::definitions();
-    for served in &served {
-        if let Some(definition) = schemas.get_mut(served.schema) {
-            definition["x-kubernetes-group-version-kind"] =
-                json!([{"group": group, "version": version, "kind": served.kind.kind}]);
-        }
+        custom::served(view).filter(|served| served.group == group && served.version == version).collect();
+    let render = || Some(render(&served, (group, version), view)?.to_string().into());
+    if served.iter().any(|served| served.kind.id.is_custom()) {
+        return render();
     }
-    schemas.iter_mut().for_each(|(name, definition)| mark_merge_facts(name, definition));
-    schemas.values_mut().for_each(let_metadata_be_absent);
+    let mut made = BUILT_IN.lock().unwrap_or_else(PoisonError::into_inner);
+    let document = made.get(path).cloned().or_else(render)?;
+    made.insert(path.into(), document.clone());
+    Some(document)
+}
+
+/// The name and the schema of a custom kind, with the fields that every object has.
+fn custom_schema(served: &Served, view: &View) -> Option<(String, Value)> {
+    let mut schema = custom::definition_of(view, served.kind)?.version(served.version)?.document();
+    schema.set("properties.metadata", json!({"allOf": [{"$ref": format!("#/components/schemas/{}", schema::OBJECT_META)}], "description": "Standard object's metadata."}));
+    ["properties.apiVersion", "properties.kind"]
+        .iter()
+        .for_each(|path| schema.default_to(path, json!({"type": "string"})));
+    Some((served.group.rsplit('.').chain([served.version, served.kind.kind]).collect::<Vec<_>>().join("."), schema))
+}
+
+/// Moves the definitions that a schema refers to, directly or not, from `all` to `used`.
+fn take_referenced(schema: &Value, all: &mut Map<String, Value>, used: &mut Map<String, Value>) {
+    if let Some((name, found)) = schema.text("$ref").rsplit('/').next().and_then(|name| all.remove_entry(name)) {
+        take_referenced(&found, all, used);
+        used.insert(name, found);
+    }
+    schema
+        .as_object()
+        .into_iter()
+        .flat_map(Map::values)
+        .chain(schema.as_array().into_iter().flatten())
+        .for_each(|inner| take_referenced(inner, all, used));
+}
+
+fn render(served: &[Served], (group, version): (&str, &str), view: &View) -> Option<Value> {
+    let (mut all, mut schemas) = (schema::definitions(), Map::new());
+    all.iter_mut().for_each(|(name, definition)| mark_merge_facts(name, definition));
+    all.values_mut().for_each(let_metadata_be_absent);
+    for served in served {
+        let (name, mut own) = all
+            .remove_entry(served.schema)
+            .or_else(|| schemas.remove_entry(served.schema))
+            .or_else(|| custom_schema(served, view))?;
+        own["x-kubernetes-group-version-kind"] =
+            json!([{"group": group, "version": version, "kind": served.kind.kind}]);
+        take_referenced(&own, &mut all, &mut schemas);
+        schemas.insert(name, own);
+    }
     let mut operations = Map::new();
-    for served in &served {
+    for served in served {
         let base = match (group, served.kind.namespaced) {
             ("", true) => format!("/api/{version}/namespaces/{{namespace}}/{}", served.kind.plural),
             ("", false) => format!("/api/{version}/{}", served.kind.plural),

@@ -31,7 +31,8 @@ pub(crate) fn get(request: &Request, view: &View) -> Result<Reply, Status> {
 }
 
 /// The Scale of a workload, as autoscaling/v1 shapes it.
-pub(crate) fn scale_of(object: &Value) -> Value {
+pub(crate) fn scale_of(kind: &objects::Kind, object: &Value) -> Value {
+    let [wanted, present] = [0, 1].map(|at| object.at(kind.scale_paths[at]).as_i64().unwrap_or(0));
     json!({
         "kind": "Scale", "apiVersion": "autoscaling/v1",
         "metadata": {
@@ -39,16 +40,17 @@ pub(crate) fn scale_of(object: &Value) -> Value {
             "uid": object.at("metadata.uid"), "resourceVersion": object.at("metadata.resourceVersion"),
             "creationTimestamp": object.at("metadata.creationTimestamp"),
         },
-        "spec": {"replicas": object.at("spec.replicas").as_i64().unwrap_or(0)},
+        "spec": {"replicas": wanted},
         "status": {
-            "replicas": object.at("status.replicas").as_i64().unwrap_or(0),
-            "selector": objects::kinds::workload::selector_text(&objects::kinds::workload::selector_of(object)),
+            "replicas": present,
+            "selector": kind.scale_selector(object),
         },
     })
 }
 
-pub(crate) fn scale(request: &Request, view: &View) -> Result<Reply, Status> {
-    Ok(Reply::Value { value: scale_of(&find(request, view)?.value()), created: false, warnings: Vec::new() })
+pub(crate) fn scale(request: &Request, view: &View) -> Result<Reply, crate::Stop> {
+    let object = crate::conversion::working_form(request, view, find(request, view)?)?;
+    Ok(Reply::Value { value: scale_of(request.served.kind, &object), created: false, warnings: Vec::new() })
 }
 
 /// The container that a pod's author meant, when there is one of that name.

@@ -34,7 +34,7 @@ pub fn replay(request: &Request, view: &View) -> Option<Reply> {
         |record| Reply::Object { json: in_served_form(&request.served, record), created, warnings: Vec::new() };
     Some(match (record, removed) {
         (Some(record), _) if request.subresource == "scale" => {
-            Reply::Value { value: scale_of(&record.value()), created, warnings: Vec::new() }
+            Reply::Value { value: scale_of(kind, &record.value()), created, warnings: Vec::new() }
         }
         (Some(record), _) => object(record),
         (None, Some(old)) if kind.strategy.returns_deleted => object(old),

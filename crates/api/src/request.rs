@@ -57,6 +57,17 @@ pub enum Patch {
     Json,
     Merge,
     Strategic,
+    /// Server-side apply.
+    Apply,
+}
+
+/// Where a request came from, for field managers and the audit log.
+#[derive(Clone, Debug, Default)]
+pub struct Origin {
+    pub user_agent: String,
+    pub address: Option<std::net::IpAddr>,
+    /// The caller, if the request's identity is one that it impersonates.
+    pub impersonator: Option<Identity>,
 }
 
 /// The parsed body: the value, and the keys that stood twice in it.
@@ -98,6 +109,9 @@ pub struct Options {
     pub precondition_revision: Option<u64>,
     pub allow_bookmarks: bool,
     pub send_initial_events: bool,
+    pub field_manager: String,
+    /// An apply takes the fields that conflict.
+    pub force: bool,
 }
 
 impl Options {
@@ -164,6 +178,10 @@ pub struct Request {
     pub client_request: Option<u128>,
     /// For `log` and `exec`: the container and further parameters, handed to the worker.
     pub params: Vec<(String, String)>,
+    pub origin: Origin,
+    /// It is a part of a request that has been authorized.
+    pub is_authorized: bool,
+    pub responses: crate::Responses,
 }
 
 impl Request {
@@ -180,6 +198,9 @@ impl Request {
             options: Options::default(),
             client_request: None,
             params: Vec::new(),
+            origin: Origin::default(),
+            is_authorized: false,
+            responses: crate::Responses::default(),
         }
     }
 

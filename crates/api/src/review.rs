@@ -10,9 +10,9 @@ use objects::{FieldErrors, Status, Value, ValueExt, json, registry};
 use state::View;
 
 /// Answers a question put as the creation of an object.
-pub(crate) fn answer(request: &Request, view: &View) -> Result<Step, Status> {
+pub(crate) fn answer(request: &Request, view: &View) -> Result<Step, crate::Stop> {
     if request.verb != Verb::Create {
-        return Err(Status::method_not_allowed());
+        return Err(Status::method_not_allowed().into());
     }
     let (mut question, warnings) = accept(request, &Expected::of(&request.served), request.body.value.clone())?;
     question.default_to("metadata", json!({}));
@@ -20,13 +20,36 @@ pub(crate) fn answer(request: &Request, view: &View) -> Result<Step, Status> {
         registry::SELF_SUBJECT_REVIEW => json!({"userInfo": user_info(&request.identity)}),
         registry::SELF_SUBJECT_RULES_REVIEW => rules(view, &request.identity, question.text("spec.namespace")),
         registry::SELF_SUBJECT_ACCESS_REVIEW => verdict(request, view, &request.identity, &question)?,
+        registry::TOKEN_REVIEW => token_owner(request, &question)?,
+        registry::LOCAL_SUBJECT_ACCESS_REVIEW
+            if question.text("spec.resourceAttributes.namespace") != request.namespace =>
+        {
+            let why = format!(
+                "spec.resourceAttributes.namespace must match the namespace of the request, {}",
+                request.namespace
+            );
+            return Err(Status::bad_request(why).at("spec.resourceAttributes.namespace").into());
+        }
         _ => verdict(request, view, &subject(request, &question)?, &question)?,
     };
     question.set("status", status);
     Ok(Step::Answer(Reply::Value { value: question, created: true, warnings }))
 }
 
-fn user_info(identity: &Identity) -> Value {
+fn token_owner(request: &Request, question: &Value) -> Result<Value, crate::Stop> {
+    let token = Some(question.text("spec.token")).filter(|token| !token.is_empty());
+    let token = token
+        .ok_or_else(|| Status::bad_request("token is required for TokenReview in authentication").at("spec.token"))?
+        .into();
+    let audiences = question.items("spec.audiences").iter().filter_map(Value::as_str).map(String::from).collect();
+    Ok(request
+        .responses
+        .get(crate::Call::Authenticate { token, audiences })?
+        .clone()
+        .unwrap_or_else(|why| json!({"user": {}, "error": why})))
+}
+
+pub fn user_info(identity: &Identity) -> Value {
     let mut groups = identity.groups.clone();
     groups.push("system:authenticated".into());
     json!({"username": identity.user, "groups": groups})

@@ -14,7 +14,7 @@ const AGGREGATE_TO: &str = "rbac.authorization.k8s.io/aggregate-to-";
 /// The prefix of the roles that hold the built-in rules of `view`, `edit` and `admin`.
 const BUILT_IN: &str = "system:aggregate-to-";
 /// Subresources that `edit` may use. The others are for the scheduler and the controllers.
-const EDITABLE: [&str; 5] = ["attach", "eviction", "exec", "portforward", "proxy"];
+const EDITABLE: [&str; 6] = ["attach", "eviction", "exec", "portforward", "proxy", "token"];
 
 #[derive(Clone, Copy, PartialEq, PartialOrd)]
 enum Rank {
@@ -59,6 +59,8 @@ pub fn defaults() -> Vec<Value> {
         {"nonResourceURLs": ["/metrics"], "verbs": ["get"]}, {"apiGroups": [""], "resources": ["nodes", "nodes/metrics"], "verbs": READ},
     ]);
     roles.push(json!({"metadata": {"name": "system:monitoring"}, "rules": scraping}));
+    let reviews = [("authentication.k8s.io", "tokenreviews"), ("authorization.k8s.io", "subjectaccessreviews")];
+    roles.push(json!({"metadata": {"name": "system:auth-delegator"}, "rules": reviews.map(|(group, resource)| json!({"apiGroups": [group], "resources": [resource], "verbs": ["create"]}))}));
     let label = |name: &str| json!({format!("{AGGREGATE_TO}{name}"): "true"});
     for (name, rank, above) in [("view", Rank::View, "edit"), ("edit", Rank::Edit, "admin"), ("admin", Rank::Admin, "")]
     {

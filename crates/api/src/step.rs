@@ -2,7 +2,7 @@
 
 use crate::list::{self, ListReply, Listing};
 use crate::watch::Watch;
-use crate::{Context, Request, Verb, read, write};
+use crate::{Call, Context, Request, Stop, Verb, read, write};
 use authz::{Attributes, Verdict};
 use bytes::Bytes;
 use objects::{Key, Record, Status, Value};
@@ -18,6 +18,8 @@ pub enum Step {
     List(Box<Listing>),
     Watch(Watch),
     Worker(WorkerCall),
+    /// Make these calls, add the responses to the request, and step again with the same time and randomness.
+    Call(Vec<Call>),
     Fail(Status),
 }
 
@@ -78,55 +80,72 @@ pub struct WorkerCall {
 
 /// Decides what a request leads to, as seen from `view`.
 pub fn step(request: &Request, view: &View, context: &mut Context) -> Step {
-    decide(request, view, context).unwrap_or_else(Step::Fail)
+    match decide(request, view, context) {
+        Ok(step) => step,
+        Err(Stop::Fail(status)) => Step::Fail(status),
+        Err(Stop::Call(calls)) => Step::Call(calls),
+    }
 }
 
-fn decide(request: &Request, view: &View, context: &mut Context) -> Result<Step, Status> {
+fn decide(request: &Request, view: &View, context: &mut Context) -> Result<Step, Stop> {
     let kind = request.served.kind;
-    authorize(request, view)?;
+    if !request.is_authorized {
+        authorize(request, view)?;
+    }
     crate::accept::options(request)?;
     if !request.subresource.is_empty() && !crate::discovery::has_subresource(kind, &request.subresource) {
         let message = crate::discovery::absent_subresource(kind, &request.subresource);
-        return Err(Status::new(404, "NotFound", message));
+        return Err(Status::new(404, "NotFound", message).into());
     }
     // What is made or deleted by the dozen is so in one namespace.
     let in_bulk = matches!(request.verb, Verb::Create | Verb::DeleteCollection) && request.name.is_empty();
     if in_bulk && kind.namespaced && request.namespace.is_empty() {
-        return Err(Status::method_not_allowed());
+        return Err(Status::method_not_allowed().into());
+    }
+    if kind.id == objects::registry::BINDING && request.verb == Verb::Create {
+        let (served, name) =
+            (objects::Served::stored(objects::registry::must(objects::registry::POD)), request.object_name().into());
+        return write::bind(&Request { served, name, subresource: "binding".into(), ..request.clone() }, view, context);
     }
     if kind.create_only {
         return crate::review::answer(request, view);
     }
     let reads = matches!(request.verb, Verb::Get | Verb::List | Verb::Watch);
     if let Some(why) = kind.read_only.filter(|_| !reads) {
-        return Err(Status { message: why.into(), ..Status::method_not_allowed() });
+        return Err(Status { message: why.into(), ..Status::method_not_allowed() }.into());
     }
     if !reads && let Some(reply) = crate::replay(request, view) {
         return Ok(Step::Answer(reply));
     }
-    match (request.verb, request.subresource.as_str()) {
-        (Verb::Get, "log") | (Verb::Get | Verb::Create, "exec" | "attach") => read::worker_call(request, view),
-        (Verb::Get, "metrics") => crate::connect::metrics(request, view),
-        (Verb::Get | Verb::Create, "portforward") => crate::connect::port_forward(request, view),
-        (Verb::Get | Verb::Create | Verb::Update | Verb::Patch | Verb::Delete, "proxy") => {
-            crate::connect::proxy(request, view)
-        }
-        (Verb::Get, "scale") => Ok(Step::Answer(read::scale(request, view)?)),
-        (Verb::Get, "" | "status" | "ephemeralcontainers") => Ok(Step::Answer(read::get(request, view)?)),
-        (Verb::List, "") => list::list(request, view),
-        (Verb::Watch, "") => Ok(Step::Watch(Watch::new(request, view)?)),
-        (Verb::Create, "") => write::create(request, view, context),
-        (Verb::Update, "") if write::creates_by_update(request, view) => write::create(request, view, context),
-        (Verb::Create, "binding") => write::bind(request, view, context),
-        (Verb::Create, "eviction") => write::evict(request, view, context),
-        (Verb::Update | Verb::Patch, "" | "status" | "scale" | "finalize" | "ephemeralcontainers") => {
-            write::update(request, view, context)
-        }
-        (Verb::Delete, "") => write::delete(request, view, context),
-        // The shell deletes each of these.
-        (Verb::DeleteCollection, "") if kind.strategy.deletes_collections => list::list(request, view),
-        _ => Err(Status::method_not_allowed()),
+    if ["attach", "exec", "portforward", "proxy"].contains(&request.subresource.as_str()) {
+        crate::connect::admit(request, view)?;
     }
+    Ok(match (request.verb, request.subresource.as_str()) {
+        (Verb::Get, "log") | (Verb::Get | Verb::Create, "exec" | "attach") => read::worker_call(request, view)?,
+        (Verb::Get, "metrics") => crate::connect::metrics(request, view)?,
+        (Verb::Get | Verb::Create, "portforward") => crate::connect::port_forward(request, view)?,
+        (Verb::Get | Verb::Create | Verb::Update | Verb::Patch | Verb::Delete, "proxy") => {
+            crate::connect::proxy(request, view)?
+        }
+        (Verb::Get, "scale") => Step::Answer(read::scale(request, view)?),
+        (Verb::Get, "" | "status" | "approval" | "ephemeralcontainers") => Step::Answer(read::get(request, view)?),
+        (Verb::List, "") => list::list(request, view)?,
+        (Verb::Watch, "") => Step::Watch(Watch::new(request, view)?),
+        (Verb::Create, "") => write::create(request, view, context)?,
+        (Verb::Update | Verb::Patch, "") if write::creates_by_update(request, view) => {
+            write::create(request, view, context)?
+        }
+        (Verb::Create, "binding") => write::bind(request, view, context)?,
+        (Verb::Create, "eviction") => write::evict(request, view, context)?,
+        (Verb::Create, "token") => crate::tokens::issue(request, view, context)?,
+        (Verb::Update | Verb::Patch, "" | "status" | "scale" | "finalize" | "approval" | "ephemeralcontainers") => {
+            write::update(request, view, context)?
+        }
+        (Verb::Delete, "") => write::delete(request, view, context)?,
+        // The shell deletes each of these.
+        (Verb::DeleteCollection, "") if kind.strategy.deletes_collections => list::list(request, view)?,
+        _ => return Err(Status::method_not_allowed().into()),
+    })
 }
 
 fn authorize(request: &Request, view: &View) -> Result<(), Status> {
@@ -138,16 +157,21 @@ fn authorize(request: &Request, view: &View) -> Result<(), Status> {
     // A stream into a container is opened by a GET too, but running a command is no reading.
     let verbs: &[&str] = match (request.subresource.as_str(), request.verb) {
         ("exec" | "attach" | "portforward", Verb::Get) => &["get", "create"],
-        _ if write::creates_by_update(request, view) => &["update", "create"],
+        _ if write::creates_by_update(request, view) => &[request.verb.name(), "create"],
         _ => &[request.verb.name()],
     };
+    // A list or watch of one name needs only the permission for that name.
+    let fields = matches!(request.verb, Verb::List | Verb::Watch)
+        .then(|| objects::selector::FieldSelector::parse(&request.options.field_selector, kind.selectable).ok());
+    let selected =
+        fields.flatten().filter(|_| request.name.is_empty()).and_then(|fields| fields.name().map(String::from));
     for verb in verbs {
         let attributes = Attributes {
             verb,
             group: request.served.group,
             resource: resource.clone(),
             namespace: &request.namespace,
-            name: &request.name,
+            name: selected.as_deref().unwrap_or(&request.name),
             path: "",
         };
         if let Verdict::No(why) = authz::authorize(view, &request.identity, &attributes) {
@@ -182,9 +206,11 @@ pub fn concluded(request: &Request, pending: Pending, outcome: Outcome) -> Resul
             Refusal::AlreadyExists(key) if key != pending.key => None,
             // A generated name was taken: draw another.
             Refusal::AlreadyExists(_) if request.name.is_empty() && write::generates_name(request) => None,
-            Refusal::AlreadyExists(_) if request.verb == Verb::Update => None,
+            Refusal::AlreadyExists(_) if matches!(request.verb, Verb::Update | Verb::Patch) => None,
             Refusal::AlreadyExists(_) => Some(Status::already_exists(kind, name)),
-            Refusal::Conflict(_) if pending.revision_given => Some(Status::modified(kind, name)),
+            Refusal::Conflict(key) if pending.revision_given && key == pending.key => {
+                Some(Status::modified(kind, name))
+            }
             Refusal::Conflict(_) | Refusal::NotFound(_) => None,
             Refusal::NamespaceMissing(namespace) => {
                 Some(Status::not_found(objects::registry::must(objects::registry::NAMESPACE), &namespace))

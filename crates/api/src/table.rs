@@ -29,7 +29,7 @@ fn row(kind: &Kind, object: &Value, include: Include, now: Timestamp) -> Value {
     if kind.id == objects::registry::EVENT && stored.get("regarding").is_some() {
         objects::kinds::core::event_from_events_group(&mut stored);
     }
-    let mut cells = (kind.row)(&stored, now);
+    let mut cells = kind.cells(&stored, now);
     let name = object.at("metadata.name").clone();
     let place = if kind.id == objects::registry::EVENT { cells.len() } else { 0 };
     cells.insert(place, name);

@@ -1,6 +1,7 @@
 //! The pipeline, by requests against a small state.
 
 mod conformance;
+mod hooks;
 mod lists;
 mod pod_security;
 mod refusals;
@@ -53,7 +54,9 @@ impl Cluster {
                         Err(None) => {}
                     }
                 }
-                Step::List(_) | Step::Watch(_) | Step::Worker(_) => panic!("not a request with an answer"),
+                Step::List(_) | Step::Watch(_) | Step::Worker(_) | Step::Call(_) => {
+                    panic!("not a request with an answer")
+                }
             }
         }
     }
@@ -163,10 +166,10 @@ fn patch_pods(cluster: &mut Cluster, fields: Value) -> Result<(), String> {
 
 #[test]
 fn what_older_rules_took_is_no_reason_to_refuse_other_changes() {
-    let mut cluster = stored_under_older_rules("hostUsers", json!(false));
+    let mut cluster = stored_under_older_rules("overhead", json!({"cpu": "1"}));
     patch_pods(&mut cluster, json!({"terminationGracePeriodSeconds": 5})).unwrap();
     let worse = patch_pods(&mut cluster, json!({"restartPolicy": "Never"})).unwrap_err();
-    assert!(worse.contains("restartPolicy") && !worse.contains("hostUsers"), "{worse}");
+    assert!(worse.contains("restartPolicy") && !worse.contains("overhead"), "{worse}");
 }
 
 #[test]
@@ -408,16 +411,16 @@ fn what_is_kept_and_not_acted_on_is_told() {
         Reply::List(_) => panic!("one object was made"),
     };
     let mut asking = pod("a");
-    asking.set("spec.automountServiceAccountToken", true);
+    asking.set("spec.hostUsers", false);
     let warnings = told("pods", asking.clone());
     assert_eq!(warnings.len(), 1);
     assert!(
-        warnings[0].starts_with("spec.automountServiceAccountToken: has no effect; no token is mounted"),
+        warnings[0].starts_with("spec.hostUsers: user namespaces are not supported"),
         "{warnings:?}"
     );
     let mut deployed = deployment("d");
-    deployed.set("spec.template.spec.automountServiceAccountToken", true);
-    assert!(told("deployments", deployed)[0].starts_with("spec.template.spec.automountServiceAccountToken"));
+    deployed.set("spec.template.spec.hostUsers", false);
+    assert!(told("deployments", deployed)[0].starts_with("spec.template.spec.hostUsers"));
     assert!(told("pods", pod("b")).is_empty());
 }
 

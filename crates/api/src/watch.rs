@@ -20,6 +20,8 @@ pub struct Watch {
     initial: bool,
     /// End the initial events with an annotated bookmark (`sendInitialEvents`).
     mark_initial_end: bool,
+    /// The generation of a custom kind's definition when the watch began.
+    generation: Option<i64>,
     pub bookmarks: bool,
     pub timeout_seconds: Option<u64>,
 }
@@ -50,6 +52,14 @@ impl Shown {
         }
     }
 
+    /// The object, unless this is a bookmark.
+    pub fn object_mut(&mut self) -> Option<&mut Bytes> {
+        match self {
+            Shown::Added(json) | Shown::Modified(json) | Shown::Deleted(json) => Some(json),
+            Shown::Bookmark(_) => None,
+        }
+    }
+
     pub fn json(&self) -> &Bytes {
         match self {
             Shown::Added(json) | Shown::Modified(json) | Shown::Deleted(json) | Shown::Bookmark(json) => json,
@@ -73,6 +83,7 @@ impl Watch {
             position: from.filter(|_| !initial).unwrap_or(view.revision()),
             initial,
             mark_initial_end: options.send_initial_events,
+            generation: custom::definition_of(view, request.served.kind).map(|definition| definition.generation),
             bookmarks: options.allow_bookmarks,
             timeout_seconds: options.timeout_seconds,
         };
@@ -112,6 +123,11 @@ impl Watch {
         }
         for event in view.events_after(kind.id, self.position).map_err(expired)? {
             shown.extend(self.show(&event));
+        }
+        if shown.is_empty()
+            && custom::definition_of(view, kind).map(|definition| definition.generation) != self.generation
+        {
+            return Err(Status::new(410, "Expired", "the CustomResourceDefinition has changed; list again"));
         }
         self.position = view.revision();
         Ok(shown)

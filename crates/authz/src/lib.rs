@@ -14,7 +14,9 @@ use state::View;
 
 pub use roles::Role;
 
-/// The authenticated caller, as its certificate names it.
+pub const SYSTEM_USER: &str = "system:balsa";
+
+/// The authenticated caller, as its certificate or token names it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Identity {
     pub user: String,
@@ -24,7 +26,14 @@ pub struct Identity {
 impl Identity {
     /// The cluster's own controllers: what the manager's plans run as.
     pub fn system() -> Identity {
-        Identity { user: "system:balsa".into(), groups: vec!["system:masters".into()] }
+        Identity { user: SYSTEM_USER.into(), groups: vec!["system:masters".into()] }
+    }
+
+    pub fn service_account(namespace: &str, name: &str) -> Identity {
+        Identity {
+            user: format!("system:serviceaccount:{namespace}:{name}"),
+            groups: vec!["system:serviceaccounts".into(), format!("system:serviceaccounts:{namespace}")],
+        }
     }
 
     /// The node a worker's certificate speaks for.

@@ -13,10 +13,10 @@ fn bindings<'a>(
     view: &'a View,
     identity: &'a Identity,
     namespace: &'a str,
-) -> impl Iterator<Item = (&'a Arc<Record>, Value)> {
+) -> impl Iterator<Item = (&'a Arc<Record>, Arc<Value>)> {
     let cluster_wide = view.list(registry::CLUSTER_ROLE_BINDING, "", None);
     let local = view.list(registry::ROLE_BINDING, namespace, None).filter(move |_| !namespace.is_empty());
-    let all = cluster_wide.chain(local).map(|record| (record, record.value()));
+    let all = cluster_wide.chain(local).map(|record| (record, record.parsed()));
     all.filter(|(_, binding)| {
         binding
             .items("subjects")
@@ -28,8 +28,8 @@ fn bindings<'a>(
 /// The first binding that allows the attributes, named; `None` when there is none.
 pub(crate) fn allows(view: &View, identity: &Identity, attributes: &Attributes) -> Option<String> {
     let mut bound = bindings(view, identity, attributes.namespace);
-    let (record, _) =
-        bound.find(|(_, binding)| rules_of_binding(view, binding).iter().any(|rule| covers(rule, attributes)))?;
+    let grants = |role: &Arc<Value>| role.items("rules").iter().any(|rule| covers(rule, attributes));
+    let (record, _) = bound.find(|(_, binding)| roles_of_binding(view, binding).iter().any(grants))?;
     Some(format!("RBAC: {}", record.key))
 }
 
@@ -66,17 +66,24 @@ pub(crate) fn role_of_binding(binding: &Value) -> Key {
 
 /// The rules of the role a binding refers to; a missing role allows nothing.
 pub(crate) fn rules_of_binding(view: &View, binding: &Value) -> Vec<Value> {
+    roles_of_binding(view, binding).iter().flat_map(|role| role.items("rules").to_vec()).collect()
+}
+
+/// The role of a binding, and the roles that it aggregates.
+fn roles_of_binding(view: &View, binding: &Value) -> Vec<Arc<Value>> {
     let Some(record) = view.get(&role_of_binding(binding)) else { return Vec::new() };
-    let role = record.value();
-    let selectors = role.items("aggregationRule.clusterRoleSelectors");
-    let mut rules = role.items("rules").to_vec();
+    let role = record.parsed();
+    let mut roles = vec![role.clone()];
     // The leader copies these rules into the role, but a leader of feature level 1 does not.
-    for selector in selectors.iter().filter_map(Selector::from_object) {
+    for selector in role.items("aggregationRule.clusterRoleSelectors").iter().filter_map(Selector::from_object) {
         let others = view.list(registry::CLUSTER_ROLE, "", None);
-        let selected = others.filter(|other| other.key != record.key && selector.matches(&other.header.labels));
-        rules.extend(selected.flat_map(|other| other.value().items("rules").to_vec()));
+        roles.extend(
+            others
+                .filter(|other| other.key != record.key && selector.matches(&other.header.labels))
+                .map(|other| other.parsed()),
+        );
     }
-    rules
+    roles
 }
 
 pub(crate) fn covers(rule: &Value, attributes: &Attributes) -> bool {

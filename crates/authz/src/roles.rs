@@ -47,7 +47,7 @@ pub fn has(identity: &Identity, role: Role) -> bool {
 pub enum Callers {
     /// Also callers without a certificate.
     Everybody,
-    /// Whoever shows a certificate of this cluster; the service then asks `authorize` for each call,
+    /// Any caller with a certificate of this cluster or a valid token; the service then asks `authorize` for each call,
     /// like REST.
     Certified,
     /// Those with one of these roles.
@@ -93,7 +93,17 @@ pub fn may_call(identity: Option<&Identity>, service: &str, method: &str) -> Res
 }
 
 /// What every authenticated caller may read: discovery, schemas, version, health.
-const OPEN_PATHS: &[&str] = &["/api", "/apis", "/openapi", "/version", "/healthz", "/livez", "/readyz"];
+const OPEN_PATHS: &[&str] = &[
+    "/api",
+    "/apis",
+    "/openapi",
+    "/version",
+    "/healthz",
+    "/livez",
+    "/readyz",
+    "/.well-known/openid-configuration",
+    "/openid/v1/jwks",
+];
 
 pub(crate) fn allows(identity: &Identity, attributes: &Attributes) -> Option<String> {
     let by = |role: Role| Some(format!("certificate role {}", role.name()));

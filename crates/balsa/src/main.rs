@@ -5,6 +5,7 @@
 extern crate cli_support;
 
 mod credentials;
+mod kinds;
 mod logs;
 mod manifests;
 mod members;

@@ -1,8 +1,8 @@
 //! The user's verbs on objects: apply, get, describe, delete, logs, exec. kubectl does more; these
 //! need nothing but this binary.
 
-use crate::manifests;
-use anyhow::{Context, Result, bail};
+use crate::{kinds, manifests};
+use anyhow::{Result, bail};
 use cli_support::connection::{Where, call, cluster, objects_client};
 use cli_support::output::{self, TableFormat};
 use client::Access;
@@ -38,32 +38,25 @@ pub(crate) fn key(kind: &Kind, namespace: &str, name: &str) -> pb::Key {
     }
 }
 
-fn find(alias: &str) -> Result<&'static Kind> {
-    registry::by_alias(alias).with_context(|| {
-        let known: Vec<&str> = objects::kinds().iter().map(|kind| kind.plural).collect();
-        format!("unknown resource type {alias:?}; valid types are {}", known.join(", "))
-    })
-}
-
 /// A name for a write, so that a retry through another master is applied once.
 pub(crate) fn request_id() -> String {
     stdx::Rng::new(cli_support::seed()).uuid()
 }
 
 /// `TYPE NAME`, or `TYPE/NAME`.
-fn target(words: &[String]) -> Result<(&'static Kind, Option<String>)> {
+fn target(access: &Access, words: &[String]) -> Result<(&'static Kind, Option<String>)> {
     match words {
         [one] => match one.split_once('/') {
-            Some((kind, name)) => Ok((find(kind)?, Some(name.into()))),
-            None => Ok((find(one)?, None)),
+            Some((kind, name)) => Ok((kinds::by_alias(access, kind)?, Some(name.into()))),
+            None => Ok((kinds::by_alias(access, one)?, None)),
         },
-        [kind, name] => Ok((find(kind)?, Some(name.clone()))),
+        [kind, name] => Ok((kinds::by_alias(access, kind)?, Some(name.clone()))),
         _ => bail!("specify TYPE, TYPE NAME or TYPE/NAME"),
     }
 }
 
 /// `TYPE NAME NAME ...`, or `TYPE/NAME TYPE/NAME ...`.
-fn targets_of(words: &[String]) -> Result<Vec<(&'static Kind, String)>> {
+fn targets_of(words: &[String], find: impl Fn(&str) -> Result<&'static Kind>) -> Result<Vec<(&'static Kind, String)>> {
     match words {
         [] => Ok(Vec::new()),
         [first, ..] if first.contains('/') => words
@@ -160,8 +153,7 @@ fn own_name(object: &Value) -> Result<String> {
 
 /// Makes one object as it is asked for; says what was done.
 fn apply_one(scope: &Scope, access: &Access, mut object: Value) -> Result<String> {
-    let kind = registry::by_kind_name(object.text("kind"))
-        .with_context(|| format!("unknown kind {:?}", object.text("kind")))?;
+    let kind = kinds::of_object(access, &object)?;
     let name = own_name(&object)?;
     let namespace = match object.text("metadata.namespace") {
         "" => scope.namespace(access).to_string(),
@@ -211,7 +203,7 @@ fn apply_one(scope: &Scope, access: &Access, mut object: Value) -> Result<String
     Ok(format!("{}/{name} {done}", kind.singular))
 }
 
-fn list(access: &Access, kind: &Kind, namespace: &str, selector: &str) -> Result<Vec<Value>> {
+pub(crate) fn list(access: &Access, kind: &Kind, namespace: &str, selector: &str) -> Result<Vec<Value>> {
     let request =
         pb::ListRequest { key: Some(key(kind, namespace, "")), label_selector: selector.into(), ..Default::default() };
     let list = call(access, async |channel| objects_client(channel).list(request.clone()).await)?;
@@ -241,7 +233,7 @@ pub(crate) fn get(scope: &Scope, words: &[String], all: bool, selector: &str, ou
     if words == ["all"] {
         return get_all(&access, namespace, selector, output);
     }
-    let (kind, name) = target(words)?;
+    let (kind, name) = target(&access, words)?;
     let objects = match &name {
         Some(name) => vec![get_one(&access, kind, scope.namespace(&access), name)?],
         None => list(&access, kind, namespace, selector)?,
@@ -296,7 +288,7 @@ fn print_objects(kind: &Kind, objects: &[Value], prefix: &str, all: bool, output
     }
     let mut rows = vec![header];
     for object in objects {
-        let cells = (kind.row)(object, cli_support::now());
+        let cells = kind.cells(object, cli_support::now());
         let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), ToString::to_string);
         let mut row = vec![format!("{prefix}{}", object.text("metadata.name"))];
         row.extend(shown.iter().map(|i| text(&cells[*i])));
@@ -311,7 +303,9 @@ fn print_objects(kind: &Kind, objects: &[Value], prefix: &str, all: bool, output
 /// The object as indented text, and its events.
 pub(crate) fn describe(scope: &Scope, words: &[String]) -> Result<()> {
     let access = scope.at.access()?;
-    let (kind, Some(name)) = target(words)? else { bail!("specify the object to describe as TYPE NAME or TYPE/NAME") };
+    let (kind, Some(name)) = target(&access, words)? else {
+        bail!("specify the object to describe as TYPE NAME or TYPE/NAME")
+    };
     let object = get_one(&access, kind, scope.namespace(&access), &name)?;
     fn show(value: &Value, indent: usize) {
         let pad = " ".repeat(indent);
@@ -366,15 +360,14 @@ pub(crate) fn delete(scope: &Scope, words: &[String], files: &[PathBuf], grace: 
     let access = scope.at.access()?;
     let mut targets = Vec::new();
     for object in manifests::read(files)? {
-        let kind = registry::by_kind_name(object.text("kind"))
-            .with_context(|| format!("unknown kind {:?}", object.text("kind")));
+        let kind = kinds::of_object(&access, &object);
         let namespace = match object.text("metadata.namespace") {
             "" => scope.namespace(&access).to_string(),
             namespace => namespace.to_string(),
         };
         targets.push((kind, namespace, object.text("metadata.name").to_string()));
     }
-    for (kind, name) in targets_of(words)? {
+    for (kind, name) in targets_of(words, |alias| kinds::by_alias(&access, alias))? {
         targets.push((Ok(kind), scope.namespace(&access).to_string(), name));
     }
     match (targets.is_empty(), files.is_empty()) {
@@ -479,7 +472,9 @@ mod tests {
 
     fn targets(text: &str) -> Result<String, String> {
         let words: Vec<String> = text.split_whitespace().map(Into::into).collect();
-        let found = targets_of(&words).map_err(|error| error.to_string())?;
+        let found =
+            targets_of(&words, |alias| anyhow::Context::context(registry::by_alias(alias), "unknown resource type"))
+                .map_err(|error| error.to_string())?;
         Ok(found.iter().map(|(kind, name)| format!("{}/{name}", kind.plural)).collect::<Vec<_>>().join(" "))
     }
 

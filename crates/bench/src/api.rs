@@ -32,7 +32,7 @@ impl Api {
         let request = http::Request::builder()
             .method(method)
             .uri(path)
-            .header("content-type", "application/json")
+            .header("content-type", if method == "PATCH" { "application/apply-patch+yaml" } else { "application/json" })
             .header("accept", accept);
         let mut connection = self.pool[client % self.pool.len()].clone();
         std::future::poll_fn(|context| connection.poll_ready(context)).await?;
@@ -48,15 +48,26 @@ impl Api {
         body_of(self.send(0, ("GET", path), "application/json", String::new()).await?).await
     }
 
-    /// Creates `object(0)` to `object(n - 1)`.
-    pub(crate) async fn create_all(&self, path: &str, n: usize, object: impl Fn(usize) -> Value) -> Result<()> {
+    /// Sends `request(0)` to `request(n - 1)`, each a path and a body. A PATCH is a server-side apply.
+    pub(crate) async fn send_all(
+        &self,
+        method: &str,
+        n: usize,
+        request: impl Fn(usize) -> (String, String),
+    ) -> Result<()> {
         let client = async |client: usize| {
-            for i in (client..n).step_by(N_CLIENTS) {
-                body_of(self.send(client, ("POST", path), "application/json", object(i).to_string()).await?).await?;
+            for (path, body) in (client..n).step_by(N_CLIENTS).map(&request) {
+                let mut answer = self.send(client, (method, &path), "application/json", body).await?;
+                while answer.frame().await.transpose()?.is_some() {}
             }
             anyhow::Ok(())
         };
         futures::future::try_join_all((0..N_CLIENTS).map(client)).await.map(drop)
+    }
+
+    /// Creates `object(0)` to `object(n - 1)`.
+    pub(crate) async fn create_all(&self, path: &str, n: usize, object: impl Fn(usize) -> Value) -> Result<()> {
+        self.send_all("POST", n, |i| (path.into(), object(i).to_string())).await
     }
 
     /// Opens a watch, and returns a future that ends when it has shown `n` objects as added.

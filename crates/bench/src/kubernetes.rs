@@ -28,11 +28,11 @@ pub(crate) struct Kubernetes {
     pub(crate) api: Api,
     pub(crate) version: String,
     servers: Vec<Server>,
-    _etcd: Etcd,
+    etcd: Etcd,
 }
 
 impl Kubernetes {
-    /// `component` is `kube-controller-manager` or `kube-scheduler`.
+    /// `component` is `kube-controller-manager`, `kube-scheduler`, or empty for none.
     pub(crate) async fn start(programs: &Programs, component: &str, dir: &Path) -> Result<Option<Kubernetes>> {
         let (Some(binaries), Some(etcd)) = (&programs.kubernetes, &programs.etcd) else { return Ok(None) };
         let etcd = Etcd::start(etcd, dir).await?;
@@ -95,12 +95,22 @@ impl Kubernetes {
             ("secure-port", "0"),
         ];
         flags.extend((component == "kube-controller-manager").then_some(("flex-volume-plugin-dir", plugins.as_str())));
-        let servers = vec![start(component, &flags)?, server];
+        let servers = (!component.is_empty())
+            .then(|| start(component, &flags))
+            .transpose()?
+            .into_iter()
+            .chain([server])
+            .collect();
         let version = serde_json::from_slice::<objects::Value>(&api.get("/version").await?)?["gitVersion"]
             .as_str()
             .unwrap_or("")
             .into();
-        Ok(Some(Kubernetes { api, version, servers, _etcd: etcd }))
+        Ok(Some(Kubernetes { api, version, servers, etcd }))
+    }
+
+    /// The components, and the etcd members.
+    pub(crate) fn pids(&self) -> [Vec<u32>; 2] {
+        [self.servers.iter().map(Server::pid).collect(), self.etcd.pids()]
     }
 
     /// Fails if a component has exited.

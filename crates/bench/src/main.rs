@@ -11,6 +11,7 @@ mod load;
 mod process;
 mod proposer;
 mod report;
+mod requests;
 mod rest;
 mod rounds;
 mod row;
@@ -118,6 +119,8 @@ enum Bench {
     Steady(steady::Options),
     #[command(after_help = "Examples:\n  cargo xtask bench controllers --deployments 100")]
     Controllers(controllers::Options),
+    #[command(after_help = "Examples:\n  cargo xtask bench api --objects 1000")]
+    Api(requests::Options),
 }
 
 impl Options {
@@ -192,6 +195,7 @@ async fn run(bench: &Bench) -> Result<()> {
         }
         Bench::Scale(options) => scale::run(options).await,
         Bench::Controllers(options) => controllers::run(options).await,
+        Bench::Api(options) => requests::run(options).await,
         Bench::Churn(options) => churn::run(options).await,
         Bench::Steady(options) => steady::run(options).await,
     }

@@ -4,6 +4,7 @@ use crate::wakes::keys_of;
 use crate::{Context, Definition, Plan};
 use objects::kinds::node::{CAPABILITY_FENCING, CAPABILITY_NETWORK_POLICY, CAPABILITY_POD_FEATURES, has_capability};
 use objects::kinds::pod::is_sidecar;
+use objects::kinds::unrunnable;
 use objects::selector::Selector;
 use objects::{Key, Value, ValueExt, registry};
 use state::{Event, View};
@@ -61,13 +62,18 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
     let Some(pod) = view.get(key).filter(|pod| pod.header.deletion.is_none()) else { return plan };
     let node = pod.header.node_name.as_ref().and_then(|name| view.get(&Key::new(registry::NODE, "", name)));
     let Some((name, node)) = node.map(|node| (&node.key.name, node.value())) else { return plan };
+    let object = pod.value();
+    if unrunnable::is_withheld(&object) {
+        let message = format!("The pod cannot start: {}", unrunnable::fields(&object).join("; "));
+        plan.tell(pod, COMPONENT, ("Warning", "FeatureNotSupported", &message), context);
+    }
     if !has_capability(&node, CAPABILITY_POD_FEATURES)
-        && let Some(feature) = newer_feature(&pod.value())
+        && let Some(feature) = newer_feature(&object)
     {
         let message = format!("The worker on node {name} does not support {feature}; upgrade it");
         plan.tell(pod, COMPONENT, ("Warning", "FeatureNotSupported", &message), context);
     }
-    if !has_capability(&node, CAPABILITY_FENCING) && objects::fence::period_ms(&pod.value()).is_some() {
+    if !has_capability(&node, CAPABILITY_FENCING) && objects::fence::period_ms(&object).is_some() {
         let message = format!(
             "The worker on node {name} cannot fence pods: that needs a current worker with containerd and the cgroupfs driver"
         );

@@ -137,7 +137,10 @@ fn owner_of_ended_pod(event: &state::Event, view: &state::View) -> Vec<Key> {
     let controller =
         event.old.as_ref().filter(|_| crate::pods::has_ended(event)).and_then(|old| old.header.controller());
     let set = controller.and_then(|set| view.get(&Key::new(registry::REPLICA_SET, &event.key.namespace, &set.name)));
-    set.into_iter().flat_map(|set| crate::wakes::owners(set)).filter(|key| key.kind == registry::DEPLOYMENT).collect()
+    set.into_iter()
+        .flat_map(|set| crate::wakes::owners(set, view))
+        .filter(|key| key.kind == registry::DEPLOYMENT)
+        .collect()
 }
 
 pub(crate) fn reconcile(key: &Key, context: &mut Context) -> Plan {

@@ -24,7 +24,7 @@ pub fn event(
     (ty, reason, message): (&str, &str, &str),
     now: Timestamp,
 ) -> Action {
-    let kind = registry::must(about.key.kind);
+    let kind = custom::kind_by_id(view, about.key.kind).unwrap_or(&registry::CUSTOM);
     let namespace = if about.key.namespace.is_empty() { "default" } else { about.key.namespace.as_str() };
     let mut object = json!({
         "metadata": {"namespace": namespace},

@@ -24,7 +24,8 @@ const NODE_PATIENCE_MS: i64 = 40_000;
 
 /// The object, its owners (one deleted in the foreground may be waiting for it), and what may have to go with it.
 fn related(event: &state::Event, view: &View) -> Vec<Key> {
-    let mut keys: Vec<Key> = crate::wakes::versions(event).flat_map(crate::wakes::owners).collect();
+    let mut keys: Vec<Key> =
+        crate::wakes::versions(event).flat_map(|record| crate::wakes::owners(record, view)).collect();
     let leaving = event.new.as_ref().is_none_or(|new| new.header.deletion.is_some());
     if let Some(record) = event.old.as_ref().or(event.new.as_ref()).filter(|_| leaving) {
         keys.extend(view.owned_by(&record.header.uid).map(|dependent| dependent.key.clone()));
@@ -76,8 +77,7 @@ enum Fate {
 
 fn fate(view: &View, dependent: &Record, owner: &OwnerRef) -> Fate {
     // Owners of kinds we do not know cannot be judged: they are left alone.
-    let group = owner.api_version.split_once('/').map_or("", |(group, _)| group);
-    let Some(kind) = registry::by_kind_name(&owner.kind).filter(|kind| kind.group == group) else {
+    let Some(kind) = custom::kind_named(view, &owner.api_version, &owner.kind) else {
         return Fate::Lives;
     };
     if kind.namespaced && dependent.key.namespace.is_empty() {

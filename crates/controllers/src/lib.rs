@@ -20,16 +20,20 @@ mod strategy;
 mod workload;
 
 mod defaults;
+mod definitions;
 mod deployment;
 mod endpoints;
 mod events;
 mod exposure;
+mod extension_auth;
 mod garbage;
+mod gateway;
 mod ingress;
 mod load_balancer;
 mod namespace;
 mod node;
 mod pods;
+mod quota;
 mod rejections;
 mod replicaset;
 mod rollout;
@@ -42,7 +46,7 @@ mod wakes;
 mod tests;
 
 pub use events::event;
-pub use transaction::transaction;
+pub use transaction::{failed_creation, transaction};
 pub use wakes::{all_keys, wakes};
 
 use objects::{Key, KindId, Record, Timestamp, Value};
@@ -99,6 +103,15 @@ pub enum Action {
 }
 
 impl Action {
+    /// The first object that it creates, other than an Event.
+    pub fn created(&self) -> Option<(KindId, &Value)> {
+        match self {
+            Action::Create { kind, object } if *kind != objects::registry::EVENT => Some((*kind, object)),
+            Action::Together { actions, .. } => actions.iter().find_map(Action::created),
+            _ => None,
+        }
+    }
+
     pub fn kind(&self) -> KindId {
         match self {
             Action::Create { kind, .. } => *kind,
@@ -193,6 +206,11 @@ const CONTROLLERS: &[Definition] = &[
     storage::ephemeral::CONTROLLER,
     storage::LOCAL_CLASS_CONTROLLER,
     strategy::blue_green::UNPIN,
+    definitions::CONTROLLER,
+    definitions::ORPHANS,
+    quota::CONTROLLER,
+    extension_auth::CONTROLLER,
+    gateway::CONTROLLER,
 ];
 
 /// In `Definition::watches`: objects of every kind.

@@ -32,7 +32,7 @@ pub(crate) fn reconcile(key: &Key, context: &mut Context) -> Plan {
     let (mut left, mut finalizers) = (BTreeMap::new(), BTreeMap::new());
     let mut more = false;
     let has_pods = context.view.list(registry::POD, &key.name, None).next().is_some();
-    for kind in objects::kinds().iter().filter(|kind| kind.namespaced) {
+    for kind in custom::kinds(context.view).filter(|kind| kind.namespaced) {
         // Terminating pods stay isolated (CVE-2024-7598).
         let is_held = has_pods && kind.id == registry::NETWORK_POLICY;
         for object in context.view.list(kind.id, &key.name, None) {

@@ -152,7 +152,12 @@ impl Cluster {
 
     fn perform(&mut self, action: Action) -> bool {
         let view = self.view();
-        let txn = transaction(action, &view, &mut ApiContext { now: self.now, rng: &mut self.rng });
+        let txn = transaction(
+            action,
+            &view,
+            &mut ApiContext { now: self.now, rng: &mut self.rng },
+            &api::Responses::default(),
+        );
         txn.ok().flatten().is_some_and(|txn| self.apply_txn(txn))
     }
 

@@ -1,20 +1,41 @@
 //! Turns an action into a transaction, through the same defaulting, validation and claims as a user's request.
 
 use crate::Action;
-use objects::{Status, registry};
+use api::{Responses, Stop};
+use objects::{Key, Timestamp, Value, ValueExt, registry};
 use state::{Check, Txn, View};
 
 /// The transaction of an action; `None` if the action changes nothing.
-pub fn transaction(action: Action, view: &View, context: &mut api::Context) -> Result<Option<Txn>, Status> {
-    let mut txn = Txn::default();
-    add(action, view, context, &mut txn)?;
+pub fn transaction(
+    action: Action,
+    view: &View,
+    context: &mut api::Context,
+    responses: &Responses,
+) -> Result<Option<Txn>, Stop> {
+    let (mut txn, creates) = (Txn::default(), action.created().is_some());
+    add(action, view, context, responses, &mut txn)?;
+    if creates {
+        api::quota::charge(&mut txn, view)?;
+    }
     Ok((!txn.ops.is_empty()).then_some(txn))
 }
 
-fn add(action: Action, view: &View, context: &mut api::Context, txn: &mut Txn) -> Result<(), Status> {
+fn add(
+    action: Action,
+    view: &View,
+    context: &mut api::Context,
+    responses: &Responses,
+    txn: &mut Txn,
+) -> Result<(), Stop> {
     let op = match action {
         Action::Create { kind, object } => {
-            let (op, checks) = api::creation(object, registry::must(kind), view, context)?;
+            let (op, checks) = api::reviewed_creation(
+                object,
+                custom::kind_by_id(view, kind).unwrap_or(&registry::CUSTOM),
+                view,
+                context,
+                responses,
+            )?;
             txn.checks.extend(checks);
             Some(op)
         }
@@ -22,9 +43,30 @@ fn add(action: Action, view: &View, context: &mut api::Context, txn: &mut Txn) -
         Action::Delete { record, grace, propagation } => api::deletion(&record, grace, propagation, context),
         Action::Together { actions, reads } => {
             txn.checks.extend(reads.iter().map(|record| Check::At(record.key.clone(), record.header.revision)));
-            return actions.into_iter().try_for_each(|action| add(action, view, context, txn));
+            return actions.into_iter().try_for_each(|action| add(action, view, context, responses, txn));
         }
     };
     txn.ops.extend(op.into_iter().flat_map(|op| api::with_claims(op, view, context)));
     Ok(())
+}
+
+/// The event that tells an object's owner why the object was rejected.
+pub fn failed_creation(object: &Value, why: &str, view: &View, now: Timestamp) -> Option<Action> {
+    let owner = object.items("metadata.ownerReferences").first()?;
+    let kind = custom::kind_named(view, owner.text("apiVersion"), owner.text("kind"))?;
+    let owner = view.get(&Key::new(kind.id, object.text("metadata.namespace"), owner.text("name")))?;
+    // With the drawn name in it, every attempt would be a new event.
+    let name = object.text("metadata.name");
+    let why = if name.is_empty() {
+        why.into()
+    } else {
+        why.replace(name, object.at("metadata.generateName").as_str().unwrap_or(name))
+    };
+    Some(crate::event(
+        view,
+        owner,
+        &format!("{}-controller", kind.singular),
+        ("Warning", "FailedCreate", &format!("Error creating: {why}")),
+        now,
+    ))
 }

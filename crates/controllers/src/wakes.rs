@@ -12,9 +12,10 @@ pub(crate) fn versions(event: &Event) -> impl Iterator<Item = &Record> {
 }
 
 /// The keys of the owners of an object that are of a known kind.
-pub(crate) fn owners(record: &Record) -> impl Iterator<Item = Key> {
+pub(crate) fn owners(record: &Record, view: &View) -> impl Iterator<Item = Key> {
     record.header.owners.iter().filter_map(|owner| {
-        let kind = registry::by_kind_name(&owner.kind)?;
+        let kind = custom::kind_named(view, &owner.api_version, &owner.kind)
+            .or_else(|| registry::by_kind_name(&owner.kind))?;
         Some(Key::new(kind.id, if kind.namespaced { &record.key.namespace } else { "" }, &owner.name))
     })
 }
@@ -43,7 +44,11 @@ pub fn wakes(event: &Event, view: &View) -> Vec<Item> {
             keys.push(event.key.clone());
         }
         if definition.owns.contains(&kind) {
-            keys.extend(versions(event).flat_map(owners).filter(|owner| Some(owner.kind) == definition.primary));
+            keys.extend(
+                versions(event)
+                    .flat_map(|record| owners(record, view))
+                    .filter(|owner| Some(owner.kind) == definition.primary),
+            );
         }
         if let Some(primary) = definition.primary.filter(|_| definition.adopts.contains(&kind) && is_new_orphan(event))
         {

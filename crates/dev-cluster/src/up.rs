@@ -42,6 +42,9 @@ fn master_config(cluster: &Cluster, name: &str, join: Option<Join>) -> MasterCon
         node_port_range: String::new(),
         load_balancer_pool: topology.load_balancer_pool(),
         backup: None,
+        oidc: None,
+        audit: None,
+        limits: None,
     }
 }
 

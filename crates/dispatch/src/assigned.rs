@@ -2,7 +2,8 @@
 //! channel. Of the worker's pods only those that changed are parsed.
 
 use crate::intake;
-use objects::{Key, Record, Revision, Value, ValueExt, registry};
+use crate::tokens::Issuer;
+use objects::{Key, Record, Revision, Timestamp, Value, ValueExt, registry};
 use protos::dispatch as pb;
 use state::View;
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,6 +23,8 @@ struct Known {
     /// What it refers to, there or not, and the revision of what is there.
     references: Vec<(Key, Option<Revision>)>,
     fingerprint: String,
+    /// When its tokens must be replaced.
+    renewal: Option<Timestamp>,
 }
 
 /// What the worker has to be told.
@@ -43,25 +46,44 @@ impl Assigned {
         &self.references
     }
 
+    /// When `due` must be called again, even if nothing changes.
+    pub(crate) fn renewal(&self) -> Option<Timestamp> {
+        self.pods.values().filter_map(|known| known.renewal).min()
+    }
+
     /// What has changed for the worker since the last call, which counts as sent.
-    pub(crate) fn due(&mut self, view: &View) -> Due {
+    pub(crate) fn due(&mut self, view: &View, issuer: Issuer) -> Due {
         let mut before = std::mem::take(&mut self.pods);
         let mut changed = Vec::new();
         for record in view.pods_of_node(&self.node) {
-            let known = match before.remove(record.header.uid.as_str()) {
+            let known = match before
+                .remove(record.header.uid.as_str())
+                .filter(|known| known.renewal.is_none_or(|at| at > issuer.now))
+            {
                 Some(known) if known.is_as_in(view, record) => known,
                 known => {
                     let pod = record.value();
+                    if known.is_none() && objects::kinds::unrunnable::is_withheld(&pod) {
+                        continue;
+                    }
                     let objects: Vec<(Key, Option<&Arc<Record>>)> =
                         references(&pod, view).into_iter().map(|key| (key.clone(), view.get(&key))).collect();
-                    let now = Known {
+                    let inputs = issuer.inputs(&pod).into_iter().map(|key| (key.clone(), revision_of(view.get(&key))));
+                    let mut now = Known {
                         revision: record.header.revision,
-                        references: objects.iter().map(|(key, object)| (key.clone(), revision_of(*object))).collect(),
+                        references: objects
+                            .iter()
+                            .map(|(key, object)| (key.clone(), revision_of(*object)))
+                            .chain(inputs)
+                            .collect(),
                         fingerprint: fingerprint(&pod),
+                        renewal: known.as_ref().and_then(|known| known.renewal),
                     };
                     if known.is_none_or(|known| !known.is_sent_as(&now)) {
                         let objects = objects.iter().filter_map(|(_, object)| Some((*object)?.json.clone()));
-                        changed.push(pb::Assignment { pod: record.json.clone(), objects: objects.collect() });
+                        let (json, tokens) = issuer.assign(record, &pod, view);
+                        changed.push(pb::Assignment { pod: json, objects: objects.chain(tokens).collect() });
+                        now.renewal = issuer.renewal(&pod);
                     }
                     now
                 }

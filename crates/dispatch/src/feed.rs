@@ -13,7 +13,8 @@ use state::View;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The kinds whose changes can change the feed.
-pub(crate) const KINDS: [KindId; 10] = [
+pub(crate) const KINDS: [KindId; 11] = [
+    registry::DEFINITION,
     registry::POD,
     registry::CONFIG_MAP,
     registry::SECRET,
@@ -33,6 +34,9 @@ pub(crate) struct Feed {
     level: u32,
     /// (Secret, Ingress) for each reference of a served Ingress.
     secrets: BTreeSet<(Key, Key)>,
+    /// By the key of the entry. A Gateway's entry holds its routes and certificates.
+    gateways: BTreeMap<String, Bytes>,
+    gateway_secrets: BTreeSet<Key>,
 }
 
 fn encode(entry: impl Serialize) -> Option<Bytes> {
@@ -45,11 +49,40 @@ fn entry(key: &Key, value: Bytes) -> pb::FeedEntry {
 
 impl Feed {
     pub(crate) fn snapshot(&self) -> Vec<pb::FeedEntry> {
-        self.entries.iter().map(|(key, value)| entry(key, value.clone())).collect()
+        let gateways =
+            self.gateways.iter().map(|(key, value)| pb::FeedEntry { key: key.clone(), value: value.clone() });
+        self.entries.iter().map(|(key, value)| entry(key, value.clone())).chain(gateways).collect()
+    }
+
+    fn update_gateways(&mut self, view: &View, changed: Option<&BTreeSet<Key>>) -> Vec<pb::FeedEntry> {
+        let matters = |key: &Key| {
+            key.kind.is_custom()
+                || [registry::DEFINITION, registry::NAMESPACE].contains(&key.kind)
+                || self.gateway_secrets.contains(key)
+        };
+        if changed.is_some_and(|keys| !keys.iter().any(matters)) {
+            return Vec::new();
+        }
+        let resolution = gateway::resolve(view);
+        let encoded = resolution
+            .gateways
+            .iter()
+            .filter_map(|((namespace, name), one)| Some((format!("gateway/{namespace}/{name}"), encode(one)?)));
+        let before = std::mem::replace(&mut self.gateways, encoded.collect());
+        self.gateway_secrets = resolution.secrets;
+        let keys: BTreeSet<&String> = before
+            .keys()
+            .chain(self.gateways.keys())
+            .filter(|key| before.get(*key) != self.gateways.get(*key))
+            .collect();
+        keys.into_iter()
+            .map(|key| pb::FeedEntry { key: key.clone(), value: self.gateways.get(key).cloned().unwrap_or_default() })
+            .collect()
     }
 
     /// Brings the feed up to `view`, and returns the entries that changed. `changed` is `None` if it is unknown.
     pub(crate) fn update(&mut self, view: &View, changed: Option<BTreeSet<Key>>) -> Vec<pb::FeedEntry> {
+        let mut changes = self.update_gateways(view, changed.as_ref());
         let mut rescan = BTreeSet::from_iter(changed.is_none().then_some(KINDS).into_iter().flatten());
         let mut keys = changed.unwrap_or_default();
         let has_policies = view.list(registry::NETWORK_POLICY, "", None).next().is_some();
@@ -65,12 +98,13 @@ impl Feed {
         if !rescan.is_empty() {
             keys.extend(self.entries.keys().filter(|key| rescan.contains(&key.kind)).cloned());
             // The others are found through what refers to them.
-            let listed = rescan.iter().filter(|kind| ![registry::CONFIG_MAP, registry::SECRET].contains(kind));
+            let listed = rescan
+                .iter()
+                .filter(|kind| ![registry::CONFIG_MAP, registry::SECRET, registry::DEFINITION].contains(kind));
             keys.extend(listed.flat_map(|kind| view.list(*kind, "", None)).map(|record| record.key.clone()));
         }
         let ingresses: Vec<Key> = keys.iter().filter(|key| key.kind == registry::INGRESS).cloned().collect();
         ingresses.iter().for_each(|ingress| self.track_secrets(ingress, view, &mut keys));
-        let mut changes = Vec::new();
         for key in keys {
             let value = view.get(&key).and_then(|record| self.project(record, view));
             if value.as_ref() != self.entries.get(&key) {

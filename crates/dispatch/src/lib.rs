@@ -14,6 +14,7 @@ mod router;
 mod session;
 #[cfg(test)]
 mod tests;
+mod tokens;
 mod usage;
 mod volume_tasks;
 
@@ -93,7 +94,7 @@ impl Hub {
 
     /// Wakes the sessions that each change concerns. Runs until the store closes.
     pub async fn route_changes(self: Arc<Hub>, store: Store) {
-        let mut kinds = router::kinds().map(|kind| store.watch(kind)).collect::<Vec<_>>();
+        let (mut watched, mut kinds) = (Vec::new(), Vec::<tokio::sync::watch::Receiver<_>>::new());
         loop {
             // A master without workers does no work for a write.
             while self.router.lock().is_idle() {
@@ -101,6 +102,11 @@ impl Hub {
             }
             kinds.iter_mut().for_each(|kind| kind.mark_unchanged());
             let view = store.view();
+            if !router::kinds(&view).eq(watched.iter().copied()) {
+                watched = router::kinds(&view).collect();
+                kinds = watched.iter().map(|kind| store.watch(*kind)).collect();
+                continue;
+            }
             self.router.lock().advance(&view);
             drop(view);
             if futures::future::select_all(kinds.iter_mut().map(|kind| Box::pin(kind.changed()))).await.0.is_err() {

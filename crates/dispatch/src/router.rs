@@ -17,8 +17,11 @@ const BACKLOG_MAX: usize = 256;
 pub(crate) type SessionId = (String, u64);
 
 /// The kinds whose changes can concern a session.
-pub(crate) fn kinds() -> impl Iterator<Item = objects::KindId> {
-    feed::KINDS.into_iter().chain([registry::PERSISTENT_VOLUME_CLAIM, registry::PERSISTENT_VOLUME])
+pub(crate) fn kinds(view: &View) -> impl Iterator<Item = objects::KindId> + use<> {
+    feed::KINDS
+        .into_iter()
+        .chain([registry::PERSISTENT_VOLUME_CLAIM, registry::PERSISTENT_VOLUME, registry::SERVICE_ACCOUNT])
+        .chain(gateway::kind_ids(view))
 }
 
 #[derive(Default)]
@@ -118,7 +121,7 @@ impl Router {
                 .for_each(|(_, route)| route.wake.notify_one());
         };
         let mut changed = BTreeSet::new();
-        for kind in kinds() {
+        for kind in kinds(view) {
             for event in view.events_after(kind, position).ok()? {
                 let versions = [&event.old, &event.new].into_iter().flatten();
                 match kind {
@@ -134,7 +137,7 @@ impl Router {
                         sessions.filter_map(|id| self.routes.get(id)).for_each(|route| route.wake.notify_one());
                     }
                 }
-                changed.extend(feed::KINDS.contains(&kind).then(|| event.key.clone()));
+                changed.extend((feed::KINDS.contains(&kind) || kind.is_custom()).then(|| event.key.clone()));
             }
         }
         Some(changed)

@@ -3,12 +3,13 @@
 use crate::assigned::{Assigned, Due};
 use crate::networks::Networks;
 use crate::router::SessionId;
+use crate::tokens::Issuer;
 use crate::{DOWN_MAX, Down, Hub, intake, leases, volume_tasks};
 use front::Front;
 use front::listen::Caller;
 use front::workers::Frame;
 use futures::{Stream, StreamExt};
-use objects::kinds::node::CAPABILITY_FEED;
+use objects::kinds::node::{CAPABILITY_FEED, CAPABILITY_TOKENS};
 use objects::{Key, Revision, registry};
 use protos::dispatch as pb;
 use protos::dispatch::dispatch_server::{Dispatch, DispatchServer};
@@ -285,6 +286,8 @@ async fn send_assignments(
     let mut assigned = Assigned::new(node);
     let mut told: Option<Arc<Networks>> = None;
     let mut complete = true;
+    let authenticator =
+        hello.capabilities.iter().any(|name| name == CAPABILITY_TOKENS).then_some(&front.services.authenticator);
     let mut volumes = volume_tasks::Sent::default();
     loop {
         // The session's hello had stored the Node. Whoever deletes it while its worker lives sees it come
@@ -303,7 +306,7 @@ async fn send_assignments(
             );
         }
         looked_at = revision;
-        let Due { changed, removed } = assigned.due(&view);
+        let Due { changed, removed } = assigned.due(&view, Issuer { authenticator, now: front.now() });
         let feed = {
             let mut router = hub.router.lock();
             router.advance(&view);
@@ -345,7 +348,10 @@ async fn send_assignments(
         }
         // Who waits with a view keeps in memory whatever is replaced meanwhile.
         drop(view);
-        wake.notified().await;
+        match assigned.renewal().map(|at| at.since_ms(front.now()).clamp(1, 60_000).unsigned_abs()) {
+            Some(ms) => drop(tokio::time::timeout(std::time::Duration::from_millis(ms), wake.notified()).await),
+            None => wake.notified().await,
+        }
         view = front.store.view();
     }
 }

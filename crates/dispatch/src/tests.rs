@@ -73,7 +73,7 @@ fn node(name: &str) -> Key {
 
 /// `+NAME OBJECTS` of each pod that is sent and the objects with it, `-UID` of each that is taken away.
 fn due(assigned: &mut Assigned, cluster: &Cluster) -> String {
-    let due = assigned.due(&cluster.view());
+    let due = assigned.due(&cluster.view(), crate::tokens::Issuer { authenticator: None, now: objects::Timestamp(0) });
     let name = |object: &bytes::Bytes| -> String {
         serde_json::from_slice::<Value>(object).unwrap().text("metadata.name").into()
     };

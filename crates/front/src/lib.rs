@@ -1,10 +1,14 @@
 //! Carries the API brain's steps out: reads, proposals, retries. Both faces and the dispatcher stand
 //! on it, so that a request means the same through each.
 
+pub mod audit;
+pub mod bearer;
+mod calls;
 pub mod gathered;
 pub mod listen;
 mod outgoing;
 pub mod pod_connection;
+pub mod protection;
 pub mod turns;
 pub mod workers;
 
@@ -12,7 +16,9 @@ use api::{Context, Pending, Reply, Request, Step, Verb, WorkerCall, watch::Watch
 use authz::Identity;
 use objects::{Status, Timestamp};
 use parking_lot::Mutex;
+use protection::{Fairness, Gates, Limits, Seat};
 use state::{Txn, View};
+use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 use stdx::Rng;
@@ -22,6 +28,10 @@ use workers::Workers;
 
 /// A patch that loses a race is tried again this often before the caller is told.
 const RACES_MAX: usize = 20;
+/// Rounds of webhook calls in one request.
+const CALLS_MAX: usize = 500;
+/// Calls in progress to one webhook. Further ones wait, within their timeout.
+const WEBHOOK_CALLS_MAX: usize = 64;
 /// How long a request may wait for the revision it asks for.
 const REVISION_PATIENCE: Duration = Duration::from_secs(3);
 
@@ -39,6 +49,33 @@ pub struct Front {
     pub workers: Arc<dyn Workers>,
     clock: Arc<dyn Fn() -> Timestamp + Send + Sync>,
     rng: Arc<Mutex<Rng>>,
+    pub services: Arc<Services>,
+}
+
+/// What a master's configuration adds to the pipeline.
+pub struct Services {
+    pub authenticator: authn::Authenticator,
+    pub limits: Limits,
+    audit: Option<audit::Log>,
+    fairness: Fairness,
+    webhooks: Gates,
+    /// Writes in a namespace with a quota all update the quota, so they take turns instead of conflicting.
+    quotas: Gates,
+    proxy_credential: Mutex<Option<(Timestamp, pki::Credential)>>,
+}
+
+impl Services {
+    pub fn new(provider: Option<authn::oidc::Provider>, limits: Limits, audit: Option<audit::Log>) -> Arc<Services> {
+        Arc::new(Services {
+            authenticator: authn::Authenticator::new(provider),
+            fairness: Fairness::new(&limits),
+            webhooks: Gates::new(WEBHOOK_CALLS_MAX),
+            quotas: Gates::new(1),
+            proxy_credential: Mutex::default(),
+            limits,
+            audit,
+        })
+    }
 }
 
 fn unavailable(error: store::Error) -> Status {
@@ -64,7 +101,13 @@ impl Front {
         clock: Arc<dyn Fn() -> Timestamp + Send + Sync>,
         seed: u64,
     ) -> Front {
-        Front { store, workers, clock, rng: Arc::new(Mutex::new(Rng::new(seed))) }
+        Front {
+            store,
+            workers,
+            clock,
+            rng: Arc::new(Mutex::new(Rng::new(seed))),
+            services: Services::new(None, Limits::default(), None),
+        }
     }
 
     pub fn now(&self) -> Timestamp {
@@ -75,9 +118,35 @@ impl Front {
         Rng::new(self.rng.lock().next_u64())
     }
 
-    fn step(&self, request: &Request, view: &View) -> Step {
-        let mut rng = self.rng();
-        api::step(request, view, &mut Context { now: self.now(), rng: &mut rng })
+    /// The time and the seed of a step. A step that is repeated with the same ones makes the same calls.
+    pub fn draw(&self) -> (Timestamp, u64) {
+        (self.now(), self.rng.lock().next_u64())
+    }
+
+    fn step(&self, request: &Request, view: &View, (now, seed): (Timestamp, u64)) -> Step {
+        api::step(request, view, &mut Context { now, rng: &mut Rng::new(seed) })
+    }
+
+    /// A built-in or custom resource. An empty version selects the preferred one.
+    pub async fn find_served(&self, group: &str, version: &str, plural: &str) -> Option<objects::Served> {
+        match custom::find_served(&self.store.view(), group, version, plural) {
+            // Its definition may be newer than this master's state.
+            None if group.contains('.') => custom::find_served(&self.store.read().await.ok()?, group, version, plural),
+            found => found,
+        }
+    }
+
+    /// Waits for the caller's turn.
+    pub async fn admit(&self, identity: &Identity) -> Result<Seat, Status> {
+        self.services.fairness.admit(identity).await
+    }
+
+    /// Held from deciding a write until it is applied, if the namespace has a quota.
+    pub async fn quota_turn(&self, key: &objects::Key) -> Option<tokio::sync::OwnedSemaphorePermit> {
+        if !api::quota::applies(&self.store.view(), key) {
+            return None;
+        }
+        self.services.quotas.wait(&key.namespace).await
     }
 
     /// The view a read is to be answered from, by what its resourceVersion asks.
@@ -115,10 +184,15 @@ impl Front {
 
     /// Runs a request that changes nothing.
     async fn read(&self, request: &Request, view: View) -> Result<Answer, Status> {
-        let mut step = self.step(request, &view);
+        let (mut request, drawn) = (Cow::Borrowed(request), self.draw());
+        let mut step = self.step(&request, &view, drawn);
         drop(view);
         loop {
             step = match step {
+                Step::Call(calls) => {
+                    self.make_calls(calls, &mut request.to_mut().responses).await;
+                    self.step(&request, &self.store.view(), drawn)
+                }
                 Step::List(listing) => {
                     give_way().await;
                     listing.go_on()
@@ -134,9 +208,11 @@ impl Front {
 
     /// Runs a request to its answer.
     pub async fn call(&self, request: &Request) -> Result<Answer, Status> {
-        let (verb, resource) = (request.verb.name(), request.served.kind.plural);
+        let (verb, kind) = (request.verb.name(), request.served.kind);
+        let resource = if kind.id.is_custom() { "customresources" } else { kind.plural };
         let timer = metrics::API_DURATION.with_label_values(&[verb]).start_timer();
-        let answer = trace::span(|| format!("{verb} {resource}"), self.run(request)).await;
+        let answer = trace::span(|| format!("{verb} {resource}"), self.run_admitted(request)).await;
+        self.audit(request, &answer);
         timer.observe_duration();
         let code = answer.as_ref().err().map(|status| status.code.to_string());
         metrics::API_REQUESTS.with_label_values(&[verb, resource, code.as_deref().unwrap_or("200")]).inc();
@@ -151,7 +227,16 @@ impl Front {
         }
     }
 
-    async fn run(&self, request: &Request) -> Result<Answer, Status> {
+    async fn run_admitted(&self, request: &Request) -> Result<Answer, Status> {
+        let mut seat = if request.is_authorized { Seat::default() } else { self.admit(&request.identity).await? };
+        let mut answer = self.run(request, &mut seat).await?;
+        if let (Answer::Reply(reply), true) = (&mut answer, request.served.kind.id.is_custom()) {
+            self.present_reply(request, reply).await?;
+        }
+        Ok(answer)
+    }
+
+    async fn run(&self, request: &Request, seat: &mut Seat) -> Result<Answer, Status> {
         if request.verb == Verb::DeleteCollection {
             return self.delete_collection(request).await.map(Answer::Reply);
         }
@@ -161,14 +246,31 @@ impl Front {
         // Writes start from the local view, which is nearly always new enough: preconditions catch
         // the rest. Whatever does not end in a commit is decided again on a linearizable read. No view
         // is held while a proposal is on its way: all that is applied meanwhile would be copied for it.
-        let mut step = self.step(request, &self.store.view());
-        let mut fresh = false;
-        for _ in 0..RACES_MAX {
+        let (mut request, mut drawn, mut fresh) = (Cow::Borrowed(request), self.draw(), false);
+        let (key, mut n_races, mut n_calls) = (objects::Key::new(request.served.kind.id, &request.namespace, ""), 0, 0);
+        while n_races <= RACES_MAX && n_calls <= CALLS_MAX {
+            let turn = self.quota_turn(&key).await;
+            let view = if fresh { self.store.read().await.map_err(unavailable)? } else { self.store.view() };
+            let step = match self.step(&request, &view, drawn) {
+                Step::Propose(txn, pending) if protection::may_grow(&request) => {
+                    protection::check_size(&txn, &view, self.services.limits.state_bytes)
+                        .map_or_else(Step::Fail, |()| Step::Propose(txn, pending))
+                }
+                step => step,
+            };
+            drop(view);
             match step {
-                Step::Propose(txn, pending) => match self.conclude(request, txn, pending).await {
+                Step::Call(calls) => {
+                    drop(turn);
+                    seat.step_aside();
+                    self.make_calls(calls, &mut request.to_mut().responses).await;
+                    n_calls += 1;
+                    continue;
+                }
+                Step::Propose(txn, pending) => match self.conclude(&request, txn, pending).await {
                     Ok(reply) => return Ok(Answer::Reply(reply)),
                     Err(Some(status)) if fresh || status.code >= 500 => return Err(status),
-                    Err(_) => {}
+                    Err(_) => drawn = self.draw(),
                 },
                 Step::Answer(reply) if fresh => return Ok(Answer::Reply(reply)),
                 Step::Fail(status) if fresh => return Err(status),
@@ -178,8 +280,7 @@ impl Front {
                     return Err(Status::internal("a write request unexpectedly produced a list or watch"));
                 }
             }
-            step = self.step(request, &self.store.read().await.map_err(unavailable)?);
-            fresh = true;
+            (fresh, n_races) = (true, n_races + 1);
         }
         Err(Status::conflict(request.served.kind, &request.name, "too many concurrent changes; try again"))
     }
@@ -218,7 +319,7 @@ impl Front {
         for item in &matches.items {
             let object: objects::Value = serde_json::from_slice(item).unwrap_or_default();
             // The right to delete them all has been shown.
-            let mut delete = Request { verb: Verb::Delete, identity: Identity::system(), ..request.clone() };
+            let mut delete = Request { verb: Verb::Delete, is_authorized: true, ..request.clone() };
             delete.client_request = None;
             delete.name = objects::ValueExt::text(&object, "metadata.name").into();
             delete.namespace = objects::ValueExt::text(&object, "metadata.namespace").into();

@@ -30,6 +30,10 @@ const LAST_ANSWERS_MAX: Duration = Duration::from_millis(300);
 #[derive(Clone, Debug)]
 pub struct Caller(pub Option<Identity>);
 
+/// The address of the caller. An extension of every request.
+#[derive(Clone, Copy, Debug)]
+pub struct Peer(pub IpAddr);
+
 /// In what pieces a listener's connections take what they are sent. Each connection may keep so much memory.
 #[derive(Clone, Copy, Debug)]
 pub struct Intake {
@@ -137,6 +141,7 @@ async fn connection(
     let caller = Caller(certificate.and_then(|der| pki::identity_of(der).ok()));
     let service = hyper::service::service_fn(move |mut request: hyper::Request<hyper::body::Incoming>| {
         request.extensions_mut().insert(caller.clone());
+        request.extensions_mut().insert(Peer(peer.ip().to_canonical()));
         router.clone().call(request)
     });
     let mut builder = hyper_util::server::conn::auto::Builder::new(TokioExecutor::new());

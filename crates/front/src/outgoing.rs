@@ -1,10 +1,13 @@
 //! HTTP requests from a master to other servers. A master has no route to pods, so a Service is reached through a worker.
 
-use crate::{Answer, Front, pod_connection};
-use api::{Request, Verb};
+use crate::{Front, pod_connection};
+use api::{Request, Step, Verb};
+use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
-use objects::{Served, network, registry};
+use objects::kinds::api_service::PROXY_USER;
+use objects::{Served, Value, ValueExt, network, registry};
 use std::io;
+use std::time::Duration;
 
 /// (namespace, name) of the host `NAME.NAMESPACE.svc`.
 fn service_of(host: &str) -> Option<(&str, &str)> {
@@ -13,26 +16,65 @@ fn service_of(host: &str) -> Option<(&str, &str)> {
     Some((namespace, name))
 }
 
+/// How long a master uses one certificate for the servers of APIServices.
+const PROXY_CERTIFICATE_MS: i64 = 3_600_000;
+
 impl Front {
+    /// A connection to a ready endpoint of a Service.
+    pub async fn connect_service(&self, namespace: &str, name: &str, port: u16) -> io::Result<tokio::io::DuplexStream> {
+        let mut proxy =
+            Request::new(authz::Identity::system(), Verb::Get, Served::stored(registry::must(registry::SERVICE)));
+        (proxy.namespace, proxy.name, proxy.subresource) = (namespace.into(), name.into(), "proxy".into());
+        proxy.params = vec![("port".into(), port.to_string())];
+        let step = self.step(&proxy, &self.store.view(), self.draw());
+        let stream = match step {
+            Step::Worker(target) => pod_connection::open(self, &target).await,
+            Step::Fail(status) => Err(status),
+            _ => Err(objects::Status::internal("unexpected result for a proxy request")),
+        };
+        stream.map(pod_connection::as_io).map_err(|status| io::Error::other(status.message))
+    }
+
     pub async fn send(
         &self,
         call: &outbound::Call,
         request: http::Request<Bytes>,
     ) -> io::Result<http::Response<Bytes>> {
-        let (host, port) = outbound::host_and_port(request.uri());
+        let uri = request.uri().clone();
+        let (host, port) = outbound::host_and_port(&uri);
         let Some((namespace, name)) = service_of(host) else { return call.send(request).await };
-        let mut proxy =
-            Request::new(authz::Identity::system(), Verb::Get, Served::stored(registry::must(registry::SERVICE)));
-        (proxy.namespace, proxy.name, proxy.subresource) = (namespace.into(), name.into(), "proxy".into());
-        proxy.params = vec![("port".into(), port.to_string())];
-        let connect = async {
-            let stream = match self.read(&proxy, self.store.view()).await {
-                Ok(Answer::Worker(target)) => pod_connection::open(self, &target).await,
-                Ok(_) => Err(objects::Status::internal("unexpected result for a proxy request")),
-                Err(status) => Err(status),
-            };
-            stream.map(pod_connection::as_io).map_err(|status| io::Error::other(status.message))
+        call.send_over(self.connect_service(namespace, name, port), request).await
+    }
+
+    /// The host and port of an APIService's server, and the TLS settings with which this master speaks to it.
+    pub fn extension_server(&self, spec: &Value) -> io::Result<(String, u16, outbound::Trust)> {
+        let authority =
+            authn::authority(&self.store.view()).ok_or_else(|| io::Error::other("the cluster has no CA"))?;
+        let mut cached = self.services.proxy_credential.lock();
+        cached.take_if(|(issued, _)| self.now().since_ms(*issued).abs() > PROXY_CERTIFICATE_MS);
+        let credential = match &*cached {
+            Some((_, credential)) => credential,
+            None => {
+                &cached
+                    .insert((
+                        self.now(),
+                        authority.issue_user(PROXY_USER, Duration::from_secs(86_400)).map_err(io::Error::other)?,
+                    ))
+                    .1
+            }
         };
-        call.send_over(connect, request).await
+        let bundle =
+            String::from_utf8(BASE64_STANDARD.decode(spec.text("caBundle")).unwrap_or_default()).unwrap_or_default();
+        let config = match spec.at("insecureSkipTLSVerify") == true {
+            true => pki::tls::unverified_client_as(credential),
+            false => pki::tls::client(
+                credential,
+                if bundle.is_empty() { &authority.credential.certificate } else { &bundle },
+                "http/1.1",
+            ),
+        };
+        let host = format!("{}.{}.svc", spec.text("service.name"), spec.text("service.namespace"));
+        let port = spec.at("service.port").as_u64().and_then(|port| port.try_into().ok()).unwrap_or(443);
+        Ok((host, port, outbound::Trust(config.map_err(io::Error::other)?.into())))
     }
 }

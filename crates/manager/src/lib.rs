@@ -8,6 +8,7 @@
 
 mod bootstrap;
 mod placing;
+mod plans;
 mod proposals;
 mod queue;
 
@@ -18,7 +19,8 @@ use controllers::{Context, Facts, Plan};
 use front::Front;
 use futures::stream::{FuturesUnordered, StreamExt};
 use objects::Revision;
-use proposals::{End, Failure, carry_out, propose};
+use plans::Prepared;
+use proposals::{End, Failure, propose};
 use queue::{Item, Queue};
 use state::{LeaderId, Txn, View};
 use std::sync::Arc;
@@ -125,7 +127,8 @@ async fn control(front: &Front, facts: &dyn FactSource, leader: LeaderId) -> End
     controllers::all_keys(&view).into_iter().for_each(|item| queue.push(item));
     let mut level = view.state().feature_level();
     drop(view);
-    let mut plans = FuturesUnordered::new();
+    // Plans that wait for webhooks have no bound but the number of keys, so that they hold up no other plan.
+    let (mut plans, mut slow_plans) = (FuturesUnordered::new(), FuturesUnordered::new());
     loop {
         let known = facts.facts();
         for _ in 0..KEYS_PER_TURN {
@@ -140,14 +143,17 @@ async fn control(front: &Front, facts: &dyn FactSource, leader: LeaderId) -> End
             if plan.actions.is_empty() {
                 queue.done(&item);
             } else {
-                plans.push(async move { (item, carry_out(front, leader, plan.actions).await) });
+                let prepared = Prepared::of(front, plan.actions);
+                let list = if prepared.is_slow() { &mut slow_plans } else { &mut plans };
+                list.push(async move { (item, prepared.carry_out(front, leader).await) });
             }
         }
-        telemetry::metrics::PLANS_IN_FLIGHT.set(plans.len() as i64);
+        telemetry::metrics::PLANS_IN_FLIGHT.set((plans.len() + slow_plans.len()) as i64);
         let more = plans.len() < PLANS_MAX && queue.has_ready(Instant::now());
         let wake = tokio::select! {
             biased;
             Some((item, result)) = plans.next() => Wake::Done(item, result),
+            Some((item, result)) = slow_plans.next() => Wake::Done(item, result),
             changed = revisions.changed() => if changed.is_ok() { Wake::Changed } else { Wake::Closed },
             () = tokio::task::yield_now(), if more => Wake::Due,
             () = queue.wait(), if plans.len() < PLANS_MAX => Wake::Due,
@@ -194,8 +200,11 @@ fn conclude(queue: &mut Queue, item: Item, result: Result<(), Failure>) {
 
 /// Queues what the events since `position` touch.
 fn wake_keys(view: &View, position: Revision, queue: &mut Queue) {
-    for kind in objects::kinds() {
-        match view.events_after(kind.id, position) {
+    let Some(kinds) = view.kinds_changed_after(position) else {
+        return controllers::all_keys(view).into_iter().for_each(|item| queue.push(item));
+    };
+    for kind in kinds {
+        match view.events_after(kind, position) {
             Ok(events) => {
                 events.iter().flat_map(|event| controllers::wakes(event, view)).for_each(|item| queue.push(item));
             }

@@ -1,11 +1,11 @@
 //! From actions to proposals: many operations in each, fenced with the leader id they were made under.
 
-use api::Context as ApiContext;
+use api::{Context as ApiContext, Responses, Stop};
 use controllers::Action;
 use front::Front;
 use futures::StreamExt;
 use futures::future::join_all;
-use objects::{Key, registry};
+use objects::{Key, Timestamp};
 use state::{LeaderId, Op, Outcome, Refusal, Txn};
 use std::collections::BTreeSet;
 
@@ -108,38 +108,27 @@ pub(crate) async fn propose_all(front: &Front, leader: LeaderId, txns: Vec<Txn>)
     answers.into_iter().flatten().collect()
 }
 
-/// The transaction of an action, decided on the newest view; `None` when nothing is left to do.
-pub(crate) fn transaction(front: &Front, action: Action) -> Result<Option<Txn>, Failure> {
-    let mut rng = front.rng();
-    let mut context = ApiContext { now: front.now(), rng: &mut rng };
-    Ok(controllers::transaction(action, &front.store.view(), &mut context)?)
+/// The transaction of an action, decided on the newest view with this time and seed; `None` when nothing is left to do.
+pub(crate) fn decide(
+    front: &Front,
+    action: Action,
+    (now, seed): (Timestamp, u64),
+    responses: &Responses,
+) -> Result<Option<Txn>, Stop> {
+    let view = front.store.view();
+    let txn =
+        controllers::transaction(action, &view, &mut ApiContext { now, rng: &mut stdx::Rng::new(seed) }, responses)?;
+    // Controllers have a reserve, so that a full cluster still replaces its pods.
+    let bytes_max = front.services.limits.state_bytes;
+    txn.iter()
+        .try_for_each(|txn| front::protection::check_size(txn, &view, bytes_max.saturating_add(bytes_max / 10)))?;
+    Ok(txn)
 }
 
-/// Carries a plan out; the first failure, if any. Events for people are not worth failing for.
-pub(crate) async fn carry_out(front: &Front, leader: LeaderId, actions: Vec<Action>) -> Result<(), Failure> {
-    let (mut txns, mut matters, mut result) = (Vec::new(), Vec::new(), Ok(()));
-    for action in actions {
-        let is_event = action.kind() == registry::EVENT;
-        match transaction(front, action) {
-            Ok(Some(txn)) => {
-                txns.push(txn);
-                matters.push(!is_event);
-            }
-            Ok(None) => {}
-            Err(error) if is_event => tracing::debug!(%error, "an event could not be written"),
-            Err(error) => result = result.and(Err(error)),
-        }
-    }
-    for (answer, matters) in propose_all(front, leader, txns).await.into_iter().zip(matters) {
-        match answer {
-            Err(error) if matters || error.is_fence() => {
-                if result.is_ok() || error.end().is_some() {
-                    result = Err(error);
-                }
-            }
-            Err(error) => tracing::debug!(%error, "an event was not written"),
-            Ok(()) => {}
-        }
-    }
-    result
+/// The same for an action that calls no webhook.
+pub(crate) fn transaction(front: &Front, action: Action) -> Result<Option<Txn>, Failure> {
+    decide(front, action, front.draw(), &Responses::default()).map_err(|stop| match stop {
+        Stop::Fail(status) => status.into(),
+        Stop::Call(_) => objects::Status::internal("the action needs a webhook").into(),
+    })
 }

@@ -6,6 +6,8 @@ extern crate cli_support;
 
 pub mod backup;
 mod cluster_service;
+mod extensions;
+mod faces;
 mod metrics;
 mod monitoring;
 mod peer_masters;

@@ -2,21 +2,18 @@
 
 use crate::backup;
 use crate::cluster_service::{self, ClusterService};
+use crate::faces::{faces, guard};
 use crate::peer_masters::PeerMasters;
 use crate::recover;
 use crate::scrub;
 use crate::vip;
 use anyhow::{Context, Result, anyhow, bail};
 use authz::Role;
-use axum::Router;
-use axum::extract::Request;
-use axum::middleware::Next;
-use axum::response::{IntoResponse, Response};
 use cli_support::{allow_open_files, stop_signal};
 use control_plane::ControlPlane;
 use dispatch::{DispatchService, Hub, RelayService};
 use front::Front;
-use front::listen::{self, Caller, Ends, Intake};
+use front::listen::{self, Ends, Intake};
 use member::config::{Join, MasterConfig};
 use member::exit::Cause;
 use member::files::{BOOTSTRAP, Bootstrap, DataDir, Identity, JOIN_ANEW, JOINING};
@@ -327,7 +324,8 @@ impl Api {
         let Consensus { node, hub, .. } = consensus;
         let tls = tls_source(dir, false)?;
         let store = node.store();
-        let front = Front::new(store.clone(), hub.clone(), Arc::new(cli_support::now), cli_support::seed());
+        let mut front = Front::new(store.clone(), hub.clone(), Arc::new(cli_support::now), cli_support::seed());
+        front.services = crate::extensions::services(config)?;
         let credential_dir = dir.clone();
         let own_credential = dir.credential("master")?;
         let cluster = Arc::new(ClusterService {
@@ -365,7 +363,7 @@ impl Api {
         let ready = Arc::new(move || leadership.borrow().leader.is_some());
         let scraped = (node.clone(), hub.clone(), dir.clone());
         let metrics = Arc::new(move || crate::metrics::scrape(&scraped.0, &scraped.1, &scraped.2));
-        let router = faces(grpc, api_rest::router(front.clone(), config.api_addr(), ready, metrics));
+        let router = faces(&front, grpc, api_rest::router(front.clone(), config.api_addr(), ready, metrics));
         let listener = bind(config, config.api_port).await?;
         let (leaving, left) = watch::channel(None);
         let served =
@@ -466,6 +464,7 @@ fn begin_work(
         tokio::spawn(backup::schedule::keep(backup, data, front.clone(), node.clone(), identity));
     }
     tokio::spawn(renewal::keep_master(dir.clone(), config.clone(), store.clone()));
+    crate::extensions::start(front);
     tokio::spawn(raft_node::end_changes(node.clone(), store.clone()));
     let api_address = std::net::ToSocketAddrs::to_socket_addrs(&config.api_addr()).ok().and_then(|mut all| all.next());
     let plane = ControlPlane {
@@ -596,50 +595,6 @@ async fn keep_fresh<T>(dir: DataDir, load: impl Fn(&DataDir) -> Result<T>, sende
 
 /// A certificate is issued anew weeks before the old one ends.
 const FRESH_EVERY: Duration = Duration::from_secs(30);
-
-/// gRPC and REST on one port, told apart by content type. REST asks for each request itself.
-fn faces(grpc: Router, rest: Router) -> Router {
-    let grpc = grpc.layer(axum::middleware::from_fn(guard));
-    let choose = move |request: Request| {
-        let is_grpc = request
-            .headers()
-            .get(http::header::CONTENT_TYPE)
-            .is_some_and(|v| v.as_bytes().starts_with(b"application/grpc"));
-        let (grpc, rest) = (grpc.clone(), rest.clone());
-        async move {
-            use tower::ServiceExt;
-            let router = if is_grpc { grpc } else { rest };
-            match router.oneshot(request).await {
-                Ok(response) => response,
-                Err(never) => match never {},
-            }
-        }
-    };
-    Router::new()
-        .fallback(choose)
-        .layer(axum::middleware::from_fn(api_grpc::envelope))
-        .layer(axum::middleware::from_fn(crate::monitoring::traced))
-}
-
-/// The role table at the door of every gRPC service. It does not ask what a request says of its
-/// content: whatever reaches a service is guarded.
-async fn guard(request: Request, next: Next) -> Response {
-    use authz::roles::{Refusal, may_call};
-    let path = request.uri().path().trim_start_matches('/').to_string();
-    let (service, method) = path.split_once('/').unwrap_or((path.as_str(), ""));
-    let caller = request.extensions().get::<Caller>().and_then(|caller| caller.0.clone());
-    let refused = match may_call(caller.as_ref(), service, method) {
-        Ok(()) => return next.run(request).await,
-        Err(Refusal::NoCertificate) => {
-            tonic::Status::unauthenticated("a client certificate issued by this cluster is required")
-        }
-        Err(Refusal::NotAllowed) => {
-            let user = caller.map(|identity| identity.user).unwrap_or_default();
-            tonic::Status::permission_denied(format!("user {user:?} may not call {service}/{method}"))
-        }
-    };
-    refused.into_http::<axum::body::Body>().into_response()
-}
 
 /// The first start after `init`: this master becomes the cluster.
 async fn found(node: &Node, front: &Front, bootstrap: &Bootstrap, own: Member, ca: &str) -> Result<()> {

@@ -1,5 +1,6 @@
 //! Configuration files, as `cluster-configs/` shows them. Unknown fields are refused by name.
 
+pub use crate::api_config::{Audit, Limits, Oidc};
 use agent::ImageThresholds;
 use anyhow::{Context, Result, bail};
 use objects::network;
@@ -58,6 +59,15 @@ pub struct MasterConfig {
     /// Scheduled backups. The leader writes them, so set this on every master. Default: disabled.
     #[serde(default)]
     pub backup: Option<Backup>,
+    /// Login with the ID tokens of an OpenID Connect provider. Use the same values on all masters. Default: disabled.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub oidc: Option<Oidc>,
+    /// The audit log of the requests to this master. Default: disabled.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub audit: Option<Audit>,
+    /// Limits that protect the masters. Use the same values on all masters.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub limits: Option<Limits>,
 }
 
 /// The `backup` section of a master's configuration.
@@ -492,7 +502,14 @@ impl MasterConfig {
         if let Some(backup) = &config.backup {
             backup.check()?;
         }
+        config.limits()?;
+        config.oidc.as_ref().map(Oidc::provider).transpose()?;
+        config.audit.as_ref().map(Audit::settings).transpose()?;
         Ok(config)
+    }
+
+    pub fn limits(&self) -> Result<front::protection::Limits> {
+        self.limits.clone().unwrap_or_default().checked()
     }
 
     /// (field, key in the ConfigMap, value) of the network settings other than `podNetwork`.

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
-const SOURCE: &str = include_str!("config.rs");
+const SOURCE: &str = concat!(include_str!("config.rs"), include_str!("api_config.rs"));
 
 const INTRODUCTION: &str = "# Configuration reference
 
 A master and a worker each read one YAML file, given with `--config`. Unknown keys are rejected. Restart the process to
 apply a change. [cluster-configs/](../cluster-configs/) has examples.
 
-A test generates this page from `crates/member/src/config.rs`.
+A test generates this page from the types in `crates/member`.
 ";
 
 struct Field {

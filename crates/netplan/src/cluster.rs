@@ -17,6 +17,7 @@ pub struct Cluster {
     /// The Service of each slice.
     slice_owners: BTreeMap<Name, CompactString>,
     pub ingresses: BTreeMap<Name, Ingress>,
+    pub gateways: BTreeMap<Name, crate::gateway::Gateway>,
     pub certificates: BTreeMap<Name, Certificate>,
     pub policies: BTreeMap<Name, Policy>,
     pub pods: BTreeMap<Name, Pod>,
@@ -65,6 +66,7 @@ impl Cluster {
             "service" if put(&mut self.services, name.clone(), json)? => drop(dirty.services.insert(name)),
             "endpointslice" => self.set_slice(name, json.map(serde_json::from_slice).transpose()?, dirty),
             "ingress" => dirty.ingresses |= put(&mut self.ingresses, name, json)?,
+            "gateway" => dirty.ingresses |= put(&mut self.gateways, name, json)?,
             "secret" => dirty.ingresses |= put(&mut self.certificates, name, json)?,
             "networkpolicy" => dirty.policies |= put(&mut self.policies, name, json)?,
             "pod" => dirty.policies |= put(&mut self.pods, name, json)?,

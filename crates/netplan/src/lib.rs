@@ -7,6 +7,7 @@ mod cluster;
 mod derived;
 pub mod dns;
 pub mod environment;
+pub mod gateway;
 pub mod host;
 pub mod model;
 pub mod nft;

@@ -3,6 +3,7 @@
 //! Rules: kubernetes.io/docs/concepts/services-networking/ingress. Where Ingresses conflict, the oldest wins.
 
 use crate::Cluster;
+use crate::gateway::{self, Listener, Rule};
 use crate::model::{Backend, Certificate, Name, Protocol};
 use crate::rules::service::usable;
 use std::borrow::Cow;
@@ -67,6 +68,8 @@ pub struct Routes {
     pub certificates: BTreeMap<String, Certificate>,
     services: BTreeSet<Name>,
     pub has_ingresses: bool,
+    /// By the port that their listeners name.
+    pub gateways: BTreeMap<u16, gateway::Port>,
     pub origins: BTreeSet<Arc<Origin>>,
 }
 
@@ -101,7 +104,7 @@ fn upstream(cluster: &Cluster, name: &Name, backend: &Backend, missing: Upstream
 
 /// Decodes a path and resolves its dot segments, as a backend would. Matching the raw path would let
 /// `/public/../admin` pass as `/public`.
-fn normalized(path: &str) -> Cow<'_, str> {
+pub(crate) fn normalized(path: &str) -> Cow<'_, str> {
     if !path.contains('%') && !path.contains("/.") && !path.contains("//") {
         return path.into();
     }
@@ -178,7 +181,36 @@ impl Routes {
         for host in routes.hosts.values_mut() {
             host.routes.sort_by_key(|route| (Reverse(route.exact), Reverse(route.path.len())));
         }
+        routes.add_gateways(cluster);
         routes
+    }
+
+    fn add_gateways(&mut self, cluster: &Cluster) {
+        let (mut gateways, mut ports) =
+            (Vec::from_iter(cluster.gateways.values()), BTreeMap::<u16, Vec<&Listener>>::new());
+        gateways.sort_by_key(|gateway| gateway.created);
+        for listener in gateways.into_iter().flat_map(|gateway| &gateway.listeners) {
+            ports.entry(listener.port).or_default().push(listener);
+            if let Some(certificate) = &listener.certificate {
+                self.certificates
+                    .entry(gateway::certificate_key(listener.port, &listener.hostname))
+                    .or_insert_with(|| certificate.clone());
+            }
+        }
+        let resolve = &mut |rule: &Rule, (name, port): &(Name, u16)| {
+            let origin = Arc::new(Origin {
+                namespace: name.0.to_string(),
+                ingress: format!("httproute/{}", rule.route.1.1),
+                service: name.1.to_string(),
+            });
+            self.services.insert(name.clone());
+            self.origins.insert(origin.clone());
+            let missing = Upstream { timeout_seconds: rule.timeout_seconds, origin, ..Upstream::default() };
+            let backend = Backend { port: *port, ..Backend::default() };
+            cluster.services.contains_key(name).then(|| Arc::new(upstream(cluster, name, &backend, missing)))
+        };
+        self.gateways =
+            ports.into_iter().map(|(port, listeners)| (port, gateway::Port::of(&listeners, &mut *resolve))).collect();
     }
 
     pub(crate) fn uses(&self, service: &Name) -> bool {

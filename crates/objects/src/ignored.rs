@@ -19,18 +19,15 @@ enum Setting {
 }
 use Setting::{Annotation, Equal, Field, InItem, Label};
 
-const NO_TOKENS: &str = "service account tokens are not issued";
 const NO_PROVIDER: &str = "it is for another load balancer implementation";
 const NO_PLUGIN: &str = "the admission plugin that reads it is not supported";
 
 const IGNORED: &[(KindId, Setting, &str)] = &[
-    (SERVICE_ACCOUNT, Equal("automountServiceAccountToken", "true"), NO_TOKENS),
     (
         SERVICE_ACCOUNT,
         Annotation("kubernetes.io/enforce-mountable-secrets"),
         "pods can use every Secret of the namespace",
     ),
-    (SECRET, Equal("type", "\"kubernetes.io/service-account-token\""), NO_TOKENS),
     (SECRET, Equal("type", "\"bootstrap.kubernetes.io/token\""), "use `balsa token` to join machines"),
     (PRIORITY_CLASS, Equal("preemptionPolicy", "\"PreemptLowerPriority\""), "pods are never preempted"),
     (NAMESPACE, Annotation("scheduler.alpha.kubernetes.io/"), NO_PLUGIN),

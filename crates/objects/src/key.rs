@@ -8,6 +8,15 @@ use std::fmt;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct KindId(pub u16);
 
+impl KindId {
+    /// The IDs of custom kinds. See `kinds::definition::id_of`.
+    pub const CUSTOM: std::ops::Range<u16> = 0x1000..0x8000;
+
+    pub fn is_custom(self) -> bool {
+        KindId::CUSTOM.contains(&self.0)
+    }
+}
+
 /// A position in the replicated history; clients see it as `resourceVersion`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Revision(pub u64);
@@ -35,7 +44,7 @@ impl Key {
 
 impl fmt::Display for Key {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let kind = crate::kind(self.kind).map_or("?", |kind| kind.singular);
+        let kind = crate::registry::must(self.kind).singular;
         match self.namespace.as_str() {
             "" => write!(f, "{kind}/{}", self.name),
             namespace => write!(f, "{kind}/{namespace}/{}", self.name),

@@ -11,6 +11,7 @@ pub mod fields;
 pub mod ignored;
 pub mod indexes;
 pub mod json;
+mod json_path;
 pub mod key;
 pub mod kinds;
 pub mod meaning;
@@ -30,6 +31,7 @@ pub mod status;
 pub mod storage;
 pub mod strategy;
 pub mod time;
+pub mod token;
 pub mod validate;
 
 pub use field_error::{FieldError, FieldErrors};

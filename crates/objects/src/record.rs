@@ -5,8 +5,10 @@ use bytes::Bytes;
 use compact_str::CompactString;
 use serde::Deserialize;
 use serde_json::Value;
+use std::any::Any;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::sync::{Arc, OnceLock};
 
 /// One reference of `metadata.ownerReferences`, as far as the machinery needs it.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
@@ -59,6 +61,7 @@ pub struct Record {
     pub key: Key,
     pub header: Header,
     pub json: Bytes,
+    derived: OnceLock<Arc<dyn Any + Send + Sync>>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -117,6 +120,11 @@ impl Record {
         let extended = [registry::POD, registry::SERVICE].contains(&key.kind).then(|| serde_json::from_slice(&json));
         let (parsed, extra) = match extended {
             Some(Ok(extended)) => Extended::split(extended, key.kind == registry::POD),
+            // The `spec` and `status` of a custom resource can have any form.
+            None if key.kind.is_custom() => (
+                Partial { metadata: serde_json::from_slice::<MetadataOnly>(&json)?.metadata, spec: None, status: None },
+                Header::default(),
+            ),
             Some(Err(_)) | None => (serde_json::from_slice::<Partial>(&json)?, Header::default()),
         };
         let metadata = parsed.metadata;
@@ -133,7 +141,17 @@ impl Record {
             phase: parsed.status.and_then(|status| status.phase),
             ..extra
         };
-        Ok(Record { key, header, json })
+        Ok(Record { key, header, json, derived: OnceLock::new() })
+    }
+
+    /// A value that is computed from this record once, and kept with it. Only the first type that is asked for is kept.
+    pub fn derived<T: Any + Send + Sync>(&self, compute: impl Fn() -> T) -> Arc<T> {
+        self.derived.get_or_init(|| Arc::new(compute())).clone().downcast().unwrap_or_else(|_| Arc::new(compute()))
+    }
+
+    /// `value`, parsed once. It is for the few objects that many requests read.
+    pub fn parsed(&self) -> Arc<Value> {
+        self.derived(|| self.value())
     }
 
     pub fn value(&self) -> Value {
@@ -144,6 +162,11 @@ impl Record {
     pub fn decode<T: serde::de::DeserializeOwned>(&self) -> Result<T, serde_json::Error> {
         serde_json::from_slice(&self.json)
     }
+}
+
+#[derive(Deserialize)]
+struct MetadataOnly {
+    metadata: PartialMetadata,
 }
 
 #[derive(Deserialize)]

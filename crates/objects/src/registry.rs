@@ -17,6 +17,8 @@ pub struct Column {
     pub name: &'static str,
     pub ty: &'static str,
     pub priority: u8,
+    /// The JSONPath of a custom resource's column.
+    pub path: &'static str,
 }
 
 pub struct Kind {
@@ -24,6 +26,8 @@ pub struct Kind {
     pub group: &'static str,
     pub version: &'static str,
     pub kind: &'static str,
+    /// Empty for the name of the kind followed by `List`.
+    pub list_kind: &'static str,
     pub plural: &'static str,
     pub singular: &'static str,
     pub short_names: &'static [&'static str],
@@ -38,6 +42,8 @@ pub struct Kind {
     pub has_status: bool,
     /// `/scale` exists.
     pub has_scale: bool,
+    /// The desired replicas, the present replicas, and a selector in text form if the kind has one.
+    pub scale_paths: [&'static str; 3],
     /// Further subresources, for discovery: name, kind, its group and version, verbs.
     pub subresources: &'static [(&'static str, &'static str, &'static str, &'static [&'static str])],
     /// Field-selector paths besides `metadata.name` and `metadata.namespace`.
@@ -79,6 +85,14 @@ impl std::fmt::Debug for Kind {
 }
 
 impl Kind {
+    /// Whether kubectl would take `alias` for this kind: a plural, singular or short name, with an optional group.
+    pub fn has_alias(&self, alias: &str) -> bool {
+        let (name, group) = alias.split_once('.').unwrap_or((alias, self.group));
+        let name = name.to_lowercase();
+        group == self.group
+            && (self.plural == name || self.singular == name || self.short_names.contains(&name.as_str()))
+    }
+
     /// `pods`, or `deployments.apps` outside the core group: the name in messages.
     pub fn resource(&self) -> String {
         match self.group {
@@ -89,6 +103,22 @@ impl Kind {
 
     pub fn api_version(&self) -> String {
         api_version(self.group, self.version)
+    }
+
+    /// The cells of `columns`.
+    pub fn cells(&self, object: &Value, now: Timestamp) -> Vec<Value> {
+        match self.id.is_custom() {
+            true => self.columns.iter().map(|column| crate::json_path::cell(column, object, now)).collect(),
+            false => (self.row)(object, now),
+        }
+    }
+
+    /// The selector of the pods that `/scale` counts, in text form.
+    pub fn scale_selector(&self, object: &Value) -> String {
+        match self.id.is_custom() {
+            true => crate::ValueExt::text(object, self.scale_paths[2]).into(),
+            false => workload::selector_text(&workload::selector_of(object)),
+        }
     }
 }
 
@@ -178,18 +208,32 @@ pub const PERSISTENT_VOLUME: KindId = KindId(32);
 pub const PERSISTENT_VOLUME_CLAIM: KindId = KindId(33);
 pub const STORAGE_CLASS: KindId = KindId(34);
 pub const AUTOSCALER: KindId = KindId(35);
+pub const DEFINITION: KindId = KindId(36);
+pub const KIND_ID_CLAIM: KindId = KindId(37);
+pub const MUTATING_WEBHOOKS: KindId = KindId(38);
+pub const VALIDATING_WEBHOOKS: KindId = KindId(39);
+pub const ADMISSION_POLICY: KindId = KindId(40);
+pub const ADMISSION_POLICY_BINDING: KindId = KindId(41);
+pub const RESOURCE_QUOTA: KindId = KindId(42);
+pub const LIMIT_RANGE: KindId = KindId(43);
+pub const API_SERVICE: KindId = KindId(44);
+pub const SIGNING_REQUEST: KindId = KindId(45);
+// 46 to 61 are in `kinds::inert`, and `KindId::CUSTOM` is the range of custom resources.
 
 // Questions. They are never stored, so their numbers are in no log.
 pub const SELF_SUBJECT_REVIEW: KindId = KindId(0x8000);
 pub const SELF_SUBJECT_ACCESS_REVIEW: KindId = KindId(0x8001);
 pub const SELF_SUBJECT_RULES_REVIEW: KindId = KindId(0x8002);
 pub const SUBJECT_ACCESS_REVIEW: KindId = KindId(0x8003);
+pub const LOCAL_SUBJECT_ACCESS_REVIEW: KindId = KindId(0x8004);
+pub const TOKEN_REVIEW: KindId = KindId(0x8005);
+pub const BINDING: KindId = KindId(0x8006);
 
 pub(crate) const fn column(name: &'static str, ty: &'static str) -> Column {
-    Column { name, ty, priority: 0 }
+    Column { name, ty, priority: 0, path: "" }
 }
 pub(crate) const fn wide(name: &'static str) -> Column {
-    Column { name, ty: "string", priority: 1 }
+    Column { name, ty: "string", priority: 1, path: "" }
 }
 pub(crate) const TEXT: &str = "string";
 pub(crate) const INT: &str = "integer";
@@ -208,6 +252,7 @@ pub(crate) const BASE: Kind = Kind {
     group: "",
     version: "v1",
     kind: "",
+    list_kind: "",
     plural: "",
     singular: "",
     short_names: &[],
@@ -218,6 +263,7 @@ pub(crate) const BASE: Kind = Kind {
     name_rule: NameRule::Subdomain,
     has_status: false,
     has_scale: false,
+    scale_paths: ["spec.replicas", "status.replicas", ""],
     subresources: &[],
     selectable: &[],
     columns: &[column("Age", TEXT)],
@@ -237,6 +283,18 @@ pub(crate) const BASE: Kind = Kind {
     template: "",
     tier: Tier::Cluster,
     strategy: Strategy::DEFAULT,
+};
+
+/// What all custom kinds share. It also stands in for a kind whose definition is not at hand.
+pub const CUSTOM: Kind = Kind {
+    id: KindId(KindId::CUSTOM.start),
+    kind: "CustomResource",
+    plural: "customresources",
+    singular: "customresource",
+    columns: &[Column { name: "Age", ty: "date", priority: 0, path: ".metadata.creationTimestamp" }],
+    needs_revision: true,
+    since: 2,
+    ..BASE
 };
 
 /// What questions share.
@@ -392,6 +450,7 @@ pub static KINDS: &[Kind] = &[
         define: define::<k::core::v1::ServiceAccount>,
         tier: Tier::Application,
         strategy: Strategy { returns_deleted: true, ..Strategy::DEFAULT },
+        subresources: &[("token", "TokenRequest", "authentication.k8s.io/v1", &["create"])],
         ..BASE
     },
     kinds::service::KIND,
@@ -624,6 +683,61 @@ pub static KINDS: &[Kind] = &[
     kinds::volume_claim::KIND,
     kinds::storage_class::KIND,
     kinds::autoscaler::KIND,
+    kinds::definition::KIND,
+    kinds::claim::KIND_ID_CLAIM,
+    kinds::admission::MUTATING_WEBHOOKS,
+    kinds::admission::VALIDATING_WEBHOOKS,
+    kinds::admission::POLICY,
+    kinds::admission::BINDING,
+    kinds::quota::KIND,
+    kinds::limit_range::KIND,
+    kinds::api_service::KIND,
+    kinds::signing_request::KIND,
+    kinds::inert::RUNTIME_CLASS,
+    kinds::inert::CSI_DRIVER,
+    kinds::inert::CSI_NODE,
+    kinds::inert::CSI_CAPACITY,
+    kinds::inert::VOLUME_ATTACHMENT,
+    kinds::inert::VOLUME_ATTRIBUTES_CLASS,
+    kinds::inert::FLOW_SCHEMA,
+    kinds::inert::PRIORITY_LEVEL,
+    kinds::inert::SERVICE_CIDR,
+    kinds::inert::DEVICE_CLASS,
+    kinds::inert::RESOURCE_CLAIM,
+    kinds::inert::RESOURCE_CLAIM_TEMPLATE,
+    kinds::inert::RESOURCE_SLICE,
+    kinds::inert::MUTATING_POLICY,
+    kinds::inert::MUTATING_POLICY_BINDING,
+    kinds::inert::COMPONENT_STATUS,
+    Kind {
+        id: LOCAL_SUBJECT_ACCESS_REVIEW,
+        kind: "LocalSubjectAccessReview",
+        plural: "localsubjectaccessreviews",
+        singular: "localsubjectaccessreview",
+        namespaced: true,
+        schema: "io.k8s.api.authorization.v1.LocalSubjectAccessReview",
+        define: define::<k::authorization::v1::LocalSubjectAccessReview>,
+        ..QUESTION
+    },
+    Kind {
+        id: TOKEN_REVIEW,
+        group: "authentication.k8s.io",
+        kind: "TokenReview",
+        plural: "tokenreviews",
+        singular: "tokenreview",
+        schema: "io.k8s.api.authentication.v1.TokenReview",
+        define: define::<k::authentication::v1::TokenReview>,
+        ..QUESTION
+    },
+    Kind {
+        id: BINDING,
+        kind: "Binding",
+        plural: "bindings",
+        singular: "binding",
+        schema: "io.k8s.api.core.v1.Binding",
+        create_only: true,
+        ..BASE
+    },
     Kind {
         id: SELF_SUBJECT_REVIEW,
         group: "authentication.k8s.io",
@@ -671,9 +785,9 @@ pub fn kind(id: KindId) -> Option<&'static Kind> {
     KINDS.iter().find(|kind| kind.id == id)
 }
 
-/// The entry of a built-in kind; its id is a constant of this file.
+/// The entry of a built-in kind, or what custom kinds share for any other ID.
 pub fn must(id: KindId) -> &'static Kind {
-    kind(id).expect("the ids of this file are all registered")
+    kind(id).unwrap_or(&CUSTOM)
 }
 
 pub fn by_kind_name(name: &str) -> Option<&'static Kind> {
@@ -703,10 +817,5 @@ pub fn find_served(group: &str, version: &str, plural: &str) -> Option<Served> {
 
 /// Finds a kind as a person types it: plural, singular, short name or kind, with or without group.
 pub fn by_alias(alias: &str) -> Option<&'static Kind> {
-    let (name, group) = alias.split_once('.').map_or((alias, None), |(name, group)| (name, Some(group)));
-    let lower = name.to_lowercase();
-    KINDS.iter().filter(|kind| !kind.internal).find(|kind| {
-        group.is_none_or(|group| group == kind.group)
-            && (kind.plural == lower || kind.singular == lower || kind.short_names.contains(&lower.as_str()))
-    })
+    KINDS.iter().find(|kind| !kind.internal && kind.has_alias(alias))
 }

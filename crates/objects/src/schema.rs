@@ -9,6 +9,8 @@ use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
 
+pub const OBJECT_META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta";
+
 /// A compiled shape. `Ref` indexes `Schemas::types`, so that recursive types stay finite.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Shape {
@@ -52,6 +54,7 @@ pub fn definitions() -> Map<String, Value> {
     // Bodies that are not stored kinds.
     with!(
         k::core::v1::Binding,
+        k::authentication::v1::TokenRequest,
         k::events::v1::Event,
         k::policy::v1::Eviction,
         k::autoscaling::v1::Scale,

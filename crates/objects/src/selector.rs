@@ -266,6 +266,10 @@ impl FieldSelector {
             let found = match path.as_str() {
                 "metadata.name" => record.key.name.to_string(),
                 "metadata.namespace" => record.key.namespace.to_string(),
+                path if record.key.kind.is_custom() => match parsed.get_or_insert_with(|| record.value()).at(path) {
+                    Value::Null => String::new(),
+                    found => found.as_str().map_or_else(|| found.to_string(), String::from),
+                },
                 "spec.nodeName" => node_name.as_deref().unwrap_or("").to_string(),
                 "status.phase" => phase.as_deref().unwrap_or("").to_string(),
                 // Who reports an event stands in one of two places.

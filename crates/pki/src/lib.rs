@@ -5,6 +5,7 @@
 
 pub mod tls;
 pub mod token;
+mod users;
 
 use authz::{Identity, Role};
 use rcgen::{
@@ -24,6 +25,8 @@ const CLOCK_SLACK: Duration = Duration::from_secs(365 * 24 * 3600);
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
+    #[error("the subject of the request cannot be signed: {0}")]
+    Subject(String),
     #[error("cannot create a certificate")]
     Make(#[from] rcgen::Error),
     #[error("cannot read a certificate: {0}")]

@@ -87,6 +87,15 @@ fn unverified_client() -> ClientConfig {
     config
 }
 
+/// A client with a certificate that does not verify the server's.
+pub fn unverified_client_as(credential: &Credential) -> Result<ClientConfig, Error> {
+    let (chain, key) = parse(credential)?;
+    Ok(ClientConfig::builder()
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(AcceptAny))
+        .with_client_auth_cert(chain, key)?)
+}
+
 #[derive(Debug)]
 struct AcceptAny;
 

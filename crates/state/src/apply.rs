@@ -23,6 +23,8 @@ pub struct State {
     /// (owner uid, key) of every object with owners.
     pub(crate) by_owner: OrdSet<(CompactString, Key)>,
     pub(crate) by_label: OrdSet<crate::labels::Entry>,
+    /// The JSON of all objects.
+    pub(crate) n_bytes: usize,
     pub(crate) dedup: Dedup,
     pub(crate) history: History,
 }
@@ -164,6 +166,8 @@ impl State {
             Some(record) => self.objects.insert(key.clone(), record.clone()),
             None => self.objects.remove(key),
         };
+        let size = |record: &Option<Arc<Record>>| record.as_ref().map_or(0, |record| record.json.len());
+        self.n_bytes = self.n_bytes + size(&new) - size(&old);
         crate::labels::update(&mut self.by_label, old.as_deref(), new.as_deref());
         for (record, present) in [(&old, false), (&new, true)] {
             let Some(record) = record else { continue };

@@ -123,6 +123,12 @@ impl History {
         }
     }
 
+    pub(crate) fn kinds_after(&self, revision: Revision) -> Option<impl Iterator<Item = KindId>> {
+        let newest = |kept: &Kept| kept.events.back().map_or(kept.floor, |event| event.revision);
+        (revision >= self.start)
+            .then(|| self.by_kind.iter().filter(move |(_, kept)| newest(kept) > revision).map(|(kind, _)| *kind))
+    }
+
     /// The event of a kind at exactly `revision`, while it is remembered.
     pub(crate) fn at(&self, kind: KindId, revision: Revision) -> Option<&Arc<Event>> {
         let events = &self.by_kind.get(&kind)?.events;

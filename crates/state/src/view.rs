@@ -43,6 +43,20 @@ impl View {
         self.0.objects.len()
     }
 
+    /// The size of all objects as JSON.
+    pub fn n_bytes(&self) -> usize {
+        self.0.n_bytes
+    }
+
+    pub fn has_history(&self, kind: KindId) -> bool {
+        self.0.history.after(kind, self.0.history.floor(kind)).is_some_and(|mut events| events.next().is_some())
+    }
+
+    /// The kinds that have changed after a revision; `None` if the history does not reach back to it.
+    pub fn kinds_changed_after(&self, revision: Revision) -> Option<impl Iterator<Item = KindId>> {
+        self.0.history.kinds_after(revision)
+    }
+
     /// The objects of a kind in key order, after `start` (exclusive) when given; all namespaces
     /// when `namespace` is empty.
     pub fn list<'a>(

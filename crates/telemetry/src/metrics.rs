@@ -48,5 +48,7 @@ pub static NETWORK_UPDATES: LazyLock<HistogramVec> = LazyLock::new(|| {
         &["result"],
     )
 });
+pub static AUDIT_EVENTS: LazyLock<IntCounterVec> =
+    LazyLock::new(|| counters("balsa_audit_events_total", "Audit events that were written or dropped.", &["result"]));
 pub static SHIPPED_LINES: LazyLock<IntCounterVec> =
     LazyLock::new(|| counters("balsa_log_lines_total", "Log lines that were offered to the collector.", &["result"]));

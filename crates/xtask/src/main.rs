@@ -25,6 +25,8 @@ const HELP: &str = "\
 cargo xtask test [--quick] [--no-skips] [-- FILTER]
                             every test; --quick leaves out those that start
                             clusters; --no-skips fails if any was left out
+cargo xtask fuzz [SECONDS]  fuzz the parsers of protobuf, selectors, patches and
+                            field sets, side by side (600 s)
 cargo xtask soak [-- FILTER]
                             the same tests with all their repetitions
 cargo xtask lint            clippy; fails on a warning in any file that
@@ -51,6 +53,9 @@ cargo xtask bench controllers [--no-kubernetes]
                             time from creating 500 Deployments until all pods
                             exist, compared with kube-controller-manager; fails
                             when a target is missed
+cargo xtask bench api [--no-kubernetes]
+                            create, get, apply and list rates, compared with
+                            kube-apiserver; fails when a target is missed
 cargo xtask bench kills [N] N leaders killed with -9 (30) idle, in a rollout,
                             and while 200 pods are created: what each costs;
                             fails when writes pause for longer than design asks
@@ -90,7 +95,9 @@ fn main() -> Result<()> {
         ["bench", "kills"] => kills::bench("30"),
         ["bench", "kills", n] => kills::bench(n),
         ["bench", "failover", flags @ ..] => failover::bench(flags),
-        ["bench", "controllers", flags @ ..] => bench::beside_kubernetes("controllers", flags),
+        ["bench", what @ ("controllers" | "api"), flags @ ..] => bench::beside_kubernetes(what, flags),
+        ["fuzz"] => test::fuzz("600"),
+        ["fuzz", seconds] => test::fuzz(seconds),
         ["bench", "store", flags @ ..] => bench::store(flags),
         ["bench", what @ ("scale" | "churn" | "steady"), flags @ ..] => bench::alone(what, flags),
         ["build"] => build(&setup::prepare(Purpose::Build)?),

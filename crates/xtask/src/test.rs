@@ -56,3 +56,19 @@ pub(crate) fn run(words: &[&str], soak: bool) -> Result<()> {
     }
     Ok(())
 }
+
+pub(crate) fn fuzz(seconds: &str) -> Result<()> {
+    let mut command = cargo(&setup::prepare(Purpose::Build)?);
+    command.args([
+        "test",
+        "--release",
+        "--workspace",
+        "--locked",
+        "--lib",
+        "--",
+        "fuzz::",
+        "--nocapture",
+        "--test-threads=4",
+    ]);
+    step("fuzzing", &format!("{seconds} s"), command.env("BALSA_FUZZ_SECONDS", seconds))
+}

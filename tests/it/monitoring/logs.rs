@@ -20,9 +20,10 @@ pub(super) fn a_search_returns_every_line_across_a_rotation(cluster: &Cluster) {
     let search =
         |pattern: &str| cluster.ok(&["logs", "-l", "app=talker", "--grep", pattern, "--since", "10m", "--timestamps"]);
     cluster.wait("the last lines", PATIENCE, || search("^end$").lines().count() == 3);
-    let mut rotated = std::process::Command::new("find");
-    rotated.arg(cluster.dir.join("nodes")).args(["-name", "0.log.*"]);
-    assert!(String::from_utf8(rotated.output().unwrap().stdout).unwrap().lines().count() >= 3, "the logs were rotated");
+    let rotated =
+        || std::process::Command::new("find").arg(cluster.dir.join("nodes")).args(["-name", "0.log.*"]).output();
+    cluster
+        .wait("the rotation", PATIENCE, || String::from_utf8(rotated().unwrap().stdout).unwrap().lines().count() >= 3);
     assert_eq!(cluster.kubectl(&["logs", "talker-1"], "").lines().count(), N_LINES + 1);
     cluster.kubectl(&["delete", "pod", "talker-3"], "");
 

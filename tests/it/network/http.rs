@@ -31,6 +31,7 @@ pub(super) struct Request<'a> {
 #[derive(Debug)]
 pub(super) struct Response {
     pub(super) status: u16,
+    pub(super) headers: hyper::HeaderMap,
     /// A JSON string if the body is not JSON.
     pub(super) body: Value,
 }
@@ -93,9 +94,9 @@ impl<'a> Request<'a> {
             tokio::spawn(connection);
             sender.send_request(builder.uri(self.path).header("host", self.host).body(body)?).await?
         };
-        let status = response.status().as_u16();
+        let (status, headers) = (response.status().as_u16(), response.headers().clone());
         let bytes = response.into_body().collect().await?.to_bytes();
         let body = serde_json::from_slice(&bytes).unwrap_or_else(|_| String::from_utf8_lossy(&bytes).into());
-        Ok(Response { status, body })
+        Ok(Response { status, headers, body })
     }
 }

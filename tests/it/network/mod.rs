@@ -6,6 +6,7 @@
 mod dns;
 mod dns_wire;
 mod fixture;
+mod gateway;
 mod hosts;
 mod http;
 mod ingress;
@@ -55,6 +56,7 @@ const DUAL_STACK: &[&[Scenario]] = &[
         ingress::rules,
         ingress::forwarded_headers,
         ingress::tls,
+        gateway::routes,
         pods::service_variables,
         pods::grpc_probes,
         pods::sidecars,

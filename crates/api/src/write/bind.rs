@@ -8,10 +8,10 @@ use crate::{Context, Request};
 use objects::{FieldErrors, Status, Value, ValueExt, json, record};
 use state::{Op, Txn, View};
 
-pub(crate) fn bind(request: &Request, view: &View, _: &mut Context) -> Result<Step, Status> {
+pub(crate) fn bind(request: &Request, view: &View, _: &mut Context) -> Result<Step, crate::Stop> {
     let kind = request.served.kind;
+    let (binding, mut warnings) = accept(request, &accept::BINDING, request.body.value.clone())?;
     let old = find(request, view)?;
-    let (binding, warnings) = accept(request, &accept::BINDING, request.body.value.clone())?;
     same_name(request, &binding)?;
     let (target, mut pod) = (binding.at("target"), old.value());
     let mut errors = FieldErrors::default();
@@ -22,26 +22,27 @@ pub(crate) fn bind(request: &Request, view: &View, _: &mut Context) -> Result<St
         errors.required("target.name", "");
     }
     if !errors.is_empty() {
-        return Err(Status::invalid(kind, &request.name, errors));
+        return Err(Status::invalid(kind, &request.name, errors).into());
     }
     let node = pod.text("spec.nodeName");
     if !node.is_empty() {
         let why = format!("pod {} is already assigned to node {node:?}", request.name);
-        return Err(Status::conflict(kind, &format!("{}/binding", request.name), &why));
+        return Err(Status::conflict(kind, &format!("{}/binding", request.name), &why).into());
     }
     if old.header.deletion.is_some() {
         let why = format!("pod {} is being deleted, cannot be assigned to a host", request.name);
-        return Err(Status::conflict(kind, &format!("{}/binding", request.name), &why));
+        return Err(Status::conflict(kind, &format!("{}/binding", request.name), &why).into());
     }
     if !pod.items("spec.schedulingGates").is_empty() {
         let why = format!("pod {} has non-empty .spec.schedulingGates", request.name);
-        return Err(Status::conflict(kind, &format!("{}/binding", request.name), &why));
+        return Err(Status::conflict(kind, &format!("{}/binding", request.name), &why).into());
     }
     let uid = binding.text("metadata.uid");
     if !uid.is_empty() && uid != old.header.uid {
         let why = format!("Precondition failed: UID in precondition: {uid}, UID in object meta: {}", old.header.uid);
-        return Err(Status::conflict(kind, &format!("{}/binding", request.name), &why).at("metadata.uid"));
+        return Err(Status::conflict(kind, &format!("{}/binding", request.name), &why).at("metadata.uid").into());
     }
+    warnings.extend(crate::hooks::Attempt { request, view, operation: "CREATE", old: &Value::Null }.check(&binding)?);
     bind_object(&mut pod, target.text("name"), view.stamp());
     let op = Op::Update { key: old.key.clone(), assumed: old.header.revision, object: record::encode(&pod) };
     let pending = Pending {
@@ -52,7 +53,7 @@ pub(crate) fn bind(request: &Request, view: &View, _: &mut Context) -> Result<St
         warnings,
         revision_given: false,
     };
-    propose(request, Txn { ops: vec![op], ..Txn::default() }, pending)
+    Ok(propose(request, view, Txn { ops: vec![op], ..Txn::default() }, pending)?)
 }
 
 /// Binds a pod: the node's name and the PodScheduled condition.

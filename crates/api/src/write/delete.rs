@@ -2,19 +2,22 @@
 
 use super::{propose, same_name, success, with_claims};
 use crate::accept::{self, accept};
+use crate::hooks::{self, Attempt};
 use crate::read::find;
 use crate::step::{Pending, Reply, Step};
-use crate::{Context, Request, admission};
+use crate::{Context, Request, Stop, admission, conversion};
 use objects::{Kind, Record, Status, Value, ValueExt, json, record, registry};
 use state::{Op, Txn, View};
 
-pub(crate) fn evict(request: &Request, view: &View, context: &mut Context) -> Result<Step, Status> {
-    let (eviction, warnings) = match &request.body.value {
+pub(crate) fn evict(request: &Request, view: &View, context: &mut Context) -> Result<Step, Stop> {
+    let (mut eviction, mut warnings) = match &request.body.value {
         // An eviction says all by its path.
         Value::Null => (json!({}), Vec::new()),
         body => accept(request, &accept::EVICTION, body.clone())?,
     };
     same_name(request, &eviction)?;
+    (eviction["apiVersion"], eviction["kind"]) = ("policy/v1".into(), "Eviction".into());
+    warnings.extend(Attempt { request, view, operation: "CREATE", old: &Value::Null }.check(&eviction)?);
     let mut inner = request.clone();
     inner.options.take_delete_options(eviction.at("deleteOptions"))?;
     let charge = crate::disruption::charge(find(request, view)?, view, context.now)?;
@@ -28,7 +31,7 @@ pub(crate) fn evict(request: &Request, view: &View, context: &mut Context) -> Re
     }
 }
 
-pub(crate) fn delete(request: &Request, view: &View, context: &mut Context) -> Result<Step, Status> {
+pub(crate) fn delete(request: &Request, view: &View, context: &mut Context) -> Result<Step, Stop> {
     let (kind, options) = (request.served.kind, &request.options);
     let old = find(request, view)?;
     if !options.precondition_uid.is_empty() && options.precondition_uid != old.header.uid {
@@ -37,7 +40,7 @@ pub(crate) fn delete(request: &Request, view: &View, context: &mut Context) -> R
              deleted and then recreated",
             options.precondition_uid, old.header.uid
         );
-        return Err(Status::conflict(kind, &request.name, &why).at("preconditions.uid"));
+        return Err(Status::conflict(kind, &request.name, &why).at("preconditions.uid").into());
     }
     if let Some(revision) = options.precondition_revision.filter(|revision| *revision != old.header.revision.0) {
         let why = format!(
@@ -45,10 +48,17 @@ pub(crate) fn delete(request: &Request, view: &View, context: &mut Context) -> R
              The object might have been modified",
             old.header.revision
         );
-        return Err(Status::conflict(kind, &request.name, &why).at("preconditions.resourceVersion"));
+        return Err(Status::conflict(kind, &request.name, &why).at("preconditions.resourceVersion").into());
     }
     if admission::is_needed(&old.key) {
-        return Err(Status::forbidden(kind, &request.name, "it is required by the cluster and may not be deleted"));
+        return Err(
+            Status::forbidden(kind, &request.name, "it is required by the cluster and may not be deleted").into()
+        );
+    }
+    let mut warnings = Vec::new();
+    if request.subresource.is_empty() && hooks::are_configured(view) {
+        warnings = Attempt { request, view, operation: "DELETE", old: &conversion::working_form(request, view, old)? }
+            .check(&Value::Null)?;
     }
     let mut object = old.value();
     if request.subresource == "eviction" && old.header.deletion.is_none() {
@@ -67,13 +77,12 @@ pub(crate) fn delete(request: &Request, view: &View, context: &mut Context) -> R
         true => (Op::Delete { key: key.clone(), assumed }, Some(deleted_status(request, old))),
         false if Some(&object) == Some(&old.value()) => {
             let json = crate::read::in_served_form(&request.served, old);
-            return Ok(Step::Answer(Reply::Object { json, created: false, warnings: Vec::new() }));
+            return Ok(Step::Answer(Reply::Object { json, created: false, warnings }));
         }
         false => (Op::Update { key: key.clone(), assumed, object: encoded.clone() }, None),
     };
-    let pending =
-        Pending { key, written: Some(encoded), instead, created: false, warnings: Vec::new(), revision_given };
-    propose(request, Txn { ops: with_claims(op, view, context), ..Txn::default() }, pending)
+    let pending = Pending { key, written: Some(encoded), instead, created: false, warnings, revision_given };
+    Ok(propose(request, view, Txn { ops: with_claims(op, view, context), ..Txn::default() }, pending)?)
 }
 
 pub(crate) fn deleted_status(request: &Request, old: &Record) -> Value {

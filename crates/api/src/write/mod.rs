@@ -3,6 +3,7 @@
 //!
 //! Rules: kubernetes.io/docs/reference/using-api/api-concepts and the API conventions.
 
+mod apply;
 mod bind;
 mod claims;
 mod delete;
@@ -16,10 +17,10 @@ pub(crate) use delete::{delete, deleted_status, evict};
 pub use update::change;
 pub(crate) use update::update;
 
-use crate::accept::{Expected, accept, encoded};
+use crate::accept::{accept_own, encoded};
+use crate::hooks::Attempt;
 use crate::step::{Pending, Reply, Step};
-use crate::{Context, Request, Verb, admission};
-use bytes::Bytes;
+use crate::{Context, Patch, Request, Responses, Stop, Verb, admission, conversion};
 use objects::{
     FieldError, FieldErrors, Key, Kind, Revision, Served, Status, Value, ValueExt, json, registry, validate,
 };
@@ -38,18 +39,18 @@ pub(crate) fn generates_name(request: &Request) -> bool {
     request.object_name().is_empty()
 }
 
-/// Whether a request is a PUT that creates its object.
+/// Whether a request is a PUT or an apply that creates its object.
 pub(crate) fn creates_by_update(request: &Request, view: &View) -> bool {
-    request.verb == Verb::Update
+    (request.patch == Some(Patch::Apply)
+        || (request.verb == Verb::Update && request.served.kind.strategy.creates_on_update))
         && request.subresource.is_empty()
-        && request.served.kind.strategy.creates_on_update
         && request.body.value.text("metadata.uid").is_empty()
         && crate::read::find(request, view).is_err()
 }
 
 /// Takes the body as an object of the request's kind; returns the stored form and the warnings.
-fn accept_object(request: &Request, object: Value) -> Result<(Value, Vec<String>), Status> {
-    let (mut object, warnings) = accept(request, &Expected::of(&request.served), object)?;
+fn accept_object(request: &Request, view: &View, object: Value) -> Result<(Value, Vec<String>), Status> {
+    let (mut object, warnings) = accept_own(request, view, object)?;
     if let Some((_, from)) = request.served.convert {
         from(&mut object);
     }
@@ -87,37 +88,65 @@ fn check_names(request: &Request, object: &mut Value) -> Result<(), Status> {
     Ok(())
 }
 
-pub(crate) fn create(request: &Request, view: &View, context: &mut Context) -> Result<Step, Status> {
+pub(crate) fn create(request: &Request, view: &View, context: &mut Context) -> Result<Step, Stop> {
     let kind = request.served.kind;
-    let (mut object, mut warnings) = accept_object(request, request.body.value.clone())?;
+    let (mut object, mut warnings) = match request.patch {
+        Some(Patch::Apply) => apply::applied(request, view, &Value::Null, context)?,
+        _ => accept_object(request, view, request.body.value.clone())?,
+    };
+    if request.patch.is_none() {
+        object.remove_at(managed::PATH);
+    }
     warnings.extend(warnings_of(kind, &object));
     check_names(request, &mut object)?;
-    if request.verb == Verb::Update {
+    if request.verb != Verb::Create {
         object.remove_at("metadata.resourceVersion");
     }
     if !object.text("metadata.resourceVersion").is_empty() {
         let why = "resourceVersion should not be set on objects to be created";
-        return Err(Status::bad_request(why).at("metadata.resourceVersion"));
+        return Err(Status::bad_request(why).at("metadata.resourceVersion").into());
     }
-    draw_name(&mut object, context);
-    let encoded = admit_new(&request.served, &mut object, view, context)?;
+    let attempt = Attempt { request, view, operation: "CREATE", old: &Value::Null };
+    mutate_new(&attempt, &mut object, context, &mut warnings)?;
+    check_names(request, &mut object)?;
+    if kind.id == registry::SIGNING_REQUEST {
+        let user = crate::user_info(&request.identity);
+        object.object("spec").retain(|field, _| field != "uid" && field != "extra");
+        ["username", "groups"].iter().for_each(|field| object["spec"][field] = user[field].clone());
+    }
+    admit_new(&request.served, &mut object, view, context)?;
+    admission::may_read_parameters(&request.identity, kind, &object, view)?;
     warnings.extend(crate::pod_security::review(kind, &object, None, view)?);
     admission::no_escalation(&request.identity, &object, None, kind, view)?;
     let key = Key::new(kind.id, &request.namespace, object.text("metadata.name"));
     if view.get(&key).is_some() && !generates_name(request) {
-        return Err(Status::already_exists(kind, &key.name));
+        return Err(Status::already_exists(kind, &key.name).into());
     }
     let mut checks = Vec::new();
+    if let Some(definition) = conversion::definition(kind, view)? {
+        if definition.is_terminating {
+            return Err(Status::forbidden(
+                kind,
+                &key.name,
+                "create not allowed while custom resource definition is terminating",
+            )
+            .into());
+        }
+        checks.push(Check::At(Key::new(registry::DEFINITION, "", &kind.resource()), definition.revision));
+    }
     if kind.namespaced {
         let namespace = view.get(&Key::new(registry::NAMESPACE, "", &request.namespace));
         match namespace {
-            None => return Err(Status::not_found(registry::must(registry::NAMESPACE), &request.namespace)),
+            None => return Err(Status::not_found(registry::must(registry::NAMESPACE), &request.namespace).into()),
             Some(record) if record.header.deletion.is_some() => {
-                return Err(terminating(kind, &key.name, &request.namespace));
+                return Err(terminating(kind, &key.name, &request.namespace).into());
             }
             Some(_) => checks.push(Check::NamespaceActive(request.namespace.as_str().into())),
         }
     }
+    attempt.validate(&object, &mut warnings)?;
+    conversion::to_stored_form(request, view, &mut object)?;
+    let encoded = encoded(&object)?;
     let pending = Pending {
         key: key.clone(),
         written: Some(encoded.clone()),
@@ -127,7 +156,23 @@ pub(crate) fn create(request: &Request, view: &View, context: &mut Context) -> R
         revision_given: false,
     };
     let op = Op::Create { key, object: encoded };
-    propose(request, Txn { ops: with_claims(op, view, context), checks, ..Txn::default() }, pending)
+    Ok(propose(request, view, Txn { ops: with_claims(op, view, context), checks, ..Txn::default() }, pending)?)
+}
+
+/// Webhooks see a new object with its defaults, and before it has a UID or a generated name.
+fn mutate_new(
+    attempt: &Attempt,
+    object: &mut Value,
+    context: &mut Context,
+    warnings: &mut Vec<String>,
+) -> Result<(), Stop> {
+    if attempt.may_be_mutated() {
+        let kind = attempt.request.served.kind;
+        (kind.default)(object);
+        admission::complete(kind, object, attempt.view, context.rng)?;
+        attempt.mutate(object, warnings)?;
+    }
+    Ok(())
 }
 
 /// Draws a name that begins as the object asks, where it has none.
@@ -141,8 +186,9 @@ fn draw_name(object: &mut Value, context: &mut Context) {
 }
 
 /// Fills, defaults, admits and validates a new object; the path that controllers' objects take too.
-fn admit_new(served: &Served, object: &mut Value, view: &View, context: &mut Context) -> Result<Bytes, Status> {
+fn admit_new(served: &Served, object: &mut Value, view: &View, context: &mut Context) -> Result<(), Status> {
     let kind = served.kind;
+    draw_name(object, context);
     let in_force = view.state().feature_level();
     if kind.since > in_force {
         return Err(Status::unavailable(format!(
@@ -152,12 +198,12 @@ fn admit_new(served: &Served, object: &mut Value, view: &View, context: &mut Con
             kind.since
         )));
     }
-    for field in ["deletionTimestamp", "deletionGracePeriodSeconds", "managedFields", "selfLink"] {
+    for field in ["deletionTimestamp", "deletionGracePeriodSeconds", "selfLink"] {
         object.remove_at(&format!("metadata.{field}"));
     }
     object.set("metadata.uid", context.rng.uuid());
     object.set("metadata.creationTimestamp", context.now.rfc3339());
-    if !kind.generation_of.is_empty() {
+    if !kind.generation_of.is_empty() || kind.id.is_custom() {
         object.set("metadata.generation", 1);
     }
     if kind.has_status && !kind.strategy.creates_status {
@@ -166,28 +212,31 @@ fn admit_new(served: &Served, object: &mut Value, view: &View, context: &mut Con
     (kind.strategy.prepare_create)(object);
     (kind.default)(object);
     (kind.strategy.admit)(object, None, view, context.rng)?;
-    admission::admit(kind, object, view)?;
+    admission::complete(kind, object, view, context.rng)?;
+    admission::admit(kind, object, view, context.rng)?;
     let mut errors = FieldErrors::default();
     validate::metadata(object, kind.name_rule, &mut errors);
     (kind.validate)(object, &mut errors);
     if let Some(validate) = served.validate {
         validate(object, None, &mut errors);
     }
+    admission::validate(kind, object, None, view, &mut errors)?;
     if !errors.is_empty() {
         return Err(Status::invalid(kind, object.text("metadata.name"), served.in_its_words(errors)));
     }
     admission::check(kind, object, view)?;
+    admission::within_limits(kind, object, None, view)?;
     // A second creation of the same name is a conflict, not a clash of the values that the first one holds.
     let key = Key::new(kind.id, object.text("metadata.namespace"), object.text("metadata.name"));
     if kind.strategy.claims.is_some() && view.get(&key).is_some() {
         return Err(Status::already_exists(kind, &key.name));
     }
-    (kind.strategy.allocate)(object, None, view, context.rng)?;
-    encoded(object)
+    (kind.strategy.allocate)(object, None, view, context.rng)
 }
 
 /// Wraps a transaction, or answers at once for a dry run.
-fn propose(request: &Request, txn: Txn, pending: Pending) -> Result<Step, Status> {
+fn propose(request: &Request, view: &View, mut txn: Txn, pending: Pending) -> Result<Step, Status> {
+    crate::quota::charge(&mut txn, view)?;
     if request.options.dry_run {
         let value = match (&pending.instead, &pending.written) {
             (Some(value), _) => value.clone(),
@@ -228,20 +277,63 @@ fn same_name(request: &Request, body: &Value) -> Result<(), Status> {
     Ok(())
 }
 
-/// The operation of a controller's creation of an object, defaulted, admitted and validated like
-/// anybody's.
+/// The operation of a controller's creation of an object, with the built-in admission only.
 pub fn creation(
-    mut object: Value,
+    object: Value,
     kind: &'static Kind,
     view: &View,
     context: &mut Context,
 ) -> Result<(Op, Vec<Check>), Status> {
+    let (op, checks) = created(object, kind, view, context, None).map_err(|stop| match stop {
+        Stop::Fail(status) => status,
+        Stop::Call(_) => Status::internal("a creation without webhooks made a call"),
+    })?;
+    crate::quota::charge(&mut Txn { ops: vec![op.clone()], ..Txn::default() }, view).map(|()| (op, checks))
+}
+
+/// The same with webhooks and policies. The caller charges quotas, once for its whole transaction.
+pub fn reviewed_creation(
+    object: Value,
+    kind: &'static Kind,
+    view: &View,
+    context: &mut Context,
+    responses: &Responses,
+) -> Result<(Op, Vec<Check>), Stop> {
+    if kind.id == registry::EVENT || !crate::hooks::are_configured(view) {
+        return created(object, kind, view, context, None);
+    }
+    let identity = authz::Identity { user: crate::hooks::CONTROLLER_USER.into(), groups: Vec::new() };
+    let (namespace, name) = (object.text("metadata.namespace").into(), object.text("metadata.name").into());
+    let request = Request {
+        namespace,
+        name,
+        responses: responses.clone(),
+        ..Request::new(identity, Verb::Create, Served::stored(kind))
+    };
+    created(
+        object,
+        kind,
+        view,
+        context,
+        Some(Attempt { request: &request, view, operation: "CREATE", old: &Value::Null }),
+    )
+}
+
+fn created(
+    mut object: Value,
+    kind: &'static Kind,
+    view: &View,
+    context: &mut Context,
+    attempt: Option<Attempt>,
+) -> Result<(Op, Vec<Check>), Stop> {
     object.set("apiVersion", kind.api_version());
     object.set("kind", kind.kind);
-    draw_name(&mut object, context);
-    let encoded = admit_new(&Served::stored(kind), &mut object, view, context)?;
+    object.remove_at(managed::PATH);
+    attempt.iter().try_for_each(|attempt| mutate_new(attempt, &mut object, context, &mut Vec::new()))?;
+    admit_new(&Served::stored(kind), &mut object, view, context)?;
+    attempt.iter().try_for_each(|attempt| attempt.validate(&object, &mut Vec::new()))?;
     let namespace = object.text("metadata.namespace");
     let key = Key::new(kind.id, namespace, object.text("metadata.name"));
     let checks = kind.namespaced.then(|| Check::NamespaceActive(namespace.into())).into_iter().collect();
-    Ok((Op::Create { key, object: encoded }, checks))
+    Ok((Op::Create { key, object: encoded(&object)? }, checks))
 }

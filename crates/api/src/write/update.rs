@@ -1,11 +1,12 @@
 //! Updates and patches: what the new object is, what it must keep to, and what nobody may write by them.
 
 use super::delete::is_released;
-use super::{accept_object, check_names, propose, warnings_of, with_claims};
+use super::{accept_object, apply, check_names, propose, warnings_of, with_claims};
 use crate::accept::{self, accept, encoded};
+use crate::hooks::Attempt;
 use crate::read::{find, scale_of};
 use crate::step::{Pending, Reply, Step};
-use crate::{Context, Patch, Request, Verb, admission};
+use crate::{Context, Patch, Request, Stop, Verb, admission, conversion};
 use objects::{
     FieldError, FieldErrors, Kind, Record, Status, Value, ValueExt, json, patch, record, registry, validate,
 };
@@ -21,18 +22,19 @@ fn misplaced_ephemeral(pod: &str) -> Status {
 }
 
 /// The object an update or patch asks for, made from the present one.
-fn desired(request: &Request, old: &Record) -> Result<(Value, Vec<String>), Status> {
-    let mut base = old.value();
+fn desired(request: &Request, view: &View, old: &Value, context: &Context) -> Result<(Value, Vec<String>), Status> {
+    let mut base = old.clone();
     if let Some((to, _)) = request.served.convert {
         to(&mut base);
     }
     let is_scale = request.subresource == "scale";
-    let start = if is_scale { scale_of(&base) } else { base.clone() };
+    let start = if is_scale { scale_of(request.served.kind, &base) } else { base };
     let asked = match (request.verb, request.patch) {
         (Verb::Patch, Some(kind)) => {
             let mut object = start;
             let body = &request.body.value;
             let applied = match kind {
+                Patch::Apply => return apply::applied(request, view, old, context),
                 Patch::Json => patch::json_patch(&mut object, body),
                 Patch::Merge => patch::merge_patch(&mut object, body),
                 Patch::Strategic => {
@@ -50,8 +52,8 @@ fn desired(request: &Request, old: &Record) -> Result<(Value, Vec<String>), Stat
     };
     if is_scale {
         let (asked, warnings) = accept(request, &accept::SCALE, asked).map_err(|status| of_result(request, status))?;
-        let mut object = old.value();
-        object.set("spec.replicas", asked.at("spec.replicas").as_i64().unwrap_or(0));
+        let mut object = old.clone();
+        object.set(request.served.kind.scale_paths[0], asked.at("spec.replicas").as_i64().unwrap_or(0));
         object.remove_at("metadata.resourceVersion");
         for field in ["name", "namespace", "uid", "resourceVersion"] {
             if let Some(value) = asked.at("metadata").get(field) {
@@ -60,7 +62,7 @@ fn desired(request: &Request, old: &Record) -> Result<(Value, Vec<String>), Stat
         }
         return Ok((object, warnings));
     }
-    accept_object(request, asked).map_err(|status| of_result(request, status))
+    accept_object(request, view, asked).map_err(|status| of_result(request, status))
 }
 
 /// A patch is well-formed even if its result has mistyped or unknown fields, so that error is 422 and not 400.
@@ -147,12 +149,13 @@ fn found<'a>(object: &'a Value, path: &str) -> Option<&'a Value> {
 }
 
 /// What the new object must keep to, given the old one.
-fn validate_change(request: &Request, object: &Value, old: &Value) -> Result<(), Status> {
+fn validate_change(request: &Request, view: &View, object: &mut Value, old: &Value) -> Result<(), Status> {
     let (served, kind) = (&request.served, request.served.kind);
     let mut errors = FieldErrors::default();
     validate::metadata(object, kind.name_rule, &mut errors);
     validate::metadata_update(object, old, &mut errors);
-    if request.subresource == "status" {
+    admission::validate(kind, object, Some(old), view, &mut errors)?;
+    if writes_status(request) {
         (kind.validate_status)(object, old, &mut errors);
     } else {
         errors.extend(new_faults(kind.validate, object, old));
@@ -167,12 +170,41 @@ fn validate_change(request: &Request, object: &Value, old: &Value) -> Result<(),
     }
 }
 
-pub(crate) fn update(request: &Request, view: &View, context: &mut Context) -> Result<Step, Status> {
+fn writes_status(request: &Request) -> bool {
+    ["status", "approval"].contains(&request.subresource.as_str())
+}
+
+/// Whether a change is a new generation. For a custom resource, that is any change outside the metadata and the status.
+fn is_new_generation(kind: &Kind, new: &Value, old: &Value) -> bool {
+    let names = [new, old].into_iter().filter_map(Value::as_object).flat_map(|fields| fields.keys());
+    let mut own =
+        names.filter(|name| kind.id.is_custom() && *name != "metadata" && (*name != "status" || !kind.has_status));
+    own.any(|name| new[name] != old[name]) || kind.generation_of.iter().any(|field| new.at(field) != old.at(field))
+}
+
+/// Webhooks of `/scale` see and change a Scale.
+fn mutate(attempt: &Attempt, object: &mut Value, warnings: &mut Vec<String>) -> Result<(), Stop> {
+    let kind = attempt.request.served.kind;
+    if attempt.request.subresource == "scale" {
+        let mut scale = scale_of(kind, object);
+        attempt.mutate(&mut scale, warnings)?;
+        object.set(kind.scale_paths[0], scale.at("spec.replicas").as_i64().unwrap_or(0));
+        return Ok(());
+    }
+    (kind.default)(object);
+    attempt.mutate(object, warnings)
+}
+
+pub(crate) fn update(request: &Request, view: &View, context: &mut Context) -> Result<Step, Stop> {
     let kind = request.served.kind;
     let old = find(request, view)?;
-    let (mut object, mut warnings) = desired(request, old)?;
+    let old_object = conversion::working_form(request, view, old)?;
+    let (mut object, mut warnings) = desired(request, view, &old_object, context)?;
     check_names(request, &mut object)?;
-    let old_object = old.value();
+    let is_scale = request.subresource == "scale";
+    let old_scale = is_scale.then(|| scale_of(kind, &old_object));
+    let attempt = Attempt { request, view, operation: "UPDATE", old: old_scale.as_ref().unwrap_or(&old_object) };
+    let managers = object.at(managed::PATH).clone();
     if request.subresource == "finalize" {
         // Go's clients leave an empty list out.
         let finalizers = object.items("spec.finalizers").to_vec();
@@ -191,13 +223,17 @@ pub(crate) fn update(request: &Request, view: &View, context: &mut Context) -> R
     // In a patch, another UID is a change to an immutable field.
     if !uid.is_empty() && uid != old.header.uid && (request.verb == Verb::Update || !request.subresource.is_empty()) {
         let why = format!("Precondition failed: UID in precondition: {uid}, UID in object meta: {}", old.header.uid);
-        return Err(Status::conflict(kind, &request.name, &why).at("metadata.uid"));
+        return Err(Status::conflict(kind, &request.name, &why).at("metadata.uid").into());
+    }
+    if attempt.may_be_mutated() {
+        mutate(&attempt, &mut object, &mut warnings)?;
+        check_names(request, &mut object)?;
     }
     let advice = if request.subresource.is_empty() { warnings_of(kind, &object) } else { Vec::new() };
     keep_what_clients_may_not_write(request, &mut object, &old_object);
     let current = in_current_form(kind, &old_object);
     (kind.strategy.prepare_update)(&mut object, &old_object, &request.subresource);
-    if request.subresource != "status" {
+    if !writes_status(request) {
         (kind.default)(&mut object);
         (kind.strategy.admit)(&mut object, Some(&old_object), view, context.rng)?;
     }
@@ -211,18 +247,22 @@ pub(crate) fn update(request: &Request, view: &View, context: &mut Context) -> R
         && request.subresource.is_empty()
         && object.items(EPHEMERAL) != old_object.items(EPHEMERAL)
     {
-        return Err(misplaced_ephemeral(&request.name));
+        return Err(misplaced_ephemeral(&request.name).into());
     }
     let base = if object.at("spec") == old_object.at("spec") { &old_object } else { &current };
-    validate_change(request, &object, base)?;
+    validate_change(request, view, &mut object, base)?;
+    admission::within_limits(kind, &object, Some(&old_object), view)?;
+    admission::may_read_parameters(&request.identity, kind, &object, view)?;
+    if kind.id == registry::SIGNING_REQUEST {
+        admission::may_decide(&request.identity, &request.subresource, &object, &old_object, view)?;
+    }
     admission::check(kind, &object, view)?;
     warnings.extend(crate::pod_security::review(kind, &object, Some(&old_object), view)?);
     if request.subresource != "status" {
         (kind.strategy.allocate)(&mut object, Some(&old_object), view, context.rng)?;
     }
     admission::no_escalation(&request.identity, &object, Some(&old_object), kind, view)?;
-    let is_new_generation = request.subresource != "status"
-        && kind.generation_of.iter().any(|field| object.at(field) != old_object.at(field));
+    let is_new_generation = !writes_status(request) && is_new_generation(kind, &object, &old_object);
     if is_new_generation {
         object.set("metadata.generation", old.header.generation + 1);
     }
@@ -230,17 +270,23 @@ pub(crate) fn update(request: &Request, view: &View, context: &mut Context) -> R
     let repeats = advice.is_empty() || (is_new_generation && kind.id != registry::POD) || kind.id == registry::SERVICE;
     let known = if repeats { Vec::new() } else { warnings_of(kind, &old_object) };
     warnings.extend(advice.into_iter().filter(|warning| !known.contains(warning)));
-    object.remove_at("metadata.resourceVersion");
-    let mut unchanged = old_object;
-    unchanged.remove_at("metadata.resourceVersion");
-    let is_scale = request.subresource == "scale";
+    object.set("metadata.resourceVersion", old.header.revision.to_string());
+    let is_apply = request.patch == Some(Patch::Apply);
+    if !managers.is_null() && (is_apply || request.subresource.is_empty()) {
+        object.set(managed::PATH, managers);
+    }
+    match is_apply {
+        true => managed::keep_times(&old_object, &mut object),
+        false => apply::track(request, view, &old_object, &mut object, context)?,
+    }
+    let scale = is_scale.then(|| scale_of(kind, &object));
+    attempt.validate(scale.as_ref().unwrap_or(&object), &mut warnings)?;
+    conversion::to_stored_form(request, view, &mut object)?;
+    let unchanged = if kind.id.is_custom() { old.value() } else { old_object };
     if object == unchanged {
-        object.set("metadata.resourceVersion", old.header.revision.to_string());
-        let reply = match is_scale {
-            true => Reply::Value { value: scale_of(&object), created: false, warnings },
-            false => {
-                Reply::Object { json: crate::read::in_served_form(&request.served, old), created: false, warnings }
-            }
+        let reply = match scale {
+            Some(value) => Reply::Value { value, created: false, warnings },
+            None => Reply::Object { json: crate::read::in_served_form(&request.served, old), created: false, warnings },
         };
         return Ok(Step::Answer(reply));
     }
@@ -253,12 +299,12 @@ pub(crate) fn update(request: &Request, view: &View, context: &mut Context) -> R
     let pending = Pending {
         key: old.key.clone(),
         written: Some(encoded),
-        instead: is_scale.then(|| scale_of(&object)),
+        instead: scale,
         created: false,
         warnings,
         revision_given,
     };
-    propose(request, Txn { ops: with_claims(op, view, context), ..Txn::default() }, pending)
+    Ok(propose(request, view, Txn { ops: with_claims(op, view, context), ..Txn::default() }, pending)?)
 }
 
 /// Restores system fields, and the half of the object (status or the rest) that this subresource
@@ -266,13 +312,14 @@ pub(crate) fn update(request: &Request, view: &View, context: &mut Context) -> R
 fn keep_what_clients_may_not_write(request: &Request, object: &mut Value, old: &Value) {
     let kind = request.served.kind;
     let restore = |object: &mut Value, path: &str| objects::strategy::restore(object, old, path);
-    if request.subresource == "status" {
+    if writes_status(request) {
         let status = object.remove_at("status").unwrap_or(json!({}));
         let resource_version = object.at("metadata.resourceVersion").clone();
         let mut metadata = std::mem::replace(object, old.clone())["metadata"].take();
         // Controllers write labels and annotations together with the status.
-        for field in
-            ["labels", "annotations"].into_iter().filter(|field| *field != "labels" || kind.id != registry::DEPLOYMENT)
+        for field in ["labels", "annotations"]
+            .into_iter()
+            .filter(|field| !kind.id.is_custom() && (*field != "labels" || kind.id != registry::DEPLOYMENT))
         {
             if let Some(map) = metadata.remove_at(field) {
                 object["metadata"][field] = map;
@@ -310,11 +357,14 @@ pub fn change(old: &Record, mut object: Value) -> Option<Op> {
     let mut before = old.value();
     // The annotations that a controller writes are part of its status.
     let mut fields = kind.generation_of.iter().filter(|field| **field != "metadata.annotations");
-    if fields.any(|field| object.at(field) != before.at(field)) {
+    if fields.any(|field| object.at(field) != before.at(field))
+        || (old.key.kind.is_custom() && object.at("spec") != before.at("spec"))
+    {
         object.set("metadata.generation", old.header.generation + 1);
     }
     object.remove_at("metadata.resourceVersion");
     before.remove_at("metadata.resourceVersion");
+    apply::track_controller(kind, &before, &mut object);
     let (key, assumed) = (old.key.clone(), old.header.revision);
     match () {
         () if object == before => None,

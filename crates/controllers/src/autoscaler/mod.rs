@@ -13,9 +13,8 @@ use crate::{Context, Definition, Plan};
 use formula::Tolerance;
 use metrics::{Subject, describe};
 use objects::kinds::autoscaler::{amount, default_behavior};
-use objects::kinds::workload::selector_of;
 use objects::selector::Selector;
-use objects::{Key, Record, Timestamp, Value, ValueExt, json, registry};
+use objects::{Key, Kind, Record, Timestamp, Value, ValueExt, json, registry};
 use state::View;
 use std::sync::Arc;
 
@@ -53,11 +52,11 @@ impl Report {
     }
 }
 
-fn target<'a>(record: &Record, reference: &Value, view: &'a View) -> Result<&'a Arc<Record>, String> {
+fn target<'a>(record: &Record, reference: &Value, view: &'a View) -> Result<(&'static Kind, &'a Arc<Record>), String> {
     let (kind, name) = (reference.text("kind"), reference.text("name"));
     let group = reference.text("apiVersion").split_once('/').map(|(group, _)| group);
-    let found =
-        registry::by_kind_name(kind).filter(|kind| kind.has_scale && group.is_none_or(|group| group == kind.group));
+    let found = custom::kinds(view)
+        .find(|one| one.kind == kind && one.has_scale && group.is_none_or(|group| group == one.group));
     let found = found.ok_or_else(|| format!("{kind} has no scale subresource"))?;
     let is_rival = |other: &&Arc<Record>| {
         other.key != record.key && str::from_utf8(&other.json).is_ok_and(|json| json.contains(name)) && {
@@ -69,6 +68,7 @@ fn target<'a>(record: &Record, reference: &Value, view: &'a View) -> Result<&'a 
         return Err(format!("{kind} {name:?} is also scaled by the autoscaler {}; delete one of them", rival.key.name));
     }
     view.get(&Key::new(found.id, &record.key.namespace, name))
+        .map(|record| (found, record))
         .ok_or_else(|| format!("{} {name:?} not found", found.resource()))
 }
 
@@ -110,12 +110,12 @@ fn recommend(subject: &Subject, context: &Context, report: &mut Report) -> Optio
 /// The replicas that the target should have now, and why.
 fn decide(
     autoscaler: &Value,
-    workload: &Value,
+    (kind, workload): (&Kind, &Value),
     memory: &mut Memory,
     context: &Context,
     report: &mut Report,
 ) -> (i64, String) {
-    let (current, now_ms) = (number(workload, "spec.replicas"), context.facts.tenure.elapsed_ms);
+    let (current, now_ms) = (number(workload, kind.scale_paths[0]), context.facts.tenure.elapsed_ms);
     let (least, most) = (number(autoscaler, "spec.minReplicas"), number(autoscaler, "spec.maxReplicas"));
     memory.observe(current, now_ms);
     report.set("AbleToScale", true, "ReadyForNewScale", "the recommended size matches the current size");
@@ -138,7 +138,9 @@ fn decide(
     default_behavior(&mut behavior);
     let [down, up] =
         ["scaleDown.tolerance", "scaleUp.tolerance"].map(|path| amount(behavior.at(path)).unwrap_or(TOLERANCE));
-    let selector = Selector::from_object(&selector_of(workload));
+    let selector = Some(kind.scale_selector(workload))
+        .filter(|text| !text.is_empty())
+        .and_then(|text| Selector::parse(&text).ok());
     let pods = selector
         .map(|selector| context.view.pods_selected(autoscaler.text("metadata.namespace"), &selector))
         .unwrap_or_default();
@@ -195,10 +197,12 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
     let (mut report, mut together) = (Report { object: autoscaler.clone(), now: context.now }, Plan::default());
     match target(record, autoscaler.at("spec.scaleTargetRef"), view) {
         Err(why) => report.set("AbleToScale", false, "FailedGetScale", &why),
-        Ok(target) => {
+        Ok((kind, target)) => {
             let mut workload = target.value();
-            let (current, (desired, why)) =
-                (number(&workload, "spec.replicas"), decide(&autoscaler, &workload, memory, context, &mut report));
+            let (current, (desired, why)) = (
+                number(&workload, kind.scale_paths[0]),
+                decide(&autoscaler, (kind, &workload), memory, context, &mut report),
+            );
             set_counts(
                 &mut report.object,
                 &[("currentReplicas", current), ("desiredReplicas", desired)],
@@ -206,7 +210,7 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
             );
             if desired != current {
                 memory.plan(current, desired, now_ms);
-                workload.set("spec.replicas", desired);
+                workload.set(kind.scale_paths[0], desired);
                 together.update(target, workload);
                 together.tell(
                     record,

@@ -21,7 +21,10 @@ fn may_be_failing(pod: &Record) -> bool {
 pub(crate) fn owner_of_failing_pod(event: &Event, view: &View) -> Vec<Key> {
     let owner = event.new.as_ref().filter(|pod| may_be_failing(pod)).and_then(|pod| pod.header.controller());
     let set = owner.and_then(|owner| view.get(&Key::new(registry::REPLICA_SET, &event.key.namespace, &owner.name)));
-    set.into_iter().flat_map(|set| crate::wakes::owners(set)).filter(|key| key.kind == registry::DEPLOYMENT).collect()
+    set.into_iter()
+        .flat_map(|set| crate::wakes::owners(set, view))
+        .filter(|key| key.kind == registry::DEPLOYMENT)
+        .collect()
 }
 
 fn failure(record: &Record, fatal: &[&str]) -> Option<String> {

@@ -331,8 +331,9 @@ fn read_all(source: impl Read) -> Result<Summary> {
     let mut by_kind = BTreeMap::new();
     while let Some(row) = reader.next_row()? {
         // A newer build may have written the file.
-        let kind =
-            registry::kind(row.record.key.kind).map_or("of kinds that this build does not know", |kind| kind.plural);
+        let other =
+            if row.record.key.kind.is_custom() { "customresources" } else { "of kinds that this build does not know" };
+        let kind = registry::kind(row.record.key.kind).map_or(other, |kind| kind.plural);
         *by_kind.entry(kind).or_insert(0) += 1;
     }
     let sha256 = pki::token::hex(&reader.digest().unwrap_or_default());

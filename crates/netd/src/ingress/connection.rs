@@ -1,7 +1,7 @@
 //! One client connection of the proxy, and the limits that a slow or silent client meets.
 
 use super::pool::Pool;
-use super::{Shared, forward};
+use super::{Door, Shared, forward};
 use http::HeaderValue;
 use hyper::server::conn::{http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};
@@ -30,7 +30,7 @@ pub(super) struct Client {
     pub(super) address: IpAddr,
     pub(super) forwarded_for: HeaderValue,
     pub(super) forwarded_port: HeaderValue,
-    pub(super) is_tls: bool,
+    pub(super) door: Door,
     /// Requests in progress.
     requests: AtomicU32,
     /// Seconds since a request began or ended, or a piece of a body passed.
@@ -86,7 +86,7 @@ impl Drop for InProgress {
 
 pub(super) async fn serve(
     stream: std::net::TcpStream,
-    tls: Option<TlsAcceptor>,
+    (door, tls): (Door, Option<TlsAcceptor>),
     shared: Arc<Shared>,
     pool: Arc<Pool>,
     slot: OwnedSemaphorePermit,
@@ -99,7 +99,7 @@ pub(super) async fn serve(
         address,
         forwarded_for: address.to_string().try_into().map_err(io::Error::other)?,
         forwarded_port: stream.local_addr()?.port().into(),
-        is_tls: tls.is_some(),
+        door,
         requests: AtomicU32::new(0),
         quiet_s: AtomicU32::new(0),
         allowance_s: AtomicU32::new(0),

@@ -2,8 +2,8 @@
 
 use super::body::Body;
 use super::connection::Client;
-use super::headers;
 use super::pool::{Lease, Sender};
+use super::{Door, filters, headers};
 use http::header::{CONTENT_TYPE, HOST};
 use http::{HeaderValue, Method, Request, Response, StatusCode, Uri, Version};
 use http_body::Body as _;
@@ -27,6 +27,7 @@ type Failure = (StatusCode, &'static str);
 
 const BAD_HOST: Failure = (StatusCode::BAD_REQUEST, "the request must have exactly one valid Host header\n");
 const NO_ROUTE: Failure = (StatusCode::NOT_FOUND, "no Ingress rule matches this host and path\n");
+const BAD_RULE: Failure = (StatusCode::INTERNAL_SERVER_ERROR, "the HTTPRoute rule has no valid backend or filter\n");
 const NO_TUNNELS: Failure = (StatusCode::METHOD_NOT_ALLOWED, "CONNECT is not supported\n");
 const NO_ENDPOINTS: Failure = (StatusCode::SERVICE_UNAVAILABLE, "the Service has no ready endpoints\n");
 const BACKEND_FAILED: Failure = (StatusCode::BAD_GATEWAY, "the connection to the backend failed\n");
@@ -78,8 +79,24 @@ async fn forward<'a>(
     }
     let authority = authority(&request).ok_or(BAD_HOST)?;
     let host = host_name(&authority).ok_or(BAD_HOST)?;
-    let find = |path: &str| client.shared.routes.read().find(&host, path).cloned().ok_or(NO_ROUTE);
-    let mut upstream = find(request.uri().path())?;
+    let find = |path: &str| {
+        client
+            .shared
+            .routes
+            .read()
+            .find(&host, path)
+            .filter(|_| Door::INGRESS.contains(&client.door))
+            .cloned()
+            .ok_or(NO_ROUTE)
+    };
+    let rule = filters::find(&client.shared.routes.read(), client.door, &host, &request);
+    let mut upstream = match &rule {
+        Some(rule) if let Some(to) = &rule.filters.request_redirect => {
+            return filters::redirect(rule, to, client.door, &host, request.uri()).ok_or(BAD_RULE);
+        }
+        Some(rule) => rule.backend(filters::draw()).cloned().ok_or(BAD_RULE)?,
+        None => find(request.uri().path())?,
+    };
     *pending = Some(client.shared.counts.receive(&upstream.origin));
     let (in_progress, mut waited_ms) = (client.begin(upstream.timeout_seconds), 0);
     while upstream.targets.is_empty() {
@@ -100,9 +117,16 @@ async fn forward<'a>(
         scheme => scheme,
     };
     let (mut head, incoming) = request.into_parts();
-    head.uri = target_uri(head.uri, &authority, scheme).ok_or(BAD_HOST)?;
+    let mut rewritten_host = None;
+    if let Some((rule, to)) = rule.as_ref().map(|rule| (rule, &rule.filters.url_rewrite)) {
+        head.uri = filters::target(rule, to, &head.uri).parse().map_err(|_| BAD_RULE)?;
+        rewritten_host = to.hostname.as_ref().and_then(|host| HeaderValue::try_from(host).ok());
+    }
+    head.uri = target_uri(head.uri, rewritten_host.as_ref().unwrap_or(&authority), scheme).ok_or(BAD_HOST)?;
     head.version = if scheme == Scheme::H2c { Version::HTTP_2 } else { Version::HTTP_11 };
     headers::prepare(&mut head.headers, authority, client, is_websocket, is_http2);
+    head.headers.extend(rewritten_host.map(|host| (HOST, host)));
+    rule.iter().for_each(|rule| filters::change_headers(&rule.filters.request_header_modifier, &mut head.headers));
     if scheme == Scheme::H2c {
         head.headers.remove(HOST);
     }
@@ -126,6 +150,7 @@ async fn forward<'a>(
     }
     let (mut head, incoming) = response.into_parts();
     headers::remove_hop_by_hop(&mut head.headers);
+    rule.iter().for_each(|rule| filters::change_headers(&rule.filters.response_header_modifier, &mut head.headers));
     head.version = Version::HTTP_11;
     Ok(Response::from_parts(head, Body::response(incoming, in_progress, lease)))
 }

@@ -59,7 +59,7 @@ pub(super) fn prepare(headers: &mut HeaderMap, host: HeaderValue, client: &Clien
     headers.reserve(6);
     headers.insert(FOR, client.forwarded_for.clone());
     headers.insert(REAL_IP, client.forwarded_for.clone());
-    headers.insert(PROTO, HeaderValue::from_static(if client.is_tls { "https" } else { "http" }));
+    headers.insert(PROTO, HeaderValue::from_static(if client.door.is_tls { "https" } else { "http" }));
     headers.insert(PORT, client.forwarded_port.clone());
     headers.insert(FORWARDED_HOST, host.clone());
     headers.insert(HOST, host);

@@ -1,10 +1,11 @@
-//! The ingress proxy: listens while the cluster has an Ingress, and spreads connections over its own threads.
+//! The ingress proxy: listens while the cluster has an Ingress or a Gateway, and spreads connections over its own threads.
 //!
 //! Each thread has its own runtime and pool of backend connections, so a request never crosses threads.
 
 mod body;
 mod connection;
 pub mod counts;
+mod filters;
 mod forward;
 mod headers;
 mod pool;
@@ -18,6 +19,7 @@ use parking_lot::RwLock;
 use pool::Pool;
 use serde::{Deserialize, Serialize};
 use socket2::{Domain, Socket, Type};
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
@@ -64,8 +66,18 @@ pub(crate) struct Proxy {
     shared: Arc<Shared>,
     lanes: Arc<[Lane]>,
     slots: Arc<Semaphore>,
-    /// HTTP, then HTTPS.
-    listeners: [Option<Task>; 2],
+    listeners: BTreeMap<Door, Task>,
+}
+
+/// A port as Gateways name it. The ports 80 and 443 stand for the configured ones, which also serve Ingresses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Door {
+    port: u16,
+    is_tls: bool,
+}
+
+impl Door {
+    const INGRESS: [Door; 2] = [Door { port: 80, is_tls: false }, Door { port: 443, is_tls: true }];
 }
 
 /// Listens on a port of every address, in both families where the machine has IPv6.
@@ -100,7 +112,7 @@ impl Lane {
 impl Proxy {
     pub(crate) fn new(ports: Ports) -> Proxy {
         let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-        Proxy { ports, shared: Arc::default(), lanes: Arc::new([]), slots, listeners: [None, None] }
+        Proxy { ports, shared: Arc::default(), lanes: Arc::new([]), slots, listeners: BTreeMap::new() }
     }
 
     pub(crate) fn counts(&self) -> Arc<counts::Counts> {
@@ -115,18 +127,27 @@ impl Proxy {
         problems
     }
 
-    /// Opens the ports while there is an Ingress, and closes them otherwise. Returns the failures.
+    /// Opens the ports that Ingresses and Gateways need, and closes the others. Returns the failures.
     pub(crate) fn listen(&mut self) -> Vec<Error> {
-        if !self.shared.routes.read().has_ingresses {
-            self.listeners = [None, None];
-            return Vec::new();
-        }
+        let routes = self.shared.routes.read().clone();
+        let gateways = routes.gateways.iter().map(|(port, listeners)| Door { port: *port, is_tls: listeners.is_tls });
+        let wanted: BTreeSet<Door> =
+            Door::INGRESS.into_iter().filter(|_| routes.has_ingresses).chain(gateways).collect();
+        self.listeners.retain(|door, _| wanted.contains(door));
         let mut problems = Vec::new();
-        for (i, port) in [self.ports.http_port, self.ports.https_port].into_iter().enumerate() {
-            if port != 0 && self.listeners[i].is_none() {
-                let action = format!("serve Ingresses on port {port} (see `ingress` in the worker's configuration)");
-                match bind(port).and_then(|listener| self.serve(listener, i == 1)) {
-                    Ok(task) => self.listeners[i] = Some(task),
+        for door in wanted {
+            let port = match door.port {
+                80 => self.ports.http_port,
+                443 => self.ports.https_port,
+                port => port,
+            };
+            if port != 0 && !self.listeners.contains_key(&door) {
+                let action = match Door::INGRESS.contains(&door) {
+                    true => format!("serve Ingresses on port {port} (see `ingress` in the worker's configuration)"),
+                    false => format!("serve a Gateway on port {port}"),
+                };
+                match bind(port).and_then(|listener| self.serve(listener, door)) {
+                    Ok(task) => drop(self.listeners.insert(door, task)),
                     Err(error) => problems.push(failed(action)(error)),
                 }
             }
@@ -134,12 +155,12 @@ impl Proxy {
         problems
     }
 
-    fn serve(&mut self, listener: TcpListener, is_tls: bool) -> io::Result<Task> {
+    fn serve(&mut self, listener: TcpListener, door: Door) -> io::Result<Task> {
         if self.lanes.is_empty() {
             let n_threads = std::thread::available_parallelism().map_or(1, usize::from).min(THREADS_MAX);
             self.lanes = (0..n_threads).map(|_| Lane::start()).collect::<io::Result<_>>()?;
         }
-        let tls = is_tls.then(|| tls::acceptor(self.shared.certificates.clone())).transpose()?;
+        let tls = door.is_tls.then(|| tls::acceptor(self.shared.certificates.clone(), door)).transpose()?;
         let (shared, lanes, slots) = (self.shared.clone(), self.lanes.clone(), self.slots.clone());
         Ok(Task::spawn(async move {
             for lane in lanes.iter().cycle() {
@@ -147,7 +168,7 @@ impl Proxy {
                 match listener.accept().await.and_then(|(stream, _)| stream.into_std()) {
                     Ok(stream) => drop(lane.runtime.spawn(connection::serve(
                         stream,
-                        tls.clone(),
+                        (door, tls.clone()),
                         shared.clone(),
                         lane.pool.clone(),
                         slot,

@@ -75,7 +75,7 @@ impl Fixture {
         }
         let (mut proxy, (listener, address)) = (Proxy::new(Ports::default()), listener().await);
         assert!(proxy.set_routes(Arc::new(Routes::of(&cluster))).is_empty());
-        Fixture { address, _running: (proxy.serve(listener, false).unwrap(), proxy) }
+        Fixture { address, _running: (proxy.serve(listener, Door::INGRESS[0]).unwrap(), proxy) }
     }
 
     async fn open(&self, request: &str) -> TcpStream {

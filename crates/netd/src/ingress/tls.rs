@@ -1,7 +1,9 @@
 //! The proxy's certificates, chosen by the server name that the client sends.
 
+use super::Door;
 use crate::Error;
 use base64::Engine;
+use netplan::gateway::certificate_key;
 use netplan::model::Certificate;
 use netplan::routes::host_keys;
 use parking_lot::RwLock;
@@ -64,18 +66,31 @@ impl Certificates {
     }
 }
 
-impl ResolvesServerCert for Certificates {
+#[derive(Debug)]
+struct Resolver(Arc<Certificates>, Door);
+
+impl ResolvesServerCert for Resolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        let loaded = self.loaded.read();
-        let found = host_keys(hello.server_name().unwrap_or("")).into_iter().find_map(|key| loaded.get(key));
-        found.map(|(_, key)| key.clone()).or_else(|| self.self_signed.get_or_init(|| self_signed().ok()).clone())
+        let (Resolver(certificates, door), host) = (self, hello.server_name().unwrap_or(""));
+        let loaded = certificates.loaded.read();
+        let of_gateway = |name: &str| loaded.get(&certificate_key(door.port, name));
+        let of_ingress = |key: &str| loaded.get(key).filter(|_| Door::INGRESS.contains(door));
+        let named =
+            std::iter::once(host).chain(host.match_indices('.').map(|(at, _)| &host[at..])).find_map(of_gateway);
+        let found = named.or_else(|| host_keys(host).into_iter().find_map(of_ingress)).or_else(|| of_gateway(""));
+        found
+            .map(|(_, key)| key.clone())
+            .or_else(|| certificates.self_signed.get_or_init(|| self_signed().ok()).clone())
     }
 }
 
-pub(super) fn acceptor(certificates: Arc<Certificates>) -> std::io::Result<TlsAcceptor> {
+pub(super) fn acceptor(certificates: Arc<Certificates>, door: Door) -> std::io::Result<TlsAcceptor> {
     let builder =
         ServerConfig::builder_with_provider(Arc::new(default_provider())).with_safe_default_protocol_versions();
-    let mut config = builder.map_err(std::io::Error::other)?.with_no_client_auth().with_cert_resolver(certificates);
+    let mut config = builder
+        .map_err(std::io::Error::other)?
+        .with_no_client_auth()
+        .with_cert_resolver(Arc::new(Resolver(certificates, door)));
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     Ok(TlsAcceptor::from(Arc::new(config)))
 }

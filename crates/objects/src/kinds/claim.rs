@@ -40,6 +40,15 @@ pub const NODE_PORT_CLAIM: Kind = Kind {
     ..IP_ADDRESS
 };
 
+/// Makes the ID of a custom kind unique.
+pub const KIND_ID_CLAIM: Kind = Kind {
+    id: registry::KIND_ID_CLAIM,
+    kind: "KindIdClaim",
+    plural: "kindidclaims",
+    singular: "kindidclaim",
+    ..NODE_PORT_CLAIM
+};
+
 /// The claim at `key` for the object at `holder`.
 pub fn object(key: &Key, holder: &Key, uid: &str, now: Timestamp) -> Value {
     let (kind, holder_kind) = (registry::must(key.kind), registry::must(holder.kind));

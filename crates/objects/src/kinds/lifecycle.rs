@@ -71,6 +71,7 @@ fn prepare_pod_update(pod: &mut Value, old: &Value, subresource: &str) {
     if subresource == "status" {
         return apply_readiness_gates(pod, old, None);
     }
+    crate::token::keep_volume(pod, old);
     // The binding and admission set these fields; a client that leaves them out does not unset them.
     for field in ["nodeName", "priority", "preemptionPolicy", "serviceAccountName", "serviceAccount", "tolerations"] {
         if pod.at("spec").get(field).is_none() {

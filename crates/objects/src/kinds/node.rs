@@ -14,6 +14,8 @@ pub const LINKS: &str = "balsa.dev/links";
 pub const CAPABILITIES: &str = "balsa.dev/capabilities";
 /// The worker reads the feed of cluster-wide objects.
 pub const CAPABILITY_FEED: &str = "feed";
+/// The worker projects service account tokens.
+pub const CAPABILITY_TOKENS: &str = "tokens";
 /// The worker runs sidecar containers and gRPC probes, and expands `subPathExpr`.
 pub const CAPABILITY_POD_FEATURES: &str = "pod-features-2";
 /// The worker programs Services and serves DNS.

@@ -105,6 +105,10 @@ pub fn default_spec(spec: &mut Value) {
         each(volume, "downwardAPI.items").for_each(default_field_reference);
         for source in each(volume, "projected.sources") {
             each(source, "downwardAPI.items").for_each(default_field_reference);
+            source
+                .get_mut("serviceAccountToken")
+                .into_iter()
+                .for_each(|token| token.default_to("expirationSeconds", crate::token::DEFAULT_S));
         }
         if volume.get("hostPath").is_some_and(Value::is_object) {
             volume.default_to("hostPath.type", "");
@@ -160,10 +164,9 @@ pub fn qos_class(spec: &Value) -> &'static str {
 
 /// Fields that nothing here acts on. Refused: a pod that asks for them must not run without them.
 const UNSUPPORTED: &[(&str, &str)] = &[
-    ("overhead", "must not be set without RuntimeClass, and runtime classes are not supported by Balsa"),
+    ("overhead", "pod overhead is not supported by Balsa"),
     ("resourceClaims", "resource claims are not supported by Balsa"),
     ("resources", "pod-level resources are not supported by Balsa; set resources per container"),
-    ("runtimeClassName", "runtime classes are not supported by Balsa"),
     ("schedulingGroup", "scheduling groups are not supported by Balsa"),
 ];
 
@@ -181,18 +184,12 @@ pub fn validate_spec(spec: &Value, base: &str, errors: &mut FieldErrors) {
     one_of(spec, base, "os.name", &["linux"], errors);
     non_negative(spec, base, "terminationGracePeriodSeconds", errors);
     in_range(spec, base, "activeDeadlineSeconds", (1, i64::from(i32::MAX)), errors);
-    for name in ["nodeName", "serviceAccountName", "priorityClassName"] {
+    for name in ["nodeName", "serviceAccountName", "priorityClassName", "runtimeClassName"] {
         if !spec.text(name).is_empty() {
             validate::name(validate::NameRule::Subdomain, spec.at(name), &format!("{base}.{name}"), errors);
         }
     }
     security::of_pod(spec.at("securityContext"), &format!("{base}.securityContext"), errors);
-    if spec.at("hostUsers") == false {
-        errors.forbidden(
-            format!("{base}.hostUsers"),
-            "user namespaces are not supported by Balsa; omit the field or set it to true",
-        );
-    }
     container::host_names(spec, base, errors);
     container::name_resolution(spec, base, errors);
     placement::affinity(spec.at("affinity"), &format!("{base}.affinity"), errors);

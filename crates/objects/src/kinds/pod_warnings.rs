@@ -1,6 +1,7 @@
 //! Warnings about pods and pod templates that are valid, but probably do not do what their author expects.
 
 use super::security::APP_ARMOR;
+use super::unrunnable;
 use crate::{Quantity, Value, ValueExt, validate};
 use std::collections::BTreeSet;
 
@@ -34,6 +35,12 @@ pub fn of_template(template: &Value, base: &str) -> Vec<String> {
     let (spec, mut warnings) = (template.at("spec"), Vec::new());
     annotations(template, &mut warnings);
     node_labels(spec, &mut warnings);
+    warnings.extend(unrunnable::fields(template).iter().map(|why| format!("{why} (the pod will stay Pending)")));
+    for (path, context) in unrunnable::contexts(template) {
+        if context.at("windowsOptions").as_object().is_some_and(|options| !options.is_empty()) {
+            warnings.push(format!("{path}.windowsOptions: has no effect; workers run Linux"));
+        }
+    }
     for (list, key) in [("imagePullSecrets", "name"), ("hostAliases", "ip")] {
         for (i, value) in repeated(spec.items(list), key) {
             warnings.push(format!("spec.{list}[{i}].{key}: duplicate {key} {value:?}"));
@@ -41,9 +48,6 @@ pub fn of_template(template: &Value, base: &str) -> Vec<String> {
     }
     for (i, _) in spec.items("imagePullSecrets").iter().enumerate().filter(|(_, one)| one.text("name").is_empty()) {
         warnings.push(format!("spec.imagePullSecrets[{i}].name: invalid empty name \"\""));
-    }
-    if spec.at("automountServiceAccountToken") == true {
-        warnings.push("spec.automountServiceAccountToken: has no effect; no token is mounted in the pod".into());
     }
     let mut ports = BTreeSet::new();
     for list in ["initContainers", "containers"] {

@@ -11,11 +11,11 @@ use crate::{FieldErrors, Timestamp, Value, ValueExt};
 const GROUP: &str = "rbac.authorization.k8s.io";
 
 pub const BINDING_COLUMNS: &[Column] = &[
-    Column { name: "Role", ty: "string", priority: 0 },
-    Column { name: "Age", ty: "string", priority: 0 },
-    Column { name: "Users", ty: "string", priority: 1 },
-    Column { name: "Groups", ty: "string", priority: 1 },
-    Column { name: "ServiceAccounts", ty: "string", priority: 1 },
+    Column { name: "Role", ty: "string", priority: 0, path: "" },
+    Column { name: "Age", ty: "string", priority: 0, path: "" },
+    Column { name: "Users", ty: "string", priority: 1, path: "" },
+    Column { name: "Groups", ty: "string", priority: 1, path: "" },
+    Column { name: "ServiceAccounts", ty: "string", priority: 1, path: "" },
 ];
 
 pub fn role_row(object: &Value, _: Timestamp) -> Vec<Value> {

@@ -47,17 +47,8 @@ fn common(context: &Value, path: &str, errors: &mut FieldErrors) {
     ids(context, path, errors);
     profile(context, path, ("seccompProfile", "seccomp"), errors);
     profile(context, path, ("appArmorProfile", "AppArmor"), errors);
-    if context.text("appArmorProfile.type") == "Localhost" {
-        let why = "Localhost profiles are not supported by Balsa; use RuntimeDefault or Unconfined";
-        errors.forbidden(format!("{path}.appArmorProfile.type"), why);
-    }
-    for (field, why) in [
-        ("seLinuxOptions", "SELinux labels are not supported by Balsa; omit the field"),
-        ("windowsOptions", "windows options cannot be set for a linux pod"),
-    ] {
-        if context.at(field).as_object().is_some_and(|options| !options.is_empty()) {
-            errors.forbidden(format!("{path}.{field}"), why);
-        }
+    if context.at("seLinuxOptions").as_object().is_some_and(|options| !options.is_empty()) {
+        errors.forbidden(format!("{path}.seLinuxOptions"), "SELinux labels are not supported by Balsa; omit the field");
     }
 }
 
@@ -93,9 +84,10 @@ pub const APP_ARMOR: &str = "container.apparmor.security.beta.kubernetes.io/";
 
 /// The annotations support the same profiles as the field.
 pub(super) fn app_armor_annotations(metadata: &Value, path: &str, errors: &mut FieldErrors) {
-    const SUPPORTED: [&str; 2] = ["runtime/default", "unconfined"];
+    const SUPPORTED: [&str; 3] = ["runtime/default", "unconfined", "localhost/NAME"];
     for (key, profile) in metadata.at("annotations").as_object().into_iter().flatten() {
-        if key.starts_with(APP_ARMOR) && *profile != "" && !SUPPORTED.iter().any(|name| profile == name) {
+        let is_local = profile.as_str().is_some_and(|name| name.starts_with("localhost/"));
+        if key.starts_with(APP_ARMOR) && *profile != "" && !is_local && !SUPPORTED.iter().any(|name| profile == name) {
             errors.unsupported(format!("{path}.annotations[{key}]"), profile, &SUPPORTED);
         }
     }

@@ -8,7 +8,7 @@ use crate::{FieldErrors, Quantity, Value, ValueExt, json};
 use std::collections::BTreeSet;
 
 /// The volume sources a worker can realize. Others are refused rather than ignored.
-const SOURCES: &[&str] = &[
+pub(super) const SOURCES: &[&str] = &[
     "configMap",
     "secret",
     "emptyDir",
@@ -129,8 +129,12 @@ fn projection(projected: &Value, base: &str, errors: &mut FieldErrors) {
                     key_items(inner, &at, errors);
                 }
                 "downwardAPI" => downward_items(inner, &at, errors),
+                "serviceAccountToken" => {
+                    file_path(inner, &at, errors);
+                    crate::token::validate_lifetime(inner, &at, errors);
+                }
                 _ => {
-                    let why = "this volume source is not supported by Balsa; supported: configMap, downwardAPI, secret";
+                    let why = "this volume source is not supported by Balsa; supported: configMap, downwardAPI, secret, serviceAccountToken";
                     errors.forbidden(at, why);
                 }
             }
@@ -187,10 +191,8 @@ pub(super) fn source(name: &str, inner: &Value, path: &str, errors: &mut FieldEr
                 errors.invalid(format!("{at}.path"), inner.at("path"), "must be an absolute path");
             }
         }
-        _ => {
-            let why = format!("this volume type is not supported by Balsa; supported: {}", SOURCES.join(", "));
-            errors.forbidden(at, &why);
-        }
+        // See `unrunnable`.
+        _ => {}
     }
 }
 

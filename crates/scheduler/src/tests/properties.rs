@@ -145,13 +145,13 @@ fn whatever_is_placed_keeps_every_rule() {
         let world = World::of(&fixture);
         let decisions = place(&mut world.model(), usize::MAX);
         let placed = placed(&world, &decisions);
-        let checked = std::panic::catch_unwind(|| {
+        let checked = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
             for (i, (pod, node)) in placed.iter().enumerate() {
                 check_pod(pod, node, &placed[..i]);
                 check_spread(&world, pod, node, &placed[..=i]);
             }
             check_nodes(&placed);
-        });
+        }));
         assert!(checked.is_ok(), "seed {seed}:\n{fixture}\n{}", super::told(decisions));
         n_bound += placed.len();
     }

@@ -1,0 +1,92 @@
+//! Reads the body of a write in each of its media types.
+
+use crate::protobuf;
+use api::{Body as ParsedBody, Patch, Request, Verb};
+use axum::body::{Body, Bytes};
+use http::{HeaderMap, header};
+use http_body_util::{BodyExt, Limited};
+use objects::{Status, Value};
+use std::time::Duration;
+
+const WRITE_TYPES: [&str; 3] = ["application/json", "application/yaml", PROTOBUF];
+pub(crate) const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
+const APPLY: &str = "application/apply-patch+yaml";
+const PATCH_TYPES: [&str; 4] =
+    [APPLY, "application/json-patch+json", "application/merge-patch+json", "application/strategic-merge-patch+json"];
+
+/// Of a body that is too large so much more is read, and thrown away, before that is said: a client that is
+/// still writing when its connection ends hears of that, and not of the reason.
+const DISCARDED_MAX: usize = 32 << 20;
+const DISCARDING_MAX: Duration = Duration::from_secs(2);
+
+/// The whole body, up to `api::BODY_BYTES_MAX`.
+async fn collected(mut body: Body) -> Result<Bytes, Status> {
+    match Limited::new(&mut body, api::BODY_BYTES_MAX).collect().await {
+        Ok(bytes) => return Ok(bytes.to_bytes()),
+        Err(error) if error.is::<axum::Error>() => {
+            return Err(Status::bad_request(format!("the body could not be read: {error}")));
+        }
+        // The limit is what else can go wrong.
+        Err(_) => {}
+    }
+    let discard = async {
+        let mut n_discarded = 0;
+        while let Some(Ok(frame)) = body.frame().await {
+            n_discarded += frame.data_ref().map_or(0, Bytes::len);
+            if n_discarded > DISCARDED_MAX {
+                return;
+            }
+        }
+    };
+    // Whoever takes longer is told, and may not hear it.
+    drop(tokio::time::timeout(DISCARDING_MAX, discard).await);
+    Err(Status::too_large(api::BODY_BYTES_MAX))
+}
+
+pub(crate) async fn read(request: &mut Request, headers: &HeaderMap, body: Body) -> Result<(), Status> {
+    let bytes = collected(body).await?;
+    let content_type = headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or("");
+    let media = content_type.split(';').next().unwrap_or("").trim();
+    if request.verb == Verb::Patch {
+        request.patch = Some(match media {
+            "application/json-patch+json" => Patch::Json,
+            "application/merge-patch+json" => Patch::Merge,
+            "application/strategic-merge-patch+json" => Patch::Strategic,
+            APPLY => Patch::Apply,
+            other => return Err(Status::unsupported_media(other, &PATCH_TYPES)),
+        });
+    }
+    let json = match media {
+        // Most clients apply JSON, which is YAML too.
+        APPLY if let Ok(body) = ParsedBody::parse(&bytes) => {
+            request.body = body;
+            return Ok(());
+        }
+        "application/yaml" | APPLY => {
+            let value: Value =
+                serde_saphyr::from_slice_with_options(&bytes, serde_saphyr::options! { legacy_octal_numbers: true })
+                    .map_err(|error| Status::bad_request(format!("the object provided is not valid YAML: {error}")))?;
+            value.to_string().into()
+        }
+        PROTOBUF if !bytes.is_empty() => {
+            let value = protobuf::decode(&bytes)
+                .map_err(|error| Status::bad_request(format!("the object provided is not valid protobuf: {error}")))?;
+            value.to_string().into()
+        }
+        "" | "application/json" => bytes,
+        _ if request.verb == Verb::Patch => bytes,
+        _ if bytes.is_empty() => bytes,
+        other => return Err(Status::unsupported_media(other, &WRITE_TYPES)),
+    };
+    request.body = ParsedBody::parse(&json)?;
+    if matches!(request.verb, Verb::Delete | Verb::DeleteCollection) {
+        delete_options(request)?;
+    }
+    Ok(())
+}
+
+/// The body of a DELETE is `DeleteOptions`; it overrides the query.
+fn delete_options(request: &mut Request) -> Result<(), Status> {
+    let body = std::mem::take(&mut request.body).value;
+    request.options.take_delete_options(&body)
+}

@@ -1,0 +1,159 @@
+//! The CEL expressions of webhook configurations and policies.
+
+use super::Attempt;
+use authz::{Attributes, Identity, Verdict};
+use expression::{Budget, Error, Expression, Val};
+use objects::{FieldErrors, Kind, Record, Value, ValueExt, registry};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+const EXPRESSIONS_MAX: usize = 1_000;
+/// The first four are those of a webhook's match conditions. `params` needs a `paramKind`.
+const VARIABLES: [&str; 7] = ["object", "oldObject", "request", "authorizer", "namespaceObject", "variables", "params"];
+
+/// A stored configuration with its expressions, by their source.
+pub(super) struct Compiled {
+    pub(super) object: Value,
+    expressions: BTreeMap<String, Result<Expression, String>>,
+}
+
+/// (path, source) of every expression.
+fn sources(object: &Value) -> Vec<(String, &str)> {
+    let webhooks = object.items("webhooks").iter().enumerate().map(|(i, webhook)| (format!("webhooks[{i}]"), webhook));
+    let mut found = Vec::new();
+    for (base, holder) in webhooks.chain([("spec".into(), object.at("spec"))]) {
+        for list in ["matchConditions", "variables", "validations"] {
+            for (i, item) in holder.items(list).iter().enumerate() {
+                found.push((format!("{base}.{list}[{i}].expression"), item.text("expression")));
+                found.extend(
+                    item.at("messageExpression")
+                        .as_str()
+                        .map(|source| (format!("{base}.{list}[{i}].messageExpression"), source)),
+                );
+            }
+        }
+    }
+    found
+}
+
+fn compile(object: &Value, source: &str) -> Result<Expression, String> {
+    let n_declared =
+        if object.at("spec").is_null() { 4 } else { 6 + usize::from(object.at("spec.paramKind").is_object()) };
+    Expression::compile(source, &VARIABLES[..n_declared])
+}
+
+pub(crate) fn check_expressions(kind: &Kind, object: &Value, errors: &mut FieldErrors) {
+    if ![registry::MUTATING_WEBHOOKS, registry::VALIDATING_WEBHOOKS, registry::ADMISSION_POLICY].contains(&kind.id) {
+        return;
+    }
+    let sources = sources(object);
+    if sources.len() > EXPRESSIONS_MAX {
+        return errors.too_many(&sources[EXPRESSIONS_MAX].0, sources.len(), EXPRESSIONS_MAX);
+    }
+    for (path, source) in sources {
+        compile(object, source)
+            .err()
+            .inspect(|why| errors.invalid(path, &source.into(), &format!("compilation failed: {why}")));
+    }
+}
+
+impl Compiled {
+    pub(super) fn of(record: &Record) -> Arc<Compiled> {
+        record.derived(|| {
+            let object = record.value();
+            Compiled {
+                expressions: sources(&object)
+                    .into_iter()
+                    .map(|(_, source)| (source.into(), compile(&object, source)))
+                    .collect(),
+                object,
+            }
+        })
+    }
+}
+
+/// What expressions see of an attempt.
+pub(super) struct Scope<'a> {
+    attempt: &'a Attempt<'a>,
+    compiled: &'a Compiled,
+    pub(super) variables: Vec<(&'static str, Val)>,
+    budget: Budget,
+}
+
+fn is_allowed(attempt: &Attempt, check: &Value) -> bool {
+    let account = check
+        .text("serviceAccount")
+        .split_once(':')
+        .map(|(namespace, name)| Identity::service_account(namespace, name));
+    let resource = [check.text("resource"), check.text("subresource")].join("/").trim_end_matches('/').into();
+    let attributes = Attributes {
+        verb: check.text("check"),
+        group: check.text("group"),
+        resource,
+        namespace: check.text("namespace"),
+        name: check.text("name"),
+        path: check.text("path"),
+    };
+    matches!(
+        authz::authorize(attempt.view, account.as_ref().unwrap_or(&attempt.request.identity), &attributes),
+        Verdict::Yes(_)
+    )
+}
+
+impl<'a> Scope<'a> {
+    pub(super) fn new(attempt: &'a Attempt<'a>, compiled: &'a Compiled, described: &Value) -> Scope<'a> {
+        let parts = [
+            ("group", "resource.group"),
+            ("resource", "resource.resource"),
+            ("subresource", "subResource"),
+            ("namespace", "namespace"),
+            ("name", "name"),
+        ];
+        let own_resource = expression::authorizer(parts.map(|(part, path)| (part, described.text(path))));
+        let rest = described
+            .as_object()
+            .into_iter()
+            .flatten()
+            .filter(|(name, _)| !["object", "oldObject"].contains(&name.as_str()));
+        let variables = vec![
+            ("object", expression::from_json(described.at("object"))),
+            ("oldObject", expression::from_json(described.at("oldObject"))),
+            ("request", expression::map(rest.map(|(name, value)| (name.as_str(), expression::from_json(value))))),
+            ("authorizer", expression::with_entry(expression::authorizer([]), "requestResource", own_resource)),
+        ];
+        Scope { attempt, compiled, variables, budget: Budget::default() }
+    }
+
+    pub(super) fn evaluate(&mut self, source: &str) -> Result<Val, Error> {
+        let unknown = Err("the expression is missing".to_string());
+        let compiled = self
+            .compiled
+            .expressions
+            .get(source)
+            .unwrap_or(&unknown)
+            .as_ref()
+            .map_err(|why| Error::Failed(why.clone()))?;
+        compiled.evaluate(&self.variables, Some(&|check| is_allowed(self.attempt, check)), &mut self.budget)
+    }
+
+    pub(super) fn holds(&mut self, item: &Value) -> Result<bool, String> {
+        match self.evaluate(item.text("expression")) {
+            Ok(Val::Bool(holds)) => Ok(holds),
+            other => Err(format!(
+                "expression '{}' resulted in error: {}",
+                item.text("expression"),
+                other.err().map_or("the result is not a bool".into(), |error| error.to_string())
+            )),
+        }
+    }
+
+    /// A condition that is false decides, even if another one fails.
+    pub(super) fn meets_conditions(&mut self, holder: &Value) -> Result<bool, String> {
+        let results: Vec<_> = holder.items("matchConditions").iter().map(|condition| self.holds(condition)).collect();
+        if results.contains(&Ok(false)) {
+            Ok(false)
+        } else {
+            results.into_iter().find(Result::is_err).unwrap_or(Ok(true))
+        }
+    }
+}

@@ -1,0 +1,170 @@
+//! Admission that users configure: webhooks and policies.
+//!
+//! Rules: kubernetes.io/docs/reference/access-authn-authz/extensible-admission-controllers.
+
+mod expressions;
+mod policies;
+mod webhooks;
+
+pub(crate) use expressions::check_expressions;
+
+use crate::{Request, Stop, conversion};
+use objects::selector::{Labels, Selector};
+use objects::{Key, KindId, Served, Value, ValueExt, json, registry};
+use state::View;
+
+/// The user under which webhooks and policies see the creations of controllers.
+pub const CONTROLLER_USER: &str = "system:kube-controller-manager";
+
+/// One write, or one connection to a pod.
+#[derive(Clone, Copy)]
+pub(crate) struct Attempt<'a> {
+    pub(crate) request: &'a Request,
+    pub(crate) view: &'a View,
+    /// `CREATE`, `UPDATE`, `DELETE` or `CONNECT`.
+    pub(crate) operation: &'static str,
+    /// Null unless the operation is `UPDATE` or `DELETE`.
+    pub(crate) old: &'a Value,
+}
+
+fn has_any(view: &View, kind: KindId) -> bool {
+    view.list(kind, "", None).next().is_some()
+}
+
+pub fn are_configured(view: &View) -> bool {
+    [registry::MUTATING_WEBHOOKS, registry::VALIDATING_WEBHOOKS, registry::ADMISSION_POLICY_BINDING]
+        .into_iter()
+        .any(|kind| has_any(view, kind))
+}
+
+pub(crate) fn review_version(accepted: &[Value]) -> &str {
+    accepted.iter().filter_map(Value::as_str).find(|version| ["v1", "v1beta1"].contains(version)).unwrap_or("v1")
+}
+
+fn labels_of(object: &Value) -> Labels {
+    serde::Deserialize::deserialize(object.at("metadata.labels")).unwrap_or_default()
+}
+
+/// An absent selector matches everything.
+fn selects(selector: &Value, labels: &Labels) -> bool {
+    Selector::from_object(selector).is_none_or(|selector| selector.matches(labels))
+}
+
+impl Attempt<'_> {
+    /// A broken webhook must not prevent its own removal, or the work of the masters themselves.
+    fn is_exempt(&self) -> bool {
+        self.request.served.group == objects::kinds::admission::GROUP
+            || self.request.identity.user == authz::SYSTEM_USER
+    }
+
+    pub(crate) fn may_be_mutated(&self) -> bool {
+        !self.is_exempt() && has_any(self.view, registry::MUTATING_WEBHOOKS)
+    }
+
+    /// Calls the mutating webhooks. `object` is null for a deletion.
+    pub(crate) fn mutate(&self, object: &mut Value, warnings: &mut Vec<String>) -> Result<(), Stop> {
+        if self.may_be_mutated() { webhooks::mutate(self, object, warnings) } else { Ok(()) }
+    }
+
+    pub(crate) fn validate(&self, object: &Value, warnings: &mut Vec<String>) -> Result<(), Stop> {
+        if self.is_exempt() {
+            return Ok(());
+        }
+        policies::validate(self, object, warnings)?;
+        webhooks::validate(self, object, warnings)
+    }
+
+    /// Both steps, for an object that mutation cannot change.
+    pub(crate) fn check(&self, object: &Value) -> Result<Vec<String>, Stop> {
+        let mut warnings = Vec::new();
+        self.mutate(&mut object.clone(), &mut warnings)?;
+        self.validate(object, &mut warnings).map(|()| warnings)
+    }
+
+    fn fits(&self, rule: &Value, served: &Served) -> bool {
+        let (request, kind) = (self.request, served.kind);
+        let lists = |field: &str, wanted: &str| rule.items(field).iter().any(|item| item == "*" || item == wanted);
+        let is_resource = |pattern: &str| {
+            let (resource, subresource) = pattern.split_once('/').unwrap_or((pattern, ""));
+            ["*", kind.plural].contains(&resource) && ["*", &request.subresource].contains(&subresource)
+        };
+        lists("operations", self.operation)
+            && lists("apiGroups", served.group)
+            && lists("apiVersions", served.version)
+            && rule.items("resources").iter().filter_map(Value::as_str).any(is_resource)
+            && rule.text("scope") != if kind.namespaced { "Cluster" } else { "Namespaced" }
+            && (rule.items("resourceNames").is_empty()
+                || rule.items("resourceNames").iter().any(|name| name == request.object_name()))
+    }
+
+    /// The version in which a webhook or policy sees this attempt, if its criteria match. `rules` names their list.
+    fn matched(&self, criteria: &Value, rules: &str, object: &Value) -> Option<Served> {
+        let (own, rules) = (self.request.served, criteria.items(rules));
+        let others = custom::definition_of(self.view, own.kind).map_or_else(
+            || registry::served().filter(|other| other.kind.id == own.kind.id).collect(),
+            |definition| definition.served().collect::<Vec<_>>(),
+        );
+        let forms =
+            || std::iter::once(own).chain(others.iter().copied().filter(|_| criteria.text("matchPolicy") != "Exact"));
+        let served = forms()
+            .find(|served| rules.iter().any(|rule| self.fits(rule, served)))
+            .or((rules.is_empty() && criteria.get("clientConfig").is_none()).then_some(own))?;
+        let is_excluded =
+            criteria.items("excludeResourceRules").iter().any(|rule| forms().any(|served| self.fits(rule, &served)));
+        let namespace = match own.kind.id {
+            registry::NAMESPACE => Some(labels_of(if object.is_null() { self.old } else { object })),
+            _ => self.namespace().map(|namespace| namespace.header.labels.clone()),
+        };
+        let is_selected = [object, self.old]
+            .iter()
+            .any(|side| !side.is_null() && selects(criteria.at("objectSelector"), &labels_of(side)));
+        (!is_excluded
+            && is_selected
+            && namespace.is_none_or(|labels| selects(criteria.at("namespaceSelector"), &labels)))
+        .then_some(served)
+    }
+
+    fn namespace(&self) -> Option<&objects::Record> {
+        self.view.get(&Key::new(registry::NAMESPACE, "", &self.request.namespace)).map(|record| &**record)
+    }
+
+    /// Converts between the form that the write works on and `served`. Scales and options have one form only.
+    fn translate(&self, object: &mut Value, served: &Served, is_outgoing: bool) -> Result<(), Stop> {
+        if object.text("kind") != served.kind.kind {
+            return Ok(());
+        }
+        served.convert.inspect(|(to, from)| if is_outgoing { to(object) } else { from(object) });
+        let Some(definition) = conversion::definition(served.kind, self.view)? else { return Ok(()) };
+        conversion::convert(
+            &definition,
+            std::slice::from_mut(object),
+            if is_outgoing { served.kind } else { self.request.served.kind },
+            &self.request.responses,
+        )
+    }
+
+    /// The AdmissionRequest.
+    fn described(&self, object: &Value, served: &Served) -> Result<Value, Stop> {
+        let (request, own, mut sides) = (self.request, &self.request.served, [object.clone(), self.old.clone()]);
+        sides.iter_mut().try_for_each(|side| self.translate(side, served, true))?;
+        let shown = if object.is_null() { &sides[1] } else { &sides[0] };
+        let (group, version) = shown.text("apiVersion").split_once('/').unwrap_or(("", shown.text("apiVersion")));
+        let kind = json!({"group": group, "version": version, "kind": shown.at("kind")});
+        let asked = if shown.text("kind") == own.kind.kind {
+            json!({"group": own.group, "version": own.version, "kind": own.kind.kind})
+        } else {
+            kind.clone()
+        };
+        let resource =
+            |served: &Served| json!({"group": served.group, "version": served.version, "resource": served.kind.plural});
+        let options = [("CREATE", "CreateOptions"), ("UPDATE", "UpdateOptions"), ("DELETE", "DeleteOptions")]
+            .into_iter()
+            .find(|(operation, _)| *operation == self.operation);
+        Ok(json!({
+            "kind": kind, "resource": resource(served), "subResource": request.subresource, "requestKind": asked, "requestResource": resource(own), "requestSubResource": request.subresource,
+            "name": if request.name.is_empty() { shown.text("metadata.name") } else { &request.name }, "namespace": request.namespace, "operation": self.operation,
+            "userInfo": crate::review::user_info(&request.identity), "dryRun": request.options.dry_run,
+            "options": options.map(|(_, kind)| json!({"apiVersion": "meta.k8s.io/v1", "kind": kind})), "object": sides[0], "oldObject": sides[1],
+        }))
+    }
+}

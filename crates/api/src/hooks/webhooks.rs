@@ -1,0 +1,159 @@
+//! Mutating and validating admission webhooks.
+
+use super::Attempt;
+use super::expressions::{Compiled, Scope};
+use crate::{Call, Stop};
+use base64::prelude::{BASE64_STANDARD, Engine};
+use objects::{KindId, Served, Status, Value, ValueExt, json, registry};
+use std::sync::Arc;
+
+const WARNINGS_MAX: usize = 20;
+const WARNING_CHARS_MAX: usize = 1_000;
+
+fn configurations(attempt: &Attempt, kind: KindId) -> Vec<Arc<Compiled>> {
+    attempt.view.list(kind, "", None).map(|record| Compiled::of(record)).collect()
+}
+
+fn each(configurations: &[Arc<Compiled>]) -> impl Iterator<Item = (&Compiled, &Value)> {
+    configurations
+        .iter()
+        .flat_map(|compiled| compiled.object.items("webhooks").iter().map(move |webhook| (&**compiled, webhook)))
+}
+
+fn failure(webhook: &Value, why: &str) -> Result<(), Status> {
+    match webhook.text("failurePolicy") {
+        "Ignore" => Ok(()),
+        _ => Err(Status::internal(format!(
+            "Internal error occurred: failed calling webhook {:?}: {why}",
+            webhook.text("name")
+        ))),
+    }
+}
+
+/// The call to a webhook, if it applies to this attempt.
+fn call(
+    attempt: &Attempt,
+    (compiled, webhook): (&Compiled, &Value),
+    object: &Value,
+) -> Result<Option<(Served, Call)>, Stop> {
+    let Some(served) = attempt.matched(webhook, "rules", object) else { return Ok(None) };
+    let described = attempt.described(object, &served)?;
+    let applies = if webhook.items("matchConditions").is_empty() {
+        Ok(true)
+    } else {
+        Scope::new(attempt, compiled, &described).meets_conditions(webhook)
+    };
+    if !applies.or_else(|why| failure(webhook, &why).map(|()| false))? {
+        return Ok(None);
+    }
+    let review = json!({"apiVersion": format!("admission.k8s.io/{}", super::review_version(webhook.items("admissionReviewVersions"))), "kind": "AdmissionReview", "request": described});
+    Ok(Some((
+        served,
+        Call::Webhook {
+            config: webhook.at("clientConfig").clone(),
+            timeout_s: webhook.at("timeoutSeconds").as_u64().unwrap_or(10),
+            review,
+        },
+    )))
+}
+
+/// The response if it allows the request; `None` for a failure that is ignored.
+fn allowing<'a>(
+    webhook: &Value,
+    response: &'a Result<Value, String>,
+    warnings: &mut Vec<String>,
+) -> Result<Option<&'a Value>, Status> {
+    let response = match response {
+        Ok(response) => response,
+        Err(why) => return failure(webhook, why).map(|()| None),
+    };
+    warnings.extend(
+        response
+            .items("warnings")
+            .iter()
+            .filter_map(Value::as_str)
+            .take(WARNINGS_MAX)
+            .map(|text| text.chars().take(WARNING_CHARS_MAX).collect()),
+    );
+    if response.at("allowed") == true {
+        return Ok(Some(response));
+    }
+    let code = response.at("status.code").as_u64().filter(|code| (400..600).contains(code)).unwrap_or(400) as u16;
+    let reason = [(403, "Forbidden"), (409, "Conflict"), (422, "Invalid"), (500, "InternalError")]
+        .into_iter()
+        .find(|(known, _)| *known == code)
+        .map_or("BadRequest", |(_, reason)| reason);
+    let why = ["status.message", "status.reason"]
+        .iter()
+        .find_map(|path| response.at(path).as_str())
+        .map_or(" without explanation".into(), |why| format!(": {why}"));
+    Err(Status::new(code, reason, format!("admission webhook {:?} denied the request{why}", webhook.text("name"))))
+}
+
+fn invoke(
+    attempt: &Attempt,
+    (compiled, webhook): (&Compiled, &Value),
+    object: &mut Value,
+    warnings: &mut Vec<String>,
+) -> Result<(), Stop> {
+    let Some((served, call)) = call(attempt, (compiled, webhook), object)? else { return Ok(()) };
+    let response = allowing(webhook, attempt.request.responses.get(call)?, warnings)?;
+    let Some(patch) =
+        response.map(|response| response.text("patch")).filter(|patch| !patch.is_empty() && !object.is_null())
+    else {
+        return Ok(());
+    };
+    let invalid = |why: String| {
+        Status::internal(format!("admission webhook {:?} returned an invalid patch: {why}", webhook.text("name")))
+    };
+    let patch: Value = BASE64_STANDARD
+        .decode(patch)
+        .ok()
+        .and_then(|json| serde_json::from_slice(&json).ok())
+        .ok_or_else(|| invalid("it is not JSON in base64".into()))?;
+    if patch.is_null() {
+        return Ok(());
+    }
+    attempt.translate(object, &served, true)?;
+    let identity = |object: &Value| ["apiVersion", "kind", "metadata.namespace"].map(|path| object.at(path).clone());
+    let before = identity(object);
+    objects::patch::json_patch(object, &patch).map_err(|error| invalid(error.to_string()))?;
+    if identity(object) != before {
+        return Err(invalid("it changes the kind or the namespace".into()).into());
+    }
+    if object.text("kind") == served.kind.kind {
+        *object =
+            crate::accept::mutated(&served, attempt.view, object.take()).map_err(|status| invalid(status.message))?;
+    }
+    attempt.translate(object, &served, false)?;
+    if object.text("kind") == served.kind.kind && attempt.request.subresource != "status" {
+        (served.kind.default)(object);
+    }
+    Ok(())
+}
+
+pub(super) fn mutate(attempt: &Attempt, object: &mut Value, warnings: &mut Vec<String>) -> Result<(), Stop> {
+    let (configurations, mut repeatable) = (configurations(attempt, registry::MUTATING_WEBHOOKS), Vec::new());
+    for webhook in each(&configurations) {
+        invoke(attempt, webhook, object, warnings)?;
+        repeatable.extend((webhook.1.text("reinvocationPolicy") == "IfNeeded").then(|| (webhook, object.clone())));
+    }
+    for (webhook, as_it_left_it) in repeatable {
+        if as_it_left_it != *object {
+            invoke(attempt, webhook, object, &mut Vec::new())?;
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn validate(attempt: &Attempt, object: &Value, warnings: &mut Vec<String>) -> Result<(), Stop> {
+    let (configurations, mut missing) = (configurations(attempt, registry::VALIDATING_WEBHOOKS), Vec::new());
+    for webhook in each(&configurations) {
+        let Some((_, call)) = call(attempt, webhook, object)? else { continue };
+        match attempt.request.responses.find(&call) {
+            Some(response) => drop(allowing(webhook.1, response, warnings)?),
+            None => missing.push(call),
+        }
+    }
+    if missing.is_empty() { Ok(()) } else { Err(Stop::Call(missing)) }
+}

@@ -1,0 +1,108 @@
+//! Webhooks, admission policies, quotas and limit ranges.
+
+use super::*;
+use base64::prelude::{BASE64_STANDARD, Engine};
+
+impl Cluster {
+    fn add(&mut self, plural: &str, name: &str, mut object: Value) -> Result<Reply, Status> {
+        object.set("metadata.name", name);
+        self.run(&request(Verb::Create, plural, "", object))
+    }
+
+    /// Creates a pod. `respond` gets the webhook's URL and the object. Returns the paths that were called, and the outcome.
+    fn reviewed(&self, respond: impl Fn(&str, &Value) -> Result<Value, String>) -> (String, Result<Value, String>) {
+        let (mut request, mut called) = (request(Verb::Create, "pods", "", pod("p")), String::new());
+        (request.identity.user, request.options.dry_run) = ("ann".into(), true);
+        loop {
+            match step(&request, &self.view(), &mut Context { now: NOW, rng: &mut Rng::new(1) }) {
+                Step::Call(calls) => {
+                    for call in calls {
+                        let Call::Webhook { config, review, .. } = &call else { panic!("{call:?}") };
+                        let path = config.text("url").trim_start_matches("https://h/");
+                        called += path;
+                        let response = respond(path, review.at("request.object"));
+                        request.responses.add(call, response);
+                    }
+                }
+                Step::Answer(Reply::Value { value, .. }) => return (called, Ok(value)),
+                Step::Fail(status) => return (called, Err(status.message)),
+                other => panic!("{other:?}"),
+            }
+        }
+    }
+}
+
+fn pod_rules() -> Value {
+    json!([{"apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE"], "resources": ["pods"]}])
+}
+
+fn webhook(name: &str, field: &str, value: &str) -> Value {
+    json!({
+        "name": format!("{name}.example.com"), "admissionReviewVersions": ["v1"], "sideEffects": "None", "rules": pod_rules(),
+        "clientConfig": {"url": format!("https://h/{name}")}, field: value,
+    })
+}
+
+#[test]
+fn mutations_come_in_order_are_reinvoked_and_are_validated() {
+    let mut cluster = Cluster::new();
+    let mutating = [webhook("a", "reinvocationPolicy", "IfNeeded"), webhook("b", "failurePolicy", "Ignore")];
+    cluster.add("mutatingwebhookconfigurations", "m", json!({"webhooks": mutating})).unwrap();
+    cluster
+        .add("validatingwebhookconfigurations", "v", json!({"webhooks": [webhook("v", "failurePolicy", "Fail")]}))
+        .unwrap();
+    let sidecar = BASE64_STANDARD.encode(
+        json!([{"op": "add", "path": "/spec/containers/-", "value": {"name": "s", "image": "s:1"}}]).to_string(),
+    );
+    let (called, pod) = cluster.reviewed(|path, pod| match path {
+        "b" => Ok(json!({"allowed": true, "patch": sidecar})),
+        _ => Ok(json!({"allowed": path == "a" || pod.items("spec.containers").len() == 2})),
+    });
+    assert_eq!(
+        (called.as_str(), pod.unwrap().items("spec.containers")[1].text("imagePullPolicy")),
+        ("abav", "IfNotPresent")
+    );
+    for (dead, calls, is_created) in [("a", "a", false), ("b", "abv", true), ("v", "abv", false)] {
+        let (called, pod) =
+            cluster.reviewed(|path, _| if path == dead { Err("down".into()) } else { Ok(json!({"allowed": true})) });
+        assert_eq!((called.as_str(), pod.is_ok()), (calls, is_created));
+    }
+}
+
+#[test]
+fn a_policy_denies_with_its_parameters() {
+    let mut cluster = Cluster::new();
+    let validation = json!({"expression": "object.spec.containers.all(c, c.image.startsWith(params.data.prefix))", "messageExpression": "'use ' + params.data.prefix"});
+    let policy = json!({"paramKind": {"apiVersion": "v1", "kind": "ConfigMap"}, "matchConstraints": {"resourceRules": pod_rules()}, "validations": [validation]});
+    let binding = json!({"policyName": "p", "validationActions": ["Deny"], "paramRef": {"name": "c", "parameterNotFoundAction": "Deny"}});
+    cluster.add("validatingadmissionpolicies", "p", json!({"spec": policy})).unwrap();
+    cluster.add("validatingadmissionpolicybindings", "b", json!({"spec": binding})).unwrap();
+    let outcome = |cluster: &Cluster| cluster.reviewed(|_, _| unreachable!()).1.err();
+    assert!(outcome(&cluster).is_some());
+    cluster.add("configmaps", "c", json!({"data": {"prefix": "ours/"}})).unwrap();
+    assert!(outcome(&cluster).unwrap().ends_with("denied request: use ours/"));
+    cluster.object(&request(
+        Verb::Update,
+        "configmaps",
+        "c",
+        json!({"metadata": {"name": "c"}, "data": {"prefix": "i"}}),
+    ));
+    assert_eq!(outcome(&cluster), None);
+}
+
+#[test]
+fn a_quota_counts_the_defaults_of_a_limit_range() {
+    let mut cluster = Cluster::new();
+    cluster.add("resourcequotas", "q", json!({"spec": {"hard": {"requests.cpu": "1"}}})).unwrap();
+    assert!(cluster.add("pods", "a", pod("")).unwrap_err().message.contains("must specify requests.cpu"));
+    cluster
+        .add(
+            "limitranges",
+            "l",
+            json!({"spec": {"limits": [{"type": "Container", "defaultRequest": {"cpu": "400m"}}]}}),
+        )
+        .unwrap();
+    let outcomes = ["a", "b", "c"].map(|name| cluster.add("pods", name, pod("")).err().map(|status| status.message));
+    let exceeded = "pods \"c\" is forbidden: exceeded quota: q, requested: requests.cpu=400m, used: requests.cpu=800m, limited: requests.cpu=1";
+    assert_eq!(outcomes, [None, None, Some(exceeded.into())]);
+}

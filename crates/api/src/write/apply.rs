@@ -1,0 +1,96 @@
+//! Connects writes to server-side apply and managed fields.
+
+use crate::accept::{SCALE, accept, accept_own};
+use crate::{Context, Request, conversion};
+use managed::{Shape, Writer};
+use objects::{Kind, Status, Value, ValueExt, json};
+use state::View;
+
+/// Runs `work` with the writer of a request. `schema` names the form of a built-in object.
+fn with_writer<T>(
+    request: &Request,
+    view: &View,
+    schema: &str,
+    context: &Context,
+    work: impl FnOnce(Writer) -> T,
+) -> Result<T, Status> {
+    let (kind, definition) = (request.served.kind, conversion::definition(request.served.kind, view)?);
+    let shape = definition
+        .as_ref()
+        .and_then(|definition| definition.version(kind.version))
+        .map_or_else(|| Shape::built_in(schema), |version| Shape::Custom(version.schema()));
+    let agent: String = request.origin.user_agent.chars().take_while(|c| *c != '/').take(128).collect();
+    let manager = [&request.options.field_manager, &agent]
+        .into_iter()
+        .find(|name| !name.is_empty())
+        .map_or("unknown", String::as_str);
+    let subresource = if request.subresource == "approval" { "status" } else { &request.subresource };
+    Ok(work(Writer {
+        manager,
+        api_version: &request.served.api_version(),
+        subresource,
+        time: &context.now.rfc3339(),
+        shape,
+        has_status: kind.has_status,
+    }))
+}
+
+/// The object after an apply, with its managed fields. `live` is null if there is none yet.
+pub(super) fn applied(
+    request: &Request,
+    view: &View,
+    live: &Value,
+    context: &Context,
+) -> Result<(Value, Vec<String>), Status> {
+    let (kind, mut config, mut live, mut warnings) =
+        (request.served.kind, request.body.value.clone(), live.clone(), Vec::new());
+    if let Some(field) = ["apiVersion", "kind"].into_iter().find(|field| config.text(field).is_empty()) {
+        return Err(Status::bad_request(format!("{field} is required in an applied configuration")).at(field));
+    }
+    if request.subresource == "scale" {
+        let scale = accept(request, &SCALE, config)?.0;
+        config = json!({"metadata": scale.at("metadata")});
+        config.set(kind.scale_paths[0], scale.at("spec.replicas").as_i64().unwrap_or(0));
+    }
+    request.served.convert.filter(|_| !live.is_null()).inspect(|(to, _)| to(&mut live));
+    let accept = |merged: Value| {
+        let object;
+        (object, warnings) = accept_own(request, view, merged)?;
+        Ok(object)
+    };
+    let mut object = with_writer(request, view, request.served.schema, context, |writer| {
+        writer.apply(&live, &config, request.options.force, accept)
+    })??;
+    request.served.convert.inspect(|(_, from)| from(&mut object));
+    Ok((object, warnings))
+}
+
+/// Records the fields that a write other than an apply changes, if the object has managed fields.
+pub(super) fn track(
+    request: &Request,
+    view: &View,
+    old: &Value,
+    new: &mut Value,
+    context: &Context,
+) -> Result<(), Status> {
+    if [old, new].iter().all(|object| object.at(managed::PATH).is_null()) {
+        return Ok(());
+    }
+    with_writer(request, view, request.served.kind.schema, context, |writer| writer.update(old, new))
+}
+
+/// The same for a controller. Its writes of the status are not recorded.
+pub(super) fn track_controller(kind: &Kind, old: &Value, new: &mut Value) {
+    if !old.at(managed::PATH).is_null() && ["spec", "metadata"].iter().any(|part| old.at(part) != new.at(part)) {
+        let (shape, api_version) = (
+            Shape::built_in(if kind.id.is_custom() {
+                "io.k8s.apimachinery.pkg.apis.meta.v1.PartialObjectMetadata"
+            } else {
+                kind.schema
+            }),
+            old.text("apiVersion"),
+        );
+        Writer { manager: "kube-controller-manager", api_version, subresource: "", time: "", shape, has_status: true }
+            .update(old, new);
+    }
+}

@@ -1,0 +1,150 @@
+//! A CustomResourceDefinition as kinds of the registry, one for each version.
+
+use crate::Schema;
+use bytes::Bytes;
+use objects::kinds::definition::{id_of, version_order};
+use objects::kinds::node::condition;
+use objects::registry::{self, Column};
+use objects::{FieldErrors, Kind, KindId, Record, Revision, Served, Value, ValueExt, json};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::OnceLock;
+
+pub struct Definition {
+    pub id: KindId,
+    pub is_established: bool,
+    pub is_terminating: bool,
+    pub generation: i64,
+    /// An object that was written after this revision has the current defaults.
+    pub revision: Revision,
+    /// The most stable and newest first.
+    pub versions: Vec<Version>,
+    /// `spec.conversion.webhook`; null if versions differ only in name.
+    pub webhook: Value,
+}
+
+pub struct Version {
+    pub kind: &'static Kind,
+    pub is_served: bool,
+    pub is_storage: bool,
+    pub deprecation: Option<String>,
+    /// The stored CRD, and this version's place in it.
+    source: (Bytes, usize),
+    schema: OnceLock<Schema>,
+}
+
+fn leaked(text: &str) -> &'static str {
+    String::leak(text.into())
+}
+
+/// Kinds are `'static`, so each distinct one is allocated once and kept: a few hundred bytes, without the schema.
+fn interned(id: KindId, crd: &Value, version: &Value) -> &'static Kind {
+    static KINDS: Mutex<BTreeMap<String, &'static Kind>> = Mutex::new(BTreeMap::new());
+    let names = if crd.text("status.acceptedNames.kind").is_empty() {
+        crd.at("spec.names")
+    } else {
+        crd.at("status.acceptedNames")
+    };
+    let parts = ["name", "subresources", "additionalPrinterColumns", "selectableFields"].map(|field| version.at(field));
+    let signature = json!([id.0, crd.at("spec.group"), crd.at("spec.scope"), names, parts]).to_string();
+    let texts =
+        |list: &[Value], text: fn(&Value) -> &str| &*Vec::leak(list.iter().map(|item| leaked(text(item))).collect());
+    let column = |column: &Value| Column {
+        name: leaked(column.text("name")),
+        ty: leaked(column.text("type")),
+        priority: column.at("priority").as_u64().map_or(0, |priority| priority.min(1) as u8),
+        path: leaked(column.text("jsonPath")),
+    };
+    let (has_status, scale, columns) = (
+        version.at("subresources.status").is_object(),
+        version.at("subresources.scale"),
+        version.items("additionalPrinterColumns"),
+    );
+    KINDS.lock().entry(signature).or_insert_with(|| {
+        Box::leak(Box::new(Kind {
+            id,
+            group: leaked(crd.text("spec.group")),
+            version: leaked(version.text("name")),
+            kind: leaked(names.text("kind")),
+            list_kind: leaked(names.text("listKind")),
+            plural: leaked(crd.text("spec.names.plural")),
+            singular: leaked(names.text("singular")),
+            short_names: texts(names.items("shortNames"), |name| name.as_str().unwrap_or("")),
+            categories: texts(names.items("categories"), |name| name.as_str().unwrap_or("")),
+            namespaced: crd.text("spec.scope") == "Namespaced",
+            has_status,
+            has_scale: scale.is_object(),
+            scale_paths: ["specReplicasPath", "statusReplicasPath", "labelSelectorPath"]
+                .map(|path| leaked(scale.text(path).trim_start_matches('.'))),
+            selectable: texts(version.items("selectableFields"), |field| {
+                field.text("jsonPath").trim_start_matches('.')
+            }),
+            columns: if columns.is_empty() {
+                registry::CUSTOM.columns
+            } else {
+                Vec::leak(columns.iter().map(column).collect())
+            },
+            ..registry::CUSTOM
+        }))
+    })
+}
+
+impl Definition {
+    pub fn of(record: &Record) -> Definition {
+        let (crd, id) = (record.value(), id_of(&record.header.uid));
+        let version = |(at, version): (usize, &Value)| {
+            let kind = interned(id, &crd, version);
+            let warning = || {
+                version
+                    .at("deprecationWarning")
+                    .as_str()
+                    .map_or_else(|| format!("{} {} is deprecated", kind.api_version(), kind.kind), String::from)
+            };
+            Version {
+                kind,
+                is_served: version.at("served") == true,
+                is_storage: version.at("storage") == true,
+                deprecation: (version.at("deprecated") == true).then(warning),
+                source: (record.json.clone(), at),
+                schema: OnceLock::new(),
+            }
+        };
+        let mut versions: Vec<Version> = crd.items("spec.versions").iter().enumerate().map(version).collect();
+        versions.sort_by_key(|version| version_order(version.kind.version));
+        Definition {
+            id,
+            is_established: condition(&crd, "Established") == "True" && !versions.is_empty(),
+            is_terminating: record.header.deletion.is_some(),
+            generation: record.header.generation,
+            revision: record.header.revision,
+            versions,
+            webhook: crd.at("spec.conversion.webhook").clone(),
+        }
+    }
+
+    pub fn version(&self, name: &str) -> Option<&Version> {
+        self.versions.iter().find(|version| version.kind.version == name)
+    }
+
+    /// An established definition has at least one version.
+    pub fn storage(&self) -> &Version {
+        self.versions.iter().find(|version| version.is_storage).unwrap_or(&self.versions[0])
+    }
+
+    pub fn served(&self) -> impl Iterator<Item = Served> {
+        self.versions.iter().filter(|version| version.is_served).map(|version| Served::stored(version.kind))
+    }
+}
+
+impl Version {
+    /// The `openAPIV3Schema`, as the CRD has it.
+    pub fn document(&self) -> Value {
+        let crd: Value = serde_json::from_slice(&self.source.0).unwrap_or_default();
+        crd.at("spec.versions")[self.source.1].at("schema.openAPIV3Schema").clone()
+    }
+
+    /// Compiled on first use. It was checked when the CRD was written.
+    pub fn schema(&self) -> &Schema {
+        self.schema.get_or_init(|| Schema::of_resource(&self.document(), "", &mut FieldErrors::default()))
+    }
+}

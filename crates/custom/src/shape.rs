@@ -1,0 +1,289 @@
+//! Pruning, defaulting and validation of a value by its schema.
+
+use crate::Schema;
+use base64::prelude::{BASE64_STANDARD, Engine};
+use objects::json::{FINDINGS_MAX, told};
+use objects::schema::{OBJECT_META, schemas, type_name};
+use objects::{FieldErrors, Timestamp, Value, ValueExt, validate};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Values that defaulting may add to an object. The default of a list item's field is repeated for each item.
+const DEFAULTED_BYTES_MAX: usize = 3 << 20;
+
+/// Runs `work` with a step added to the path.
+pub(crate) fn below<T>(path: &mut String, step: std::fmt::Arguments, work: impl FnOnce(&mut String) -> T) -> T {
+    let length = path.len();
+    std::fmt::Write::write_fmt(path, step).ok();
+    let result = work(path);
+    path.truncate(length);
+    result
+}
+
+pub(crate) fn shown(path: &str) -> &str {
+    if path.is_empty() { "<nil>" } else { path.trim_start_matches('.') }
+}
+
+/// Unknown formats are accepted, as in Kubernetes.
+fn has_format(format: &str, text: &str) -> bool {
+    match format {
+        "date-time" | "datetime" => Timestamp::parse(text).is_some(),
+        "date" => expression::formatted(format, text).is_some(),
+        "duration" => {
+            expression::formatted(format, text).is_some()
+                || text.starts_with(|c: char| c.is_ascii_digit()) && text.ends_with(['d', 'w'])
+        }
+        "byte" => BASE64_STANDARD.decode(text).is_ok(),
+        "ipv4" => text.parse::<std::net::Ipv4Addr>().is_ok(),
+        "ipv6" => text.parse::<std::net::Ipv6Addr>().is_ok(),
+        "cidr" => text.parse::<ipnet::IpNet>().is_ok(),
+        "hostname" => validate::is_dns_subdomain(&text.to_lowercase()),
+        "k8s-long-name" => validate::is_dns_subdomain(text),
+        "k8s-short-name" => validate::is_dns_label(text),
+        "uuid" | "uuid3" | "uuid4" | "uuid5" => {
+            text.replace('-', "").len() == 32 && text.chars().all(|c| c == '-' || c.is_ascii_hexdigit())
+        }
+        "mac" => {
+            text.split([':', '-']).count() >= 6
+                && text.split([':', '-']).all(|part| part.len() == 2 && u8::from_str_radix(part, 16).is_ok())
+        }
+        "email" => text.rsplit_once('@').is_some_and(|(user, host)| !user.is_empty() && !host.is_empty()),
+        "uri" => {
+            text.starts_with('/')
+                || text
+                    .split_once(':')
+                    .is_some_and(|(scheme, _)| scheme.starts_with(char::is_alphabetic) && !scheme.contains(['/', ' ']))
+        }
+        _ => true,
+    }
+}
+
+impl Schema {
+    /// Removes the fields that the schema does not have, and adds their paths to `unknown`.
+    pub fn prune(&self, value: &mut Value, path: &mut String, unknown: &mut Vec<String>) {
+        match value {
+            Value::Array(items) => {
+                for (i, (item, inner)) in
+                    items.iter_mut().filter_map(|item| Some((item, self.inner.as_ref()?))).enumerate()
+                {
+                    below(path, format_args!("[{i}]"), |path| inner.prune(item, path, unknown));
+                }
+            }
+            Value::Object(fields) => fields.retain(|name, inner| {
+                below(path, format_args!(".{name}"), |path| match (name.as_str(), self.field(name)) {
+                    ("apiVersion" | "kind", _) if self.is_resource => true,
+                    ("metadata", _) if self.is_resource => {
+                        schemas().prune(OBJECT_META, inner);
+                        true
+                    }
+                    (_, Some(schema)) => {
+                        schema.prune(inner, path, unknown);
+                        !inner.is_null() || schema.is_nullable
+                    }
+                    (_, None) => {
+                        unknown.extend(told(shown(path), unknown.len()).filter(|_| !self.keeps_unknown));
+                        self.keeps_unknown
+                    }
+                })
+            }),
+            _ => {}
+        }
+    }
+
+    /// Adds the defaults of absent fields. It stops once the object is too large to be stored.
+    pub fn fill(&self, value: &mut Value) {
+        self.fill_within(value, &mut { DEFAULTED_BYTES_MAX });
+    }
+
+    fn fill_within(&self, value: &mut Value, left: &mut usize) {
+        match (value, &self.inner) {
+            (Value::Array(items), Some(inner)) => items.iter_mut().for_each(|item| inner.fill_within(item, left)),
+            (Value::Object(fields), _) => {
+                for (name, default) in
+                    self.properties.iter().filter_map(|(name, schema)| Some((name, schema.default.as_ref()?)))
+                {
+                    if *left > 0 && !fields.contains_key(name) {
+                        *left = left.saturating_sub(name.len() + default.to_string().len());
+                        fields.insert(name.clone(), default.clone());
+                    }
+                }
+                for (name, inner) in fields {
+                    self.field(name).inspect(|schema| schema.fill_within(inner, left));
+                }
+            }
+            (value @ Value::Null, _) if !self.is_nullable && *left > 0 => {
+                *value = self.default.clone().unwrap_or_default();
+                *left = left.saturating_sub(value.to_string().len());
+            }
+            _ => {}
+        }
+    }
+
+    /// Validates an object. What an update leaves unchanged is not validated again, except by transition rules.
+    pub fn validate(&self, object: &Value, old: Option<&Value>, errors: &mut FieldErrors) {
+        self.check_value(object, old, &mut String::new(), errors);
+        if !errors.0.iter().any(|error| {
+            [
+                "FieldValueTypeInvalid",
+                "FieldValueRequired",
+                "FieldValueTooMany",
+                "FieldValueTooLong",
+                "FieldValueNotSupported",
+            ]
+            .contains(&error.reason)
+        }) {
+            self.check_rules(object, old, &mut String::new(), &mut expression::Budget::default(), errors);
+        }
+    }
+
+    /// Calls `visit` with each part of a value that has a schema, and with its earlier value where that can be identified.
+    pub(crate) fn each_part(
+        &self,
+        value: &Value,
+        old: Option<&Value>,
+        path: &mut String,
+        mut visit: impl FnMut(&Schema, &Value, Option<&Value>, &mut String),
+    ) {
+        match (value, &self.inner) {
+            (Value::Array(items), Some(inner)) => {
+                let earlier = old.and_then(Value::as_array).into_iter().flatten().filter(|_| self.list_type == "map");
+                let earlier: BTreeMap<String, &Value> = earlier.map(|item| (self.key_of(item), item)).collect();
+                for (i, item) in items.iter().enumerate() {
+                    below(path, format_args!("[{i}]"), |path| {
+                        visit(inner, item, earlier.get(&self.key_of(item)).copied(), path)
+                    });
+                }
+            }
+            (Value::Object(fields), _) => {
+                for (name, inner, schema) in
+                    fields.iter().filter_map(|(name, inner)| Some((name, inner, self.field(name)?)))
+                {
+                    below(path, format_args!(".{name}"), |path| {
+                        visit(schema, inner, old.and_then(|old| old.get(name)), path)
+                    });
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn has_type(&self, value: &Value) -> bool {
+        let is_integer = value.as_f64().is_some_and(|number| number.fract() == 0.0 && number.abs() <= i64::MAX as f64);
+        match self.ty {
+            _ if self.is_int_or_string => is_integer || value.is_string(),
+            "" => true,
+            "integer" => {
+                is_integer
+                    && (&*self.format != "int32"
+                        || value.as_f64().is_some_and(|number| i32::try_from(number as i64).is_ok()))
+            }
+            "boolean" => value.is_boolean(),
+            ty => ty == type_name(value),
+        }
+    }
+
+    pub(crate) fn check_value(&self, value: &Value, old: Option<&Value>, path: &mut String, errors: &mut FieldErrors) {
+        if old == Some(value) || errors.0.len() >= FINDINGS_MAX || (value.is_null() && self.is_nullable) {
+            return;
+        }
+        let at = shown(path);
+        if !self.has_type(value) {
+            let (expected, found) = (if self.is_int_or_string { "integer,string" } else { self.ty }, type_name(value));
+            return errors.type_invalid(
+                at,
+                &found.into(),
+                &format!("{at} in body must be of type {expected}: {found:?}"),
+            );
+        }
+        if !self.choices.is_empty()
+            && !self
+                .choices
+                .iter()
+                .any(|choice| choice == value || (choice.is_number() && choice.as_f64() == value.as_f64()))
+        {
+            let names: Vec<String> = self
+                .choices
+                .iter()
+                .map(|choice| choice.as_str().map_or_else(|| choice.to_string(), String::from))
+                .collect();
+            errors.unsupported(at, value, &names.iter().map(String::as_str).collect::<Vec<_>>());
+        }
+        self.bounds.iter().for_each(|bound| check_bound(*bound, value, at, errors));
+        match value {
+            Value::String(text) => self.check_text(text, value, at, errors),
+            Value::Array(items) if !self.list_type.is_empty() => {
+                let mut seen = BTreeSet::new();
+                let repeated = items.iter().enumerate().filter(|(_, item)| {
+                    !seen.insert(if self.list_type == "map" { self.key_of(item) } else { item.to_string() })
+                });
+                repeated.take(FINDINGS_MAX).for_each(|(i, item)| errors.duplicate(format!("{at}[{i}]"), item));
+            }
+            Value::Object(fields) => {
+                let implied = ["apiVersion", "kind"].into_iter().filter(|_| self.is_resource && !path.is_empty());
+                let missing =
+                    self.required.iter().map(String::as_str).chain(implied).filter(|name| !fields.contains_key(*name));
+                missing.for_each(|name| errors.required(shown(&format!("{path}.{name}")), ""));
+                if self.is_resource && !path.is_empty() {
+                    validate::labels(value.at("metadata.labels"), &format!("{at}.metadata.labels"), errors);
+                }
+            }
+            _ => {}
+        }
+        for (name, alternatives) in &self.junctions {
+            let failures = |schema: &Schema| {
+                let mut found = FieldErrors::default();
+                schema.check_value(value, None, &mut path.clone(), &mut found);
+                found
+            };
+            let n_passed = || alternatives.iter().filter(|schema| failures(schema).is_empty()).count();
+            match *name {
+                "allOf" => alternatives.iter().for_each(|schema| errors.extend(failures(schema))),
+                "anyOf" if n_passed() == 0 => errors.invalid(at, value, "must validate at least one schema (anyOf)"),
+                "oneOf" if n_passed() != 1 => {
+                    errors.invalid(at, value, "must validate one and only one schema (oneOf)")
+                }
+                "not" if n_passed() > 0 => errors.invalid(at, value, "must not validate the schema (not)"),
+                _ => {}
+            }
+        }
+        self.each_part(value, old, path, |schema, inner, old, path| schema.check_value(inner, old, path, errors));
+    }
+
+    fn check_text(&self, text: &str, value: &Value, at: &str, errors: &mut FieldErrors) {
+        if let Some((source, compiled)) = self.pattern.as_deref()
+            && !compiled
+                .get_or_init(|| expression::pattern::compile(source).ok())
+                .as_ref()
+                .is_some_and(|regex| regex.is_match(text))
+        {
+            errors.invalid(at, value, &format!("{at} in body should match '{source}'"));
+        }
+        if !has_format(&self.format, text) {
+            errors.type_invalid(at, value, &format!("{at} in body must be of type {}", self.format));
+        }
+    }
+}
+
+fn check_bound((keyword, limit, is_excluded): (&str, f64, bool), value: &Value, at: &str, errors: &mut FieldErrors) {
+    let (measure, unit) = match (&keyword[3..], value) {
+        ("Length", Value::String(text)) => (text.chars().count() as f64, "characters"),
+        ("Items", Value::Array(items)) => (items.len() as f64, "items"),
+        ("Properties", Value::Object(fields)) => (fields.len() as f64, "properties"),
+        ("imum" | "tipleOf", Value::Number(number)) => (number.as_f64().unwrap_or(0.0), ""),
+        _ => return,
+    };
+    let (or_equal, is_edge) = (if is_excluded { "" } else { " or equal to" }, is_excluded && measure == limit);
+    let why = match (&keyword[..3], unit) {
+        ("max", "characters") if measure > limit => return errors.too_long(at, limit as usize),
+        ("max", "items" | "properties") if measure > limit => {
+            return errors.too_many(at, measure as usize, limit as usize);
+        }
+        ("max", "") if measure > limit || is_edge => format!("should be less than{or_equal} {limit}"),
+        ("min", "") if measure < limit || is_edge => format!("should be greater than{or_equal} {limit}"),
+        ("min", _) if measure < limit => format!("should have at least {limit} {unit}"),
+        ("mul", _) if (measure / limit - (measure / limit).round()).abs() > 1e-9 => {
+            format!("should be a multiple of {limit}")
+        }
+        _ => return,
+    };
+    errors.invalid(at, value, &format!("{at} in body {why}"));
+}

@@ -1,0 +1,79 @@
+//! The service account tokens that go to a worker with a pod.
+
+use authn::Authenticator;
+use bytes::Bytes;
+use objects::{Key, Record, Timestamp, Value, ValueExt, json, registry, token};
+use state::View;
+use std::collections::BTreeMap;
+
+const SOURCE: &str = "serviceAccountToken";
+/// As with the kubelet, a token is replaced at least this often.
+const RENEW_AFTER_MAX_S: i64 = 86_400;
+
+#[derive(Clone, Copy)]
+pub(crate) struct Issuer<'a> {
+    /// `None` for a worker that cannot project tokens.
+    pub(crate) authenticator: Option<&'a Authenticator>,
+    pub(crate) now: Timestamp,
+}
+
+/// The distinct token sources of a pod.
+fn sources(pod: &Value) -> BTreeMap<String, &Value> {
+    let all = pod.items("spec.volumes").iter().flat_map(|volume| volume.items("projected.sources"));
+    all.filter_map(|source| source.get(SOURCE)).map(|source| (token::assigned_name(source), source)).collect()
+}
+
+fn lifetime_s(source: &Value) -> i64 {
+    source.at("expirationSeconds").as_i64().unwrap_or(token::DEFAULT_S)
+}
+
+fn account_of(pod: &Value) -> Key {
+    Key::new(registry::SERVICE_ACCOUNT, pod.text("metadata.namespace"), pod.text("spec.serviceAccountName"))
+}
+
+impl Issuer<'_> {
+    /// The objects whose change makes new tokens necessary. They are not sent.
+    pub(crate) fn inputs(&self, pod: &Value) -> Vec<Key> {
+        if self.authenticator.is_none() || sources(pod).is_empty() {
+            Vec::new()
+        } else {
+            vec![account_of(pod), token::signing_secret()]
+        }
+    }
+
+    /// When tokens that are issued now must be replaced: at half of the shortest lifetime.
+    pub(crate) fn renewal(&self, pod: &Value) -> Option<Timestamp> {
+        let shortest = self.authenticator.and(sources(pod).into_values().map(lifetime_s).min())?;
+        Some(self.now.plus_secs((shortest / 2).min(RENEW_AFTER_MAX_S)))
+    }
+
+    /// The pod as this worker gets it, and its tokens.
+    pub(crate) fn assign(&self, record: &Record, pod: &Value, view: &View) -> (Bytes, Vec<Bytes>) {
+        let sources = sources(pod);
+        let Some(authenticator) = self.authenticator else {
+            return (if sources.is_empty() { record.json.clone() } else { without_tokens(pod.clone()) }, Vec::new());
+        };
+        let issue = |(name, source): (String, &Value)| {
+            let audience = Vec::from_iter(source.get("audience").filter(|audience| *audience != "").cloned());
+            let claims = api::tokens::claims(
+                view,
+                view.get(&account_of(pod))?,
+                Some(record),
+                &audience,
+                Some((self.now, lifetime_s(source))),
+            );
+            let signed = authenticator.sign(view, &claims).ok()?;
+            Some(json!({"kind": token::ASSIGNED_KIND, "metadata": {"name": name}, "token": signed}).to_string().into())
+        };
+        (record.json.clone(), sources.into_iter().filter_map(issue).collect())
+    }
+}
+
+/// An older worker would not start a pod with a token source, and admission adds one to every pod.
+fn without_tokens(mut pod: Value) -> Bytes {
+    let volumes = pod.pointer_mut("/spec/volumes").and_then(Value::as_array_mut).into_iter().flatten();
+    for sources in volumes.filter_map(|volume| volume.pointer_mut("/projected/sources")?.as_array_mut()) {
+        sources.retain(|source| source.get(SOURCE).is_none());
+    }
+    pod.to_string().into()
+}

@@ -1,0 +1,347 @@
+//! Walks a syntax tree, and charges the budget for each step.
+
+use crate::{Authorize, Error, PREFIXES, TYPES, Val, optional};
+use kube_cel::cel::common::ast::{CallExpr, ComprehensionExpr, EntryExpr, Expr, IdedExpr, operators as op};
+use kube_cel::cel::objects::{Key, Map, OptionalValue};
+use std::cmp::Ordering;
+use std::collections::HashMap;
+use std::sync::Arc;
+
+pub(crate) type Outcome = Result<Val, Error>;
+
+/// Macros that the parser leaves as calls, with the number of variables that their first arguments name.
+pub(crate) const MACROS: [(&str, usize); 10] = [
+    ("all", 2),
+    ("exists", 2),
+    ("existsOne", 2),
+    ("exists_one", 2),
+    ("transformList", 2),
+    ("transformMap", 2),
+    ("sortBy", 1),
+    ("bind", 1),
+    ("optMap", 1),
+    ("optFlatMap", 1),
+];
+
+pub(crate) struct Machine<'a> {
+    pub(crate) scope: Vec<(&'a str, Val)>,
+    pub(crate) left: u64,
+    pub(crate) authorize: Option<Authorize<'a>>,
+}
+
+pub(crate) fn failed(why: impl ToString) -> Error {
+    Error::Failed(why.to_string().chars().take(300).collect())
+}
+
+pub(crate) fn mismatch(function: &str) -> Error {
+    failed(format!("no such overload: {function}"))
+}
+
+fn identifier(node: &IdedExpr) -> Option<&str> {
+    if let Expr::Ident(name) = &node.expr { Some(name) } else { None }
+}
+
+/// The `sets` of `sets.contains(a, b)`.
+pub(crate) fn prefix_of(call: &CallExpr) -> Option<&str> {
+    identifier(call.target.as_ref()?)
+        .filter(|name| PREFIXES.contains(name) && crate::functions::exists(Some(name), &call.func_name))
+}
+
+pub(crate) fn bound_by(call: &CallExpr) -> Vec<&str> {
+    let n = MACROS.iter().find(|(name, _)| *name == call.func_name).map_or(0, |(_, n)| *n);
+    call.args.iter().take(n.min(call.args.len().saturating_sub(1))).filter_map(identifier).collect()
+}
+
+pub(crate) fn as_optional(value: &Val) -> Option<Option<&Val>> {
+    <&OptionalValue>::try_from(value).ok().map(OptionalValue::value)
+}
+
+/// A property name as the object has it. Kubernetes escapes the characters and words that CEL does not allow.
+fn unescaped(field: &str) -> String {
+    let escapes = [("__dash__", "-"), ("__dot__", "."), ("__slash__", "/"), ("__underscores__", "__")];
+    match escapes.iter().fold(field.to_string(), |name, (from, to)| name.replace(from, to)) {
+        same if same == field => {
+            field.strip_prefix("__").and_then(|rest| rest.strip_suffix("__")).unwrap_or(field).into()
+        }
+        name => name,
+    }
+}
+
+fn field_of(value: &Val, field: &str) -> Option<Val> {
+    let Val::Map(map) = value else { return None };
+    let get = |name: String| map.map.get(&Key::String(Arc::new(name))).cloned();
+    get(field.into()).or_else(|| get(unescaped(field)))
+}
+
+fn item_of(value: &Val, index: &Val) -> Result<Option<Val>, Error> {
+    match (value, index) {
+        (Val::List(items), Val::Int(at)) => Ok(usize::try_from(*at).ok().and_then(|at| items.get(at)).cloned()),
+        (Val::Map(map), key) => Ok(map.map.get(&key_of(key)?).cloned()),
+        _ => Err(mismatch("_[_]")),
+    }
+}
+
+fn key_of(value: &Val) -> Result<Key, Error> {
+    value.clone().try_into().map_err(|_| failed("unsupported type of map key"))
+}
+
+fn truth(outcome: Outcome) -> Result<bool, Error> {
+    if let Val::Bool(holds) = outcome? { Ok(holds) } else { Err(mismatch("a condition must be a bool")) }
+}
+
+impl<'a> Machine<'a> {
+    pub(crate) fn charge(&mut self, cost: usize) -> Result<(), Error> {
+        let left = self.left.checked_sub(cost as u64);
+        self.left = left.unwrap_or(0);
+        left.map(drop).ok_or(Error::TooCostly)
+    }
+
+    /// Charges for reading all of a value. This also limits how deep a value can be nested.
+    pub(crate) fn weigh(&mut self, value: &Val, depth: usize) -> Result<(), Error> {
+        self.charge(if depth > 2 * crate::DEPTH_MAX { usize::MAX } else { 1 })?;
+        match value {
+            Val::String(text) => self.charge(text.len() / 10),
+            Val::Bytes(bytes) => self.charge(bytes.len() / 10),
+            Val::List(items) => items.iter().try_for_each(|item| self.weigh(item, depth + 1)),
+            Val::Map(map) => map
+                .map
+                .iter()
+                .try_for_each(|(key, item)| self.weigh(&key.into(), 0).and_then(|()| self.weigh(item, depth + 1))),
+            other => as_optional(other).flatten().map_or(Ok(()), |inner| self.weigh(inner, depth + 1)),
+        }
+    }
+
+    pub(crate) fn weighed(&mut self, node: &'a IdedExpr) -> Outcome {
+        let value = self.run(node)?;
+        self.weigh(&value, 0).map(|()| value)
+    }
+
+    fn with(&mut self, bindings: impl IntoIterator<Item = (&'a str, Val)>, node: &'a IdedExpr) -> Outcome {
+        let n = self.scope.len();
+        self.scope.extend(bindings);
+        let result = self.run(node);
+        self.scope.truncate(n);
+        result
+    }
+
+    pub(crate) fn run(&mut self, node: &'a IdedExpr) -> Outcome {
+        self.charge(1)?;
+        match &node.expr {
+            Expr::Literal(literal) => Val::try_from(literal.to_val().as_ref()).map_err(failed),
+            Expr::Ident(name) => match self.scope.iter().rfind(|(known, _)| known == name) {
+                Some((_, value)) => Ok(value.clone()),
+                None if TYPES.contains(&name.as_str()) => Ok(crate::functions::type_named(name)),
+                None => Err(failed(format!("no such attribute: {name}"))),
+            },
+            Expr::Select(select) => {
+                let operand = self.run(&select.operand)?;
+                let inner = as_optional(&operand);
+                match inner.unwrap_or(Some(&operand)).and_then(|operand| field_of(operand, &select.field)) {
+                    found if select.test => Ok(Val::Bool(found.is_some())),
+                    found if inner.is_some() => Ok(optional(found)),
+                    found => found.ok_or_else(|| failed(format!("no such key: {}", select.field))),
+                }
+            }
+            Expr::List(list) => {
+                let mut items = Vec::new();
+                for (i, element) in list.elements.iter().enumerate() {
+                    let item = self.weighed(element)?;
+                    items.extend(
+                        as_optional(&item)
+                            .filter(|_| list.optional_indices.contains(&i))
+                            .unwrap_or(Some(&item))
+                            .cloned(),
+                    );
+                }
+                Ok(Val::List(Arc::new(items)))
+            }
+            Expr::Map(map) => {
+                let mut entries = HashMap::new();
+                for entry in &map.entries {
+                    let EntryExpr::MapEntry(pair) = &entry.expr else { continue };
+                    let (key, value) = (key_of(&self.weighed(&pair.key)?)?, self.weighed(&pair.value)?);
+                    entries.extend(
+                        as_optional(&value)
+                            .filter(|_| pair.optional)
+                            .unwrap_or(Some(&value))
+                            .map(|value| (key, value.clone())),
+                    );
+                }
+                Ok(Val::Map(Map { map: Arc::new(entries) }))
+            }
+            Expr::Comprehension(comprehension) => self.comprehend(comprehension),
+            Expr::Call(call) => self.call(call),
+            Expr::Struct(_) | Expr::Unspecified => Err(failed("unsupported expression")),
+        }
+    }
+
+    /// (index, item) of a list, or (key, value) of a map in key order.
+    fn pairs(&mut self, range: &Val) -> Result<Vec<(Val, Val)>, Error> {
+        let pairs: Vec<(Val, Val)> = match range {
+            Val::List(items) => (0..).map(Val::Int).zip(items.iter().cloned()).collect(),
+            Val::Map(map) => std::collections::BTreeMap::from_iter(map.map.iter())
+                .into_iter()
+                .map(|(key, value)| (key.into(), value.clone()))
+                .collect(),
+            _ => return Err(mismatch("only a list or a map can be iterated")),
+        };
+        self.charge(pairs.len()).map(|()| pairs)
+    }
+
+    fn comprehend(&mut self, loop_: &'a ComprehensionExpr) -> Outcome {
+        let (range, initial) = (self.run(&loop_.iter_range)?, self.run(&loop_.accu_init)?);
+        let is_list = matches!(range, Val::List(_));
+        // `all` and `exists` ignore an error if another item decides the result.
+        let (mut accumulated, mut error) = (initial.clone(), None);
+        for (key, item) in self.pairs(&range)? {
+            if !truth(self.with([(&*loop_.accu_var, accumulated.clone())], &loop_.loop_cond))? {
+                break;
+            }
+            let bindings =
+                [(&*loop_.iter_var, if is_list { item } else { key }), (&*loop_.accu_var, accumulated.clone())];
+            match self.with(bindings, &loop_.loop_step) {
+                Ok(next) => accumulated = next,
+                Err(Error::Failed(why)) if matches!(initial, Val::Bool(_)) => error = Some(Error::Failed(why)),
+                Err(other) => return Err(other),
+            }
+        }
+        match error.filter(|_| accumulated == initial) {
+            Some(error) => Err(error),
+            None => self.with([(&*loop_.accu_var, accumulated)], &loop_.result),
+        }
+    }
+
+    fn expand(&mut self, call: &'a CallExpr, names: &[&'a str]) -> Outcome {
+        let (name, rest) = (call.func_name.as_str(), &call.args[names.len()..]);
+        let (Some(target), Some((body, before))) = (&call.target, rest.split_last()) else {
+            return Err(mismatch(name));
+        };
+        if let ("bind", [value]) = (name, before) {
+            let value = self.run(value)?;
+            return self.with([(names[0], value)], body);
+        }
+        let range = self.run(target)?;
+        if let Some(inner) = as_optional(&range) {
+            let Some(inner) = inner else { return Ok(range) };
+            let result = self.with([(names[0], inner.clone())], body)?;
+            return self.weigh(&result, 0).map(|()| if name == "optMap" { optional(Some(result)) } else { result });
+        }
+        let mut results = Vec::new();
+        for (key, item) in self.pairs(&range)? {
+            let bindings: Vec<_> = names.iter().rev().copied().zip([item.clone(), key.clone()]).collect();
+            if before.first().map_or(Ok(true), |filter| truth(self.with(bindings.clone(), filter)))? {
+                let result = self.with(bindings, body)?;
+                self.weigh(&result, 0)?;
+                if [("all", Val::Bool(false)), ("exists", Val::Bool(true))].contains(&(name, result.clone())) {
+                    return Ok(result);
+                }
+                results.push((key, item, result));
+            }
+        }
+        match name {
+            "transformList" => Ok(Val::List(Arc::new(results.into_iter().map(|(_, _, result)| result).collect()))),
+            "transformMap" => Ok(Val::Map(Map {
+                map: Arc::new(
+                    results
+                        .into_iter()
+                        .map(|(key, _, result)| Ok((key_of(&key)?, result)))
+                        .collect::<Result<_, Error>>()?,
+                ),
+            })),
+            "sortBy"
+                if results.iter().all(|(_, _, key)| {
+                    key.partial_cmp(key).is_some()
+                        && std::mem::discriminant(key) == std::mem::discriminant(&results[0].2)
+                }) =>
+            {
+                results.sort_by(|a, b| a.2.partial_cmp(&b.2).unwrap_or(Ordering::Equal));
+                Ok(Val::List(Arc::new(results.into_iter().map(|(_, item, _)| item).collect())))
+            }
+            _ => {
+                let n_true = results
+                    .into_iter()
+                    .try_fold(0, |n, (_, _, result)| truth(Ok(result)).map(|holds| n + usize::from(holds)))?;
+                Ok(Val::Bool(name == "all" || n_true == 1))
+            }
+        }
+    }
+
+    fn call(&mut self, call: &'a CallExpr) -> Outcome {
+        let name = call.func_name.as_str();
+        match (name, call.args.as_slice()) {
+            (op::CONDITIONAL, [condition, yes, no]) => {
+                let chosen = if truth(self.run(condition))? { yes } else { no };
+                self.run(chosen)
+            }
+            (op::LOGICAL_AND | op::LOGICAL_OR, [left, right]) => {
+                let (decisive, left) = (name == op::LOGICAL_OR, truth(self.run(left)));
+                if left == Ok(decisive) || left == Err(Error::TooCostly) {
+                    return left.map(Val::Bool);
+                }
+                let right = truth(self.run(right));
+                if right == Ok(decisive) || right == Err(Error::TooCostly) { right } else { left.and(right) }
+                    .map(Val::Bool)
+            }
+            (op::LOGICAL_NOT, [operand]) => truth(self.run(operand)).map(|holds| Val::Bool(!holds)),
+            (op::NOT_STRICTLY_FALSE, [operand]) => self.run(operand).map(|value| Val::Bool(value != Val::Bool(false))),
+            (op::NEGATE, [operand]) => match self.run(operand)? {
+                Val::Float(number) => Ok(Val::Float(-number)),
+                other => (Val::Int(0) - other).map_err(failed),
+            },
+            (op::INDEX | op::OPT_INDEX | op::OPT_SELECT, [operand, index]) => {
+                let (operand, index) = (self.run(operand)?, self.weighed(index)?);
+                let inner = as_optional(&operand);
+                let found = match (inner.unwrap_or(Some(&operand)), &index) {
+                    (Some(operand), Val::String(field)) if name == op::OPT_SELECT => field_of(operand, field),
+                    (Some(operand), _) => item_of(operand, &index)?,
+                    (None, _) => None,
+                };
+                if name != op::INDEX || inner.is_some() {
+                    Ok(optional(found))
+                } else {
+                    found.ok_or_else(|| failed(format!("no such key: {}", crate::functions::text_of(&index))))
+                }
+            }
+            (_, [left, right]) if name.starts_with(['_', '@']) => {
+                let (left, right) = (self.run(left)?, self.run(right)?);
+                self.operate(name, left, right)
+            }
+            _ => match bound_by(call) {
+                names if names.is_empty() => self.apply(call),
+                names => self.expand(call, &names),
+            },
+        }
+    }
+
+    fn operate(&mut self, name: &str, left: Val, right: Val) -> Outcome {
+        match (name, &left, &right) {
+            (op::IN, key, Val::Map(map)) => {
+                return self.weigh(key, 0).and(key_of(key)).map(|key| Val::Bool(map.map.contains_key(&key)));
+            }
+            // The items are shared, and were weighed when the lists were made.
+            (op::ADD, Val::List(first), Val::List(second)) => self.charge(first.len() / 16 + second.len())?,
+            (op::EQUALS | op::NOT_EQUALS, ..) => self.weigh(&right, 0)?,
+            _ => self.weigh(&left, 0).and_then(|()| self.weigh(&right, 0))?,
+        }
+        let order = |is_true: fn(Ordering) -> bool| {
+            left.partial_cmp(&right).map(is_true).map(Val::Bool).ok_or_else(|| mismatch(name))
+        };
+        match (name, &right) {
+            (op::EQUALS | op::NOT_EQUALS, _) => Ok(Val::Bool((left == right) == (name == op::EQUALS))),
+            (op::IN, Val::List(items)) => Ok(Val::Bool(items.contains(&left))),
+            (op::LESS, _) => order(Ordering::is_lt),
+            (op::LESS_EQUALS, _) => order(Ordering::is_le),
+            (op::GREATER, _) => order(Ordering::is_gt),
+            (op::GREATER_EQUALS, _) => order(Ordering::is_ge),
+            _ => match name {
+                op::ADD => left + right,
+                op::SUBSTRACT => left - right,
+                op::MULTIPLY => left * right,
+                op::DIVIDE => left / right,
+                op::MODULO => left % right,
+                _ => return Err(mismatch(name)),
+            }
+            .map_err(failed),
+        }
+    }
+}

@@ -1,0 +1,262 @@
+//! CEL expressions with a run-time budget.
+//!
+//! The `cel` crate parses, and `kube-cel` supplies the Kubernetes function library. The syntax tree is evaluated here,
+//! because their interpreter has no cost limit. Rules: kubernetes.io/docs/reference/using-api/cel.
+
+mod evaluate;
+mod functions;
+pub mod pattern;
+
+pub use kube_cel::cel::Value as Val;
+
+use kube_cel::cel::common::ast::{EntryExpr, Expr, IdedExpr};
+use kube_cel::cel::objects::{Key, Map, OptionalValue};
+use kube_cel::cel::parser::Parser;
+use serde_json::Value;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+pub const SOURCE_BYTES_MAX: usize = 10_000;
+const DEPTH_MAX: usize = 128;
+/// One unit is one node of the syntax tree, one item of a list, or ten bytes of text.
+pub const EXPRESSION_COST_MAX: u64 = 1_000_000;
+pub const REQUEST_COST_MAX: u64 = 10_000_000;
+/// The parser recurses once for each operator of a chain.
+const PARSER_STACK_BYTES: usize = 256 << 20;
+/// Identifiers that are types, or prefixes of function names.
+const TYPES: [&str; 10] = ["bool", "bytes", "double", "int", "list", "map", "null_type", "string", "type", "uint"];
+const PREFIXES: [&str; 10] =
+    ["base64", "cel", "format", "ip", "jsonpatch", "lists", "math", "optional", "sets", "strings"];
+
+#[derive(Clone, Debug, PartialEq, thiserror::Error)]
+pub enum Error {
+    #[error("{0}")]
+    Failed(String),
+    #[error("operation cancelled: actual cost limit exceeded")]
+    TooCostly,
+}
+
+/// What the expressions of one request may still cost.
+pub struct Budget(pub u64);
+
+impl Default for Budget {
+    fn default() -> Budget {
+        Budget(REQUEST_COST_MAX)
+    }
+}
+
+/// Decides the check that an `authorizer` expression has built, given as a JSON object of its parts.
+pub type Authorize<'a> = &'a dyn Fn(&Value) -> bool;
+
+#[derive(Debug)]
+pub struct Expression {
+    tree: IdedExpr,
+    /// The declared variables that it refers to.
+    used: BTreeSet<String>,
+}
+
+fn free_variables(
+    node: &IdedExpr,
+    bound: &mut Vec<String>,
+    depth: usize,
+    found: &mut BTreeSet<String>,
+) -> Result<(), String> {
+    if depth > DEPTH_MAX {
+        return Err(format!("the expression is nested deeper than {DEPTH_MAX} levels"));
+    }
+    let n_bound = bound.len();
+    let children: Vec<&IdedExpr> = match &node.expr {
+        Expr::Ident(name) => {
+            found.extend((!bound.contains(name) && !TYPES.contains(&name.as_str())).then(|| name.clone()));
+            Vec::new()
+        }
+        Expr::Call(call) => {
+            let prefix = evaluate::prefix_of(call);
+            if !functions::exists(prefix, &call.func_name) {
+                return Err(format!("undeclared reference to '{}'", call.func_name));
+            }
+            bound.extend(evaluate::bound_by(call).into_iter().map(String::from));
+            call.target.as_deref().filter(|_| prefix.is_none()).into_iter().chain(&call.args).collect()
+        }
+        Expr::Comprehension(loop_) => {
+            bound.extend([loop_.iter_var.clone(), loop_.accu_var.clone()]);
+            vec![&loop_.iter_range, &loop_.accu_init, &loop_.loop_cond, &loop_.loop_step, &loop_.result]
+        }
+        Expr::List(list) => list.elements.iter().collect(),
+        Expr::Map(map) => {
+            let pairs = map
+                .entries
+                .iter()
+                .filter_map(|entry| if let EntryExpr::MapEntry(pair) = &entry.expr { Some(pair) } else { None });
+            pairs.flat_map(|pair| [&pair.key, &pair.value]).collect()
+        }
+        Expr::Select(select) => vec![&select.operand],
+        Expr::Literal(_) => Vec::new(),
+        Expr::Struct(_) | Expr::Unspecified => return Err("object construction is not supported".into()),
+    };
+    children.into_iter().try_for_each(|child| free_variables(child, bound, depth + 1, found))?;
+    bound.truncate(n_bound);
+    Ok(())
+}
+
+impl Expression {
+    /// Checks the syntax, and that only the `declared` variables and known functions are used. Types are not checked.
+    pub fn compile(source: &str, declared: &[&str]) -> Result<Expression, String> {
+        if source.len() > SOURCE_BYTES_MAX {
+            return Err(format!("the expression is longer than {SOURCE_BYTES_MAX} bytes"));
+        }
+        let compile = || {
+            let tree = Parser::new().enable_optional_syntax(true).parse(source).map_err(|error| error.to_string())?;
+            let mut used = BTreeSet::new();
+            free_variables(&tree, &mut Vec::new(), 0, &mut used)?;
+            match used.iter().find(|name| !declared.contains(&name.as_str())) {
+                Some(name) => Err(format!("undeclared reference to '{name}'")),
+                None => Ok(Expression { tree, used }),
+            }
+        };
+        std::thread::scope(|scope| {
+            let parser = std::thread::Builder::new().stack_size(PARSER_STACK_BYTES).spawn_scoped(scope, compile);
+            parser
+                .map_err(|error| format!("cannot start the parser: {error}"))?
+                .join()
+                .unwrap_or_else(|_| Err("syntax error".into()))
+        })
+    }
+
+    pub fn uses(&self, variable: &str) -> bool {
+        self.used.contains(variable)
+    }
+
+    pub fn evaluate(
+        &self,
+        variables: &[(&str, Val)],
+        authorize: Option<Authorize>,
+        budget: &mut Budget,
+    ) -> Result<Val, Error> {
+        let allowed = budget.0.min(EXPRESSION_COST_MAX);
+        let mut machine = evaluate::Machine { scope: variables.to_vec(), left: allowed, authorize };
+        let result = machine.run(&self.tree);
+        budget.0 -= allowed - machine.left;
+        result
+    }
+
+    /// Evaluates an expression that must be a condition.
+    pub fn holds(
+        &self,
+        variables: &[(&str, Val)],
+        authorize: Option<Authorize>,
+        budget: &mut Budget,
+    ) -> Result<bool, Error> {
+        match self.evaluate(variables, authorize, budget)? {
+            Val::Bool(holds) => Ok(holds),
+            other => Err(Error::Failed(format!("the result must be a bool, not {}", other.type_of()))),
+        }
+    }
+}
+
+pub fn map<'a>(entries: impl IntoIterator<Item = (&'a str, Val)>) -> Val {
+    Val::Map(Map {
+        map: Arc::new(entries.into_iter().map(|(key, value)| (Key::String(Arc::new(key.into())), value)).collect()),
+    })
+}
+
+pub fn with_entry(mut map: Val, key: &str, value: Val) -> Val {
+    if let Val::Map(entries) = &mut map {
+        Arc::make_mut(&mut entries.map).insert(key.into(), value);
+    }
+    map
+}
+
+pub fn optional(value: Option<Val>) -> Val {
+    Val::Opaque(Arc::new(value.map_or_else(OptionalValue::none, OptionalValue::of)))
+}
+
+/// The variable `authorizer`, with the parts of a check that are already known.
+pub fn authorizer<'a>(parts: impl IntoIterator<Item = (&'a str, &'a str)>) -> Val {
+    map(parts.into_iter().chain([(functions::AUTHORIZER, "")]).map(|(part, value)| (part, value.into())))
+}
+
+pub fn from_json(value: &Value) -> Val {
+    match value {
+        Value::Null => Val::Null,
+        Value::Bool(value) => Val::Bool(*value),
+        Value::Number(number) => number.as_i64().map_or_else(|| Val::Float(number.as_f64().unwrap_or(0.0)), Val::Int),
+        Value::String(text) => text.as_str().into(),
+        Value::Array(items) => Val::List(Arc::new(items.iter().map(from_json).collect())),
+        Value::Object(fields) => map(fields.iter().map(|(name, inner)| (name.as_str(), from_json(inner)))),
+    }
+}
+
+/// A string of the schema format `date-time`, `date` or `duration` as that type.
+pub fn formatted(format: &str, text: &str) -> Option<Val> {
+    let time = |text: &str| chrono::DateTime::parse_from_rfc3339(text).ok().map(Val::Timestamp);
+    match format {
+        "date-time" => time(text),
+        "date" => time(&format!("{text}T00:00:00Z")),
+        "duration" if text.len() < 100 => functions::library("duration", None, vec![text.into()]).ok(),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    fn run(source: &str) -> Result<bool, String> {
+        let object = json!({"n": 3, "x-y": "a", "namespace": "b", "items": [{"k": 1}, {"k": 2}], "labels": {"a": "1", "b": "2"}});
+        let expression = Expression::compile(source, &["self", "authorizer"])?;
+        let authorize = |check: &Value| *check == json!({"group": "", "resource": "pods", "check": "get"});
+        expression
+            .holds(
+                &[("self", from_json(&object)), ("authorizer", authorizer([]))],
+                Some(&authorize),
+                &mut Budget::default(),
+            )
+            .map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn the_kubernetes_dialect_is_evaluated() {
+        for source in [
+            "self.n % 2 == 1 && self.n < 3.5 && -self.n == -3 && self.n == 3.0",
+            "self.x__dash__y == 'a' && self.__namespace__ == 'b'",
+            "self.missing == 1 || true",
+            "!has(self.missing) && self.?missing.?deeper.orValue(7) == 7 && self.labels[?'a'].value() == '1'",
+            "self.items.all(a, self.items.exists_one(b, a.k == b.k)) && self.items.map(i, i.k).sum() == 3",
+            "self.items.exists(i, 1 / (i.k - 1) == 1)",
+            "self.labels.all(k, v, int(v) > 0) && self.items.transformList(i, v, i + v.k) == [1, 3]",
+            "cel.bind(twice, self.n * 2, twice + twice) == 12 && self.items.sortBy(i, -i.k)[0].k == 2",
+            "'a' in self.labels && !(3 in [1, 2]) && size('h\u{e9}') == 2 && type(self.n) == int",
+            "'a.b'.split('.').join('-').replace('-', '+').upperAscii() == 'A+B' && 'a12'.find('[0-9]+') == '12'",
+            r"'a-b'.matches(r'^[\w-.]+$') && 'abc'.substring(1).startsWith('b') && sets.contains([1, 2], [2])",
+            "quantity('1Gi').isGreaterThan(quantity('1G')) && cidr('10.0.0.0/8').containsIP('10.1.1.1') && isURL('https://a')",
+            "duration('1m') > duration('59s') && timestamp('2026-01-01T00:00:00Z').getFullYear() == 2026",
+            "authorizer.group('').resource('pods').check('get').allowed() && !authorizer.path('/x').check('get').allowed()",
+        ] {
+            assert_eq!(run(source), Ok(true), "{source}");
+        }
+    }
+
+    #[test]
+    fn mistakes_and_costly_expressions_are_errors() {
+        let doubled = |step: &str| format!("size(['a']{}) == 1", step.repeat(40));
+        for (source, expected) in [
+            ("self.n +".to_string(), "Syntax error"),
+            ("other > 1".into(), "undeclared reference to 'other'"),
+            ("self.n.nonsense()".into(), "undeclared reference to 'nonsense'"),
+            ("self.missing".into(), "no such key: missing"),
+            ("self.n.deeper".into(), "no such key: deeper"),
+            ("self.n".into(), "must be a bool"),
+            ("9223372036854775807 + self.n > 0".into(), "verflow"),
+            ("1+".repeat(4_000) + "1 > 0", "nested deeper"),
+            ("lists.range(1000).all(a, lists.range(1000).all(b, true)) || true".into(), "cost limit"),
+            ("size(lists.range(9999999999)) > 0".into(), "cost limit"),
+            (doubled(".map(a, a + a)"), "cost limit"),
+            (doubled(".map(a, [a, a])") + " && false", "cost limit"),
+            (doubled(".map(a, a.replace('', a + a))"), "cost limit"),
+        ] {
+            assert!(run(&source).is_err_and(|error| error.contains(expected)), "{source:.80}: {:?}", run(&source));
+        }
+    }
+}

@@ -1,0 +1,145 @@
+//! Keeps one client from taking a master for itself, and the state from outgrowing memory.
+
+use api::Verb;
+use authz::{Identity, Role};
+use objects::{Status, registry};
+use parking_lot::Mutex;
+use state::{Op, Txn, View};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+/// How long a request waits in its user's queue.
+const WAIT_MAX: Duration = Duration::from_secs(5);
+/// An update may grow an object by this much while the state is full, so that finalizers and statuses still progress.
+const GROWTH_MAX: usize = 1 << 10;
+
+#[derive(Clone, Copy, Debug)]
+pub struct Limits {
+    /// Requests of one user that run at once.
+    pub concurrent_requests: usize,
+    /// Further requests of that user that wait.
+    pub queued_requests: usize,
+    pub state_bytes: usize,
+}
+
+impl Default for Limits {
+    fn default() -> Limits {
+        Limits { concurrent_requests: 16, queued_requests: 256, state_bytes: 4 << 30 }
+    }
+}
+
+/// A semaphore for each name, which exists while it is in use.
+pub(crate) struct Gates {
+    width: usize,
+    open: Mutex<BTreeMap<String, Weak<Semaphore>>>,
+}
+
+impl Gates {
+    pub(crate) fn new(width: usize) -> Gates {
+        Gates { width, open: Mutex::default() }
+    }
+
+    fn get(&self, name: &str) -> Arc<Semaphore> {
+        let mut open = self.open.lock();
+        open.get(name).and_then(Weak::upgrade).unwrap_or_else(|| {
+            let gate = Arc::new(Semaphore::new(self.width));
+            open.retain(|_, gate| gate.strong_count() > 0);
+            open.insert(name.into(), Arc::downgrade(&gate));
+            gate
+        })
+    }
+
+    pub(crate) async fn wait(&self, name: &str) -> Option<OwnedSemaphorePermit> {
+        self.get(name).acquire_owned().await.ok()
+    }
+}
+
+pub(crate) struct Fairness {
+    running: Gates,
+    admitted: Gates,
+}
+
+/// Held while a request runs.
+#[derive(Default)]
+pub struct Seat {
+    running: Option<OwnedSemaphorePermit>,
+    _admitted: Option<OwnedSemaphorePermit>,
+}
+
+impl Seat {
+    /// A request that waits for another server lets the user's next request run.
+    pub fn step_aside(&mut self) {
+        self.running = None;
+    }
+}
+
+impl Fairness {
+    pub(crate) fn new(limits: &Limits) -> Fairness {
+        Fairness {
+            running: Gates::new(limits.concurrent_requests),
+            admitted: Gates::new(limits.concurrent_requests + limits.queued_requests),
+        }
+    }
+
+    /// Administrators and masters are exempt, so that an overload can be repaired.
+    pub(crate) async fn admit(&self, identity: &Identity) -> Result<Seat, Status> {
+        if [Role::Admin, Role::Master].iter().any(|role| authz::roles::has(identity, *role)) {
+            return Ok(Seat::default());
+        }
+        let rejected = || {
+            Status::too_many_requests(
+                format!("user {:?} has too many requests in progress; try again later", identity.user),
+                1,
+            )
+        };
+        let admitted = self.admitted.get(&identity.user).try_acquire_owned().map_err(|_| rejected())?;
+        let running =
+            tokio::time::timeout(WAIT_MAX, self.running.wait(&identity.user)).await.map_err(|_| rejected())?;
+        Ok(Seat { running, _admitted: Some(admitted) })
+    }
+}
+
+/// Whether a request can add to the state. An eviction is a deletion.
+pub(crate) fn may_grow(request: &api::Request) -> bool {
+    request.verb != Verb::Delete && request.subresource != "eviction" && request.identity.user != authz::SYSTEM_USER
+}
+
+/// Rejects a transaction that adds to a full state. Nodes and Leases are exempt, so that the cluster keeps running.
+pub fn check_size(txn: &Txn, view: &View, bytes_max: usize) -> Result<(), Status> {
+    let grows = |op: &Op| match op {
+        _ if [registry::NODE, registry::LEASE].contains(&op.key().kind) => false,
+        Op::Create { .. } => true,
+        Op::Update { key, object, .. } => view.get(key).is_some_and(|old| object.len() > old.json.len() + GROWTH_MAX),
+        Op::Delete { .. } => false,
+    };
+    if view.n_bytes() < bytes_max || !txn.ops.iter().any(grows) {
+        return Ok(());
+    }
+    let message = format!(
+        "the cluster state has reached its limit ({} bytes are stored); delete objects, or raise limits.stateSize on every master",
+        view.n_bytes()
+    );
+    Err(Status::new(507, "InsufficientStorage", message))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures::FutureExt;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_user_with_a_full_queue_delays_no_other_user() {
+        let fairness = Fairness::new(&Limits { concurrent_requests: 1, queued_requests: 1, ..Limits::default() });
+        let [busy, other] = ["busy", "other"].map(|name| Identity::service_account("n", name));
+        let mut first = fairness.admit(&busy).await.unwrap();
+        let mut second = Box::pin(fairness.admit(&busy));
+        assert!((&mut second).now_or_never().is_none());
+        let third = fairness.admit(&busy).now_or_never().unwrap().err().unwrap();
+        assert_eq!((third.code, third.retry_after_s), (429, Some(1)));
+        assert!(fairness.admit(&other).now_or_never().unwrap().is_ok());
+        first.step_aside();
+        assert!(second.await.is_ok());
+    }
+}

@@ -1,0 +1,124 @@
+//! The Gateway API: decides which listeners and HTTPRoutes are valid, what workers serve, and what each status says.
+//!
+//! Rules: gateway-api.sigs.k8s.io/reference/spec. The kinds are custom resources that the user installs.
+
+mod listeners;
+mod routes;
+#[cfg(test)]
+mod tests;
+
+use netplan::gateway::Gateway;
+use netplan::model::Name;
+use objects::strategy::Objects;
+use objects::{Key, KindId, Record, Value, ValueExt, json, registry};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+pub const GROUP: &str = "gateway.networking.k8s.io";
+pub const CONTROLLER: &str = "balsa.dev/gateway-controller";
+/// The GatewayClass that is created when its definition is installed.
+pub const CLASS: &str = "balsa";
+const PLURALS: [&str; 4] = ["gatewayclasses", "gateways", "httproutes", "referencegrants"];
+
+/// The definitions of GatewayClass, Gateway, HTTPRoute and ReferenceGrant, where they are installed.
+pub fn definitions(objects: &dyn Objects) -> [Option<Arc<custom::Definition>>; 4] {
+    PLURALS.map(|plural| {
+        custom::definition_in(objects.get(&Key::new(registry::DEFINITION, "", &format!("{plural}.{GROUP}")))?)
+    })
+}
+
+pub fn kind_ids(objects: &dyn Objects) -> impl Iterator<Item = KindId> + use<> {
+    definitions(objects).into_iter().flatten().map(|definition| definition.id)
+}
+
+#[derive(Default)]
+pub struct Resolution {
+    pub gateways: BTreeMap<Name, Gateway>,
+    /// The status that each object should have, without the times of its conditions and a Gateway's addresses.
+    pub statuses: Vec<(Arc<Record>, Value)>,
+    /// The Secrets that listeners refer to.
+    pub secrets: BTreeSet<Key>,
+}
+
+/// A reason and a message.
+type Problem = (&'static str, String);
+
+fn condition(record: &Record, ty: &str, problem: Option<&Problem>) -> Value {
+    let (status, reason, message) = problem.map_or(("True", ty, ""), |(reason, message)| ("False", reason, message));
+    json!({"type": ty, "status": status, "reason": reason, "message": message, "observedGeneration": record.header.generation})
+}
+
+struct World<'a> {
+    objects: &'a dyn Objects,
+    grants: Vec<&'a Arc<Record>>,
+}
+
+impl World<'_> {
+    /// The key of the Service or Secret that a reference of `from`, an object of `from_kind`, names.
+    fn referent(&self, (from, from_kind): (&Record, &str), reference: &Value, kind: KindId) -> Result<Key, Problem> {
+        let (wanted, name) = (registry::must(kind).kind, reference.text("name"));
+        let namespace = reference.at("namespace").as_str().unwrap_or(&from.key.namespace);
+        if !reference.text("group").is_empty() || !["", wanted].contains(&reference.text("kind")) {
+            return Err(("InvalidKind", format!("{name:?} is not a {wanted}")));
+        }
+        let allows = |grant: &Value| {
+            grant.items("spec.from").iter().any(|one| {
+                [one.text("group"), one.text("kind"), one.text("namespace")] == [GROUP, from_kind, &from.key.namespace]
+            }) && grant.items("spec.to").iter().any(|one| {
+                [one.text("group"), one.text("kind")] == ["", wanted] && ["", name].contains(&one.text("name"))
+            })
+        };
+        match namespace == from.key.namespace
+            || self.grants.iter().any(|grant| grant.key.namespace == namespace && allows(&grant.parsed()))
+        {
+            true => Ok(Key::new(kind, namespace, name)),
+            false => Err((
+                "RefNotPermitted",
+                format!("no ReferenceGrant in namespace {namespace} allows the reference to {wanted} {name}"),
+            )),
+        }
+    }
+}
+
+pub fn resolve(objects: &dyn Objects) -> Resolution {
+    let all = |definition: Option<Arc<custom::Definition>>| {
+        definition.into_iter().flat_map(|definition| objects.all(definition.id)).collect::<Vec<_>>()
+    };
+    resolve_among(objects, definitions(objects).map(all))
+}
+
+fn resolve_among<'a>(
+    objects: &'a dyn Objects,
+    [mut classes, mut gateways, routes, grants]: [Vec<&'a Arc<Record>>; 4],
+) -> Resolution {
+    let (world, mut resolution) = (World { objects, grants }, Resolution::default());
+    classes.retain(|class| class.parsed().text("spec.controllerName") == CONTROLLER);
+    for class in &classes {
+        let problem = class
+            .parsed()
+            .at("spec.parametersRef")
+            .is_object()
+            .then(|| ("InvalidParameters", "this controller has no parameters".to_string()));
+        resolution
+            .statuses
+            .push(((*class).clone(), json!({"conditions": [condition(class, "Accepted", problem.as_ref())]})));
+    }
+    gateways
+        .retain(|gateway| classes.iter().any(|class| class.key.name == gateway.parsed().text("spec.gatewayClassName")));
+    gateways.sort_by_key(|gateway| (gateway.header.created, gateway.header.uid.clone()));
+    let mut is_tls = BTreeMap::from([(80, false), (443, true)]);
+    let mut parents: Vec<_> = gateways
+        .into_iter()
+        .map(|record| listeners::Parent::of(record, &world, &mut is_tls, &mut resolution.secrets))
+        .collect();
+    for route in routes {
+        resolution.statuses.push((route.clone(), routes::attach(route, &mut parents, &world)));
+    }
+    for parent in parents {
+        resolution.statuses.push((parent.record.clone(), parent.status()));
+        resolution
+            .gateways
+            .insert((parent.record.key.namespace.clone(), parent.record.key.name.clone()), parent.into_served());
+    }
+    resolution
+}

@@ -1,0 +1,125 @@
+//! From objects to statuses, and to the backend of a request.
+
+use super::*;
+use netplan::gateway::{Incoming, Pair, PathChange};
+use netplan::routes::Routes;
+
+struct Stored(Vec<Arc<Record>>);
+
+impl Objects for Stored {
+    fn get(&self, key: &Key) -> Option<&Arc<Record>> {
+        self.0.iter().find(|record| record.key == *key)
+    }
+
+    fn all(&self, kind: KindId) -> Box<dyn Iterator<Item = &Arc<Record>> + '_> {
+        Box::new(self.0.iter().filter(move |record| record.key.kind == kind))
+    }
+}
+
+fn record(kind: KindId, namespace: &str, name: &str, spec: Value) -> Arc<Record> {
+    let json = json!({"metadata": {"name": name}, "spec": spec}).to_string();
+    Arc::new(Record::restore(Key::new(kind, namespace, name), objects::Revision(1), json.into()).unwrap())
+}
+
+/// The reasons of the route's conditions, and the proxy's routes.
+fn resolved(namespace: &str, mut route: Value, grants: &[Value]) -> (String, Routes) {
+    let custom = |namespace, name, spec| record(KindId(KindId::CUSTOM.start), namespace, name, spec);
+    let stored = Stored(
+        [("n", "a"), ("n", "b"), ("other", "c")]
+            .map(|(namespace, name)| record(registry::SERVICE, namespace, name, json!({})))
+            .into(),
+    );
+    let class = custom("", CLASS, json!({"controllerName": CONTROLLER}));
+    let gateway = custom(
+        "n",
+        "g",
+        json!({"gatewayClassName": CLASS, "listeners": [{"name": "http", "port": 80, "protocol": "HTTP", "hostname": "*.test"}]}),
+    );
+    route.default_to("parentRefs", json!([{"name": "g", "namespace": "n"}]));
+    let (route, grants) = (
+        custom(namespace, "r", route),
+        grants.iter().map(|grant| custom("other", "grant", grant.clone())).collect::<Vec<_>>(),
+    );
+    let resolution = resolve_among(&stored, [vec![&class], vec![&gateway], vec![&route], grants.iter().collect()]);
+    let reasons: Vec<&str> =
+        resolution.statuses[1].1["parents"][0].items("conditions").iter().map(|one| one.text("reason")).collect();
+    let mut cluster = netplan::Cluster::default();
+    cluster.services.extend(
+        stored.0.iter().map(|service| ((service.key.namespace.clone(), service.key.name.clone()), Default::default())),
+    );
+    cluster.gateways = resolution.gateways.clone();
+    (reasons.join(" "), Routes::of(&cluster))
+}
+
+fn entry(routes: &Routes, target: &str, header: &str) -> Option<Arc<netplan::gateway::Entry>> {
+    let (path, query) = target.split_once('?').unwrap_or((target, ""));
+    routes.gateways[&80]
+        .find(&Incoming {
+            host: "x.y.test",
+            method: "GET",
+            path,
+            query,
+            has_header: &|wanted: &Pair| wanted.value == header,
+        })
+        .cloned()
+}
+
+fn to(service: &str) -> Value {
+    json!([{"name": service, "port": 80}])
+}
+
+#[test]
+fn the_most_specific_match_wins() {
+    let (reasons, routes) = resolved(
+        "n",
+        json!({"rules": [
+            {"backendRefs": to("a")},
+            {"matches": [{"path": {"value": "/v2/"}}, {"headers": [{"name": "h", "value": "2"}]}, {"queryParams": [{"name": "q", "value": "a b"}]}], "backendRefs": to("b")},
+            {"matches": [{"path": {"type": "Exact", "value": "/v2"}}], "backendRefs": to("a")},
+        ]}),
+        &[],
+    );
+    assert_eq!(reasons, "Accepted ResolvedRefs");
+    for (target, header, service) in [
+        ("/", "", "a"),
+        ("/v2/x", "", "b"),
+        ("/v2", "", "a"),
+        ("/v22", "", "a"),
+        ("/", "2", "b"),
+        ("/?q=a+b", "", "b"),
+        ("/v2/../x", "", "a"),
+    ] {
+        assert_eq!(entry(&routes, target, header).unwrap().backend(0).unwrap().origin.service, service, "{target}");
+    }
+    let change = PathChange { replace_prefix_match: Some("/new".into()), ..PathChange::default() };
+    for (path, changed) in [("/v2/a%2Fb", "/new/a%2Fb"), ("/v2/../v2/a%20b", "/new/a%20b"), ("/v2/", "/new/")] {
+        assert_eq!(entry(&routes, path, "").unwrap().changed_path(&change, path).unwrap(), changed);
+    }
+}
+
+#[test]
+fn weights_divide_the_range_and_another_namespace_needs_a_grant() {
+    let backends = json!([{"name": "a", "port": 80, "weight": 3}, {"name": "b", "port": 80, "weight": 0}, {"name": "c", "namespace": "other", "port": 80}]);
+    let grant = json!({"from": [{"group": GROUP, "kind": "HTTPRoute", "namespace": "n"}], "to": [{"group": "", "kind": "Service"}]});
+    for (grants, reason, shares) in [(vec![], "RefNotPermitted", "aaa-"), (vec![grant], "ResolvedRefs", "aaac")] {
+        let (reasons, routes) = resolved("n", json!({"rules": [{"backendRefs": backends}]}), &grants);
+        let entry = entry(&routes, "/", "").unwrap();
+        let chosen: String =
+            (0..4).map(|i| entry.backend(i << 62).map_or("-", |upstream| &upstream.origin.service)).collect();
+        assert_eq!((reasons, chosen.as_str()), (format!("Accepted {reason}"), shares));
+    }
+}
+
+#[test]
+fn a_route_that_is_not_accepted_is_not_served() {
+    for (namespace, mut route, reason) in [
+        ("other", json!({}), "NotAllowedByListeners"),
+        ("n", json!({"hostnames": ["a.example"]}), "NoMatchingListenerHostname"),
+        ("n", json!({"parentRefs": [{"name": "g", "sectionName": "none"}]}), "NoMatchingParent"),
+        ("n", json!({"rules": [{"filters": [{"type": "ExtensionRef"}]}]}), "UnsupportedValue"),
+    ] {
+        route.default_to("rules", json!([{}]));
+        let (reasons, routes) = resolved(namespace, route, &[]);
+        assert_eq!((reasons, entry(&routes, "/", "")), (format!("{reason} ResolvedRefs"), None));
+    }
+}

@@ -1,0 +1,250 @@
+//! Server-side apply and `metadata.managedFields`.
+//!
+//! An object has managed fields only from its first apply on. Rules:
+//! kubernetes.io/docs/reference/using-api/server-side-apply.
+
+mod merge;
+mod set;
+mod shape;
+#[cfg(test)]
+mod tests;
+
+pub use set::FieldSet;
+pub use shape::Shape;
+
+use merge::{claimed, compare, everything};
+use objects::{FieldError, FieldErrors, Status, Value, ValueExt, json};
+
+pub const PATH: &str = "metadata.managedFields";
+const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
+/// The oldest entries of further updaters are merged.
+const UPDATERS_MAX: usize = 10;
+/// The fields of `metadata` that can have a manager.
+const MANAGED_METADATA: [&str; 5] =
+    ["f:annotations", "f:finalizers", "f:generateName", "f:labels", "f:ownerReferences"];
+
+/// Who writes, and to what.
+#[derive(Clone, Copy)]
+pub struct Writer<'a> {
+    pub manager: &'a str,
+    pub api_version: &'a str,
+    pub subresource: &'a str,
+    /// Empty if unknown.
+    pub time: &'a str,
+    pub shape: Shape<'a>,
+    /// The kind has a `status` subresource.
+    pub has_status: bool,
+}
+
+struct Entry {
+    /// The entry without its fields.
+    head: Value,
+    fields: FieldSet,
+}
+
+/// `None` if an entry is malformed.
+fn entries_of(object: &Value) -> Option<Vec<Entry>> {
+    let entry = |entry: &Value| {
+        let mut head = entry.clone();
+        let fields = head.remove_at("fieldsV1").map_or(Some(FieldSet::default()), |fields| FieldSet::parse(&fields))?;
+        ["Apply", "Update"]
+            .contains(&head.text("operation"))
+            .then_some(Entry { head, fields: FieldSet { is_member: false, ..fields } })
+    };
+    object.items(PATH).iter().map(entry).collect()
+}
+
+fn store(mut entries: Vec<Entry>, object: &mut Value) {
+    entries.retain(|entry| !entry.fields.is_empty());
+    entries.sort_by_cached_key(|entry| {
+        ["operation", "time", "manager", "apiVersion", "subresource"].map(|field| entry.head.text(field).to_string())
+    });
+    let first = entries.partition_point(|entry| entry.head.text("operation") == "Apply");
+    while entries.len() - first > UPDATERS_MAX {
+        let merged = entries.remove(first + 1);
+        entries[first].fields.add(merged.fields);
+        entries[first].head["manager"] = "ancient-changes".into();
+    }
+    let render = |Entry { mut head, fields }: Entry| {
+        (head["fieldsType"], head["fieldsV1"]) = ("FieldsV1".into(), fields.to_json());
+        head
+    };
+    match entries.is_empty() {
+        true => drop(object.remove_at(PATH)),
+        false => object.set(PATH, entries.into_iter().map(render).collect::<Value>()),
+    }
+}
+
+fn conflict(conflicts: Vec<(&Value, FieldSet)>) -> Status {
+    let mut causes = FieldErrors::default();
+    for (head, fields) in conflicts {
+        let subresource =
+            head.at("subresource").as_str().map(|name| format!(" with subresource {name:?}")).unwrap_or_default();
+        let version = if head.text("operation") == "Update" {
+            format!(" using {}", head.text("apiVersion"))
+        } else {
+            String::new()
+        };
+        let (message, mut paths) =
+            (format!("conflict with {:?}{subresource}{version}", head.text("manager")), Vec::new());
+        fields.paths("", &mut paths);
+        causes.0.extend(paths.into_iter().map(|path| FieldError {
+            path,
+            reason: "FieldManagerConflict",
+            message: message.clone(),
+        }));
+    }
+    let (n, plural) = (causes.0.len(), if causes.0.len() == 1 { "" } else { "s" });
+    causes.0.truncate(objects::json::FINDINGS_MAX);
+    let listed: Vec<String> = causes.0.iter().map(|cause| format!("{}: {}", cause.message, cause.path)).collect();
+    Status {
+        causes,
+        ..Status::new(409, "Conflict", format!("Apply failed with {n} conflict{plural}: {}", listed.join("\n")))
+    }
+}
+
+impl Writer<'_> {
+    fn head(&self, operation: &str) -> Value {
+        let fields = [
+            ("manager", self.manager),
+            ("operation", operation),
+            ("apiVersion", self.api_version),
+            ("subresource", self.subresource),
+            ("time", self.time),
+        ];
+        fields.into_iter().filter(|(_, text)| !text.is_empty()).collect()
+    }
+
+    /// Removes this writer's entry, and returns its fields.
+    fn take(&self, operation: &str, entries: &mut Vec<Entry>) -> FieldSet {
+        let is_own = |entry: &Entry| {
+            ["manager", "operation", "subresource"].map(|field| entry.head.text(field))
+                == [self.manager, operation, self.subresource]
+                && (operation == "Apply" || entry.head.text("apiVersion") == self.api_version)
+        };
+        entries.iter().position(is_own).map(|at| entries.remove(at).fields).unwrap_or_default()
+    }
+
+    /// The part of a set that this writer can manage.
+    fn scoped(&self, mut set: FieldSet) -> FieldSet {
+        set.is_member = false;
+        set.children.retain(|step, child| match step.as_str() {
+            "f:apiVersion" | "f:kind" => false,
+            "f:metadata" => {
+                child.is_member = false;
+                child.children.retain(|step, _| MANAGED_METADATA.contains(&step.as_str()));
+                !child.is_empty()
+            }
+            step => !self.has_status || (step == "f:status") == (self.subresource == "status"),
+        });
+        set
+    }
+
+    /// The fields of a client-side apply whose values have not changed since.
+    fn client_side(&self, live: &Value) -> Option<FieldSet> {
+        let applied: Value = live.annotation(LAST_APPLIED)?.parse().ok()?;
+        let (mut fields, (changed, removed)) =
+            (claimed(self.shape, &applied).ok()?, compare(self.shape, &applied, live));
+        fields.remove(&changed);
+        fields.remove(&removed);
+        fields.add(claimed(self.shape, &json!({"metadata": {"annotations": {LAST_APPLIED: ""}}})).ok()?);
+        Some(self.scoped(fields))
+    }
+
+    /// The managers of an object that has never been applied. kubectl later takes over the entry of client-side apply,
+    /// so that entry must not include fields that others have set.
+    fn first_entries(&self, live: &Value) -> Vec<Entry> {
+        let main = Writer { subresource: "", time: live.text("metadata.creationTimestamp"), ..*self };
+        let (kubectl, mut rest) =
+            (main.client_side(live).unwrap_or_default(), main.scoped(everything(self.shape, live)));
+        rest.remove(&kubectl);
+        vec![
+            Entry { head: Writer { manager: "kubectl-client-side-apply", ..main }.head("Update"), fields: kubectl },
+            Entry { head: Writer { manager: "before-first-apply", ..main }.head("Update"), fields: rest },
+        ]
+    }
+
+    /// Applies a configuration to `live`, which is null for a new object. `accept` brings the result into the stored
+    /// form, so that another spelling of a value is not a change.
+    pub fn apply(
+        &self,
+        live: &Value,
+        config: &Value,
+        force: bool,
+        accept: impl FnOnce(Value) -> Result<Value, Status>,
+    ) -> Result<Value, Status> {
+        if !config.items(PATH).is_empty() {
+            return Err(Status::bad_request("metadata.managedFields must be nil").at(PATH));
+        }
+        let wanted = claimed(self.shape, config)
+            .map_err(|why| Status::bad_request(format!("the configuration cannot be applied: {why}")))?;
+        let mut entries =
+            entries_of(live).filter(|entries| !entries.is_empty()).unwrap_or_else(|| self.first_entries(live));
+        let (released, mut owned) = (self.take("Apply", &mut entries), wanted.clone());
+        entries.iter().for_each(|entry| owned.add(entry.fields.clone()));
+        owned.put("f:metadata".into(), FieldSet::MEMBER);
+        let mut object = accept(merge::prune(self.shape, &merge::merge(self.shape, live, config), &released, &owned))?;
+        let (wanted, (mut changed, removed)) = (self.scoped(wanted), compare(self.shape, live, &object));
+        // A zero value in the configuration removes the field.
+        changed.add(removed.common(&wanted));
+        let changed = self.scoped(changed);
+        let mut contested = changed.clone();
+        if let Some(own) = self.client_side(live).filter(|_| self.manager == "kubectl") {
+            contested.remove(&own);
+            object.object("metadata.annotations").insert(LAST_APPLIED.into(), config.to_string().into());
+        }
+        let conflicts: Vec<_> = entries
+            .iter()
+            .map(|entry| (&entry.head, entry.fields.common(&contested)))
+            .filter(|(_, fields)| !fields.is_empty())
+            .collect();
+        if !force && !conflicts.is_empty() {
+            return Err(conflict(conflicts));
+        }
+        let removed = self.scoped(removed);
+        for entry in &mut entries {
+            entry.fields.remove(&changed);
+            entry.fields.remove(&removed);
+        }
+        entries.push(Entry { head: self.head("Apply"), fields: wanted });
+        store(entries, &mut object);
+        Ok(object)
+    }
+
+    /// Gives the fields that another kind of write changes to its writer. A client can replace the entries, or remove
+    /// them with `[{}]`.
+    pub fn update(&self, old: &Value, new: &mut Value) {
+        let is_reset = new.at(PATH) == &json!([{}]);
+        let given = entries_of(new).filter(|entries| !entries.is_empty());
+        let mut entries = given.or_else(|| entries_of(old).filter(|_| !is_reset)).unwrap_or_default();
+        if !entries.is_empty() {
+            let (changed, removed) = compare(self.shape, old, new);
+            let (changed, removed) = (self.scoped(changed), self.scoped(removed));
+            for entry in &mut entries {
+                entry.fields.remove(&changed);
+                entry.fields.remove(&removed);
+            }
+            if !changed.is_empty() {
+                let mut fields = self.take("Update", &mut entries);
+                fields.add(changed);
+                entries.push(Entry { head: self.head("Update"), fields });
+            }
+        }
+        store(entries, new);
+    }
+}
+
+/// Restores the times of `old` if they are the only difference, so that applying the same again is no write.
+pub fn keep_times(old: &Value, new: &mut Value) {
+    let timeless = |object: &Value| {
+        let mut object = object.clone();
+        let mut entries = object.items(PATH).to_vec();
+        entries.iter_mut().for_each(|entry| drop(entry.remove_at("time")));
+        entries.sort_by_cached_key(Value::to_string);
+        object.set(PATH, entries);
+        object
+    };
+    if old.at(PATH) != new.at(PATH) && timeless(old) == timeless(new) {
+        objects::strategy::restore(new, old, PATH);
+    }
+}

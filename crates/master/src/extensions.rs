@@ -1,0 +1,128 @@
+//! The leader's work that needs keys or the network, and so is no controller: issuing credentials, and probing the
+//! servers of APIServices.
+
+use anyhow::{Context, Result};
+use authn::upkeep;
+use front::{Front, Services};
+use member::config::{Audit, MasterConfig, Oidc};
+use objects::{KindId, Record, Revision, Value, ValueExt, json, registry};
+use state::{Op, Outcome, Txn, View};
+use std::sync::Arc;
+use std::time::Duration;
+
+const RETRY: Duration = Duration::from_millis(250);
+const PROBE_EVERY: Duration = Duration::from_secs(3);
+const KINDS: [KindId; 3] = [registry::SECRET, registry::SERVICE_ACCOUNT, registry::SIGNING_REQUEST];
+
+pub(crate) fn services(config: &MasterConfig) -> Result<Arc<Services>> {
+    let open = |audit: &Audit| {
+        front::audit::Log::open(audit.settings()?)
+            .with_context(|| format!("audit.path: cannot open {}", audit.path.display()))
+    };
+    Ok(Services::new(
+        config.oidc.as_ref().map(Oidc::provider).transpose()?,
+        config.limits()?,
+        config.audit.as_ref().map(open).transpose()?,
+    ))
+}
+
+/// The objects of a kind that changed after `since`, or all if that is unknown.
+fn changed(view: &View, kind: KindId, since: Option<Revision>) -> Vec<Arc<Record>> {
+    match since.and_then(|since| view.events_after(kind, since).ok()) {
+        Some(events) => events.iter().filter_map(|event| view.get(&event.key)).cloned().collect(),
+        None => view.list(kind, "", None).cloned().collect(),
+    }
+}
+
+fn credentials_due(front: &Front, view: &View, since: Option<Revision>) -> Vec<Op> {
+    let mut context = api::Context { now: front.now(), rng: &mut front.rng() };
+    let mut secrets = changed(view, registry::SECRET, since);
+    let accounts = since.and_then(|since| view.events_after(registry::SERVICE_ACCOUNT, since).ok()).unwrap_or_default();
+    let namespaces: std::collections::BTreeSet<&str> =
+        accounts.iter().map(|event| event.key.namespace.as_str()).collect();
+    secrets.extend(namespaces.into_iter().flat_map(|namespace| view.list(registry::SECRET, namespace, None)).cloned());
+    let mut ops = Vec::from_iter(upkeep::signing_key(view, &mut context));
+    ops.extend(secrets.iter().filter_map(|secret| upkeep::token_secret(secret, view, &front.services.authenticator)));
+    ops.extend(
+        changed(view, registry::SIGNING_REQUEST, since)
+            .iter()
+            .filter_map(|request| upkeep::signing_request(request, view, &context)),
+    );
+    ops
+}
+
+async fn write(front: &Front, op: Op) -> bool {
+    matches!(front.store.propose(Txn { ops: vec![op], ..Txn::default() }).await, Ok(Outcome::Applied(_)))
+}
+
+async fn issue_credentials(front: Front) {
+    let (mut leadership, mut kinds, mut since) =
+        (front.store.leadership(), KINDS.map(|kind| front.store.watch(kind)), None);
+    while leadership.wait_for(|now| now.active.is_some()).await.is_ok() {
+        kinds.iter_mut().for_each(|kind| kind.mark_unchanged());
+        let view = front.store.view();
+        let has_key = view.get(&objects::token::signing_secret()).is_some();
+        // Older masters could not verify tokens.
+        let ops = if view.state().feature_level() >= 2 { credentials_due(&front, &view, since) } else { Vec::new() };
+        let (revision, mut is_done) = (view.revision(), has_key);
+        drop(view);
+        for op in ops {
+            is_done &= write(&front, op).await;
+        }
+        if !is_done {
+            tokio::time::sleep(RETRY).await;
+            continue;
+        }
+        since = Some(revision);
+        if futures::future::select_all(kinds.iter_mut().map(|kind| Box::pin(kind.changed()))).await.0.is_err() {
+            return;
+        }
+    }
+}
+
+async fn probe(front: &Front, spec: &Value) -> Result<()> {
+    let (host, port, trust) = front.extension_server(spec)?;
+    let request =
+        http::Request::get(format!("https://{host}:{port}/apis/{}/{}", spec.text("group"), spec.text("version")));
+    let request = request
+        .header("x-remote-user", objects::kinds::api_service::PROXY_USER)
+        .header("x-remote-group", "system:authenticated");
+    let call = outbound::Call { trust: Some(trust), ..outbound::Call::within(PROBE_EVERY) };
+    let status = front.send(&call, request.body(bytes::Bytes::new())?).await?.status();
+    anyhow::ensure!(status.is_success(), "the server responded with {status}");
+    Ok(())
+}
+
+async fn report_availability(front: &Front, record: Arc<Record>) {
+    let mut object = record.value();
+    let (status, reason, message) = match object.at("spec.service").is_null() {
+        true => ("True", "Local", "Local APIServices are always available".into()),
+        false => match probe(front, object.at("spec")).await {
+            Ok(()) => ("True", "Passed", "all checks passed".into()),
+            Err(error) => ("False", "FailedDiscoveryCheck", error.to_string()),
+        },
+    };
+    let old = object.items("status.conditions").first().filter(|old| old.text("status") == status);
+    let since = old.map_or_else(|| front.now().rfc3339(), |old| old.text("lastTransitionTime").into());
+    object.set("status.conditions", json!([{"type": "Available", "status": status, "reason": reason, "message": message, "lastTransitionTime": since}]));
+    if let Some(op) = api::change(&record, object) {
+        write(front, op).await;
+    }
+}
+
+async fn probe_servers(front: Front) {
+    let (mut leadership, mut changes) = (front.store.leadership(), front.store.watch(registry::API_SERVICE));
+    while leadership.wait_for(|now| now.active.is_some()).await.is_ok() {
+        changes.mark_unchanged();
+        let records: Vec<Arc<Record>> = front.store.view().list(registry::API_SERVICE, "", None).cloned().collect();
+        let pause = if records.is_empty() { Duration::MAX } else { PROBE_EVERY };
+        futures::future::join_all(records.into_iter().map(|record| report_availability(&front, record))).await;
+        tokio::time::sleep(RETRY).await;
+        drop(tokio::time::timeout(pause, changes.changed()).await);
+    }
+}
+
+pub(crate) fn start(front: &Front) {
+    tokio::spawn(issue_credentials(front.clone()));
+    tokio::spawn(probe_servers(front.clone()));
+}

@@ -1,0 +1,73 @@
+//! What every request passes before its service: authentication, the role table, auditing and tracing.
+
+use axum::Router;
+use axum::extract::{Request, State};
+use axum::middleware::{Next, from_fn_with_state};
+use axum::response::{IntoResponse, Response};
+use front::Front;
+use front::listen::Caller;
+
+/// gRPC and REST on one port, told apart by content type. REST asks for each request itself.
+pub(crate) fn faces(front: &Front, grpc: Router, rest: Router) -> Router {
+    let grpc = grpc.layer(axum::middleware::from_fn(guard)).layer(from_fn_with_state(front.clone(), audited));
+    let choose = move |request: Request| {
+        let is_grpc = request
+            .headers()
+            .get(http::header::CONTENT_TYPE)
+            .is_some_and(|v| v.as_bytes().starts_with(b"application/grpc"));
+        let (grpc, rest) = (grpc.clone(), rest.clone());
+        async move {
+            use tower::ServiceExt;
+            let router = if is_grpc { grpc } else { rest };
+            match router.oneshot(request).await {
+                Ok(response) => response,
+                Err(never) => match never {},
+            }
+        }
+    };
+    Router::new()
+        .fallback(choose)
+        .layer(axum::middleware::from_fn(api_grpc::envelope))
+        .layer(axum::middleware::from_fn(crate::monitoring::traced))
+        .layer(from_fn_with_state(front.clone(), front::bearer::authenticate))
+}
+
+/// The role table at the door of every gRPC service. It does not ask what a request says of its
+/// content: whatever reaches a service is guarded.
+pub(crate) async fn guard(request: Request, next: Next) -> Response {
+    use authz::roles::{Refusal, may_call};
+    let path = request.uri().path().trim_start_matches('/').to_string();
+    let (service, method) = path.split_once('/').unwrap_or((path.as_str(), ""));
+    let caller = request.extensions().get::<Caller>().and_then(|caller| caller.0.clone());
+    let refused = match may_call(caller.as_ref(), service, method) {
+        Ok(()) => return next.run(request).await,
+        Err(Refusal::NoCertificate) => {
+            tonic::Status::unauthenticated("a client certificate issued by this cluster, or a valid token, is required")
+        }
+        Err(Refusal::NotAllowed) => {
+            let user = caller.map(|identity| identity.user).unwrap_or_default();
+            tonic::Status::permission_denied(format!("user {user:?} may not call {service}/{method}"))
+        }
+    };
+    refused.into_http::<axum::body::Body>().into_response()
+}
+
+/// Logs the calls that manage the cluster itself. Calls about objects are logged by the pipeline.
+async fn audited(State(front): State<Front>, request: Request, next: Next) -> Response {
+    let path = request.uri().path().to_string();
+    if !path.starts_with("/balsa.cluster.") {
+        return next.run(request).await;
+    }
+    let identity = request.extensions().get::<Caller>().and_then(|caller| caller.0.clone()).unwrap_or_default();
+    let origin = front::bearer::origin(request.headers(), request.extensions());
+    let response = next.run(request).await;
+    let code = match tonic::Status::from_header_map(response.headers()).map(|status| status.code()) {
+        None | Some(tonic::Code::Ok) => 200,
+        Some(tonic::Code::Unauthenticated) => 401,
+        Some(tonic::Code::PermissionDenied) => 403,
+        Some(_) => 400,
+    };
+    let is_read = ["/Status", "/Health"].iter().any(|method| path.ends_with(method));
+    front.audit_path(&identity, &origin, (if is_read { "get" } else { "post" }, &path), code);
+    response
+}

@@ -1,0 +1,97 @@
+//! The part of kubectl's JSONPath dialect that printer columns use.
+
+use crate::registry::Column;
+use crate::{Timestamp, Value, time};
+
+fn children(value: &Value) -> Vec<&Value> {
+    value
+        .as_array()
+        .into_iter()
+        .flatten()
+        .chain(value.as_object().into_iter().flat_map(|fields| fields.values()))
+        .collect()
+}
+
+fn text(value: &Value) -> String {
+    value.as_str().map_or_else(|| value.to_string(), String::from)
+}
+
+/// `[*]`, `[2]`, `[-1:]`, `['name']` or `[?(@.path == "text")]`, without the brackets.
+fn subscript<'a>(value: &'a Value, inside: &str) -> Vec<&'a Value> {
+    let unquoted = |text: &str| text.trim().trim_matches(['"', '\'']).to_string();
+    if let Some(filter) = inside.strip_prefix("?(@").and_then(|rest| rest.strip_suffix(')')) {
+        let passes = |item: &&Value| match (filter.split_once("=="), filter.split_once("!=")) {
+            (Some((path, wanted)), _) => find(item, path.trim()).is_some_and(|found| text(found) == unquoted(wanted)),
+            (_, Some((path, other))) => find(item, path.trim()).is_some_and(|found| text(found) != unquoted(other)),
+            _ => find(item, filter).is_some(),
+        };
+        return children(value).into_iter().filter(passes).collect();
+    }
+    match inside.split(':').next().and_then(|index| index.parse::<isize>().ok()) {
+        Some(index) => Vec::from_iter(value.as_array().and_then(|items| {
+            items.get(if index < 0 { items.len().checked_add_signed(index)? } else { index as usize })
+        })),
+        None if inside == "*" || inside.starts_with(':') => children(value),
+        None => Vec::from_iter(value.get(unquoted(inside))),
+    }
+}
+
+/// The first match.
+fn find<'a>(root: &'a Value, path: &str) -> Option<&'a Value> {
+    let (mut matches, mut rest) = (vec![root], path);
+    while !rest.is_empty() {
+        if let Some(after) = rest.strip_prefix('[') {
+            let end = if after.starts_with("?(") { after.find(")]")? + 1 } else { after.find(']')? };
+            (matches, rest) =
+                (matches.into_iter().flat_map(|value| subscript(value, &after[..end])).collect(), &after[end + 1..]);
+            continue;
+        }
+        let after = rest.strip_prefix('.')?;
+        let end = after
+            .match_indices(['.', '['])
+            .map(|(at, _)| at)
+            .find(|at| !after[..*at].ends_with('\\'))
+            .unwrap_or(after.len());
+        matches = match after[..end].replace('\\', "").as_str() {
+            "" => matches,
+            "*" => matches.into_iter().flat_map(children).collect(),
+            name => matches.into_iter().filter_map(|value| value.get(name)).collect(),
+        };
+        rest = &after[end..];
+    }
+    matches.first().copied().filter(|value| !value.is_null())
+}
+
+pub(crate) fn cell(column: &Column, object: &Value, now: Timestamp) -> Value {
+    match (column.ty, find(object, column.path)) {
+        ("string", Some(found)) => text(found).into(),
+        ("date", Some(Value::String(found))) => time::age(Some(found), now).into(),
+        ("integer" | "number", Some(found @ Value::Number(_))) | ("boolean", Some(found @ Value::Bool(_))) => {
+            found.clone()
+        }
+        _ => Value::Null,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn paths_of_real_definitions_are_followed() {
+        let object = crate::json!({"labels": {"a.b/c": 1}, "list": [{"type": "A", "n": 2}, {"type": "B", "n": 3}]});
+        let paths = [
+            r".labels.a\.b/c",
+            ".labels['a.b/c']",
+            ".list[*].n",
+            ".list[-1:].n",
+            r#".list[?(@.type == "B")].n"#,
+            ".list[2].n",
+            ".list[",
+        ];
+        assert_eq!(
+            paths.map(|path| find(&object, path).and_then(Value::as_i64)),
+            [Some(1), Some(1), Some(2), Some(3), Some(3), None, None]
+        );
+    }
+}

@@ -1,0 +1,239 @@
+//! CustomResourceDefinition. The crate `custom` checks its schemas and turns it into kinds.
+
+use super::admission::{default_client, validate_client};
+use super::require;
+use crate::registry::{self, BASE, Kind, column};
+use crate::strategy::Strategy;
+use crate::validate::{self, NameRule, one_of};
+use crate::{FieldErrors, Key, KindId, Value, ValueExt, json, schema};
+use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1;
+use std::cmp::Reverse;
+
+/// Holds a definition until its objects are deleted.
+pub const FINALIZER: &str = "customresourcecleanup.apiextensions.k8s.io";
+const VERSIONS_MAX: usize = 32;
+const COLUMNS_MAX: usize = 64;
+
+pub const KIND: Kind = Kind {
+    id: registry::DEFINITION,
+    group: "apiextensions.k8s.io",
+    kind: "CustomResourceDefinition",
+    plural: "customresourcedefinitions",
+    singular: "customresourcedefinition",
+    short_names: &["crd", "crds"],
+    categories: &["api-extensions"],
+    namespaced: false,
+    schema: "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.CustomResourceDefinition",
+    define: schema::define::<v1::CustomResourceDefinition>,
+    has_status: true,
+    columns: &[column("Created At", "date")],
+    row: |crd, _| vec![crd.at("metadata.creationTimestamp").clone()],
+    default,
+    validate,
+    validate_update: |new, old, errors| {
+        let is_established = super::node::condition(old, "Established") == "True";
+        ["spec.scope", "spec.names.kind"]
+            .iter()
+            .filter(|_| is_established)
+            .for_each(|path| validate::immutable(new, old, path, errors));
+    },
+    validate_status: |new, _, errors| validate_stored_versions(new, errors),
+    needs_revision: true,
+    generation_of: &["spec"],
+    since: 2,
+    strategy: Strategy {
+        claims: Some(|crd| vec![Key::new(registry::KIND_ID_CLAIM, "", &id_of(crd.text("metadata.uid")).0.to_string())]),
+        prepare_delete: |crd| {
+            if !crd.items("metadata.finalizers").contains(&FINALIZER.into()) {
+                crd.set("metadata.finalizers", [crd.items("metadata.finalizers"), &[FINALIZER.into()]].concat());
+            }
+        },
+        ..Strategy::DEFAULT
+    },
+    ..BASE
+};
+
+/// The ID under which a definition's objects are stored. It follows from the random UID, and a claim makes it unique.
+/// This function is part of the storage format.
+pub fn id_of(uid: &str) -> KindId {
+    let random = uid.get(..8).and_then(|digits| u32::from_str_radix(digits, 16).ok()).unwrap_or(0);
+    KindId(KindId::CUSTOM.start + (random % KindId::CUSTOM.len() as u32) as u16)
+}
+
+/// Sorts stable versions before beta and alpha ones, higher numbers first, and other names last.
+pub fn version_order(name: &str) -> impl Ord + use<> {
+    let numbers = name.strip_prefix('v').and_then(|rest| {
+        let parts = [(1, rest.split_once("beta")), (2, rest.split_once("alpha"))]
+            .into_iter()
+            .find_map(|(level, parts)| Some((level, parts?)));
+        let (level, (major, minor)) = parts.unwrap_or((0, (rest, "0")));
+        Some((level, Reverse((major.parse::<u32>().ok()?, minor.parse::<u32>().ok()?))))
+    });
+    (numbers.unwrap_or((3, Reverse((0, 0)))), name.to_string())
+}
+
+fn storage_versions(crd: &Value) -> impl Iterator<Item = &Value> {
+    crd.items("spec.versions").iter().filter(|version| version.at("storage") == true).map(|version| version.at("name"))
+}
+
+fn default(crd: &mut Value) {
+    let kind = crd.text("spec.names.kind").to_string();
+    if !kind.is_empty() {
+        crd.default_to("spec.names.singular", kind.to_lowercase());
+        crd.default_to("spec.names.listKind", kind + "List");
+    }
+    crd.default_to("spec.conversion.strategy", "None");
+    crd.pointer_mut("/spec/conversion/webhook/clientConfig").into_iter().for_each(default_client);
+    let mut stored = crd.items("status.storedVersions").to_vec();
+    stored.extend(storage_versions(crd).next().filter(|name| !stored.contains(name)).cloned());
+    crd.set("status.storedVersions", stored);
+    crd.default_to("status.acceptedNames", json!({"kind": "", "plural": ""}));
+}
+
+fn validate_stored_versions(crd: &Value, errors: &mut FieldErrors) {
+    let stored = crd.items("status.storedVersions");
+    for (i, name) in stored
+        .iter()
+        .enumerate()
+        .filter(|(_, name)| !crd.items("spec.versions").iter().any(|version| version.at("name") == *name))
+    {
+        errors.invalid(format!("status.storedVersions[{i}]"), name, "must appear in spec.versions; rewrite the objects of that version, then remove it from status.storedVersions");
+    }
+    if !storage_versions(crd).take(1).all(|name| stored.contains(name)) {
+        errors.invalid("status.storedVersions", &json!(stored), "must have the storage version");
+    }
+}
+
+fn validate_name(name: &Value, path: &str, errors: &mut FieldErrors) {
+    if name
+        .as_str()
+        .is_some_and(|name| !validate::is_dns_label(name) || !name.starts_with(|c: char| c.is_ascii_lowercase()))
+    {
+        errors.invalid(
+            path,
+            name,
+            "must be a DNS-1035 label: lower case letters, digits and '-', starting with a letter",
+        );
+    }
+}
+
+fn validate_version(version: &Value, path: &str, errors: &mut FieldErrors) {
+    require(version, path, &["name"], errors);
+    validate_name(version.at("name"), &format!("{path}.name"), errors);
+    let columns = version.items("additionalPrinterColumns");
+    if columns.len() > COLUMNS_MAX {
+        errors.too_many(format!("{path}.additionalPrinterColumns"), columns.len(), COLUMNS_MAX);
+    }
+    for (i, column) in columns.iter().enumerate() {
+        let path = &format!("{path}.additionalPrinterColumns[{i}]");
+        require(column, path, &["name", "type"], errors);
+        one_of(column, path, "type", &["boolean", "date", "integer", "number", "string"], errors);
+        if !column.text("jsonPath").starts_with('.') || column.text("jsonPath").len() > 1_000 {
+            errors.invalid(
+                format!("{path}.jsonPath"),
+                column.at("jsonPath"),
+                "must be a simple JSON path of at most 1000 bytes, starting with '.'",
+            );
+        }
+    }
+    let scale = version.at("subresources.scale");
+    let paths: [(&str, &[&str]); 3] = [
+        ("specReplicasPath", &[".spec."]),
+        ("statusReplicasPath", &[".status."]),
+        ("labelSelectorPath", &[".spec.", ".status."]),
+    ];
+    for (field, prefixes) in paths
+        .into_iter()
+        .filter(|(field, _)| scale.is_object() && (*field != "labelSelectorPath" || scale.get(field).is_some()))
+    {
+        if !prefixes.iter().any(|prefix| scale.text(field).starts_with(prefix)) || scale.text(field).len() > 100 {
+            errors.invalid(
+                format!("{path}.subresources.scale.{field}"),
+                scale.at(field),
+                &format!("must be a JSON path of at most 100 bytes under {}", prefixes.join(" or ")),
+            );
+        }
+    }
+}
+
+fn validate(crd: &Value, errors: &mut FieldErrors) {
+    let (spec, names, group, versions) =
+        (crd.at("spec"), crd.at("spec.names"), crd.text("spec.group"), crd.items("spec.versions"));
+    require(spec, "spec", &["group", "scope", "names.plural", "names.kind"], errors);
+    one_of(spec, "spec", "scope", &["Cluster", "Namespaced"], errors);
+    validate::name(NameRule::Subdomain, spec.at("group"), "spec.group", errors);
+    if !group.contains('.') || registry::kinds().iter().any(|kind| kind.group == group) {
+        errors.invalid(
+            "spec.group",
+            spec.at("group"),
+            "must be a domain with at least one dot, and not a built-in group",
+        );
+    }
+    if crd.text("metadata.name") != format!("{}.{group}", names.text("plural")) {
+        errors.invalid("metadata.name", crd.at("metadata.name"), "must be spec.names.plural+\".\"+spec.group");
+    }
+    if [".k8s.io", ".kubernetes.io"].iter().any(|suffix| format!(".{group}").ends_with(suffix))
+        && crd.annotation("api-approved.kubernetes.io").is_none()
+    {
+        errors.required(
+            "metadata.annotations[api-approved.kubernetes.io]",
+            "protected groups must have this approval annotation",
+        );
+    }
+    ["plural", "singular"]
+        .iter()
+        .for_each(|field| validate_name(names.at(field), &format!("spec.names.{field}"), errors));
+    ["kind", "listKind"].iter().for_each(|field| {
+        validate_name(&names.text(field).to_lowercase().into(), &format!("spec.names.{field}"), errors)
+    });
+    for list in ["shortNames", "categories"] {
+        names
+            .items(list)
+            .iter()
+            .enumerate()
+            .for_each(|(i, name)| validate_name(name, &format!("spec.names.{list}[{i}]"), errors));
+    }
+    if spec.at("preserveUnknownFields") == true {
+        errors.invalid(
+            "spec.preserveUnknownFields",
+            &json!(true),
+            "cannot be true; set x-kubernetes-preserve-unknown-fields in the schema",
+        );
+    }
+    let version_names: std::collections::BTreeSet<&str> = versions.iter().map(|version| version.text("name")).collect();
+    if storage_versions(crd).count() != 1 || version_names.len() != versions.len() || versions.len() > VERSIONS_MAX {
+        errors.invalid(
+            "spec.versions",
+            &json!(version_names),
+            &format!(
+                "must have at most {VERSIONS_MAX} unique names, and exactly one version marked as storage version"
+            ),
+        );
+    }
+    versions
+        .iter()
+        .enumerate()
+        .for_each(|(i, version)| validate_version(version, &format!("spec.versions[{i}]"), errors));
+    validate_stored_versions(crd, errors);
+    one_of(spec, "spec", "conversion.strategy", &["None", "Webhook"], errors);
+    let webhook = spec.at("conversion.webhook");
+    if spec.text("conversion.strategy") == "Webhook" {
+        validate_client(webhook, "spec.conversion.webhook", "conversionReviewVersions", errors);
+    } else if !webhook.is_null() {
+        errors.forbidden("spec.conversion.webhook", "must not be set unless strategy is Webhook");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn versions_are_ordered_as_in_kubernetes_and_ids_are_fixed() {
+        assert!(
+            ["v10", "v2", "v1", "v11beta2", "v3beta1", "v12alpha1", "foo1", "foo10"]
+                .is_sorted_by_key(|name| version_order(name))
+        );
+        assert_eq!([id_of("00000000-"), id_of("ffffffff-")], [KindId(0x1000), KindId(0x4fff)]);
+    }
+}

@@ -1,0 +1,266 @@
+//! Stable kinds that are stored and served, and on which nothing acts. Each write returns a warning.
+
+use super::require;
+use crate::registry::{BASE, Kind};
+use crate::schema::define;
+use crate::{KindId, Value, ValueExt, json};
+use k8s_openapi::api as k;
+
+const CSI: &str = "CSI drivers are not supported";
+const FLOWS: &str = "each user gets the same share of a master; see `limits` in the master's configuration";
+const DEVICES: &str = "dynamic resource allocation is not supported";
+const MUTATION: &str = "mutating admission policies are not evaluated; use a mutating webhook";
+
+const INERT: Kind = Kind { namespaced: false, since: 2, ..BASE };
+
+fn warning(object: &Value, why: &str) -> Vec<String> {
+    vec![format!("{} is stored, but has no effect: {why}", object.text("kind"))]
+}
+
+fn default_driver(driver: &mut Value) {
+    ["podInfoOnMount", "requiresRepublish", "seLinuxMount", "storageCapacity"]
+        .iter()
+        .for_each(|field| driver.default_to(&format!("spec.{field}"), false));
+    driver.default_to("spec.attachRequired", true);
+    driver.default_to("spec.fsGroupPolicy", "ReadWriteOnceWithFSType");
+    driver.default_to("spec.volumeLifecycleModes", json!(["Persistent"]));
+}
+
+pub const RUNTIME_CLASS: Kind = Kind {
+    id: KindId(46),
+    group: "node.k8s.io",
+    kind: "RuntimeClass",
+    plural: "runtimeclasses",
+    singular: "runtimeclass",
+    schema: "io.k8s.api.node.v1.RuntimeClass",
+    define: define::<k::node::v1::RuntimeClass>,
+    validate: |object, errors| {
+        require(object, "", &["handler"], errors);
+        crate::validate::dns_label(object.at("handler"), "handler", errors);
+    },
+    warn: |object| {
+        warning(object, "workers use their default runtime, and a pod that names a RuntimeClass is rejected")
+    },
+    ..INERT
+};
+
+pub const CSI_DRIVER: Kind = Kind {
+    id: KindId(47),
+    group: "storage.k8s.io",
+    kind: "CSIDriver",
+    plural: "csidrivers",
+    singular: "csidriver",
+    schema: "io.k8s.api.storage.v1.CSIDriver",
+    define: define::<k::storage::v1::CSIDriver>,
+    default: default_driver,
+    validate: |object, errors| require(object, "", &["spec"], errors),
+    warn: |object| warning(object, CSI),
+    ..INERT
+};
+
+pub const CSI_NODE: Kind = Kind {
+    id: KindId(48),
+    group: "storage.k8s.io",
+    kind: "CSINode",
+    plural: "csinodes",
+    singular: "csinode",
+    schema: "io.k8s.api.storage.v1.CSINode",
+    define: define::<k::storage::v1::CSINode>,
+    validate: |object, errors| require(object, "", &["spec"], errors),
+    warn: |object| warning(object, CSI),
+    ..INERT
+};
+
+pub const CSI_CAPACITY: Kind = Kind {
+    id: KindId(49),
+    group: "storage.k8s.io",
+    kind: "CSIStorageCapacity",
+    plural: "csistoragecapacities",
+    singular: "csistoragecapacity",
+    namespaced: true,
+    schema: "io.k8s.api.storage.v1.CSIStorageCapacity",
+    define: define::<k::storage::v1::CSIStorageCapacity>,
+    validate: |object, errors| require(object, "", &["storageClassName"], errors),
+    warn: |object| warning(object, CSI),
+    ..INERT
+};
+
+pub const VOLUME_ATTACHMENT: Kind = Kind {
+    id: KindId(50),
+    group: "storage.k8s.io",
+    kind: "VolumeAttachment",
+    plural: "volumeattachments",
+    singular: "volumeattachment",
+    has_status: true,
+    schema: "io.k8s.api.storage.v1.VolumeAttachment",
+    define: define::<k::storage::v1::VolumeAttachment>,
+    validate: |object, errors| require(object, "", &["spec.attacher", "spec.nodeName", "spec.source"], errors),
+    warn: |object| warning(object, CSI),
+    ..INERT
+};
+
+pub const VOLUME_ATTRIBUTES_CLASS: Kind = Kind {
+    id: KindId(51),
+    group: "storage.k8s.io",
+    kind: "VolumeAttributesClass",
+    plural: "volumeattributesclasses",
+    singular: "volumeattributesclass",
+    short_names: &["vac"],
+    schema: "io.k8s.api.storage.v1.VolumeAttributesClass",
+    define: define::<k::storage::v1::VolumeAttributesClass>,
+    validate: |object, errors| require(object, "", &["driverName", "parameters"], errors),
+    warn: |object| warning(object, CSI),
+    ..INERT
+};
+
+pub const FLOW_SCHEMA: Kind = Kind {
+    id: KindId(52),
+    group: "flowcontrol.apiserver.k8s.io",
+    kind: "FlowSchema",
+    plural: "flowschemas",
+    singular: "flowschema",
+    has_status: true,
+    schema: "io.k8s.api.flowcontrol.v1.FlowSchema",
+    define: define::<k::flowcontrol::v1::FlowSchema>,
+    default: |object| object.default_to("spec.matchingPrecedence", 1_000),
+    validate: |object, errors| {
+        require(object, "", &["spec.priorityLevelConfiguration.name"], errors);
+        crate::validate::in_range(object, "", "spec.matchingPrecedence", (1, 10_000), errors);
+    },
+    warn: |object| warning(object, FLOWS),
+    ..INERT
+};
+
+pub const PRIORITY_LEVEL: Kind = Kind {
+    id: KindId(53),
+    group: "flowcontrol.apiserver.k8s.io",
+    kind: "PriorityLevelConfiguration",
+    plural: "prioritylevelconfigurations",
+    singular: "prioritylevelconfiguration",
+    has_status: true,
+    schema: "io.k8s.api.flowcontrol.v1.PriorityLevelConfiguration",
+    define: define::<k::flowcontrol::v1::PriorityLevelConfiguration>,
+    validate: |object, errors| {
+        require(object, "", &["spec.type"], errors);
+        crate::validate::one_of(object, "", "spec.type", &["Exempt", "Limited"], errors);
+    },
+    warn: |object| warning(object, FLOWS),
+    ..INERT
+};
+
+pub const SERVICE_CIDR: Kind = Kind {
+    id: KindId(54),
+    group: "networking.k8s.io",
+    kind: "ServiceCIDR",
+    plural: "servicecidrs",
+    singular: "servicecidr",
+    has_status: true,
+    schema: "io.k8s.api.networking.v1.ServiceCIDR",
+    define: define::<k::networking::v1::ServiceCIDR>,
+    validate: |object, errors| {
+        require(object, "", &["spec.cidrs"], errors);
+        for (i, cidr) in object
+            .items("spec.cidrs")
+            .iter()
+            .enumerate()
+            .filter(|(_, cidr)| cidr.as_str().is_none_or(|text| text.parse::<ipnet::IpNet>().is_err()))
+        {
+            errors.invalid(format!("spec.cidrs[{i}]"), cidr, "must be a valid CIDR value");
+        }
+    },
+    warn: |object| warning(object, "cluster IPs come from the ranges in the ConfigMap kube-system/balsa-network"),
+    ..INERT
+};
+
+pub const DEVICE_CLASS: Kind = Kind {
+    id: KindId(55),
+    group: "resource.k8s.io",
+    kind: "DeviceClass",
+    plural: "deviceclasses",
+    singular: "deviceclass",
+    schema: "io.k8s.api.resource.v1.DeviceClass",
+    define: define::<k::resource::v1::DeviceClass>,
+    validate: |object, errors| require(object, "", &["spec"], errors),
+    warn: |object| warning(object, DEVICES),
+    ..INERT
+};
+
+pub const RESOURCE_CLAIM: Kind = Kind {
+    id: KindId(56),
+    group: "resource.k8s.io",
+    kind: "ResourceClaim",
+    plural: "resourceclaims",
+    singular: "resourceclaim",
+    namespaced: true,
+    has_status: true,
+    schema: "io.k8s.api.resource.v1.ResourceClaim",
+    define: define::<k::resource::v1::ResourceClaim>,
+    validate: |object, errors| require(object, "", &["spec"], errors),
+    warn: |object| warning(object, DEVICES),
+    ..INERT
+};
+
+pub const RESOURCE_CLAIM_TEMPLATE: Kind = Kind {
+    id: KindId(57),
+    group: "resource.k8s.io",
+    kind: "ResourceClaimTemplate",
+    plural: "resourceclaimtemplates",
+    singular: "resourceclaimtemplate",
+    namespaced: true,
+    schema: "io.k8s.api.resource.v1.ResourceClaimTemplate",
+    define: define::<k::resource::v1::ResourceClaimTemplate>,
+    validate: |object, errors| require(object, "", &["spec.spec"], errors),
+    warn: |object| warning(object, DEVICES),
+    ..INERT
+};
+
+pub const RESOURCE_SLICE: Kind = Kind {
+    id: KindId(58),
+    group: "resource.k8s.io",
+    kind: "ResourceSlice",
+    plural: "resourceslices",
+    singular: "resourceslice",
+    schema: "io.k8s.api.resource.v1.ResourceSlice",
+    define: define::<k::resource::v1::ResourceSlice>,
+    validate: |object, errors| require(object, "", &["spec.driver", "spec.pool.name"], errors),
+    warn: |object| warning(object, DEVICES),
+    ..INERT
+};
+
+pub const MUTATING_POLICY: Kind = Kind {
+    id: KindId(59),
+    group: "admissionregistration.k8s.io",
+    kind: "MutatingAdmissionPolicy",
+    plural: "mutatingadmissionpolicies",
+    singular: "mutatingadmissionpolicy",
+    schema: "io.k8s.api.admissionregistration.v1.MutatingAdmissionPolicy",
+    define: define::<k::admissionregistration::v1::MutatingAdmissionPolicy>,
+    validate: |object, errors| require(object, "", &["spec.matchConstraints", "spec.mutations"], errors),
+    warn: |object| warning(object, MUTATION),
+    ..INERT
+};
+
+pub const MUTATING_POLICY_BINDING: Kind = Kind {
+    id: KindId(60),
+    group: "admissionregistration.k8s.io",
+    kind: "MutatingAdmissionPolicyBinding",
+    plural: "mutatingadmissionpolicybindings",
+    singular: "mutatingadmissionpolicybinding",
+    schema: "io.k8s.api.admissionregistration.v1.MutatingAdmissionPolicyBinding",
+    define: define::<k::admissionregistration::v1::MutatingAdmissionPolicyBinding>,
+    validate: |object, errors| require(object, "", &["spec.policyName"], errors),
+    warn: |object| warning(object, MUTATION),
+    ..INERT
+};
+
+pub const COMPONENT_STATUS: Kind = Kind {
+    id: KindId(61),
+    kind: "ComponentStatus",
+    plural: "componentstatuses",
+    singular: "componentstatus",
+    short_names: &["cs"],
+    schema: "io.k8s.api.core.v1.ComponentStatus",
+    define: define::<k::core::v1::ComponentStatus>,
+    read_only: Some("ComponentStatus is deprecated, and the list is always empty; run `balsa status`"),
+    ..INERT
+};

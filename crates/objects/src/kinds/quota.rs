@@ -1,0 +1,189 @@
+//! ResourceQuota, and what an object counts towards one.
+//!
+//! Rules: kubernetes.io/docs/concepts/policy/resource-quotas.
+
+use super::age;
+use crate::needs::{self, Resources, amounts};
+use crate::registry::{self, BASE, Kind, TEXT, column};
+use crate::selector::from_expression;
+use crate::strategy::Tier;
+use crate::{FieldErrors, Quantity, Timestamp, Value, ValueExt, quantity, schema, validate};
+
+const COUNTED: [&str; 7] =
+    ["configmaps", "persistentvolumeclaims", "pods", "replicationcontrollers", "resourcequotas", "secrets", "services"];
+const COMPUTE: [&str; 3] = ["cpu", "ephemeral-storage", "memory"];
+const SCOPES: [&str; 6] =
+    ["BestEffort", "CrossNamespacePodAffinity", "NotBestEffort", "NotTerminating", "PriorityClass", "Terminating"];
+
+pub const KIND: Kind = Kind {
+    id: registry::RESOURCE_QUOTA,
+    kind: "ResourceQuota",
+    plural: "resourcequotas",
+    singular: "resourcequota",
+    short_names: &["quota"],
+    schema: "io.k8s.api.core.v1.ResourceQuota",
+    define: schema::define::<k8s_openapi::api::core::v1::ResourceQuota>,
+    tier: Tier::Observed,
+    has_status: true,
+    columns: &[column("Request", TEXT), column("Limit", TEXT), column("Age", TEXT)],
+    row,
+    validate,
+    validate_update: |new, old, errors| validate::immutable(new, old, "spec.scopes", errors),
+    since: 2,
+    strategy: crate::strategy::Strategy { returns_deleted: true, ..crate::strategy::Strategy::DEFAULT },
+    ..BASE
+};
+
+/// The amounts in a quota's list. CPU is in thousandths under each of its names.
+pub fn amounts_of(list: &Value) -> Resources {
+    let amount = |name: &str, value: &Value| {
+        Quantity::parse(value.as_str().unwrap_or(""))
+            .map_or(0, |amount| if is_cpu(name) { amount.milli() } else { amount.value() })
+    };
+    list.as_object().into_iter().flatten().map(|(name, value)| (name.as_str().into(), amount(name, value))).collect()
+}
+
+fn is_cpu(name: &str) -> bool {
+    ["cpu", "requests.cpu", "limits.cpu"].contains(&name)
+}
+
+/// An amount as a quantity.
+pub fn text(name: &str, amount: i64) -> String {
+    let is_binary = amount % 1024 == 0
+        && amount % 1_000_000 != 0
+        && ["memory", "storage", "hugepages"].iter().any(|part| name.contains(part));
+    let plain = if is_binary {
+        format!("{}Ki", amount / 1024)
+    } else {
+        format!("{amount}{}", if is_cpu(name) { "m" } else { "" })
+    };
+    quantity::canonical(&plain).unwrap_or(plain)
+}
+
+/// Whether a quota's scopes include an object.
+pub fn covers(quota: &Value, kind: &Kind, object: &Value) -> bool {
+    let spec = object.at("spec");
+    let has = |scope: &str| match scope {
+        "Terminating" | "NotTerminating" => spec.at("activeDeadlineSeconds").is_null() == scope.starts_with("Not"),
+        "BestEffort" | "NotBestEffort" => (super::pod::qos_class(spec) == "BestEffort") != scope.starts_with("Not"),
+        "PriorityClass" => !spec.text("priorityClassName").is_empty(),
+        _ => ["\"namespaces\":", "\"namespaceSelector\":"]
+            .iter()
+            .any(|field| spec.at("affinity").to_string().contains(field)),
+    };
+    let matches = |term: &Value| {
+        let scope = term.text("scopeName");
+        let labels = has(scope).then(|| (scope.into(), spec.text("priorityClassName").into())).into_iter().collect();
+        from_expression(&crate::json!({"key": scope, "operator": term.at("operator"), "values": term.at("values")}))
+            .is_some_and(|requirement| requirement.matches(&labels))
+    };
+    let (scopes, terms) = (quota.items("spec.scopes"), quota.items("spec.scopeSelector.matchExpressions"));
+    (scopes.is_empty() && terms.is_empty())
+        || (kind.id == registry::POD && scopes.iter().filter_map(Value::as_str).all(has) && terms.iter().all(matches))
+}
+
+/// Whether a quota on this resource depends on objects of a kind.
+pub fn concerns(resource: &str, kind: &Kind) -> bool {
+    match resource.strip_prefix("count/") {
+        Some(counted) => counted == kind.resource(),
+        None if resource == "requests.storage" || resource.contains(".storageclass.storage.k8s.io/") => {
+            kind.id == registry::PERSISTENT_VOLUME_CLAIM
+        }
+        None if COUNTED.contains(&resource) || resource.starts_with("services.") => {
+            kind.group.is_empty() && resource.split('.').next() == Some(kind.plural)
+        }
+        None => kind.id == registry::POD,
+    }
+}
+
+/// What an object counts, by the names that quotas use.
+pub fn usage(kind: &Kind, object: &Value) -> Resources {
+    let mut usage = Resources::from([(format!("count/{}", kind.resource()).into(), 1)]);
+    if kind.id == registry::POD && ["Succeeded", "Failed"].contains(&object.text("status.phase")) {
+        return usage;
+    }
+    let mut count = |name: String, amount: i64| usage.insert(name.into(), amount);
+    if kind.group.is_empty() && COUNTED.contains(&kind.plural) {
+        count(kind.plural.into(), 1);
+    }
+    match kind.id {
+        registry::POD => {
+            for list in ["requests", "limits"] {
+                for (name, amount) in needs::total(object, |container| amounts(container.at("resources").at(list))) {
+                    count(format!("{list}.{name}"), amount);
+                    if list == "requests" && !name.contains('/') {
+                        count(name.into(), amount);
+                    }
+                }
+            }
+        }
+        registry::SERVICE => {
+            count("services.loadbalancers".into(), (object.text("spec.type") == "LoadBalancer").into());
+            count(
+                "services.nodeports".into(),
+                object.items("spec.ports").iter().filter(|port| port.get("nodePort").is_some()).count() as i64,
+            );
+        }
+        registry::PERSISTENT_VOLUME_CLAIM => {
+            let bytes = amounts(object.at("spec.resources.requests")).get("storage").copied().unwrap_or(0);
+            let class = format!("{}.storageclass.storage.k8s.io", object.text("spec.storageClassName"));
+            count("requests.storage".into(), bytes);
+            count(format!("{class}/requests.storage"), bytes);
+            count(format!("{class}/persistentvolumeclaims"), 1);
+        }
+        _ => {}
+    }
+    usage
+}
+
+fn validate(quota: &Value, errors: &mut FieldErrors) {
+    for (name, amount) in quota.at("spec.hard").as_object().into_iter().flatten() {
+        let (path, plain) =
+            (format!("spec.hard[{name}]"), name.trim_start_matches("requests.").trim_start_matches("limits."));
+        let is_standard = COUNTED.contains(&name.as_str())
+            || COMPUTE.contains(&plain)
+            || plain.starts_with("hugepages-")
+            || ["requests.storage", "services.loadbalancers", "services.nodeports"].contains(&name.as_str());
+        if !is_standard && !name.contains('/') {
+            errors.invalid(&path, &name.as_str().into(), "must be a standard resource for quota, or fully qualified");
+        }
+        if amount.as_str().and_then(Quantity::parse).is_none_or(Quantity::is_negative) {
+            errors.invalid(path, amount, "must be greater than or equal to 0");
+        }
+    }
+    let terms = quota.items("spec.scopeSelector.matchExpressions");
+    for scope in quota
+        .items("spec.scopes")
+        .iter()
+        .chain(terms.iter().map(|term| term.at("scopeName")))
+        .filter(|scope| !SCOPES.iter().any(|known| *scope == known))
+    {
+        errors.unsupported("spec.scopes", scope, &SCOPES);
+    }
+    terms.iter().for_each(|term| {
+        validate::one_of(
+            term,
+            "spec.scopeSelector.matchExpressions",
+            "operator",
+            &["DoesNotExist", "Exists", "In", "NotIn"],
+            errors,
+        )
+    });
+}
+
+fn row(quota: &Value, now: Timestamp) -> Vec<Value> {
+    let cell = |of_limits: bool| {
+        let hard = quota
+            .at("status.hard")
+            .as_object()
+            .into_iter()
+            .flatten()
+            .filter(|(name, _)| name.starts_with("limits.") == of_limits);
+        hard.map(|(name, most)| {
+            format!("{name}: {}/{}", quota.at("status.used")[name].as_str().unwrap_or("0"), most.as_str().unwrap_or(""))
+        })
+        .collect::<Vec<_>>()
+        .join(", ")
+    };
+    vec![cell(false).into(), cell(true).into(), age(quota, now)]
+}

@@ -1,0 +1,69 @@
+//! What masters and workers share about service account tokens.
+
+use crate::{FieldErrors, Key, Value, ValueExt, registry};
+
+pub const DEFAULT_S: i64 = 3_600;
+/// The volume that admission adds to pods: its name's prefix, and where it is mounted.
+pub const VOLUME_PREFIX: &str = "kube-api-access-";
+pub const MOUNT_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
+/// The kind under which a token is sent to a worker with its pod.
+pub const ASSIGNED_KIND: &str = "TokenRequest";
+pub const SECRET_TYPE: &str = "kubernetes.io/service-account-token";
+const LISTS: [&str; 2] = ["spec.initContainers", "spec.containers"];
+pub const SIGNING_SECRET: &str = "balsa-token-key";
+
+/// The Secret with the signing key and the issuer. Without it no token is issued or accepted.
+pub fn signing_secret() -> Key {
+    Key::new(registry::SECRET, "kube-system", SIGNING_SECRET)
+}
+
+/// The same for two `serviceAccountToken` sources that can share a token.
+pub fn assigned_name(source: &Value) -> String {
+    format!("{}/{}", source.at("expirationSeconds"), source.text("audience"))
+}
+
+pub fn validate_lifetime(source: &Value, path: &str, errors: &mut FieldErrors) {
+    if source.at("expirationSeconds").as_i64().is_some_and(|seconds| !(600..=1 << 32).contains(&seconds)) {
+        errors.invalid(
+            format!("{path}.expirationSeconds"),
+            source.at("expirationSeconds"),
+            "must be between 10 minutes and 2^32 seconds",
+        );
+    }
+}
+
+pub fn volume_of(pod: &Value) -> Option<&Value> {
+    pod.items("spec.volumes").iter().find(|volume| volume.text("name").starts_with(VOLUME_PREFIX))
+}
+
+fn has_mount(container: &Value) -> bool {
+    container.items("volumeMounts").iter().any(|mount| mount.text("mountPath") == MOUNT_PATH)
+}
+
+/// Mounts the volume into each `wanted` container that has nothing at the path, and adds it to the pod if it is used.
+pub fn mount_everywhere(pod: &mut Value, volume: &Value, wanted: impl Fn(&Value) -> bool) {
+    let (mount, mut is_used) =
+        (crate::json!({"name": volume["name"], "mountPath": MOUNT_PATH, "readOnly": true}), false);
+    for list in LISTS {
+        for container in
+            crate::kinds::items_mut(pod, list).filter(|container| !has_mount(container) && wanted(container))
+        {
+            container["volumeMounts"] = container.items("volumeMounts").iter().chain([&mount]).cloned().collect();
+            is_used = true;
+        }
+    }
+    if is_used && volume_of(pod).is_none() {
+        pod["spec"]["volumes"] = pod.items("spec.volumes").iter().chain([volume]).cloned().collect();
+    }
+}
+
+/// A client that writes a pod as its manifest has it does not remove the volume that admission added.
+pub(crate) fn keep_volume(pod: &mut Value, old: &Value) {
+    let had_it = |container: &Value| {
+        LISTS
+            .iter()
+            .flat_map(|list| old.items(list))
+            .any(|earlier| earlier["name"] == container["name"] && has_mount(earlier))
+    };
+    volume_of(old).inspect(|volume| mount_everywhere(pod, volume, had_it));
+}
