@@ -10,4 +10,4 @@ vip:
   prefix: 24
   interface: eth0
 # The networks that pods get their addresses from. Read by `balsa init`.
-podNetwork: 10.244.0.0/16
+podNetwork: 10.224.0.0/11

@@ -20,6 +20,7 @@ mod ops;
 mod placing;
 mod pods;
 mod refusals;
+mod scheduling;
 mod vip6;
 mod wire;
 mod workers;

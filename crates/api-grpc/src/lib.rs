@@ -3,6 +3,7 @@
 mod envelope;
 pub mod health;
 mod observe;
+mod placement;
 mod search;
 mod status;
 mod streams;

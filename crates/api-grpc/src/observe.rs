@@ -30,6 +30,20 @@ impl Observe for ObserveService {
 
     type SearchLogsStream = streams::Outgoing<pb::LogBatch>;
 
+    async fn explain(&self, raw: tonic::Request<pb::ExplainRequest>) -> Result<Response<pb::Explanation>, Status> {
+        crate::placement::explain(&self.front, &identity(&raw)?, raw.into_inner())
+            .await
+            .map(Response::new)
+            .map_err(|status| to_tonic(&status))
+    }
+
+    async fn plan(&self, raw: tonic::Request<pb::PlanRequest>) -> Result<Response<pb::PlanResponse>, Status> {
+        crate::placement::plan(&self.front, &identity(&raw)?, raw.into_inner())
+            .await
+            .map(Response::new)
+            .map_err(|status| to_tonic(&status))
+    }
+
     async fn search_logs(
         &self,
         raw: tonic::Request<pb::SearchLogsRequest>,

@@ -414,10 +414,7 @@ fn what_is_kept_and_not_acted_on_is_told() {
     asking.set("spec.hostUsers", false);
     let warnings = told("pods", asking.clone());
     assert_eq!(warnings.len(), 1);
-    assert!(
-        warnings[0].starts_with("spec.hostUsers: user namespaces are not supported"),
-        "{warnings:?}"
-    );
+    assert!(warnings[0].starts_with("spec.hostUsers: user namespaces are not supported"), "{warnings:?}");
     let mut deployed = deployment("d");
     deployed.set("spec.template.spec.hostUsers", false);
     assert!(told("deployments", deployed)[0].starts_with("spec.template.spec.hostUsers"));

@@ -10,6 +10,7 @@ mod logs;
 mod manifests;
 mod members;
 mod pause;
+mod placement;
 mod rollout;
 mod user;
 mod verbs;
@@ -102,6 +103,11 @@ enum Command {
     #[command(after_help = "Examples:\n  balsa chaos run leader-kill.yaml --seed 7 --report out")]
     #[command(subcommand)]
     Chaos(chaos_run::Verb),
+    /// Run simulated workers in this process, to rehearse scale and failures. Their pods run no containers.
+    #[command(
+        after_help = "Examples:\n  balsa hollow --nodes 1000\n  balsa hollow --nodes 50 --prefix big --cpu 64 --no-taint"
+    )]
+    Hollow(hollow::Args),
     #[command(flatten)]
     User(Box<verbs::Verb>),
     // `run` handles this before the arguments are parsed.
@@ -190,6 +196,7 @@ fn run() -> u8 {
         Command::Init { config } => member::join::init(&config),
         Command::Worker { config } => worker::run(&config),
         Command::Kubeconfig(args) => credentials::run(&args),
+        Command::Hollow(args) => hollow::run(args),
         Command::Backup(verb) => backup::run(verb),
         Command::Recover(args) => recover::run(&args),
         Command::Rejoin(args) => rejoin::run(&args),

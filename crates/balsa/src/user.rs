@@ -217,7 +217,7 @@ fn get_one(access: &Access, kind: &Kind, namespace: &str, name: &str) -> Result<
 }
 
 /// Prints rows as wide as they need, columns two spaces apart.
-fn print_table(rows: &[Vec<String>]) {
+pub(crate) fn print_table(rows: &[Vec<String>]) {
     let n_columns = rows.first().map_or(0, Vec::len);
     let widths: Vec<usize> =
         (0..n_columns).map(|i| rows.iter().map(|row| row[i].chars().count()).max().unwrap_or(0)).collect();

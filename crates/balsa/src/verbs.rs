@@ -114,6 +114,14 @@ pub(crate) enum Verb {
         after_help = "Examples:\n  balsa logs web-1\n  balsa logs web-1 -c app --follow --tail 20\n  balsa logs -l app=web --grep 'error|panic' --since 10m -f"
     )]
     Logs(crate::logs::Args),
+    /// Show each node's filter result and scores for a pod.
+    #[command(after_help = "Examples:\n  balsa explain pod web-1\n  balsa explain pod/web-1 -o json")]
+    Explain(crate::placement::Explain),
+    /// Predict where the pods of a manifest would be placed, without changing anything.
+    ///
+    /// Exits with status 1 if a pod would not be placed.
+    #[command(after_help = "Examples:\n  balsa plan -f web.yaml")]
+    Plan(crate::placement::Plan),
     /// Serve the web dashboard on this host, with the credentials of your kubeconfig.
     #[command(after_help = "Examples:\n  balsa ui\n  balsa ui --port 8001 --no-browser")]
     Ui {
@@ -183,6 +191,8 @@ pub(crate) fn run(verb: Verb) -> Result<()> {
         Verb::Rollout(verb) => crate::rollout::run(verb),
         Verb::Describe { scope, what } => user::describe(&scope, &what),
         Verb::Delete { scope, what, file, grace_period } => user::delete(&scope, &what, &file, grace_period),
+        Verb::Explain(args) => crate::placement::explain(&args),
+        Verb::Plan(args) => crate::placement::plan(&args),
         Verb::Logs(args) => crate::logs::run(args),
         Verb::Ui { at, port, no_browser } => dashboard::run(at.access()?, port, !no_browser),
         Verb::Exec { scope, pod, container, stdin, command } => {

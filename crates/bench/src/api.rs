@@ -48,6 +48,10 @@ impl Api {
         body_of(self.send(0, ("GET", path), "application/json", String::new()).await?).await
     }
 
+    pub(crate) async fn post(&self, path: &str, object: &Value) -> Result<Vec<u8>> {
+        body_of(self.send(0, ("POST", path), "application/json", object.to_string()).await?).await
+    }
+
     /// Sends `request(0)` to `request(n - 1)`, each a path and a body. A PATCH is a server-side apply.
     pub(crate) async fn send_all(
         &self,

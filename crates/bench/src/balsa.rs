@@ -131,6 +131,29 @@ impl Balsa {
         (0..3).find(leads).unwrap_or(0)
     }
 
+    pub(crate) fn follower_api(&self) -> String {
+        format!("127.0.0.1:{}", self.ports[2 * self.follower()])
+    }
+
+    /// Returns the time of the kill.
+    pub(crate) fn kill_leader(&mut self) -> Result<Instant> {
+        let (leader, now) = (self.leader(), Instant::now());
+        self.servers[leader].signal_kill().map(|()| now)
+    }
+
+    /// An administrator's kubeconfig that names every master.
+    pub(crate) fn kubeconfig(&self) -> Result<PathBuf> {
+        let (first, path) = (folder(&self.dir, 0).join("data/admin.kubeconfig"), self.dir.join("kubeconfig"));
+        let output = Command::new(&self.binary)
+            .args(["kubeconfig", "--kubeconfig"])
+            .arg(first)
+            .arg("--out")
+            .arg(&path)
+            .output()?;
+        anyhow::ensure!(output.status.success(), "balsa kubeconfig: {}", String::from_utf8_lossy(&output.stderr));
+        Ok(path)
+    }
+
     /// Kills a follower and starts it again; returns how long it took from its start until it had applied what the
     /// leader had the moment before.
     pub(crate) async fn restart_follower(&mut self) -> Result<Duration> {

@@ -6,8 +6,10 @@ mod body;
 mod churn;
 mod controllers;
 mod etcd;
+mod fleet;
 mod kubernetes;
 mod load;
+mod placement;
 mod process;
 mod proposer;
 mod report;
@@ -16,6 +18,7 @@ mod rest;
 mod rounds;
 mod row;
 mod scale;
+mod scheduling;
 mod slow_link;
 mod steady;
 mod watch;
@@ -121,6 +124,10 @@ enum Bench {
     Controllers(controllers::Options),
     #[command(after_help = "Examples:\n  cargo xtask bench api --objects 1000")]
     Api(requests::Options),
+    #[command(after_help = "Examples:\n  cargo xtask bench scheduler --parts alone --no-kubernetes")]
+    Scheduler(scheduling::Options),
+    #[command(after_help = "Examples:\n  cargo xtask bench hollow --nodes 1000 --pods 10000")]
+    Hollow(fleet::Options),
 }
 
 impl Options {
@@ -196,6 +203,8 @@ async fn run(bench: &Bench) -> Result<()> {
         Bench::Scale(options) => scale::run(options).await,
         Bench::Controllers(options) => controllers::run(options).await,
         Bench::Api(options) => requests::run(options).await,
+        Bench::Scheduler(options) => scheduling::run(options).await,
+        Bench::Hollow(options) => fleet::run(options).await,
         Bench::Churn(options) => churn::run(options).await,
         Bench::Steady(options) => steady::run(options).await,
     }

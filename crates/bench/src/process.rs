@@ -22,6 +22,11 @@ impl Server {
         Ok(Server { child, log: log.to_path_buf() })
     }
 
+    /// Kills the process without waiting until its memory is freed.
+    pub(crate) fn signal_kill(&mut self) -> Result<()> {
+        Ok(self.child.kill()?)
+    }
+
     pub(crate) fn pid(&self) -> u32 {
         self.child.id()
     }

@@ -26,15 +26,23 @@ pub struct ControlPlane {
     /// This master's endpoint of the Service `default/kubernetes`.
     pub api_address: Option<SocketAddr>,
     pub autoscalers: controllers::autoscaler::Memories,
+    /// From `silence_of`.
+    pub silence: controllers::Silence,
+}
+
+pub fn silence_of(hub: &Hub) -> controllers::Silence {
+    let liveness = hub.liveness.clone();
+    controllers::Silence::new(move |node| liveness.silent_ms(node))
 }
 
 impl ControlPlane {
     /// The loops that must run as long as the master does. The caller decides how to spawn them.
-    pub fn tasks(self) -> [BoxFuture<'static, ()>; 4] {
+    pub fn tasks(self) -> [BoxFuture<'static, ()>; 5] {
         let ControlPlane { node, front, hub, api_address, .. } = self.clone();
         let liveness = hub.liveness.clone();
         [
             manager::run(front.clone(), Arc::new(self)).boxed(),
+            manager::schedule(front.clone()).boxed(),
             hub.route_changes(front.store).boxed(),
             send_heartbeats(node.clone(), liveness.clone(), api_address).boxed(),
             receive_heartbeats(node, liveness).boxed(),
@@ -44,12 +52,10 @@ impl ControlPlane {
 
 impl FactSource for ControlPlane {
     fn facts(&self) -> Facts {
-        let view = self.front.store.view();
-        let nodes = view.list(registry::NODE, "", None).map(|record| record.key.name.to_string());
         let liveness = &self.hub.liveness;
         let (id, elapsed_ms) = liveness.window();
         Facts {
-            silent_ms: liveness.silent_ms(nodes),
+            silence: self.silence.clone(),
             ca: self.ca.clone(),
             masters: liveness.masters(self.api_address),
             tenure: controllers::Tenure { id, elapsed_ms },
@@ -70,6 +76,7 @@ async fn send_heartbeats(node: Node, liveness: Arc<Liveness>, api_address: Optio
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
+        liveness.forget_old();
         let mut heartbeats = liveness.own_silent_ms();
         heartbeats.extend(api_address.map(|address| (Liveness::master_key(address), 0)));
         if let Err(error) = node.send_beats(heartbeats).await {

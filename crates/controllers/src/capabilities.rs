@@ -2,7 +2,7 @@
 
 use crate::wakes::keys_of;
 use crate::{Context, Definition, Plan};
-use objects::kinds::node::{CAPABILITY_FENCING, CAPABILITY_NETWORK_POLICY, CAPABILITY_POD_FEATURES, has_capability};
+use objects::kinds::node::{CAPABILITY_FENCING, CAPABILITY_NETWORK_POLICY, CAPABILITY_POD_FEATURES, Summary};
 use objects::kinds::pod::is_sidecar;
 use objects::kinds::unrunnable;
 use objects::selector::Selector;
@@ -36,8 +36,9 @@ fn pods_of_policy(event: &Event, view: &View) -> Vec<Key> {
 }
 
 fn pods_if_lacking(node: &str, view: &View) -> Vec<Key> {
-    let object = view.get(&Key::new(registry::NODE, "", node)).map(|node| node.value()).unwrap_or_default();
-    let is_old = !has_capability(&object, CAPABILITY_POD_FEATURES);
+    let is_old = view
+        .get(&Key::new(registry::NODE, "", node))
+        .is_none_or(|node| !Summary::of(node).has_capability(CAPABILITY_POD_FEATURES));
     view.pods_of_node(node).take_while(|_| is_old).map(|pod| pod.key.clone()).collect()
 }
 
@@ -61,25 +62,25 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
     let (view, mut plan) = (context.view, Plan::default());
     let Some(pod) = view.get(key).filter(|pod| pod.header.deletion.is_none()) else { return plan };
     let node = pod.header.node_name.as_ref().and_then(|name| view.get(&Key::new(registry::NODE, "", name)));
-    let Some((name, node)) = node.map(|node| (&node.key.name, node.value())) else { return plan };
+    let Some((name, node)) = node.map(|node| (&node.key.name, Summary::of(node))) else { return plan };
     let object = pod.value();
     if unrunnable::is_withheld(&object) {
         let message = format!("The pod cannot start: {}", unrunnable::fields(&object).join("; "));
         plan.tell(pod, COMPONENT, ("Warning", "FeatureNotSupported", &message), context);
     }
-    if !has_capability(&node, CAPABILITY_POD_FEATURES)
+    if !node.has_capability(CAPABILITY_POD_FEATURES)
         && let Some(feature) = newer_feature(&object)
     {
         let message = format!("The worker on node {name} does not support {feature}; upgrade it");
         plan.tell(pod, COMPONENT, ("Warning", "FeatureNotSupported", &message), context);
     }
-    if !has_capability(&node, CAPABILITY_FENCING) && objects::fence::period_ms(&object).is_some() {
+    if !node.has_capability(CAPABILITY_FENCING) && objects::fence::period_ms(&object).is_some() {
         let message = format!(
             "The worker on node {name} cannot fence pods: that needs a current worker with containerd and the cgroupfs driver"
         );
         plan.tell(pod, COMPONENT, ("Warning", "FeatureNotSupported", &message), context);
     }
-    if !has_capability(&node, CAPABILITY_NETWORK_POLICY) {
+    if !node.has_capability(CAPABILITY_NETWORK_POLICY) {
         let selects = |policy: &Value| {
             Selector::from_object(policy.at("spec.podSelector")).is_some_and(|s| s.matches(&pod.header.labels))
         };

@@ -37,6 +37,7 @@ mod quota;
 mod rejections;
 mod replicaset;
 mod rollout;
+mod silence;
 mod slices;
 mod system_services;
 mod transaction;
@@ -46,12 +47,12 @@ mod wakes;
 mod tests;
 
 pub use events::event;
+pub use silence::Silence;
 pub use transaction::{failed_creation, transaction};
 pub use wakes::{all_keys, wakes};
 
 use objects::{Key, KindId, Record, Timestamp, Value};
 use state::{Event, View};
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use stdx::Rng;
@@ -59,9 +60,7 @@ use stdx::Rng;
 /// What the leader knows that is not in the replicated state.
 #[derive(Clone, Debug, Default)]
 pub struct Facts {
-    /// Milliseconds since each node was last heard. Nodes the leader has not heard of at all count
-    /// from when it took office; a node that is missing here has only just come.
-    pub silent_ms: BTreeMap<String, i64>,
+    pub silence: Silence,
     /// The cluster's CA certificate, PEM.
     pub ca: String,
     /// The API addresses of the live masters; `None` while a new leader has not heard from all of them.

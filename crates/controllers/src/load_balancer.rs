@@ -28,8 +28,6 @@ pub(crate) const CONTROLLER: Definition = Definition {
 };
 
 const COMPONENT: &str = "load-balancer-controller";
-/// A Service on the nodes' addresses must not capture SSH, or the default ports of the masters.
-const RESERVED_PORTS: [i64; 3] = [22, 6443, 6444];
 
 fn all_if(condition: bool, view: &View) -> Vec<Key> {
     exposure::balanced(view).take_while(|_| condition).map(|(record, _)| record.key.clone()).collect()
@@ -143,7 +141,9 @@ fn node_addresses(record: &Record, service: &Value, nodes: &Nodes, view: &View) 
         let ingress_is_older =
             || exposure::oldest_ingress(view).is_some_and(|created| Some(created) <= record.header.created);
         let holder = match exposure::service_on_port(view, protocol, number) {
-            _ if protocol == "TCP" && RESERVED_PORTS.contains(&number) => "SSH or the masters".to_string(),
+            _ if protocol == "TCP" && objects::network::RESERVED_PORTS.contains(&number) => {
+                "SSH or the masters".to_string()
+            }
             _ if protocol == "UDP" && number == i64::from(netplan::TUNNEL_PORT) => "the pod network".to_string(),
             _ if protocol == "TCP" && INGRESS_PORTS.contains(&number) && ingress_is_older() => {
                 "the ingress proxy".into()

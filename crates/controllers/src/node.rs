@@ -4,18 +4,17 @@
 //! …/cluster-administration/node-shutdown (out-of-service); the times are ours.
 
 use crate::replicaset::is_active;
+use crate::silence::Census;
 use crate::{Context, Definition, Plan};
-use objects::kinds::node::condition;
+use objects::kinds::node::{Summary, condition};
 use objects::{Key, Record, Timestamp, Value, ValueExt, json, record, registry};
+use state::{Event, View};
 use std::sync::Arc;
 
 pub(crate) const CONTROLLER: Definition = Definition {
     name: "node-lifecycle",
     primary: Some(registry::NODE),
-    watches: &[(registry::POD, |event, _| {
-        let nodes = crate::wakes::versions(event).filter_map(|pod| pod.header.node_name.as_ref());
-        nodes.map(|node| Key::new(registry::NODE, "", node)).collect()
-    })],
+    watches: &[(registry::POD, pod_if_affected)],
     reconcile,
     ..Definition::BASE
 };
@@ -41,52 +40,84 @@ const PRESSURES: [(&str, &str); 4] = [
     ("NetworkUnavailable", "node.kubernetes.io/network-unavailable"),
 ];
 
-/// How long a node has been silent; a young one not longer than it exists, if the clock of the master that made it says
-/// when that was.
-fn silent_ms(node: &Record, context: &Context) -> i64 {
-    let heard = context.facts.silent_ms.get(node.key.name.as_str()).copied().unwrap_or(0);
-    match context.now.since_ms(node.header.created.unwrap_or_default()) {
-        age @ 0.. => heard.min(age),
-        _ => heard,
-    }
+/// The reason of the `Ready` condition of a pod whose node is not ready.
+const MARK: &str = "NodeNotReady";
+
+fn node_of<'a>(pod: &Record, view: &'a View) -> Option<&'a Arc<Record>> {
+    view.get(&Key::new(registry::NODE, "", pod.header.node_name.as_ref()?))
+}
+
+fn may_be_marked(pod: &Record) -> bool {
+    !pod.header.ready && str::from_utf8(&pod.json).is_ok_and(|json| json.contains(MARK))
+}
+
+/// A change of a pod is judged for that pod alone.
+fn pod_if_affected(event: &Event, view: &View) -> Vec<Key> {
+    let is_affected =
+        |pod: &Record| node_of(pod, view).is_some_and(|node| !Summary::of(node).is_untroubled || may_be_marked(pod));
+    Vec::from_iter(event.new.as_deref().is_some_and(is_affected).then(|| event.key.clone()))
 }
 
 fn is_silent(node: &Record, context: &Context) -> bool {
-    silent_ms(node, context) >= NOT_READY_AFTER_MS
-}
-
-/// Whether so many nodes are silent that evicting would do harm.
-fn too_many_silent(context: &Context) -> bool {
-    let nodes: Vec<_> = context.view.list(registry::NODE, "", None).collect();
-    let n_silent = nodes.iter().filter(|node| is_silent(node, context)).count();
-    n_silent > 2 && n_silent * 100 > nodes.len() * SILENT_MAX_PERCENT
+    context.facts.silence.of(node, context.now) >= NOT_READY_AFTER_MS
 }
 
 pub(crate) fn reconcile(key: &Key, context: &mut Context) -> Plan {
-    let mut plan = Plan::default();
-    let Some(record) = context.view.get(key).cloned() else { return plan };
-    let old = record.value();
-    let mut node = old.clone();
-    let silent = is_silent(&record, context);
-    // Silence makes no event: look again when it would begin to count, and while it lasts.
-    let left_ms = NOT_READY_AFTER_MS - silent_ms(&record, context);
-    plan.wake_after(if silent { SILENT_POLL_MS } else { left_ms.clamp(100, NOT_READY_AFTER_MS) });
-    if silent && condition(&old, "Ready") != "Unknown" {
+    let (view, mut plan) = (context.view, Plan::default());
+    let Some(record) = view.get(key) else { return plan };
+    if key.kind == registry::POD {
+        if let Some((node, summary)) = node_of(record, view).map(|node| (node, Summary::of(node))) {
+            act_on_pods(node, (&summary.ready, &summary.no_execute), &[record], context, &mut plan);
+        }
+        return plan;
+    }
+    let (silent, pods) = (is_silent(record, context), Vec::from_iter(view.pods_of_node(&key.name)));
+    // Silence makes no event: look again when it would begin to count.
+    if !silent {
+        plan.wake_after(
+            (NOT_READY_AFTER_MS - context.facts.silence.of(record, context.now)).clamp(100, NOT_READY_AFTER_MS),
+        );
+    }
+    if !silent && Summary::of(record).is_untroubled {
+        mark_pods(&pods, true, context, &mut plan);
+        return plan;
+    }
+    let mut node = record.value();
+    if silent && condition(&node, "Ready") != "Unknown" {
         mark_silent(&mut node, context.now);
         let message = format!("Node {} status is now: NodeNotReady", key.name);
-        plan.tell(&record, COMPONENT, ("Normal", "NodeNotReady", &message), context);
+        plan.tell(record, COMPONENT, ("Normal", "NodeNotReady", &message), context);
     }
     let ready = condition(&node, "Ready").to_string();
     set_taints(&mut node, &ready, context.now);
-    if node != old {
-        plan.update(&record, node.clone());
+    plan.put(key.kind, Some(record), node.clone());
+    let no_execute: Vec<Value> =
+        node.items("spec.taints").iter().filter(|taint| taint.text("effect") == "NoExecute").cloned().collect();
+    // The end of a suspension makes no event. In a larger cluster each node is looked at less often, so that the total
+    // work stays the same.
+    if !no_execute.is_empty() {
+        plan.wake_after(SILENT_POLL_MS.max(4 * context.facts.silence.census(record, view, context.now).n_nodes as i64));
     }
-    mark_pods(&key.name, ready == "True", context, &mut plan);
-    evict(&record, &node, context, &mut plan);
-    if ready != "True" && node.items("spec.taints").iter().any(|taint| taint.text("key") == OUT_OF_SERVICE) {
-        give_up(&key.name, context, &mut plan);
-    }
+    act_on_pods(record, (&ready, &no_execute), &pods, context, &mut plan);
     plan
+}
+
+fn act_on_pods(
+    node: &Record,
+    (ready, no_execute): (&str, &[Value]),
+    pods: &[&Arc<Record>],
+    context: &Context,
+    plan: &mut Plan,
+) {
+    mark_pods(pods, ready == "True", context, plan);
+    evict(node, (ready, no_execute), pods, context, plan);
+    let leaving = || pods.iter().filter(|pod| pod.header.deletion.is_some());
+    let is_out_of_service =
+        || node.value().items("spec.taints").iter().any(|taint| taint.text("key") == OUT_OF_SERVICE);
+    // A person has said that the node is down for good: its leaving pods need not be waited for.
+    if ready != "True" && leaving().next().is_some() && is_out_of_service() {
+        leaving().for_each(|pod| plan.delete(pod, Some(0)));
+    }
 }
 
 /// Nobody can tell any more how the node is.
@@ -148,11 +179,9 @@ fn set_taints(node: &mut Value, ready: &str, now: Timestamp) {
 
 /// Pods of a node that is not ready are not ready: their services must not count on them. What was
 /// marked is unmarked once the node is back; its worker need not have noticed.
-fn mark_pods(node: &str, node_is_ready: bool, context: &Context, plan: &mut Plan) {
-    const MARK: &str = "NodeNotReady";
-    // Every change of a pod leads here: the pods of a healthy node are not all parsed each time.
-    let may_matter = |pod: &Record| !node_is_ready || str::from_utf8(&pod.json).is_ok_and(|json| json.contains(MARK));
-    for record in context.view.pods_of_node(node).filter(|pod| is_active(pod) && may_matter(pod)) {
+fn mark_pods(pods: &[&Arc<Record>], node_is_ready: bool, context: &Context, plan: &mut Plan) {
+    let may_matter = |pod: &Record| if node_is_ready { may_be_marked(pod) } else { pod.header.ready };
+    for record in pods.iter().filter(|pod| is_active(pod) && may_matter(pod)) {
         let mut pod = record.value();
         let ready = pod.items("status.conditions").iter().find(|c| c.text("type") == "Ready");
         let marked = ready.is_some_and(|ready| ready.text("reason") == MARK);
@@ -198,20 +227,19 @@ fn leaves_at(pod: &Value, taint: &Value, now: Timestamp) -> Option<Timestamp> {
     }
 }
 
-fn evict(record: &Record, node: &Value, context: &mut Context, plan: &mut Plan) {
-    let mut taints: Vec<Value> =
-        node.items("spec.taints").iter().filter(|taint| taint.text("effect") == "NoExecute").cloned().collect();
+fn evict(node: &Record, (ready, taints): (&str, &[Value]), pods: &[&Arc<Record>], context: &Context, plan: &mut Plan) {
+    let (mut taints, active) = (Vec::from_iter(taints), || pods.iter().filter(|pod| is_active(pod)));
     let is_health = |taint: &Value| [UNREACHABLE, NOT_READY].contains(&taint.text("key"));
-    // Of a node that was marked under another leader, or has been heard again and not told how it is yet, nobody knows.
-    let is_unsure = condition(node, "Ready") == "Unknown" && !is_silent(record, context);
-    if taints.iter().any(is_health) && (is_unsure || too_many_silent(context)) {
-        // What a person asked for is still done.
-        taints.retain(|taint| !is_health(taint));
+    if active().next().is_some() && taints.iter().any(|taint| is_health(taint)) {
+        let Census { n_nodes, n_silent, .. } = context.facts.silence.census(node, context.view, context.now);
+        // Of a node that was marked under another leader, or has been heard again and not told how it is yet, nobody knows.
+        let is_unsure = ready == "Unknown" && !is_silent(node, context);
+        if is_unsure || (n_silent > 2 && n_silent * 100 > n_nodes * SILENT_MAX_PERCENT) {
+            // What a person asked for is still done.
+            taints.retain(|taint| !is_health(taint));
+        }
     }
-    if taints.is_empty() {
-        return;
-    }
-    for pod_record in context.view.pods_of_node(&record.key.name).filter(|pod| is_active(pod)) {
+    for pod_record in active().take_while(|_| !taints.is_empty()) {
         let pod = pod_record.value();
         // A pod on a local volume could not start anywhere else, so it waits for its node.
         let is_pinned = objects::storage::is_pinned(&pod, |key| context.view.get(key).map(|found| found.value()));
@@ -238,11 +266,4 @@ fn disrupted(record: &Arc<Record>, mut pod: Value, now: Timestamp) -> Arc<Record
     );
     let sealed = Record::seal(record.key.clone(), record.header.revision, &record::encode(&pod));
     sealed.map_or_else(|_| record.clone(), Arc::new)
-}
-
-/// A person has said that the node is down for good: its leaving pods need not be waited for.
-fn give_up(node: &str, context: &Context, plan: &mut Plan) {
-    for pod in context.view.pods_of_node(node).filter(|pod| pod.header.deletion.is_some()) {
-        plan.delete(pod, Some(0));
-    }
 }

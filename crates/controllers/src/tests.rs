@@ -21,6 +21,7 @@ use super::*;
 use api::Context as ApiContext;
 use objects::{ValueExt, json, registry};
 use state::{LeaderId, Op, State, Txn};
+use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 
 type Item = (Controller, Key);
@@ -28,6 +29,7 @@ type Item = (Controller, Key);
 struct Cluster {
     state: State,
     facts: Facts,
+    silent_ms: BTreeMap<String, i64>,
     now: Timestamp,
     rng: Rng,
     queue: BTreeSet<Item>,
@@ -42,6 +44,7 @@ impl Cluster {
         let mut cluster = Cluster {
             state: State::new(),
             facts: Facts { ca: "CA".into(), ..Facts::default() },
+            silent_ms: BTreeMap::new(),
             now: Timestamp(1_700_000_000_000),
             rng: Rng::new(1),
             queue: BTreeSet::new(),
@@ -103,7 +106,13 @@ impl Cluster {
         self.apply(Op::Delete { key: key.clone(), assumed });
     }
 
+    fn hear(&mut self) {
+        let silent_ms = self.silent_ms.clone();
+        self.facts.silence = Silence::new(move |node| silent_ms.get(node).copied().unwrap_or(0));
+    }
+
     fn look(&mut self, (controller, key): &Item) -> Plan {
+        self.hear();
         let view = self.view();
         let mut context = Context { view: &view, facts: &self.facts, now: self.now, rng: &mut self.rng };
         reconcile(*controller, key, &mut context)
@@ -130,6 +139,7 @@ impl Cluster {
 
     /// Events must have woken every key that had something to do.
     fn check_settled(&mut self) {
+        self.hear();
         let is_news = |action: &Action| match action {
             Action::Create { kind, .. } => *kind != registry::EVENT,
             Action::Update { record, object } => {
@@ -168,7 +178,7 @@ impl Cluster {
         while let Some(at) = self.timers.values().min().copied().filter(|at| *at <= end) {
             // Silence grows with the time; who is heard stays at 0.
             let passed = at.since_ms(self.now);
-            self.facts.silent_ms.values_mut().filter(|ms| **ms > 0).for_each(|ms| *ms += passed);
+            self.silent_ms.values_mut().filter(|ms| **ms > 0).for_each(|ms| *ms += passed);
             self.now = at;
             let due: Vec<Item> = self.timers.iter().filter(|(_, t)| **t <= at).map(|(item, _)| item.clone()).collect();
             for item in due {
@@ -178,14 +188,14 @@ impl Cluster {
             self.settle();
         }
         let passed = end.since_ms(self.now);
-        self.facts.silent_ms.values_mut().filter(|ms| **ms > 0).for_each(|ms| *ms += passed);
+        self.silent_ms.values_mut().filter(|ms| **ms > 0).for_each(|ms| *ms += passed);
         self.now = end;
         self.settle()
     }
 
     /// Lets a long time pass at once: every key is looked at at its end.
     fn jump(&mut self, ms: i64) -> &mut Cluster {
-        self.facts.silent_ms.values_mut().filter(|ms| **ms > 0).for_each(|silent| *silent += ms);
+        self.silent_ms.values_mut().filter(|ms| **ms > 0).for_each(|silent| *silent += ms);
         self.now = self.now.plus_ms(ms);
         self.timers.clear();
         self.poll()
@@ -239,7 +249,7 @@ impl Cluster {
         let key = Key::new(registry::NODE, "", name);
         self.create(registry::NODE, json!({"metadata": {"name": name}}));
         self.change(&key, |node| api::set_condition(node, json!({"type": "Ready", "status": "True"})));
-        self.facts.silent_ms.insert(name.into(), 0);
+        self.silent_ms.insert(name.into(), 0);
         key
     }
 

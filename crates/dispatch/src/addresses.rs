@@ -1,13 +1,15 @@
 //! Which piece of the cluster's pod network each node has.
 //!
-//! One ConfigMap, `kube-system/balsa-network`, says what the whole is and who has which piece; a node
-//! gets its piece in the transaction that writes it down there, so that no two ever have the same.
+//! The ConfigMap `kube-system/balsa-network` says what the whole is, and lists the pieces of the first nodes. Later nodes
+//! get a claim for each piece, so that a join costs the same in a cluster of any size. A node gets its piece in the
+//! transaction that records it, so that no two ever have the same.
 
 use front::Front;
 use ipnet::IpNet;
 use objects::{Key, Status, Value, ValueExt, registry};
 use state::{Op, Outcome, Txn, View};
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 pub const NAMESPACE: &str = "kube-system";
 pub const NAME: &str = api::admission::NETWORK;
@@ -20,6 +22,10 @@ const NODE_BITS_V4: u8 = 24;
 const NODE_BITS_V6: u8 = 64;
 /// Two nodes that come at once race for the same piece; each race is won by one.
 const RACES_MAX: usize = 100;
+/// From feature level 2 on, the ConfigMap gets no more entries than this.
+const LISTED_MAX: usize = 64;
+/// The pieces of a network that are searched for a claim.
+const PIECES_MAX: u32 = 20;
 
 fn parse(text: &str) -> Option<IpNet> {
     text.trim().parse().ok().filter(|network: &IpNet| network.prefix_len() > 0).map(|network| network.trunc())
@@ -74,8 +80,61 @@ pub(crate) fn cluster_cidrs(view: &View) -> Vec<String> {
     record.map(|record| split(record.value().at("data").text(CLUSTER_CIDRS))).unwrap_or_default()
 }
 
+fn claim_key(piece: &str) -> Key {
+    Key::new(registry::SUBNET_CLAIM, "", &piece.replace('/', "_"))
+}
+
+/// The pieces of a network, from one that depends on the node's name. Nodes that join at once rarely want the same, and
+/// one that registers again finds its claim before any free piece.
+fn probes(network: IpNet, node: &str) -> impl Iterator<Item = String> {
+    let bits = if network.addr().is_ipv6() { NODE_BITS_V6 } else { NODE_BITS_V4 }.max(network.prefix_len());
+    let n_pieces = 1_u64 << u32::from(bits - network.prefix_len()).min(PIECES_MAX);
+    let start = stdx::Rng::new(node.bytes().fold(0_u64, |hash, byte| hash.wrapping_mul(131).wrapping_add(byte.into())))
+        .below(n_pieces);
+    (0..n_pieces).map(move |i| {
+        let offset = u128::from((start + i) % n_pieces) << (network.max_prefix_len() - bits);
+        match network.addr() {
+            IpAddr::V4(first) => format!("{}/{bits}", Ipv4Addr::from(u32::from(first) + offset as u32)),
+            IpAddr::V6(first) => format!("{}/{bits}", Ipv6Addr::from(u128::from(first) + offset)),
+        }
+    })
+}
+
+/// A piece of each network that the ConfigMap does not list: the node's own, a free one, or that of a node that is gone.
+fn claim(networks: &[IpNet], listed: &BTreeMap<String, Vec<String>>, view: &View, node: &str) -> Option<Vec<String>> {
+    let listed: BTreeSet<&String> = listed.values().flatten().collect();
+    let holder =
+        |piece: &String| view.get(&claim_key(piece)).map(|claim| claim.value().text("spec.parentRef.name").to_string());
+    let pick = |network: &IpNet| {
+        let find = |is_usable: &dyn Fn(&str) -> bool| {
+            probes(*network, node)
+                .find(|piece| !listed.contains(piece) && holder(piece).is_none_or(|holder| is_usable(&holder)))
+        };
+        find(&|holder| holder == node)
+            .or_else(|| find(&|holder| view.get(&Key::new(registry::NODE, "", holder)).is_none()))
+    };
+    networks.iter().map(pick).collect()
+}
+
+fn claim_op(piece: &str, node: &objects::Record, view: &View, now: objects::Timestamp) -> Op {
+    let key = claim_key(piece);
+    let object = objects::record::encode(&objects::kinds::claim::object(&key, &node.key, &node.header.uid, now));
+    match view.get(&key) {
+        Some(old) => Op::Update { key, assumed: old.header.revision, object },
+        None => Op::Create { key, object },
+    }
+}
+
+/// Lists a node's pieces in the ConfigMap. A piece taken over from a node that is gone is no longer that node's.
+fn list(map: &mut Value, node: &str, pieces: &[String]) {
+    let is_taken_over = |value: &Value| split(value.as_str().unwrap_or("")).iter().any(|piece| pieces.contains(piece));
+    map.object("data").retain(|key, value| !(key.starts_with(NODE_PREFIX) && is_taken_over(value)));
+    map.object("data").insert(format!("{NODE_PREFIX}{node}"), pieces.join(",").into());
+}
+
 /// Gives the node its piece of the pod network, unless it has one.
-pub(crate) async fn ensure(front: &Front, name: &str) -> Result<(), Status> {
+pub(crate) async fn ensure(front: &Front, allocating: &tokio::sync::Mutex<()>, name: &str) -> Result<(), Status> {
+    let mut turn = None;
     let unavailable = |error: store::Error| Status::unavailable(error.to_string());
     let (node_key, map_key) = (Key::new(registry::NODE, "", name), map_key());
     let mut view = front.store.view();
@@ -101,21 +160,40 @@ pub(crate) async fn ensure(front: &Front, name: &str) -> Result<(), Status> {
         });
         let networks: Vec<IpNet> = cluster_cidrs(&view).iter().filter_map(|text| parse(text)).collect();
         let exists = |name: &str| view.get(&Key::new(registry::NODE, "", name)).is_some();
-        let pieces = choose(&networks, &given.collect(), exists, name).map_err(Status::unavailable)?;
-        // A piece taken over from a node that is gone is no longer that node's.
-        for (key, value) in &data {
-            if key.starts_with(NODE_PREFIX)
-                && split(value.as_str().unwrap_or("")).iter().any(|piece| pieces.contains(piece))
-            {
-                stored.object("data").remove(key);
-            }
+        let mut given: BTreeMap<String, Vec<String>> = given.collect();
+        let has_claims = view.list(registry::SUBNET_CLAIM, "", None).next().is_some();
+        let is_large =
+            view.state().feature_level() >= 2 && (has_claims || given.len() >= LISTED_MAX) && !given.contains_key(name);
+        let claimed = is_large.then(|| claim(&networks, &given, &view, name)).flatten();
+        if claimed.is_none() && turn.is_none() {
+            drop(view);
+            turn = Some(allocating.lock().await);
+            view = front.store.view();
+            continue;
         }
-        stored.object("data").insert(format!("{NODE_PREFIX}{name}"), pieces.join(",").into());
+        let mut ops = Vec::new();
+        let pieces = match claimed {
+            Some(pieces) => {
+                turn = None;
+                ops.extend(pieces.iter().map(|piece| claim_op(piece, node, &view, front.now())));
+                pieces
+            }
+            None => {
+                for claim in view.list(registry::SUBNET_CLAIM, "", None) {
+                    given.entry(String::new()).or_default().push(claim.key.name.replace('_', "/"));
+                }
+                let pieces = choose(&networks, &given, |name| name.is_empty() || exists(name), name)
+                    .map_err(Status::unavailable)?;
+                list(&mut stored, name, &pieces);
+                pieces
+            }
+        };
         changed.set("spec.podCIDR", pieces.first().cloned().unwrap_or_default());
         changed.set("spec.podCIDRs", Value::from(pieces));
-        let ops: Vec<Op> = [api::change(node, changed), api::change(map, stored)].into_iter().flatten().collect();
+        ops.extend([api::change(node, changed), api::change(map, stored)].into_iter().flatten());
+        let checks = vec![state::Check::At(map_key.clone(), map.header.revision)];
         drop(view);
-        match front.store.propose(Txn { ops, ..Txn::default() }).await.map_err(unavailable)? {
+        match front.store.propose(Txn { ops, checks, ..Txn::default() }).await.map_err(unavailable)? {
             Outcome::Applied(_) => return Ok(()),
             Outcome::Refused(_) => view = front.store.read().await.map_err(unavailable)?,
         }
@@ -153,6 +231,45 @@ mod tests {
         assert_eq!(chosen(&net, &[("a", "10.0.0.0/24"), ("gone", "10.0.1.0/24")], "b"), "10.0.1.0/24");
         let full = chosen(&net, &[("a", "10.0.0.0/24"), ("c", "10.0.1.0/24")], "b");
         assert_eq!(full, "all subnets of the pod network 10.0.0.0/23 are allocated to nodes");
+    }
+
+    #[tokio::test]
+    async fn a_large_cluster_uses_every_piece_once_and_a_node_keeps_its_own() {
+        let store = store::MemoryProposer::store_at(2);
+        let front = Front::new(
+            store,
+            std::sync::Arc::new(front::workers::NoWorkers),
+            std::sync::Arc::new(|| objects::Timestamp(0)),
+            1,
+        );
+        let write = async |op: Op| drop(front.store.propose(Txn { ops: vec![op], ..Txn::default() }).await);
+        let create = |key: Key, object: Value| Op::Create { key, object: objects::record::encode(&object) };
+        write(create(map_key(), objects::json!({"metadata": {}, "data": {CLUSTER_CIDRS: "10.0.0.0/17,fd00::/48"}})))
+            .await;
+        let key = |i: usize| Key::new(registry::NODE, "", &format!("n{i}"));
+        let join = async |i: usize| {
+            write(create(key(i), objects::json!({"metadata": {}}))).await;
+            ensure(&front, &tokio::sync::Mutex::default(), &key(i).name).await.ok()?;
+            Some(front.store.view().get(&key(i))?.value().text("spec.podCIDR").to_string())
+        };
+        let leave = async |i: usize| {
+            write(Op::Delete { key: key(i), assumed: front.store.view().get(&key(i)).unwrap().header.revision }).await
+        };
+        let mut given = Vec::new();
+        for i in 0..128 {
+            given.push(join(i).await.unwrap());
+            leave(i).await;
+            assert_eq!(join(i).await.as_ref(), given.last());
+        }
+        assert_eq!((BTreeSet::from_iter(&given).len(), join(128).await), (128, None));
+        assert_eq!(
+            front.store.view().get(&map_key()).unwrap().value()["data"].as_object().unwrap().len(),
+            LISTED_MAX + 1
+        );
+        for (gone, new) in [(100, 128), (3, 129)] {
+            leave(gone).await;
+            assert_eq!(join(new).await.as_ref(), Some(&given[gone]));
+        }
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! The barrier that a worker waits at before it stops a pod: every Ready worker has applied a revision of the feed.
 
 use crate::Hub;
-use objects::kinds::node::{CAPABILITY_NETWORK, condition, has_capability};
+use objects::kinds::node::{CAPABILITY_NETWORK, Summary};
 use objects::{Revision, registry};
 use state::View;
 use std::collections::BTreeSet;
@@ -13,10 +13,9 @@ const WAIT_MAX: Duration = Duration::from_secs(2);
 const POLL: Duration = Duration::from_millis(20);
 
 fn required(view: &View) -> BTreeSet<String> {
-    let is_required =
-        |node: &objects::Value| condition(node, "Ready") == "True" && has_capability(node, CAPABILITY_NETWORK);
+    let is_required = |node: &Summary| node.ready == "True" && node.has_capability(CAPABILITY_NETWORK);
     view.list(registry::NODE, "", None)
-        .filter(|node| is_required(&node.value()))
+        .filter(|node| is_required(&Summary::of(node)))
         .map(|node| node.key.name.to_string())
         .collect()
 }

@@ -4,6 +4,8 @@
 
 use front::Front;
 use objects::json::{DEPTH_MAX, depth};
+pub use objects::kinds::node::BOOT_ID;
+use objects::kinds::node::Summary;
 pub(crate) use objects::kinds::pod::OBSERVATION;
 use objects::schema::schemas;
 use objects::{Key, Record, Status, Value, ValueExt, json, registry};
@@ -12,8 +14,6 @@ use state::{Op, Outcome, Txn, View};
 
 /// A report that loses a race against another write is decided again this often.
 const RACES_MAX: usize = 10;
-/// On a Node: the start of its worker that it tells of (`Hello.boot_id`).
-pub const BOOT_ID: &str = "balsa.dev/boot-id";
 /// On a Node: its worker's last session, as `BOOT_ID/NUMBER`: a master of an older build leaves that of another start.
 const SESSION: &str = "balsa.dev/session";
 
@@ -138,6 +138,13 @@ fn merge_node_status(node: &mut Value, status: &Value) {
             *condition = old.clone();
         }
     }
+    // Extended resources are advertised by patching the capacity, and all of it is allocatable.
+    for (name, amount) in node.at("status.capacity").as_object().into_iter().flatten() {
+        if name.contains('/') && status.at("capacity").get(name).is_none() {
+            status.object("capacity").insert(name.clone(), amount.clone());
+            status.object("allocatable").insert(name.clone(), amount.clone());
+        }
+    }
     node.set("status", status);
 }
 
@@ -164,7 +171,7 @@ pub(crate) async fn node_status(
 /// Whether the worker of a node is this process of it: the last that has opened a session.
 pub(crate) fn is_boot(view: &View, node: &str, boot_id: &str) -> bool {
     let record = view.get(&Key::new(registry::NODE, "", node));
-    record.is_some_and(|record| record.value().annotation(BOOT_ID) == Some(boot_id))
+    record.is_some_and(|record| Summary::of(record).boot_id == boot_id)
 }
 
 /// Stores a pod's status, or removes the pod once it has stopped. An error means: not stored, the
@@ -281,6 +288,14 @@ mod tests {
         let restarted = open("b", 1).await;
         assert_eq!(report(&third, "Late").await, "Opened");
         assert_eq!(report(&restarted, "Again").await, "Again");
+    }
+
+    #[test]
+    fn a_report_keeps_the_extended_resources_of_the_node() {
+        let mut node = objects::json!({"status": {"capacity": {"cpu": "1", "example.com/gpu": "2"}}});
+        merge_node_status(&mut node, &objects::json!({"capacity": {"cpu": "4"}, "allocatable": {"cpu": "3"}}));
+        assert_eq!(node["status"]["capacity"], objects::json!({"cpu": "4", "example.com/gpu": "2"}));
+        assert_eq!(node["status"]["allocatable"], objects::json!({"cpu": "3", "example.com/gpu": "2"}));
     }
 
     #[test]

@@ -67,6 +67,8 @@ pub struct Hub {
     router: Mutex<router::Router>,
     /// Notified when a session is added to the router.
     joined: Notify,
+    /// Held while this master gives a node a subnet through the ConfigMap.
+    allocating: tokio::sync::Mutex<()>,
 }
 
 impl Hub {
@@ -81,6 +83,7 @@ impl Hub {
             peers: Mutex::default(),
             router: Mutex::default(),
             joined: Notify::new(),
+            allocating: tokio::sync::Mutex::default(),
         })
     }
 

@@ -12,6 +12,8 @@ const MASTER_PREFIX: &str = "master/";
 /// A master is no longer live after four missed heartbeats.
 const MASTER_SILENCE_MAX_MS: u64 = 2_000;
 
+const REMEMBERED_MS: u64 = 600_000;
+
 pub struct Liveness {
     heard: Mutex<BTreeMap<String, Instant>>,
     /// Nodes heard on a session of this master.
@@ -100,18 +102,23 @@ impl Liveness {
         (*self.window.lock(), ms_since(*self.since.lock(), Instant::now()) as i64)
     }
 
-    /// How long each of `nodes` has been silent. The others are forgotten.
-    pub fn silent_ms(&self, nodes: impl Iterator<Item = String>) -> BTreeMap<String, i64> {
-        self.silent_at(nodes, Instant::now())
+    /// How long a node has been silent.
+    pub fn silent_ms(&self, node: &str) -> i64 {
+        self.silent_at(node, Instant::now())
     }
 
-    fn silent_at(&self, nodes: impl Iterator<Item = String>, now: Instant) -> BTreeMap<String, i64> {
-        let (mut heard, since) = (self.heard.lock(), *self.since.lock());
-        let last = |node: &String| heard.get(node).map_or(since, |at| since.max(*at));
-        let silent: BTreeMap<String, i64> =
-            nodes.map(|node| (node.clone(), ms_since(last(&node), now) as i64)).collect();
-        heard.retain(|node, _| silent.contains_key(node) || node.starts_with(MASTER_PREFIX));
-        silent
+    fn silent_at(&self, node: &str, now: Instant) -> i64 {
+        let since = *self.since.lock();
+        ms_since(self.heard.lock().get(node).map_or(since, |at| since.max(*at)), now) as i64
+    }
+
+    /// Forgets the nodes that have been silent for so long that the exact time does not matter.
+    pub fn forget_old(&self) {
+        self.forget_at(Instant::now());
+    }
+
+    fn forget_at(&self, now: Instant) {
+        self.heard.lock().retain(|_, at| ms_since(*at, now) < REMEMBERED_MS);
     }
 }
 
@@ -123,7 +130,7 @@ mod tests {
     const A: &str = "a";
 
     fn silent(liveness: &Liveness, now: Instant) -> i64 {
-        liveness.silent_at([A.to_string()].into_iter(), now)[A]
+        liveness.silent_at(A, now)
     }
 
     fn after(ms: u64) -> (Liveness, Instant) {
@@ -179,9 +186,10 @@ mod tests {
     #[test]
     fn nodes_that_are_gone_are_forgotten() {
         let (liveness, now) = after(1_000);
-        liveness.beat_at(A, now);
+        let later = now + Duration::from_millis(REMEMBERED_MS);
+        liveness.beat_at(A, later);
         liveness.beat_at("gone", now);
-        silent(&liveness, now);
+        liveness.forget_at(later);
         assert_eq!(liveness.heard.lock().len(), 1);
     }
 }

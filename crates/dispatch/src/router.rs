@@ -30,6 +30,8 @@ pub(crate) struct Router {
     position: Option<Revision>,
     feed: Feed,
     routes: BTreeMap<SessionId, Route>,
+    /// The sessions that get the feed or the list of peers.
+    attached: BTreeSet<SessionId>,
     /// The sessions whose pods refer to an object.
     referrers: BTreeMap<Key, BTreeSet<SessionId>>,
 }
@@ -59,11 +61,17 @@ impl Router {
     pub(crate) fn add(&mut self, id: SessionId, reads_feed: bool) -> Arc<Notify> {
         let wake = Arc::new(Notify::new());
         let reader = reads_feed.then(Reader::default);
+        self.attached.insert(id.clone());
         self.routes.insert(id, Route { wake: wake.clone(), references: BTreeSet::new(), reader });
         wake
     }
 
+    pub(crate) fn detach(&mut self, id: &SessionId) {
+        self.attached.remove(id);
+    }
+
     pub(crate) fn remove(&mut self, id: &SessionId) {
+        self.detach(id);
         self.refer(id, &BTreeSet::new());
         self.routes.remove(id);
         if self.is_idle() {
@@ -99,7 +107,8 @@ impl Router {
         let entries: Arc<[pb::FeedEntry]> = self.feed.update(view, changed).into();
         let changes_peers =
             || entries.iter().any(|entry| entry.key.starts_with("node/") || entry.key == netplan::Cluster::SETTINGS);
-        for route in self.routes.values_mut().take_while(|_| !entries.is_empty()) {
+        for id in self.attached.iter().take_while(|_| !entries.is_empty()) {
+            let Some(route) = self.routes.get_mut(id) else { continue };
             match &mut route.reader {
                 Some(reader) => {
                     reader.newest = view.revision();

@@ -76,17 +76,26 @@ impl DispatchService {
                 self.epoch, hello.epoch
             )));
         }
+        // After a failover thousands of workers wait for this write, and they are alive meanwhile.
+        self.hub.liveness.reported([(node.clone(), tokio::time::Instant::now())].into());
         intake::hello(&self.front, &node, &hello).await.map_err(|status| match status.code {
             403 => Status::permission_denied(status.message),
             500.. => Status::unavailable(status.message),
             _ => Status::invalid_argument(status.message),
         })?;
-        crate::addresses::ensure(&self.front, &node).await.map_err(|status| Status::unavailable(status.message))?;
+        let subnet = crate::addresses::ensure(&self.front, &self.hub.allocating, &node).await;
+        // A hollow worker routes no packets, so it also runs when the pod network is full.
+        if let Some(status) = subnet.err().filter(|_| !is_detached(&hello)) {
+            return Err(Status::unavailable(status.message));
+        }
         let (down, receiver) = mpsc::channel(DOWN_MAX);
         let number = self.hub.register(&node, down.clone());
         self.hub.liveness.beat(&node);
         let id: SessionId = (node.clone(), number);
         let wake = self.hub.router.lock().add(id.clone(), reads_feed(&hello));
+        if is_detached(&hello) {
+            self.hub.router.lock().detach(&id);
+        }
         self.hub.joined.notify_one();
         tracing::info!(%node, "worker session opened");
         let (front, hub, epoch) = (self.front.clone(), self.hub.clone(), self.epoch);
@@ -108,6 +117,10 @@ impl DispatchService {
 
 fn reads_feed(hello: &pb::Hello) -> bool {
     hello.capabilities.iter().any(|capability| capability == CAPABILITY_FEED)
+}
+
+fn is_detached(hello: &pb::Hello) -> bool {
+    hello.capabilities.iter().any(|capability| capability == objects::kinds::node::CAPABILITY_DETACHED)
 }
 
 /// The node a caller speaks for.
@@ -336,7 +349,7 @@ async fn send_assignments(
         {
             return;
         }
-        let networks = (!reads_feed(hello)).then(|| hub.networks(&view));
+        let networks = (!reads_feed(hello) && !is_detached(hello)).then(|| hub.networks(&view));
         if let Some(networks) = networks.filter(|now| !told.as_ref().is_some_and(|told| Arc::ptr_eq(told, now))) {
             if let Some(peers) = networks.told_to(node) {
                 let message = to_worker::Message::Peers(peers);

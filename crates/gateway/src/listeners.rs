@@ -34,11 +34,14 @@ impl Slot {
         is_tls: &mut BTreeMap<u16, bool>,
         secrets: &mut BTreeSet<Key>,
     ) -> Slot {
-        let (port, protocol) =
+        let (port, protocol): (u16, &str) =
             (spec.at("port").as_u64().and_then(|port| port.try_into().ok()).unwrap_or(0), spec.text("protocol"));
         let unaccepted = match protocol {
             "HTTPS" if spec.text("tls.mode") == "Passthrough" => {
                 Some(("UnsupportedProtocol", "TLS passthrough is not supported".into()))
+            }
+            _ if objects::network::RESERVED_PORTS.contains(&i64::from(port)) => {
+                Some(("PortUnavailable", format!("port {port} is reserved for SSH or the masters")))
             }
             "HTTP" | "HTTPS" if *is_tls.entry(port).or_insert(protocol == "HTTPS") == (protocol == "HTTPS") => None,
             "HTTP" | "HTTPS" => Some(("PortUnavailable", format!("port {port} is used with another protocol"))),

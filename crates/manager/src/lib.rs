@@ -7,6 +7,7 @@
 //! key sees it.
 
 mod bootstrap;
+mod placements;
 mod placing;
 mod plans;
 mod proposals;
@@ -14,6 +15,8 @@ mod queue;
 
 #[cfg(test)]
 mod tests;
+
+pub use placing::schedule;
 
 use controllers::{Context, Facts, Plan};
 use front::Front;
@@ -41,7 +44,7 @@ const KEYS_PER_TURN: usize = 50;
 /// Between two tries to make the cluster's own namespaces.
 const BOOTSTRAP_PAUSE: Duration = Duration::from_millis(200);
 
-/// Runs for ever: waits for leadership, works while it lasts.
+/// Runs the controllers for ever: waits for leadership, works while it lasts.
 pub async fn run(front: Front, facts: Arc<dyn FactSource>) {
     let mut leadership = front.store.leadership();
     loop {
@@ -100,10 +103,7 @@ async fn sit(front: &Front, facts: &dyn FactSource, leader: LeaderId) -> End {
         tracing::warn!(%error, "failed to create the system namespaces; retrying");
         tokio::time::sleep(BOOTSTRAP_PAUSE).await;
     }
-    tokio::select! {
-        end = control(front, facts, leader) => end,
-        end = placing::run(front, leader) => end,
-    }
+    control(front, facts, leader).await
 }
 
 /// All that wakes the controllers.

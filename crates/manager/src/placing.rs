@@ -1,247 +1,242 @@
-//! Carries the scheduler's decisions out: bindings, and the word to those that fit nowhere.
+//! Runs the scheduler. Every master keeps its model current; the leader decides the next round while the last one commits.
 
-use crate::proposals::{End, Failure, propose_all, transaction};
+use crate::placements::{self, Verdict};
+use crate::proposals::{End, Failure, propose_all};
 use front::Front;
-use objects::{Key, Record, Timestamp, Value, ValueExt, json, record, registry};
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use futures::stream::{FuturesUnordered, StreamExt};
+use objects::Key;
 use scheduler::{Decision, Model, News, Verdicts};
-use state::{LeaderId, Op, Txn, View};
+use state::{LeaderId, Txn, View};
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
+use telemetry::metrics::{SCHEDULER_DECISIONS, SCHEDULER_DURATION};
 use tokio::time::Instant;
 
 /// Pods placed in one round, so that the first are bound before the last are decided.
-const ROUND_MAX: usize = 500;
-/// A round whose proposals failed for reasons of ours is followed by another one then.
+const ROUND_MAX: usize = 128;
+/// Rounds that commit at once. While that many do, new pods gather for a larger round.
+const IN_FLIGHT_MAX: usize = 2;
+/// The pause after a proposal that could not be made.
 const RETRY_AFTER: Duration = Duration::from_millis(50);
-/// Rounds shorter than this need no pause between them.
-const ROUND_SHORT: Duration = Duration::from_millis(10);
+/// A follower applies events in batches, which spares it the states of a pod that last only a moment.
+const FOLLOW_EVERY: Duration = Duration::from_millis(100);
+/// For settings, the time-outs of gangs, and the rebalancer.
+const TICK: Duration = Duration::from_secs(1);
 
-/// The kinds whose changes can let a pod fit.
-const WATCHED: [objects::KindId; 6] = [
-    registry::POD,
-    registry::NODE,
-    registry::NAMESPACE,
-    registry::PERSISTENT_VOLUME_CLAIM,
-    registry::PERSISTENT_VOLUME,
-    registry::STORAGE_CLASS,
-];
-
-const COMPONENT: &str = scheduler::NAME;
+/// What must be undone if a transaction is refused.
+enum Sent {
+    Placement { pods: Vec<Key>, victims: Vec<Key> },
+    Verdict(Key, Verdict),
+    Other,
+}
 
 #[derive(Default)]
 struct Placing {
     model: Model,
     verdicts: Verdicts,
-    /// Verdicts that have not been told yet, by pod.
-    held: BTreeMap<Key, String>,
+    /// Verdicts that have not been written yet, by pod.
+    held: BTreeMap<Key, Verdict>,
+    /// By the number of the round.
+    in_flight: BTreeMap<u64, Vec<Sent>>,
+    n_rounds: u64,
 }
 
-/// When the next round must come, if nothing happens before.
-#[derive(Debug, PartialEq)]
-enum Next {
-    Now,
-    After(Duration),
-    OnChange,
-}
-
-/// Places pods whenever something has changed that they could depend on, until the leader is
-/// another.
-pub(crate) async fn run(front: &Front, leader: LeaderId) -> End {
-    let mut watched = WATCHED.map(|kind| front.store.watch(kind));
-    let mut placing = Placing::default();
+/// Runs for ever.
+pub async fn schedule(front: Front) {
+    let (mut placing, mut leadership) = (Placing::default(), front.store.leadership());
+    let mut watched = scheduler::KINDS.map(|kind| front.store.watch(kind));
     loop {
-        watched.iter_mut().for_each(|changes| changes.mark_unchanged());
-        let view = front.store.view();
-        let started = Instant::now();
-        let decisions = placing.decide(&view);
-        let took = started.elapsed();
-        telemetry::metrics::SCHEDULER_DURATION.observe(took.as_secs_f64());
-        for decision in &decisions {
-            let result = match decision {
-                Decision::Bind { .. } => "scheduled",
-                Decision::Unschedulable { .. } => "unschedulable",
-                Decision::Gated { .. } => "gated",
-            };
-            telemetry::metrics::SCHEDULER_DECISIONS.with_label_values(&[result]).inc();
-        }
-        let binds = decisions.iter().any(|decision| matches!(decision, Decision::Bind { .. }));
-        let next = match placing.carry_out(front, leader, view, decisions).await {
-            Ok(next) => next,
-            Err(end) => return end,
-        };
-        if next == Next::Now && binds {
-            // The controllers run on this thread, too.
-            tokio::task::yield_now().await;
-            continue;
-        }
-        // Pods that fit nowhere are decided on again with every change; that may take a third of
-        // the time, not all of it.
-        if took > ROUND_SHORT {
-            tokio::time::sleep_until(started + took * 3).await;
-        }
-        let due = async {
-            match next {
-                Next::After(delay) => tokio::time::sleep(delay).await,
-                Next::Now => tokio::task::yield_now().await,
-                Next::OnChange => std::future::pending().await,
+        let follow = async {
+            loop {
+                watched.iter_mut().for_each(|changes| changes.mark_unchanged());
+                placing.model.sync(&front.store.view());
+                tokio::time::sleep(FOLLOW_EVERY).await;
+                if !changed(&mut watched).await {
+                    return;
+                }
             }
         };
-        let closed = tokio::select! {
-            (changed, ..) = futures::future::select_all(watched.iter_mut().map(|changes| Box::pin(changes.changed()))) => changed.is_err(),
-            () = due => false,
+        let active = tokio::select! {
+            biased;
+            now = leadership.wait_for(|now| now.active.is_some()) => now.ok().and_then(|now| now.active),
+            () = follow => None,
         };
-        if closed {
-            return End::Deposed;
+        let Some(leader) = active else { return };
+        let work = async {
+            while crate::settle(&front, leader).await.is_ok() && placing.lead(&front, leader).await == End::Unsure {}
+            std::future::pending().await
+        };
+        tokio::select! {
+            biased;
+            _ = leadership.wait_for(|now| now.active != Some(leader)) => {}
+            () = work => {}
         }
     }
+}
+
+/// Returns `false` once the store is gone.
+async fn changed(watched: &mut [tokio::sync::watch::Receiver<objects::Revision>]) -> bool {
+    futures::future::select_all(watched.iter_mut().map(|changes| Box::pin(changes.changed()))).await.0.is_ok()
 }
 
 impl Placing {
-    fn decide(&mut self, view: &View) -> Vec<Decision> {
-        self.model.sync(view);
-        let model = &self.model;
-        self.verdicts.retain(|pod| model.waits(pod));
-        self.held.retain(|pod, _| model.waits(pod));
-        scheduler::place(&mut self.model, ROUND_MAX)
+    /// Everything that this master proposed before is applied or void by now.
+    async fn lead(&mut self, front: &Front, leader: LeaderId) -> End {
+        let mut watched = scheduler::KINDS.map(|kind| front.store.watch(kind));
+        self.model.sync(&front.store.view());
+        std::mem::take(&mut self.in_flight)
+            .into_values()
+            .flatten()
+            .for_each(|sent| self.undo(sent, &front.store.view()));
+        self.held.clear();
+        self.model.reset();
+        let mut rounds: FuturesUnordered<BoxFuture<(u64, Vec<Result<(), Failure>>)>> = FuturesUnordered::new();
+        let (mut evictions, mut next_tick, mut rebalanced) = (FuturesUnordered::new(), Instant::now(), Instant::now());
+        loop {
+            watched.iter_mut().for_each(|changes| changes.mark_unchanged());
+            let (view, mut writes) = (front.store.view(), Vec::new());
+            self.model.sync(&view);
+            if Instant::now() >= next_tick {
+                next_tick = Instant::now() + TICK;
+                self.verdicts.retain(|pod| self.model.waits(pod));
+                let expired = self.model.gang_deadlines().into_iter().filter(|(_, deadline)| *deadline <= front.now());
+                writes.extend(
+                    expired.filter_map(|(pod, _)| Some((Sent::Other, placements::gang_timeout(front, &view, &pod)?))),
+                );
+                if rebalanced.elapsed().as_millis() >= self.model.settings.rebalance_interval_ms as u128
+                    && evictions.is_empty()
+                {
+                    rebalanced = Instant::now();
+                    evictions.extend(self.model.moves(&view).into_iter().filter_map(|one| {
+                        Some(placements::rebalance(front, leader, view.get(&one.pod)?.clone(), one.why))
+                    }));
+                }
+            }
+            if self.model.has_work() {
+                writes.extend(self.decide(front, &view));
+            }
+            let wake_at = self.due_verdicts(front, &view, &mut writes).map_or(next_tick, |at| at.min(next_tick));
+            // Whatever is replaced while a view is held is kept in memory, and copied.
+            drop(view);
+            if !writes.is_empty() {
+                let ((sent, txns), number): ((Vec<Sent>, Vec<Txn>), _) = (writes.into_iter().unzip(), self.n_rounds);
+                self.in_flight.insert(number, sent);
+                self.n_rounds += 1;
+                rounds.push(async move { (number, propose_all(front, leader, txns).await) }.boxed());
+            }
+            let (has_room, has_work) = (rounds.len() < IN_FLIGHT_MAX, self.model.has_work());
+            let done = tokio::select! {
+                biased;
+                Some(done) = rounds.next() => done,
+                Some(()) = evictions.next() => continue,
+                () = tokio::task::yield_now(), if has_room && has_work => continue,
+                is_open = changed(&mut watched), if has_room => if is_open { continue } else { return End::Deposed },
+                () = tokio::time::sleep_until(wake_at), if has_room => continue,
+            };
+            if let Some(end) = done.1.iter().find_map(|answer| answer.as_ref().err()?.end()) {
+                return end;
+            }
+            if self.conclude(front, done) {
+                tokio::time::sleep(RETRY_AFTER).await;
+            }
+        }
     }
 
-    /// Proposes what was decided; an error ends the work.
-    async fn carry_out(
-        &mut self,
-        front: &Front,
-        leader: LeaderId,
-        view: View,
-        decisions: Vec<Decision>,
-    ) -> Result<Next, End> {
-        let mut next = if decisions.len() >= ROUND_MAX { Next::Now } else { Next::OnChange };
-        let (mut txns, mut bound, mut told) = (Vec::new(), Vec::new(), Vec::new());
+    fn decide(&mut self, front: &Front, view: &View) -> Vec<(Sent, Txn)> {
+        let timer = SCHEDULER_DURATION.start_timer();
+        let (decisions, mut writes) = (scheduler::place(&mut self.model, ROUND_MAX), Vec::new());
+        timer.observe_duration();
         for decision in decisions {
+            let (result, n) = match &decision {
+                Decision::Bind { .. } => ("scheduled", 1),
+                Decision::BindTogether(all) => ("scheduled", all.len() as u64),
+                Decision::Preempt { .. } => ("preempting", 1),
+                Decision::Unschedulable { .. } => ("unschedulable", 1),
+                Decision::Gated { .. } => ("gated", 1),
+            };
+            SCHEDULER_DECISIONS.with_label_values(&[result]).inc_by(n);
+            let mut bind = |all: Vec<(Key, String)>| {
+                let txn = placements::bindings(front, view, &all);
+                writes.push((
+                    Sent::Placement { pods: all.into_iter().map(|(pod, _)| pod).collect(), victims: Vec::new() },
+                    txn,
+                ));
+            };
             match decision {
-                Decision::Bind { pod, node } => {
+                Decision::Bind { pod, node } => bind(vec![(pod, node)]),
+                Decision::BindTogether(all) => bind(all),
+                Decision::Unschedulable { pod, message } => {
+                    drop(self.held.insert(pod, Verdict { message, nominated: None }))
+                }
+                Decision::Preempt { pod, node, victims, message } if victims.is_empty() => {
+                    drop(self.held.insert(pod, Verdict { message, nominated: Some(node) }))
+                }
+                Decision::Preempt { pod, node, victims, message } => {
                     self.held.remove(&pod);
-                    txns.extend(binding(front, &view, &pod, &node));
-                    bound.push(pod);
+                    let txn = placements::preemption(
+                        front,
+                        view,
+                        &pod,
+                        &Verdict { message, nominated: Some(node) },
+                        &victims,
+                    );
+                    writes.push((Sent::Placement { pods: vec![pod], victims }, txn));
                 }
-                Decision::Unschedulable { pod, message } => drop(self.held.insert(pod, message)),
                 // A gated pod that is changed meanwhile is looked at again for that.
-                Decision::Gated { pod } => told.extend(gate(front, &view, &pod).map(|txn| (None, txn))),
+                Decision::Gated { pod } => {
+                    writes.extend(placements::gate(front, view, &pod).map(|txn| (Sent::Other, txn)))
+                }
             }
         }
-        let now = front.now();
-        let mut soonest_ms = None;
-        self.held.retain(|pod, message| {
-            let Some(record) = view.get(pod) else { return false };
-            match self.verdicts.judge(pod, &said(record), message, now) {
-                News::Old => false,
-                News::Tell => {
-                    told.push((Some(pod.clone()), verdict(front, &view, record, message, now)));
-                    true
-                }
-                News::After { ms } => {
-                    soonest_ms = Some(soonest_ms.map_or(ms, |sooner: i64| sooner.min(ms)));
-                    true
-                }
+        writes
+    }
+
+    /// Adds the verdicts whose time has come, and returns when the next one is due.
+    fn due_verdicts(&mut self, front: &Front, view: &View, writes: &mut Vec<(Sent, Txn)>) -> Option<Instant> {
+        let (now, mut soonest_ms) = (front.now(), None);
+        self.held.retain(|pod, verdict| {
+            let Some(record) = view.get(pod).filter(|_| self.model.waits(pod)) else { return false };
+            if let News::After { ms } = self.verdicts.judge(pod, "", &verdict.message, now) {
+                soonest_ms = Some(ms.min(soonest_ms.unwrap_or(ms)));
+                return true;
             }
+            writes.extend(
+                placements::verdict(front, view, record, verdict)
+                    .map(|txn| (Sent::Verdict(pod.clone(), verdict.clone()), txn)),
+            );
+            false
         });
-        let (about, words): (Vec<Option<Key>>, Vec<Txn>) = told.into_iter().unzip();
-        txns.extend(words);
-        // Whatever is replaced while somebody has a view is kept in memory, and copied.
-        drop(view);
-        let answers = propose_all(front, leader, txns).await;
-        let mut failed = false;
-        for (pod, answer) in bound.iter().map(Some).chain(about.iter().map(Option::as_ref)).zip(answers) {
-            let is_binding = pod.is_some_and(|pod| !self.held.contains_key(pod));
-            if let Some(end) = answer.as_ref().err().and_then(Failure::end) {
-                return Err(end);
-            }
-            match (pod, answer) {
-                (Some(pod), Ok(())) if !is_binding => {
-                    self.held.remove(pod);
-                    self.verdicts.told(pod, now);
-                }
-                (Some(pod), Err(error)) => {
-                    tracing::debug!(%pod, %error, "scheduling decision rejected");
-                    failed = true;
-                    if is_binding {
-                        // The place it was given is free again.
-                        self.model.forget(pod);
-                    }
-                }
-                (None, Err(error)) => tracing::debug!(%error, "failed to mark a pod as scheduling gated"),
+        soonest_ms.map(|ms| Instant::now() + Duration::from_millis(ms as u64))
+    }
+
+    /// Returns whether a proposal failed for another reason than a conflict.
+    fn conclude(&mut self, front: &Front, (number, answers): (u64, Vec<Result<(), Failure>>)) -> bool {
+        let (view, is_failing) =
+            (front.store.view(), answers.iter().any(|answer| matches!(answer, Err(Failure::Store(_)))));
+        for (sent, answer) in self.in_flight.remove(&number).into_iter().flatten().zip(answers) {
+            match (sent, answer) {
+                (Sent::Verdict(pod, _), Ok(())) => self.verdicts.told(&pod, front.now()),
                 (_, Ok(())) => {}
+                (sent, Err(error)) => {
+                    tracing::debug!(%error, "scheduling decision rejected");
+                    self.model.sync(&view);
+                    self.undo(sent, &view);
+                }
             }
         }
-        if next == Next::OnChange || failed {
-            let retry = failed.then_some(RETRY_AFTER);
-            let word = soonest_ms.map(|ms| Duration::from_millis(ms as u64));
-            next = retry.into_iter().chain(word).min().map_or(Next::OnChange, Next::After);
-        }
-        Ok(next)
+        is_failing
     }
-}
 
-fn encode(mut object: Value) -> bytes::Bytes {
-    object.remove_at("metadata.resourceVersion");
-    record::encode(&object)
-}
-
-fn update(record: &Record, object: Value) -> Op {
-    Op::Update { key: record.key.clone(), assumed: record.header.revision, object: encode(object) }
-}
-
-/// The operation of an event, to go with the decision it tells of.
-fn event(front: &Front, view: &View, about: &Arc<Record>, word: (&str, &str, &str)) -> Option<Op> {
-    let action = controllers::event(view, about, COMPONENT, word, front.now());
-    match transaction(front, action) {
-        Ok(txn) => txn.and_then(|txn| txn.ops.into_iter().next()),
-        Err(error) => {
-            tracing::debug!(%error, "an event could not be written");
-            None
+    fn undo(&mut self, sent: Sent, view: &View) {
+        match sent {
+            Sent::Placement { pods, victims } => {
+                victims.iter().for_each(|victim| self.model.reload(victim, view));
+                pods.iter().for_each(|pod| self.model.forget(pod));
+            }
+            Sent::Verdict(pod, verdict) => drop(self.held.entry(pod).or_insert(verdict)),
+            Sent::Other => {}
         }
     }
-}
-
-/// `None` only for a pod that is not in the view it was placed by.
-fn binding(front: &Front, view: &View, pod: &Key, node: &str) -> Option<Txn> {
-    let record = view.get(pod)?;
-    let mut object = record.value();
-    api::bind_object(&mut object, node, front.now());
-    let message = format!("Successfully assigned {}/{} to {node}", pod.namespace, pod.name);
-    let mut ops = vec![update(record, object)];
-    ops.extend(event(front, view, record, ("Normal", "Scheduled", &message)));
-    Some(Txn { ops, ..Txn::default() })
-}
-
-/// What a pod's PodScheduled condition says.
-fn said(record: &Record) -> String {
-    let pod = record.value();
-    let condition = pod.items("status.conditions").iter().find(|c| c.text("type") == "PodScheduled");
-    condition.map(|c| c.text("message").to_string()).unwrap_or_default()
-}
-
-fn unscheduled(record: &Record, reason: &str, message: &str, now: Timestamp) -> Op {
-    let mut object = record.value();
-    let conditions = object.items("status.conditions");
-    let same = conditions.iter().find(|c| c.text("type") == "PodScheduled" && c.text("status") == "False");
-    let since = same.map_or_else(|| now.rfc3339(), |c| c.text("lastTransitionTime").to_string());
-    api::set_condition(
-        &mut object,
-        json!({"type": "PodScheduled", "status": "False", "reason": reason, "message": message,
-            "lastTransitionTime": since}),
-    );
-    update(record, object)
-}
-
-fn verdict(front: &Front, view: &View, record: &Arc<Record>, message: &str, now: Timestamp) -> Txn {
-    let mut ops = vec![unscheduled(record, "Unschedulable", message, now)];
-    ops.extend(event(front, view, record, ("Warning", "FailedScheduling", message)));
-    Txn { ops, ..Txn::default() }
-}
-
-fn gate(front: &Front, view: &View, pod: &Key) -> Option<Txn> {
-    let message = "Scheduling is blocked due to non-empty scheduling gates";
-    let record = view.get(pod).filter(|record| said(record) != message)?;
-    let ops = vec![unscheduled(record, "SchedulingGated", message, front.now())];
-    Some(Txn { ops, ..Txn::default() })
 }

@@ -65,13 +65,11 @@ impl Fake {
 }
 
 /// Every node is heard all the time.
-struct AllHeard(Store);
+struct AllHeard;
 
 impl FactSource for AllHeard {
     fn facts(&self) -> Facts {
-        let view = self.0.view();
-        let nodes = view.list(registry::NODE, "", None).map(|node| (node.key.name.to_string(), 0));
-        Facts { silent_ms: nodes.collect(), ca: "CA".into(), ..Facts::default() }
+        Facts { ca: "CA".into(), ..Facts::default() }
     }
 
     fn took_office(&self) {}
@@ -104,10 +102,11 @@ impl House {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
         let house = Arc::new(self);
         house.fake.leads(Some(LEADER));
-        let facts = Arc::new(AllHeard(house.front.store.clone()));
+        let facts = Arc::new(AllHeard);
         runtime.block_on(async {
             tokio::select! {
                 () = run(house.front.clone(), facts) => panic!("the manager has ended"),
+                () = crate::schedule(house.front.clone()) => panic!("the scheduler has ended"),
                 () = story(house.clone()) => {}
             }
         });

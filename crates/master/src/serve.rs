@@ -469,6 +469,7 @@ fn begin_work(
     let api_address = std::net::ToSocketAddrs::to_socket_addrs(&config.api_addr()).ok().and_then(|mut all| all.next());
     let plane = ControlPlane {
         autoscalers: Default::default(),
+        silence: control_plane::silence_of(hub),
         node: node.clone(),
         front: front.clone(),
         hub: hub.clone(),

@@ -42,7 +42,7 @@ pub struct MasterConfig {
     #[serde(default)]
     pub alt_names: Vec<String>,
     /// Comma-separated CIDRs from which pods get their addresses. Each node is assigned a subnet. Read by `balsa init`.
-    /// Default: `10.244.0.0/16`.
+    /// Default: `10.224.0.0/11`, which holds 8,192 nodes.
     #[serde(default = "default_pod_network")]
     pub pod_network: String,
     /// Comma-separated CIDRs for cluster IPs, one for each IP family. Read by `balsa init`. Default: `10.96.0.0/16`,
@@ -378,7 +378,7 @@ fn default_peer_port() -> u16 {
     6444
 }
 fn default_pod_network() -> String {
-    "10.244.0.0/16".into()
+    "10.224.0.0/11".into()
 }
 fn default_runtime() -> String {
     "auto".into()

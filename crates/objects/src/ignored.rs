@@ -1,9 +1,7 @@
 //! Fields, annotations, labels and Secret types to which Kubernetes gives a meaning and Balsa does not. A write that
 //! sets one is accepted with a warning. `kinds::pod_warnings` has those of pods.
 
-use crate::registry::{
-    ENDPOINT_SLICE, ENDPOINTS, LEASE, NAMESPACE, NODE, PRIORITY_CLASS, SECRET, SERVICE, SERVICE_ACCOUNT,
-};
+use crate::registry::{ENDPOINT_SLICE, ENDPOINTS, LEASE, NAMESPACE, NODE, SECRET, SERVICE, SERVICE_ACCOUNT};
 use crate::{KindId, Value, ValueExt};
 
 enum Setting {
@@ -29,7 +27,6 @@ const IGNORED: &[(KindId, Setting, &str)] = &[
         "pods can use every Secret of the namespace",
     ),
     (SECRET, Equal("type", "\"bootstrap.kubernetes.io/token\""), "use `balsa token` to join machines"),
-    (PRIORITY_CLASS, Equal("preemptionPolicy", "\"PreemptLowerPriority\""), "pods are never preempted"),
     (NAMESPACE, Annotation("scheduler.alpha.kubernetes.io/"), NO_PLUGIN),
     (NODE, Annotation("alpha.kubernetes.io/provided-node-ip"), "set `address` in the worker's configuration"),
     (NODE, Label("node.kubernetes.io/exclude-disruption"), "every node counts towards the limit of unreachable nodes"),

@@ -25,6 +25,7 @@ pub mod references;
 pub mod registry;
 pub mod rollout;
 pub mod schedule;
+pub mod scheduling;
 pub mod schema;
 pub mod selector;
 pub mod status;

@@ -82,7 +82,7 @@ pub fn requests(pod: &Value) -> Resources {
     requests
 }
 
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct HostPort {
     pub ip: String,
     pub protocol: String,
@@ -113,7 +113,7 @@ pub fn host_ports(spec: &Value) -> Vec<HostPort> {
 }
 
 /// A node selector term.
-#[derive(Clone, Debug, Default, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct NodeTerm {
     pub labels: Vec<Requirement>,
     /// On `metadata.name`.
@@ -134,14 +134,14 @@ impl NodeTerm {
 
     /// All expressions and fields must match; an empty term matches nothing.
     pub fn matches(&self, node: &str, labels: &Labels) -> bool {
-        let name: Labels = [("metadata.name".into(), node.into())].into();
+        let name = || Labels::from([("metadata.name".into(), node.into())]);
         let empty = self.labels.is_empty() && self.names.is_empty();
-        !empty && self.labels.iter().all(|r| r.matches(labels)) && self.names.iter().all(|r| r.matches(&name))
+        !empty && self.labels.iter().all(|r| r.matches(labels)) && self.names.iter().all(|r| r.matches(&name()))
     }
 }
 
 /// The nodes that a pod's nodeSelector and required node affinity allow.
-#[derive(Clone, Debug, Default, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct NodeChoice {
     selector: Vec<Requirement>,
     /// Alternatives; `None` when there is no required node affinity.
@@ -156,6 +156,10 @@ impl NodeChoice {
         let required = spec.at("affinity.nodeAffinity").at(REQUIRED);
         let terms = || required.items("nodeSelectorTerms").iter().map(NodeTerm::of).collect();
         NodeChoice { selector: selector.collect(), terms: required.is_object().then(terms) }
+    }
+
+    pub fn allows_all(&self) -> bool {
+        self.selector.is_empty() && self.terms.is_none()
     }
 
     pub fn allows(&self, node: &str, labels: &Labels) -> bool {

@@ -255,6 +255,9 @@ pub fn validate(config_map: &Value, objects: &dyn Objects, errors: &mut FieldErr
     }
 }
 
+/// A Service or Gateway on the nodes' addresses must not capture SSH, or the default ports of the masters.
+pub const RESERVED_PORTS: [i64; 3] = [22, 6443, 6444];
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -210,6 +210,7 @@ pub const STORAGE_CLASS: KindId = KindId(34);
 pub const AUTOSCALER: KindId = KindId(35);
 pub const DEFINITION: KindId = KindId(36);
 pub const KIND_ID_CLAIM: KindId = KindId(37);
+pub const SUBNET_CLAIM: KindId = KindId(62);
 pub const MUTATING_WEBHOOKS: KindId = KindId(38);
 pub const VALIDATING_WEBHOOKS: KindId = KindId(39);
 pub const ADMISSION_POLICY: KindId = KindId(40);
@@ -419,6 +420,7 @@ pub static KINDS: &[Kind] = &[
         validate: |config_map, errors| {
             core::validate_config_map(config_map, errors);
             crate::monitoring::validate(config_map, errors);
+            crate::scheduling::validate_settings(config_map, errors);
         },
         validate_update: core::validate_config_map_update,
         ..BASE
@@ -685,6 +687,7 @@ pub static KINDS: &[Kind] = &[
     kinds::autoscaler::KIND,
     kinds::definition::KIND,
     kinds::claim::KIND_ID_CLAIM,
+    kinds::claim::SUBNET_CLAIM,
     kinds::admission::MUTATING_WEBHOOKS,
     kinds::admission::VALIDATING_WEBHOOKS,
     kinds::admission::POLICY,

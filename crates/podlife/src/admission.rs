@@ -41,7 +41,10 @@ pub fn admit<'a>(pod: &Value, others: impl Iterator<Item = &'a Value>, node: &No
     let asked = requests(pod);
     // The number of pods first, then by name: the reason is the first that fails.
     let names = std::iter::once("pods").chain(asked.keys().map(|name| name.as_str()).filter(|name| *name != "pods"));
-    for name in names {
+    // Only the masters know a node's extended resources, and the scheduler has counted them.
+    let is_scheduled =
+        pod.items("status.conditions").iter().any(|one| one["type"] == "PodScheduled" && one["status"] == "True");
+    for name in names.filter(|name| !is_scheduled || !name.contains('/')) {
         let of = |amounts: &Resources| amounts.get(name).copied().unwrap_or(0);
         let (wanted, used, capacity) = (of(&asked), of(&used), of(&node.allocatable));
         if wanted > 0 && used.saturating_add(wanted) > capacity {

@@ -83,7 +83,7 @@ pub(crate) fn filter(case: &Case, node: &NodeInfo) -> Vec<Reason> {
 }
 
 /// A placed pod's required affinity counts as a preference of this weight for those it is about.
-const HARD_AFFINITY_WEIGHT: i64 = 1;
+pub(crate) const HARD_AFFINITY_WEIGHT: i64 = 1;
 
 /// Preferences of the pod about the placed ones and of the placed ones about it, summed up in the
 /// placed pods' domains.

@@ -15,16 +15,16 @@ const FILTERS: &[(&str, Filter)] = &[
     ("NodeAffinity", node_affinity),
     ("NodePorts", ports),
     ("NodeResourcesFit", resources::fit),
-    ("VolumeBinding", crate::volumes::filter),
+    ("VolumeBinding", |case, node| case.volumes.check(node).into_iter().collect()),
     ("PodTopologySpread", spread::filter),
     ("InterPodAffinity", affinity::filter),
 ];
 
-pub(crate) fn fits(case: &Case, node: &NodeInfo) -> Result<(), Vec<Reason>> {
-    for (_, filter) in FILTERS {
+pub(crate) fn fits(case: &Case, node: &NodeInfo) -> Result<(), (&'static str, Vec<Reason>)> {
+    for (name, filter) in FILTERS {
         let reasons = filter(case, node);
         if !reasons.is_empty() {
-            return Err(reasons);
+            return Err((name, reasons));
         }
     }
     Ok(())

@@ -3,34 +3,47 @@
 //! Pure. Everything it knows arrives as arguments and everything it wants is in the returned
 //! `Decision`s. It reads no clock, and does not know that Raft exists or that a binding may be refused.
 //!
-//! This is the plain definition: every filter and score asks every node about every pod, in the
-//! words of the Kubernetes documentation. A fast one will be tested against it.
+//! `ranking` filters and scores every node over dense columns. `filter`, `score`, `affinity`, `spread` and `resources`
+//! define the same rules plainly: they explain a decision, and the tests compare the two.
 
 mod affinity;
+mod columns;
+mod explain;
 mod filter;
+mod gang;
 mod model;
 mod node;
+mod pass;
 mod pod;
+mod preemption;
+mod queue;
+mod ranking;
+mod rebalance;
+mod relations;
 mod resources;
 mod score;
 mod spread;
+mod tallies;
 mod verdict;
 mod volumes;
 
 #[cfg(test)]
 mod tests;
 
-pub use model::Model;
+pub use explain::NodeReport;
+pub use model::{KINDS, Model};
 pub use node::NodeInfo;
 pub use objects::needs::Resources;
 pub use pod::PodInfo;
+pub use rebalance::Move;
 pub use verdict::{News, Verdicts};
 
+use model::Standing;
 use objects::Key;
-use verdict::Explanation;
+use queue::Cure;
 
 /// The name of the scheduler that pods ask for by default; others are left to their own.
-pub const NAME: &str = "default-scheduler";
+pub const NAME: &str = objects::scheduling::DEFAULT_SCHEDULER;
 
 /// What became of one waiting pod.
 #[derive(Clone, Debug, PartialEq)]
@@ -38,6 +51,16 @@ pub enum Decision {
     Bind {
         pod: Key,
         node: String,
+    },
+    /// The members of a gang, each with its node.
+    BindTogether(Vec<(Key, String)>),
+    /// The pod fits on the node once the victims are gone. There are none if the pods in its way are already leaving.
+    Preempt {
+        pod: Key,
+        node: String,
+        victims: Vec<Key>,
+        /// Why it fits nowhere now.
+        message: String,
     },
     /// No node fits; the text is what `kubectl describe` shows.
     Unschedulable {
@@ -71,42 +94,50 @@ impl<'a> Case<'a> {
     }
 }
 
-/// Places the waiting pods, most important first and at most `n_max` of them; each placement counts
-/// for those after it. A pod that fitted nowhere is asked about again only once something it could
-/// depend on has changed. Where more wait than a round takes, half of it is for those that were not asked about yet: others
-/// that fit nowhere, however important, keep nobody waiting for ever.
+/// Places the waiting pods, most important first and about `n_max` of them; each placement counts for those after it.
+/// A pod that fits nowhere is tried again only after a change that could help it.
 pub fn place(model: &mut Model, n_max: usize) -> Vec<Decision> {
-    let mut waiting: Vec<_> = model.waiting().cloned().collect();
-    // Priority, then the order of arrival, then the name: never the order of a map.
-    waiting.sort_by(|a, b| (b.priority, a.created, &a.key).cmp(&(a.priority, b.created, &b.key)));
-    if waiting.len() > n_max {
-        waiting[n_max / 2..].sort_by_key(|pod| model.was_passed(&pod.key));
+    model.wake();
+    let mut decisions = Vec::new();
+    for key in model.queue.round(n_max) {
+        // An earlier member of its gang may have decided it.
+        let Some(pod) = model.pod(&key).filter(|_| model.queue.is_active(&key)) else { continue };
+        match &pod.gang {
+            Some(gang) => decisions.extend(model.place_gang(&pod, gang)),
+            None => decisions.push(place_one(model, &pod)),
+        }
     }
-    model.pass(waiting.iter().skip(n_max).any(|pod| !model.was_passed(&pod.key)));
-    let mut decisions: Vec<Decision> = waiting.iter().take(n_max).map(|pod| place_one(model, pod)).collect();
-    decisions.extend(model.take_gated().into_iter().map(|pod| Decision::Gated { pod }));
+    decisions.extend(std::mem::take(&mut model.gated).into_iter().map(|pod| Decision::Gated { pod }));
     decisions
 }
 
 fn place_one(model: &mut Model, pod: &PodInfo) -> Decision {
-    let case = Case::new(model, pod);
-    let mut fitting = Vec::new();
-    let mut explanation = Explanation::default();
-    for node in model.nodes() {
-        match filter::fits(&case, node) {
-            Ok(()) => fitting.push(node),
-            Err(reasons) => explanation.add(reasons),
-        }
+    let (key, held) = (pod.key.clone(), model.node_of(&pod.key));
+    let before = held.map(|_| model.news.clone());
+    let nominated = held.map(|slot| model.columns.places[slot].name.clone()).or(pod.nominated.clone());
+    model.stand(&key, None, Standing::Stored);
+    let ranking = model.rank(pod);
+    let freed = nominated
+        .as_ref()
+        .and_then(|name| model.columns.slots.get(name))
+        .copied()
+        .filter(|slot| ranking.score(*slot).is_some());
+    if let Some(slot) = freed.or_else(|| ranking.best()) {
+        return Decision::Bind { node: model.assume_on(&key, slot), pod: key };
     }
-    match score::best(&case, &fitting) {
-        Some(node) => {
-            let node = node.name.to_string();
-            model.assume(&pod.key, &node);
-            Decision::Bind { pod: pod.key.clone(), node }
-        }
-        None => {
-            model.fits_nowhere(&pod.key);
-            Decision::Unschedulable { pod: pod.key.clone(), message: explanation.to_string() }
-        }
+    let message = ranking.explanation.to_string();
+    let Some((slot, victims)) = model.cheapest_victims(pod, nominated.as_deref()) else {
+        model.queue.park(&key, &ranking.explanation.cures());
+        return Decision::Unschedulable { pod: key, message };
+    };
+    model.stand(&key, Some(slot), Standing::Nominated);
+    // A pod that keeps its nomination has made no room for another.
+    if let Some(before) = before.filter(|_| held == Some(slot)) {
+        model.news = before;
     }
+    let victims: Vec<_> = victims.into_iter().filter(|victim| model.evict(&victim.key)).collect();
+    victims.iter().for_each(|victim| model.charge_budgets(victim));
+    model.queue.park(&key, &Cure::ALL);
+    let node = model.columns.places[slot].name.to_string();
+    Decision::Preempt { pod: key, node, victims: victims.iter().map(|victim| victim.key.clone()).collect(), message }
 }

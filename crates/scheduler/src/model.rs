@@ -1,307 +1,468 @@
-//! The cluster as the scheduler sees it: nodes, and pods in small projections.
+//! The cluster as the scheduler sees it. It follows the events of the state, at a cost that does not depend on the
+//! number of nodes.
 
-use crate::pod::PodTerm;
+use crate::columns::{Columns, Slot};
+use crate::pass::Passes;
+use crate::pod::{PodTerm, Template};
+use crate::preemption::Budget;
+use crate::queue::{Cure, Queue};
+use crate::tallies::{Namespaces, Tallies};
 use crate::{NodeInfo, PodInfo};
 use compact_str::CompactString;
-use objects::needs::{Resources, add, subtract};
-use objects::selector::{Labels, Selector};
-use objects::{Key, Record, Revision, registry};
+use objects::scheduling::{self, Profile, Settings};
+use objects::selector::Selector;
+use objects::{Key, KindId, Record, Revision, registry};
 use state::View;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Kept up to date from views; projections are made once per revision of an object.
+/// The kinds that the model follows. Its settings are read at each `sync` too.
+pub const KINDS: [KindId; 10] = [
+    registry::NAMESPACE,
+    registry::NODE,
+    registry::REPLICA_SET,
+    registry::STATEFUL_SET,
+    registry::REPLICATION_CONTROLLER,
+    registry::PERSISTENT_VOLUME_CLAIM,
+    registry::PERSISTENT_VOLUME,
+    registry::STORAGE_CLASS,
+    registry::POD_DISRUPTION_BUDGET,
+    registry::POD,
+];
+
 #[derive(Debug, Default)]
 pub struct Model {
-    nodes: BTreeMap<CompactString, (Revision, NodeInfo)>,
+    /// The revision up to which events are applied.
+    position: Option<Revision>,
+    pub(crate) columns: Columns,
+    pub(crate) tallies: Tallies,
+    pub(crate) passes: Passes,
+    pub(crate) queue: Queue,
     pods: BTreeMap<Key, Entry>,
-    /// Where pods are, by node; also of nodes that are gone or not known yet.
-    places: BTreeMap<CompactString, Place>,
-    namespaces: BTreeMap<CompactString, Labels>,
+    pub(crate) namespaces: Namespaces,
     pub(crate) storage: crate::volumes::Storage,
     /// Selectors of replicated workloads, for the spread that pods get by default.
-    sets: BTreeMap<Key, (Revision, Option<Selector>)>,
-    /// Grows with every change that could let a waiting pod fit.
-    changes: u64,
-    /// While the pods that wait are more than a round takes: what `changes` was at the first of these rounds.
-    pass: Option<u64>,
+    sets: BTreeMap<Key, Option<Selector>>,
+    pub(crate) budgets: BTreeMap<Key, Budget>,
+    pub settings: Settings,
+    settings_revision: Option<Revision>,
+    /// The number of placed pods of each priority.
+    pub(crate) priorities: BTreeMap<i64, i64>,
+    /// The placed pods that have claims.
+    with_claims: BTreeSet<Key>,
+    /// The members of each gang, by namespace and name.
+    pub(crate) gangs: BTreeMap<(CompactString, String), BTreeSet<Key>>,
+    /// The pods that opted in to rebalancing, and the last one that was examined.
+    pub(crate) movable: BTreeSet<Key>,
+    pub(crate) examined: Option<Key>,
+    /// Gated pods that have not been reported yet.
+    pub(crate) gated: BTreeSet<Key>,
+    pub(crate) news: News,
+    /// The template of the last pod that came, so that the pods of a workload share one before any is placed.
+    latest: Option<Arc<Template>>,
+}
+
+/// What has happened since the parked pods were last looked through.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct News {
+    cures: BTreeSet<Cure>,
+    arrivals: BTreeSet<Arc<Template>>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Standing {
+    /// As stored: bound if it has a slot.
+    Stored,
+    /// Its binding is on its way.
+    Assumed,
+    /// It holds room on its slot while its victims leave, and still waits.
+    Nominated,
 }
 
 #[derive(Debug)]
 struct Entry {
+    uid: CompactString,
     revision: Revision,
     pod: Arc<PodInfo>,
-    /// The node it is bound to, or is taken to be.
-    node: Option<CompactString>,
-    /// What `changes` was when it was found to fit nowhere, or to be gated.
-    tried: Option<u64>,
+    slot: Option<Slot>,
+    standing: Standing,
 }
 
-/// The pods of one node and the sums over them.
-#[derive(Debug, Default, PartialEq)]
-struct Place {
-    pods: BTreeMap<Key, Arc<PodInfo>>,
-    /// Those that have any say about the pods around them.
-    opinionated: BTreeMap<Key, Arc<PodInfo>>,
-    with_claims: BTreeMap<Key, Arc<PodInfo>>,
-    used: Resources,
-    scored: [i64; 2],
-}
-
-impl Place {
-    fn add(&mut self, pod: &Arc<PodInfo>) {
-        add(&mut self.used, &pod.requests);
-        (0..2).for_each(|i| self.scored[i] += pod.scored[i]);
-        if pod.has_affinity() {
-            self.opinionated.insert(pod.key.clone(), pod.clone());
-        }
-        if !pod.claims.is_empty() {
-            self.with_claims.insert(pod.key.clone(), pod.clone());
-        }
-        self.pods.insert(pod.key.clone(), pod.clone());
-    }
-
-    fn remove(&mut self, pod: &Arc<PodInfo>) {
-        subtract(&mut self.used, &pod.requests);
-        (0..2).for_each(|i| self.scored[i] -= pod.scored[i]);
-        self.opinionated.remove(&pod.key);
-        self.with_claims.remove(&pod.key);
-        self.pods.remove(&pod.key);
-    }
-}
-
-fn is_finished(pod: &Record) -> bool {
+pub(crate) fn is_finished(pod: &Record) -> bool {
     matches!(pod.header.phase.as_deref(), Some("Succeeded" | "Failed"))
 }
 
+/// Whether an update of a bound pod, such as a new status, leaves its projection as it is.
+fn is_same_pod(old: &Record, new: &Record) -> bool {
+    let ((a, b), annotations) = ((&old.header, &new.header), |record: &Record| {
+        let json = str::from_utf8(&record.json).unwrap_or("");
+        json.find(scheduling::REBALANCE)
+            .and_then(|at| json.as_bytes().get(at + scheduling::REBALANCE.len() + 3).copied())
+    });
+    b.node_name.is_some()
+        && b.generation > 0
+        && (&a.uid, a.generation, &a.labels, &a.owners, a.deletion.is_some())
+            == (&b.uid, b.generation, &b.labels, &b.owners, b.deletion.is_some())
+        && annotations(old) == annotations(new)
+}
+
+/// Stores or removes an entry, and returns whether that changed the map.
+fn set<K: Ord, V: PartialEq>(map: &mut BTreeMap<K, V>, key: K, value: Option<V>) -> bool {
+    let has_changed = map.get(&key) != value.as_ref();
+    match value {
+        Some(value) => map.insert(key, value),
+        None => map.remove(&key),
+    };
+    has_changed
+}
+
 impl Model {
-    /// Brings the model to `view`. Assumed placements stay until the view shows the pod changed.
+    /// Brings the model to `view`.
     pub fn sync(&mut self, view: &View) {
-        self.sync_nodes(view);
-        self.sync_pods(view);
-        let namespaces = view.list(registry::NAMESPACE, "", None);
-        let namespaces = namespaces.map(|r| (r.key.name.clone(), r.header.labels.clone())).collect();
-        if self.namespaces != namespaces {
-            self.namespaces = namespaces;
-            self.changes += 1;
+        let position = self.position.replace(view.revision());
+        let settings_revision = view.get(&scheduling::key()).map(|record| record.header.revision);
+        if std::mem::replace(&mut self.settings_revision, settings_revision) != settings_revision
+            && std::mem::replace(&mut self.settings, Settings::of(view)).profiles != self.settings.profiles
+        {
+            self.reset();
         }
-        let mut sets = std::mem::take(&mut self.sets);
-        self.changes += u64::from(self.storage.sync(view));
-        let kinds = [registry::REPLICA_SET, registry::STATEFUL_SET, registry::REPLICATION_CONTROLLER];
-        for record in kinds.into_iter().flat_map(|kind| view.list(kind, "", None)) {
-            let kept = sets.remove(&record.key).filter(|(revision, _)| *revision == record.header.revision);
-            let selector = || Selector::from_object(&objects::kinds::workload::selector_of(&record.value()));
-            self.sets.insert(record.key.clone(), kept.unwrap_or_else(|| (record.header.revision, selector())));
+        for kind in KINDS {
+            // Each changed key, with its record at the position if that is known.
+            let mut changed: BTreeMap<Key, Option<Arc<Record>>> = BTreeMap::new();
+            match position.and_then(|position| view.events_after(kind, position).ok()) {
+                Some(events) => events
+                    .iter()
+                    .for_each(|event| drop(changed.entry(event.key.clone()).or_insert_with(|| event.old.clone()))),
+                None => changed.extend(
+                    view.list(kind, "", None)
+                        .map(|record| record.key.clone())
+                        .chain(self.known(kind))
+                        .map(|key| (key, None)),
+                ),
+            }
+            changed.iter().for_each(|(key, old)| self.update(key, old.as_deref(), view));
         }
     }
 
-    fn sync_nodes(&mut self, view: &View) {
-        let mut before = std::mem::take(&mut self.nodes);
-        for record in view.list(registry::NODE, "", None) {
-            let revision = record.header.revision;
-            let old = before.remove(&record.key.name);
-            let node = match old {
-                Some((known, node)) if known == revision => node,
-                old => {
-                    let node = NodeInfo::of(record);
-                    // A heartbeat that changes nothing for placement is no news.
-                    self.changes += u64::from(old.is_none_or(|(_, old)| old != node));
-                    node
+    fn known(&self, kind: KindId) -> Vec<Key> {
+        let named = |name: &CompactString| Key::new(kind, "", name);
+        match kind {
+            registry::NODE => self.columns.slots.keys().map(named).collect(),
+            registry::NAMESPACE => self.namespaces.keys().map(named).collect(),
+            registry::POD => self.pods.keys().cloned().collect(),
+            _ => self
+                .sets
+                .keys()
+                .chain(self.budgets.keys())
+                .chain(self.storage.keys())
+                .filter(|key| key.kind == kind)
+                .cloned()
+                .collect(),
+        }
+    }
+
+    fn update(&mut self, key: &Key, old: Option<&Record>, view: &View) {
+        let record = view.get(key).map(|record| &**record);
+        match key.kind {
+            registry::POD => self.update_pod(key, old, record.filter(|pod| !is_finished(pod))),
+            registry::NODE => {
+                self.note(Cure::Cluster, |model| model.columns.set_node(&key.name, record.map(NodeInfo::of)))
+            }
+            registry::NAMESPACE => {
+                if set(&mut self.namespaces, key.name.clone(), record.map(|namespace| namespace.header.labels.clone()))
+                {
+                    self.tallies.drop_selections();
+                    self.news.cures.insert(Cure::Cluster);
                 }
-            };
-            self.nodes.insert(record.key.name.clone(), (revision, node));
-        }
-        self.changes += u64::from(!before.is_empty());
-    }
-
-    fn sync_pods(&mut self, view: &View) {
-        let mut before = std::mem::take(&mut self.pods);
-        for record in view.list(registry::POD, "", None).filter(|pod| !is_finished(pod)) {
-            let old = before.remove(&record.key);
-            let entry = match old {
-                Some(entry) if entry.revision == record.header.revision => entry,
-                old => self.renew(old, record),
-            };
-            self.pods.insert(record.key.clone(), entry);
-        }
-        for entry in before.into_values() {
-            self.lift(&entry);
-        }
-    }
-
-    /// The entry of a pod that is new or has changed.
-    fn renew(&mut self, old: Option<Entry>, record: &Record) -> Entry {
-        let (revision, node) = (record.header.revision, record.header.node_name.clone());
-        let pod = PodInfo::of(record);
-        if let Some(old) = old {
-            if *old.pod == pod && old.node == node {
-                return Entry { revision, ..old };
             }
-            self.lift(&old);
-        }
-        let entry = Entry { revision, pod: Arc::new(pod), node, tried: None };
-        self.put(&entry);
-        entry
-    }
-
-    fn put(&mut self, entry: &Entry) {
-        if let Some(node) = &entry.node {
-            self.places.entry(node.clone()).or_default().add(&entry.pod);
-            self.changes += 1;
-        }
-    }
-
-    fn lift(&mut self, entry: &Entry) {
-        let Some(node) = &entry.node else { return };
-        if let Some(place) = self.places.get_mut(node) {
-            place.remove(&entry.pod);
-            if place.pods.is_empty() {
-                self.places.remove(node);
+            registry::POD_DISRUPTION_BUDGET => {
+                if set(&mut self.budgets, key.clone(), record.map(Budget::of)) {
+                    self.passes.drop_costs();
+                }
             }
+            registry::PERSISTENT_VOLUME_CLAIM | registry::PERSISTENT_VOLUME | registry::STORAGE_CLASS => {
+                self.note(Cure::Storage, |model| model.storage.update(key, record))
+            }
+            // Selectors change only with the spec.
+            _ if old.zip(record).is_some_and(|(old, new)| {
+                new.header.generation > 0
+                    && (&old.header.uid, old.header.generation) == (&new.header.uid, new.header.generation)
+            }) => {}
+            _ => drop(set(
+                &mut self.sets,
+                key.clone(),
+                record.map(|set| Selector::from_object(&objects::kinds::workload::selector_of(&set.value()))),
+            )),
         }
-        self.changes += 1;
     }
 
-    pub fn nodes(&self) -> impl Iterator<Item = &NodeInfo> {
-        self.nodes.values().map(|(_, node)| node)
+    fn note(&mut self, cure: Cure, change: impl FnOnce(&mut Model) -> bool) {
+        if change(self) {
+            self.news.cures.insert(cure);
+        }
     }
 
-    pub(crate) fn node(&self, name: &str) -> Option<&NodeInfo> {
-        self.nodes.get(name).map(|(_, node)| node)
+    fn update_pod(&mut self, key: &Key, old: Option<&Record>, record: Option<&Record>) {
+        let Some(record) = record else { return drop(self.remove(key)) };
+        let (header, known) = (&record.header, self.pods.get(key).filter(|entry| entry.uid == record.header.uid));
+        if known.is_some_and(|entry| entry.revision == header.revision) {
+            return;
+        }
+        let is_reusable =
+            |entry: &&Entry| old.is_some_and(|old| old.header.revision == entry.revision && is_same_pod(old, record));
+        let pod = known.filter(is_reusable).map(|entry| entry.pod.clone()).unwrap_or_else(|| {
+            let pod = PodInfo::of(record);
+            let template = self
+                .latest
+                .take()
+                .filter(|latest| *latest == pod.template)
+                .unwrap_or_else(|| self.tallies.shared(&pod.template));
+            self.latest = Some(template.clone());
+            Arc::new(PodInfo { template, ..pod })
+        });
+        let (slot, standing) = match (&header.node_name, known) {
+            (Some(node), _) => (Some(self.columns.slot(node)), Standing::Stored),
+            // A binding that is on its way is either applied or reported as refused.
+            (None, Some(entry)) if entry.standing == Standing::Assumed => (entry.slot, entry.standing),
+            (None, Some(entry)) if entry.standing == Standing::Nominated && entry.pod.template == pod.template => {
+                (entry.slot, entry.standing)
+            }
+            (None, _) => (None, Standing::Stored),
+        };
+        let entry = Entry { uid: header.uid.clone(), revision: header.revision, pod, slot, standing };
+        let is_same = |known: &&mut Entry| {
+            (&known.uid, known.slot, known.pod.gated, &known.pod.template)
+                == (&entry.uid, slot, entry.pod.gated, &entry.pod.template)
+        };
+        match self.pods.get_mut(key).filter(is_same) {
+            Some(known) => {
+                *known = entry;
+                if slot.is_some() && standing != Standing::Nominated {
+                    self.queue.remove(key);
+                }
+            }
+            None => self.replace(entry),
+        }
     }
 
-    /// Every use of a claim by a placed pod, with the pod's node.
-    pub(crate) fn claim_users(&self) -> impl Iterator<Item = (&str, &PodInfo, &objects::storage::ClaimUse)> {
-        let pods = self
-            .places
-            .iter()
-            .flat_map(|(node, place)| place.with_claims.values().map(move |pod| (node.as_str(), &**pod)));
-        pods.flat_map(|(node, pod)| pod.claims.iter().map(move |used| (node, pod, used)))
+    fn replace(&mut self, mut entry: Entry) {
+        // A slot without a node is freed with its last pod.
+        let node = entry.slot.map(|slot| self.columns.places[slot].name.clone());
+        self.remove(&entry.pod.key);
+        entry.slot = node.map(|node| self.columns.slot(&node));
+        let (pod, slot, is_unbound) =
+            (entry.pod.clone(), entry.slot, entry.slot.is_none() || entry.standing == Standing::Nominated);
+        self.pods.insert(pod.key.clone(), entry);
+        slot.inspect(|slot| self.count(&pod, *slot, 1));
+        if let Some(gang) = pod.gang.as_ref().filter(|_| !pod.leaving) {
+            self.gangs.entry((pod.namespace.clone(), gang.name.clone())).or_default().insert(pod.key.clone());
+        }
+        self.movable.extend(pod.may_move.then(|| pod.key.clone()));
+        if is_unbound {
+            self.enqueue(&pod);
+        }
     }
 
-    pub fn pods_on(&self, node: &str) -> impl Iterator<Item = &Arc<PodInfo>> {
-        self.places.get(node).into_iter().flat_map(|place| place.pods.values())
+    fn enqueue(&mut self, pod: &PodInfo) {
+        match (self.is_ours(pod) && !pod.leaving, pod.gated) {
+            (true, false) => self.queue.push(pod),
+            (true, true) => drop(self.gated.insert(pod.key.clone())),
+            (false, _) => drop(self.queue.remove(&pod.key)),
+        }
     }
 
-    pub fn n_pods_on(&self, node: &str) -> usize {
-        self.places.get(node).map_or(0, |place| place.pods.len())
+    fn remove(&mut self, key: &Key) -> Option<Entry> {
+        let entry = self.pods.remove(key)?;
+        entry.slot.inspect(|slot| self.count(&entry.pod, *slot, -1));
+        self.queue.remove(key);
+        self.gated.remove(key);
+        self.movable.remove(key);
+        if let Some(name) = entry.pod.gang.as_ref().map(|gang| (key.namespace.clone(), gang.name.clone()))
+            && self.gangs.get_mut(&name).is_some_and(|members| members.remove(key) && members.is_empty())
+        {
+            self.gangs.remove(&name);
+        }
+        Some(entry)
     }
 
-    /// The pods of a node that have any say about the pods around them.
-    pub(crate) fn opinionated_on(&self, node: &str) -> impl Iterator<Item = &Arc<PodInfo>> {
-        self.places.get(node).into_iter().flat_map(|place| place.opinionated.values())
+    /// Adds a pod to a slot with `sign` 1, and removes it with -1.
+    fn count(&mut self, pod: &Arc<PodInfo>, slot: Slot, sign: i32) {
+        self.columns.count(slot, pod, sign.into());
+        self.tallies.count(&pod.template, slot, sign, &self.namespaces);
+        let n = self.priorities.get(&pod.priority).unwrap_or(&0) + i64::from(sign);
+        set(&mut self.priorities, pod.priority, (n > 0).then_some(n));
+        if sign < 0 {
+            self.with_claims.remove(&pod.key);
+            self.news.cures.insert(Cure::Departure);
+            return;
+        }
+        self.with_claims.extend((!pod.claims.is_empty()).then(|| pod.key.clone()));
+        self.news.arrivals.extend(self.queue.is_awaited(Cure::Arrival).then(|| pod.template.clone()));
     }
 
-    /// How much of a resource the pods of a node have asked for.
-    pub(crate) fn used(&self, node: &str, resource: &str) -> i64 {
-        self.places.get(node).and_then(|place| place.used.get(resource)).copied().unwrap_or(0)
+    /// Changes only where a pod is counted.
+    pub(crate) fn relocate(&mut self, key: &Key, to: Option<Slot>) {
+        let Some(entry) = self.pods.get_mut(key) else { return };
+        let (pod, from) = (entry.pod.clone(), std::mem::replace(&mut entry.slot, to));
+        if from != to {
+            from.inspect(|slot| self.count(&pod, *slot, -1));
+            to.inspect(|slot| self.count(&pod, *slot, 1));
+        }
     }
 
-    pub(crate) fn scored(&self, node: &str) -> [i64; 2] {
-        self.places.get(node).map_or([0, 0], |place| place.scored)
+    pub(crate) fn stand(&mut self, key: &Key, slot: Option<Slot>, standing: Standing) {
+        self.relocate(key, slot);
+        self.pods.entry(key.clone()).and_modify(|entry| entry.standing = standing);
     }
 
-    /// The pods to place now. A pod that fitted nowhere is among them again once something it could
-    /// depend on has changed.
-    pub fn waiting(&self) -> impl Iterator<Item = &Arc<PodInfo>> {
-        let untried = |entry: &&Entry| entry.tried != Some(self.changes);
-        self.pods.values().filter(untried).filter(|entry| entry.waits()).map(|entry| &entry.pod)
+    /// Takes a placement for granted until the view shows it, or `forget` is called. Returns the node's name.
+    pub(crate) fn assume_on(&mut self, key: &Key, slot: Slot) -> String {
+        self.stand(key, Some(slot), Standing::Assumed);
+        self.queue.remove(key);
+        self.columns.places[slot].name.to_string()
     }
 
-    /// Pods held back by scheduling gates, each once for every change of it.
-    pub(crate) fn take_gated(&mut self) -> Vec<Key> {
-        let is_news = |entry: &Entry| entry.pod.gated && entry.is_unplaced() && entry.tried.is_none();
-        let gated = self.pods.iter_mut().filter(|(_, entry)| is_news(entry));
-        gated
-            .map(|(key, entry)| {
-                entry.tried = Some(self.changes);
-                key.clone()
-            })
-            .collect()
+    /// A binding or a preemption was refused: the pod waits again, unless it has been bound meanwhile.
+    pub fn forget(&mut self, key: &Key) {
+        if let Some(pod) = self
+            .pods
+            .get(key)
+            .filter(|entry| entry.slot.is_none() || entry.standing != Standing::Stored)
+            .map(|entry| entry.pod.clone())
+        {
+            self.stand(key, None, Standing::Stored);
+            self.enqueue(&pod);
+        }
+    }
+
+    /// Forgets every nomination and verdict, as a new leader must.
+    pub fn reset(&mut self) {
+        let unbound =
+            self.pods.iter().filter(|(_, entry)| entry.slot.is_none() || entry.standing == Standing::Nominated);
+        unbound.map(|(key, _)| key.clone()).collect::<Vec<_>>().iter().for_each(|key| self.forget(key));
+    }
+
+    /// Counts a victim as leaving before the view shows it. A pod that only held room waits again instead.
+    pub(crate) fn evict(&mut self, key: &Key) -> bool {
+        let Some(entry) = self.pods.get(key) else { return false };
+        if entry.standing == Standing::Nominated {
+            self.forget(key);
+            return false;
+        }
+        let template = self.tallies.shared(&Arc::new(Template { leaving: true, ..(*entry.pod.template).clone() }));
+        let pod = Arc::new(PodInfo { template, ..(*entry.pod).clone() });
+        self.replace(Entry { pod, revision: Revision(0), uid: entry.uid.clone(), ..*entry });
+        true
+    }
+
+    /// Reads a pod again whose eviction or binding was refused, or has an unknown outcome.
+    pub fn reload(&mut self, key: &Key, view: &View) {
+        self.update(key, None, view);
+    }
+
+    /// Wakes the parked pods that the changes since the last call could help.
+    pub(crate) fn wake(&mut self) {
+        let News { cures, arrivals } = std::mem::take(&mut self.news);
+        cures.into_iter().for_each(|cure| self.queue.wake(cure, |_| true));
+        let concerns = |pod: &PodInfo, other: &Arc<Template>| {
+            let spreads = |selector: &Selector| pod.namespace == other.namespace && selector.matches(&other.labels);
+            pod.affinity.iter().any(|term| term.matches(other, &self.namespaces))
+                || pod.spread.iter().filter_map(|one| one.selector.as_ref()).any(spreads)
+        };
+        if !arrivals.is_empty() {
+            self.queue.wake(Cure::Arrival, |key| arrivals.iter().any(|other| concerns(&self.pods[key].pod, other)));
+        }
+    }
+
+    /// Whether a round would decide anything.
+    pub fn has_work(&mut self) -> bool {
+        self.wake();
+        self.queue.has_active() || !self.gated.is_empty()
     }
 
     /// Whether a pod has no node yet and wants one from us, whatever the chances.
     pub fn waits(&self, pod: &Key) -> bool {
-        self.pods.get(pod).is_some_and(Entry::waits)
+        self.queue.contains(pod)
     }
 
-    /// Takes a placement for granted until the view says otherwise.
-    pub fn assume(&mut self, pod: &Key, node: &str) {
-        if let Some(mut entry) = self.pods.remove(pod) {
-            self.lift(&entry);
-            entry.node = Some(node.into());
-            self.put(&entry);
-            self.pods.insert(pod.clone(), entry);
-        }
+    pub(crate) fn is_ours(&self, pod: &PodInfo) -> bool {
+        self.settings.profiles.contains_key(&pod.scheduler)
     }
 
-    /// A binding was refused: the pod waits again.
-    pub fn forget(&mut self, pod: &Key) {
-        if let Some(mut entry) = self.pods.remove(pod) {
-            self.lift(&entry);
-            (entry.node, entry.tried) = (None, None);
-            self.pods.insert(pod.clone(), entry);
-        }
+    pub(crate) fn profile(&self, pod: &PodInfo) -> Profile {
+        self.settings.profiles.get(&pod.scheduler).copied().unwrap_or_default()
     }
 
-    /// Whether a pod has fitted nowhere in one of the rounds that it takes to look at all.
-    pub(crate) fn was_passed(&self, pod: &Key) -> bool {
-        let Some(pass) = self.pass else { return false };
-        self.pods.get(pod).is_some_and(|entry| entry.tried >= Some(pass))
+    pub(crate) fn pod(&self, key: &Key) -> Option<Arc<PodInfo>> {
+        self.pods.get(key).map(|entry| entry.pod.clone())
     }
 
-    /// Begins such a row of rounds, or goes on with it; ends it with the round that looks at the last.
-    pub(crate) fn pass(&mut self, goes_on: bool) {
-        self.pass = goes_on.then(|| self.pass.unwrap_or(self.changes));
+    /// Where a pod is bound, assumed or nominated.
+    pub(crate) fn node_of(&self, key: &Key) -> Option<Slot> {
+        self.pods.get(key)?.slot
     }
 
-    pub(crate) fn fits_nowhere(&mut self, pod: &Key) {
-        if let Some(entry) = self.pods.get_mut(pod) {
-            entry.tried = Some(self.changes);
-        }
+    pub fn nodes(&self) -> impl Iterator<Item = &NodeInfo> {
+        self.columns.slots.values().filter_map(|slot| self.columns.places[*slot].node.as_ref())
+    }
+
+    fn place_of(&self, node: &str) -> Option<&crate::columns::Place> {
+        self.columns.slots.get(node).map(|slot| &self.columns.places[*slot])
+    }
+
+    pub(crate) fn node(&self, name: &str) -> Option<&NodeInfo> {
+        self.place_of(name)?.node.as_ref()
+    }
+
+    /// Every use of a claim by a placed pod, with the pod's node.
+    pub(crate) fn claim_users(&self) -> impl Iterator<Item = (&str, &PodInfo, &objects::storage::ClaimUse)> {
+        let placed = self
+            .with_claims
+            .iter()
+            .map(|key| &self.pods[key])
+            .filter_map(|entry| Some((self.columns.places[entry.slot?].name.as_str(), &*entry.pod)));
+        placed.flat_map(|(node, pod)| pod.claims.iter().map(move |used| (node, pod, used)))
+    }
+
+    pub fn pods_on(&self, node: &str) -> impl Iterator<Item = &Arc<PodInfo>> {
+        self.place_of(node).into_iter().flat_map(|place| place.pods.values())
+    }
+
+    /// The pods of a node that have any say about the pods around them.
+    pub(crate) fn opinionated_on(&self, node: &str) -> impl Iterator<Item = &Arc<PodInfo>> {
+        self.pods_on(node).filter(|pod| pod.has_affinity())
+    }
+
+    /// How much of a resource the pods of a node have asked for. The plain definition adds it up itself.
+    pub(crate) fn used(&self, node: &str, resource: &str) -> i64 {
+        self.pods_on(node).filter_map(|pod| pod.requests.get(resource)).sum()
+    }
+
+    pub(crate) fn scored(&self, node: &str) -> [i64; 2] {
+        [0, 1].map(|i| self.pods_on(node).map(|pod| pod.scored[i]).sum())
     }
 
     pub(crate) fn selector_of_set(&self, set: &Key) -> Option<&Selector> {
-        self.sets.get(set).and_then(|(_, selector)| selector.as_ref())
+        self.sets.get(set)?.as_ref()
     }
 
-    /// Whether a term is about `other`: its namespace, then its labels.
     pub(crate) fn term_matches(&self, term: &PodTerm, other: &PodInfo) -> bool {
-        let namespace = &other.key.namespace;
-        let selected =
-            |selector: &Selector| self.namespaces.get(namespace).is_some_and(|labels| selector.matches(labels));
-        (term.namespaces.contains(namespace) || term.namespace_selector.as_ref().is_some_and(selected))
-            && term.selector.as_ref().is_some_and(|selector| selector.matches(&other.labels))
+        term.matches(other, &self.namespaces)
     }
 
-    /// The sums of every place, made anew; for the test that they are kept true.
+    /// Whether each pod is counted on its slot alone, and each slot's sums are those of its pods.
     #[cfg(test)]
     pub(crate) fn sums_are_true(&self) -> bool {
-        let mut places: BTreeMap<CompactString, Place> = BTreeMap::new();
-        for entry in self.pods.values() {
-            if let Some(node) = &entry.node {
-                places.entry(node.clone()).or_default().add(&entry.pod);
-            }
-        }
-        let zeros = |resources: &Resources| -> Resources {
-            resources.iter().filter(|(_, n)| **n != 0).map(|(name, n)| (name.clone(), *n)).collect()
+        let is_true = |(name, slot): (&CompactString, &Slot)| {
+            let load = &self.columns.loads[*slot];
+            self.pods
+                .iter()
+                .filter(|(_, entry)| entry.slot == Some(*slot))
+                .map(|(key, _)| key)
+                .eq(self.columns.places[*slot].pods.keys())
+                && (load.used, load.scored)
+                    == (crate::columns::CORE.map(|resource| self.used(name, resource)), self.scored(name))
         };
-        places.len() == self.places.len()
-            && places.iter().all(|(node, place)| {
-                let kept = &self.places[node];
-                let same =
-                    (&place.pods, &place.opinionated, place.scored) == (&kept.pods, &kept.opinionated, kept.scored);
-                same && zeros(&place.used) == zeros(&kept.used)
-            })
-    }
-}
-
-impl Entry {
-    fn waits(&self) -> bool {
-        self.is_unplaced() && !self.pod.gated
-    }
-
-    fn is_unplaced(&self) -> bool {
-        self.node.is_none() && !self.pod.leaving && self.pod.scheduler == crate::NAME
+        self.columns.slots.iter().all(is_true)
     }
 }

@@ -7,7 +7,7 @@ use objects::selector::Labels;
 use objects::{Record, Value, ValueExt};
 use std::collections::BTreeMap;
 
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Taint {
     pub key: String,
     pub value: String,
@@ -58,7 +58,11 @@ impl NodeInfo {
             labels: record.header.labels.clone(),
             unschedulable: node.at("spec.unschedulable") == true,
             taints: node.items("spec.taints").iter().map(taint).collect(),
-            allocatable: amounts(node.at("status.allocatable")),
+            // Scores multiply amounts by 100.
+            allocatable: amounts(node.at("status.allocatable"))
+                .into_iter()
+                .map(|(name, amount)| (name, amount.clamp(0, 1 << 56)))
+                .collect(),
             has_volumes: has_capability(&node, CAPABILITY_VOLUMES),
             images: node.items("status.images").iter().flat_map(named).collect(),
         }

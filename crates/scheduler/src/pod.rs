@@ -4,10 +4,13 @@ use crate::node::Taint;
 use crate::resources;
 use compact_str::CompactString;
 use objects::needs::{self, HostPort, NodeChoice, NodeTerm, Resources, host_ports};
+use objects::scheduling::{Gang, REBALANCE};
 use objects::selector::{Labels, Requirement, Selector};
 use objects::{Key, Record, Value, ValueExt, registry};
+use std::ops::Deref;
+use std::sync::Arc;
 
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Toleration {
     pub key: String,
     pub exists: bool,
@@ -27,7 +30,7 @@ impl Toleration {
 }
 
 /// A pod (anti-)affinity term: which pods, within which topology.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PodTerm {
     pub topology_key: CompactString,
     /// `None` matches no pod.
@@ -38,7 +41,7 @@ pub struct PodTerm {
     pub namespace_selector: Option<Selector>,
 }
 
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Spread {
     pub max_skew: i64,
     pub topology_key: CompactString,
@@ -52,31 +55,66 @@ pub struct Spread {
     pub honors_taints: bool,
 }
 
+/// What is a pod's own. The rest is shared by equal pods.
 #[derive(Clone, Debug, PartialEq)]
 pub struct PodInfo {
     pub key: Key,
     pub created: i64,
-    pub priority: i64,
+    pub claims: Vec<objects::storage::ClaimUse>,
+    pub gated: bool,
+    /// `status.nominatedNodeName`.
+    pub nominated: Option<CompactString>,
+    pub template: Arc<Template>,
+}
+
+/// How a pod relates to other pods.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Template {
     pub labels: Labels,
-    pub requests: Resources,
-    /// CPU and memory as scores count them.
-    pub scored: [i64; 2],
-    pub host_ports: Vec<HostPort>,
-    pub tolerations: Vec<Toleration>,
-    pub node_choice: NodeChoice,
-    pub node_preferences: Vec<(i64, NodeTerm)>,
+    pub namespace: CompactString,
+    pub leaving: bool,
     pub affinity: Vec<PodTerm>,
     pub anti_affinity: Vec<PodTerm>,
     /// Weights are negative for anti-affinity.
     pub preferences: Vec<(i64, PodTerm)>,
     pub spread: Vec<Spread>,
-    pub images: Vec<String>,
-    pub claims: Vec<objects::storage::ClaimUse>,
     /// The ReplicaSet, StatefulSet or ReplicationController that controls it.
     pub set: Option<Key>,
-    pub gated: bool,
+    pub gang: Option<Gang>,
+    pub may_preempt: bool,
+    pub may_move: bool,
+    pub demand: Demand,
+}
+
+/// What a pod asks of a node, whatever the labels of the pods there.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Demand {
+    /// CPU and memory as scores count them.
+    pub scored: [i64; 2],
+    pub priority: i64,
+    pub requests: Resources,
+    pub host_ports: Vec<HostPort>,
+    pub tolerations: Vec<Toleration>,
+    pub node_choice: NodeChoice,
+    pub node_preferences: Vec<(i64, NodeTerm)>,
+    pub images: Vec<String>,
     pub scheduler: String,
-    pub leaving: bool,
+}
+
+impl Deref for PodInfo {
+    type Target = Template;
+
+    fn deref(&self) -> &Template {
+        &self.template
+    }
+}
+
+impl Deref for Template {
+    type Target = Demand;
+
+    fn deref(&self) -> &Demand {
+        &self.demand
+    }
 }
 
 const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
@@ -147,11 +185,8 @@ impl PodInfo {
         };
         let images = spec.items("containers").iter().chain(spec.items("initContainers"));
         let set = record.header.controller().and_then(|owner| Some((registry::by_kind_name(&owner.kind)?.id, owner)));
-        PodInfo {
-            key: record.key.clone(),
-            created: record.header.created.map_or(0, |at| at.0),
+        let demand = Demand {
             priority: spec.at("priority").as_i64().unwrap_or(0),
-            labels: labels.clone(),
             requests: needs::requests(&pod),
             scored: resources::scored(&pod),
             host_ports: host_ports(spec),
@@ -162,23 +197,41 @@ impl PodInfo {
                 .iter()
                 .map(|item| (weight(item), NodeTerm::of(item.at("preference"))))
                 .collect(),
+            images: images.map(|container| container.text("image").to_string()).collect(),
+            scheduler: spec.text("schedulerName").into(),
+        };
+        let template = Template {
+            labels: labels.clone(),
+            namespace: record.key.namespace.clone(),
+            leaving: record.header.deletion.is_some(),
             affinity: required(near),
             anti_affinity: required(apart),
             preferences: [preferred(near, 1), preferred(apart, -1)].concat(),
             spread: spec.items("topologySpreadConstraints").iter().map(|c| spread(c, labels)).collect(),
-            images: images.map(|container| container.text("image").to_string()).collect(),
-            claims: objects::storage::claims_of(&pod),
             set: set.map(|(kind, owner)| Key::new(kind, &record.key.namespace, &owner.name)),
+            gang: Gang::of(&pod),
+            may_preempt: spec.text("preemptionPolicy") != "Never",
+            may_move: pod.annotation(REBALANCE) == Some("true"),
+            demand,
+        };
+        PodInfo {
+            key: record.key.clone(),
+            created: record.header.created.map_or(0, |at| at.0),
+            claims: objects::storage::claims_of(&pod),
             gated: !spec.items("schedulingGates").is_empty(),
-            scheduler: spec.text("schedulerName").into(),
-            leaving: record.header.deletion.is_some(),
+            nominated: pod.at("status.nominatedNodeName").as_str().map(Into::into),
+            template: Arc::new(template),
         }
     }
+}
 
+impl Demand {
     pub fn tolerates(&self, taint: &Taint) -> bool {
         self.tolerations.iter().any(|toleration| toleration.tolerates(taint))
     }
+}
 
+impl Template {
     /// Whether it has any say about the pods around it.
     pub(crate) fn has_affinity(&self) -> bool {
         !(self.affinity.is_empty() && self.anti_affinity.is_empty() && self.preferences.is_empty())

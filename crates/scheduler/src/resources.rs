@@ -39,14 +39,15 @@ pub(crate) fn fit(case: &Case, node: &NodeInfo) -> Vec<Reason> {
 }
 
 /// NodeResourcesFit, LeastAllocated: the free part of CPU and of memory once the pod is there, each
-/// of the same weight.
-pub(crate) fn least_allocated(case: &Case, nodes: &[&NodeInfo]) -> Vec<i64> {
+/// of the same weight. MostAllocated: the used part.
+pub(crate) fn allocated(case: &Case, nodes: &[&NodeInfo]) -> Vec<i64> {
+    let packs = case.model.profile(case.pod).packs;
     let free = |node: &&NodeInfo| {
         let placed = case.model.scored(&node.name);
         let parts = (0..SCORED.len()).filter_map(|i| {
             let capacity = node.allocatable(SCORED[i].0);
             let used = placed[i] + case.pod.scored[i];
-            (capacity > 0).then(|| (capacity - used).max(0) * 100 / capacity)
+            (capacity > 0).then(|| if packs { used.min(capacity) } else { (capacity - used).max(0) } * 100 / capacity)
         });
         mean(&parts.collect::<Vec<i64>>())
     };

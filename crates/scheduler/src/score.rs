@@ -4,36 +4,17 @@
 //! Rules: kubernetes.io/docs/reference/scheduling/config and …/concepts/scheduling-eviction.
 
 use crate::{Case, NodeInfo, affinity, resources, spread};
-use std::cmp::Reverse;
 
 /// Gives each of the nodes its points.
 type Score = fn(&Case, &[&NodeInfo]) -> Vec<i64>;
 
-/// Name, weight and points of each plugin.
-pub(crate) const SCORES: &[(&str, i64, Score)] = &[
-    ("TaintToleration", 3, taints),
-    ("NodeAffinity", 2, node_affinity),
-    ("NodeResourcesFit", 1, resources::least_allocated),
-    ("PodTopologySpread", 2, spread::score),
-    ("InterPodAffinity", 2, affinity::score),
-    ("NodeResourcesBalancedAllocation", 1, resources::balanced),
-    ("ImageLocality", 1, images),
-];
+/// In the order of `scheduling::PLUGINS`.
+const SCORES: [Score; 7] =
+    [taints, node_affinity, resources::allocated, spread::score, affinity::score, resources::balanced, images];
 
 /// What each plugin gives each node, unweighted.
 pub(crate) fn table(case: &Case, nodes: &[&NodeInfo]) -> Vec<Vec<i64>> {
-    SCORES.iter().map(|(_, _, score)| score(case, nodes)).collect()
-}
-
-/// The best node; ties go to the node with fewer pods, then to the name.
-pub(crate) fn best<'a>(case: &Case, nodes: &[&'a NodeInfo]) -> Option<&'a NodeInfo> {
-    if nodes.len() <= 1 {
-        return nodes.first().copied();
-    }
-    let table = table(case, nodes);
-    let total = |i: usize| SCORES.iter().zip(&table).map(|((_, weight, _), scores)| weight * scores[i]).sum::<i64>();
-    let rank = |i: &usize| (Reverse(total(*i)), case.model.n_pods_on(&nodes[*i].name), &nodes[*i].name);
-    (0..nodes.len()).min_by_key(rank).map(|i| nodes[i])
+    SCORES.iter().map(|score| score(case, nodes)).collect()
 }
 
 /// Stretches raw values to 0..=100; `reverse` makes the smallest the best.
@@ -68,16 +49,18 @@ const IMAGE_MAX: i64 = 1000 << 20;
 /// ImageLocality: bytes of the pod's images that the node holds, each image scaled by the part of
 /// all nodes that hold it, so that the one node with an image does not draw every pod.
 fn images(case: &Case, nodes: &[&NodeInfo]) -> Vec<i64> {
-    let n_nodes = case.model.nodes().count() as f64;
-    let max = IMAGE_MAX * case.pod.images.len() as i64;
-    let held = |node: &&NodeInfo| {
-        let bytes = |image: &String| {
-            let size = *node.images.get(image)? as f64;
-            let n_holders = case.model.nodes().filter(|node| node.images.contains_key(image)).count() as f64;
-            Some((size * n_holders / n_nodes) as i64)
-        };
-        let sum: i64 = case.pod.images.iter().filter_map(bytes).sum();
-        100 * (sum.clamp(IMAGE_MIN, max.max(IMAGE_MIN)) - IMAGE_MIN) / (max - IMAGE_MIN).max(1)
+    let n_nodes = case.model.nodes().count();
+    let n_holders = |image: &String| case.model.nodes().filter(|node| node.images.contains_key(image)).count();
+    let holders: Vec<usize> = case.pod.images.iter().map(n_holders).collect();
+    nodes.iter().map(|node| image_points(node, &case.pod.images, &holders, n_nodes)).collect()
+}
+
+/// `holders` has the number of nodes that hold each image.
+pub(crate) fn image_points(node: &NodeInfo, images: &[String], holders: &[usize], n_nodes: usize) -> i64 {
+    let max = IMAGE_MAX * images.len() as i64;
+    let bytes = |(image, n_holders): (&String, &usize)| {
+        Some((*node.images.get(image)? as f64 * *n_holders as f64 / n_nodes as f64) as i64)
     };
-    nodes.iter().map(held).collect()
+    let sum: i64 = images.iter().zip(holders).filter_map(bytes).sum();
+    100 * (sum.clamp(IMAGE_MIN, max.max(IMAGE_MIN)) - IMAGE_MIN) / (max - IMAGE_MIN).max(1)
 }

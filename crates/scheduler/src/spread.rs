@@ -13,6 +13,8 @@ use std::collections::BTreeMap;
 pub(crate) struct Counted<'a> {
     constraint: Cow<'a, Spread>,
     pods: BTreeMap<&'a str, i64>,
+    /// The fewest pods in any of them.
+    least: i64,
 }
 
 const HOSTNAME: &str = "kubernetes.io/hostname";
@@ -20,8 +22,12 @@ const ZONE: &str = "topology.kubernetes.io/zone";
 
 /// The constraints of a pod that states none: it is spread over hosts and zones by preference,
 /// among the pods of its ReplicaSet.
-fn defaults(model: &Model, pod: &PodInfo) -> Vec<Spread> {
-    let Some(selector) = pod.set.as_ref().and_then(|set| model.selector_of_set(set)) else { return Vec::new() };
+pub(crate) fn defaults(model: &Model, pod: &PodInfo) -> Vec<Spread> {
+    let Some(selector) =
+        pod.set.as_ref().filter(|_| !model.profile(pod).packs).and_then(|set| model.selector_of_set(set))
+    else {
+        return Vec::new();
+    };
     let constraint = |(topology_key, max_skew): (&str, i64)| Spread {
         max_skew,
         topology_key: topology_key.into(),
@@ -67,7 +73,7 @@ pub(crate) fn count_hard<'a>(model: &'a Model, pod: &'a PodInfo) -> Vec<Counted<
                 *pods.entry(domain).or_default() += matching(model, constraint, pod, node);
             }
         }
-        Counted { constraint: Cow::Borrowed(*constraint), pods }
+        Counted { constraint: Cow::Borrowed(*constraint), least: pods.values().copied().min().unwrap_or(0), pods }
     };
     hard.iter().map(count).collect()
 }
@@ -75,10 +81,10 @@ pub(crate) fn count_hard<'a>(model: &'a Model, pod: &'a PodInfo) -> Vec<Counted<
 /// After the pod has come, its domain may hold at most maxSkew more than the emptiest; domains that
 /// are missing from minDomains count as empty.
 pub(crate) fn filter(case: &Case, node: &NodeInfo) -> Vec<Reason> {
-    for Counted { constraint, pods } in &case.spread {
+    for Counted { constraint, pods, least } in &case.spread {
         let Some(domain) = node.domain(&constraint.topology_key) else { return vec![Reason::SpreadLabel] };
         let too_few = (pods.len() as i64) < constraint.min_domains;
-        let least = if too_few { 0 } else { pods.values().copied().min().unwrap_or(0) };
+        let least = if too_few { 0 } else { *least };
         let own = i64::from(constraint.selector.as_ref().is_some_and(|s| s.matches(&case.pod.labels)));
         let here = pods.get(domain).copied().unwrap_or(0);
         if here + own - least > constraint.max_skew {
@@ -105,7 +111,7 @@ fn count_soft<'a>(case: &Case<'a>, nodes: &[&'a NodeInfo], need_labels: bool) ->
                 *n_pods += matching(model, &constraint, pod, node);
             }
         }
-        Counted { constraint, pods }
+        Counted { constraint, pods, least: 0 }
     };
     constraints.into_iter().map(count).collect()
 }
@@ -123,7 +129,7 @@ pub(crate) fn score(case: &Case, nodes: &[&NodeInfo]) -> Vec<i64> {
         if need_labels && !has_all_labels(node, counted.iter().map(|counted| &*counted.constraint)) {
             return None;
         }
-        let costs = counted.iter().filter_map(|Counted { constraint, pods }| {
+        let costs = counted.iter().filter_map(|Counted { constraint, pods, .. }| {
             let here = *pods.get(node.domain(&constraint.topology_key)?)? as f64;
             Some(here * ((pods.len() + 2) as f64).ln() + (constraint.max_skew - 1) as f64)
         });

@@ -3,15 +3,19 @@
 //! `node NAME [cpu=N] [memory=N] [pods=N] [has=RESOURCE:N] [taint=KEY[=VALUE]:EFFECT] [image=NAME:MB]
 //! [cordoned] [LABEL=VALUE …]`; every node has its hostname label.
 //! `pod [NAMESPACE/]NAME [on NODE] [cpu=N] [memory=N] [wants=RESOURCE:N] [port=N] [priority=N]
-//! [at=SECOND] [of=SET] [LABEL=VALUE …] [:: JSON of the spec]`
+//! [at=SECOND] [of=SET] [gang=NAME:SIZE] [LABEL=VALUE …] [:: JSON of the spec]`
 //! `waiting :: JSON` goes into the spec of every pod without a node below it.
 //! `namespace NAME [LABEL=VALUE …]` and `set NAME [LABEL=VALUE …]`, a ReplicaSet and its selector.
 //!
 //! The answer lists the decisions.
 
+mod equivalence;
 mod filters;
+mod gangs;
 mod order;
+mod preemption;
 mod properties;
+mod rebalance;
 mod scores;
 mod verdicts;
 
@@ -93,7 +97,8 @@ fn pod(words: &[&str], spec: &str, waiting: &Value) -> Value {
         patch::merge_patch(&mut extra, &pod["spec"]).unwrap();
         pod["spec"] = extra;
     }
-    let labels = read_words(rest.iter().copied(), |key, value| {
+    let mut gang = None;
+    let mut labels = read_words(rest.iter().copied(), |key, value| {
         let container = &mut pod["spec"]["containers"][0];
         match key {
             "cpu" | "memory" => container.set(&format!("resources.requests.{key}"), value),
@@ -102,6 +107,11 @@ fn pod(words: &[&str], spec: &str, waiting: &Value) -> Value {
                 container.object("resources.requests").insert(resource.into(), amount.into());
             }
             "port" => push(container, "ports", json!({"hostPort": number(value), "protocol": "TCP"})),
+            "gang" => {
+                let (name, size) = value.split_once(':').unwrap();
+                gang = Some(name.to_string());
+                pod.object("metadata.annotations").insert(objects::scheduling::GANG_SIZE.into(), size.into());
+            }
             "priority" => pod.set("spec.priority", number(value)),
             "at" => pod.set("metadata.creationTimestamp", objects::Timestamp(number(value) * 1000).rfc3339()),
             "of" => pod.set(
@@ -112,6 +122,7 @@ fn pod(words: &[&str], spec: &str, waiting: &Value) -> Value {
         }
         true
     });
+    gang.inspect(|name| labels[objects::scheduling::GANG] = name.as_str().into());
     pod.set("metadata.labels", labels);
     if !spec.is_empty() {
         let extra: Value = serde_json::from_str(spec).unwrap_or_else(|error| panic!("{spec}: {error}"));
@@ -199,9 +210,27 @@ fn told(decisions: Vec<Decision>) -> String {
     let text = |decision: Decision| match decision {
         Decision::Bind { pod, node } => format!("{} -> {node}\n", pod.name),
         Decision::Unschedulable { pod, message } => format!("{}: {message}\n", pod.name),
+        Decision::BindTogether(all) => {
+            all.iter().map(|(pod, node)| format!("{} -> {node}", pod.name)).collect::<Vec<_>>().join(" & ") + "\n"
+        }
+        Decision::Preempt { pod, node, victims, .. } => format!(
+            "{} preempts {:?} on {node}\n",
+            pod.name,
+            victims.iter().map(|victim| &victim.name).collect::<Vec<_>>()
+        ),
         Decision::Gated { pod } => format!("{} is gated\n", pod.name),
     };
     decisions.into_iter().map(text).collect()
+}
+
+impl World {
+    /// Lets the model see the world, and places what waits.
+    fn round(&self, model: &mut Model) -> String {
+        model.sync(&self.view());
+        let decisions = told(place(model, usize::MAX));
+        assert!(model.sums_are_true());
+        decisions
+    }
 }
 
 /// Places what waits and compares the decisions.
@@ -214,10 +243,11 @@ fn check(fixture: &str, expected: Expect) {
 /// What one plugin gives the fitting nodes for the first pod that waits.
 fn points(fixture: &str, plugin: &str, expected: Expect) {
     let model = World::of(fixture).model();
-    let pod = model.waiting().next().expect("a pod waits");
-    let case = Case::new(&model, pod);
+    let pod = model.pod(&model.queue.round(usize::MAX).into_iter().min().expect("a pod waits")).unwrap();
+    let case = Case::new(&model, &pod);
     let nodes: Vec<&NodeInfo> = model.nodes().filter(|node| filter::fits(&case, node).is_ok()).collect();
-    let at = score::SCORES.iter().position(|(name, _, _)| *name == plugin).expect("the plugin has that name");
+    let at =
+        objects::scheduling::PLUGINS.iter().position(|(name, _)| *name == plugin).expect("the plugin has that name");
     let points = score::table(&case, &nodes).swap_remove(at);
     let text: Vec<String> = nodes.iter().zip(points).map(|(node, n)| format!("{} {n}", node.name)).collect();
     expected.assert_eq(&text.join(", "));

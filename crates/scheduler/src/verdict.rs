@@ -1,5 +1,6 @@
 //! Why a pod fits nowhere, in Kubernetes' words, and how often people are told.
 
+use crate::queue::Cure;
 use objects::{Key, Timestamp};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -62,10 +63,24 @@ pub(crate) struct Explanation {
 }
 
 impl Explanation {
-    /// Adds one node's reasons.
-    pub(crate) fn add(&mut self, reasons: Vec<Reason>) {
-        self.n_nodes += 1;
-        reasons.into_iter().for_each(|reason| *self.reasons.entry(reason).or_default() += 1);
+    /// Adds the reasons that `n` nodes share.
+    pub(crate) fn add(&mut self, reasons: impl IntoIterator<Item = Reason>, n: usize) {
+        self.n_nodes += n;
+        reasons.into_iter().filter(|_| n > 0).for_each(|reason| *self.reasons.entry(reason).or_default() += n);
+    }
+
+    /// The changes that could make a node fit.
+    pub(crate) fn cures(&self) -> Vec<Cure> {
+        let cures = |reason: &Reason| match reason {
+            Reason::Unschedulable | Reason::Taint { .. } | Reason::NodeAffinity | Reason::SpreadLabel => &[][..],
+            Reason::Ports | Reason::TooManyPods | Reason::Insufficient(_) => &[Cure::Departure],
+            Reason::Claim(_) | Reason::VolumeAffinity | Reason::VolumeElsewhere | Reason::NoVolume => {
+                &[Cure::Storage, Cure::Departure]
+            }
+            Reason::Spread | Reason::Affinity => &[Cure::Arrival, Cure::Departure],
+            Reason::AntiAffinity | Reason::ExistingAntiAffinity => &[Cure::Departure],
+        };
+        self.reasons.keys().flat_map(cures).copied().collect()
     }
 }
 

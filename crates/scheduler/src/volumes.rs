@@ -3,13 +3,12 @@
 //! The scheduler only binds the pod. The volume controller then binds each waiting claim on the pod's node.
 
 use crate::verdict::Reason;
-use crate::{Case, Model, NodeInfo, PodInfo};
+use crate::{Model, NodeInfo, PodInfo};
 use objects::storage::{Claim, ClaimUse, Class, LOCAL_DRIVER, Volume, best_match};
-use objects::{Key, KindId, Record, Revision, registry};
-use state::View;
+use objects::{Key, Record, registry};
 use std::collections::{BTreeMap, BTreeSet};
 
-type Projected<T> = BTreeMap<Key, (Revision, T)>;
+type Projected<T> = BTreeMap<Key, T>;
 
 #[derive(Debug, Default)]
 pub(crate) struct Storage {
@@ -18,34 +17,35 @@ pub(crate) struct Storage {
     classes: Projected<Class>,
 }
 
-/// Returns whether a projection changed.
-fn sync<T: PartialEq>(known: &mut Projected<T>, kind: KindId, view: &View, project: fn(&Record) -> T) -> bool {
-    let n_before = known.len();
-    known.retain(|key, _| view.get(key).is_some());
-    let mut changed = known.len() != n_before;
-    for record in view.list(kind, "", None) {
-        if known.get(&record.key).is_none_or(|(revision, _)| *revision != record.header.revision) {
-            let new = project(record);
-            changed |= known.get(&record.key).is_none_or(|(_, old)| *old != new);
-            known.insert(record.key.clone(), (record.header.revision, new));
-        }
-    }
-    changed
+/// Returns whether the projection changed.
+fn update<T: PartialEq>(known: &mut Projected<T>, key: &Key, new: Option<T>) -> bool {
+    let has_changed = known.get(key) != new.as_ref();
+    match new {
+        Some(new) => known.insert(key.clone(), new),
+        None => known.remove(key),
+    };
+    has_changed
 }
 
 impl Storage {
-    pub(crate) fn sync(&mut self, view: &View) -> bool {
-        sync(&mut self.claims, registry::PERSISTENT_VOLUME_CLAIM, view, Claim::of)
-            | sync(&mut self.volumes, registry::PERSISTENT_VOLUME, view, Volume::of)
-            | sync(&mut self.classes, registry::STORAGE_CLASS, view, Class::of)
+    pub(crate) fn update(&mut self, key: &Key, record: Option<&Record>) -> bool {
+        match key.kind {
+            registry::PERSISTENT_VOLUME_CLAIM => update(&mut self.claims, key, record.map(Claim::of)),
+            registry::PERSISTENT_VOLUME => update(&mut self.volumes, key, record.map(Volume::of)),
+            _ => update(&mut self.classes, key, record.map(Class::of)),
+        }
+    }
+
+    pub(crate) fn keys(&self) -> impl Iterator<Item = &Key> {
+        self.claims.keys().chain(self.volumes.keys()).chain(self.classes.keys())
     }
 
     fn claim(&self, key: &Key) -> Option<&Claim> {
-        self.claims.get(key).map(|(_, claim)| claim)
+        self.claims.get(key)
     }
 
     fn class(&self, claim: &Claim) -> Option<&Class> {
-        self.classes.get(&Key::new(registry::STORAGE_CLASS, "", &claim.class)).map(|(_, class)| class)
+        self.classes.get(&Key::new(registry::STORAGE_CLASS, "", &claim.class))
     }
 }
 
@@ -66,8 +66,7 @@ pub(crate) fn needs<'a>(model: &'a Model, pod: &'a PodInfo) -> Needs<'a> {
     let mut needs = Needs::default();
     needs.obstacle = pod.claims.iter().find_map(|used| needs.add(model, used).err());
     if !needs.waiting.is_empty() {
-        needs.free =
-            model.storage.volumes.values().map(|(_, volume)| volume).filter(|volume| volume.claim.is_none()).collect();
+        needs.free = model.storage.volumes.values().filter(|volume| volume.claim.is_none()).collect();
         let own = |claim: &Claim| pod.claims.iter().any(|used| used.claim == claim.key);
         let pending = model
             .claim_users()
@@ -115,10 +114,10 @@ impl<'a> Needs<'a> {
         }
         if claim.is_bound {
             let volume = storage.volumes.get(&Key::new(registry::PERSISTENT_VOLUME, "", &claim.volume));
-            self.bound.push(&volume.ok_or_else(|| problem("is bound to a volume that does not exist"))?.1);
+            self.bound.push(volume.ok_or_else(|| problem("is bound to a volume that does not exist"))?);
             return Ok(());
         }
-        let is_reserved = storage.volumes.values().any(|(_, volume)| volume.is_reserved_for(claim));
+        let is_reserved = storage.volumes.values().any(|volume| volume.is_reserved_for(claim));
         match storage.class(claim).filter(|class| class.waits && claim.volume.is_empty() && !is_reserved) {
             Some(class) => self.waiting.push((claim, class)),
             None => return Err(Reason::Claim("pod has unbound immediate PersistentVolumeClaims".into())),
@@ -128,19 +127,23 @@ impl<'a> Needs<'a> {
     }
 }
 
-pub(crate) fn filter(case: &Case, node: &NodeInfo) -> Vec<Reason> {
-    let needs = &case.volumes;
-    let mut free = needs.free.clone();
-    let mut can_bind = |(claim, class): &(&Claim, &Class)| {
-        let is_supported =
-            class.provisioner != LOCAL_DRIVER || (node.has_volumes && claim.unsupported_locally().is_none());
-        take(&mut free, claim, node) || (is_supported && class.can_provision_on(&node.labels))
-    };
-    Vec::from_iter(match () {
-        () if needs.obstacle.is_some() => needs.obstacle.clone(),
-        () if !needs.bound.iter().all(|volume| volume.allows(&node.name, &node.labels)) => Some(Reason::VolumeAffinity),
-        () if needs.nodes.iter().any(|other| *other != node.name) => Some(Reason::VolumeElsewhere),
-        () if !needs.waiting.iter().all(&mut can_bind) => Some(Reason::NoVolume),
-        () => None,
-    })
+impl Needs<'_> {
+    pub(crate) fn check(&self, node: &NodeInfo) -> Option<Reason> {
+        let needs = self;
+        let mut free = needs.free.clone();
+        let mut can_bind = |(claim, class): &(&Claim, &Class)| {
+            let is_supported =
+                class.provisioner != LOCAL_DRIVER || (node.has_volumes && claim.unsupported_locally().is_none());
+            take(&mut free, claim, node) || (is_supported && class.can_provision_on(&node.labels))
+        };
+        match () {
+            () if needs.obstacle.is_some() => needs.obstacle.clone(),
+            () if !needs.bound.iter().all(|volume| volume.allows(&node.name, &node.labels)) => {
+                Some(Reason::VolumeAffinity)
+            }
+            () if needs.nodes.iter().any(|other| *other != node.name) => Some(Reason::VolumeElsewhere),
+            () if !needs.waiting.iter().all(&mut can_bind) => Some(Reason::NoVolume),
+            () => None,
+        }
+    }
 }

@@ -45,6 +45,7 @@ impl Office {
             autoscalers: Default::default(),
             node,
             front,
+            silence: control_plane::silence_of(&self.hub),
             hub: self.hub,
             ca: "CA".into(),
             api_address: None,

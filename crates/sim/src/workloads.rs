@@ -10,7 +10,7 @@ use crate::network::LATE_MS_MAX;
 use crate::tenants::{call, request};
 use crate::workers::label;
 use api::{Patch, Request, Verb};
-use objects::{KindId, Value, fence, json, registry};
+use objects::{KindId, Value, fence, json, registry, scheduling};
 use std::sync::Arc;
 use std::time::Duration;
 use stdx::Rng;
@@ -18,6 +18,8 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 const PLAIN: &str = "set-plain";
 const FENCED: &str = "set-fenced";
+const GANG: &str = "set-gang";
+const MOVABLE: &str = "movable";
 const RETRY: Duration = Duration::from_millis(200);
 /// Longer than it takes to detect a silent node, to evict its pods and to wait for their leases.
 const LONG_CUT: Duration = Duration::from_secs(17);
@@ -37,7 +39,19 @@ fn objects() -> Vec<(KindId, &'static str, Value)> {
     let job = json!({"completionMode": "Indexed", "completions": 8, "parallelism": 3, "backoffLimitPerIndex": 1, "template": template("job", TASK)});
     let tick = json!({"spec": {"backoffLimit": 0, "template": template("tick", TASK)}});
     let modes = json!(["ReadWriteOnce"]);
+    let (mut gang, mut movable) = (selecting(GANG), selecting(MOVABLE));
+    (gang["replicas"], gang["podManagementPolicy"], movable["replicas"]) = (2.into(), "Parallel".into(), 3.into());
+    gang["template"]["metadata"]["labels"][scheduling::GANG] = GANG.into();
+    gang["template"]["metadata"]["annotations"] = json!({scheduling::GANG_SIZE: "2"});
+    movable["template"]["metadata"]["annotations"] = json!({scheduling::REBALANCE: "true"});
     vec![
+        (registry::STATEFUL_SET, GANG, gang),
+        (registry::REPLICA_SET, MOVABLE, movable),
+        (
+            registry::POD_DISRUPTION_BUDGET,
+            MOVABLE,
+            json!({"minAvailable": 2, "selector": {"matchLabels": {"app": MOVABLE}}}),
+        ),
         (registry::STATEFUL_SET, FENCED, fenced),
         (registry::STATEFUL_SET, PLAIN, selecting(PLAIN)),
         (
@@ -104,7 +118,13 @@ impl Client {
         let roll = json!({"template": {"metadata": {"annotations": {"roll": self.rng.below(3).to_string()}}}});
         let mut deletion = request(Verb::Delete, registry::POD, &format!("{set}-{}", self.rng.below(2)));
         deletion.options.grace_period_seconds = (self.cluster.twin == Some(Twin::Impatient)).then_some(0);
-        match self.rng.below(5) {
+        let mut settings = request(Verb::Create, registry::CONFIG_MAP, "");
+        settings.namespace = scheduling::key().namespace.into();
+        settings.body.value =
+            json!({"metadata": {"name": scheduling::key().name}, "data": {"rebalanceInterval": "2s"}});
+        match self.rng.below(7) {
+            5 => patch(registry::STATEFUL_SET, GANG, json!({"replicas": 2 * self.rng.below(2)})),
+            6 => settings,
             0 => patch(registry::STATEFUL_SET, set, json!({"replicas": 1 + self.rng.below(2)})),
             1 => patch(registry::STATEFUL_SET, set, roll),
             2 => patch(registry::DAEMON_SET, "daemon", roll),

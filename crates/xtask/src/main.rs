@@ -56,6 +56,10 @@ cargo xtask bench controllers [--no-kubernetes]
 cargo xtask bench api [--no-kubernetes]
                             create, get, apply and list rates, compared with
                             kube-apiserver; fails when a target is missed
+cargo xtask bench scheduler [--no-kubernetes]
+                            pods bound per second on 5,000 nodes, compared with
+                            Kubernetes; preemption; the scheduler alone
+cargo xtask bench hollow    5,000 hollow workers with 50,000 pods, and a leader kill
 cargo xtask bench kills [N] N leaders killed with -9 (30) idle, in a rollout,
                             and while 200 pods are created: what each costs;
                             fails when writes pause for longer than design asks
@@ -95,11 +99,11 @@ fn main() -> Result<()> {
         ["bench", "kills"] => kills::bench("30"),
         ["bench", "kills", n] => kills::bench(n),
         ["bench", "failover", flags @ ..] => failover::bench(flags),
-        ["bench", what @ ("controllers" | "api"), flags @ ..] => bench::beside_kubernetes(what, flags),
+        ["bench", what @ ("controllers" | "api" | "scheduler"), flags @ ..] => bench::beside_kubernetes(what, flags),
         ["fuzz"] => test::fuzz("600"),
         ["fuzz", seconds] => test::fuzz(seconds),
         ["bench", "store", flags @ ..] => bench::store(flags),
-        ["bench", what @ ("scale" | "churn" | "steady"), flags @ ..] => bench::alone(what, flags),
+        ["bench", what @ ("scale" | "churn" | "steady" | "hollow"), flags @ ..] => bench::alone(what, flags),
         ["build"] => build(&setup::prepare(Purpose::Build)?),
         [] | ["help" | "--help" | "-h"] => {
             println!("{HELP}");

@@ -30,7 +30,7 @@ impl Cluster {
     /// Adds sections to the configuration of a master, and restarts it.
     fn reconfigure(&self, master: &str, sections: &Value) {
         self.dev(&["kill", master]);
-        let path = self.dir.join(master).join("config.yaml");
+        let path = self.dir.join("nodes").join(master).join("config.yaml");
         let mut config: Value = serde_json::from_slice(&std::fs::read(&path).unwrap()).unwrap();
         config.as_object_mut().unwrap().extend(sections.as_object().unwrap().clone());
         std::fs::write(path, config.to_string()).unwrap();

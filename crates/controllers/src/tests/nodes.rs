@@ -20,11 +20,11 @@ impl Cluster {
     }
 
     fn silence(&mut self, node: &str) {
-        self.facts.silent_ms.insert(node.into(), 1);
+        self.silent_ms.insert(node.into(), 1);
     }
 
     fn heard_again(&mut self, node: &str) {
-        self.facts.silent_ms.insert(node.into(), 0);
+        self.silent_ms.insert(node.into(), 0);
         self.change(&Key::new(registry::NODE, "", node), |node| {
             api::set_condition(node, json!({"type": "Ready", "status": "True"}));
         });
@@ -245,7 +245,7 @@ fn a_new_node_has_a_full_window() {
     let mut cluster = Cluster::new();
     cluster.create(registry::NODE, json!({"metadata": {"name": "n"}}));
     // The leader has been in office for long and has never heard of it.
-    cluster.facts.silent_ms.insert("n".into(), 1_000_000);
+    cluster.silent_ms.insert("n".into(), 1_000_000);
     cluster.later(3_900);
     assert_eq!(cluster.taints("n"), "node.kubernetes.io/not-ready:NoSchedule, node.kubernetes.io/not-ready:NoExecute");
     cluster.later(200);

@@ -160,7 +160,7 @@ fn another_node_announces_the_address_of_a_failed_node() {
     assert_eq!(announcer(&mut cluster).as_deref(), Some("n1"));
     cluster.entry_node(2);
     assert_eq!(announcer(&mut cluster).as_deref(), Some("n1"));
-    cluster.facts.silent_ms.insert("n1".into(), 1);
+    cluster.silent_ms.insert("n1".into(), 1);
     assert_eq!(announcer(cluster.jump(60_000)).as_deref(), Some("n2"));
     assert_eq!(cluster.balanced_at(&service), ["192.0.2.200"]);
 }

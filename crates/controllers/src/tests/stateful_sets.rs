@@ -79,7 +79,7 @@ fn cut_off(annotations: Value) -> (Cluster, Value) {
     cluster.workload(registry::STATEFUL_SET, json!({"spec": {"template": {"metadata": {"annotations": annotations}}}}));
     let pod = key(registry::POD, "w-0");
     let uid = cluster.patch(&pod, json!({"spec": {"nodeName": "a"}})).run_all().field(&pod, "metadata.uid");
-    cluster.facts.silent_ms.insert("a".into(), 1);
+    cluster.silent_ms.insert("a".into(), 1);
     cluster.poll().later(60_000);
     assert!(!cluster.field(&pod, "metadata.deletionTimestamp").is_null());
     (cluster, uid)

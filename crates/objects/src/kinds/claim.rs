@@ -49,6 +49,15 @@ pub const KIND_ID_CLAIM: Kind = Kind {
     ..NODE_PORT_CLAIM
 };
 
+/// Assigns a subnet of the pod network to a node. It outlives the Node, so that a worker that registers again keeps it.
+pub const SUBNET_CLAIM: Kind = Kind {
+    id: registry::SUBNET_CLAIM,
+    kind: "SubnetClaim",
+    plural: "subnetclaims",
+    singular: "subnetclaim",
+    ..NODE_PORT_CLAIM
+};
+
 /// The claim at `key` for the object at `holder`.
 pub fn object(key: &Key, holder: &Key, uid: &str, now: Timestamp) -> Value {
     let (kind, holder_kind) = (registry::must(key.kind), registry::must(holder.kind));

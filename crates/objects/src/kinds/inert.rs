@@ -39,7 +39,7 @@ pub const RUNTIME_CLASS: Kind = Kind {
         crate::validate::dns_label(object.at("handler"), "handler", errors);
     },
     warn: |object| {
-        warning(object, "workers use their default runtime, and a pod that names a RuntimeClass is rejected")
+        warning(object, "workers use their default runtime, and a pod that names a RuntimeClass stays Pending")
     },
     ..INERT
 };

@@ -14,6 +14,10 @@ pub const LINKS: &str = "balsa.dev/links";
 pub const CAPABILITIES: &str = "balsa.dev/capabilities";
 /// The worker reads the feed of cluster-wide objects.
 pub const CAPABILITY_FEED: &str = "feed";
+/// A simulated worker that wants neither the feed nor the list of its peers.
+pub const CAPABILITY_DETACHED: &str = "detached";
+/// On a Node: the start of its worker that it tells of (`Hello.boot_id`).
+pub const BOOT_ID: &str = "balsa.dev/boot-id";
 /// The worker projects service account tokens.
 pub const CAPABILITY_TOKENS: &str = "tokens";
 /// The worker runs sidecar containers and gRPC probes, and expands `subPathExpr`.
@@ -41,6 +45,49 @@ pub const STRATEGY: Strategy = Strategy {
     creates_status: true,
     ..Strategy::DEFAULT
 };
+
+/// What is asked of a node with every change of one of its pods. It is parsed once for each revision.
+pub struct Summary {
+    /// The status of the `Ready` condition.
+    pub ready: String,
+    /// Empty if no worker has registered as this node.
+    pub boot_id: String,
+    capabilities: String,
+    pub no_execute: Vec<Value>,
+    /// The node is ready, and has none of the conditions and taints that the node controller acts on.
+    pub is_untroubled: bool,
+}
+
+impl Summary {
+    pub fn of(record: &crate::Record) -> std::sync::Arc<Summary> {
+        record.derived(|| {
+            let node = record.value();
+            let (taints, annotation) =
+                (node.items("spec.taints"), |key| node.annotation(key).unwrap_or("").to_string());
+            let no_execute: Vec<Value> =
+                taints.iter().filter(|taint| taint.text("effect") == "NoExecute").cloned().collect();
+            let is_untroubled = condition(&node, "Ready") == "True"
+                && node
+                    .items("status.conditions")
+                    .iter()
+                    .all(|one| one.text("type") == "Ready" || one.text("status") != "True")
+                && taints.iter().all(|taint| !taint.text("key").starts_with("node.kubernetes.io/"))
+                && no_execute.is_empty()
+                && node.at("spec.unschedulable") != true;
+            Summary {
+                ready: condition(&node, "Ready").into(),
+                boot_id: annotation(BOOT_ID),
+                capabilities: annotation(CAPABILITIES),
+                no_execute,
+                is_untroubled,
+            }
+        })
+    }
+
+    pub fn has_capability(&self, capability: &str) -> bool {
+        self.capabilities.split(',').any(|listed| listed == capability)
+    }
+}
 
 pub fn has_capability(node: &Value, capability: &str) -> bool {
     node.annotation(CAPABILITIES).is_some_and(|list| list.split(',').any(|listed| listed == capability))

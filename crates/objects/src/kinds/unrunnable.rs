@@ -29,7 +29,9 @@ pub fn fields(pod: &Value) -> Vec<String> {
         for (field, source) in volume.as_object().into_iter().flatten() {
             if field != "name" && !source.is_null() && !SOURCES.contains(&field.as_str()) {
                 let supported = SOURCES.join(", ");
-                found.push(format!("spec.volumes[{i}].{field}: this volume type is not supported; use one of {supported}"));
+                found.push(format!(
+                    "spec.volumes[{i}].{field}: this volume type is not supported; use one of {supported}"
+                ));
             }
         }
     }
@@ -64,8 +66,14 @@ mod tests {
         for (spec, field) in [
             (json!({"hostUsers": false}), "spec.hostUsers:"),
             (json!({"runtimeClassName": "gvisor"}), "spec.runtimeClassName:"),
-            (json!({"containers": [{"securityContext": profile}]}), "spec.containers[0].securityContext.appArmorProfile:"),
-            (json!({"volumes": [{"name": "a", "emptyDir": {}}, {"name": "b", "cinder": {}}]}), "spec.volumes[1].cinder:"),
+            (
+                json!({"containers": [{"securityContext": profile}]}),
+                "spec.containers[0].securityContext.appArmorProfile:",
+            ),
+            (
+                json!({"volumes": [{"name": "a", "emptyDir": {}}, {"name": "b", "cinder": {}}]}),
+                "spec.volumes[1].cinder:",
+            ),
         ] {
             let mut pod = json!({"spec": spec});
             assert!(matches!(&fields(&pod)[..], [only] if only.starts_with(field)), "{pod}");

@@ -7,7 +7,7 @@ use crate::validate::{dns_label, one_of, too_many_bytes};
 use crate::{FieldErrors, Quantity, Value, ValueExt, json};
 use std::collections::BTreeSet;
 
-/// The volume sources a worker can realize. Others are refused rather than ignored.
+/// The volume sources a worker can realize. A pod with any other stays Pending.
 pub(super) const SOURCES: &[&str] = &[
     "configMap",
     "secret",

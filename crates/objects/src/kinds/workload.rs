@@ -150,6 +150,7 @@ pub(super) fn validate_template(object: &Value, path: &str, policies: &[&str], e
     validate::annotations(metadata.at("annotations"), &format!("{path}.metadata.annotations"), errors);
     validate::finalizers(metadata.at("finalizers"), &format!("{path}.metadata.finalizers"), errors);
     super::security::app_armor_annotations(metadata, &format!("{path}.metadata"), errors);
+    crate::scheduling::validate(object.at(path), &format!("{path}.metadata"), errors);
     crate::fence::validate(object.at(path), &format!("{path}.metadata"), errors);
     pod::validate_spec(spec, &format!("{path}.spec"), errors);
     if !spec.items("ephemeralContainers").is_empty() {
@@ -166,6 +167,7 @@ pub(super) fn validate_template(object: &Value, path: &str, policies: &[&str], e
 pub fn warn(object: &Value) -> Vec<String> {
     let mut warnings = super::pod_warnings::of_template(object.at("spec.template"), "spec.template.");
     warnings.extend(crate::fence::misplaced(object));
+    warnings.extend(crate::scheduling::misplaced(object));
     warnings.extend(crate::rollout::misplaced(object));
     warnings.extend(super::pod_warnings::of_name(object));
     warnings

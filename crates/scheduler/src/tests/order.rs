@@ -79,15 +79,16 @@ fn pods_that_fit_nowhere_keep_no_other_from_its_turn() {
         World::of(&format!("node a\n pod x1 at=1 :: {ssd}\n pod x2 at=2 :: {ssd}\n pod y at=3\n pod z at=4"));
     let mut model = world.model();
     let mut next = || {
-        // Something changes all the while, so that they are tried again.
-        world.read("pod other on a");
+        // A node changes all the while, so that they are tried again.
+        world.read("node a changed=1");
         model.sync(&world.view());
-        world.remove_pod("other");
+        world.read("node a");
         model.sync(&world.view());
         let names = |decision| match decision {
             Decision::Bind { pod, .. } | Decision::Unschedulable { pod, .. } | Decision::Gated { pod } => {
                 pod.name.to_string()
             }
+            other => panic!("{other:?}"),
         };
         place(&mut model, 2).into_iter().map(names).collect::<Vec<_>>()
     };
@@ -124,6 +125,37 @@ fn a_pod_that_fits_nowhere_is_tried_again_when_the_cluster_changes() {
     world.read("node b disk=ssd");
     assert_eq!(again(&world, &mut model), "z -> b\n");
     assert!(model.sums_are_true());
+}
+
+#[test]
+fn only_a_change_that_could_help_wakes_a_pod() {
+    let near = r#"{"affinity": {"podAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [{"topologyKey": "kubernetes.io/hostname", "labelSelector": {"matchLabels": {"app": "db"}}}]}}}"#;
+    let mut world = World::of(&format!(
+        "node a\n pod large cpu=5\n pod picky :: {{\"nodeSelector\": {{\"a\": \"b\"}}}}\n pod near :: {near}"
+    ));
+    let mut model = world.model();
+    assert_eq!(world.round(&mut model).lines().count(), 3);
+    world.read("pod other on a");
+    assert_eq!(world.round(&mut model), "");
+    world.read("pod db on a app=db");
+    assert_eq!(world.round(&mut model), "near -> a\n");
+    world.remove_pod("other");
+    assert_eq!(world.round(&mut model), "large: 0/1 nodes are available: 1 Insufficient cpu.\n");
+}
+
+#[test]
+fn a_profile_packs_or_is_left_to_another_scheduler() {
+    let mut world = World::of(
+        "node a\n node b\n pod old on b cpu=1\n pod x cpu=1 :: {\"schedulerName\": \"balsa-bin-packing\"}\n pod y cpu=1 :: {\"schedulerName\": \"mine\"}",
+    );
+    let mut model = world.model();
+    assert_eq!(world.round(&mut model), "x -> b\n");
+    let data = json!({"profile.mine": "strategy=MostAllocated, NodeResourcesFit=10"});
+    world.put(
+        registry::CONFIG_MAP,
+        json!({"metadata": {"namespace": "kube-system", "name": "balsa-scheduler"}, "data": data}),
+    );
+    assert_eq!(world.round(&mut model), "y -> b\n");
 }
 
 #[test]

@@ -56,7 +56,7 @@ fn placed(world: &World, decisions: &[Decision]) -> Vec<(Value, Value)> {
     let get = |kind, namespace: &str, name: &str| view.get(&Key::new(kind, namespace, name)).unwrap().value();
     let bound = decisions.iter().filter_map(|decision| match decision {
         Decision::Bind { pod, node } => Some((get(registry::POD, "default", &pod.name), get(registry::NODE, "", node))),
-        Decision::Unschedulable { .. } | Decision::Gated { .. } => None,
+        _ => None,
     });
     bound.collect()
 }

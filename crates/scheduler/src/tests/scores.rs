@@ -237,7 +237,7 @@ fn a_node_that_holds_the_image_is_better() {
 #[test]
 fn plugins_have_their_default_weights() {
     let weights: Vec<String> =
-        crate::score::SCORES.iter().map(|(name, weight, _)| format!("{name} {weight}")).collect();
+        objects::scheduling::PLUGINS.iter().map(|(name, weight)| format!("{name} {weight}")).collect();
     expect![[r#"
         TaintToleration 3
         NodeAffinity 2

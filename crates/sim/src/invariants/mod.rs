@@ -16,6 +16,7 @@ pub(crate) mod hashes;
 mod jobs;
 pub(crate) mod once;
 pub(crate) mod orphans;
+mod placements;
 mod plans;
 pub(crate) mod running;
 mod settled;
@@ -58,7 +59,7 @@ fn selects(selector: &Value, object: &Value) -> bool {
 
 type Check = (&'static str, fn(&Chronicle) -> Vec<String>);
 
-const CHECKS: [Check; 21] = [
+const CHECKS: [Check; 23] = [
     ("dense", dense::check),
     ("plans", plans::check),
     ("binding", binding::check),
@@ -69,6 +70,8 @@ const CHECKS: [Check; 21] = [
     ("statuses", statuses::check),
     ("settled", settled::check),
     ("unique", unique::check),
+    ("gangs", placements::gangs),
+    ("moves", placements::moves),
     ("ticks", jobs::ticks),
     ("counts", jobs::counts),
     ("watch-ordered", watch_ordered::check),

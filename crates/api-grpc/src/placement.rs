@@ -1,0 +1,264 @@
+//! Explains and predicts the scheduler's decisions. Each call builds a model of its own, so it cannot disturb the leader's.
+
+use authz::{Attributes, Identity};
+use front::Front;
+use objects::{Key, Kind, KindId, Status, Value, ValueExt, json, registry};
+use protos::observe as pb;
+use scheduler::{Decision, Model};
+use state::{LeaderId, Op, State, Txn, View};
+use std::collections::BTreeMap;
+
+const PODS_MAX: usize = 10_000;
+/// The kinds, other than workloads, that can change where a pod goes.
+const CONTEXT: [KindId; 8] = [
+    registry::NAMESPACE,
+    registry::NODE,
+    registry::PRIORITY_CLASS,
+    registry::SERVICE_ACCOUNT,
+    registry::LIMIT_RANGE,
+    registry::STORAGE_CLASS,
+    registry::PERSISTENT_VOLUME,
+    registry::PERSISTENT_VOLUME_CLAIM,
+];
+
+/// A model of a large cluster takes seconds and much memory, so one is built at a time, away from the other requests.
+async fn compute<T: Send + 'static>(
+    front: &Front,
+    work: impl FnOnce(View) -> Result<T, Status> + Send + 'static,
+) -> Result<T, Status> {
+    static TURN: tokio::sync::Semaphore = tokio::sync::Semaphore::const_new(1);
+    let turn = TURN.acquire().await;
+    let view = front.store.read().await.map_err(|error| Status::unavailable(error.to_string()))?;
+    let result = tokio::task::spawn_blocking(move || (work(view), turn).0).await;
+    result.map_err(|error| Status::internal(error.to_string()))?
+}
+
+fn may_list(front: &Front, identity: &Identity, resource: &str) -> Result<(), Status> {
+    front.authorize(identity, &Attributes { verb: "list", resource: resource.into(), ..Attributes::default() })
+}
+
+pub(crate) async fn explain(
+    front: &Front,
+    identity: &Identity,
+    request: pb::ExplainRequest,
+) -> Result<pb::Explanation, Status> {
+    front.authorize(
+        identity,
+        &Attributes {
+            verb: "get",
+            resource: "pods".into(),
+            namespace: &request.namespace,
+            name: &request.pod,
+            ..Attributes::default()
+        },
+    )?;
+    may_list(front, identity, "nodes")?;
+    compute(front, move |view| {
+        let (key, mut model) = (Key::new(registry::POD, &request.namespace, &request.pod), Model::default());
+        let pod = view.get(&key).ok_or_else(|| Status::not_found(registry::must(key.kind), &key.name))?.value();
+        model.sync(&view);
+        let reports = model
+            .explain(&key)
+            .ok_or_else(|| Status::bad_request(format!("pod {} has finished", key.name)).at("pod"))?;
+        let report = |one: scheduler::NodeReport| {
+            let scores = one.scores.into_iter().map(|(plugin, points)| (plugin.to_string(), points)).collect();
+            pb::NodeReport { node: one.node, filter: one.filter.into(), reasons: one.reasons, scores, total: one.total }
+        };
+        let scheduled = pod.items("status.conditions").iter().find(|one| one.text("type") == "PodScheduled");
+        let message =
+            other_scheduler(&pod, &model).unwrap_or_else(|| scheduled.map_or("", |one| one.text("message")).into());
+        Ok(pb::Explanation {
+            nodes: reports.into_iter().map(report).collect(),
+            bound_to: pod.text("spec.nodeName").into(),
+            message,
+        })
+    })
+    .await
+}
+
+fn other_scheduler(pod: &Value, model: &Model) -> Option<String> {
+    let name = pod.text("spec.schedulerName");
+    (!model.settings.profiles.contains_key(name))
+        .then(|| format!("no profile is named {name:?}, so the pod is left to another scheduler"))
+}
+
+/// A copy of the state, to which the objects of a plan are added.
+struct Rehearsal<'a> {
+    state: State,
+    context: api::Context<'a>,
+    pods: Vec<Key>,
+}
+
+impl Rehearsal<'_> {
+    fn view(&self) -> View {
+        View::new(self.state.clone())
+    }
+
+    fn apply(&mut self, op: Op) {
+        self.state.apply(LeaderId::default(), &Txn { ops: vec![op], ..Txn::default() });
+    }
+
+    fn remove(&mut self, key: &Key) {
+        self.view()
+            .get(key)
+            .inspect(|record| self.apply(Op::Delete { key: key.clone(), assumed: record.header.revision }));
+    }
+
+    /// Adds an object in the place of the one of its name, and returns it with its defaults.
+    fn put(&mut self, kind: &'static Kind, object: Value) -> Result<(Key, Value), Status> {
+        self.remove(&Key::new(kind.id, object.text("metadata.namespace"), object.text("metadata.name")));
+        let (op, _) = api::creation(object, kind, &self.view(), &mut self.context)?;
+        let key = op.key().clone();
+        self.apply(op);
+        Ok((key.clone(), self.view().get(&key).map(|record| record.value()).unwrap_or_default()))
+    }
+
+    fn add_pod(&mut self, pod: Value) -> Result<(), Status> {
+        if self.pods.len() == PODS_MAX {
+            return Err(Status::bad_request(format!("a plan can have at most {PODS_MAX} pods")).at("objects"));
+        }
+        let (key, _) = self.put(registry::must(registry::POD), pod)?;
+        self.pods.push(key);
+        Ok(())
+    }
+
+    fn add_workload(&mut self, kind: &'static Kind, object: Value) -> Result<(), Status> {
+        let (key, workload) = self.put(kind, object)?;
+        let (view, selector) = (self.view(), objects::kinds::workload::selector_of(&workload));
+        let replaced = objects::selector::Selector::from_object(&selector)
+            .map(|selector| view.pods_selected(&key.namespace, &selector))
+            .unwrap_or_default();
+        replaced.iter().filter(|pod| pod.header.controller().is_some()).for_each(|pod| self.remove(&pod.key));
+        let (mut owner, mut pod) = (workload.clone(), workload.at("spec.template").clone());
+        if kind.id == registry::DEPLOYMENT {
+            let metadata = json!({"namespace": key.namespace, "name": key.name});
+            (_, owner) = self.put(
+                registry::must(registry::REPLICA_SET),
+                json!({"metadata": metadata, "spec": {"selector": selector, "template": pod}}),
+            )?;
+        }
+        pod.set("metadata.namespace", key.namespace.as_str());
+        pod.set("metadata.ownerReferences", json!([{"apiVersion": owner["apiVersion"], "kind": owner["kind"], "name": key.name, "uid": owner.at("metadata.uid"), "controller": true}]));
+        let counts = ["spec.replicas", "spec.parallelism", "spec.completions"]
+            .iter()
+            .filter_map(|path| workload.at(path).as_u64());
+        for i in 0..counts.min().unwrap_or(1) {
+            let mut pod = pod.clone();
+            pod.set("metadata.name", format!("{}-{i}", key.name));
+            for template in workload.items("spec.volumeClaimTemplates") {
+                let (volume, mut claim) = (template.text("metadata.name"), template.clone());
+                let name = format!("{volume}-{}-{i}", key.name);
+                claim["metadata"] = json!({"namespace": key.namespace, "name": name});
+                if view.get(&Key::new(registry::PERSISTENT_VOLUME_CLAIM, &key.namespace, &name)).is_none() {
+                    self.put(registry::must(registry::PERSISTENT_VOLUME_CLAIM), claim)?;
+                }
+                let others = pod.items("spec.volumes").iter().filter(|other| other.text("name") != volume).cloned();
+                pod["spec"]["volumes"] =
+                    others.chain([json!({"name": volume, "persistentVolumeClaim": {"claimName": name}})]).collect();
+            }
+            self.add_pod(pod)?;
+        }
+        Ok(())
+    }
+}
+
+fn parse(json: &[u8], namespace: &str) -> Result<Option<(&'static Kind, Value)>, Status> {
+    let mut object = api::Body::parse(json)?.value;
+    let Some(kind) =
+        registry::by_kind_name(object.text("kind")).filter(|kind| kind.api_version() == object.text("apiVersion"))
+    else {
+        return Ok(None);
+    };
+    if let Some((path, expected)) = objects::schema::schemas().check(kind.schema, &object).mistyped.first() {
+        return Err(Status::bad_request(format!(
+            "{} {}: {path}: Invalid value: expected {expected}",
+            kind.kind,
+            object.text("metadata.name")
+        ))
+        .at(path));
+    }
+    match kind.namespaced {
+        true => object.default_to("metadata.namespace", namespace),
+        false => drop(object.remove_at("metadata.namespace")),
+    }
+    Ok(Some((kind, object)))
+}
+
+fn rehearse(view: &View, request: &pb::PlanRequest, context: api::Context) -> Result<pb::PlanResponse, Status> {
+    let (mut rehearsal, mut warnings) =
+        (Rehearsal { state: view.state().clone(), context, pods: Vec::new() }, Vec::new());
+    let mut objects: Vec<_> = request
+        .objects
+        .iter()
+        .filter_map(|json| parse(json, &request.namespace).transpose())
+        .collect::<Result<_, _>>()?;
+    objects.sort_by_key(|(kind, _)| CONTEXT.iter().position(|id| *id == kind.id).unwrap_or(CONTEXT.len()));
+    for (kind, object) in objects {
+        let key = Key::new(kind.id, object.text("metadata.namespace"), object.text("metadata.name"));
+        match kind.id {
+            id if CONTEXT.contains(&id) && view.get(&key).is_none() => drop(rehearsal.put(kind, object)?),
+            registry::POD => rehearsal.add_pod(object)?,
+            registry::DEPLOYMENT
+            | registry::REPLICA_SET
+            | registry::STATEFUL_SET
+            | registry::REPLICATION_CONTROLLER
+            | registry::JOB => rehearsal.add_workload(kind, object)?,
+            registry::DAEMON_SET | registry::CRON_JOB => {
+                warnings.push(format!("the pods of {} {} are not predicted", kind.kind, key.name))
+            }
+            _ => {}
+        }
+    }
+    let (view, mut model, mut outcomes) = (rehearsal.view(), Model::default(), BTreeMap::new());
+    model.sync(&view);
+    // A pod can wait for one that is placed after it.
+    for _ in 0..4 {
+        for decision in scheduler::place(&mut model, usize::MAX) {
+            let on = |node: String| pb::Placement { node, ..Default::default() };
+            match decision {
+                Decision::Bind { pod, node } => drop(outcomes.insert(pod, on(node))),
+                Decision::BindTogether(all) => outcomes.extend(all.into_iter().map(|(pod, node)| (pod, on(node)))),
+                Decision::Preempt { pod, node, victims, .. } => {
+                    let placement = outcomes.entry(pod).or_default();
+                    placement
+                        .victims
+                        .extend(victims.iter().map(|victim| format!("{}/{}", victim.namespace, victim.name)));
+                    (placement.node, placement.message) = (node, String::new());
+                }
+                Decision::Unschedulable { pod, message } => {
+                    drop(outcomes.insert(pod, pb::Placement { message, ..Default::default() }))
+                }
+                Decision::Gated { pod } => drop(outcomes.insert(
+                    pod,
+                    pb::Placement { message: "the pod has scheduling gates".into(), ..Default::default() },
+                )),
+            }
+        }
+    }
+    let placement = |key: &Key| {
+        let undecided = || {
+            let pod = view.get(key).map(|record| record.value()).unwrap_or_default();
+            pb::Placement {
+                node: pod.text("spec.nodeName").into(),
+                message: other_scheduler(&pod, &model).unwrap_or_default(),
+                ..Default::default()
+            }
+        };
+        pb::Placement {
+            namespace: key.namespace.to_string(),
+            pod: key.name.to_string(),
+            ..outcomes.remove(key).unwrap_or_else(undecided)
+        }
+    };
+    Ok(pb::PlanResponse { placements: rehearsal.pods.iter().map(placement).collect(), warnings })
+}
+
+pub(crate) async fn plan(
+    front: &Front,
+    identity: &Identity,
+    request: pb::PlanRequest,
+) -> Result<pb::PlanResponse, Status> {
+    ["nodes", "pods"].iter().try_for_each(|resource| may_list(front, identity, resource))?;
+    let (now, mut rng) = (front.now(), front.rng());
+    compute(front, move |view| rehearse(&view, &request, api::Context { now, rng: &mut rng })).await
+}

@@ -1,0 +1,126 @@
+//! The writes that carry out the scheduler's decisions, each with its event.
+
+use crate::proposals::{propose, transaction};
+use front::Front;
+use objects::{Key, Record, Served, Value, ValueExt, json, record, registry};
+use state::{LeaderId, Op, Txn, View};
+use std::sync::Arc;
+
+/// Why a pod waits.
+#[derive(Clone)]
+pub(crate) struct Verdict {
+    pub(crate) message: String,
+    /// The node on which its victims are leaving.
+    pub(crate) nominated: Option<String>,
+}
+
+fn update(record: &Record, object: &Value) -> Op {
+    Op::Update { key: record.key.clone(), assumed: record.header.revision, object: record::encode(object) }
+}
+
+/// A write with the event that tells of it.
+fn told(front: &Front, view: &View, about: &Record, op: Option<Op>, word: (&str, &str, &str)) -> Vec<Op> {
+    let event = transaction(front, controllers::event(view, about, scheduler::NAME, word, front.now()));
+    let event = event.inspect_err(|error| tracing::debug!(%error, "an event could not be written")).ok().flatten();
+    op.into_iter().chain(event.into_iter().flat_map(|txn| txn.ops)).collect()
+}
+
+fn txn(ops: impl IntoIterator<Item = Op>) -> Txn {
+    Txn { ops: ops.into_iter().collect(), ..Txn::default() }
+}
+
+/// Every pod is in the view that it was placed by.
+pub(crate) fn bindings(front: &Front, view: &View, all: &[(Key, String)]) -> Txn {
+    let bind = |(record, node): (&Arc<Record>, &String)| {
+        let (mut object, pod) = (record.value(), &record.key);
+        api::bind_object(&mut object, node, front.now());
+        let message = format!("Successfully assigned {}/{} to {node}", pod.namespace, pod.name);
+        told(front, view, record, Some(update(record, &object)), ("Normal", "Scheduled", &message))
+    };
+    txn(all.iter().filter_map(|(pod, node)| Some((view.get(pod)?, node))).flat_map(bind))
+}
+
+/// `None` if the pod says so already.
+fn unscheduled(front: &Front, record: &Record, reason: &str, verdict: &Verdict) -> Option<Op> {
+    let mut object = record.value();
+    let same = object
+        .items("status.conditions")
+        .iter()
+        .find(|c| c.text("type") == "PodScheduled" && c.text("status") == "False");
+    if same.is_some_and(|c| c.text("message") == verdict.message)
+        && object.at("status.nominatedNodeName").as_str() == verdict.nominated.as_deref()
+    {
+        return None;
+    }
+    let since = same.map_or_else(|| front.now().rfc3339(), |c| c.text("lastTransitionTime").to_string());
+    api::set_condition(
+        &mut object,
+        json!({"type": "PodScheduled", "status": "False", "reason": reason, "message": verdict.message, "lastTransitionTime": since}),
+    );
+    object.remove_at("status.nominatedNodeName");
+    verdict.nominated.as_deref().inspect(|node| object.set("status.nominatedNodeName", *node));
+    Some(update(record, &object))
+}
+
+pub(crate) fn verdict(front: &Front, view: &View, record: &Record, verdict: &Verdict) -> Option<Txn> {
+    let op = unscheduled(front, record, "Unschedulable", verdict)?;
+    Some(txn(told(front, view, record, Some(op), ("Warning", "FailedScheduling", &verdict.message))))
+}
+
+pub(crate) fn gate(front: &Front, view: &View, pod: &Key) -> Option<Txn> {
+    let verdict =
+        Verdict { message: "Scheduling is blocked due to non-empty scheduling gates".into(), nominated: None };
+    Some(txn([unscheduled(front, view.get(pod)?, "SchedulingGated", &verdict)?]))
+}
+
+/// The victims are deleted only if the preemptor is still as it was.
+pub(crate) fn preemption(front: &Front, view: &View, pod: &Key, why: &Verdict, victims: &[Key]) -> Txn {
+    let Some(preemptor) = view.get(pod) else { return Txn::default() };
+    let mut all = verdict(front, view, preemptor, why).unwrap_or_default();
+    all.checks.push(state::Check::At(pod.clone(), preemptor.header.revision));
+    let message =
+        format!("Preempted by pod {} on node {}", preemptor.header.uid, why.nominated.as_deref().unwrap_or(""));
+    for record in victims.iter().filter_map(|victim| view.get(victim)) {
+        let (mut object, context) = (record.value(), api::Context { now: front.now(), rng: &mut front.rng() });
+        let explanation = format!("{}: preempting to accommodate a higher priority pod", scheduler::NAME);
+        api::set_condition(
+            &mut object,
+            json!({"type": "DisruptionTarget", "status": "True", "reason": "PreemptionByScheduler", "message": explanation, "lastTransitionTime": context.now.rfc3339()}),
+        );
+        let marked = Record::seal(record.key.clone(), record.header.revision, &record::encode(&object));
+        let deletion = api::deletion(marked.as_ref().unwrap_or(record), None, "Background", &context);
+        all.ops.extend(told(front, view, record, deletion, ("Normal", "Preempted", &message)));
+    }
+    all
+}
+
+pub(crate) fn gang_timeout(front: &Front, view: &View, pod: &Key) -> Option<Txn> {
+    let (record, message) = (view.get(pod)?, "The pod's gang could not be placed within its time-out");
+    let mut object = record.value();
+    [("status.phase", "Failed"), ("status.reason", "GangTimeout"), ("status.message", message)]
+        .into_iter()
+        .for_each(|(path, value)| object.set(path, value));
+    Some(txn(told(front, view, record, Some(update(record, &object)), ("Warning", "GangTimeout", message))))
+}
+
+/// Evicts a pod as `kubectl drain` would, so that its disruption budget decides.
+pub(crate) async fn rebalance(front: &Front, leader: LeaderId, pod: Arc<Record>, why: String) {
+    let mut request =
+        api::Request::new(authz::Identity::system(), api::Verb::Create, Served::stored(registry::must(registry::POD)));
+    (request.namespace, request.name, request.subresource) =
+        (pod.key.namespace.to_string(), pod.key.name.to_string(), "eviction".into());
+    request.options.precondition_uid = pod.header.uid.to_string();
+    match front.call_as_system(request).await {
+        Ok(_) => {
+            let event = told(
+                front,
+                &front.store.view(),
+                &pod,
+                None,
+                ("Normal", "Rebalanced", &format!("Evicted, because {why}")),
+            );
+            drop(propose(front, leader, txn(event)).await);
+        }
+        Err(status) => tracing::debug!(pod = %pod.key, %status, "a pod was not rebalanced"),
+    }
+}

@@ -1,0 +1,45 @@
+//! All or nothing.
+
+use super::World;
+use objects::{Timestamp, ValueExt};
+
+#[test]
+fn a_gang_waits_for_its_members_and_holds_no_room() {
+    let mut world = World::of("node a\n node b\n pod g1 cpu=3 gang=g:2");
+    let mut model = world.model();
+    assert_eq!(world.round(&mut model), "g1: gang g needs 2 pods, but only 1 exist\n");
+    world.read("pod other cpu=3");
+    assert_eq!(world.round(&mut model), "other -> a\n");
+    world.read("pod g2 cpu=3 gang=g:2");
+    assert!(
+        world
+            .round(&mut model)
+            .starts_with("g1: gang g needs 2 pods, but only 1 fit: 0/2 nodes are available: 2 Insufficient cpu.\ng2: ")
+    );
+    assert_eq!(world.round(&mut model), "");
+    world.remove_pod("other");
+    assert_eq!(world.round(&mut model), "g1 -> a & g2 -> b\n");
+}
+
+#[test]
+fn of_two_interleaved_gangs_one_runs() {
+    let world = World::of(
+        "node a\n node b\n pod g1 at=1 cpu=3 gang=g:2\n pod h1 at=2 cpu=3 gang=h:2\n pod h2 at=3 cpu=3 gang=h:2\n pod g2 at=4 cpu=3 gang=g:2",
+    );
+    assert!(world.round(&mut world.model()).starts_with("g1 -> a & g2 -> b\nh1: gang h needs 2 pods, but only 0 fit"));
+}
+
+#[test]
+fn a_replacement_joins_alone_and_the_time_out_counts_from_the_oldest_member() {
+    let mut world =
+        World::of("node a\n pod g1 on a gang=g:2\n pod g2 gang=g:2\n pod h1 at=10 gang=h:3\n pod h2 at=20 gang=h:3");
+    world.change_pod("h2", |pod| {
+        drop(pod.object("metadata.annotations").insert(objects::scheduling::GANG_TIMEOUT.into(), "1m".into()))
+    });
+    let mut model = world.model();
+    assert!(world.round(&mut model).starts_with("g2 -> a\n"));
+    assert_eq!(
+        model.gang_deadlines().into_iter().map(|(pod, at)| (pod.name, at)).collect::<Vec<_>>(),
+        [("h2".into(), Timestamp(70_000))]
+    );
+}
