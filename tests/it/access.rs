@@ -108,7 +108,12 @@ fn collection(served: &Served) -> String {
 
 /// The object of a kind that the routes are about.
 fn target(served: &Served) -> &'static str {
-    if served.kind.id == registry::NODE { OTHER } else { "x" }
+    match served.kind.kind {
+        "Node" => OTHER,
+        "CustomResourceDefinition" => "widgets.example.com",
+        "APIService" => "v1.example.com",
+        _ => "x",
+    }
 }
 
 /// Makes what the routes are about; a pod of the other worker runs.

@@ -329,3 +329,35 @@ fn a_run_that_is_interrupted_before_it_begins_leaves_nothing() {
     assert_eq!(running.wait().unwrap().code(), Some(2));
     assert!(made().is_none() && !report.exists(), "the cluster that had begun to be made is gone");
 }
+
+#[test]
+fn the_demo_application_survives_kills_and_a_drain() {
+    const NAME: &str = "the_demo_application_survives_kills_and_a_drain";
+    if !wanted(NAME) {
+        return;
+    }
+    if !nix::unistd::geteuid().is_root() {
+        return testkit::skip(NAME, "needs root and containerd");
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let (scenario, report) = (once_each(dir.path(), "application.yaml", "2s"), dir.path().join("report"));
+    let text =
+        std::fs::read_to_string(&scenario).unwrap().replace("../examples", &shipped("../examples").to_string_lossy());
+    // A drain may move the only Redis, so the limit is not the subject here.
+    let drain = "faults:\n- {fault: drain, target: worker, every: recovered, times: 1, for: 2s}";
+    let text = text.replace("faults:", drain).replace("limits: {failedRequests: 5%}", "");
+    std::fs::write(&scenario, text).unwrap();
+    let mut command = Command::new(crate::cluster::binary());
+    let output = command.args(["chaos", "run", "-o", "json", "--report"]).args([&report, &scenario]).output().unwrap();
+    assert!(
+        output.status.success(),
+        "{}{}",
+        String::from_utf8_lossy(&output.stdout),
+        String::from_utf8_lossy(&output.stderr)
+    );
+    let result: Value = serde_json::from_slice(&output.stdout).unwrap();
+    assert_eq!(result["counts"]["faults"], json!({"drain": 1, "kill": 2, "kill-pod": 1}));
+    assert!(result["probes"][0]["requests"].as_u64() > Some(200), "{result}");
+    assert!(std::fs::read_to_string(report.join("report.html")).unwrap().contains("leader master-"));
+    assert!(std::fs::read_to_string(report.join("junit.xml")).unwrap().contains(r#"failures="0" errors="0""#));
+}

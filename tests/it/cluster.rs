@@ -32,6 +32,11 @@ impl Cluster {
 
     /// `dev up` with these flags.
     pub(crate) fn up_with(flags: &[&str]) -> Cluster {
+        Cluster::up_by(&binary(), flags)
+    }
+
+    /// The same with another build, whose processes the members are until they restart.
+    pub(crate) fn up_by(program: &std::path::Path, flags: &[&str]) -> Cluster {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         let n = NEXT.fetch_add(1, Ordering::Relaxed);
         let dir = std::env::temp_dir().join(format!("balsa-it-{}-{n}", std::process::id()));
@@ -39,7 +44,8 @@ impl Cluster {
         // Two concurrent `dev up` commands could choose the same free subnet.
         static STARTING: Mutex<()> = Mutex::new(());
         let starting = STARTING.lock().unwrap_or_else(PoisonError::into_inner);
-        cluster.dev(&[&["up"], flags].concat());
+        let up = Command::new(program).args(["dev", "up"]).args(flags).arg("--dir").arg(&cluster.dir).output().unwrap();
+        assert!(up.status.success(), "dev up {flags:?}: {}", String::from_utf8_lossy(&up.stderr));
         drop(starting);
         *cluster.tag.lock().unwrap() = cluster.planned("tag");
         if cluster.runtime() == "containerd" {

@@ -126,7 +126,12 @@ fn volumes_have_their_modes_owners_and_limits(cluster: &Cluster) {
     assert_eq!(inside(cluster, "vols", "echo x > /disk/x && stat -c %g /disk/x"), "4321\n");
     let full = inside(cluster, "vols", "dd if=/dev/zero of=/memory/f bs=1M count=2 2>/dev/null || echo full");
     assert_eq!(full, "full\n");
-    assert_eq!(mounted_volumes(cluster).len(), 3, "{:?}", mounted_volumes(cluster));
+    assert_eq!(
+        mounted_volumes(cluster).iter().filter(|line| !line.contains("/kube-api-access-")).count(),
+        3,
+        "{:?}",
+        mounted_volumes(cluster)
+    );
     // What they are made from changes: they follow, as a whole.
     apply_map(cluster, json!({"a": "3", "b": "4"}));
     cluster.wait("the volume to follow", PATIENCE, || inside(cluster, "vols", "cat /map/x/a /map/b") == "34");
@@ -138,7 +143,12 @@ fn volumes_have_their_modes_owners_and_limits(cluster: &Cluster) {
         .wait("the worker", PATIENCE, || cluster.run(&["exec", "vols", "--", "touch", "/disk/die"]).status.success());
     cluster.wait("a restart", PATIENCE, || status(cluster, "vols")["containerStatuses"][0]["restartCount"] == 1);
     wait_ready(cluster, "vols");
-    assert_eq!(mounted_volumes(cluster).len(), 3, "{:?}", mounted_volumes(cluster));
+    assert_eq!(
+        mounted_volumes(cluster).iter().filter(|line| !line.contains("/kube-api-access-")).count(),
+        3,
+        "{:?}",
+        mounted_volumes(cluster)
+    );
     assert_eq!(inside(cluster, "vols", "cat /disk/x /key/token"), "x\ns3cret");
     // Too much on the disk: evicted, and its volumes are gone.
     make(

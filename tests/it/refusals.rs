@@ -56,10 +56,16 @@ impl Stage<'_> {
         }
     }
 
+    /// The name of some kinds follows from their spec.
+    fn name(&self, wanted: &str) -> String {
+        let is_fixed = ["CustomResourceDefinition", "APIService"].contains(&self.served.kind.kind);
+        self.file.good["metadata"]["name"].as_str().filter(|_| is_fixed).unwrap_or(wanted).into()
+    }
+
     /// A good object that nothing acts on, so that it stays as it is.
     fn good(&self, name: &str) -> Value {
         let mut good = self.file.good.clone();
-        good["metadata"]["name"] = name.into();
+        good["metadata"]["name"] = self.name(name).into();
         match self.served.kind.id {
             registry::POD => good["spec"]["nodeSelector"] = json!({"no": "node"}),
             registry::REPLICA_SET | registry::DEPLOYMENT => good["spec"]["replicas"] = json!(0),
@@ -87,7 +93,7 @@ impl Stage<'_> {
     fn rest(&self, verb: &str, validation: &str, body: &str) -> Refusal {
         let (method, path) = match verb {
             "create" => ("POST", self.collection()),
-            _ => ("PUT", format!("{}/x", self.collection())),
+            _ => ("PUT", format!("{}/{}", self.collection(), self.name("x"))),
         };
         let path = format!("{path}?fieldValidation={validation}");
         let answer = self.wire.rest(RestCall::new(Some(self.admin), method, &path).json(body)).got();
@@ -109,7 +115,7 @@ impl Stage<'_> {
             version: version.into(),
             resource: kind.plural.into(),
             namespace: if kind.namespaced { NAMESPACE.into() } else { String::new() },
-            name: if verb == "create" { String::new() } else { "x".into() },
+            name: if verb == "create" { String::new() } else { self.name("x") },
         };
         let request = pb::WriteRequest {
             key: Some(key),
@@ -157,6 +163,7 @@ fn every_kind_refuses_each_class_of_faults_on_both_faces() {
         let mut stage = Stage { wire: &wire, admin: &admin, client: client.clone(), served, file };
         let (path, good) = (stage.collection(), stage.good("x").to_string());
         let made = wire.rest(RestCall::new(Some(&admin), "POST", &path).json(&good)).got();
+        let own = format!("{path}/{}", stage.name("x"));
         // Of the two groups of events, the second finds the object of the first.
         assert!(made.code == 201 || served.convert.is_some(), "{name}: {}", made.json());
         // Controllers have their say about a new object; then it rests.
@@ -169,7 +176,7 @@ fn every_kind_refuses_each_class_of_faults_on_both_faces() {
             let fits = |fault: &&Fault| fault.class == class && ["create", "update"].contains(&fault.verb.as_str());
             let fault = stage.file.faults().find(fits).cloned();
             let fault = fault.unwrap_or_else(|| panic!("{name} has no {class} of create or update"));
-            let start = if fault.verb == "create" { stage.good("fresh") } else { stage.get(&format!("{path}/x")) };
+            let start = if fault.verb == "create" { stage.good("fresh") } else { stage.get(&own) };
             let (body, expected, before) = (fault.body(start), expected(&fault), stage.everything());
             let told = stage.rest(&fault.verb, &fault.validation, &body);
             assert_eq!(told, expected, "{name}, REST: {fault:?}");
@@ -178,7 +185,7 @@ fn every_kind_refuses_each_class_of_faults_on_both_faces() {
             assert_eq!(told, expected, "{name}, gRPC: {fault:?}");
             assert_eq!(stage.everything(), before, "{name}, gRPC: {fault:?}");
         }
-        let gone = wire.rest(RestCall::new(Some(&admin), "DELETE", &format!("{path}/x"))).got();
+        let gone = wire.rest(RestCall::new(Some(&admin), "DELETE", &own)).got();
         assert!([200, 202].contains(&gone.code), "{name}: {}", gone.json());
     }
 }
@@ -231,7 +238,7 @@ fn bodies_have_limits_and_strangeness_is_told_as_asked() {
     let apply = wire
         .rest(
             RestCall::new(Some(&admin), "PATCH", &format!("{path}/odd"))
-                .sending("application/apply-patch+yaml", "a: b"),
+                .sending("application/apply-patch+cbor", "a: b"),
         )
         .got();
     assert!(apply.code == 415 && apply.json()["message"].as_str().unwrap().contains("application/merge-patch+json"));

@@ -49,7 +49,7 @@ impl Shared {
         let known = self.pods.lock().get(uid).map(|sender| sender.borrow().clone());
         let dir = &self.options.dir;
         let saved = match known {
-            Some(assignment) => kept::put(dir, &assignment),
+            Some(assignment) => kept::put(dir, &assignment, &self.options.keys),
             None => kept::remove(dir, uid),
         };
         if let Err(error) = saved {
@@ -70,7 +70,7 @@ pub(crate) fn remember_epoch(shared: &Shared) {
 /// Goes on with what an earlier worker here was told. Where that cannot be read, what runs is left alone
 /// until the masters say what is to run.
 pub(crate) fn resume(shared: &Arc<Shared>) {
-    let Kept { assignments, damaged } = kept::read(&shared.options.dir);
+    let Kept { assignments, damaged } = kept::read(&shared.options.dir, &shared.options.keys);
     if !damaged.is_empty() {
         let why = damaged.join("; ");
         tracing::error!(why, "stored pod assignments are corrupt; waiting for the pod list from a master");

@@ -3,6 +3,7 @@
 //! The file is a snapshot followed by the increments since, each a length-delimited `Feed` message. A worker that
 //! restarts without a master replays it. It is not synced: after a power loss a damaged tail is ignored.
 
+use at_rest::{Keyring, frames};
 use bytes::Bytes;
 use netplan::{Cluster, Dirty, model};
 use prost::Message;
@@ -12,7 +13,7 @@ use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-const FILE: &str = "feed";
+pub(crate) const FILE: &str = "feed";
 /// The file is rewritten once its increments exceed the snapshot's size by this much.
 const SLACK_BYTES: usize = 1 << 20;
 
@@ -25,15 +26,19 @@ pub(crate) struct Feed {
     pub(crate) revision: u64,
     entries: BTreeMap<String, Bytes>,
     path: PathBuf,
+    keys: Keyring,
     /// Bytes that may be appended before the file is rewritten.
     room: usize,
 }
 
 impl Feed {
     /// Reads what an earlier process of this worker stored in `dir`.
-    pub(crate) fn load(dir: &Path) -> Feed {
-        let mut feed = Feed { path: dir.join(FILE), ..Feed::default() };
-        let stored = std::fs::read(&feed.path).unwrap_or_default();
+    pub(crate) fn load(dir: &Path, keys: Keyring) -> Feed {
+        let mut feed = Feed { path: dir.join(FILE), keys, ..Feed::default() };
+        let (stored, is_whole) = frames::decode(&feed.keys, std::fs::read(&feed.path).unwrap_or_default());
+        if !is_whole {
+            tracing::warn!(path = %feed.path.display(), "the end of the stored feed cannot be decrypted and is ignored");
+        }
         let mut rest = &stored[..];
         while !rest.is_empty() {
             match pb::Feed::decode_length_delimited(&mut rest) {
@@ -107,11 +112,11 @@ impl Feed {
             return std::fs::File::options()
                 .append(true)
                 .open(&self.path)?
-                .write_all(&message.encode_length_delimited_to_vec());
+                .write_all(&frames::encode(&self.keys, message.encode_length_delimited_to_vec()));
         }
         let entries = self.entries.iter().map(|(key, value)| pb::FeedEntry { key: key.clone(), value: value.clone() });
         let snapshot = pb::Feed { complete: true, entries: entries.collect(), ..pb::Feed::default() };
-        let bytes = snapshot.encode_length_delimited_to_vec();
+        let bytes = frames::encode(&self.keys, snapshot.encode_length_delimited_to_vec());
         self.room = bytes.len() + SLACK_BYTES;
         files::replace_as(&self.path, bytes, Owned { mode: 0o600, group: None })
     }
@@ -133,19 +138,19 @@ mod tests {
     #[test]
     fn a_restart_replays_the_file_up_to_a_damaged_tail() {
         let dir = tempfile::tempdir().unwrap();
-        let mut feed = Feed::load(dir.path());
+        let mut feed = Feed::load(dir.path(), Keyring::default());
         feed.accept(message(true, &[("service/n/a", "{}"), ("service/n/b", "{}"), ("later-kind/n/x", "7")]));
         feed.accept(message(false, &[("service/n/a", ""), ("service/n/c", "{}")]));
-        assert_eq!(services(&Feed::load(dir.path())), ["b", "c"]);
+        assert_eq!(services(&Feed::load(dir.path(), Keyring::default())), ["b", "c"]);
         let whole = std::fs::read(&feed.path).unwrap();
         std::fs::write(&feed.path, &whole[..whole.len() - 1]).unwrap();
-        assert_eq!(services(&Feed::load(dir.path())), ["a", "b"]);
+        assert_eq!(services(&Feed::load(dir.path(), Keyring::default())), ["a", "b"]);
     }
 
     #[test]
     fn a_snapshot_removes_what_it_lacks_and_dirties_only_what_changed() {
         let dir = tempfile::tempdir().unwrap();
-        let mut feed = Feed::load(dir.path());
+        let mut feed = Feed::load(dir.path(), Keyring::default());
         feed.accept(message(true, &[("service/n/a", "{}"), ("service/n/b", "{}")]));
         feed.dirty = Dirty::default();
         feed.accept(message(true, &[("service/n/b", "{}")]));
@@ -156,7 +161,7 @@ mod tests {
     #[test]
     fn a_removed_key_leaves_the_file() {
         let dir = tempfile::tempdir().unwrap();
-        let mut feed = Feed::load(dir.path());
+        let mut feed = Feed::load(dir.path(), Keyring::default());
         feed.accept(message(true, &[("secret/n/tls", r#"{"key":"PRIVATE"}"#)]));
         feed.accept(message(false, &[("secret/n/tls", "")]));
         assert!(!String::from_utf8_lossy(&std::fs::read(&feed.path).unwrap()).contains("PRIVATE"));

@@ -2,6 +2,7 @@
 //! of one pod costs no more where there are many. Not synced: what a power loss takes, the masters tell again.
 
 use crate::assignments::Assignment;
+use at_rest::{Keyring, frames};
 use runtime::files::{Owned, replace_as};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -25,10 +26,10 @@ fn file_of(dir: &Path, uid: &str) -> PathBuf {
 }
 
 /// Keeps an assignment in place of what was kept of that pod.
-pub(crate) fn put(dir: &Path, assignment: &Assignment) -> io::Result<()> {
+pub(crate) fn put(dir: &Path, assignment: &Assignment, keys: &Keyring) -> io::Result<()> {
     let own = Owned { mode: 0o600, group: None }; // It may hold a Secret.
     std::fs::create_dir_all(folder(dir))?;
-    replace_as(&file_of(dir, &assignment.uid()), serde_json::to_vec(assignment)?, own)
+    replace_as(&file_of(dir, &assignment.uid()), frames::encode(keys, serde_json::to_vec(assignment)?), own)
 }
 
 /// Keeps nothing of a pod any more.
@@ -40,7 +41,7 @@ pub(crate) fn remove(dir: &Path, uid: &str) -> io::Result<()> {
 }
 
 /// Reads what was kept. A damaged file is put aside; the others count.
-pub(crate) fn read(dir: &Path) -> Kept {
+pub(crate) fn read(dir: &Path, keys: &Keyring) -> Kept {
     let mut kept = Kept::default();
     let names = match std::fs::read_dir(folder(dir)).and_then(Iterator::collect::<io::Result<Vec<_>>>) {
         Ok(entries) => entries.iter().map(|entry| entry.file_name().to_string_lossy().into_owned()).collect(),
@@ -53,7 +54,7 @@ pub(crate) fn read(dir: &Path) -> Kept {
     for name in &names {
         // Beside these there may be damaged ones, and what a worker was writing when it ended.
         let Some(uid) = name.strip_suffix(".json") else { continue };
-        match read_file(&file_of(dir, uid), uid) {
+        match read_file(&file_of(dir, uid), uid, keys) {
             Ok(assignment) => kept.assignments.extend(assignment),
             Err(why) => kept.damaged.push(why),
         }
@@ -63,12 +64,15 @@ pub(crate) fn read(dir: &Path) -> Kept {
 }
 
 /// Reads a file, or puts it aside.
-fn read_file(path: &Path, uid: &str) -> Result<Option<Assignment>, String> {
+fn read_file(path: &Path, uid: &str, keys: &Keyring) -> Result<Option<Assignment>, String> {
     let read = match std::fs::read(path) {
         Err(error) => Err(error.to_string()),
         // A power loss came before the disk had any of it.
         Ok(bytes) if bytes.is_empty() => return Ok(None),
-        Ok(bytes) => parse(&bytes, uid),
+        Ok(bytes) => match frames::decode(keys, bytes) {
+            (plain, true) => parse(&plain, uid),
+            (_, false) => Err("the file cannot be decrypted".into()),
+        },
     };
     read.map(Some).map_err(|why| {
         let aside = path.with_extension("json.damaged");
@@ -89,6 +93,14 @@ mod tests {
     use super::*;
     use serde_json::json;
     use std::os::unix::fs::PermissionsExt;
+
+    fn put(dir: &Path, assignment: &Assignment) -> io::Result<()> {
+        super::put(dir, assignment, &Keyring::default())
+    }
+
+    fn read(dir: &Path) -> Kept {
+        super::read(dir, &Keyring::default())
+    }
 
     fn of(uid: &str) -> Assignment {
         let pod = json!({"metadata": {"uid": uid}});

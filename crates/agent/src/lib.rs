@@ -4,6 +4,7 @@
 //! acted on whether or not a session is open.
 
 mod assignments;
+pub mod caches;
 mod claims;
 mod detach;
 mod dial;
@@ -79,6 +80,8 @@ pub struct Options {
     pub masters: Arc<dyn Masters>,
     /// State: assignments, volumes, logs.
     pub dir: PathBuf,
+    /// Encrypts the caches in `dir`.
+    pub keys: at_rest::Keyring,
     pub runtime: Arc<dyn Runtime>,
     /// When images that nobody uses are removed.
     pub images: podlife::Thresholds,
@@ -209,7 +212,7 @@ impl Shared {
 pub async fn run(options: Options, mut stop: watch::Receiver<bool>) {
     let (up, up_receiver) = mpsc::channel(UP_MAX);
     let shared = Arc::new(Shared {
-        feed: Mutex::new(feed::Feed::load(&options.dir)),
+        feed: Mutex::new(feed::Feed::load(&options.dir, options.keys.clone())),
         options,
         worlds: watch::Sender::new(Arc::default()),
         unacked: Mutex::default(),

@@ -7,7 +7,6 @@ extern crate cli_support;
 mod credentials;
 mod kinds;
 mod logs;
-mod manifests;
 mod members;
 mod pause;
 mod placement;
@@ -16,7 +15,7 @@ mod user;
 mod verbs;
 mod worker;
 
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory, Parser, Subcommand};
 use master::{backup, recover, rejoin};
 use std::path::PathBuf;
 
@@ -49,15 +48,26 @@ enum Command {
         #[arg(long)]
         config: PathBuf,
     },
-    /// Create a new cluster in this host's empty data directory.
+    /// Create a new cluster, with this host as its first master.
     ///
-    /// Run this once, on the first master only, before `balsa master`.
-    #[command(after_help = "Examples:\n  balsa init --config master-1.yaml")]
-    Init {
-        /// Path to the first master's configuration file.
-        #[arg(long)]
-        config: PathBuf,
-    },
+    /// Run this once, on the first master only. It detects the host's address, writes the configuration, and prints the
+    /// commands that start the master and join other hosts.
+    #[command(
+        after_help = "Examples:\n  balsa init\n  balsa init --vip 10.0.0.100\n  balsa init --config master-1.yaml"
+    )]
+    Init(install::setup::InitArgs),
+    /// Configure this host as a master or worker of an existing cluster.
+    #[command(after_help = "Examples:\n  balsa join 10.0.0.100 --token TOKEN")]
+    Join(install::setup::JoinArgs),
+    /// Check this host and its configuration, and print a remedy for each problem.
+    ///
+    /// Exits with 1 if a check fails. Warnings do not affect the exit code.
+    #[command(after_help = "Examples:\n  balsa doctor\n  balsa doctor --config worker.yaml -o json")]
+    Doctor(install::doctor::Args),
+    /// Manage the key that encrypts a member's data directory.
+    #[command(after_help = "Examples:\n  balsa encryption rotate --config /etc/balsa/master.yaml")]
+    #[command(subcommand)]
+    Encryption(install::encryption::Verb),
     /// Run a worker.
     #[command(after_help = "Examples:\n  balsa worker --config worker.yaml")]
     Worker {
@@ -110,6 +120,19 @@ enum Command {
     Hollow(hollow::Args),
     #[command(flatten)]
     User(Box<verbs::Verb>),
+    /// Print a script that completes commands in a shell.
+    #[command(after_help = "Examples:\n  source <(balsa completion bash)")]
+    Completion {
+        /// The shell.
+        shell: clap_complete::Shell,
+    },
+    /// Write the manual pages (internal).
+    #[command(after_help = "Examples:\n  balsa man-pages DIR")]
+    #[command(hide = true)]
+    ManPages {
+        /// An existing directory.
+        dir: PathBuf,
+    },
     // `run` handles this before the arguments are parsed.
     /// Hold a pod's sandbox open (internal).
     #[command(after_help = "Examples:\n  balsa pause")]
@@ -193,7 +216,17 @@ fn run() -> u8 {
     told.log_internal_errors(false).init();
     let result = match cli.command {
         Command::Master { config } => master::run(&config),
-        Command::Init { config } => member::join::init(&config),
+        Command::Init(args) => install::setup::init(&args),
+        Command::Join(args) => install::setup::join(&args),
+        Command::Doctor(args) => install::doctor::run(&args),
+        Command::Encryption(verb) => install::encryption::run(&verb),
+        Command::Completion { shell } => {
+            let mut script = Vec::new();
+            clap_complete::generate(shell, &mut Cli::command(), "balsa", &mut script);
+            cli_support::output::bytes(&script);
+            Ok(())
+        }
+        Command::ManPages { dir } => clap_mangen::generate_to(Cli::command(), dir).map_err(Into::into),
         Command::Worker { config } => worker::run(&config),
         Command::Kubeconfig(args) => credentials::run(&args),
         Command::Hollow(args) => hollow::run(args),

@@ -86,7 +86,7 @@ pub(crate) fn explain(args: &Explain) -> Result<()> {
 
 pub(crate) fn plan(args: &Plan) -> Result<()> {
     let access = args.scope.at.access()?;
-    let objects = crate::manifests::read(&args.files)?.iter().map(|object| object.to_string().into()).collect();
+    let objects = cli_support::manifests::read(&args.files)?.iter().map(|object| object.to_string().into()).collect();
     let request = PlanRequest { namespace: args.scope.namespace(&access).into(), objects };
     let plan = call(&access, async |channel| {
         ObserveClient::new(channel).max_decoding_message_size(64 << 20).plan(request.clone()).await

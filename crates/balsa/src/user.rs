@@ -1,9 +1,10 @@
 //! The user's verbs on objects: apply, get, describe, delete, logs, exec. kubectl does more; these
 //! need nothing but this binary.
 
-use crate::{kinds, manifests};
+use crate::kinds;
 use anyhow::{Result, bail};
 use cli_support::connection::{Where, call, cluster, objects_client};
+use cli_support::manifests;
 use cli_support::output::{self, TableFormat};
 use client::Access;
 use objects::{Kind, Value, ValueExt, json, registry};

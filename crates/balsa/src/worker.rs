@@ -5,6 +5,7 @@ use anyhow::{Context, Result, bail};
 use authz::Role;
 use member::auto_runtime;
 use member::config::{Join, WorkerConfig};
+use member::encryption::Stored;
 use member::files::{BOOT_ID, DataDir, Identity};
 use member::join;
 use member::renewal;
@@ -145,8 +146,23 @@ async fn containers(config: &WorkerConfig, dir: &DataDir) -> Result<Containers> 
     Ok(Containers { runtime: Arc::new(runtime), network: Some(network), daemon, guard })
 }
 
+/// Checks the keys, and converts the caches to the current one.
+fn keys(config: &WorkerConfig, dir: &DataDir, is_new: bool) -> Result<at_rest::Keyring> {
+    let stored = match agent::caches::key_ids(&dir.0) {
+        ids if !ids.is_empty() => Stored::Encrypted(ids),
+        _ if is_new => Stored::Nothing,
+        _ => Stored::PlainText,
+    };
+    let keys = config.key_file().keys_for(&stored)?;
+    agent::caches::convert(&dir.0, &keys).context("rewriting the caches with the current encryption key")?;
+    config.key_file().announce(dir, &keys);
+    Ok(keys)
+}
+
 async fn serve(config: WorkerConfig, dir: DataDir) -> Result<()> {
-    if dir.identity_of(Role::Worker, &config.name)?.is_none() {
+    let is_new = dir.identity_of(Role::Worker, &config.name)?.is_none();
+    let keys = keys(&config, &dir, is_new)?;
+    if is_new {
         enroll(&config, &dir).await?;
     }
     tokio::spawn(renewal::keep_worker(dir.clone(), config.clone()));
@@ -184,6 +200,7 @@ async fn serve(config: WorkerConfig, dir: DataDir) -> Result<()> {
         addresses: config.masters,
         masters: Arc::new(TonicMasters::new(tls)),
         dir: dir.0,
+        keys,
         runtime: containers.runtime,
         images: agent::ImageThresholds {
             high_percent: config.images.high_percent,

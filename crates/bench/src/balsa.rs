@@ -268,6 +268,9 @@ fn configure(dir: &Path, ports: &[u16], profile: &str, i: usize, token: Option<&
         "name": format!("master-{}", i + 1), "dataDir": folder.join("data"), "address": "127.0.0.1",
         "apiPort": ports[2 * i], "peerPort": ports[2 * i + 1], "profile": profile,
     });
+    if std::env::var_os("BALSA_BENCH_NO_ENCRYPTION").is_some() {
+        config["encryption"] = json!({"enabled": false});
+    }
     if let Some(token) = token {
         // The first is asked by those that come after it; it is itself taken back by the second.
         let asked = if i == 0 { ports[2] } else { ports[0] };

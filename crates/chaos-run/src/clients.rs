@@ -124,7 +124,7 @@ async fn until_told(world: &World, request: Request) -> Told {
 }
 
 /// Starts `one` so often a second until told to stop, then waits for all that are under way.
-async fn at_rate<F: Future<Output = ()> + Send + 'static>(
+pub(super) async fn at_rate<F: Future<Output = ()> + Send + 'static>(
     world: &Arc<World>,
     per_second: u32,
     mut stop: watch::Receiver<bool>,

@@ -55,7 +55,7 @@ impl Commands {
         let start = ("start", self.start.as_ref());
         let restore = ("restore", self.restore.as_ref());
         Some(match fault {
-            Fault::Transfer => return None,
+            Fault::Transfer | Fault::KillPod | Fault::Drain => return None,
             Fault::Kill => [("kill", self.kill.as_ref()), start],
             Fault::Stop => [("stop", self.stop.as_ref()), start],
             Fault::Pause => [("pause", self.pause.as_ref()), ("resume", self.resume.as_ref())],

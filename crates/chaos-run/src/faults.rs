@@ -1,5 +1,6 @@
 //! Carries a schedule out: waits for each fault's time, harms, waits, heals, and takes all of it down.
 
+use super::pod_faults;
 use super::target::{Harm, NotDone, Target};
 use super::watchers::damaged_state;
 use super::world::World;
@@ -95,14 +96,20 @@ impl Faults {
             ended: None,
             error: None,
         };
-        match self.choose(&planned).await {
+        let chosen = match planned.fault {
+            Fault::KillPod => pod_faults::choose(world, &planned).await.map(Some),
+            _ => self.choose(&planned).await,
+        };
+        match chosen {
             Ok(Some((leader, members))) => (line.leader, line.members) = (leader, members),
             // The run ends: it is not to come any more.
             Ok(None) => return,
             Err(why) => line.error = Some(why),
         }
         let mut healed = true;
-        if line.error.is_none() {
+        if line.error.is_none() && planned.fault.is_of_pods() {
+            healed = self.of_pods(&mut line).await;
+        } else if line.error.is_none() {
             if planned.fault.harms_storage() {
                 world.storage_is_harmed(line.harmed());
             }
@@ -153,6 +160,22 @@ impl Faults {
             eprintln!("fault {} failed: {error}", planned.n);
         }
         world.recorder.fault(&line, healed);
+    }
+
+    /// Injects and reverts a fault through the API. Returns whether nothing is left of it.
+    async fn of_pods(&self, line: &mut FaultLine) -> bool {
+        let world = &self.world;
+        line.majority = world.n_whole() > world.masters.len() / 2;
+        line.begun_us = world.recorder.now_us();
+        line.held_us = line.begun_us;
+        eprintln!("{}", story(line));
+        let (injected, reverted) = pod_faults::inject(world, line, self.lasts(line)).await;
+        line.healed_us = world.recorder.now_us();
+        line.ended_us = line.healed_us;
+        world.mark(line.harmed(), false);
+        let is_reverted = reverted.is_ok();
+        line.error = reverted.and(injected).err().map(|error| format!("{error:#}"));
+        is_reverted
     }
 
     /// The leader, and whom the fault hits: nobody who is harmed already. They are marked. `None` once the run is to

@@ -1,6 +1,7 @@
 //! A report's folder: written while a run goes on, and read again to be judged.
 
 use anyhow::{Context, Result, bail};
+use chaos::application::{self, Event};
 use chaos::lines::{FaultLine, Line, Run};
 use chaos::{Planned, Report, Scenario, verdict};
 use parking_lot::Mutex;
@@ -96,6 +97,7 @@ impl Folder {
             began: OnceLock::new(),
             history: create("history.jsonl")?,
             faults: create("faults.jsonl")?,
+            timeline: create(TIMELINE)?,
             standing: Mutex::new(standing),
             standing_path: self.0.join(STANDING),
             failed: Mutex::default(),
@@ -133,9 +135,20 @@ impl Folder {
         let run: Run = serde_json::from_str(&self.read("run.json")?)
             .with_context(|| format!("{} is invalid", named("run.json")))?;
         let faults = self.lines("faults.jsonl", FaultLine::parse)?;
-        let report = verdict::judge(&scenario, &run, &faults, &self.lines("history.jsonl", Line::parse)?);
-        let json = serde_json::to_string_pretty(&report)? + "\n";
-        if let Err(error) = self.write("report.json", &json).and_then(|()| self.write("report.txt", &report.text())) {
+        let lines = self.lines("history.jsonl", Line::parse)?;
+        let events: Vec<Event> = match has(TIMELINE) {
+            true => self.lines(TIMELINE, |line| serde_json::from_str(line).map_err(|error| error.to_string()))?,
+            false => Vec::new(),
+        };
+        let mut report = verdict::judge(&scenario, &run, &faults, &lines);
+        application::judge(&mut report, &scenario, &run, &events);
+        let files = [
+            ("report.json", serde_json::to_string_pretty(&report)? + "\n"),
+            ("report.txt", report.text()),
+            ("report.html", chaos::html::document(&report, &run, &faults, &lines, &events)),
+            ("junit.xml", chaos::junit::document(&report, &run)),
+        ];
+        if let Err(error) = files.iter().try_for_each(|(name, text)| self.write(name, text)) {
             eprintln!("warning: cannot save the result: {error:#}");
         }
         Ok(report)
@@ -175,6 +188,9 @@ impl Lines {
     }
 }
 
+/// Reports of earlier versions do not have this file.
+const TIMELINE: &str = "timeline.jsonl";
+
 const TOGETHER_BYTES: usize = 64 << 10;
 
 /// The file of what stands, on the disk before it does, for whoever finds the run itself dead.
@@ -193,6 +209,7 @@ pub(super) struct Recorder {
     began: OnceLock<Instant>,
     history: Mutex<Lines>,
     faults: Mutex<Lines>,
+    timeline: Mutex<Lines>,
     standing: Mutex<Standing>,
     standing_path: PathBuf,
     /// Why the first thing could not be written.
@@ -241,6 +258,14 @@ impl Recorder {
 
     pub(super) fn line(&self, line: &Line) {
         self.append(&self.history, line);
+    }
+
+    pub(super) fn event(&self, event: &Event) {
+        self.append(&self.timeline, event);
+    }
+
+    pub(super) fn n_events(&self) -> u64 {
+        self.timeline.lock().n
     }
 
     /// Before a fault begins, which it must not where this fails.
@@ -294,6 +319,7 @@ impl Recorder {
             lines.closed = true;
             lines.n
         };
+        finish(&self.timeline);
         let (history, faults) = (finish(&self.history), finish(&self.faults));
         (history, faults, self.failed.lock().clone())
     }

@@ -5,11 +5,15 @@
 #[macro_use]
 extern crate cli_support;
 
+mod api;
+mod application;
 mod bits;
 mod clients;
 mod commands;
 mod faults;
 mod folder;
+mod pod_faults;
+mod probes;
 mod target;
 mod watchers;
 mod world;
@@ -24,6 +28,7 @@ use commands::Commands;
 use dev_cluster::Cluster;
 use faults::Faults;
 use folder::Folder;
+use probes::Prober;
 use std::fs::{File, TryLockError};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -179,6 +184,8 @@ struct Plan {
     text: String,
     seed: u64,
     planned: Vec<Planned>,
+    manifests: Vec<objects::Value>,
+    probers: Vec<Arc<Prober>>,
     runtime: Runtime,
     /// True once the run is to end early.
     stop: Arc<watch::Sender<bool>>,
@@ -221,14 +228,25 @@ impl Plan {
         for rule in schedule::never_come(&scenario, &planned).map_err(told)? {
             eprintln!("{rule}");
         }
+        let application = scenario.application.clone().unwrap_or_default();
+        let beside = |file: &PathBuf| path.parent().unwrap_or(Path::new("")).join(file);
+        let manifests = cli_support::manifests::read(&application.manifests.iter().map(beside).collect::<Vec<_>>());
+        let manifests = manifests.context("application.manifests")?;
+        let prober =
+            |(i, probe)| Prober::new(probe).map(Arc::new).with_context(|| format!("application.probes[{i}].url"));
+        let probers = application.probes.iter().enumerate().map(prober).collect::<Result<_>>()?;
         let runtime = cli_support::multi_thread("chaos", 2)?;
         let stop = until_interrupted(&runtime)?;
-        Ok(Plan { scenario, text, seed, planned, runtime, stop })
+        Ok(Plan { scenario, text, seed, planned, manifests, probers, runtime, stop })
     }
 
     fn on_dev(&self, dir: &Path, report: &Path) -> Result<()> {
         let cluster = Cluster::open(dir)?;
         let _alone = harmed_by_one(dir)?;
+        for image in self.scenario.application.iter().flat_map(|application| &application.images) {
+            let added = image.add.iter().flat_map(|path| ["--add", path]);
+            of_dev(&["image", &image.name, &image.program].into_iter().chain(added).collect::<Vec<_>>(), dir)?;
+        }
         self.on(Target::Dev(cluster), &dir.join("kubeconfig"), report)
     }
 
@@ -247,7 +265,8 @@ impl Plan {
         }
         let folder = Folder::create(report)?;
         let (masters, workers, disk) = (spec.masters.to_string(), spec.workers.to_string(), DISK_MIB.to_string());
-        let mut words = vec!["up", "--masters", &masters, "--workers", &workers, "--runtime", "process"];
+        let runtime = if self.manifests.is_empty() { "process" } else { "containerd" };
+        let mut words = vec!["up", "--masters", &masters, "--workers", &workers, "--runtime", runtime];
         words.extend(["--profile", spec.profile.name()]);
         if self.scenario.faults.iter().any(|rule| rule.fault.needs_disk()) {
             words.extend(["--master-disk", &disk]);
@@ -298,6 +317,9 @@ impl Plan {
         }
         self.check_names(&names, &workers)?;
         target.check(&self.scenario, &names)?;
+        if !target.sees_for_itself() && self.scenario.application.as_ref().is_some_and(|one| !one.images.is_empty()) {
+            bail!("application.images: requires a development cluster; push the images to a registry instead");
+        }
         let folder = Folder::create(report)?;
         let recorder = folder.begin(&self.text, &self.planned, self.stop.clone())?;
         let connected = members
@@ -318,9 +340,9 @@ impl Plan {
         };
         // What clients draw need not be told again: only faults are fixed by the seed.
         let rng = Rng::new(cli_support::seed());
-        let world = Arc::new(World::new(self.scenario.clone(), recorder, masters, workers, rng));
-        eprintln!("seed {}: {} faults planned", self.seed, self.planned.len());
         let kubectl = format!("kubectl --kubeconfig {}", std::path::absolute(kubeconfig)?.display());
+        let world = Arc::new(World::new(self.scenario.clone(), recorder, masters, workers, kubectl.clone(), rng));
+        eprintln!("seed {}: {} faults planned", self.seed, self.planned.len());
         let played = self.runtime.block_on(self.play(&world, target, &mut run, &kubectl));
         run.unsent = world.unsent.load(Ordering::Relaxed);
         run.reads_failed = world.reads_failed.load(Ordering::Relaxed);
@@ -328,6 +350,7 @@ impl Plan {
         run.ended = std::mem::take(&mut *world.ended.lock());
         let (history_lines, fault_lines, unwritten) = world.recorder.finish();
         (run.history_lines, run.fault_lines) = (history_lines, fault_lines);
+        run.timeline_lines = world.recorder.n_events();
         if unwritten.is_some() {
             // Of a history with holes nothing is judged.
             run.last_write = None;
@@ -368,7 +391,12 @@ impl Plan {
                 bail!("cannot create {namespace}: {}", why.unwrap_or(format!("{end:?}")));
             }
         }
-        let played = self.work_and_faults(world, target, run).await;
+        let mut created = Vec::new();
+        let played = match application::deploy(world, &self.manifests, &mut created).await {
+            Ok(()) => self.work_and_faults(world, target, run, &created).await,
+            failed => failed,
+        };
+        let played = played.and(application::remove(world, &created).await);
         match clients::clean_up(world).await {
             Ok(()) => world.recorder.is_gone(&namespace),
             Err(error) => {
@@ -379,12 +407,25 @@ impl Plan {
         played
     }
 
-    async fn work_and_faults(&self, world: &Arc<World>, target: Target, run: &mut Run) -> Result<()> {
+    async fn work_and_faults(
+        &self,
+        world: &Arc<World>,
+        target: Target,
+        run: &mut Run,
+        created: &[protos::objects::Key],
+    ) -> Result<()> {
         clients::deploy(world).await?;
         let maps = Arc::new(clients::Maps::new(world));
         let (of_maps, of_pods) = (watchers::of_maps(world).await?, watchers::of_pods(world));
         maps.create(&self.stop).await?;
         self.until_deployed(world).await?;
+        let mut stopped = self.stop.subscribe();
+        tokio::select! {
+            _ = stopped.wait_for(|stop| *stop) => bail!("interrupted before the scenario started"),
+            ready = self.until_serving(world, created, DEPLOYED_MAX) => ready.map_err(|missing| {
+                anyhow::anyhow!("no faults were injected because the application is not ready: {missing}")
+            })?,
+        }
         let first_term = world.term().await;
         run.begun_us = world.recorder.begin();
         let (end, ended) = watch::channel(false);
@@ -392,6 +433,10 @@ impl Plan {
         asking.spawn(clients::writers(world.clone(), maps.clone(), ended.clone()));
         asking.spawn(clients::readers(world.clone(), ended.clone()));
         asking.spawn(clients::pods(world.clone(), ended.clone()));
+        asking.spawn(probes::leaders(world.clone(), ended.clone()));
+        for prober in &self.probers {
+            asking.spawn(prober.clone().run(world.clone(), ended.clone()));
+        }
         let faults = Faults { world: world.clone(), target: Arc::new(target), stop: self.stop.subscribe() };
         let faults = Arc::new(faults);
         faults.clone().carry_out(self.planned.clone()).await;
@@ -405,6 +450,11 @@ impl Plan {
             Converged::In(ms) => run.converged_ms = Some(ms),
             Converged::Not(missing) => run.missing = Some(missing),
             Converged::Broken(why) => run.interrupted = run.interrupted.take().or(Some(why)),
+        }
+        if let Err(missing) =
+            self.until_serving(world, created, Duration::from_millis(world.scenario.limits.converges.0)).await
+        {
+            run.missing.get_or_insert(missing);
         }
         run.terms = first_term.zip(world.term().await).map(<[u64; 2]>::from);
         end.send_replace(true);
@@ -426,6 +476,25 @@ impl Plan {
             run.pods_unseen = watched_pods(world, of_pods).await.err();
         }
         Ok(())
+    }
+
+    /// Waits until the application's workloads are ready and its probes succeed.
+    async fn until_serving(
+        &self,
+        world: &World,
+        created: &[protos::objects::Key],
+        patience: Duration,
+    ) -> Result<(), String> {
+        let missing = async || {
+            let mut missing = application::missing(world, created).await;
+            for prober in &self.probers {
+                if missing.is_none() {
+                    missing = prober.missing(world).await;
+                }
+            }
+            missing
+        };
+        until_nothing(patience, missing).await
     }
 
     /// What is missing of the Deployment later is the faults' doing.

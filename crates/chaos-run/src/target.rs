@@ -194,6 +194,7 @@ impl Target {
         match fault.fault {
             // Nobody is harmed: the leader does it.
             Fault::Transfer => {}
+            Fault::KillPod | Fault::Drain => {}
             Fault::Kill => signal(Signal::SIGKILL)?,
             Fault::Stop => signal(Signal::SIGTERM)?,
             Fault::Pause => signal(Signal::SIGSTOP)?,
@@ -274,6 +275,7 @@ impl Target {
                 Ok(())
             }
             Fault::Kill | Fault::Stop | Fault::Pause | Fault::ClockSkew | Fault::BitFlip | Fault::Transfer => Ok(()),
+            Fault::KillPod | Fault::Drain => Ok(()),
         };
         let healed = each(&names, |name| heal(cluster, fault, name).with_context(|| format!("restoring {name}")));
         match (let_go, healed) {
@@ -290,7 +292,7 @@ fn by_hand(fault: Fault, name: &str, dir: &Path, data: &Path) -> Vec<String> {
     // It may have ended already.
     let kill = format!("{} || true", dev("kill"));
     let first = match fault {
-        Fault::Kill | Fault::Stop | Fault::Pause | Fault::Transfer => vec![],
+        Fault::Kill | Fault::Stop | Fault::Pause | Fault::Transfer | Fault::KillPod | Fault::Drain => vec![],
         Fault::Cut => vec![dev("heal")],
         // Between two stalls it is not frozen.
         Fault::SlowDisk => vec![format!("fsfreeze --unfreeze {data} || true")],
@@ -306,6 +308,7 @@ fn by_hand(fault: Fault, name: &str, dir: &Path, data: &Path) -> Vec<String> {
 fn heal(cluster: &Cluster, fault: Fault, name: &str) -> Result<()> {
     match fault {
         Fault::Kill | Fault::Stop | Fault::Cut | Fault::SlowDisk | Fault::FullDisk | Fault::Transfer => {}
+        Fault::KillPod | Fault::Drain => {}
         // It may have ended itself.
         Fault::Pause if !cluster.runs(name) => {}
         Fault::Pause => drop(cluster.signal(name, Signal::SIGCONT)?),

@@ -59,6 +59,8 @@ pub(super) struct World {
     pub(super) workers: Vec<String>,
     /// Marks this run's objects, and makes its request ids its own.
     pub(super) nonce: String,
+    /// The kubectl command for this cluster, for the instructions in standing.json.
+    pub(super) kubectl: String,
     pub(super) unsent: AtomicU64,
     pub(super) reads_failed: AtomicU64,
     /// Why the last of them failed.
@@ -167,11 +169,13 @@ impl World {
         recorder: Recorder,
         masters: Vec<Master>,
         workers: Vec<String>,
+        kubectl: String,
         mut rng: Rng,
     ) -> World {
         let nonce = rng.suffix(6);
         World {
             nonce,
+            kubectl,
             scenario,
             recorder,
             masters,

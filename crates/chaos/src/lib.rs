@@ -4,8 +4,11 @@
 //! the verdict. Who harms members and runs clients is `balsa chaos`; docs/chaos.md is for users.
 
 mod agree;
+pub mod application;
 mod doubts;
 mod failover;
+pub mod html;
+pub mod junit;
 pub mod lines;
 mod refusals;
 pub mod scenario;

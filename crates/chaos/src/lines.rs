@@ -173,6 +173,8 @@ pub struct Run {
     /// Lines that were written, so that a file that was cut short is found.
     pub history_lines: u64,
     pub fault_lines: u64,
+    #[serde(default)]
+    pub timeline_lines: u64,
     /// The revision of the write after all others, once the watchers were waited for: up to it the history is
     /// complete.
     pub last_write: Option<u64>,

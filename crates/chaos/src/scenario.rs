@@ -2,6 +2,7 @@
 //!
 //! Read from YAML; every field is described in docs/chaos.md. Unknown fields are refused by name.
 
+use crate::application::{Application, Share};
 use crate::span::{Millis, Pace};
 use serde::{Deserialize, Serialize};
 
@@ -24,6 +25,8 @@ pub struct Scenario {
     pub faults: Vec<Rule>,
     #[serde(default)]
     pub workload: Workload,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub application: Option<Application>,
     /// The invariants judged; all by default.
     #[serde(default, deserialize_with = "at_least_one")]
     pub invariants: Vec<String>,
@@ -91,6 +94,9 @@ pub struct Rule {
     /// `bit-flip`: how many bits.
     #[serde(default)]
     pub bits: Option<u32>,
+    /// `kill-pod`: a label selector for the application's pods.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub selector: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -120,9 +126,14 @@ pub enum Fault {
     FailingDisk,
     /// The leader hands leadership over, as `balsa members transfer` has it do; nobody is harmed.
     Transfer,
+    /// Pods of the application are deleted without a grace period.
+    KillPod,
+    /// A worker is cordoned and its pods are evicted; reverted by uncordoning it.
+    Drain,
 }
 
 impl Fault {
+    /// The faults of members.
     pub const ALL: [Fault; 11] = [
         Fault::Kill,
         Fault::Stop,
@@ -150,7 +161,14 @@ impl Fault {
             Fault::BitFlip => "bit-flip",
             Fault::FailingDisk => "failing-disk",
             Fault::Transfer => "transfer",
+            Fault::KillPod => "kill-pod",
+            Fault::Drain => "drain",
         }
+    }
+
+    /// Whether it is injected through the API, and leaves every process of Balsa alone.
+    pub fn is_of_pods(self) -> bool {
+        matches!(self, Fault::KillPod | Fault::Drain)
     }
 
     /// Whether a member is the worse for it. One that hands over goes on, and clients may ask it.
@@ -180,7 +198,7 @@ impl Fault {
 
     /// Whether a leader under it leads no longer. (A full disk may go unnoticed: logs reuse their files.)
     pub fn unseats(self) -> bool {
-        !matches!(self, Fault::SlowDisk | Fault::FullDisk)
+        !matches!(self, Fault::SlowDisk | Fault::FullDisk) && !self.is_of_pods()
     }
 }
 
@@ -304,6 +322,9 @@ pub struct Limits {
     pub bind_p99: Option<Millis>,
     /// Terms that begin from the start of the scenario until the cluster is whole in the end.
     pub leader_changes: Option<u64>,
+    /// Failed requests of each of the application's probes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub failed_requests: Option<Share>,
 }
 
 impl Default for Limits {
@@ -315,6 +336,7 @@ impl Default for Limits {
             failover_p99: None,
             bind_p99: None,
             leader_changes: None,
+            failed_requests: None,
         }
     }
 }
@@ -353,6 +375,7 @@ impl Scenario {
     pub fn parse(text: &str) -> Result<Scenario, String> {
         let scenario: Scenario = serde_saphyr::from_str(text).map_err(|error| error.to_string())?;
         crate::refusals::check(&scenario)?;
+        crate::application::check(&scenario)?;
         Ok(scenario)
     }
 

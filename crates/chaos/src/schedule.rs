@@ -163,7 +163,10 @@ pub fn check_names(scenario: &Scenario, masters: &[String], workers: &[String]) 
     let words = ["leader", "follower", "master", "worker", "masters", "workers"];
     for (i, rule) in scenario.faults.iter().enumerate() {
         let Target::Word(name) = &rule.target else { continue };
-        if words.contains(&name.as_str()) || masters.contains(name) {
+        if rule.fault == Fault::Drain && masters.contains(name) && !workers.contains(name) {
+            return Err(format!("faults[{i}].target: {name} is a master, but only workers can be drained"));
+        }
+        if words.contains(&name.as_str()) || masters.contains(name) || rule.fault == Fault::KillPod {
             continue;
         }
         if !workers.contains(name) {

@@ -57,6 +57,12 @@ impl Report {
                 "  pods     {pods} created by clients, {bound} bound in total, {doubles} bound twice\n"
             ));
         }
+        for probe in &self.probes {
+            text.push_str(&format!(
+                "  probe    {}: {} of {} requests failed\n",
+                probe.name, probe.failed, probe.requests
+            ));
+        }
         if counts.unsent > 0 {
             text.push_str(&format!("  unsent   {} requests (too many in flight)\n", counts.unsent));
         }

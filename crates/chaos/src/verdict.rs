@@ -58,6 +58,9 @@ pub struct Report {
     pub binds: BTreeMap<String, Percentiles>,
     pub failovers: Vec<Failover>,
     pub converged_ms: Option<u64>,
+    /// The results of the application's probes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub probes: Vec<crate::application::Summary>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -192,11 +195,12 @@ pub fn judge(scenario: &Scenario, run: &Run, faults: &[FaultLine], lines: &[Line
         binds,
         failovers,
         converged_ms: run.converged_ms,
+        probes: Vec::new(),
     }
 }
 
 /// Names and values are anybody's: what a terminal would obey is told by its number.
-fn printable(what: &str) -> String {
+pub(crate) fn printable(what: &str) -> String {
     let mut told = String::with_capacity(what.len());
     for c in what.chars() {
         match c.is_control() {

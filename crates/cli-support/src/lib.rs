@@ -5,6 +5,8 @@ pub mod output;
 
 pub mod connection;
 pub mod kubeconfig;
+pub mod manifests;
 mod process;
+pub mod progress;
 
 pub use process::{CLOCK_SKEW, allow_open_files, multi_thread, now, seed, stop_signal};

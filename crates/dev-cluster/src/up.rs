@@ -5,6 +5,7 @@ use super::lock::Lock;
 use super::topology::{IpFamily, MASTERS_MAX, Mode, WORKERS_MAX};
 use super::{disk, network, readiness, shell_word};
 use anyhow::{Context, Result, bail};
+use cli_support::progress::Progress;
 use cli_support::{connection, kubeconfig};
 use client::Access;
 use member::config::{Join, MasterConfig, Vip, WorkerConfig};
@@ -45,6 +46,7 @@ fn master_config(cluster: &Cluster, name: &str, join: Option<Join>) -> MasterCon
         oidc: None,
         audit: None,
         limits: None,
+        encryption: None,
     }
 }
 
@@ -74,6 +76,7 @@ fn worker_config(
         max_pods: 110,
         images: Default::default(),
         logs: Default::default(),
+        encryption: None,
         // A development machine often has less than a tenth of its disk free.
         eviction: member::config::Eviction { disk_available: "256Mi".into(), ..Default::default() },
     }
@@ -127,6 +130,7 @@ pub(super) fn up(asked: &Asked, runtime: &str, dir: &Path) -> Result<()> {
     std::fs::create_dir_all(dir).with_context(|| format!("creating {}", dir.display()))?;
     let _lock = Lock::take(dir, Duration::ZERO)?;
     let cluster = Cluster::plan(dir, runtime, profile.as_deref(), ip_family)?;
+    let progress = Progress::start("Creating the cluster");
     // A cluster that was complete once is never initialized again, even if a master lost its disk.
     if cluster.dir.join("complete").exists() {
         check_size(&cluster, "master", asked_masters)?;
@@ -137,6 +141,7 @@ pub(super) fn up(asked: &Asked, runtime: &str, dir: &Path) -> Result<()> {
                 cluster.dir.display()
             );
         }
+        drop(progress);
         return up_again(&cluster, dir, started);
     }
     let named = |role: &str, n: usize| (1..=n).map(|i| format!("{role}-{i}")).collect::<Vec<_>>();
@@ -195,6 +200,7 @@ pub(super) fn up(asked: &Asked, runtime: &str, dir: &Path) -> Result<()> {
         std::fs::create_dir_all(cluster.node_dir(BALANCER))?;
     }
     std::fs::write(cluster.dir.join("complete"), "")?;
+    drop(progress);
     up_again(&cluster, dir, started)
 }
 
@@ -275,9 +281,10 @@ fn first_unready(cluster: &Cluster, names: &[String], access: &Access) -> Result
 
 /// Waits until every member is ready at once; fails with the words of one that is not.
 fn wait_until_ready(cluster: &Cluster, names: &[String], access: &Access) -> Result<()> {
-    let started = Instant::now();
+    let (started, progress) = (Instant::now(), Progress::start("Starting the members"));
     loop {
         let Err(Unready { name, why, for_good }) = first_unready(cluster, names, access) else { return Ok(()) };
+        progress.step(format!("Waiting for {name}"));
         if for_good && cluster.process(&name).is_some() {
             bail!("{name} is not ready: {why}");
         }

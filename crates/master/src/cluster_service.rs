@@ -31,6 +31,9 @@ pub(crate) struct ClusterService {
     pub(crate) changes: Changes,
     /// Where this master was told to join.
     pub(crate) join_server: Option<String>,
+    /// The settings that `balsa join` copies.
+    pub(crate) vip: Option<String>,
+    pub(crate) profile: String,
 }
 
 fn unavailable(error: impl std::fmt::Display) -> Status {
@@ -382,6 +385,9 @@ impl CertificateAuthority for ClusterService {
             cluster_id: self.cluster_id.clone(),
             epoch: self.epoch,
             members: if role == Role::Master { self.members() } else { Vec::new() },
+            api_addresses: self.members().into_iter().map(|member| member.api_addr).collect(),
+            vip: self.vip.clone().unwrap_or_default(),
+            profile: self.profile.clone(),
         }))
     }
 }

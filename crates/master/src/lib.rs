@@ -15,6 +15,7 @@ pub mod recover;
 pub mod rejoin;
 mod scrub;
 mod serve;
+mod storage;
 mod vip;
 
 pub use serve::run;

@@ -23,7 +23,6 @@ use nix::sys::socket::{setsockopt, sockopt};
 use protos::cluster::certificate_authority_server::CertificateAuthorityServer;
 use protos::cluster::cluster_client::ClusterClient;
 use protos::cluster::cluster_server::ClusterServer;
-use raft_disk::RocksDisk;
 use raft_node::{Changes, Disk, Failure, Member, Node, Options, RaftService, TonicTransport};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::{Path, PathBuf};
@@ -193,7 +192,7 @@ struct Start {
     identity: Identity,
     ca: String,
     raft_dir: PathBuf,
-    disk: Arc<RocksDisk>,
+    disk: Arc<dyn Disk>,
     /// The storage of repairs that were given up.
     given_up: Vec<String>,
     /// Of the first start after `init`: this master becomes the cluster.
@@ -205,10 +204,10 @@ struct Start {
 impl Start {
     async fn of(config: &MasterConfig, dir: &DataDir) -> Result<Start> {
         let identity = identity(config, dir).await?;
-        let given_up = recover::given_up(dir, &identity)?;
+        let given_up = recover::given_up(dir, &identity, &config.key_file())?;
         let ca = dir.ca()?;
         let raft_dir = dir.path(&identity.raft_dir());
-        let disk = Arc::new(RocksDisk::open(&raft_dir).map_err(storage_error)?);
+        let disk = crate::storage::open(dir, &identity.raft_dir(), &config.key_file())?;
         let joined = disk.get(JOINED).map_err(storage_error)?.is_some();
         if joined {
             // A start that ended before it could: with a later disk they would say that it may be empty.
@@ -340,6 +339,8 @@ impl Api {
             }),
             changes: Changes::new(node.clone()),
             join_server: config.join.as_ref().map(|join| join.server.clone()),
+            vip: config.vip.as_ref().map(|_| config.server()),
+            profile: config.profile.clone(),
         });
         let peers = Arc::new(PeerMasters::new(node.clone(), dir.clone()));
         hub.set_peers(peers.clone());
@@ -540,7 +541,7 @@ async fn cannot_go_on(
     }
 }
 
-fn storage_error(error: impl Into<anyhow::Error>) -> anyhow::Error {
+pub(crate) fn storage_error(error: impl Into<anyhow::Error>) -> anyhow::Error {
     Cause::Storage.error(error.into())
 }
 

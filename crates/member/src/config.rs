@@ -1,6 +1,7 @@
 //! Configuration files, as `cluster-configs/` shows them. Unknown fields are refused by name.
 
 pub use crate::api_config::{Audit, Limits, Oidc};
+use crate::encryption::{Encryption, KeyFile};
 use agent::ImageThresholds;
 use anyhow::{Context, Result, bail};
 use objects::network;
@@ -68,6 +69,10 @@ pub struct MasterConfig {
     /// Limits that protect the masters. Use the same values on all masters.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limits: Option<Limits>,
+    /// Encryption of the Raft log and checkpoints on this host's disk. Default: enabled for a new data directory, and unchanged for an
+    /// existing one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub encryption: Option<Encryption>,
 }
 
 /// The `backup` section of a master's configuration.
@@ -84,6 +89,10 @@ pub struct Backup {
     /// Number of most recent backup files to keep. Minimum: 1. Default: 14.
     #[serde(default = "default_kept")]
     pub keep: usize,
+    /// Public `age` keys, such as `age1...`, to which the files are encrypted. Default: none; the files are not
+    /// encrypted.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub recipients: Vec<String>,
 }
 
 /// Backups are not taken more often: each reads the whole state.
@@ -106,6 +115,7 @@ impl Backup {
 
     fn check(&self) -> Result<()> {
         self.period()?;
+        crate::encryption::recipients(&self.recipients).context("backup.recipients")?;
         if self.keep == 0 {
             bail!("backup.keep: must be at least 1");
         }
@@ -233,6 +243,10 @@ pub struct WorkerConfig {
     /// Rotation, retention and shipping of container logs. Default: the default of each key.
     #[serde(default)]
     pub logs: Logs,
+    /// Encryption of the cached pods and Secrets on this host's disk. Default: enabled for a new data directory, and unchanged for an
+    /// existing one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub encryption: Option<Encryption>,
 }
 
 /// The `logs` section of a worker's configuration.
@@ -508,6 +522,10 @@ impl MasterConfig {
         Ok(config)
     }
 
+    pub fn key_file(&self) -> KeyFile {
+        KeyFile::new(self.encryption.as_ref(), &self.data_dir)
+    }
+
     pub fn limits(&self) -> Result<front::protection::Limits> {
         self.limits.clone().unwrap_or_default().checked()
     }
@@ -586,6 +604,10 @@ impl MasterConfig {
 }
 
 impl WorkerConfig {
+    pub fn key_file(&self) -> KeyFile {
+        KeyFile::new(self.encryption.as_ref(), &self.data_dir)
+    }
+
     pub fn load(path: &Path) -> Result<WorkerConfig> {
         let mut config: WorkerConfig = load(path)?;
         check_name(&config.name)?;
@@ -655,7 +677,7 @@ mod tests {
     #[test]
     fn an_interval_has_a_unit() {
         let period = |interval: &str| {
-            let backup = Backup { directory: "/b".into(), interval: interval.into(), keep: 1 };
+            let backup = Backup { directory: "/b".into(), interval: interval.into(), keep: 1, recipients: Vec::new() };
             backup.period().map(|period| period.as_secs()).map_err(|error| error.to_string())
         };
         assert_eq!(

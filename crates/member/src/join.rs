@@ -17,8 +17,7 @@ use tonic::transport::{Channel, Endpoint};
 
 /// `balsa init`: makes the cluster's authority, the first master's identity, the join tokens and an
 /// administrator's kubeconfig. Explicit and once: an empty master never initializes by itself.
-pub fn init(config: &Path) -> Result<()> {
-    let config = MasterConfig::load(config)?;
+pub fn create_cluster(config: &MasterConfig) -> Result<Bootstrap> {
     let dir = DataDir::create(&config.data_dir)?;
     let _held = dir.hold()?;
     if dir.identity_as(Role::Master)?.is_some() || dir.raft_folders()?.iter().any(|name| name != UNBORN) {
@@ -28,6 +27,7 @@ pub fn init(config: &Path) -> Result<()> {
         );
     }
     dir.remove_unborn()?;
+    config.key_file().keys_for(&crate::encryption::Stored::Nothing)?;
     let mut rng = stdx::Rng::new(cli_support::seed());
     let cluster_id = rng.uuid();
     let authority = Authority::generate(&cluster_id)?;
@@ -42,9 +42,17 @@ pub fn init(config: &Path) -> Result<()> {
         network: config.network_entries(),
     };
     dir.write(crate::files::BOOTSTRAP, &serde_json::to_string(&bootstrap)?)?;
-    first_credentials(&dir, &config, &authority)?;
+    first_credentials(&dir, config, &authority)?;
     // Last: its presence means that the folder is complete.
     dir.save_identity(&Identity { cluster_id, node_id: fresh_id(), name: config.name.clone(), epoch: FIRST_EPOCH })?;
+    Ok(bootstrap)
+}
+
+/// `balsa init --config FILE`.
+pub fn init(config: &Path) -> Result<()> {
+    let config = MasterConfig::load(config)?;
+    create_cluster(&config)?;
+    let dir = DataDir(config.data_dir.clone());
     println!("Created a new cluster on {}.", config.name);
     println!("  start the master  balsa master --config FILE");
     println!("  admin kubeconfig  {}", dir.path("admin.kubeconfig").display());

@@ -7,6 +7,7 @@ extern crate cli_support;
 mod api_config;
 pub mod authority;
 pub mod config;
+pub mod encryption;
 pub mod exit;
 pub mod files;
 mod host;

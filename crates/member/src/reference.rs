@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-const SOURCE: &str = concat!(include_str!("config.rs"), include_str!("api_config.rs"));
+const SOURCE: &str = concat!(include_str!("config.rs"), include_str!("api_config.rs"), include_str!("encryption.rs"));
 
 const INTRODUCTION: &str = "# Configuration reference
 

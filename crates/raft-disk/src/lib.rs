@@ -8,6 +8,7 @@
 //! and their reasons stand at `log_options`, `singles_options`, `entries_options` and `common_options`.
 
 mod chores;
+pub mod encrypted;
 mod extent;
 mod manifest;
 mod mark;
@@ -337,6 +338,16 @@ impl RocksDisk {
     /// When a process last worked on the disk in this folder, to a second, by its machine's clock.
     pub fn last_used(path: &Path) -> io::Result<SystemTime> {
         std::fs::metadata(path.join(mark::NAME))?.modified()
+    }
+
+    /// Reads one of the log's single values without changing any file.
+    pub fn peek(path: &Path, key: &[u8]) -> Result<Option<Vec<u8>>, OpenError> {
+        if !path.join(EXISTS).exists() {
+            return Ok(None);
+        }
+        let log = RocksDisk::open_log_read_only(path)?;
+        let Some(singles) = log.cf_handle(SINGLES) else { return Ok(None) };
+        log.get_cf(singles, key).map_err(|source| unopened(path, source))
     }
 
     /// For looking: nothing is changed, and every write fails.

@@ -224,6 +224,7 @@ impl Workers {
             protection: None,
             logs: agent::LogOptions::default(),
             measures: false,
+            keys: Default::default(),
             clock: Arc::new(move || weak.upgrade().map(|cluster| cluster.workers.now(worker)).unwrap_or_default()),
             boot_id: rng.uuid(),
         };

@@ -8,10 +8,13 @@ mod demo;
 mod dev;
 mod failover;
 mod fields;
+#[cfg(test)]
+mod guide;
 mod idle;
 mod kills;
 mod lint;
 mod network;
+mod package;
 mod setup;
 mod test;
 
@@ -79,6 +82,7 @@ cargo xtask bench failover [--kills N] [--others N] [--report DIR] [-o json]
                             frozen, cut off and stopped (100 each) under 500
                             writes/s: ms until writes and binds go on; fails
                             when a target is missed
+cargo xtask package         a .deb and a tarball, in target/package
 cargo xtask build           the release binary, with RocksDB from the cache
 
 If ROCKSDB_LIB_DIR is set, the RocksDB library in that directory is linked
@@ -104,6 +108,7 @@ fn main() -> Result<()> {
         ["fuzz", seconds] => test::fuzz(seconds),
         ["bench", "store", flags @ ..] => bench::store(flags),
         ["bench", what @ ("scale" | "churn" | "steady" | "hollow"), flags @ ..] => bench::alone(what, flags),
+        ["package"] => package::run(),
         ["build"] => build(&setup::prepare(Purpose::Build)?),
         [] | ["help" | "--help" | "-h"] => {
             println!("{HELP}");

@@ -85,7 +85,7 @@ fn has_python_grpc() -> bool {
 fn missing(purpose: Purpose) -> Vec<(Purpose, &'static str)> {
     let busybox = || Path::new("/bin/busybox").exists();
     let has = |path: &str| Path::new(path).exists();
-    let table: [(Purpose, bool, &[&str]); 18] = [
+    let table: [(Purpose, bool, &[&str]); 20] = [
         (Purpose::Build, has_libclang(), &["libclang-dev"]),
         (Purpose::Build, exists("g++"), &["g++"]),
         (Purpose::Run, exists("containerd") && exists("ctr"), &["containerd"]),
@@ -108,6 +108,8 @@ fn missing(purpose: Purpose) -> Vec<(Purpose, &'static str)> {
         // The StatefulSet test runs it in containers.
         (Purpose::Test, has("/usr/lib/postgresql") && exists("pg_ctlcluster"), &["postgresql"]),
         (Purpose::Test, exists("prometheus") && exists("promtool"), &["prometheus"]),
+        (Purpose::Test, exists("systemd-analyze"), &["systemd"]),
+        (Purpose::Test, exists("curl") && exists("man"), &["curl", "man-db"]),
         (Purpose::Test, exists("chromium"), &["chromium", "fonts-dejavu-core"]),
         // The gRPC example in Python, and the stubs of the one in Go.
         (Purpose::Test, has_python_grpc(), &["python3-grpcio", "python3-protobuf"]),
@@ -211,7 +213,7 @@ fn locked(name: &str) -> Result<String> {
     Ok(version.with_context(|| format!("{name} has no version in Cargo.lock"))?.to_string())
 }
 
-fn cache() -> Result<PathBuf> {
+pub(crate) fn cache() -> Result<PathBuf> {
     let home = || std::env::var_os("HOME").map(|home| PathBuf::from(home).join(".cache"));
     let base = std::env::var_os("XDG_CACHE_HOME").map(PathBuf::from).or_else(home);
     Ok(base.context("neither XDG_CACHE_HOME nor HOME is set")?.join("balsa"))

@@ -40,7 +40,7 @@ pub(crate) fn run(words: &[&str], soak: bool) -> Result<()> {
         command.arg("--test-threads=1").env("RUN_SLOW_TESTS", "1");
     }
     if soak {
-        command.env("BALSA_SOAK", "1");
+        command.env("BALSA_SOAK", "1").env("BALSA_LEVEL_1_BINARY", level_1_binary(&setup)?);
     }
     command.env("BALSA_BINARY", binary()).env("BALSA_SKIPS", &skips);
     let tested = step("testing", if flags.quick { "a minute" } else { "about 15 min; a soak, 40" }, &mut command);
@@ -55,6 +55,29 @@ pub(crate) fn run(words: &[&str], soak: bool) -> Result<()> {
         bail!("{} tests were skipped, and --no-skips allows none", skipped.len());
     }
     Ok(())
+}
+
+/// The build from which the soak upgrades a cluster, unless the environment names one.
+fn level_1_binary(setup: &setup::Setup) -> Result<std::path::PathBuf> {
+    const COMMIT: &str = "f7885a5";
+    if let Some(path) = std::env::var_os("BALSA_LEVEL_1_BINARY") {
+        return Ok(path.into());
+    }
+    let dir = setup::cache()?.join("level-1");
+    let built = dir.join("target/release/balsa");
+    if !built.exists() {
+        std::fs::create_dir_all(&dir)?;
+        let mut export = std::process::Command::new("bash");
+        export.args(["-o", "pipefail", "-c", r#"git archive "$0" | tar -x -C "$1""#, COMMIT]).arg(&dir);
+        step("exporting feature level 1", "seconds", &mut export)?;
+        let mut build = cargo(setup);
+        build.args(["build", "--release", "--locked", "-p", "balsa", "--manifest-path"]).arg(dir.join("Cargo.toml"));
+        if let Some(shared) = std::env::var_os("ROCKSDB_LIB_DIR") {
+            build.env("RUSTFLAGS", format!("-Clink-arg=-Wl,-rpath,{}", shared.display()));
+        }
+        step("building feature level 1, once", "about 15 min", build.arg("--target-dir").arg(dir.join("target")))?;
+    }
+    Ok(built)
 }
 
 pub(crate) fn fuzz(seconds: &str) -> Result<()> {

@@ -1,5 +1,6 @@
 //! `balsa backup`: saves the whole state of a cluster to one file, tells of one, restores one.
 
+mod encryption;
 mod restore;
 pub(crate) mod schedule;
 pub(crate) mod service;
@@ -10,7 +11,9 @@ use anyhow::{Context, Result, bail};
 use clap::Subcommand;
 use cli_support::connection::{self, Where};
 use cli_support::output::Format;
+use cli_support::progress::Progress;
 use client::Access;
+use encryption::Envelope;
 use objects::{Revision, Timestamp, Value, json, registry};
 use protos::cluster as pb;
 use protos::cluster::cluster_client::ClusterClient;
@@ -31,11 +34,15 @@ pub enum Verb {
     /// administrator's certificate.
     #[command(after_help = "Examples:\n  \
         balsa backup save cluster.backup\n  \
+        balsa backup save cluster.backup --recipient age1...\n  \
         balsa backup save - | gzip > cluster.backup.gz")]
     Save {
         /// File to write, or - for standard output. An existing backup with this name is replaced after the new one is
         /// verified.
         file: PathBuf,
+        /// Encrypt the backup to this public `age` key. Can be repeated.
+        #[arg(short, long)]
+        recipient: Vec<String>,
         #[command(flatten)]
         at: Where,
         /// Output format.
@@ -49,6 +56,9 @@ pub enum Verb {
     Inspect {
         /// Backup file, or - for standard input.
         file: PathBuf,
+        /// File with the private `age` key of an encrypted backup.
+        #[arg(short, long, value_name = "FILE")]
+        identity: Option<PathBuf>,
         /// Output format.
         #[arg(short, long, value_enum, default_value_t)]
         output: Format,
@@ -61,6 +71,9 @@ pub enum Verb {
     Restore {
         /// Backup file, or - for standard input.
         file: PathBuf,
+        /// File with the private `age` key of an encrypted backup.
+        #[arg(short, long, value_name = "FILE")]
+        identity: Option<PathBuf>,
         /// Path to the master's configuration file.
         #[arg(long)]
         config: PathBuf,
@@ -84,11 +97,17 @@ pub enum Verb {
 
 pub fn run(verb: Verb) -> Result<()> {
     match verb {
-        Verb::Save { file, at, output } => save(&file, &at, output),
-        Verb::Inspect { file, output } => inspect(&file, output),
-        Verb::Restore { file, config, skip_revisions, epoch_above, force, output } => {
-            restore::run(&file, &config, restore::Knows { skip_revisions, epoch_above, force }, output)
+        Verb::Save { file, recipient, at, output } => {
+            save(&file, &Envelope::new(&recipient).context("--recipient")?, &at, output)
         }
+        Verb::Inspect { file, identity, output } => inspect(&file, identity.as_deref(), output),
+        Verb::Restore { file, identity, config, skip_revisions, epoch_above, force, output } => restore::run(
+            &file,
+            identity.as_deref(),
+            &config,
+            restore::Knows { skip_revisions, epoch_above, force },
+            output,
+        ),
     }
 }
 
@@ -166,8 +185,9 @@ fn beside(path: &Path) -> PathBuf {
 }
 
 /// Verifies a finished file and gives it its name, durably. What another cluster has there stays.
-fn publish(part: &Path, path: &Path) -> Result<Summary> {
-    let summary = read_all(std::io::BufReader::new(std::fs::File::open(part)?))
+fn publish(part: &Path, path: &Path, envelope: &Envelope) -> Result<Summary> {
+    let summary = open(part)
+        .and_then(|file| read_all(envelope.reader(file)?))
         .with_context(|| format!("verifying the backup in {}", part.display()))?;
     // One that is damaged, or not there, tells of none.
     let old = open(path).ok().and_then(|old| Reader::open(old).ok()).map(|old| old.manifest().cluster_id.clone());
@@ -190,6 +210,9 @@ fn refuse_others(file: &Path) -> Result<()> {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
         Err(error) => return Err(error).with_context(|| format!("checking {}", file.display())),
         Ok(found) if found.is_file() && found.len() == 0 => return Ok(()),
+        Ok(found) if found.is_file() && encryption::detect(open(file)?)?.0 => {
+            "encrypted, and may be the backup of another cluster"
+        }
         Ok(found) if found.is_file() => match open(file).map(Reader::open) {
             Ok(Err(state::backup::Error::Magic)) => "not a backup file",
             // Also a damaged one, or one of a newer build.
@@ -213,7 +236,7 @@ async fn interrupted<T>() -> Result<T> {
     bail!("interrupted; no backup was saved")
 }
 
-fn save(file: &Path, at: &Where, output: Format) -> Result<()> {
+fn save(file: &Path, envelope: &Envelope, at: &Where, output: Format) -> Result<()> {
     let to_stdout = file == Path::new("-");
     if !to_stdout {
         refuse_others(file)?;
@@ -227,15 +250,17 @@ fn save(file: &Path, at: &Where, output: Format) -> Result<()> {
         Some(file) => Box::new(file.try_clone().with_context(|| format!("creating {}", part.display()))?),
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let progress = Progress::bytes("Saving the backup");
     let saving = async {
-        let n_bytes = receive(&access, out).await?;
+        let n_bytes = receive(&access, envelope.writer(Box::new(progress.writer(out)) as _)?).await?;
+        progress.step("Verifying the backup");
         if to_stdout {
             return Ok((n_bytes, None));
         }
-        let (part, file) = (part.clone(), file.to_path_buf());
+        let (part, file, envelope) = (part.clone(), file.to_path_buf(), envelope.clone());
         let published = tokio::task::spawn_blocking(move || {
             std::fs::File::open(&part)?.sync_all().context("syncing the backup")?;
-            publish(&part, &file)
+            publish(&part, &file, &envelope)
         });
         Ok((n_bytes, Some(published.await??)))
     };
@@ -247,6 +272,7 @@ fn save(file: &Path, at: &Where, output: Format) -> Result<()> {
     });
     // What still writes may wait for long.
     runtime.shutdown_background();
+    drop(progress);
     if saved.is_err() && !to_stdout {
         drop(std::fs::remove_file(&part));
     }
@@ -263,7 +289,7 @@ fn save(file: &Path, at: &Where, output: Format) -> Result<()> {
 
 /// Writes what a master sends, on a thread of its own: where it goes may take its time, and the connection must stay
 /// alive meanwhile. Returns how many bytes it was.
-async fn receive(access: &Access, mut out: Box<dyn Write + Send>) -> Result<u64> {
+async fn receive(access: &Access, mut out: encryption::Writer<Box<dyn Write + Send>>) -> Result<u64> {
     let cluster = connection::cluster(access);
     let begun = cluster.call(async |channel| {
         let mut client = ClusterClient::new(channel).max_decoding_message_size(service::PIECE_BYTES_MAX * 2);
@@ -277,7 +303,7 @@ async fn receive(access: &Access, mut out: Box<dyn Write + Send>) -> Result<u64>
             out.write_all(&piece)?;
             n_bytes += piece.len() as u64;
         }
-        out.flush().map(|()| n_bytes)
+        out.finish().map(|()| n_bytes)
     });
     let told = |status: tonic::Status| anyhow::anyhow!("{}", status.message());
     while let Some(piece) = stream.message().await.map_err(told)? {
@@ -351,8 +377,9 @@ fn open(file: &Path) -> Result<Box<dyn Read>> {
     })
 }
 
-fn inspect(file: &Path, output: Format) -> Result<()> {
-    let summary = read_all(open(file)?)
+fn inspect(file: &Path, identity: Option<&Path>, output: Format) -> Result<()> {
+    let source = encryption::decrypt(open(file)?, identity).with_context(|| format!("{}", file.display()))?;
+    let summary = read_all(Progress::bytes("Verifying the backup").reader(source))
         .with_context(|| format!("cannot use this backup (save a new one, or use an older one): {}", file.display()))?;
     let m = &summary.manifest;
     match output {

@@ -8,8 +8,10 @@ use crate::serve;
 use anyhow::{Context, Result, bail};
 use authz::Role;
 use cli_support::output::Format;
+use cli_support::progress::Progress;
 use member::authority::{authority, secret_key};
 use member::config::MasterConfig;
+use member::encryption::{KeyFile, Stored};
 use member::files::{DataDir, Identity, UNBORN};
 use member::join;
 use objects::{Revision, Timestamp, json};
@@ -33,11 +35,17 @@ pub(super) struct Knows {
     pub(super) force: bool,
 }
 
-pub(super) fn run(file: &Path, config: &Path, knows: Knows, output: Format) -> Result<()> {
+pub(super) fn run(
+    file: &Path,
+    identity_file: Option<&Path>,
+    config: &Path,
+    knows: Knows,
+    output: Format,
+) -> Result<()> {
     let config = MasterConfig::load(config)?;
     let dir = DataDir::create(&config.data_dir)?;
     let _held = dir.hold()?;
-    clear(&dir)?;
+    clear(&dir, &config.key_file())?;
     if knows.epoch_above > u64::try_from(cli_support::now().0).unwrap_or(0).saturating_add(EPOCH_AHEAD_MAX) {
         bail!(
             "--epoch-above {} is too large: an epoch is a time in milliseconds since 1970, and this value is more \
@@ -45,7 +53,10 @@ pub(super) fn run(file: &Path, config: &Path, knows: Knows, output: Format) -> R
             knows.epoch_above
         );
     }
-    let reader = Reader::open(super::open(file)?).with_context(|| format!("{}", file.display()))?;
+    let source =
+        super::encryption::decrypt(super::open(file)?, identity_file).with_context(|| format!("{}", file.display()))?;
+    let progress = Progress::bytes("Restoring the backup");
+    let reader = Reader::open(progress.reader(source)).with_context(|| format!("{}", file.display()))?;
     let manifest = reader.manifest().clone();
     // The two clocks there are: the master's that took it, and the leaders' that stamped what it holds, of whom one may
     // have been ahead for a while. Too early an instant only skips more revisions.
@@ -58,7 +69,10 @@ pub(super) fn run(file: &Path, config: &Path, knows: Knows, output: Format) -> R
         epoch: epoch_after(manifest.epoch.max(knows.epoch_above), cli_support::now()),
     };
     let told = || format!("cannot restore {} (nothing was restored)", file.display());
-    let alone = || looks_around(&dir, &config, &identity, &manifest, knows.force);
+    let alone = || {
+        drop(progress);
+        looks_around(&dir, &config, &identity, &manifest, knows.force)
+    };
     make(&dir, &config, reader, begins, &identity, alone).with_context(told).inspect_err(|_| {
         // What there is of it holds every secret, and is of no use without an identity.
         let removed = dir.remove_unborn().and_then(|()| match dir.identity()? {
@@ -139,7 +153,7 @@ fn make(
     alone: impl FnOnce() -> Result<()>,
 ) -> Result<()> {
     let unchanged = || unchanged(dir);
-    let disk = Arc::new(fresh(dir)?);
+    let disk = fresh(dir, &config.key_file())?;
     let mut founding = Founding::on(disk.clone());
     let secret_key = secret_key();
     let mut secret = None;
@@ -159,7 +173,7 @@ fn make(
 }
 
 /// Sees to it that nothing is overwritten; what an interrupted restore left goes, on which no master has run.
-fn clear(dir: &DataDir) -> Result<()> {
+fn clear(dir: &DataDir, key_file: &KeyFile) -> Result<()> {
     if dir.identity_as(Role::Master)?.is_some() {
         bail!(
             "cannot restore: {} already contains a master's data. A restore requires an empty data directory. Move \
@@ -168,7 +182,7 @@ fn clear(dir: &DataDir) -> Result<()> {
         );
     }
     let folders: Vec<String> = dir.epochs()?.into_iter().map(|(folder, _)| folder).collect();
-    let has_run = |folder: &String| recover::read(dir, folder).map_or(true, |remains| remains.has_run());
+    let has_run = |folder: &String| recover::read(dir, folder, key_file).map_or(true, |remains| remains.has_run());
     // All stay, or none: what a repair made has not run yet, and may hold all there is.
     if folders.iter().any(has_run) {
         let paths: Vec<String> = folders.iter().map(|folder| dir.path(folder).display().to_string()).collect();
@@ -222,25 +236,27 @@ pub(crate) fn unchanged(dir: &DataDir) -> String {
 }
 
 /// The storage in the making.
-pub(crate) fn fresh(dir: &DataDir) -> Result<RocksDisk> {
-    RocksDisk::open(&dir.path(UNBORN)).map_err(|error| match error {
+pub(crate) fn fresh(dir: &DataDir, key_file: &KeyFile) -> Result<Arc<dyn Disk>> {
+    let keys = key_file.keys_for(&Stored::Nothing)?;
+    let disk = RocksDisk::open(&dir.path(UNBORN)).map_err(|error| match error {
         OpenError::Full { source, .. } => anyhow::Error::from(source).context(format!(
             "the disk of {} is full (nothing was changed); free some space and run this command again",
             dir.0.display()
         )),
         error => error.into(),
-    })
+    })?;
+    raft_disk::encrypted::create(Arc::new(disk), keys.current()).with_context(|| unchanged(dir))
 }
 
 /// Makes a founded disk this folder's: closes it, does what else must be there (`rest`), gives it its name,
 /// and last of all writes the identity.
 pub(crate) fn settle(
     dir: &DataDir,
-    disk: Arc<RocksDisk>,
+    disk: Arc<dyn Disk>,
     identity: &Identity,
     rest: impl FnOnce() -> Result<()>,
 ) -> Result<()> {
-    serve::mark_joined(&*disk as &dyn Disk)?;
+    serve::mark_joined(&*disk)?;
     drop(disk);
     rest()?;
     dir.rename(UNBORN, &identity.raft_dir())?;

@@ -13,7 +13,6 @@ use protos::cluster as pb;
 use raft_node::Node;
 use state::backup::{Manifest, Pieces};
 use state::{Outcome, Txn, View};
-use std::io::Write;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -143,7 +142,8 @@ fn write(config: &Backup, spared: u64, series: &str, view: View, manifest: Manif
     let path = config.directory.join(file_name(series, taken));
     let part = beside(&path);
     let written = (|| -> Result<()> {
-        let mut file = create_private(&part)?;
+        let (file, envelope) = (create_private(&part)?, super::Envelope::new(&config.recipients)?);
+        let mut out = envelope.writer(&file)?;
         for piece in pieces {
             if spared > 0 && free(&config.directory)? < spared {
                 let why = format!(
@@ -153,10 +153,11 @@ fn write(config: &Backup, spared: u64, series: &str, view: View, manifest: Manif
                 );
                 return Err(std::io::Error::new(std::io::ErrorKind::StorageFull, why).into());
             }
-            file.write_all(&piece).with_context(|| format!("writing {}", part.display()))?;
+            out.write_all(&piece).with_context(|| format!("writing {}", part.display()))?;
         }
+        out.finish().with_context(|| format!("writing {}", part.display()))?;
         file.sync_all().with_context(|| format!("syncing {}", part.display()))?;
-        publish(&part, &path).map(drop)
+        publish(&part, &path, &envelope).map(drop)
     })();
     if written.is_err() {
         // Half a file is of no use, and the disk may be full.
@@ -414,7 +415,7 @@ mod tests {
     #[test]
     fn what_cannot_be_removed_is_told_and_the_rest_is_removed() {
         let folder = tempfile::tempdir().unwrap();
-        let config = Backup { directory: folder.path().into(), interval: "1h".into(), keep: 1 };
+        let config = Backup { directory: folder.path().into(), interval: "1h".into(), keep: 1, recipients: Vec::new() };
         let name = |revision| file_name("c", taken(revision, 60));
         // A folder is no file, and stays.
         std::fs::create_dir(folder.path().join(name(1))).unwrap();

@@ -12,13 +12,14 @@ use authz::Role;
 use cli_support::output::Format;
 use member::authority::{authority, secret_key};
 use member::config::MasterConfig;
+use member::encryption::{KeyFile, Stored};
 use member::files::{DataDir, Identity};
 use member::join;
 use member::renewal::{Papers, papers};
 use objects::{Revision, Timestamp, json};
 use protos::cluster as pb;
-use raft_disk::{OpenError, RocksDisk};
-use raft_node::{Founding, Remains, read_remains};
+use raft_disk::{OpenError, RocksDisk, encrypted};
+use raft_node::{Disk, Founding, Remains, read_remains};
 use state::backup::epoch_after;
 use state::{View, snapshot};
 use std::collections::BTreeSet;
@@ -205,8 +206,8 @@ fn survivor(dir: &DataDir, config: &MasterConfig) -> Result<(Identity, Remains, 
                 .identity_of(Role::Master, &config.name)?
                 .context("identity.json disappeared while it was being read")?;
             // Refuses an older copy of it.
-            given_up(dir, &identity)?;
-            let remains = read(dir, &identity.raft_dir())?;
+            given_up(dir, &identity, &config.key_file())?;
+            let remains = read(dir, &identity.raft_dir(), &config.key_file())?;
             return Ok((identity, remains, false));
         }
         Ok(None) => "identity.json is missing".to_string(),
@@ -214,7 +215,7 @@ fn survivor(dir: &DataDir, config: &MasterConfig) -> Result<(Identity, Remains, 
         Err(error) if dir.read("identity.json").is_err() => return Err(error),
         Err(error) => format!("{error:#}"),
     };
-    let (folder, epoch, remains) = newest(dir).with_context(|| lost.clone())?;
+    let (folder, epoch, remains) = newest(dir, &config.key_file()).with_context(|| lost.clone())?;
     let named: Vec<u64> = remains.members.iter().filter(|m| m.member.name == config.name).map(|m| m.id).collect();
     let [node_id] = named[..] else {
         bail!(
@@ -236,10 +237,10 @@ fn survivor(dir: &DataDir, config: &MasterConfig) -> Result<(Identity, Remains, 
 
 /// The storage that a lost identity named: the newest on which a master has run. On a later one, of a repair that was
 /// given up or has just been made, there is nothing that this one lacks.
-fn newest(dir: &DataDir) -> Result<(String, u64, Remains)> {
+fn newest(dir: &DataDir, key_file: &KeyFile) -> Result<(String, u64, Remains)> {
     let mut never_run = None;
     for (folder, epoch) in dir.epochs()? {
-        match read(dir, &folder) {
+        match read(dir, &folder, key_file) {
             Ok(remains) if remains.has_run() => return Ok((folder, epoch, remains)),
             Ok(remains) => drop(never_run.get_or_insert((folder, epoch, remains))),
             // Then the copy that a repair made of it is the last.
@@ -255,10 +256,10 @@ fn newest(dir: &DataDir) -> Result<(String, u64, Remains)> {
 
 /// The storage of later epochs than the identity's: of repairs that were interrupted before the identity named it, and
 /// given up since. An error when a master has run on one: the identity is an older copy.
-pub(crate) fn given_up(dir: &DataDir, identity: &Identity) -> Result<Vec<String>> {
+pub(crate) fn given_up(dir: &DataDir, identity: &Identity, key_file: &KeyFile) -> Result<Vec<String>> {
     let mut given_up = Vec::new();
     for (folder, epoch) in dir.epochs()?.into_iter().filter(|(_, epoch)| *epoch > identity.epoch) {
-        let remains = read(dir, &folder).with_context(|| {
+        let remains = read(dir, &folder, key_file).with_context(|| {
             format!(
                 "cannot read {folder}, which has a later epoch than identity.json; delete it if it was left by an \
                  abandoned recovery"
@@ -277,7 +278,7 @@ pub(crate) fn given_up(dir: &DataDir, identity: &Identity) -> Result<Vec<String>
     Ok(given_up)
 }
 
-pub(crate) fn read(dir: &DataDir, folder: &str) -> Result<Remains> {
+pub(crate) fn read(dir: &DataDir, folder: &str, key_file: &KeyFile) -> Result<Remains> {
     let path = dir.path(folder);
     let disk = RocksDisk::open_read_only(&path).map_err(|error| match error {
         OpenError::Rocks { .. } | OpenError::Damaged { .. } | OpenError::LostTail { .. } => lost(error.into()),
@@ -291,7 +292,11 @@ pub(crate) fn read(dir: &DataDir, folder: &str) -> Result<Remains> {
         let error = anyhow::Error::from(error).context(format!("reading {}", path.display()));
         if is_damaged { lost(error) } else { error }
     };
-    read_remains(Arc::new(disk)).map_err(reading)
+    let key = match disk.get(encrypted::KEY_ID).map_err(reading)? {
+        Some(id) => crate::storage::keys(key_file, Some(&id), Stored::PlainText)?.1,
+        None => None,
+    };
+    read_remains(encrypted::over(Arc::new(disk), key.as_ref())).map_err(reading)
 }
 
 /// Not said of what can be helped, as a full disk or an older build: a sound survivor is not to be given up.
@@ -534,7 +539,7 @@ fn refound(
         ..old.clone()
     };
     dir.sweep(&old.raft_dir())?;
-    let disk = Arc::new(fresh(dir)?);
+    let disk = fresh(dir, &config.key_file())?;
     let mut founding = Founding::on(disk.clone());
     for record in state.records_after(None) {
         founding.row(&record.key, snapshot::record_bytes(record)).with_context(|| unchanged(dir))?;

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 const EXTENSIONS: [&str; 3] = ["json", "yaml", "yml"];
 
 /// The objects of all paths, in order. `-` is standard input. Subdirectories are not read.
-pub(crate) fn read(paths: &[PathBuf]) -> Result<Vec<Value>> {
+pub fn read(paths: &[PathBuf]) -> Result<Vec<Value>> {
     let mut objects = Vec::new();
     for path in paths {
         for file in files(path)? {

@@ -1,0 +1,57 @@
+//! Converts the files in which a worker caches Secrets to the current encryption key, before the worker starts.
+
+use crate::{feed, kept};
+use at_rest::{Keyring, frames};
+use runtime::files::{Owned, replace_as};
+use std::collections::BTreeSet;
+use std::io;
+use std::path::{Path, PathBuf};
+
+/// The cache files. Those that cannot be read are reported when the worker loads them.
+fn files(dir: &Path) -> impl Iterator<Item = (PathBuf, Vec<u8>)> {
+    let pods: Vec<PathBuf> =
+        std::fs::read_dir(kept::folder(dir)).into_iter().flatten().flatten().map(|entry| entry.path()).collect();
+    let paths = pods.into_iter().chain([dir.join(feed::FILE)]);
+    paths.filter_map(|path| std::fs::read(&path).ok().filter(|bytes| !bytes.is_empty()).map(|bytes| (path, bytes)))
+}
+
+/// The IDs of the keys that the caches need. Files that were set aside as damaged need none.
+pub fn key_ids(dir: &Path) -> Vec<String> {
+    let in_use = files(dir).filter(|(path, _)| path.extension().is_none_or(|extension| extension == "json"));
+    let ids: BTreeSet<String> = in_use.filter_map(|(_, bytes)| frames::key_id(&bytes).map(String::from)).collect();
+    ids.into_iter().collect()
+}
+
+pub fn convert(dir: &Path, keys: &Keyring) -> io::Result<()> {
+    for (path, stored) in files(dir) {
+        let id = frames::key_id(&stored);
+        if id != keys.current().map(|key| key.id()) && id.is_none_or(|id| keys.find(id).is_some()) {
+            let (plain, _) = frames::decode(keys, stored);
+            replace_as(&path, frames::encode(keys, plain), Owned { mode: 0o600, group: None })?;
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::assignments::Assignment;
+    use serde_json::json;
+
+    #[test]
+    fn cached_pods_follow_the_current_key() {
+        let dir = tempfile::tempdir().unwrap();
+        let pod = Assignment { pod: json!({"metadata": {"uid": "planted"}}), ..Assignment::default() };
+        kept::put(dir.path(), &pod, &Keyring::default()).unwrap();
+        let (first, second) = (at_rest::generate(), at_rest::generate());
+        let both = Keyring::parse(&(second + &first)).unwrap();
+        for keys in [Keyring::parse(&first).unwrap(), both.clone(), both.read_only()] {
+            convert(dir.path(), &keys).unwrap();
+            assert_eq!(key_ids(dir.path()), Vec::from_iter(keys.current().map(|key| key.id())));
+            assert_eq!(kept::read(dir.path(), &keys).assignments, std::slice::from_ref(&pod));
+            let is_plain = files(dir.path()).any(|(_, bytes)| String::from_utf8_lossy(&bytes).contains("planted"));
+            assert_eq!(is_plain, keys.current().is_none());
+        }
+    }
+}

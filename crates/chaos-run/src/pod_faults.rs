@@ -1,0 +1,137 @@
+//! The faults `kill-pod` and `drain`.
+
+use crate::world::World;
+use crate::{api, application};
+use anyhow::{Result, bail};
+use chaos::lines::FaultLine;
+use chaos::{Fault, Planned, Target};
+use objects::{Value, ValueExt, json};
+use protos::objects as pb;
+use std::time::Duration;
+use tonic::Code;
+
+/// The leader, and the running pods that a `kill-pod` hits.
+pub(crate) async fn choose(world: &World, fault: &Planned) -> Result<(Option<String>, Vec<String>), String> {
+    let label_selector = world.scenario.faults[fault.rule].selector.clone().unwrap_or_default();
+    let request = pb::ListRequest {
+        key: api::key("", "pods", application::namespace(world), ""),
+        label_selector,
+        ..Default::default()
+    };
+    let pods =
+        api::list(world, &request).await.map_err(|status| format!("cannot list the pods: {}", status.message()))?;
+    let is_running =
+        |pod: &&Value| pod.text("status.phase") == "Running" && pod.at("metadata.deletionTimestamp").is_null();
+    let mut names: Vec<String> = pods.iter().filter(is_running).map(|pod| pod.text("metadata.name").into()).collect();
+    if names.is_empty() {
+        return Err(format!("no running pod matches the selector {:?}", request.label_selector));
+    }
+    if fault.target == Target::Word("pod".into()) {
+        names = vec![names.swap_remove((fault.draw % names.len() as u64) as usize)];
+    }
+    Ok((world.leader().await, names))
+}
+
+/// Injects the fault for as long as `lasts` takes. Returns the results of injecting and of reverting it.
+pub(crate) async fn inject(
+    world: &World,
+    line: &FaultLine,
+    lasts: impl Future<Output = ()>,
+) -> (Result<()>, Result<()>) {
+    if line.planned.fault == Fault::KillPod {
+        for name in &line.members {
+            if let Err(status) =
+                api::delete(world, api::key("", "pods", application::namespace(world), name), Some(0)).await
+            {
+                return (Err(api::failed(&format!("delete pod {name}"))(status)), Ok(()));
+            }
+        }
+        lasts.await;
+        return (Ok(()), Ok(()));
+    }
+    let mut cordoned = Vec::new();
+    let injected = match cordon(world, line, &mut cordoned).await {
+        Ok(()) => tokio::select! {
+            () = lasts => Ok(()),
+            failed = evict(world, &line.members) => failed,
+        },
+        failed => failed,
+    };
+    let mut reverted = Ok(());
+    for name in cordoned {
+        let uncordoned =
+            api::merge(world, api::key("", "nodes", "", name), &json!({"spec": {"unschedulable": null}})).await;
+        reverted = reverted.and(uncordoned.map_err(api::failed(&format!("uncordon {name}"))));
+    }
+    (injected, reverted)
+}
+
+/// A node that was cordoned before the run stays so.
+async fn cordon<'a>(world: &World, line: &'a FaultLine, cordoned: &mut Vec<&'a str>) -> Result<()> {
+    let mut open = Vec::new();
+    for name in &line.members {
+        let node = api::get(world, api::key("", "nodes", "", name))
+            .await
+            .map_err(api::failed(&format!("read node {name}")))?;
+        open.extend((node.at("spec.unschedulable") != true).then_some(name.as_str()));
+    }
+    let remedies = open.iter().map(|name| format!("{} uncordon {name}", world.kubectl)).collect();
+    world.recorder.fault_stands(line, remedies).map_err(anyhow::Error::msg)?;
+    for name in open {
+        cordoned.push(name);
+        let patched =
+            api::merge(world, api::key("", "nodes", "", name), &json!({"spec": {"unschedulable": true}})).await;
+        patched.map_err(api::failed(&format!("cordon {name}")))?;
+    }
+    Ok(())
+}
+
+/// A pod without a controller would not be replaced, and a DaemonSet's would return at once.
+fn is_evicted(pod: &Value) -> bool {
+    let is_replacing = |owner: &Value| owner["controller"] == true && owner["kind"] != "DaemonSet";
+    pod.items("metadata.ownerReferences").iter().any(is_replacing)
+        && pod.at("metadata.deletionTimestamp").is_null()
+        && !["Succeeded", "Failed"].contains(&pod.text("status.phase"))
+}
+
+/// Keeps evicting, as disruption budgets allow. Returns only with an error.
+async fn evict(world: &World, nodes: &[String]) -> Result<()> {
+    loop {
+        for node in nodes {
+            let field_selector = format!("spec.nodeName={node}");
+            let request = pb::ListRequest { key: api::key("", "pods", "", ""), field_selector, ..Default::default() };
+            for pod in api::list(world, &request)
+                .await
+                .map_err(api::failed("list the pods"))?
+                .iter()
+                .filter(|pod| is_evicted(pod))
+            {
+                let (namespace, name) = (pod.text("metadata.namespace"), pod.text("metadata.name"));
+                let eviction = json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": name, "namespace": namespace}});
+                match api::create(world, api::key("", "pods", namespace, name), "eviction", &eviction).await {
+                    Err(status)
+                        if ![Code::ResourceExhausted, Code::NotFound, Code::Aborted].contains(&status.code()) =>
+                    {
+                        bail!("cannot evict pod {namespace}/{name}: {}", status.message());
+                    }
+                    _ => {}
+                }
+            }
+        }
+        tokio::time::sleep(Duration::from_millis(500)).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_drain_evicts_only_pods_that_are_replaced_elsewhere() {
+        let owned = |kind: &str| json!({"metadata": {"ownerReferences": [{"kind": kind, "controller": true}]}});
+        assert_eq!(
+            [owned("ReplicaSet"), owned("DaemonSet"), json!({})].map(|pod| is_evicted(&pod)),
+            [true, false, false]
+        );
+    }
+}

@@ -1,0 +1,254 @@
+//! The user's application in a scenario: what is deployed and probed, and the verdict on its requests.
+
+use crate::lines::Run;
+use crate::scenario::{Choice, Fault, Group, Scenario, Target};
+use crate::span::Millis;
+use crate::verdict::{Report, Verdict, Violation, printable};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+const RATE_MAX: u32 = 200;
+const PROBES_MAX: usize = 16;
+const TIMEOUT_MAX: Millis = Millis(10_000);
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+pub struct Application {
+    /// Files or directories, relative to the scenario file.
+    pub manifests: Vec<PathBuf>,
+    /// An existing namespace. By default, the one that the run creates.
+    pub namespace: Option<String>,
+    pub images: Vec<Image>,
+    pub probes: Vec<Probe>,
+}
+
+/// An image that `balsa dev image` makes from a program of this host.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Image {
+    pub name: String,
+    pub program: String,
+    #[serde(default)]
+    pub add: Vec<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Probe {
+    pub name: String,
+    pub url: String,
+    /// Connect to the addresses of this Ingress instead of resolving the URL's host.
+    #[serde(default)]
+    pub ingress: Option<String>,
+    /// Requests per second.
+    #[serde(default = "default_rate")]
+    pub rate: u32,
+    #[serde(default = "default_timeout")]
+    pub timeout: Millis,
+    /// Text that the response must contain.
+    #[serde(default)]
+    pub contains: Option<String>,
+}
+
+fn default_rate() -> u32 {
+    10
+}
+
+fn default_timeout() -> Millis {
+    Millis(2_000)
+}
+
+/// A number of requests, or a percentage such as `0.5%`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(untagged, expecting = "limits.failedRequests must be a number of requests, or a percentage such as 0.5%")]
+pub enum Share {
+    Count(u64),
+    Percent(String),
+}
+
+impl Share {
+    fn of(&self, total: usize) -> Option<f64> {
+        match self {
+            Share::Count(n) => Some(*n as f64),
+            Share::Percent(text) => {
+                let percent = text.strip_suffix('%')?.trim().parse::<f64>().ok()?;
+                (0.0..=100.0).contains(&percent).then(|| percent * total as f64 / 100.0)
+            }
+        }
+    }
+}
+
+/// A line of timeline.jsonl.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(tag = "event", rename_all = "kebab-case", rename_all_fields = "camelCase", deny_unknown_fields)]
+pub enum Event {
+    /// The masters report another leader, or none.
+    Leader { at_us: u64, leader: Option<String> },
+    Request {
+        probe: String,
+        at_us: u64,
+        took_us: u64,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        error: Option<String>,
+    },
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Summary {
+    pub name: String,
+    pub requests: usize,
+    pub failed: usize,
+    /// Of the successful requests.
+    pub latency: Option<crate::Percentiles>,
+    /// How often each error occurred.
+    pub errors: BTreeMap<String, usize>,
+}
+
+fn probes(scenario: &Scenario) -> &[Probe] {
+    scenario.application.as_ref().map_or(&[], |application| &application.probes)
+}
+
+pub(crate) fn check(scenario: &Scenario) -> Result<(), String> {
+    let probes = probes(scenario);
+    if probes.len() > PROBES_MAX {
+        return Err(format!("application.probes: {} exceeds the maximum of {PROBES_MAX}", probes.len()));
+    }
+    for (i, probe) in probes.iter().enumerate() {
+        if probe.name.is_empty()
+            || probe.name != printable(&probe.name)
+            || probes[..i].iter().any(|other| other.name == probe.name)
+        {
+            return Err(format!("application.probes[{i}].name: must be unique, printable and not empty"));
+        }
+        if !(1..=RATE_MAX).contains(&probe.rate) {
+            return Err(format!("application.probes[{i}].rate: must be between 1 and {RATE_MAX}"));
+        }
+        if !(1..=TIMEOUT_MAX.0).contains(&probe.timeout.0) {
+            return Err(format!("application.probes[{i}].timeout: must be between 1ms and {TIMEOUT_MAX}"));
+        }
+    }
+    if scenario.application.as_ref().is_some_and(|one| !one.manifests.is_empty()) && scenario.cluster.workers == 0 {
+        return Err("application.manifests: pods require workers; set cluster.workers".into());
+    }
+    match &scenario.limits.failed_requests {
+        Some(_) if probes.is_empty() => return Err("limits.failedRequests: requires application.probes".into()),
+        Some(share) if share.of(1).is_none() => {
+            return Err("limits.failedRequests: must be a number of requests, or a percentage from 0% to 100%".into());
+        }
+        _ => {}
+    }
+    for (i, rule) in scenario.faults.iter().enumerate() {
+        let is_one_of = |words: &[&str]| matches!(&rule.target, Target::Word(word) if words.contains(&word.as_str()));
+        let is_of_masters = is_one_of(&["leader", "follower", "master", "masters"])
+            || matches!(rule.target, Target::Any(Choice { of: Group::Masters | Group::Followers, .. }));
+        let problem = match rule.fault {
+            Fault::KillPod if scenario.application.is_none() => "fault: kill-pod requires an `application` section",
+            Fault::KillPod if !is_one_of(&["pod", "pods"]) => {
+                "target: must be `pod` (one, at random) or `pods` (all) for kill-pod"
+            }
+            Fault::Drain if is_of_masters => "target: only workers can be drained",
+            fault if fault != Fault::KillPod && rule.selector.is_some() => "selector: allowed only for kill-pod",
+            _ => continue,
+        };
+        return Err(format!("faults[{i}].{problem}"));
+    }
+    Ok(())
+}
+
+fn summarize(name: &str, events: &[Event]) -> Summary {
+    let (mut summary, mut times) = (Summary { name: name.into(), ..Summary::default() }, Vec::new());
+    for event in events {
+        match event {
+            Event::Request { probe, error: Some(error), .. } if probe == name => {
+                summary.failed += 1;
+                *summary.errors.entry(printable(error)).or_default() += 1;
+            }
+            Event::Request { probe, took_us, .. } if probe == name => times.push(*took_us),
+            _ => {}
+        }
+    }
+    Summary { requests: summary.failed + times.len(), latency: crate::Percentiles::of(times), ..summary }
+}
+
+/// Adds the results of the probes to a report.
+pub fn judge(report: &mut Report, scenario: &Scenario, run: &Run, events: &[Event]) {
+    if !probes(scenario).is_empty() && events.len() as u64 != run.timeline_lines {
+        report.inconclusive.push(format!("timeline.jsonl has {} of {} lines", events.len(), run.timeline_lines));
+    }
+    for probe in probes(scenario) {
+        let summary = summarize(&probe.name, events);
+        let Summary { name, requests, failed, .. } = &summary;
+        let limit = scenario.limits.failed_requests.as_ref().and_then(|share| share.of(*requests));
+        if let Some(limit) = limit.filter(|limit| *failed as f64 > *limit) {
+            let what = format!(
+                "limits.failedRequests: {failed} of {requests} requests of probe {name} failed; the limit is {}",
+                limit.floor()
+            );
+            report.violations.push(Violation { invariant: "limits".into(), what });
+        }
+        report.inconclusive.extend((*requests == 0).then(|| format!("probe {name} sent no request")));
+        report.probes.push(summary);
+    }
+    if !report.violations.is_empty() {
+        report.verdict = Verdict::Violated;
+    } else if !report.inconclusive.is_empty() {
+        report.verdict = Verdict::Inconclusive;
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+
+    fn scenario(fault: &str, rest: &str) -> Result<Scenario, String> {
+        Scenario::parse(&format!(
+            "{{name: '<b>&', cluster: {{workers: 2}}, duration: 9s, faults: [{{every: 1s, for: 1s, {fault}}}], {rest}}}"
+        ))
+    }
+
+    /// A run in which 2 of 100 requests failed.
+    pub(crate) fn judged(limit: &str) -> (Report, Run, Vec<Event>) {
+        let rest =
+            format!("application: {{probes: [{{name: web, url: 'http://a/'}}]}}, limits: {{failedRequests: {limit}}}");
+        let scenario = scenario("fault: kill-pod, target: pod", &rest).unwrap();
+        let request = |i: u64| Event::Request {
+            probe: "web".into(),
+            at_us: i * 1000,
+            took_us: 500,
+            error: (i < 2).then(|| "<script>".into()),
+        };
+        let (run, events) = (Run { timeline_lines: 100, ..Run::default() }, (0..100).map(request).collect::<Vec<_>>());
+        let mut report = crate::verdict::judge(&scenario, &run, &[], &[]);
+        (report.verdict, report.violations, report.inconclusive) = (Verdict::Clean, Vec::new(), Vec::new());
+        judge(&mut report, &scenario, &run, &events);
+        (report, run, events)
+    }
+
+    #[test]
+    fn failed_requests_are_limited_by_count_or_share() {
+        let verdicts = ["2", "1", "2%", "1.9%"].map(|limit| judged(limit).0.verdict);
+        assert_eq!(verdicts, [Verdict::Clean, Verdict::Violated, Verdict::Clean, Verdict::Violated]);
+        assert_eq!(judged("2").0.probes[0].errors, [("<script>".to_string(), 2)].into());
+    }
+
+    #[test]
+    fn a_rule_that_cannot_work_is_rejected_with_its_field() {
+        for (fault, rest, field) in [
+            ("fault: kill-pod, target: pod", "", "faults[0].fault"),
+            ("fault: kill-pod, target: worker", "application: {}", "faults[0].target"),
+            ("fault: drain, target: leader", "", "faults[0].target"),
+            ("fault: kill, target: worker, selector: a=b", "", "faults[0].selector"),
+            ("fault: drain, target: worker", "limits: {failedRequests: 1}", "limits.failedRequests"),
+            (
+                "fault: drain, target: worker",
+                "application: {probes: [{name: a, url: b, rate: 0}]}",
+                "application.probes[0].rate",
+            ),
+        ] {
+            let error = scenario(fault, rest).unwrap_err();
+            assert!(error.starts_with(field), "{error}");
+        }
+    }
+}

@@ -1,0 +1,73 @@
+//! This host's name and addresses.
+
+use anyhow::{Context, Result};
+use ipnet::IpNet;
+use std::net::{IpAddr, SocketAddr, UdpSocket};
+
+#[derive(Clone, Debug)]
+pub(crate) struct Interface {
+    pub(crate) name: String,
+    /// The address, with the prefix length of its network.
+    pub(crate) address: IpNet,
+}
+
+pub(crate) fn interfaces() -> Result<Vec<Interface>> {
+    let ip = |address: Option<nix::sys::socket::SockaddrStorage>| -> Option<IpAddr> {
+        let address = address?;
+        address.as_sockaddr_in().map(|v4| v4.ip().into()).or_else(|| address.as_sockaddr_in6().map(|v6| v6.ip().into()))
+    };
+    let all = nix::ifaddrs::getifaddrs().context("listing the network interfaces")?.filter_map(|one| {
+        let address = IpNet::with_netmask(ip(one.address)?, ip(one.netmask)?).ok()?;
+        Some(Interface { name: one.interface_name, address })
+    });
+    Ok(all.collect())
+}
+
+pub(crate) fn name() -> Result<String> {
+    Ok(nix::unistd::gethostname().context("reading the host name")?.to_string_lossy().to_lowercase())
+}
+
+/// The address from which the kernel would send to `peer`. Connecting a UDP socket sends nothing.
+pub(crate) fn source_for(peer: SocketAddr) -> Option<IpAddr> {
+    let socket = UdpSocket::bind(if peer.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" }).ok()?;
+    socket.connect(peer).and_then(|()| socket.local_addr()).ok().map(|local| local.ip())
+}
+
+/// The interface whose network contains `address`.
+pub(crate) fn link_of(interfaces: &[Interface], address: IpAddr) -> Option<&Interface> {
+    interfaces.iter().find(|one| one.address.contains(&address) && one.address.addr() != address)
+}
+
+/// The address at which other hosts reach this one: that on the VIP's network, or else the source address of the route to
+/// them, or else the only candidate.
+pub(crate) fn choose(interfaces: &[Interface], vip: Option<IpAddr>, routed: Option<IpAddr>) -> Result<IpAddr> {
+    let on_link = vip.and_then(|vip| link_of(interfaces, vip)).map(|link| link.address.addr());
+    let is_usable = |ip: &IpAddr| match ip {
+        IpAddr::V4(v4) => !v4.is_loopback() && !v4.is_link_local(),
+        IpAddr::V6(v6) => !v6.is_loopback() && !v6.is_unicast_link_local(),
+    };
+    let candidates: Vec<IpAddr> = interfaces.iter().map(|one| one.address.addr()).filter(is_usable).collect();
+    let only = (candidates.len() == 1).then(|| candidates[0]);
+    on_link.or(routed.filter(|routed| Some(*routed) != vip)).or(only).with_context(|| {
+        format!("cannot choose among this host's addresses {candidates:?}; specify one with --address")
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_address_is_never_the_vip_and_is_not_guessed() {
+        let of = |addresses: &[&str], vip: &str, routed: &str| {
+            let all: Vec<Interface> =
+                addresses.iter().map(|text| Interface { name: "eth".into(), address: text.parse().unwrap() }).collect();
+            choose(&all, vip.parse().ok(), routed.parse().ok()).map(|ip| ip.to_string()).ok()
+        };
+        let leader = ["127.0.0.1/8", "10.0.0.100/24", "10.0.0.1/24", "192.168.1.5/24"];
+        assert_eq!(of(&leader, "10.0.0.100", "10.0.0.100").unwrap(), "10.0.0.1");
+        assert_eq!(of(&leader, "", "192.168.1.5").unwrap(), "192.168.1.5");
+        assert_eq!(of(&leader, "", ""), None);
+        assert_eq!(of(&["127.0.0.1/8", "fe80::1/64", "10.0.0.1/24"], "", "").unwrap(), "10.0.0.1");
+    }
+}

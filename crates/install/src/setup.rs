@@ -1,0 +1,281 @@
+//! `balsa init` and `balsa join`: write a host's configuration and print the next step.
+
+use crate::{CONFIG_DIR, Config, host};
+use anyhow::{Context, Result, bail};
+use authz::Role;
+use cli_support::progress::Progress;
+use member::config::{Join, bare_address, check_name, host_of, host_port};
+use member::encryption::Stored;
+use member::files::DataDir;
+use pki::token::Token;
+use serde_json::{Value, json};
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+const API_PORT: u16 = 6443;
+const JOIN_TIMEOUT: Duration = Duration::from_secs(20);
+
+#[derive(clap::Args)]
+pub struct HostArgs {
+    /// Name of this member. Default: the host name.
+    #[arg(long)]
+    name: Option<String>,
+    /// Address at which other hosts reach this one. Default: detected.
+    #[arg(long)]
+    address: Option<String>,
+    /// Data directory. Default: /var/lib/balsa for a master, /var/lib/balsa-worker for a worker.
+    #[arg(long)]
+    data_dir: Option<PathBuf>,
+    /// Directory in which the configuration is written. Default: /etc/balsa.
+    #[arg(long)]
+    config_dir: Option<PathBuf>,
+    /// File for the key that encrypts the data directory. Default: next to the configuration.
+    #[arg(long)]
+    key_file: Option<PathBuf>,
+}
+
+#[derive(clap::Args)]
+pub struct InitArgs {
+    /// Use this configuration file instead of writing one.
+    #[arg(long, conflicts_with_all = ["HostArgs", "vip", "profile", "pod_network", "load_balancer_pool"])]
+    config: Option<PathBuf>,
+    #[command(flatten)]
+    host: HostArgs,
+    /// Virtual IP address of the API: an unused address in the network that the masters share.
+    #[arg(long)]
+    vip: Option<IpAddr>,
+    /// Timing profile: lan, wan or slow-disk. Default: lan.
+    #[arg(long)]
+    profile: Option<String>,
+    /// Comma-separated CIDRs for pod addresses. Default: 10.224.0.0/11.
+    #[arg(long)]
+    pod_network: Option<String>,
+    /// Addresses for LoadBalancer Services, such as 10.0.0.200-10.0.0.249.
+    #[arg(long)]
+    load_balancer_pool: Option<String>,
+}
+
+#[derive(clap::Args)]
+pub struct JoinArgs {
+    /// Address of any master, or the VIP, as HOST or HOST:PORT.
+    #[arg(value_name = "ADDRESS")]
+    server: String,
+    /// A join token from `balsa token`. It determines whether this host becomes a master or a worker.
+    #[arg(long, env = "BALSA_TOKEN", hide_env_values = true)]
+    token: String,
+    #[command(flatten)]
+    host: HostArgs,
+}
+
+/// A configuration that has not been written yet.
+struct Draft {
+    role: Role,
+    path: PathBuf,
+    fields: Value,
+}
+
+impl Draft {
+    fn new(role: Role, args: &HostArgs) -> Result<Draft> {
+        let directory = std::path::absolute(args.config_dir.as_deref().unwrap_or(Path::new(CONFIG_DIR)))?;
+        let path = directory.join(format!("{}.yaml", role.name()));
+        if path.exists() {
+            bail!(
+                "{} already exists (nothing was changed). To use it, start the {}. To set up this host again, remove \
+                 the file and the data directory",
+                path.display(),
+                role.name()
+            );
+        }
+        let default_dir = if role == Role::Master { "/var/lib/balsa" } else { "/var/lib/balsa-worker" };
+        let data_dir = std::path::absolute(args.data_dir.as_deref().unwrap_or(Path::new(default_dir)))?;
+        if DataDir(data_dir.clone()).identity()?.is_some() {
+            bail!(
+                "{} already contains a member's data; specify an empty directory with --data-dir",
+                data_dir.display()
+            );
+        }
+        let name = args.name.clone().map_or_else(host::name, Ok)?;
+        check_name(&name).context("specify a name with --name")?;
+        let key_file = args.key_file.clone().unwrap_or_else(|| directory.join(format!("{}.key", role.name())));
+        let fields =
+            json!({"name": name, "dataDir": data_dir, "encryption": {"keyFile": std::path::absolute(key_file)?}});
+        Ok(Draft { role, path, fields })
+    }
+
+    /// Sets the address, and a master's VIP. `peer` selects the route.
+    fn locate(&mut self, args: &HostArgs, vip: Option<IpAddr>, peer: SocketAddr) -> Result<()> {
+        let interfaces = host::interfaces()?;
+        self.fields["address"] = match &args.address {
+            Some(address) => bare_address("--address", address)?,
+            None => host::choose(&interfaces, vip, host::source_for(peer))?.to_string(),
+        }
+        .into();
+        if let Some(vip) = vip.filter(|_| self.role == Role::Master) {
+            let link = host::link_of(&interfaces, vip).with_context(|| {
+                format!("the VIP {vip} is not an unused address in a network of this host; all masters must share its network")
+            })?;
+            self.fields["vip"] = json!({"address": vip, "prefix": link.address.prefix_len(), "interface": link.name});
+        }
+        Ok(())
+    }
+
+    /// Writes the file, and removes it again unless it is valid and `finish` succeeds.
+    fn write<T>(&self, finish: impl FnOnce(&Config) -> Result<T>) -> Result<T> {
+        let directory = DataDir(self.path.parent().unwrap_or(Path::new("/")).into());
+        let text = format!("# See docs/configuration.md for all keys.\n{}", serde_saphyr::to_string(&self.fields)?);
+        let written = std::fs::create_dir_all(&directory.0).map_err(anyhow::Error::from);
+        written
+            .and_then(|()| directory.write(&format!("{}.yaml", self.role.name()), &text))
+            .with_context(|| format!("cannot write {}; run as root, or use --config-dir", self.path.display()))?;
+        Config::load(&self.path)
+            .and_then(|config| finish(&config))
+            .inspect_err(|_| _ = std::fs::remove_file(&self.path))
+    }
+
+    fn print_start(&self) {
+        let (role, path) = (self.role.name(), self.path.display());
+        let text = |field: &Value| field.as_str().unwrap_or_default().to_string();
+        println!("  name           {}", text(&self.fields["name"]));
+        println!("  address        {}", text(&self.fields["address"]));
+        println!("  configuration  {path}");
+        println!("  data           {}", text(&self.fields["dataDir"]));
+        println!(
+            "  key            {} (the data is unreadable without it)",
+            text(&self.fields["encryption"]["keyFile"])
+        );
+        println!("\nStart the {role}:");
+        let has_unit = ["/usr/lib", "/etc", "/usr/local/lib"]
+            .iter()
+            .any(|prefix| Path::new(&format!("{prefix}/systemd/system/balsa-{role}.service")).exists());
+        match has_unit && self.path.parent() == Some(Path::new(CONFIG_DIR)) {
+            true => println!("  systemctl enable --now balsa-{role}"),
+            false => println!("  balsa {role} --config {path}"),
+        }
+    }
+}
+
+pub fn init(args: &InitArgs) -> Result<()> {
+    if let Some(config) = &args.config {
+        return member::join::init(config);
+    }
+    let mut draft = Draft::new(Role::Master, &args.host)?;
+    // An address for documentation, which selects the default route.
+    draft.locate(&args.host, args.vip, ([192, 0, 2, 1], API_PORT).into())?;
+    for (key, value) in
+        [("profile", &args.profile), ("podNetwork", &args.pod_network), ("loadBalancerPool", &args.load_balancer_pool)]
+    {
+        if let Some(value) = value {
+            draft.fields[key] = value.as_str().into();
+        }
+    }
+    let (bootstrap, server, kubeconfig) = draft.write(|config| match config {
+        Config::Master(config) => {
+            Ok((member::join::create_cluster(config)?, config.server(), config.data_dir.join("admin.kubeconfig")))
+        }
+        Config::Worker(_) => bail!("the configuration is not a master's"),
+    })?;
+    println!("Created a new cluster.");
+    draft.print_start();
+    println!("\nUse the cluster:\n  export KUBECONFIG={}", kubeconfig.display());
+    println!("\nOn each additional master:\n  balsa join {server} --token {}", bootstrap.master_token);
+    println!("\nThen, on each worker:\n  balsa join {server} --token {}", bootstrap.worker_token);
+    Ok(())
+}
+
+/// Adds the default port to an address that has none.
+fn with_port(address: &str) -> Result<String> {
+    let address = address.strip_prefix("https://").unwrap_or(address).trim_end_matches('/');
+    if let Ok(host) = bare_address("ADDRESS", address) {
+        return Ok(host_port(&host, API_PORT));
+    }
+    let port = address.rsplit_once(':').and_then(|(_, port)| port.parse().ok());
+    let port = port.with_context(|| format!("ADDRESS: {address:?} is not HOST or HOST:PORT"))?;
+    Ok(host_port(&bare_address("ADDRESS", host_of(address))?, port))
+}
+
+pub fn join(args: &JoinArgs) -> Result<()> {
+    let (role, server) = (Token::parse(&args.token).context("--token")?.role, with_port(&args.server)?);
+    let mut draft = Draft::new(role, &args.host)?;
+    let (via, name) =
+        (Join::new(server.clone(), args.token.trim().into()), draft.fields["name"].as_str().unwrap_or_default());
+    // This certificate only proves the token. The member requests its own when it starts.
+    let (scratch, progress) = (tempfile::tempdir()?, Progress::start("Contacting the cluster"));
+    let scratch_dir = DataDir(scratch.path().into());
+    let asked = async {
+        // The first master may still be starting.
+        let started = std::time::Instant::now();
+        loop {
+            match member::join::within(JOIN_TIMEOUT, member::join::join(&scratch_dir, &via, role, name, &[]))
+                .await
+                .flatten()
+            {
+                Err(error) if !error.is::<member::join::Refused>() && started.elapsed() < JOIN_TIMEOUT => {
+                    tokio::time::sleep(Duration::from_millis(500)).await;
+                }
+                result => return result,
+            }
+        }
+    };
+    let cluster = cli_support::multi_thread("join", 1)?.block_on(asked).with_context(|| {
+        format!(
+            "cannot join through {server} (nothing was changed); check the token, and that a master is running there"
+        )
+    })?;
+    drop(progress);
+    let vip = cluster.vip.parse::<SocketAddr>().ok();
+    let peer = server.to_socket_addrs()?.next().with_context(|| format!("{server} has no address"))?;
+    draft.locate(&args.host, vip.map(|vip| vip.ip()), peer)?;
+    let mut masters = cluster.api_addresses.clone();
+    if role == Role::Master {
+        let own =
+            host_port(draft.fields["address"].as_str().unwrap_or_default(), vip.map_or(API_PORT, |vip| vip.port()));
+        if let Some(other) =
+            cluster.members.iter().find(|member| member.name == draft.fields["name"] && member.api_addr != own)
+        {
+            bail!(
+                "the master at {} is already named {}; specify another name with --name, or first remove that member \
+                 with `balsa members remove`",
+                other.api_addr,
+                other.name
+            );
+        }
+        draft.fields["join"] = json!({"server": server, "token": via.token});
+        draft.fields["profile"] = if cluster.profile.is_empty() { "lan" } else { &cluster.profile }.into();
+        if let Some(port) = vip.map(|vip| vip.port()).filter(|port| *port != API_PORT) {
+            draft.fields["apiPort"] = port.into();
+        }
+    } else {
+        if masters.len() < 3 && vip.is_none() {
+            eprintln!(
+                "warning: the worker will know only today's masters; add later ones to `masters` in its configuration"
+            );
+        }
+        for address in [server, cluster.vip] {
+            masters.extend((!address.is_empty() && !masters.contains(&address)).then_some(address));
+        }
+        (draft.fields["masters"], draft.fields["token"]) = (masters.into(), via.token.into());
+    }
+    draft.write(|config| config.key_file().keys_for(&Stored::Nothing))?;
+    println!("Configured this host as a {} of cluster {}.", role.name(), cluster.cluster_id);
+    draft.print_start();
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_address_gets_the_default_port() {
+        for (given, expected) in [
+            ("10.0.0.1", "10.0.0.1:6443"),
+            ("https://m1:7443/", "m1:7443"),
+            ("fd00::1", "[fd00::1]:6443"),
+            ("[fd00::1]:1", "[fd00::1]:1"),
+        ] {
+            assert_eq!(with_port(given).unwrap(), expected);
+        }
+        assert!(with_port("m1:http").is_err() && with_port("a b:1").is_err());
+    }
+}

@@ -1,0 +1,104 @@
+//! Simulated hosts on one link. Each has its own network, processes, host name, /etc, /usr, /run and /var/lib.
+
+use crate::dev::{output, wait};
+use anyhow::Result;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+
+const BOOT: &str = r#"
+    hostname "$1"; cd "$2"; mkdir etc usr etc.work usr.work lib worker home
+    for tree in etc usr; do
+        mount -t overlay overlay -o "lowerdir=/$tree,upperdir=$PWD/$tree,workdir=$PWD/$tree.work" "/$tree"
+    done
+    mount -t tmpfs tmpfs /run; mount --bind lib /var/lib; mount --make-rshared /
+    # A worker's cgroup is named after the real path of its data directory.
+    ln -s "$PWD/worker" /var/lib/balsa-worker
+    rm -f /etc/resolv.conf; touch /etc/resolv.conf; ip link set lo up; touch booted
+    while :; do sleep 1; done
+"#;
+
+/// Stands in for apt: the dependencies are installed, and the package is unpacked.
+const APT_GET: &str = r#"#!/bin/sh
+for word; do case $word in *.deb) dpkg-deb --fsys-tarfile "$word" | tar -x --keep-directory-symlink -C /;; esac; done
+"#;
+
+/// Stands in for systemd: runs a unit's ExecStart, and stops it as KillMode=process does.
+const SYSTEMCTL: &str = r#"#!/bin/sh
+set -e
+for unit; do :; done
+stop() { pid=$(cat "/run/$unit.pid"); kill "$pid"; while kill -0 "$pid" 2>/dev/null; do sleep 0.1; done; }
+start() {
+    $(sed -n 's/^ExecStart=//p' "/usr/lib/systemd/system/$unit.service") >>"$HOME/$unit.log" 2>&1 </dev/null &
+    echo $! >"/run/$unit.pid"
+}
+case $1 in enable|start) start;; stop) stop;; restart) stop; start;; *) exit 2;; esac
+"#;
+
+pub(super) struct Host {
+    pub(super) name: &'static str,
+    pub(super) dir: PathBuf,
+    init: Child,
+}
+
+impl Host {
+    pub(super) fn boot(parent: &Path, name: &'static str) -> Result<Host> {
+        let dir = parent.join(name);
+        std::fs::create_dir(&dir)?;
+        let mut command = Command::new("unshare");
+        command.args(["--net", "--uts", "--pid", "--mount-proc", "--kill-child", "sh", "-ec", BOOT, "sh", name]);
+        let host = Host { name, init: command.arg(&dir).stdin(Stdio::null()).spawn()?, dir };
+        wait("the host to boot", || Ok(host.dir.join("booted").exists().then_some(())))?;
+        for (program, script) in [("apt-get", APT_GET), ("systemctl", SYSTEMCTL)] {
+            output(&mut host.shell(&format!("cd /usr/local/sbin; cat >{program}; chmod +x {program}")), script)?;
+        }
+        Ok(host)
+    }
+
+    pub(super) fn shell(&self, script: &str) -> Command {
+        let (pid, mut command) = (self.init.id(), Command::new("nsenter"));
+        command.args([
+            &format!("--target={pid}"),
+            "--net",
+            "--uts",
+            "--mount",
+            &format!("--pid=/proc/{pid}/ns/pid_for_children"),
+        ]);
+        command.args(["bash", "-eo", "pipefail", "-c", &format!("cd; {script}")]);
+        let path = format!("/usr/local/sbin:/usr/sbin:/usr/bin:{}", std::env::var("PATH").unwrap_or_default());
+        command.env_clear().env("PATH", path).env("HOME", self.dir.join("home"));
+        command
+    }
+
+    pub(super) fn run(&self, script: &str) -> Result<String> {
+        output(&mut self.shell(script), "")
+    }
+
+    /// Connects this host to the bridge of `switch`.
+    pub(super) fn connect(&self, switch: &Host, address: &str) -> Result<()> {
+        let (name, pid, other) = (self.name, self.init.id().to_string(), switch.init.id().to_string());
+        let mut pair = Command::new("ip");
+        output(
+            pair.args(["link", "add", "eth0", "netns", &pid, "type", "veth", "peer", "name", name, "netns", &other]),
+            "",
+        )?;
+        switch.run(&format!("ip link set {name} master link0 up"))?;
+        self.run(&format!("ip address add {address}/24 dev eth0; ip link set eth0 up")).map(drop)
+    }
+}
+
+impl Drop for Host {
+    /// Ending the first process ends all others, and with them the mounts and the network. Only cgroups remain.
+    fn drop(&mut self) {
+        let tags = self.run("ls /run/balsa").unwrap_or_default();
+        _ = self.init.kill();
+        _ = self.init.wait();
+        for tag in tags.lines() {
+            let script = r#"for tree in /sys/fs/cgroup/balsa/"$0" /sys/fs/cgroup/*/balsa/"$0"; do
+                if [ -d "$tree" ]; then find "$tree" -depth -type d -exec rmdir {} +; fi
+            done"#;
+            let removed =
+                wait("the cgroups to be empty", || output(Command::new("sh").args(["-ec", script, tag]), "").map(Some));
+            removed.err().iter().for_each(|error| eprintln!("{error:#}"));
+        }
+    }
+}

@@ -1,0 +1,81 @@
+//! `cargo xtask package`: a .deb and a tarball with the same files.
+
+use crate::dev::output;
+use crate::setup::{self, Purpose};
+use crate::{binary, build_binaries, root};
+use anyhow::{Context, Result};
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+const VERSION: &str = env!("CARGO_PKG_VERSION");
+const COMPLETIONS: [(&str, &str); 3] = [
+    ("bash", "bash-completion/completions/balsa"),
+    ("zsh", "zsh/vendor-completions/_balsa"),
+    ("fish", "fish/vendor_completions.d/balsa.fish"),
+];
+
+pub(crate) fn run() -> Result<()> {
+    build_binaries(&setup::prepare(Purpose::Build)?, &["balsa"])?;
+    if run_tool("ldd", &[&binary()])?.contains("librocksdb") {
+        eprintln!("warning: the binary loads RocksDB from ROCKSDB_LIB_DIR, so the packages work only on this host");
+    }
+    for path in build(&binary(), &root().join("target/package"))? {
+        println!("{}", path.display());
+    }
+    Ok(())
+}
+
+fn run_tool(program: impl AsRef<std::ffi::OsStr>, arguments: &[&dyn AsRef<std::ffi::OsStr>]) -> Result<String> {
+    output(Command::new(program).args(arguments), "")
+}
+
+fn write(path: &Path, contents: impl AsRef<[u8]>, mode: u32) -> Result<()> {
+    std::fs::create_dir_all(path.parent().context("a file has a directory")?)?;
+    std::fs::write(path, contents).with_context(|| format!("writing {}", path.display()))?;
+    Ok(std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode))?)
+}
+
+/// Fills `usr` with everything that is installed.
+fn stage(binary: &Path, usr: &Path) -> Result<()> {
+    write(&usr.join("bin/balsa"), std::fs::read(binary)?, 0o755)?;
+    for unit in ["balsa-master.service", "balsa-worker.service"] {
+        write(&usr.join("lib/systemd/system").join(unit), std::fs::read(root().join("packaging").join(unit))?, 0o644)?;
+    }
+    for (shell, path) in COMPLETIONS {
+        write(&usr.join("share").join(path), run_tool(binary, &[&"completion", &shell])?, 0o644)?;
+    }
+    let (man, doc) = (usr.join("share/man/man1"), usr.join("share/doc/balsa"));
+    std::fs::create_dir_all(&man)?;
+    run_tool(binary, &[&"man-pages", &man])?;
+    run_tool("gzip", &[&"-9nr", &man])?;
+    write(&doc.join("copyright"), std::fs::read(root().join("LICENSE"))?, 0o644)?;
+    let [readme, docs, configs] = ["README.md", "docs", "cluster-configs"].map(|name| root().join(name));
+    run_tool("cp", &[&"-r", &readme, &docs, &configs, &doc])?;
+    run_tool("chmod", &[&"-R", &"u=rwX,go=rX", &usr.parent().unwrap_or(usr)]).map(drop)
+}
+
+/// Writes the .deb and the tarball into `out`, and returns their paths.
+pub(crate) fn build(binary: &Path, out: &Path) -> Result<[PathBuf; 2]> {
+    let tree = out.join("tree");
+    if tree.exists() {
+        std::fs::remove_dir_all(&tree)?;
+    }
+    stage(binary, &tree.join("usr"))?;
+    let tarball = out.join(format!("balsa-{VERSION}-linux-{}.tar.gz", std::env::consts::ARCH));
+    run_tool("tar", &[&"--owner=0", &"--group=0", &"--sort=name", &"-czf", &tarball, &"-C", &tree, &"usr"])?;
+
+    let architecture = run_tool("dpkg", &[&"--print-architecture"]).context("building the .deb requires dpkg")?;
+    let libc = run_tool("getconf", &[&"GNU_LIBC_VERSION"])?;
+    let source = |name: &str| std::fs::read_to_string(root().join("packaging/debian").join(name));
+    let control = source("control")?.replace("@VERSION@", VERSION).replace("@ARCHITECTURE@", architecture.trim());
+    write(&tree.join("DEBIAN/control"), control.replace("@LIBC@", libc.trim().trim_start_matches("glibc ")), 0o644)?;
+    for script in ["postinst", "prerm"] {
+        write(&tree.join("DEBIAN").join(script), source(script)?, 0o755)?;
+    }
+    std::fs::set_permissions(tree.join("DEBIAN"), std::fs::Permissions::from_mode(0o755))?;
+    let deb = out.join(format!("balsa_{VERSION}_{}.deb", architecture.trim()));
+    run_tool("dpkg-deb", &[&"--root-owner-group", &"-Zgzip", &"-z6", &"--build", &tree, &deb])?;
+    std::fs::remove_dir_all(&tree)?;
+    Ok([deb, tarball])
+}
