@@ -88,6 +88,9 @@ fn good(served: &Served) -> Value {
     if ["ReplicaSet", "Deployment"].contains(&served.kind.kind) {
         good["spec"]["replicas"] = json!(0);
     }
+    if served.kind.kind == "ResourceQuota" {
+        good["spec"]["hard"]["pods"] = json!("100");
+    }
     let text = good.to_string().replace("\"namespace\":\"default\"", &format!("\"namespace\":\"{NAMESPACE}\""));
     serde_json::from_str(&text).unwrap()
 }

@@ -67,7 +67,7 @@ fn what_a_removed_folder_leaves_is_found_by_its_name() {
     }
     let cluster = Cluster::up_with(&["--masters", "1", "--workers", "1"]);
     let pod = format!(
-        r#"{{"apiVersion": "v1", "kind": "Pod", "metadata": {{"name": "left"}}, "spec": {{"containers": [
+        r#"{{"apiVersion": "v1", "kind": "Pod", "metadata": {{"name": "left"}}, "spec": {{"automountServiceAccountToken": false, "containers": [
             {{"name": "c", "image": "{IMAGE}", "command": ["sleep", "{}"]}}]}}}}"#,
         mark()
     );

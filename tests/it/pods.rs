@@ -81,7 +81,8 @@ fn inside(cluster: &Cluster, pod: &str, script: &str) -> String {
 fn mounted_volumes(cluster: &Cluster) -> Vec<String> {
     let mounts = std::fs::read_to_string("/proc/self/mounts").expect("/proc is mounted");
     let ours = |line: &&str| line.contains(&format!("{}/", cluster.dir.display())) && line.contains("/volumes/");
-    mounts.lines().filter(ours).map(ToString::to_string).collect()
+    // Every pod has a token volume, also those of other steps.
+    mounts.lines().filter(ours).filter(|line| !line.contains("/kube-api-access-")).map(ToString::to_string).collect()
 }
 
 fn apply_map(cluster: &Cluster, data: Value) {
@@ -126,12 +127,7 @@ fn volumes_have_their_modes_owners_and_limits(cluster: &Cluster) {
     assert_eq!(inside(cluster, "vols", "echo x > /disk/x && stat -c %g /disk/x"), "4321\n");
     let full = inside(cluster, "vols", "dd if=/dev/zero of=/memory/f bs=1M count=2 2>/dev/null || echo full");
     assert_eq!(full, "full\n");
-    assert_eq!(
-        mounted_volumes(cluster).iter().filter(|line| !line.contains("/kube-api-access-")).count(),
-        3,
-        "{:?}",
-        mounted_volumes(cluster)
-    );
+    assert_eq!(mounted_volumes(cluster).len(), 3, "{:?}", mounted_volumes(cluster));
     // What they are made from changes: they follow, as a whole.
     apply_map(cluster, json!({"a": "3", "b": "4"}));
     cluster.wait("the volume to follow", PATIENCE, || inside(cluster, "vols", "cat /map/x/a /map/b") == "34");
@@ -143,12 +139,7 @@ fn volumes_have_their_modes_owners_and_limits(cluster: &Cluster) {
         .wait("the worker", PATIENCE, || cluster.run(&["exec", "vols", "--", "touch", "/disk/die"]).status.success());
     cluster.wait("a restart", PATIENCE, || status(cluster, "vols")["containerStatuses"][0]["restartCount"] == 1);
     wait_ready(cluster, "vols");
-    assert_eq!(
-        mounted_volumes(cluster).iter().filter(|line| !line.contains("/kube-api-access-")).count(),
-        3,
-        "{:?}",
-        mounted_volumes(cluster)
-    );
+    assert_eq!(mounted_volumes(cluster).len(), 3, "{:?}", mounted_volumes(cluster));
     assert_eq!(inside(cluster, "vols", "cat /disk/x /key/token"), "x\ns3cret");
     // Too much on the disk: evicted, and its volumes are gone.
     make(

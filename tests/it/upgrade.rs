@@ -63,8 +63,9 @@ fn restore(cluster: &Cluster, backup: &str) {
         Running(Command::new(binary()).arg("master").arg("--config").arg(&file).stderr(Stdio::null()).spawn().unwrap());
     let kubeconfig = data.join("admin.kubeconfig");
     cluster.wait("the restored master", PATIENCE, || {
-        balsa(&["get", "secrets,deployments", "--kubeconfig", kubeconfig.to_str().unwrap()])
-            .is_ok_and(|all| all.contains("planted") && all.contains("steady"))
+        [["secret", "planted"], ["deployment", "steady"]]
+            .iter()
+            .all(|[kind, name]| balsa(&["get", kind, name, "--kubeconfig", kubeconfig.to_str().unwrap()]).is_ok())
     });
 }
 

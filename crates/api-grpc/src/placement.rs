@@ -10,12 +10,14 @@ use std::collections::BTreeMap;
 
 const PODS_MAX: usize = 10_000;
 /// The kinds, other than workloads, that can change where a pod goes.
-const CONTEXT: [KindId; 8] = [
+const CONTEXT: [KindId; 10] = [
     registry::NAMESPACE,
     registry::NODE,
     registry::PRIORITY_CLASS,
     registry::SERVICE_ACCOUNT,
     registry::LIMIT_RANGE,
+    registry::RESOURCE_QUOTA,
+    registry::POD_DISRUPTION_BUDGET,
     registry::STORAGE_CLASS,
     registry::PERSISTENT_VOLUME,
     registry::PERSISTENT_VOLUME_CLAIM,
@@ -57,6 +59,7 @@ pub(crate) async fn explain(
         let (key, mut model) = (Key::new(registry::POD, &request.namespace, &request.pod), Model::default());
         let pod = view.get(&key).ok_or_else(|| Status::not_found(registry::must(key.kind), &key.name))?.value();
         model.sync(&view);
+        model.assume_nominations(&key);
         let reports = model
             .explain(&key)
             .ok_or_else(|| Status::bad_request(format!("pod {} has finished", key.name)).at("pod"))?;
@@ -107,6 +110,10 @@ impl Rehearsal<'_> {
     /// Adds an object in the place of the one of its name, and returns it with its defaults.
     fn put(&mut self, kind: &'static Kind, object: Value) -> Result<(Key, Value), Status> {
         self.remove(&Key::new(kind.id, object.text("metadata.namespace"), object.text("metadata.name")));
+        let namespace = Key::new(registry::NAMESPACE, "", object.text("metadata.namespace"));
+        if kind.namespaced && self.view().get(&namespace).is_none() {
+            return Err(Status::not_found(registry::must(namespace.kind), &namespace.name));
+        }
         let (op, _) = api::creation(object, kind, &self.view(), &mut self.context)?;
         let key = op.key().clone();
         self.apply(op);
@@ -123,15 +130,18 @@ impl Rehearsal<'_> {
     }
 
     fn add_workload(&mut self, kind: &'static Kind, object: Value) -> Result<(), Status> {
+        let view = self.view();
+        let old = view.get(&Key::new(kind.id, object.text("metadata.namespace"), object.text("metadata.name")));
+        let children: Vec<_> = old.iter().flat_map(|old| view.owned_by(&old.header.uid)).collect();
+        let replaced =
+            children.iter().flat_map(|child| view.owned_by(&child.header.uid)).chain(children.iter().copied());
+        replaced.filter(|child| child.key.kind == registry::POD).for_each(|pod| self.remove(&pod.key));
         let (key, workload) = self.put(kind, object)?;
-        let (view, selector) = (self.view(), objects::kinds::workload::selector_of(&workload));
-        let replaced = objects::selector::Selector::from_object(&selector)
-            .map(|selector| view.pods_selected(&key.namespace, &selector))
-            .unwrap_or_default();
-        replaced.iter().filter(|pod| pod.header.controller().is_some()).for_each(|pod| self.remove(&pod.key));
+        let selector = objects::kinds::workload::selector_of(&workload);
         let (mut owner, mut pod) = (workload.clone(), workload.at("spec.template").clone());
         if kind.id == registry::DEPLOYMENT {
             let metadata = json!({"namespace": key.namespace, "name": key.name});
+            pod.set("metadata.labels.pod-template-hash", format!("plan{}", self.pods.len()));
             (_, owner) = self.put(
                 registry::must(registry::REPLICA_SET),
                 json!({"metadata": metadata, "spec": {"selector": selector, "template": pod}}),
@@ -144,7 +154,14 @@ impl Rehearsal<'_> {
             .filter_map(|path| workload.at(path).as_u64());
         for i in 0..counts.min().unwrap_or(1) {
             let mut pod = pod.clone();
-            pod.set("metadata.name", format!("{}-{i}", key.name));
+            // Only a StatefulSet takes the place of a pod of that name.
+            let mut name = format!("{}-{i}", key.name);
+            while kind.id != registry::STATEFUL_SET
+                && self.view().get(&Key::new(registry::POD, &key.namespace, &name)).is_some()
+            {
+                name += "-new";
+            }
+            pod.set("metadata.name", name);
             for template in workload.items("spec.volumeClaimTemplates") {
                 let (volume, mut claim) = (template.text("metadata.name"), template.clone());
                 let name = format!("{volume}-{}-{i}", key.name);
@@ -184,6 +201,19 @@ fn parse(json: &[u8], namespace: &str) -> Result<Option<(&'static Kind, Value)>,
     Ok(Some((kind, object)))
 }
 
+/// A pod that names its node bypasses the scheduler, but the worker rejects it if it lacks resources or ports.
+fn on_named_node(model: &mut Model, key: &Key, node: &str) -> pb::Placement {
+    let report = model.explain(key).into_iter().flatten().find(|report| report.node == node);
+    let message = match report {
+        None => format!("node {node} does not exist"),
+        Some(report) if ["NodeResourcesFit", "NodePorts", "NodeAffinity"].contains(&report.filter) => {
+            format!("node {node} would reject the pod: {}", report.reasons.join(", "))
+        }
+        Some(_) => return pb::Placement { node: node.into(), ..Default::default() },
+    };
+    pb::Placement { message, ..Default::default() }
+}
+
 fn rehearse(view: &View, request: &pb::PlanRequest, context: api::Context) -> Result<pb::PlanResponse, Status> {
     let (mut rehearsal, mut warnings) =
         (Rehearsal { state: view.state().clone(), context, pods: Vec::new() }, Vec::new());
@@ -211,6 +241,18 @@ fn rehearse(view: &View, request: &pb::PlanRequest, context: api::Context) -> Re
     }
     let (view, mut model, mut outcomes) = (rehearsal.view(), Model::default(), BTreeMap::new());
     model.sync(&view);
+    for quota in view.list(registry::RESOURCE_QUOTA, "", None) {
+        let (hard, used) = (quota.value(), api::quota::used(&quota.value(), &view));
+        let is_exceeded = |name: &str, amount: i64| {
+            objects::kinds::quota::amounts_of(hard.at("spec.hard")).get(name).is_some_and(|hard| amount > *hard)
+        };
+        if rehearsal.pods.iter().any(|pod| pod.namespace == quota.key.namespace)
+            && let Some((name, _)) = used.iter().find(|(name, amount)| is_exceeded(name, **amount))
+        {
+            let why = format!("exceeded quota: the pods need more {name} than ResourceQuota {} allows", quota.key.name);
+            return Err(Status::forbidden(registry::must(registry::POD), "", &why));
+        }
+    }
     // A pod can wait for one that is placed after it.
     for _ in 0..4 {
         for decision in scheduler::place(&mut model, usize::MAX) {
@@ -238,10 +280,11 @@ fn rehearse(view: &View, request: &pb::PlanRequest, context: api::Context) -> Re
     let placement = |key: &Key| {
         let undecided = || {
             let pod = view.get(key).map(|record| record.value()).unwrap_or_default();
-            pb::Placement {
-                node: pod.text("spec.nodeName").into(),
-                message: other_scheduler(&pod, &model).unwrap_or_default(),
-                ..Default::default()
+            match pod.text("spec.nodeName") {
+                "" => {
+                    pb::Placement { message: other_scheduler(&pod, &model).unwrap_or_default(), ..Default::default() }
+                }
+                node => on_named_node(&mut model, key, node),
             }
         };
         pb::Placement {
@@ -258,7 +301,9 @@ pub(crate) async fn plan(
     identity: &Identity,
     request: pb::PlanRequest,
 ) -> Result<pb::PlanResponse, Status> {
-    ["nodes", "pods"].iter().try_for_each(|resource| may_list(front, identity, resource))?;
+    ["nodes", "pods", "limitranges", "resourcequotas"]
+        .iter()
+        .try_for_each(|resource| may_list(front, identity, resource))?;
     let (now, mut rng) = (front.now(), front.rng());
     compute(front, move |view| rehearse(&view, &request, api::Context { now, rng: &mut rng })).await
 }

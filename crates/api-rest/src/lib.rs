@@ -6,6 +6,7 @@ mod aggregation;
 mod body;
 mod documents;
 mod exec;
+mod failure;
 #[cfg(test)]
 mod fuzz;
 mod impersonate;
@@ -65,7 +66,7 @@ async fn handle(State(rest): State<Arc<Rest>>, request: RawRequest) -> Response 
 }
 
 fn failure(status: &Status) -> Response {
-    let mut response = json_response(status.code, status.to_json().to_string());
+    let mut response = json_response(status.code, failure::body(status));
     if let Some(seconds) = status.retry_after_s {
         response.headers_mut().insert(header::RETRY_AFTER, seconds.into());
     }

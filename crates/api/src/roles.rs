@@ -69,6 +69,17 @@ pub fn defaults() -> Vec<Value> {
             .flat_map(|served| rules_of(served, rank))
             .collect();
         rules.push(json!({"apiGroups": ["metrics.k8s.io"], "resources": ["pods", "nodes"], "verbs": READ}));
+        if rank >= Rank::Edit {
+            let all = [READ, WRITE].concat();
+            for (group, resource, verbs) in [
+                ("coordination.k8s.io", "leases", &all[..]),
+                ("", "events", WRITE),
+                ("events.k8s.io", "events", WRITE),
+                ("", "serviceaccounts", &["impersonate"]),
+            ] {
+                rules.push(json!({"apiGroups": [group], "resources": [resource], "verbs": verbs}));
+            }
+        }
         roles.push(json!({"metadata": {"name": format!("{BUILT_IN}{name}"), "labels": label(name)}, "rules": rules}));
         let rule = json!({"clusterRoleSelectors": [{"matchLabels": label(name)}]});
         let mut role = json!({"metadata": {"name": name}, "aggregationRule": rule});
@@ -160,6 +171,7 @@ mod tests {
         assert_eq!(verbs(&edit, "endpointslices"), "get list watch");
         assert_eq!(verbs(&edit, "pods/portforward"), "create get");
         assert_eq!(verbs(&edit, "pods/binding"), "");
+        assert!(verbs(&edit, "leases").contains("create") && !verbs(&view, "leases").contains("create"));
     }
 
     #[test]

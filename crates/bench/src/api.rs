@@ -1,7 +1,7 @@
 //! A REST client of the Kubernetes API, the same for Balsa and for Kubernetes.
 
 use crate::wire::{Access, Answer, Connection};
-use anyhow::{Context, Result, bail};
+use anyhow::{Result, bail};
 use http_body_util::{BodyExt, Full};
 use objects::Value;
 use prost::bytes::Bytes;
@@ -9,8 +9,11 @@ use tower::Service;
 
 /// Clients that create objects at the same time.
 const N_CLIENTS: usize = 32;
+/// kube-apiserver ends a watch that falls behind. A new one lists the objects again.
+const WATCHES_MAX: usize = 50;
 const METADATA_ONLY: &str = "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1";
 
+#[derive(Clone)]
 pub(crate) struct Api {
     pool: Vec<Connection>,
 }
@@ -77,17 +80,20 @@ impl Api {
     /// Opens a watch, and returns a future that ends when it has shown `n` objects as added.
     pub(crate) async fn count_added(&self, path: &str, n: usize) -> Result<impl Future<Output = Result<()>> + use<>> {
         let mut stream = self.send(0, ("GET", path), METADATA_ONLY, String::new()).await?;
+        let (api, path) = (self.clone(), path.to_string());
         Ok(async move {
-            let (mut n_added, mut unread) = (0, Vec::new());
+            let (mut n_added, mut unread, mut n_watches) = (0, Vec::new(), 1);
             while n_added < n {
-                let frame =
-                    stream.frame().await.with_context(|| format!("the watch ended after {n_added} of {n} objects"))?;
+                let Some(frame) = stream.frame().await else {
+                    anyhow::ensure!(n_watches < WATCHES_MAX, "the watch ended after {n_added} of {n} objects");
+                    stream = api.send(0, ("GET", &path), METADATA_ONLY, String::new()).await?;
+                    (n_added, unread, n_watches) = (0, Vec::new(), n_watches + 1);
+                    continue;
+                };
                 unread.extend(frame?.into_data().unwrap_or_default());
                 let end = unread.iter().rposition(|byte| *byte == b'\n').map_or(0, |last| last + 1);
-                n_added += str::from_utf8(&unread[..end])?
-                    .lines()
-                    .filter(|line| line.starts_with(r#"{"type":"ADDED""#))
-                    .count();
+                n_added +=
+                    str::from_utf8(&unread[..end])?.lines().filter(|line| line.contains(r#""type":"ADDED""#)).count();
                 unread.drain(..end);
             }
             Ok(())

@@ -65,6 +65,8 @@ impl Kubernetes {
             ("service-account-signing-key-file", &key),
             ("disable-admission-plugins", "ServiceAccount,TaintNodesByCondition"),
             ("enable-priority-and-fairness", "false"),
+            // With it, a watch without a revision needs a newer etcd than Debian 12 has.
+            ("feature-gates", "WatchList=false"),
         ];
         let (mut server, started) = (start("kube-apiserver", &flags)?, Instant::now());
         let ready = async || {

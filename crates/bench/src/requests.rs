@@ -11,7 +11,9 @@ use std::time::{Duration, Instant};
 
 const SPEED_UP_MIN: f64 = 5.0;
 const MEMORY_SHARE_MAX: f64 = 1.0 / 3.0;
-const N_LISTS: usize = 64;
+const N_LISTS: usize = 24;
+/// With 32 at once, kube-apiserver ends lists after its time limit of one minute.
+const LISTS_AT_ONCE: usize = 4;
 const ROWS: [&str; 4] = ["create", "get", "apply", "list"];
 const KINDS: [(&str, &str); 2] = [
     ("pods", "/api/v1/namespaces/default/pods"),
@@ -75,7 +77,11 @@ async fn measure(api: &Api, n: usize) -> Result<Vec<f64>> {
         rates.push(
             rate("PATCH", n, &|i| (format!("{path}/o-{i}?fieldManager=bench"), object(kind, i, "second"))).await?,
         );
-        rates.push(rate("GET", N_LISTS, &|_| (path.into(), String::new())).await?);
+        let started = Instant::now();
+        for _ in 0..N_LISTS / LISTS_AT_ONCE {
+            api.send_all("GET", LISTS_AT_ONCE, |_| (path.into(), String::new())).await?;
+        }
+        rates.push(N_LISTS as f64 / started.elapsed().as_secs_f64());
     }
     Ok(rates)
 }

@@ -109,7 +109,8 @@ fn of_fault(scenario: &Scenario, run: &Run, faults: &[FaultLine], fault: &FaultL
     if let Some(leader) = fault.leader.as_ref().filter(|leader| !is_master(leader)) {
         return Some(format!("leader {leader:?} is not a master in run.json"));
     }
-    if let Some(name) = fault.members.iter().find(|name| !is_master(name) && !run.workers.contains(name)) {
+    let mut members = fault.members.iter().filter(|_| planned.fault != crate::Fault::KillPod);
+    if let Some(name) = members.find(|name| !is_master(name) && !run.workers.contains(name)) {
         return Some(format!("{name:?} is not a member in run.json"));
     }
     if fault.error.is_some() {

@@ -15,7 +15,9 @@ const REMEMBERED_MS: i64 = 30 * 60_000;
 fn is_rejected(pod: &Record) -> bool {
     pod.header.deletion.is_none()
         && pod.header.phase.as_deref() == Some("Failed")
-        && pod.value().text("status.message").starts_with("Pod was rejected")
+        && Some(pod.value()).is_some_and(|pod| {
+            pod.text("status.message").starts_with("Pod was rejected") || pod.text("status.reason") == "GangTimeout"
+        })
 }
 
 /// Deletes surplus rejected pods, and returns how many milliseconds the next pod must wait. The wait is one second, and

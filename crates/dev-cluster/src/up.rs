@@ -77,7 +77,7 @@ fn worker_config(
         images: Default::default(),
         logs: Default::default(),
         encryption: None,
-        // A development machine often has less than a tenth of its disk free.
+        // A development machine often has little disk space free.
         eviction: member::config::Eviction { disk_available: "256Mi".into(), ..Default::default() },
     }
 }

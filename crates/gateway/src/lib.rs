@@ -111,6 +111,7 @@ fn resolve_among<'a>(
         .into_iter()
         .map(|record| listeners::Parent::of(record, &world, &mut is_tls, &mut resolution.secrets))
         .collect();
+    listeners::reject_taken_hosts(&mut parents);
     for route in routes {
         resolution.statuses.push((route.clone(), routes::attach(route, &mut parents, &world)));
     }

@@ -98,6 +98,21 @@ impl Slot {
     }
 }
 
+/// A host name on a port belongs to the namespace of the oldest Gateway that names it. `parents` are ordered by age.
+pub(crate) fn reject_taken_hosts(parents: &mut [Parent]) {
+    let mut owners = BTreeMap::new();
+    for parent in parents.iter_mut().filter(|parent| parent.unaccepted.is_none()) {
+        let namespace = &parent.record.key.namespace;
+        for slot in parent.slots.iter_mut().filter(|slot| slot.unaccepted.is_none() && !slot.served.hostname.is_empty())
+        {
+            if *owners.entry((slot.served.port, slot.served.hostname.clone())).or_insert(namespace) != namespace {
+                let why = format!("an older Gateway in another namespace has the host name {}", slot.served.hostname);
+                slot.unaccepted = Some(("HostnameConflict", why));
+            }
+        }
+    }
+}
+
 impl<'a> Parent<'a> {
     pub(crate) fn of(
         record: &'a Arc<Record>,

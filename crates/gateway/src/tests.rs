@@ -123,3 +123,19 @@ fn a_route_that_is_not_accepted_is_not_served() {
         assert_eq!((reasons, entry(&routes, "/", "")), (format!("{reason} ResolvedRefs"), None));
     }
 }
+
+#[test]
+fn a_host_name_is_served_for_one_namespace() {
+    let custom = |namespace, name, spec| record(KindId(KindId::CUSTOM.start), namespace, name, spec);
+    let class = custom("", CLASS, json!({"controllerName": CONTROLLER}));
+    let spec = json!({"gatewayClassName": CLASS, "listeners": [{"name": "l", "port": 80, "protocol": "HTTP", "hostname": "a.test"}]});
+    let gateways = [("n", "old"), ("n", "sibling"), ("other", "new")]
+        .map(|(namespace, name)| custom(namespace, name, spec.clone()));
+    let stored = Stored(Vec::new());
+    let resolution = resolve_among(&stored, [vec![&class], gateways.iter().collect(), Vec::new(), Vec::new()]);
+    let reasons: Vec<&str> = resolution.statuses[1..]
+        .iter()
+        .map(|(_, status)| status["listeners"][0]["conditions"][0].text("reason"))
+        .collect();
+    assert_eq!(reasons, ["Accepted", "Accepted", "HostnameConflict"]);
+}

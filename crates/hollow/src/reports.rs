@@ -25,7 +25,8 @@ pub(crate) fn address(n: usize) -> Ipv4Addr {
 pub(crate) fn pod(pod: &Value, address: impl FnOnce() -> Ipv4Addr, now: Timestamp) -> Option<Value> {
     if !pod.at("metadata.deletionTimestamp").is_null() {
         let mut status = pod["status"].clone();
-        status["phase"] = "Succeeded".into();
+        // Its containers are terminated; they do not complete.
+        status["phase"] = "Failed".into();
         return Some(status);
     }
     if pod.text("status.phase") != "Pending" {

@@ -180,10 +180,16 @@ impl Writer<'_> {
             .map_err(|why| Status::bad_request(format!("the configuration cannot be applied: {why}")))?;
         let mut entries =
             entries_of(live).filter(|entries| !entries.is_empty()).unwrap_or_else(|| self.first_entries(live));
-        let (released, mut owned) = (self.take("Apply", &mut entries), wanted.clone());
-        entries.iter().for_each(|entry| owned.add(entry.fields.clone()));
-        owned.put("f:metadata".into(), FieldSet::MEMBER);
-        let mut object = accept(merge::prune(self.shape, &merge::merge(self.shape, live, config), &released, &owned))?;
+        let (released, mut merged) = (self.take("Apply", &mut entries), merge::merge(self.shape, live, config));
+        if !released.is_empty() {
+            let mut owned = wanted.clone();
+            entries.iter().for_each(|entry| owned.add(entry.fields.clone()));
+            owned.put("f:metadata".into(), FieldSet::MEMBER);
+            merged = merge::prune(self.shape, &merged, &released, &owned);
+        }
+        // They are written anew below.
+        merged.remove_at(PATH);
+        let mut object = accept(merged)?;
         let (wanted, (mut changed, removed)) = (self.scoped(wanted), compare(self.shape, live, &object));
         // A zero value in the configuration removes the field.
         changed.add(removed.common(&wanted));
@@ -209,6 +215,12 @@ impl Writer<'_> {
         entries.push(Entry { head: self.head("Apply"), fields: wanted });
         store(entries, &mut object);
         Ok(object)
+    }
+
+    /// Gives all fields of a new object to its creator.
+    pub fn create(&self, object: &mut Value) {
+        let fields = self.scoped(everything(self.shape, object));
+        store(vec![Entry { head: self.head("Update"), fields }], object);
     }
 
     /// Gives the fields that another kind of write changes to its writer. A client can replace the entries, or remove
@@ -237,14 +249,17 @@ impl Writer<'_> {
 /// Restores the times of `old` if they are the only difference, so that applying the same again is no write.
 pub fn keep_times(old: &Value, new: &mut Value) {
     let timeless = |object: &Value| {
-        let mut object = object.clone();
         let mut entries = object.items(PATH).to_vec();
         entries.iter_mut().for_each(|entry| drop(entry.remove_at("time")));
         entries.sort_by_cached_key(Value::to_string);
-        object.set(PATH, entries);
-        object
+        entries
     };
-    if old.at(PATH) != new.at(PATH) && timeless(old) == timeless(new) {
+    fn without<'a>(object: &'a Value, field: &'a str) -> impl Iterator<Item = (&'a String, &'a Value)> {
+        object.as_object().into_iter().flatten().filter(move |(name, _)| *name != field)
+    }
+    let is_rest_equal = without(old.at("metadata"), "managedFields").eq(without(new.at("metadata"), "managedFields"))
+        && without(old, "metadata").eq(without(new, "metadata"));
+    if is_rest_equal && old.at(PATH) != new.at(PATH) && timeless(old) == timeless(new) {
         objects::strategy::restore(new, old, PATH);
     }
 }

@@ -58,6 +58,9 @@ fn assemble<'s>(like: &Value, parts: impl IntoIterator<Item = (&'s str, Value)>)
 
 /// The items of the configuration keep its order. Other items stay in front of the item that they preceded.
 pub(crate) fn merge(shape: Shape, live: &Value, config: &Value) -> Value {
+    if live == config {
+        return live.clone();
+    }
     let (Some(present), Some(wanted)) =
         (shape.parts(live), shape.parts(config).filter(|_| live.is_array() == config.is_array()))
     else {

@@ -2,6 +2,7 @@
 
 use objects::{Map, Value};
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 
 /// Steps are `f:NAME`, `k:KEYS` for an item of a keyed list, and `v:VALUE` for an item of a set.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -20,7 +21,10 @@ impl FieldSet {
 
     pub(crate) fn put(&mut self, step: String, child: FieldSet) {
         if !child.is_empty() {
-            self.children.entry(step).or_default().add(child);
+            match self.children.entry(step) {
+                Entry::Vacant(place) => _ = place.insert(child),
+                Entry::Occupied(mut present) => present.get_mut().add(child),
+            }
         }
     }
 

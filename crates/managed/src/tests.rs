@@ -125,3 +125,14 @@ fn apply_is_idempotent_keeps_the_fields_of_others_and_leaves_nothing_unowned() {
         );
     }
 }
+
+#[test]
+fn a_creator_that_is_recorded_can_hand_its_fields_to_an_apply() {
+    let mut live = pod(json!([{"name": "a", "image": "1", "readinessProbe": {"httpGet": {"port": 80, "path": "/"}}}]));
+    writer("helm").create(&mut live);
+    assert_eq!([live.at(PATH)[0].text("manager"), live.at(PATH)[0].text("operation")], ["helm", "Update"]);
+    // Clients migrate by renaming their own entry.
+    live["metadata"]["managedFields"][0]["operation"] = "Apply".into();
+    let applied = apply("helm", &live, &pod(json!([{"name": "a", "image": "2"}])), false).unwrap();
+    assert_eq!(applied["spec"]["containers"], json!([{"name": "a", "image": "2"}]));
+}

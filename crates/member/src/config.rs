@@ -314,7 +314,7 @@ pub struct Eviction {
     /// Memory that must stay available, as a quantity or a percentage. `0` disables the check. Default: `100Mi`.
     pub memory_available: String,
     /// Space that must stay available on the file system of `dataDir`, as a quantity or a percentage. `0` disables the
-    /// check. Default: `10%`.
+    /// check. Default: `1Gi`.
     pub disk_available: String,
     /// Time, in seconds, for which a pressure condition stays true after the pressure has ended. Default: 300.
     pub transition_seconds: u32,
@@ -322,7 +322,7 @@ pub struct Eviction {
 
 impl Default for Eviction {
     fn default() -> Eviction {
-        Eviction { memory_available: "100Mi".into(), disk_available: "10%".into(), transition_seconds: 300 }
+        Eviction { memory_available: "100Mi".into(), disk_available: "1Gi".into(), transition_seconds: 300 }
     }
 }
 

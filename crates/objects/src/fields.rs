@@ -12,16 +12,18 @@ use std::collections::BTreeMap;
 use std::sync::OnceLock;
 
 /// One field of a type.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy)]
 pub struct Field {
     pub number: u64,
     pub name: &'static str,
     pub ty: &'static str,
     facts: &'static str,
+    is_atomic: bool,
+    omits_zero: bool,
+    inner: &'static OnceLock<Option<&'static Type>>,
 }
 
 /// A type of the API, such as `core.PodSpec`.
-#[derive(Debug)]
 pub struct Type {
     fields: Vec<Field>,
     pub is_atomic: bool,
@@ -44,7 +46,7 @@ impl Field {
 
     /// Whether server-side apply treats this map or struct as a whole.
     pub fn is_atomic(&self) -> bool {
-        self.fact("atomic").next().is_some()
+        self.is_atomic
     }
 
     /// The default of a string field.
@@ -69,12 +71,12 @@ impl Field {
 
     /// Whether the zero value of this field (`""`, `0`, `false`, an empty list or map) is the same as no value.
     pub fn omits_zero(&self) -> bool {
-        self.fact("omit").next().is_some()
+        self.omits_zero
     }
 
     /// The type of this field or of its items, unless that is a scalar or a map.
     pub fn inner(&self) -> Option<&'static Type> {
-        by_name(self.ty.trim_start_matches('*'))
+        *self.inner.get_or_init(|| by_name(self.ty.trim_start_matches('*')))
     }
 }
 
@@ -121,7 +123,10 @@ pub fn by_name(name: &str) -> Option<&'static Type> {
     let field = |text: &'static str| {
         let mut parts = text.splitn(4, ':');
         let number = parts.next()?.parse().ok()?;
-        Some(Field { number, name: parts.next()?, ty: parts.next()?, facts: parts.next().unwrap_or("") })
+        let (name, ty, facts) = (parts.next()?, parts.next()?, parts.next().unwrap_or(""));
+        let has = |key: &str| facts.split(':').any(|fact| fact.starts_with(key));
+        let inner = Box::leak(Box::default());
+        Some(Field { number, name, ty, facts, is_atomic: has("atomic"), omits_zero: has("omit"), inner })
     };
     let line = |line: &'static str| {
         let (name, fields) = line.split_once(' ').unwrap_or((line, ""));

@@ -41,7 +41,19 @@ pub fn depth(value: &Value) -> usize {
 
 impl ValueExt for Value {
     fn at(&self, path: &str) -> &Value {
-        path.split('.').try_fold(self, |value, field| value.get(field)).unwrap_or(&NULL)
+        // In a small map, comparing lengths first is faster than the ordered search.
+        fn child<'a>(value: &'a Value, field: &str) -> Option<&'a Value> {
+            match value.as_object()? {
+                fields if fields.len() > 11 => fields.get(field),
+                fields => fields.iter().find_map(|(name, inner)| (name == field).then_some(inner)),
+            }
+        }
+        let (mut here, mut rest) = (self, path);
+        while let Some(dot) = rest.bytes().position(|byte| byte == b'.') {
+            let Some(inner) = child(here, &rest[..dot]) else { return &NULL };
+            (here, rest) = (inner, &rest[dot + 1..]);
+        }
+        child(here, rest).unwrap_or(&NULL)
     }
 
     fn text(&self, path: &str) -> &str {

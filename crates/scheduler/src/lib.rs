@@ -111,6 +111,18 @@ pub fn place(model: &mut Model, n_max: usize) -> Vec<Decision> {
     decisions
 }
 
+/// A nomination holds no room against a pod of higher priority, even one that may not preempt.
+fn take_nominated_room(model: &mut Model, pod: &PodInfo) -> Option<columns::Slot> {
+    let (lower, news) =
+        (Some(model.nominated_below(pod.priority)).filter(|lower| !lower.is_empty())?, model.news.clone());
+    lower.iter().for_each(|(other, _)| model.relocate(other, None));
+    let best = model.rank(pod).best();
+    lower.iter().for_each(|(other, slot)| model.relocate(other, Some(*slot)));
+    model.news = news;
+    lower.iter().filter(|(_, slot)| Some(*slot) == best).for_each(|(other, _)| model.forget(other));
+    best
+}
+
 fn place_one(model: &mut Model, pod: &PodInfo) -> Decision {
     let (key, held) = (pod.key.clone(), model.node_of(&pod.key));
     let before = held.map(|_| model.news.clone());
@@ -123,6 +135,9 @@ fn place_one(model: &mut Model, pod: &PodInfo) -> Decision {
         .copied()
         .filter(|slot| ranking.score(*slot).is_some());
     if let Some(slot) = freed.or_else(|| ranking.best()) {
+        return Decision::Bind { node: model.assume_on(&key, slot), pod: key };
+    }
+    if let Some(slot) = (!pod.may_preempt).then(|| take_nominated_room(model, pod)).flatten() {
         return Decision::Bind { node: model.assume_on(&key, slot), pod: key };
     }
     let message = ranking.explanation.to_string();

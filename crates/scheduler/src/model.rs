@@ -52,6 +52,8 @@ pub struct Model {
     with_claims: BTreeSet<Key>,
     /// The members of each gang, by namespace and name.
     pub(crate) gangs: BTreeMap<(CompactString, String), BTreeSet<Key>>,
+    /// The members of gangs that have succeeded, with the gang's name and their controller's UID.
+    pub(crate) succeeded: BTreeMap<Key, (String, CompactString)>,
     /// The pods that opted in to rebalancing, and the last one that was examined.
     pub(crate) movable: BTreeSet<Key>,
     pub(crate) examined: Option<Key>,
@@ -149,7 +151,7 @@ impl Model {
         match kind {
             registry::NODE => self.columns.slots.keys().map(named).collect(),
             registry::NAMESPACE => self.namespaces.keys().map(named).collect(),
-            registry::POD => self.pods.keys().cloned().collect(),
+            registry::POD => self.pods.keys().chain(self.succeeded.keys()).cloned().collect(),
             _ => self
                 .sets
                 .keys()
@@ -164,7 +166,10 @@ impl Model {
     fn update(&mut self, key: &Key, old: Option<&Record>, view: &View) {
         let record = view.get(key).map(|record| &**record);
         match key.kind {
-            registry::POD => self.update_pod(key, old, record.filter(|pod| !is_finished(pod))),
+            registry::POD => {
+                set(&mut self.succeeded, key.clone(), record.and_then(crate::gang::succeeded_in));
+                self.update_pod(key, old, record.filter(|pod| !is_finished(pod)));
+            }
             registry::NODE => {
                 self.note(Cure::Cluster, |model| model.columns.set_node(&key.name, record.map(NodeInfo::of)))
             }
@@ -332,6 +337,25 @@ impl Model {
         {
             self.stand(key, None, Standing::Stored);
             self.enqueue(&pod);
+        }
+    }
+
+    /// The pods that hold room by a nomination, and have a lower priority than this.
+    pub(crate) fn nominated_below(&self, priority: i64) -> Vec<(Key, Slot)> {
+        let lower =
+            self.pods.values().filter(|entry| entry.standing == Standing::Nominated && entry.pod.priority < priority);
+        lower.filter_map(|entry| Some((entry.pod.key.clone(), entry.slot?))).collect()
+    }
+
+    /// In a model that has placed nothing, lets the stored nominations hold room against `key`, as they do on the leader.
+    pub fn assume_nominations(&mut self, key: &Key) {
+        let Some(own) = self.pod(key) else { return };
+        let holds =
+            |entry: &&Entry| entry.slot.is_none() && entry.pod.key != *key && entry.pod.priority >= own.priority;
+        let slot_of =
+            |entry: &Entry| Some((entry.pod.key.clone(), *self.columns.slots.get(entry.pod.nominated.as_ref()?)?));
+        for (other, slot) in self.pods.values().filter(holds).filter_map(slot_of).collect::<Vec<_>>() {
+            self.stand(&other, Some(slot), Standing::Nominated);
         }
     }
 

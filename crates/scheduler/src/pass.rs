@@ -102,7 +102,8 @@ impl Pass {
             .map(|(i, (name, amount))| (1_u32 << i.min(31), CORE.iter().position(|core| core == name), name, *amount))
             .collect();
         for slot in slots {
-            let (place, load, class) = (&columns.places[slot], &columns.loads[slot], columns.classes.of_slot[slot]);
+            // Most pods need nothing from the large `Place`. A plain reference would be read early, at a cache miss per node.
+            let (place, load, class) = (|| &columns.places[slot], &columns.loads[slot], columns.classes.of_slot[slot]);
             self.costs.get_mut(slot).into_iter().for_each(|cost| *cost = None);
             if class == NONE {
                 (self.fits[slot], self.is_eligible[slot]) = (Fit::NoNode, false);
@@ -112,18 +113,18 @@ impl Pass {
                 Some(i) => *amount > load.allocatable[*i] - load.used[*i],
                 None => {
                     *amount
-                        > place.node.as_ref().map_or(0, |node| node.allocatable(name))
-                            - place.used.get(*name).unwrap_or(&0)
+                        > place().node.as_ref().map_or(0, |node| node.allocatable(name))
+                            - place().used.get(*name).unwrap_or(&0)
                 }
             });
             let lacking = lacking.fold(0, |mask, (bit, ..)| mask | bit);
             let is_taken = |wanted| {
-                place.n_with_ports > 0
-                    && place.pods.values().flat_map(|pod| &pod.host_ports).any(|port| port.clashes(wanted))
+                place().n_with_ports > 0
+                    && place().pods.values().flat_map(|pod| &pod.host_ports).any(|port| port.clashes(wanted))
             };
             let tolerance = self.tolerances[class as usize];
             self.is_eligible[slot] = allows_all
-                || place.node.as_ref().is_some_and(|node| demand.node_choice.allows(&node.name, &node.labels));
+                || place().node.as_ref().is_some_and(|node| demand.node_choice.allows(&node.name, &node.labels));
             self.fits[slot] = match () {
                 () if tolerance.is_cordoned || tolerance.is_repelled => Fit::Class(class),
                 () if !self.is_eligible[slot] => Fit::NodeAffinity,
@@ -135,7 +136,7 @@ impl Pass {
                 continue;
             }
             let images = self.holders.as_ref().and_then(|(n_nodes, holders)| {
-                Some(crate::score::image_points(place.node.as_ref()?, &demand.images, holders, *n_nodes))
+                Some(crate::score::image_points(place().node.as_ref()?, &demand.images, holders, *n_nodes))
             });
             let points = weights[2] * allocated(load, demand, self.profile.packs)
                 + weights[5] * balanced(load, asked)
@@ -143,7 +144,8 @@ impl Pass {
             let n_pods = load.used[2].clamp(0, PODS_MAX);
             self.bases[slot] = (points as u64) << SCORE_SHIFT
                 | (if self.profile.packs { n_pods } else { PODS_MAX - n_pods } as u64) << 26;
-            if let Some((sum, node)) = self.preferences.get_mut(slot).and_then(|sum| Some((sum, place.node.as_ref()?)))
+            if let Some((sum, node)) =
+                self.preferences.get_mut(slot).and_then(|sum| Some((sum, place().node.as_ref()?)))
             {
                 *sum = demand
                     .node_preferences

@@ -62,6 +62,8 @@ pub struct PodInfo {
     pub created: i64,
     pub claims: Vec<objects::storage::ClaimUse>,
     pub gated: bool,
+    /// The UID of its controller.
+    pub owner: Option<CompactString>,
     /// `status.nominatedNodeName`.
     pub nominated: Option<CompactString>,
     pub template: Arc<Template>,
@@ -218,6 +220,7 @@ impl PodInfo {
             key: record.key.clone(),
             created: record.header.created.map_or(0, |at| at.0),
             claims: objects::storage::claims_of(&pod),
+            owner: record.header.controller().map(|owner| owner.uid.clone()),
             gated: !spec.items("schedulingGates").is_empty(),
             nominated: pod.at("status.nominatedNodeName").as_str().map(Into::into),
             template: Arc::new(template),

@@ -3,7 +3,7 @@
 use crate::Model;
 use crate::relations::Terms;
 use crate::tallies::Stance;
-use objects::Key;
+use objects::{Key, ValueExt};
 use state::View;
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -29,6 +29,11 @@ fn is_at_rest(pod: &Key, view: &View) -> bool {
             view.owned_by(&owner.uid).filter(|other| other.key.kind == pod.kind && !crate::model::is_finished(other));
         pods.all(|other| other.header.ready && other.header.deletion.is_none())
     })
+}
+
+/// Whether a replacement would bypass the scheduler, and return to the same node.
+fn is_pinned(set: Option<&Key>, view: &View) -> bool {
+    set.and_then(|set| view.get(set)).is_some_and(|set| !set.value().text("spec.template.spec.nodeName").is_empty())
 }
 
 impl Model {
@@ -63,6 +68,7 @@ impl Model {
                     && is_tolerated
                     && gain(*best).is_none_or(|gain| gain >= GAIN_MIN)
                     && is_at_rest(&key, view)
+                    && !is_pinned(pod.set.as_ref(), view)
             });
             self.relocate(&key, better.or(Some(home)));
             if let Some(best) = better {

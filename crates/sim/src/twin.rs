@@ -155,11 +155,12 @@ impl Twin {
     pub fn seed(self) -> u64 {
         match self {
             Twin::Namesake => 67,
-            Twin::Masking => 17,
+            Twin::Masking => 76,
+            Twin::Impatient => 26,
             Twin::Unfenced => 32,
             Twin::Careless => 27,
             Twin::Unsociable => 9,
-            Twin::Forgetful => 6,
+            Twin::Forgetful => 3,
             Twin::Undead | Twin::LostUpdate | Twin::DeafWatch | Twin::Crowding | Twin::Silent | Twin::LateWatch => 3,
             Twin::ForgettingWatch => 2,
             Twin::LyingDisk
@@ -180,7 +181,6 @@ impl Twin {
             | Twin::LeakyWatch
             | Twin::BareWatch
             | Twin::MistakenWatch
-            | Twin::Impatient
             | Twin::Unguarded
             | Twin::Restless => 1,
         }

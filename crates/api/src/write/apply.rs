@@ -5,6 +5,7 @@ use crate::{Context, Request, conversion};
 use managed::{Shape, Writer};
 use objects::{Kind, Status, Value, ValueExt, json};
 use state::View;
+use std::borrow::Cow;
 
 /// Runs `work` with the writer of a request. `schema` names the form of a built-in object.
 fn with_writer<T>(
@@ -43,16 +44,16 @@ pub(super) fn applied(
     context: &Context,
 ) -> Result<(Value, Vec<String>), Status> {
     let (kind, mut config, mut live, mut warnings) =
-        (request.served.kind, request.body.value.clone(), live.clone(), Vec::new());
+        (request.served.kind, Cow::Borrowed(&request.body.value), Cow::Borrowed(live), Vec::new());
     if let Some(field) = ["apiVersion", "kind"].into_iter().find(|field| config.text(field).is_empty()) {
         return Err(Status::bad_request(format!("{field} is required in an applied configuration")).at(field));
     }
     if request.subresource == "scale" {
-        let scale = accept(request, &SCALE, config)?.0;
-        config = json!({"metadata": scale.at("metadata")});
-        config.set(kind.scale_paths[0], scale.at("spec.replicas").as_i64().unwrap_or(0));
+        let scale = accept(request, &SCALE, config.into_owned())?.0;
+        config = Cow::Owned(json!({"metadata": scale.at("metadata")}));
+        config.to_mut().set(kind.scale_paths[0], scale.at("spec.replicas").as_i64().unwrap_or(0));
     }
-    request.served.convert.filter(|_| !live.is_null()).inspect(|(to, _)| to(&mut live));
+    request.served.convert.filter(|_| !live.is_null()).inspect(|(to, _)| to(live.to_mut()));
     let accept = |merged: Value| {
         let object;
         (object, warnings) = accept_own(request, view, merged)?;
@@ -63,6 +64,24 @@ pub(super) fn applied(
     })??;
     request.served.convert.inspect(|(_, from)| from(&mut object));
     Ok((object, warnings))
+}
+
+/// Records the creator of an object, if it names itself. Such clients later migrate their entry to server-side apply.
+pub(super) fn track_creation(
+    request: &Request,
+    view: &View,
+    object: &mut Value,
+    context: &Context,
+) -> Result<(), Status> {
+    object.remove_at(managed::PATH);
+    if request.options.field_manager.is_empty() {
+        return Ok(());
+    }
+    let mut defaulted = object.clone();
+    (request.served.kind.default)(&mut defaulted);
+    with_writer(request, view, request.served.kind.schema, context, |writer| writer.create(&mut defaulted))?;
+    defaulted.remove_at(managed::PATH).into_iter().for_each(|entries| object.set(managed::PATH, entries));
+    Ok(())
 }
 
 /// Records the fields that a write other than an apply changes, if the object has managed fields.

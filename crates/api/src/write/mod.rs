@@ -59,7 +59,11 @@ fn accept_object(request: &Request, view: &View, object: Value) -> Result<(Value
 
 /// The warnings about the content of an object.
 fn warnings_of(kind: &Kind, object: &Value) -> Vec<String> {
-    [(kind.warn)(object), objects::ignored::warnings(kind.id, object)].concat()
+    let is_unserved = kind.group == "gateway.networking.k8s.io"
+        && !["GatewayClass", "Gateway", "HTTPRoute", "ReferenceGrant"].contains(&kind.kind);
+    let unserved =
+        is_unserved.then(|| format!("{} is stored, but the built-in gateway controller ignores it", kind.kind));
+    [(kind.warn)(object), objects::ignored::warnings(kind.id, object), Vec::from_iter(unserved)].concat()
 }
 
 fn check_names(request: &Request, object: &mut Value) -> Result<(), Status> {
@@ -95,7 +99,7 @@ pub(crate) fn create(request: &Request, view: &View, context: &mut Context) -> R
         _ => accept_object(request, view, request.body.value.clone())?,
     };
     if request.patch.is_none() {
-        object.remove_at(managed::PATH);
+        apply::track_creation(request, view, &mut object, context)?;
     }
     warnings.extend(warnings_of(kind, &object));
     check_names(request, &mut object)?;

@@ -204,7 +204,12 @@ pub(crate) fn update(request: &Request, view: &View, context: &mut Context) -> R
     let is_scale = request.subresource == "scale";
     let old_scale = is_scale.then(|| scale_of(kind, &old_object));
     let attempt = Attempt { request, view, operation: "UPDATE", old: old_scale.as_ref().unwrap_or(&old_object) };
-    let managers = object.at(managed::PATH).clone();
+    let is_apply = request.patch == Some(Patch::Apply);
+    // An apply's entries are put back below, and only webhooks read them before that.
+    let managers = match is_apply && !attempt.may_be_mutated() {
+        true => object.remove_at(managed::PATH).unwrap_or_default(),
+        false => object.at(managed::PATH).clone(),
+    };
     if request.subresource == "finalize" {
         // Go's clients leave an empty list out.
         let finalizers = object.items("spec.finalizers").to_vec();
@@ -271,7 +276,6 @@ pub(crate) fn update(request: &Request, view: &View, context: &mut Context) -> R
     let known = if repeats { Vec::new() } else { warnings_of(kind, &old_object) };
     warnings.extend(advice.into_iter().filter(|warning| !known.contains(warning)));
     object.set("metadata.resourceVersion", old.header.revision.to_string());
-    let is_apply = request.patch == Some(Patch::Apply);
     if !managers.is_null() && (is_apply || request.subresource.is_empty()) {
         object.set(managed::PATH, managers);
     }

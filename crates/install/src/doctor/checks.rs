@@ -32,6 +32,7 @@ pub(super) fn all(config: &Config) -> Vec<Finding> {
             let own = || ingress.into_iter().filter(|(_, port)| *port != 0);
             findings.extend(own().map(|one| port(&worker.address, one, is_running(config, "worker.lock"))));
             findings.push(runtime(worker));
+            findings.extend(disk_pressure(worker));
             if worker.runtime != "process" {
                 findings.push(cgroups());
                 findings.push(kernel());
@@ -141,6 +142,16 @@ fn space(data_dir: &Path) -> Finding {
         256..2048 => Finding::new(Level::Warning, "disk", message, remedy),
         _ => Finding::ok("disk", message),
     }
+}
+
+fn disk_pressure(worker: &WorkerConfig) -> Option<Finding> {
+    let found = nix::sys::statvfs::statvfs(existing(&worker.data_dir)).ok()?;
+    let bytes = |blocks: u64| (blocks * found.fragment_size()) as i64;
+    let threshold = worker.eviction.protection().ok()?.disk.of(bytes(found.blocks()));
+    let message =
+        format!("less than {} of the disk is free, so the worker will evict its pods", worker.eviction.disk_available);
+    (bytes(found.blocks_available()) < threshold)
+        .then(|| Finding::new(Level::Warning, "disk", message, "Free some space, or lower eviction.diskAvailable."))
 }
 
 /// The 99th percentile of overwriting and syncing a block, as the Raft log does, for at most three seconds.
@@ -290,6 +301,7 @@ fn kernel() -> Finding {
         "overlay" => read("/proc/filesystems").contains("overlay"),
         "br_netfilter" | "bridge" => Path::new("/proc/sys/net/bridge").exists(),
         "nf_tables" => firewall::ruleset().is_ok(),
+        "veth" => read("/proc/kallsyms").contains(" veth_"),
         _ => false,
     };
     let needed = ["overlay", "bridge", "br_netfilter", "veth", "vxlan", "nf_tables", "nf_conntrack"];

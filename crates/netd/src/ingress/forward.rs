@@ -125,7 +125,9 @@ async fn forward<'a>(
     head.uri = target_uri(head.uri, rewritten_host.as_ref().unwrap_or(&authority), scheme).ok_or(BAD_HOST)?;
     head.version = if scheme == Scheme::H2c { Version::HTTP_2 } else { Version::HTTP_11 };
     headers::prepare(&mut head.headers, authority, client, is_websocket, is_http2);
-    head.headers.extend(rewritten_host.map(|host| (HOST, host)));
+    if let Some(host) = rewritten_host {
+        head.headers.insert(HOST, host);
+    }
     rule.iter().for_each(|rule| filters::change_headers(&rule.filters.request_header_modifier, &mut head.headers));
     if scheme == Scheme::H2c {
         head.headers.remove(HOST);

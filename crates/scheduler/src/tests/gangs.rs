@@ -43,3 +43,24 @@ fn a_replacement_joins_alone_and_the_time_out_counts_from_the_oldest_member() {
         [("h2".into(), Timestamp(70_000))]
     );
 }
+
+#[test]
+fn a_member_with_one_choice_is_tried_first() {
+    let mut world = World::of("node a\n node b\n pod g1 cpu=3 gang=g:2\n pod g2 cpu=2 gang=g:2");
+    world.change_pod("g2", |pod| pod.set("spec.nodeSelector", objects::json!({"kubernetes.io/hostname": "a"})));
+    assert_eq!(world.round(&mut world.model()), "g2 -> a & g1 -> b\n");
+}
+
+#[test]
+fn a_member_that_has_succeeded_counts_for_its_own_job() {
+    for (job, expected) in [("j", "g2 -> a\n"), ("other", "g2: gang g needs 2 pods, but only 1 exist\n")] {
+        let mut world = World::of("node a\n pod g1 on a gang=g:2\n pod g2 gang=g:2");
+        let owners = |uid: &str| objects::json!([{"apiVersion": "batch/v1", "kind": "Job", "name": uid, "uid": uid, "controller": true}]);
+        world.change_pod("g1", |pod| {
+            pod.set("status.phase", "Succeeded");
+            pod.set("metadata.ownerReferences", owners("j"));
+        });
+        world.change_pod("g2", |pod| pod.set("metadata.ownerReferences", owners(job)));
+        assert_eq!(world.round(&mut world.model()), expected);
+    }
+}

@@ -21,9 +21,11 @@ fn unfinished_workloads(view: &View) -> impl Iterator<Item = String> {
     kinds.into_iter().flat_map(|kind| view.list(kind, "", None)).filter_map(|record| {
         let (object, generation) = (record.value(), record.header.generation);
         let status = object.at("status");
+        // A count of zero may be omitted.
+        let count = |value: &objects::Value| value.as_i64().unwrap_or(0);
         let has = |fields: &[&str], wanted: &str| {
             status.at("observedGeneration") == generation
-                && fields.iter().all(|field| status.at(field) == object.at(wanted))
+                && fields.iter().all(|field| count(status.at(field)) == count(object.at(wanted)))
         };
         let is_done = match record.key.kind {
             registry::STATEFUL_SET => has(&["replicas", "updatedReplicas", "availableReplicas"], "spec.replicas"),
