@@ -38,7 +38,7 @@ async fn collected(mut body: Body) -> Result<Bytes, Status> {
             }
         }
     };
-    // Whoever takes longer is told, and may not hear it.
+    // A slower client may see a closed connection instead of this error.
     drop(tokio::time::timeout(DISCARDING_MAX, discard).await);
     Err(Status::too_large(api::BODY_BYTES_MAX))
 }

@@ -91,7 +91,7 @@ impl Provider {
         let discovery = self.get(&format!("{issuer}{}", crate::DISCOVERY_PATH)).await?;
         let set = self.get(discovery.text("jwks_uri")).await?;
         let keys = set.items("keys").iter().filter_map(|key| serde_json::from_value::<Jwk>(key.clone()).ok());
-        // Whoever can read a symmetric key could sign with it.
+        // Any reader of a symmetric key could sign with it.
         let public = keys.filter(|key| !matches!(key.algorithm, AlgorithmParameters::OctetKey(_)));
         Ok(public.filter_map(|key| DecodingKey::from_jwk(&key).ok()).collect())
     }
