@@ -7,11 +7,13 @@
 
 use crate::workers::DEDICATED;
 use objects::kinds::node::condition;
-use objects::{ValueExt, registry};
+use objects::{Timestamp, ValueExt, registry};
 use state::View;
 
 fn unfinished_workloads(view: &View) -> impl Iterator<Item = String> {
     let kinds = [
+        registry::POD_DISRUPTION_BUDGET,
+        registry::REPLICA_SET,
         registry::STATEFUL_SET,
         registry::DAEMON_SET,
         registry::REPLICATION_CONTROLLER,
@@ -32,7 +34,13 @@ fn unfinished_workloads(view: &View) -> impl Iterator<Item = String> {
             registry::DAEMON_SET => {
                 has(&["updatedNumberScheduled", "numberAvailable"], "status.desiredNumberScheduled")
             }
-            registry::REPLICATION_CONTROLLER => has(&["replicas", "availableReplicas"], "spec.replicas"),
+            registry::REPLICATION_CONTROLLER | registry::REPLICA_SET => {
+                has(&["replicas", "availableReplicas"], "spec.replicas")
+            }
+            registry::POD_DISRUPTION_BUDGET => {
+                let due = api::disruption::with_status(record, view, Timestamp(0));
+                due.at("status") == status
+            }
             registry::JOB => objects::kinds::job::outcome(&object).is_some(),
             _ => status.text("phase") == "Bound",
         };
@@ -81,6 +89,10 @@ pub(crate) fn missing(view: &View, n_workers: usize) -> Vec<String> {
             missing.push(format!("{} is {phase}, ready {ready}, leaves {leaves}: {why:?}", record.key));
         }
     }
+    // The rebalancer acts on a timer, so a move can be due while nothing else is.
+    let mut model = scheduler::Model::default();
+    model.sync(view);
+    missing.extend(model.moves(view).into_iter().map(|one| format!("{} is yet to move: {}", one.pod, one.why)));
     missing
 }
 
