@@ -17,14 +17,18 @@ fn run_old(old: &Path, cluster: &Cluster, arguments: &[&str]) -> bool {
 }
 
 /// The old client creates ConfigMaps until `stop`. Returns the names of those that were acknowledged.
-fn write(old: &Path, cluster: &Cluster, stop: &AtomicBool) -> Vec<String> {
-    let file = cluster.dir.join("write.json");
+fn write(old: &Path, cluster: &Cluster, stop: &AtomicBool, writer: usize) -> Vec<String> {
+    let file = cluster.dir.join(format!("write-{writer}.json"));
     let is_acknowledged = |name: &String| {
         std::fs::write(&file, json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}}).to_string())
             .unwrap();
         run_old(old, cluster, &["apply", "-f", file.to_str().unwrap()])
     };
-    (0..20_000).take_while(|_| !stop.load(Ordering::Relaxed)).map(|i| format!("w{i}")).filter(is_acknowledged).collect()
+    (0..20_000)
+        .take_while(|_| !stop.load(Ordering::Relaxed))
+        .map(|i| format!("w{writer}-{i}"))
+        .filter(is_acknowledged)
+        .collect()
 }
 
 fn containers(cluster: &Cluster) -> Vec<[Value; 3]> {
@@ -89,11 +93,13 @@ fn a_level_1_cluster_upgrades_under_load() {
     assert_eq!(cluster.json(&["status"])["featureLevel"], 1);
 
     let stop = AtomicBool::new(false);
-    let acknowledged = std::thread::scope(|scope| {
-        let writer = scope.spawn(|| write(old, &cluster, &stop));
-        let upgraded = scope.spawn(|| upgrade(&cluster)).join();
+    let acknowledged: Vec<String> = std::thread::scope(|scope| {
+        let (cluster, stop) = (&cluster, &stop);
+        let writers = [0, 1, 2, 3].map(|writer| scope.spawn(move || write(old, cluster, stop, writer)));
+        let upgraded = scope.spawn(|| upgrade(cluster)).join();
         stop.store(true, Ordering::Relaxed);
-        upgraded.and(writer.join()).unwrap()
+        upgraded.unwrap();
+        writers.into_iter().flat_map(|writer| writer.join().unwrap()).collect()
     });
     let stored: Vec<Value> =
         cluster.items("configmaps", "").into_iter().map(|map| map["metadata"]["name"].clone()).collect();
