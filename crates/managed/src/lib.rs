@@ -34,6 +34,8 @@ pub struct Writer<'a> {
     pub shape: Shape<'a>,
     /// The kind has a `status` subresource.
     pub has_status: bool,
+    /// The only earlier writer of an object without managed fields, if that is known.
+    pub creator: Option<&'a str>,
 }
 
 struct Entry {
@@ -160,7 +162,10 @@ impl Writer<'_> {
         rest.remove(&kubectl);
         vec![
             Entry { head: Writer { manager: "kubectl-client-side-apply", ..main }.head("Update"), fields: kubectl },
-            Entry { head: Writer { manager: "before-first-apply", ..main }.head("Update"), fields: rest },
+            Entry {
+                head: Writer { manager: self.creator.unwrap_or("before-first-apply"), ..main }.head("Update"),
+                fields: rest,
+            },
         ]
     }
 

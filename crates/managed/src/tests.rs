@@ -11,6 +11,7 @@ fn writer(manager: &str) -> Writer<'_> {
         time: "",
         shape: Shape::built_in("io.k8s.api.core.v1.Pod"),
         has_status: true,
+        creator: None,
     }
 }
 

@@ -61,6 +61,9 @@ pub struct Record {
     pub key: Key,
     pub header: Header,
     pub json: Bytes,
+    /// The client that created the object and is its only writer, for the first server-side apply. Clients do not see
+    /// it. See `with_creator`.
+    pub creator: Option<CompactString>,
     derived: OnceLock<Arc<dyn Any + Send + Sync>>,
 }
 
@@ -73,6 +76,7 @@ pub enum Error {
 }
 
 const METADATA_START: &[u8] = b"{\"metadata\":{";
+const CREATOR_START: &[u8] = b"\ncreator:";
 const REVISION_START: &[u8] = b"\"resourceVersion\":\"";
 
 /// The bytes of an object without resourceVersion, metadata first, ready for `Record::seal`.
@@ -90,6 +94,13 @@ pub fn encode(object: &Value) -> Bytes {
     }
     out.push(b'}');
     out.into()
+}
+
+/// An object's bytes in the log or a checkpoint, followed by a line with the name of its creator. Compact JSON has no line
+/// break of its own. An update without this line keeps the name, and one with an empty name removes it. Needs feature
+/// level 2.
+pub fn with_creator(object: &[u8], name: &str) -> Bytes {
+    [object, CREATOR_START, name.as_bytes()].concat().into()
 }
 
 /// The revision in an object's JSON; 0 when it has none. A stored object's stands at its start, where it is
@@ -115,7 +126,10 @@ impl Record {
     }
 
     /// The record of `key` from complete bytes, as a snapshot holds them.
-    pub fn restore(key: Key, revision: Revision, json: Bytes) -> Result<Record, Error> {
+    pub fn restore(key: Key, revision: Revision, mut json: Bytes) -> Result<Record, Error> {
+        let line = memchr::memrchr(b'\n', &json).filter(|at| json[*at..].starts_with(CREATOR_START));
+        let creator = line.map(|at| CompactString::from_utf8_lossy(&json[at + CREATOR_START.len()..]));
+        json.truncate(line.unwrap_or(json.len()));
         // The extended parse never decides whether an object is accepted: that rule is part of feature level 1.
         let extended = [registry::POD, registry::SERVICE].contains(&key.kind).then(|| serde_json::from_slice(&json));
         let (parsed, extra) = match extended {
@@ -141,7 +155,12 @@ impl Record {
             phase: parsed.status.and_then(|status| status.phase),
             ..extra
         };
-        Ok(Record { key, header, json, derived: OnceLock::new() })
+        Ok(Record { key, header, json, creator, derived: OnceLock::new() })
+    }
+
+    /// The bytes from which `restore` makes this record again.
+    pub fn stored(&self) -> Bytes {
+        self.creator.as_ref().map_or_else(|| self.json.clone(), |name| with_creator(&self.json, name))
     }
 
     /// A value that is computed from this record once, and kept with it. Only the first type that is asked for is kept.

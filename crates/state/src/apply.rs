@@ -116,8 +116,11 @@ impl State {
         let mut records = Vec::with_capacity(txn.ops.len());
         let seal = |key: &Key, i: usize, object: &[u8]| {
             let revision = Revision(self.revision.0 + 1 + i as u64);
-            let record = Record::seal(key.clone(), revision, object);
-            record.map(|record| Some(Arc::new(record))).map_err(|error| Refusal::Malformed(error.to_string()))
+            let mut record =
+                Record::seal(key.clone(), revision, object).map_err(|error| Refusal::Malformed(error.to_string()))?;
+            record.creator = record.creator.take().or_else(|| self.objects.get(key)?.creator.clone());
+            record.creator.take_if(|name| name.is_empty());
+            Ok::<_, Refusal>(Some(Arc::new(record)))
         };
         for (i, op) in txn.ops.iter().enumerate() {
             if !keys.insert(op.key()) {

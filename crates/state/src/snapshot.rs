@@ -98,7 +98,7 @@ pub fn head_bytes(state: &State) -> Vec<u8> {
 
 /// One object as a row.
 pub fn record_bytes(record: &Record) -> Vec<u8> {
-    to_bytes(&Item { key: record.key.clone(), revision: record.header.revision, json: record.json.clone() })
+    to_bytes(&Item { key: record.key.clone(), revision: record.header.revision, json: record.stored() })
 }
 
 /// The head of the same state as it stands in a group that begins at `revision`.

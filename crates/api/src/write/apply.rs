@@ -1,11 +1,19 @@
 //! Connects writes to server-side apply and managed fields.
 
 use crate::accept::{SCALE, accept, accept_own};
-use crate::{Context, Request, conversion};
+use crate::{Context, Request, Verb, conversion};
 use managed::{Shape, Writer};
-use objects::{Kind, Status, Value, ValueExt, json};
-use state::View;
+use objects::{Key, Kind, Status, Value, ValueExt, json, record};
+use state::{Op, View};
 use std::borrow::Cow;
+
+/// The name in `fieldManager`, or else the product in the `User-Agent` header.
+fn manager(request: &Request) -> Option<&str> {
+    let product = request.origin.user_agent.split(|c: char| c == '/' || c.is_control()).next().unwrap_or_default();
+    [request.options.field_manager.as_str(), &product[..product.floor_char_boundary(128)]]
+        .into_iter()
+        .find(|name| !name.is_empty())
+}
 
 /// Runs `work` with the writer of a request. `schema` names the form of a built-in object.
 fn with_writer<T>(
@@ -20,14 +28,11 @@ fn with_writer<T>(
         .as_ref()
         .and_then(|definition| definition.version(kind.version))
         .map_or_else(|| Shape::built_in(schema), |version| Shape::Custom(version.schema()));
-    let agent: String = request.origin.user_agent.chars().take_while(|c| *c != '/').take(128).collect();
-    let manager = [&request.options.field_manager, &agent]
-        .into_iter()
-        .find(|name| !name.is_empty())
-        .map_or("unknown", String::as_str);
+    let live = view.get(&Key::new(kind.id, &request.namespace, &request.name));
     let subresource = if request.subresource == "approval" { "status" } else { &request.subresource };
     Ok(work(Writer {
-        manager,
+        manager: manager(request).unwrap_or("unknown"),
+        creator: live.and_then(|live| live.creator.as_deref()),
         api_version: &request.served.api_version(),
         subresource,
         time: &context.now.rfc3339(),
@@ -84,6 +89,26 @@ pub(super) fn track_creation(
     Ok(())
 }
 
+/// Stores only the name of any other creator, until a second client changes the object.
+pub(super) fn note_creator(request: &Request, view: &View, op: &mut Op) {
+    match (op, manager(request)) {
+        (Op::Create { object, .. }, Some(name))
+            if request.patch.is_none()
+                && request.options.field_manager.is_empty()
+                && view.state().feature_level() >= 2 =>
+        {
+            *object = record::with_creator(object, name);
+        }
+        (Op::Update { key, object, .. }, name) if request.subresource != "status" && request.verb != Verb::Delete => {
+            let creator = view.get(key).and_then(|old| old.creator.as_deref());
+            if creator.is_some() && creator != name {
+                *object = record::with_creator(object, "");
+            }
+        }
+        _ => {}
+    }
+}
+
 /// Records the fields that a write other than an apply changes, if the object has managed fields.
 pub(super) fn track(
     request: &Request,
@@ -109,7 +134,15 @@ pub(super) fn track_controller(kind: &Kind, old: &Value, new: &mut Value) {
             }),
             old.text("apiVersion"),
         );
-        Writer { manager: "kube-controller-manager", api_version, subresource: "", time: "", shape, has_status: true }
-            .update(old, new);
+        Writer {
+            manager: "kube-controller-manager",
+            api_version,
+            subresource: "",
+            time: "",
+            shape,
+            has_status: true,
+            creator: None,
+        }
+        .update(old, new);
     }
 }

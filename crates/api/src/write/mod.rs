@@ -255,6 +255,7 @@ fn propose(request: &Request, view: &View, mut txn: Txn, pending: Pending) -> Re
         };
         return Ok(Step::Answer(Reply::Value { value, created: pending.created, warnings: pending.warnings }));
     }
+    txn.ops.iter_mut().filter(|op| *op.key() == pending.key).for_each(|op| apply::note_creator(request, view, op));
     Ok(Step::Propose(Txn { client_request: request.client_request, ..txn }, pending))
 }
 

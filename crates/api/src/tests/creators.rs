@@ -1,0 +1,40 @@
+//! The manager to which the first apply assigns the fields of an existing object.
+
+use super::*;
+
+fn by(agent: &str, verb: Verb, patch: Option<Patch>, value: &str) -> Request {
+    let body = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "c"}, "data": {"k": value}});
+    let mut request = request(verb, "configmaps", if patch.is_some() { "c" } else { "" }, body);
+    (request.origin.user_agent, request.patch) = (agent.into(), patch);
+    request
+}
+
+fn conflict(cluster: &mut Cluster) -> String {
+    let mut apply = by("", Verb::Patch, Some(Patch::Apply), "applied");
+    apply.options.field_manager = "applier".into();
+    cluster.run(&apply).unwrap_err().message
+}
+
+#[test]
+fn the_creator_is_hidden_survives_a_snapshot_and_is_named_until_another_client_writes() {
+    let mut cluster = Cluster::new();
+    let created = cluster.object(&by("maker/1.0", Verb::Create, None, "1"));
+    let read = cluster.object(&request(Verb::Get, "configmaps", "c", Value::Null));
+    assert_eq!(created, read);
+    assert!(!read.to_string().contains("maker"));
+    cluster.object(&by("maker/2.0", Verb::Patch, Some(Patch::Merge), "2"));
+    cluster.state = state::snapshot::decode(&state::snapshot::encode(&cluster.state), state::FEATURE_LEVEL).unwrap();
+    assert!(conflict(&mut cluster).contains("conflict with \"maker\""));
+    cluster.object(&by("editor", Verb::Patch, Some(Patch::Merge), "3"));
+    assert!(conflict(&mut cluster).contains("conflict with \"before-first-apply\""));
+}
+
+#[test]
+fn no_creator_is_stored_at_feature_level_1() {
+    let mut cluster = Cluster { state: State::new(), rng: Rng::new(1) };
+    cluster.state.raise(1);
+    let mut create = request(Verb::Create, "namespaces", "", json!({"metadata": {"name": "n"}}));
+    create.origin.user_agent = "maker".into();
+    cluster.object(&create);
+    assert_eq!(cluster.view().get(&Key::new(registry::NAMESPACE, "", "n")).unwrap().creator, None);
+}
