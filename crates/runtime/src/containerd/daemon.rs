@@ -12,6 +12,7 @@ use crate::process_id::ProcessId;
 use crate::{Error, cgroup};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -28,8 +29,9 @@ const RESTART: Backoff = Backoff::new(200, 30_000);
 const STEADY_AFTER: Duration = Duration::from_secs(60);
 /// Its log is begun anew at a start when it is larger.
 const LOG_BYTES_MAX: u64 = 10 << 20;
-/// The sandbox image; it is made from our own program, and versioned with it.
+/// The sandbox image; it holds `PAUSE_PROGRAM` and the libraries that it needs.
 pub const PAUSE_IMAGE: &str = concat!("registry.local/balsa-pause:", env!("CARGO_PKG_VERSION"));
+const PAUSE_PROGRAM: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/balsa-pause"));
 /// Where distributions put CNI plugins.
 const CNI_FOLDERS: [&str; 3] = ["/usr/lib/cni", "/opt/cni/bin", "/usr/libexec/cni"];
 
@@ -45,8 +47,6 @@ pub struct DaemonOptions {
     pub registries: Option<PathBuf>,
     /// Where exec and attach streams are served by containerd; never used from outside.
     pub stream_address: String,
-    /// The program that holds a pod's namespaces when called with `pause`.
-    pub pause: PathBuf,
 }
 
 /// The programs that real containers need and this machine lacks.
@@ -199,11 +199,16 @@ impl Daemon {
         if image_names(&socket).await?.iter().any(|name| name == PAUSE_IMAGE) {
             return Ok(());
         }
+        // `ldd` fails on a `noexec` file system, which `state` often is.
+        let program = self.options.root.join("pause");
+        std::fs::write(&program, PAUSE_PROGRAM).map_err(Error::io("writing", &program))?;
+        std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o755))
+            .map_err(Error::io("changing the mode of", &program))?;
         let recipe = Recipe {
             reference: PAUSE_IMAGE.into(),
-            entrypoint: vec!["/balsa".into(), "pause".into()],
+            entrypoint: vec!["/pause".into()],
             cmd: Vec::new(),
-            entries: image::program(&self.options.pause, "balsa")?,
+            entries: image::program(&program, "pause")?,
         };
         let path = self.options.state.join("pause.tar");
         image::write(&recipe, &path)?;
