@@ -1,9 +1,13 @@
 //! The listeners of a Gateway: whether each is valid, and which routes it admits.
 
 use crate::{GROUP, Problem, World, condition};
+use base64::Engine;
 use netplan::gateway::{Gateway, Listener};
+use netplan::model::Certificate;
 use objects::selector::Selector;
 use objects::{Key, Record, Value, ValueExt, json, registry};
+use rustls_pki_types::pem::PemObject;
+use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -13,6 +17,8 @@ pub(crate) struct Slot {
     pub(crate) n_routes: usize,
     unaccepted: Option<Problem>,
     unresolved: Option<Problem>,
+    /// The certificate is unusable. Workers still receive the listener, and keep its previous certificate.
+    is_malformed: bool,
 }
 
 pub(crate) struct Parent<'a> {
@@ -23,6 +29,13 @@ pub(crate) struct Parent<'a> {
 
 fn is_http_route(kind: &Value) -> bool {
     kind.text("kind") == "HTTPRoute" && kind.at("group").as_str().is_none_or(|group| group == GROUP)
+}
+
+/// Only a worker finds out whether the key belongs to the certificate.
+fn is_pem(certificate: &Certificate) -> bool {
+    let decode = |text: &str| base64::engine::general_purpose::STANDARD.decode(text).unwrap_or_default();
+    CertificateDer::from_pem_slice(&decode(&certificate.chain)).is_ok()
+        && PrivateKeyDer::from_pem_slice(&decode(&certificate.key)).is_ok()
 }
 
 impl Slot {
@@ -62,14 +75,17 @@ impl Slot {
         let certificate = (protocol == "HTTPS").then(&mut certificate).transpose();
         let other_kind = (!spec.items("allowedRoutes.kinds").iter().all(is_http_route))
             .then(|| ("InvalidRouteKinds", "only HTTPRoute is supported".into()));
-        let unresolved = certificate.as_ref().err().cloned().or(other_kind);
+        let is_malformed = matches!(&certificate, Ok(Some(found)) if !is_pem(found));
+        let malformed =
+            is_malformed.then(|| ("InvalidCertificateRef", "tls.crt or tls.key is not in PEM format".into()));
+        let unresolved = certificate.as_ref().err().cloned().or(malformed).or(other_kind);
         let served = Listener {
             port,
             hostname: spec.text("hostname").into(),
             certificate: certificate.unwrap_or(None),
             rules: Vec::new(),
         };
-        Slot { spec: spec.clone(), served, n_routes: 0, unaccepted, unresolved }
+        Slot { spec: spec.clone(), served, n_routes: 0, unaccepted, unresolved, is_malformed }
     }
 
     fn takes_http_routes(&self) -> bool {
@@ -92,7 +108,8 @@ impl Slot {
     }
 
     fn problem(&self) -> Option<Problem> {
-        let lacks_certificate = self.spec.text("protocol") == "HTTPS" && self.served.certificate.is_none();
+        let lacks_certificate =
+            self.is_malformed || (self.spec.text("protocol") == "HTTPS" && self.served.certificate.is_none());
         let cause = self.unaccepted.as_ref().or(self.unresolved.as_ref().filter(|_| lacks_certificate));
         cause.map(|(_, why)| ("Invalid", why.clone()))
     }
@@ -165,7 +182,8 @@ impl<'a> Parent<'a> {
     }
 
     pub(crate) fn into_served(self) -> Gateway {
-        let valid = self.slots.into_iter().filter(|slot| self.unaccepted.is_none() && slot.problem().is_none());
+        let is_served = |slot: &Slot| slot.problem().is_none() || (slot.is_malformed && slot.unaccepted.is_none());
+        let valid = self.slots.into_iter().filter(|slot| self.unaccepted.is_none() && is_served(slot));
         Gateway {
             created: self.record.header.created.unwrap_or_default().0,
             listeners: valid.map(|slot| slot.served).collect(),

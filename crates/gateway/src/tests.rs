@@ -139,3 +139,34 @@ fn a_host_name_is_served_for_one_namespace() {
         .collect();
     assert_eq!(reasons, ["Accepted", "Accepted", "HostnameConflict"]);
 }
+
+#[test]
+fn a_listener_with_a_malformed_certificate_is_not_programmed() {
+    use base64::Engine;
+    let encoded = |text: &str| base64::engine::general_purpose::STANDARD.encode(text);
+    let pem = |label: &str| encoded(&format!("-----BEGIN {label}-----\r\nAAAA\r\n-----END {label}-----\r\n"));
+    for (key, expected) in [
+        (pem("PRIVATE KEY"), "Accepted ResolvedRefs Programmed"),
+        (encoded("text"), "Accepted InvalidCertificateRef Invalid"),
+    ] {
+        let secret = json!({"metadata": {"name": "s"}, "data": {"tls.crt": pem("CERTIFICATE"), "tls.key": key}});
+        let secret =
+            Record::restore(Key::new(registry::SECRET, "n", "s"), objects::Revision(1), secret.to_string().into());
+        let custom = |namespace, name, spec| record(KindId(KindId::CUSTOM.start), namespace, name, spec);
+        let class = custom("", CLASS, json!({"controllerName": CONTROLLER}));
+        let listener =
+            json!({"name": "l", "port": 443, "protocol": "HTTPS", "tls": {"certificateRefs": [{"name": "s"}]}});
+        let gateway = custom("n", "g", json!({"gatewayClassName": CLASS, "listeners": [listener]}));
+        let stored = Stored(vec![Arc::new(secret.unwrap())]);
+        let resolution = resolve_among(&stored, [vec![&class], vec![&gateway], vec![], vec![]]);
+        let (_, status) = resolution.statuses.iter().find(|(record, _)| record.key == gateway.key).unwrap();
+        let reasons: Vec<&str> =
+            status["listeners"][0].items("conditions").iter().map(|one| one.text("reason")).collect();
+        assert_eq!(reasons.join(" "), expected);
+        assert_eq!(
+            resolution.gateways.values().next().unwrap().listeners.len(),
+            1,
+            "workers keep the previous certificate"
+        );
+    }
+}
