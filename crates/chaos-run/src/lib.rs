@@ -232,6 +232,10 @@ impl Plan {
         let beside = |file: &PathBuf| path.parent().unwrap_or(Path::new("")).join(file);
         let manifests = cli_support::manifests::read(&application.manifests.iter().map(beside).collect::<Vec<_>>());
         let manifests = manifests.context("application.manifests")?;
+        for (i, rule) in scenario.faults.iter().enumerate() {
+            let parsed = objects::selector::Selector::parse(rule.selector.as_deref().unwrap_or_default());
+            parsed.map_err(|why| anyhow::anyhow!("faults[{i}].selector: {why}"))?;
+        }
         let prober =
             |(i, probe)| Prober::new(probe).map(Arc::new).with_context(|| format!("application.probes[{i}].url"));
         let probers = application.probes.iter().enumerate().map(prober).collect::<Result<_>>()?;

@@ -7,6 +7,7 @@ use chaos::lines::FaultLine;
 use chaos::{Fault, Planned, Target};
 use objects::{Value, ValueExt, json};
 use protos::objects as pb;
+use std::collections::BTreeSet;
 use std::time::Duration;
 use tonic::Code;
 
@@ -49,11 +50,11 @@ pub(crate) async fn inject(
         lasts.await;
         return (Ok(()), Ok(()));
     }
-    let mut cordoned = Vec::new();
+    let (mut cordoned, mut evictions) = (Vec::new(), Evictions::default());
     let injected = match cordon(world, line, &mut cordoned).await {
         Ok(()) => tokio::select! {
             () = lasts => Ok(()),
-            failed = evict(world, &line.members) => failed,
+            failed = evict(world, &line.members, &mut evictions) => failed,
         },
         failed => failed,
     };
@@ -63,7 +64,24 @@ pub(crate) async fn inject(
             api::merge(world, api::key("", "nodes", "", name), &json!({"spec": {"unschedulable": null}})).await;
         reverted = reverted.and(uncordoned.map_err(api::failed(&format!("uncordon {name}"))));
     }
-    (injected, reverted)
+    (injected.and_then(|()| evictions.check()), reverted)
+}
+
+#[derive(Default)]
+struct Evictions {
+    n_accepted: usize,
+    /// The pods whose eviction a disruption budget rejected.
+    blocked: BTreeSet<String>,
+}
+
+impl Evictions {
+    /// A drain that could move nothing has tested nothing.
+    fn check(&self) -> Result<()> {
+        if let Some(first) = self.blocked.first().filter(|_| self.n_accepted == 0) {
+            bail!("disruption budgets rejected every eviction ({} pods, such as {first})", self.blocked.len());
+        }
+        Ok(())
+    }
 }
 
 /// A node that was cordoned before the run stays so.
@@ -95,7 +113,7 @@ fn is_evicted(pod: &Value) -> bool {
 }
 
 /// Keeps evicting, as disruption budgets allow. Returns only with an error.
-async fn evict(world: &World, nodes: &[String]) -> Result<()> {
+async fn evict(world: &World, nodes: &[String], evictions: &mut Evictions) -> Result<()> {
     loop {
         for node in nodes {
             let field_selector = format!("spec.nodeName={node}");
@@ -109,12 +127,12 @@ async fn evict(world: &World, nodes: &[String]) -> Result<()> {
                 let (namespace, name) = (pod.text("metadata.namespace"), pod.text("metadata.name"));
                 let eviction = json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": name, "namespace": namespace}});
                 match api::create(world, api::key("", "pods", namespace, name), "eviction", &eviction).await {
-                    Err(status)
-                        if ![Code::ResourceExhausted, Code::NotFound, Code::Aborted].contains(&status.code()) =>
-                    {
-                        bail!("cannot evict pod {namespace}/{name}: {}", status.message());
-                    }
-                    _ => {}
+                    Ok(_) => evictions.n_accepted += 1,
+                    Err(status) => match status.code() {
+                        Code::ResourceExhausted => drop(evictions.blocked.insert(format!("{namespace}/{name}"))),
+                        Code::NotFound | Code::Aborted => {}
+                        _ => bail!("cannot evict pod {namespace}/{name}: {}", status.message()),
+                    },
                 }
             }
         }
@@ -125,6 +143,14 @@ async fn evict(world: &World, nodes: &[String]) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_drain_fails_if_budgets_block_all_of_it() {
+        let passes = |(n_accepted, blocked): (usize, &[&str])| {
+            Evictions { n_accepted, blocked: blocked.iter().map(ToString::to_string).collect() }.check().is_ok()
+        };
+        assert_eq!([(0, &[][..]), (1, &["n/p"]), (0, &["n/p"])].map(passes), [true, true, false]);
+    }
 
     #[test]
     fn a_drain_evicts_only_pods_that_are_replaced_elsewhere() {

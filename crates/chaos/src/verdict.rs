@@ -203,7 +203,8 @@ pub fn judge(scenario: &Scenario, run: &Run, faults: &[FaultLine], lines: &[Line
 pub(crate) fn printable(what: &str) -> String {
     let mut told = String::with_capacity(what.len());
     for c in what.chars() {
-        match c.is_control() {
+        // XML forbids the two noncharacters.
+        match c.is_control() || matches!(c, '\u{fffe}' | '\u{ffff}') {
             true => told.extend(c.escape_default()),
             false => told.push(c),
         }
