@@ -126,7 +126,6 @@ async fn containers(config: &WorkerConfig, dir: &DataDir) -> Result<Containers> 
                 cni_conf: network.cni_conf.clone(),
                 registries: config.registries.clone(),
                 stream_address: "127.0.0.1".into(),
-                pause: program,
             };
             Some(Daemon::start(options).await?)
         }
@@ -150,7 +149,7 @@ async fn containers(config: &WorkerConfig, dir: &DataDir) -> Result<Containers> 
 fn keys(config: &WorkerConfig, dir: &DataDir, is_new: bool) -> Result<at_rest::Keyring> {
     let stored = match agent::caches::key_ids(&dir.0) {
         ids if !ids.is_empty() => Stored::Encrypted(ids),
-        _ if is_new => Stored::Nothing,
+        _ if is_new || member::encryption::was_encrypted(dir)? => Stored::Nothing,
         _ => Stored::PlainText,
     };
     let keys = config.key_file().keys_for(&stored)?;

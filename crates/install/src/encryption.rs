@@ -30,7 +30,8 @@ pub fn run(verb: &Verb) -> Result<()> {
     let (Verb::Status(member) | Verb::Enable(member) | Verb::Rotate(member)) = verb;
     let config = Config::load(&member.config)?;
     let (file, role) = (config.key_file(), config.role());
-    let in_use = DataDir(config.data_dir().into()).read(KEY_IN_USE)?.filter(|id| !id.is_empty());
+    let recorded = DataDir(config.data_dir().into()).read(KEY_IN_USE)?;
+    let in_use = recorded.clone().filter(|id| !id.is_empty());
     if let Some(id) = &in_use {
         file.keys_for(&Stored::Encrypted(vec![id.clone()]))?;
     }
@@ -45,6 +46,11 @@ pub fn run(verb: &Verb) -> Result<()> {
     let current = keys.current().map(|key| key.id());
     println!("key file  {}", file.path.display());
     println!("keys      {}", if keys.ids().is_empty() { "none".into() } else { keys.ids().join(", ") });
+    if recorded.is_none() && !keys.ids().is_empty() {
+        println!("data      unknown until the next start");
+        println!("Restart the {role} to check and convert its data. Until then, keep every key.");
+        return Ok(());
+    }
     println!("data      {}", in_use.as_ref().map_or("not encrypted".into(), |id| format!("encrypted with key {id}")));
     if current != in_use.as_deref() {
         println!("Restart the {role} to convert its data. Restart masters one at a time.");

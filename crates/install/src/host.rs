@@ -1,6 +1,6 @@
 //! This host's name and addresses.
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
 use ipnet::IpNet;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 
@@ -35,7 +35,20 @@ pub(crate) fn source_for(peer: SocketAddr) -> Option<IpAddr> {
 
 /// The interface whose network contains `address`.
 pub(crate) fn link_of(interfaces: &[Interface], address: IpAddr) -> Option<&Interface> {
-    interfaces.iter().find(|one| one.address.contains(&address) && one.address.addr() != address)
+    let is_host =
+        |net: &IpNet| net.contains(&address) && ![net.addr(), net.network(), net.broadcast()].contains(&address);
+    interfaces.iter().find(|one| is_host(&one.address))
+}
+
+/// Routes to pods would hide a host whose address is in the pod network.
+pub(crate) fn check_pod_network(networks: &str, address: &str) -> Result<()> {
+    let mut networks = networks.split(',').filter_map(|text| text.trim().parse::<IpNet>().ok());
+    match networks.find(|network| address.parse::<IpAddr>().is_ok_and(|address| network.contains(&address))) {
+        Some(network) => bail!(
+            "the pod network {network} contains this host's address {address}; specify an unused one with --pod-network"
+        ),
+        None => Ok(()),
+    }
 }
 
 /// The address at which other hosts reach this one: that on the VIP's network, or else the source address of the route to
@@ -56,6 +69,15 @@ pub(crate) fn choose(interfaces: &[Interface], vip: Option<IpAddr>, routed: Opti
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn unusable_addresses_are_rejected() {
+        let links = [Interface { name: "eth".into(), address: "10.0.0.1/24".parse().unwrap() }];
+        let is_vip = |text: &str| link_of(&links, text.parse().unwrap()).is_some();
+        assert_eq!(["10.0.0.9", "10.0.0.1", "10.0.0.0", "10.0.0.255"].map(is_vip), [true, false, false, false]);
+        assert!(check_pod_network("10.224.0.0/11", "10.0.0.1").is_ok());
+        assert!(check_pod_network("fd00::/48,10.0.0.0/16", "10.0.0.1").is_err());
+    }
 
     #[test]
     fn the_address_is_never_the_vip_and_is_not_guessed() {

@@ -97,7 +97,8 @@ impl Draft {
         }
         let name = args.name.clone().map_or_else(host::name, Ok)?;
         check_name(&name).context("specify a name with --name")?;
-        let key_file = args.key_file.clone().unwrap_or_else(|| directory.join(format!("{}.key", role.name())));
+        let key_file =
+            args.key_file.clone().unwrap_or_else(|| directory.join(format!("{}-encryption.key", role.name())));
         let fields =
             json!({"name": name, "dataDir": data_dir, "encryption": {"keyFile": std::path::absolute(key_file)?}});
         Ok(Draft { role, path, fields })
@@ -171,6 +172,7 @@ pub fn init(args: &InitArgs) -> Result<()> {
     }
     let (bootstrap, server, kubeconfig) = draft.write(|config| match config {
         Config::Master(config) => {
+            host::check_pod_network(&config.pod_network, &config.address)?;
             Ok((member::join::create_cluster(config)?, config.server(), config.data_dir.join("admin.kubeconfig")))
         }
         Config::Worker(_) => bail!("the configuration is not a master's"),
@@ -246,6 +248,14 @@ pub fn join(args: &JoinArgs) -> Result<()> {
             draft.fields["apiPort"] = port.into();
         }
     } else {
+        let others = &cluster.ready_node_addresses;
+        if !others.is_empty() && !others.iter().any(|address| *address == draft.fields["address"]) {
+            bail!(
+                "the running worker at {} is already named {}; specify another name with --name, or first stop that worker",
+                others[0],
+                draft.fields["name"]
+            );
+        }
         if masters.len() < 3 && vip.is_none() {
             eprintln!(
                 "warning: the worker will know only today's masters; add later ones to `masters` in its configuration"

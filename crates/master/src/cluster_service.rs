@@ -7,6 +7,7 @@ use front::Front;
 use front::listen::Caller;
 use member::authority::{NAME, NAMESPACE, authority, decoded, secret_key};
 use member::files::Bootstrap;
+use objects::kinds::node;
 use objects::{Status as ApiStatus, Value, json, registry};
 use pki::Credential;
 use pki::token::{Token, digest};
@@ -90,6 +91,13 @@ impl ClusterService {
         record
             .map(|record| record.value())
             .ok_or_else(|| Status::unavailable("the cluster is still initializing; try again"))
+    }
+
+    fn addresses_if_ready(&self, name: &str) -> Vec<String> {
+        let found =
+            self.front.store.view().get(&objects::Key::new(registry::NODE, "", name)).map(|record| record.value());
+        let ready = found.iter().filter(|found| node::condition(found, "Ready") == "True");
+        ready.flat_map(node::internal_addresses).map(|address| address.to_string()).collect()
     }
 
     fn members(&self) -> Vec<pb::Member> {
@@ -388,6 +396,11 @@ impl CertificateAuthority for ClusterService {
             api_addresses: self.members().into_iter().map(|member| member.api_addr).collect(),
             vip: self.vip.clone().unwrap_or_default(),
             profile: self.profile.clone(),
+            ready_node_addresses: if role == Role::Worker {
+                self.addresses_if_ready(&request.name)
+            } else {
+                Vec::new()
+            },
         }))
     }
 }

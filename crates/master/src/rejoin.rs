@@ -47,6 +47,7 @@ pub fn run(args: &Args) -> Result<()> {
             dir.0.display()
         );
     };
+    config.key_file().read().context("cannot rejoin (nothing was changed); if the key is lost, delete its file")?;
     let server = args.server.clone().or_else(|| config.join.as_ref().map(|join| join.server.clone()));
     let server = server.context("specify the API address of another master: balsa rejoin --config FILE HOST:PORT")?;
     dir.complete(Role::Master.name())?;
@@ -56,6 +57,7 @@ pub fn run(args: &Args) -> Result<()> {
     // A start that finds this and an empty disk joins: not under the old id.
     dir.remove(JOINING)?;
     dir.remove(BOOTSTRAP)?;
+    dir.remove(member::encryption::KEY_IN_USE)?;
     dir.raft_folders()?.iter().try_for_each(|folder| dir.remove_raft(folder))?;
     dir.save_identity(&Identity { node_id: join::fresh_id(), ..identity })?;
     dir.write(JOINING, &serde_json::to_string(&Join { learner, ..Join::new(server, String::new()) })?)?;

@@ -48,8 +48,27 @@ pub(crate) fn open(dir: &DataDir, name: &str, file: &KeyFile) -> Result<Arc<dyn 
         })?;
         encrypted::over(open()?, current)
     };
+    for (old_log, _) in dir.epochs()?.into_iter().filter(|(other, _)| other != name && !keys.ids().is_empty()) {
+        if let Err(error) = convert_old_log(dir, &old_log, file) {
+            tracing::warn!(
+                "cannot rewrite {} with the current encryption key; it is the Raft log from before a recovery, and you \
+                 can delete it: {error:#}",
+                dir.path(&old_log).display()
+            );
+        }
+        dir.remove_all(CONVERTING)?;
+    }
     file.announce(dir, &keys);
     Ok(disk)
+}
+
+/// A recovery keeps the previous storage, which holds Secrets too.
+fn convert_old_log(dir: &DataDir, name: &str, file: &KeyFile) -> Result<()> {
+    let (keys, old) = keys(file, RocksDisk::peek(&dir.path(name), KEY_ID)?.as_deref(), Stored::PlainText)?;
+    if old.as_ref().map(|key| key.id()) == keys.current().map(|key| key.id()) {
+        return Ok(());
+    }
+    convert(dir, name, encrypted::over(Arc::new(RocksDisk::open(&dir.path(name))?), old.as_ref()), keys.current())
 }
 
 /// Writes a complete copy and exchanges the two directories atomically, so that no old file remains in use.
@@ -75,6 +94,19 @@ mod tests {
             if path.is_dir() { files(&path) } else { vec![(path.clone(), std::fs::read(path).unwrap())] }
         };
         paths.into_iter().flat_map(read).collect()
+    }
+
+    #[test]
+    fn the_log_from_before_a_recovery_is_encrypted_too() {
+        let home = tempfile::tempdir().unwrap();
+        let dir = DataDir::create(&home.path().join("data")).unwrap();
+        let file = KeyFile { path: home.path().join("key"), enabled: Some(true) };
+        let mut batch = Batch::default();
+        batch.put("L1", "planted-value");
+        RocksDisk::open(&dir.path("raft")).unwrap().write(batch, true).unwrap();
+        drop(open(&dir, "raft-2", &file).unwrap());
+        assert!(!files(&dir.0).iter().any(|(_, bytes)| String::from_utf8_lossy(bytes).contains("planted-value")));
+        assert_eq!(open(&dir, "raft", &file).unwrap().get(b"L1").unwrap().unwrap(), "planted-value");
     }
 
     #[test]

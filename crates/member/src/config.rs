@@ -500,6 +500,7 @@ impl MasterConfig {
     pub fn load(path: &Path) -> Result<MasterConfig> {
         let mut config: MasterConfig = load(path)?;
         check_name(&config.name)?;
+        config.encryption.as_ref().map_or(Ok(()), |section| section.check(&config.data_dir))?;
         config.address = bare_address("address", &config.address)?;
         check_ports(["apiPort", "peerPort"], [config.api_port, config.peer_port])?;
         config.join.as_ref().map_or(Ok(()), Join::check)?;
@@ -611,6 +612,7 @@ impl WorkerConfig {
     pub fn load(path: &Path) -> Result<WorkerConfig> {
         let mut config: WorkerConfig = load(path)?;
         check_name(&config.name)?;
+        config.encryption.as_ref().map_or(Ok(()), |section| section.check(&config.data_dir))?;
         config.address = bare_address("address", &config.address)?;
         if let (Some(second), Ok(first)) = (config.secondary_address, config.address.parse::<IpAddr>())
             && first.is_ipv4() == second.is_ipv4()

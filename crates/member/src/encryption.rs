@@ -4,10 +4,11 @@ use crate::files::DataDir;
 use anyhow::{Context, Result, anyhow, bail};
 use at_rest::Keyring;
 use serde::{Deserialize, Serialize};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 /// A file in the data directory with the ID of the key that the member last started with; empty for plain text. It is
-/// only displayed.
+/// removed when a master's storage is replaced, and never selects a key.
 pub const KEY_IN_USE: &str = "encryption-key-id";
 
 /// The `encryption` section of a configuration.
@@ -25,6 +26,30 @@ impl Default for Encryption {
     fn default() -> Encryption {
         Encryption { enabled: true, key_file: None }
     }
+}
+
+impl Encryption {
+    /// Rejects a key file that the member would overwrite with one of its own files.
+    pub(crate) fn check(&self, data_dir: &Path) -> Result<()> {
+        let resolve = |path: &Path| path.canonicalize().or_else(|_| std::path::absolute(path));
+        let Some((path, directory)) = self.key_file.as_deref().and_then(|path| Some((path, path.parent()?))) else {
+            return Ok(());
+        };
+        let is_beside_data = resolve(&Path::new(".").join(directory)).ok() == resolve(data_dir).ok();
+        if is_beside_data && !path.to_string_lossy().ends_with("encryption.key") {
+            bail!(
+                "encryption.keyFile: {} could collide with a file of the data directory; use another directory, or a \
+                 name that ends in encryption.key",
+                path.display()
+            );
+        }
+        Ok(())
+    }
+}
+
+/// Whether a member last started with a key.
+pub fn was_encrypted(dir: &DataDir) -> Result<bool> {
+    Ok(dir.read(KEY_IN_USE)?.is_some_and(|id| !id.is_empty()))
 }
 
 /// What a data directory contains.
@@ -70,6 +95,7 @@ impl KeyFile {
         let text = at_rest::generate() + self.text()?.unwrap_or_default().trim_start_matches('\u{feff}');
         // A symbolic link stays one.
         let path = self.path.canonicalize().or_else(|_| std::path::absolute(&self.path))?;
+        let owner = std::fs::metadata(&path).map(|old| (old.uid(), old.gid()));
         let written = match (path.parent(), path.file_name()) {
             (Some(directory), Some(name)) => DataDir(directory.into()).write(&name.to_string_lossy(), &text),
             _ => Err(anyhow!("it is not the path of a file")),
@@ -77,6 +103,10 @@ impl KeyFile {
         written.with_context(|| {
             format!("encryption.keyFile: cannot write {}; its directory must exist and be writable", path.display())
         })?;
+        if let Ok((user, group)) = owner {
+            std::os::unix::fs::chown(&path, Some(user), Some(group))
+                .with_context(|| format!("added a key to {}, but cannot restore its owner", path.display()))?;
+        }
         Keyring::parse(&text).map_err(anyhow::Error::msg)
     }
 
@@ -162,6 +192,13 @@ mod tests {
             assert_eq!(file.keys_for(&stored).unwrap().current().is_some(), encrypts, "{enabled:?} {stored:?}");
             assert_eq!(file.path.exists(), encrypts);
         }
+    }
+
+    #[test]
+    fn a_key_file_cannot_be_one_of_the_members_own_files() {
+        let check =
+            |path: &str| Encryption { enabled: true, key_file: Some(path.into()) }.check(Path::new("/d")).is_ok();
+        assert_eq!(["/d/master.key", "/d/master-encryption.key", "/etc/master.key"].map(check), [false, true, true]);
     }
 
     #[test]

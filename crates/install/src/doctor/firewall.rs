@@ -23,7 +23,7 @@ fn includes(ports: &Value, port: u16) -> bool {
         || items(&ports["set"]).any(|one| includes(one, port))
 }
 
-/// The input chains that drop by default, in a table that has no accept rule for this port.
+/// The input chains that drop this port or drop by default, in a table that has no accept rule for this port.
 fn blockers(ruleset: &Value, protocol: &str, port: u16) -> Vec<String> {
     let all = |kind: &'static str| items(&ruleset["nftables"]).filter_map(move |entry| entry.get(kind));
     let is_blocker = |chain: &&Value| {
@@ -37,8 +37,11 @@ fn blockers(ruleset: &Value, protocol: &str, port: u16) -> Vec<String> {
                 && (left["protocol"] == protocol || left["protocol"] == "th")
                 && includes(right, port)
         };
+        let drops_port =
+            |rule: &Value| (has(rule, "drop") || has(rule, "reject")) && items(&rule["expr"]).any(names_port);
+        let drops = |rule: &Value| rule["chain"] == chain["name"] && (drops_all(rule) || drops_port(rule));
         chain["hook"] == "input"
-            && (chain["policy"] == "drop" || rules().any(|rule| rule["chain"] == chain["name"] && drops_all(rule)))
+            && (chain["policy"] == "drop" || rules().any(drops))
             && !rules().any(|rule| has(rule, "accept") && items(&rule["expr"]).any(names_port))
     };
     let name = |chain: &Value| ["family", "table", "name"].map(|key| chain[key].as_str().unwrap_or_default()).join(" ");
@@ -65,7 +68,7 @@ pub(super) fn check(ports: &[(&str, u16)]) -> Finding {
         commands.extend(chains.iter().map(|chain| format!("nft insert rule {chain} {protocol} dport {port} accept")));
     }
     if closed.is_empty() {
-        return Finding::ok("firewall", "no default-drop chain lacks a rule for this member's ports");
+        return Finding::ok("firewall", "no input chain blocks this member's ports");
     }
     Finding::new(
         Level::Warning,

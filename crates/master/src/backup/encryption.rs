@@ -83,6 +83,9 @@ fn with_identities(source: Box<dyn Read>, identities: &[&dyn age::Identity]) -> 
 pub(super) fn detect(mut source: Box<dyn Read>) -> Result<(bool, Box<dyn Read>)> {
     let mut head = Vec::new();
     source.by_ref().take(MAGIC.len() as u64).read_to_end(&mut head)?;
+    if head.starts_with(b"-----BEGIN AGE") {
+        bail!("the file is in age's ASCII armor, which is not supported; decrypt it with `age --decrypt` first");
+    }
     Ok((head == MAGIC, Box::new(io::Cursor::new(head).chain(source))))
 }
 
@@ -99,7 +102,8 @@ pub(super) fn decrypt(source: Box<dyn Read>, identity_file: Option<&Path>) -> Re
         let classic = line.parse::<age::x25519::Identity>().ok().map(|key| Arc::new(key) as Identity);
         classic.or_else(|| line.parse::<age::pq::Identity>().ok().map(|key| Arc::new(key) as Identity))
     };
-    let identities: Vec<Identity> = text.lines().map(str::trim).filter_map(parse).collect();
+    let identities: Vec<Identity> =
+        text.trim_start_matches('\u{feff}').lines().map(str::trim).filter_map(parse).collect();
     if identities.is_empty() {
         bail!("--identity: {} contains no private age key (AGE-SECRET-KEY-1...)", path.display());
     }

@@ -166,6 +166,9 @@ pub fn run(args: &Args) -> Result<()> {
             eprintln!("warning: {error:#}");
         }
     })?;
+    if let Err(error) = dir.remove(member::encryption::KEY_IN_USE) {
+        eprintln!("warning: {error:#}");
+    }
     tell_issued(output, &papers);
     let old_log = dir.path(&identity.raft_dir());
     match output {
