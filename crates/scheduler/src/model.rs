@@ -134,7 +134,7 @@ impl Model {
             match position.and_then(|position| view.events_after(kind, position).ok()) {
                 Some(events) => events
                     .iter()
-                    .for_each(|event| drop(changed.entry(event.key.clone()).or_insert_with(|| event.old.clone()))),
+                    .for_each(|event| _ = changed.entry(event.key.clone()).or_insert_with(|| event.old.clone())),
                 None => changed.extend(
                     view.list(kind, "", None)
                         .map(|record| record.key.clone())
