@@ -272,6 +272,8 @@ fn common_options() -> Options {
     let mut options = Options::default();
     options.create_if_missing(true);
     options.set_paranoid_checks(true);
+    // A shared RocksDB compresses by default, and the static build has no codec to read such tables.
+    options.set_compression_type(rocksdb::DBCompressionType::None);
     // Merged late: each of the rows' tables spans all keys, so that the whole state is written again.
     options.set_level_zero_file_num_compaction_trigger(8);
     // Tables are read as a whole, at a start, by the scrub and to be merged, and hardly else.

@@ -295,3 +295,12 @@ fn nothing_of_a_checkpoint_s_table_stays_in_memory() {
     }
     assert_eq!(cached(), before);
 }
+
+#[test]
+fn tables_are_not_compressed_with_any_build_of_rocksdb() {
+    let (dir, value) = (tempfile::tempdir().unwrap(), "a".repeat(10_000));
+    let disk = RocksDisk::open(dir.path()).unwrap();
+    disk.write_rows(Origin::Checkpoint, &mut [(b"O1".to_vec(), Some(value.clone().into()))].into_iter()).unwrap();
+    let mut files = std::fs::read_dir(dir.path().join("rows")).unwrap().map(|entry| entry.unwrap().path());
+    assert!(files.any(|path| String::from_utf8_lossy(&std::fs::read(path).unwrap_or_default()).contains(&value)));
+}
