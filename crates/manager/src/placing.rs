@@ -9,7 +9,7 @@ use futures::stream::{FuturesUnordered, StreamExt};
 use objects::Key;
 use scheduler::{Decision, Model, News, Verdicts};
 use state::{LeaderId, Txn, View};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use telemetry::metrics::{SCHEDULER_DECISIONS, SCHEDULER_DURATION};
 use tokio::time::Instant;
@@ -215,11 +215,16 @@ impl Placing {
     fn conclude(&mut self, front: &Front, (number, answers): (u64, Vec<Result<(), Failure>>)) -> bool {
         let (view, is_failing) =
             (front.store.view(), answers.iter().any(|answer| matches!(answer, Err(Failure::Store(_)))));
+        let mut placed_later = None;
         for (sent, answer) in self.in_flight.remove(&number).into_iter().flatten().zip(answers) {
             match (sent, answer) {
                 (Sent::Verdict(pod, _), Ok(())) => self.verdicts.told(&pod, front.now()),
                 (_, Ok(())) => {}
-                (sent, Err(error)) => {
+                (mut sent, Err(error)) => {
+                    if let Sent::Placement { pods, .. } = &mut sent {
+                        let later = placed_later.get_or_insert_with(|| self.placed_after(number));
+                        pods.retain(|pod| !later.contains(pod));
+                    }
                     tracing::debug!(%error, "scheduling decision rejected");
                     self.model.sync(&view);
                     self.undo(sent, &view);
@@ -227,6 +232,15 @@ impl Placing {
             }
         }
         is_failing
+    }
+
+    /// The pods that later rounds place. A refusal must not free their room: it can be about a deleted pod of the same name.
+    fn placed_after(&self, number: u64) -> BTreeSet<Key> {
+        let pods = |sent: &Sent| match sent {
+            Sent::Placement { pods, .. } => pods.clone(),
+            Sent::Verdict(..) | Sent::Other => Vec::new(),
+        };
+        self.in_flight.range(number + 1..).flat_map(|(_, round)| round).flat_map(pods).collect()
     }
 
     fn undo(&mut self, sent: Sent, view: &View) {
