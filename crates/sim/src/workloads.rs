@@ -86,6 +86,13 @@ fn patch(kind: KindId, name: &str, spec: Value) -> Request {
     patch
 }
 
+fn fast_rebalancing() -> Request {
+    let mut settings = request(Verb::Create, registry::CONFIG_MAP, "");
+    settings.namespace = scheduling::key().namespace.into();
+    settings.body.value = json!({"metadata": {"name": scheduling::key().name}, "data": {"rebalanceInterval": "2s"}});
+    settings
+}
+
 struct Client {
     cluster: Arc<Cluster>,
     rng: Rng,
@@ -118,13 +125,9 @@ impl Client {
         let roll = json!({"template": {"metadata": {"annotations": {"roll": self.rng.below(3).to_string()}}}});
         let mut deletion = request(Verb::Delete, registry::POD, &format!("{set}-{}", self.rng.below(2)));
         deletion.options.grace_period_seconds = (self.cluster.twin == Some(Twin::Impatient)).then_some(0);
-        let mut settings = request(Verb::Create, registry::CONFIG_MAP, "");
-        settings.namespace = scheduling::key().namespace.into();
-        settings.body.value =
-            json!({"metadata": {"name": scheduling::key().name}, "data": {"rebalanceInterval": "2s"}});
         match self.rng.below(7) {
             5 => patch(registry::STATEFUL_SET, GANG, json!({"replicas": 2 * self.rng.below(2)})),
-            6 => settings,
+            6 => fast_rebalancing(),
             0 => patch(registry::STATEFUL_SET, set, json!({"replicas": 1 + self.rng.below(2)})),
             1 => patch(registry::STATEFUL_SET, set, roll),
             2 => patch(registry::DAEMON_SET, "daemon", roll),
@@ -177,6 +180,8 @@ pub(crate) async fn run(cluster: Arc<Cluster>, until: Instant) {
             client.ask(request).await;
         }
         client.insist(patch(registry::CRON_JOB, "tick", json!({"suspend": true}))).await;
+        // At the default interval, three moves would take as long as the cluster has to converge.
+        client.insist(fast_rebalancing()).await;
         while Arc::strong_count(&client.asked) > 1 {
             sleep(RETRY).await;
         }
