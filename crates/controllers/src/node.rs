@@ -114,7 +114,7 @@ fn act_on_pods(
     let leaving = || pods.iter().filter(|pod| pod.header.deletion.is_some());
     let is_out_of_service =
         || node.value().items("spec.taints").iter().any(|taint| taint.text("key") == OUT_OF_SERVICE);
-    // A person has said that the node is down for good: its leaving pods need not be waited for.
+    // An operator has marked the node as out of service, so its terminating pods are deleted immediately.
     if ready != "True" && leaving().next().is_some() && is_out_of_service() {
         leaving().for_each(|pod| plan.delete(pod, Some(0)));
     }
@@ -232,7 +232,7 @@ fn evict(node: &Record, (ready, taints): (&str, &[Value]), pods: &[&Arc<Record>]
     let is_health = |taint: &Value| [UNREACHABLE, NOT_READY].contains(&taint.text("key"));
     if active().next().is_some() && taints.iter().any(|taint| is_health(taint)) {
         let Census { n_nodes, n_silent, .. } = context.facts.silence.census(node, context.view, context.now);
-        // Of a node that was marked under another leader, or has been heard again and not told how it is yet, nobody knows.
+        // A node's health is unknown if a previous leader marked it, or if it has reconnected but not yet sent a status.
         let is_unsure = ready == "Unknown" && !is_silent(node, context);
         if is_unsure || (n_silent > 2 && n_silent * 100 > n_nodes * SILENT_MAX_PERCENT) {
             // What a person asked for is still done.
