@@ -192,7 +192,7 @@ impl Writer<'_> {
             owned.put("f:metadata".into(), FieldSet::MEMBER);
             merged = merge::prune(self.shape, &merged, &released, &owned);
         }
-        // They are written anew below.
+        // They are written again below.
         merged.remove_at(PATH);
         let mut object = accept(merged)?;
         let (wanted, (mut changed, removed)) = (self.scoped(wanted), compare(self.shape, live, &object));
