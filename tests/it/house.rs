@@ -25,12 +25,30 @@ fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }
 
+/// The directory of each of our crates.
+fn directories() -> BTreeMap<String, String> {
+    let mut found = BTreeMap::new();
+    let mut pending = vec!["crates".to_string()];
+    while let Some(directory) = pending.pop() {
+        for entry in std::fs::read_dir(root().join(&directory)).unwrap().flatten() {
+            let name = entry.file_name().to_string_lossy().into_owned();
+            let path = format!("{directory}/{name}");
+            if entry.path().join("Cargo.toml").exists() {
+                found.insert(name, path);
+            } else {
+                pending.push(path);
+            }
+        }
+    }
+    found
+}
+
 /// Our crates, each with those of ours it leans on.
 fn graph() -> BTreeMap<String, BTreeSet<String>> {
-    let crates = std::fs::read_dir(root().join("crates")).unwrap().flatten();
-    let names: BTreeSet<String> = crates.map(|entry| entry.file_name().to_string_lossy().into_owned()).collect();
+    let directories = directories();
+    let names: BTreeSet<String> = directories.keys().cloned().collect();
     let edges = |name: &String| {
-        let manifest = std::fs::read_to_string(root().join("crates").join(name).join("Cargo.toml")).unwrap();
+        let manifest = std::fs::read_to_string(root().join(&directories[name]).join("Cargo.toml")).unwrap();
         let dependencies =
             manifest.split("[dependencies]").nth(1).unwrap_or("").split("\n[").next().unwrap_or("").to_string();
         let named = dependencies.lines().filter_map(|line| line.split(['.', ' ', '=']).next().map(ToString::to_string));

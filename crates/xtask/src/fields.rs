@@ -1,4 +1,4 @@
-//! `cargo xtask api-fields CHECKOUTS`: regenerates `crates/objects/src/fields.txt`.
+//! `cargo xtask api-fields CHECKOUTS`: regenerates `crates/base/objects/src/fields.txt`.
 //!
 //! The directory holds checkouts of `api`, `apimachinery`, `apiextensions-apiserver` and `kube-aggregator` from
 //! github.com/kubernetes, at the served release. Field numbers, types and list markers are read from `generated.proto`,
@@ -10,7 +10,7 @@ use anyhow::{Context, Result};
 use std::collections::BTreeMap;
 use std::path::Path;
 
-const OUTPUT: &str = "crates/objects/src/fields.txt";
+const OUTPUT: &str = "crates/base/objects/src/fields.txt";
 /// The API groups whose v1 types the table holds.
 const GROUPS: [&str; 19] = [
     "admissionregistration",

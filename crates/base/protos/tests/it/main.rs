@@ -13,7 +13,7 @@ use prost_types::{FileDescriptorProto, FileDescriptorSet};
 use std::path::{Path, PathBuf};
 
 fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..")
 }
 
 fn set() -> FileDescriptorSet {
