@@ -83,7 +83,7 @@ impl Route {
 /// A well-formed object of a kind, from the files of faults.
 fn good(served: &Served) -> Value {
     let name = faults::file_name(served.kind.kind, served.convert.map(|_| served.group));
-    let text = std::fs::read_to_string(root().join("crates/api/test_data/refusals").join(name)).unwrap();
+    let text = std::fs::read_to_string(root().join("crates/apiserver/api/test_data/refusals").join(name)).unwrap();
     let mut good = faults::File::parse(&text).good;
     if ["ReplicaSet", "Deployment"].contains(&served.kind.kind) {
         good["spec"]["replicas"] = json!(0);

@@ -158,7 +158,7 @@ fn every_kind_refuses_each_class_of_faults_on_both_faces() {
     assert_eq!(made.code, 201, "{}", made.json());
     for served in served().filter(|served| !served.kind.create_only && served.kind.read_only.is_none()) {
         let name = file_name(served.kind.kind, served.convert.map(|_| served.group));
-        let files = Path::new(env!("CARGO_MANIFEST_DIR")).join("../crates/api/test_data/refusals");
+        let files = Path::new(env!("CARGO_MANIFEST_DIR")).join("../crates/apiserver/api/test_data/refusals");
         let file = File::parse(&std::fs::read_to_string(files.join(&name)).unwrap());
         let mut stage = Stage { wire: &wire, admin: &admin, client: client.clone(), served, file };
         let (path, good) = (stage.collection(), stage.good("x").to_string());
