@@ -152,7 +152,7 @@ fn shell_image(dir: &Path) -> PathBuf {
 }
 
 fn binary() -> PathBuf {
-    let built = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../target/release/balsa");
+    let built = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../../target/release/balsa");
     std::env::var_os("BALSA_BINARY").map_or(built, PathBuf::from)
 }
 
