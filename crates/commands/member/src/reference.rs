@@ -9,7 +9,7 @@ const INTRODUCTION: &str = "# Configuration reference
 A master and a worker each read one YAML file, given with `--config`. Unknown keys are rejected. Restart the process to
 apply a change. [cluster-configs/](../cluster-configs/) has examples.
 
-A test generates this page from the types in `crates/member`.
+A test generates this page from the types in `crates/commands/member`.
 ";
 
 struct Field {
@@ -69,5 +69,5 @@ fn the_configuration_reference_is_current() {
         page +=
             &format!("\n## {title}\n\n| Key | Type | Description |\n| --- | --- | --- |\n{}", rows(&structs, name, ""));
     }
-    expect_test::expect_file!["../../../docs/configuration.md"].assert_eq(&page);
+    expect_test::expect_file!["../../../../docs/configuration.md"].assert_eq(&page);
 }

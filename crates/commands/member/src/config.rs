@@ -666,7 +666,7 @@ mod tests {
     /// Every file of `cluster-configs/` is a valid configuration (the examples are manifests).
     #[test]
     fn the_shipped_configurations_load() {
-        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../cluster-configs");
+        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../cluster-configs");
         for path in std::fs::read_dir(folder).unwrap().flatten().map(|entry| entry.path()).filter(|path| path.is_file())
         {
             match path.file_name().unwrap().to_string_lossy().contains("worker") {
