@@ -44,7 +44,7 @@ cargo xtask demo            installs what is missing, builds, starts three
 cargo xtask bench --check [--renew] [--etcd PATH] [--no-etcd]
                             a short `bench store`, beside etcd where there is
                             one, and `bench idle`: fails when a figure is worse
-                            than crates/bench/baseline.json allows (2 min, 3
+                            than crates/tools/bench/baseline.json allows (2 min, 3
                             with etcd); --renew writes that file instead
 cargo xtask bench idle      memory of an idle master and worker, and the time
                             of `dev up`; fails when a target is missed
@@ -119,7 +119,7 @@ fn main() -> Result<()> {
 }
 
 pub(crate) fn root() -> PathBuf {
-    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../..").canonicalize().expect("this file lies in the workspace")
+    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../..").canonicalize().expect("this file lies in the workspace")
 }
 
 pub(crate) fn binary() -> PathBuf {

@@ -10,11 +10,11 @@ use std::process::Stdio;
 
 const HELP: &str = "\
 cargo xtask bench --check [--renew] [--etcd PATH] [--no-etcd]
-  --renew      writes crates/bench/baseline.json instead of comparing with it
+  --renew      writes crates/tools/bench/baseline.json instead of comparing with it
   --etcd PATH  the etcd to measure beside Balsa; by default the installed one
   --no-etcd    measures Balsa alone: ratios to etcd are not judged";
 
-const BASELINE: &str = "crates/bench/baseline.json";
+const BASELINE: &str = "crates/tools/bench/baseline.json";
 
 #[derive(Default)]
 struct Flags {
