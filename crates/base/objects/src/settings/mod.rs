@@ -1,0 +1,5 @@
+//! Cluster-wide settings, each stored in a ConfigMap of `kube-system`.
+
+pub mod monitoring;
+pub mod network;
+pub mod scheduling;
