@@ -4,52 +4,23 @@
 //! do. A plan's actions carry the records they were decided on, so a stale one is refused by its
 //! preconditions rather than half-applied.
 
-mod aggregation;
-pub mod autoscaler;
-mod capabilities;
-mod claim;
-mod cron_job;
-mod daemon_set;
-mod disruption;
-mod fencing;
-mod history;
-mod job;
-mod stateful_set;
-mod storage;
-mod strategy;
-mod workload;
+mod cluster;
+mod network;
+mod workloads;
 
-mod defaults;
-mod definitions;
-mod deployment;
-mod endpoints;
 mod events;
-mod exposure;
-mod extension_auth;
-mod garbage;
-mod gateway;
-mod ingress;
-mod load_balancer;
-mod namespace;
-mod node;
-mod pods;
-mod quota;
 mod rejections;
-mod replicaset;
-mod rollout;
-mod silence;
-mod slices;
-mod system_services;
 mod transaction;
 mod wakes;
 
 #[cfg(test)]
 mod tests;
 
+pub use cluster::silence::Silence;
 pub use events::event;
-pub use silence::Silence;
 pub use transaction::{failed_creation, transaction};
 pub use wakes::{all_keys, wakes};
+pub use workloads::autoscaler;
 
 use objects::{Key, KindId, Record, Timestamp, Value};
 use state::{Event, View};
@@ -177,39 +148,39 @@ pub struct Context<'a> {
 
 /// Every controller. A new one is a file with its `Definition`, and an entry here.
 const CONTROLLERS: &[Definition] = &[
-    node::CONTROLLER,
-    replicaset::CONTROLLER,
-    deployment::CONTROLLER,
-    garbage::CONTROLLER,
-    namespace::CONTROLLER,
-    defaults::CONTROLLER,
+    cluster::node::CONTROLLER,
+    workloads::replicaset::CONTROLLER,
+    workloads::deployment::CONTROLLER,
+    cluster::garbage::CONTROLLER,
+    cluster::namespace::CONTROLLER,
+    cluster::defaults::CONTROLLER,
     events::CONTROLLER,
-    pods::CONTROLLER,
-    endpoints::CONTROLLER,
-    system_services::CONTROLLER,
-    load_balancer::CONTROLLER,
-    ingress::CONTROLLER,
-    capabilities::CONTROLLER,
-    aggregation::CONTROLLER,
-    replicaset::REPLICATION_CONTROLLER,
-    stateful_set::CONTROLLER,
-    daemon_set::CONTROLLER,
-    job::CONTROLLER,
-    job::release::CONTROLLER,
-    cron_job::CONTROLLER,
-    disruption::CONTROLLER,
+    cluster::pods::CONTROLLER,
+    network::endpoints::CONTROLLER,
+    network::system_services::CONTROLLER,
+    network::load_balancer::CONTROLLER,
+    network::ingress::CONTROLLER,
+    network::capabilities::CONTROLLER,
+    cluster::aggregation::CONTROLLER,
+    workloads::replicaset::REPLICATION_CONTROLLER,
+    workloads::stateful_set::CONTROLLER,
+    workloads::daemon_set::CONTROLLER,
+    workloads::job::CONTROLLER,
+    workloads::job::release::CONTROLLER,
+    workloads::cron_job::CONTROLLER,
+    workloads::disruption::CONTROLLER,
     autoscaler::CONTROLLER,
-    fencing::CONTROLLER,
-    storage::claims::CONTROLLER,
-    storage::volumes::CONTROLLER,
-    storage::ephemeral::CONTROLLER,
-    storage::LOCAL_CLASS_CONTROLLER,
-    strategy::blue_green::UNPIN,
-    definitions::CONTROLLER,
-    definitions::ORPHANS,
-    quota::CONTROLLER,
-    extension_auth::CONTROLLER,
-    gateway::CONTROLLER,
+    cluster::fencing::CONTROLLER,
+    cluster::storage::claims::CONTROLLER,
+    cluster::storage::volumes::CONTROLLER,
+    cluster::storage::ephemeral::CONTROLLER,
+    cluster::storage::LOCAL_CLASS_CONTROLLER,
+    workloads::strategy::blue_green::UNPIN,
+    cluster::definitions::CONTROLLER,
+    cluster::definitions::ORPHANS,
+    cluster::quota::CONTROLLER,
+    cluster::extension_auth::CONTROLLER,
+    network::gateway::CONTROLLER,
 ];
 
 /// In `Definition::watches`: objects of every kind.

@@ -1,0 +1,232 @@
+//! Binds each claim to a volume, has one provisioned if none fits, and keeps a claim while pods use it.
+//!
+//! The claim and the volume are written in one transaction, so they never disagree.
+
+use super::{BOUND_BY_CONTROLLER, COMPONENT, PROVISIONED_BY};
+use crate::wakes::versions;
+use crate::workloads::workload::{is_finished, set_annotation, without_finalizer};
+use crate::{Context, Definition, Plan};
+use objects::storage::{
+    self, CLAIM_PROTECTION, Claim, Class, LOCAL_DRIVER, NO_PROVISIONER, SELECTED_NODE, TASK, Volume, bytes,
+};
+use objects::{Key, Record, Value, ValueExt, json, registry};
+use state::{Event, View};
+use std::sync::Arc;
+
+pub(crate) const CONTROLLER: Definition = Definition {
+    name: "volume-claims",
+    primary: Some(registry::PERSISTENT_VOLUME_CLAIM),
+    watches: &[
+        (registry::POD, claims_of_pod),
+        (registry::PERSISTENT_VOLUME, claims_of_volume),
+        (registry::STORAGE_CLASS, |_, view| unbound(view)),
+    ],
+    since: 2,
+    reconcile,
+    ..Definition::BASE
+};
+
+const REQUEST: &str = "spec.resources.requests.storage";
+
+fn claims_of_pod(event: &Event, _: &View) -> Vec<Key> {
+    let pod = versions(event).last().filter(|pod| storage::may_have_claims(pod));
+    pod.into_iter().flat_map(|pod| storage::claims_of(&pod.value())).map(|used| used.claim).collect()
+}
+
+fn unbound(view: &View) -> Vec<Key> {
+    let claims = view.list(registry::PERSISTENT_VOLUME_CLAIM, "", None);
+    claims.filter(|claim| claim.header.phase.as_deref() != Some("Bound")).map(|claim| claim.key.clone()).collect()
+}
+
+fn claims_of_volume(event: &Event, view: &View) -> Vec<Key> {
+    let mut keys: Vec<Key> =
+        versions(event).filter_map(|volume| Volume::of(volume).claim).map(|(key, _)| key).collect();
+    if event.new.as_ref().is_some_and(|volume| Volume::of(volume).claim.is_none()) {
+        keys.extend(unbound(view));
+    }
+    keys
+}
+
+/// The pods with a node that use a claim, except deleted ones whose containers have stopped.
+fn users<'a>(claim: &'a Key, view: &'a View) -> impl Iterator<Item = &'a Arc<Record>> {
+    view.list(registry::POD, &claim.namespace, None)
+        .filter(|pod| pod.header.node_name.is_some() && storage::may_have_claims(pod))
+        .filter(|record| {
+            let pod = record.value();
+            pod.at("metadata.deletionGracePeriodSeconds") != 0
+                && storage::claims_of(&pod).iter().any(|used| used.claim == *claim)
+        })
+}
+
+fn reconcile(key: &Key, context: &mut Context) -> Plan {
+    let (view, mut plan) = (context.view, Plan::default());
+    let Some(record) = view.get(key) else { return plan };
+    let (claim, mut object) = (Claim::of(record), record.value());
+    if claim.is_deleting {
+        if users(key, view).next().is_none() {
+            plan.put(key.kind, Some(record), without_finalizer(object, CLAIM_PROTECTION));
+        }
+        return plan;
+    }
+    if claim.volume.is_empty() {
+        storage::assign_default_class(&mut object, view);
+        match object == record.value() {
+            true => find_volume(record, &claim, context, &mut plan),
+            false => plan.update(record, object),
+        }
+        return plan;
+    }
+    let stored = view.get(&Key::new(registry::PERSISTENT_VOLUME, "", &claim.volume));
+    let problem = stored.map_or(Some("it does not exist"), |stored| {
+        let volume = Volume::of(stored);
+        let is_ours = volume.claim.as_ref().is_some_and(|(_, uid)| *uid == claim.uid);
+        volume.mismatch(&claim).filter(|_| !is_ours)
+    });
+    match (stored, problem) {
+        (Some(stored), None) => bind(record, stored, context, &mut plan),
+        (_, why) => {
+            let message = format!("Cannot bind to volume {}: {}", claim.volume, why.unwrap_or_default());
+            plan.tell(
+                record,
+                COMPONENT,
+                ("Warning", if claim.is_bound { "ClaimLost" } else { "VolumeMismatch" }, &message),
+                context,
+            );
+            if claim.is_bound {
+                object["status"] = json!({"phase": "Lost"});
+                plan.update(record, object);
+            }
+        }
+    }
+    plan
+}
+
+fn find_volume(record: &Arc<Record>, claim: &Claim, context: &Context, plan: &mut Plan) {
+    let view = context.view;
+    let class = view.get(&Key::new(registry::STORAGE_CLASS, "", &claim.class));
+    let waits = class.is_some_and(|class| Class::of(class).waits);
+    let consumer =
+        waits.then(|| users(&claim.key, view).find(|pod| !is_finished(pod))?.header.node_name.as_deref()).flatten();
+    let node =
+        consumer.or(claim.selected_node.as_deref()).and_then(|name| view.get(&Key::new(registry::NODE, "", name)));
+    // Only volumes that name this claim or no claim are parsed.
+    let may_match = |volume: &&Arc<Record>| {
+        str::from_utf8(&volume.json)
+            .is_ok_and(|json| !json.contains("\"claimRef\"") || json.contains(&format!("\"{}\"", claim.key.name)))
+    };
+    let volumes: Vec<Volume> =
+        view.list(registry::PERSISTENT_VOLUME, "", None).filter(may_match).map(|volume| Volume::of(volume)).collect();
+    let is_reachable = |volume: &&Volume| {
+        volume.is_reserved_for(claim)
+            || !waits
+            || node.is_some_and(|node| volume.allows(&node.key.name, &node.header.labels))
+    };
+    let best = storage::best_match(claim, volumes.iter().filter(is_reachable));
+    if let Some(stored) = best.and_then(|best| view.get(&Key::new(registry::PERSISTENT_VOLUME, "", &best.name))) {
+        return bind(record, stored, context, plan);
+    }
+    let provisioner = class.map(|class| Class::of(class).provisioner).unwrap_or_default();
+    let (ty, reason, message) = match (class, node) {
+        (None, _) if !claim.class.is_empty() => {
+            ("Warning", "ProvisioningFailed", format!("storageclass.storage.k8s.io {:?} not found", claim.class))
+        }
+        _ if provisioner == LOCAL_DRIVER
+            && let Some(feature) = claim.unsupported_locally() =>
+        {
+            ("Warning", "ProvisioningFailed", format!("the provisioner {LOCAL_DRIVER} does not support {feature}"))
+        }
+        (_, None) if waits => {
+            ("Normal", "WaitForFirstConsumer", "waiting for first consumer to be created before binding".into())
+        }
+        (Some(class), Some(node)) if provisioner == LOCAL_DRIVER => {
+            let volume = local_volume(record, &class.value(), &node.key.name);
+            let message = format!("Creating volume {} on node {}", volume.text("metadata.name"), node.key.name);
+            if view.get(&Key::new(registry::PERSISTENT_VOLUME, "", volume.text("metadata.name"))).is_none() {
+                let mut together = Plan::default();
+                together.create(registry::PERSISTENT_VOLUME, volume);
+                request_provisioning(record, &provisioner, Some(node), &mut together);
+                plan.together(together, Vec::new());
+            }
+            ("Normal", "Provisioning", message)
+        }
+        (Some(_), _) if provisioner != NO_PROVISIONER => {
+            request_provisioning(record, &provisioner, node, plan);
+            (
+                "Normal",
+                "ExternalProvisioning",
+                format!("Waiting for the external provisioner '{provisioner}' to create a volume"),
+            )
+        }
+        _ => ("Normal", "FailedBinding", "no persistent volume is available for this claim".into()),
+    };
+    plan.tell(record, COMPONENT, (ty, reason, &message), context);
+}
+
+/// Sets the annotations that provisioners watch for.
+fn request_provisioning(record: &Arc<Record>, provisioner: &str, node: Option<&Arc<Record>>, plan: &mut Plan) {
+    let mut claim = record.value();
+    set_annotation(&mut claim, "volume.kubernetes.io/storage-provisioner", provisioner);
+    set_annotation(&mut claim, "volume.beta.kubernetes.io/storage-provisioner", provisioner);
+    node.into_iter().for_each(|node| set_annotation(&mut claim, SELECTED_NODE, &node.key.name));
+    plan.put(record.key.kind, Some(record), claim);
+}
+
+fn reference(claim: &Record) -> Value {
+    json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "namespace": claim.key.namespace, "name": claim.key.name, "uid": claim.header.uid})
+}
+
+/// A volume of the built-in provisioner. It is bound once the node's worker has created its directory.
+fn local_volume(record: &Record, class: &Value, node: &str) -> Value {
+    let (claim, name) = (record.value(), format!("pvc-{}", record.header.uid));
+    let term = json!({"matchFields": [{"key": "metadata.name", "operator": "In", "values": [node]}]});
+    json!({
+        "metadata": {"name": name, "labels": {TASK: "create"}, "annotations": {PROVISIONED_BY: LOCAL_DRIVER, SELECTED_NODE: node}},
+        "spec": {
+            "accessModes": claim.at("spec.accessModes"), "capacity": {"storage": claim.at(REQUEST)}, "claimRef": reference(record),
+            "csi": {"driver": LOCAL_DRIVER, "volumeHandle": name}, "nodeAffinity": {"required": {"nodeSelectorTerms": [term]}},
+            "persistentVolumeReclaimPolicy": class.at("reclaimPolicy"), "storageClassName": class.at("metadata.name"),
+        },
+    })
+}
+
+/// Binds the two, or keeps them bound. A built-in volume is a directory, so it grows as soon as its claim does.
+fn bind(record: &Arc<Record>, stored: &Arc<Record>, context: &Context, plan: &mut Plan) {
+    let (mut claim, mut volume) = (record.value(), stored.value());
+    if volume.at("spec.claimRef").is_null() {
+        set_annotation(&mut volume, BOUND_BY_CONTROLLER, "yes");
+    }
+    if volume.text("spec.claimRef.uid").is_empty() {
+        volume.set("spec.claimRef", reference(record));
+    }
+    super::volumes::set_phase(&mut volume, "Bound", context.now);
+    if bytes(claim.at(REQUEST)) > bytes(volume.at("spec.capacity.storage")) {
+        if volume.text("spec.csi.driver") == LOCAL_DRIVER {
+            volume.set("spec.capacity.storage", claim.at(REQUEST).clone());
+            plan.tell(
+                record,
+                COMPONENT,
+                ("Normal", "VolumeResizeSuccessful", &format!("Resized to {}", claim.text(REQUEST))),
+                context,
+            );
+        } else {
+            plan.tell(
+                record,
+                COMPONENT,
+                ("Normal", "ExternalExpanding", "waiting for an external controller to expand the volume"),
+                context,
+            );
+        }
+    }
+    if claim.text("spec.volumeName").is_empty() {
+        claim.set("spec.volumeName", stored.key.name.as_str());
+        set_annotation(&mut claim, BOUND_BY_CONTROLLER, "yes");
+    }
+    set_annotation(&mut claim, "pv.kubernetes.io/bind-completed", "yes");
+    claim.set("status.phase", "Bound");
+    claim.set("status.accessModes", volume.at("spec.accessModes").clone());
+    claim.set("status.capacity", volume.at("spec.capacity").clone());
+    let mut together = Plan::default();
+    together.put(stored.key.kind, Some(stored), volume);
+    together.put(record.key.kind, Some(record), claim);
+    plan.together(together, vec![stored.clone(), record.clone()]);
+}

@@ -1,0 +1,99 @@
+//! The phases of a PersistentVolume, and what happens to it when its claim is gone.
+//!
+//! This is the only place that has a worker delete data, and it does so only under the reclaim policy `Delete`.
+
+use super::{BOUND_BY_CONTROLLER, COMPONENT, PROVISIONED_BY};
+use crate::wakes::versions;
+use crate::workloads::workload::{remove_annotation, set_label, without_finalizer};
+use crate::{Context, Definition, Plan};
+use objects::kinds::persistent_volume::unmountable;
+use objects::storage::{Claim, LOCAL_DRIVER, SELECTED_NODE, TASK, VOLUME_PROTECTION, Volume};
+use objects::{Key, Record, Timestamp, Value, ValueExt, json, registry};
+use state::{Event, View};
+use std::sync::Arc;
+
+pub(crate) const CONTROLLER: Definition = Definition {
+    name: "volumes",
+    primary: Some(registry::PERSISTENT_VOLUME),
+    watches: &[(registry::PERSISTENT_VOLUME_CLAIM, volumes_of_claim), (registry::NODE, waiting_if_deleted)],
+    since: 2,
+    reconcile,
+    ..Definition::BASE
+};
+
+/// The volume that a claim is bound to, and those that are reserved for it.
+fn volumes_of_claim(event: &Event, view: &View) -> Vec<Key> {
+    let names: Vec<String> = versions(event).map(|claim| Claim::of(claim).volume).collect();
+    let mut keys: Vec<Key> = names.iter().map(|name| Key::new(registry::PERSISTENT_VOLUME, "", name)).collect();
+    if let Some(old) = event.old.as_ref().filter(|_| event.new.is_none() || names.first() != names.last()) {
+        let mentions = |volume: &&Arc<Record>| {
+            str::from_utf8(&volume.json).is_ok_and(|json| json.contains(old.header.uid.as_str()))
+        };
+        keys.extend(view.list(registry::PERSISTENT_VOLUME, "", None).filter(mentions).map(|volume| volume.key.clone()));
+    }
+    keys
+}
+
+fn waiting_if_deleted(event: &Event, view: &View) -> Vec<Key> {
+    let volumes =
+        view.list(registry::PERSISTENT_VOLUME, "", None).take_while(|_| event.new.is_none() || event.old.is_none());
+    volumes.filter(|volume| volume.header.phase.as_deref() != Some("Bound")).map(|volume| volume.key.clone()).collect()
+}
+
+pub(super) fn set_phase(volume: &mut Value, phase: &str, now: Timestamp) {
+    if volume.text("status.phase") != phase {
+        volume["status"] = json!({"phase": phase, "lastPhaseTransitionTime": now.rfc3339()});
+    }
+}
+
+fn reconcile(key: &Key, context: &mut Context) -> Plan {
+    let (view, mut plan) = (context.view, Plan::default());
+    let Some(record) = view.get(key) else { return plan };
+    let mut volume = record.value();
+    if let Some(why) = unmountable(&volume) {
+        plan.tell(record, COMPONENT, ("Warning", "VolumeNotSupported", &why), context);
+    }
+    // `reclaim` sets the task again if it is still due. The worker may not have received it yet.
+    if volume.label(TASK) == Some("delete") {
+        volume.object("metadata.labels").remove(TASK);
+    }
+    match Volume::of(record).claim.filter(|(_, uid)| !uid.is_empty()) {
+        None => set_phase(&mut volume, "Available", context.now),
+        Some((claim, uid)) => match view.get(&claim).map(|claim| Claim::of(claim)).filter(|claim| claim.uid == uid) {
+            // The claim controller completes and maintains the binding.
+            Some(claim) if ["", key.name.as_str()].contains(&claim.volume.as_str()) => {
+                plan.put(key.kind, Some(record), volume);
+                return plan;
+            }
+            Some(_) if volume.annotation(PROVISIONED_BY).is_none() => {
+                match volume.annotation(BOUND_BY_CONTROLLER) {
+                    Some(_) => volume.remove_at("spec.claimRef"),
+                    None => volume.remove_at("spec.claimRef.uid"),
+                };
+                remove_annotation(&mut volume, BOUND_BY_CONTROLLER);
+            }
+            _ => reclaim(record, &mut volume, context, &mut plan),
+        },
+    }
+    let has_worker =
+        volume.annotation(SELECTED_NODE).is_some_and(|node| view.get(&Key::new(registry::NODE, "", node)).is_some());
+    if record.header.deletion.is_some() && !(volume.label(TASK) == Some("delete") && has_worker) {
+        volume = without_finalizer(volume, VOLUME_PROTECTION);
+    }
+    plan.put(key.kind, Some(record), volume);
+    plan
+}
+
+fn reclaim(record: &Record, volume: &mut Value, context: &Context, plan: &mut Plan) {
+    let is_built_in = volume.text("spec.csi.driver") == LOCAL_DRIVER && volume.annotation(SELECTED_NODE).is_some();
+    let deletes = volume.text("spec.persistentVolumeReclaimPolicy") == "Delete";
+    if deletes && is_built_in {
+        set_label(volume, TASK, "delete");
+    } else if deletes && volume.annotation(PROVISIONED_BY).is_none() {
+        let message = "no provisioner can delete this volume; remove its data and the PersistentVolume by hand";
+        set_phase(volume, "Failed", context.now);
+        volume.set("status.message", message);
+        return plan.tell(record, COMPONENT, ("Warning", "VolumeFailedDelete", message), context);
+    }
+    set_phase(volume, "Released", context.now);
+}

@@ -1,0 +1,257 @@
+//! Endpoints controller: keeps the EndpointSlices and the Endpoints of a Service in step with the pods it selects.
+//! For a Service without a selector it mirrors the user's Endpoints to slices.
+//!
+//! Rules: kubernetes.io/docs/concepts/services-networking/endpoint-slices.
+
+use crate::network::slices::{self, Group, Groups};
+use crate::wakes::versions;
+use crate::workloads::claim::owner_reference;
+use crate::{Context, Definition, Plan};
+use objects::kinds::endpoint_slice::SERVICE_NAME;
+use objects::kinds::net::texts;
+use objects::{Key, Record, Value, ValueExt, json, network, registry};
+use state::{Event, View};
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+pub(crate) const CONTROLLER: Definition = Definition {
+    name: "endpoints",
+    primary: Some(registry::SERVICE),
+    watches: &[
+        (registry::POD, services_of_pod),
+        (registry::ENDPOINTS, |event, _| vec![Key { kind: registry::SERVICE, ..event.key.clone() }]),
+        (registry::ENDPOINT_SLICE, service_of_slice),
+        (registry::NODE, services_of_node),
+    ],
+    other_keys: |view| {
+        view.list(registry::ENDPOINTS, "", None).map(|one| Key { kind: registry::SERVICE, ..one.key.clone() }).collect()
+    },
+    since: 2,
+    reconcile,
+    ..Definition::BASE
+};
+
+pub(crate) const ZONE: &str = "topology.kubernetes.io/zone";
+const SLICE_CONTROLLER: &str = "endpointslice-controller.k8s.io";
+const MIRROR_CONTROLLER: &str = "endpointslicemirroring-controller.k8s.io";
+const SKIP_MIRROR: &str = "endpointslice.kubernetes.io/skip-mirror";
+/// The label, and its value, of the Endpoints that this controller writes.
+const MANAGED: (&str, &str) = ("endpoints.kubernetes.io/managed-by", "endpoint-controller");
+const OVER_CAPACITY: &str = "endpoints.kubernetes.io/over-capacity";
+/// Addresses in one Endpoints object.
+const ADDRESSES_MAX: usize = 1_000;
+
+fn services_of_pod(event: &Event, view: &View) -> Vec<Key> {
+    if let (Some(old), Some(new)) = (&event.old, &event.new) {
+        let (old, new) = (&old.header, &new.header);
+        let same_state =
+            (old.ready, old.deletion.is_some(), &old.phase) == (new.ready, new.deletion.is_some(), &new.phase);
+        if same_state && (&old.labels, &old.pod_ips, &old.node_name) == (&new.labels, &new.pod_ips, &new.node_name) {
+            return Vec::new();
+        }
+    }
+    let addressed = versions(event).filter(|pod| !pod.header.pod_ips.is_empty());
+    addressed.flat_map(|pod| view.services_selecting(pod)).map(|service| service.key.clone()).collect()
+}
+
+pub(crate) fn service_of_slice(event: &Event, _: &View) -> Vec<Key> {
+    let names = versions(event).filter_map(|slice| slice.header.labels.get(SERVICE_NAME));
+    names.map(|name| Key::new(registry::SERVICE, &event.key.namespace, name)).collect()
+}
+
+/// An endpoint carries the zone of its node.
+fn services_of_node(event: &Event, view: &View) -> Vec<Key> {
+    let zone = |node: &Option<Arc<Record>>| node.as_ref().and_then(|node| node.header.labels.get(ZONE).cloned());
+    let pods = view.pods_of_node(&event.key.name).take_while(|_| zone(&event.old) != zone(&event.new));
+    pods.flat_map(|pod| view.services_selecting(pod)).map(|service| service.key.clone()).collect()
+}
+
+fn reconcile(key: &Key, context: &mut Context) -> Plan {
+    let (view, mut plan) = (context.view, Plan::default());
+    let stored = view.get(&Key { kind: registry::ENDPOINTS, ..key.clone() });
+    let is_ours = |record: &&Arc<Record>| record.header.labels.get(MANAGED.0).is_some_and(|value| value == MANAGED.1);
+    let Some(record) = view.get(key) else {
+        stored.filter(is_ours).into_iter().for_each(|endpoints| plan.delete(endpoints, None));
+        slices::delete_all(key, &[SLICE_CONTROLLER, MIRROR_CONTROLLER], view, &mut plan);
+        return plan;
+    };
+    let namespace = view.get(&Key::new(registry::NAMESPACE, "", &key.namespace));
+    if record.header.deletion.is_some() || namespace.is_some_and(|namespace| namespace.header.deletion.is_some()) {
+        return plan;
+    }
+    let service = record.value();
+    let mut labels = json!(record.header.labels);
+    if service.text("spec.clusterIP") == "None" {
+        labels["service.kubernetes.io/headless"] = "".into();
+    }
+    match &record.header.selector {
+        Some(selector) if service.text("spec.type") != "ExternalName" => {
+            let groups = selected(&service, &view.pods_labelled(&key.namespace, selector), view);
+            slices::delete_all(key, &[MIRROR_CONTROLLER], view, &mut plan);
+            slices::reconcile(record, owner_reference(record), (SLICE_CONTROLLER, &labels), &groups, view, &mut plan);
+            write_endpoints(&service, labels, &groups, stored, &mut plan);
+        }
+        _ => {
+            slices::delete_all(key, &[SLICE_CONTROLLER], view, &mut plan);
+            let is_mirrored = |one: &&Arc<Record>| {
+                one.header.deletion.is_none() && one.header.labels.get(SKIP_MIRROR).is_none_or(|skip| skip != "true")
+            };
+            match stored.filter(is_mirrored).filter(|_| service.text("spec.type") != "ExternalName") {
+                Some(endpoints) => {
+                    let (owner, labels) = (owner_reference(endpoints), json!(endpoints.header.labels));
+                    let groups = mirrored(&endpoints.value());
+                    slices::reconcile(endpoints, owner, (MIRROR_CONTROLLER, &labels), &groups, view, &mut plan);
+                }
+                None => slices::delete_all(key, &[MIRROR_CONTROLLER], view, &mut plan),
+            }
+        }
+    }
+    plan
+}
+
+/// A port as slices and Endpoints list it.
+fn port_entry(port: &Value, number: &Value) -> Value {
+    let mut entry = json!({"name": port.text("name"), "protocol": port.text("protocol"), "port": number});
+    if let Some(protocol) = port.get("appProtocol") {
+        entry["appProtocol"] = protocol.clone();
+    }
+    entry
+}
+
+/// The ports of a Service as a pod serves them. A named target port that the pod lacks is left out.
+fn target_ports(service: &Value, pod: &Value) -> Vec<Value> {
+    let resolve = |port: &Value| match port.at("targetPort") {
+        Value::String(name) => {
+            let mut declared = netplan::project::container_ports(pod);
+            let named =
+                declared.find(|one| one.text("name") == name && one.text("protocol") == port.text("protocol"))?;
+            Some(port_entry(port, named.at("containerPort")))
+        }
+        number => Some(port_entry(port, number)),
+    };
+    service.items("spec.ports").iter().filter_map(resolve).collect()
+}
+
+/// The fields of a pod that its endpoint depends on and that its header lacks.
+#[derive(Default, serde::Deserialize)]
+#[serde(default)]
+struct Naming {
+    spec: NamingSpec,
+}
+
+#[derive(Default, serde::Deserialize)]
+#[serde(default)]
+struct NamingSpec {
+    hostname: String,
+    subdomain: String,
+}
+
+fn selected(service: &Value, pods: &[&Arc<Record>], view: &View) -> Groups {
+    let families = texts(service, "spec.ipFamilies");
+    let has_named_ports = service.items("spec.ports").iter().any(|port| port.at("targetPort").is_string());
+    let mut groups = Groups::new();
+    for pod in pods.iter().filter(|pod| !matches!(pod.header.phase.as_deref(), Some("Succeeded" | "Failed"))) {
+        let header = &pod.header;
+        let ports = target_ports(service, &if has_named_ports { pod.value() } else { Value::Null });
+        let terminating = header.deletion.is_some();
+        let ready = service.at("spec.publishNotReadyAddresses") == true || header.ready && !terminating;
+        let mut endpoint = json!({
+            "conditions": {"ready": ready, "serving": header.ready, "terminating": terminating},
+            "targetRef": {"kind": "Pod", "namespace": pod.key.namespace, "name": pod.key.name, "uid": header.uid},
+        });
+        if let Some(name) = &header.node_name {
+            endpoint["nodeName"] = name.as_str().into();
+            let node = view.get(&Key::new(registry::NODE, "", name));
+            if let Some(zone) = node.and_then(|node| node.header.labels.get(ZONE)) {
+                endpoint["zone"] = zone.as_str().into();
+            }
+        }
+        // Most pods have no subdomain, and are not parsed.
+        if str::from_utf8(&pod.json).is_ok_and(|json| json.contains("\"subdomain\":")) {
+            let NamingSpec { hostname, subdomain } = pod.decode::<Naming>().unwrap_or_default().spec;
+            if subdomain == service.text("metadata.name") && !hostname.is_empty() {
+                endpoint["hostname"] = hostname.into();
+            }
+        }
+        // A worker that runs pods as plain processes may report a loopback address, which no endpoint may have.
+        let addresses = header.pod_ips.iter().filter(|address| !address.is_loopback());
+        for address in addresses.filter(|address| families.contains(&network::family(**address))) {
+            endpoint["addresses"] = json!([address]);
+            Group::of(&mut groups, network::family(*address), &ports).push(endpoint.clone());
+        }
+    }
+    // A family without endpoints has an empty slice, which shows that the Service was processed.
+    for family in families {
+        if !groups.values().any(|group| group.family == family) {
+            Group::of(&mut groups, family, &[]);
+        }
+    }
+    groups
+}
+
+fn mirrored(endpoints: &Value) -> Groups {
+    let mut groups = Groups::new();
+    for subset in endpoints.items("subsets") {
+        let ports: Vec<Value> = subset.items("ports").iter().map(|port| port_entry(port, port.at("port"))).collect();
+        let listed = |list: &str, ready: bool| subset.items(list).iter().map(move |address| (address, ready));
+        for (address, ready) in listed("addresses", true).chain(listed("notReadyAddresses", false)).take(ADDRESSES_MAX)
+        {
+            let Ok(ip) = address.text("ip").parse::<IpAddr>() else { continue };
+            let mut endpoint = json!({"addresses": [ip], "conditions": {"ready": ready}});
+            copy_identity(address, &mut endpoint);
+            Group::of(&mut groups, network::family(ip), &ports).push(endpoint);
+        }
+    }
+    groups
+}
+
+fn copy_identity(from: &Value, to: &mut Value) {
+    for field in ["hostname", "nodeName", "targetRef"] {
+        if let Some(value) = from.get(field).filter(|value| *value != "") {
+            to[field] = value.clone();
+        }
+    }
+}
+
+/// Writes the Endpoints object: the first family only, and no terminating pods unless they are published as ready.
+fn write_endpoints(service: &Value, mut labels: Value, groups: &Groups, stored: Option<&Arc<Record>>, plan: &mut Plan) {
+    let family = texts(service, "spec.ipFamilies").first().copied().unwrap_or("IPv4");
+    let (mut subsets, mut n_addresses) = (Vec::new(), 0);
+    for group in groups.values().filter(|group| group.family == family) {
+        let mut lists: BTreeMap<&str, Vec<Value>> = BTreeMap::new();
+        for endpoint in &group.endpoints {
+            let ready = endpoint.at("conditions.ready") == true;
+            let lacks_ports = group.ports.is_empty() && !service.items("spec.ports").is_empty();
+            if lacks_ports || !ready && endpoint.at("conditions.terminating") == true {
+                continue;
+            }
+            n_addresses += 1;
+            if n_addresses <= ADDRESSES_MAX {
+                let mut address = json!({"ip": endpoint["addresses"][0]});
+                copy_identity(endpoint, &mut address);
+                lists.entry(if ready { "addresses" } else { "notReadyAddresses" }).or_default().push(address);
+            }
+        }
+        if !lists.is_empty() {
+            let mut ports = group.ports.clone();
+            ports.iter_mut().filter(|port| port.text("name").is_empty()).for_each(|port| drop(port.remove_at("name")));
+            lists.extend((!ports.is_empty()).then_some(("ports", ports)));
+            subsets.push(json!(lists));
+        }
+    }
+    let metadata = json!({"name": service.at("metadata.name"), "namespace": service.at("metadata.namespace")});
+    let mut object = stored.map_or_else(|| json!({"metadata": metadata}), |stored| stored.value());
+    labels[MANAGED.0] = MANAGED.1.into();
+    object.set("metadata.labels", labels);
+    match subsets.is_empty() {
+        true => drop(object.remove_at("subsets")),
+        false => object.set("subsets", subsets),
+    }
+    if n_addresses > ADDRESSES_MAX {
+        object.object("metadata.annotations").insert(OVER_CAPACITY.into(), "truncated".into());
+    } else if object.annotation(OVER_CAPACITY).is_some() {
+        object.object("metadata.annotations").remove(OVER_CAPACITY);
+    }
+    plan.put(registry::ENDPOINTS, stored, object);
+}

@@ -1,0 +1,181 @@
+//! Load balancer controller: gives each LoadBalancer Service an address from the pool and a node that announces it.
+//! Without a pool, a Service gets the addresses of the nodes.
+
+use crate::network::exposure::{self, INGRESS_PORTS};
+use crate::wakes::versions;
+use crate::{Context, Definition, Plan};
+use objects::kinds::net::texts;
+use objects::kinds::service::{self, ANNOUNCED_BY, POOL_CONDITION};
+use objects::network::{self, AddressRange, Settings};
+use objects::{Key, Record, Value, ValueExt, json, registry};
+use sha2::{Digest, Sha256};
+use state::{Event, View};
+use std::net::IpAddr;
+
+pub(crate) const CONTROLLER: Definition = Definition {
+    name: "load-balancer",
+    primary: Some(registry::SERVICE),
+    watches: &[
+        (registry::NODE, |event, view| all_if(exposure::changes_entry(event), view)),
+        (registry::CONFIG_MAP, |event, view| all_if(event.key == network::key(), view)),
+        (registry::INGRESS, |event, view| all_if(event.old.is_none() || event.new.is_none(), view)),
+        (registry::SERVICE, |event, view| all_if(frees_something(event), view)),
+        (registry::ENDPOINT_SLICE, crate::network::endpoints::service_of_slice),
+    ],
+    since: 2,
+    reconcile,
+    ..Definition::BASE
+};
+
+const COMPONENT: &str = "load-balancer-controller";
+
+fn all_if(condition: bool, view: &View) -> Vec<Key> {
+    exposure::balanced(view).take_while(|_| condition).map(|(record, _)| record.key.clone()).collect()
+}
+
+/// Whether a change may free an address or a port that another Service waits for, or take one that another has.
+fn frees_something(event: &Event) -> bool {
+    let held = |record: &Record| {
+        let service = record.value();
+        let ports = service::pool_addresses(&service).is_empty().then(|| service.at("spec.ports").clone());
+        let has_address = !service.items("status.loadBalancer.ingress").is_empty();
+        has_address.then(|| (service::pool_addresses(&service), ports))
+    };
+    versions(event).any(exposure::may_be_balanced) && {
+        let (old, new) = (event.old.as_deref().and_then(held), event.new.as_deref().and_then(held));
+        old != new && (old.is_some() || new.is_some_and(|(_, ports)| ports.is_some()))
+    }
+}
+
+fn reconcile(key: &Key, context: &mut Context) -> Plan {
+    let (view, mut plan) = (context.view, Plan::default());
+    let Some(record) = view.get(key) else { return plan };
+    if !exposure::may_be_balanced(record) && !str::from_utf8(&record.json).is_ok_and(|json| json.contains(ANNOUNCED_BY))
+    {
+        return plan;
+    }
+    let old = record.value();
+    let mut service = old.clone();
+    if service.annotation(ANNOUNCED_BY).is_some() {
+        service.object("metadata.annotations").remove(ANNOUNCED_BY);
+    }
+    if exposure::is_ours(&old) {
+        let (pool, nodes) = (Settings::of(view).load_balancer_pool, candidates(key, &old, view));
+        let addresses = match pool.is_empty() {
+            true => node_addresses(record, &old, &nodes, view),
+            false => from_pool(&old, &pool, view),
+        };
+        let addresses = addresses.unwrap_or_else(|why| {
+            plan.tell(record, COMPONENT, ("Warning", "SyncLoadBalancerFailed", &why), context);
+            Vec::new()
+        });
+        let entries: Vec<Value> = addresses.iter().map(|ip| json!({"ip": ip, "ipMode": "VIP"})).collect();
+        service.set("status.loadBalancer", if entries.is_empty() { json!({}) } else { json!({"ingress": entries}) });
+        if pool.is_empty() || addresses.is_empty() {
+            service::remove_pool_condition(&mut service);
+        } else {
+            announce(record, &old, &mut service, &nodes, context, &mut plan);
+        }
+    }
+    plan.put(registry::SERVICE, Some(record), service);
+    plan
+}
+
+type Nodes<'a> = [(&'a str, Vec<IpAddr>)];
+
+/// The nodes that may receive the Service's traffic.
+fn candidates<'a>(key: &Key, service: &Value, view: &'a View) -> Vec<(&'a str, Vec<IpAddr>)> {
+    let mut nodes = exposure::entry_nodes(view);
+    if service.text("spec.externalTrafficPolicy") == "Local" {
+        let slices: Vec<Value> = view.slices_of(&key.namespace, &key.name).map(|slice| slice.value()).collect();
+        let endpoints = || slices.iter().flat_map(|slice| slice.items("endpoints"));
+        let has_ready =
+            |node: &str| endpoints().any(|one| one.text("nodeName") == node && one.at("conditions.ready") != false);
+        nodes.retain(|(node, _)| has_ready(node));
+    }
+    nodes
+}
+
+fn from_pool(service: &Value, pool: &[AddressRange], view: &View) -> Result<Vec<IpAddr>, String> {
+    let held = service::pool_addresses(service);
+    let in_pool = |address: &IpAddr| pool.iter().any(|range| range.contains(*address));
+    let is_free = |address: &IpAddr| held.contains(address) || view.get(&service::address_claim(*address)).is_none();
+    let requested = match service.text("spec.loadBalancerIP") {
+        "" => None,
+        text => match text.parse::<IpAddr>().ok().filter(in_pool) {
+            None => {
+                return Err(format!(
+                    "spec.loadBalancerIP {text} is not in loadBalancerPool; change or remove the field"
+                ));
+            }
+            Some(address) if !is_free(&address) => {
+                return Err(format!("spec.loadBalancerIP {text} is in use by another Service"));
+            }
+            Some(address) => Some(address),
+        },
+    };
+    let pick = |family: &str| {
+        let ranges = pool.iter().filter(|range| network::family(range.first) == family);
+        let known = requested.into_iter().chain(held.iter().copied().filter(in_pool));
+        known
+            .filter(|address| network::family(*address) == family)
+            .chain(ranges.flat_map(AddressRange::addresses))
+            .find(is_free)
+    };
+    let addresses: Vec<IpAddr> = texts(service, "spec.ipFamilies").into_iter().filter_map(pick).collect();
+    if addresses.is_empty() {
+        return Err("the load balancer pool has no free address of the Service's IP family; add addresses to \
+                    loadBalancerPool in the ConfigMap kube-system/balsa-network"
+            .into());
+    }
+    Ok(addresses)
+}
+
+fn node_addresses(record: &Record, service: &Value, nodes: &Nodes, view: &View) -> Result<Vec<IpAddr>, String> {
+    let remedy = "use another port, or set loadBalancerPool in the ConfigMap kube-system/balsa-network";
+    if !service.text("spec.loadBalancerIP").is_empty() {
+        return Err("spec.loadBalancerIP needs loadBalancerPool in the ConfigMap kube-system/balsa-network".into());
+    }
+    for port in service.items("spec.ports") {
+        let (protocol, number) = (port.text("protocol"), port.at("port").as_i64().unwrap_or(0));
+        let ingress_is_older =
+            || exposure::oldest_ingress(view).is_some_and(|created| Some(created) <= record.header.created);
+        let holder = match exposure::service_on_port(view, protocol, number) {
+            _ if protocol == "TCP" && objects::network::RESERVED_PORTS.contains(&number) => {
+                "SSH or the masters".to_string()
+            }
+            _ if protocol == "UDP" && number == i64::from(netplan::TUNNEL_PORT) => "the pod network".to_string(),
+            _ if protocol == "TCP" && INGRESS_PORTS.contains(&number) && ingress_is_older() => {
+                "the ingress proxy".into()
+            }
+            Some(other) if other != record.key => other.to_string(),
+            _ => continue,
+        };
+        return Err(format!("port {number}/{protocol} of the nodes' addresses is used by {holder}; {remedy}"));
+    }
+    let families = texts(service, "spec.ipFamilies");
+    let addresses = nodes.iter().flat_map(|(_, addresses)| addresses).copied();
+    Ok(addresses.filter(|address| families.contains(&network::family(*address))).collect())
+}
+
+/// Keeps the announcing node while it is a candidate, because a move breaks open connections.
+fn announce(record: &Record, old: &Value, service: &mut Value, nodes: &Nodes, context: &Context, plan: &mut Plan) {
+    if service::pool_addresses(old).is_empty() {
+        let condition = json!({
+            "type": POOL_CONDITION, "status": "True", "reason": "Allocated",
+            "message": "The address is from the cluster's load balancer pool", "lastTransitionTime": context.now.rfc3339(),
+        });
+        api::set_condition(service, condition);
+    }
+    let names = || nodes.iter().map(|(name, _)| *name);
+    let current = names().find(|name| Some(*name) == old.annotation(ANNOUNCED_BY));
+    // Rendezvous hashing spreads the Services over the nodes.
+    let Some(node) = current.or_else(|| names().max_by_key(|name| Sha256::digest(format!("{} {name}", record.key))))
+    else {
+        return;
+    };
+    service.object("metadata.annotations").insert(ANNOUNCED_BY.into(), node.into());
+    if current.is_none() {
+        plan.tell(record, COMPONENT, ("Normal", "Announced", &format!("Announcing from node {node}")), context);
+    }
+}

@@ -1,0 +1,213 @@
+//! Reads one metric of an autoscaler, and proposes a number of replicas for it.
+
+use super::formula::{self, Pod, Reading, Tolerance};
+use crate::Context;
+use crate::workloads::replicaset::{is_active, ready_since};
+use metering::History;
+use objects::kinds::autoscaler::{amount, query, source_field, target_field, unsupported};
+use objects::kinds::node::{CAPABILITY_INGRESS, condition, has_capability};
+use objects::kinds::pod::is_sidecar;
+use objects::{Key, Record, Timestamp, Value, ValueExt, json, registry};
+use std::sync::Arc;
+
+/// CPU use in this time after a pod's start counts only once the pod is ready.
+const INITIALIZATION_MS: i64 = 300_000;
+
+pub(super) struct Subject<'a> {
+    pub(super) autoscaler: &'a Value,
+    pub(super) pods: Vec<&'a Arc<Record>>,
+    pub(super) current: i64,
+    pub(super) tolerance: Tolerance,
+}
+
+pub(super) struct Proposal {
+    pub(super) replicas: i64,
+    /// The entry of `status.currentMetrics`.
+    pub(super) status: Value,
+    /// Why the value may be too low.
+    pub(super) gap: Option<String>,
+}
+
+fn quantity(value: f64) -> String {
+    let milli = (value * 1000.0).round() as i64;
+    if milli % 1000 == 0 { (milli / 1000).to_string() } else { format!("{milli}m") }
+}
+
+pub(super) fn describe(metric: &Value) -> String {
+    let source = metric.at(source_field(metric));
+    match source.text("name") {
+        "" => format!("metric {}", source.text("metric.name")),
+        name => format!("{name} resource"),
+    }
+}
+
+/// A pod's reading in cores or bytes, and its request if all of its containers have one.
+fn read(record: &Record, source: &Value, history: &History, now: Timestamp) -> (Reading, Option<f64>) {
+    let (pod, is_cpu) = (record.value(), source.text("name") == "cpu");
+    let all = pod
+        .items("spec.containers")
+        .iter()
+        .chain(pod.items("spec.initContainers").iter().filter(|init| is_sidecar(init)));
+    let containers: Vec<&Value> =
+        all.filter(|one| ["", one.text("name")].contains(&source.text("container"))).collect();
+    let request = containers.iter().map(|one| amount(one.at("resources.requests").at(source.text("name")))).sum();
+    let measured =
+        record.header.node_name.as_deref().and_then(|node| history.latest(node, now)).and_then(|(report, at)| {
+            let usage = report.pods.get(record.header.uid.as_str()).filter(|_| !containers.is_empty())?;
+            let total: metering::Amount = containers
+                .iter()
+                .map(|one| usage.get(one.text("name")).copied())
+                .collect::<Option<Vec<_>>>()?
+                .into_iter()
+                .sum();
+            Some((
+                if is_cpu { total.cpu_nano as f64 / 1e9 } else { total.memory as f64 },
+                at.plus_ms(-report.window_ms),
+            ))
+        });
+    let is_new =
+        Timestamp::parse(pod.text("status.startTime")).is_none_or(|start| now.since_ms(start) < INITIALIZATION_MS);
+    let reading = match measured {
+        _ if pod.text("status.phase") == "Pending" => Reading::Unready,
+        None if is_between_restarts(&pod) => Reading::Unready,
+        None => Reading::Missing,
+        Some((_, since))
+            if is_cpu && is_new && (!record.header.ready || ready_since(&pod).is_some_and(|ready| ready > since)) =>
+        {
+            Reading::Unready
+        }
+        Some((value, _)) => Reading::Value(value),
+    };
+    (reading, request)
+}
+
+/// The usage of a crashed container is not unknown, so it does not block a scale-down.
+fn is_between_restarts(pod: &Value) -> bool {
+    let is_down = |status: &Value| status.at("state.running").is_null();
+    pod.items("status.containerStatuses").iter().any(is_down)
+}
+
+fn of_pods(
+    subject: &Subject,
+    source: &Value,
+    target: f64,
+    history: &History,
+    now: Timestamp,
+) -> Result<Proposal, String> {
+    let is_utilization = target_field(source.at("target")) == "averageUtilization";
+    let (mut pods, mut used, mut requested, mut n_read) = (Vec::new(), 0.0, 0.0, 0.0);
+    for record in subject.pods.iter().filter(|pod| is_active(pod)) {
+        let (reading, request) = read(record, source, history, now);
+        let pod = match request.filter(|request| *request > 0.0) {
+            _ if !is_utilization => Pod { reading, target, fallback: target },
+            Some(request) => {
+                Pod { reading, target: request * target / 100.0, fallback: request * target.max(100.0) / 100.0 }
+            }
+            None => {
+                return Err(format!(
+                    "missing request for {} in a container of Pod {}",
+                    source.text("name"),
+                    record.key.name
+                ));
+            }
+        };
+        if let Reading::Value(value) = reading {
+            (used, requested, n_read) = (used + value, requested + request.unwrap_or(0.0), n_read + 1.0);
+        }
+        pods.push(pod);
+    }
+    if n_read == 0.0 {
+        return Err("did not receive metrics for any ready pod".into());
+    }
+    let average = if source.text("name") == "cpu" { used / n_read } else { (used / n_read).round() };
+    let mut status = json!({"averageValue": quantity(average)});
+    if is_utilization {
+        status["averageUtilization"] = ((100.0 * used / requested) as i64).min(i32::MAX.into()).into();
+    }
+    let n_missing = pods.iter().filter(|pod| pod.reading == Reading::Missing).count();
+    let gap = (n_missing > 0).then(|| format!("{n_missing} of {} pods have no metrics", pods.len()));
+    Ok(Proposal { replicas: formula::per_pod(subject.current, &pods, subject.tolerance), status, gap })
+}
+
+/// The requests per second for an Ingress or a Service, and a node whose share is unknown.
+fn request_rate(
+    namespace: &str,
+    object: &Value,
+    history: &History,
+    context: &Context,
+) -> Result<(f64, Option<String>), String> {
+    let (kind, name) =
+        (if object.text("kind") == "Ingress" { registry::INGRESS } else { registry::SERVICE }, object.text("name"));
+    context
+        .view
+        .get(&Key::new(kind, namespace, name))
+        .ok_or_else(|| format!("{} {name:?} not found", object.text("kind")))?;
+    let (mut total, mut gap) = (None, None);
+    for node in context.view.list(registry::NODE, "", None) {
+        match history.latest(&node.key.name, context.now) {
+            Some((report, _)) => {
+                let own = report.traffic.iter().filter(|one| {
+                    one.namespace == namespace
+                        && name == if kind == registry::INGRESS { &one.ingress } else { &one.service }
+                });
+                *total.get_or_insert(0.0) += own.map(|one| one.per_second).sum::<f64>();
+            }
+            None if [node.value()]
+                .iter()
+                .any(|node| condition(node, "Ready") == "True" && has_capability(node, CAPABILITY_INGRESS)) =>
+            {
+                gap = Some(format!("node {} has not reported its requests", node.key.name));
+            }
+            None => {}
+        }
+    }
+    Ok((total.ok_or("no worker has reported its requests")?, gap))
+}
+
+fn of_one_value(
+    subject: &Subject,
+    metric: &Value,
+    target: f64,
+    history: &History,
+    context: &Context,
+) -> Result<Proposal, String> {
+    let source = metric.at(source_field(metric));
+    let (value, gap) = match metric.text("type") {
+        "Object" => {
+            request_rate(subject.autoscaler.text("metadata.namespace"), source.at("describedObject"), history, context)?
+        }
+        _ => {
+            let result = history
+                .queries
+                .get(&query(subject.autoscaler, metric)?)
+                .filter(|(at, _)| context.now.since_ms(*at).abs() < metering::FRESH_MS);
+            (result.ok_or("the query has no recent result")?.1.clone()?, None)
+        }
+    };
+    let n_ready = subject.pods.iter().filter(|pod| is_active(pod) && pod.header.ready).count() as i64;
+    let (replicas, status) = match target_field(source.at("target")) {
+        "value" => (
+            formula::of_value(subject.current, n_ready, value / target, subject.tolerance),
+            json!({"value": quantity(value)}),
+        ),
+        _ => (
+            formula::of_average(subject.current, value / target, subject.tolerance),
+            json!({"averageValue": quantity(value / subject.current.max(1) as f64)}),
+        ),
+    };
+    Ok(Proposal { replicas, status, gap })
+}
+
+pub(super) fn propose(subject: &Subject, metric: &Value, context: &Context) -> Result<Proposal, String> {
+    unsupported(subject.autoscaler, metric).map_or(Ok(()), Err)?;
+    let (field, history) = (source_field(metric), context.facts.usage.read());
+    let mut source = metric.at(field).clone();
+    let target = amount(source.at("target").at(target_field(source.at("target")))).ok_or("the target has no value")?;
+    let proposal = match metric.text("type") {
+        "Object" | "External" => of_one_value(subject, metric, target, &history, context)?,
+        _ => of_pods(subject, &source, target, &history, context.now)?,
+    };
+    source.remove_at("target");
+    source["current"] = proposal.status;
+    Ok(Proposal { status: json!({"type": metric.at("type"), field: source}), ..proposal })
+}

@@ -1,0 +1,245 @@
+//! HorizontalPodAutoscaler: sets the replicas of a workload from its metrics.
+//!
+//! Any metric that cannot be read in full prevents a scale-down, and the condition `AbleToScale` says which.
+
+mod behavior;
+mod formula;
+mod metrics;
+
+pub use behavior::Memory;
+
+use crate::workloads::workload::{number, set_counts};
+use crate::{Context, Definition, Plan};
+use formula::Tolerance;
+use metrics::{Subject, describe};
+use objects::kinds::autoscaler::{amount, default_behavior};
+use objects::selector::Selector;
+use objects::{Key, Kind, Record, Timestamp, Value, ValueExt, json, registry};
+use state::View;
+use std::sync::Arc;
+
+pub(crate) const CONTROLLER: Definition =
+    Definition { name: "autoscaler", primary: Some(registry::AUTOSCALER), since: 2, reconcile, ..Definition::BASE };
+
+/// What this leader's autoscalers have recently recommended and done.
+pub type Memories = Arc<parking_lot::Mutex<std::collections::BTreeMap<Key, Memory>>>;
+
+const COMPONENT: &str = "horizontal-pod-autoscaler";
+const PERIOD_MS: i64 = 2_000;
+/// A status that differs only in its measurements is written no more often.
+const WRITE_EVERY_MS: i64 = 15_000;
+const TOLERANCE: f64 = 0.1;
+
+/// The autoscaler with the status that is being built.
+struct Report {
+    object: Value,
+    now: Timestamp,
+}
+
+impl Report {
+    fn set(&mut self, ty: &str, holds: bool, reason: &str, message: &str) {
+        let status = if holds { "True" } else { "False" };
+        let same = self
+            .object
+            .items("status.conditions")
+            .iter()
+            .find(|one| one.text("type") == ty && one.text("status") == status);
+        let since = same.map_or_else(|| self.now.rfc3339(), |same| same.text("lastTransitionTime").into());
+        api::set_condition(
+            &mut self.object,
+            json!({"type": ty, "status": status, "reason": reason, "message": message, "lastTransitionTime": since}),
+        );
+    }
+}
+
+fn target<'a>(record: &Record, reference: &Value, view: &'a View) -> Result<(&'static Kind, &'a Arc<Record>), String> {
+    let (kind, name) = (reference.text("kind"), reference.text("name"));
+    let group = reference.text("apiVersion").split_once('/').map(|(group, _)| group);
+    let found = custom::kinds(view)
+        .find(|one| one.kind == kind && one.has_scale && group.is_none_or(|group| group == one.group));
+    let found = found.ok_or_else(|| format!("{kind} has no scale subresource"))?;
+    let is_rival = |other: &&Arc<Record>| {
+        other.key != record.key && str::from_utf8(&other.json).is_ok_and(|json| json.contains(name)) && {
+            let other = other.value();
+            (other.text("spec.scaleTargetRef.kind"), other.text("spec.scaleTargetRef.name")) == (kind, name)
+        }
+    };
+    if let Some(rival) = view.list(registry::AUTOSCALER, &record.key.namespace, None).find(is_rival) {
+        return Err(format!("{kind} {name:?} is also scaled by the autoscaler {}; delete one of them", rival.key.name));
+    }
+    view.get(&Key::new(found.id, &record.key.namespace, name))
+        .map(|record| (found, record))
+        .ok_or_else(|| format!("{} {name:?} not found", found.resource()))
+}
+
+/// The largest proposal of the metrics, the metric that made it, and why a scale-down would be unfounded.
+fn recommend(subject: &Subject, context: &Context, report: &mut Report) -> Option<(i64, String, Option<String>)> {
+    let (mut best, mut statuses, mut gap, mut failure) = (None, Vec::new(), None, None);
+    for metric in subject.autoscaler.items("spec.metrics") {
+        match metrics::propose(subject, metric, context) {
+            Ok(proposal) => {
+                best = best.max(Some((proposal.replicas, describe(metric))));
+                gap = gap.or(proposal.gap);
+                statuses.push(proposal.status);
+            }
+            Err(why) => {
+                failure.get_or_insert((
+                    format!("FailedGet{}Metric", metric.text("type")),
+                    format!("cannot read the {}: {why}", describe(metric)),
+                ));
+                statuses.push(json!({"type": ""}));
+            }
+        }
+    }
+    report.object.set("status.currentMetrics", statuses);
+    match (&failure, &best) {
+        (Some((reason, message)), _) if best.as_ref().is_none_or(|(replicas, _)| *replicas < subject.current) => {
+            report.set("ScalingActive", false, reason, message)
+        }
+        (_, Some((_, metric))) => report.set(
+            "ScalingActive",
+            true,
+            "ValidMetricFound",
+            &format!("the replica count was calculated from the {metric}"),
+        ),
+        (_, None) => {}
+    }
+    best.map(|(replicas, metric)| (replicas, metric, failure.map(|(_, message)| message).or(gap)))
+}
+
+/// The replicas that the target should have now, and why.
+fn decide(
+    autoscaler: &Value,
+    (kind, workload): (&Kind, &Value),
+    memory: &mut Memory,
+    context: &Context,
+    report: &mut Report,
+) -> (i64, String) {
+    let (current, now_ms) = (number(workload, kind.scale_paths[0]), context.facts.tenure.elapsed_ms);
+    let (least, most) = (number(autoscaler, "spec.minReplicas"), number(autoscaler, "spec.maxReplicas"));
+    memory.observe(current, now_ms);
+    report.set("AbleToScale", true, "ReadyForNewScale", "the recommended size matches the current size");
+    if current == 0 && least > 0 {
+        report.set(
+            "ScalingActive",
+            false,
+            "ScalingDisabled",
+            "scaling is disabled since the replica count of the target is zero",
+        );
+        return (0, String::new());
+    }
+    if !(least..=most).contains(&current) {
+        return (
+            current.min(most).max(least),
+            "the current number of replicas is outside minReplicas and maxReplicas".into(),
+        );
+    }
+    let mut behavior = autoscaler.at("spec.behavior").as_object().map_or(json!({}), |fields| fields.clone().into());
+    default_behavior(&mut behavior);
+    let [down, up] =
+        ["scaleDown.tolerance", "scaleUp.tolerance"].map(|path| amount(behavior.at(path)).unwrap_or(TOLERANCE));
+    let selector = Some(kind.scale_selector(workload))
+        .filter(|text| !text.is_empty())
+        .and_then(|text| Selector::parse(&text).ok());
+    let pods = selector
+        .map(|selector| context.view.pods_selected(autoscaler.text("metadata.namespace"), &selector))
+        .unwrap_or_default();
+    let subject = Subject { autoscaler, pods, current, tolerance: Tolerance { down, up } };
+    let Some((mut recommended, metric, gap)) = recommend(&subject, context, report) else {
+        return (memory.stabilize(&behavior, current, current, now_ms), String::new());
+    };
+    if let Some(why) = gap.filter(|_| recommended < current) {
+        report.set("AbleToScale", true, "MetricsIncomplete", &format!("not scaling down: {why}"));
+        recommended = current;
+    }
+    let stable = memory.stabilize(&behavior, current, recommended.clamp(least - 1, most + 1), now_ms);
+    if stable.clamp(least, most) != recommended.clamp(least, most) {
+        let reason = if recommended < stable { "ScaleDownStabilized" } else { "ScaleUpStabilized" };
+        report.set(
+            "AbleToScale",
+            true,
+            reason,
+            "recent recommendations differ from the current one, so the change is delayed",
+        );
+    }
+    let (floor, ceiling) = (
+        memory.limit(behavior.at("scaleDown"), -1, current, now_ms),
+        memory.limit(behavior.at("scaleUp"), 1, current, now_ms),
+    );
+    let (is_limited, reason, message) = match stable {
+        _ if stable > most && most <= ceiling => {
+            (true, "TooManyReplicas", "the desired replica count is more than the maximum replica count")
+        }
+        _ if stable > ceiling => {
+            (true, "ScaleUpLimit", "the desired replica count is increasing faster than the maximum scale rate")
+        }
+        _ if stable < least && least >= floor => {
+            (true, "TooFewReplicas", "the desired replica count is less than the minimum replica count")
+        }
+        _ if stable < floor => {
+            (true, "ScaleDownLimit", "the desired replica count is decreasing faster than the maximum scale rate")
+        }
+        _ => (false, "DesiredWithinRange", "the desired count is within the acceptable range"),
+    };
+    report.set("ScalingLimited", is_limited, reason, message);
+    let why = if stable > current { format!("{metric} above target") } else { "All metrics below target".into() };
+    (stable.clamp(floor.max(least), ceiling.min(most)), why)
+}
+
+fn reconcile(key: &Key, context: &mut Context) -> Plan {
+    let (view, mut plan, now_ms) = (context.view, Plan::default(), context.facts.tenure.elapsed_ms);
+    let mut memories = context.facts.autoscalers.lock();
+    let Some(record) = view.get(key).filter(|record| record.header.deletion.is_none()) else {
+        memories.remove(key);
+        return plan;
+    };
+    let (autoscaler, memory) = (record.value(), memories.entry(key.clone()).or_default());
+    let (mut report, mut together) = (Report { object: autoscaler.clone(), now: context.now }, Plan::default());
+    match target(record, autoscaler.at("spec.scaleTargetRef"), view) {
+        Err(why) => report.set("AbleToScale", false, "FailedGetScale", &why),
+        Ok((kind, target)) => {
+            let mut workload = target.value();
+            let (current, (desired, why)) = (
+                number(&workload, kind.scale_paths[0]),
+                decide(&autoscaler, (kind, &workload), memory, context, &mut report),
+            );
+            set_counts(
+                &mut report.object,
+                &[("currentReplicas", current), ("desiredReplicas", desired)],
+                &["desiredReplicas"],
+            );
+            if desired != current {
+                memory.plan(current, desired, now_ms);
+                workload.set(kind.scale_paths[0], desired);
+                together.update(target, workload);
+                together.tell(
+                    record,
+                    COMPONENT,
+                    ("Normal", "SuccessfulRescale", &format!("New size: {desired}; reason: {why}")),
+                    context,
+                );
+                report.set(
+                    "AbleToScale",
+                    true,
+                    "SucceededRescale",
+                    &format!("the scale of the target was set to {desired}"),
+                );
+                report.object.set("status.lastScaleTime", context.now.rfc3339());
+            }
+        }
+    }
+    let is_new_failure =
+        |one: &&Value| one.text("reason").starts_with("Failed") && !autoscaler.items("status.conditions").contains(one);
+    for failure in report.object.items("status.conditions").iter().filter(is_new_failure) {
+        plan.tell(record, COMPONENT, ("Warning", failure.text("reason"), failure.text("message")), context);
+    }
+    let mut unmeasured = report.object.clone();
+    objects::strategy::restore(&mut unmeasured, &autoscaler, "status.currentMetrics");
+    if unmeasured != autoscaler || memory.written_ms.is_none_or(|at| now_ms - at >= WRITE_EVERY_MS) {
+        memory.written_ms = Some(now_ms);
+        together.put(key.kind, Some(record), report.object);
+    }
+    plan.together(together, Vec::new());
+    plan.wake_after(PERIOD_MS);
+    plan
+}

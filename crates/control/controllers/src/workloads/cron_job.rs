@@ -1,0 +1,123 @@
+//! CronJob: creates a Job for each tick of a schedule.
+//!
+//! A Job is created in the transaction that advances `status.lastScheduleTime` to its tick, and only later ticks are
+//! considered. So no tick runs twice, even if its Job was deleted or a clock was set back.
+//!
+//! Rules: kubernetes.io/docs/concepts/workloads/controllers/cron-jobs.
+
+use crate::workloads::claim::is_controlled_by;
+use crate::workloads::workload::{self, number, set_annotation};
+use crate::{Context, Definition, Plan};
+use objects::kinds::job::outcome;
+use objects::schedule::Schedule;
+use objects::{Key, Record, Timestamp, Value, ValueExt, json, registry};
+use std::sync::Arc;
+
+pub(crate) const CONTROLLER: Definition = Definition {
+    name: "cronjob",
+    primary: Some(registry::CRON_JOB),
+    owns: &[registry::JOB],
+    since: 2,
+    reconcile,
+    ..Definition::BASE
+};
+
+const COMPONENT: &str = "cronjob-controller";
+const SCHEDULED_AT: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
+/// Timers are monotonic, so the wall clock is read at least this often.
+const CHECK_EVERY_MS: i64 = 10_000;
+
+fn reconcile(key: &Key, context: &mut Context) -> Plan {
+    let (view, mut plan) = (context.view, Plan::default());
+    let Some(record) = view.get(key).filter(|record| record.header.deletion.is_none()) else { return plan };
+    let mut cron = record.value();
+    let owned =
+        view.owned_by(&record.header.uid).filter(|job| job.key.kind == registry::JOB && is_controlled_by(job, record));
+    let mut jobs: Vec<(&Arc<Record>, Value)> =
+        owned.filter(|job| job.header.deletion.is_none()).map(|job| (job, job.value())).collect();
+    jobs.sort_by_key(|(job, _)| job.header.created);
+    // A Job from `kubectl create job --from` is owned too, but the concurrency policy does not apply to it.
+    let is_active = |job: &Value| outcome(job).is_none() && job.annotation(SCHEDULED_AT).is_some();
+    let active: Vec<&Arc<Record>> = jobs.iter().filter(|(_, job)| is_active(job)).map(|(job, _)| *job).collect();
+    write_status(&mut cron, &jobs, &active);
+    for (ty, limit) in [("Complete", "spec.successfulJobsHistoryLimit"), ("Failed", "spec.failedJobsHistoryLimit")] {
+        let finished =
+            jobs.iter().rev().filter(|(_, job)| outcome(job).is_some_and(|outcome| outcome.text("type") == ty));
+        finished.skip(number(&cron, limit) as usize).for_each(|(job, _)| plan.delete(job, None));
+    }
+    let mut together = Plan::default();
+    if let Some((tick, job)) = due(record, &cron, !active.is_empty(), context, &mut plan) {
+        for job in active.iter().filter(|_| cron.text("spec.concurrencyPolicy") == "Replace") {
+            together.delete(job, None);
+        }
+        let name = job.text("metadata.name");
+        // A Job of that name can remain from an earlier CronJob, and stands for this tick.
+        if view.get(&Key::new(registry::JOB, &key.namespace, name)).is_none() {
+            plan.tell(record, COMPONENT, ("Normal", "SuccessfulCreate", &format!("Created job {name}")), context);
+            together.create(registry::JOB, job);
+        }
+        cron.set("status.lastScheduleTime", tick.rfc3339());
+    }
+    together.put(registry::CRON_JOB, Some(record), cron);
+    plan.together(together, Vec::new());
+    plan
+}
+
+fn write_status(cron: &mut Value, jobs: &[(&Arc<Record>, Value)], active: &[&Arc<Record>]) {
+    let reference = |job: &&Arc<Record>| json!({"apiVersion": "batch/v1", "kind": "Job", "namespace": job.key.namespace, "name": job.key.name, "uid": job.header.uid});
+    match active.is_empty() {
+        true => drop(cron.remove_at("status.active")),
+        false => cron.set("status.active", active.iter().map(reference).collect::<Vec<_>>()),
+    }
+    let completed = jobs.iter().map(|(_, job)| job.text("status.completionTime")).max().unwrap_or("");
+    if completed > cron.text("status.lastSuccessfulTime") {
+        cron.set("status.lastSuccessfulTime", completed);
+    }
+}
+
+/// The tick to start now, with its Job. Of several missed ticks only the latest is started.
+fn due(
+    record: &Record,
+    cron: &Value,
+    has_active: bool,
+    context: &mut Context,
+    plan: &mut Plan,
+) -> Option<(Timestamp, Value)> {
+    let schedule = Schedule::parse(cron.text("spec.schedule"), cron.at("spec.timeZone").as_str())
+        .ok()
+        .filter(|_| cron.at("spec.suspend") != true)?;
+    let (last, now) = (Timestamp::parse(cron.text("status.lastScheduleTime")).or(record.header.created)?, context.now);
+    let tick = schedule.latest(last, now);
+    plan.wake_after(
+        schedule.next(tick.unwrap_or(last)).map_or(CHECK_EVERY_MS, |next| next.since_ms(now).min(CHECK_EVERY_MS)),
+    );
+    let tick = tick?;
+    // A deadline of 0 would be missed by the milliseconds that waking up takes.
+    if cron.at("spec.startingDeadlineSeconds").as_i64().is_some_and(|seconds| now > tick.plus_secs(seconds.max(1))) {
+        plan.tell(
+            record,
+            COMPONENT,
+            ("Warning", "MissSchedule", &format!("Missed scheduled time to start a job: {}", tick.rfc3339())),
+            context,
+        );
+        return None;
+    }
+    if has_active && cron.text("spec.concurrencyPolicy") == "Forbid" {
+        plan.tell(
+            record,
+            COMPONENT,
+            (
+                "Normal",
+                "JobAlreadyActive",
+                "Not starting job because prior execution is running and concurrency policy is Forbid",
+            ),
+            context,
+        );
+        return None;
+    }
+    let unit_ms = if matches!(schedule, Schedule::Every(..60_000)) { 1_000 } else { 60_000 };
+    let mut job = workload::from_template(cron.at("spec.jobTemplate"), record);
+    job.set("metadata.name", format!("{}-{}", record.key.name, tick.0 / unit_ms));
+    set_annotation(&mut job, SCHEDULED_AT, tick.rfc3339());
+    workload::is_admitted(registry::JOB, &job, (record, COMPONENT), context, plan).then_some((tick, job))
+}

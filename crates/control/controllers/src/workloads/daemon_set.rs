@@ -1,0 +1,233 @@
+//! DaemonSet: one pod on each node that its template allows. The scheduler binds the pods.
+//!
+//! Rules: kubernetes.io/docs/concepts/workloads/controllers/daemonset.
+
+use crate::wakes::keys_of;
+use crate::workloads::claim::claim;
+use crate::workloads::history::{HASH_LABEL, History};
+use crate::workloads::workload::{self, BURST_MAX, is_available, is_finished, set_counts, set_label};
+use crate::{Context, Definition, Plan};
+use objects::kinds::daemon_set::TEMPLATE_GENERATION;
+use objects::kinds::workload::scaled;
+use objects::needs::NodeChoice;
+use objects::selector::Selector;
+use objects::{Key, Record, Value, ValueExt, json, registry};
+use serde::Deserialize;
+use state::{Event, View};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+pub(crate) const CONTROLLER: Definition = Definition {
+    name: "daemonset",
+    primary: Some(registry::DAEMON_SET),
+    owns: &[registry::POD, registry::CONTROLLER_REVISION],
+    adopts: &[registry::POD, registry::CONTROLLER_REVISION],
+    watches: &[(registry::NODE, all_if_placement_changes)],
+    since: 2,
+    reconcile,
+    ..Definition::BASE
+};
+
+const COMPONENT: &str = "daemonset-controller";
+const TERMS: &str = "spec.affinity.nodeAffinity.requiredDuringSchedulingIgnoredDuringExecution.nodeSelectorTerms";
+/// Daemon pods stay on nodes in these states.
+const TOLERATED: [(&str, &str); 6] = [
+    ("not-ready", "NoExecute"),
+    ("unreachable", "NoExecute"),
+    ("disk-pressure", "NoSchedule"),
+    ("memory-pressure", "NoSchedule"),
+    ("pid-pressure", "NoSchedule"),
+    ("unschedulable", "NoSchedule"),
+];
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Tainted {
+    spec: Taints,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Taints {
+    taints: Vec<Value>,
+}
+
+fn taints(node: &Record) -> Vec<Value> {
+    node.decode::<Tainted>().unwrap_or_default().spec.taints
+}
+
+fn all_if_placement_changes(event: &Event, view: &View) -> Vec<Key> {
+    let mut sets = keys_of(view, registry::DAEMON_SET, "");
+    if let (false, Some(old), Some(new)) = (sets.is_empty(), &event.old, &event.new)
+        && old.header.labels == new.header.labels
+        && taints(old) == taints(new)
+    {
+        sets.clear();
+    }
+    sets
+}
+
+fn with_tolerations(mut template: Value) -> Value {
+    let network = (template.at("spec.hostNetwork") == true).then_some(("network-unavailable", "NoSchedule"));
+    let mut tolerations = template.items("spec.tolerations").to_vec();
+    for (name, effect) in TOLERATED.into_iter().chain(network) {
+        let key = format!("node.kubernetes.io/{name}");
+        tolerations.retain(|one| (one.text("key"), one.text("effect")) != (&key, effect));
+        tolerations.push(json!({"key": key, "operator": "Exists", "effect": effect}));
+    }
+    template.set("spec.tolerations", tolerations);
+    template
+}
+
+fn tolerates(template: &Value, taint: &Value) -> bool {
+    template.items("spec.tolerations").iter().any(|one| {
+        ["", taint.text("effect")].contains(&one.text("effect"))
+            && ["", taint.text("key")].contains(&one.text("key"))
+            && (one.text("operator") == "Exists" || one.text("value") == taint.text("value"))
+    })
+}
+
+/// The node that a pod is bound to or was created for.
+fn node_of(pod: &Record) -> String {
+    let wanted = || pod.value().items(TERMS).first()?.pointer("/matchFields/0/values/0")?.as_str().map(String::from);
+    pod.header.node_name.as_deref().map(String::from).or_else(wanted).unwrap_or_default()
+}
+
+/// A node on which the daemon runs or should run.
+struct Slot<'a> {
+    node: &'a str,
+    /// A NoSchedule taint keeps new pods off a node, and leaves its pod alone.
+    may_create: bool,
+    /// The pod of the newest revision and an outdated pod, each with whether it is available.
+    new: Option<(Arc<Record>, bool)>,
+    old: Option<(Arc<Record>, bool)>,
+    /// A finished or terminating pod must be gone before another is created.
+    is_draining: bool,
+}
+
+fn reconcile(key: &Key, context: &mut Context) -> Plan {
+    let (view, mut plan) = (context.view, Plan::default());
+    let Some(record) = view.get(key) else { return plan };
+    let set = record.value();
+    let Some(selector) = Selector::from_object(set.at("spec.selector")) else { return plan };
+    let pods = claim(record, &selector, registry::POD, |_| true, view, &mut plan);
+    let Some(history) = History::of(record, &selector, context, &mut plan).filter(|_| plan.actions.is_empty()) else {
+        return plan;
+    };
+    let hash = |record: &Record| record.header.labels.get(HASH_LABEL).cloned().unwrap_or_default();
+    history.truncate(&set, |old| pods.iter().any(|pod| hash(pod) == hash(&old.record)), &mut plan);
+    let (newest, mut template) = (hash(&history.newest().record), with_tolerations(history.newest().template.clone()));
+    set_label(&mut template, HASH_LABEL, &newest);
+    set_label(&mut template, "pod-template-generation", set.annotation(TEMPLATE_GENERATION).unwrap_or("1"));
+
+    let mut by_node: BTreeMap<String, Vec<Arc<Record>>> = BTreeMap::new();
+    pods.into_iter().for_each(|pod| by_node.entry(node_of(&pod)).or_default().push(pod));
+    let (choice, mut slots, mut surplus) = (NodeChoice::of(template.at("spec")), Vec::new(), Vec::new());
+    for node in view.list(registry::NODE, "", None) {
+        let repelled = taints(node)
+            .into_iter()
+            .filter(|taint| !tolerates(&template, taint))
+            .map(|taint| taint.text("effect").to_string())
+            .collect::<Vec<_>>();
+        let name = node.key.name.as_str();
+        if !choice.allows(name, &node.header.labels)
+            || !["", name].contains(&template.text("spec.nodeName"))
+            || repelled.iter().any(|effect| effect == "NoExecute")
+        {
+            continue;
+        }
+        let mut slot = Slot {
+            node: name,
+            may_create: !repelled.iter().any(|effect| effect == "NoSchedule"),
+            new: None,
+            old: None,
+            is_draining: false,
+        };
+        let mut pods = by_node.remove(name).unwrap_or_default();
+        pods.sort_by_key(|pod| (!pod.header.ready, pod.header.created));
+        for pod in pods {
+            let place = if hash(&pod) == newest { &mut slot.new } else { &mut slot.old };
+            match () {
+                () if pod.header.deletion.is_some() => slot.is_draining = true,
+                () if is_finished(&pod) => {
+                    slot.is_draining = true;
+                    workload::replace_finished(&pod, context.now, &mut plan);
+                }
+                () if place.is_some() => surplus.push(pod),
+                () => *place = Some((pod.clone(), is_available(&pod, &set, context.now, &mut plan))),
+            }
+        }
+        slots.push(slot);
+    }
+    write_status(record, &set, &slots, by_node.len(), &mut plan);
+    surplus.extend(by_node.into_values().flatten().filter(|pod| pod.header.deletion.is_none()));
+    let create = update(&set, &slots, &mut surplus);
+    surplus.iter().take(BURST_MAX).for_each(|pod| workload::delete_pod(pod, (record, COMPONENT), context, &mut plan));
+    for (i, node) in create.into_iter().take(BURST_MAX).enumerate() {
+        let mut pod = workload::from_template(&template, record);
+        workload::generate_name(&mut pod, &key.name, context);
+        pod.set(TERMS, json!([{"matchFields": [{"key": "metadata.name", "operator": "In", "values": [node]}]}]));
+        if i == 0 && !workload::is_admitted(registry::POD, &pod, (record, COMPONENT), context, &mut plan) {
+            break;
+        }
+        workload::create_pod(pod, (record, COMPONENT), context, &mut plan);
+    }
+    plan
+}
+
+/// Returns the nodes that get a new pod, and adds the pods that the update replaces to `delete`.
+fn update<'a>(set: &Value, slots: &[Slot<'a>], delete: &mut Vec<Arc<Record>>) -> Vec<&'a str> {
+    let wanted = || slots.iter().filter(|slot| slot.may_create);
+    let is_up = |pod: &Option<(Arc<Record>, bool)>| pod.as_ref().is_some_and(|(_, is_available)| *is_available);
+    let limit =
+        |field: &str| scaled(set.at("spec.updateStrategy.rollingUpdate").at(field), wanted().count() as i64, true);
+    let (rolls, surge) = (set.text("spec.updateStrategy.type") == "RollingUpdate", limit("maxSurge"));
+    let mut room = match surge {
+        0 => {
+            limit("maxUnavailable").max(1)
+                - wanted().filter(|slot| !is_up(&slot.new) && !is_up(&slot.old)).count() as i64
+        }
+        _ => surge - wanted().filter(|slot| slot.new.is_some() && !is_up(&slot.new)).count() as i64,
+    };
+    let mut create = Vec::new();
+    for slot in slots {
+        match (&slot.new, &slot.old) {
+            (None, None) if slot.may_create && !slot.is_draining => create.push(slot.node),
+            (Some((_, new_is_up)), Some((old, old_is_up))) if *new_is_up || !old_is_up || surge == 0 => {
+                delete.push(old.clone())
+            }
+            // Replacing a pod that is unavailable already takes nothing from the budget.
+            (None, Some((old, is_up))) if rolls && slot.may_create && (room > 0 || !is_up) => {
+                room -= i64::from(*is_up);
+                match surge {
+                    0 => delete.push(old.clone()),
+                    _ if !slot.is_draining => create.push(slot.node),
+                    _ => {}
+                }
+            }
+            _ => {}
+        }
+    }
+    create
+}
+
+fn write_status(record: &Arc<Record>, set: &Value, slots: &[Slot], n_misplaced: usize, plan: &mut Plan) {
+    let count =
+        |matches: &dyn Fn(&Slot) -> bool| slots.iter().filter(|slot| slot.may_create && matches(slot)).count() as i64;
+    let with_pod =
+        |matches: fn(&(Arc<Record>, bool)) -> bool| count(&|slot| slot.new.iter().chain(&slot.old).any(matches));
+    let (desired, available) = (count(&|_| true), with_pod(|(_, is_available)| *is_available));
+    let counts = [
+        ("desiredNumberScheduled", desired),
+        ("currentNumberScheduled", with_pod(|_| true)),
+        ("numberReady", with_pod(|(pod, _)| pod.header.ready)),
+        ("numberMisscheduled", n_misplaced as i64),
+        ("updatedNumberScheduled", count(&|slot| slot.new.is_some() && slot.old.is_none())),
+        ("numberAvailable", available),
+        ("numberUnavailable", desired - available),
+        ("observedGeneration", record.header.generation),
+    ];
+    let mut next = set.clone();
+    set_counts(&mut next, &counts, &[counts[0].0, counts[1].0, counts[2].0, counts[3].0]);
+    plan.put(registry::DAEMON_SET, Some(record), next);
+}

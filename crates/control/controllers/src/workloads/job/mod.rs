@@ -1,0 +1,139 @@
+//! Job: runs pods until enough of them have succeeded.
+//!
+//! Every pod has a finalizer. It is removed in the transaction that adds the pod to the Job's counts, so a pod is counted
+//! exactly once, whatever happens to the leader.
+//!
+//! Rules: kubernetes.io/docs/concepts/workloads/controllers/job.
+
+mod pods;
+mod policy;
+pub(crate) mod release;
+mod tally;
+
+use crate::workloads::claim::claim;
+use crate::workloads::workload::{number, set_counts};
+use crate::{Action, Context, Definition, Plan};
+use objects::kinds::job::{BUILT_IN, outcome};
+use objects::kinds::node::condition;
+use objects::selector::Selector;
+use objects::{Key, Record, Timestamp, Value, ValueExt, json, registry};
+use policy::Verdict;
+use std::sync::Arc;
+use tally::Tally;
+
+pub(crate) const CONTROLLER: Definition = Definition {
+    name: "job",
+    primary: Some(registry::JOB),
+    owns: &[registry::POD],
+    adopts: &[registry::POD],
+    since: 2,
+    reconcile,
+    ..Definition::BASE
+};
+
+const COMPONENT: &str = "job-controller";
+const TRACKING: &str = "batch.kubernetes.io/job-tracking";
+
+fn is_tracked(pod: &Record) -> bool {
+    pod.header.finalizers.iter().any(|finalizer| finalizer == TRACKING)
+}
+
+fn is_ours(job: &Value) -> bool {
+    ["", BUILT_IN].contains(&job.text("spec.managedBy"))
+}
+
+fn reconcile(key: &Key, context: &mut Context) -> Plan {
+    let (view, mut plan) = (context.view, Plan::default());
+    let Some(record) = view.get(key).filter(|job| job.header.deletion.is_none()) else { return plan };
+    let mut job = record.value();
+    if let Some(outcome) = outcome(&job) {
+        expire(record, &job, outcome, context.now, &mut plan);
+        return plan;
+    }
+    let Some(selector) = Selector::from_object(job.at("spec.selector")).filter(|_| is_ours(&job)) else { return plan };
+    let pods = claim(record, &selector, registry::POD, crate::workloads::replicaset::is_active, view, &mut plan);
+    if !plan.actions.is_empty() {
+        return plan;
+    }
+    suspend_or_start(record, &mut job, context, &mut plan);
+    let mut tally = Tally::of(&job, &pods);
+    let verdict = policy::verdict(&job, &tally, context.now, &mut plan);
+    // The counts, the removed finalizers and the new pods are one transaction.
+    let mut together = Plan::default();
+    match &verdict {
+        Some(verdict) => pods::stop_all(record, verdict, &mut tally, context, &mut plan),
+        None => pods::scale(record, &job, &mut tally, context, (&mut together, &mut plan)),
+    }
+    tally.write(&mut job, &mut together);
+    let n_ready = tally.active.iter().filter(|pod| pod.header.ready).count();
+    let counts = [
+        ("active", tally.active.len() as i64),
+        ("ready", n_ready as i64),
+        ("terminating", tally.terminating.len() as i64),
+    ];
+    set_counts(&mut job, &counts, &["ready", "terminating"]);
+    if let Some(verdict) = verdict {
+        conclude(record, &mut job, &verdict, tally.is_settled(), context, &mut plan);
+    }
+    let reads = if job == record.value() { vec![record.clone()] } else { Vec::new() };
+    together.put(registry::JOB, Some(record), job);
+    plan.together(together, reads);
+    plan
+}
+
+fn set_condition(job: &mut Value, (ty, status): (&str, &str), (reason, message): (&str, &str), now: Timestamp) -> bool {
+    let is_new = condition(job, ty) != status;
+    if is_new {
+        let now = now.rfc3339();
+        api::set_condition(
+            job,
+            json!({"type": ty, "status": status, "reason": reason, "message": message, "lastProbeTime": now, "lastTransitionTime": now}),
+        );
+    }
+    is_new
+}
+
+/// `activeDeadlineSeconds` counts from the last time that the Job was resumed.
+fn suspend_or_start(record: &Record, job: &mut Value, context: &Context, plan: &mut Plan) {
+    if job.at("spec.suspend") == true {
+        if set_condition(job, ("Suspended", "True"), ("JobSuspended", "Job suspended"), context.now) {
+            job.remove_at("status.startTime");
+            plan.tell(record, COMPONENT, ("Normal", "Suspended", "Job suspended"), context);
+        }
+        return;
+    }
+    job.default_to("status.startTime", context.now.rfc3339());
+    if condition(job, "Suspended") == "True" {
+        set_condition(job, ("Suspended", "False"), ("JobResumed", "Job resumed"), context.now);
+        plan.tell(record, COMPONENT, ("Normal", "Resumed", "Job resumed"), context);
+    }
+}
+
+/// The interim condition fixes the outcome. The final one follows when no pod is left to wait for or to count.
+fn conclude(record: &Record, job: &mut Value, verdict: &Verdict, is_settled: bool, context: &Context, plan: &mut Plan) {
+    let (interim, last) =
+        if verdict.is_success { ("SuccessCriteriaMet", "Complete") } else { ("FailureTarget", "Failed") };
+    let why = (verdict.reason.as_str(), verdict.message.as_str());
+    set_condition(job, (interim, "True"), why, context.now);
+    if !is_settled {
+        return;
+    }
+    set_condition(job, (last, "True"), why, context.now);
+    if verdict.is_success {
+        job.set("status.completionTime", context.now.rfc3339());
+    }
+    let event = if verdict.is_success { ("Normal", "Completed", "Job completed") } else { ("Warning", why.0, why.1) };
+    plan.tell(record, COMPONENT, event, context);
+}
+
+/// Deletes a finished Job after `ttlSecondsAfterFinished`.
+fn expire(record: &Arc<Record>, job: &Value, outcome: &Value, now: Timestamp, plan: &mut Plan) {
+    if job.at("spec.ttlSecondsAfterFinished").is_null() {
+        return;
+    }
+    let finished = Timestamp::parse(outcome.text("lastTransitionTime")).unwrap_or(now);
+    match finished.plus_secs(number(job, "spec.ttlSecondsAfterFinished")).since_ms(now) {
+        left_ms @ 1.. => plan.wake_after(left_ms),
+        _ => plan.actions.push(Action::Delete { record: record.clone(), grace: None, propagation: "Foreground" }),
+    }
+}

@@ -1,0 +1,88 @@
+//! The claims of a StatefulSet's pods. The retention policy decides their owner, and the garbage collector deletes a
+//! claim whose owner is gone.
+
+use super::{COMPONENT, Set};
+use crate::workloads::claim::{is_controlled_by, owner_reference};
+use crate::{Context, Plan, workloads::workload};
+use objects::{Key, Record, Value, ValueExt, json, registry};
+use state::View;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+pub(super) fn name(set: &Set, template: &str, ordinal: i64) -> String {
+    format!("{template}-{}-{ordinal}", set.record.key.name)
+}
+
+fn templates<'a>(set: &'a Set, ordinal: i64) -> impl Iterator<Item = (&'a Value, Key)> {
+    set.value.items("spec.volumeClaimTemplates").iter().map(move |template| {
+        let name = name(set, template.text("metadata.name"), ordinal);
+        (template, Key::new(registry::PERSISTENT_VOLUME_CLAIM, &set.record.key.namespace, &name))
+    })
+}
+
+fn deletes(set: &Set, when: &str) -> bool {
+    set.value.at("spec.persistentVolumeClaimRetentionPolicy").text(when) == "Delete"
+}
+
+/// Creates the missing claims of an ordinal. Returns whether a pod can use all of them.
+pub(super) fn ensure(set: &Set, ordinal: i64, context: &mut Context, plan: &mut Plan) -> bool {
+    let pod = format!("{}-{ordinal}", set.record.key.name);
+    let belongs_to_earlier_pod = |claim: &Record| {
+        !set.pods.contains_key(&ordinal)
+            && claim.header.controller().is_some_and(|owner| owner.kind == "Pod" && owner.name == pod)
+    };
+    let mut usable = true;
+    for (template, key) in templates(set, ordinal) {
+        match context.view.get(&key) {
+            Some(claim) => usable &= claim.header.deletion.is_none() && !belongs_to_earlier_pod(claim),
+            None => {
+                let mut claim = json!({"metadata": template.at("metadata"), "spec": template.at("spec")});
+                claim.set("metadata.name", key.name.as_str());
+                claim.set("metadata.namespace", key.namespace.as_str());
+                claim
+                    .object("metadata.labels")
+                    .extend(set.value.at("spec.selector.matchLabels").as_object().cloned().unwrap_or_default());
+                if deletes(set, "whenDeleted") {
+                    claim.set("metadata.ownerReferences", json!([owner_reference(set.record)]));
+                }
+                match workload::is_admitted(key.kind, &claim, (set.record, COMPONENT), context, plan) {
+                    true => plan.create(key.kind, claim),
+                    false => usable = false,
+                }
+            }
+        }
+    }
+    usable
+}
+
+pub(super) fn set_owners(set: &Set, view: &View, plan: &mut Plan) {
+    let by_set = deletes(set, "whenDeleted").then_some(set.record);
+    // Claims that outlive their pods follow a change of `whenDeleted` to Retain too.
+    let owned = view
+        .owned_by(&set.record.header.uid)
+        .filter(|one| one.key.kind == registry::PERSISTENT_VOLUME_CLAIM && is_controlled_by(one, set.record));
+    let mut owners: BTreeMap<&Key, (&Arc<Record>, Option<&Arc<Record>>)> =
+        owned.map(|claim| (&claim.key, (claim, by_set))).collect();
+    for (ordinal, pod) in &set.pods {
+        let by_pod = (deletes(set, "whenScaled") && !set.ordinals.contains(ordinal)).then_some(pod);
+        let is_ours = |claim: &&Arc<Record>| {
+            claim.header.controller().is_none() || is_controlled_by(claim, pod) || is_controlled_by(claim, set.record)
+        };
+        for claim in templates(set, *ordinal).filter_map(|(_, key)| view.get(&key)).filter(is_ours) {
+            owners.insert(&claim.key, (claim, by_pod.or(by_set)));
+        }
+    }
+    for (claim, owner) in owners.into_values() {
+        if claim.header.controller().map(|present| &present.uid) != owner.map(|owner| &owner.header.uid) {
+            let mut object = claim.value();
+            let others =
+                object.items("metadata.ownerReferences").iter().filter(|reference| reference.at("controller") != true);
+            let references: Vec<Value> = others.cloned().chain(owner.map(|owner| owner_reference(owner))).collect();
+            match references.is_empty() {
+                true => drop(object.remove_at("metadata.ownerReferences")),
+                false => object.set("metadata.ownerReferences", references),
+            }
+            plan.update(claim, object);
+        }
+    }
+}
