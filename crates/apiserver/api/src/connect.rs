@@ -1,8 +1,8 @@
 //! Finds the pod, worker and port that a `portforward` or `proxy` request connects to.
 
 use crate::Request;
+use crate::outcome::{Step, WorkerCall};
 use crate::read::find;
-use crate::step::{Step, WorkerCall};
 use objects::{Key, Record, Status, Value, ValueExt, registry};
 use state::View;
 

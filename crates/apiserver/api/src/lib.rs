@@ -12,11 +12,9 @@ pub mod conversion;
 pub mod discovery;
 pub mod disruption;
 pub mod events;
-pub mod hooks;
 mod list;
 pub mod openapi;
-mod pod_security;
-pub mod quota;
+mod outcome;
 mod read;
 mod replay;
 mod request;
@@ -31,12 +29,15 @@ mod write;
 #[cfg(test)]
 mod tests;
 
+pub use admission::hooks;
+pub use admission::quota;
 pub use calls::{Call, Responses, Stop};
 pub use list::{ListReply, Listing, continues_at};
+pub use outcome::{Pending, Reply, Step, WorkerCall};
 pub use replay::replay;
 pub use request::{Body, Context, Options, Origin, Patch, Request, Verb};
 pub use review::user_info;
-pub use step::{Pending, Reply, Step, WorkerCall, concluded, step};
+pub use step::{concluded, step};
 pub use write::{bind_object, change, creation, deletion, reviewed_creation, set_condition, success, with_claims};
 
 /// The largest object stored, as in Kubernetes (etcd's request limit): 1.5 MiB.

@@ -1,6 +1,6 @@
 //! Reading one object, its scale, or finding its worker.
 
-use crate::step::{Reply, Step, WorkerCall};
+use crate::outcome::{Reply, Step, WorkerCall};
 use crate::{Request, Verb};
 use bytes::Bytes;
 use objects::{Key, Record, Served, Status, Timestamp, Value, ValueExt, json};

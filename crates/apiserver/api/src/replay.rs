@@ -4,8 +4,8 @@
 //! applied twice. This finds the words for the retry: the answer that the first attempt was given, or
 //! would have been.
 
+use crate::outcome::Reply;
 use crate::read::{in_served_form, scale_of};
-use crate::step::Reply;
 use crate::write::{deleted_status, success, success_at};
 use crate::{Request, Verb};
 use objects::Key;

@@ -3,7 +3,7 @@
 //! Rules: kubernetes.io/docs/reference/access-authn-authz/authorization (checking API access).
 
 use crate::accept::{Expected, accept};
-use crate::step::{Reply, Step};
+use crate::outcome::{Reply, Step};
 use crate::{Request, Verb};
 use authz::{Attributes, Identity, Verdict};
 use objects::{FieldErrors, Status, Value, ValueExt, json, registry};

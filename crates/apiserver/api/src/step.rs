@@ -1,82 +1,12 @@
 //! The pipeline: one request, one view, one step.
 
-use crate::list::{self, ListReply, Listing};
+use crate::list;
+use crate::outcome::{Pending, Reply, Step};
 use crate::watch::Watch;
-use crate::{Call, Context, Request, Stop, Verb, read, write};
+use crate::{Context, Request, Stop, Verb, read, write};
 use authz::{Attributes, Verdict};
-use bytes::Bytes;
-use objects::{Key, Record, Status, Value};
-use state::{Outcome, Refusal, Txn, View};
-
-/// What to do next.
-#[derive(Debug)]
-pub enum Step {
-    Answer(Reply),
-    /// Propose, then hand the outcome to `concluded`.
-    Propose(Txn, Pending),
-    /// A long list: let others work, then `go_on`.
-    List(Box<Listing>),
-    Watch(Watch),
-    Worker(WorkerCall),
-    /// Make these calls, add the responses to the request, and step again with the same time and randomness.
-    Call(Vec<Call>),
-    Fail(Status),
-}
-
-/// A finished answer.
-#[derive(Debug, Clone)]
-pub enum Reply {
-    /// One object as stored; `created` makes it a 201.
-    Object {
-        json: Bytes,
-        created: bool,
-        warnings: Vec<String>,
-    },
-    List(ListReply),
-    /// A value that is not a stored object: a Scale, a Status of success.
-    Value {
-        value: Value,
-        created: bool,
-        warnings: Vec<String>,
-    },
-}
-
-/// What is to be answered once a proposal is applied.
-#[derive(Debug, Clone)]
-pub struct Pending {
-    pub(crate) key: Key,
-    /// The encoded object written, to be sealed with its revision; `None` for a plain delete.
-    pub(crate) written: Option<Bytes>,
-    /// Answer this instead of the object.
-    pub(crate) instead: Option<Value>,
-    pub(crate) created: bool,
-    pub(crate) warnings: Vec<String>,
-    /// The caller named the revision it assumed: a conflict is the caller's to solve.
-    pub(crate) revision_given: bool,
-}
-
-impl Pending {
-    /// Adds the warnings of this write to a reply that was rebuilt from the history.
-    pub fn warn_in(self, mut reply: Reply) -> Reply {
-        if let Reply::Object { warnings, .. } | Reply::Value { warnings, .. } = &mut reply {
-            *warnings = self.warnings;
-        }
-        reply
-    }
-}
-
-/// A call that only the worker of a pod can answer.
-#[derive(Debug, Clone, Default, PartialEq)]
-pub struct WorkerCall {
-    pub node: String,
-    pub namespace: String,
-    pub pod: String,
-    pub uid: String,
-    pub container: String,
-    /// `log`, `search`, `exec`, `attach`, `portforward`, `proxy` or `metrics`.
-    pub what: String,
-    pub params: Vec<(String, String)>,
-}
+use objects::{Record, Status};
+use state::{Outcome, Refusal, View};
 
 /// Decides what a request leads to, as seen from `view`.
 pub fn step(request: &Request, view: &View, context: &mut Context) -> Step {
@@ -222,11 +152,5 @@ pub fn concluded(request: &Request, pending: Pending, outcome: Outcome) -> Resul
             }
             Refusal::Malformed(why) => Some(Status::internal(why)),
         }),
-    }
-}
-
-impl From<Status> for Step {
-    fn from(status: Status) -> Step {
-        Step::Fail(status)
     }
 }

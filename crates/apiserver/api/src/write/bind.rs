@@ -2,8 +2,8 @@
 
 use super::{propose, same_name, success};
 use crate::accept::{self, accept};
+use crate::outcome::{Pending, Step};
 use crate::read::find;
-use crate::step::{Pending, Step};
 use crate::{Context, Request};
 use objects::{FieldErrors, Status, Value, ValueExt, json, record};
 use state::{Op, Txn, View};

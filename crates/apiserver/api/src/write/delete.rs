@@ -3,8 +3,8 @@
 use super::{propose, same_name, success, with_claims};
 use crate::accept::{self, accept};
 use crate::hooks::{self, Attempt};
+use crate::outcome::{Pending, Reply, Step};
 use crate::read::find;
-use crate::step::{Pending, Reply, Step};
 use crate::{Context, Request, Stop, admission, conversion};
 use objects::{Kind, Record, Status, Value, ValueExt, json, record, registry};
 use state::{Op, Txn, View};

@@ -19,7 +19,7 @@ pub(crate) use update::update;
 
 use crate::accept::{accept_own, encoded};
 use crate::hooks::Attempt;
-use crate::step::{Pending, Reply, Step};
+use crate::outcome::{Pending, Reply, Step};
 use crate::{Context, Patch, Request, Responses, Stop, Verb, admission, conversion};
 use objects::{
     FieldError, FieldErrors, Key, Kind, Revision, Served, Status, Value, ValueExt, json, registry, validate,
@@ -120,7 +120,7 @@ pub(crate) fn create(request: &Request, view: &View, context: &mut Context) -> R
     }
     admit_new(&request.served, &mut object, view, context)?;
     admission::may_read_parameters(&request.identity, kind, &object, view)?;
-    warnings.extend(crate::pod_security::review(kind, &object, None, view)?);
+    warnings.extend(crate::admission::pod_security::review(kind, &object, None, view)?);
     admission::no_escalation(&request.identity, &object, None, kind, view)?;
     let key = Key::new(kind.id, &request.namespace, object.text("metadata.name"));
     if view.get(&key).is_some() && !generates_name(request) {

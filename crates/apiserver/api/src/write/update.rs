@@ -4,8 +4,8 @@ use super::delete::is_released;
 use super::{accept_object, apply, check_names, propose, warnings_of, with_claims};
 use crate::accept::{self, accept, encoded};
 use crate::hooks::Attempt;
+use crate::outcome::{Pending, Reply, Step};
 use crate::read::{find, scale_of};
-use crate::step::{Pending, Reply, Step};
 use crate::{Context, Patch, Request, Stop, Verb, admission, conversion};
 use objects::{
     FieldError, FieldErrors, Kind, Record, Status, Value, ValueExt, json, patch, record, registry, validate,
@@ -262,7 +262,7 @@ pub(crate) fn update(request: &Request, view: &View, context: &mut Context) -> R
         admission::may_decide(&request.identity, &request.subresource, &object, &old_object, view)?;
     }
     admission::check(kind, &object, view)?;
-    warnings.extend(crate::pod_security::review(kind, &object, Some(&old_object), view)?);
+    warnings.extend(crate::admission::pod_security::review(kind, &object, Some(&old_object), view)?);
     if request.subresource != "status" {
         (kind.strategy.allocate)(&mut object, Some(&old_object), view, context.rng)?;
     }

@@ -1,5 +1,9 @@
 //! What the API adds to objects on their way in, besides plain defaults.
 
+pub mod hooks;
+pub(crate) mod pod_security;
+pub mod quota;
+
 use authz::{Attributes, Identity, Verdict};
 use objects::{Key, Kind, Status, Value, ValueExt, json, registry};
 use state::View;
@@ -43,7 +47,7 @@ pub(crate) fn complete(kind: &Kind, object: &mut Value, view: &View, rng: &mut s
 pub(crate) fn admit(kind: &Kind, object: &mut Value, view: &View, rng: &mut stdx::Rng) -> Result<(), Status> {
     match kind.id {
         registry::POD => {
-            crate::pod_security::enforce(object, view)?;
+            crate::admission::pod_security::enforce(object, view)?;
             admit_exclusive_claims(object, view)?;
             merge_label_keys(object);
             Ok(())
