@@ -1,46 +1,13 @@
 //! What this worker is told to run: heard from the masters, admitted, and kept (`kept`) for a restart without them.
 
+use crate::assignment::Assignment;
 use crate::kept::{self, Kept};
-use crate::{Shared, epoch, events, node, pod, volumes};
+use crate::{Shared, epoch, events, node, paths, pod, volumes};
 use objects::{Value, ValueExt};
 use protos::dispatch as pb;
-use serde::{Deserialize, Serialize};
 use serde_json::json;
 use std::sync::Arc;
 use tokio::sync::watch;
-
-/// What a pod is to be, and what it refers to. Kept on disk under these names.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-pub(crate) struct Assignment {
-    pub(crate) pod: Value,
-    pub(crate) objects: Vec<Value>,
-    /// The cluster no longer knows the pod.
-    pub(crate) removed: bool,
-    /// It was deleted and nothing of it is left here: its place is free.
-    pub(crate) stopped: bool,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) evicted: Option<Evicted>,
-}
-
-/// The worker's decision to end a pod.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Evicted {
-    pub(crate) message: String,
-    /// The cause is pressure on the node, and not a limit of the pod.
-    pub(crate) is_disruption: bool,
-}
-
-impl Assignment {
-    pub(crate) fn uid(&self) -> String {
-        self.pod.text("metadata.uid").to_string()
-    }
-
-    /// Whether it takes a place that another pod cannot have.
-    pub(crate) fn holds_its_place(&self) -> bool {
-        !self.removed && !self.stopped && podlife::holds_its_place(&self.pod)
-    }
-}
 
 impl Shared {
     /// Keeps what is known of a pod, or that nothing is any more.
@@ -259,7 +226,7 @@ async fn remove_strays(shared: &Arc<Shared>) {
 
 /// Volumes, logs and files of pods that nobody knows any more: of one whose clean-up was cut short, say.
 fn remove_leavings(shared: &Shared) {
-    for dir in [pod::volumes_dir(shared), pod::logs_dir(shared), kept::folder(&shared.options.dir)] {
+    for dir in [paths::volumes_dir(shared), paths::logs_dir(shared), kept::folder(&shared.options.dir)] {
         for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {
             let (name, path) = (entry.file_name().to_string_lossy().into_owned(), entry.path());
             // A uid has no dots; a file that is damaged, or half written, has more of them.

@@ -1,7 +1,7 @@
 //! What a worker keeps on disk of its assignments, for a restart without masters: a file for each pod, so that news
 //! of one pod costs no more where there are many. Not synced: what a power loss takes, the masters tell again.
 
-use crate::assignments::Assignment;
+use crate::assignment::Assignment;
 use at_rest::{Keyring, frames};
 use runtime::files::{Owned, replace_as};
 use std::io;

@@ -3,46 +3,33 @@
 //! Nothing here needs a master to keep alive what already runs: assignments are kept on disk and
 //! acted on whether or not a session is open.
 
+mod assignment;
 mod assignments;
 pub mod caches;
-mod claims;
-mod detach;
-mod dial;
 mod environment;
 mod epoch;
 mod events;
-mod feed;
 mod fence;
-mod grpc_probe;
-mod hook;
-mod http_get;
 mod images;
 mod kept;
 mod last_words;
-mod logins;
 mod logs;
 mod masters;
 mod monitor;
-mod names;
 mod network;
 mod node;
-mod ownership;
+mod paths;
 mod pod;
-mod probe;
+mod probes;
 mod protection;
-mod provision;
-mod published;
-mod pull;
-mod resolver;
 mod session;
 mod sources;
 mod start;
 mod stop;
 mod streams;
-mod usage;
 mod volumes;
 
-pub use logins::read_auth_file;
+pub use images::logins::read_auth_file;
 pub use logs::Options as LogOptions;
 pub use logs::shipping::Collector;
 pub use masters::{Incoming, Masters, TonicMasters};
@@ -52,7 +39,7 @@ pub use podlife::Thresholds as ImageThresholds;
 pub use podlife::pressure::Threshold;
 pub use protection::Protection;
 
-use assignments::Assignment;
+use assignment::Assignment;
 use objects::Timestamp;
 use objects::selector::Labels;
 use parking_lot::Mutex;
@@ -117,7 +104,7 @@ pub(crate) struct Shared {
     pub(crate) n_events: AtomicU64,
     /// `status.images` of the node.
     pub(crate) images: Mutex<Vec<objects::Value>>,
-    pub(crate) feed: Mutex<feed::Feed>,
+    pub(crate) feed: Mutex<network::feed::Feed>,
     /// Counts the requests to update the network.
     pub(crate) network_requests: watch::Sender<u64>,
     pub(crate) network_applied: watch::Sender<network::Applied>,
@@ -212,7 +199,7 @@ impl Shared {
 pub async fn run(options: Options, mut stop: watch::Receiver<bool>) {
     let (up, up_receiver) = mpsc::channel(UP_MAX);
     let shared = Arc::new(Shared {
-        feed: Mutex::new(feed::Feed::load(&options.dir, options.keys.clone())),
+        feed: Mutex::new(network::feed::Feed::load(&options.dir, options.keys.clone())),
         options,
         worlds: watch::Sender::new(Arc::default()),
         unacked: Mutex::default(),
@@ -270,7 +257,7 @@ pub async fn run(options: Options, mut stop: watch::Receiver<bool>) {
             () = images::keep_few(&shared) => {}
             () = images::report(&shared) => {}
             () = fence::keep(&shared, started_ms) => {}
-            () = provision::keep(&shared) => {}
+            () = volumes::provision::keep(&shared) => {}
             () = protection::keep(&shared) => {}
         }
     };

@@ -1,9 +1,12 @@
 //! One pod's task: steps `podlife`, performs what it asks, reports what it sees.
 
 use crate::images::{PULLING, Pull};
+use crate::paths::{log_dir, log_file, volumes_dir};
 use crate::sources::Sources;
 use crate::stop::Stop;
-use crate::{Assignment, Shared, events, fence, hook, last_words, logs, node, probe, usage, volumes};
+use crate::{
+    Assignment, Shared, events, fence, last_words, logs, node, probes::hook, probes::probe, volumes, volumes::usage,
+};
 use objects::kinds::pod::OBSERVATION;
 use objects::{Timestamp, Value, ValueExt};
 use podlife::{Action, Answer, Failure, HookKind, Memory, Note, Observed, ProbeKind, Sandbox, State, Step, World};
@@ -22,22 +25,6 @@ const REFRESH_AGAIN_MS: i64 = 10_000;
 const MEASURE_EVERY: Duration = Duration::from_secs(10);
 /// After an action the brain looks again this soon: long enough that a failing one does not spin.
 pub(crate) const AGAIN: Duration = Duration::from_millis(50);
-
-pub(crate) fn volumes_dir(shared: &Shared) -> PathBuf {
-    shared.options.dir.join("volumes")
-}
-
-pub(crate) fn logs_dir(shared: &Shared) -> PathBuf {
-    shared.options.dir.join("logs")
-}
-
-pub(crate) fn log_dir(shared: &Shared, uid: &str) -> PathBuf {
-    logs_dir(shared).join(uid)
-}
-
-pub(crate) fn log_file(container: &str, attempt: u32) -> String {
-    format!("{container}/{attempt}.log")
-}
 
 /// Everything that can wake a pod's task.
 enum Wake {
@@ -351,7 +338,7 @@ impl Task<'_> {
         self.detaching = JoinSet::new();
         self.detaching.spawn(async move {
             let limit = Duration::from_millis(podlife::DETACH_MAX_MS as u64);
-            drop(tokio::time::timeout(limit, crate::detach::wait(&shared, &namespace, &addresses)).await);
+            drop(tokio::time::timeout(limit, crate::network::detach::wait(&shared, &namespace, &addresses)).await);
         });
     }
 

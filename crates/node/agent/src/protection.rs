@@ -1,7 +1,7 @@
 //! Measures the node and its pods, reports pressure, and evicts the pods that `podlife::pressure` selects.
 
-use crate::assignments::Evicted;
-use crate::{Shared, events, pod, usage};
+use crate::assignment::Evicted;
+use crate::{Shared, events, paths, volumes::usage};
 use objects::{Value, ValueExt};
 use podlife::pressure::{self, Resource, Threshold, Usage};
 use std::collections::BTreeMap;
@@ -63,7 +63,8 @@ async fn measure(shared: &Shared, is_wanted: fn(&Value) -> bool, with_disk: bool
         .await
         .inspect_err(|error| tracing::warn!(%error, "failed to read container usage"))
         .unwrap_or_default();
-    let (sandboxes, volumes, logs) = (shared.worlds.borrow().clone(), pod::volumes_dir(shared), pod::logs_dir(shared));
+    let (sandboxes, volumes, logs) =
+        (shared.worlds.borrow().clone(), paths::volumes_dir(shared), paths::logs_dir(shared));
     let of_pod = move |pod: Value| {
         let (uid, mut used) = (pod.text("metadata.uid"), Usage::default());
         for container in sandboxes.iter().filter(|sandbox| sandbox.uid == uid).flat_map(|sandbox| &sandbox.containers) {
@@ -149,7 +150,7 @@ async fn relieve(shared: &Shared, protection: Protection) {
         evict(shared, pod, Evicted { message, is_disruption: true });
         let (uid, deadline) = (pod.text("metadata.uid"), Instant::now() + RECLAIM_MAX);
         while Instant::now() < deadline
-            && (pod::volumes_dir(shared).join(uid).exists()
+            && (paths::volumes_dir(shared).join(uid).exists()
                 || shared.worlds.borrow().iter().any(|sandbox| sandbox.uid == uid))
         {
             tokio::time::sleep(CHECK_EVERY / 4).await;

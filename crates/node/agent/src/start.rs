@@ -1,9 +1,10 @@
 //! What the runtime is asked to start: a pod's sandbox and its containers, with everything they are given.
 
-use crate::pod::{Refused, Task, log_dir, log_file};
+use crate::paths::{log_dir, log_file};
+use crate::pod::{Refused, Task};
 use crate::sources::{Missing, Sources};
 use crate::volumes::Place;
-use crate::{claims, environment, last_words, names, node, volumes};
+use crate::{environment, last_words, network::names, node, volumes, volumes::claims};
 use objects::{Quantity, Value, ValueExt};
 use podlife::World;
 use runtime::{ContainerSpec, Mount, SandboxSpec};
@@ -38,7 +39,7 @@ impl Task<'_> {
         let node =
             netd::resolv::Resolver::read(network.map_or(Path::new("/etc/resolv.conf"), |network| &network.resolv_conf));
         let cluster = network.and_then(|_| self.shared.feed.lock().cluster.settings.dns);
-        crate::resolver::dns(&self.assignment.pod, &node, cluster)
+        crate::network::resolver::dns(&self.assignment.pod, &node, cluster)
     }
 
     pub(crate) fn place<'a>(&self, dir: &'a Path) -> Place<'a> {

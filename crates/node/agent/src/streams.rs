@@ -31,7 +31,7 @@ pub(crate) async fn serve(shared: &Arc<Shared>, master: &str, open: pb::OpenStre
         "exec" | "attach" => exec(shared, &open, &sender, &mut incoming).await,
         "search" => search(shared, &sender, &mut incoming).await,
         "metrics" => metrics(shared, &sender).await,
-        "portforward" | "proxy" => crate::dial::carry(shared, &open, &sender, &mut incoming).await,
+        "portforward" | "proxy" => crate::network::dial::carry(shared, &open, &sender, &mut incoming).await,
         other => Err((400, format!("this worker does not support stream type {other:?}"))),
     };
     if let Err((code, message)) = result {
@@ -106,7 +106,7 @@ async fn log(
         let pod = sandbox.map_or(open.pod_uid.as_str(), |sandbox| sandbox.name.as_str());
         return Err((400, format!("{which} {:?} in pod {pod:?} not found", open.container)));
     };
-    let path = crate::pod::log_dir(shared, &open.pod_uid).join(crate::pod::log_file(&open.container, *attempt));
+    let path = crate::paths::log_dir(shared, &open.pod_uid).join(crate::paths::log_file(&open.container, *attempt));
     let (uid, name, attempt) = (open.pod_uid.clone(), open.container.clone(), *attempt);
     let worlds = shared.worlds.subscribe();
     let running = move || {

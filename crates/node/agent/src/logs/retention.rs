@@ -1,6 +1,6 @@
 //! Keeps the logs of deleted pods for a while, and lists all logs of this node with the pods that wrote them.
 
-use crate::{Shared, pod};
+use crate::{Shared, paths};
 use objects::{Value, ValueExt, json};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -22,7 +22,7 @@ pub(crate) fn is_retained(dir: &Path) -> bool {
 
 /// Marks the logs of a deleted pod. Returns `false` if they must be removed now.
 pub(crate) fn retain(shared: &Shared, pod: &Value) -> bool {
-    let dir = pod::log_dir(shared, pod.text("metadata.uid"));
+    let dir = paths::log_dir(shared, pod.text("metadata.uid"));
     !shared.options.logs.retention.is_zero()
         && (is_retained(&dir) || runtime::files::replace(&dir.join(MARKER), identity(pod).to_string()).is_ok())
 }
@@ -44,7 +44,7 @@ pub(super) struct Log {
 
 pub(super) fn all(shared: &Shared, is_wanted: impl Fn(&Value) -> bool) -> Vec<Log> {
     let mut logs = Vec::new();
-    for (uid, dir) in children(&pod::logs_dir(shared)) {
+    for (uid, dir) in children(&paths::logs_dir(shared)) {
         let live = shared.pods.lock().get(&uid).map(|pod| identity(&pod.borrow().pod));
         let Some(pod) =
             live.or_else(|| serde_json::from_slice(&std::fs::read(dir.join(MARKER)).ok()?).ok()).filter(&is_wanted)
@@ -67,7 +67,7 @@ pub(super) fn all(shared: &Shared, is_wanted: impl Fn(&Value) -> bool) -> Vec<Lo
 
 /// Removes retained logs that are older than `age_max` or beyond the bounds. Returns whether there were any.
 pub(crate) fn expire(shared: &Shared, age_max: Duration) -> bool {
-    let logs = pod::logs_dir(shared);
+    let logs = paths::logs_dir(shared);
     let age = |dir: &Path| Some(dir.join(MARKER).metadata().ok()?.modified().ok()?.elapsed().unwrap_or_default());
     let mut retained: Vec<(Duration, String)> =
         children(&logs).filter_map(|(uid, dir)| Some((age(&dir)?, uid))).collect();
@@ -76,7 +76,7 @@ pub(crate) fn expire(shared: &Shared, age_max: Duration) -> bool {
     retained.sort();
     let (mut total, mut has_removed) = (0, false);
     for (i, (age, uid)) in retained.into_iter().enumerate() {
-        total += crate::usage::measure(&logs, std::slice::from_ref(&uid))[&uid];
+        total += crate::volumes::usage::measure(&logs, std::slice::from_ref(&uid))[&uid];
         if age >= age_max || i >= PODS_MAX || total > BYTES_MAX {
             has_removed |= std::fs::remove_dir_all(logs.join(uid)).is_ok();
         }

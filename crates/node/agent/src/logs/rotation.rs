@@ -1,7 +1,7 @@
 //! Bounds the logs of running containers by size and count. `N.log` is rotated to `N.log.1`, `N.log.2` and so on.
 
 use super::Options;
-use crate::{Shared, pod};
+use crate::{Shared, paths};
 use runtime::ContainerState;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -65,7 +65,8 @@ pub(crate) async fn keep(shared: &Shared) {
         for sandbox in sandboxes.iter() {
             for container in sandbox.containers.iter().filter(|one| matches!(one.state, ContainerState::Running { .. }))
             {
-                let path = pod::log_dir(shared, &sandbox.uid).join(pod::log_file(&container.name, container.attempt));
+                let path =
+                    paths::log_dir(shared, &sandbox.uid).join(paths::log_file(&container.name, container.attempt));
                 if path.metadata().is_ok_and(|meta| meta.len() > shared.options.logs.file_bytes) {
                     match rotate(shared, &container.id, &path).await {
                         Ok(()) => rotated_at = Some(Instant::now()),

@@ -2,6 +2,12 @@
 //!
 //! Until the feed names this node's pod range, whatever an earlier process set up is left alone.
 
+pub(crate) mod detach;
+pub(crate) mod dial;
+pub(crate) mod feed;
+pub(crate) mod names;
+pub(crate) mod resolver;
+
 use crate::{Shared, events};
 use netd::Daemon;
 use netplan::model::{Name, Pod};

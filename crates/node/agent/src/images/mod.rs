@@ -1,5 +1,8 @@
 //! Images: got as a container's pull policy says, and removed when the disk fills up.
 
+pub(crate) mod logins;
+pub(crate) mod pull;
+
 use crate::pod::{Refused, Task};
 use crate::{Shared, events};
 use objects::{Timestamp, Value, ValueExt};
@@ -41,14 +44,14 @@ impl Task<'_> {
         self.pulls.insert(image.into(), Pull { since: self.shared.now(), result: None });
         let (runtime, pulled) = (self.shared.options.runtime.clone(), self.pulled.clone());
         let (logins, problems) =
-            crate::logins::for_image(&self.assignment, self.shared.options.registry_auth.as_deref(), image);
+            crate::images::logins::for_image(&self.assignment, self.shared.options.registry_auth.as_deref(), image);
         for problem in problems {
             self.note("Warning", "FailedToRetrieveImagePullSecret", problem, "");
         }
         let image = image.to_string();
         tokio::spawn(async move {
-            let attempts = crate::pull::with_logins(&*runtime, &image, &logins);
-            let result = crate::pull::unless_stalled(attempts, || runtime.pull_progress()).await;
+            let attempts = crate::images::pull::with_logins(&*runtime, &image, &logins);
+            let result = crate::images::pull::unless_stalled(attempts, || runtime.pull_progress()).await;
             drop(pulled.send((image, result)).await);
         });
     }

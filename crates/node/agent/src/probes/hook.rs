@@ -1,7 +1,7 @@
 //! Carrying out lifecycle hooks.
 
-use crate::http_get::{self, Target};
-use crate::probe;
+use crate::probes::http_get::{self, Target};
+use crate::probes::probe;
 use objects::{Value, ValueExt};
 use podlife::HookKind;
 use runtime::Runtime;

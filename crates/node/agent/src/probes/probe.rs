@@ -1,6 +1,6 @@
 //! Carrying out probes; and what hooks share with them.
 
-use crate::http_get::{self, Target};
+use crate::probes::http_get::{self, Target};
 use objects::{Value, ValueExt};
 use podlife::{Answer, ProbeKind};
 use runtime::Runtime;
@@ -33,7 +33,7 @@ pub(crate) async fn ask(runtime: &dyn Runtime, container: &Value, id: &str, kind
     }
     let asked = async {
         if let grpc @ Value::Object(_) = probe.at("grpc") {
-            return crate::grpc_probe::check(grpc, pod_ip, port(container, grpc.at("port"))?)
+            return crate::probes::grpc_probe::check(grpc, pod_ip, port(container, grpc.at("port"))?)
                 .await
                 .map(|()| Answer::Passed);
         }

@@ -3,9 +3,14 @@
 //! Rules: kubernetes.io/docs/concepts/storage/volumes and …/projected-volumes; fsGroup: …/tasks/
 //! configure-pod-container/security-context.
 
-use crate::claims;
-use crate::published::{File, give, give_to_readers, newest, publish};
+pub(crate) mod claims;
+pub(crate) mod ownership;
+pub(crate) mod provision;
+pub(crate) mod published;
+pub(crate) mod usage;
+
 use crate::sources::{Missing, Sources, entries};
+use crate::volumes::published::{File, give, give_to_readers, newest, publish};
 use objects::{Quantity, Timestamp, Value, ValueExt};
 use runtime::{Mount, Propagation};
 use std::io;

@@ -3,7 +3,7 @@
 //! An attached volume appears in the pod's volume directory, as a symbolic link to its data or as a mount.
 
 use crate::sources::{Missing, Sources};
-use crate::{ownership, provision, volumes};
+use crate::{volumes, volumes::ownership, volumes::provision};
 use objects::kinds::net::texts;
 use objects::kinds::persistent_volume::unmountable;
 use objects::storage::{self, LOCAL_DRIVER};
@@ -158,7 +158,7 @@ pub(crate) async fn attach(sources: &Sources<'_>, dir: &Path, data: &Path) -> Re
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::assignments::Assignment;
+    use crate::assignment::Assignment;
     use objects::json;
 
     fn resolve(volume: &Value, change: impl Fn(&mut Value, &mut Value)) -> Result<Backing, Missing> {

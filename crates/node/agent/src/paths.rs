@@ -1,0 +1,20 @@
+//! Where the volumes and logs of pods are stored in the worker's data directory.
+
+use crate::Shared;
+use std::path::PathBuf;
+
+pub(crate) fn volumes_dir(shared: &Shared) -> PathBuf {
+    shared.options.dir.join("volumes")
+}
+
+pub(crate) fn logs_dir(shared: &Shared) -> PathBuf {
+    shared.options.dir.join("logs")
+}
+
+pub(crate) fn log_dir(shared: &Shared, uid: &str) -> PathBuf {
+    logs_dir(shared).join(uid)
+}
+
+pub(crate) fn log_file(container: &str, attempt: u32) -> String {
+    format!("{container}/{attempt}.log")
+}

@@ -1,0 +1,6 @@
+//! Probes and lifecycle hooks.
+
+pub(crate) mod grpc_probe;
+pub(crate) mod hook;
+pub(crate) mod http_get;
+pub(crate) mod probe;
