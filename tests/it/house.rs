@@ -68,6 +68,25 @@ fn the_crate_graph_is_as_written() {
     expect_file![root().join("docs/crate-graph.txt")].assert_eq(&text);
 }
 
+/// The groups of crates. A crate may depend only on its own group and on earlier ones.
+const GROUPS: [&str; 8] = ["base", "raft", "apiserver", "network", "control", "node", "commands", "tools"];
+
+#[test]
+fn dependencies_follow_the_order_of_the_groups() {
+    let directories = directories();
+    let rank = |name: &str| {
+        let group = directories[name].split('/').nth(1).unwrap();
+        GROUPS.iter().position(|known| *known == group).unwrap_or_else(|| panic!("{name} is in no known group"))
+    };
+    let mut backward = Vec::new();
+    for (name, dependencies) in graph() {
+        let later = dependencies.iter().filter(|dependency| rank(dependency) > rank(&name));
+        backward.extend(later.map(|dependency| format!("{name} -> {dependency}")));
+    }
+    // The gRPC server runs the scheduler's rules for `Explain` and `Plan`.
+    assert_eq!(backward, ["api-grpc -> scheduler"]);
+}
+
 #[test]
 fn no_brain_reaches_the_world() {
     for brain in BRAINS {

@@ -13,7 +13,6 @@ mod placement;
 mod rollout;
 mod user;
 mod verbs;
-mod worker;
 
 use clap::{CommandFactory, Parser, Subcommand};
 use master::{backup, recover, rejoin};
@@ -227,7 +226,7 @@ fn run() -> u8 {
             Ok(())
         }
         Command::ManPages { dir } => clap_mangen::generate_to(Cli::command(), dir).map_err(Into::into),
-        Command::Worker { config } => worker::run(&config),
+        Command::Worker { config } => member::worker::run(&config),
         Command::Kubeconfig(args) => credentials::run(&args),
         Command::Hollow(args) => hollow::run(args),
         Command::Backup(verb) => backup::run(verb),

@@ -15,5 +15,6 @@ pub mod join;
 #[cfg(test)]
 mod reference;
 pub mod renewal;
+pub mod worker;
 
 pub use host::{auto_runtime, feature_level};

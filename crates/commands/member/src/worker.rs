@@ -1,14 +1,14 @@
 //! `balsa worker`: wires a worker together.
 
+use crate::auto_runtime;
+use crate::config::{Join, WorkerConfig};
+use crate::encryption::Stored;
+use crate::files::{BOOT_ID, DataDir, Identity};
+use crate::join;
+use crate::renewal;
 use agent::{Machine, NetworkOptions, NodeOptions, TonicMasters};
 use anyhow::{Context, Result, bail};
 use authz::Role;
-use member::auto_runtime;
-use member::config::{Join, WorkerConfig};
-use member::encryption::Stored;
-use member::files::{BOOT_ID, DataDir, Identity};
-use member::join;
-use member::renewal;
 use objects::Quantity;
 use runtime::containerd::{ContainerdOptions, ContainerdRuntime, Daemon, DaemonOptions, External};
 use runtime::guard::{Guard, ProcessGuard};
@@ -16,7 +16,7 @@ use runtime::{ProcessRuntime, Runtime};
 use std::path::Path;
 use std::sync::Arc;
 
-pub(crate) fn run(path: &Path) -> Result<()> {
+pub fn run(path: &Path) -> Result<()> {
     let config = WorkerConfig::load(path)?;
     // The ingress proxy has two sockets for each client.
     cli_support::allow_open_files();
@@ -149,7 +149,7 @@ async fn containers(config: &WorkerConfig, dir: &DataDir) -> Result<Containers> 
 fn keys(config: &WorkerConfig, dir: &DataDir, is_new: bool) -> Result<at_rest::Keyring> {
     let stored = match agent::caches::key_ids(&dir.0) {
         ids if !ids.is_empty() => Stored::Encrypted(ids),
-        _ if is_new || member::encryption::was_encrypted(dir)? => Stored::Nothing,
+        _ if is_new || crate::encryption::was_encrypted(dir)? => Stored::Nothing,
         _ => Stored::PlainText,
     };
     let keys = config.key_file().keys_for(&stored)?;
