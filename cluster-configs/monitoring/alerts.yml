@@ -8,7 +8,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: The cluster has no leader and accepts no writes.
-          description: Start the masters that are down. If a majority is lost, see "Recover from quorum loss" in docs/operations.md.
+          description: Start the masters that are down. If a majority is lost, see "Recover from quorum loss" in docs/operations/runbooks.md.
       - alert: BalsaMasterDown
         expr: up{job="balsa-masters"} == 0
         for: 2m

@@ -1,5 +1,5 @@
 # Scrapes the masters, and every worker through a master. Replace the addresses, and put ca.crt, client.crt and
-# client.key next to this file. See docs/monitoring.md.
+# client.key next to this file. See docs/guides/monitoring.md.
 global:
   scrape_interval: 15s
   evaluation_interval: 15s

@@ -1,5 +1,5 @@
 //! Who may do what: every route and RPC, tried with no certificate, a foreign, an expired, a reader's, and
-//! another worker's. The outcomes are docs/access.txt; UPDATE_EXPECT=1 renews it, for a person to read.
+//! another worker's. The outcomes are docs/reference/access.txt; UPDATE_EXPECT=1 renews it, for a person to read.
 
 use crate::cluster::{Cluster, IMAGE, wanted};
 use crate::wire::{Answer, GrpcCall, RestCall, Wire};
@@ -486,7 +486,7 @@ fn every_route_and_rpc_answers_each_certificate_as_written() {
         }
     }
     assert_eq!(everything(&wire, admin), before, "nothing came, went or changed");
-    expect_file![root().join("docs/access.txt")].assert_eq(&table.text);
+    expect_file![root().join("docs/reference/access.txt")].assert_eq(&table.text);
 }
 
 // ---- what a worker may say and hear ----

@@ -65,7 +65,7 @@ fn the_crate_graph_is_as_written() {
         let edges: Vec<String> = edges.into_iter().collect();
         text.push_str(&format!("{name}: {}\n", if edges.is_empty() { "-".into() } else { edges.join(" ") }));
     }
-    expect_file![root().join("docs/crate-graph.txt")].assert_eq(&text);
+    expect_file![root().join("docs/internals/crate-graph.txt")].assert_eq(&text);
 }
 
 /// The groups of crates. A crate may depend only on its own group and on earlier ones.

@@ -634,7 +634,7 @@ fn two_survivors_prove_that_nothing_is_lost() {
     assert_none_lost(&group, &acknowledged);
 }
 
-/// As docs/operations.md has it done: one after the other, the leader last, while clients write.
+/// As docs/operations/runbooks.md has it done: one after the other, the leader last, while clients write.
 #[test]
 fn a_group_is_upgraded_one_master_at_a_time() {
     if !wanted("a_group_is_upgraded_one_master_at_a_time") {

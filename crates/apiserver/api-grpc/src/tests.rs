@@ -547,7 +547,7 @@ fn the_document_names_every_code() {
 #[test]
 fn the_document_names_the_roles_of_the_table() {
     use authz::roles::{Callers, SERVICES, may_call};
-    let document = include_str!("../../../../docs/grpc.md");
+    let document = include_str!("../../../../docs/reference/grpc.md");
     let (mut package, mut service, mut method, mut found) = ("", "", "", 0);
     for line in document.lines() {
         if let Some(name) = line.strip_prefix("## ") {

@@ -92,7 +92,7 @@ enum Command {
     /// Recover a cluster that has permanently lost a majority of its masters.
     ///
     /// Run this on a surviving master while it is stopped. That master becomes the only member of the cluster, and
-    /// other masters then join it with a token. See "Recover from quorum loss" in docs/operations.md.
+    /// other masters then join it with a token. See "Recover from quorum loss" in docs/operations/runbooks.md.
     #[command(after_help = "Examples:\n  \
         balsa recover --config master-1.yaml\n  \
         balsa recover --config master-2.yaml --report > master-2.json\n  \
@@ -101,7 +101,7 @@ enum Command {
     /// Rebuild a master whose storage is damaged or lost from the other masters.
     ///
     /// Deletes the local Raft storage. This master must be stopped, and the other masters must have a quorum. See
-    /// "Damaged disks" in docs/operations.md.
+    /// "Damaged disks" in docs/operations/runbooks.md.
     #[command(after_help = "Examples:\n  balsa rejoin --config master-3.yaml 10.0.0.1:6443")]
     Rejoin(rejoin::Args),
     /// Manage development clusters on this host.

@@ -1,5 +1,5 @@
 //! `balsa chaos`: harms a cluster as a scenario and a seed say, while clients use it, and judges what they
-//! were told. docs/chaos.md is its manual; what is decided is decided in the `chaos` crate.
+//! were told. docs/operations/chaos.md is its manual; what is decided is decided in the `chaos` crate.
 
 // `println!` and `eprintln!` that do not panic when the reader closes the pipe.
 #[macro_use]
@@ -76,7 +76,7 @@ pub enum Verb {
   balsa chaos run scenario.yaml --kubeconfig admin.kubeconfig \\
     --commands commands.yaml --allow-production --report out")]
     Run {
-        /// Scenario file (YAML). See docs/chaos.md for the fields and cluster-configs/chaos for examples.
+        /// Scenario file (YAML). See docs/operations/chaos.md for the fields and cluster-configs/chaos for examples.
         scenario: PathBuf,
         /// Seed that determines the fault schedule. By default, a random seed is chosen and printed.
         #[arg(long)]
@@ -90,7 +90,7 @@ pub enum Verb {
         /// Administrator kubeconfig of a cluster on your own hosts. Requires --commands and --allow-production.
         #[arg(long, requires = "commands", conflicts_with = "dir")]
         kubeconfig: Option<PathBuf>,
-        /// YAML file with the shell commands that inject and revert faults on your own hosts. See docs/chaos.md.
+        /// YAML file with the shell commands that inject and revert faults on your own hosts. See docs/operations/chaos.md.
         #[arg(long, requires = "kubeconfig", conflicts_with = "dir")]
         commands: Option<PathBuf>,
         /// Allow injecting faults into a cluster that is not a development cluster.

@@ -1,7 +1,7 @@
 //! Chaos: from a scenario and a seed to a schedule of faults, and from what was recorded to a verdict.
 //!
 //! Pure. A scenario, a seed and the names of the members fix the schedule; the files of a report fix
-//! the verdict. Who harms members and runs clients is `balsa chaos`; docs/chaos.md is for users.
+//! the verdict. Who harms members and runs clients is `balsa chaos`; docs/operations/chaos.md is for users.
 
 mod agree;
 pub mod application;

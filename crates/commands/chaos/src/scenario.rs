@@ -1,6 +1,6 @@
 //! Scenarios: what is done to a cluster, what its clients do meanwhile, and what must hold.
 //!
-//! Read from YAML; every field is described in docs/chaos.md. Unknown fields are refused by name.
+//! Read from YAML; every field is described in docs/operations/chaos.md. Unknown fields are refused by name.
 
 use crate::application::{Application, Share};
 use crate::span::{Millis, Pace};

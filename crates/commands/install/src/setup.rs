@@ -124,7 +124,8 @@ impl Draft {
     /// Writes the file, and removes it again unless it is valid and `finish` succeeds.
     fn write<T>(&self, finish: impl FnOnce(&Config) -> Result<T>) -> Result<T> {
         let directory = DataDir(self.path.parent().unwrap_or(Path::new("/")).into());
-        let text = format!("# See docs/configuration.md for all keys.\n{}", serde_saphyr::to_string(&self.fields)?);
+        let text =
+            format!("# See docs/reference/configuration.md for all keys.\n{}", serde_saphyr::to_string(&self.fields)?);
         let written = std::fs::create_dir_all(&directory.0).map_err(anyhow::Error::from);
         written
             .and_then(|()| directory.write(&format!("{}.yaml", self.role.name()), &text))

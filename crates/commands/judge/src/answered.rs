@@ -1,6 +1,6 @@
 //! What a client was told of its write is what happened, and it happened at most once.
 //!
-//! Source: etcd.io/docs/v3.6/learning/api_guarantees, "Durability"; docs/grpc.md of `request_id`, by which a retry is
+//! Source: etcd.io/docs/v3.6/learning/api_guarantees, "Durability"; docs/reference/grpc.md of `request_id`, by which a retry is
 //! applied once.
 
 use crate::history::{Applied, Assumed, Change, End, History, Known, Moment, Operation, Past, Refusal, What, Write};

@@ -426,7 +426,7 @@ async fn readdress(node: &Node, front: &Front, own: Member) -> Result<()> {
             "the configured address differs from the address in the membership, which the other masters continue to \
              use. If this master has moved and the others have a quorum, delete its data directory and start it with \
              a join token. If all masters have moved, keep the data directory and see \"Another address\" in \
-             docs/operations.md"
+             docs/operations/runbooks.md"
         );
         return Ok(());
     }
@@ -525,7 +525,7 @@ async fn cannot_go_on(
                 dir.0.display()
             )),
             Failure::Storage(_) => Cause::Storage.error(format!(
-                "{failure}. Restart this master. If {} is damaged, see \"Damaged disks\" in docs/operations.md",
+                "{failure}. Restart this master. If {} is damaged, see \"Damaged disks\" in docs/operations/runbooks.md",
                 dir.0.display()
             )),
             Failure::Outvoted { .. } => Cause::Diverged.error(failure),

@@ -122,7 +122,7 @@ impl KeyFile {
             };
             bail!(
                 "the data is encrypted with key {id}, but {problem}. Nothing was changed. Restore the key file, or set \
-                 encryption.keyFile to its location. If the key is lost, see \"Lost keys\" in docs/security.md"
+                 encryption.keyFile to its location. If the key is lost, see \"Lost keys\" in docs/operations/security.md"
             );
         }
         match found {

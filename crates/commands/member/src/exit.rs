@@ -43,7 +43,7 @@ impl Cause {
 pub fn log(error: &anyhow::Error) {
     match error.downcast_ref::<Fatal>() {
         Some(Fatal { cause, .. }) => {
-            tracing::error!(cause = %cause.name(), runbook = "docs/operations.md#damaged-disks", "{error:#}");
+            tracing::error!(cause = %cause.name(), runbook = "docs/operations/runbooks.md#damaged-disks", "{error:#}");
         }
         None => tracing::error!("{error:#}"),
     }

@@ -1,4 +1,4 @@
-//! Generates `docs/configuration.md` from the configuration types and their doc comments.
+//! Generates `docs/reference/configuration.md` from the configuration types and their doc comments.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ const SOURCE: &str = concat!(include_str!("config.rs"), include_str!("api_config
 const INTRODUCTION: &str = "# Configuration reference
 
 A master and a worker each read one YAML file, given with `--config`. Unknown keys are rejected. Restart the process to
-apply a change. [cluster-configs/](../cluster-configs/) has examples.
+apply a change. [cluster-configs/](../../cluster-configs/) has examples.
 
 A test generates this page from the types in `crates/commands/member`.
 ";
@@ -69,5 +69,5 @@ fn the_configuration_reference_is_current() {
         page +=
             &format!("\n## {title}\n\n| Key | Type | Description |\n| --- | --- | --- |\n{}", rows(&structs, name, ""));
     }
-    expect_test::expect_file!["../../../../docs/configuration.md"].assert_eq(&page);
+    expect_test::expect_file!["../../../../docs/reference/configuration.md"].assert_eq(&page);
 }

@@ -49,7 +49,7 @@ impl Batch {
 /// What to do about a disk that lost or garbled data, whoever finds it.
 pub const REMEDY: &str = "rebuild this master if the other masters have quorum: run `balsa rejoin --config FILE`, or empty its data \
      directory and join again with a token (`balsa token`). Otherwise, leave its data untouched and recover the \
-     cluster from an undamaged master (`balsa recover`) or from a backup; see docs/operations.md";
+     cluster from an undamaged master (`balsa recover`) or from a backup; see docs/operations/runbooks.md";
 
 /// A row's key, and its value; `None` deletes.
 pub type Row = (Vec<u8>, Option<Bytes>);

@@ -1,4 +1,4 @@
-//! `docs/grpc.md`: the comments of `proto/`, laid out for readers.
+//! `docs/reference/grpc.md`: the comments of `proto/`, laid out for readers.
 
 use crate::comments::{
     Comments, ENUM, FIELD, Facts, MESSAGE, METHOD, NESTED_ENUM, NESTED_MESSAGE, SERVICE, SYNTAX, VALUE,
@@ -13,10 +13,10 @@ const ORDER: [&str; 6] =
 const HEAD: &str = "\
 # The gRPC API
 
-Generated from the comments in [proto/](../proto) by a test: `UPDATE_EXPECT=1 cargo test -p protos` renews it.
-[examples/](../examples) has a client in Python, Rust and Go; a Rust program takes the crate `client`, which
+Generated from the comments in [proto/](../../proto) by a test: `UPDATE_EXPECT=1 cargo test -p protos` renews it.
+[examples/](../../examples) has a client in Python, Rust and Go; a Rust program takes the crate `client`, which
 tries one master after the other and repeats calls. The contract every client may rely on stands in
-[proto/contract.txt](../proto/contract.txt): a change that breaks it fails the build and needs a new package.
+[proto/contract.txt](../../proto/contract.txt): a change that breaks it fails the build and needs a new package.
 
 Two services of others are served beside ours: `grpc.health.v1.Health`, to callers without a certificate too
 (SERVING while this master hears a leader; for each service by name, and for the empty name), and

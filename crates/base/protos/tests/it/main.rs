@@ -32,7 +32,7 @@ fn the_contract_lists_everything() {
 
 #[test]
 fn the_document_is_made_of_the_comments() {
-    expect_file![root().join("docs/grpc.md")].assert_eq(&document::text(&set()));
+    expect_file![root().join("docs/reference/grpc.md")].assert_eq(&document::text(&set()));
 }
 
 #[test]

@@ -73,7 +73,7 @@ pub fn run(args: &Args) -> Result<()> {
                 Level::Error,
                 "configuration",
                 format!("{error:#}"),
-                "Correct the file; see docs/configuration.md.",
+                "Correct the file; see docs/reference/configuration.md.",
             ),
         });
     }

@@ -66,7 +66,7 @@ pub enum Verb {
     /// Restore a backup into this host's empty data directory.
     ///
     /// This master becomes the only member of a new epoch of the cluster. Other masters then join it with a token. See
-    /// "Restore a backup" in docs/operations.md.
+    /// "Restore a backup" in docs/operations/runbooks.md.
     #[command(after_help = "Examples:\n  balsa backup restore cluster.backup --config master-1.yaml")]
     Restore {
         /// Backup file, or - for standard input.

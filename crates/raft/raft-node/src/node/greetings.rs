@@ -71,7 +71,7 @@ impl Inner {
                 master = %member.name,
                 upto = end,
                 "the peer's applied state differs from this master's. A master that disagrees with a majority exits; \
-                 if both keep running, see \"Damaged disks\" in docs/operations.md"
+                 if both keep running, see \"Damaged disks\" in docs/operations/runbooks.md"
             );
         }
         // Who has ended since has no say: of two that are faulty, both would end.

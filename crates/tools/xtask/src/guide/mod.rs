@@ -1,4 +1,4 @@
-//! Runs docs/deploying.md block by block, from the .deb, on hosts whose firewalls allow only the guide's port table.
+//! Runs docs/operations/deploying.md block by block, from the .deb, on hosts whose firewalls allow only the guide's port table.
 
 mod hosts;
 
@@ -84,7 +84,7 @@ fn follow(guide: &str, hosts: &[Host]) -> Result<String> {
 }
 
 fn check(dir: &Path, hosts: &mut Vec<Host>, switch: &Host) -> Result<()> {
-    let guide = std::fs::read_to_string(root().join("docs/deploying.md"))?;
+    let guide = std::fs::read_to_string(root().join("docs/operations/deploying.md"))?;
     let [deb, _] = package::build(&binary(), dir)?;
     switch.run("ip link add link0 type bridge; ip link set link0 up")?;
     for (name, address) in HOSTS {
