@@ -26,12 +26,22 @@ for word; do case $word in *.deb) dpkg-deb --fsys-tarfile "$word" | tar -x --kee
 const SYSTEMCTL: &str = r#"#!/bin/sh
 set -e
 for unit; do :; done
-stop() { pid=$(cat "/run/$unit.pid"); kill "$pid"; while kill -0 "$pid" 2>/dev/null; do sleep 0.1; done; }
+running() { kill -0 "$(cat "/run/$unit.pid" 2>/dev/null)" 2>/dev/null; }
+stop() {
+    if running; then kill "$(cat "/run/$unit.pid")"; fi
+    while running; do sleep 0.1; done
+}
 start() {
+    if running; then return; fi
     $(sed -n 's/^ExecStart=//p' "/usr/lib/systemd/system/$unit.service") >>"$HOME/$unit.log" 2>&1 </dev/null &
     echo $! >"/run/$unit.pid"
 }
-case $1 in enable|start) start;; stop) stop;; restart) stop; start;; *) exit 2;; esac
+case "$*" in
+    "start $unit" | "enable --now $unit") start;;
+    "stop $unit" | "disable --now $unit") stop;;
+    "restart $unit") stop; start;;
+    *) exit 2;;
+esac
 "#;
 
 pub(super) struct Host {
@@ -71,6 +81,11 @@ impl Host {
 
     pub(super) fn run(&self, script: &str) -> Result<String> {
         output(&mut self.shell(script), "")
+    }
+
+    /// Disconnects this host from the bridge of `switch`, which frees its name and address for another host.
+    pub(super) fn disconnect(&self, switch: &Host) -> Result<()> {
+        switch.run(&format!("ip link delete {}", self.name)).map(drop)
     }
 
     /// Connects this host to the bridge of `switch`.

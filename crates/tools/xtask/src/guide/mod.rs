@@ -1,13 +1,15 @@
 //! Runs docs/operations/deploying.md block by block, from the .deb, on hosts whose firewalls allow only the guide's port table.
+//! The runbooks then run on the same cluster.
 
 mod hosts;
+mod runbooks;
 
 use crate::dev::output;
 use crate::{binary, package, root, setup};
 use anyhow::{Context, Result, ensure};
 use hosts::Host;
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 const HOSTS: [(&str, &str); 5] = [
     ("master-1", "10.0.0.1"),
@@ -18,6 +20,23 @@ const HOSTS: [(&str, &str); 5] = [
 ];
 /// The guide's image, which the test makes from this host's BusyBox.
 const IMAGE: &str = "docker.io/library/busybox:1.37";
+
+/// Boots hosts in the state that the guide starts from: connected, with a firewall and a copy of the .deb.
+struct Site<'a> {
+    guide: &'a str,
+    deb: PathBuf,
+    switch: &'a Host,
+}
+
+impl Site<'_> {
+    fn boot(&self, dir: &Path, name: &'static str, address: &str) -> Result<Host> {
+        let host = Host::boot(dir, name)?;
+        host.connect(self.switch, address)?;
+        host.run(&format!("cp {} .", self.deb.display()))?;
+        output(&mut host.shell("nft -f -"), &firewall(self.guide, &name[..6]))?;
+        Ok(host)
+    }
+}
 
 /// The shell blocks, without their indentation.
 fn blocks(guide: &str) -> Vec<String> {
@@ -52,6 +71,16 @@ fn firewall(guide: &str, role: &str) -> String {
     )
 }
 
+/// Whether a block that starts with `# On {on}` runs on `host`.
+fn runs_on(on: &str, host: &Host) -> bool {
+    match on {
+        "every host" => true,
+        "every master" => host.name.starts_with("master"),
+        names => names.contains(host.name),
+    }
+}
+
+/// Runs each block on the hosts that it names, and returns the output of the last.
 fn follow(guide: &str, hosts: &[Host]) -> Result<String> {
     let (mut variables, mut last) = (BTreeMap::new(), String::new());
     for block in blocks(guide) {
@@ -66,7 +95,7 @@ fn follow(guide: &str, hosts: &[Host]) -> Result<String> {
                 "balsa dev image {IMAGE} /bin/busybox --out image.tar; ctr -a /run/balsa/*/containerd.sock -n k8s.io images import image.tar"
             ))?;
         }
-        for host in hosts.iter().filter(|host| on == "every host" || on.contains(host.name)) {
+        for host in hosts.iter().filter(|host| runs_on(on, host)) {
             let script = format!("{block}echo \"${{KUBECONFIG:-}}\" >.kubeconfig-path");
             let mut shell = host.shell(&format!("export KUBECONFIG=$(cat .kubeconfig-path 2>/dev/null)\n{script}"));
             last = output(shell.envs(&variables), "").with_context(|| format!("on {}", host.name))?;
@@ -87,12 +116,9 @@ fn check(dir: &Path, hosts: &mut Vec<Host>, switch: &Host) -> Result<()> {
     let guide = std::fs::read_to_string(root().join("docs/operations/deploying.md"))?;
     let [deb, _] = package::build(&binary(), dir)?;
     switch.run("ip link add link0 type bridge; ip link set link0 up")?;
+    let site = Site { guide: &guide, deb, switch };
     for (name, address) in HOSTS {
-        let host = Host::boot(dir, name)?;
-        host.connect(switch, address)?;
-        host.run(&format!("cp {} .", deb.display()))?;
-        output(&mut host.shell("nft -f -"), &firewall(&guide, &name[..6]))?;
-        hosts.push(host);
+        hosts.push(site.boot(dir, name, address)?);
     }
     let last = follow(&guide, hosts)?;
     ensure!(last.matches("Hello from web-").count() == 3, "the last block printed:\n{last}");
@@ -104,17 +130,18 @@ fn check(dir: &Path, hosts: &mut Vec<Host>, switch: &Host) -> Result<()> {
     let before = hosts[3].run(containers)?;
     hosts[3].run("systemctl restart balsa-worker; curl -fsS --retry 20 --retry-delay 1 --retry-all-errors -H 'Host: web.example' http://10.0.0.11/")?;
     ensure!(before.contains("RUNNING") && hosts[3].run(containers)? == before, "a container was restarted");
-    Ok(())
+
+    runbooks::check(dir, &site, hosts)
 }
 
 #[test]
-fn the_deployment_guide_works() {
-    if !testkit::wanted("the_deployment_guide_works") {
+fn the_deployment_guide_and_runbooks_work() {
+    if !testkit::wanted("the_deployment_guide_and_runbooks_work") {
         return;
     }
     if output(std::process::Command::new("sh").args(["-ec", "command -v containerd; unshare --net true"]), "").is_err()
     {
-        return testkit::skip("the_deployment_guide_works", "needs root and containerd");
+        return testkit::skip("the_deployment_guide_and_runbooks_work", "needs root and containerd");
     }
     let (dir, mut hosts) = (setup::new_temp_dir("guide").unwrap(), Vec::new());
     let result = Host::boot(&dir, "switch").and_then(|switch| check(&dir, &mut hosts, &switch));
