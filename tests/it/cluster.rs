@@ -206,6 +206,16 @@ impl Cluster {
         entries.filter_map(command).filter(|line| line.contains(&own)).collect()
     }
 
+    /// The lines in the members' logs about panics that no test planted.
+    fn contained_panics(&self) -> Vec<String> {
+        let members = std::fs::read_dir(self.dir.join("nodes")).into_iter().flatten().flatten();
+        let files = members.flat_map(|member| std::fs::read_dir(member.path()).into_iter().flatten().flatten());
+        let logs = files.filter(|file| file.file_name().to_string_lossy().ends_with("log"));
+        let text: Vec<u8> = logs.flat_map(|log| std::fs::read(log.path()).unwrap_or_default()).collect();
+        let is_unexpected = |line: &&str| line.contains("contained a panic") && !line.contains("planted panic");
+        String::from_utf8_lossy(&text).lines().filter(is_unexpected).map(String::from).collect()
+    }
+
     /// After `dev down`: no namespace, mount, link or control group of the cluster, and none of its
     /// daemons. (nft tables live in namespaces.)
     pub(crate) fn left_nothing(&self) {
@@ -227,8 +237,10 @@ impl Cluster {
 impl Drop for Cluster {
     /// A test that held must leave nothing that runs; one that failed says enough already.
     fn drop(&mut self) {
+        let panics = self.contained_panics();
         let down = self.run(&["dev", "down"]);
         if !std::thread::panicking() {
+            assert_eq!(panics, Vec::<String>::new(), "a boundary is a safety net, not a way to handle input");
             assert!(down.status.success(), "dev down: {}", String::from_utf8_lossy(&down.stderr));
             self.wait_for_processes(0, "dev down");
             self.left_nothing();

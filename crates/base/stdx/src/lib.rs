@@ -1,8 +1,9 @@
-//! What std lacks and the domain does not know: seeded randomness, back-off arithmetic and percentiles.
+//! What std lacks and the domain does not know: seeded randomness, back-off, percentiles and panic boundaries.
 //!
 //! Pure ground: nothing here reads a clock or an operating-system random source.
 
 pub mod backoff;
+pub mod contain;
 pub mod rng;
 
 pub use backoff::Backoff;

@@ -48,6 +48,9 @@ pub static NETWORK_UPDATES: LazyLock<HistogramVec> = LazyLock::new(|| {
         &["result"],
     )
 });
+pub static CONTAINED_PANICS: LazyLock<IntCounterVec> = LazyLock::new(|| {
+    counters("balsa_contained_panics_total", "Panics that ended one unit of work. Each one is a bug.", &["unit"])
+});
 pub static AUDIT_EVENTS: LazyLock<IntCounterVec> =
     LazyLock::new(|| counters("balsa_audit_events_total", "Audit events that were written or dropped.", &["result"]));
 pub static SHIPPED_LINES: LazyLock<IntCounterVec> =

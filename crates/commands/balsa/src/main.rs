@@ -8,6 +8,7 @@ mod credentials;
 mod kinds;
 mod logs;
 mod members;
+mod panics;
 mod pause;
 mod placement;
 mod rollout;
@@ -197,12 +198,7 @@ fn run() -> u8 {
         runtime::inherited::close();
     }
     pki::tls::install_provider();
-    // A panic anywhere must not leave half a master behind: the process ends and is started again.
-    let report = std::panic::take_hook();
-    std::panic::set_hook(Box::new(move |info| {
-        report(info);
-        std::process::abort();
-    }));
+    panics::install_hook();
     let cli = Cli::parse();
     let daemon = matches!(cli.command, Command::Master { .. } | Command::Worker { .. } | Command::Balancer { .. });
     // openraft warns of every heartbeat to a dead peer, and tells its own end as an error, also of a planned stop; what
