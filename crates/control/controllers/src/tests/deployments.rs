@@ -572,3 +572,29 @@ fn a_template_is_known_again_without_what_says_nothing() {
     cluster.settle();
     assert_eq!(cluster.n(registry::REPLICA_SET), 4, "a label without a value is one");
 }
+
+#[test]
+fn sets_with_malformed_revisions_are_adopted() {
+    for revision in ["-1", "x", "9223372036854775807", "-9223372036854775808"] {
+        let spec = |labels: Value| {
+            let template =
+                json!({"metadata": {"labels": labels}, "spec": {"containers": [{"name": "c", "image": "i:1"}]}});
+            json!({"replicas": 0, "selector": {"matchLabels": labels}, "template": template})
+        };
+        let metadata = |name: &str| json!({"name": name, "namespace": "default", "labels": {"app": "r"}});
+        let mut old = json!({"metadata": metadata("r-old"), "spec": spec(json!({"app": "r", "v": "old"}))});
+        old.set("metadata.annotations", json!({"deployment.kubernetes.io/revision": revision}));
+        let mut cluster = Cluster::new();
+        cluster.create(registry::REPLICA_SET, old);
+        cluster
+            .create(registry::REPLICA_SET, json!({"metadata": metadata("r-new"), "spec": spec(json!({"app": "r"}))}));
+        cluster.create(registry::DEPLOYMENT, json!({"metadata": metadata("r"), "spec": spec(json!({"app": "r"}))}));
+        cluster.settle();
+        for name in ["r-old", "r-new"] {
+            let set = cluster.get(&Key::new(registry::REPLICA_SET, "default", name)).unwrap();
+            assert_eq!(set["metadata"]["ownerReferences"][0]["name"], "r", "{name} with revision {revision}");
+        }
+        let deployment = cluster.get(&Key::new(registry::DEPLOYMENT, "default", "r")).unwrap();
+        assert_eq!(deployment.annotation("deployment.kubernetes.io/revision"), Some("1"));
+    }
+}

@@ -71,7 +71,8 @@ impl Set {
     }
 
     pub(crate) fn revision(&self) -> i64 {
-        self.number(REVISION).unwrap_or(0)
+        // The annotation of an adopted set is the user's. The upper bound leaves room for later revisions.
+        self.number(REVISION).filter(|revision| (0..i64::MAX / 2).contains(revision)).unwrap_or(0)
     }
 }
 
@@ -308,8 +309,9 @@ fn write_sets(rollout: &Rollout, deployment: &mut Value, context: &Context, plan
                 }
                 annotations.insert(REVISION.into(), (old_max + 1).to_string().into());
             }
-            let revision = annotations[REVISION].clone();
-            deployment.object("metadata.annotations").insert(REVISION.into(), revision);
+            if let Some(revision) = annotations.get(REVISION).cloned() {
+                deployment.object("metadata.annotations").insert(REVISION.into(), revision);
+            }
             match rollout.value.at("spec.minReadySeconds") {
                 Value::Null => drop(next.remove_at("spec.minReadySeconds")),
                 seconds => next.set("spec.minReadySeconds", seconds.clone()),
