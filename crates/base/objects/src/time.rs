@@ -22,14 +22,18 @@ impl Timestamp {
 
     /// Kubernetes' `Time`: whole seconds, UTC.
     pub fn rfc3339(self) -> String {
-        let instant = jiff::Timestamp::from_millisecond(self.0).unwrap_or_default();
-        instant.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
+        self.instant().strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
     }
 
     /// Kubernetes' `MicroTime`, used by leases and new events.
     pub fn rfc3339_micro(self) -> String {
-        let instant = jiff::Timestamp::from_millisecond(self.0).unwrap_or_default();
-        instant.strftime("%Y-%m-%dT%H:%M:%S.%6fZ").to_string()
+        self.instant().strftime("%Y-%m-%dT%H:%M:%S.%6fZ").to_string()
+    }
+
+    /// The nearest instant whose year has four digits, as RFC 3339 requires.
+    fn instant(self) -> jiff::Timestamp {
+        const YEAR_0_MS: i64 = -62_167_219_200_000;
+        jiff::Timestamp::from_millisecond(self.0.max(YEAR_0_MS)).unwrap_or(jiff::Timestamp::MAX)
     }
 
     pub fn parse(text: &str) -> Option<Timestamp> {
@@ -98,5 +102,11 @@ mod tests {
             .map(|secs| human(secs * 1000))
             .collect();
         assert_eq!(ages, ["5s", "119s", "2m5s", "10m", "120m", "3h3m", "25h", "2d7h", "11d", "2y80d"]);
+    }
+
+    #[test]
+    fn a_time_out_of_range_keeps_its_direction() {
+        assert_eq!(Timestamp(0).plus_secs(999_999_999_999).rfc3339(), "9999-12-30T22:00:00Z");
+        assert_eq!(Timestamp(i64::MIN).rfc3339(), "0000-01-01T00:00:00Z");
     }
 }

@@ -25,6 +25,10 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+/// Ten years: the longest grace period or timeout that is passed on. Go's durations overflow after 292 years, and a
+/// longer gRPC deadline cannot be encoded.
+pub const WAIT_MAX: std::time::Duration = std::time::Duration::from_secs(10 * 365 * 86_400);
+
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The image is not here and could not be got.

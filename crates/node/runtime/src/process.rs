@@ -294,7 +294,7 @@ impl Runtime for ProcessRuntime {
         }
         if !grace.is_zero() {
             signal_group(&pid, Signal::SIGTERM);
-            if self.wait_gone(id, grace).await {
+            if self.wait_gone(id, grace.min(crate::WAIT_MAX)).await {
                 return Ok(());
             }
         }

@@ -214,7 +214,7 @@ fn may_stay_ms(pod: &Value, taint: &Value) -> Option<i64> {
         return Some(0);
     }
     // The shortest of the bounded ones counts; without any, the pod stays.
-    matching.iter().filter_map(|t| t.at("tolerationSeconds").as_i64()).map(|s| s.max(0) * 1000).min()
+    matching.iter().filter_map(|t| t.at("tolerationSeconds").as_i64()).map(|s| s.max(0).saturating_mul(1000)).min()
 }
 
 /// When a pod must leave because of a taint.

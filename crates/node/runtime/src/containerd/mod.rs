@@ -478,6 +478,7 @@ impl Runtime for ContainerdRuntime {
     }
 
     async fn stop_container(&self, id: &str, grace: Duration) -> Result<(), Error> {
+        let grace = grace.min(crate::WAIT_MAX);
         let deadline = grace + SLOW;
         let timeout = i64::try_from(grace.as_secs()).unwrap_or(i64::MAX);
         let call = request(cri::StopContainerRequest { container_id: bare(id).into(), timeout }, deadline);
@@ -490,6 +491,7 @@ impl Runtime for ContainerdRuntime {
     }
 
     async fn exec_sync(&self, id: &str, command: &[String], timeout: Duration) -> Result<ExecOutput, Error> {
+        let timeout = timeout.min(crate::WAIT_MAX);
         // CRI's ExecSync kills only the command when it times out, and leaves its children running.
         let (channel, pipes, id, words) =
             (self.channel.clone(), self.options.pipes.clone(), bare(id).to_string(), command.to_vec());
