@@ -5,8 +5,8 @@ use crate::{Val, optional, pattern};
 use kube_cel::KubeCelExt;
 use kube_cel::cel::common::ast::{CallExpr, Expr, IdedExpr};
 use kube_cel::cel::{Context, ExecutionError};
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, LazyLock};
+use stdx::contain::{self, Unit};
 
 /// The key that marks a map as an authorization check in the making.
 pub(crate) const AUTHORIZER: &str = "@authorizer";
@@ -45,9 +45,10 @@ fn invoke(name: &str, target: Option<Val>, arguments: Vec<Val>) -> Result<Val, E
     scope.resolve(&IdedExpr { id: 0, expr: Expr::Call(call) })
 }
 
-/// The library panics on some arguments.
+/// Calls a function of the library, unless it is known to panic on these arguments.
 pub(crate) fn library(name: &str, target: Option<Val>, arguments: Vec<Val>) -> Outcome {
-    catch_unwind(AssertUnwindSafe(|| invoke(name, target, arguments))).map_err(|_| mismatch(name))?.map_err(failed)
+    crate::arguments::check(name, &Vec::from_iter(target.iter().chain(&arguments)))?;
+    contain::run(Unit::Expression, || invoke(name, target, arguments)).map_err(failed)?.map_err(failed)
 }
 
 pub(crate) fn exists(prefix: Option<&str>, name: &str) -> bool {
@@ -58,7 +59,7 @@ pub(crate) fn exists(prefix: Option<&str>, name: &str) -> bool {
     let full = prefix.map_or(name.into(), |prefix| format!("{prefix}.{name}"));
     let is_in_library = || {
         !matches!(
-            catch_unwind(|| invoke(&full, Some(Val::Null), vec![Val::Null; 3])),
+            contain::run(Unit::Expression, || invoke(&full, Some(Val::Null), vec![Val::Null; 3])),
             Ok(Err(ExecutionError::UndeclaredReference(_)))
         )
     };

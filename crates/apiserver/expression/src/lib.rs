@@ -3,6 +3,7 @@
 //! The `cel` crate parses, and `kube-cel` supplies the Kubernetes function library. The syntax tree is evaluated here,
 //! because their interpreter has no cost limit. Rules: kubernetes.io/docs/reference/using-api/cel.
 
+mod arguments;
 mod evaluate;
 mod functions;
 pub mod pattern;
@@ -115,11 +116,12 @@ impl Expression {
             }
         };
         std::thread::scope(|scope| {
-            let parser = std::thread::Builder::new().stack_size(PARSER_STACK_BYTES).spawn_scoped(scope, compile);
-            parser
-                .map_err(|error| format!("cannot start the parser: {error}"))?
-                .join()
-                .unwrap_or_else(|_| Err("syntax error".into()))
+            let contained = || stdx::contain::run(stdx::contain::Unit::Expression, compile);
+            let parser = std::thread::Builder::new().stack_size(PARSER_STACK_BYTES).spawn_scoped(scope, contained);
+            let joined = parser.map_err(|error| format!("cannot start the parser: {error}"))?.join();
+            // The thread panics only where boundaries are off.
+            let compiled = joined.unwrap_or_else(|payload| std::panic::resume_unwind(payload));
+            compiled.unwrap_or_else(|_| Err("syntax error".into()))
         })
     }
 
