@@ -249,5 +249,6 @@ impl std::fmt::Debug for Controller {
 }
 
 pub fn reconcile(controller: Controller, key: &Key, context: &mut Context) -> Plan {
+    stdx::contain::panic_if_planted(stdx::contain::Unit::Reconcile, &key.name);
     (controller.definition().reconcile)(key, context)
 }

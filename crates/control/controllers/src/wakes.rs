@@ -3,6 +3,7 @@
 use crate::{ANY_KIND, Controller};
 use objects::{Key, Record, registry};
 use state::{Event, View};
+use stdx::contain::{self, Unit};
 
 type Item = (Controller, Key);
 
@@ -55,7 +56,7 @@ pub fn wakes(event: &Event, view: &View) -> Vec<Item> {
             keys.extend(keys_of(view, primary, &event.key.namespace));
         }
         for (_, related) in definition.watches.iter().filter(|(watched, _)| [kind, ANY_KIND].contains(watched)) {
-            keys.extend(related(event, view));
+            keys.extend(contain::run(Unit::Reconcile, || related(event, view)).unwrap_or_default());
         }
         items.extend(keys.into_iter().map(|key| (controller, key)));
     }
@@ -67,7 +68,8 @@ pub fn all_keys(view: &View) -> Vec<Item> {
     let keys = |controller: Controller| {
         let definition = controller.definition();
         let primary = definition.primary.map(|kind| keys_of(view, kind, "")).unwrap_or_default();
-        primary.into_iter().chain((definition.other_keys)(view)).map(move |key| (controller, key))
+        let others = contain::run(Unit::Reconcile, || (definition.other_keys)(view)).unwrap_or_default();
+        primary.into_iter().chain(others).map(move |key| (controller, key))
     };
     Controller::active(view).flat_map(keys).collect()
 }

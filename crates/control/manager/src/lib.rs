@@ -7,6 +7,7 @@
 //! key sees it.
 
 mod bootstrap;
+mod panics;
 mod placements;
 mod placing;
 mod plans;
@@ -28,6 +29,7 @@ use queue::{Item, Queue};
 use state::{LeaderId, Txn, View};
 use std::sync::Arc;
 use std::time::Duration;
+use stdx::contain::{self, Unit};
 use tokio::time::Instant;
 
 /// Where the leader's facts come from: the sessions' heartbeats.
@@ -136,7 +138,17 @@ async fn control(front: &Front, facts: &dyn FactSource, leader: LeaderId) -> End
                 break;
             }
             let Some(item) = queue.pop(Instant::now()) else { break };
-            let plan = look(front, &known, &item);
+            let plan = match contain::run(Unit::Reconcile, || look(front, &known, &item)) {
+                Ok(plan) => {
+                    queue.acquit(&item);
+                    plan
+                }
+                Err(panic) => {
+                    queue.quarantine(&item, Instant::now());
+                    let event = panics::event(front, &item.1, &format!("{}-controller", item.0.name()), &panic);
+                    Plan { actions: Vec::from_iter(event), wake_after_ms: None }
+                }
+            };
             if let Some(ms) = plan.wake_after_ms {
                 queue.push_at(item.clone(), Instant::now() + Duration::from_millis(ms as u64));
             }

@@ -8,6 +8,7 @@ use futures::future::join_all;
 use objects::{Key, Timestamp};
 use state::{LeaderId, Op, Outcome, Refusal, Txn};
 use std::collections::BTreeSet;
+use stdx::contain::{self, Unit};
 
 /// Operations in one proposal, and their bytes: 1 MiB is appended and replicated in a few ms.
 const OPS_MAX: usize = 128;
@@ -116,8 +117,9 @@ pub(crate) fn decide(
     responses: &Responses,
 ) -> Result<Option<Txn>, Stop> {
     let view = front.store.view();
-    let txn =
-        controllers::transaction(action, &view, &mut ApiContext { now, rng: &mut stdx::Rng::new(seed) }, responses)?;
+    let context = &mut ApiContext { now, rng: &mut stdx::Rng::new(seed) };
+    let decided = contain::run(Unit::Reconcile, || controllers::transaction(action, &view, context, responses));
+    let txn = decided.map_err(|panic| objects::Status::internal(panic.to_string()))??;
     // Controllers have a reserve, so that a full cluster still replaces its pods.
     let bytes_max = front.services.limits.state_bytes;
     txn.iter()

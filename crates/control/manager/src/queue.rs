@@ -24,11 +24,17 @@ pub(crate) struct Queue {
     due: BTreeMap<Item, Instant>,
     times: BTreeSet<(Instant, Item)>,
     failures: BTreeMap<Item, u32>,
+    /// For each item whose last reconcile panicked: how many did in a row, and the earliest time for the next.
+    panics: BTreeMap<Item, (u32, Instant)>,
 }
 
 impl Queue {
     pub(crate) fn push(&mut self, item: Item) {
-        if let Some(again) = self.busy.get_mut(&item) {
+        if let Some((_, at)) = self.panics.get(&item).copied()
+            && at > Instant::now()
+        {
+            self.push_at(item, at);
+        } else if let Some(again) = self.busy.get_mut(&item) {
             *again = true;
         } else if self.queued.insert(item.clone()) {
             self.ready.push_back(item);
@@ -65,6 +71,19 @@ impl Queue {
         self.forget_time(&item);
         self.busy.insert(item.clone(), false);
         Some(item)
+    }
+
+    /// Delays an item whose reconcile panicked. Events do not shorten the delay.
+    pub(crate) fn quarantine(&mut self, item: &Item, now: Instant) {
+        let n_panics = self.panics.get(item).map_or(1, |(n, _)| n.saturating_add(1));
+        let at = now + Duration::from_millis(crate::panics::BACKOFF.delay_ms(n_panics));
+        self.panics.insert(item.clone(), (n_panics, at));
+        self.push_at(item.clone(), at);
+    }
+
+    /// Notes that an item was reconciled without a panic.
+    pub(crate) fn acquit(&mut self, item: &Item) {
+        self.panics.remove(item);
     }
 
     pub(crate) fn done(&mut self, item: &Item) {
