@@ -11,6 +11,7 @@ use scheduler::{Decision, Model, News, Verdicts};
 use state::{LeaderId, Txn, View};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
+use stdx::contain::{self, Panic, Unit};
 use telemetry::metrics::{SCHEDULER_DECISIONS, SCHEDULER_DURATION};
 use tokio::time::Instant;
 
@@ -41,11 +42,37 @@ struct Placing {
     /// By the number of the round.
     in_flight: BTreeMap<u64, Vec<Sent>>,
     n_rounds: u64,
+    /// The objects that caused a panic.
+    suspects: BTreeMap<Key, Suspect>,
 }
 
-/// Runs for ever.
+struct Suspect {
+    n_panics: u32,
+    /// The model excludes the object until then.
+    retry_at: Instant,
+    /// The last panic, until its event is written.
+    unreported: Option<Panic>,
+}
+
+/// Runs for ever. After a panic, it builds a new model without the object that caused it.
 pub async fn schedule(front: Front) {
-    let (mut placing, mut leadership) = (Placing::default(), front.store.leadership());
+    let mut placing = Placing::default();
+    while let Err(panic) = contain::future(Unit::Schedule, follow_or_lead(&front, &mut placing)).await {
+        let mut suspects = std::mem::take(&mut placing.suspects);
+        match placing.model.suspect() {
+            Some(key) => {
+                let n_panics = suspects.get(key).map_or(1, |known| known.n_panics.saturating_add(1));
+                let retry_at = Instant::now() + Duration::from_millis(crate::panics::BACKOFF.delay_ms(n_panics));
+                suspects.insert(key.clone(), Suspect { n_panics, retry_at, unreported: Some(panic) });
+            }
+            None => tokio::time::sleep(TICK).await,
+        }
+        placing = Placing { model: Model::excluding(suspects.keys().cloned()), suspects, ..Placing::default() };
+    }
+}
+
+async fn follow_or_lead(front: &Front, placing: &mut Placing) {
+    let mut leadership = front.store.leadership();
     let mut watched = scheduler::KINDS.map(|kind| front.store.watch(kind));
     loop {
         let follow = async {
@@ -65,7 +92,7 @@ pub async fn schedule(front: Front) {
         };
         let Some(leader) = active else { return };
         let work = async {
-            while crate::settle(&front, leader).await.is_ok() && placing.lead(&front, leader).await == End::Unsure {}
+            while crate::settle(front, leader).await.is_ok() && placing.lead(front, leader).await == End::Unsure {}
             std::future::pending().await
         };
         tokio::select! {
@@ -100,6 +127,7 @@ impl Placing {
             self.model.sync(&view);
             if Instant::now() >= next_tick {
                 next_tick = Instant::now() + TICK;
+                writes.extend(self.review_suspects(front, &view));
                 self.verdicts.retain(|pod| self.model.waits(pod));
                 let expired = self.model.gang_deadlines().into_iter().filter(|(_, deadline)| *deadline <= front.now());
                 writes.extend(
@@ -142,6 +170,23 @@ impl Placing {
                 tokio::time::sleep(RETRY_AFTER).await;
             }
         }
+    }
+
+    /// Tries the suspects again whose time has come, and returns the events about new ones.
+    fn review_suspects(&mut self, front: &Front, view: &View) -> Vec<(Sent, Txn)> {
+        let mut events = Vec::new();
+        for (key, suspect) in &mut self.suspects {
+            if let Some(panic) = suspect.unreported.take() {
+                events.extend(
+                    crate::panics::event_txn(front, key, scheduler::NAME, &panic).map(|txn| (Sent::Other, txn)),
+                );
+            }
+            if suspect.retry_at <= Instant::now() || view.get(key).is_none() {
+                self.model.include(key, view);
+            }
+        }
+        self.suspects.retain(|key, _| view.get(key).is_some());
+        events
     }
 
     fn decide(&mut self, front: &Front, view: &View) -> Vec<(Sent, Txn)> {

@@ -102,11 +102,14 @@ pub fn place(model: &mut Model, n_max: usize) -> Vec<Decision> {
     for key in model.queue.round(n_max) {
         // An earlier member of its gang may have decided it.
         let Some(pod) = model.pod(&key).filter(|_| model.queue.is_active(&key)) else { continue };
+        model.working_on = Some(key);
+        stdx::contain::panic_if_planted(stdx::contain::Unit::Schedule, &pod.key.name);
         match &pod.gang {
             Some(gang) => decisions.extend(model.place_gang(&pod, gang)),
             None => decisions.push(place_one(model, &pod)),
         }
     }
+    model.working_on = None;
     decisions.extend(std::mem::take(&mut model.gated).into_iter().map(|pod| Decision::Gated { pod }));
     decisions
 }

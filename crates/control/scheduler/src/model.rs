@@ -34,6 +34,10 @@ pub const KINDS: [KindId; 10] = [
 pub struct Model {
     /// The revision up to which events are applied.
     position: Option<Revision>,
+    /// The object that is being read or placed. After a panic, it is the likely cause.
+    pub(crate) working_on: Option<Key>,
+    /// Objects that are treated as absent.
+    excluded: std::collections::BTreeSet<Key>,
     pub(crate) columns: Columns,
     pub(crate) tallies: Tallies,
     pub(crate) passes: Passes,
@@ -119,6 +123,23 @@ fn set<K: Ord, V: PartialEq>(map: &mut BTreeMap<K, V>, key: K, value: Option<V>)
 }
 
 impl Model {
+    /// An empty model that treats these objects as absent.
+    pub fn excluding(keys: impl IntoIterator<Item = Key>) -> Model {
+        Model { excluded: keys.into_iter().collect(), ..Model::default() }
+    }
+
+    /// Reads an excluded object after all.
+    pub fn include(&mut self, key: &Key, view: &View) {
+        if self.excluded.remove(key) {
+            self.update(key, None, view);
+        }
+    }
+
+    /// The object that was being read or placed when a call panicked.
+    pub fn suspect(&self) -> Option<&Key> {
+        self.working_on.as_ref()
+    }
+
     /// Brings the model to `view`.
     pub fn sync(&mut self, view: &View) {
         let position = self.position.replace(view.revision());
@@ -164,6 +185,14 @@ impl Model {
     }
 
     fn update(&mut self, key: &Key, old: Option<&Record>, view: &View) {
+        if !self.excluded.contains(key) {
+            self.working_on = Some(key.clone());
+            self.read(key, old, view);
+            self.working_on = None;
+        }
+    }
+
+    fn read(&mut self, key: &Key, old: Option<&Record>, view: &View) {
         let record = view.get(key).map(|record| &**record);
         match key.kind {
             registry::POD => {
