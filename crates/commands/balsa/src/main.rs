@@ -47,6 +47,10 @@ enum Command {
         /// Path to the master's configuration file.
         #[arg(long)]
         config: PathBuf,
+        /// Serve the API without running the scheduler and the controllers. This is a last resort for deleting an
+        /// object that stops every leader. Set it on all masters.
+        #[arg(long, env = "BALSA_PAUSE_CONTROLLERS")]
+        pause_controllers: bool,
     },
     /// Create a new cluster, with this host as its first master.
     ///
@@ -210,7 +214,8 @@ fn run() -> u8 {
     let told = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).with_ansi(false);
     told.log_internal_errors(false).init();
     let result = match cli.command {
-        Command::Master { config } => master::run(&config),
+        Command::Master { config, pause_controllers: false } => master::run(&config, master::Controllers::Run),
+        Command::Master { config, pause_controllers: true } => master::run(&config, master::Controllers::Paused),
         Command::Init(args) => install::setup::init(&args),
         Command::Join(args) => install::setup::join(&args),
         Command::Doctor(args) => install::doctor::run(&args),

@@ -18,4 +18,4 @@ mod serve;
 mod storage;
 mod vip;
 
-pub use serve::run;
+pub use serve::{Controllers, run};

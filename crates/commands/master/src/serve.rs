@@ -54,7 +54,14 @@ fn raft_threads() -> usize {
     if std::thread::available_parallelism().is_ok_and(|n| n.get() > 2) { 2 } else { 1 }
 }
 
-pub fn run(path: &Path) -> Result<()> {
+/// Whether a master runs the scheduler and the controllers while it leads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Controllers {
+    Run,
+    Paused,
+}
+
+pub fn run(path: &Path, controllers: Controllers) -> Result<()> {
     let config = MasterConfig::load(path)?;
     // Threads that begin later have what this one has.
     if let Err(error) = rustix::process::setpriority_process(None, NICENESS) {
@@ -67,7 +74,7 @@ pub fn run(path: &Path) -> Result<()> {
     // Consensus has threads of its own: no LIST may delay a heartbeat.
     let raft_runtime = cli_support::multi_thread("raft", raft_threads())?;
     let api_runtime = cli_support::multi_thread("api", 2)?;
-    let ended = api_runtime.block_on(serve(config, dir, seat, raft_runtime.handle().clone()));
+    let ended = api_runtime.block_on(serve(config, dir, seat, raft_runtime.handle().clone(), controllers));
     raft_runtime.shutdown_timeout(ENDING_MAX);
     api_runtime.shutdown_timeout(ENDING_MAX);
     ended
@@ -152,6 +159,7 @@ async fn serve(
     dir: DataDir,
     seat: vip::Seat,
     raft_runtime: tokio::runtime::Handle,
+    controllers: Controllers,
 ) -> Result<()> {
     let start = Start::of(&config, &dir).await?;
     let mut consensus = Consensus::begin(&config, &dir, &start, &raft_runtime).await?;
@@ -166,7 +174,7 @@ async fn serve(
         name = %start.identity.name, api = %config.api_addr(), peer = %config.peer_addr(), "master started"
     );
     belong(&config, &dir, &start, &mut consensus, &api).await?;
-    begin_work(&config, &dir, &start, &consensus, &api, seat)?;
+    begin_work(&config, &dir, &start, &consensus, &api, seat, controllers)?;
     consensus.node.serve();
     let failed = tokio::select! {
         signal = stop_signal() => {
@@ -457,6 +465,7 @@ fn begin_work(
     consensus: &Consensus,
     api: &Api,
     seat: vip::Seat,
+    controllers: Controllers,
 ) -> Result<()> {
     let (Consensus { node, hub, .. }, front) = (consensus, &api.front);
     let store = node.store();
@@ -465,7 +474,6 @@ fn begin_work(
         tokio::spawn(backup::schedule::keep(backup, data, front.clone(), node.clone(), identity));
     }
     tokio::spawn(renewal::keep_master(dir.clone(), config.clone(), store.clone()));
-    crate::extensions::start(front);
     tokio::spawn(raft_node::end_changes(node.clone(), store.clone()));
     let api_address = std::net::ToSocketAddrs::to_socket_addrs(&config.api_addr()).ok().and_then(|mut all| all.next());
     let plane = ControlPlane {
@@ -477,7 +485,15 @@ fn begin_work(
         ca: start.ca.clone(),
         api_address,
     };
-    plane.tasks().into_iter().for_each(|task| drop(tokio::spawn(task)));
+    let tasks = plane.tasks_by_role();
+    tasks.heartbeats.into_iter().chain([tasks.routing]).for_each(|task| drop(tokio::spawn(task)));
+    match controllers {
+        Controllers::Run => {
+            crate::extensions::start(front);
+            tasks.control.into_iter().for_each(|task| drop(tokio::spawn(task)));
+        }
+        Controllers::Paused => tracing::warn!("the scheduler and the controllers are paused by --pause-controllers"),
+    }
     let Some(vip) = config.vip.clone() else { return Ok(()) };
     let (members, own) = (node.clone(), start.identity.name.clone());
     let rank = move || {

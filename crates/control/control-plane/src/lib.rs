@@ -35,18 +35,37 @@ pub fn silence_of(hub: &Hub) -> controllers::Silence {
     controllers::Silence::new(move |node| liveness.silent_ms(node))
 }
 
+type Task = BoxFuture<'static, ()>;
+
+/// The loops that must run as long as the master does.
+pub struct Tasks {
+    /// The controllers and the scheduler.
+    pub control: [Task; 2],
+    /// Wakes the worker sessions that a change concerns.
+    pub routing: Task,
+    /// They must not share a thread with slow work.
+    pub heartbeats: [Task; 2],
+}
+
 impl ControlPlane {
-    /// The loops that must run as long as the master does. The caller decides how to spawn them.
-    pub fn tasks(self) -> [BoxFuture<'static, ()>; 5] {
+    /// The caller decides where each task runs.
+    pub fn tasks_by_role(self) -> Tasks {
         let ControlPlane { node, front, hub, api_address, .. } = self.clone();
         let liveness = hub.liveness.clone();
-        [
-            manager::run(front.clone(), Arc::new(self)).boxed(),
-            manager::schedule(front.clone()).boxed(),
-            hub.route_changes(front.store).boxed(),
-            send_heartbeats(node.clone(), liveness.clone(), api_address).boxed(),
-            receive_heartbeats(node, liveness).boxed(),
-        ]
+        Tasks {
+            control: [manager::run(front.clone(), Arc::new(self)).boxed(), manager::schedule(front.clone()).boxed()],
+            routing: hub.route_changes(front.store).boxed(),
+            heartbeats: [
+                send_heartbeats(node.clone(), liveness.clone(), api_address).boxed(),
+                receive_heartbeats(node, liveness).boxed(),
+            ],
+        }
+    }
+
+    /// All tasks, for a caller with one thread.
+    pub fn tasks(self) -> [Task; 5] {
+        let Tasks { control: [controllers, scheduler], routing, heartbeats: [send, receive] } = self.tasks_by_role();
+        [controllers, scheduler, routing, send, receive]
     }
 }
 
