@@ -49,8 +49,32 @@ pub(crate) fn accept(request: &Request, expected: &Expected, object: Value) -> R
 /// The same for an object of the request's own kind, which may be a custom one.
 pub(crate) fn accept_own(request: &Request, view: &View, object: Value) -> Result<(Value, Vec<String>), Status> {
     let (expected, definition) = (Expected::of(&request.served), conversion::definition(request.served.kind, view)?);
+    count_containers(request, &object)?;
     let (object, findings) = shaped(&expected, definition.as_deref(), object)?;
     Ok((object, unknown(request, &expected, &findings)?))
+}
+
+/// A container with its defaults takes more than 150 bytes, so no more than this fit in a stored object.
+const CONTAINERS_MAX: usize = 10_000;
+
+/// Rejects containers that cannot be stored before their defaults multiply their size.
+fn count_containers(request: &Request, object: &Value) -> Result<(), Status> {
+    let kind = request.served.kind;
+    let spec = match kind.template {
+        _ if kind.id == objects::registry::POD => "spec".to_string(),
+        "" => return Ok(()),
+        template => format!("{template}.spec"),
+    };
+    let mut n_containers = 0;
+    for list in ["containers", "initContainers", "ephemeralContainers"] {
+        n_containers += object.at(&spec).items(list).len();
+        if n_containers > CONTAINERS_MAX {
+            let mut errors = FieldErrors::default();
+            errors.too_many(format!("{spec}.{list}"), n_containers, CONTAINERS_MAX);
+            return Err(Status::invalid(kind, object.text("metadata.name"), errors));
+        }
+    }
+    Ok(())
 }
 
 /// What a webhook has patched. Its unknown fields are dropped without a warning.

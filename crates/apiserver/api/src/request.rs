@@ -1,6 +1,7 @@
 //! A request, independent of the face it came through.
 
 use authz::Identity;
+use objects::json::{OBJECTS_MAX, ParseError};
 use objects::schema::schemas;
 use objects::{Served, Status, Timestamp, Value, ValueExt};
 use stdx::Rng;
@@ -82,9 +83,16 @@ impl Body {
         if bytes.is_empty() {
             return Ok(Body::default());
         }
-        let (value, duplicates) = objects::json::parse_noting_duplicates(bytes)
-            .map_err(|error| Status::bad_request(format!("the object provided is not valid JSON: {error}")))?;
-        Ok(Body { value, duplicates })
+        match objects::json::parse_noting_duplicates(bytes) {
+            Ok((value, duplicates)) => Ok(Body { value, duplicates }),
+            Err(ParseError::Syntax(error)) => {
+                Err(Status::bad_request(format!("the object provided is not valid JSON: {error}")))
+            }
+            Err(ParseError::TooMany { path }) => {
+                let why = format!("{path}: Too many: a request can contain about {OBJECTS_MAX} objects; split it");
+                Err(Status::new(422, "Invalid", why).at(path))
+            }
+        }
     }
 }
 

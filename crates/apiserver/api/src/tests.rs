@@ -1,6 +1,7 @@
 //! The pipeline, by requests against a small state.
 
 mod conformance;
+mod costs;
 mod creators;
 mod hooks;
 mod lists;

@@ -1,5 +1,6 @@
 //! What is wrong with a field, worded as Kubernetes words it.
 
+use crate::json::{FINDINGS_MAX, told};
 use serde_json::Value;
 use std::fmt;
 
@@ -18,7 +19,7 @@ impl fmt::Display for FieldError {
     }
 }
 
-/// The findings of one validation, in the order found.
+/// The findings of one validation, in the order found. Those after the first `json::FINDINGS_MAX` are dropped.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct FieldErrors(pub Vec<FieldError>);
 
@@ -29,11 +30,19 @@ impl FieldErrors {
 
     /// Adds the findings of `other`.
     pub fn extend(&mut self, other: FieldErrors) {
-        self.0.extend(other.0);
+        let room = FINDINGS_MAX.saturating_sub(self.0.len());
+        self.0.extend(other.0.into_iter().take(room));
+    }
+
+    /// Whether further findings are dropped.
+    pub fn is_full(&self) -> bool {
+        self.0.len() >= FINDINGS_MAX
     }
 
     fn push(&mut self, path: impl Into<String>, reason: &'static str, message: String) {
-        self.0.push(FieldError { path: path.into(), reason, message });
+        if let Some(path) = told(&path.into(), self.0.len()) {
+            self.0.push(FieldError { path, reason, message });
+        }
     }
 
     /// A finding in words of its own.
@@ -88,5 +97,18 @@ fn brief(value: &Value) -> String {
     match text.char_indices().nth(256) {
         Some((cut, _)) => format!("{}...", &text[..cut]),
         None => text,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn findings_and_their_paths_are_bounded() {
+        let mut errors = FieldErrors::default();
+        (0..1_000).for_each(|_| errors.required("x".repeat(5_000), ""));
+        errors.extend(errors.clone());
+        assert_eq!((errors.0.len(), errors.0[0].path.len()), (100, 1_000));
     }
 }

@@ -135,13 +135,39 @@ fn differ(old: &Value, new: &Value, path: String, found: &mut Vec<String>) {
 }
 
 /// Parses JSON and lists the dotted paths of keys that appear twice in one object (the last wins).
-pub fn parse_noting_duplicates(bytes: &[u8]) -> Result<(Value, Vec<String>), serde_json::Error> {
+pub fn parse_noting_duplicates(bytes: &[u8]) -> Result<(Value, Vec<String>), ParseError> {
     let mut duplicates = Vec::new();
     let mut deserializer = serde_json::Deserializer::from_slice(bytes);
-    let seed = NotingSeed { path: &mut String::new(), duplicates: &mut duplicates };
-    let value = seed.deserialize(&mut deserializer)?;
+    let (mut path, mut room) = (String::new(), PARSED_BYTES_MAX);
+    let seed = NotingSeed { path: &mut path, duplicates: &mut duplicates, room: &mut room };
+    let value = match seed.deserialize(&mut deserializer) {
+        Err(_) if room == 0 => return Err(ParseError::TooMany { path: told(&path, 0).unwrap_or_default() }),
+        parsed => parsed?,
+    };
     deserializer.end()?;
     Ok((value, duplicates))
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum ParseError {
+    #[error(transparent)]
+    Syntax(#[from] serde_json::Error),
+    /// The document has more values than a stored object can have. `path` is where the limit was reached.
+    #[error("too many values at {path}")]
+    TooMany { path: String },
+}
+
+/// The memory of a parsed body, apart from its text. Without a limit, it can be a hundred times the body's size.
+const PARSED_BYTES_MAX: usize = 40 << 20;
+/// The first node of a map: eleven keys and values.
+const MAP_BYTES: usize = 640;
+const VALUE_BYTES: usize = size_of::<Value>();
+/// About how many objects fit in `PARSED_BYTES_MAX`, for error messages.
+pub const OBJECTS_MAX: usize = 50_000;
+
+fn spend<E: serde::de::Error>(room: &mut usize, n_bytes: usize) -> Result<(), E> {
+    *room = room.saturating_sub(n_bytes);
+    if *room == 0 { Err(E::custom("too many values")) } else { Ok(()) }
 }
 
 /// So many things that are wrong with a body are told, each with the beginning of its path: both may be as long as the body.
@@ -156,6 +182,8 @@ pub fn told(path: &str, n_told: usize) -> Option<String> {
 struct NotingSeed<'a> {
     path: &'a mut String,
     duplicates: &'a mut Vec<String>,
+    /// What is left of `PARSED_BYTES_MAX`.
+    room: &'a mut usize,
 }
 
 impl<'de> DeserializeSeed<'de> for NotingSeed<'_> {
@@ -191,21 +219,23 @@ impl<'de> Visitor<'de> for NotingSeed<'_> {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut seq: A) -> Result<Value, A::Error> {
-        let NotingSeed { path, duplicates } = self;
+        let NotingSeed { path, duplicates, room } = self;
         let (mut items, len) = (Vec::new(), path.len());
         loop {
             path.push_str(&format!("[{}]", items.len()));
-            let next = seq.next_element_seed(NotingSeed { path: &mut *path, duplicates: &mut *duplicates })?;
+            let next =
+                seq.next_element_seed(NotingSeed { path: &mut *path, duplicates: &mut *duplicates, room: &mut *room })?;
             path.truncate(len);
-            match next {
-                Some(item) => items.push(item),
-                None => return Ok(Value::Array(items)),
-            }
+            let Some(item) = next else { return Ok(Value::Array(items)) };
+            // An empty item of a list takes as much once it has its defaults.
+            let is_empty_object = item.as_object().is_some_and(Map::is_empty);
+            spend::<A::Error>(room, if is_empty_object { MAP_BYTES } else { VALUE_BYTES })?;
+            items.push(item);
         }
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Value, A::Error> {
-        let NotingSeed { path, duplicates } = self;
+        let NotingSeed { path, duplicates, room } = self;
         let (mut object, len) = (Map::new(), path.len());
         while let Some(key) = map.next_key::<String>()? {
             if len > 0 {
@@ -215,8 +245,10 @@ impl<'de> Visitor<'de> for NotingSeed<'_> {
             if object.contains_key(&key) {
                 duplicates.extend(told(path, duplicates.len()));
             }
-            let value = map.next_value_seed(NotingSeed { path: &mut *path, duplicates: &mut *duplicates })?;
+            let value =
+                map.next_value_seed(NotingSeed { path: &mut *path, duplicates: &mut *duplicates, room: &mut *room })?;
             path.truncate(len);
+            spend::<A::Error>(room, if object.is_empty() { MAP_BYTES } else { VALUE_BYTES })?;
             object.insert(key, value);
         }
         Ok(Value::Object(object))

@@ -129,7 +129,9 @@ fn request_names_revision(request: &Request) -> bool {
 fn new_faults(validate: fn(&Value, &mut FieldErrors), object: &Value, old: &Value) -> FieldErrors {
     let mut faults = FieldErrors::default();
     validate(object, &mut faults);
-    if !faults.is_empty() {
+    // A full list may hide a new fault behind the old ones.
+    let may_hide_one = faults.is_full() && object.at("spec") != old.at("spec");
+    if !faults.is_empty() && !may_hide_one {
         let mut stored = FieldErrors::default();
         validate(old, &mut stored);
         let is_kept =

@@ -8,6 +8,7 @@ use crate::json::differences;
 use crate::meaning::meaning;
 use crate::validate::{in_range, non_negative, one_of};
 use crate::{FieldErrors, Map, Quantity, Timestamp, Value, ValueExt, json, time, validate};
+use std::collections::BTreeSet;
 
 /// The annotation with which a pod's last report is told from older ones: the worker's boot id, a slash, and its number.
 pub const OBSERVATION: &str = "balsa.dev/observation";
@@ -241,9 +242,9 @@ fn tolerations_update(new: &Value, old: &Value, errors: &mut FieldErrors) {
     let timeless = |toleration: &Value| {
         let mut toleration = toleration.clone();
         toleration.remove_at("tolerationSeconds");
-        toleration
+        toleration.to_string()
     };
-    let present: Vec<Value> = new.items("spec.tolerations").iter().map(timeless).collect();
+    let present: BTreeSet<String> = new.items("spec.tolerations").iter().map(timeless).collect();
     if !old.items("spec.tolerations").iter().all(|toleration| present.contains(&timeless(toleration))) {
         let why = "existing toleration can not be modified except its tolerationSeconds";
         errors.forbidden("spec.tolerations", why);
@@ -262,8 +263,9 @@ pub fn validate_pod_update(new: &Value, old: &Value, errors: &mut FieldErrors) {
     super::ephemeral::validate_update(new, old, errors);
     deadline_update(new, old, errors);
     tolerations_update(new, old, errors);
+    let old_gates: BTreeSet<&str> = old.items("spec.schedulingGates").iter().map(|gate| gate.text("name")).collect();
     for (i, gate) in new.items("spec.schedulingGates").iter().enumerate() {
-        if !old.items("spec.schedulingGates").contains(gate) {
+        if !old_gates.contains(gate.text("name")) {
             let why = format!("only deletion is allowed, but found new scheduling gate '{}'", gate.text("name"));
             errors.forbidden(format!("spec.schedulingGates[{i}]"), &why);
         }
