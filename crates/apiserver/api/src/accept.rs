@@ -96,6 +96,7 @@ fn shape_custom(schema: &custom::Schema, expected: &Expected, object: &mut Value
     }
     object.object("metadata");
     schema.prune(object, &mut String::new(), &mut findings.unknown);
+    schemas().fill_null_entries(OBJECT_META, &mut object["metadata"]);
     drop_nulls(&mut object["metadata"]);
     schemas().normalize(OBJECT_META, &mut object["metadata"]);
     schema.fill(object);
@@ -126,7 +127,10 @@ fn shaped(
     if !findings.unknown.is_empty() {
         schemas().prune(expected.schema, &mut object);
     }
-    drop_nulls(&mut object);
+    if has_null(&object) {
+        schemas().fill_null_entries(expected.schema, &mut object);
+        drop_nulls(&mut object);
+    }
     schemas().normalize(expected.schema, &mut object);
     Ok((object, findings))
 }
@@ -180,6 +184,14 @@ fn unknown(request: &Request, expected: &Expected, findings: &Findings) -> Resul
         }
         "Ignore" => Ok(Vec::new()),
         _ => Ok(told),
+    }
+}
+
+fn has_null(value: &Value) -> bool {
+    match value {
+        Value::Object(fields) => fields.values().any(has_null),
+        Value::Array(items) => items.iter().any(has_null),
+        other => other.is_null(),
     }
 }
 

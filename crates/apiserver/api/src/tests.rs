@@ -3,6 +3,7 @@
 mod conformance;
 mod costs;
 mod creators;
+mod guards;
 mod hooks;
 mod lists;
 mod pod_security;

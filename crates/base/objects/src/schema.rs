@@ -152,6 +152,39 @@ impl Schemas {
         }
     }
 
+    /// Replaces `null` in a map of strings, bytes or quantities with the zero value, as Go's decoder does. Dropping
+    /// the key would widen a selector.
+    pub fn fill_null_entries(&self, name: &str, object: &mut Value) {
+        if let Some(i) = self.index.get(name) {
+            self.fill_shape(&Shape::Ref(*i), object);
+        }
+    }
+
+    fn fill_shape(&self, shape: &Shape, value: &mut Value) {
+        match (shape, value) {
+            (Shape::Ref(i), value) => self.fill_shape(&self.types[*i], value),
+            (Shape::Object(fields), Value::Object(object)) => {
+                for (field, inner) in object {
+                    if let Some(shape) = fields.get(field.as_str()) {
+                        self.fill_shape(shape, inner);
+                    }
+                }
+            }
+            (Shape::List(shape), Value::Array(items)) => items.iter_mut().for_each(|item| self.fill_shape(shape, item)),
+            (Shape::Map(shape), Value::Object(entries)) => {
+                let resolved = if let Shape::Ref(i) = **shape { &self.types[i] } else { &**shape };
+                for entry in entries.values_mut() {
+                    match (resolved, entry.is_null()) {
+                        (Shape::Text | Shape::Bytes, true) => *entry = "".into(),
+                        (Shape::Quantity, true) => *entry = "0".into(),
+                        _ => self.fill_shape(shape, entry),
+                    }
+                }
+            }
+            _ => {}
+        }
+    }
+
     fn normalize_shape(&self, shape: &Shape, value: &mut Value) {
         match (shape, value) {
             (Shape::Ref(i), value) => self.normalize_shape(&self.types[*i], value),

@@ -1,0 +1,36 @@
+//! Restrictions that must hold on every path.
+
+use super::*;
+
+#[test]
+fn null_in_a_string_map_is_the_empty_string() {
+    let peer = json!({"podSelector": {"matchLabels": {"team": null}}});
+    let policy = json!({
+        "apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy",
+        "metadata": {"name": "p", "labels": {"a": null}}, "spec": {"podSelector": {}, "ingress": [{"from": [peer]}]},
+    });
+    let mut applied =
+        Request { patch: Some(Patch::Apply), ..request(Verb::Patch, "networkpolicies", "p", policy.clone()) };
+    applied.options.field_manager = "helm".into();
+    for write in [request(Verb::Create, "networkpolicies", "", policy), applied] {
+        let stored = Cluster::new().object(&write);
+        assert_eq!(stored["spec"]["ingress"][0]["from"][0]["podSelector"], json!({"matchLabels": {"team": ""}}));
+        assert_eq!(stored["metadata"]["labels"], json!({"a": ""}));
+    }
+}
+
+#[test]
+fn null_in_a_merge_patch_still_removes_the_key() {
+    let mut cluster = Cluster::new();
+    cluster.object(&request(
+        Verb::Create,
+        "configmaps",
+        "",
+        json!({"metadata": {"name": "m"}, "data": {"a": "1", "b": null}}),
+    ));
+    for patch in [Patch::Merge, Patch::Strategic] {
+        let body = json!({"data": {"a": null}});
+        let stored = cluster.object(&Request { patch: Some(patch), ..request(Verb::Patch, "configmaps", "m", body) });
+        assert_eq!(stored["data"], json!({"b": ""}));
+    }
+}
