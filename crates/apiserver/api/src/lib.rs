@@ -5,6 +5,7 @@
 //! after a proposal, calls `concluded`. Every write of every face and controller passes here.
 
 mod accept;
+mod access;
 pub mod admission;
 mod calls;
 mod connect;
@@ -29,6 +30,7 @@ mod write;
 #[cfg(test)]
 mod tests;
 
+pub use access::authorize;
 pub use admission::hooks;
 pub use admission::quota;
 pub use calls::{Call, Responses, Stop};

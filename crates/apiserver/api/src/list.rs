@@ -36,8 +36,13 @@ impl Filter {
     pub(crate) fn of(request: &Request) -> Result<Filter, Status> {
         let wrong = |option: &'static str| move |why: String| Status::bad_request(why).at(option);
         let labels = Selector::parse(&request.options.label_selector).map_err(wrong("labelSelector"))?;
-        let fields = FieldSelector::parse(&request.options.field_selector, request.served.kind.selectable)
+        let mut fields = FieldSelector::parse(&request.options.field_selector, request.served.kind.selectable)
             .map_err(wrong("fieldSelector"))?;
+        // The request was authorized for this name only.
+        let name = request.target_name();
+        if !name.is_empty() {
+            fields = fields.and_name(&name);
+        }
         Ok(Filter { namespace: request.namespace.clone(), labels, fields })
     }
 

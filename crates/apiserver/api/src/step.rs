@@ -1,10 +1,10 @@
 //! The pipeline: one request, one view, one step.
 
+use crate::access::{self, Operation};
 use crate::list;
 use crate::outcome::{Pending, Reply, Step};
 use crate::watch::Watch;
 use crate::{Context, Request, Stop, Verb, read, write};
-use authz::{Attributes, Verdict};
 use objects::{Record, Status};
 use state::{Outcome, Refusal, View};
 
@@ -20,8 +20,12 @@ pub fn step(request: &Request, view: &View, context: &mut Context) -> Step {
 fn decide(request: &Request, view: &View, context: &mut Context) -> Result<Step, Stop> {
     let kind = request.served.kind;
     if !request.is_authorized {
-        authorize(request, view)?;
+        access::authorize(request, view)?;
+        if write::creates_by_update(request, view) {
+            access::require(request, Verb::Create, view)?;
+        }
     }
+    stdx::contain::panic_if_planted(stdx::contain::Unit::Request, request.object_name());
     crate::accept::options(request)?;
     if !request.subresource.is_empty() && !crate::discovery::has_subresource(kind, &request.subresource) {
         let message = crate::discovery::absent_subresource(kind, &request.subresource);
@@ -47,68 +51,30 @@ fn decide(request: &Request, view: &View, context: &mut Context) -> Result<Step,
     if !reads && let Some(reply) = crate::replay(request, view) {
         return Ok(Step::Answer(reply));
     }
-    if ["attach", "exec", "portforward", "proxy"].contains(&request.subresource.as_str()) {
+    let operation = Operation::of(request).ok_or_else(Status::method_not_allowed)?;
+    if operation.connects() {
         crate::connect::admit(request, view)?;
     }
-    Ok(match (request.verb, request.subresource.as_str()) {
-        (Verb::Get, "log") | (Verb::Get | Verb::Create, "exec" | "attach") => read::worker_call(request, view)?,
-        (Verb::Get, "metrics") => crate::connect::metrics(request, view)?,
-        (Verb::Get | Verb::Create, "portforward") => crate::connect::port_forward(request, view)?,
-        (Verb::Get | Verb::Create | Verb::Update | Verb::Patch | Verb::Delete, "proxy") => {
-            crate::connect::proxy(request, view)?
-        }
-        (Verb::Get, "scale") => Step::Answer(read::scale(request, view)?),
-        (Verb::Get, "" | "status" | "approval" | "ephemeralcontainers") => Step::Answer(read::get(request, view)?),
-        (Verb::List, "") => list::list(request, view)?,
-        (Verb::Watch, "") => Step::Watch(Watch::new(request, view)?),
-        (Verb::Create, "") => write::create(request, view, context)?,
-        (Verb::Update | Verb::Patch, "") if write::creates_by_update(request, view) => {
-            write::create(request, view, context)?
-        }
-        (Verb::Create, "binding") => write::bind(request, view, context)?,
-        (Verb::Create, "eviction") => write::evict(request, view, context)?,
-        (Verb::Create, "token") => crate::tokens::issue(request, view, context)?,
-        (Verb::Update | Verb::Patch, "" | "status" | "scale" | "finalize" | "approval" | "ephemeralcontainers") => {
-            write::update(request, view, context)?
-        }
-        (Verb::Delete, "") => write::delete(request, view, context)?,
+    Ok(match operation {
+        Operation::Get => Step::Answer(read::get(request, view)?),
+        Operation::GetScale => Step::Answer(read::scale(request, view)?),
+        Operation::List => list::list(request, view)?,
+        Operation::Watch => Step::Watch(Watch::new(request, view)?),
+        Operation::Create => write::create(request, view, context)?,
+        Operation::Update if write::creates_by_update(request, view) => write::create(request, view, context)?,
+        Operation::Update => write::update(request, view, context)?,
+        Operation::Delete => write::delete(request, view, context)?,
         // The shell deletes each of these.
-        (Verb::DeleteCollection, "") if kind.strategy.deletes_collections => list::list(request, view)?,
-        _ => return Err(Status::method_not_allowed().into()),
+        Operation::DeleteCollection if kind.strategy.deletes_collections => list::list(request, view)?,
+        Operation::DeleteCollection => return Err(Status::method_not_allowed().into()),
+        Operation::Bind => write::bind(request, view, context)?,
+        Operation::Evict => write::evict(request, view, context)?,
+        Operation::IssueToken => crate::tokens::issue(request, view, context)?,
+        Operation::Log | Operation::Exec => read::worker_call(request, view)?,
+        Operation::PortForward => crate::connect::port_forward(request, view)?,
+        Operation::Proxy => crate::connect::proxy(request, view)?,
+        Operation::Metrics => crate::connect::metrics(request, view)?,
     })
-}
-
-fn authorize(request: &Request, view: &View) -> Result<(), Status> {
-    let kind = request.served.kind;
-    let resource = match request.subresource.as_str() {
-        "" => kind.plural.to_string(),
-        subresource => format!("{}/{subresource}", kind.plural),
-    };
-    // A stream into a container is opened by a GET too, but running a command is no reading.
-    let verbs: &[&str] = match (request.subresource.as_str(), request.verb) {
-        ("exec" | "attach" | "portforward", Verb::Get) => &["get", "create"],
-        _ if write::creates_by_update(request, view) => &[request.verb.name(), "create"],
-        _ => &[request.verb.name()],
-    };
-    // A list or watch of one name needs only the permission for that name.
-    let fields = matches!(request.verb, Verb::List | Verb::Watch)
-        .then(|| objects::selector::FieldSelector::parse(&request.options.field_selector, kind.selectable).ok());
-    let selected =
-        fields.flatten().filter(|_| request.name.is_empty()).and_then(|fields| fields.name().map(String::from));
-    for verb in verbs {
-        let attributes = Attributes {
-            verb,
-            group: request.served.group,
-            resource: resource.clone(),
-            namespace: &request.namespace,
-            name: selected.as_deref().unwrap_or(&request.name),
-            path: "",
-        };
-        if let Verdict::No(why) = authz::authorize(view, &request.identity, &attributes) {
-            return Err(Status::forbidden(kind, &request.name, &why));
-        }
-    }
-    Ok(())
 }
 
 /// What the outcome of a proposal means for its request. `Err(None)` asks for another step on a

@@ -71,10 +71,7 @@ impl Watch {
     pub(crate) fn new(request: &Request, view: &View) -> Result<Watch, Status> {
         debug_assert_eq!(request.verb, Verb::Watch);
         let options = &request.options;
-        let mut filter = Filter::of(request)?;
-        if !request.name.is_empty() {
-            filter.fields = filter.fields.and_name(&request.name);
-        }
+        let filter = Filter::of(request)?;
         let from = options.resource_version.filter(|revision| *revision > 0).map(Revision);
         let initial = options.send_initial_events || from.is_none();
         let watch = Watch {

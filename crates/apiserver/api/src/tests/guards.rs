@@ -34,3 +34,13 @@ fn null_in_a_merge_patch_still_removes_the_key() {
         assert_eq!(stored["data"], json!({"b": ""}));
     }
 }
+
+#[test]
+fn a_list_that_names_an_object_returns_only_that_object() {
+    let mut cluster = Cluster::new();
+    for name in ["mine", "other"] {
+        cluster.object(&request(Verb::Create, "secrets", "", json!({"metadata": {"name": name}})));
+    }
+    let list = cluster.object(&request(Verb::List, "secrets", "mine", Value::Null));
+    assert_eq!(Vec::from_iter(list.items("items").iter().map(|item| item.text("metadata.name"))), ["mine"]);
+}
