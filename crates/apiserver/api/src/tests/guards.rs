@@ -44,3 +44,21 @@ fn a_list_that_names_an_object_returns_only_that_object() {
     let list = cluster.object(&request(Verb::List, "secrets", "mine", Value::Null));
     assert_eq!(Vec::from_iter(list.items("items").iter().map(|item| item.text("metadata.name"))), ["mine"]);
 }
+
+#[test]
+fn pod_security_checks_an_apparmor_annotation_that_an_update_adds() {
+    let mut cluster = Cluster::new();
+    let patch = |plural: &str, name: &str, body| Request {
+        patch: Some(Patch::Merge),
+        ..request(Verb::Patch, plural, name, body)
+    };
+    let labels = json!({"pod-security.kubernetes.io/enforce": "baseline"});
+    cluster.object(&patch("namespaces", "default", json!({"metadata": {"labels": labels}})));
+    cluster.object(&request(Verb::Create, "pods", "", pod("p")));
+    for subresource in ["", "status"] {
+        let annotations = json!({"container.apparmor.security.beta.kubernetes.io/c": "unconfined"});
+        let update = patch("pods", "p", json!({"metadata": {"annotations": annotations}}));
+        let status = cluster.run(&Request { subresource: subresource.into(), ..update }).unwrap_err();
+        assert!(status.message.contains("forbidden AppArmor profile"), "{status}");
+    }
+}

@@ -32,6 +32,12 @@ fn namespace_of(object: &Value, view: &View) -> Value {
     view.get(&key).map(|record| record.value()).unwrap_or_default()
 }
 
+/// The annotations of a pod that select an AppArmor profile.
+fn profiles(pod: &Value) -> impl Iterator<Item = (&String, &Value)> {
+    let annotations = pod.at("metadata.annotations").as_object().into_iter().flatten();
+    annotations.filter(|(key, _)| key.starts_with("container.apparmor.security.beta.kubernetes.io/"))
+}
+
 pub(crate) fn enforce(pod: &Value, view: &View) -> Result<(), Status> {
     let Some(problems) = problems(pod, &namespace_of(pod, view), "enforce") else { return Ok(()) };
     let why = format!("violates PodSecurity {problems}");
@@ -45,9 +51,10 @@ pub(crate) fn review(kind: &Kind, object: &Value, old: Option<&Value>, view: &Vi
     }
     let pod = if kind.id == registry::POD { object } else { object.at(kind.template) };
     let is_unchanged = |old: &Value| match kind.id {
-        registry::POD => ["spec.containers", "spec.initContainers", "spec.ephemeralContainers"]
-            .iter()
-            .all(|list| old.at(list) == object.at(list)),
+        registry::POD => {
+            let lists = ["spec.containers", "spec.initContainers", "spec.ephemeralContainers"];
+            lists.iter().all(|list| old.at(list) == object.at(list)) && profiles(old).eq(profiles(object))
+        }
         _ => old.at(kind.template) == pod,
     };
     if pod.is_null() || old.is_some_and(is_unchanged) {
