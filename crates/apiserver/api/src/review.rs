@@ -51,7 +51,9 @@ fn token_owner(request: &Request, question: &Value) -> Result<Value, crate::Stop
 
 pub fn user_info(identity: &Identity) -> Value {
     let mut groups = identity.groups.clone();
-    groups.push("system:authenticated".into());
+    if !groups.iter().any(|group| group == identity.implicit_group()) {
+        groups.push(identity.implicit_group().into());
+    }
     json!({"username": identity.user, "groups": groups})
 }
 

@@ -15,6 +15,9 @@ use state::View;
 pub use roles::Role;
 
 pub const SYSTEM_USER: &str = "system:balsa";
+const ANONYMOUS: &str = "system:anonymous";
+const AUTHENTICATED: &str = "system:authenticated";
+const UNAUTHENTICATED: &str = "system:unauthenticated";
 
 /// The authenticated caller, as its certificate or token names it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -34,6 +37,17 @@ impl Identity {
             user: format!("system:serviceaccount:{namespace}:{name}"),
             groups: vec!["system:serviceaccounts".into(), format!("system:serviceaccounts:{namespace}")],
         }
+    }
+
+    /// False for the anonymous user, which a caller can only become through impersonation or an access review.
+    pub fn is_authenticated(&self) -> bool {
+        let has = |name: &str| self.groups.iter().any(|group| group == name);
+        has(AUTHENTICATED) || (self.user != ANONYMOUS && !has(UNAUTHENTICATED))
+    }
+
+    /// The group that every identity has in addition to its own.
+    pub fn implicit_group(&self) -> &'static str {
+        if self.is_authenticated() { AUTHENTICATED } else { UNAUTHENTICATED }
     }
 
     /// The node a worker's certificate speaks for.

@@ -43,10 +43,7 @@ fn is_subject(identity: &Identity, subject: &Value, namespace: &str) -> bool {
     let name = subject.text("name");
     match subject.text("kind") {
         "User" => name == identity.user,
-        "Group" => {
-            let everyone = name == "system:authenticated";
-            everyone || identity.groups.iter().any(|group| group == name)
-        }
+        "Group" => name == identity.implicit_group() || identity.groups.iter().any(|group| group == name),
         "ServiceAccount" => {
             let own = Some(subject.text("namespace")).filter(|own| !own.is_empty()).unwrap_or(namespace);
             identity.user == format!("system:serviceaccount:{own}:{name}")

@@ -62,3 +62,24 @@ fn pod_security_checks_an_apparmor_annotation_that_an_update_adds() {
         assert!(status.message.contains("forbidden AppArmor profile"), "{status}");
     }
 }
+
+#[test]
+fn the_anonymous_user_is_not_authenticated() {
+    let mut cluster = Cluster::new();
+    let rule = json!({"apiGroups": [""], "resources": ["pods"], "verbs": ["list"]});
+    cluster.object(&request(Verb::Create, "roles", "", json!({"metadata": {"name": "r"}, "rules": [rule]})));
+    let binding = json!({
+        "metadata": {"name": "b"}, "roleRef": {"kind": "Role", "name": "r"},
+        "subjects": [{"kind": "Group", "name": "system:authenticated"}],
+    });
+    cluster.object(&request(Verb::Create, "rolebindings", "", binding));
+    for (user, groups, is_allowed) in [
+        ("alice", vec![], true),
+        ("system:anonymous", vec![], false),
+        ("alice", vec!["system:unauthenticated".into()], false),
+    ] {
+        let identity = Identity { user: user.into(), groups };
+        let list = Request { identity, ..request(Verb::List, "pods", "", Value::Null) };
+        assert_eq!(cluster.run(&list).is_ok(), is_allowed, "{:?}", list.identity);
+    }
+}
