@@ -253,7 +253,7 @@ impl Front {
             let view = if fresh { self.store.read().await.map_err(unavailable)? } else { self.store.view() };
             let step = match self.step(&request, &view, drawn) {
                 Step::Propose(txn, pending) if protection::may_grow(&request) => {
-                    protection::check_size(&txn, &view, self.services.limits.state_bytes)
+                    protection::check_size(&txn, &view, self.services.limits.state_bytes, protection::Writer::User)
                         .map_or_else(Step::Fail, |()| Step::Propose(txn, pending))
                 }
                 step => step,

@@ -5,7 +5,7 @@ use authz::{Identity, Role};
 use objects::{Status, registry};
 use parking_lot::Mutex;
 use state::{Op, Txn, View};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -106,15 +106,52 @@ pub(crate) fn may_grow(request: &api::Request) -> bool {
     request.verb != Verb::Delete && request.subresource != "eviction" && request.identity.user != authz::SYSTEM_USER
 }
 
-/// Rejects a transaction that adds to a full state. Nodes and Leases are exempt, so that the cluster keeps running.
-pub fn check_size(txn: &Txn, view: &View, bytes_max: usize) -> Result<(), Status> {
-    let grows = |op: &Op| match op {
-        _ if [registry::NODE, registry::LEASE].contains(&op.key().kind) => false,
-        Op::Create { .. } => true,
-        Op::Update { key, object, .. } => view.get(key).is_some_and(|old| object.len() > old.json.len() + GROWTH_MAX),
-        Op::Delete { .. } => false,
+/// The origin of a write. It decides how far the write may take the state past its limit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Writer {
+    User,
+    /// Controllers have a reserve, so that a full cluster still replaces its pods.
+    Controller,
+}
+
+/// Whether a namespace holds less than `bytes_max`. It reads no more than that.
+fn is_smaller_than(view: &View, namespace: &str, bytes_max: usize) -> bool {
+    let kinds: BTreeSet<_> =
+        custom::served(view).filter(|served| served.kind.namespaced).map(|served| served.kind.id).collect();
+    let mut n_bytes = 0;
+    kinds.into_iter().flat_map(|kind| view.list(kind, namespace, None)).all(|record| {
+        n_bytes += record.json.len();
+        n_bytes < bytes_max
+    })
+}
+
+/// Rejects a transaction that adds to a full state.
+///
+/// Past the limit, the first tenth is a reserve for controllers and small updates. The second tenth is only for
+/// namespaces that hold less than a twentieth of the limit, so that the namespace that filled the state blocks no other.
+/// Nodes are exempt, so that the cluster keeps running.
+pub fn check_size(txn: &Txn, view: &View, bytes_max: usize, writer: Writer) -> Result<(), Status> {
+    let Some(excess) = view.n_bytes().checked_sub(bytes_max) else { return Ok(()) };
+    let tenth = bytes_max / 10;
+    let fits = |op: &Op| {
+        let key = op.key();
+        let is_small_update = match op {
+            Op::Delete { .. } => return true,
+            _ if key.kind == registry::NODE => return true,
+            Op::Create { .. } => false,
+            Op::Update { object, .. } => {
+                match object.len().saturating_sub(view.get(key).map_or(0, |old| old.json.len())) {
+                    0 => return true,
+                    growth => growth <= GROWTH_MAX,
+                }
+            }
+        };
+        if excess < tenth && (is_small_update || writer == Writer::Controller) {
+            return true;
+        }
+        excess < 2 * tenth && !key.namespace.is_empty() && is_smaller_than(view, &key.namespace, bytes_max / 20)
     };
-    if view.n_bytes() < bytes_max || !txn.ops.iter().any(grows) {
+    if txn.ops.iter().all(fits) {
         return Ok(());
     }
     let message = format!(
@@ -141,5 +178,28 @@ mod tests {
         assert!(fairness.admit(&other).now_or_never().unwrap().is_ok());
         first.step_aside();
         assert!(second.await.is_ok());
+    }
+
+    #[test]
+    fn a_full_state_blocks_the_namespace_that_filled_it_and_no_other() {
+        let create = |kind, namespace: &str, name: &str, n_bytes: usize| {
+            let object = objects::json!({"metadata": {"name": name, "namespace": namespace}, "x": "x".repeat(n_bytes)});
+            let op =
+                Op::Create { key: objects::Key::new(kind, namespace, name), object: objects::record::encode(&object) };
+            Txn { ops: vec![op], ..Txn::default() }
+        };
+        let mut state = state::State::new();
+        // Bytes added to the namespace `large`, and the result for a user and a controller there and a user elsewhere.
+        let steps =
+            [(90_000, [true; 3]), (12_000, [false, true, true]), (10_000, [false, false, true]), (10_000, [false; 3])];
+        for (i, (n_bytes, expected)) in steps.into_iter().enumerate() {
+            state.apply(state::LeaderId::default(), &create(registry::LEASE, "large", &i.to_string(), n_bytes));
+            let view = View::new(state.clone());
+            let writes = [("large", Writer::User), ("large", Writer::Controller), ("small", Writer::User)];
+            let fits = |(namespace, writer)| {
+                check_size(&create(registry::LEASE, namespace, "l", 1), &view, 100_000, writer).is_ok()
+            };
+            assert_eq!(writes.map(fits), expected, "after step {i}");
+        }
     }
 }

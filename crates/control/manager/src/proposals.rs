@@ -3,6 +3,7 @@
 use api::{Context as ApiContext, Responses, Stop};
 use controllers::Action;
 use front::Front;
+use front::protection::{Writer, check_size};
 use futures::StreamExt;
 use futures::future::join_all;
 use objects::{Key, Timestamp};
@@ -120,10 +121,9 @@ pub(crate) fn decide(
     let context = &mut ApiContext { now, rng: &mut stdx::Rng::new(seed) };
     let decided = contain::run(Unit::Reconcile, || controllers::transaction(action, &view, context, responses));
     let txn = decided.map_err(|panic| objects::Status::internal(panic.to_string()))??;
-    // Controllers have a reserve, so that a full cluster still replaces its pods.
-    let bytes_max = front.services.limits.state_bytes;
-    txn.iter()
-        .try_for_each(|txn| front::protection::check_size(txn, &view, bytes_max.saturating_add(bytes_max / 10)))?;
+    if let Some(txn) = &txn {
+        check_size(txn, &view, front.services.limits.state_bytes, Writer::Controller)?;
+    }
     Ok(txn)
 }
 
