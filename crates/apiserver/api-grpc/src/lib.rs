@@ -19,12 +19,11 @@ use objects::Value;
 use protos::objects as pb;
 use protos::objects::objects_server::{Objects, ObjectsServer};
 use sha2::{Digest, Sha256};
-use status::to_tonic;
 use tonic::{Response, Status};
 
 pub use envelope::envelope;
 pub use observe::ObserveService;
-pub use status::{invalid, required};
+pub use status::{invalid, required, to_tonic};
 
 pub struct ObjectsService {
     pub(crate) front: Front,
@@ -109,22 +108,33 @@ pub(crate) fn object(json: bytes::Bytes) -> pb::Object {
 
 impl ObjectsService {
     pub(crate) async fn call(&self, request: &Request) -> Result<Reply, Status> {
-        match self.front.call(request).await.map_err(|status| to_tonic(&status))? {
-            Answer::Reply(reply) => Ok(reply),
-            Answer::Watch(..) | Answer::Worker(_) => {
-                Err(Status::internal("the request does not produce a single response"))
-            }
-        }
+        reply(self.front.call(request).await)
     }
 
     async fn one(&self, request: &Request) -> Result<Response<pb::Object>, Status> {
-        match self.call(request).await? {
-            Reply::Object { json, warnings, .. } => Ok(Response::new(pb::Object { warnings, ..object(json) })),
-            Reply::Value { value, warnings, .. } => {
-                Ok(Response::new(pb::Object { warnings, ..object(value.to_string().into()) }))
+        single(self.call(request).await?)
+    }
+
+    /// Authorization comes before the body is parsed. `key_name` is a name that the body must have, unless it is empty.
+    async fn with_body(
+        &self,
+        mut request: Request,
+        json: &[u8],
+        key_name: &str,
+        id: &str,
+    ) -> Result<Response<pb::Object>, Status> {
+        self.front.authorize_early(&request).await.map_err(|status| to_tonic(&status))?;
+        let parse = |request: &mut Request| {
+            request.body = Body::parse(json)?;
+            let in_body = request.object_name();
+            if !key_name.is_empty() && key_name != in_body {
+                let why = format!("the name of the object ({in_body}) does not match the name in the key ({key_name})");
+                return Err(objects::Status::bad_request(why).at("key.name"));
             }
-            Reply::List(_) => Err(Status::internal("expected an object, got a list")),
-        }
+            request.client_request = request_id(request, id);
+            Ok(())
+        };
+        single(reply(self.front.call_with_body(&mut request, json.len(), parse).await)?)
     }
 
     async fn write(&self, verb: Verb, raw: tonic::Request<pb::WriteRequest>) -> Result<Response<pb::Object>, Status> {
@@ -135,16 +145,28 @@ impl ObjectsService {
         let key_name = raw.key.as_mut().filter(|_| is_new).map(|key| std::mem::take(&mut key.name));
         let mut request = request(&self.front, sender, verb, raw.key).await?;
         request.subresource = raw.subresource;
-        request.body = Body::parse(&raw.json).map_err(|status| to_tonic(&status))?;
-        if let Some(name) = key_name.filter(|name| !name.is_empty() && name != request.object_name()) {
-            let in_body = request.object_name();
-            let why = format!("the name of the object ({in_body}) does not match the name in the key ({name})");
-            return Err(to_tonic(&objects::Status::bad_request(why).at("key.name")));
-        }
         request.options.field_validation = strictness(&raw.field_validation);
         request.options.dry_run = raw.dry_run;
-        request.client_request = request_id(&request, &raw.request_id);
-        self.one(&request).await
+        self.with_body(request, &raw.json, &key_name.unwrap_or_default(), &raw.request_id).await
+    }
+}
+
+fn reply(answer: Result<Answer, objects::Status>) -> Result<Reply, Status> {
+    match answer.map_err(|status| to_tonic(&status))? {
+        Answer::Reply(reply) => Ok(reply),
+        Answer::Watch(..) | Answer::Worker(_) => {
+            Err(Status::internal("the request does not produce a single response"))
+        }
+    }
+}
+
+fn single(reply: Reply) -> Result<Response<pb::Object>, Status> {
+    match reply {
+        Reply::Object { json, warnings, .. } => Ok(Response::new(pb::Object { warnings, ..object(json) })),
+        Reply::Value { value, warnings, .. } => {
+            Ok(Response::new(pb::Object { warnings, ..object(value.to_string().into()) }))
+        }
+        Reply::List(_) => Err(Status::internal("expected an object, got a list")),
     }
 }
 
@@ -219,11 +241,9 @@ impl Objects for ObjectsService {
         request.subresource = raw.subresource;
         request.patch = Some(patch);
         (request.options.field_manager, request.options.force) = (raw.field_manager, raw.force);
-        request.body = Body::parse(&raw.patch).map_err(|status| to_tonic(&status))?;
         request.options.field_validation = strictness(&raw.field_validation);
         request.options.dry_run = raw.dry_run;
-        request.client_request = request_id(&request, &raw.request_id);
-        self.one(&request).await
+        self.with_body(request, &raw.patch, "", &raw.request_id).await
     }
 
     async fn delete(&self, raw: tonic::Request<pb::DeleteRequest>) -> Result<Response<pb::Object>, Status> {

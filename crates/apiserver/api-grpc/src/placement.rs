@@ -7,6 +7,7 @@ use protos::observe as pb;
 use scheduler::{Decision, Model};
 use state::{LeaderId, Op, State, Txn, View};
 use std::collections::BTreeMap;
+use stdx::contain::{self, Unit};
 
 const PODS_MAX: usize = 10_000;
 /// The kinds, other than workloads, that can change where a pod goes.
@@ -31,8 +32,8 @@ async fn compute<T: Send + 'static>(
     static TURN: tokio::sync::Semaphore = tokio::sync::Semaphore::const_new(1);
     let turn = TURN.acquire().await;
     let view = front.store.read().await.map_err(|error| Status::unavailable(error.to_string()))?;
-    let result = tokio::task::spawn_blocking(move || (work(view), turn).0).await;
-    result.map_err(|error| Status::internal(error.to_string()))?
+    let result = tokio::task::spawn_blocking(move || (contain::run(Unit::Request, || work(view)), turn).0).await;
+    result.map_err(|error| Status::internal(error.to_string()))?.map_err(|panic| Status::internal(panic.to_string()))?
 }
 
 fn may_list(front: &Front, identity: &Identity, resource: &str) -> Result<(), Status> {

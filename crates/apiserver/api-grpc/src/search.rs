@@ -166,7 +166,7 @@ pub(crate) fn search(
     };
     let selector = check().map_err(|status| to_tonic(&status))?;
     let (front, (out, batches)) = (front.clone(), mpsc::channel(4));
-    tokio::spawn(async move {
+    front::spawn(async move {
         tokio::select! {
             _ = run(front, request, selector, out.clone()) => {}
             () = out.closed() => {}

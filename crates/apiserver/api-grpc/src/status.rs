@@ -48,7 +48,7 @@ fn details(rest: u16, reason: &str, code: Code) -> ErrorDetails {
     details
 }
 
-pub(crate) fn to_tonic(status: &objects::Status) -> Status {
+pub fn to_tonic(status: &objects::Status) -> Status {
     let code = code(status.code, status.reason);
     let mut details = details(status.code, status.reason, code);
     for cause in &status.causes.0 {

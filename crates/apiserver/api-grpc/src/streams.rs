@@ -55,7 +55,7 @@ pub(crate) fn follow<C: Send + 'static, T: Send + 'static>(
 ) -> Outgoing<T> {
     let (sender, receiver) = mpsc::channel(EVENTS_MAX);
     let last_word = sender.clone().try_reserve_owned().expect("a new channel has room");
-    tokio::spawn(async move {
+    front::spawn(async move {
         // The first answer says from where: a resuming watcher hears its position at once.
         let mut turns = Turns::new(&front.store, watch.served.kind.id, Instant::now());
         let mut is_first = true;
@@ -163,7 +163,7 @@ pub(crate) async fn exec(
     let to_worker = worker.to_worker;
     // Dropped with the answer's stream: the client has all of it, or is gone.
     let (answering, answered) = tokio::sync::oneshot::channel::<()>();
-    tokio::spawn(async move {
+    front::spawn(async move {
         while let Some(Ok(message)) = incoming.next().await {
             let Some(frame) = message.frame else { continue };
             if to_worker.send(Frame { channel: frame.channel, data: frame.data }).await.is_err() {

@@ -3,8 +3,9 @@
 use crate::protobuf;
 use api::{Body as ParsedBody, Patch, Request, Verb};
 use axum::body::{Body, Bytes};
+use front::protection::Reservation;
 use http::{HeaderMap, header};
-use http_body_util::{BodyExt, Limited};
+use http_body_util::BodyExt;
 use objects::{Status, Value};
 use std::time::Duration;
 
@@ -20,15 +21,29 @@ const DISCARDED_MAX: usize = 32 << 20;
 const DISCARDING_MAX: Duration = Duration::from_secs(2);
 
 /// The whole body, up to `api::BODY_BYTES_MAX`.
-async fn collected(mut body: Body) -> Result<Bytes, Status> {
-    match Limited::new(&mut body, api::BODY_BYTES_MAX).collect().await {
-        Ok(bytes) => return Ok(bytes.to_bytes()),
-        Err(error) if error.is::<axum::Error>() => {
-            return Err(Status::bad_request(format!("the body could not be read: {error}")));
+pub(crate) async fn collect(mut body: Body, reservation: &mut Reservation) -> Result<Bytes, Status> {
+    let mut bytes = Vec::new();
+    while let Some(frame) = body.frame().await {
+        let frame = frame.map_err(|error| Status::bad_request(format!("the body could not be read: {error}")))?;
+        let Some(data) = frame.data_ref() else { continue };
+        let fits = if bytes.len() + data.len() > api::BODY_BYTES_MAX {
+            Err(Status::too_large(api::BODY_BYTES_MAX))
+        } else {
+            reservation.grow(data.len())
+        };
+        if let Err(status) = fits {
+            drop(bytes);
+            reservation.release();
+            discard(body).await;
+            return Err(status);
         }
-        // The limit is what else can go wrong.
-        Err(_) => {}
+        bytes.extend_from_slice(data);
     }
+    Ok(bytes.into())
+}
+
+/// Reads the rest of a rejected body.
+pub(crate) async fn discard(mut body: Body) {
     let discard = async {
         let mut n_discarded = 0;
         while let Some(Ok(frame)) = body.frame().await {
@@ -38,13 +53,11 @@ async fn collected(mut body: Body) -> Result<Bytes, Status> {
             }
         }
     };
-    // A slower client may see a closed connection instead of this error.
+    // A slower client may see a closed connection instead of the error.
     drop(tokio::time::timeout(DISCARDING_MAX, discard).await);
-    Err(Status::too_large(api::BODY_BYTES_MAX))
 }
 
-pub(crate) async fn read(request: &mut Request, headers: &HeaderMap, body: Body) -> Result<(), Status> {
-    let bytes = collected(body).await?;
+pub(crate) fn parse(request: &mut Request, headers: &HeaderMap, bytes: Bytes) -> Result<(), Status> {
     let content_type = headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or("");
     let media = content_type.split(';').next().unwrap_or("").trim();
     if request.verb == Verb::Patch {

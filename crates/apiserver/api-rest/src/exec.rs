@@ -33,11 +33,13 @@ pub(crate) async fn exec(front: &Front, request: Request, raw: RawRequest) -> Re
     })?;
     let worker = front.workers.open(&call).await;
     // Told where kubectl reads it: of an upgrade that is refused it makes another try, in the older protocol.
-    Ok(upgrade.protocols(PROTOCOLS).on_upgrade(move |socket| async {
-        match worker {
-            Ok(worker) => carry(socket, worker).await,
-            Err(status) => refuse(socket, &status).await,
-        }
+    Ok(upgrade.protocols(PROTOCOLS).on_upgrade(move |socket| {
+        front::contained(async {
+            match worker {
+                Ok(worker) => carry(socket, worker).await,
+                Err(status) => refuse(socket, &status).await,
+            }
+        })
     }))
 }
 

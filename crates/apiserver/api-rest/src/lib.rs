@@ -28,7 +28,7 @@ use axum::body::{Body, Bytes};
 use axum::extract::State;
 use axum::response::Response;
 use front::listen::Caller;
-use front::{Answer, Front};
+use front::{Answer, Front, Weight};
 use futures::StreamExt;
 use http::{HeaderMap, Method, StatusCode, header};
 use objects::{Status, Value, ValueExt, json};
@@ -84,6 +84,18 @@ fn document(value: Option<Value>) -> Result<Response, Status> {
     match value {
         Some(value) => Ok(json_response(200, value.to_string())),
         None => Err(Status::new(404, "NotFound", "the server could not find the requested resource")),
+    }
+}
+
+/// The weight of parsing the objects of a reply, one at a time.
+fn weight_of(reply: &Reply) -> Weight {
+    match reply {
+        Reply::Object { json, .. } => Weight::of_bytes(json.len()),
+        Reply::List(list) => {
+            let sizes = || list.items.iter().map(Bytes::len);
+            Weight::of_bytes(sizes().sum()).min(Weight::Slow).max(Weight::of_bytes(sizes().max().unwrap_or(0)))
+        }
+        Reply::Value { .. } => Weight::Light,
     }
 }
 
@@ -222,12 +234,24 @@ impl Rest {
         let writes = matches!(verb, Verb::Create | Verb::Update | Verb::Patch | Verb::Delete | Verb::DeleteCollection);
         // What is sent to a door that is not there, or is closed, is not read.
         let (kind, door) = (request.served.kind, request.subresource.as_str());
-        if writes && kind.read_only.is_none() && (door.is_empty() || api::discovery::has_subresource(kind, door)) {
-            body::read(&mut request, &headers, raw.into_body()).await?;
-        }
-        match self.front.call(&request).await? {
-            Answer::Reply(reply) if as_metadata => self.reply(&request, partial::metadata_only(reply), false, include),
-            Answer::Reply(reply) => self.reply(&request, reply, as_table, include),
+        let has_body =
+            writes && kind.read_only.is_none() && (door.is_empty() || api::discovery::has_subresource(kind, door));
+        let answer = if has_body {
+            self.write(&mut request, &headers, raw.into_body()).await?
+        } else {
+            self.front.call(&request).await?
+        };
+        match answer {
+            Answer::Reply(reply) if as_metadata || as_table => {
+                let weight = weight_of(&reply);
+                let render = || match reply {
+                    Reply::List(list) if as_metadata => Ok(json_response(200, table::metadata_of_list(&list))),
+                    reply if as_metadata => self.reply(&request, partial::metadata_only(reply), false, include),
+                    reply => self.reply(&request, reply, true, include),
+                };
+                self.front.compute(weight, &request.identity, render).await?
+            }
+            Answer::Reply(reply) => self.reply(&request, reply, false, include),
             Answer::Watch(watch) => {
                 let form = match (as_table, as_metadata) {
                     (true, _) => Form::Table(include),
@@ -240,13 +264,22 @@ impl Rest {
         }
     }
 
+    /// Authorization comes before the body is read.
+    async fn write(&self, request: &mut Request, headers: &HeaderMap, body: Body) -> Result<Answer, Status> {
+        if let Err(status) = self.front.authorize_early(request).await {
+            body::discard(body).await;
+            return Err(status);
+        }
+        let mut reservation = self.front.reserve(&request.identity);
+        let bytes = body::collect(body, &mut reservation).await?;
+        self.front.call_with_body(request, bytes.len(), |request| body::parse(request, headers, bytes)).await
+    }
+
     fn reply(&self, request: &Request, reply: Reply, as_table: bool, include: Include) -> Result<Response, Status> {
         let now = self.front.now();
         let kind = request.served.kind;
         let (mut response, warnings) = match reply {
-            Reply::List(list) if as_table => {
-                (json_response(200, table::of_list(&list, include, now).to_string()), Vec::new())
-            }
+            Reply::List(list) if as_table => (json_response(200, table::of_list(&list, include, now)), Vec::new()),
             Reply::List(list) => {
                 let chunks = futures::stream::iter(list.chunks().enumerate()).then(async |(i, chunk)| {
                     if i > 0 {

@@ -63,7 +63,7 @@ pub(crate) async fn port_forward(
     if upgrade.selected_protocol().ok_or_else(unsupported)? == TUNNEL_PROTOCOL {
         return Ok(upgrade.on_upgrade(|socket| {
             let (output, input) = binary_messages(socket);
-            session(output, |sender| serve_spdy(pod, input, sender))
+            front::contained(session(output, |sender| serve_spdy(pod, input, sender)))
         }));
     }
     let listed = query.iter().filter(|(name, _)| name == "ports").flat_map(|(_, list)| list.split(','));
@@ -74,12 +74,12 @@ pub(crate) async fn port_forward(
     })?;
     Ok(upgrade.on_upgrade(|socket| {
         let (output, input) = binary_messages(socket);
-        session(output, |sender| serve_channels(pod, ports, input, sender))
+        front::contained(session(output, |sender| serve_channels(pod, ports, input, sender)))
     }))
 }
 
 fn upgrade_to_spdy(pod: Pod, upgrade: hyper::upgrade::OnUpgrade) -> Response {
-    tokio::spawn(async move {
+    front::spawn(async move {
         let Ok(upgraded) = upgrade.await else { return };
         let (reader, writer) = tokio::io::split(TokioIo::new(upgraded));
         let input = tokio_util::io::ReaderStream::new(reader).filter_map(async |read| read.ok());
@@ -219,7 +219,7 @@ async fn spdy_connection(
     impl Drop for EndOfErrors {
         fn drop(&mut self) {
             let (output, frame) = (self.0.clone(), spdy::data(self.1, self.2.as_bytes(), true));
-            tokio::spawn(async move { output.send(frame).await });
+            front::spawn(async move { output.send(frame).await });
         }
     }
     let mut end = EndOfErrors(output.clone(), errors, String::new());

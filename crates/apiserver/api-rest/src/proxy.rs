@@ -65,7 +65,7 @@ pub(crate) async fn exchange(
     let mut response = sender.send_request(raw).await.map_err(io::Error::other)?;
     if let Some(client) = upgrade.filter(|_| response.status() == StatusCode::SWITCHING_PROTOCOLS) {
         let pod = hyper::upgrade::on(&mut response);
-        tokio::spawn(async move {
+        front::spawn(async move {
             if let Ok((client, pod)) = tokio::try_join!(client, pod) {
                 drop(tokio::io::copy_bidirectional(&mut TokioIo::new(client), &mut TokioIo::new(pod)).await);
             }

@@ -63,7 +63,7 @@ pub(crate) fn watch(front: Front, watch: Watch, form: Form) -> Response {
     let (sender, lines) = mpsc::channel(LINES_MAX);
     let last_word = sender.clone().try_reserve_owned().expect("a new channel has room");
     // A body is not asked for more while its reader is slow, and could not end by itself.
-    tokio::spawn(async move {
+    front::spawn(async move {
         loop {
             let line = tokio::select! {
                 line = watching.line() => line,

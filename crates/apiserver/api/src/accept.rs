@@ -207,12 +207,21 @@ fn drop_nulls(value: &mut Value) {
     }
 }
 
+/// Patches could otherwise build an object that no request may carry. The margin is for managed fields.
+const STORED_OBJECTS_MAX: usize = objects::json::OBJECTS_MAX * 13 / 10;
+
 /// The bytes to store, unless they are nested too deeply, or too many: then the field that holds most of them is named.
 pub(crate) fn encoded(object: &Value) -> Result<Bytes, Status> {
     if depth(object) > DEPTH_MAX {
         return Err(Status::bad_request(format!("the object is nested deeper than {DEPTH_MAX} levels")));
     }
     let encoded = record::encode(object);
+    // Each object takes at least six bytes.
+    if encoded.len() > 6 * STORED_OBJECTS_MAX && objects::json::count_objects(&encoded) > STORED_OBJECTS_MAX {
+        let path = heaviest(object);
+        let why = format!("{path}: Too many: a stored object can contain {STORED_OBJECTS_MAX} objects; split it");
+        return Err(Status::new(422, "Invalid", why).at(path));
+    }
     if encoded.len() <= OBJECT_BYTES_MAX {
         return Ok(encoded);
     }

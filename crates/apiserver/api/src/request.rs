@@ -76,6 +76,8 @@ pub struct Origin {
 pub struct Body {
     pub value: Value,
     pub duplicates: Vec<String>,
+    /// The size of its JSON.
+    pub n_bytes: usize,
 }
 
 impl Body {
@@ -84,7 +86,7 @@ impl Body {
             return Ok(Body::default());
         }
         match objects::json::parse_noting_duplicates(bytes) {
-            Ok((value, duplicates)) => Ok(Body { value, duplicates }),
+            Ok((value, duplicates)) => Ok(Body { value, duplicates, n_bytes: bytes.len() }),
             Err(ParseError::Syntax(error)) => {
                 Err(Status::bad_request(format!("the object provided is not valid JSON: {error}")))
             }

@@ -85,10 +85,32 @@ pub fn of_scale(scale: &Value, include: Include, now: Timestamp) -> Value {
     })
 }
 
-pub fn of_list(list: &ListReply, include: Include, now: Timestamp) -> Value {
-    let parse = |json: &bytes::Bytes| serde_json::from_slice(json).expect("stored objects are JSON");
-    let objects: Vec<Value> = list.items.iter().map(parse).collect();
-    table(list.served.kind, &objects, list_metadata(list), include, true, now)
+/// The table of a list, as JSON. Only one object is parsed at a time.
+pub fn of_list(list: &ListReply, include: Include, now: Timestamp) -> String {
+    let kind = list.served.kind;
+    let empty = table(kind, &[], list_metadata(list), include, true, now);
+    with_items(empty, "rows", list, |object| row(kind, object, include, now))
+}
+
+/// The `PartialObjectMetadataList` of a list, as JSON.
+pub fn metadata_of_list(list: &ListReply) -> String {
+    let empty =
+        json!({"kind": "PartialObjectMetadataList", "apiVersion": "meta.k8s.io/v1", "metadata": list_metadata(list)});
+    with_items(empty, "items", list, |object| carried(object, Include::Metadata))
+}
+
+fn with_items(mut document: Value, field: &str, list: &ListReply, render: impl Fn(&Value) -> Value) -> String {
+    document.remove_at(field);
+    let mut text = document.to_string();
+    text.pop();
+    text.push_str(&format!(",\"{field}\":["));
+    for (i, json) in list.items.iter().enumerate() {
+        if i > 0 {
+            text.push(',');
+        }
+        text.push_str(&render(&serde_json::from_slice(json).expect("stored objects are JSON")).to_string());
+    }
+    text + "]}"
 }
 
 pub fn list_metadata(list: &ListReply) -> Value {

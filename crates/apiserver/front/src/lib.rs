@@ -8,9 +8,12 @@ pub mod gathered;
 pub mod listen;
 mod outgoing;
 pub mod pod_connection;
+mod pool;
 pub mod protection;
 pub mod turns;
 pub mod workers;
+
+pub use pool::Weight;
 
 use api::{Context, Pending, Reply, Request, Step, Verb, WorkerCall, watch::Watch};
 use authz::Identity;
@@ -22,6 +25,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 use stdx::Rng;
+use stdx::contain::{self, Unit};
 use store::Store;
 use telemetry::{metrics, trace};
 use workers::Workers;
@@ -34,6 +38,21 @@ const CALLS_MAX: usize = 500;
 const WEBHOOK_CALLS_MAX: usize = 64;
 /// How long a request may wait for the revision it asks for.
 const REVISION_PATIENCE: Duration = Duration::from_secs(3);
+
+/// Warnings in one response, and the characters of each. They are sent as headers.
+const WARNINGS_MAX: usize = 100;
+const WARNING_CHARS_MAX: usize = 1_000;
+
+/// Spawns a part of a request, such as a stream, inside a panic boundary.
+pub fn spawn(task: impl Future<Output: Send> + Send + 'static) {
+    tokio::spawn(contained(task));
+}
+
+/// Runs a part of a request inside a panic boundary.
+pub async fn contained(task: impl Future) {
+    // The boundary reports the panic.
+    drop(contain::future(Unit::Request, task).await);
+}
 
 /// What a request leads to, once everything that can be decided here has been.
 pub enum Answer {
@@ -58,6 +77,7 @@ pub struct Services {
     pub limits: Limits,
     audit: Option<audit::Log>,
     fairness: Fairness,
+    pool: pool::Pool,
     webhooks: Gates,
     /// Writes in a namespace with a quota all update the quota, so they take turns instead of conflicting.
     quotas: Gates,
@@ -69,6 +89,7 @@ impl Services {
         Arc::new(Services {
             authenticator: authn::Authenticator::new(provider),
             fairness: Fairness::new(&limits),
+            pool: pool::Pool::new(),
             webhooks: Gates::new(WEBHOOK_CALLS_MAX),
             quotas: Gates::new(1),
             proxy_credential: Mutex::default(),
@@ -76,6 +97,22 @@ impl Services {
             audit,
         })
     }
+}
+
+/// The verb and the resource of a request, for metrics and traces.
+fn labels(request: &Request) -> (&'static str, &'static str) {
+    let kind = request.served.kind;
+    (request.verb.name(), if kind.id.is_custom() { "customresources" } else { kind.plural })
+}
+
+/// Runs a request in a span, and turns a panic into its error.
+async fn traced(
+    (verb, resource): (&str, &str),
+    run: impl Future<Output = Result<Answer, Status>>,
+) -> Result<Answer, Status> {
+    let contained = contain::future(Unit::Request, Box::pin(run));
+    let answer = trace::span(|| format!("{verb} {resource}"), contained).await;
+    answer.unwrap_or_else(|panic| Err(Status::internal(panic.to_string())))
 }
 
 fn unavailable(error: store::Error) -> Status {
@@ -125,6 +162,31 @@ impl Front {
 
     fn step(&self, request: &Request, view: &View, (now, seed): (Timestamp, u64)) -> Step {
         api::step(request, view, &mut Context { now, rng: &mut Rng::new(seed) })
+    }
+
+    /// Runs CPU-heavy work for a user on the bounded pool.
+    pub async fn compute<T: Send>(
+        &self,
+        weight: Weight,
+        user: &Identity,
+        work: impl FnOnce() -> T + Send,
+    ) -> Result<T, Status> {
+        self.services.pool.run(weight, &user.user, work).await
+    }
+
+    /// The weight of a write, from the sizes of its body and its object, and from whether it can evaluate CEL.
+    fn weigh(request: &Request, view: &View) -> Weight {
+        let kind = request.served.kind;
+        let stored = view.get(&objects::Key::new(kind.id, &request.namespace, &request.name));
+        let weight = Weight::of_bytes(request.body.n_bytes + stored.map_or(0, |record| record.json.len()));
+        let has_expressions =
+            kind.id.is_custom() || kind.id == objects::registry::DEFINITION || api::hooks::are_configured(view);
+        if has_expressions { weight.max(Weight::Slow) } else { weight }
+    }
+
+    /// Buffer space for a request body.
+    pub fn reserve(&self, identity: &Identity) -> protection::Reservation {
+        self.services.fairness.reserve(identity)
     }
 
     /// A built-in or custom resource. An empty version selects the preferred one.
@@ -208,15 +270,55 @@ impl Front {
 
     /// Runs a request to its answer.
     pub async fn call(&self, request: &Request) -> Result<Answer, Status> {
-        let (verb, kind) = (request.verb.name(), request.served.kind);
-        let resource = if kind.id.is_custom() { "customresources" } else { kind.plural };
-        let timer = metrics::API_DURATION.with_label_values(&[verb]).start_timer();
-        let answer = trace::span(|| format!("{verb} {resource}"), self.run_admitted(request)).await;
-        self.audit(request, &answer);
-        timer.observe_duration();
+        let started = std::time::Instant::now();
+        let admitted = async {
+            let mut seat = if request.is_authorized { Seat::default() } else { self.admit(&request.identity).await? };
+            self.run_admitted(request, &mut seat).await
+        };
+        let answer = traced(labels(request), admitted).await;
+        self.record(request, started, &answer);
+        answer
+    }
+
+    /// Checks the rights that do not depend on the body, so that a caller without them costs no memory.
+    pub async fn authorize_early(&self, request: &Request) -> Result<(), Status> {
+        if api::authorize(request, &self.store.view()).is_ok() {
+            return Ok(());
+        }
+        let started = std::time::Instant::now();
+        // The binding may be newer than this master's state.
+        let checked = self.store.read().await.map_err(unavailable).and_then(|view| api::authorize(request, &view));
+        checked.inspect_err(|status| self.record(request, started, &Err(status.clone())))
+    }
+
+    /// Runs a request whose body of `n_bytes` has not been parsed yet. `parse` completes the request, once the caller's
+    /// turn has come.
+    pub async fn call_with_body(
+        &self,
+        request: &mut Request,
+        n_bytes: usize,
+        parse: impl FnOnce(&mut Request) -> Result<(), Status> + Send,
+    ) -> Result<Answer, Status> {
+        let (started, labels, weight) = (std::time::Instant::now(), labels(request), Weight::of_bytes(n_bytes));
+        let admitted = async {
+            let identity = request.identity.clone();
+            let mut seat = self.admit(&identity).await?;
+            let _turn = if weight == Weight::Large { self.services.fairness.large_turn(&identity).await } else { None };
+            self.compute(weight, &identity, || parse(request)).await??;
+            self.run_admitted(request, &mut seat).await
+        };
+        let answer = traced(labels, admitted).await;
+        self.record(request, started, &answer);
+        answer
+    }
+
+    /// Updates the audit log and the metrics.
+    fn record(&self, request: &Request, started: std::time::Instant, answer: &Result<Answer, Status>) {
+        let (verb, resource) = labels(request);
+        self.audit(request, answer);
+        metrics::API_DURATION.with_label_values(&[verb]).observe(started.elapsed().as_secs_f64());
         let code = answer.as_ref().err().map(|status| status.code.to_string());
         metrics::API_REQUESTS.with_label_values(&[verb, resource, code.as_deref().unwrap_or("200")]).inc();
-        answer
     }
 
     /// Whether the caller may do this.
@@ -227,11 +329,14 @@ impl Front {
         }
     }
 
-    async fn run_admitted(&self, request: &Request) -> Result<Answer, Status> {
-        let mut seat = if request.is_authorized { Seat::default() } else { self.admit(&request.identity).await? };
-        let mut answer = self.run(request, &mut seat).await?;
+    async fn run_admitted(&self, request: &Request, seat: &mut Seat) -> Result<Answer, Status> {
+        let mut answer = self.run(request, seat).await?;
         if let (Answer::Reply(reply), true) = (&mut answer, request.served.kind.id.is_custom()) {
             self.present_reply(request, reply).await?;
+        }
+        if let Answer::Reply(Reply::Object { warnings, .. } | Reply::Value { warnings, .. }) = &mut answer {
+            warnings.truncate(WARNINGS_MAX);
+            warnings.iter_mut().for_each(|warning| *warning = warning.chars().take(WARNING_CHARS_MAX).collect());
         }
         Ok(answer)
     }
@@ -251,7 +356,8 @@ impl Front {
         while n_races <= RACES_MAX && n_calls <= CALLS_MAX {
             let turn = self.quota_turn(&key).await;
             let view = if fresh { self.store.read().await.map_err(unavailable)? } else { self.store.view() };
-            let step = match self.step(&request, &view, drawn) {
+            let weight = Front::weigh(&request, &view);
+            let step = match self.compute(weight, &request.identity, || self.step(&request, &view, drawn)).await? {
                 Step::Propose(txn, pending) if protection::may_grow(&request) => {
                     protection::check_size(&txn, &view, self.services.limits.state_bytes, protection::Writer::User)
                         .map_or_else(Step::Fail, |()| Step::Propose(txn, pending))

@@ -45,7 +45,7 @@ pub async fn open(front: &Front, call: &WorkerCall) -> Result<WorkerStream, Stat
 /// The stream as a byte stream. It ends when the result is dropped.
 pub fn as_io(WorkerStream { to_worker, mut from_worker }: WorkerStream) -> DuplexStream {
     let (near, far) = tokio::io::duplex(BUFFER_BYTES);
-    tokio::spawn(async move {
+    crate::spawn(async move {
         let (mut reader, mut writer) = tokio::io::split(far);
         let output = async {
             while let Ok(Some(data)) = receive(&mut from_worker).await {

@@ -59,6 +59,45 @@ impl Gates {
 pub(crate) struct Fairness {
     running: Gates,
     admitted: Gates,
+    /// One permit for each `BODY_UNIT_BYTES` of the bodies that are buffered.
+    bodies: Gates,
+    /// A parsed body takes up to 40 MB, so each user has one large one at a time.
+    large: Gates,
+}
+
+const BODY_UNIT_BYTES: usize = 64 << 10;
+/// 32 MiB for each user.
+const BODY_UNITS_MAX: usize = 512;
+
+/// Administrators and masters are exempt from fairness, so that an overload can be repaired.
+fn is_exempt(identity: &Identity) -> bool {
+    [Role::Admin, Role::Master].iter().any(|role| authz::roles::has(identity, *role))
+}
+
+/// The share of a user's buffer space that one body takes.
+pub struct Reservation {
+    /// `None` for an exempt user.
+    space: Option<Arc<Semaphore>>,
+    n_bytes: usize,
+    units: Vec<OwnedSemaphorePermit>,
+}
+
+impl Reservation {
+    /// Returns the space of a body that has been dropped.
+    pub fn release(&mut self) {
+        self.units.clear();
+    }
+
+    /// Counts further bytes of the body. It does not wait: unread data would block the other streams of the connection.
+    pub fn grow(&mut self, n_bytes: usize) -> Result<(), Status> {
+        self.n_bytes += n_bytes;
+        let Some(space) = &self.space else { return Ok(()) };
+        while self.units.len() < self.n_bytes / BODY_UNIT_BYTES {
+            let why = "this user has too many large requests in progress; try again later";
+            self.units.push(space.clone().try_acquire_owned().map_err(|_| Status::too_many_requests(why, 1))?);
+        }
+        Ok(())
+    }
 }
 
 /// Held while a request runs.
@@ -80,12 +119,23 @@ impl Fairness {
         Fairness {
             running: Gates::new(limits.concurrent_requests),
             admitted: Gates::new(limits.concurrent_requests + limits.queued_requests),
+            bodies: Gates::new(BODY_UNITS_MAX),
+            large: Gates::new(1),
         }
     }
 
-    /// Administrators and masters are exempt, so that an overload can be repaired.
+    pub(crate) fn reserve(&self, identity: &Identity) -> Reservation {
+        let space = if is_exempt(identity) { None } else { Some(self.bodies.get(&identity.user)) };
+        Reservation { space, n_bytes: 0, units: Vec::new() }
+    }
+
+    /// Waits until the user's earlier large request is complete.
+    pub(crate) async fn large_turn(&self, identity: &Identity) -> Option<OwnedSemaphorePermit> {
+        if is_exempt(identity) { None } else { self.large.wait(&identity.user).await }
+    }
+
     pub(crate) async fn admit(&self, identity: &Identity) -> Result<Seat, Status> {
-        if [Role::Admin, Role::Master].iter().any(|role| authz::roles::has(identity, *role)) {
+        if is_exempt(identity) {
             return Ok(Seat::default());
         }
         let rejected = || {
@@ -201,5 +251,17 @@ mod tests {
             };
             assert_eq!(writes.map(fits), expected, "after step {i}");
         }
+    }
+
+    #[test]
+    fn the_buffered_bodies_of_a_user_are_bounded() {
+        let fairness = Fairness::new(&Limits::default());
+        let [busy, other] = ["busy", "other"].map(|name| Identity::service_account("n", name));
+        let mut first = fairness.reserve(&busy);
+        first.grow(32 << 20).unwrap();
+        assert_eq!(fairness.reserve(&busy).grow(1 << 20).unwrap_err().code, 429);
+        assert!(fairness.reserve(&busy).grow(1 << 10).is_ok() && fairness.reserve(&other).grow(1 << 20).is_ok());
+        drop(first);
+        assert!(fairness.reserve(&busy).grow(1 << 20).is_ok());
     }
 }

@@ -165,6 +165,11 @@ const VALUE_BYTES: usize = size_of::<Value>();
 /// About how many objects fit in `PARSED_BYTES_MAX`, for error messages.
 pub const OBJECTS_MAX: usize = 50_000;
 
+/// The objects with at least one member in compact JSON.
+pub fn count_objects(compact: &[u8]) -> usize {
+    compact.windows(2).filter(|pair| pair == b"{\"").count()
+}
+
 fn spend<E: serde::de::Error>(room: &mut usize, n_bytes: usize) -> Result<(), E> {
     *room = room.saturating_sub(n_bytes);
     if *room == 0 { Err(E::custom("too many values")) } else { Ok(()) }

@@ -62,7 +62,10 @@ pub fn json_patch(object: &mut Value, patch: &Value) -> Result<(), Error> {
             }
             PatchOperation::Copy(copy) => {
                 let copied = object.pointer(copy.from.as_str()).unwrap_or(&Value::Null);
-                n_copied += copied.to_string().len();
+                let text = copied.to_string();
+                // A small object takes far more memory than its text.
+                n_copied +=
+                    text.len().max(json::count_objects(text.as_bytes()) * (COPIED_BYTES_MAX / json::OBJECTS_MAX));
                 json::depth(copied)
             }
             PatchOperation::Move(_) | PatchOperation::Remove(_) | PatchOperation::Test(_) => 0,

@@ -1,0 +1,112 @@
+//! Runs the CPU-heavy parts of requests away from the threads that serve other requests, a few at a time.
+
+use crate::protection::Gates;
+use objects::Status;
+use stdx::contain::{self, Unit};
+use tokio::runtime::{Handle, RuntimeFlavor};
+use tokio::sync::Semaphore;
+
+/// Work on less JSON than this takes about a millisecond.
+const LIGHT_BYTES_MAX: usize = 32 << 10;
+/// Work on more JSON than this can take tens of megabytes.
+const SLOW_BYTES_MAX: usize = 256 << 10;
+/// A master raises its priority for the sake of heartbeats. Large requests must not starve the host's other programs.
+const LARGE_NICENESS: i32 = 5;
+
+/// How much a piece of work can cost.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Weight {
+    Light,
+    /// It can take long, but needs little memory.
+    Slow,
+    Large,
+}
+
+impl Weight {
+    /// The weight of parsing and changing this much JSON.
+    pub fn of_bytes(n_bytes: usize) -> Weight {
+        match n_bytes {
+            0..LIGHT_BYTES_MAX => Weight::Light,
+            LIGHT_BYTES_MAX..SLOW_BYTES_MAX => Weight::Slow,
+            _ => Weight::Large,
+        }
+    }
+}
+
+pub(crate) struct Pool {
+    slow: Semaphore,
+    large: Semaphore,
+    /// A user occupies at most half of the slow slots.
+    users: Gates,
+}
+
+impl Pool {
+    pub(crate) fn new() -> Pool {
+        let n_cpus = std::thread::available_parallelism().map_or(1, usize::from);
+        let n_per_user = (n_cpus / 2).max(1);
+        Pool {
+            slow: Semaphore::new(2 * n_per_user),
+            large: Semaphore::new((n_cpus / 8).max(1)),
+            users: Gates::new(n_per_user),
+        }
+    }
+
+    pub(crate) async fn run<T: Send>(
+        &self,
+        weight: Weight,
+        user: &str,
+        work: impl FnOnce() -> T + Send,
+    ) -> Result<T, Status> {
+        // The simulator has one thread.
+        if weight == Weight::Light || Handle::current().runtime_flavor() != RuntimeFlavor::MultiThread {
+            return Ok(work());
+        }
+        let _turn = self.users.wait(user).await;
+        if weight == Weight::Slow {
+            let _slot = self.slow.acquire().await;
+            return Ok(tokio::task::block_in_place(work));
+        }
+        let _slot = self.large.acquire().await;
+        tokio::task::block_in_place(|| at_low_priority(work))
+    }
+}
+
+/// Uses a new thread, because raising a thread's priority again needs privileges.
+fn at_low_priority<T: Send>(work: impl FnOnce() -> T + Send) -> Result<T, Status> {
+    std::thread::scope(|scope| {
+        let thread = std::thread::Builder::new().name("large-request".into()).spawn_scoped(scope, || {
+            // On Linux this affects only the calling thread. It fails if the priority is lower already.
+            let _ = rustix::process::setpriority_process(None, LARGE_NICENESS);
+            contain::run(Unit::Request, work)
+        });
+        let joined = thread.map_err(|error| Status::unavailable(format!("cannot start a thread: {error}")))?.join();
+        let result = joined.unwrap_or_else(|payload| std::panic::resume_unwind(payload));
+        result.map_err(|panic| Status::internal(panic.to_string()))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::sync::{Arc, mpsc};
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn heavy_work_blocks_neither_the_runtime_nor_another_user() {
+        for weight in [Weight::Slow, Weight::Large] {
+            let (pool, (release, released)) = (Arc::new(Pool::new()), mpsc::channel());
+            let (started, has_started) = tokio::sync::oneshot::channel();
+            let own = pool.clone();
+            let busy = tokio::spawn(async move {
+                let work = move || started.send(()).map(|()| released.recv());
+                own.run(weight, "busy", work).await
+            });
+            has_started.await.unwrap();
+            tokio::spawn(async move { pool.run(Weight::Slow, "other", move || release.send(7)).await })
+                .await
+                .unwrap()
+                .unwrap()
+                .unwrap();
+            assert_eq!(busy.await.unwrap().unwrap(), Ok(Ok(7)));
+        }
+    }
+}
