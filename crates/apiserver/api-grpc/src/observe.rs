@@ -1,7 +1,7 @@
 //! Container status, typed: the watch of pods, told container by container.
 
 use crate::status::to_tonic;
-use crate::{identity, request, sender, streams};
+use crate::{Sender, request, sender, streams};
 use api::Verb;
 use api::watch::{Change, Watch};
 use front::{Answer, Front};
@@ -24,6 +24,11 @@ impl ObserveService {
     }
 }
 
+fn sender_to<T>(method: &str, request: &tonic::Request<T>) -> Result<Sender, Status> {
+    let (identity, origin) = sender(request)?;
+    Ok((identity, api::Origin { path: format!("/balsa.observe.v1.Observe/{method}"), ..origin }))
+}
+
 #[tonic::async_trait]
 impl Observe for ObserveService {
     type ContainersStream = streams::Outgoing<pb::ContainerEvent>;
@@ -31,14 +36,14 @@ impl Observe for ObserveService {
     type SearchLogsStream = streams::Outgoing<pb::LogBatch>;
 
     async fn explain(&self, raw: tonic::Request<pb::ExplainRequest>) -> Result<Response<pb::Explanation>, Status> {
-        crate::placement::explain(&self.front, &identity(&raw)?, raw.into_inner())
+        crate::placement::explain(&self.front, &sender_to("Explain", &raw)?, raw.into_inner())
             .await
             .map(Response::new)
             .map_err(|status| to_tonic(&status))
     }
 
     async fn plan(&self, raw: tonic::Request<pb::PlanRequest>) -> Result<Response<pb::PlanResponse>, Status> {
-        crate::placement::plan(&self.front, &identity(&raw)?, raw.into_inner())
+        crate::placement::plan(&self.front, &sender_to("Plan", &raw)?, raw.into_inner())
             .await
             .map(Response::new)
             .map_err(|status| to_tonic(&status))
@@ -48,7 +53,7 @@ impl Observe for ObserveService {
         &self,
         raw: tonic::Request<pb::SearchLogsRequest>,
     ) -> Result<Response<Self::SearchLogsStream>, Status> {
-        crate::search::search(&self.front, &identity(&raw)?, raw.into_inner()).map(Response::new)
+        crate::search::search(&self.front, &sender_to("SearchLogs", &raw)?, raw.into_inner()).map(Response::new)
     }
 
     async fn containers(

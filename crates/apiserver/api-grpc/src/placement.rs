@@ -1,6 +1,7 @@
 //! Explains and predicts the scheduler's decisions. Each call builds a model of its own, so it cannot disturb the leader's.
 
-use authz::{Attributes, Identity};
+use crate::Sender;
+use authz::Attributes;
 use front::Front;
 use objects::{Key, Kind, KindId, Status, Value, ValueExt, json, registry};
 use protos::observe as pb;
@@ -36,17 +37,20 @@ async fn compute<T: Send + 'static>(
     result.map_err(|error| Status::internal(error.to_string()))?.map_err(|panic| Status::internal(panic.to_string()))?
 }
 
-fn may_list(front: &Front, identity: &Identity, resource: &str) -> Result<(), Status> {
-    front.authorize(identity, &Attributes { verb: "list", resource: resource.into(), ..Attributes::default() })
+fn may_list(front: &Front, sender: &Sender, resource: &str) -> Result<(), Status> {
+    front.authorize_read(
+        (&sender.0, &sender.1),
+        &Attributes { verb: "list", resource: resource.into(), ..Attributes::default() },
+    )
 }
 
 pub(crate) async fn explain(
     front: &Front,
-    identity: &Identity,
+    sender: &Sender,
     request: pb::ExplainRequest,
 ) -> Result<pb::Explanation, Status> {
-    front.authorize(
-        identity,
+    front.authorize_read(
+        (&sender.0, &sender.1),
         &Attributes {
             verb: "get",
             resource: "pods".into(),
@@ -55,7 +59,7 @@ pub(crate) async fn explain(
             ..Attributes::default()
         },
     )?;
-    may_list(front, identity, "nodes")?;
+    may_list(front, sender, "nodes")?;
     compute(front, move |view| {
         let (key, mut model) = (Key::new(registry::POD, &request.namespace, &request.pod), Model::default());
         let pod = view.get(&key).ok_or_else(|| Status::not_found(registry::must(key.kind), &key.name))?.value();
@@ -297,14 +301,10 @@ fn rehearse(view: &View, request: &pb::PlanRequest, context: api::Context) -> Re
     Ok(pb::PlanResponse { placements: rehearsal.pods.iter().map(placement).collect(), warnings })
 }
 
-pub(crate) async fn plan(
-    front: &Front,
-    identity: &Identity,
-    request: pb::PlanRequest,
-) -> Result<pb::PlanResponse, Status> {
+pub(crate) async fn plan(front: &Front, sender: &Sender, request: pb::PlanRequest) -> Result<pb::PlanResponse, Status> {
     ["nodes", "pods", "limitranges", "resourcequotas"]
         .iter()
-        .try_for_each(|resource| may_list(front, identity, resource))?;
+        .try_for_each(|resource| may_list(front, sender, resource))?;
     let (now, mut rng) = (front.now(), front.rng());
     compute(front, move |view| rehearse(&view, &request, api::Context { now, rng: &mut rng })).await
 }

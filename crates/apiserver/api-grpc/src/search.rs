@@ -3,7 +3,7 @@
 use crate::status::to_tonic;
 use crate::streams::Outgoing;
 use api::WorkerCall;
-use authz::{Attributes, Identity};
+use authz::Attributes;
 use front::Front;
 use front::workers::{Frame, STDIN, STDOUT, WorkerStream};
 use futures::FutureExt;
@@ -143,13 +143,13 @@ async fn run(
 
 pub(crate) fn search(
     front: &Front,
-    identity: &Identity,
+    (identity, origin): &crate::Sender,
     request: SearchLogsRequest,
 ) -> Result<Outgoing<LogBatch>, tonic::Status> {
     let check = || {
         for (verb, resource) in [("list", "pods"), ("get", "pods/log")] {
-            front.authorize(
-                identity,
+            front.authorize_read(
+                (identity, origin),
                 &Attributes { verb, resource: resource.into(), namespace: &request.namespace, ..Attributes::default() },
             )?;
         }

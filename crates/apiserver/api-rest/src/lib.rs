@@ -124,6 +124,7 @@ impl Rest {
             .inspect_err(|status| self.front.audit_path(&identity, &origin, ("impersonate", &path), status.code))?;
         origin.impersonator = (impersonated != identity).then_some(identity);
         let identity = impersonated;
+        origin.path.clone_from(&path);
         let parts: Vec<&str> = path.split('/').filter(|part| !part.is_empty()).collect();
         let extension = aggregation::server_of(&self.front.store.view(), &parts);
         if let Some(spec) = extension {
@@ -137,13 +138,15 @@ impl Rest {
             ));
         }
         if monitoring::is_served(&parts) {
-            return monitoring::serve(&self.front, &identity, &parts, &request);
+            return monitoring::serve(&self.front, (&identity, &origin), &parts, &request);
         }
         if path == "/metrics/targets" && request.method() == Method::GET {
-            return self.authorize_path(&identity, "/metrics").map(|()| monitoring::targets(&self.front, &request));
+            return self
+                .authorize_path(&identity, &origin, "/metrics")
+                .map(|()| monitoring::targets(&self.front, &request));
         }
         if path == "/metrics" && request.method() == Method::GET {
-            self.authorize_path(&identity, &path)?;
+            self.authorize_path(&identity, &origin, &path)?;
             return Ok(axum::response::IntoResponse::into_response((
                 [(header::CONTENT_TYPE, telemetry::CONTENT_TYPE)],
                 (self.metrics)(),
@@ -159,7 +162,7 @@ impl Rest {
         match target {
             Target::Resource(target) => self.resource((identity, origin), target, request).await,
             Target::Document(parts) => {
-                self.authorize_path(&identity, &path)?;
+                self.authorize_path(&identity, &origin, &path)?;
                 if request.method() != Method::GET {
                     return Err(Status::method_not_allowed());
                 }
@@ -169,8 +172,8 @@ impl Rest {
         }
     }
 
-    fn authorize_path(&self, identity: &Identity, path: &str) -> Result<(), Status> {
-        self.front.authorize(identity, &Attributes { verb: "get", path, ..Attributes::default() })
+    fn authorize_path(&self, identity: &Identity, origin: &api::Origin, path: &str) -> Result<(), Status> {
+        self.front.authorize_read((identity, origin), &Attributes { verb: "get", path, ..Attributes::default() })
     }
 
     async fn resource(

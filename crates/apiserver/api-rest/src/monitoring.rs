@@ -64,13 +64,13 @@ impl Selection<'_> {
     fn render(
         &self,
         front: &Front,
-        identity: &Identity,
+        sender: (&Identity, &api::Origin),
         raw: &RawRequest,
         show: impl Fn(&Record) -> Option<Value>,
     ) -> Result<Vec<Value>, Status> {
         let (Selection { kind, group, namespace, name }, view) = (*self, front.store.view());
         let (verb, resource) = (if name.is_empty() { "list" } else { "get" }, registry::must(kind).plural.into());
-        front.authorize(identity, &Attributes { verb, group, resource, namespace, name, path: "" })?;
+        front.authorize_read(sender, &Attributes { verb, group, resource, namespace, name, path: "" })?;
         if !name.is_empty() {
             return Ok(view
                 .get(&Key::new(kind, namespace, name))
@@ -95,7 +95,12 @@ impl Selection<'_> {
     }
 }
 
-pub(crate) fn serve(front: &Front, identity: &Identity, parts: &[&str], raw: &RawRequest) -> Result<Response, Status> {
+pub(crate) fn serve(
+    front: &Front,
+    sender: (&Identity, &api::Origin),
+    parts: &[&str],
+    raw: &RawRequest,
+) -> Result<Response, Status> {
     let respond = |document: Value| Ok(json_response(200, document.to_string()));
     let unknown = || Status::new(404, "NotFound", "the server could not find the requested resource");
     let (is_history, rest) = match parts {
@@ -133,7 +138,7 @@ pub(crate) fn serve(front: &Front, identity: &Identity, parts: &[&str], raw: &Ra
         true => Some(documents::points(record, &usage.read())),
         false => documents::metrics(record, &usage.read(), now),
     };
-    let mut items = Selection { kind, group, namespace, name }.render(front, identity, raw, show)?;
+    let mut items = Selection { kind, group, namespace, name }.render(front, sender, raw, show)?;
     match name {
         "" if is_history => respond(json!({"items": items})),
         "" => {

@@ -66,6 +66,8 @@ pub enum Patch {
 #[derive(Clone, Debug, Default)]
 pub struct Origin {
     pub user_agent: String,
+    /// The path of the URL or the gRPC method, for a request that the pipeline does not serve.
+    pub path: String,
     pub address: Option<std::net::IpAddr>,
     /// The caller, if the request's identity is one that it impersonates.
     pub impersonator: Option<Identity>,

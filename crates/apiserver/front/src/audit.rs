@@ -14,6 +14,7 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 use telemetry::metrics::AUDIT_EVENTS;
 
 const QUEUE_MAX: usize = 16_384;
+const QUERY_CHARS_MAX: usize = 8_192;
 
 pub struct Settings {
     pub path: PathBuf,
@@ -81,7 +82,15 @@ fn uri_of(request: &Request) -> String {
         &request.name,
         &request.subresource,
     ];
-    parts.iter().filter(|part| !part.is_empty()).flat_map(|part| ["/", part]).collect()
+    let path: String = parts.iter().filter(|part| !part.is_empty()).flat_map(|part| ["/", part]).collect();
+    let path = format!("{path:.1024}");
+    if request.params.is_empty() {
+        return path;
+    }
+    // The command of an exec comes first, so that other parameters cannot push it past the limit.
+    let (command, others): (Vec<_>, Vec<_>) = request.params.iter().partition(|(name, _)| name == "command");
+    let query = form_urlencoded::Serializer::new(String::new()).extend_pairs(command).extend_pairs(others).finish();
+    format!("{path}?{query:.QUERY_CHARS_MAX$}")
 }
 
 impl Front {
@@ -107,6 +116,25 @@ impl Front {
         }
     }
 
+    /// Authorizes a read that is not served by the pipeline. A denial is always logged, and so is access to logs.
+    pub fn authorize_read(&self, sender: (&Identity, &Origin), attributes: &authz::Attributes) -> Result<(), Status> {
+        let result = self.authorize(sender.0, attributes);
+        let is_notable = result.is_err() || attributes.resource == "pods/log";
+        let Some(log) = self.services.audit.as_ref().filter(|log| log.reads || is_notable) else { return result };
+        let mut event =
+            json!({"verb": attributes.verb, "responseStatus": {"code": if result.is_ok() { 200 } else { 403 }}});
+        if attributes.path.is_empty() {
+            let (resource, subresource) = attributes.resource.split_once('/').unwrap_or((&attributes.resource, ""));
+            event["objectRef"] = json!({
+                "apiGroup": attributes.group, "resource": resource, "subresource": subresource,
+                "namespace": format!("{:.253}", attributes.namespace), "name": format!("{:.253}", attributes.name),
+            });
+        }
+        event["requestURI"] = format!("{:.1024}", sender.1.path).into();
+        self.write_audit(log, sender, event);
+        result
+    }
+
     pub(crate) fn audit(&self, request: &Request, answer: &Result<Answer, Status>) {
         let Some(log) = self
             .services
@@ -130,9 +158,11 @@ impl Front {
         }
         let generated: Option<Value> =
             created.filter(|_| request.object_name().is_empty()).and_then(|json| serde_json::from_slice(json).ok());
-        let name = generated.as_ref().map_or(request.object_name(), |object| object.text("metadata.name"));
+        let target = request.target_name();
+        let named = if target.is_empty() { request.object_name() } else { &target };
+        let name = generated.as_ref().map_or(named, |object| object.text("metadata.name"));
         let mut event = json!({
-            "verb": request.verb.name(), "requestURI": format!("{:.1024}", uri_of(request)), "responseStatus": {"code": code},
+            "verb": request.verb.name(), "requestURI": uri_of(request), "responseStatus": {"code": code},
             "objectRef": {"apiGroup": served.group, "apiVersion": served.version, "resource": served.kind.plural, "subresource": request.subresource, "namespace": format!("{:.253}", request.namespace), "name": format!("{name:.253}")},
         });
         if request.options.dry_run {

@@ -23,13 +23,18 @@ impl Front {
     }
 }
 
+/// The real caller of a request whose `Caller` it impersonates. An extension of such a request.
+#[derive(Clone, Debug)]
+pub struct Impersonator(pub authz::Identity);
+
 /// Where a request came from.
 pub fn origin(headers: &http::HeaderMap, extensions: &http::Extensions) -> api::Origin {
     let user_agent = headers.get(http::header::USER_AGENT).and_then(|agent| agent.to_str().ok()).unwrap_or("");
     api::Origin {
         user_agent: user_agent.chars().take(256).collect(),
         address: extensions.get::<Peer>().map(|peer| peer.0),
-        impersonator: None,
+        impersonator: extensions.get::<Impersonator>().map(|caller| caller.0.clone()),
+        path: String::new(),
     }
 }
 

@@ -4,6 +4,7 @@
 pub mod audit;
 pub mod bearer;
 mod calls;
+pub mod finish;
 pub mod gathered;
 pub mod listen;
 mod outgoing;

@@ -1,28 +1,31 @@
 //! What every request passes before its service: authentication, the role table, auditing and tracing.
 
 use axum::Router;
+use axum::body::{Body, Bytes};
 use axum::extract::{Request, State};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use front::Front;
+use front::finish::Finishing;
 use front::listen::Caller;
+use futures::StreamExt;
+use parking_lot::Mutex;
+use std::sync::Arc;
 
 /// gRPC and REST on one port, told apart by content type. REST asks for each request itself.
 pub(crate) fn faces(front: &Front, grpc: Router, rest: Router) -> Router {
     let grpc = grpc.layer(axum::middleware::from_fn(guard)).layer(from_fn_with_state(front.clone(), audited));
+    let grpc = grpc.layer(from_fn_with_state(front.clone(), metered));
     let choose = move |request: Request| {
         let is_grpc = request
             .headers()
             .get(http::header::CONTENT_TYPE)
             .is_some_and(|v| v.as_bytes().starts_with(b"application/grpc"));
-        let (grpc, rest) = (grpc.clone(), rest.clone());
+        let may_write = if is_grpc { is_unary_write(request.uri().path()) } else { !request.method().is_safe() };
+        let served = tower::ServiceExt::oneshot(if is_grpc { grpc.clone() } else { rest.clone() }, request);
         async move {
-            use tower::ServiceExt;
-            let router = if is_grpc { grpc } else { rest };
-            match router.oneshot(request).await {
-                Ok(response) => response,
-                Err(never) => match never {},
-            }
+            let Ok(response) = if may_write { Finishing::new(served).await } else { served.await };
+            response
         }
     };
     Router::new()
@@ -30,6 +33,32 @@ pub(crate) fn faces(front: &Front, grpc: Router, rest: Router) -> Router {
         .layer(axum::middleware::from_fn(api_grpc::envelope))
         .layer(axum::middleware::from_fn(crate::monitoring::traced))
         .layer(from_fn_with_state(front.clone(), front::bearer::authenticate))
+}
+
+fn is_unary_write(path: &str) -> bool {
+    let method = path.strip_prefix("/balsa.objects.v1.Objects/");
+    matches!(method, Some("Create" | "Update" | "Patch" | "Delete")) || path.starts_with("/balsa.cluster.")
+}
+
+/// Counts the message of a gRPC call against the caller's buffer space. Streams from the client are not buffered.
+async fn metered(State(front): State<Front>, request: Request, next: Next) -> Response {
+    let path = request.uri().path();
+    let is_stream = path.starts_with("/balsa.dispatch.") || path.ends_with("/Exec");
+    let caller = request.extensions().get::<Caller>().and_then(|caller| caller.0.as_ref());
+    let Some(identity) = caller else { return next.run(request).await };
+    if is_stream {
+        return next.run(request).await;
+    }
+    let reservation = Arc::new(Mutex::new(front.reserve(identity)));
+    let counting = reservation.clone();
+    let count = move |data: Result<Bytes, axum::Error>| -> Result<Bytes, axum::BoxError> {
+        let data = data?;
+        counting.lock().grow(data.len()).map_err(|status| api_grpc::to_tonic(&status))?;
+        Ok(data)
+    };
+    let response = next.run(request.map(|body| Body::from_stream(body.into_data_stream().map(count)))).await;
+    drop(reservation);
+    response
 }
 
 /// The role table at the door of every gRPC service. It does not ask what a request says of its
