@@ -9,7 +9,6 @@ mod exec;
 mod failure;
 #[cfg(test)]
 mod fuzz;
-mod impersonate;
 mod monitoring;
 mod parameters;
 mod partial;
@@ -119,7 +118,7 @@ impl Rest {
         }
         let identity = caller.ok_or_else(Status::unauthorized)?;
         let mut origin = front::bearer::origin(request.headers(), request.extensions());
-        let impersonated = impersonate::identity(&self.front.store.view(), identity.clone(), request.headers());
+        let impersonated = front::impersonate::identity(&self.front.store.view(), identity.clone(), request.headers());
         let impersonated = impersonated
             .inspect_err(|status| self.front.audit_path(&identity, &origin, ("impersonate", &path), status.code))?;
         origin.impersonator = (impersonated != identity).then_some(identity);

@@ -6,6 +6,7 @@ pub mod bearer;
 mod calls;
 pub mod finish;
 pub mod gathered;
+pub mod impersonate;
 pub mod listen;
 mod outgoing;
 pub mod pod_connection;

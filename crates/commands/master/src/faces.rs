@@ -15,7 +15,8 @@ use std::sync::Arc;
 /// gRPC and REST on one port, told apart by content type. REST asks for each request itself.
 pub(crate) fn faces(front: &Front, grpc: Router, rest: Router) -> Router {
     let grpc = grpc.layer(axum::middleware::from_fn(guard)).layer(from_fn_with_state(front.clone(), audited));
-    let grpc = grpc.layer(from_fn_with_state(front.clone(), metered));
+    let grpc =
+        grpc.layer(from_fn_with_state(front.clone(), metered)).layer(from_fn_with_state(front.clone(), impersonated));
     let choose = move |request: Request| {
         let is_grpc = request
             .headers()
@@ -33,6 +34,27 @@ pub(crate) fn faces(front: &Front, grpc: Router, rest: Router) -> Router {
         .layer(axum::middleware::from_fn(api_grpc::envelope))
         .layer(axum::middleware::from_fn(crate::monitoring::traced))
         .layer(from_fn_with_state(front.clone(), front::bearer::authenticate))
+}
+
+/// Applies the impersonation headers of a gRPC call, as REST does.
+async fn impersonated(State(front): State<Front>, mut request: Request, next: Next) -> Response {
+    let Some(caller) = request.extensions().get::<Caller>().and_then(|caller| caller.0.clone()) else {
+        return next.run(request).await;
+    };
+    let asked = front::impersonate::identity(&front.store.view(), caller.clone(), request.headers());
+    match asked {
+        Ok(identity) if identity == caller => {}
+        Ok(identity) => {
+            request.extensions_mut().insert(Caller(Some(identity)));
+            request.extensions_mut().insert(front::bearer::Impersonator(caller));
+        }
+        Err(status) => {
+            let origin = front::bearer::origin(request.headers(), request.extensions());
+            front.audit_path(&caller, &origin, ("impersonate", request.uri().path()), status.code);
+            return api_grpc::to_tonic(&status).into_http();
+        }
+    }
+    next.run(request).await
 }
 
 fn is_unary_write(path: &str) -> bool {

@@ -8,7 +8,7 @@ use objects::Status;
 use state::View;
 
 /// In whose name the request is to be carried out: the caller's own, unless headers ask for another's.
-pub(crate) fn identity(view: &View, caller: Identity, headers: &HeaderMap) -> Result<Identity, Status> {
+pub fn identity(view: &View, caller: Identity, headers: &HeaderMap) -> Result<Identity, Status> {
     let all = |name: &str| -> Vec<String> {
         headers.get_all(name).iter().map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned()).collect()
     };
