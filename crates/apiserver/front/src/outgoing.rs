@@ -16,6 +16,12 @@ fn service_of(host: &str) -> Option<(&str, &str)> {
     Some((namespace, name))
 }
 
+/// The `caBundle` of an APIService. It is empty only if the field is: the cluster's CA must not stand in for a bad one.
+fn ca_bundle(spec: &Value) -> io::Result<String> {
+    let decoded = BASE64_STANDARD.decode(spec.text("caBundle")).ok().and_then(|bytes| String::from_utf8(bytes).ok());
+    decoded.ok_or_else(|| io::Error::other("spec.caBundle must be PEM certificates, encoded in base64"))
+}
+
 /// How long a master uses one certificate for the servers of APIServices.
 const PROXY_CERTIFICATE_MS: i64 = 3_600_000;
 
@@ -63,8 +69,7 @@ impl Front {
                     .1
             }
         };
-        let bundle =
-            String::from_utf8(BASE64_STANDARD.decode(spec.text("caBundle")).unwrap_or_default()).unwrap_or_default();
+        let bundle = ca_bundle(spec)?;
         let config = match spec.at("insecureSkipTLSVerify") == true {
             true => pki::tls::unverified_client_as(credential),
             false => pki::tls::client(
@@ -76,5 +81,16 @@ impl Front {
         let host = format!("{}.{}.svc", spec.text("service.name"), spec.text("service.namespace"));
         let port = spec.at("service.port").as_u64().and_then(|port| port.try_into().ok()).unwrap_or(443);
         Ok((host, port, outbound::Trust(config.map_err(io::Error::other)?.into())))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_undecodable_bundle_is_an_error() {
+        let bundle = |text: &str| ca_bundle(&objects::json!({"caBundle": text})).ok();
+        assert_eq!(["", "YQ==", "/w==", "?"].map(bundle), [Some(String::new()), Some("a".into()), None, None]);
     }
 }
