@@ -174,6 +174,9 @@ async fn serve(config: WorkerConfig, dir: DataDir) -> Result<()> {
             "address is a host name, so other workers cannot route to this node's pods; set an IP address"
         );
     }
+    for label in config.labels.keys().filter(|key| objects::kinds::node::is_restricted_label(key)) {
+        tracing::warn!(label, "labels: a worker cannot set this label; set it with `kubectl label node`");
+    }
     let node = NodeOptions {
         name: config.name.clone(),
         address: config.address.clone(),

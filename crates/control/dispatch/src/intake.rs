@@ -69,6 +69,7 @@ pub(crate) async fn hello(front: &Front, name: &str, hello: &pb::Hello) -> Resul
             &format!("this certificate is for node {name}"),
         ));
     }
+    keep_what_a_worker_may_set(&mut reported);
     let unavailable = |error: store::Error| Status::unavailable(error.to_string());
     let view = front.store.read().await.map_err(unavailable)?;
     let key = Key::new(registry::NODE, "", name);
@@ -101,6 +102,14 @@ pub(crate) async fn hello(front: &Front, name: &str, hello: &pb::Hello) -> Resul
     })
     .await
     .map_err(unavailable)
+}
+
+/// Workloads are isolated by `node-restriction.kubernetes.io` labels, so only the API can set them. A worker also does
+/// not choose its pod range, owners or finalizers.
+fn keep_what_a_worker_may_set(node: &mut Value) {
+    node.object("metadata").retain(|field, _| ["name", "labels"].contains(&field.as_str()));
+    node.object("spec").retain(|field, _| ["taints", "unschedulable"].contains(&field.as_str()));
+    node.object("metadata.labels").retain(|key, _| !objects::kinds::node::is_restricted_label(key));
 }
 
 fn set_capabilities(node: &mut Value, hello: &pb::Hello) {
@@ -306,5 +315,15 @@ mod tests {
         assert_eq!(refused.message, "pod status: containerStatuses[0].restartCount: Invalid value: expected int32");
         assert!(parse("node status", "io.k8s.api.core.v1.NodeStatus", br#"{"capacity": {"cpu": "lots"}}"#).is_err());
         assert!(pod("[]").is_err());
+    }
+
+    #[test]
+    fn a_worker_cannot_set_restricted_labels_or_its_pod_range() {
+        let labels =
+            json!({"a": "1", "node-restriction.kubernetes.io/pci": "1", "x.node-restriction.kubernetes.io/y": "1"});
+        let mut node =
+            json!({"metadata": {"name": "n", "labels": labels, "finalizers": ["f"]}, "spec": {"podCIDR": "0.0.0.0/0"}});
+        keep_what_a_worker_may_set(&mut node);
+        assert_eq!(node, json!({"metadata": {"name": "n", "labels": {"a": "1"}}, "spec": {}}));
     }
 }

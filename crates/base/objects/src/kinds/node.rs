@@ -239,3 +239,9 @@ pub fn validate_update(new: &Value, old: &Value, errors: &mut FieldErrors) {
         }
     }
 }
+
+/// Whether a label is one that a worker may not set on its own Node.
+pub fn is_restricted_label(key: &str) -> bool {
+    let Some((prefix, _)) = key.split_once('/') else { return false };
+    prefix == "node-restriction.kubernetes.io" || prefix.ends_with(".node-restriction.kubernetes.io")
+}
