@@ -17,6 +17,7 @@ pub mod kinds;
 pub mod meaning;
 pub mod needs;
 pub mod patch;
+pub mod promql;
 pub mod quantity;
 pub mod record;
 pub mod references;

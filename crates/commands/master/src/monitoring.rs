@@ -8,7 +8,7 @@ use dispatch::Hub;
 use front::Front;
 use futures::StreamExt;
 use metering::Point;
-use objects::kinds::autoscaler::{amount, query, source_field, target_field};
+use objects::kinds::autoscaler::{amount, source_field, target_field};
 use objects::monitoring::{self, Settings};
 use objects::{Value, ValueExt, registry};
 use std::collections::BTreeSet;
@@ -83,6 +83,7 @@ async fn run_queries(front: Front) {
     let usage = front.workers.usage();
     loop {
         let (mut queries, is_leader) = (BTreeSet::new(), front.store.leadership().borrow().active.is_some());
+        let settings = Settings::of(&front.store.view());
         for autoscaler in front
             .store
             .view()
@@ -91,10 +92,10 @@ async fn run_queries(front: Front) {
             .map(|record| record.value())
         {
             let external = autoscaler.items("spec.metrics").iter().filter(|metric| metric.text("type") == "External");
-            queries.extend(external.filter_map(|metric| query(&autoscaler, metric).ok()));
+            queries.extend(external.filter_map(|metric| settings.query(&autoscaler, metric).ok()));
         }
         usage.write().queries.retain(|query, _| queries.contains(query));
-        let base = Settings::of(&front.store.view()).prometheus_url;
+        let base = settings.prometheus_url;
         let run = |query: String| {
             let (front, base) = (front.clone(), base.clone());
             async move {

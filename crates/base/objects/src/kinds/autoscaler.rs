@@ -138,7 +138,7 @@ pub fn unsupported(autoscaler: &Value, metric: &Value) -> Option<String> {
         "Object" => {
             (!is_request_rate).then(|| format!("the only Object metric is {REQUEST_RATE} of an Ingress or a Service"))
         }
-        "External" => query(autoscaler, metric).err(),
+        "External" => crate::monitoring::Settings::default().query(autoscaler, metric).err(),
         _ => Some("Pods metrics are not supported; use an External metric with an AverageValue target".into()),
     }
 }

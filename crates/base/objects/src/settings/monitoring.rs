@@ -5,12 +5,15 @@ use crate::{FieldErrors, Key, Value, ValueExt, json, registry};
 
 pub const NAME: &str = "balsa-monitoring";
 pub const PROMETHEUS_URL: &str = "prometheusURL";
+const UNRESTRICTED: &str = "unrestrictedQueryNamespaces";
 const TRACES_URL: &str = "tracesURL";
 const TRACE_PERCENT: &str = "traceSamplePercent";
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Settings {
     pub prometheus_url: Option<String>,
+    /// The namespaces whose autoscalers can read the series of all namespaces.
+    pub unrestricted: Vec<String>,
     /// The full URL of an OTLP/HTTP endpoint.
     pub traces_url: Option<String>,
     pub trace_percent: f64,
@@ -35,15 +38,26 @@ impl Settings {
                     errors.invalid(path, value, "must be an http or https URL without credentials or a query")
                 }
                 PROMETHEUS_URL => settings.prometheus_url = Some(text.trim_end_matches('/').into()),
+                UNRESTRICTED => settings.unrestricted = text.split(',').map(|name| name.trim().into()).collect(),
                 TRACES_URL => settings.traces_url = Some(text.into()),
                 TRACE_PERCENT => match text.parse().ok().filter(|percent| (0.0..=100.0).contains(percent)) {
                     Some(percent) => settings.trace_percent = percent,
                     None => errors.invalid(path, value, "must be a number from 0 to 100"),
                 },
-                _ => errors.unsupported(path, &json!(key), &[PROMETHEUS_URL, TRACE_PERCENT, TRACES_URL]),
+                _ => errors.unsupported(path, &json!(key), &[PROMETHEUS_URL, TRACE_PERCENT, TRACES_URL, UNRESTRICTED]),
             }
         }
         settings
+    }
+
+    /// The query that is sent for a metric of an autoscaler.
+    pub fn query(&self, autoscaler: &Value, metric: &Value) -> Result<String, String> {
+        let query = crate::kinds::autoscaler::query(autoscaler, metric)?;
+        let namespace = autoscaler.text("metadata.namespace");
+        if self.unrestricted.iter().any(|name| name == namespace) {
+            return Ok(query);
+        }
+        crate::promql::restrict(&query, namespace)
     }
 
     pub fn of(objects: &dyn Objects) -> Settings {

@@ -4,7 +4,7 @@ use super::formula::{self, Pod, Reading, Tolerance};
 use crate::Context;
 use crate::workloads::replicaset::{is_active, ready_since};
 use metering::History;
-use objects::kinds::autoscaler::{amount, query, source_field, target_field, unsupported};
+use objects::kinds::autoscaler::{amount, source_field, target_field, unsupported};
 use objects::kinds::node::{CAPABILITY_INGRESS, condition, has_capability};
 use objects::kinds::pod::is_sidecar;
 use objects::{Key, Record, Timestamp, Value, ValueExt, json, registry};
@@ -179,7 +179,7 @@ fn of_one_value(
         _ => {
             let result = history
                 .queries
-                .get(&query(subject.autoscaler, metric)?)
+                .get(&objects::monitoring::Settings::of(context.view).query(subject.autoscaler, metric)?)
                 .filter(|(at, _)| context.now.since_ms(*at).abs() < metering::FRESH_MS);
             (result.ok_or("the query has no recent result")?.1.clone()?, None)
         }
