@@ -64,7 +64,8 @@ async fn handle(State(rest): State<Arc<Rest>>, request: RawRequest) -> Response 
     }
 }
 
-fn failure(status: &Status) -> Response {
+/// The response for an error.
+pub fn failure(status: &Status) -> Response {
     let mut response = json_response(status.code, failure::body(status));
     if let Some(seconds) = status.retry_after_s {
         response.headers_mut().insert(header::RETRY_AFTER, seconds.into());

@@ -3,15 +3,18 @@
 use crate::gathered::Gathered;
 use authz::Identity;
 use axum::Router;
-use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::rt::TokioIo;
 use std::net::{IpAddr, SocketAddr};
+use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::ServerConfig;
+use tokio_rustls::server::TlsStream;
 use tower::Service;
 
 /// A client that does not finish its TLS handshake by then is dropped.
@@ -67,15 +70,35 @@ impl Ends {
     }
 }
 
+/// What a listener serves, and how.
+#[derive(Clone)]
+pub struct Served {
+    pub router: Router,
+    pub intake: Intake,
+    /// The threads for requests. The connections of users with a certificate move there. With it, each connection is
+    /// also a panic boundary. `None` for the Raft listener.
+    pub requests: Option<Handle>,
+}
+
+/// An extension of a request whose connection is served by the listener's own threads.
+#[derive(Clone, Copy, Debug)]
+pub struct OnListener;
+
+/// Spawns the streams of HTTP/2 connections.
+#[derive(Clone, Copy)]
+struct Streams {
+    is_contained: bool,
+}
+
+impl<F: Future<Output: Send> + Send + 'static> hyper::rt::Executor<F> for Streams {
+    fn execute(&self, stream: F) {
+        if self.is_contained { crate::spawn(stream) } else { drop(tokio::spawn(stream)) }
+    }
+}
+
 /// Serves `router` until `ends` says so and every connection has ended. `tls` is watched, so that renewed certificates
 /// are used for new connections.
-pub async fn serve(
-    listener: TcpListener,
-    tls: watch::Receiver<Arc<ServerConfig>>,
-    router: Router,
-    intake: Intake,
-    mut ends: Ends,
-) {
+pub async fn serve(listener: TcpListener, tls: watch::Receiver<Arc<ServerConfig>>, served: Served, mut ends: Ends) {
     let slots = Arc::new(tokio::sync::Semaphore::new(CONNECTIONS_MAX as usize));
     loop {
         let slot = slots.clone().acquire_owned().await.expect("the semaphore is never closed");
@@ -98,28 +121,62 @@ pub async fn serve(
             }
         };
         let acceptor = TlsAcceptor::from(tls.borrow().clone());
-        let (router, ends) = (router.clone(), ends.clone());
-        // A listener of both families shows an IPv4 address mapped into IPv6.
-        let own = stream.local_addr().map(|address| address.ip().to_canonical()).ok();
-        let mut leaving = ends.leaving.clone();
+        let (served, ends) = (served.clone(), ends.clone());
         tokio::spawn(async move {
-            let _slot = slot;
-            tokio::select! {
-                () = connection(stream, peer, acceptor, router, intake, ends.stop) => {}
-                () = left(&mut leaving, own) => tracing::debug!(%peer, "address is moving; connection closed"),
+            let Some(mut stream) = handshake(stream, peer, acceptor, served.intake, ends.stop.clone()).await else {
+                return;
+            };
+            let certificate = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
+            let caller = Caller(certificate.and_then(|der| pki::identity_of(der).ok()));
+            // Workers' sessions stay here, and so do callers without a certificate, who may be health checks.
+            let is_user = caller.0.as_ref().is_some_and(|identity| identity.node().is_none());
+            let moved = if is_user { served.requests.clone() } else { None };
+            if let Some(Err(error)) = moved.as_ref().map(|runtime| register(&mut stream, runtime)) {
+                return tracing::warn!(%peer, %error, "cannot move a connection to the request threads");
+            }
+            let is_contained = served.requests.is_some();
+            let on_listener = is_contained && moved.is_none();
+            let serving = async move {
+                let (_slot, mut leaving) = (slot, ends.leaving);
+                // A listener of both families shows an IPv4 address mapped into IPv6.
+                let own = stream.get_ref().0.get_ref().local_addr().map(|address| address.ip().to_canonical()).ok();
+                tokio::select! {
+                    () = connection(stream, Client { peer, caller, on_listener }, served, ends.stop) => {}
+                    () = left(&mut leaving, own) => tracing::debug!(%peer, "address is moving; connection closed"),
+                }
+            };
+            match moved {
+                Some(runtime) => drop(runtime.spawn(crate::contained(Box::pin(serving)))),
+                None if is_contained => crate::contained(Box::pin(serving)).await,
+                None => Box::pin(serving).await,
             }
         });
     }
 }
 
-async fn connection(
-    stream: tokio::net::TcpStream,
+type Stream = TlsStream<BufReader<TcpStream>>;
+
+/// The other end of a connection.
+struct Client {
+    peer: SocketAddr,
+    caller: Caller,
+    on_listener: bool,
+}
+
+/// Makes the threads of `runtime` wait for the socket, which saves a wake-up for each request.
+fn register(stream: &mut Stream, runtime: &Handle) -> std::io::Result<()> {
+    let (socket, _entered) = (stream.get_mut().0.get_mut(), runtime.enter());
+    *socket = TcpStream::from_std(socket.as_fd().try_clone_to_owned()?.into())?;
+    Ok(())
+}
+
+async fn handshake(
+    stream: TcpStream,
     peer: SocketAddr,
     acceptor: TlsAcceptor,
-    router: Router,
     intake: Intake,
     mut stop: watch::Receiver<bool>,
-) {
+) -> Option<Stream> {
     if let Err(error) = stream.set_nodelay(true) {
         tracing::debug!(%peer, %error, "cannot set TCP_NODELAY");
     }
@@ -127,24 +184,30 @@ async fn connection(
     let handshake = tokio::time::timeout(HANDSHAKE_MAX, acceptor.accept(stream).into_fallible());
     let shaken = tokio::select! {
         shaken = handshake => shaken,
-        () = stopped(&mut stop) => return,
+        () = stopped(&mut stop) => return None,
     };
-    let stream = match shaken {
-        Ok(Ok(stream)) => stream,
+    match shaken {
+        Ok(Ok(stream)) => return Some(stream),
         Ok(Err((error, stream))) => {
             tracing::debug!(%peer, %error, "TLS handshake failed");
-            return part(stream.into_inner()).await;
+            part(stream.into_inner()).await;
         }
-        Err(_) => return tracing::debug!(%peer, "TLS handshake timed out"),
-    };
-    let certificate = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
-    let caller = Caller(certificate.and_then(|der| pki::identity_of(der).ok()));
+        Err(_) => tracing::debug!(%peer, "TLS handshake timed out"),
+    }
+    None
+}
+
+async fn connection(stream: Stream, client: Client, served: Served, mut stop: watch::Receiver<bool>) {
+    let (Served { router, intake, requests }, peer) = (served, client.peer);
     let service = hyper::service::service_fn(move |mut request: hyper::Request<hyper::body::Incoming>| {
-        request.extensions_mut().insert(caller.clone());
+        request.extensions_mut().insert(client.caller.clone());
         request.extensions_mut().insert(Peer(peer.ip().to_canonical()));
+        if client.on_listener {
+            request.extensions_mut().insert(OnListener);
+        }
         router.clone().call(request)
     });
-    let mut builder = hyper_util::server::conn::auto::Builder::new(TokioExecutor::new());
+    let mut builder = hyper_util::server::conn::auto::Builder::new(Streams { is_contained: requests.is_some() });
     builder.http2().max_concurrent_streams(1000).keep_alive_interval(Some(Duration::from_secs(10)));
     // A master that was frozen or starved finds many requests given up at once, by as many clients as share
     // a connection. By default the 21st ends it for all of them.

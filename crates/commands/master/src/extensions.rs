@@ -1,6 +1,7 @@
 //! The leader's work that needs keys or the network, and so is no controller: issuing credentials, and probing the
 //! servers of APIServices.
 
+use crate::threads::supervise;
 use anyhow::{Context, Result};
 use authn::upkeep;
 use front::{Front, Services};
@@ -9,6 +10,7 @@ use objects::{KindId, Record, Revision, Value, ValueExt, json, registry};
 use state::{Op, Outcome, Txn, View};
 use std::sync::Arc;
 use std::time::Duration;
+use stdx::contain::{self, Unit};
 
 const RETRY: Duration = Duration::from_millis(250);
 const PROBE_EVERY: Duration = Duration::from_secs(3);
@@ -42,12 +44,16 @@ fn credentials_due(front: &Front, view: &View, since: Option<Revision>) -> Vec<O
         accounts.iter().map(|event| event.key.namespace.as_str()).collect();
     secrets.extend(namespaces.into_iter().flat_map(|namespace| view.list(registry::SECRET, namespace, None)).cloned());
     let mut ops = Vec::from_iter(upkeep::signing_key(view, &mut context));
-    ops.extend(secrets.iter().filter_map(|secret| upkeep::token_secret(secret, view, &front.services.authenticator)));
-    ops.extend(
-        changed(view, registry::SIGNING_REQUEST, since)
-            .iter()
-            .filter_map(|request| upkeep::signing_request(request, view, &context)),
-    );
+    for secret in secrets {
+        let filled =
+            contain::run(Unit::Reconcile, || upkeep::token_secret(&secret, view, &front.services.authenticator));
+        ops.extend(filled.unwrap_or_default());
+    }
+    for request in changed(view, registry::SIGNING_REQUEST, since) {
+        ops.extend(
+            contain::run(Unit::Reconcile, || upkeep::signing_request(&request, view, &context)).unwrap_or_default(),
+        );
+    }
     ops
 }
 
@@ -123,6 +129,7 @@ async fn probe_servers(front: Front) {
 }
 
 pub(crate) fn start(front: &Front) {
-    tokio::spawn(issue_credentials(front.clone()));
-    tokio::spawn(probe_servers(front.clone()));
+    let (issuing, probing) = (front.clone(), front.clone());
+    supervise(move || issue_credentials(issuing.clone()));
+    supervise(move || probe_servers(probing.clone()));
 }

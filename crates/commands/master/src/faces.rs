@@ -7,10 +7,13 @@ use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use front::Front;
 use front::finish::Finishing;
-use front::listen::Caller;
+use front::listen::{Caller, OnListener};
 use futures::StreamExt;
 use parking_lot::Mutex;
 use std::sync::Arc;
+use stdx::contain::{self, Unit};
+use tokio::runtime::Handle;
+use tokio_util::task::AbortOnDropHandle;
 
 /// gRPC and REST on one port, told apart by content type. REST asks for each request itself.
 pub(crate) fn faces(front: &Front, grpc: Router, rest: Router) -> Router {
@@ -34,6 +37,26 @@ pub(crate) fn faces(front: &Front, grpc: Router, rest: Router) -> Router {
         .layer(axum::middleware::from_fn(api_grpc::envelope))
         .layer(axum::middleware::from_fn(crate::monitoring::traced))
         .layer(from_fn_with_state(front.clone(), front::bearer::authenticate))
+        .layer(from_fn_with_state(Handle::current(), placed))
+}
+
+/// The requests that are served by the listener's threads. They are cheap, and must not wait for others.
+const VITAL_PATHS: [&str; 5] =
+    ["/healthz", "/livez", "/readyz", "/grpc.health.v1.Health/Check", "/balsa.dispatch.v1.Dispatch/Session"];
+
+/// Runs a request on the request threads, inside a panic boundary.
+async fn placed(State(requests): State<Handle>, request: Request, next: Next) -> Response {
+    let must_move = request.extensions().get::<OnListener>().is_some() && !VITAL_PATHS.contains(&request.uri().path());
+    let served = contain::future(Unit::Request, next.run(request));
+    let result = if must_move {
+        match AbortOnDropHandle::new(requests.spawn(served)).await {
+            Ok(result) => result,
+            Err(_) => return api_rest::failure(&objects::Status::unavailable("this master is stopping")),
+        }
+    } else {
+        served.await
+    };
+    result.unwrap_or_else(|panic| api_rest::failure(&objects::Status::internal(panic.to_string())))
 }
 
 /// Applies the impersonation headers of a gRPC call, as REST does.

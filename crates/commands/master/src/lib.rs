@@ -16,6 +16,7 @@ pub mod rejoin;
 mod scrub;
 mod serve;
 mod storage;
+mod threads;
 mod vip;
 
 pub use serve::{Controllers, run};

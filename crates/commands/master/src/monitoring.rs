@@ -1,6 +1,7 @@
 //! A master's monitoring tasks: sharing usage reports, querying Prometheus for autoscalers, and exporting traces.
 
 use crate::peer_masters::PeerMasters;
+use crate::threads::supervise;
 use axum::extract::Request;
 use axum::middleware::Next;
 use axum::response::Response;
@@ -146,8 +147,9 @@ pub(crate) async fn traced(request: Request, next: Next) -> Response {
 }
 
 pub(crate) fn start(front: &Front, hub: &Arc<Hub>, peers: Arc<PeerMasters>, name: &str) {
-    tokio::spawn(share_usage(front.clone(), hub.clone(), peers));
-    tokio::spawn(run_queries(front.clone()));
+    let (sharing, querying, hub) = (front.clone(), front.clone(), hub.clone());
+    supervise(move || share_usage(sharing.clone(), hub.clone(), peers.clone()));
+    supervise(move || run_queries(querying.clone()));
     tokio::spawn(export_traces(front.clone(), name.into()));
 }
 

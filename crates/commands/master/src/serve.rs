@@ -6,6 +6,7 @@ use crate::faces::{faces, guard};
 use crate::peer_masters::PeerMasters;
 use crate::recover;
 use crate::scrub;
+use crate::threads::Threads;
 use crate::vip;
 use anyhow::{Context, Result, anyhow, bail};
 use authz::Role;
@@ -48,12 +49,6 @@ const NICENESS: i32 = -10;
 /// Of a message to what answers callers without a certificate.
 const STRANGERS_BYTES_MAX: usize = 64 << 10;
 
-/// Whatever comes to an idle thread from elsewhere wakes a second one, to look for more. On two processors that one has only
-/// the first's, or another program's: a lone client's write took a tenth longer.
-fn raft_threads() -> usize {
-    if std::thread::available_parallelism().is_ok_and(|n| n.get() > 2) { 2 } else { 1 }
-}
-
 /// Whether a master runs the scheduler and the controllers while it leads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Controllers {
@@ -71,12 +66,12 @@ pub fn run(path: &Path, controllers: Controllers) -> Result<()> {
     let dir = DataDir::create(&config.data_dir)?;
     let _held = dir.hold()?;
     let seat = vip::Seat::take()?;
-    // Consensus has threads of its own: no LIST may delay a heartbeat.
-    let raft_runtime = cli_support::multi_thread("raft", raft_threads())?;
+    let (threads, runtimes) = Threads::start()?;
     let api_runtime = cli_support::multi_thread("api", 2)?;
-    let ended = api_runtime.block_on(serve(config, dir, seat, raft_runtime.handle().clone(), controllers));
-    raft_runtime.shutdown_timeout(ENDING_MAX);
-    api_runtime.shutdown_timeout(ENDING_MAX);
+    let ended = api_runtime.block_on(serve(config, dir, seat, threads, controllers));
+    for runtime in runtimes.into_iter().chain([api_runtime]) {
+        runtime.shutdown_timeout(ENDING_MAX);
+    }
     ended
 }
 
@@ -158,23 +153,23 @@ async fn serve(
     config: MasterConfig,
     dir: DataDir,
     seat: vip::Seat,
-    raft_runtime: tokio::runtime::Handle,
+    threads: Threads,
     controllers: Controllers,
 ) -> Result<()> {
     let start = Start::of(&config, &dir).await?;
-    let mut consensus = Consensus::begin(&config, &dir, &start, &raft_runtime).await?;
+    let mut consensus = Consensus::begin(&config, &dir, &start, &threads.raft).await?;
     // Not before this master's own storage has been read: they may hold the last copy.
     for folder in &start.given_up {
         tracing::info!(folder, "removing storage left by an abandoned recovery");
         dir.remove_raft(folder)?;
     }
     dir.remove_unborn()?;
-    let api = Api::begin(&config, &dir, &start, &consensus).await?;
+    let api = Api::begin(&config, &dir, &start, &consensus, &threads).await?;
     tracing::info!(
         name = %start.identity.name, api = %config.api_addr(), peer = %config.peer_addr(), "master started"
     );
     belong(&config, &dir, &start, &mut consensus, &api).await?;
-    begin_work(&config, &dir, &start, &consensus, &api, seat, controllers)?;
+    begin_work(&config, &dir, &start, &consensus, &api, seat, (&threads, controllers))?;
     consensus.node.serve();
     let failed = tokio::select! {
         signal = stop_signal() => {
@@ -192,7 +187,7 @@ async fn serve(
     if let Some(why) = failed {
         return Err(why);
     }
-    end(consensus, api, &raft_runtime).await
+    end(consensus, api, &threads.raft).await
 }
 
 /// What a start finds in the data folder.
@@ -305,9 +300,10 @@ impl Consensus {
             .layer(axum::middleware::from_fn(guard));
         let listener = bind(config, config.peer_port).await?.into_std()?;
         let (stop, stopped) = watch::channel(false);
+        let served = listen::Served { router: routes, intake: Intake::PEERS, requests: None };
         runtime.spawn(async move {
             match TcpListener::from_std(listener) {
-                Ok(listener) => listen::serve(listener, tls, routes, Intake::PEERS, Ends::at_stop(stopped)).await,
+                Ok(listener) => listen::serve(listener, tls, served, Ends::at_stop(stopped)).await,
                 Err(error) => tracing::error!(%error, "cannot start the peer listener"),
             }
         });
@@ -327,7 +323,13 @@ struct Api {
 }
 
 impl Api {
-    async fn begin(config: &MasterConfig, dir: &DataDir, start: &Start, consensus: &Consensus) -> Result<Api> {
+    async fn begin(
+        config: &MasterConfig,
+        dir: &DataDir,
+        start: &Start,
+        consensus: &Consensus,
+        threads: &Threads,
+    ) -> Result<Api> {
         let Consensus { node, hub, .. } = consensus;
         let tls = tls_source(dir, false)?;
         let store = node.store();
@@ -373,10 +375,13 @@ impl Api {
         let scraped = (node.clone(), hub.clone(), dir.clone());
         let metrics = Arc::new(move || crate::metrics::scrape(&scraped.0, &scraped.1, &scraped.2));
         let router = faces(&front, grpc, api_rest::router(front.clone(), config.api_addr(), ready, metrics));
-        let listener = bind(config, config.api_port).await?;
-        let (leaving, left) = watch::channel(None);
+        let listener = bind(config, config.api_port).await?.into_std()?;
         let served =
-            tokio::spawn(listen::serve(listener, tls, router, Intake::CLIENTS, Ends { stop: stopped, leaving: left }));
+            listen::Served { router, intake: Intake::CLIENTS, requests: Some(tokio::runtime::Handle::current()) };
+        let (leaving, left) = watch::channel(None);
+        let _entered = threads.sessions.enter();
+        let ends = Ends { stop: stopped, leaving: left };
+        let served = tokio::spawn(listen::serve(TcpListener::from_std(listener)?, tls, served, ends));
         Ok(Api { front, cluster, stop, leaving, served })
     }
 }
@@ -465,7 +470,7 @@ fn begin_work(
     consensus: &Consensus,
     api: &Api,
     seat: vip::Seat,
-    controllers: Controllers,
+    (threads, controllers): (&Threads, Controllers),
 ) -> Result<()> {
     let (Consensus { node, hub, .. }, front) = (consensus, &api.front);
     let store = node.store();
@@ -486,9 +491,11 @@ fn begin_work(
         api_address,
     };
     let tasks = plane.tasks_by_role();
-    tasks.heartbeats.into_iter().chain([tasks.routing]).for_each(|task| drop(tokio::spawn(task)));
+    tasks.heartbeats.into_iter().for_each(|task| drop(threads.sessions.spawn(task)));
+    tokio::spawn(tasks.routing);
     match controllers {
         Controllers::Run => {
+            let _entered = threads.control.enter();
             crate::extensions::start(front);
             tasks.control.into_iter().for_each(|task| drop(tokio::spawn(task)));
         }
@@ -507,7 +514,7 @@ fn begin_work(
         own: start.identity.name.clone(),
         election: config.raft_profile()?.election_timeout_max(),
     };
-    tokio::spawn(vip::keep(place, store, rank, seat, api.leaving.clone()));
+    threads.sessions.spawn(vip::keep(place, store, rank, seat, api.leaving.clone()));
     Ok(())
 }
 

@@ -8,6 +8,7 @@ use protos::dispatch as pb;
 use state::View;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use stdx::contain::{self, Unit};
 
 pub(crate) struct Assigned {
     node: String,
@@ -18,6 +19,7 @@ pub(crate) struct Assigned {
 }
 
 /// A pod when it was last looked at. The worker has been sent what the last two tell of.
+#[derive(Default)]
 struct Known {
     revision: Revision,
     /// What it refers to, there or not, and the revision of what is there.
@@ -62,30 +64,13 @@ impl Assigned {
             {
                 Some(known) if known.is_as_in(view, record) => known,
                 known => {
-                    let pod = record.value();
-                    if known.is_none() && objects::kinds::unrunnable::is_withheld(&pod) {
-                        continue;
+                    let was_sent = known.is_some();
+                    match contain::run(Unit::Pod, || Known::again(known, record, view, &issuer, &mut changed)) {
+                        Ok(Some(now)) => now,
+                        // The worker keeps the version of the pod that it has.
+                        Err(_) if was_sent => Known { revision: record.header.revision, ..Known::default() },
+                        Ok(None) | Err(_) => continue,
                     }
-                    let objects: Vec<(Key, Option<&Arc<Record>>)> =
-                        references(&pod, view).into_iter().map(|key| (key.clone(), view.get(&key))).collect();
-                    let inputs = issuer.inputs(&pod).into_iter().map(|key| (key.clone(), revision_of(view.get(&key))));
-                    let mut now = Known {
-                        revision: record.header.revision,
-                        references: objects
-                            .iter()
-                            .map(|(key, object)| (key.clone(), revision_of(*object)))
-                            .chain(inputs)
-                            .collect(),
-                        fingerprint: fingerprint(&pod),
-                        renewal: known.as_ref().and_then(|known| known.renewal),
-                    };
-                    if known.is_none_or(|known| !known.is_sent_as(&now)) {
-                        let objects = objects.iter().filter_map(|(_, object)| Some((*object)?.json.clone()));
-                        let (json, tokens) = issuer.assign(record, &pod, view);
-                        changed.push(pb::Assignment { pod: json, objects: objects.chain(tokens).collect() });
-                        now.renewal = issuer.renewal(&pod);
-                    }
-                    now
                 }
             };
             self.pods.insert(record.header.uid.to_string(), known);
@@ -96,6 +81,36 @@ impl Assigned {
 }
 
 impl Known {
+    /// Reads a pod that is new or may have changed, and adds it to `changed` if the worker needs it. `None`: it is withheld.
+    fn again(
+        known: Option<Known>,
+        record: &Arc<Record>,
+        view: &View,
+        issuer: &Issuer,
+        changed: &mut Vec<pb::Assignment>,
+    ) -> Option<Known> {
+        let pod = record.value();
+        if known.is_none() && objects::kinds::unrunnable::is_withheld(&pod) {
+            return None;
+        }
+        let objects: Vec<(Key, Option<&Arc<Record>>)> =
+            references(&pod, view).into_iter().map(|key| (key.clone(), view.get(&key))).collect();
+        let inputs = issuer.inputs(&pod).into_iter().map(|key| (key.clone(), revision_of(view.get(&key))));
+        let mut now = Known {
+            revision: record.header.revision,
+            references: objects.iter().map(|(key, object)| (key.clone(), revision_of(*object))).chain(inputs).collect(),
+            fingerprint: fingerprint(&pod),
+            renewal: known.as_ref().and_then(|known| known.renewal),
+        };
+        if known.is_none_or(|known| !known.is_sent_as(&now)) {
+            let objects = objects.iter().filter_map(|(_, object)| Some((*object)?.json.clone()));
+            let (json, tokens) = issuer.assign(record, &pod, view);
+            changed.push(pb::Assignment { pod: json, objects: objects.chain(tokens).collect() });
+            now.renewal = issuer.renewal(&pod);
+        }
+        Some(now)
+    }
+
     fn is_as_in(&self, view: &View, record: &Record) -> bool {
         self.revision == record.header.revision
             && self.references.iter().all(|(key, known)| *known == revision_of(view.get(key)))

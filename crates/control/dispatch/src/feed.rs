@@ -11,6 +11,7 @@ use protos::dispatch as pb;
 use serde::Serialize;
 use state::View;
 use std::collections::{BTreeMap, BTreeSet};
+use stdx::contain::{self, Unit};
 
 /// The kinds whose changes can change the feed.
 pub(crate) const KINDS: [KindId; 11] = [
@@ -63,7 +64,8 @@ impl Feed {
         if changed.is_some_and(|keys| !keys.iter().any(matters)) {
             return Vec::new();
         }
-        let resolution = gateway::resolve(view);
+        // After a panic, workers keep the routes that they have.
+        let Ok(resolution) = contain::run(Unit::Network, || gateway::resolve(view)) else { return Vec::new() };
         let encoded = resolution
             .gateways
             .iter()
@@ -106,7 +108,14 @@ impl Feed {
         let ingresses: Vec<Key> = keys.iter().filter(|key| key.kind == registry::INGRESS).cloned().collect();
         ingresses.iter().for_each(|ingress| self.track_secrets(ingress, view, &mut keys));
         for key in keys {
-            let value = view.get(&key).and_then(|record| self.project(record, view));
+            let projected =
+                contain::run(Unit::Network, || view.get(&key).and_then(|record| self.project(record, view)));
+            let value = match projected {
+                Ok(value) => value,
+                // A policy that cannot be read isolates its namespace.
+                Err(_) if key.kind == registry::NETWORK_POLICY => encode(project::policy(&objects::Value::Null)),
+                Err(_) => None,
+            };
             if value.as_ref() != self.entries.get(&key) {
                 changes.push(entry(&key, value.clone().unwrap_or_default()));
                 match value {

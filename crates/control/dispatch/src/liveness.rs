@@ -45,6 +45,15 @@ impl Liveness {
         self.beat_at(node, Instant::now());
     }
 
+    /// The same, only if the node has a session here.
+    pub(crate) fn beat_in_session(&self, node: &str) {
+        let now = Instant::now();
+        let has_session = self.own.lock().get_mut(node).map(|at| *at = now).is_some();
+        if has_session {
+            self.heard.lock().insert(node.into(), now);
+        }
+    }
+
     fn beat_at(&self, node: &str, now: Instant) {
         self.own.lock().insert(node.into(), now);
         self.heard.lock().insert(node.into(), now);

@@ -20,6 +20,8 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 use stdx::Backoff;
+use stdx::contain::{self, Unit};
+use tokio::runtime::Handle;
 use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinSet;
 use tokio_stream::wrappers::ReceiverStream;
@@ -27,6 +29,9 @@ use tonic::{Request, Response, Status, Streaming};
 
 /// A session whose worker is not heard for this long is ended.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
+
+/// Messages of one worker that wait for its session.
+const UP_MAX: usize = 1024;
 
 /// Between two tries to store a report, while there is no leader or it is overloaded.
 const RETRY: Backoff = Backoff::new(20, 1_000);
@@ -37,10 +42,13 @@ const BARRIERS_MAX: usize = 64;
 /// Lease renewals of one session that may wait for a quorum at a time; a further one is dropped.
 const RENEWALS_MAX: usize = 8;
 
+#[derive(Clone)]
 pub struct DispatchService {
     front: Front,
     hub: Arc<Hub>,
     epoch: u64,
+    /// Where sessions run, if that is not where their messages arrive.
+    work: Option<Handle>,
 }
 
 type ToWorker = Result<pb::ToWorker, Status>;
@@ -48,11 +56,13 @@ type ToWorker = Result<pb::ToWorker, Status>;
 impl DispatchService {
     /// `epoch` orders assignments across restores of the cluster from a backup.
     pub fn new(front: Front, hub: Arc<Hub>, epoch: u64) -> DispatchService {
-        DispatchService { front, hub, epoch }
+        DispatchService { front, hub, epoch, work: None }
     }
 
+    /// Sessions run on the runtime that calls this. Only heartbeats are handled where they arrive.
     pub fn server(front: Front, hub: Arc<Hub>, epoch: u64) -> DispatchServer<DispatchService> {
-        DispatchServer::new(DispatchService::new(front, hub, epoch)).max_decoding_message_size(64 << 20)
+        DispatchServer::new(DispatchService { front, hub, epoch, work: Handle::try_current().ok() })
+            .max_decoding_message_size(64 << 20)
     }
 
     /// Holds the session of a worker, whatever carries it, until one of its ends is dropped. `incoming`
@@ -101,8 +111,8 @@ impl DispatchService {
         let (front, hub, epoch) = (self.front.clone(), self.hub.clone(), self.epoch);
         tokio::spawn(async move {
             tokio::select! {
-                () = take_in(&front, &hub, &id, &hello, incoming, &down) => {}
-                () = send_assignments(&front, &hub, epoch, (&id, &hello), &wake, &down) => {}
+                _ = contain::future(Unit::Task, Box::pin(take_in(&front, &hub, &id, &hello, incoming, &down))) => {}
+                _ = contain::future(Unit::Task, Box::pin(send_assignments(&front, &hub, epoch, (&id, &hello), &wake, &down))) => {}
                 () = down.closed() => {}
                 () = front.store.leaderless() => tracing::info!(%node, "no leader; closing the session so the worker fails over"),
             }
@@ -144,7 +154,13 @@ impl Dispatch for DispatchService {
         request: Request<Streaming<pb::FromWorker>>,
     ) -> Result<Response<Self::SessionStream>, Status> {
         let node = node_of(&request)?;
-        let receiver = self.open(node, request.into_inner()).await?;
+        let (messages, incoming) = mpsc::channel(UP_MAX);
+        tokio::spawn(note_heartbeats(self.hub.clone(), node.clone(), request.into_inner(), messages));
+        let (service, work) = (self.clone(), self.work.clone().unwrap_or_else(Handle::current));
+        let opening = async move { service.open(node, ReceiverStream::new(incoming)).await };
+        let opened = work.spawn(contain::future(Unit::Request, opening)).await;
+        let opened = opened.map_err(|_| Status::unavailable("this master is stopping"))?;
+        let receiver = opened.map_err(|panic| Status::internal(panic.to_string()))??;
         Ok(Response::new(Box::pin(ReceiverStream::new(receiver))))
     }
 
@@ -170,6 +186,30 @@ impl Dispatch for DispatchService {
         let outgoing =
             ReceiverStream::new(from_client).map(|frame| Ok(pb::Frame { channel: frame.channel, data: frame.data }));
         Ok(Response::new(Box::pin(outgoing)))
+    }
+}
+
+/// Passes a worker's messages on, and records that it is alive even while its session is busy.
+async fn note_heartbeats(
+    hub: Arc<Hub>,
+    node: String,
+    mut incoming: Streaming<pb::FromWorker>,
+    session: mpsc::Sender<Result<pb::FromWorker, Status>>,
+) {
+    loop {
+        let message = tokio::select! {
+            message = incoming.next() => message,
+            () = session.closed() => None,
+        };
+        let Some(message) = message else { return };
+        if message.is_ok() {
+            hub.liveness.beat_in_session(&node);
+        }
+        if matches!(&message, Ok(pb::FromWorker { message: Some(from_worker::Message::Heartbeat(_)) })) {
+            drop(session.try_send(message));
+        } else if session.send(message).await.is_err() {
+            return;
+        }
     }
 }
 
@@ -207,7 +247,8 @@ async fn take_in(
                     let (uid, sequence) = (report.uid.clone(), report.sequence);
                     let mut n_failures = 0;
                     let stored = loop {
-                        match intake::pod_status(&front, &node, &boot_id, &report).await {
+                        let storing = contain::future(Unit::Pod, intake::pod_status(&front, &node, &boot_id, &report));
+                        match storing.await.unwrap_or_else(|panic| Err(objects::Status::bad_request(panic.to_string()))) {
                             Ok(()) => break true,
                             Err(status) if status.code < 500 => {
                                 tracing::warn!(%node, %status, "pod status rejected");
@@ -235,7 +276,7 @@ async fn take_in(
             }
             Some(from_worker::Message::Event(report)) => {
                 let (front, node) = (front.clone(), node.to_string());
-                tokio::spawn(async move {
+                front::spawn(async move {
                     if let Err(status) = intake::event(&front, &node, &report).await {
                         tracing::debug!(%status, "failed to store an event");
                     }
