@@ -701,7 +701,7 @@ fn a_cluster_outlives_its_certificates() {
         let bytes = base64::engine::general_purpose::STANDARD.decode(secret["data"][name].as_str().unwrap()).unwrap();
         text(&bytes)
     };
-    let authority = pki::Authority { credential: pki::Credential { certificate: data("ca.crt"), key: data("ca.key") } };
+    let authority = pki::Authority::new(pki::Credential { certificate: data("ca.crt"), key: data("ca.key") });
     let file = |name: &str, role: &str| group.path(name).join(format!("{role}.crt"));
     let day = Duration::from_secs(24 * 3600);
     let age = |name: &str, role: &str, days: u32| {

@@ -139,7 +139,7 @@ impl Wire {
         let mut wire = Wire {
             api: address("apiAddress"),
             peer: address("peerAddress"),
-            authority: Authority { credential: Credential { certificate: ca, key: String::new() } },
+            authority: Authority::new(Credential { certificate: ca, key: String::new() }),
             runtime: tokio::runtime::Runtime::new().unwrap(),
         };
         let path = "/api/v1/namespaces/kube-system/secrets/balsa-cluster";

@@ -10,7 +10,8 @@ pub mod upkeep;
 
 use authz::Identity;
 use keys::Keys;
-use objects::{Key, Timestamp, Value, ValueExt, json, registry};
+use objects::trust::Trust;
+use objects::{Timestamp, Value, ValueExt, json};
 use parking_lot::Mutex;
 use state::View;
 use std::sync::Arc;
@@ -115,7 +116,5 @@ fn decoded(value: &Value) -> String {
 
 /// The cluster's certificate authority.
 pub fn authority(view: &View) -> Option<pki::Authority> {
-    let secret = view.get(&Key::new(registry::SECRET, "kube-system", api::admission::AUTHORITY))?.value();
-    let [certificate, key] = ["ca.crt", "ca.key"].map(|name| decoded(&secret["data"][name]));
-    Some(pki::Authority { credential: pki::Credential { certificate, key } })
+    Trust::of(view).map(|trust| pki::Authority::of(&trust.signer, &trust))
 }

@@ -12,6 +12,7 @@ mod outgoing;
 pub mod pod_connection;
 mod pool;
 pub mod protection;
+mod revocable;
 pub mod turns;
 pub mod workers;
 

@@ -1,9 +1,11 @@
 //! Listening: TLS, HTTP/1.1 and HTTP/2 on one port, with the caller's identity attached.
 
 use crate::gathered::Gathered;
+use crate::revocable::Revocable;
 use authz::Identity;
 use axum::Router;
 use hyper_util::rt::TokioIo;
+use pki::{Presented, Standing};
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::AsFd;
 use std::sync::Arc;
@@ -78,6 +80,8 @@ pub struct Served {
     /// The threads for requests. The connections of users with a certificate move there. With it, each connection is
     /// also a panic boundary. `None` for the Raft listener.
     pub requests: Option<Handle>,
+    /// It must change after the TLS configuration does.
+    pub standing: watch::Receiver<Arc<Standing>>,
 }
 
 /// An extension of a request whose connection is served by the listener's own threads.
@@ -120,16 +124,19 @@ pub async fn serve(listener: TcpListener, tls: watch::Receiver<Arc<ServerConfig>
                 continue;
             }
         };
+        let (mut served, ends) = (served.clone(), ends.clone());
+        served.standing.mark_unchanged();
         let acceptor = TlsAcceptor::from(tls.borrow().clone());
-        let (served, ends) = (served.clone(), ends.clone());
         tokio::spawn(async move {
             let Some(mut stream) = handshake(stream, peer, acceptor, served.intake, ends.stop.clone()).await else {
                 return;
             };
             let certificate = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
-            let caller = Caller(certificate.and_then(|der| pki::identity_of(der).ok()));
+            let mut presented = certificate.and_then(|der| Presented::parse(der).ok()).map(Arc::new);
+            // The holder of a revoked certificate is anonymous, and gets the status 401.
+            presented.take_if(|presented| served.standing.borrow().is_revoked(presented));
             // Workers' sessions stay here, and so do callers without a certificate, who may be health checks.
-            let is_user = caller.0.as_ref().is_some_and(|identity| identity.node().is_none());
+            let is_user = presented.as_ref().is_some_and(|presented| presented.identity.node().is_none());
             let moved = if is_user { served.requests.clone() } else { None };
             if let Some(Err(error)) = moved.as_ref().map(|runtime| register(&mut stream, runtime)) {
                 return tracing::warn!(%peer, %error, "cannot move a connection to the request threads");
@@ -141,7 +148,7 @@ pub async fn serve(listener: TcpListener, tls: watch::Receiver<Arc<ServerConfig>
                 // A listener of both families shows an IPv4 address mapped into IPv6.
                 let own = stream.get_ref().0.get_ref().local_addr().map(|address| address.ip().to_canonical()).ok();
                 tokio::select! {
-                    () = connection(stream, Client { peer, caller, on_listener }, served, ends.stop) => {}
+                    () = connection(stream, Client { peer, presented, on_listener }, served, ends.stop) => {}
                     () = left(&mut leaving, own) => tracing::debug!(%peer, "address is moving; connection closed"),
                 }
             };
@@ -159,7 +166,7 @@ type Stream = TlsStream<BufReader<TcpStream>>;
 /// The other end of a connection.
 struct Client {
     peer: SocketAddr,
-    caller: Caller,
+    presented: Option<Arc<Presented>>,
     on_listener: bool,
 }
 
@@ -198,9 +205,14 @@ async fn handshake(
 }
 
 async fn connection(stream: Stream, client: Client, served: Served, mut stop: watch::Receiver<bool>) {
-    let (Served { router, intake, requests }, peer) = (served, client.peer);
+    let (Served { router, intake, requests, standing }, peer) = (served, client.peer);
+    let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2");
+    let stream = Revocable::new(stream, client.presented.clone(), &standing);
     let service = hyper::service::service_fn(move |mut request: hyper::Request<hyper::body::Incoming>| {
-        request.extensions_mut().insert(client.caller.clone());
+        request.extensions_mut().insert(Caller(client.presented.as_ref().map(|presented| presented.identity.clone())));
+        if let Some(presented) = &client.presented {
+            request.extensions_mut().insert(presented.clone());
+        }
         request.extensions_mut().insert(Peer(peer.ip().to_canonical()));
         if client.on_listener {
             request.extensions_mut().insert(OnListener);
@@ -215,7 +227,6 @@ async fn connection(stream: Stream, client: Client, served: Served, mut stop: wa
     builder.http2().max_frame_size(intake.frame_bytes);
     builder.http2().timer(hyper_util::rt::TokioTimer::new());
     builder.http1().timer(hyper_util::rt::TokioTimer::new());
-    let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2");
     let stream = Gathered::new(stream, is_http2);
     let serving = builder.serve_connection_with_upgrades(TokioIo::new(stream.clone()), service);
     tokio::pin!(serving);

@@ -32,6 +32,7 @@ pub mod storage;
 pub mod strategy;
 pub mod time;
 pub mod token;
+pub mod trust;
 pub mod validate;
 
 pub use field_error::{FieldError, FieldErrors};

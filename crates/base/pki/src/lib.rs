@@ -3,15 +3,21 @@
 //! There is no insecure mode: everything between masters, workers and users is mutual TLS from the
 //! first start.
 
+pub mod join_tokens;
+mod standing;
 pub mod tls;
 pub mod token;
 mod users;
 
+pub use standing::{Presented, Standing};
+
 use authz::{Identity, Role};
+use objects::trust::{Ca, Trust};
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName, DnType,
     ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
 };
+use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
 /// Certificates last this long; machines have theirs issued anew at half of it.
@@ -50,6 +56,8 @@ pub struct Credential {
 /// The authority: signs; its key lives in the replicated state.
 pub struct Authority {
     pub credential: Credential,
+    /// The generation of new certificates, by user name. See `Standing`.
+    generations: BTreeMap<String, u64>,
 }
 
 fn name(common: &str, organization: Option<&str>) -> DistinguishedName {
@@ -93,18 +101,41 @@ fn leaf(
 }
 
 impl Authority {
+    /// An authority that knows of no revocation.
+    pub fn new(credential: Credential) -> Authority {
+        Authority { credential, generations: BTreeMap::new() }
+    }
+
+    /// A CA of a cluster, usually its signer.
+    pub fn of(ca: &Ca, trust: &Trust) -> Authority {
+        let credential = Credential { certificate: ca.certificate.clone(), key: ca.key.clone() };
+        Authority { credential, generations: trust.extras.revoked.clone() }
+    }
+
+    /// Adds the current generation of a user name to the subject, if the name has ever been revoked.
+    fn mark(&self, params: &mut CertificateParams, user: &str) {
+        if let Some(generation) = self.generations.get(user) {
+            params.distinguished_name.push(DnType::CustomDnType(standing::GENERATION.into()), generation.to_string());
+        }
+    }
+
     /// A new authority for a cluster.
     pub fn generate(cluster_id: &str) -> Result<Authority, Error> {
+        Authority::generate_named(cluster_id, None)
+    }
+
+    /// `organization` distinguishes the successive CAs of a cluster.
+    pub fn generate_named(cluster_id: &str, organization: Option<&str>) -> Result<Authority, Error> {
         let key = KeyPair::generate()?;
         let mut params = CertificateParams::new(Vec::new())?;
         // A name of its own: OpenSSL calls a leaf of the same name self-signed.
-        params.distinguished_name = name(&format!("{CA_NAME}{cluster_id}"), None);
+        params.distinguished_name = name(&format!("{CA_NAME}{cluster_id}"), organization);
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let now = SystemTime::now();
         (params.not_before, params.not_after) = ((now - CLOCK_SLACK).into(), (now + CA_VALIDITY).into());
         let certificate = params.self_signed(&key)?.pem();
-        Ok(Authority { credential: Credential { certificate, key: key.serialize_pem() } })
+        Ok(Authority::new(Credential { certificate, key: key.serialize_pem() }))
     }
 
     fn begins(&self) -> Result<SystemTime, Error> {
@@ -130,7 +161,8 @@ impl Authority {
         alt_names: &[String],
     ) -> Result<Credential, Error> {
         let key = KeyPair::generate()?;
-        let params = leaf(CertificateParams::new(alt_names.to_vec())?, role, holder, self.begins()?, at);
+        let mut params = leaf(CertificateParams::new(alt_names.to_vec())?, role, holder, self.begins()?, at);
+        self.mark(&mut params, &common_name(role, holder));
         let certificate = params.signed_by(&key, &self.issuer()?)?.pem();
         Ok(Credential { certificate, key: key.serialize_pem() })
     }
@@ -138,8 +170,15 @@ impl Authority {
     /// Signs a request: takes over its key and, for masters, its alternative names; role and holder
     /// are the authority's word.
     pub fn sign(&self, role: Role, holder: &str, csr: &str) -> Result<String, Error> {
+        self.sign_until(role, holder, csr, SystemTime::now() + VALIDITY)
+    }
+
+    /// The same for a certificate that expires at `not_after`.
+    pub fn sign_until(&self, role: Role, holder: &str, csr: &str, not_after: SystemTime) -> Result<String, Error> {
         let mut request = CertificateSigningRequestParams::from_pem(csr)?;
         request.params = leaf(request.params, role, holder, self.begins()?, SystemTime::now());
+        request.params.not_after = not_after.into();
+        self.mark(&mut request.params, &common_name(role, holder));
         Ok(request.signed_by(&self.issuer()?)?.pem())
     }
 }

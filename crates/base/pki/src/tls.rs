@@ -49,6 +49,16 @@ pub fn check(credential: &Credential, ca: &str, now: SystemTime) -> Result<(), E
     server(credential, ca, true)?;
     let (chain, _) = parse(credential)?;
     let leaf = chain.first().ok_or_else(|| Error::Read("no certificate found".into()))?;
+    verify(leaf, ca, now)
+}
+
+/// The first certificate of a bundle, which is that of the CA that signs.
+pub fn signer_of(bundle: &str) -> Result<String, Error> {
+    let der = CertificateDer::from_pem_slice(bundle.as_bytes()).map_err(|error| Error::Read(error.to_string()))?;
+    Ok(to_pem(&der))
+}
+
+pub(crate) fn verify(leaf: &CertificateDer, ca: &str, now: SystemTime) -> Result<(), Error> {
     let verifier = WebPkiClientVerifier::builder(Arc::new(roots(ca)?));
     let verifier = verifier.build().map_err(|error| Error::Verifier(error.to_string()))?;
     let since = now.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();

@@ -24,6 +24,7 @@ impl Authority {
         groups
             .get(1)
             .inspect(|group| params.distinguished_name.push(DnType::CustomDnType(vec![2, 5, 4, 10]), group.as_str()));
+        self.mark(&mut params, user);
         Ok(params)
     }
 

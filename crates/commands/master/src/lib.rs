@@ -5,7 +5,9 @@
 extern crate cli_support;
 
 pub mod backup;
+mod authority_service;
 mod cluster_service;
+mod credentials;
 mod extensions;
 mod faces;
 mod metrics;

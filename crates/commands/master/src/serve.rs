@@ -2,6 +2,7 @@
 
 use crate::backup;
 use crate::cluster_service::{self, ClusterService};
+use crate::credentials;
 use crate::faces::{faces, guard};
 use crate::peer_masters::PeerMasters;
 use crate::recover;
@@ -17,9 +18,8 @@ use front::Front;
 use front::listen::{self, Ends, Intake};
 use member::config::{Join, MasterConfig};
 use member::exit::Cause;
-use member::files::{BOOTSTRAP, Bootstrap, DataDir, Identity, JOIN_ANEW, JOINING};
+use member::files::{BOOTSTRAP, Bootstrap, DataDir, Identity, JOINING};
 use member::join;
-use member::renewal;
 use nix::sys::socket::{setsockopt, sockopt};
 use protos::cluster::certificate_authority_server::CertificateAuthorityServer;
 use protos::cluster::cluster_client::ClusterClient;
@@ -169,7 +169,7 @@ async fn serve(
         name = %start.identity.name, api = %config.api_addr(), peer = %config.peer_addr(), "master started"
     );
     belong(&config, &dir, &start, &mut consensus, &api).await?;
-    begin_work(&config, &dir, &start, &consensus, &api, seat, (&threads, controllers))?;
+    begin_work(&config, &start, &consensus, &api, seat, (&threads, controllers))?;
     consensus.node.serve();
     let failed = tokio::select! {
         signal = stop_signal() => {
@@ -249,6 +249,7 @@ struct Consensus {
     /// The epoch of a peer that has left this group behind: this master must not serve any more.
     superseded: watch::Receiver<Option<u64>>,
     hub: Arc<Hub>,
+    tls: credentials::Current,
     stop: watch::Sender<bool>,
 }
 
@@ -259,11 +260,8 @@ impl Consensus {
         start: &Start,
         runtime: &tokio::runtime::Handle,
     ) -> Result<Consensus> {
-        let client_tls = |dir: &DataDir| -> Result<_> {
-            Ok(Some(pki::tls::tonic_client(Some(&dir.credential("master")?), &dir.ca()?, "localhost")))
-        };
         // What is lost or damaged may be issued anew once the state is there.
-        let (shown, to_show) = watch::channel(client_tls(dir).unwrap_or_default());
+        let (shown, to_show) = watch::channel(credentials::client(dir));
         let transport = TonicTransport::new(move || to_show.borrow().clone(), runtime.clone());
         let (superseded_sender, superseded) = watch::channel(None);
         let own = start.identity.clone();
@@ -280,34 +278,29 @@ impl Consensus {
             checkpoints: raft_node::Checkpoints::default(),
             seed: cli_support::seed(),
             disk: start.disk.clone(),
-            transport,
+            transport: transport.clone(),
             spawn_writer: raft_node::spawn_thread(),
             feature_level: member::feature_level(),
             clock: Arc::new(cli_support::now),
         };
         let node = runtime.spawn(Node::start(options)).await?.map_err(storage_error)?;
         let hub = Hub::new(Arc::default());
-        // In time for the first connection: it may have been off for longer than a certificate lasts.
-        if let Err(error) = renewal::of_master(dir, config, &node.store().view()) {
-            tracing::error!("cannot renew this master's certificate: {error:#}");
-        }
-        let tls = tls_source(dir, true)?;
-        shown.send_replace(client_tls(dir)?);
-        tokio::spawn(keep_fresh(dir.clone(), client_tls, shown));
+        let tls = credentials::start(dir, config, node.store(), credentials::Outgoing { tls: shown, transport })?;
         let routes = tonic::service::Routes::new(RaftService::server(node.clone()))
             .add_service(RelayService::server(hub.clone(), node.store()))
             .into_axum_router()
             .layer(axum::middleware::from_fn(guard));
         let listener = bind(config, config.peer_port).await?.into_std()?;
         let (stop, stopped) = watch::channel(false);
-        let served = listen::Served { router: routes, intake: Intake::PEERS, requests: None };
+        let served = listen::Served { router: routes, intake: Intake::PEERS, requests: None, standing: tls.standing.clone() };
+        let peer_tls = tls.peers.clone();
         runtime.spawn(async move {
             match TcpListener::from_std(listener) {
-                Ok(listener) => listen::serve(listener, tls, served, Ends::at_stop(stopped)).await,
+                Ok(listener) => listen::serve(listener, peer_tls, served, Ends::at_stop(stopped)).await,
                 Err(error) => tracing::error!(%error, "cannot start the peer listener"),
             }
         });
-        Ok(Consensus { node, superseded, hub, stop })
+        Ok(Consensus { node, superseded, hub, tls, stop })
     }
 }
 
@@ -330,8 +323,7 @@ impl Api {
         consensus: &Consensus,
         threads: &Threads,
     ) -> Result<Api> {
-        let Consensus { node, hub, .. } = consensus;
-        let tls = tls_source(dir, false)?;
+        let Consensus { node, hub, tls, .. } = consensus;
         let store = node.store();
         let mut front = Front::new(store.clone(), hub.clone(), Arc::new(cli_support::now), cli_support::seed());
         front.services = crate::extensions::services(config)?;
@@ -343,7 +335,7 @@ impl Api {
             cluster_id: start.identity.cluster_id.clone(),
             epoch: start.identity.epoch,
             name: start.identity.name.clone(),
-            ca: start.ca.clone(),
+            standing: tls.standing.clone(),
             credential: Arc::new(move || {
                 credential_dir.credential("master").unwrap_or_else(|_| own_credential.clone())
             }),
@@ -377,11 +369,11 @@ impl Api {
         let router = faces(&front, grpc, api_rest::router(front.clone(), config.api_addr(), ready, metrics));
         let listener = bind(config, config.api_port).await?.into_std()?;
         let served =
-            listen::Served { router, intake: Intake::CLIENTS, requests: Some(tokio::runtime::Handle::current()) };
+            listen::Served { router, intake: Intake::CLIENTS, requests: Some(tokio::runtime::Handle::current()), standing: tls.standing.clone() };
         let (leaving, left) = watch::channel(None);
         let _entered = threads.sessions.enter();
         let ends = Ends { stop: stopped, leaving: left };
-        let served = tokio::spawn(listen::serve(TcpListener::from_std(listener)?, tls, served, ends));
+        let served = tokio::spawn(listen::serve(TcpListener::from_std(listener)?, tls.api.clone(), served, ends));
         Ok(Api { front, cluster, stop, leaving, served })
     }
 }
@@ -465,7 +457,6 @@ async fn leads(front: &Front) -> Result<()> {
 /// What goes on beside the answers to callers, until the process ends.
 fn begin_work(
     config: &MasterConfig,
-    dir: &DataDir,
     start: &Start,
     consensus: &Consensus,
     api: &Api,
@@ -478,7 +469,6 @@ fn begin_work(
         let (data, identity) = (config.data_dir.clone(), start.identity.clone());
         tokio::spawn(backup::schedule::keep(backup, data, front.clone(), node.clone(), identity));
     }
-    tokio::spawn(renewal::keep_master(dir.clone(), config.clone(), store.clone()));
     tokio::spawn(raft_node::end_changes(node.clone(), store.clone()));
     let api_address = std::net::ToSocketAddrs::to_socket_addrs(&config.api_addr()).ok().and_then(|mut all| all.next());
     let plane = ControlPlane {
@@ -581,45 +571,6 @@ pub(crate) fn mark_joined(disk: &dyn Disk) -> Result<()> {
     batch.put(JOINED, b"1".to_vec());
     disk.write(batch, true).context("recording that this master has joined")
 }
-
-/// The TLS configuration of a listener; renewed certificates are picked up when the files change.
-fn tls_source(dir: &DataDir, required: bool) -> Result<watch::Receiver<Arc<tokio_rustls::rustls::ServerConfig>>> {
-    let load = move |dir: &DataDir| -> Result<_> {
-        let (mut credential, ca) = (dir.credential("master")?, dir.ca()?);
-        // The chain ends in the CA, so that a joining machine can compare it with its token.
-        credential.certificate.push_str(&ca);
-        let server = pki::tls::server(&credential, &ca, required).with_context(|| {
-            let folder = dir.0.display();
-            format!(
-                "master.crt, master.key or ca.crt in {folder} is damaged. Restore the files from a copy. {JOIN_ANEW}"
-            )
-        });
-        Ok(Arc::new(server?))
-    };
-    let (sender, receiver) = watch::channel(load(dir)?);
-    tokio::spawn(keep_fresh(dir.clone(), load, sender));
-    Ok(receiver)
-}
-
-/// Loads what is made of this master's certificate again whenever its file holds another.
-async fn keep_fresh<T>(dir: DataDir, load: impl Fn(&DataDir) -> Result<T>, sender: watch::Sender<T>) {
-    let read = |dir: &DataDir| dir.credential("master").ok().map(|credential| credential.certificate);
-    let mut seen = read(&dir);
-    loop {
-        tokio::time::sleep(FRESH_EVERY).await;
-        let now = read(&dir);
-        if now != seen {
-            match load(&dir) {
-                Ok(made) => drop(sender.send_replace(made)),
-                Err(error) => tracing::warn!(why = format!("{error:#}"), "cannot load the renewed certificate"),
-            }
-            seen = now;
-        }
-    }
-}
-
-/// A certificate is issued anew weeks before the old one ends.
-const FRESH_EVERY: Duration = Duration::from_secs(30);
 
 /// The first start after `init`: this master becomes the cluster.
 async fn found(node: &Node, front: &Front, bootstrap: &Bootstrap, own: Member, ca: &str) -> Result<()> {

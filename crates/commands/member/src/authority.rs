@@ -1,26 +1,13 @@
-//! Reads the cluster's CA and join tokens from the Secret that holds them.
+//! Reads the cluster's CA from the Secret that holds it.
 
-use objects::{Key, Value, ValueExt, registry};
-use pki::{Authority, Credential};
+use objects::Value;
+use objects::trust::Trust;
+use pki::Authority;
 
-/// Where the authority and the join tokens live: a Secret that only administrators can read.
-pub const NAMESPACE: &str = "kube-system";
-pub const NAME: &str = api::admission::AUTHORITY;
+pub use objects::trust::{NAME, NAMESPACE, key as secret_key};
 
-/// A value of the cluster's secret.
-pub fn decoded(secret: &Value, key: &str) -> String {
-    use base64::Engine;
-    let text = secret.at("data").get(key).and_then(Value::as_str).unwrap_or("");
-    let bytes = base64::engine::general_purpose::STANDARD.decode(text).unwrap_or_default();
-    String::from_utf8(bytes).unwrap_or_default()
-}
-
-/// The object that holds the cluster's authority.
-pub fn secret_key() -> Key {
-    Key::new(registry::SECRET, NAMESPACE, NAME)
-}
-
-/// Of that object.
+/// The CA that signs.
 pub fn authority(secret: &Value) -> Authority {
-    Authority { credential: Credential { certificate: decoded(secret, "ca.crt"), key: decoded(secret, "ca.key") } }
+    let trust = Trust::read(secret);
+    Authority::of(&trust.signer, &trust)
 }

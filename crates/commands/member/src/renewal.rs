@@ -2,7 +2,7 @@
 //! authority, a worker's by a master. So nobody has to think of them, and a master that was off for longer than one lasts
 //! comes back with its next start.
 //!
-//! Listeners and connections take the files as they are when they need them (`master::tls_source`). What is of use is
+//! Listeners and connections take the files as they are when they need them (`master::credentials`). What is of use is
 //! never given up for what is not.
 
 use crate::authority::{authority, secret_key};
@@ -15,7 +15,6 @@ use pki::Credential;
 use state::View;
 use std::net::IpAddr;
 use std::time::{Duration, SystemTime};
-use store::Store;
 
 /// Between two looks, of which one that finds nothing to do costs two reads and a signature's check. A certificate is
 /// issued anew when half of its 90 days are over.
@@ -124,21 +123,12 @@ pub fn of_master(dir: &DataDir, config: &MasterConfig, view: &View) -> Result<()
     failed.map_or(Ok(()), Err)
 }
 
-/// Keeps a master's certificate valid, for ever.
-pub async fn keep_master(dir: DataDir, config: MasterConfig, store: Store) {
-    let mut told = Told::default();
-    loop {
-        tokio::time::sleep(EVERY).await;
-        told.take("master", of_master(&dir, &config, &store.view()));
-    }
-}
-
 /// What was said last: what stays as it is is not said again.
 #[derive(Default)]
-struct Told(String);
+pub struct Told(String);
 
 impl Told {
-    fn take(&mut self, role: &str, outcome: Result<()>) {
+    pub fn take(&mut self, role: &str, outcome: Result<()>) {
         let why = outcome.err().map_or_else(String::new, |error| format!("{error:#}"));
         if !why.is_empty() && why != self.0 {
             tracing::warn!("cannot renew this {role}'s certificate yet: {why}");

@@ -159,6 +159,11 @@ impl TonicTransport {
         TonicTransport { met: Box::new(met), ..self }
     }
 
+    /// Makes later calls use new connections, with the current certificate and CAs.
+    pub fn reconnect(&self) {
+        self.channels.lock().clear();
+    }
+
     fn client(&self, addr: &str, lane: Lane) -> Result<RaftClient<Channel>, TransportError> {
         let key = (addr.to_string(), lane);
         let mut channels = self.channels.lock();

@@ -1,0 +1,213 @@
+//! What a cluster trusts: its CA, its join tokens and its revocations. They are stored in one Secret.
+//!
+//! The keys `ca.crt`, `ca.key`, `master-token` and `worker-token` exist at every feature level. The rest is JSON under
+//! the key `trust.json`, from level 3 on.
+
+use crate::strategy::Objects;
+use crate::{FieldErrors, Key, Timestamp, Value, ValueExt, registry};
+use base64::prelude::{BASE64_STANDARD, Engine};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+pub const NAMESPACE: &str = "kube-system";
+pub const NAME: &str = "balsa-cluster";
+/// The feature level from which every master applies `Extras`.
+pub const SINCE: u32 = 3;
+const EXTRAS: &str = "trust.json";
+/// Starts the first line of a bundle. PEM parsers ignore text outside the blocks.
+const STEP_PREFIX: &str = "# Balsa CA rotation step ";
+
+/// A CA's certificate and key, as PEM.
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+pub struct Ca {
+    pub certificate: String,
+    pub key: String,
+}
+
+/// The phase of a CA rotation.
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Rotation {
+    #[default]
+    None,
+    /// Members learn to trust the next CA, which signs nothing yet.
+    Trusting { next: Ca },
+    /// The new CA signs, and the certificates of the previous one are still accepted.
+    Retiring { previous: String },
+}
+
+/// A join token from `balsa token create`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct JoinToken {
+    /// SHA-256 of the token's text, in hexadecimal.
+    pub digest: String,
+    pub role: String,
+    /// The only name that it is valid for. Such a token can also replace the certificate of an existing node.
+    pub name: Option<String>,
+    pub expires: Timestamp,
+}
+
+/// The lifetime of a role's default token.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Lifetime {
+    pub expires: Timestamp,
+    /// Its successor is valid for as long.
+    pub ttl_ms: i64,
+}
+
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Extras {
+    /// Counts the changes to the set of CAs and to the signer. Members never go back to an earlier step.
+    pub step: u64,
+    pub rotation: Rotation,
+    /// For each revoked user name, the lowest generation of certificates that is valid.
+    pub revoked: BTreeMap<String, u64>,
+    pub tokens: Vec<JoinToken>,
+    /// By role. A default token without an entry does not expire.
+    pub lifetimes: BTreeMap<String, Lifetime>,
+}
+
+#[derive(Clone, Default, PartialEq)]
+pub struct Trust {
+    /// The CA that issues certificates.
+    pub signer: Ca,
+    pub master_token: String,
+    pub worker_token: String,
+    pub extras: Extras,
+}
+
+pub fn key() -> Key {
+    Key::new(registry::SECRET, NAMESPACE, NAME)
+}
+
+fn decoded(secret: &Value, key: &str) -> String {
+    let text = secret.at("data").get(key).and_then(Value::as_str).unwrap_or("");
+    String::from_utf8(BASE64_STANDARD.decode(text).unwrap_or_default()).unwrap_or_default()
+}
+
+fn extras(secret: &Value) -> serde_json::Result<Extras> {
+    if secret.at("data").get(EXTRAS).is_none() {
+        return Ok(Extras::default());
+    }
+    serde_json::from_str(&decoded(secret, EXTRAS))
+}
+
+/// Keeps an edit from dropping the revocations by accident.
+pub(crate) fn validate(secret: &Value, errors: &mut FieldErrors) {
+    if (secret.text("metadata.namespace"), secret.text("metadata.name")) == (NAMESPACE, NAME)
+        && let Err(error) = extras(secret)
+    {
+        errors
+            .told(format!("data[{EXTRAS}]"), format!("Invalid value: {error}; change it only with the balsa command"));
+    }
+}
+
+/// The step of a bundle that `Trust::bundle` returned.
+pub fn step_of(bundle: &str) -> u64 {
+    bundle.lines().next().and_then(|line| line.strip_prefix(STEP_PREFIX)?.parse().ok()).unwrap_or(0)
+}
+
+impl Trust {
+    /// `None` until the cluster is initialized.
+    pub fn of(objects: &dyn Objects) -> Option<Arc<Trust>> {
+        objects.get(&key()).map(|record| record.derived(|| Trust::read(&record.value())))
+    }
+
+    pub fn read(secret: &Value) -> Trust {
+        Trust {
+            signer: Ca { certificate: decoded(secret, "ca.crt"), key: decoded(secret, "ca.key") },
+            master_token: decoded(secret, "master-token"),
+            worker_token: decoded(secret, "worker-token"),
+            // `validate` has parsed it.
+            extras: extras(secret).unwrap_or_default(),
+        }
+    }
+
+    pub fn write(&self, secret: &mut Value) -> serde_json::Result<()> {
+        let entries = [
+            ("ca.crt", &self.signer.certificate),
+            ("ca.key", &self.signer.key),
+            ("master-token", &self.master_token),
+            ("worker-token", &self.worker_token),
+            (EXTRAS, &serde_json::to_string(&self.extras)?),
+        ];
+        for (key, text) in entries {
+            secret.object("data").insert(key.into(), BASE64_STANDARD.encode(text).into());
+        }
+        Ok(())
+    }
+
+    /// The certificates of all trusted CAs, the signer's first.
+    pub fn bundle(&self) -> String {
+        let other = match &self.extras.rotation {
+            Rotation::None => "",
+            Rotation::Trusting { next } => &next.certificate,
+            Rotation::Retiring { previous } => previous,
+        };
+        match self.extras.step {
+            0 => self.signer.certificate.clone(),
+            step => format!("{STEP_PREFIX}{step}\n{}{other}", self.signer.certificate),
+        }
+    }
+
+    /// Starts a rotation.
+    pub fn add_ca(&mut self, next: Ca) {
+        self.extras.rotation = Rotation::Trusting { next };
+        self.extras.step += 1;
+    }
+
+    /// Moves a rotation to its next phase.
+    pub fn advance(&mut self) {
+        self.extras.rotation = match std::mem::take(&mut self.extras.rotation) {
+            Rotation::None => return,
+            Rotation::Trusting { next } => {
+                Rotation::Retiring { previous: std::mem::replace(&mut self.signer, next).certificate }
+            }
+            Rotation::Retiring { .. } => Rotation::None,
+        };
+        self.extras.step += 1;
+    }
+
+    /// Invalidates every certificate that has been issued for a user name. Later ones carry the new generation.
+    ///
+    /// A generation is a time only so that it also rises after an older backup is restored.
+    pub fn revoke(&mut self, user: &str, now: Timestamp) {
+        let generation = self.extras.revoked.entry(user.into()).or_default();
+        *generation = generation.saturating_add(1).max(now.0.unsigned_abs());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::json;
+
+    #[test]
+    fn a_rotation_trusts_both_cas_between_its_first_and_last_step() {
+        let ca = |name: &str| Ca { certificate: format!("{name}\n"), key: format!("{name}-key") };
+        let mut trust = Trust { signer: ca("old"), ..Trust::default() };
+        let mut seen = vec![trust.bundle()];
+        trust.add_ca(ca("new"));
+        for _ in 0..3 {
+            let mut secret = json!({});
+            trust.write(&mut secret).unwrap();
+            assert!(Trust::read(&secret) == trust);
+            assert_eq!(step_of(&trust.bundle()), trust.extras.step);
+            seen.push(trust.bundle().replace(STEP_PREFIX, ""));
+            trust.advance();
+        }
+        assert_eq!(seen, ["old\n", "1\nold\nnew\n", "2\nnew\nold\n", "3\nnew\n"]);
+        assert_eq!((trust.extras.step, trust.signer.key.as_str()), (3, "new-key"));
+    }
+
+    #[test]
+    fn unreadable_extras_are_rejected() {
+        let secret = json!({"metadata": {"name": NAME, "namespace": NAMESPACE}, "data": {EXTRAS: "ew=="}});
+        let mut errors = FieldErrors::default();
+        validate(&secret, &mut errors);
+        assert_eq!(errors.0[0].path, "data[trust.json]");
+    }
+}
