@@ -1,18 +1,15 @@
-//! The Cluster and CertificateAuthority services: members, tokens, certificates.
+//! The Cluster service: members, backups and join tokens.
 
 use crate::backup;
-use authz::{Identity, Role};
+use authz::Identity;
 use dispatch::addresses;
 use front::Front;
-use front::listen::Caller;
-use member::authority::{NAME, NAMESPACE, authority, decoded, secret_key};
+use member::authority::{NAME, NAMESPACE, secret_key};
 use member::files::Bootstrap;
-use objects::kinds::node;
+use objects::trust::Trust;
 use objects::{Status as ApiStatus, Value, json, registry};
 use pki::Credential;
-use pki::token::{Token, digest};
 use protos::cluster as pb;
-use protos::cluster::certificate_authority_server::CertificateAuthority;
 use protos::cluster::cluster_client::ClusterClient;
 use protos::cluster::cluster_server::Cluster;
 use raft_node::{Changes, Joiner, Member, NO_LEADER, Node, Refusal};
@@ -27,7 +24,7 @@ pub(crate) struct ClusterService {
     pub(crate) cluster_id: String,
     pub(crate) epoch: u64,
     pub(crate) name: String,
-    pub(crate) ca: String,
+    pub(crate) standing: tokio::sync::watch::Receiver<Arc<pki::Standing>>,
     pub(crate) credential: Arc<dyn Fn() -> Credential + Send + Sync>,
     pub(crate) changes: Changes,
     /// Where this master was told to join.
@@ -85,22 +82,20 @@ pub(crate) async fn store_bootstrap(front: &Front, bootstrap: &Bootstrap, ca: &s
 }
 
 impl ClusterService {
-    async fn secret(&self) -> Result<Value, Status> {
+    /// The current record of the cluster's Secret.
+    pub(crate) async fn secret(&self) -> Result<Arc<objects::Record>, Status> {
         let view = self.front.store.read().await.map_err(unavailable)?;
-        let record = view.get(&secret_key());
-        record
-            .map(|record| record.value())
+        view.get(&secret_key())
+            .cloned()
             .ok_or_else(|| Status::unavailable("the cluster is still initializing; try again"))
     }
 
-    fn addresses_if_ready(&self, name: &str) -> Vec<String> {
-        let found =
-            self.front.store.view().get(&objects::Key::new(registry::NODE, "", name)).map(|record| record.value());
-        let ready = found.iter().filter(|found| node::condition(found, "Ready") == "True");
-        ready.flat_map(node::internal_addresses).map(|address| address.to_string()).collect()
+    /// The CAs that this master trusts.
+    pub(crate) fn ca(&self) -> String {
+        self.standing.borrow().bundle.clone()
     }
 
-    fn members(&self) -> Vec<pb::Member> {
+    pub(crate) fn members(&self) -> Vec<pb::Member> {
         let status = self.node.status();
         let member = |m: &raft_node::MemberStatus| pb::Member {
             id: m.id,
@@ -132,7 +127,7 @@ impl ClusterService {
         }
         let credential = (self.credential)();
         let channel =
-            member::join::channel(&leader.api_addr, Some(&credential), &self.ca).await.map_err(unavailable)?;
+            member::join::channel(&leader.api_addr, Some(&credential), &self.ca()).await.map_err(unavailable)?;
         Ok(Some(ClusterClient::new(channel)))
     }
 }
@@ -170,7 +165,7 @@ impl ClusterService {
         let others = self.members().into_iter().filter(|member| member.id != own).map(|member| member.api_addr);
         // All that this master knew may have been replaced while it was off.
         let others: BTreeSet<String> = others.chain(self.join_server.clone()).collect();
-        let asked = others.iter().map(async |addr| member::join::status(addr, &credential, &self.ca).await.ok());
+        let asked = others.iter().map(async |addr| member::join::status(addr, &credential, &self.ca()).await.ok());
         let told = futures::future::join_all(asked).await.into_iter().flatten();
         let is_without = |told: &pb::StatusResponse| {
             let goes_on = told.epoch == self.epoch && told.term >= term && told.members.iter().all(|m| m.id != own);
@@ -306,101 +301,18 @@ impl Cluster for ClusterService {
     }
 
     async fn join_tokens(&self, _: Request<pb::JoinTokensRequest>) -> Result<Response<pb::JoinTokensResponse>, Status> {
-        let secret = self.secret().await?;
-        Ok(Response::new(pb::JoinTokensResponse {
-            master: decoded(&secret, "master-token"),
-            worker: decoded(&secret, "worker-token"),
-        }))
-    }
-}
-
-fn known(caller: Option<Identity>) -> Result<Identity, Status> {
-    caller.ok_or_else(|| Status::unauthenticated("a join token or a client certificate is required"))
-}
-
-/// The role of a renewal: the caller gets what it has, under the name it has.
-fn renewed(caller: Option<Identity>, name: &str) -> Result<Role, Status> {
-    let identity = known(caller)?;
-    let role = Role::ALL.into_iter().find(|role| authz::roles::has(&identity, *role));
-    let role = role.ok_or_else(|| Status::permission_denied("the client certificate has no role"))?;
-    let own = identity.node().unwrap_or(&identity.user);
-    if own != name {
-        return Err(Status::permission_denied(format!(
-            "the client certificate can only be renewed for the name {own}"
-        )));
-    }
-    Ok(role)
-}
-
-/// The role of a user's certificate. Who may make one could sign it as well: administrators read the authority's key, and
-/// masters hold it.
-fn for_user(caller: Option<Identity>, role: &str) -> Result<Role, Status> {
-    let identity = known(caller)?;
-    if ![Role::Admin, Role::Master].iter().any(|own| authz::roles::has(&identity, *own)) {
-        return Err(Status::permission_denied("only administrators and masters can request user certificates"));
-    }
-    let role = [Role::Admin, Role::Reader].into_iter().find(|known| known.name() == role).ok_or(role);
-    role.map_err(|unknown| api_grpc::invalid("role", unknown, "must be admin or reader"))
-}
-
-/// The role of a token that is valid.
-fn of_token(secret: &Value, text: &str) -> Result<Role, Status> {
-    let token = Token::parse(text).map_err(|error| api_grpc::invalid("token", "", &error.to_string()))?;
-    let known = decoded(secret, &format!("{}-token", token.role.name()));
-    // Compared by digest, so that the time taken says nothing about the secret.
-    if known.is_empty() || digest(known.as_bytes()) != digest(text.trim().as_bytes()) {
-        return Err(Status::permission_denied(
-            "the join token is invalid or outdated; run `balsa token` to print the current tokens",
-        ));
-    }
-    Ok(token.role)
-}
-
-#[tonic::async_trait]
-impl CertificateAuthority for ClusterService {
-    async fn issue(&self, request: Request<pb::IssueRequest>) -> Result<Response<pb::IssueResponse>, Status> {
-        let caller = request.extensions().get::<Caller>().and_then(|caller| caller.0.clone());
-        let request = request.into_inner();
-        let secret = self.secret().await?;
-        let role = match (request.token.as_str(), request.role.as_str()) {
-            ("", "") => renewed(caller, &request.name)?,
-            ("", role) => for_user(caller, role)?,
-            (_, "") => of_token(&secret, &request.token)?,
-            (_, role) => {
-                return Err(api_grpc::invalid(
-                    "role",
-                    role,
-                    "must be empty when a token is specified, because the token determines the role",
-                ));
+        let record = self.secret().await?;
+        let (mut secret, internal) = (record.value(), |why: String| Status::internal(why));
+        let stored = Trust::read(&secret);
+        let mut trust = stored.clone();
+        pki::join_tokens::rotate_expired(&mut trust, self.front.now()).map_err(|error| internal(error.to_string()))?;
+        if trust != stored {
+            trust.write(&mut secret).map_err(|error| internal(error.to_string()))?;
+            let txn = state::Txn { ops: Vec::from_iter(api::change(&record, secret)), ..state::Txn::default() };
+            if let state::Outcome::Refused(_) = self.front.store.propose(txn).await.map_err(unavailable)? {
+                return Err(Status::unavailable("the tokens were changed at the same time; try again"));
             }
-        };
-        if !objects::validate::is_dns_subdomain(&request.name) {
-            return Err(api_grpc::invalid("name", &request.name, "must be a lowercase DNS name"));
         }
-        let authority = authority(&secret);
-        if authority.credential.certificate.trim() != self.ca.trim() {
-            return Err(Status::unavailable(format!(
-                "cannot issue a certificate: the Secret {NAMESPACE}/{NAME} contains a different CA than the one that \
-                 the masters trust. Restore the Secret, for example from a backup"
-            )));
-        }
-        let certificate = authority.sign(role, &request.name, &request.csr);
-        let certificate = certificate.map_err(|error| api_grpc::invalid("csr", "", &error.to_string()))?;
-        tracing::info!(role = role.name(), name = %request.name, "certificate issued");
-        Ok(Response::new(pb::IssueResponse {
-            certificate,
-            ca: authority.credential.certificate,
-            cluster_id: self.cluster_id.clone(),
-            epoch: self.epoch,
-            members: if role == Role::Master { self.members() } else { Vec::new() },
-            api_addresses: self.members().into_iter().map(|member| member.api_addr).collect(),
-            vip: self.vip.clone().unwrap_or_default(),
-            profile: self.profile.clone(),
-            ready_node_addresses: if role == Role::Worker {
-                self.addresses_if_ready(&request.name)
-            } else {
-                Vec::new()
-            },
-        }))
+        Ok(Response::new(pb::JoinTokensResponse { master: trust.master_token, worker: trust.worker_token }))
     }
 }

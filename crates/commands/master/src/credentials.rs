@@ -46,11 +46,14 @@ impl Files {
         let server = |is_required: bool| {
             // The chain ends in the CA, so that a joining host can compare it with its token.
             let certificate = self.credential.certificate.clone() + &pki::tls::signer_of(&self.bundle)?;
-            pki::tls::server(&Credential { certificate, key: self.credential.key.clone() }, &self.bundle, is_required).map(Arc::new)
+            pki::tls::server(&Credential { certificate, key: self.credential.key.clone() }, &self.bundle, is_required)
+                .map(Arc::new)
         };
         let damaged = || {
             let directory = dir.0.display();
-            format!("master.crt, master.key or ca.crt in {directory} is damaged. Restore the files from a copy. {JOIN_ANEW}")
+            format!(
+                "master.crt, master.key or ca.crt in {directory} is damaged. Restore the files from a copy. {JOIN_ANEW}"
+            )
         };
         Ok([server(false).with_context(damaged)?, server(true).with_context(damaged)?])
     }
@@ -93,7 +96,9 @@ pub(crate) fn start(dir: &DataDir, config: &MasterConfig, store: Store, outgoing
     let standing = watch::Sender::new(Arc::new(files.standing(&store)));
     outgoing.tls.send_replace(Some(files.client()));
     let current = Current { api: api.subscribe(), peers: peers.subscribe(), standing: standing.subscribe() };
-    tokio::spawn(Keeper { dir: dir.clone(), config: config.clone(), store, files, outgoing, api, peers, standing }.run());
+    tokio::spawn(
+        Keeper { dir: dir.clone(), config: config.clone(), store, files, outgoing, api, peers, standing }.run(),
+    );
     Ok(current)
 }
 

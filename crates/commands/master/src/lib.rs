@@ -4,8 +4,8 @@
 #[macro_use]
 extern crate cli_support;
 
-pub mod backup;
 mod authority_service;
+pub mod backup;
 mod cluster_service;
 mod credentials;
 mod extensions;

@@ -292,7 +292,8 @@ impl Consensus {
             .layer(axum::middleware::from_fn(guard));
         let listener = bind(config, config.peer_port).await?.into_std()?;
         let (stop, stopped) = watch::channel(false);
-        let served = listen::Served { router: routes, intake: Intake::PEERS, requests: None, standing: tls.standing.clone() };
+        let served =
+            listen::Served { router: routes, intake: Intake::PEERS, requests: None, standing: tls.standing.clone() };
         let peer_tls = tls.peers.clone();
         runtime.spawn(async move {
             match TcpListener::from_std(listener) {
@@ -368,8 +369,12 @@ impl Api {
         let metrics = Arc::new(move || crate::metrics::scrape(&scraped.0, &scraped.1, &scraped.2));
         let router = faces(&front, grpc, api_rest::router(front.clone(), config.api_addr(), ready, metrics));
         let listener = bind(config, config.api_port).await?.into_std()?;
-        let served =
-            listen::Served { router, intake: Intake::CLIENTS, requests: Some(tokio::runtime::Handle::current()), standing: tls.standing.clone() };
+        let served = listen::Served {
+            router,
+            intake: Intake::CLIENTS,
+            requests: Some(tokio::runtime::Handle::current()),
+            standing: tls.standing.clone(),
+        };
         let (leaving, left) = watch::channel(None);
         let _entered = threads.sessions.enter();
         let ends = Ends { stop: stopped, leaving: left };
