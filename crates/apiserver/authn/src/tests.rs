@@ -1,6 +1,7 @@
 //! Tokens from signing to rejection.
 
 use super::*;
+use objects::{Key, registry};
 use state::{LeaderId, Op, State, Txn};
 
 const NOW: Timestamp = Timestamp(1_700_000_000_000);

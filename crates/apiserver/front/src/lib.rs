@@ -84,7 +84,8 @@ pub struct Services {
     webhooks: Gates,
     /// Writes in a namespace with a quota all update the quota, so they take turns instead of conflicting.
     quotas: Gates,
-    proxy_credential: Mutex<Option<(Timestamp, pki::Credential)>>,
+    /// With the time and the step of the CA rotation at which it was issued.
+    proxy_credential: Mutex<Option<(Timestamp, pki::Credential, u64)>>,
 }
 
 impl Services {

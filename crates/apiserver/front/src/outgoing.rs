@@ -5,6 +5,7 @@ use api::{Request, Step, Verb};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use objects::kinds::api_service::PROXY_USER;
+use objects::trust::Trust;
 use objects::{Served, Value, ValueExt, network, registry};
 use std::io;
 use std::time::Duration;
@@ -54,17 +55,20 @@ impl Front {
 
     /// The host and port of an APIService's server, and the TLS settings with which this master speaks to it.
     pub fn extension_server(&self, spec: &Value) -> io::Result<(String, u16, outbound::Trust)> {
-        let authority =
-            authn::authority(&self.store.view()).ok_or_else(|| io::Error::other("the cluster has no CA"))?;
+        let trust = Trust::of(&self.store.view()).ok_or_else(|| io::Error::other("the cluster has no CA"))?;
+        let (authority, own_bundle) = (pki::Authority::of(&trust.signer, &trust), trust.bundle());
         let mut cached = self.services.proxy_credential.lock();
-        cached.take_if(|(issued, _)| self.now().since_ms(*issued).abs() > PROXY_CERTIFICATE_MS);
+        cached.take_if(|(issued, _, step)| {
+            self.now().since_ms(*issued).abs() > PROXY_CERTIFICATE_MS || *step != trust.extras.step
+        });
         let credential = match &*cached {
-            Some((_, credential)) => credential,
+            Some((_, credential, _)) => credential,
             None => {
                 &cached
                     .insert((
                         self.now(),
                         authority.issue_user(PROXY_USER, Duration::from_secs(86_400)).map_err(io::Error::other)?,
+                        trust.extras.step,
                     ))
                     .1
             }
@@ -72,11 +76,7 @@ impl Front {
         let bundle = ca_bundle(spec)?;
         let config = match spec.at("insecureSkipTLSVerify") == true {
             true => pki::tls::unverified_client_as(credential),
-            false => pki::tls::client(
-                credential,
-                if bundle.is_empty() { &authority.credential.certificate } else { &bundle },
-                "http/1.1",
-            ),
+            false => pki::tls::client(credential, if bundle.is_empty() { &own_bundle } else { &bundle }, "http/1.1"),
         };
         let host = format!("{}.{}.svc", spec.text("service.name"), spec.text("service.namespace"));
         let port = spec.at("service.port").as_u64().and_then(|port| port.try_into().ok()).unwrap_or(443);

@@ -14,6 +14,8 @@ pub const NAMESPACE: &str = "kube-system";
 pub const NAME: &str = "balsa-cluster";
 /// The feature level from which every master applies `Extras`.
 pub const SINCE: u32 = 3;
+/// The entry of the workers' feed that holds the step of the CA rotation.
+pub const FEED_KEY: &str = "trust";
 const EXTRAS: &str = "trust.json";
 /// Starts the first line of a bundle. PEM parsers ignore text outside the blocks.
 const STEP_PREFIX: &str = "# Balsa CA rotation step ";

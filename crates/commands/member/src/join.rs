@@ -42,7 +42,7 @@ pub fn create_cluster(config: &MasterConfig) -> Result<Bootstrap> {
         network: config.network_entries(),
     };
     dir.write(crate::files::BOOTSTRAP, &serde_json::to_string(&bootstrap)?)?;
-    first_credentials(&dir, config, &authority)?;
+    first_credentials(&dir, config, &authority, &ca)?;
     // Last: its presence means that the folder is complete.
     dir.save_identity(&Identity { cluster_id, node_id: fresh_id(), name: config.name.clone(), epoch: FIRST_EPOCH })?;
     Ok(bootstrap)
@@ -63,8 +63,7 @@ pub fn init(config: &Path) -> Result<()> {
 
 /// What the first master of a group begins with, issued by the one who holds the authority: its own certificate, and an
 /// administrator's kubeconfig.
-pub fn first_credentials(dir: &DataDir, config: &MasterConfig, authority: &Authority) -> Result<()> {
-    let ca = &authority.credential.certificate;
+pub fn first_credentials(dir: &DataDir, config: &MasterConfig, authority: &Authority, ca: &str) -> Result<()> {
     let own = authority.issue(Role::Master, &config.name, &config.alt_names())?;
     dir.save_credential(Role::Master.name(), &own, ca)?;
     let admin = authority.issue(Role::Admin, "admin", &[])?;

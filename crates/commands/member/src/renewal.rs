@@ -5,16 +5,17 @@
 //! Listeners and connections take the files as they are when they need them (`master::credentials`). What is of use is
 //! never given up for what is not.
 
-use crate::authority::{authority, secret_key};
 use crate::config::{Join, MasterConfig, WorkerConfig};
 use crate::files::DataDir;
 use crate::join;
 use anyhow::{Context, Result, bail};
 use authz::Role;
+use objects::trust::{Trust, step_of};
 use pki::Credential;
 use state::View;
 use std::net::IpAddr;
 use std::time::{Duration, SystemTime};
+use tokio::sync::watch;
 
 /// Between two looks, of which one that finds nothing to do costs two reads and a signature's check. A certificate is
 /// issued anew when half of its 90 days are over.
@@ -39,6 +40,11 @@ impl Own {
         pki::tls::check(&self.credential, &self.ca, now).is_ok()
     }
 
+    /// Why it must be replaced to follow the cluster to a step of a CA rotation, if it must.
+    fn behind(&self, step: u64) -> Option<String> {
+        (step > step_of(&self.ca)).then(|| "the cluster's CA is being rotated".into())
+    }
+
     /// Why its certificate is to be issued anew, if it is.
     fn stale(&self, names: &[String], now: SystemTime) -> Option<String> {
         if let Err(error) = pki::tls::check(&self.credential, &self.ca, now) {
@@ -54,6 +60,9 @@ impl Own {
         }
         if pki::names_its_authority(&self.credential.certificate).is_ok_and(|does| !does) {
             return Some("the certificate has no Authority Key Identifier".into());
+        }
+        if !pki::tls::signer_of(&self.ca).is_ok_and(|signer| pki::tls::check(&self.credential, &signer, now).is_ok()) {
+            return Some("the certificate was issued by a CA that is being retired".into());
         }
         let is_old = pki::renew_at(&self.credential.certificate).is_ok_and(|at| at <= now);
         is_old.then(|| "half of the certificate's lifetime has passed".into())
@@ -77,7 +86,7 @@ pub fn papers(dir: &DataDir, config: &MasterConfig, view: &View) -> Result<Paper
     let (names, now) = (config.alt_names_in(view), SystemTime::now());
     let (own, why) = match Own::read(dir, Role::Master) {
         Ok(own) => {
-            let why = own.stale(&names, now);
+            let why = own.stale(&names, now).or_else(|| own.behind(Trust::of(view)?.extras.step));
             (Some(own), why)
         }
         Err(error) => (None, Some(format!("{error:#}"))),
@@ -97,11 +106,12 @@ pub fn papers(dir: &DataDir, config: &MasterConfig, view: &View) -> Result<Paper
 
 /// By the authority in the state, which must be the one that this master and all others know.
 fn issued(dir: &DataDir, config: &MasterConfig, view: &View, now: SystemTime) -> Result<Own> {
-    let secret = view.get(&secret_key()).context("the stored state does not contain the cluster's CA")?;
-    let authority = authority(&secret.value());
+    let trust = Trust::of(view).context("the stored state does not contain the cluster's CA")?;
+    let authority = pki::Authority::of(&trust.signer, &trust);
+    // At a start, the state can be older than the files.
     let ca = match dir.ca() {
-        Ok(own) if pki::cluster_of(&own).is_ok() => own,
-        Ok(_) | Err(_) => authority.credential.certificate.clone(),
+        Ok(own) if pki::cluster_of(&own).is_ok() && step_of(&own) >= trust.extras.step => own,
+        Ok(_) | Err(_) => trust.bundle(),
     };
     let own = Own { credential: authority.issue(Role::Master, &config.name, &config.alt_names_in(view))?, ca };
     match own.is_valid(now) {
@@ -137,26 +147,42 @@ impl Told {
     }
 }
 
-/// Keeps a worker's certificate valid, for ever.
-pub async fn keep_worker(dir: DataDir, config: WorkerConfig) {
+/// Keeps a worker's certificate valid, for ever. It follows the step of a CA rotation that the masters have `announced`,
+/// and publishes the step that its files are at in `held`.
+pub async fn keep_worker(
+    dir: DataDir,
+    config: WorkerConfig,
+    mut announced: watch::Receiver<u64>,
+    held: watch::Sender<u64>,
+) {
     let mut told = Told::default();
     loop {
-        let outcome = of_worker(&dir, &config).await;
+        let wanted = *announced.borrow_and_update();
+        let outcome = of_worker(&dir, &config, wanted).await;
+        if outcome.is_ok()
+            && let Ok(ca) = dir.ca()
+        {
+            held.send_if_modified(|held| std::mem::replace(held, step_of(&ca)) != *held);
+        }
         // Without a valid one no master takes it.
         let is_shut_out =
             outcome.is_err() && !Own::read(&dir, Role::Worker).is_ok_and(|own| own.is_valid(SystemTime::now()));
         told.take("worker", outcome);
-        tokio::time::sleep(if is_shut_out { SOON } else { EVERY }).await;
+        let is_urgent = is_shut_out || *held.borrow() < wanted;
+        tokio::select! {
+            () = tokio::time::sleep(if is_urgent { SOON } else { EVERY }) => {}
+            Ok(()) = announced.changed() => {}
+        }
     }
 }
 
 /// By the first master that does it: with the certificate that is to be replaced, or, where that is of no use any more,
 /// with the token.
-async fn of_worker(dir: &DataDir, config: &WorkerConfig) -> Result<()> {
+async fn of_worker(dir: &DataDir, config: &WorkerConfig, step: u64) -> Result<()> {
     dir.complete(Role::Worker.name())?;
     let (own, now) = (Own::read(dir, Role::Worker), SystemTime::now());
     let why = match &own {
-        Ok(own) => own.stale(&[], now),
+        Ok(own) => own.stale(&[], now).or_else(|| own.behind(step)),
         Err(error) => Some(format!("{error:#}")),
     };
     let Some(why) = why else { return Ok(()) };
@@ -191,6 +217,7 @@ async fn of_worker(dir: &DataDir, config: &WorkerConfig) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::authority::secret_key;
     use base64::Engine;
     use base64::engine::general_purpose::STANDARD;
     use objects::{json, record};

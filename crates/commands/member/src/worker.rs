@@ -164,8 +164,10 @@ async fn serve(config: WorkerConfig, dir: DataDir) -> Result<()> {
     if is_new {
         enroll(&config, &dir).await?;
     }
-    tokio::spawn(renewal::keep_worker(dir.clone(), config.clone()));
     let ca = dir.ca()?;
+    let (announced, held) = (tokio::sync::watch::Sender::new(0), tokio::sync::watch::Sender::new(0));
+    let rotation = agent::Rotation { announced: announced.clone(), held: held.subscribe() };
+    tokio::spawn(renewal::keep_worker(dir.clone(), config.clone(), announced.subscribe(), held));
     let containers = containers(&config, &dir).await?;
     let quantity = |text: &str| Quantity::parse(text).unwrap_or_default();
     if config.address.parse::<std::net::IpAddr>().is_err() {
@@ -195,7 +197,7 @@ async fn serve(config: WorkerConfig, dir: DataDir) -> Result<()> {
     let tls_dir = dir.clone();
     let tls = move || {
         let credential = tls_dir.credential("worker").ok();
-        pki::tls::tonic_client(credential.as_ref(), &ca, "localhost")
+        pki::tls::tonic_client(credential.as_ref(), &tls_dir.ca().unwrap_or_else(|_| ca.clone()), "localhost")
     };
     let options = agent::Options {
         node,
@@ -218,6 +220,7 @@ async fn serve(config: WorkerConfig, dir: DataDir) -> Result<()> {
         network: containers.network,
         clock: Arc::new(cli_support::now),
         boot_id,
+        rotation: Some(rotation),
     };
     let agent = tokio::spawn(agent::run(options, stop));
     tokio::select! {

@@ -32,7 +32,7 @@ use stdx::Rng;
 #[derive(Clone, Debug, Default)]
 pub struct Facts {
     pub silence: Silence,
-    /// The cluster's CA certificate, PEM.
+    /// The cluster's CA certificate, PEM, for the time before its Secret exists.
     pub ca: String,
     /// The API addresses of the live masters; `None` while a new leader has not heard from all of them.
     pub masters: Option<Vec<SocketAddr>>,
@@ -144,6 +144,13 @@ pub struct Context<'a> {
     pub facts: &'a Facts,
     pub now: Timestamp,
     pub rng: &'a mut Rng,
+}
+
+impl Context<'_> {
+    /// The certificates of the cluster's CAs, as PEM.
+    fn ca_bundle(&self) -> String {
+        objects::trust::Trust::of(self.view).map_or_else(|| self.facts.ca.clone(), |trust| trust.bundle())
+    }
 }
 
 /// Every controller. A new one is a file with its `Definition`, and an entry here.

@@ -6,6 +6,7 @@
 use bytes::Bytes;
 use netplan::{Cluster, project};
 use objects::kinds::ingress_class;
+use objects::trust::{self, Trust};
 use objects::{Key, KindId, Record, ValueExt, network, registry};
 use protos::dispatch as pb;
 use serde::Serialize;
@@ -38,6 +39,8 @@ pub(crate) struct Feed {
     /// By the key of the entry. A Gateway's entry holds its routes and certificates.
     gateways: BTreeMap<String, Bytes>,
     gateway_secrets: BTreeSet<Key>,
+    /// The step of the CA rotation. It has an entry unless it is 0.
+    trust_step: u64,
 }
 
 fn encode(entry: impl Serialize) -> Option<Bytes> {
@@ -52,7 +55,19 @@ impl Feed {
     pub(crate) fn snapshot(&self) -> Vec<pb::FeedEntry> {
         let gateways =
             self.gateways.iter().map(|(key, value)| pb::FeedEntry { key: key.clone(), value: value.clone() });
-        self.entries.iter().map(|(key, value)| entry(key, value.clone())).chain(gateways).collect()
+        self.entries
+            .iter()
+            .map(|(key, value)| entry(key, value.clone()))
+            .chain(gateways)
+            .chain(self.trust_entry())
+            .collect()
+    }
+
+    fn trust_entry(&self) -> Option<pb::FeedEntry> {
+        if self.trust_step == 0 {
+            return None;
+        }
+        Some(pb::FeedEntry { key: trust::FEED_KEY.into(), value: encode(self.trust_step)? })
     }
 
     fn update_gateways(&mut self, view: &View, changed: Option<&BTreeSet<Key>>) -> Vec<pb::FeedEntry> {
@@ -85,6 +100,10 @@ impl Feed {
     /// Brings the feed up to `view`, and returns the entries that changed. `changed` is `None` if it is unknown.
     pub(crate) fn update(&mut self, view: &View, changed: Option<BTreeSet<Key>>) -> Vec<pb::FeedEntry> {
         let mut changes = self.update_gateways(view, changed.as_ref());
+        let trust_step = Trust::of(view).map_or(0, |trust| trust.extras.step);
+        if std::mem::replace(&mut self.trust_step, trust_step) != trust_step {
+            changes.extend(self.trust_entry());
+        }
         let mut rescan = BTreeSet::from_iter(changed.is_none().then_some(KINDS).into_iter().flatten());
         let mut keys = changed.unwrap_or_default();
         let has_policies = view.list(registry::NETWORK_POLICY, "", None).next().is_some();

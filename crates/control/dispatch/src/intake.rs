@@ -115,6 +115,10 @@ fn keep_what_a_worker_may_set(node: &mut Value) {
 fn set_capabilities(node: &mut Value, hello: &pb::Hello) {
     node.object("metadata.annotations")
         .insert(objects::kinds::node::CAPABILITIES.into(), hello.capabilities.join(",").into());
+    if hello.trust_step > 0 {
+        node.object("metadata.annotations")
+            .insert(objects::kinds::node::TRUST_STEP.into(), hello.trust_step.to_string().into());
+    }
     match &hello.links[..] {
         [] => drop(node.object("metadata.annotations").remove(objects::kinds::node::LINKS)),
         links => {

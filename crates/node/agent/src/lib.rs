@@ -87,6 +87,16 @@ pub struct Options {
     pub measures: bool,
     pub clock: Arc<dyn Fn() -> Timestamp + Send + Sync>,
     pub boot_id: String,
+    /// `None` for a worker without a certificate, as in the simulator.
+    pub rotation: Option<Rotation>,
+}
+
+/// Connects the session to the task that renews the worker's certificate. Both values are steps of a CA rotation.
+pub struct Rotation {
+    /// The step that the masters are at.
+    pub announced: watch::Sender<u64>,
+    /// The step that the worker's certificate and CAs are at.
+    pub held: watch::Receiver<u64>,
 }
 
 pub(crate) struct Shared {

@@ -153,6 +153,7 @@ pub(crate) fn capabilities(options: &crate::Options) -> Vec<String> {
         (known::CAPABILITY_POD_FEATURES, true),
         (known::CAPABILITY_VOLUMES, options.can_mount),
         (known::CAPABILITY_TOKENS, true),
+        (known::CAPABILITY_CA_ROTATION, options.rotation.is_some()),
         (known::CAPABILITY_FENCING, options.guard.is_some()),
         (known::CAPABILITY_NETWORK, network.is_some()),
         (known::CAPABILITY_NETWORK_POLICY, network.is_some_and(|network| network.bridge_is_filtered)),

@@ -61,7 +61,9 @@ async fn hold(
     up: &mut mpsc::Receiver<from_worker::Message>,
 ) -> Result<(), tonic::Status> {
     let (sender, receiver) = mpsc::channel(64);
+    let mut held = shared.options.rotation.as_ref().map(|rotation| rotation.held.clone());
     let hello = pb::Hello {
+        trust_step: held.as_mut().map_or(0, |held| *held.borrow_and_update()),
         boot_id: shared.options.boot_id.clone(),
         node: node::node(shared).to_string().into(),
         epoch: shared.newest.lock().0,
@@ -92,6 +94,8 @@ async fn hold(
         let is_ready = *resumed.borrow_and_update();
         tokio::select! {
             _ = resumed.changed() => {}
+            // The next session uses the new certificate, and reports its step.
+            Some(()) = async { held.as_mut()?.changed().await.ok() } => return Ok(()),
             message = incoming.next(), if is_ready => match message {
                 None => return Ok(()),
                 Some(message) => {
@@ -169,6 +173,11 @@ async fn handle(shared: &Arc<Shared>, master: &str, message: pb::ToWorker) -> Re
             if feed.complete {
                 // Revisions start again after a restore.
                 shared.barrier_passed.send_replace(0);
+            }
+            let step = feed.entries.iter().find(|entry| entry.key == objects::trust::FEED_KEY);
+            let step = step.and_then(|entry| serde_json::from_slice(&entry.value).ok());
+            if let Some((rotation, step)) = shared.options.rotation.as_ref().zip(step) {
+                rotation.announced.send_replace(step);
             }
             shared.feed.lock().accept(feed);
             shared.update_network();

@@ -211,6 +211,7 @@ impl Workers {
         let wires = Wires { cluster: self.cluster.clone(), worker, life: life.clone() };
         let weak = self.cluster.clone();
         let options = agent::Options {
+            rotation: None,
             node,
             addresses: (0..cluster.n_masters()).map(|i| i.to_string()).collect(),
             masters: Arc::new(wires),

@@ -18,6 +18,10 @@ pub const CAPABILITY_FEED: &str = "feed";
 pub const CAPABILITY_DETACHED: &str = "detached";
 /// On a Node: the start of its worker that it tells of (`Hello.boot_id`).
 pub const BOOT_ID: &str = "balsa.dev/boot-id";
+/// The step of a CA rotation that the worker has reached. It is absent before the first rotation.
+pub const TRUST_STEP: &str = "balsa.dev/trust-step";
+/// The worker follows a CA rotation.
+pub const CAPABILITY_CA_ROTATION: &str = "ca-rotation";
 /// The worker projects service account tokens.
 pub const CAPABILITY_TOKENS: &str = "tokens";
 /// The worker runs sidecar containers and gRPC probes, and expands `subPathExpr`.

@@ -9,7 +9,11 @@ use objects::{Key, ValueExt, json, registry};
 pub(crate) const CONTROLLER: Definition = Definition {
     name: "namespace-defaults",
     primary: Some(registry::NAMESPACE),
-    watches: &[(registry::SERVICE_ACCOUNT, namespace_of), (registry::CONFIG_MAP, namespace_of)],
+    watches: &[
+        (registry::SERVICE_ACCOUNT, namespace_of),
+        (registry::CONFIG_MAP, namespace_of),
+        (registry::SECRET, all_if_trust),
+    ],
     reconcile,
     ..Definition::BASE
 };
@@ -23,6 +27,10 @@ fn namespace_of(event: &state::Event, _: &state::View) -> Vec<Key> {
     Vec::from_iter(is_default.then(|| Key::new(registry::NAMESPACE, "", &event.key.namespace)))
 }
 
+fn all_if_trust(event: &state::Event, view: &state::View) -> Vec<Key> {
+    if event.key == objects::trust::key() { crate::wakes::keys_of(view, registry::NAMESPACE, "") } else { Vec::new() }
+}
+
 pub(crate) fn reconcile(key: &Key, context: &mut Context) -> Plan {
     let mut plan = Plan::default();
     let Some(namespace) = context.view.get(key) else { return plan };
@@ -33,7 +41,7 @@ pub(crate) fn reconcile(key: &Key, context: &mut Context) -> Plan {
     if context.view.get(&Key::new(registry::SERVICE_ACCOUNT, name, ACCOUNT)).is_none() {
         plan.create(registry::SERVICE_ACCOUNT, json!({"metadata": {"name": ACCOUNT, "namespace": name}}));
     }
-    let data = json!({"ca.crt": context.facts.ca});
+    let data = json!({"ca.crt": context.ca_bundle()});
     match context.view.get(&Key::new(registry::CONFIG_MAP, name, ROOT_CA)) {
         None => {
             let metadata = json!({"name": ROOT_CA, "namespace": name, "annotations": {"kubernetes.io/description":

@@ -13,7 +13,12 @@ const NAMESPACE: &str = "kube-system";
 
 pub(crate) const CONTROLLER: Definition = Definition {
     name: "extension-authentication",
-    watches: &[(registry::CONFIG_MAP, if_own), (registry::ROLE, if_own), (registry::NAMESPACE, if_own)],
+    watches: &[
+        (registry::CONFIG_MAP, if_own),
+        (registry::ROLE, if_own),
+        (registry::NAMESPACE, if_own),
+        (registry::SECRET, if_own),
+    ],
     other_keys: |_| vec![key()],
     since: 2,
     reconcile,
@@ -25,11 +30,14 @@ fn key() -> Key {
 }
 
 fn if_own(event: &Event, _: &state::View) -> Vec<Key> {
-    Vec::from_iter((event.key.name.starts_with(NAME) || event.key.name == NAMESPACE).then(key))
+    Vec::from_iter(
+        (event.key.name.starts_with(NAME) || event.key.name == NAMESPACE || event.key == objects::trust::key())
+            .then(key),
+    )
 }
 
 fn reconcile(key: &Key, context: &mut Context) -> Plan {
-    let (stored, ca, mut plan) = (context.view.get(key), &context.facts.ca, Plan::default());
+    let (stored, ca, mut plan) = (context.view.get(key), context.ca_bundle(), Plan::default());
     if context.view.get(&Key::new(registry::NAMESPACE, "", NAMESPACE)).is_none() {
         return plan;
     }
