@@ -216,6 +216,12 @@ pub fn identity_of(der: &[u8]) -> Result<Identity, Error> {
     })
 }
 
+/// The same of a PEM certificate.
+pub fn identity_of_pem(pem: &str) -> Result<Identity, Error> {
+    let (_, pem) = x509_parser::pem::parse_x509_pem(pem.as_bytes()).map_err(|error| Error::Read(error.to_string()))?;
+    identity_of(&pem.contents)
+}
+
 /// Of a PEM certificate.
 fn with_certificate<T>(
     pem: &str,

@@ -12,6 +12,7 @@ mod panics;
 mod pause;
 mod placement;
 mod rollout;
+mod trust;
 mod user;
 mod verbs;
 

@@ -1,12 +1,13 @@
 //! The verbs of operators and users, over gRPC.
 
 use crate::members;
+use crate::trust;
 use crate::user::{self, Scope};
 use anyhow::Result;
 use clap::Subcommand;
-use cli_support::connection::{Where, is_overdue, present_status, status_json, tokens};
+use cli_support::connection::{Where, is_overdue, present_status, status_json};
 use cli_support::output::{Format, TableFormat};
-use objects::{Timestamp, json};
+use objects::Timestamp;
 use protos::cluster as pb;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -24,9 +25,20 @@ pub(crate) enum Verb {
         #[arg(short, long, value_enum, default_value_t)]
         output: Format,
     },
-    /// Print the join tokens for masters and workers.
-    #[command(after_help = "Examples:\n  balsa token\n  balsa token -o json")]
+    /// Withdraw the certificates of a user or a worker.
+    #[command(after_help = "Examples:\n  balsa revoke user alice\n  balsa revoke worker worker-3")]
+    #[command(subcommand)]
+    Revoke(trust::revoke::Verb),
+    /// Manage the cluster's certificate authority.
+    #[command(after_help = "Examples:\n  balsa ca rotate")]
+    #[command(subcommand)]
+    Ca(trust::rotate::Verb),
+    /// Print the default join tokens for masters and workers, or manage tokens.
+    #[command(after_help = "Examples:\n  balsa token\n  balsa token -o json\n  balsa token create --ttl 30m")]
+    #[command(args_conflicts_with_subcommands = true)]
     Token {
+        #[command(subcommand)]
+        verb: Option<trust::tokens::Verb>,
         #[command(flatten)]
         at: Where,
         /// Output format.
@@ -173,15 +185,10 @@ pub(crate) fn run(verb: Verb) -> Result<()> {
             }
             Ok(())
         }
-        Verb::Token { at, output } => {
-            let tokens = tokens(&at.access()?)?;
-            if output == Format::Json {
-                println!("{}", json!({"master": tokens.master, "worker": tokens.worker}));
-            } else {
-                println!("master  {}\nworker  {}", tokens.master, tokens.worker);
-            }
-            Ok(())
-        }
+        Verb::Token { verb: Some(verb), .. } => trust::tokens::run(verb),
+        Verb::Token { verb: None, at, output } => trust::tokens::print(&at, output),
+        Verb::Revoke(verb) => trust::revoke::run(verb),
+        Verb::Ca(verb) => trust::rotate::run(verb),
         Verb::Members { verb: Some(verb), .. } => members::run(verb),
         Verb::Members { verb: None, at, output } => members::list(&at, output),
         Verb::Apply { scope, file } => user::apply(&scope, &file),

@@ -25,14 +25,18 @@ pub struct Where {
 
 impl Where {
     pub fn access(&self) -> Result<Access> {
+        kubeconfig::read(&self.path()?)
+    }
+
+    /// The kubeconfig that is meant.
+    pub fn path(&self) -> Result<PathBuf> {
         // What is named wins, and must be there: another cluster is never meant.
         let of = |dir: &Path| dir.join("kubeconfig");
         let listed = std::env::var_os("KUBECONFIG").unwrap_or_default();
-        let path = match self.kubeconfig.clone().or_else(|| self.dir.as_deref().map(of)) {
+        Ok(match self.kubeconfig.clone().or_else(|| self.dir.as_deref().map(of)) {
             Some(path) => path,
             None => first_of(&listed)?.unwrap_or_else(|| of(Path::new(".balsa"))),
-        };
-        kubeconfig::read(&path)
+        })
     }
 }
 

@@ -1,0 +1,217 @@
+//! `balsa ca rotate`: replaces the cluster's CA in three steps, without downtime.
+//!
+//! The phase is stored in the cluster, so the command continues wherever it was interrupted. It moves to the next step
+//! only after every master and worker has reached the current one.
+
+use anyhow::{Context, Result, bail};
+use authz::Role;
+use base64::prelude::{BASE64_STANDARD, Engine};
+use cli_support::connection::{self, Where};
+use client::{Access, Identity};
+use objects::kinds::node::{self, CAPABILITY_CA_ROTATION, CAPABILITY_DETACHED, TRUST_STEP};
+use objects::trust::{Ca, Rotation, Trust};
+use objects::{Value, ValueExt};
+use pki::{Authority, Credential, join_tokens};
+use runtime::files::{Owned, replace_as};
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+const POLL: Duration = Duration::from_millis(300);
+
+#[derive(clap::Subcommand)]
+pub(crate) enum Verb {
+    /// Replace the cluster's CA, and every certificate of its masters and workers, without downtime.
+    ///
+    /// Afterward, all certificates and join tokens of the old CA are rejected. The kubeconfig that this command uses is
+    /// updated in place. If the command is interrupted, run it again. See "Rotate the CA" in
+    /// docs/operations/credentials.md.
+    #[command(after_help = "Examples:\n  balsa ca rotate\n  balsa ca rotate --pause")]
+    Rotate(Args),
+}
+
+#[derive(clap::Args)]
+pub(crate) struct Args {
+    /// Stop after the next step, to restart API clients or hand out kubeconfigs. Run the command again to continue.
+    #[arg(long)]
+    pause: bool,
+    /// Do not wait for this worker. It must join again afterward. Can be repeated.
+    #[arg(long, value_name = "NAME")]
+    skip_worker: Vec<String>,
+    /// How long to wait for the members at each step.
+    #[arg(long, default_value = "2m", value_parser = super::duration_ms)]
+    timeout: i64,
+    #[command(flatten)]
+    at: Where,
+}
+
+/// The administrator's kubeconfig, which must stay usable through every step.
+struct Kubeconfig {
+    path: PathBuf,
+    access: Access,
+    user: String,
+}
+
+fn embedded(access: &Access) -> Result<[String; 3]> {
+    let identity = access.identity.as_ref().context("the kubeconfig has no client certificate")?;
+    Ok([&access.ca, &identity.certificate, &identity.key].map(|pem| BASE64_STANDARD.encode(pem)))
+}
+
+impl Kubeconfig {
+    fn open(at: &Where) -> Result<Kubeconfig> {
+        let (path, access) = (at.path()?.canonicalize()?, at.access()?);
+        let text = std::fs::read_to_string(&path)?;
+        let identity = pki::identity_of_pem(access.identity.as_ref().map_or("", |identity| &identity.certificate)).ok();
+        let admin = identity.filter(|identity| authz::roles::has(identity, Role::Admin));
+        match admin {
+            Some(admin) if embedded(&access)?.iter().all(|data| text.contains(data)) => {
+                Ok(Kubeconfig { path, access, user: admin.user })
+            }
+            _ => bail!(
+                "{} must embed an administrator's certificate, its key and the CA; create one with `balsa kubeconfig --out FILE`",
+                path.display()
+            ),
+        }
+    }
+
+    /// Access that trusts `bundle`, with a new certificate from `ca`.
+    fn signed_by(&self, ca: &Ca, trust: &Trust, bundle: String) -> Result<Access> {
+        let Credential { certificate, key } = Authority::of(ca, trust).issue(Role::Admin, &self.user, &[])?;
+        Ok(Access { ca: bundle, identity: Some(Identity { certificate, key }), ..self.access.clone() })
+    }
+
+    /// Replaces only the credentials, so that the rest of the file stays as it is.
+    fn save(&mut self, access: Access) -> Result<()> {
+        let mut text = std::fs::read_to_string(&self.path)?;
+        for (old, new) in embedded(&self.access)?.iter().zip(embedded(&access)?) {
+            text = text.replace(old, &new);
+        }
+        replace_as(&self.path, text, Owned { mode: 0o600, group: None })
+            .with_context(|| format!("writing {}", self.path.display()))?;
+        self.access = access;
+        Ok(())
+    }
+}
+
+impl Args {
+    /// The workers that must follow the rotation. Hollow workers get new certificates when they are restarted.
+    fn workers(&self, access: &Access) -> Result<Vec<(String, Value)>> {
+        let follows = |(name, node): &(String, Value)| {
+            node.annotation(node::BOOT_ID).is_some()
+                && !node::has_capability(node, CAPABILITY_DETACHED)
+                && !self.skip_worker.contains(name)
+        };
+        Ok(connection::nodes(access)?.into_iter().filter(follows).collect())
+    }
+
+    /// The members that are not at `step`. A master is there if `probe` can call it.
+    fn lagging(&self, access: &Access, probe: &Access, step: u64) -> Result<Vec<String>> {
+        let mut names = Vec::new();
+        for master in connection::present_status(access)?.members {
+            if connection::cluster_status(&probe.at(&master.api_addr)).is_err() {
+                names.push(master.name);
+            }
+        }
+        for (name, node) in self.workers(access)? {
+            let reached: u64 = node.annotation(TRUST_STEP).and_then(|text| text.parse().ok()).unwrap_or(0);
+            if reached < step {
+                names.push(name);
+            }
+        }
+        Ok(names)
+    }
+
+    fn wait(&self, what: &str, lagging: impl Fn() -> Result<Vec<String>>) -> Result<()> {
+        eprintln!("Waiting until {what}.");
+        let deadline = Instant::now() + Duration::from_millis(self.timeout.unsigned_abs());
+        loop {
+            let why = match lagging() {
+                Ok(names) if names.is_empty() => return Ok(()),
+                Ok(names) => format!("still waiting for {}", names.join(", ")),
+                Err(error) => format!("{error:#}"),
+            };
+            if Instant::now() > deadline {
+                bail!(
+                    "{why}. The cluster keeps working. Start or remove these members, or pass --skip-worker, and run \
+                     `balsa ca rotate` again to continue"
+                );
+            }
+            std::thread::sleep(POLL);
+        }
+    }
+
+    fn begin(&self, access: &Access, trust: &Trust) -> Result<()> {
+        let workers = self.workers(access)?;
+        let old: Vec<&str> = workers
+            .iter()
+            .filter(|(_, node)| !node::has_capability(node, CAPABILITY_CA_ROTATION))
+            .map(|(name, _)| name.as_str())
+            .collect();
+        if !old.is_empty() {
+            bail!("these workers cannot follow a rotation: {}; upgrade them, or pass --skip-worker", old.join(", "));
+        }
+        let (cluster, step) = (pki::cluster_of(&trust.signer.certificate)?, trust.extras.step);
+        let Credential { certificate, key } =
+            Authority::generate_named(&cluster, Some(&format!("rotation step {}", step + 1)))?.credential;
+        let next = Ca { certificate, key };
+        at_step(access, step, |trust| {
+            trust.add_ca(next.clone());
+            Ok(())
+        })
+    }
+}
+
+/// Changes the stored value, unless another run of this command has moved it past `step`.
+fn at_step(access: &Access, step: u64, change: impl Fn(&mut Trust) -> Result<()>) -> Result<()> {
+    super::update(access, |trust| if trust.extras.step == step { change(trust) } else { Ok(()) })
+}
+
+/// Join tokens pin the CA, and a holder of the old key could read them.
+fn advance(trust: &mut Trust) -> Result<()> {
+    trust.advance();
+    trust.extras.tokens.clear();
+    for role in [Role::Master, Role::Worker] {
+        join_tokens::rotate(trust, role, None, cli_support::now())?;
+    }
+    Ok(())
+}
+
+pub(crate) fn run(Verb::Rotate(args): Verb) -> Result<()> {
+    let mut kubeconfig = Kubeconfig::open(&args.at)?;
+    let trust = super::read(&kubeconfig.access)?;
+    // With --pause, a run that continues a rotation does not stop at the step that it found.
+    let found_at = trust.extras.step;
+    if trust.extras.rotation == Rotation::None {
+        args.begin(&kubeconfig.access, &trust)?;
+    }
+    loop {
+        let trust = super::read(&kubeconfig.access)?;
+        let step = trust.extras.step;
+        let (probe, what) = match &trust.extras.rotation {
+            Rotation::Trusting { next } => {
+                (kubeconfig.signed_by(next, &trust, trust.bundle())?, "all members trust the new CA (step 1 of 3)")
+            }
+            Rotation::Retiring { .. } => (
+                kubeconfig.signed_by(&trust.signer, &trust, trust.signer.certificate.clone())?,
+                "all members have certificates from the new CA (step 2 of 3)",
+            ),
+            Rotation::None => break,
+        };
+        args.wait(what, || args.lagging(&kubeconfig.access, &probe, step))?;
+        kubeconfig.save(Access { ca: trust.bundle(), ..probe })?;
+        if args.pause && step != found_at {
+            println!("Paused. Both CAs are trusted. Run `balsa ca rotate` to continue.");
+            return Ok(());
+        }
+        at_step(&kubeconfig.access, step, advance)?;
+    }
+    let trust = super::read(&kubeconfig.access)?;
+    kubeconfig.save(Access { ca: trust.bundle(), ..kubeconfig.access.clone() })?;
+    let access = &kubeconfig.access;
+    args.wait("all members have dropped the old CA (step 3 of 3)", || args.lagging(access, access, trust.extras.step))?;
+    println!("Rotated the CA, and updated {}.", kubeconfig.path.display());
+    println!(
+        "All other kubeconfigs and all join tokens are invalid. Issue new ones with `balsa kubeconfig` and `balsa token`."
+    );
+    println!("Restart the pods that call the API and do not reload its CA. Take a new backup.");
+    Ok(())
+}
