@@ -2,11 +2,12 @@
 
 use crate::assignment::Assignment;
 use crate::kept::{self, Kept};
-use crate::{Shared, epoch, events, node, paths, pod, volumes};
+use crate::{Shared, broken, epoch, events, node, paths, volumes};
 use objects::{Value, ValueExt};
 use protos::dispatch as pb;
 use serde_json::json;
 use std::sync::Arc;
+use stdx::contain::{self, Unit};
 use tokio::sync::watch;
 
 impl Shared {
@@ -92,7 +93,10 @@ fn take(shared: &Arc<Shared>, mut assignment: Assignment) -> bool {
         // What runs was admitted by an earlier worker, whose word of it is lost.
         let verdict = match shared.worlds.borrow().iter().any(|sandbox| sandbox.uid == uid) {
             true => Ok(()),
-            false => podlife::admit(&assignment.pod, others.iter(), &here),
+            // The cause of a panic can be another pod, so this one is admitted.
+            false => {
+                contain::run(Unit::Pod, || podlife::admit(&assignment.pod, others.iter(), &here)).unwrap_or(Ok(()))
+            }
         };
         podlife::seal(&mut assignment.pod, &verdict, shared.now());
         if let Err(rejection) = verdict {
@@ -104,7 +108,7 @@ fn take(shared: &Arc<Shared>, mut assignment: Assignment) -> bool {
     pods.insert(uid.clone(), sender);
     let shared = shared.clone();
     tokio::spawn(async move {
-        pod::live(&shared, receiver).await;
+        broken::live(&shared, receiver).await;
         shared.pods.lock().remove(&uid);
         shared.save(&uid);
     });

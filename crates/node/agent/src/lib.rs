@@ -5,6 +5,7 @@
 
 mod assignment;
 mod assignments;
+mod broken;
 pub mod caches;
 mod environment;
 mod epoch;
@@ -27,6 +28,7 @@ mod sources;
 mod start;
 mod stop;
 mod streams;
+mod tasks;
 mod volumes;
 
 pub use images::logins::read_auth_file;
@@ -259,16 +261,16 @@ pub async fn run(options: Options, mut stop: watch::Receiver<bool>) {
         shared.resume().await;
         tokio::select! {
             () = poll => {}
-            () = network::keep(&shared) => {}
-            () = logs::rotation::keep(&shared) => {}
-            () = logs::retention::keep(&shared) => {}
-            () = logs::shipping::keep(&shared) => {}
-            () = monitor::keep(&shared) => {}
-            () = images::keep_few(&shared) => {}
-            () = images::report(&shared) => {}
-            () = fence::keep(&shared, started_ms) => {}
-            () = volumes::provision::keep(&shared) => {}
-            () = protection::keep(&shared) => {}
+            () = tasks::supervised(|| network::keep(&shared)) => {}
+            () = tasks::supervised(|| logs::rotation::keep(&shared)) => {}
+            () = tasks::supervised(|| logs::retention::keep(&shared)) => {}
+            () = tasks::supervised(|| logs::shipping::keep(&shared)) => {}
+            () = tasks::supervised(|| monitor::keep(&shared)) => {}
+            () = tasks::supervised(|| images::keep_few(&shared)) => {}
+            () = tasks::supervised(|| images::report(&shared)) => {}
+            () = tasks::supervised(|| fence::keep(&shared, started_ms)) => {}
+            () = tasks::supervised(|| volumes::provision::keep(&shared)) => {}
+            () = tasks::supervised(|| protection::keep(&shared)) => {}
         }
     };
     tokio::select! {

@@ -85,7 +85,7 @@ pub(crate) async fn keep(shared: &Arc<Shared>) {
     loop {
         let (sandboxes, own) = (shared.worlds.borrow().clone(), shared.clone());
         let seen = sandboxes.clone();
-        let Ok(now) = tokio::task::spawn_blocking(move || sample(&own, &seen)).await else { continue };
+        let Some(now) = crate::tasks::off_thread(move || sample(&own, &seen)).await else { continue };
         if let Some((oldest, previous)) = samples.front().zip(samples.back()) {
             let report = Report { sequence: shared.now().0 as u64, ..report(&sandboxes, [oldest, previous, &now]) };
             *shared.usage.lock() = serde_json::to_vec(&report).unwrap_or_default();

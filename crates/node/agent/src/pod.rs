@@ -5,7 +5,8 @@ use crate::paths::{log_dir, log_file, volumes_dir};
 use crate::sources::Sources;
 use crate::stop::Stop;
 use crate::{
-    Assignment, Shared, events, fence, last_words, logs, node, probes::hook, probes::probe, volumes, volumes::usage,
+    Assignment, Shared, broken, events, fence, last_words, logs, node, probes::hook, probes::probe, tasks, volumes,
+    volumes::usage,
 };
 use objects::kinds::pod::OBSERVATION;
 use objects::{Timestamp, Value, ValueExt};
@@ -99,9 +100,16 @@ async fn news(uid: &str, seen: &[SandboxInfo], worlds: &mut watch::Receiver<Arc<
     drop(worlds.wait_for(is_news).await);
 }
 
-/// Lives a pod from its assignment until it is gone.
-pub(crate) async fn live(shared: &Arc<Shared>, mut assigned: watch::Receiver<Assignment>) {
-    let assignment = assigned.borrow_and_update().clone();
+/// Lives a pod from its assignment until it is gone. With a `failure`, it only stops the pod and reports that message.
+pub(crate) async fn live(shared: &Arc<Shared>, mut assigned: watch::Receiver<Assignment>, failure: Option<&str>) {
+    let prepared = |assignment: Assignment| match failure {
+        Some(message) => broken::reduced(assignment, &shared.options.boot_id, message),
+        None => assignment,
+    };
+    let assignment = prepared(assigned.borrow_and_update().clone());
+    if failure.is_none() {
+        stdx::contain::panic_if_planted(stdx::contain::Unit::Pod, assignment.pod.text("metadata.name"));
+    }
     let uid = assignment.uid();
     // Masters drop what is older than the last they heard of this process: a pod that was over here may come back, from
     // a backup.
@@ -147,7 +155,10 @@ pub(crate) async fn live(shared: &Arc<Shared>, mut assigned: watch::Receiver<Ass
             podlife::evict(&evicted.message, evicted.is_disruption, &mut task.memory);
         }
         renewed.mark_unchanged();
-        let step = podlife::step(&task.assignment.pod, removed, &world, &mut task.memory, shared.now(), address);
+        let mut step = podlife::step(&task.assignment.pod, removed, &world, &mut task.memory, shared.now(), address);
+        if failure.is_some() && step.status.text("reason") == "Evicted" {
+            step.status.set("reason", broken::REASON);
+        }
         task.report(&step);
         // The brain reads its own last word back: conditions keep their times, ends stay ended.
         task.assignment.pod.set("status", step.status.clone());
@@ -196,7 +207,7 @@ pub(crate) async fn live(shared: &Arc<Shared>, mut assigned: watch::Receiver<Ass
         };
         let wake = tokio::select! {
             changed = assigned.changed() => match changed {
-                Ok(()) => Wake::Assigned(Box::new(assigned.borrow_and_update().clone())),
+                Ok(()) => Wake::Assigned(Box::new(prepared(assigned.borrow_and_update().clone()))),
                 // The sender of assignments is gone: the worker is stopping.
                 Err(_) => return,
             },
@@ -555,7 +566,7 @@ impl Task<'_> {
     /// Carries a probe or a hook out beside the pod's life.
     fn ask(&mut self, asked: impl Future<Output = ()> + Send + 'static) {
         while self.asked.try_join_next().is_some() {}
-        self.asked.spawn(asked);
+        self.asked.spawn(tasks::of_pod(asked));
     }
 
     /// Where the pod is reached: the node's address, where it has none of its own.

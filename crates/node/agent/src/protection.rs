@@ -87,7 +87,7 @@ async fn measure(shared: &Shared, is_wanted: fn(&Value) -> bool, with_disk: bool
         }
         (pod, used)
     };
-    tokio::task::spawn_blocking(move || pods.into_iter().map(of_pod).collect()).await.unwrap_or_default()
+    crate::tasks::off_thread(move || pods.into_iter().map(of_pod).collect()).await.unwrap_or_default()
 }
 
 fn evict(shared: &Shared, pod: &Value, evicted: Evicted) {

@@ -199,11 +199,11 @@ async fn handle(shared: &Arc<Shared>, master: &str, message: pb::ToWorker) -> Re
         Some(to_worker::Message::VolumeTasks(pending)) => drop(shared.volume_tasks.send_replace(pending.tasks)),
         Some(to_worker::Message::OpenStream(open)) => {
             let (shared, master) = (shared.clone(), master.to_string());
-            tokio::spawn(async move {
+            tokio::spawn(crate::tasks::of_pod(async move {
                 if let Err(error) = streams::serve(&shared, &master, open).await {
                     tracing::debug!(%error, "stream closed");
                 }
-            });
+            }));
         }
         None => tracing::warn!("ignoring a message of unknown type; this worker is older than its master"),
     }

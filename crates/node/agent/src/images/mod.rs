@@ -49,11 +49,11 @@ impl Task<'_> {
             self.note("Warning", "FailedToRetrieveImagePullSecret", problem, "");
         }
         let image = image.to_string();
-        tokio::spawn(async move {
+        tokio::spawn(crate::tasks::of_pod(async move {
             let attempts = crate::images::pull::with_logins(&*runtime, &image, &logins);
             let result = crate::images::pull::unless_stalled(attempts, || runtime.pull_progress()).await;
             drop(pulled.send((image, result)).await);
-        });
+        }));
     }
 
     /// Whether the local image came from a registry. An imported image has no repository digest.
