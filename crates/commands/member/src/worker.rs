@@ -16,13 +16,19 @@ use runtime::{ProcessRuntime, Runtime};
 use std::path::Path;
 use std::sync::Arc;
 
+const ENDING_MAX: std::time::Duration = std::time::Duration::from_secs(5);
+
 pub fn run(path: &Path) -> Result<()> {
     let config = WorkerConfig::load(path)?;
     // The ingress proxy has two sockets for each client.
     cli_support::allow_open_files();
     let dir = DataDir::create(&config.data_dir)?;
     let _held = dir.hold_as_worker()?;
-    cli_support::multi_thread("worker", 2)?.block_on(serve(config, dir))
+    let (session, worker) = (cli_support::multi_thread("session", 1)?, cli_support::multi_thread("worker", 2)?);
+    let result = worker.block_on(serve(config, dir, session.handle().clone()));
+    // A call on a dead NFS mount never returns.
+    worker.shutdown_timeout(ENDING_MAX);
+    result
 }
 
 /// Gets a certificate from the first master that gives one; tries until one does.
@@ -158,7 +164,7 @@ fn keys(config: &WorkerConfig, dir: &DataDir, is_new: bool) -> Result<at_rest::K
     Ok(keys)
 }
 
-async fn serve(config: WorkerConfig, dir: DataDir) -> Result<()> {
+async fn serve(config: WorkerConfig, dir: DataDir, session_thread: tokio::runtime::Handle) -> Result<()> {
     let is_new = dir.identity_of(Role::Worker, &config.name)?.is_none();
     let keys = keys(&config, &dir, is_new)?;
     if is_new {
@@ -221,6 +227,7 @@ async fn serve(config: WorkerConfig, dir: DataDir) -> Result<()> {
         clock: Arc::new(cli_support::now),
         boot_id,
         rotation: Some(rotation),
+        session_thread: Some(session_thread),
     };
     let agent = tokio::spawn(agent::run(options, stop));
     tokio::select! {

@@ -91,6 +91,8 @@ pub struct Options {
     pub boot_id: String,
     /// `None` for a worker without a certificate, as in the simulator.
     pub rotation: Option<Rotation>,
+    /// The thread for the session's connection and its heartbeats, on which nothing else runs. `None`: the caller's.
+    pub session_thread: Option<tokio::runtime::Handle>,
 }
 
 /// Connects the session to the task that renews the worker's certificate. Both values are steps of a CA rotation.

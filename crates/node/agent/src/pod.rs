@@ -429,7 +429,7 @@ impl Task<'_> {
         let (pod_ip, allocatable) = (sandbox.ips.first().map_or("", String::as_str), node::allocatable(node));
         let sources =
             Sources { assignment: &self.assignment, host_ip: &node.address, pod_ip, allocatable: &allocatable };
-        let left = volumes::refresh(&sources, &self.place(&self.volumes()));
+        let left = tasks::blocking(|| volumes::refresh(&sources, &self.place(&self.volumes())));
         for why in left.iter().filter(|why| !self.left.contains(why)) {
             tracing::warn!(pod = %self.uid, why, "failed to update a volume; keeping its previous contents");
             self.note(
@@ -454,7 +454,7 @@ impl Task<'_> {
         {
             return;
         }
-        if let Err(error) = std::fs::remove_dir_all(&logs)
+        if let Err(error) = tasks::blocking(|| std::fs::remove_dir_all(&logs))
             && error.kind() != std::io::ErrorKind::NotFound
         {
             tracing::warn!(%error, path = %logs.display(), "removing the logs of a pod failed");
@@ -476,7 +476,9 @@ impl Task<'_> {
 
     fn clean_volumes(&self) {
         let dir = self.volumes();
-        if let Err(error) = volumes::remove(&dir) {
+        if dir.exists()
+            && let Err(error) = tasks::blocking(|| volumes::remove(&dir))
+        {
             tracing::warn!(%error, path = %dir.display(), "removing the volumes of a pod failed");
         }
     }

@@ -5,6 +5,7 @@ use crate::{Shared, events, paths, volumes::usage};
 use objects::{Value, ValueExt};
 use podlife::pressure::{self, Resource, Threshold, Usage};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -110,7 +111,7 @@ async fn enforce_limits(shared: &Shared) {
     }
 }
 
-async fn relieve(shared: &Shared, protection: Protection) {
+async fn relieve(shared: &Arc<Shared>, protection: Protection) {
     let mut last_short: BTreeMap<Resource, Instant> = BTreeMap::new();
     loop {
         tokio::time::sleep(CHECK_EVERY).await;
@@ -135,7 +136,7 @@ async fn relieve(shared: &Shared, protection: Protection) {
         shared.pressure.send_if_modified(|pressure| std::mem::replace(pressure, now.clone()) != now);
         let Some(&(resource, threshold, available)) = short.first() else { continue };
         if resource == Resource::Disk
-            && (crate::logs::retention::expire(shared, Duration::ZERO) || crate::images::reclaim(shared).await)
+            && (crate::logs::retention::expire(shared, Duration::ZERO).await || crate::images::reclaim(shared).await)
         {
             continue;
         }
@@ -158,7 +159,7 @@ async fn relieve(shared: &Shared, protection: Protection) {
     }
 }
 
-pub(crate) async fn keep(shared: &Shared) {
+pub(crate) async fn keep(shared: &Arc<Shared>) {
     let Some(protection) = shared.options.protection else { return std::future::pending().await };
     tokio::join!(enforce_limits(shared), relieve(shared, protection));
 }

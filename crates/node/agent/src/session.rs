@@ -7,10 +7,15 @@ use protos::dispatch as pb;
 use protos::dispatch::{from_worker, to_worker};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::mpsc;
+use tokio::runtime::Handle;
+use tokio::sync::{mpsc, watch};
+use tokio::time::Instant;
+use tokio_util::task::AbortOnDropHandle;
 
 /// A heartbeat every second: the leader calls a node silent after four.
 const BEAT: Duration = Duration::from_secs(1);
+/// A worker that has handled no message for this long stops its heartbeats, so that its pods are replaced.
+const STUCK_AFTER: Duration = Duration::from_secs(120);
 /// The node's status is reported this often even when nothing changed.
 const NODE_STATUS_EVERY: Duration = Duration::from_secs(10);
 /// The first one of a session comes sooner: the leader may have called the node silent until just now.
@@ -54,6 +59,26 @@ fn from(message: from_worker::Message) -> pb::FromWorker {
     pb::FromWorker { message: Some(message) }
 }
 
+/// Sends heartbeats for as long as the session's loop has made `progress` recently.
+async fn send_heartbeats(
+    shared: Arc<Shared>,
+    sender: mpsc::Sender<pb::FromWorker>,
+    progress: watch::Receiver<Instant>,
+) {
+    let mut beats = tokio::time::interval(BEAT);
+    beats.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    loop {
+        beats.tick().await;
+        if progress.borrow().elapsed() > STUCK_AFTER {
+            continue;
+        }
+        let usage = std::mem::take(&mut *shared.usage.lock()).into();
+        if sender.send(from(from_worker::Message::Heartbeat(pb::Heartbeat { usage }))).await.is_err() {
+            return;
+        }
+    }
+}
+
 async fn hold(
     shared: &Arc<Shared>,
     master: &str,
@@ -73,11 +98,19 @@ async fn hold(
     };
     let closed = |_| tonic::Status::unavailable("the session closed");
     sender.send(from(from_worker::Message::Hello(hello))).await.map_err(closed)?;
-    let mut incoming = tokio::time::timeout(OPEN_MAX, shared.options.masters.session(master, receiver))
+    // The connection's tasks run on the thread that opens it.
+    let thread = shared.options.session_thread.clone().unwrap_or_else(Handle::current);
+    let (masters, address) = (shared.options.masters.clone(), master.to_string());
+    let opening = async move { tokio::time::timeout(OPEN_MAX, masters.session(&address, receiver)).await };
+    let mut incoming = AbortOnDropHandle::new(thread.spawn(opening))
         .await
+        .map_err(|_| tonic::Status::unavailable("the worker is stopping"))?
         .map_err(|_| tonic::Status::deadline_exceeded(format!("no session within {} s", OPEN_MAX.as_secs())))??;
     tracing::info!(%master, "session opened");
     let mut beats = tokio::time::interval(BEAT);
+    let progress = watch::Sender::new(Instant::now());
+    let _heartbeats =
+        AbortOnDropHandle::new(thread.spawn(send_heartbeats(shared.clone(), sender.clone(), progress.subscribe())));
     let mut statuses = tokio::time::interval_at(tokio::time::Instant::now() + NODE_STATUS_FIRST, NODE_STATUS_EVERY);
     let mut unacked = shared.unacked_changed.subscribe();
     let mut health = shared.health.subscribe();
@@ -115,8 +148,7 @@ async fn hold(
                 }
             }
             _ = beats.tick() => {
-                let beat = from_worker::Message::Heartbeat(pb::Heartbeat { usage: std::mem::take(&mut *shared.usage.lock()).into() });
-                sender.send(from(beat)).await.map_err(closed)?;
+                progress.send_replace(Instant::now());
                 if let Some(renew) = fence::request(shared) {
                     sender.send(from(from_worker::Message::Renew(renew))).await.map_err(closed)?;
                 }

@@ -99,7 +99,7 @@ impl Task<'_> {
             let attached = claims::attach(&sources, &self.volumes(), &self.shared.options.dir).await;
             attached.inspect_err(|why| self.note("Warning", "FailedMount", why.clone(), "")).map_err(config)?;
         }
-        let mounts = self.mounts(&sources, &container, attempt).map_err(config)?;
+        let mounts = crate::tasks::blocking(|| self.mounts(&sources, &container, attempt)).map_err(config)?;
         let profiles = self.shared.options.dir.join("seccomp");
         let mut security = environment::security(&self.assignment.pod, &container, &profiles).map_err(config)?;
         self.image(name, &image, container.text("imagePullPolicy")).await?;

@@ -212,6 +212,7 @@ impl Workers {
         let weak = self.cluster.clone();
         let options = agent::Options {
             rotation: None,
+            session_thread: None,
             node,
             addresses: (0..cluster.n_masters()).map(|i| i.to_string()).collect(),
             masters: Arc::new(wires),

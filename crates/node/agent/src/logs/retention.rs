@@ -3,6 +3,7 @@
 use crate::{Shared, paths};
 use objects::{Value, ValueExt, json};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// In the log directory of a deleted pod: its name, namespace and labels.
@@ -66,7 +67,12 @@ pub(super) fn all(shared: &Shared, is_wanted: impl Fn(&Value) -> bool) -> Vec<Lo
 }
 
 /// Removes retained logs that are older than `age_max` or beyond the bounds. Returns whether there were any.
-pub(crate) fn expire(shared: &Shared, age_max: Duration) -> bool {
+pub(crate) async fn expire(shared: &Arc<Shared>, age_max: Duration) -> bool {
+    let shared = shared.clone();
+    crate::tasks::off_thread(move || remove_expired(&shared, age_max)).await.unwrap_or(false)
+}
+
+fn remove_expired(shared: &Shared, age_max: Duration) -> bool {
     let logs = paths::logs_dir(shared);
     let age = |dir: &Path| Some(dir.join(MARKER).metadata().ok()?.modified().ok()?.elapsed().unwrap_or_default());
     let mut retained: Vec<(Duration, String)> =
@@ -84,9 +90,9 @@ pub(crate) fn expire(shared: &Shared, age_max: Duration) -> bool {
     has_removed
 }
 
-pub(crate) async fn keep(shared: &Shared) {
+pub(crate) async fn keep(shared: &Arc<Shared>) {
     loop {
         tokio::time::sleep(CHECK_EVERY).await;
-        expire(shared, shared.options.logs.retention);
+        expire(shared, shared.options.logs.retention).await;
     }
 }

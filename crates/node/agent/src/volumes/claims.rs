@@ -3,6 +3,7 @@
 //! An attached volume appears in the pod's volume directory, as a symbolic link to its data or as a mount.
 
 use crate::sources::{Missing, Sources};
+use crate::tasks::blocking;
 use crate::{volumes, volumes::ownership, volumes::provision};
 use objects::kinds::net::texts;
 use objects::kinds::persistent_volume::unmountable;
@@ -120,7 +121,8 @@ pub(crate) async fn attach(sources: &Sources<'_>, dir: &Path, data: &Path) -> Re
     {
         let (name, at) = (volume.text("name"), dir.join(volume.text("name")));
         let failed = |error: io::Error| format!("failed to attach volume {name:?}: {error}");
-        if at.is_symlink() || volumes::is_mounted(&at).unwrap_or(false) {
+        // A dead NFS server makes these calls hang.
+        if blocking(|| at.is_symlink() || volumes::is_mounted(&at).unwrap_or(false)) {
             continue;
         }
         volumes::create_dir(dir, 0o700).map_err(failed)?;
@@ -129,23 +131,21 @@ pub(crate) async fn attach(sources: &Sources<'_>, dir: &Path, data: &Path) -> Re
                 mount_nfs(&share, &options, &at).await.map_err(failed)?;
                 continue;
             }
-            Backing::HostPath(spec) if spec.text("type").is_empty() && !Path::new(spec.text("path")).exists() => {
-                volumes::create_dir(Path::new(spec.text("path")), 0o755).map_err(failed)?;
+            Backing::HostPath(spec)
+                if spec.text("type").is_empty() && !blocking(|| Path::new(spec.text("path")).exists()) =>
+            {
+                blocking(|| volumes::create_dir(Path::new(spec.text("path")), 0o755)).map_err(failed)?;
                 spec.text("path").into()
             }
-            Backing::HostPath(spec) => volumes::host_path(&spec)?,
+            Backing::HostPath(spec) => blocking(|| volumes::host_path(&spec))?,
             // An empty directory in its place would hide that the data is lost.
-            Backing::Directory(path) if !path.is_dir() => {
+            Backing::Directory(path) if !blocking(|| path.is_dir()) => {
                 return Err(format!("volume {name:?}: {} is not a directory on this node", path.display()));
             }
             Backing::Directory(path) => {
                 if let Some(group) = volumes::fs_group(pod).filter(|_| !is_read_only(sources, volume)) {
-                    let (root, only_on_mismatch) =
-                        (path.clone(), pod.text("spec.securityContext.fsGroupChangePolicy") == "OnRootMismatch");
-                    let changed =
-                        tokio::task::spawn_blocking(move || ownership::give_to_group(&root, group, only_on_mismatch))
-                            .await;
-                    changed.map_err(io::Error::from).flatten().map_err(failed)?;
+                    let only_on_mismatch = pod.text("spec.securityContext.fsGroupChangePolicy") == "OnRootMismatch";
+                    blocking(|| ownership::give_to_group(&path, group, only_on_mismatch)).map_err(failed)?;
                 }
                 path
             }
