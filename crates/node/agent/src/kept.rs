@@ -21,6 +21,10 @@ pub(crate) fn folder(dir: &Path) -> PathBuf {
     dir.join("assignments")
 }
 
+pub(crate) fn has_any(dir: &Path) -> bool {
+    std::fs::read_dir(folder(dir)).is_ok_and(|mut files| files.next().is_some())
+}
+
 fn file_of(dir: &Path, uid: &str) -> PathBuf {
     folder(dir).join(format!("{uid}.json"))
 }

@@ -11,6 +11,7 @@ mod environment;
 mod epoch;
 mod events;
 mod fence;
+mod health;
 mod images;
 mod kept;
 mod last_words;
@@ -124,7 +125,7 @@ pub(crate) struct Shared {
     pub(crate) network_applied: watch::Sender<network::Applied>,
     /// The highest revision of the feed that every Ready worker is known to have applied.
     pub(crate) barrier_passed: watch::Sender<u64>,
-    pub(crate) health: watch::Sender<Option<String>>,
+    pub(crate) health: watch::Sender<Option<health::Outage>>,
     /// The resources that the node is short of.
     pub(crate) pressure: watch::Sender<Vec<podlife::pressure::Resource>>,
     pub(crate) volume_tasks: watch::Sender<Vec<pb::VolumeTask>>,
@@ -192,15 +193,18 @@ impl Shared {
     }
 
     fn set_health(&self, told: Result<(), runtime::Error>) {
-        let now = told.err().map(|error| error.to_string());
-        self.health.send_if_modified(|health| {
-            let changed = *health != now;
-            if let Some(why) = now.as_ref().filter(|_| changed) {
-                tracing::warn!(%why, "the container runtime is not ready");
-            }
-            *health = now;
-            changed
-        });
+        let Err(error) = told else {
+            self.health.send_if_modified(|health| health.take().is_some());
+            return;
+        };
+        let (why, known) = (error.to_string(), self.health.borrow().clone());
+        if known.as_ref().is_some_and(|known| known.why == why) {
+            return;
+        }
+        tracing::warn!(%why, "the container runtime is not ready");
+        let has_pods = kept::has_any(&self.options.dir);
+        let since = known.map_or_else(|| self.now(), |known| known.since);
+        self.health.send_replace(Some(health::Outage { why, since, has_pods }));
     }
 
     pub(crate) fn report(&self, status: pb::PodStatus) {

@@ -191,8 +191,10 @@ pub(crate) fn status(shared: &Shared) -> Value {
             "lastHeartbeatTime": now.rfc3339(), "lastTransitionTime": now.rfc3339()})
     };
     let ready = match &unhealthy {
-        None => condition("Ready", true, "KubeletReady", "balsa worker is posting ready status"),
-        Some(why) => condition("Ready", false, "KubeletNotReady", &format!("container runtime is down: {why}")),
+        Some(outage) if !outage.is_tolerated(now) => {
+            condition("Ready", false, "KubeletNotReady", &format!("container runtime is down: {}", outage.why))
+        }
+        _ => condition("Ready", true, "KubeletReady", "balsa worker is posting ready status"),
     };
     let memory = match shared.pressure.borrow().contains(&Resource::Memory) {
         true => condition(
@@ -235,6 +237,12 @@ pub(crate) fn status(shared: &Shared) -> Value {
             "bootID": machine.boot_id,
         },
     });
+    if let (Some(outage), Some(conditions)) = (&unhealthy, status["conditions"].as_array_mut()) {
+        let message = format!("container runtime is down: {}", outage.why);
+        // kubectl users expect Ready to be the last condition.
+        conditions
+            .insert(0, condition(objects::kinds::node::RUNTIME_UNAVAILABLE, true, "RuntimeNotResponding", &message));
+    }
     let images = shared.images.lock();
     if !images.is_empty() {
         status["images"] = images.clone().into();

@@ -20,6 +20,8 @@ pub const CAPABILITY_DETACHED: &str = "detached";
 pub const BOOT_ID: &str = "balsa.dev/boot-id";
 /// The step of a CA rotation that the worker has reached. It is absent before the first rotation.
 pub const TRUST_STEP: &str = "balsa.dev/trust-step";
+/// A condition that is present while the container runtime does not respond.
+pub const RUNTIME_UNAVAILABLE: &str = "RuntimeUnavailable";
 /// The worker follows a CA rotation.
 pub const CAPABILITY_CA_ROTATION: &str = "ca-rotation";
 /// The worker projects service account tokens.

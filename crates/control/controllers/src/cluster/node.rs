@@ -33,7 +33,8 @@ const NOT_READY: &str = "node.kubernetes.io/not-ready";
 const UNSCHEDULABLE: &str = "node.kubernetes.io/unschedulable";
 const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 /// Conditions that keep new pods away while they hold, and their taints.
-const PRESSURES: [(&str, &str); 4] = [
+const PRESSURES: [(&str, &str); 5] = [
+    (objects::kinds::node::RUNTIME_UNAVAILABLE, "node.kubernetes.io/runtime-unavailable"),
     ("MemoryPressure", "node.kubernetes.io/memory-pressure"),
     ("DiskPressure", "node.kubernetes.io/disk-pressure"),
     ("PIDPressure", "node.kubernetes.io/pid-pressure"),

@@ -500,7 +500,9 @@ impl Runtime for ContainerdRuntime {
             exec::start(channel, &pipes, &id, &words, None, false, exec::Abandon::ProcessGroup).await
         });
         let timed_out = |_| Error::Failed(format!("command timed out after {} s", timeout.as_secs()));
-        let started = tokio::time::timeout(timeout + Duration::from_secs(2), starting).await.map_err(timed_out)?;
+        // A command that was never started says nothing about the container's health.
+        let stalled = |_| Error::Unreachable("the container runtime did not start the command in time".into());
+        let started = tokio::time::timeout(timeout + Duration::from_secs(2), starting).await.map_err(stalled)?;
         let mut stream = started.map_err(|error| Error::Failed(error.to_string()))??;
         let mut outputs = [Vec::new(), Vec::new()];
         let collect = async {
