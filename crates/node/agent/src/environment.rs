@@ -4,34 +4,59 @@
 use crate::sources::{Missing, Sources, texts};
 use objects::{Quantity, Value, ValueExt};
 use runtime::{AppArmor, ContainerSpec};
+use std::collections::BTreeMap;
 use std::path::Path;
 
-/// `$(NAME)` stands for an earlier variable; `$$(NAME)` for itself.
-pub(crate) fn expand(text: &str, env: &[(String, String)]) -> String {
-    let mut out = String::new();
-    let mut rest = text;
-    while let Some(at) = rest.find('$') {
-        out.push_str(&rest[..at]);
-        rest = &rest[at..];
-        if let Some(after) = rest.strip_prefix("$$") {
-            out.push('$');
-            rest = after;
-        } else if let Some((name, after)) = rest.strip_prefix("$(").and_then(|inner| inner.split_once(')')) {
-            match env.iter().rev().find(|(known, _)| known == name) {
-                Some((_, value)) => out.push_str(value),
-                None => out.push_str(&format!("$({name})")),
-            }
-            rest = after;
-        } else {
-            out.push('$');
-            rest = &rest[1..];
-        }
+/// Linux passes at most 6 MiB of arguments and variables to a program. References can double a value in each variable.
+const BYTES_MAX: usize = 6 << 20;
+
+/// The variables that references can name, with the room that is left for text.
+pub(crate) struct Scope {
+    values: BTreeMap<String, String>,
+    room: usize,
+}
+
+impl Scope {
+    pub(crate) fn of(env: &[(String, String)]) -> Scope {
+        Scope { values: env.iter().cloned().collect(), room: BYTES_MAX }
     }
-    out + rest
+
+    fn spend(&mut self, n_bytes: usize) -> Result<(), Missing> {
+        let too_large = || format!("the environment or the command is larger than {} MiB", BYTES_MAX >> 20);
+        self.room = self.room.checked_sub(n_bytes).ok_or_else(too_large)?;
+        Ok(())
+    }
+
+    /// `$(NAME)` stands for an earlier variable; `$$(NAME)` for itself.
+    pub(crate) fn expand(&mut self, text: &str) -> Result<String, Missing> {
+        let (mut out, mut rest) = (String::new(), text);
+        // Searching for a missing parenthesis at every `$(` would take quadratic time.
+        let n_unclosed = text.len() - text.rfind(')').unwrap_or(0);
+        while let Some(at) = rest.find('$') {
+            out.push_str(&rest[..at]);
+            rest = &rest[at..];
+            if let Some(after) = rest.strip_prefix("$$") {
+                out.push('$');
+                rest = after;
+            } else if rest.len() > n_unclosed
+                && let Some((name, after)) = rest.strip_prefix("$(").and_then(|inner| inner.split_once(')'))
+            {
+                let value = self.values.get(name).cloned().unwrap_or_else(|| format!("$({name})"));
+                self.spend(value.len())?;
+                out.push_str(&value);
+                rest = after;
+            } else {
+                out.push('$');
+                rest = &rest[1..];
+            }
+        }
+        Ok(out + rest)
+    }
 }
 
 /// Replaces each `subPathExpr` of a container's mounts by the `subPath` that it expands to.
 pub(crate) fn expand_sub_paths(container: &mut Value, env: &[(String, String)]) -> Result<(), Missing> {
+    let mut scope = Scope::of(env);
     for mount in container.get_mut("volumeMounts").and_then(Value::as_array_mut).into_iter().flatten() {
         let expression = mount.text("subPathExpr");
         if expression.is_empty() {
@@ -39,11 +64,11 @@ pub(crate) fn expand_sub_paths(container: &mut Value, env: &[(String, String)]) 
         }
         let unescaped = expression.replace("$$", "");
         for (name, _) in unescaped.split("$(").skip(1).filter_map(|rest| rest.split_once(')')) {
-            if env.iter().rev().find(|(known, _)| known == name).is_none_or(|(_, value)| value.is_empty()) {
+            if scope.values.get(name).is_none_or(String::is_empty) {
                 return Err(format!("subPathExpr {expression:?}: missing value for {name}"));
             }
         }
-        let path = expand(expression, env);
+        let path = scope.expand(expression)?;
         if path.starts_with('/') || path.split('/').any(|part| part == "..") {
             return Err(format!(
                 "subPathExpr {expression:?} expands to {path:?}, which must be relative and must not contain '..'"
@@ -69,6 +94,7 @@ pub(crate) fn variables_after(
     sources: &Sources,
     container: &Value,
 ) -> Result<Vec<(String, String)>, Missing> {
+    let mut scope = Scope::of(&env);
     for from in container.items("envFrom") {
         for (field, kind) in [("configMapRef", "ConfigMap"), ("secretRef", "Secret")] {
             let reference = from.at(field);
@@ -81,6 +107,8 @@ pub(crate) fn variables_after(
                     for (key, value) in texts(object) {
                         let variable = format!("{}{key}", from.text("prefix"));
                         let value = as_text(&variable, value)?;
+                        scope.spend(variable.len() + value.len() + 2)?;
+                        scope.values.insert(variable.clone(), value.clone());
                         env.push((variable, value));
                     }
                 }
@@ -105,8 +133,12 @@ pub(crate) fn variables_after(
         } else if !from.at("resourceFieldRef").is_null() {
             sources.resource(container, from.at("resourceFieldRef"))
         } else {
-            expand(variable.text("value"), &env)
+            scope.expand(variable.text("value"))?
         };
+        if !from.is_null() {
+            scope.spend(value.len())?;
+        }
+        scope.values.insert(name.clone(), value.clone());
         env.push((name, value));
     }
     Ok(env)
@@ -188,6 +220,16 @@ mod tests {
     use super::*;
     use crate::Assignment;
     use serde_json::json;
+
+    #[test]
+    fn variables_that_double_each_other_are_rejected() {
+        let doubling =
+            (1..64).map(|i| objects::json!({"name": format!("V{i}"), "value": format!("$(V{0})$(V{0})", i - 1)}));
+        let container = objects::json!({"env": Vec::from_iter(doubling)});
+        let assignment = crate::Assignment::default();
+        let sources = Sources { assignment: &assignment, host_ip: "", pod_ip: "", allocatable: &Value::Null };
+        assert!(variables_after(Vec::new(), &sources, &container).unwrap_err().contains("larger than 6 MiB"));
+    }
 
     #[test]
     fn out_of_memory_the_unpromised_go_first() {

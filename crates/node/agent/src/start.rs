@@ -115,16 +115,17 @@ impl Task<'_> {
                 Err(_) => security.run_as_username = user,
             }
         }
-        let words = |field: &str| -> Vec<String> {
-            container.items(field).iter().map(|word| environment::expand(word.as_str().unwrap_or(""), &env)).collect()
+        let mut scope = environment::Scope::of(&env);
+        let mut words = |field: &str| -> Result<Vec<String>, Missing> {
+            container.items(field).iter().map(|word| scope.expand(word.as_str().unwrap_or(""))).collect()
         };
         let amount = |path: &str| Quantity::parse(container.text(path));
         let spec = ContainerSpec {
             name: name.into(),
             attempt,
             image: image.clone(),
-            command: words("command"),
-            args: words("args"),
+            command: words("command").map_err(config)?,
+            args: words("args").map_err(config)?,
             working_dir: container.text("workingDir").into(),
             mounts,
             log_file: log_file(name, attempt),

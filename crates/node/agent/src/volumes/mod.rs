@@ -38,6 +38,16 @@ fn mode_of(object: &Value, field: &str) -> Option<u32> {
     object.at(field).as_u64().and_then(|mode| u32::try_from(mode).ok())
 }
 
+/// A short list of items can name the same large value many times.
+const FILES_BYTES_MAX: usize = 64 << 20;
+
+fn fits(n_bytes: usize) -> Result<usize, Missing> {
+    if n_bytes > FILES_BYTES_MAX {
+        return Err(format!("the files of a volume are larger than {} MiB", FILES_BYTES_MAX >> 20));
+    }
+    Ok(n_bytes)
+}
+
 /// The files of one source; an item's own mode goes before `mode`.
 fn files(sources: &Sources, source: &str, spec: &Value, mode: u32) -> Result<Vec<File>, Missing> {
     let file = |item: &Value, bytes: Vec<u8>| File {
@@ -61,10 +71,13 @@ fn files(sources: &Sources, source: &str, spec: &Value, mode: u32) -> Result<Vec
             if spec.items("items").is_empty() {
                 return Ok(all.into_iter().map(|(path, bytes)| File { path, bytes, mode }).collect());
             }
-            let mut chosen = Vec::new();
+            let (mut chosen, mut n_bytes) = (Vec::new(), 0);
             for item in spec.items("items") {
                 match all.get(item.text("key")) {
-                    Some(value) => chosen.push(file(item, value.clone())),
+                    Some(value) => {
+                        n_bytes = fits(n_bytes + value.len())?;
+                        chosen.push(file(item, value.clone()));
+                    }
                     None if optional => {}
                     None => return Err(format!("references non-existent {word} key: {}", item.text("key"))),
                 }
@@ -76,7 +89,13 @@ fn files(sources: &Sources, source: &str, spec: &Value, mode: u32) -> Result<Vec
                 Value::Null => sources.resource(&Value::Null, item.at("resourceFieldRef")),
                 field => sources.field(field.text("fieldPath")),
             };
-            Ok(spec.items("items").iter().map(|item| file(item, value(item).into_bytes())).collect())
+            let (mut all, mut n_bytes) = (Vec::new(), 0);
+            for item in spec.items("items") {
+                let bytes = value(item).into_bytes();
+                n_bytes = fits(n_bytes + bytes.len())?;
+                all.push(file(item, bytes));
+            }
+            Ok(all)
         }
         "serviceAccountToken" => {
             let token = sources.find(objects::token::ASSIGNED_KIND, &objects::token::assigned_name(spec));
@@ -84,10 +103,12 @@ fn files(sources: &Sources, source: &str, spec: &Value, mode: u32) -> Result<Vec
             Ok(vec![file(spec, token.text("token").into())])
         }
         "projected" => {
-            let mut all = Vec::new();
+            let (mut all, mut n_bytes) = (Vec::new(), 0);
             for part in spec.items("sources") {
                 for (source, spec) in part.as_object().into_iter().flatten() {
-                    all.extend(files(sources, source, spec, mode)?);
+                    let more = files(sources, source, spec, mode)?;
+                    n_bytes = fits(more.iter().fold(n_bytes, |sum, file| sum + file.path.len() + file.bytes.len()))?;
+                    all.extend(more);
                 }
             }
             Ok(all)
