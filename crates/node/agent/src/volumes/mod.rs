@@ -7,12 +7,14 @@ pub(crate) mod claims;
 pub(crate) mod ownership;
 pub(crate) mod provision;
 pub(crate) mod published;
+mod sub_path;
 pub(crate) mod usage;
 
 use crate::sources::{Missing, Sources, entries};
 use crate::volumes::published::{File, give, give_to_readers, newest, publish};
 use objects::{Quantity, Timestamp, Value, ValueExt};
 use runtime::{Mount, Propagation};
+use std::collections::BTreeMap;
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
@@ -115,40 +117,6 @@ fn files(sources: &Sources, source: &str, spec: &Value, mode: u32) -> Result<Vec
         }
         other => Err(format!("the volume type {other} is not supported")),
     }
-}
-
-/// A path inside a volume, made where it is missing. A container that had the volume before may have
-/// put links there that lead out of it: none is followed.
-fn beneath(volume: &Path, sub: &str) -> Result<PathBuf, Missing> {
-    let failed = |error: io::Error| format!("failed to prepare subPath {sub:?}: {error}");
-    let mut path = volume.to_path_buf();
-    for part in Path::new(sub).components() {
-        let std::path::Component::Normal(part) = part else {
-            return Err(format!("subPath {sub:?} must be a relative path without '..'"));
-        };
-        path.push(part);
-        match path.symlink_metadata() {
-            Ok(meta) if meta.is_symlink() => {
-                return Err(format!(
-                    "subPath {sub:?} is or traverses a symbolic link; symbolic links are not followed"
-                ));
-            }
-            Ok(_) => {}
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                make_like(volume, &path).map_err(failed)?;
-            }
-            Err(error) => return Err(failed(error)),
-        }
-    }
-    Ok(path)
-}
-
-/// Makes a folder with the volume's own rights, whatever the umask: who may write to the one may write to
-/// the other.
-fn make_like(volume: &Path, path: &Path) -> io::Result<()> {
-    let rights = volume.metadata()?.permissions();
-    std::fs::create_dir(path)?;
-    std::fs::set_permissions(path, rights)
 }
 
 /// Bytes that an `emptyDir` in memory may take: its own limit, what the pod's containers may have
@@ -273,10 +241,10 @@ pub(crate) fn refresh(sources: &Sources, place: &Place) -> Vec<Missing> {
 /// Makes the volumes that one container mounts, and the mounts into them.
 pub(crate) fn mounts(sources: &Sources, container: &Value, place: &Place) -> Result<Vec<Mount>, Missing> {
     let pod = &sources.assignment.pod;
-    let mut mounts = Vec::new();
+    let (mut mounts, mut closed) = (Vec::new(), Vec::new());
     // Containers come in by their mounts; nobody else has business here.
     create_dir(place.dir, 0o700).map_err(|error| format!("failed to create the volumes directory: {error}"))?;
-    for mount in container.items("volumeMounts") {
+    for (position, mount) in container.items("volumeMounts").iter().enumerate() {
         let name = mount.text("name");
         let volume = pod.items("spec.volumes").iter().find(|volume| volume.text("name") == name);
         let Some(volume) = volume else { return Err(format!("volume {name:?} not found")) };
@@ -296,14 +264,15 @@ pub(crate) fn mounts(sources: &Sources, container: &Value, place: &Place) -> Res
                 own
             }
         };
+        let is_own = host.starts_with(place.dir);
         let host = match mount.text("subPath") {
             "" => host,
-            // The file as it is now: it does not follow its source.
-            sub if is_from_objects(source) => {
-                let failed = |error: io::Error| format!("failed to prepare subPath {sub:?}: {error}");
-                beneath(&newest(&host).map_err(failed)?.unwrap_or(host), sub)?
+            sub => {
+                // A volume's name cannot start with a dot.
+                let target = place.dir.join(format!(".subpaths/{}/{position}", container.text("name")));
+                let prepared = prepare_sub_path(mount, (source, &host), target, place);
+                prepared.map_err(|error| format!("failed to prepare subPath {sub:?}: {error}"))?
             }
-            sub => beneath(&host, sub)?,
         };
         // What is made from objects is theirs: a container only reads it.
         let read_only =
@@ -313,34 +282,46 @@ pub(crate) fn mounts(sources: &Sources, container: &Value, place: &Place) -> Res
             "Bidirectional" => Propagation::Bidirectional,
             _ => Propagation::Private,
         };
+        if read_only && is_own {
+            closed.push(mounts.len());
+        }
         mounts.push(Mount { host, container: mount.text("mountPath").into(), read_only, propagation });
     }
-    make_mount_points(&mounts, place.dir)
+    make_mount_points(&mounts, &closed)
         .map_err(|error| format!("failed to create the mount point of a nested volume: {error}"))?;
     Ok(mounts)
 }
 
-/// Makes the mount points inside the pod's own read-only volumes, where the runtime cannot make them.
-fn make_mount_points(mounts: &[Mount], own: &Path) -> io::Result<()> {
+/// Returns the path that the runtime mounts for a mount with a `subPath`.
+fn prepare_sub_path(
+    mount: &Value,
+    (source, volume): (&str, &Path),
+    target: PathBuf,
+    place: &Place,
+) -> io::Result<PathBuf> {
+    // The file as it is now: it does not follow its source.
+    let generation = if is_from_objects(source) { newest(volume)? } else { None };
+    let opened = sub_path::open(generation.as_deref().unwrap_or(volume), mount.text("subPath"))?;
+    if !place.can_mount_memory {
+        return sub_path::current_path(&opened);
+    }
+    sub_path::bind(&opened, &target, mount.text("mountPropagation") == "Bidirectional")?;
+    Ok(target)
+}
+
+/// Makes the mount points inside the pod's own read-only volumes, where the runtime cannot make them. `closed` has the
+/// positions of their mounts.
+fn make_mount_points(mounts: &[Mount], closed: &[usize]) -> io::Result<()> {
+    let positions: BTreeMap<&Path, usize> =
+        mounts.iter().enumerate().map(|(i, mount)| (Path::new(&mount.container), i)).collect();
     for inner in mounts {
-        let below =
-            |outer: &Mount| Some(Path::new(&inner.container).strip_prefix(&outer.container).ok()?.to_path_buf());
-        let outers = mounts.iter().filter_map(|outer| Some((outer, below(outer)?)));
-        let nearest =
-            outers.filter(|(_, path)| !path.as_os_str().is_empty()).min_by_key(|(_, path)| path.iter().count());
-        let Some((outer, path)) = nearest.filter(|(outer, _)| outer.read_only && outer.host.starts_with(own)) else {
+        let path = Path::new(&inner.container);
+        let Some((above, outer)) = path.ancestors().skip(1).find_map(|above| positions.get_key_value(above)) else {
             continue;
         };
-        let (mut point, mut parts) = (outer.host.clone(), path.components().peekable());
-        while let Some(std::path::Component::Normal(part)) = parts.next() {
-            point.push(part);
-            match point.symlink_metadata() {
-                // A link is never followed here; the runtime resolves it inside the container.
-                Ok(meta) if !meta.is_dir() => break,
-                Ok(_) => {}
-                Err(_) if parts.peek().is_none() && !inner.host.is_dir() => drop(std::fs::File::create_new(&point)?),
-                Err(_) => make_like(&outer.host, &point)?,
-            }
+        if closed.binary_search(outer).is_ok() {
+            let below = path.strip_prefix(above).map_err(io::Error::other)?;
+            sub_path::create_mount_point(&mounts[*outer].host, below, !inner.host.is_dir())?;
         }
     }
     Ok(())
@@ -371,17 +352,6 @@ mod tests {
 
     fn mode(path: &Path) -> u32 {
         path.metadata().unwrap().mode() & 0o7777
-    }
-
-    #[test]
-    fn a_sub_path_stays_in_its_volume() {
-        let dir = tempfile::tempdir().unwrap();
-        std::os::unix::fs::symlink("/etc", dir.path().join("out")).unwrap();
-        assert_eq!(beneath(dir.path(), "a/b").unwrap(), dir.path().join("a/b"));
-        assert!(dir.path().join("a/b").is_dir());
-        for sub in ["out", "out/ssl", "../x", "/etc"] {
-            assert!(beneath(dir.path(), sub).is_err(), "{sub}");
-        }
     }
 
     #[test]
