@@ -53,12 +53,26 @@ impl Feed {
     }
 
     pub(crate) fn accept(&mut self, message: pb::Feed) {
+        let keys_before = self.gateway_keys(&message);
         self.merge(&message);
         self.revision = message.revision;
+        if self.gateway_keys(&message) != keys_before {
+            // A private key that was replaced must not stay in the file.
+            self.room = 0;
+        }
         if let Err(error) = self.store(&message) {
             self.room = 0;
             tracing::warn!(%error, path = %self.path.display(), "cannot store the feed");
         }
+    }
+
+    /// The certificates of all Gateways, if the message is about one.
+    fn gateway_keys(&self, message: &pb::Feed) -> Vec<model::Certificate> {
+        if !message.entries.iter().any(|entry| entry.key.starts_with("gateway/")) {
+            return Vec::new();
+        }
+        let listeners = self.cluster.gateways.values().flat_map(|gateway| &gateway.listeners);
+        listeners.filter_map(|listener| listener.certificate.clone()).collect()
     }
 
     /// Accepts what a master of feature level 1 sends in place of the feed.
@@ -165,5 +179,21 @@ mod tests {
         feed.accept(message(true, &[("secret/n/tls", r#"{"key":"PRIVATE"}"#)]));
         feed.accept(message(false, &[("secret/n/tls", "")]));
         assert!(!String::from_utf8_lossy(&std::fs::read(&feed.path).unwrap()).contains("PRIVATE"));
+    }
+
+    #[test]
+    fn a_replaced_key_of_a_gateway_leaves_the_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut feed = Feed::load(dir.path(), Keyring::default());
+        for (key, complete) in [("FIRST-KEY", true), ("SECOND-KEY", false)] {
+            let value = objects::json!({"listeners": [{"certificate": {"key": key}}]}).to_string().into();
+            feed.accept(pb::Feed {
+                complete,
+                entries: vec![pb::FeedEntry { key: "gateway/n/g".into(), value }],
+                ..Default::default()
+            });
+        }
+        let stored = String::from_utf8_lossy(&std::fs::read(dir.path().join(FILE)).unwrap()).into_owned();
+        assert!(stored.contains("SECOND-KEY") && !stored.contains("FIRST-KEY"));
     }
 }
