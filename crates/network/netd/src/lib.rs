@@ -145,6 +145,7 @@ impl Daemon {
 
     /// Applies an update. After an error the rules are not in effect, and the next call replaces them all.
     pub async fn apply(&mut self, Update(diff): Update) -> Result<(), Error> {
+        self.problems.extend(diff.problems.into_iter().map(Error::Invalid));
         self.dns.update(diff.records);
         self.health.update(diff.health);
         self.announcers.update(diff.announced);

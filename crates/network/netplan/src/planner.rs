@@ -10,6 +10,7 @@ use compact_str::CompactString;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
+use stdx::contain::{self, Unit};
 
 /// What only this worker knows.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -64,6 +65,8 @@ pub struct Diff {
     pub health: Changes<u16, HealthCheck>,
     /// The new routes of the ingress proxy, if they changed.
     pub routes: Option<Arc<Routes>>,
+    /// Why objects that were planned again are left out.
+    pub problems: BTreeSet<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -82,6 +85,7 @@ pub(crate) struct Contribution {
     pub(crate) records: BTreeMap<dns::Key, Vec<dns::Record>>,
     pub(crate) announced: BTreeMap<IpAddr, ()>,
     pub(crate) health: BTreeMap<u16, HealthCheck>,
+    pub(crate) problems: Vec<String>,
 }
 
 impl Contribution {
@@ -102,6 +106,7 @@ pub struct Planner {
     announced: Derived<Owner, IpAddr, ()>,
     health: Derived<Owner, u16, HealthCheck>,
     routes: Arc<Routes>,
+    problems: BTreeSet<String>,
 }
 
 fn as_additions<K: Ord + Clone, V: PartialEq + Clone>(derived: &Derived<Owner, K, V>) -> Changes<K, V> {
@@ -125,7 +130,7 @@ impl Planner {
             self.contribute(Owner::Pods, |out| rules::base::plan_pods(context, out));
         }
         if local_changed || dirty.policies {
-            self.contribute(Owner::Policies, |out| rules::policy::plan(context, &mut out.items));
+            self.contribute(Owner::Policies, |out| rules::policy::plan(context, out));
         }
         let mut services = dirty.services;
         if everything {
@@ -140,15 +145,23 @@ impl Planner {
         let reroute = everything || dirty.ingresses || services.iter().any(|name| self.routes.uses(name));
         for name in services {
             self.contribute(Owner::Service(Arc::new(name.clone())), |out| {
-                if let Some(service) = cluster.services.get(&name) {
+                let Some(service) = cluster.services.get(&name) else { return };
+                let planned = contain::run(Unit::Network, || {
                     rules::service::plan(context, &name, service, out);
-                    dns::plan_service(cluster, &name, service, &mut out.records);
+                    if out.problems.is_empty() {
+                        dns::plan_service(cluster, &name, service, &mut out.records);
+                    }
+                });
+                if let Err(panic) = planned {
+                    let problems = vec![format!("Service {}/{} is not served: {panic}", name.0, name.1)];
+                    *out = Contribution { problems, ..Contribution::default() };
                 }
             });
         }
         let routes = reroute.then(|| Routes::of(cluster)).filter(|routes| *routes != *self.routes).map(Arc::new);
         if let Some(routes) = &routes {
             self.routes = routes.clone();
+            self.problems.extend(routes.problems.iter().cloned());
         }
         Diff {
             rules: self.rules.take_changes(),
@@ -157,12 +170,14 @@ impl Planner {
             announced: self.announced.take_changes(),
             health: self.health.take_changes(),
             routes,
+            problems: std::mem::take(&mut self.problems),
         }
     }
 
     fn contribute(&mut self, owner: Owner, plan: impl FnOnce(&mut Contribution)) {
         let mut out = Contribution::default();
         plan(&mut out);
+        self.problems.extend(out.problems);
         self.rules.set(&owner, out.items.0);
         self.udp.set(&owner, out.udp);
         self.records.set(&owner, out.records);

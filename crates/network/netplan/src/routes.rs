@@ -71,6 +71,8 @@ pub struct Routes {
     /// By the port that their listeners name.
     pub gateways: BTreeMap<u16, gateway::Port>,
     pub origins: BTreeSet<Arc<Origin>>,
+    /// Why Ingresses or Gateways are left out.
+    pub(crate) problems: Vec<String>,
 }
 
 /// The keys under which a host name is looked up, most specific first. A wildcard covers one label.

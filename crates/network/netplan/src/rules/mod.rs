@@ -2,6 +2,7 @@
 
 pub(crate) mod base;
 pub(crate) mod policy;
+mod ranges;
 pub(crate) mod service;
 
 use crate::model::Node;

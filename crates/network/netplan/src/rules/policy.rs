@@ -5,14 +5,17 @@
 //!
 //! Rules: kubernetes.io/docs/concepts/services-networking/network-policies.
 
+use super::ranges::{self, Range};
 use super::{Context, of_family, outside};
 use crate::BRIDGE;
-use crate::model::{IpBlock, Name, Pod, PolicyPeer, PolicyPort, PolicyRule, Port, Protocol};
+use crate::model::{IpBlock, Name, Pod, Policy, PolicyPeer, PolicyPort, PolicyRule, Port, Protocol};
 use crate::nft::{Family, Items, digest_name};
+use crate::planner::Contribution;
 use ipnet::IpNet;
 use objects::selector::{Labels, Selector};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use stdx::contain::{self, Unit};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Direction {
@@ -37,7 +40,30 @@ struct Compiler<'a> {
     /// All pods, with their namespaces.
     pods: Vec<(&'a str, &'a Pod)>,
     compiled: BTreeMap<RuleId<'a>, Compiled>,
+    chains: BTreeMap<ChainId<'a>, String>,
+    /// By namespace.
+    spent: BTreeMap<&'a str, Spent>,
 }
+
+/// All that a pod's chain depends on: the policies that select the pod, and its named ports.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct ChainId<'a>(Vec<&'a Name>, Direction, Family, Vec<(&'a str, Protocol, u16)>);
+
+/// What the policies of a namespace cost this node.
+#[derive(Clone, Copy, Default)]
+struct Spent {
+    rules: usize,
+    /// Comparisons of a peer or a named port with a pod.
+    matches: usize,
+    elements: usize,
+}
+
+/// `nft` needs about 5 KB of memory for a rule, and a quarter of that for an interval.
+const RULES_MAX: usize = 10_000;
+const ELEMENTS_PER_RULE: usize = 4;
+/// Enough for 1,000 peers, and for 10 that select every pod, in a cluster of 50,000 pods.
+const MATCHES_MAX: usize = 50_000_000;
+const ELEMENTS_MAX: usize = 500_000;
 
 /// The DNS server as a peer: it has the namespace, label and ports of a cluster DNS pod.
 fn dns_pod(address: IpAddr) -> Pod {
@@ -49,7 +75,7 @@ fn dns_pod(address: IpAddr) -> Pod {
     }
 }
 
-pub(crate) fn plan(context: Context, items: &mut Items) {
+pub(crate) fn plan(context: Context, out: &mut Contribution) {
     if context.cluster.policies.is_empty() {
         return;
     }
@@ -58,15 +84,25 @@ pub(crate) fn plan(context: Context, items: &mut Items) {
     let local = context.local.pods.iter().map(|(name, local)| (name.0.as_str(), &local.pod));
     let pods = context.cluster.pods.iter().map(|(name, pod)| (name.0.as_str(), pod)).chain(local);
     let pods = pods.chain(dns.iter().map(|pod| ("kube-system", pod))).collect();
-    let mut compiler = Compiler { context, pods, compiled: BTreeMap::new() };
+    let mut compiler =
+        Compiler { context, pods, compiled: BTreeMap::new(), chains: BTreeMap::new(), spent: BTreeMap::new() };
     let mut any_isolated = false;
     for ((namespace, _), local) in &context.local.pods {
         for address in local.pod.addresses.iter().filter(|address| context.has(Family::of(**address))) {
             for (direction, map) in [(Direction::Ingress, "isolated_ingress"), (Direction::Egress, "isolated_egress")] {
                 let family = Family::of(*address);
-                let Some(lines) = compiler.pod_chain(namespace, &local.pod, direction, family, items) else { continue };
-                let chain = items.shared_chain(family, "policy", &lines);
-                items.element(family, map, address, format_args!("jump {chain}"));
+                let chain = match contain::run(Unit::Network, || {
+                    compiler.pod_chain(namespace, &local.pod, direction, family, out)
+                }) {
+                    Ok(Some(chain)) => chain,
+                    Ok(None) => continue,
+                    Err(panic) => {
+                        out.problems
+                            .push(format!("the NetworkPolicies of namespace {namespace} deny all traffic: {panic}"));
+                        out.items.shared_chain(family, "policy", &["drop".into()])
+                    }
+                };
+                out.items.element(family, map, address, format_args!("jump {chain}"));
                 any_isolated = true;
             }
         }
@@ -79,7 +115,7 @@ pub(crate) fn plan(context: Context, items: &mut Items) {
             format!("iifname \"{BRIDGE}\" ip6 saddr fe80::/10 drop"),
             format!("iifname \"{BRIDGE}\" ip6 daddr fe80::/10 drop"),
         ];
-        items.chain(Family::V6, "link_local", &lines);
+        out.items.chain(Family::V6, "link_local", &lines);
     }
 }
 
@@ -95,43 +131,94 @@ fn resolve<'a>(port: &'a PolicyPort, pod: &'a Pod) -> impl Iterator<Item = u16> 
 }
 
 impl<'a> Compiler<'a> {
-    /// The chain of a pod in one direction; `None` if no policy isolates it.
+    /// Adds the chain of a pod in one direction, and returns its name; `None` if no policy isolates the pod.
     fn pod_chain(
         &mut self,
-        namespace: &str,
-        pod: &Pod,
+        namespace: &'a str,
+        pod: &'a Pod,
         direction: Direction,
         family: Family,
-        items: &mut Items,
-    ) -> Option<Vec<String>> {
-        let (mut lines, mut is_isolated) = (Vec::new(), false);
+        out: &mut Contribution,
+    ) -> Option<String> {
+        let ty = if direction == Direction::Ingress { "Ingress" } else { "Egress" };
+        let isolates = |(_, policy): &(&Name, &Policy)| {
+            policy.policy_types.iter().any(|listed| listed == ty)
+                && Selector::from_object(&policy.pod_selector).is_none_or(|selector| selector.matches(&pod.labels))
+        };
         let policies = self.context.cluster.policies.range((namespace.into(), "".into())..);
-        for (name, policy) in policies.take_while(|(name, _)| name.0 == namespace) {
-            let (ty, rules) = match direction {
-                Direction::Ingress => ("Ingress", &policy.ingress),
-                Direction::Egress => ("Egress", &policy.egress),
-            };
-            let selects =
-                Selector::from_object(&policy.pod_selector).is_none_or(|selector| selector.matches(&pod.labels));
-            if !selects || !policy.policy_types.iter().any(|listed| listed == ty) {
-                continue;
-            }
-            is_isolated = true;
+        let policies: Vec<(&Name, &Policy)> =
+            policies.take_while(|(name, _)| name.0 == namespace).filter(isolates).collect();
+        if policies.is_empty() {
+            return None;
+        }
+        let destination = (direction == Direction::Ingress).then_some(pod);
+        let named_ports = destination
+            .iter()
+            .flat_map(|pod| &pod.named_ports)
+            .map(|port| (port.name.as_str(), port.protocol, port.port));
+        let id = ChainId(policies.iter().map(|(name, _)| *name).collect(), direction, family, named_ports.collect());
+        if let Some(chain) = self.chains.get(&id) {
+            return Some(chain.clone());
+        }
+        let mut lines = Vec::new();
+        for (name, policy) in policies {
+            let rules = if direction == Direction::Ingress { &policy.ingress } else { &policy.egress };
             for (i, rule) in rules.iter().enumerate() {
-                let id = RuleId(name, direction, i, family);
-                if !self.compiled.contains_key(&id) {
-                    let compiled = self.compile(id, rule, items);
-                    self.compiled.insert(id, compiled);
-                }
-                let compiled = &self.compiled[&id];
-                for port in port_matches(rule, (direction == Direction::Ingress).then_some(pod)) {
-                    lines.extend(compiled.peers.iter().map(|peer| format!("{peer}{port}return")));
-                }
-                lines.extend(compiled.named.iter().map(|named| format!("{named} return")));
+                let Some(allowed) =
+                    self.rule_lines(RuleId(name, direction, i, family), rule, destination, &mut out.items)
+                else {
+                    out.problems.push(format!(
+                        "NetworkPolicy {namespace}/{} denies some traffic that it should allow: the policies of its namespace are too large",
+                        name.1
+                    ));
+                    break;
+                };
+                lines.extend(allowed);
             }
         }
         lines.push("drop".into());
-        is_isolated.then_some(lines)
+        let chain = out.items.shared_chain(family, "policy", &lines);
+        self.chains.insert(id, chain.clone());
+        Some(chain)
+    }
+
+    /// The lines that allow the traffic of one rule; `None` if the namespace's budget does not cover them.
+    fn rule_lines(
+        &mut self,
+        id: RuleId<'a>,
+        rule: &PolicyRule,
+        destination: Option<&Pod>,
+        items: &mut Items,
+    ) -> Option<Vec<String>> {
+        let RuleId((namespace, _), _, _, family) = id;
+        let mut spent = self.spent.get(namespace.as_str()).copied().unwrap_or_default();
+        let is_new = !self.compiled.contains_key(&id);
+        spent.rules += rule.ports.len() / ELEMENTS_PER_RULE;
+        if is_new {
+            let n_networks: usize =
+                rule.peers.iter().filter_map(|peer| peer.ip_block.as_ref()).map(|block| 1 + block.except.len()).sum();
+            let n_selectors = rule.peers.iter().filter(|peer| peer.ip_block.is_none()).count();
+            let n_names = rule.ports.iter().filter(|port| port.port.is_string()).count();
+            spent.rules += n_networks / ELEMENTS_PER_RULE;
+            spent.matches = spent.matches.saturating_add((n_selectors + n_names).saturating_mul(self.pods.len()));
+        }
+        if spent.rules > RULES_MAX || spent.matches > MATCHES_MAX || spent.elements > ELEMENTS_MAX {
+            return None;
+        }
+        let n_items = items.0.len();
+        if is_new {
+            let compiled = self.compile(id, rule, items);
+            self.compiled.insert(id, compiled);
+        }
+        let (compiled, mut lines) = (self.compiled.get(&id)?, Vec::new());
+        for port in port_matches(rule, destination, family, items) {
+            lines.extend(compiled.peers.iter().map(|peer| format!("{peer}{port}return")));
+        }
+        lines.extend(compiled.named.iter().map(|named| format!("{named} return")));
+        spent.rules += lines.len();
+        spent.elements += items.0.len() - n_items;
+        self.spent.insert(namespace, spent);
+        Some(lines)
     }
 
     /// The pods that the selectors of a peer match. An `ipBlock` peer has no selectors and matches none.
@@ -156,8 +243,12 @@ impl<'a> Compiler<'a> {
                 .filter(move |address| Family::of(**address) == family)
                 .map(move |address| (pod, *address))
         };
-        let selected = rule.peers.iter().flat_map(|peer| self.selected(namespace, peer));
-        let selected: Vec<(&Pod, IpAddr)> = selected.flat_map(of_pod).collect();
+        let selected =
+            rule.peers.iter().filter(|peer| peer.ip_block.is_none()).flat_map(|peer| self.selected(namespace, peer));
+        // Many peers can select the same pod.
+        let mut seen = BTreeSet::new();
+        let selected: Vec<(&Pod, IpAddr)> =
+            selected.filter(|pod| seen.insert(std::ptr::from_ref(*pod))).flat_map(of_pod).collect();
         let mut blocks: Vec<(IpNet, Vec<IpNet>)> =
             rule.peers.iter().filter_map(|peer| networks(peer.ip_block.as_ref()?)).collect();
         blocks.retain(|(cidr, _)| Family::of(cidr.addr()) == family);
@@ -169,8 +260,19 @@ impl<'a> Compiler<'a> {
             selected.iter().for_each(|(_, address)| items.element(family, &set, address, ""));
             peers.push(format!("{other_end} @{set} "));
         }
-        for (cidr, except) in &blocks {
-            peers.push(format!("{other_end} {cidr} {}", outside(&other_end, &of_family(except, family))));
+        let allowed = |(cidr, except): &(IpNet, Vec<IpNet>)| {
+            ranges::without(
+                ranges::of_network(cidr),
+                of_family(except, family).iter().map(ranges::of_network).collect(),
+            )
+        };
+        let in_blocks = ranges::merged(blocks.iter().flat_map(allowed).collect());
+        if blocks.iter().map(|(_, except)| 1 + except.len()).sum::<usize>() > ranges::INLINE_MAX {
+            peers.push(format!("{other_end} @{} ", ranges::address_set(items, family, in_blocks.clone())));
+        } else {
+            for (cidr, except) in &blocks {
+                peers.push(format!("{other_end} {cidr} {}", outside(&other_end, &of_family(except, family))));
+            }
         }
         if direction == Direction::Ingress || !rule.ports.iter().any(|port| port.port.is_string()) {
             return Compiled { peers, named: None };
@@ -178,9 +280,10 @@ impl<'a> Compiler<'a> {
         let set = digest_name("ports", &format!("{id:?}"));
         items.set(family, &set, format!("type {} . inet_proto . inet_service", family.address_type()));
         let in_block = |address: &IpAddr| {
-            blocks
-                .iter()
-                .any(|(cidr, except)| cidr.contains(address) && !except.iter().any(|hole| hole.contains(address)))
+            let (number, _) = ranges::of_network(&(*address).into());
+            in_blocks
+                .get(in_blocks.partition_point(|(_, last)| *last < number))
+                .is_some_and(|(first, _)| *first <= number)
         };
         let others = self.pods.iter().flat_map(|(_, pod)| of_pod(pod));
         for (pod, address) in others.filter(|(_, address)| rule.peers.is_empty() || in_block(address)).chain(selected) {
@@ -195,21 +298,34 @@ impl<'a> Compiler<'a> {
 }
 
 /// Alternative matches for the ports of a rule. Named ports are resolved in `destination`, if that is known.
-fn port_matches(rule: &PolicyRule, destination: Option<&Pod>) -> Vec<String> {
+fn port_matches(rule: &PolicyRule, destination: Option<&Pod>, family: Family, items: &mut Items) -> Vec<String> {
     let mut matches = Vec::from_iter(rule.ports.is_empty().then(String::new));
+    let (mut numbered, mut whole): (Vec<(Protocol, Range)>, BTreeSet<Protocol>) = Default::default();
     for port in &rule.ports {
         let protocol = port.protocol;
-        match (port.port.as_u64(), port.end_port) {
-            _ if port.port.is_null() => matches.push(format!("meta l4proto {protocol} ")),
-            (Some(first), Some(last)) if u64::from(last) > first => {
-                matches.push(format!("{protocol} dport {first}-{last} "))
+        match port.port.as_u64() {
+            Some(first) => {
+                numbered.push((protocol, (first.into(), first.max(port.end_port.unwrap_or(0).into()).into())))
             }
-            (Some(number), _) => matches.push(format!("{protocol} dport {number} ")),
-            (None, _) => {
+            None if port.port.is_null() => drop(whole.insert(protocol)),
+            None => {
                 let numbers = destination.into_iter().flat_map(|pod| resolve(port, pod));
-                matches.extend(numbers.map(|number| format!("{protocol} dport {number} ")));
+                numbered.extend(numbers.map(|number| (protocol, (number.into(), number.into()))));
             }
         }
     }
+    if numbered.len() <= ranges::INLINE_MAX {
+        for (protocol, (first, last)) in numbered {
+            let end = if last > first { format!("-{last}") } else { String::new() };
+            matches.push(format!("{protocol} dport {first}{end} "));
+        }
+    } else {
+        let mut by_protocol: BTreeMap<Protocol, Vec<Range>> = BTreeMap::new();
+        numbered.into_iter().for_each(|(protocol, range)| by_protocol.entry(protocol).or_default().push(range));
+        for (protocol, ports) in by_protocol {
+            matches.push(format!("{protocol} dport @{} ", ranges::port_set(items, family, ports)));
+        }
+    }
+    matches.extend(whole.into_iter().map(|protocol| format!("meta l4proto {protocol} ")));
     matches
 }

@@ -5,7 +5,7 @@
 //!
 //! Rules: kubernetes.io/docs/reference/networking/virtual-ips.
 
-use super::{Context, MASQUERADE, of_family, outside};
+use super::{Context, MASQUERADE, of_family, outside, ranges};
 use crate::model::{Endpoint, External, Name, Port, Preference, Service};
 use crate::nft::{Family, digest_name};
 use crate::planner::Contribution;
@@ -36,27 +36,66 @@ struct Balanced<'a> {
     local: Vec<SocketAddr>,
 }
 
+/// Map elements of one Service. `nft` needs about 3 KB of memory for each.
+const COST_MAX: usize = 100_000;
+/// With session affinity, an endpoint of a port also has a set and a chain.
+const AFFINITY_COST: usize = 20;
+
+/// An upper bound for the elements of a Service, computed without building them.
+fn cost(context: Context, name: &Name, service: &Service, external: &External) -> usize {
+    let n_endpoints: usize = context.cluster.slices_of(name).map(|slice| slice.endpoints.len()).sum();
+    let has_node_ports = service.ports.iter().any(|port| port.node_port.is_some());
+    let n_addresses = 1 + usize::from(has_node_ports) + external.external_ips.len() + external.load_balancer_ips.len();
+    let per_endpoint = n_addresses + if service.affinity_seconds.is_some() { AFFINITY_COST } else { 0 };
+    service.ports.len().saturating_mul(n_endpoints.max(1)).saturating_mul(per_endpoint)
+}
+
+/// The match for clients outside the source ranges of a load balancer; `None` if it has none.
+fn strangers(external: &External, family: Family, out: &mut Contribution) -> Option<String> {
+    if external.source_ranges.is_empty() {
+        return None;
+    }
+    let allowed = of_family(&external.source_ranges, family);
+    if allowed.len() <= ranges::INLINE_MAX {
+        return Some(outside(&format!("{family} saddr"), &allowed));
+    }
+    let set = ranges::address_set(&mut out.items, family, allowed.iter().map(ranges::of_network).collect());
+    Some(format!("{family} saddr != @{set} "))
+}
+
 pub(crate) fn plan(context: Context, name: &Name, service: &Service, out: &mut Contribution) {
     let default = External::default();
     let external = service.external.as_deref().unwrap_or(&default);
     let ranges = &context.cluster.settings.service_cidrs;
+    if cost(context, name, service, external) > COST_MAX {
+        let (namespace, name) = name;
+        out.problems.push(format!(
+            "Service {namespace}/{name} is not served: its ports, addresses and endpoints have more than {COST_MAX} combinations"
+        ));
+        return;
+    }
     for cluster_ip in service.cluster_ips.iter().filter(|address| context.has(Family::of(**address))) {
         let family = Family::of(*cluster_ip);
         // An external address must not capture the traffic of another Service's cluster IP.
         let is_usable = |ip: &&IpAddr| Family::of(**ip) == family && !ranges.iter().any(|range| range.contains(*ip));
+        let strangers = strangers(external, family, out);
         for port in &service.ports {
             let balanced = Balanced::new(context, name, service, port, family);
             if Some(*cluster_ip) != context.cluster.settings.dns {
                 balanced.internal(*cluster_ip, out);
             }
             if let Some(node_port) = port.node_port {
-                balanced.external(Frontend { address: None, port: node_port }, external, false, out);
+                balanced.external(Frontend { address: None, port: node_port }, external, None, out);
             }
-            let external_ips = external.external_ips.iter().filter(is_usable).map(|ip| (ip, false));
-            for (ip, is_restricted) in
-                external.load_balancer_ips.iter().filter(is_usable).map(|ip| (ip, true)).chain(external_ips)
+            let external_ips = external.external_ips.iter().filter(is_usable).map(|ip| (ip, None));
+            for (ip, strangers) in external
+                .load_balancer_ips
+                .iter()
+                .filter(is_usable)
+                .map(|ip| (ip, strangers.as_deref()))
+                .chain(external_ips)
             {
-                balanced.external(Frontend { address: Some(*ip), port: port.port }, external, is_restricted, out);
+                balanced.external(Frontend { address: Some(*ip), port: port.port }, external, strangers, out);
             }
         }
         for ip in external.load_balancer_ips.iter().filter(is_usable).filter(|_| external.announcer.is_some()) {
@@ -110,7 +149,8 @@ impl<'a> Balanced<'a> {
         }
     }
 
-    fn external(&self, frontend: Frontend, external: &External, is_restricted: bool, out: &mut Contribution) {
+    /// `strangers` matches the clients that are dropped.
+    fn external(&self, frontend: Frontend, external: &External, strangers: Option<&str>, out: &mut Contribution) {
         let f = self.family;
         out.add_udp(self.port.protocol, frontend, &self.cluster);
         if self.cluster.is_empty() {
@@ -120,8 +160,8 @@ impl<'a> Balanced<'a> {
             return;
         }
         let mut lines = Vec::new();
-        if is_restricted && !external.source_ranges.is_empty() {
-            lines.push(format!("{}drop", outside(&format!("{f} saddr"), &of_family(&external.source_ranges, f))));
+        if let Some(strangers) = strangers {
+            lines.push(format!("{strangers}drop"));
         }
         let any = self.pick(frontend, false, out);
         let masqueraded = format!("meta mark set meta mark | {MASQUERADE} {any}");
