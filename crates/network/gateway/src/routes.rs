@@ -26,6 +26,13 @@ fn unsupported(rule: &Value) -> Option<String> {
     filter.map(|ty| format!("the filter {ty}")).or(other).map(|what| format!("{what} is not supported"))
 }
 
+/// Whether a rule has a filter that can reject requests, such as another controller's authentication.
+fn may_restrict(rule: &Value) -> bool {
+    let of_backends = rule.items("backendRefs").iter().flat_map(|backend| backend.items("filters"));
+    let mut filters = rule.items("filters").iter().chain(of_backends);
+    filters.any(|filter| ["ExtensionRef", "ExternalAuth"].contains(&filter.text("type")))
+}
+
 fn matcher(spec: &Value) -> Match {
     let pairs = |list: &str| serde_json::from_value(spec.at(list).clone()).unwrap_or_default();
     let path = spec.at("path.value").as_str().unwrap_or("/").into();
@@ -96,6 +103,7 @@ fn attach_to(
     parent: &mut Parent,
     (route, reference): (&Record, &Value),
     rules: &[Rule],
+    is_counted: bool,
     world: &World,
 ) -> Result<(), Problem> {
     let is_named = |spec: &Value| {
@@ -118,7 +126,7 @@ fn attach_to(
     for slot in slots {
         let hostnames = shared_names(&route.parsed(), &slot.served.hostname);
         slot.served.rules.extend(rules.iter().map(|rule| Rule { hostnames: hostnames.clone(), ..rule.clone() }));
-        slot.n_routes += 1;
+        slot.n_routes += usize::from(is_counted);
     }
     Ok(())
 }
@@ -126,9 +134,14 @@ fn attach_to(
 /// Returns the route's status. The entries of other controllers are kept.
 pub(crate) fn attach(route: &Record, parents: &mut [Parent], world: &World) -> Value {
     let (object, mut unresolved) = (route.parsed(), None);
-    let rules: Vec<Rule> =
+    let mut rules: Vec<Rule> =
         object.items("spec.rules").iter().map(|spec| rule(route, spec, world, &mut unresolved)).collect();
     let invalid = object.items("spec.rules").iter().find_map(unsupported).map(|why| ("UnsupportedValue", why));
+    // Without its rules, a request would reach the backend through a broader route, past the filter.
+    let is_closed = object.items("spec.rules").iter().any(may_restrict);
+    if is_closed {
+        rules.iter_mut().for_each(|rule| (rule.backends, rule.filters) = Default::default());
+    }
     let mut entries: Vec<Value> = object
         .items("status.parents")
         .iter()
@@ -146,7 +159,11 @@ pub(crate) fn attach(route: &Record, parents: &mut [Parent], world: &World) -> V
             ] == [GROUP, "Gateway", &key.namespace, &key.name]
         };
         let Some(parent) = parents.iter_mut().find(|parent| is_it(&parent.record.key)) else { continue };
-        let unaccepted = invalid.clone().or_else(|| attach_to(parent, (route, reference), &rules, world).err());
+        let mut unaccepted = invalid.clone();
+        if invalid.is_none() || is_closed {
+            let attached = attach_to(parent, (route, reference), &rules, !is_closed, world);
+            unaccepted = unaccepted.or(attached.err());
+        }
         let conditions =
             [condition(route, "Accepted", unaccepted.as_ref()), condition(route, "ResolvedRefs", unresolved.as_ref())];
         entries.push(json!({"parentRef": reference, "controllerName": CONTROLLER, "conditions": conditions}));

@@ -158,6 +158,9 @@ pub struct Ingress {
     pub timeout_seconds: u32,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub waits: bool,
+    /// It asks for a restriction that the proxy does not apply. Its backends name no Service, for older workers.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_closed: bool,
     pub default_backend: Option<Backend>,
     pub paths: Vec<IngressPath>,
     pub tls: Vec<IngressTls>,

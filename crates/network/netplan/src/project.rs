@@ -93,8 +93,9 @@ pub fn slice(slice: &Value) -> Option<model::Slice> {
 }
 
 pub fn ingress(record: &Record, object: &Value) -> model::Ingress {
+    let is_closed = objects::kinds::ingress_annotations::is_closed(object);
     let backend = |backend: &Value| Backend {
-        service: backend.text("service.name").into(),
+        service: if is_closed { "" } else { backend.text("service.name") }.into(),
         port_name: backend.text("service.port.name").into(),
         port: number(backend.at("service.port.number")).unwrap_or(0),
     };
@@ -110,7 +111,8 @@ pub fn ingress(record: &Record, object: &Value) -> model::Ingress {
     model::Ingress {
         created: record.header.created.unwrap_or_default().0,
         timeout_seconds: ingress::timeout_seconds(object),
-        waits: object.annotation(ingress::WAIT_ANNOTATION) == Some("true"),
+        waits: !is_closed && object.annotation(ingress::WAIT_ANNOTATION) == Some("true"),
+        is_closed,
         default_backend: object.get("spec").and_then(|spec| spec.get("defaultBackend")).map(backend),
         paths,
         tls: typed(object.items("spec.tls")),

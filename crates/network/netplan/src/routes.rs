@@ -33,6 +33,8 @@ pub struct Upstream {
     pub timeout_seconds: u32,
     /// A request waits for an endpoint if there is none.
     pub waits: bool,
+    /// The Ingress asks for a restriction that the proxy does not apply.
+    pub is_closed: bool,
     pub origin: Arc<Origin>,
 }
 
@@ -148,6 +150,7 @@ impl Routes {
                 let missing = Upstream {
                     timeout_seconds: ingress.timeout_seconds,
                     waits: ingress.waits,
+                    is_closed: ingress.is_closed,
                     origin: origin.into(),
                     ..Upstream::default()
                 };

@@ -66,6 +66,15 @@ fn warnings_of(kind: &Kind, object: &Value) -> Vec<String> {
     [(kind.warn)(object), objects::ignored::warnings(kind.id, object), Vec::from_iter(unserved)].concat()
 }
 
+/// The warnings that every write of an Ingress gets, if the built-in proxy serves it.
+fn ingress_warnings(request: &Request, object: &Value, view: &View) -> Vec<String> {
+    let is_ingress = request.served.kind.id == registry::INGRESS && request.subresource.is_empty();
+    if is_ingress && objects::kinds::ingress_class::is_served(object, view) {
+        return objects::kinds::ingress_annotations::problems(object);
+    }
+    Vec::new()
+}
+
 fn check_names(request: &Request, object: &mut Value) -> Result<(), Status> {
     let (in_body, in_path) = (object.text("metadata.name"), request.name.as_str());
     if !in_path.is_empty() && !in_body.is_empty() && in_body != in_path {
@@ -119,6 +128,7 @@ pub(crate) fn create(request: &Request, view: &View, context: &mut Context) -> R
         ["username", "groups"].iter().for_each(|field| object["spec"][field] = user[field].clone());
     }
     admit_new(&request.served, &mut object, view, context)?;
+    warnings.extend(ingress_warnings(request, &object, view));
     admission::may_read_parameters(&request.identity, kind, &object, view)?;
     warnings.extend(crate::admission::pod_security::review(kind, &object, None, view)?);
     admission::no_escalation(&request.identity, &object, None, kind, view)?;

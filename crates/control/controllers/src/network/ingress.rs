@@ -25,17 +25,6 @@ pub(crate) const CONTROLLER: Definition = Definition {
 const COMPONENT: &str = "ingress-controller";
 /// An Ingress is often applied just before its Services and Secrets. Their absence is reported only after this time.
 const SETTLE_MS: i64 = 5_000;
-/// Parts of the annotation keys of other ingress controllers.
-const FOREIGN: [&str; 8] = [
-    "ingress.kubernetes.io/",
-    "kubernetes.io/ingress.allow-http",
-    "kubernetes.io/ingress.global-static-ip-name",
-    "nginx.org/",
-    "haproxy.org/",
-    "haproxy-ingress.github.io/",
-    "konghq.com/",
-    "projectcontour.io/",
-];
 
 fn all_if(view: &View, condition: impl Fn() -> bool) -> Vec<Key> {
     let has_any = view.list(registry::INGRESS, "", None).next().is_some();
@@ -116,9 +105,7 @@ fn problems(object: &Value, view: &View) -> Vec<String> {
         let holder = exposure::service_on_port(view, "TCP", port);
         problems.extend(holder.map(|holder| format!("port {port} of the nodes' addresses is used by {holder}")));
     }
-    let annotations = object.at("metadata.annotations").as_object().into_iter().flatten().map(|(name, _)| name);
-    let foreign = annotations.filter(|name| FOREIGN.iter().any(|part| name.contains(part)));
-    problems.extend(foreign.map(|name| format!("the annotation {name} is for another controller and has no effect")));
+    problems.extend(objects::kinds::ingress_annotations::problems(object));
     problems.dedup();
     problems
 }

@@ -30,6 +30,8 @@ const NO_ROUTE: Failure = (StatusCode::NOT_FOUND, "no Ingress rule matches this 
 const BAD_RULE: Failure = (StatusCode::INTERNAL_SERVER_ERROR, "the HTTPRoute rule has no valid backend or filter\n");
 const NO_TUNNELS: Failure = (StatusCode::METHOD_NOT_ALLOWED, "CONNECT is not supported\n");
 const NO_ENDPOINTS: Failure = (StatusCode::SERVICE_UNAVAILABLE, "the Service has no ready endpoints\n");
+const CLOSED: Failure =
+    (StatusCode::SERVICE_UNAVAILABLE, "the Ingress has an access restriction that is not supported\n");
 const BACKEND_FAILED: Failure = (StatusCode::BAD_GATEWAY, "the connection to the backend failed\n");
 const TIMED_OUT: Failure = (StatusCode::GATEWAY_TIMEOUT, "the backend did not respond in time\n");
 
@@ -101,7 +103,7 @@ async fn forward<'a>(
     let (in_progress, mut waited_ms) = (client.begin(upstream.timeout_seconds), 0);
     while upstream.targets.is_empty() {
         if !upstream.waits || waited_ms >= upstream.timeout_seconds * 1_000 {
-            return Err(NO_ENDPOINTS);
+            return Err(if upstream.is_closed { CLOSED } else { NO_ENDPOINTS });
         }
         tokio::time::sleep(Duration::from_millis(WAIT_STEP_MS.into())).await;
         client.progress();

@@ -1,0 +1,133 @@
+//! The Ingress annotations of other controllers. The built-in proxy implements none of them.
+
+use crate::{Value, ValueExt};
+
+/// Parts of the keys of other ingress controllers.
+const FOREIGN: [&str; 17] = [
+    "ingress.kubernetes.io/",
+    "kubernetes.io/ingress.allow-http",
+    "kubernetes.io/ingress.global-static-ip-name",
+    "nginx.org/",
+    "nginx.com/",
+    "haproxy.org/",
+    "haproxy.com/",
+    "haproxy-ingress.github.io/",
+    "konghq.com/",
+    "projectcontour.io/",
+    "traefik.",
+    "k8s.apisix.apache.org/",
+    "zalando.org/",
+    "ingress.pomerium.io/",
+    "higress.io/",
+    "appprotect.f5.com/",
+    "ingress.cilium.io/",
+];
+
+/// Parts of the names of annotations that can keep a client from reaching a backend. Snippets, plugins and middlewares
+/// can do anything.
+const RESTRICTING: [&str; 30] = [
+    "auth",
+    "jwt",
+    "oidc",
+    "satisfy",
+    "client-ca",
+    "client-cert",
+    "tls.options",
+    "white",
+    "allowlist",
+    "allow-list",
+    "allow_",
+    "allowed_",
+    "black",
+    "block",
+    "deny",
+    "source-range",
+    "cidrs",
+    "security",
+    "waf",
+    "app-protect",
+    "snippet",
+    "middleware",
+    "plugin",
+    "policy",
+    "policies",
+    "skipper",
+    "entrypoint",
+    "private-ip",
+    "/scheme",
+    "/override",
+];
+
+/// Keys that contain such a part and restrict nothing.
+const HARMLESS: [&str; 5] =
+    ["limit-whitelist", "limit-allowlist", "ssl-policy", "referrer-policy", "content-security-policy"];
+
+fn foreign(ingress: &Value) -> impl Iterator<Item = (&str, &str)> {
+    let annotations = ingress.at("metadata.annotations").as_object().into_iter().flatten();
+    let annotations = annotations.map(|(key, value)| (key.as_str(), value.as_str().unwrap_or("").trim()));
+    annotations.filter(|(key, _)| FOREIGN.iter().any(|part| key.contains(part)))
+}
+
+fn may_restrict(key: &str, value: &str) -> bool {
+    let name = key.find('/').map_or(key, |slash| &key[slash..]).to_lowercase();
+    let is_off = ["", "false", "none", "internet-facing"].contains(&value);
+    // Any other entry point of Traefik may be an internal one.
+    let is_public = name.contains("entrypoint")
+        && value.split(',').all(|one| ["web", "websecure", "http", "https"].contains(&one.trim()));
+    !is_off
+        && !is_public
+        && RESTRICTING.iter().any(|part| name.contains(part))
+        && !HARMLESS.iter().any(|part| name.contains(part))
+}
+
+/// Whether the routes of an Ingress must not be served, because it asks for a restriction that is not applied.
+pub fn is_closed(ingress: &Value) -> bool {
+    foreign(ingress).any(|(key, value)| may_restrict(key, value))
+}
+
+/// One sentence for each annotation that is not applied. Those that close the Ingress come first.
+pub fn problems(ingress: &Value) -> Vec<String> {
+    let (closing, ignored): (Vec<_>, Vec<_>) = foreign(ingress).partition(|(key, value)| may_restrict(key, value));
+    let closing = closing.into_iter().map(|(key, _)| {
+        format!("the annotation {key} can restrict access and is not supported, so all routes of this Ingress return 503; remove it to serve them without the restriction")
+    });
+    closing
+        .chain(
+            ignored
+                .into_iter()
+                .map(|(key, _)| format!("the annotation {key} is for another controller and has no effect")),
+        )
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::json;
+
+    #[test]
+    fn only_annotations_that_can_restrict_access_close_an_ingress() {
+        for (key, value, expected) in [
+            ("nginx.ingress.kubernetes.io/auth-type", "basic", true),
+            ("nginx.ingress.kubernetes.io/auth-url", "http://a", true),
+            ("nginx.ingress.kubernetes.io/auth-tls-verify-client", "on", true),
+            ("nginx.ingress.kubernetes.io/whitelist-source-range", "10.0.0.0/8", true),
+            ("nginx.ingress.kubernetes.io/denylist-source-range", "10.0.0.0/8", true),
+            ("nginx.ingress.kubernetes.io/configuration-snippet", "deny all;", true),
+            ("traefik.ingress.kubernetes.io/router.middlewares", "a@kubernetescrd", true),
+            ("traefik.ingress.kubernetes.io/router.entrypoints", "web,internal", true),
+            ("konghq.com/plugins", "key-auth", true),
+            ("haproxy.org/allow-list", "10.0.0.1", true),
+            ("alb.ingress.kubernetes.io/scheme", "internal", true),
+            ("traefik.ingress.kubernetes.io/router.entrypoints", "web, websecure", false),
+            ("nginx.ingress.kubernetes.io/whitelist-source-range", "", false),
+            ("nginx.ingress.kubernetes.io/enable-global-auth", "false", false),
+            ("nginx.ingress.kubernetes.io/limit-whitelist", "10.0.0.0/8", false),
+            ("nginx.ingress.kubernetes.io/cors-allow-origin", "*", false),
+            ("nginx.ingress.kubernetes.io/proxy-body-size", "8m", false),
+            ("example.com/author", "a", false),
+        ] {
+            assert_eq!(is_closed(&json!({"metadata": {"annotations": {key: value}}})), expected, "{key}: {value}");
+        }
+    }
+}
