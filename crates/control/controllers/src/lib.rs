@@ -188,6 +188,7 @@ const CONTROLLERS: &[Definition] = &[
     cluster::quota::CONTROLLER,
     cluster::extension_auth::CONTROLLER,
     network::gateway::CONTROLLER,
+    network::hosts::CONTROLLER,
 ];
 
 /// In `Definition::watches`: objects of every kind.

@@ -39,6 +39,7 @@ pub(crate) struct Feed {
     /// By the key of the entry. A Gateway's entry holds its routes and certificates.
     gateways: BTreeMap<String, Bytes>,
     gateway_secrets: BTreeSet<Key>,
+    hosts: gateway::hosts::Hosts,
     /// The step of the CA rotation. It has an entry unless it is 0.
     trust_step: u64,
 }
@@ -70,6 +71,18 @@ impl Feed {
         Some(pb::FeedEntry { key: trust::FEED_KEY.into(), value: encode(self.trust_step)? })
     }
 
+    /// If the holder of a host has changed, returns the objects that were denied a host before.
+    fn update_hosts(&mut self, view: &View, changed: Option<&BTreeSet<Key>>) -> Option<Vec<Key>> {
+        if changed.is_some_and(|keys| !keys.iter().any(|key| key.kind.is_custom() || gateway::hosts::matters(key))) {
+            return None;
+        }
+        let hosts = contain::run(Unit::Network, || gateway::hosts(view)).ok()?;
+        if hosts == self.hosts {
+            return None;
+        }
+        Some(std::mem::replace(&mut self.hosts, hosts).denied.into_keys().collect())
+    }
+
     fn update_gateways(&mut self, view: &View, changed: Option<&BTreeSet<Key>>) -> Vec<pb::FeedEntry> {
         let matters = |key: &Key| {
             key.kind.is_custom()
@@ -99,13 +112,19 @@ impl Feed {
 
     /// Brings the feed up to `view`, and returns the entries that changed. `changed` is `None` if it is unknown.
     pub(crate) fn update(&mut self, view: &View, changed: Option<BTreeSet<Key>>) -> Vec<pb::FeedEntry> {
-        let mut changes = self.update_gateways(view, changed.as_ref());
+        let denied_before = self.update_hosts(view, changed.as_ref());
+        let mut changes = self.update_gateways(view, if denied_before.is_some() { None } else { changed.as_ref() });
         let trust_step = Trust::of(view).map_or(0, |trust| trust.extras.step);
         if std::mem::replace(&mut self.trust_step, trust_step) != trust_step {
             changes.extend(self.trust_entry());
         }
         let mut rescan = BTreeSet::from_iter(changed.is_none().then_some(KINDS).into_iter().flatten());
         let mut keys = changed.unwrap_or_default();
+        if let Some(before) = denied_before {
+            keys.extend(
+                before.into_iter().chain(self.hosts.denied.keys().cloned()).filter(|key| key.kind == registry::INGRESS),
+            );
+        }
         let has_policies = view.list(registry::NETWORK_POLICY, "", None).next().is_some();
         if std::mem::replace(&mut self.has_policies, has_policies) != has_policies {
             rescan.extend([registry::POD, registry::NAMESPACE]);
@@ -173,7 +192,9 @@ impl Feed {
             registry::ENDPOINT_SLICE => encode(project::slice(&record.value())?),
             registry::INGRESS => {
                 let object = Some(record.value()).filter(|object| ingress_class::is_served(object, view))?;
-                encode(project::ingress(record, &object))
+                let mut ingress = project::ingress(record, &object);
+                ingress.retain_hosts(|host| self.hosts.allows(&record.key.namespace, host));
+                encode(ingress)
             }
             registry::SECRET if is_referred_to() => encode(project::certificate(&record.value())?),
             registry::NETWORK_POLICY => encode(project::policy(&record.value())),

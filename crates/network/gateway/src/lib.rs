@@ -2,17 +2,20 @@
 //!
 //! Rules: gateway-api.sigs.k8s.io/reference/spec. The kinds are custom resources that the user installs.
 
+pub mod hosts;
 mod listeners;
 mod routes;
 #[cfg(test)]
 mod tests;
 
+use hosts::Hosts;
 use netplan::gateway::Gateway;
 use netplan::model::Name;
 use objects::strategy::Objects;
 use objects::{Key, KindId, Record, Value, ValueExt, json, registry};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use stdx::contain::{self, Unit};
 
 pub const GROUP: &str = "gateway.networking.k8s.io";
 pub const CONTROLLER: &str = "balsa.dev/gateway-controller";
@@ -51,6 +54,7 @@ fn condition(record: &Record, ty: &str, problem: Option<&Problem>) -> Value {
 struct World<'a> {
     objects: &'a dyn Objects,
     grants: Vec<&'a Arc<Record>>,
+    hosts: Hosts,
 }
 
 impl World<'_> {
@@ -80,19 +84,39 @@ impl World<'_> {
     }
 }
 
-pub fn resolve(objects: &dyn Objects) -> Resolution {
+/// The objects of each kind in `PLURALS`.
+fn stored(objects: &dyn Objects) -> [Vec<&Arc<Record>>; 4] {
     let all = |definition: Option<Arc<custom::Definition>>| {
         definition.into_iter().flat_map(|definition| objects.all(definition.id)).collect::<Vec<_>>()
     };
-    resolve_among(objects, definitions(objects).map(all))
+    definitions(objects).map(all)
+}
+
+/// Removes the classes and Gateways of other controllers.
+fn keep_ours(classes: &mut Vec<&Arc<Record>>, gateways: &mut Vec<&Arc<Record>>) {
+    classes.retain(|class| class.parsed().text("spec.controllerName") == CONTROLLER);
+    gateways
+        .retain(|gateway| classes.iter().any(|class| class.key.name == gateway.parsed().text("spec.gatewayClassName")));
+}
+
+/// The holders of all hosts, those of Ingresses included.
+pub fn hosts(objects: &dyn Objects) -> Hosts {
+    let [mut classes, mut gateways, routes, _] = stored(objects);
+    keep_ours(&mut classes, &mut gateways);
+    Hosts::among(objects, &gateways, &routes)
+}
+
+pub fn resolve(objects: &dyn Objects) -> Resolution {
+    resolve_among(objects, stored(objects))
 }
 
 fn resolve_among<'a>(
     objects: &'a dyn Objects,
     [mut classes, mut gateways, routes, grants]: [Vec<&'a Arc<Record>>; 4],
 ) -> Resolution {
-    let (world, mut resolution) = (World { objects, grants }, Resolution::default());
-    classes.retain(|class| class.parsed().text("spec.controllerName") == CONTROLLER);
+    keep_ours(&mut classes, &mut gateways);
+    let hosts = if gateways.is_empty() { Hosts::default() } else { Hosts::among(objects, &gateways, &routes) };
+    let (world, mut resolution) = (World { objects, grants, hosts }, Resolution::default());
     for class in &classes {
         let problem = class
             .parsed()
@@ -103,8 +127,6 @@ fn resolve_among<'a>(
             .statuses
             .push(((*class).clone(), json!({"conditions": [condition(class, "Accepted", problem.as_ref())]})));
     }
-    gateways
-        .retain(|gateway| classes.iter().any(|class| class.key.name == gateway.parsed().text("spec.gatewayClassName")));
     gateways.sort_by_key(|gateway| (gateway.header.created, gateway.header.uid.clone()));
     let mut is_tls = BTreeMap::from([(80, false), (443, true)]);
     let mut parents: Vec<_> = gateways
@@ -113,7 +135,8 @@ fn resolve_among<'a>(
         .collect();
     listeners::reject_taken_hosts(&mut parents);
     for route in routes {
-        resolution.statuses.push((route.clone(), routes::attach(route, &mut parents, &world)));
+        let status = contain::run(Unit::Network, || routes::attach(route, &mut parents, &world));
+        resolution.statuses.extend(status.ok().map(|status| (route.clone(), status)));
     }
     for parent in parents {
         resolution.statuses.push((parent.record.clone(), parent.status()));

@@ -56,6 +56,9 @@ impl Slot {
             _ if objects::network::RESERVED_PORTS.contains(&i64::from(port)) => {
                 Some(("PortUnavailable", format!("port {port} is reserved for SSH or the masters")))
             }
+            _ if !world.hosts.allows(&gateway.key.namespace, spec.text("hostname")) => {
+                Some(("HostnameConflict", crate::hosts::conflict(spec.text("hostname"))))
+            }
             "HTTP" | "HTTPS" if *is_tls.entry(port).or_insert(protocol == "HTTPS") == (protocol == "HTTPS") => None,
             "HTTP" | "HTTPS" => Some(("PortUnavailable", format!("port {port} is used with another protocol"))),
             _ => Some(("UnsupportedProtocol", "only HTTP and HTTPS are supported".into())),
@@ -164,6 +167,13 @@ impl<'a> Parent<'a> {
         }
     }
 
+    /// Whether a route of this namespace may serve a host. A listener that names the host shares it with its routes.
+    pub(crate) fn permits(&self, namespace: &str, host: &str, world: &World) -> bool {
+        let shares = |slot: &Slot| slot.served.hostname == host && slot.admits(self.record, namespace, world);
+        world.hosts.allows(namespace, host)
+            || (world.hosts.allows(&self.record.key.namespace, host) && self.slots.iter().any(shares))
+    }
+
     pub(crate) fn status(&self) -> Value {
         let listener = |slot: &Slot| {
             let conditions =
@@ -174,10 +184,12 @@ impl<'a> Parent<'a> {
         };
         let is_idle = self.unaccepted.is_some() || self.slots.iter().all(|slot| slot.problem().is_some());
         let idle = is_idle.then(|| ("Invalid", "no listener is served".to_string()));
-        let conditions = [
-            condition(self.record, "Accepted", self.unaccepted.as_ref()),
-            condition(self.record, "Programmed", idle.as_ref()),
-        ];
+        let mut accepted = condition(self.record, "Accepted", self.unaccepted.as_ref());
+        if self.unaccepted.is_none() && self.slots.iter().any(|slot| slot.unaccepted.is_some()) {
+            accepted.set("reason", "ListenersNotValid");
+            accepted.set("message", "some listeners are not valid");
+        }
+        let conditions = [accepted, condition(self.record, "Programmed", idle.as_ref())];
         json!({"conditions": conditions, "listeners": self.slots.iter().map(listener).collect::<Value>()})
     }
 

@@ -4,6 +4,7 @@ use crate::listeners::Parent;
 use crate::{CONTROLLER, GROUP, Problem, World, condition};
 use netplan::gateway::{Match, Rule, WeightedBackend, covers};
 use objects::{Map, Record, Value, ValueExt, json, registry};
+use std::collections::BTreeSet;
 
 const FILTERS: [&str; 4] = ["RequestHeaderModifier", "ResponseHeaderModifier", "RequestRedirect", "URLRewrite"];
 const TIMEOUT_S: u32 = 60;
@@ -99,13 +100,16 @@ fn shared_names(route: &Value, listener: &str) -> Vec<String> {
     if names.is_empty() { vec![listener.into()] } else { names.iter().filter_map(narrower).collect() }
 }
 
+/// Returns a host of the route that belongs to another namespace, if the route is attached for other hosts.
 fn attach_to(
     parent: &mut Parent,
     (route, reference): (&Record, &Value),
     rules: &[Rule],
     is_counted: bool,
     world: &World,
-) -> Result<(), Problem> {
+) -> Result<Option<String>, Problem> {
+    let names = parent.slots.iter().flat_map(|slot| shared_names(&route.parsed(), &slot.served.hostname));
+    let denied: BTreeSet<String> = names.filter(|name| !parent.permits(&route.key.namespace, name, world)).collect();
     let is_named = |spec: &Value| {
         [("sectionName", "name"), ("port", "port")]
             .iter()
@@ -123,12 +127,21 @@ fn attach_to(
     )?;
     slots.retain(|slot| !shared_names(&route.parsed(), &slot.served.hostname).is_empty());
     ensure(!slots.is_empty(), "NoMatchingListenerHostname", "no listener has one of the route's host names")?;
+    let (mut conflict, mut is_attached) = (None, false);
     for slot in slots {
-        let hostnames = shared_names(&route.parsed(), &slot.served.hostname);
+        let mut hostnames = shared_names(&route.parsed(), &slot.served.hostname);
+        conflict = hostnames.extract_if(.., |name| denied.contains(name)).last().or(conflict);
+        if hostnames.is_empty() {
+            continue;
+        }
+        is_attached = true;
         slot.served.rules.extend(rules.iter().map(|rule| Rule { hostnames: hostnames.clone(), ..rule.clone() }));
         slot.n_routes += usize::from(is_counted);
     }
-    Ok(())
+    match conflict {
+        Some(host) if !is_attached => Err(("HostnameConflict", crate::hosts::conflict(&host))),
+        conflict => Ok(conflict),
+    }
 }
 
 /// Returns the route's status. The entries of other controllers are kept.
@@ -159,13 +172,23 @@ pub(crate) fn attach(route: &Record, parents: &mut [Parent], world: &World) -> V
             ] == [GROUP, "Gateway", &key.namespace, &key.name]
         };
         let Some(parent) = parents.iter_mut().find(|parent| is_it(&parent.record.key)) else { continue };
-        let mut unaccepted = invalid.clone();
+        let (mut unaccepted, mut conflict) = (invalid.clone(), None);
         if invalid.is_none() || is_closed {
-            let attached = attach_to(parent, (route, reference), &rules, !is_closed, world);
-            unaccepted = unaccepted.or(attached.err());
+            match attach_to(parent, (route, reference), &rules, !is_closed, world) {
+                Ok(host) => conflict = host,
+                Err(problem) => unaccepted = unaccepted.or(Some(problem)),
+            }
         }
-        let conditions =
-            [condition(route, "Accepted", unaccepted.as_ref()), condition(route, "ResolvedRefs", unresolved.as_ref())];
+        let mut conditions = vec![
+            condition(route, "Accepted", unaccepted.as_ref()),
+            condition(route, "ResolvedRefs", unresolved.as_ref()),
+        ];
+        if let Some(host) = conflict {
+            let mut partial =
+                condition(route, "PartiallyInvalid", Some(&("HostnameConflict", crate::hosts::conflict(&host))));
+            partial.set("status", "True");
+            conditions.push(partial);
+        }
         entries.push(json!({"parentRef": reference, "controllerName": CONTROLLER, "conditions": conditions}));
     }
     json!({"parents": entries})

@@ -162,8 +162,22 @@ pub struct Ingress {
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_closed: bool,
     pub default_backend: Option<Backend>,
+    /// The hosts of rules without paths. All their requests go to the default backend.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub bare_hosts: Vec<String>,
     pub paths: Vec<IngressPath>,
     pub tls: Vec<IngressTls>,
+}
+
+impl Ingress {
+    /// Removes the routes and certificates of the other hosts.
+    pub fn retain_hosts(&mut self, is_kept: impl Fn(&str) -> bool) {
+        self.paths.retain(|path| is_kept(&path.host));
+        self.bare_hosts.retain(|host| is_kept(host));
+        // An entry without hosts is for all of them.
+        self.tls.retain(|tls| tls.hosts.is_empty() || tls.hosts.iter().any(|host| is_kept(host)));
+        self.tls.iter_mut().for_each(|tls| tls.hosts.retain(|host| is_kept(host)));
+    }
 }
 
 /// The certificate chain and key of a Secret, as the Secret stores them: PEM in base64.

@@ -99,8 +99,11 @@ pub fn ingress(record: &Record, object: &Value) -> model::Ingress {
         port_name: backend.text("service.port.name").into(),
         port: number(backend.at("service.port.number")).unwrap_or(0),
     };
-    let mut paths = Vec::new();
+    let (mut paths, mut bare_hosts) = (Vec::new(), Vec::new());
     for rule in object.items("spec.rules") {
+        if rule.items("http.paths").is_empty() && !rule.text("host").is_empty() {
+            bare_hosts.push(rule.text("host").into());
+        }
         paths.extend(rule.items("http.paths").iter().map(|path| IngressPath {
             host: rule.text("host").into(),
             path: path.text("path").into(),
@@ -114,6 +117,7 @@ pub fn ingress(record: &Record, object: &Value) -> model::Ingress {
         waits: !is_closed && object.annotation(ingress::WAIT_ANNOTATION) == Some("true"),
         is_closed,
         default_backend: object.get("spec").and_then(|spec| spec.get("defaultBackend")).map(backend),
+        bare_hosts,
         paths,
         tls: typed(object.items("spec.tls")),
     }

@@ -24,6 +24,7 @@ fn matters(event: &Event, view: &View) -> bool {
         registry::DEFINITION => event.key.name.ends_with(gateway::GROUP),
         registry::NODE => is_installed() && exposure::changes_entry(event),
         registry::SERVICE | registry::SECRET | registry::NAMESPACE => is_installed(),
+        _ if gateway::hosts::matters(&event.key) => is_installed(),
         kind => kind.is_custom() && gateway::kind_ids(view).any(|id| id == kind),
     }
 }

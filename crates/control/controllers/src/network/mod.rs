@@ -4,6 +4,7 @@ pub(crate) mod capabilities;
 pub(crate) mod endpoints;
 pub(crate) mod exposure;
 pub(crate) mod gateway;
+pub(crate) mod hosts;
 pub(crate) mod ingress;
 pub(crate) mod load_balancer;
 pub(crate) mod slices;
