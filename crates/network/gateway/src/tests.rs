@@ -53,14 +53,17 @@ fn resolved(namespace: &str, mut route: Value, grants: &[Value]) -> (String, Rou
 
 fn entry(routes: &Routes, target: &str, header: &str) -> Option<Arc<netplan::gateway::Entry>> {
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
-    routes.gateways[&80]
-        .find(&Incoming {
-            host: "x.y.test",
-            method: "GET",
-            path,
-            query,
-            has_header: &|wanted: &Pair| wanted.value == header,
-        })
+    routes
+        .find_rule(
+            80,
+            &Incoming {
+                host: "x.y.test",
+                method: "GET",
+                path,
+                query,
+                has_header: &|wanted: &Pair| wanted.value == header,
+            },
+        )
         .cloned()
 }
 

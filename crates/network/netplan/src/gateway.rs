@@ -2,11 +2,12 @@
 //!
 //! Rules: gateway-api.sigs.k8s.io/reference/spec.
 
+use crate::holders::Allowed;
 use crate::model::{Certificate, Name};
 use crate::routes::{Upstream, normalized};
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -186,18 +187,31 @@ impl Entry {
 #[derive(Debug, Default, PartialEq)]
 pub struct Port {
     pub is_tls: bool,
-    /// The most specific first, each with its entries in order of precedence.
-    listeners: Vec<(String, Vec<Arc<Entry>>)>,
+    /// The most specific first.
+    listeners: Vec<Merged>,
+}
+
+#[derive(Debug, Default, PartialEq)]
+struct Merged {
+    hostname: String,
+    /// Of its Gateways and its routes.
+    namespaces: BTreeSet<String>,
+    /// In order of precedence.
+    entries: Vec<Arc<Entry>>,
 }
 
 impl Port {
+    /// Each listener comes with the namespace of its Gateway.
     pub(crate) fn of(
-        listeners: &[&Listener],
+        listeners: &[(&str, &Listener)],
         mut resolve: impl FnMut(&Rule, &(Name, u16)) -> Option<Arc<Upstream>>,
     ) -> Port {
-        let mut merged: BTreeMap<&str, Vec<Arc<Entry>>> = BTreeMap::new();
-        for listener in listeners {
-            let entries = merged.entry(&listener.hostname).or_default();
+        let mut merged: BTreeMap<&str, Merged> = BTreeMap::new();
+        for (namespace, listener) in listeners {
+            let Merged { hostname, namespaces, entries } = merged.entry(&listener.hostname).or_default();
+            hostname.clone_from(&listener.hostname);
+            namespaces.insert(namespace.to_string());
+            namespaces.extend(listener.rules.iter().map(|rule| rule.route.1.0.to_string()));
             for rule in &listener.rules {
                 let backends: Vec<_> = rule
                     .backends
@@ -232,18 +246,20 @@ impl Port {
                 )
             });
         }
-        let is_tls = listeners.iter().any(|listener| listener.certificate.is_some());
-        let mut listeners: Vec<_> =
-            merged.into_iter().map(|(hostname, entries)| (hostname.to_string(), entries)).collect();
-        listeners.sort_by_key(|(hostname, _)| specificity(hostname));
+        let is_tls = listeners.iter().any(|(_, listener)| listener.certificate.is_some());
+        let mut listeners: Vec<Merged> = merged.into_values().collect();
+        listeners.sort_by_key(|listener| specificity(&listener.hostname));
         Port { is_tls, listeners }
     }
 
-    /// Only the most specific listener for the host is considered.
-    pub fn find(&self, request: &Incoming) -> Option<&Arc<Entry>> {
-        let (_, entries) = self.listeners.iter().find(|(hostname, _)| covers(hostname, request.host))?;
-        let path = normalized(request.path);
-        entries.iter().find(|entry| entry.matches(request, &path))
+    /// Only the most specific listener that an allowed namespace uses for the host is considered.
+    pub(crate) fn find(&self, request: &Incoming, allowed: Allowed) -> Option<&Arc<Entry>> {
+        let serves = |listener: &&Merged| {
+            covers(&listener.hostname, request.host)
+                && listener.namespaces.iter().any(|namespace| allowed.has(namespace))
+        };
+        let (listener, path) = (self.listeners.iter().find(serves)?, normalized(request.path));
+        listener.entries.iter().find(|entry| entry.matches(request, &path) && allowed.has(&entry.route.1.0))
     }
 }
 

@@ -8,6 +8,7 @@ mod derived;
 pub mod dns;
 pub mod environment;
 pub mod gateway;
+mod holders;
 pub mod host;
 pub mod model;
 pub mod nft;

@@ -4,13 +4,15 @@
 
 use crate::Cluster;
 use crate::gateway::{self, Listener, Rule};
-use crate::model::{Backend, Certificate, Name, Protocol};
+use crate::holders::{self, Holders};
+use crate::model::{Backend, Certificate, Ingress, Name, Protocol};
 use crate::rules::service::usable;
 use std::borrow::Cow;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
+use stdx::contain::{self, Unit};
 
 /// How the proxy talks to a backend, by the Service port's `appProtocol`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -58,16 +60,24 @@ struct Route {
 struct Host {
     /// In order of precedence.
     routes: Vec<Route>,
-    /// The default backend of an Ingress that has rules for this host.
-    fallback: Option<Arc<Upstream>>,
+    /// The default backends of the Ingresses that have rules for this host: the oldest of each namespace.
+    fallbacks: Vec<Arc<Upstream>>,
+}
+
+/// A namespace's certificate for a host.
+#[derive(Debug, PartialEq)]
+pub struct Offer {
+    pub namespace: String,
+    pub certificate: Arc<Certificate>,
 }
 
 #[derive(Debug, Default, PartialEq)]
 pub struct Routes {
     /// By host name. A wildcard has the key `.SUFFIX`, and rules without a host have the empty key.
     hosts: BTreeMap<String, Host>,
-    /// With the same keys.
-    pub certificates: BTreeMap<String, Certificate>,
+    /// With the same keys, oldest first.
+    pub certificates: BTreeMap<String, Vec<Offer>>,
+    holders: Holders,
     services: BTreeSet<Name>,
     pub has_ingresses: bool,
     /// By the port that their listeners name.
@@ -132,55 +142,19 @@ pub(crate) fn normalized(path: &str) -> Cow<'_, str> {
     format!("/{}{slash}", segments.join("/")).into()
 }
 
+/// The key of a host or a wildcard in `Routes::hosts`.
+fn key_of(host: &str) -> String {
+    host.trim_start_matches('*').into()
+}
+
 impl Routes {
     pub fn of(cluster: &Cluster) -> Routes {
         let mut routes = Routes { has_ingresses: !cluster.ingresses.is_empty(), ..Routes::default() };
         let mut ingresses = Vec::from_iter(&cluster.ingresses);
         ingresses.sort_by_key(|(name, ingress)| (ingress.created, *name));
-        let key = |host: &str| host.trim_start_matches('*').to_string();
-        for ((namespace, ingress_name), ingress) in ingresses {
-            let mut upstreams = BTreeMap::new();
-            let mut resolve = |backend: &Backend| {
-                let name = (namespace.clone(), backend.service.clone());
-                let origin = Origin {
-                    namespace: namespace.to_string(),
-                    ingress: ingress_name.to_string(),
-                    service: backend.service.to_string(),
-                };
-                let missing = Upstream {
-                    timeout_seconds: ingress.timeout_seconds,
-                    waits: ingress.waits,
-                    is_closed: ingress.is_closed,
-                    origin: origin.into(),
-                    ..Upstream::default()
-                };
-                let known = upstreams
-                    .entry(backend.clone())
-                    .or_insert_with(|| Arc::new(upstream(cluster, &name, backend, missing)))
-                    .clone();
-                routes.services.insert(name);
-                routes.origins.insert(known.origin.clone());
-                known
-            };
-            let fallback = ingress.default_backend.as_ref().map(&mut resolve);
-            for entry in &ingress.paths {
-                let host = routes.hosts.entry(key(&entry.host)).or_default();
-                let path = normalized(&entry.path);
-                let path = if entry.exact { &path } else { path.trim_end_matches('/') };
-                host.routes.push(Route { path: path.into(), exact: entry.exact, upstream: resolve(&entry.backend) });
-                host.fallback = host.fallback.take().or(fallback.clone());
-            }
-            let any = routes.hosts.entry(String::new()).or_default();
-            any.fallback = any.fallback.take().or(fallback);
-            for tls in &ingress.tls {
-                let Some(certificate) = cluster.certificates.get(&(namespace.clone(), tls.secret_name.clone())) else {
-                    continue;
-                };
-                let all =
-                    ingress.paths.iter().map(|entry| entry.host.as_str()).chain([""]).filter(|_| tls.hosts.is_empty());
-                for host in tls.hosts.iter().map(String::as_str).chain(all) {
-                    routes.certificates.entry(key(host)).or_insert_with(|| certificate.clone());
-                }
+        for (name, ingress) in ingresses {
+            if let Err(panic) = contain::run(Unit::Network, || routes.add_ingress(cluster, name, ingress)) {
+                routes.problems.push(format!("Ingress {}/{} is not served: {panic}", name.0, name.1));
             }
         }
         for host in routes.hosts.values_mut() {
@@ -190,16 +164,88 @@ impl Routes {
         routes
     }
 
+    fn add_ingress(&mut self, cluster: &Cluster, (namespace, ingress_name): &Name, ingress: &Ingress) {
+        let mut upstreams = BTreeMap::new();
+        let mut resolve = |backend: &Backend| {
+            let name = (namespace.clone(), backend.service.clone());
+            let origin = Origin {
+                namespace: namespace.to_string(),
+                ingress: ingress_name.to_string(),
+                service: backend.service.to_string(),
+            };
+            let missing = Upstream {
+                timeout_seconds: ingress.timeout_seconds,
+                waits: ingress.waits,
+                is_closed: ingress.is_closed,
+                origin: origin.into(),
+                ..Upstream::default()
+            };
+            let known = upstreams
+                .entry(backend.clone())
+                .or_insert_with(|| Arc::new(upstream(cluster, &name, backend, missing)))
+                .clone();
+            self.services.insert(name);
+            self.origins.insert(known.origin.clone());
+            known
+        };
+        let fallback = ingress.default_backend.as_ref().map(&mut resolve);
+        for entry in &ingress.paths {
+            let path = normalized(&entry.path);
+            let path = if entry.exact { &path } else { path.trim_end_matches('/') };
+            let route = Route { path: path.into(), exact: entry.exact, upstream: resolve(&entry.backend) };
+            self.hosts.entry(key_of(&entry.host)).or_default().routes.push(route);
+        }
+        let routed: BTreeSet<&str> = ingress
+            .paths
+            .iter()
+            .map(|entry| &entry.host)
+            .chain(&ingress.bare_hosts)
+            .map(String::as_str)
+            .chain([""])
+            .collect();
+        for name in &routed {
+            self.holders.add(name, namespace, false);
+            let fallbacks = &mut self.hosts.entry(key_of(name)).or_default().fallbacks;
+            if !fallbacks.iter().any(|older| older.origin.namespace == *namespace) {
+                fallbacks.extend(fallback.clone());
+            }
+        }
+        let mut covers_all = false;
+        for tls in &ingress.tls {
+            let Some(certificate) = cluster.certificates.get(&(namespace.clone(), tls.secret_name.clone())) else {
+                continue;
+            };
+            let certificate = Arc::new(certificate.clone());
+            if tls.hosts.is_empty() && !std::mem::replace(&mut covers_all, true) {
+                routed.iter().for_each(|host| self.add_certificate(key_of(host), namespace, &certificate));
+            }
+            tls.hosts.iter().for_each(|host| self.add_certificate(key_of(host), namespace, &certificate));
+        }
+    }
+
+    fn add_certificate(&mut self, key: String, namespace: &str, certificate: &Arc<Certificate>) {
+        let offers = self.certificates.entry(key).or_default();
+        if !offers.iter().any(|older| older.namespace == namespace) {
+            offers.push(Offer { namespace: namespace.into(), certificate: certificate.clone() });
+        }
+    }
+
     fn add_gateways(&mut self, cluster: &Cluster) {
         let (mut gateways, mut ports) =
-            (Vec::from_iter(cluster.gateways.values()), BTreeMap::<u16, Vec<&Listener>>::new());
-        gateways.sort_by_key(|gateway| gateway.created);
-        for listener in gateways.into_iter().flat_map(|gateway| &gateway.listeners) {
-            ports.entry(listener.port).or_default().push(listener);
-            if let Some(certificate) = &listener.certificate {
-                self.certificates
-                    .entry(gateway::certificate_key(listener.port, &listener.hostname))
-                    .or_insert_with(|| certificate.clone());
+            (Vec::from_iter(&cluster.gateways), BTreeMap::<u16, Vec<(&str, &Listener)>>::new());
+        gateways.sort_by_key(|(_, gateway)| gateway.created);
+        for ((namespace, _), gateway) in gateways {
+            for listener in &gateway.listeners {
+                ports.entry(listener.port).or_default().push((namespace, listener));
+                self.holders.add(&listener.hostname, namespace, true);
+                for rule in &listener.rules {
+                    let (_, (route_namespace, _)) = &rule.route;
+                    rule.hostnames.iter().for_each(|host| self.holders.add(host, route_namespace, true));
+                }
+                if let Some(certificate) = &listener.certificate {
+                    let key = gateway::certificate_key(listener.port, &listener.hostname);
+                    self.add_certificate(key, namespace, &Arc::new(certificate.clone()));
+                }
             }
         }
         let resolve = &mut |rule: &Rule, (name, port): &(Name, u16)| {
@@ -214,8 +260,47 @@ impl Routes {
             let backend = Backend { port: *port, ..Backend::default() };
             cluster.services.contains_key(name).then(|| Arc::new(upstream(cluster, name, &backend, missing)))
         };
-        self.gateways =
-            ports.into_iter().map(|(port, listeners)| (port, gateway::Port::of(&listeners, &mut *resolve))).collect();
+        for (number, listeners) in ports {
+            match contain::run(Unit::Network, || gateway::Port::of(&listeners, &mut *resolve)) {
+                Ok(port) => drop(self.gateways.insert(number, port)),
+                Err(panic) => self.problems.push(format!("the Gateways on port {number} are not served: {panic}")),
+            }
+        }
+    }
+
+    /// The rule of an HTTPRoute for a request to a port.
+    pub fn find_rule(&self, port: u16, request: &gateway::Incoming) -> Option<&Arc<gateway::Entry>> {
+        self.gateways.get(&port)?.find(request, self.holders.of(request.host))
+    }
+
+    /// The certificate for a server name, as its key in `certificates` and its namespace. The most specific one of a
+    /// namespace that serves the host comes first. Any other is better than a self-signed one.
+    pub fn certificate_for(
+        &self,
+        port: u16,
+        host: &str,
+        with_ingresses: bool,
+        is_usable: impl Fn(&str, &str) -> bool,
+    ) -> Option<(&str, &str)> {
+        let mut candidates = Vec::new();
+        for (depth, key) in holders::keys(host).enumerate() {
+            candidates.extend(self.certificates.get_key_value(&gateway::certificate_key(port, key)));
+            if with_ingresses && depth <= 1 {
+                candidates.extend(self.certificates.get_key_value(key));
+            }
+        }
+        if with_ingresses {
+            candidates.extend(self.certificates.get_key_value(""));
+        }
+        candidates.extend(self.certificates.get_key_value(&gateway::certificate_key(port, "")));
+        let offers = || {
+            candidates
+                .iter()
+                .flat_map(|&(key, offers)| offers.iter().map(move |offer| (key.as_str(), offer.namespace.as_str())))
+                .filter(|(key, namespace)| is_usable(key, namespace))
+        };
+        let allowed = self.holders.of(host);
+        offers().find(|(_, namespace)| allowed.has(namespace)).or_else(|| offers().next())
     }
 
     pub(crate) fn uses(&self, service: &Name) -> bool {
@@ -229,8 +314,11 @@ impl Routes {
             Some(rest) => rest.is_empty() || !route.exact && rest.starts_with('/'),
             None => false,
         };
+        let allowed = self.holders.of(host);
+        let is_allowed = |upstream: &&Arc<Upstream>| allowed.has(&upstream.origin.namespace);
         let hosts = || host_keys(host).into_iter().filter_map(|key| self.hosts.get(key));
-        let routed = hosts().find_map(|host| host.routes.iter().find(matches)).map(|route| &route.upstream);
-        routed.or_else(|| hosts().find_map(|host| host.fallback.as_ref()))
+        let routed =
+            hosts().flat_map(|host| &host.routes).filter(matches).map(|route| &route.upstream).find(is_allowed);
+        routed.or_else(|| hosts().flat_map(|host| &host.fallbacks).find(is_allowed))
     }
 }

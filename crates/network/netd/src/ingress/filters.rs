@@ -11,17 +11,20 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// A rule that names a host goes before the Ingresses on the same port, and one that does not goes after them.
 pub(super) fn find<B>(routes: &Routes, door: Door, host: &str, request: &Request<B>) -> Option<Arc<Entry>> {
-    let (port, uri) = (routes.gateways.get(&door.port)?, request.uri());
+    let uri = request.uri();
     let has_header = &|wanted: &Pair| {
         request.headers().get_all(wanted.name.as_str()).iter().any(|value| value == wanted.value.as_str())
     };
-    let entry = port.find(&Incoming {
-        host,
-        method: request.method().as_str(),
-        path: uri.path(),
-        query: uri.query().unwrap_or(""),
-        has_header,
-    })?;
+    let entry = routes.find_rule(
+        door.port,
+        &Incoming {
+            host,
+            method: request.method().as_str(),
+            path: uri.path(),
+            query: uri.query().unwrap_or(""),
+            has_header,
+        },
+    )?;
     let yields = entry.hostname.is_empty() && Door::INGRESS.contains(&door) && routes.find(host, uri.path()).is_some();
     (!yields).then(|| entry.clone())
 }

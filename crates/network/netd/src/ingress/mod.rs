@@ -121,7 +121,7 @@ impl Proxy {
 
     /// Switches to new routes, and returns the certificates that cannot be used.
     pub(crate) fn set_routes(&mut self, routes: Arc<Routes>) -> Vec<Error> {
-        let problems = self.shared.certificates.load(&routes.certificates);
+        let problems = self.shared.certificates.load(&routes);
         self.shared.counts.retain(&routes);
         *self.shared.routes.write() = routes;
         problems

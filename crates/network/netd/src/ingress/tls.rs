@@ -3,9 +3,8 @@
 use super::Door;
 use crate::Error;
 use base64::Engine;
-use netplan::gateway::certificate_key;
 use netplan::model::Certificate;
-use netplan::routes::host_keys;
+use netplan::routes::{Offer, Routes};
 use parking_lot::RwLock;
 use rustls::ServerConfig;
 use rustls::crypto::aws_lc_rs::default_provider;
@@ -19,10 +18,19 @@ use tokio_rustls::TlsAcceptor;
 
 type Failure = Box<dyn std::error::Error>;
 
+/// A key with what it was parsed from.
+type Parsed = (Arc<Certificate>, Arc<CertifiedKey>);
+
+#[derive(Debug, Default)]
+struct Loaded {
+    routes: Arc<Routes>,
+    /// By host key and namespace.
+    keys: BTreeMap<(String, String), Parsed>,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Certificates {
-    /// By host key, each with what it was parsed from.
-    loaded: RwLock<BTreeMap<String, (Certificate, Arc<CertifiedKey>)>>,
+    loaded: RwLock<Loaded>,
     /// For names without a certificate, so that the client sees a certificate error and not a broken handshake.
     self_signed: OnceLock<Option<Arc<CertifiedKey>>>,
 }
@@ -42,14 +50,24 @@ fn self_signed() -> Result<Arc<CertifiedKey>, Failure> {
 
 impl Certificates {
     /// Replaces the certificates. A host whose new certificate is unusable keeps its previous one.
-    pub(super) fn load(&self, wanted: &BTreeMap<String, Certificate>) -> Vec<Error> {
-        let (before, mut loaded, mut problems) = (self.loaded.read().clone(), BTreeMap::new(), Vec::new());
-        for (host, certificate) in wanted {
-            let known = before.get(host).cloned();
-            let current = match known.as_ref().filter(|(source, _)| source == certificate) {
-                Some(_) => known,
-                None => match parse(certificate) {
-                    Ok(key) => Some((certificate.clone(), key)),
+    pub(super) fn load(&self, routes: &Arc<Routes>) -> Vec<Error> {
+        let (before, mut keys, mut problems) = (self.loaded.read().keys.clone(), BTreeMap::new(), Vec::new());
+        // One certificate can be for thousands of hosts.
+        let mut parsed: BTreeMap<&Certificate, Arc<CertifiedKey>> = BTreeMap::new();
+        for (host, offers) in &routes.certificates {
+            for Offer { namespace, certificate } in offers {
+                let id = (host.clone(), namespace.clone());
+                let known = before.get(&id).cloned();
+                let unchanged = known.as_ref().filter(|(source, _)| source == certificate).map(|(_, key)| key);
+                let current = match unchanged
+                    .or(parsed.get(&**certificate))
+                    .cloned()
+                    .map_or_else(|| parse(certificate), Ok)
+                {
+                    Ok(key) => {
+                        parsed.insert(certificate, key.clone());
+                        Some((certificate.clone(), key))
+                    }
                     Err(error) => {
                         let why = format!(
                             "the TLS Secret of the Ingress host {host:?} is not a PEM certificate with its key: {error}"
@@ -57,11 +75,11 @@ impl Certificates {
                         problems.push(Error::Invalid(why));
                         known
                     }
-                },
-            };
-            loaded.extend(current.map(|current| (host.clone(), current)));
+                };
+                keys.extend(current.map(|current| (id, current)));
+            }
         }
-        *self.loaded.write() = loaded;
+        *self.loaded.write() = Loaded { routes: routes.clone(), keys };
         problems
     }
 }
@@ -73,11 +91,9 @@ impl ResolvesServerCert for Resolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let (Resolver(certificates, door), host) = (self, hello.server_name().unwrap_or(""));
         let loaded = certificates.loaded.read();
-        let of_gateway = |name: &str| loaded.get(&certificate_key(door.port, name));
-        let of_ingress = |key: &str| loaded.get(key).filter(|_| Door::INGRESS.contains(door));
-        let named =
-            std::iter::once(host).chain(host.match_indices('.').map(|(at, _)| &host[at..])).find_map(of_gateway);
-        let found = named.or_else(|| host_keys(host).into_iter().find_map(of_ingress)).or_else(|| of_gateway(""));
+        let is_loaded = |key: &str, namespace: &str| loaded.keys.contains_key(&(key.into(), namespace.into()));
+        let chosen = loaded.routes.certificate_for(door.port, host, Door::INGRESS.contains(door), is_loaded);
+        let found = chosen.and_then(|(key, namespace)| loaded.keys.get(&(key.into(), namespace.into())));
         found
             .map(|(_, key)| key.clone())
             .or_else(|| certificates.self_signed.get_or_init(|| self_signed().ok()).clone())

@@ -1,0 +1,50 @@
+//! The namespaces that serve each host name on a worker.
+//!
+//! The masters send a host's routes only for the namespaces that may use it. Wildcards, rules without a host and default
+//! backends of other namespaces must not receive its remaining requests.
+
+use compact_str::CompactString;
+use std::collections::{BTreeMap, BTreeSet};
+
+#[derive(Debug, Default, PartialEq)]
+struct Holding {
+    namespaces: BTreeSet<CompactString>,
+    /// A Gateway's wildcard covers any number of labels, and an Ingress's covers one.
+    is_deep: bool,
+}
+
+/// By host name. A wildcard has the key `.SUFFIX`.
+#[derive(Debug, Default, PartialEq)]
+pub(crate) struct Holders(BTreeMap<String, Holding>);
+
+/// The namespaces whose routes can receive the requests for one host. `None`: all.
+#[derive(Clone, Copy)]
+pub(crate) struct Allowed<'a>(Option<&'a BTreeSet<CompactString>>);
+
+impl Allowed<'_> {
+    pub(crate) fn has(self, namespace: &str) -> bool {
+        self.0.is_none_or(|namespaces| namespaces.contains(namespace))
+    }
+}
+
+/// The name itself, and then the keys of the wildcards that can cover it, longest first.
+pub(crate) fn keys(host: &str) -> impl Iterator<Item = &str> {
+    std::iter::once(host).chain(host.match_indices('.').map(|(at, _)| &host[at..]))
+}
+
+impl Holders {
+    pub(crate) fn add(&mut self, host: &str, namespace: &str, is_deep: bool) {
+        if !host.is_empty() {
+            let holding = self.0.entry(host.trim_start_matches('*').into()).or_default();
+            holding.namespaces.insert(namespace.into());
+            holding.is_deep |= is_deep;
+        }
+    }
+
+    pub(crate) fn of(&self, host: &str) -> Allowed<'_> {
+        let holding = keys(host)
+            .enumerate()
+            .find_map(|(depth, key)| self.0.get(key).filter(|holding| depth <= 1 || holding.is_deep));
+        Allowed(holding.map(|holding| &holding.namespaces))
+    }
+}
