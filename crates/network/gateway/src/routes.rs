@@ -67,9 +67,11 @@ fn rule(route: &Record, spec: &Value, world: &World, unresolved: &mut Option<Pro
         .flatten()
         .map(|(name, value)| (name.clone(), value.clone()))
         .collect();
-    let timeout_ms = ["timeouts.backendRequest", "timeouts.request"]
-        .iter()
-        .find_map(|path| objects::time::parse_duration_ms(spec.text(path)));
+    let timeouts =
+        ["timeouts.backendRequest", "timeouts.request"].map(|path| objects::time::parse_duration_ms(spec.text(path)));
+    // Zero means no timeout. A request is not retried after a timeout, so the shorter one applies.
+    let deadline_ms = timeouts.into_iter().flatten().filter(|ms| *ms > 0).min();
+    let timeout_ms = deadline_ms.or(timeouts.into_iter().flatten().next());
     let matches = Some(spec.items("matches"))
         .filter(|matches| !matches.is_empty())
         .unwrap_or(&[Value::Null])
@@ -82,6 +84,7 @@ fn rule(route: &Record, spec: &Value, world: &World, unresolved: &mut Option<Pro
         matches,
         filters: serde_json::from_value(filters.into()).unwrap_or_default(),
         backends: spec.items("backendRefs").iter().map(backend).collect(),
+        deadline_ms: deadline_ms.map(i64::unsigned_abs),
         timeout_seconds: timeout_ms.map_or(TIMEOUT_S, |ms| {
             u32::try_from(ms.unsigned_abs().div_ceil(1_000))
                 .ok()

@@ -38,6 +38,8 @@ pub struct Rule {
     pub filters: Filters,
     pub backends: Vec<WeightedBackend>,
     pub timeout_seconds: u32,
+    /// The time from sending a request until its response starts.
+    pub deadline_ms: Option<u64>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

@@ -33,6 +33,8 @@ pub struct Upstream {
     /// The Service has `sessionAffinity: ClientIP`.
     pub sticky: bool,
     pub timeout_seconds: u32,
+    /// The time from sending a request until its response starts.
+    pub deadline_ms: Option<u64>,
     /// A request waits for an endpoint if there is none.
     pub waits: bool,
     /// The Ingress asks for a restriction that the proxy does not apply.
@@ -256,7 +258,12 @@ impl Routes {
             });
             self.services.insert(name.clone());
             self.origins.insert(origin.clone());
-            let missing = Upstream { timeout_seconds: rule.timeout_seconds, origin, ..Upstream::default() };
+            let missing = Upstream {
+                timeout_seconds: rule.timeout_seconds,
+                deadline_ms: rule.deadline_ms,
+                origin,
+                ..Upstream::default()
+            };
             let backend = Backend { port: *port, ..Backend::default() };
             cluster.services.contains_key(name).then(|| Arc::new(upstream(cluster, name, &backend, missing)))
         };

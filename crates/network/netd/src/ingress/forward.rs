@@ -142,8 +142,11 @@ async fn forward<'a>(
     let mut sent = std::pin::pin!(send(Request::from_parts(head, body), &upstream, scheme, client));
     // The timeout counts from the last piece of the request's body.
     let (response, lease) = loop {
-        match tokio::time::timeout(Duration::from_secs(upstream.timeout_seconds.into()), &mut sent).await {
+        let limit =
+            upstream.deadline_ms.map_or(Duration::from_secs(upstream.timeout_seconds.into()), Duration::from_millis);
+        match tokio::time::timeout(limit, &mut sent).await {
             Ok(result) => break result?,
+            Err(_) if upstream.deadline_ms.is_some() => return Err(TIMED_OUT),
             Err(_) if moved.as_ref().is_some_and(|moved| moved.swap(false, Ordering::Relaxed)) => {}
             Err(_) => return Err(TIMED_OUT),
         }
