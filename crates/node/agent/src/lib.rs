@@ -26,6 +26,7 @@ mod probes;
 mod protection;
 mod session;
 mod sources;
+pub mod specs;
 mod start;
 mod stop;
 mod streams;

@@ -4,34 +4,16 @@ use crate::paths::{log_dir, log_file};
 use crate::pod::{Refused, Task};
 use crate::sources::{Missing, Sources};
 use crate::volumes::Place;
-use crate::{environment, last_words, network::names, node, volumes, volumes::claims};
-use objects::{Quantity, Value, ValueExt};
+use crate::{environment, last_words, network::names, node, specs, volumes, volumes::claims};
+use objects::{Value, ValueExt};
 use podlife::World;
-use runtime::{ContainerSpec, Mount, SandboxSpec};
+use runtime::{Mount, SandboxSpec};
 use std::path::Path;
 
 impl Task<'_> {
     /// Why there can be none is told where one is asked for.
     pub(crate) fn sandbox_spec(&self, attempt: u32) -> Result<SandboxSpec, String> {
-        let pod = &self.assignment.pod;
-        let privileged = |container: &Value| container.at("securityContext").at("privileged") == true;
-        let all = || pod.items("spec.containers").iter().chain(pod.items("spec.initContainers"));
-        let sysctl = |item: &Value| (item.text("name").to_string(), item.text("value").to_string());
-        Ok(SandboxSpec {
-            uid: self.uid.clone(),
-            name: pod.text("metadata.name").into(),
-            namespace: pod.text("metadata.namespace").into(),
-            attempt,
-            hostname: names::hostname(pod)?,
-            host_network: pod.at("spec.hostNetwork") == true,
-            host_pid: pod.at("spec.hostPID") == true,
-            host_ipc: pod.at("spec.hostIPC") == true,
-            share_pid: pod.at("spec.shareProcessNamespace") == true,
-            privileged: all().any(privileged),
-            log_dir: log_dir(self.shared, &self.uid),
-            dns: self.dns(),
-            sysctls: pod.items("spec.securityContext.sysctls").iter().map(sysctl).collect(),
-        })
+        specs::sandbox(&self.assignment.pod, attempt, log_dir(self.shared, &self.uid), self.dns())
     }
 
     fn dns(&self) -> runtime::Dns {
@@ -101,52 +83,24 @@ impl Task<'_> {
         }
         let mounts = crate::tasks::blocking(|| self.mounts(&sources, &container, attempt)).map_err(config)?;
         let profiles = self.shared.options.dir.join("seccomp");
-        let mut security = environment::security(&self.assignment.pod, &container, &profiles).map_err(config)?;
+        let host = specs::Host { seccomp_profiles: &profiles, memory_bytes: node.machine.memory_bytes };
+        let mut spec = specs::container(&self.assignment.pod, &container, attempt, env, &host).map_err(config)?;
         self.image(name, &image, container.text("imagePullPolicy")).await?;
-        if environment::must_not_be_root(&self.assignment.pod, &container) && security.run_as_user.is_none() {
+        if environment::must_not_be_root(&self.assignment.pod, &container) && spec.run_as_user.is_none() {
             let user = self.inspect(&image).await?.unwrap_or_default().user;
             environment::check_not_root(&user).map_err(config)?;
         }
         // containerd rejects a group without a user.
-        if security.run_as_group.is_some() && security.run_as_user.is_none() {
+        if spec.run_as_group.is_some() && spec.run_as_user.is_none() {
             let user = self.inspect(&image).await?.unwrap_or_default().user;
             match user.parse() {
-                Ok(uid) => security.run_as_user = Some(uid),
-                Err(_) => security.run_as_username = user,
+                Ok(uid) => spec.run_as_user = Some(uid),
+                Err(_) => spec.run_as_username = user,
             }
         }
-        let mut scope = environment::Scope::of(&env);
-        let mut words = |field: &str| -> Result<Vec<String>, Missing> {
-            container.items(field).iter().map(|word| scope.expand(word.as_str().unwrap_or(""))).collect()
-        };
-        let amount = |path: &str| Quantity::parse(container.text(path));
-        let spec = ContainerSpec {
-            name: name.into(),
-            attempt,
-            image: image.clone(),
-            command: words("command").map_err(config)?,
-            args: words("args").map_err(config)?,
-            working_dir: container.text("workingDir").into(),
-            mounts,
-            log_file: log_file(name, attempt),
-            cpu_request_milli: amount("resources.requests.cpu").map(Quantity::milli),
-            cpu_limit_milli: amount("resources.limits.cpu").map(Quantity::milli),
-            memory_limit: amount("resources.limits.memory").map(Quantity::value),
-            oom_score_adj: environment::oom_score(
-                &self.assignment.pod,
-                &container,
-                self.shared.options.node.machine.memory_bytes,
-            ),
-            tty: container.at("tty") == true,
-            stdin: container.at("stdin") == true,
-            stdin_once: container.at("stdinOnce") == true,
-            process_namespace_of: world
-                .latest(container.text("targetContainerName"))
-                .filter(|target| matches!(target.state, podlife::State::Running { .. }))
-                .map(|target| target.id.clone()),
-            env,
-            ..security
-        };
+        let target = world.latest(container.text("targetContainerName"));
+        let running = target.filter(|target| matches!(target.state, podlife::State::Running { .. }));
+        (spec.mounts, spec.process_namespace_of) = (mounts, running.map(|target| target.id.clone()));
         let pod = self.sandbox_spec(sandbox.attempt).map_err(config)?;
         if !crate::fence::may_start(self.shared, &self.assignment) {
             return Err(config("the pod's lease has expired".into()));

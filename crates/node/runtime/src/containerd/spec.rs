@@ -26,6 +26,13 @@ const MASKED: [&str; 12] = [
 const READ_ONLY: [&str; 5] = ["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"];
 
 impl ContainerdRuntime {
+    /// The bytes of the CRI configurations of a pod, for generated tests. Nothing is sent.
+    pub fn rehearse(&self, pod: &SandboxSpec, containers: &[ContainerSpec]) -> usize {
+        use prost::Message;
+        let of_containers = containers.iter().map(|spec| self.container_config(pod, spec).encoded_len());
+        self.sandbox_config(pod).encoded_len() + of_containers.sum::<usize>()
+    }
+
     pub(super) fn uses_systemd(&self) -> bool {
         self.options.cgroup_parent.ends_with(".slice")
     }
