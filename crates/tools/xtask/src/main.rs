@@ -29,7 +29,8 @@ cargo xtask test [--quick] [--no-skips] [-- FILTER]
                             every test; --quick leaves out those that start
                             clusters; --no-skips fails if any was left out
 cargo xtask fuzz [SECONDS]  fuzz the parsers of protobuf, selectors, patches and
-                            field sets, side by side (600 s)
+                            field sets, and generate odd objects and CEL
+                            expressions, side by side (600 s for each crate)
 cargo xtask soak [-- FILTER]
                             the same tests with all their repetitions
 cargo xtask lint            clippy; fails on a warning in any file that
