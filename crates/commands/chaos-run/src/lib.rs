@@ -15,6 +15,7 @@ mod folder;
 mod pod_faults;
 mod probes;
 mod target;
+mod tenant;
 mod watchers;
 mod world;
 
@@ -347,7 +348,17 @@ impl Plan {
         let kubectl = format!("kubectl --kubeconfig {}", std::path::absolute(kubeconfig)?.display());
         let world = Arc::new(World::new(self.scenario.clone(), recorder, masters, workers, kubectl.clone(), rng));
         eprintln!("seed {}: {} faults planned", self.seed, self.planned.len());
-        let played = self.runtime.block_on(self.play(&world, target, &mut run, &kubectl));
+        let mut reach = tenant::Reach {
+            ca: access.ca.clone(),
+            addresses: members.masters.values().cloned().collect(),
+            process_ids: Default::default(),
+        };
+        if let Target::Dev(cluster) = &target {
+            reach
+                .process_ids
+                .extend(members.masters.keys().filter_map(|name| Some((name.clone(), cluster.process_id(name)?))));
+        }
+        let played = self.runtime.block_on(self.play(&world, (target, &reach), &mut run, &kubectl));
         run.unsent = world.unsent.load(Ordering::Relaxed);
         run.reads_failed = world.reads_failed.load(Ordering::Relaxed);
         run.read_error = world.read_error.lock().take();
@@ -367,7 +378,13 @@ impl Plan {
     }
 
     /// What was made is removed whatever comes of the rest; with `kubectl`, by hand.
-    async fn play(&self, world: &Arc<World>, target: Target, run: &mut Run, kubectl: &str) -> Result<()> {
+    async fn play(
+        &self,
+        world: &Arc<World>,
+        target: (Target, &tenant::Reach),
+        run: &mut Run,
+        kubectl: &str,
+    ) -> Result<()> {
         if let Err(missing) = world.until_whole(WHOLE_AT_FIRST_MAX).await {
             bail!(
                 "no faults were injected because the cluster is not healthy: {missing}; run `balsa status` to check \
@@ -414,7 +431,7 @@ impl Plan {
     async fn work_and_faults(
         &self,
         world: &Arc<World>,
-        target: Target,
+        (target, reach): (Target, &tenant::Reach),
         run: &mut Run,
         created: &[protos::objects::Key],
     ) -> Result<()> {
@@ -443,7 +460,12 @@ impl Plan {
         }
         let faults = Faults { world: world.clone(), target: Arc::new(target), stop: self.stop.subscribe() };
         let faults = Arc::new(faults);
-        faults.clone().carry_out(self.planned.clone()).await;
+        let hostile = async {
+            let mut stopped = self.stop.subscribe();
+            let stop = async { drop(stopped.wait_for(|stop| *stop).await) };
+            Some(tenant::run(world, self.scenario.tenant.as_ref()?, reach, stop).await)
+        };
+        (_, run.tenant) = tokio::join!(faults.clone().carry_out(self.planned.clone()), hostile);
         if !self.is_paced_by_recovery() && !*self.stop.borrow() {
             self.rest_of_the_time(world).await;
         }

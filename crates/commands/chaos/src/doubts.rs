@@ -34,7 +34,8 @@ pub(crate) fn doubts(
             unwhole(scenario, run).map(|what| format!("{what}; however, some faults may not have been reverted")),
         );
     }
-    if counts.faults.is_empty() {
+    why.extend(scenario.tenant.as_ref().and_then(|tenant| tenant.doubt(run.tenant.as_ref())));
+    if counts.faults.is_empty() && !scenario.faults.is_empty() {
         why.push("no fault was injected".into());
     }
     why.extend(unseen(scenario, run, lines, counts));

@@ -16,6 +16,7 @@ pub mod schedule;
 mod serves;
 mod sound;
 mod span;
+pub mod tenant;
 mod text;
 pub mod verdict;
 

@@ -158,6 +158,8 @@ impl FaultLine {
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Run {
     pub seed: u64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tenant: Option<crate::tenant::Observed>,
     pub version: String,
     /// RFC 3339.
     pub started: String,

@@ -32,7 +32,8 @@ pub(crate) fn check(scenario: &Scenario) -> Result<(), String> {
     if scenario.duration.0 == 0 {
         return Err("duration: must be greater than 0s".into());
     }
-    if scenario.faults.is_empty() {
+    scenario.tenant.iter().try_for_each(crate::tenant::Tenant::check)?;
+    if scenario.faults.is_empty() && scenario.tenant.is_none() {
         return Err("faults: specify at least one fault rule".into());
     }
     if scenario.together == 0 {

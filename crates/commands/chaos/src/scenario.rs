@@ -22,7 +22,10 @@ pub struct Scenario {
     /// From the end of one fault to the next one that must wait for it; `REST` by default.
     #[serde(default)]
     pub rest: Option<Millis>,
+    #[serde(default)]
     pub faults: Vec<Rule>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tenant: Option<crate::tenant::Tenant>,
     #[serde(default)]
     pub workload: Workload,
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -161,6 +161,7 @@ pub fn judge(scenario: &Scenario, run: &Run, faults: &[FaultLine], lines: &[Line
     let (gaps, return_gaps) = (by_fault(|f| f.gap_us), by_fault(|f| f.return_gap_us));
     // Whoever names a limit has it judged, whatever else is; of half a history no percentiles.
     let mut over: Vec<String> = too_many_leaders(scenario, run).into_iter().collect();
+    over.extend(scenario.tenant.iter().zip(&run.tenant).flat_map(|(tenant, observed)| tenant.violations(observed)));
     if !is_cut {
         over.extend(over_limits(scenario, &writes, &binds));
     }

@@ -236,6 +236,11 @@ impl Cluster {
         ProcessId::read(&self.node_dir(name).join("pid")).filter(ProcessId::is_alive)
     }
 
+    /// The process ID of a member that is running.
+    pub fn process_id(&self, name: &str) -> Option<i32> {
+        self.process(name).map(|process| process.pid)
+    }
+
     /// What the member's process does.
     pub(super) fn activity(&self, name: &str) -> Activity {
         Activity::of(self.process(name).as_ref())
