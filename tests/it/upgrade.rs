@@ -43,7 +43,7 @@ fn upgrade(cluster: &Cluster) {
         cluster.dev(&["kill", member]);
         cluster.dev(&["up"]);
     }
-    cluster.wait("feature level 2", PATIENCE, || cluster.json(&["status"])["featureLevel"] == 2);
+    cluster.wait("feature level 3", PATIENCE, || cluster.json(&["status"])["featureLevel"] == 3);
     assert_ne!(files_with_secret(&cluster.dir.join("nodes")), "");
     for member in MEMBERS {
         let config = cluster.dir.join(format!("nodes/{member}/config.yaml"));
