@@ -212,7 +212,7 @@ pub struct WorkerConfig {
     /// installed. For other users, it selects `process`, which provides no isolation. Default: `auto`.
     #[serde(default = "default_runtime")]
     pub runtime: String,
-    /// Path to the socket of an externally managed CRI runtime. Default: none; the worker runs its own containerd.
+    /// Path to the socket of an externally managed containerd. Default: none; the worker runs its own containerd.
     #[serde(default)]
     pub runtime_socket: Option<PathBuf>,
     /// Directory with registry mirrors and credentials, in containerd's `certs.d` layout. Default: none.
