@@ -1,6 +1,7 @@
 //! Garbage collection by owner, and pods that nobody looks after.
 
 use super::*;
+use crate::cluster::pods;
 use expect_test::expect;
 
 /// An object that can own and be owned: `name <- owner …`, with `!` before an owner that it blocks.
