@@ -172,3 +172,71 @@ impl Hosts {
         held
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    use objects::KindId;
+
+    #[derive(Default)]
+    struct Stored(Vec<Arc<Record>>);
+
+    impl Objects for Stored {
+        fn get(&self, key: &Key) -> Option<&Arc<Record>> {
+            self.0.iter().find(|record| record.key == *key)
+        }
+
+        fn all(&self, kind: KindId) -> Box<dyn Iterator<Item = &Arc<Record>> + '_> {
+            Box::new(self.0.iter().filter(move |record| record.key.kind == kind))
+        }
+    }
+
+    impl Stored {
+        fn add(&mut self, key: Key, object: &Value) {
+            self.0.push(Arc::new(Record::restore(key, objects::Revision(1), object.to_string().into()).unwrap()));
+        }
+
+        fn claim(&mut self, namespace: &str, year: u16, guests: &str) {
+            let metadata = json!({"creationTimestamp": format!("{year}-01-01T00:00:00Z"), "annotations": {SHARE_ANNOTATION: guests}});
+            let ingress = json!({"metadata": metadata, "spec": {"rules": [{"host": "h.test"}]}});
+            self.add(Key::new(registry::INGRESS, namespace, "i"), &ingress);
+        }
+
+        fn enforce(&mut self, holders: &[&str]) {
+            self.add(Key::new(registry::CONFIG_MAP, RECORD_NAMESPACE, RECORD), &json!({"metadata": {}}));
+            for holder in holders {
+                self.add(record_key(holder), &json!({"metadata": {}, "data": {RECORD_KEY: "h.test\n"}}));
+            }
+        }
+
+        fn allowed(&self) -> Vec<&'static str> {
+            let hosts = Hosts::among(self, &[], &[]);
+            ["a", "b", "c"].into_iter().filter(|namespace| hosts.allows(namespace, "h.test")).collect()
+        }
+    }
+
+    #[test]
+    fn a_host_that_was_shared_before_the_upgrade_stays_shared() {
+        let mut stored = Stored::default();
+        stored.claim("a", 2021, "");
+        stored.claim("b", 2022, "");
+        assert_eq!(Vec::from_iter(Hosts::among(&stored, &[], &[]).by_namespace().into_keys()), ["a", "b"]);
+        stored.enforce(&["a", "b"]);
+        stored.claim("c", 2020, "");
+        assert_eq!(stored.allowed(), ["a", "b"]);
+    }
+
+    #[test]
+    fn the_oldest_claim_wins_and_only_the_holder_can_share() {
+        for (of_holder, of_rival, allowed) in
+            [("", "*", &["b"][..]), ("c, x", "", &["b", "c"]), ("*", "", &["a", "b", "c"])]
+        {
+            let mut stored = Stored::default();
+            stored.enforce(&[]);
+            stored.claim("a", 2022, of_rival);
+            stored.claim("b", 2021, of_holder);
+            assert_eq!(stored.allowed(), allowed);
+        }
+    }
+}

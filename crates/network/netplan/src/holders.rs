@@ -48,3 +48,23 @@ impl Holders {
         Allowed(holding.map(|holding| &holding.namespaces))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_most_specific_name_decides_who_may_serve_a_host() {
+        let mut holders = Holders::default();
+        holders.add("www.a.test", "exact", false);
+        holders.add("*.a.test", "shallow", false);
+        holders.add("*.test", "deep", true);
+        let allowed =
+            |host| Vec::from_iter(["exact", "shallow", "deep"].into_iter().filter(|one| holders.of(host).has(one)));
+        assert_eq!(
+            [allowed("www.a.test"), allowed("x.a.test"), allowed("x.y.a.test")],
+            [["exact"], ["shallow"], ["deep"]]
+        );
+        assert_eq!(allowed("elsewhere.example").len(), 3);
+    }
+}
