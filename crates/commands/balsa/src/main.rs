@@ -11,6 +11,8 @@ mod members;
 mod panics;
 mod pause;
 mod placement;
+#[cfg(test)]
+mod reference;
 mod rollout;
 mod trust;
 mod user;
