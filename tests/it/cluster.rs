@@ -12,6 +12,8 @@ pub(crate) struct Cluster {
     pub(crate) dir: PathBuf,
     /// In the names of its namespaces and links; remembered for when the folder is gone.
     tag: Mutex<String>,
+    /// For `balsa` commands, and so for the members that they start.
+    environment: Mutex<Vec<(String, String)>>,
 }
 
 pub(crate) fn binary() -> PathBuf {
@@ -37,14 +39,35 @@ impl Cluster {
 
     /// The same with another build, whose processes the members are until they restart.
     pub(crate) fn up_by(program: &std::path::Path, flags: &[&str]) -> Cluster {
+        Cluster::start(program, flags, Vec::new())
+    }
+
+    /// A cluster whose members panic for these `UNIT:NAME` pairs.
+    pub(crate) fn up_with_panics(planted: &str, flags: &[&str]) -> Cluster {
+        Cluster::start(&binary(), flags, vec![("BALSA_DEV_PANICS".into(), planted.into())])
+    }
+
+    /// Applies to the members that start from now on.
+    pub(crate) fn set_variable(&self, name: &str, value: &str) {
+        self.environment.lock().unwrap().push((name.into(), value.into()));
+    }
+
+    fn start(program: &std::path::Path, flags: &[&str], environment: Vec<(String, String)>) -> Cluster {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         let n = NEXT.fetch_add(1, Ordering::Relaxed);
         let dir = std::env::temp_dir().join(format!("balsa-it-{}-{n}", std::process::id()));
-        let cluster = Cluster { dir, tag: Mutex::default() };
+        let cluster = Cluster { dir, tag: Mutex::default(), environment: environment.clone().into() };
         // Two concurrent `dev up` commands could choose the same free subnet.
         static STARTING: Mutex<()> = Mutex::new(());
         let starting = STARTING.lock().unwrap_or_else(PoisonError::into_inner);
-        let up = Command::new(program).args(["dev", "up"]).args(flags).arg("--dir").arg(&cluster.dir).output().unwrap();
+        let up = Command::new(program)
+            .envs(environment)
+            .args(["dev", "up"])
+            .args(flags)
+            .arg("--dir")
+            .arg(&cluster.dir)
+            .output()
+            .unwrap();
         assert!(up.status.success(), "dev up {flags:?}: {}", String::from_utf8_lossy(&up.stderr));
         drop(starting);
         *cluster.tag.lock().unwrap() = cluster.planned("tag");
@@ -93,6 +116,7 @@ impl Cluster {
             Some(at) => arguments.split_at(at),
             None => (arguments, &[][..]),
         };
+        command.envs(self.environment.lock().unwrap().clone());
         command.args(before).arg("--dir").arg(&self.dir).args(after);
         let mut child = command
             .stdin(Stdio::piped())

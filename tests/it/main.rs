@@ -5,6 +5,7 @@ mod access;
 mod chaos;
 mod client;
 mod cluster;
+mod containment;
 mod dev;
 mod ecosystem;
 mod encryption;

@@ -70,12 +70,13 @@ pub(crate) struct RestCall<'a> {
     content_type: &'a str,
     body: &'a str,
     token: &'a str,
+    impersonated: &'a str,
 }
 
 impl<'a> RestCall<'a> {
     /// Without a body.
     pub(crate) fn new(credential: Option<&'a Credential>, method: &'a str, path: &'a str) -> RestCall<'a> {
-        RestCall { credential, method, path, content_type: "", body: "", token: "" }
+        RestCall { credential, method, path, content_type: "", body: "", token: "", impersonated: "" }
     }
 
     pub(crate) fn get(credential: Option<&'a Credential>, path: &'a str) -> RestCall<'a> {
@@ -88,6 +89,10 @@ impl<'a> RestCall<'a> {
 
     pub(crate) fn bearing(self, token: &'a str) -> RestCall<'a> {
         RestCall { token, ..self }
+    }
+
+    pub(crate) fn as_user(self, impersonated: &'a str) -> RestCall<'a> {
+        RestCall { impersonated, ..self }
     }
 
     pub(crate) fn json(self, body: &'a str) -> RestCall<'a> {
@@ -159,6 +164,24 @@ impl Wire {
         self.authority.issue_as_of(yesterday - pki::VALIDITY, role, holder, &[]).unwrap()
     }
 
+    /// A gRPC connection with this certificate.
+    pub(crate) fn channel(&self, credential: &Credential) -> tonic::transport::Channel {
+        let tls = pki::tls::tonic_client(Some(credential), &self.authority.credential.certificate, "localhost");
+        let endpoint = tonic::transport::Endpoint::from_shared(format!("https://{}", self.api)).unwrap();
+        self.block_on(endpoint.tls_config(tls).unwrap().connect()).unwrap()
+    }
+
+    /// Sends a request, and closes the connection without reading the response.
+    pub(crate) fn abandon(&self, credential: &Credential, request: &str) {
+        use tokio::io::AsyncWriteExt;
+        self.block_on(async {
+            let mut stream = self.connect(&self.api, Some(credential), "http/1.1").await.unwrap();
+            stream.write_all(request.as_bytes()).await.unwrap();
+            stream.flush().await.unwrap();
+            tokio::time::sleep(Duration::from_millis(2)).await;
+        });
+    }
+
     async fn connect(
         &self,
         addr: &str,
@@ -188,13 +211,16 @@ impl Wire {
     }
 
     async fn rest_now(&self, call: RestCall<'_>) -> Result<RestAnswer, Box<dyn std::error::Error>> {
-        let RestCall { credential, method, path, content_type, body, token } = call;
+        let RestCall { credential, method, path, content_type, body, token, impersonated } = call;
         let stream = self.connect(&self.api, credential, "http/1.1").await?;
         let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
         let serving = tokio::spawn(connection);
         let mut request = Request::builder().method(method).uri(path).header("host", "localhost");
         if !token.is_empty() {
             request = request.header("authorization", format!("Bearer {token}"));
+        }
+        if !impersonated.is_empty() {
+            request = request.header("impersonate-user", impersonated);
         }
         if !content_type.is_empty() {
             request = request.header("content-type", content_type);

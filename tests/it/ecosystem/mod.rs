@@ -10,12 +10,12 @@ use serde_json::Value;
 
 impl Cluster {
     /// kubectl with the words of a line.
-    fn words(&self, line: &str) -> Result<String, String> {
+    pub(crate) fn words(&self, line: &str) -> Result<String, String> {
         self.try_kubectl(&line.split(' ').collect::<Vec<_>>(), "")
     }
 
     /// Waits until the output or the error of a kubectl command has this text.
-    fn eventually_prints(&self, line: &str, text: &str) {
+    pub(crate) fn eventually_prints(&self, line: &str, text: &str) {
         let started = std::time::Instant::now();
         loop {
             let (Ok(printed) | Err(printed)) = self.words(line);
@@ -28,7 +28,7 @@ impl Cluster {
     }
 
     /// Adds sections to the configuration of a master, and restarts it.
-    fn reconfigure(&self, master: &str, sections: &Value) {
+    pub(crate) fn reconfigure(&self, master: &str, sections: &Value) {
         self.dev(&["kill", master]);
         let path = self.dir.join("nodes").join(master).join("config.yaml");
         let mut config: Value = serde_json::from_slice(&std::fs::read(&path).unwrap()).unwrap();
