@@ -20,6 +20,7 @@ mod probe;
 mod replacement;
 mod services;
 mod single_stack;
+mod tenants;
 
 use crate::cluster::wanted;
 use lab::Lab;
@@ -57,6 +58,9 @@ const DUAL_STACK: &[&[Scenario]] = &[
         ingress::forwarded_headers,
         ingress::tls,
         gateway::routes,
+        tenants::a_host_belongs_to_its_namespace,
+        tenants::unapplied_restrictions_close_an_ingress,
+        tenants::a_large_policy_is_enforced,
         pods::service_variables,
         pods::grpc_probes,
         pods::sidecars,

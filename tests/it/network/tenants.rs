@@ -1,0 +1,94 @@
+//! What one namespace's network objects can and cannot do.
+
+use super::http::Request;
+use super::ingress::{certificate, ingress, rule};
+use super::lab::{Family, Lab, object, service};
+use super::probe::{PATIENCE, check, eventually};
+use serde_json::{Value, json};
+
+fn namespace(name: &str) -> Value {
+    json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}})
+}
+
+/// Waits until a request reaches this pod, or gets this status.
+fn expect(lab: &Lab, request: Request, expected: &str) {
+    let proxy = (lab.node_ip(1, Family::V4), if request.ca.is_some() { 443 } else { 80 });
+    eventually(PATIENCE, || {
+        let response = request.send(&lab.outside(), proxy.into())?;
+        let is_right = response.body["pod"] == expected || response.status.to_string() == expected;
+        is_right.then_some(()).ok_or(format!("{}{}: expected {expected}, got {response:?}", request.host, request.path))
+    });
+}
+
+pub(super) fn a_host_belongs_to_its_namespace(lab: &Lab) {
+    lab.apply(&[namespace("rival")]);
+    lab.start(&[lab.pod("rival/thief", 2, json!({}))]);
+    let tls = |secret: &str| json!([{"hosts": ["www.bank.test"], "secretName": secret}]);
+    let ((ca, secret), (_, forged)) =
+        (certificate("bank", "www.bank.test"), certificate("rival/forged", "www.bank.test"));
+    let paths = [("Prefix", "/shop", "bank")];
+    let mut own = ingress("bank", json!({"rules": [rule("www.bank.test", &paths)], "tls": tls("bank")}));
+    // The rival's Ingress is older, and is edited to name the host later.
+    let wildcard = rule("*.bank.test", &[("Prefix", "/", "thief")]);
+    lab.apply(&[
+        service("rival/thief", json!({"selector": {"name": "thief"}})),
+        ingress("rival/thief", json!({"rules": [wildcard]})),
+    ]);
+    lab.apply(&[service("bank", json!({"selector": {"name": "web-1"}})), secret, forged, own.clone()]);
+    let get = |path| Request::get("www.bank.test", path);
+    expect(lab, get("/shop"), "web-1");
+    let stolen = rule("www.bank.test", &[("Prefix", "/shop/login", "thief")]);
+    lab.apply(&[ingress(
+        "rival/thief",
+        json!({"rules": [stolen, wildcard, rule("thief.test", &[("Prefix", "/", "thief")])], "tls": tls("forged")}),
+    )]);
+    lab.cluster
+        .eventually_prints("get events -n rival --field-selector involvedObject.kind=Ingress", "HostnameConflict");
+    expect(lab, Request::get("thief.test", "/"), "rival/thief");
+    expect(lab, Request::get("other.bank.test", "/"), "rival/thief");
+    expect(lab, Request { ca: Some(&ca), ..get("/shop/login") }, "web-1");
+    expect(lab, get("/unmatched"), "404");
+
+    own["metadata"]["annotations"] = json!({"balsa.dev/share-hosts-with": "rival"});
+    lab.apply(&[own]);
+    expect(lab, get("/shop/login"), "rival/thief");
+    lab.delete("ingress", "rival/thief");
+    lab.delete("ingress", "bank");
+}
+
+pub(super) fn unapplied_restrictions_close_an_ingress(lab: &Lab) {
+    lab.apply(&[service("guarded", json!({"selector": {"name": "web-1"}}))]);
+    let mut guarded = ingress("guarded", json!({"rules": [rule("guarded.test", &[("Prefix", "/", "guarded")])]}));
+    guarded["metadata"]["annotations"] = json!({"nginx.ingress.kubernetes.io/auth-type": "basic"});
+    let warning =
+        lab.cluster.try_kubectl(&["apply", "--warnings-as-errors", "-f", "-"], &guarded.to_string()).unwrap_err();
+    assert!(warning.contains("auth-type") && warning.contains("503"), "{warning}");
+    expect(lab, Request::get("guarded.test", "/"), "503");
+    lab.cluster.words("annotate ingress guarded nginx.ingress.kubernetes.io/auth-type-").unwrap();
+    expect(lab, Request::get("guarded.test", "/"), "web-1");
+    lab.delete("ingress", "guarded");
+}
+
+pub(super) fn a_large_policy_is_enforced(lab: &Lab) {
+    lab.apply(&[namespace("wide")]);
+    lab.start(&[lab.pod("wide/server", 2, json!({}))]);
+    let allowed = Family::V4.pick(&lab.pod_ips("client-1"));
+    let blocks =
+        (0..500).map(|n| format!("172.{}.{}.0/24", 16 + n / 100, n % 100 * 2)).chain([format!("{allowed}/32")]);
+    let from: Vec<Value> = blocks.map(|cidr| json!({"ipBlock": {"cidr": cidr}})).collect();
+    let ports: Vec<Value> = (0..400).map(|n| json!({"port": 8080 + 2 * n})).collect();
+    let spec = json!({"podSelector": {}, "ingress": [{"from": from, "ports": ports}]});
+    lab.apply(&[object("networking.k8s.io/v1", "NetworkPolicy", "wide/blocks", json!({"spec": spec}))]);
+    let (server, inside, outside) =
+        (Family::V4.pick(&lab.pod_ips("wide/server")), lab.in_pod("client-1"), lab.in_pod("client-3"));
+    check(
+        "a policy of 501 blocks and 400 ports",
+        &[
+            inside.tcp(server, 8082).reaches(&["wide/server"]),
+            inside.tcp(server, 8081).dropped(),
+            outside.tcp(server, 8082).dropped(),
+        ],
+    );
+    assert!(lab.shell("worker-2", "nft list ruleset | grep -c 'dport'").trim().parse::<u32>().unwrap() < 500);
+    lab.delete("networkpolicy", "wide/blocks");
+}
