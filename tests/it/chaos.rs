@@ -361,3 +361,29 @@ fn the_demo_application_survives_kills_and_a_drain() {
     assert!(std::fs::read_to_string(report.join("report.html")).unwrap().contains("leader master-"));
     assert!(std::fs::read_to_string(report.join("junit.xml")).unwrap().contains(r#"failures="0" errors="0""#));
 }
+
+#[test]
+fn a_hostile_tenant_does_not_disturb_the_demo_application() {
+    const NAME: &str = "a_hostile_tenant_does_not_disturb_the_demo_application";
+    if !wanted(NAME) {
+        return;
+    }
+    if !nix::unistd::geteuid().is_root() {
+        return testkit::skip(NAME, "needs root and containerd");
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let (scenario, report) = (dir.path().join("scenario.yaml"), dir.path().join("report"));
+    let shipped_text = std::fs::read_to_string(shipped("hostile-tenant.yaml")).unwrap();
+    let sizes = testkit::repetitions("sizes: [1]", "sizes: [1, 10]");
+    let examples = shipped("../examples");
+    std::fs::write(
+        &scenario,
+        shipped_text.replace("../examples", &examples.to_string_lossy()).replace("sizes: [1, 10]", sizes),
+    )
+    .unwrap();
+    let mut command = Command::new(crate::cluster::binary());
+    let output = command.args(["chaos", "run", "-o", "json", "--report"]).args([&report, &scenario]).output().unwrap();
+    assert!(output.status.success(), "{}{}", text(&output.stdout), text(&output.stderr));
+    let result: Value = serde_json::from_slice(&output.stdout).unwrap();
+    assert!(result["probes"][0]["requests"].as_u64() > Some(200), "{result}");
+}
