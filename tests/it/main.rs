@@ -16,6 +16,7 @@ mod grpc;
 mod house;
 mod kills;
 mod kubectl;
+mod links;
 mod monitoring;
 mod network;
 mod ops;
