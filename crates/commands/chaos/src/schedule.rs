@@ -49,7 +49,8 @@ pub struct Planned {
 /// The same scenario and seed give the same schedule.
 pub fn plan(scenario: &Scenario, seed: u64) -> Vec<Planned> {
     let mut rng = Rng::new(seed);
-    let mut planned = match scenario.faults[0].every {
+    let Some(first) = scenario.faults.first() else { return Vec::new() };
+    let mut planned = match first.every {
         Pace::Recovered => paced_by_recovery(scenario, &mut rng),
         Pace::Between(..) => by_the_clock(scenario, &mut rng),
     };
@@ -145,7 +146,7 @@ fn apart(all: Vec<(u64, Planned)>, scenario: &Scenario) -> Vec<Planned> {
 /// A sentence for each rule of which no fault comes in time; an error when none comes of any.
 pub fn never_come(scenario: &Scenario, planned: &[Planned]) -> Result<Vec<String>, String> {
     let duration = scenario.duration;
-    if planned.is_empty() {
+    if planned.is_empty() && !scenario.faults.is_empty() {
         return Err(format!(
             "duration: no fault would start within {duration}; increase `duration` or set `first` on a rule"
         ));
