@@ -11,6 +11,7 @@ mod environment;
 mod epoch;
 mod events;
 mod fence;
+mod frames;
 mod health;
 mod images;
 mod kept;

@@ -1,5 +1,6 @@
 //! Log and exec streams that a master asked for.
 
+use crate::frames::{CLOSE, Failed, STDOUT, param};
 use crate::masters::Incoming;
 use crate::{Shared, logs};
 use futures::StreamExt;
@@ -10,10 +11,8 @@ use serde_json::json;
 use std::sync::Arc;
 use tokio::sync::mpsc;
 
-pub(crate) const STDOUT: u32 = 1;
 const ERROR: u32 = 3;
 const RESIZE: u32 = 4;
-pub(crate) const CLOSE: u32 = 255;
 /// A terminal's size is waited for this long, past this many frames of input.
 const FIRST_SIZE_MAX: std::time::Duration = std::time::Duration::from_millis(200);
 const EARLY_MAX: usize = 8;
@@ -50,12 +49,6 @@ pub(crate) async fn serve(shared: &Arc<Shared>, master: &str, open: pb::OpenStre
         tracing::debug!("timed out waiting for the master to close the stream");
     }
     Ok(())
-}
-
-pub(crate) type Failed = (u16, String);
-
-pub(crate) fn param<'a>(open: &'a pb::OpenStream, name: &str) -> Option<&'a str> {
-    open.params.iter().find(|param| param.name == name).map(|param| param.value.as_str())
 }
 
 fn is_waiting(shared: &Shared, open: &pb::OpenStream) -> bool {

@@ -7,7 +7,7 @@ pub(crate) mod rotation;
 pub(crate) mod search;
 pub(crate) mod shipping;
 
-use crate::streams::STDOUT;
+use crate::frames::STDOUT;
 use cursor::Cursor;
 use objects::Timestamp;
 use protos::dispatch as pb;
