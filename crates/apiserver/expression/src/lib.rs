@@ -241,6 +241,12 @@ mod tests {
     }
 
     #[test]
+    fn only_lists_with_a_total_order_are_sorted() {
+        assert_eq!(run("[2.0, 1.0].sort() == [1.0, 2.0] && ['b', 'a'].sort()[0] == 'a'"), Ok(true));
+        assert!(run("[1.0, 0.0 / 0.0].sort().size() == 2").unwrap_err().contains("NaN"));
+    }
+
+    #[test]
     fn mistakes_and_costly_expressions_are_errors() {
         let doubled = |step: &str| format!("size(['a']{}) == 1", step.repeat(40));
         for (source, expected) in [
