@@ -168,8 +168,8 @@ fn default_allocatable(node: &mut Value) {
 }
 
 fn taints(node: &Value, errors: &mut FieldErrors) {
-    let taints = node.items("spec.taints");
-    for (i, taint) in taints.iter().enumerate() {
+    let mut seen = BTreeSet::new();
+    for (i, taint) in node.items("spec.taints").iter().enumerate() {
         let path = format!("spec.taints[{i}]");
         validate::qualified_name(taint.text("key"), &format!("{path}.key"), errors);
         validate::label_value(taint.at("value"), &format!("{path}.value"), errors);
@@ -178,8 +178,7 @@ fn taints(node: &Value, errors: &mut FieldErrors) {
         } else {
             validate::one_of(taint, &path, "effect", EFFECTS, errors);
         }
-        let same = |t: &&Value| t.text("key") == taint.text("key") && t.text("effect") == taint.text("effect");
-        if taints[..i].iter().find(same).is_some() {
+        if !seen.insert((taint.text("key"), taint.text("effect"))) {
             errors.duplicate(path, &json!({"key": taint.text("key"), "effect": taint.text("effect")}));
         }
     }
@@ -223,9 +222,9 @@ pub fn validate_status(node: &Value, _: &Value, errors: &mut FieldErrors) {
             }
         }
     }
-    let addresses = node.items("status.addresses");
-    for (i, address) in addresses.iter().enumerate() {
-        if addresses[..i].contains(address) {
+    let mut seen = BTreeSet::new();
+    for (i, address) in node.items("status.addresses").iter().enumerate() {
+        if !seen.insert((address.text("type"), address.text("address"))) {
             errors.duplicate(format!("status.addresses[{i}]"), address);
         }
     }
