@@ -18,6 +18,7 @@ mod protobuf;
 mod proxy;
 mod spdy;
 mod stream;
+mod upgrade;
 
 use api::table::{self, Include};
 use api::{Options, Reply, Request, Verb};

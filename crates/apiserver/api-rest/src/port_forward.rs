@@ -5,32 +5,26 @@
 
 use crate::RawRequest;
 use crate::spdy::{self, Codec, Frame};
+use crate::upgrade::{self, Encoding, QUEUE_MAX, SPDY, session};
 use api::{Request, WorkerCall};
-use axum::extract::FromRequestParts;
-use axum::extract::ws::{Message, WebSocket, WebSocketUpgrade};
 use axum::response::Response;
 use bytes::{Bytes, BytesMut};
 use front::pod_connection;
 use front::workers::WorkerStream;
 use front::{Answer, Front};
-use futures::{Sink, SinkExt, Stream, StreamExt};
-use http::{HeaderValue, StatusCode, header};
-use hyper_util::rt::TokioIo;
+use futures::{Stream, StreamExt};
 use objects::Status;
 use std::collections::BTreeMap;
 use std::pin::pin;
-use tokio::io::AsyncWriteExt;
 use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinSet};
 
 const PROTOCOL: &str = "portforward.k8s.io";
 const TUNNEL_PROTOCOL: &str = "SPDY/3.1+portforward.k8s.io";
 const CHANNEL_PROTOCOL: &str = "v4.channel.k8s.io";
+const BASE64_PROTOCOL: &str = "v4.base64.channel.k8s.io";
 /// Forwarded connections of one session.
 const CONNECTIONS_MAX: usize = 128;
-/// Frames that wait in each direction.
-const QUEUE_MAX: usize = 16;
-const MESSAGE_BYTES_MAX: usize = 2 << 20;
 
 #[derive(Clone)]
 struct Pod {
@@ -48,21 +42,15 @@ pub(crate) async fn port_forward(
         return Err(Status::internal("unexpected result for a portforward request"));
     };
     let pod = Pod { front: front.clone(), call };
-    if raw.headers().get(header::UPGRADE).is_some_and(|protocol| protocol.as_bytes().eq_ignore_ascii_case(b"SPDY/3.1"))
-    {
-        return Ok(upgrade_to_spdy(pod, hyper::upgrade::on(&mut raw)));
+    if upgrade::asks_for(raw.headers(), SPDY) {
+        return Ok(upgrade::spdy(&mut raw, PROTOCOL, |input, output| serve_spdy(pod, input, output)));
     }
-    let unsupported = || {
-        Status::bad_request(format!(
-            "portforward needs an upgrade to SPDY/3.1, or to a WebSocket with {TUNNEL_PROTOCOL} or {CHANNEL_PROTOCOL}"
-        ))
-    };
-    let (mut parts, _) = raw.into_parts();
-    let upgrade = WebSocketUpgrade::from_request_parts(&mut parts, &()).await.map_err(|_| unsupported())?;
-    let upgrade = upgrade.max_message_size(MESSAGE_BYTES_MAX).protocols([TUNNEL_PROTOCOL, CHANNEL_PROTOCOL]);
-    if upgrade.selected_protocol().ok_or_else(unsupported)? == TUNNEL_PROTOCOL {
+    let upgrade = upgrade::websocket(raw).await?.protocols([TUNNEL_PROTOCOL, CHANNEL_PROTOCOL, BASE64_PROTOCOL]);
+    // Without a subprotocol, the connection carries channels.
+    let selected = upgrade.selected_protocol().cloned();
+    if selected.as_ref().is_some_and(|protocol| protocol == TUNNEL_PROTOCOL) {
         return Ok(upgrade.on_upgrade(|socket| {
-            let (output, input) = binary_messages(socket);
+            let (output, input) = upgrade::messages(socket, Encoding::Binary);
             front::contained(session(output, |sender| serve_spdy(pod, input, sender)))
         }));
     }
@@ -72,60 +60,10 @@ pub(crate) async fn port_forward(
         Status::bad_request(format!("ports: must list 1 to {CONNECTIONS_MAX} port numbers, separated by commas"))
             .at("ports")
     })?;
-    Ok(upgrade.on_upgrade(|socket| {
-        let (output, input) = binary_messages(socket);
+    Ok(upgrade.on_upgrade(move |socket| {
+        let (output, input) = upgrade::messages(socket, Encoding::of(selected.as_ref()));
         front::contained(session(output, |sender| serve_channels(pod, ports, input, sender)))
     }))
-}
-
-fn upgrade_to_spdy(pod: Pod, upgrade: hyper::upgrade::OnUpgrade) -> Response {
-    front::spawn(async move {
-        let Ok(upgraded) = upgrade.await else { return };
-        let (reader, writer) = tokio::io::split(TokioIo::new(upgraded));
-        let input = tokio_util::io::ReaderStream::new(reader).filter_map(async |read| read.ok());
-        let output = futures::sink::unfold(writer, async |mut writer, bytes: Bytes| {
-            writer.write_all(&bytes).await?;
-            writer.flush().await.map(|()| writer)
-        });
-        session(output, |sender| serve_spdy(pod, input, sender)).await;
-    });
-    let mut response = Response::default();
-    *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
-    for (name, value) in [("connection", "Upgrade"), ("upgrade", "SPDY/3.1"), ("x-stream-protocol-version", PROTOCOL)] {
-        response.headers_mut().insert(name, HeaderValue::from_static(value));
-    }
-    response
-}
-
-fn binary_messages(socket: WebSocket) -> (impl Sink<Bytes>, impl Stream<Item = Bytes>) {
-    let (output, input) = socket.split();
-    let input =
-        input.take_while(|message| std::future::ready(message.is_ok())).filter_map(async |message| match message {
-            Ok(Message::Binary(data)) => Some(data),
-            Ok(Message::Text(text)) => Some(text.into()),
-            _ => None,
-        });
-    (output.with(|bytes| std::future::ready(Ok::<_, axum::Error>(Message::Binary(bytes)))), input)
-}
-
-/// Runs `serve`, and writes everything that it queues.
-async fn session<F: Future<Output = Result<(), String>>>(
-    output: impl Sink<Bytes>,
-    serve: impl FnOnce(mpsc::Sender<Bytes>) -> F,
-) {
-    let (sender, mut queued) = mpsc::channel(QUEUE_MAX);
-    let write = async move {
-        let mut output = pin!(output);
-        while let Some(bytes) = queued.recv().await {
-            if output.send(bytes).await.is_err() {
-                return;
-            }
-        }
-        drop(output.close().await);
-    };
-    if let (Err(error), ()) = tokio::join!(serve(sender), write) {
-        tracing::debug!(%error, "a port forwarding session failed");
-    }
 }
 
 /// Carries one connection. `input` ends when the client closes its side; `frame` wraps data for the client.

@@ -1,4 +1,4 @@
-//! The part of SPDY/3.1 that port forwarding uses, for the server's side.
+//! The part of SPDY/3.1 that exec and port forwarding use, for the server's side.
 //!
 //! Format: chromium.org/spdy/spdy-protocol/spdy-protocol-draft3-1. Kubernetes clients do not use flow control.
 
