@@ -34,7 +34,7 @@ use http::{HeaderMap, Method, StatusCode, header};
 use objects::{Status, Value, ValueExt, json};
 use path::Target;
 use std::sync::Arc;
-use stream::Form;
+use stream::{Content, Form};
 
 pub struct Rest {
     front: Front,
@@ -240,9 +240,13 @@ impl Rest {
         let (kind, door) = (request.served.kind, request.subresource.as_str());
         let has_body =
             writes && kind.read_only.is_none() && (door.is_empty() || api::discovery::has_subresource(kind, door));
+        let mut socket = None;
         let answer = if has_body {
             self.write(&mut request, &headers, raw.into_body()).await?
         } else {
+            if upgrade::asks_for(&headers, upgrade::WEBSOCKET) && (verb == Verb::Watch || door == "log") {
+                socket = Some(upgrade::websocket(raw).await?);
+            }
             self.front.call(&request).await?
         };
         match answer {
@@ -262,9 +266,9 @@ impl Rest {
                     (_, true) => Form::Metadata,
                     _ => Form::Whole,
                 };
-                Ok(stream::watch(self.front.clone(), watch, form))
+                Ok(stream::deliver(stream::watch(self.front.clone(), watch, form), socket, Content::Events))
             }
-            Answer::Worker(call) => stream::log(&self.front, &call).await,
+            Answer::Worker(call) => Ok(stream::deliver(stream::log(&self.front, &call).await?, socket, Content::Bytes)),
         }
     }
 

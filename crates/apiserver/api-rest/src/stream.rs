@@ -1,14 +1,17 @@
 //! Streaming answers: watches and logs.
 
+use crate::upgrade::{self, Encoding};
 use api::WorkerCall;
 use api::table::{self, Include};
 use api::watch::{Shown, Watch};
 use axum::body::{Body, Bytes};
+use axum::extract::ws::{Message, WebSocketUpgrade};
 use axum::response::Response;
+use base64::prelude::{BASE64_STANDARD, Engine};
 use front::Front;
 use front::turns::{POSITION_EVERY, READER_MAX, Turn, Turns, left_behind};
 use front::workers::{CLOSE, ERROR, STDOUT};
-use futures::stream;
+use futures::{TryStreamExt, stream};
 use http::header;
 use objects::{Status, Value, json};
 use std::collections::VecDeque;
@@ -177,6 +180,28 @@ pub(crate) async fn log(front: &Front, call: &WorkerCall) -> Result<Response, St
     let mut response = Response::new(Body::from_stream(body));
     response.headers_mut().insert(header::CONTENT_TYPE, header::HeaderValue::from_static("text/plain"));
     Ok(response)
+}
+
+/// What each chunk of a streamed response holds.
+#[derive(Clone, Copy)]
+pub(crate) enum Content {
+    /// One watch event in JSON.
+    Events,
+    Bytes,
+}
+
+/// Sends each chunk of the response as a message, if the client asked for a WebSocket.
+pub(crate) fn deliver(response: Response, socket: Option<WebSocketUpgrade>, content: Content) -> Response {
+    let Some(socket) = socket else { return response };
+    let socket = socket.protocols(["binary.k8s.io", "base64.binary.k8s.io"]);
+    let encoding = Encoding::of(socket.selected_protocol());
+    let message = move |chunk: Bytes| match (content, encoding) {
+        (Content::Events, _) => Message::text(String::from_utf8_lossy(&chunk).into_owned()),
+        (Content::Bytes, Encoding::Base64) => Message::text(BASE64_STANDARD.encode(chunk)),
+        (Content::Bytes, Encoding::Binary) => Message::Binary(chunk),
+    };
+    let messages = response.into_body().into_data_stream().map_ok(message);
+    socket.on_upgrade(|socket| front::contained(upgrade::exchange(socket, messages, |_| std::future::ready(()))))
 }
 
 /// A `Status` that a worker sent as JSON.
