@@ -1,5 +1,6 @@
 //! The pipeline, by requests against a small state.
 
+mod clients;
 mod conformance;
 mod costs;
 mod creators;

@@ -2,7 +2,7 @@
 //!
 //! Sources: RFC 1123, RFC 1035, and kubernetes.io/docs/concepts/overview/working-with-objects/names.
 
-use crate::{FieldErrors, ValueExt};
+use crate::{FieldErrors, Kind, ValueExt};
 use serde_json::{Value, json};
 
 const LABEL_MESSAGE: &str = "a lowercase RFC 1123 label must consist of lower case alphanumeric characters or '-', \
@@ -189,11 +189,33 @@ pub fn annotations(annotations: &Value, path: &str, errors: &mut FieldErrors) {
 }
 
 pub fn finalizers(list: &Value, path: &str, errors: &mut FieldErrors) {
+    finalizer_names(list, path, true, errors);
+}
+
+/// Whether a finalizer is neither standard nor qualified by a domain and a slash.
+pub fn is_bare_finalizer(name: &str) -> bool {
+    !name.contains('/') && !STANDARD_FINALIZERS.contains(&name)
+}
+
+/// Kubernetes rejects bare finalizers, except on the kinds that have only the generic validation of metadata.
+fn rejects_bare_finalizers(kind: &Kind) -> bool {
+    const GENERIC: [&str; 6] = [
+        "admissionregistration.k8s.io",
+        "apiextensions.k8s.io",
+        "apiregistration.k8s.io",
+        "coordination.k8s.io",
+        "node.k8s.io",
+        "policy",
+    ];
+    !kind.id.is_custom() && !GENERIC.contains(&kind.group)
+}
+
+fn finalizer_names(list: &Value, path: &str, rejects_bare: bool, errors: &mut FieldErrors) {
     let names: Vec<&str> = list.as_array().into_iter().flatten().filter_map(Value::as_str).collect();
     for (i, finalizer) in names.iter().enumerate() {
         let at = format!("{path}[{i}]");
         qualified_name(finalizer, &at, errors);
-        if !finalizer.contains('/') && !STANDARD_FINALIZERS.contains(finalizer) {
+        if rejects_bare && is_bare_finalizer(finalizer) {
             let why = "name is neither a standard finalizer name nor is it fully qualified";
             errors.invalid(at, &json!(finalizer), why);
         }
@@ -233,7 +255,8 @@ fn owner_references(object: &Value, errors: &mut FieldErrors) {
 }
 
 /// The rules for the metadata of every object.
-pub fn metadata(object: &Value, rule: NameRule, errors: &mut FieldErrors) {
+pub fn metadata(object: &Value, kind: &Kind, errors: &mut FieldErrors) {
+    let rule = kind.name_rule;
     let generated_from = object.text("metadata.generateName");
     if !generated_from.is_empty() {
         // What is drawn follows, so a dash at the end will not be at the end.
@@ -253,7 +276,7 @@ pub fn metadata(object: &Value, rule: NameRule, errors: &mut FieldErrors) {
     labels(object.at("metadata.labels"), "metadata.labels", errors);
     annotations(object.at("metadata.annotations"), "metadata.annotations", errors);
     owner_references(object, errors);
-    finalizers(object.at("metadata.finalizers"), "metadata.finalizers", errors);
+    finalizer_names(object.at("metadata.finalizers"), "metadata.finalizers", rejects_bare_finalizers(kind), errors);
 }
 
 /// What an update may do to metadata: the system's fields stay as they are.
@@ -334,7 +357,7 @@ mod tests {
         let problems = |prefix: &str| {
             let mut errors = FieldErrors::default();
             let object = json!({"metadata": {"name": "x", "generateName": prefix}});
-            metadata(&object, NameRule::Subdomain, &mut errors);
+            metadata(&object, crate::registry::must(crate::registry::CONFIG_MAP), &mut errors);
             errors.0.len()
         };
         assert_eq!([problems("web-"), problems("web."), problems("Web-"), problems("-")], [0, 1, 1, 1]);

@@ -63,7 +63,14 @@ fn warnings_of(kind: &Kind, object: &Value) -> Vec<String> {
         && !["GatewayClass", "Gateway", "HTTPRoute", "ReferenceGrant"].contains(&kind.kind);
     let unserved =
         is_unserved.then(|| format!("{} is stored, but the built-in gateway controller ignores it", kind.kind));
-    [(kind.warn)(object), objects::ignored::warnings(kind.id, object), Vec::from_iter(unserved)].concat()
+    let finalizers = object.items("metadata.finalizers").iter().filter_map(Value::as_str);
+    let bare =
+        finalizers.filter(|name| kind.id.is_custom() && validate::is_bare_finalizer(name)).take(10).map(|name| {
+            format!(
+                "metadata.finalizers: {name:?}: prefer a name with a domain and a path, such as example.com/cleanup"
+            )
+        });
+    [(kind.warn)(object), objects::ignored::warnings(kind.id, object), bare.chain(unserved).collect()].concat()
 }
 
 /// The warnings that every write of an Ingress gets, if the built-in proxy serves it.
@@ -229,7 +236,7 @@ fn admit_new(served: &Served, object: &mut Value, view: &View, context: &mut Con
     admission::complete(kind, object, view, context.rng)?;
     admission::admit(kind, object, view, context.rng)?;
     let mut errors = FieldErrors::default();
-    validate::metadata(object, kind.name_rule, &mut errors);
+    validate::metadata(object, kind, &mut errors);
     (kind.validate)(object, &mut errors);
     if let Some(validate) = served.validate {
         validate(object, None, &mut errors);

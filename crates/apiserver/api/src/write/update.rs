@@ -154,7 +154,7 @@ fn found<'a>(object: &'a Value, path: &str) -> Option<&'a Value> {
 fn validate_change(request: &Request, view: &View, object: &mut Value, old: &Value) -> Result<(), Status> {
     let (served, kind) = (&request.served, request.served.kind);
     let mut errors = FieldErrors::default();
-    validate::metadata(object, kind.name_rule, &mut errors);
+    validate::metadata(object, kind, &mut errors);
     validate::metadata_update(object, old, &mut errors);
     admission::validate(kind, object, Some(old), view, &mut errors)?;
     if writes_status(request) {
