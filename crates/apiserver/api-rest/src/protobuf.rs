@@ -13,24 +13,6 @@ const MAGIC: &[u8] = b"k8s\0";
 /// Messages nest at most this deep in the API; more is an attack on the stack.
 const DEPTH_MAX: usize = 64;
 
-/// Numbers that Go always writes; zero means that the client left them out. Other zeros are meant.
-const ZERO_IS_UNSET: [&str; 14] = [
-    "initialDelaySeconds",
-    "timeoutSeconds",
-    "periodSeconds",
-    "successThreshold",
-    "failureThreshold",
-    "hostPort",
-    "generation",
-    "observedGeneration",
-    "minReadySeconds",
-    "count",
-    "nodePort",
-    "healthCheckNodePort",
-    "number",
-    "collisionCount",
-];
-
 enum Wire<'a> {
     Number(u64),
     Bytes(&'a [u8]),
@@ -114,15 +96,11 @@ fn value(ty: &str, wire: &Wire, depth: usize) -> Result<Value, String> {
         ("Q", Wire::Bytes(bytes)) => string(&parts(bytes)?, 1)?,
         ("T" | "M", Wire::Bytes(bytes)) => {
             let parts = parts(bytes)?;
-            let ms = number(&parts, 1).saturating_mul(1000) + number(&parts, 2) / 1_000_000;
-            let at = objects::Timestamp(ms);
-            if ms == 0 && parts.is_empty() {
-                Value::Null
-            } else if ty == "T" {
-                at.rfc3339().into()
-            } else {
-                at.rfc3339_micro().into()
+            if parts.is_empty() {
+                return Ok(Value::Null);
             }
+            let nanoseconds = if ty == "M" { number(&parts, 2) } else { 0 };
+            objects::time::of_parts(number(&parts, 1), nanoseconds).ok_or("a time is out of range")?.into()
         }
         ("I", Wire::Bytes(bytes)) => {
             let parts = parts(bytes)?;
@@ -152,7 +130,7 @@ fn message(name: &str, bytes: &[u8], depth: usize) -> Result<Map<String, Value>,
     let mut rest = bytes;
     while let Some((number, wire)) = next(&mut rest)? {
         // A field this version does not know is dropped, as the API's own decoder does.
-        let Some(objects::fields::Field { name: field, ty, .. }) = fields.by_number(number) else { continue };
+        let Some(known @ objects::fields::Field { name: field, ty, .. }) = fields.by_number(number) else { continue };
         if let Some(item) = ty.strip_prefix('*') {
             let list = object.entry(*field).or_insert_with(|| json!([]));
             let item = value(item, &wire, depth)?;
@@ -174,9 +152,8 @@ fn message(name: &str, bytes: &[u8], depth: usize) -> Result<Map<String, Value>,
             match (*field, inner) {
                 ("^", Value::Object(inner)) => object.extend(inner),
                 (_, Value::Null) => {}
-                // Go writes every field of the older messages: an empty string means "not set".
-                (_, Value::String(text)) if text.is_empty() => {}
-                (field, Value::Number(number)) if number.as_i64() == Some(0) && ZERO_IS_UNSET.contains(&field) => {}
+                // Protobuf has every field that is not a pointer, also those that Go leaves out of JSON.
+                (_, zero) if known.omits_zero() && (zero == "" || zero == 0 || zero == false) => {}
                 (field, inner) => drop(object.insert(field.into(), inner)),
             }
         }
@@ -234,6 +211,21 @@ mod tests {
         let object = decode(&config_map()).unwrap();
         let want = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "x"}, "data": {"k": "v"}});
         assert_eq!(object, want);
+    }
+
+    #[test]
+    fn a_zero_is_kept_where_json_has_it() {
+        let decoded = |name: &str, bytes: &[u8]| Value::Object(message(name, bytes, 0).unwrap());
+        let (volume_name, class_name) = (field(3, b""), field(5, b""));
+        assert_eq!(
+            decoded("core.PersistentVolumeClaimSpec", &[volume_name, class_name].concat()),
+            json!({"storageClassName": ""})
+        );
+        // `exclusiveMaximum` is false, and the pointer `maxLength` is 0.
+        assert_eq!(decoded("apiextensions.JSONSchemaProps", &[10 << 3, 0, 13 << 3, 0]), json!({"maxLength": 0}));
+        // One second and 1,000 nanoseconds.
+        let renew_time = field(4, &[1 << 3, 1, 2 << 3, 0xE8, 0x07]);
+        assert_eq!(decoded("coordination.LeaseSpec", &renew_time), json!({"renewTime": "1970-01-01T00:00:01.000001Z"}));
     }
 
     #[test]

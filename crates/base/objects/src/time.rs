@@ -47,6 +47,11 @@ pub fn micro(text: &str) -> Option<String> {
     Some(instant.strftime("%Y-%m-%dT%H:%M:%S.%6fZ").to_string())
 }
 
+/// A time in RFC 3339 form, from its seconds since the epoch and its nanoseconds.
+pub fn of_parts(seconds: i64, nanoseconds: i64) -> Option<String> {
+    Some(jiff::Timestamp::new(seconds, i32::try_from(nanoseconds).ok()?).ok()?.to_string())
+}
+
 /// Parses a duration such as `30s` or `1h30m` to milliseconds. Negative durations are rejected.
 pub fn parse_duration_ms(text: &str) -> Option<i64> {
     let duration = text.trim().parse::<jiff::SignedDuration>().ok()?;
