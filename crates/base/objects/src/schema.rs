@@ -118,7 +118,11 @@ pub struct Findings {
     pub unknown: Vec<String>,
     /// Path and what was expected, worded like Go's decoder.
     pub mistyped: Vec<(String, String)>,
+    n_null_items: usize,
 }
+
+/// Each `null` in a list can become an object with defaults, which the parser has not counted.
+const NULL_ITEMS_MAX: usize = 1_000;
 
 /// Times of which clients written in Go read no other form than that with six digits of a second.
 const MICRO_TIMES: [&str; 4] = ["acquireTime", "renewTime", "eventTime", "lastObservedTime"];
@@ -152,11 +156,24 @@ impl Schemas {
         }
     }
 
-    /// Replaces `null` in a map of strings, bytes or quantities with the zero value, as Go's decoder does. Dropping
+    /// Replaces `null` in a list, or in a map of strings, bytes or quantities with the zero value, as Go's decoder does. Dropping
     /// the key would widen a selector.
     pub fn fill_null_entries(&self, name: &str, object: &mut Value) {
         if let Some(i) = self.index.get(name) {
             self.fill_shape(&Shape::Ref(*i), object);
+        }
+    }
+
+    fn zero(&self, shape: &Shape) -> Value {
+        match shape {
+            Shape::Ref(i) => self.zero(&self.types[*i]),
+            Shape::Text | Shape::Bytes => "".into(),
+            Shape::Quantity => "0".into(),
+            Shape::Integer { .. } | Shape::Number | Shape::IntOrString => 0.into(),
+            Shape::Boolean => false.into(),
+            Shape::Object(_) | Shape::Map(_) => Map::new().into(),
+            Shape::List(_) => Value::Array(Vec::new()),
+            Shape::Any | Shape::Time => Value::Null,
         }
     }
 
@@ -170,7 +187,14 @@ impl Schemas {
                     }
                 }
             }
-            (Shape::List(shape), Value::Array(items)) => items.iter_mut().for_each(|item| self.fill_shape(shape, item)),
+            (Shape::List(shape), Value::Array(items)) => {
+                for item in items {
+                    if item.is_null() {
+                        *item = self.zero(shape);
+                    }
+                    self.fill_shape(shape, item);
+                }
+            }
             (Shape::Map(shape), Value::Object(entries)) => {
                 let resolved = if let Shape::Ref(i) = **shape { &self.types[i] } else { &**shape };
                 for entry in entries.values_mut() {
@@ -314,14 +338,12 @@ impl Schemas {
                 for (i, item) in items.iter().enumerate() {
                     let len = path.len();
                     path.push_str(&format!("[{i}]"));
-                    // Null is no item: "not set" has no meaning inside a list.
-                    match item {
-                        Value::Null => {
-                            let path = told(path, findings.mistyped.len());
-                            findings.mistyped.extend(path.map(|path| (path, self.expected(shape).to_string())));
-                        }
-                        _ => self.walk(shape, item, path, findings),
+                    findings.n_null_items += usize::from(item.is_null());
+                    if item.is_null() && findings.n_null_items > NULL_ITEMS_MAX {
+                        let path = told(path, findings.mistyped.len());
+                        findings.mistyped.extend(path.map(|path| (path, self.expected(shape).to_string())));
                     }
+                    self.walk(shape, item, path, findings);
                     path.truncate(len);
                 }
             }
@@ -416,11 +438,12 @@ mod tests {
     }
 
     #[test]
-    fn a_list_holds_no_null() {
-        let pod = json!({"spec": {"containers": [null, {"command": ["a", null]}]}});
+    fn a_request_has_a_bounded_number_of_null_items() {
+        let mut command = vec![Value::Null; NULL_ITEMS_MAX];
+        command[0] = "a".into();
+        let pod = json!({"spec": {"containers": [null, {"command": command, "args": [null]}]}});
         let findings = schemas().check("io.k8s.api.core.v1.Pod", &pod);
-        let told: Vec<String> = findings.mistyped.iter().map(|(path, expected)| format!("{path} {expected}")).collect();
-        assert_eq!(told, ["spec.containers[0] object", "spec.containers[1].command[1] string"]);
+        assert_eq!(Vec::from_iter(findings.mistyped.iter().map(|(_, expected)| expected)), ["string"]);
     }
 
     #[test]

@@ -10,3 +10,11 @@ fn only_some_kinds_take_a_finalizer_without_a_slash() {
     };
     assert_eq!([create("leases"), create("configmaps")], [None, Some(422)]);
 }
+
+#[test]
+fn null_in_a_list_is_the_zero_value() {
+    let mut object = pod("p");
+    object["spec"]["containers"][0]["args"] = json!(["a", null]);
+    let stored = Cluster::new().object(&request(Verb::Create, "pods", "", object));
+    assert_eq!(stored["spec"]["containers"][0]["args"], json!(["a", ""]));
+}
