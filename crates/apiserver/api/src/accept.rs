@@ -47,9 +47,13 @@ pub(crate) fn accept(request: &Request, expected: &Expected, object: Value) -> R
 }
 
 /// The same for an object of the request's own kind, which may be a custom one.
-pub(crate) fn accept_own(request: &Request, view: &View, object: Value) -> Result<(Value, Vec<String>), Status> {
+pub(crate) fn accept_own(request: &Request, view: &View, mut object: Value) -> Result<(Value, Vec<String>), Status> {
     let (expected, definition) = (Expected::of(&request.served), conversion::definition(request.served.kind, view)?);
     count_containers(request, &object)?;
+    let version = definition.as_ref().and_then(|definition| definition.version(expected.version));
+    if let Some(version) = version.filter(|_| request.patch == Some(crate::Patch::Apply)) {
+        version.schema().prune_undeclared(&mut object);
+    }
     let (object, findings) = shaped(&expected, definition.as_deref(), object)?;
     Ok((object, unknown(request, &expected, &findings)?))
 }
@@ -100,6 +104,7 @@ fn shape_custom(schema: &custom::Schema, expected: &Expected, object: &mut Value
     drop_nulls(&mut object["metadata"]);
     schemas().normalize(OBJECT_META, &mut object["metadata"]);
     schema.fill(object);
+    custom::shorten_whole_numbers(object);
     Ok(findings)
 }
 

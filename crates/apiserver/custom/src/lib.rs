@@ -13,6 +13,7 @@ mod tests;
 pub use check::check_definition;
 pub use kind::{Definition, Version};
 pub use schema::Schema;
+pub use shape::shorten_whole_numbers;
 
 use objects::strategy::Objects;
 use objects::{Key, Kind, KindId, Record, Served, registry};

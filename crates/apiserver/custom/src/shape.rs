@@ -57,7 +57,45 @@ fn has_format(format: &str, text: &str) -> bool {
     }
 }
 
+/// Writes numbers such as `2.0` without their fraction. Typed clients reject it in an integer field.
+pub fn shorten_whole_numbers(value: &mut Value) {
+    match value {
+        Value::Array(items) => items.iter_mut().for_each(shorten_whole_numbers),
+        Value::Object(fields) => fields.values_mut().for_each(shorten_whole_numbers),
+        Value::Number(number) if number.is_f64() => {
+            if let Some(whole) = number.as_f64().filter(|float| float.fract() == 0.0 && float.abs() < i64::MAX as f64) {
+                *value = (whole as i64).into();
+            }
+        }
+        _ => {}
+    }
+}
+
 impl Schema {
+    fn declares_nothing(&self) -> bool {
+        self.ty == "object"
+            && self.properties.is_empty()
+            && self.inner.is_none()
+            && !self.keeps_unknown
+            && !self.is_resource
+    }
+
+    /// Empties the objects that declare no fields. An apply may set their members, although they are not stored.
+    pub fn prune_undeclared(&self, value: &mut Value) {
+        match value {
+            Value::Array(items) => {
+                self.inner.iter().for_each(|inner| items.iter_mut().for_each(|item| inner.prune_undeclared(item)))
+            }
+            Value::Object(fields) if self.declares_nothing() => fields.clear(),
+            Value::Object(fields) => {
+                for (name, inner) in fields.iter_mut().filter(|(name, _)| !self.is_resource || *name != "metadata") {
+                    self.field(name).inspect(|schema| schema.prune_undeclared(inner));
+                }
+            }
+            _ => {}
+        }
+    }
+
     /// Removes the fields that the schema does not have, and adds their paths to `unknown`.
     pub fn prune(&self, value: &mut Value, path: &mut String, unknown: &mut Vec<String>) {
         match value {

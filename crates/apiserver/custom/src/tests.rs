@@ -141,3 +141,19 @@ fn pruning_removes_exactly_the_unknown_fields_and_defaulting_only_adds() {
         assert!(again == object && contains(&object, &clean) && errors.is_empty(), "seed {seed}");
     }
 }
+
+#[test]
+fn whole_numbers_lose_their_fraction() {
+    let mut value = json!({"a": [2.0, -0.0, 2.5, 1e300]});
+    crate::shorten_whole_numbers(&mut value);
+    assert_eq!(value, json!({"a": [2, 0, 2.5, 1e300]}));
+}
+
+#[test]
+fn only_objects_without_declared_fields_are_emptied_for_an_apply() {
+    let kept = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
+    let (schema, _) = compile(&json!({"type": "object", "properties": {"open": {"type": "object"}, "kept": kept}}));
+    let mut value = json!({"spec": {"open": {"a": 1}, "kept": {"a": 1}, "unknown": 1}});
+    schema.prune_undeclared(&mut value);
+    assert_eq!(value, json!({"spec": {"open": {}, "kept": {"a": 1}, "unknown": 1}}));
+}
