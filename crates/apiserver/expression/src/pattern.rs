@@ -64,6 +64,7 @@ pub fn compile(source: &str) -> Result<Regex, String> {
         return Err(format!("the regular expression is longer than {SOURCE_BYTES_MAX} bytes"));
     }
     RegexBuilder::new(&translate(source))
+        .octal(true)
         .size_limit(COMPILED_BYTES_MAX)
         .build()
         .map_err(|error| error.to_string().lines().last().unwrap_or_default().into())
@@ -99,5 +100,10 @@ mod tests {
             assert_eq!([yes, no].map(|text| compile(source).unwrap().is_match(text)), [true, false], "{source}");
         }
         assert!(compile("(?=a)").is_err() && compile("((a{999}){999}){999}").is_err());
+    }
+
+    #[test]
+    fn octal_escapes_are_characters() {
+        assert!(compile(r"^a\012\101$").unwrap().is_match("a\nA"));
     }
 }
