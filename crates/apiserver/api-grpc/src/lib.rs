@@ -251,7 +251,11 @@ impl Objects for ObjectsService {
         let raw = raw.into_inner();
         let mut request = request(&self.front, sender, Verb::Delete, raw.key).await?;
         request.options.grace_period_seconds = raw.grace_period_seconds;
-        request.options.propagation = raw.propagation;
+        // Over gRPC, the default is the same for every kind.
+        let orphans =
+            [objects::registry::JOB, objects::registry::REPLICATION_CONTROLLER].contains(&request.served.kind.id);
+        request.options.propagation =
+            if orphans && raw.propagation.is_empty() { "Background".into() } else { raw.propagation };
         request.options.precondition_uid = raw.precondition_uid;
         request.options.precondition_revision = (raw.precondition_revision > 0).then_some(raw.precondition_revision);
         request.options.dry_run = raw.dry_run;

@@ -368,7 +368,12 @@ fn options(verb: Verb, query: &[(String, String)]) -> Result<Options, Status> {
             mode => mode.into(),
         },
         grace_period_seconds: number("gracePeriodSeconds")?.and_then(|seconds| i64::try_from(seconds).ok()),
-        propagation: if get("orphanDependents") == "true" { "Orphan" } else { get("propagationPolicy") }.into(),
+        propagation: match get("orphanDependents") {
+            "true" => "Orphan",
+            "false" => "Background",
+            _ => get("propagationPolicy"),
+        }
+        .into(),
         precondition_uid: String::new(),
         precondition_revision: None,
         allow_bookmarks: get("allowWatchBookmarks") == "true",

@@ -147,8 +147,8 @@ impl Options {
             let why = "orphanDependents and deletionPropagation cannot be both set".to_string();
             return Err(Verb::Delete.invalid_option("propagationPolicy", why));
         }
-        if body.at("orphanDependents") == true {
-            self.propagation = "Orphan".into();
+        if let Some(orphans) = body.at("orphanDependents").as_bool() {
+            self.propagation = if orphans { "Orphan" } else { "Background" }.into();
         }
         for (i, word) in body.items("dryRun").iter().enumerate() {
             if word != "All" {

@@ -18,3 +18,20 @@ fn null_in_a_list_is_the_zero_value() {
     let stored = Cluster::new().object(&request(Verb::Create, "pods", "", object));
     assert_eq!(stored["spec"]["containers"][0]["args"], json!(["a", ""]));
 }
+
+#[test]
+fn a_job_orphans_its_pods_unless_a_policy_is_given() {
+    for (policy, finalizers) in [("", json!(["orphan"])), ("Background", Value::Null)] {
+        let (mut cluster, mut template) = (Cluster::new(), pod(""));
+        template["spec"]["restartPolicy"] = "Never".into();
+        cluster.object(&request(
+            Verb::Create,
+            "jobs",
+            "",
+            json!({"metadata": {"name": "j"}, "spec": {"template": template}}),
+        ));
+        let mut delete = request(Verb::Delete, "jobs", "j", Value::Null);
+        delete.options.propagation = policy.into();
+        assert_eq!(cluster.object(&delete)["metadata"]["finalizers"], finalizers);
+    }
+}

@@ -66,7 +66,8 @@ pub(crate) fn delete(request: &Request, view: &View, context: &mut Context) -> R
             "message": "Eviction API: evicting", "lastTransitionTime": context.now.rfc3339()});
         super::set_condition(&mut object, disrupted);
     }
-    let done = mark_deleted(kind, &mut object, options.grace_period_seconds, &options.propagation, context);
+    let propagation = if options.propagation.is_empty() { default_propagation(old) } else { &options.propagation };
+    let done = mark_deleted(kind, &mut object, options.grace_period_seconds, propagation, context);
     let assumed = old.header.revision;
     let key = old.key.clone();
     let revision_given = options.precondition_revision.is_some();
@@ -83,6 +84,14 @@ pub(crate) fn delete(request: &Request, view: &View, context: &mut Context) -> R
     };
     let pending = Pending { key, written: Some(encoded), instead, created: false, warnings, revision_given };
     Ok(propose(request, view, Txn { ops: with_claims(op, view, context), ..Txn::default() }, pending)?)
+}
+
+/// Jobs and ReplicationControllers orphan their pods, unless a finalizer or an earlier deletion says otherwise.
+fn default_propagation(old: &Record) -> &'static str {
+    let orphans = [objects::registry::JOB, objects::registry::REPLICATION_CONTROLLER].contains(&old.key.kind)
+        && old.header.deletion.is_none()
+        && !old.value().items("metadata.finalizers").contains(&"foregroundDeletion".into());
+    if orphans { "Orphan" } else { "" }
 }
 
 pub(crate) fn deleted_status(request: &Request, old: &Record) -> Value {
