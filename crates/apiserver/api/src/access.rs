@@ -106,11 +106,13 @@ pub(crate) fn require(request: &Request, verb: Verb, view: &View) -> Result<(), 
         "" => kind.plural.to_string(),
         subresource => format!("{}/{subresource}", kind.plural),
     };
+    // The RoleBindings in a namespace can grant reading the Namespace itself.
+    let reads_namespace = kind.id == objects::registry::NAMESPACE && verb == Verb::Get;
     let attributes = Attributes {
         verb: verb.name(),
         group: request.served.group,
         resource,
-        namespace: &request.namespace,
+        namespace: if reads_namespace { &request.name } else { &request.namespace },
         name: &request.target_name(),
         path: "",
     };

@@ -69,6 +69,8 @@ pub fn defaults() -> Vec<Value> {
             .flat_map(|served| rules_of(served, rank))
             .collect();
         rules.push(json!({"apiGroups": ["metrics.k8s.io"], "resources": ["pods", "nodes"], "verbs": READ}));
+        // A RoleBinding applies this to its own Namespace only.
+        rules.push(json!({"apiGroups": [""], "resources": ["namespaces", "namespaces/status"], "verbs": READ}));
         if rank >= Rank::Edit {
             let all = [READ, WRITE].concat();
             for (group, resource, verbs) in [

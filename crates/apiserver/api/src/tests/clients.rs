@@ -35,3 +35,23 @@ fn a_job_orphans_its_pods_unless_a_policy_is_given() {
         assert_eq!(cluster.object(&delete)["metadata"]["finalizers"], finalizers);
     }
 }
+
+#[test]
+fn a_viewer_reads_only_its_own_namespace() {
+    let mut cluster = Cluster::new();
+    let view = crate::roles::defaults()
+        .into_iter()
+        .find(|role| role["metadata"]["name"] == "system:aggregate-to-view")
+        .unwrap();
+    let role =
+        json!({"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": view["metadata"]["name"]});
+    cluster.object(&request(Verb::Create, "clusterroles", "", view));
+    let binding = json!({"metadata": {"name": "b"}, "roleRef": role, "subjects": [{"kind": "User", "name": "alice"}]});
+    cluster.object(&request(Verb::Create, "rolebindings", "", binding));
+    let codes = ["default", "other"].map(|name| {
+        let mut get = request(Verb::Get, "namespaces", name, Value::Null);
+        get.identity = Identity { user: "alice".into(), ..Identity::default() };
+        cluster.run(&get).err().map(|status| status.code)
+    });
+    assert_eq!(codes, [None, Some(403)]);
+}
