@@ -1,5 +1,7 @@
 //! One HTTP request to another server, with a deadline and a bounded response. Redirects are not followed.
 
+mod pinned;
+
 use bytes::Bytes;
 use http::{Request, Response, Uri, header};
 use http_body_util::{BodyExt, Full, Limited};
@@ -32,13 +34,12 @@ impl Trust {
         SYSTEM.clone()
     }
 
-    /// The certificate authorities in a PEM bundle.
+    /// The certificate authorities and server certificates in a PEM bundle.
     pub fn bundle(pem: &[u8]) -> Result<Trust> {
-        let mut roots = RootCertStore::empty();
-        match roots.add_parsable_certificates(CertificateDer::pem_slice_iter(pem).flatten()) {
-            (0, _) => Err(Error::other("the CA bundle contains no valid certificate")),
-            _ => Ok(Trust::of(roots)),
-        }
+        let verifier = pinned::Pinned::new(CertificateDer::pem_slice_iter(pem).flatten().collect());
+        let verifier = verifier.ok_or_else(|| Error::other("the CA bundle contains no valid certificate"))?;
+        let config = ClientConfig::builder().dangerous().with_custom_certificate_verifier(Arc::new(verifier));
+        Ok(Trust(Arc::new(config.with_no_client_auth())))
     }
 }
 
