@@ -37,9 +37,15 @@ pub(super) struct Certificates {
 
 fn parse(certificate: &Certificate) -> Result<Arc<CertifiedKey>, Failure> {
     let decode = |text: &str| base64::engine::general_purpose::STANDARD.decode(text);
-    let chain = CertificateDer::pem_slice_iter(&decode(&certificate.chain)?).collect::<Result<_, _>>()?;
-    let key = PrivateKeyDer::from_pem_slice(&decode(&certificate.key)?)?;
-    Ok(Arc::new(CertifiedKey::from_der(chain, key, &default_provider())?))
+    let chain: Vec<_> = CertificateDer::pem_slice_iter(&decode(&certificate.chain)?).collect::<Result<_, _>>()?;
+    let key =
+        default_provider().key_provider.load_private_key(PrivateKeyDer::from_pem_slice(&decode(&certificate.key)?)?)?;
+    // rustls compares the keys with a parser that rejects the version 1 certificates of `openssl x509 -req`.
+    let (_, leaf) = x509_parser::parse_x509_certificate(chain.first().ok_or("tls.crt has no certificate")?)?;
+    if key.public_key().is_some_and(|own| own.as_ref() != leaf.public_key().raw) {
+        return Err("tls.key does not belong to the first certificate in tls.crt".into());
+    }
+    Ok(Arc::new(CertifiedKey::new(chain, key)))
 }
 
 fn self_signed() -> Result<Arc<CertifiedKey>, Failure> {
@@ -109,4 +115,30 @@ pub(super) fn acceptor(certificates: Arc<Certificates>, door: Door) -> std::io::
         .with_cert_resolver(Arc::new(Resolver(certificates, door)));
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     Ok(TlsAcceptor::from(Arc::new(config)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_version_1_certificate_is_served_with_its_own_key_only() {
+        let [key, other] = [(); 2].map(|()| rcgen::KeyPair::generate().unwrap());
+        let mut params = rcgen::CertificateParams::default();
+        params.distinguished_name.push(rcgen::DnType::OrganizationName, "long enough for lengths of two bytes");
+        let mut der = params.self_signed(&key).unwrap().der().to_vec();
+        // Version 1 has no version field, so the two sequences around it become shorter.
+        assert_eq!(der.drain(8..13).as_slice(), [0xA0, 3, 2, 1, 2]);
+        for at in [2, 6] {
+            let length = u16::from_be_bytes([der[at], der[at + 1]]) - 5;
+            der[at..at + 2].copy_from_slice(&length.to_be_bytes());
+        }
+        let encode = |bytes: &[u8]| base64::engine::general_purpose::STANDARD.encode(bytes);
+        let chain =
+            encode(format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", encode(&der)).as_bytes());
+        let parses = |key: &rcgen::KeyPair| {
+            parse(&Certificate { chain: chain.clone(), key: encode(key.serialize_pem().as_bytes()) }).is_ok()
+        };
+        assert_eq!([parses(&key), parses(&other)], [true, false]);
+    }
 }
