@@ -4,12 +4,15 @@
 //! first start.
 
 pub mod join_tokens;
+mod sec1;
 mod standing;
 pub mod tls;
 pub mod token;
 mod users;
 
 pub use standing::{Presented, Standing};
+
+pub use sec1::portable_key;
 
 use authz::{Identity, Role};
 use objects::trust::{Ca, Trust};

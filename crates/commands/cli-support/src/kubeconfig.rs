@@ -18,7 +18,7 @@ pub fn document(servers: &[(String, String)], current: &str, ca: &str, user: &Cr
         "clusters": servers.iter().map(cluster).collect::<Vec<_>>(),
         "contexts": servers.iter().map(context).collect::<Vec<_>>(),
         "users": [{"name": "admin", "user": {
-            "client-certificate-data": encode(&user.certificate), "client-key-data": encode(&user.key),
+            "client-certificate-data": encode(&user.certificate), "client-key-data": encode(&pki::portable_key(&user.key)),
         }}],
     });
     // JSON is YAML; kubectl reads it, and people can.

@@ -76,7 +76,11 @@ impl Kubeconfig {
     /// Access that trusts `bundle`, with a new certificate from `ca`.
     fn signed_by(&self, ca: &Ca, trust: &Trust, bundle: String) -> Result<Access> {
         let Credential { certificate, key } = Authority::of(ca, trust).issue(Role::Admin, &self.user, &[])?;
-        Ok(Access { ca: bundle, identity: Some(Identity { certificate, key }), ..self.access.clone() })
+        Ok(Access {
+            ca: bundle,
+            identity: Some(Identity { certificate, key: pki::portable_key(&key) }),
+            ..self.access.clone()
+        })
     }
 
     /// Replaces only the credentials, so that the rest of the file stays as it is.
