@@ -171,6 +171,23 @@ impl Wire {
         self.block_on(endpoint.tls_config(tls).unwrap().connect()).unwrap()
     }
 
+    /// The first messages of a WebSocket, up to `n` or its end.
+    pub(crate) fn websocket(&self, credential: &Credential, (path, protocol): (&str, &str), n: usize) -> Vec<Bytes> {
+        use tokio_stream::StreamExt;
+        use tokio_tungstenite::tungstenite::client::IntoClientRequest;
+        let mut request = format!("wss://localhost{path}").into_client_request().unwrap();
+        if !protocol.is_empty() {
+            request.headers_mut().insert("sec-websocket-protocol", protocol.parse().unwrap());
+        }
+        let read = async {
+            let stream = self.connect(&self.api, Some(credential), "http/1.1").await.unwrap();
+            let (socket, _) = tokio_tungstenite::client_async(request, stream).await.unwrap();
+            let messages = socket.map_while(|message| message.ok().filter(|message| !message.is_close()));
+            messages.map(|message| message.into_data()).take(n).collect().await
+        };
+        self.block_on(async { tokio::time::timeout(PATIENCE, read).await }).unwrap()
+    }
+
     /// Sends a request, and closes the connection without reading the response.
     pub(crate) fn abandon(&self, credential: &Credential, request: &str) {
         use tokio::io::AsyncWriteExt;

@@ -3,6 +3,7 @@
 mod identity;
 mod operator;
 mod protection;
+mod streams;
 
 use crate::cluster::Cluster;
 use crate::workloads::PATIENCE;
@@ -45,6 +46,7 @@ fn operators_webhooks_and_tokens_work() {
     std::thread::scope(|scope| {
         scope.spawn(|| identity::tokens_are_bound_to_their_objects(&cluster));
         scope.spawn(|| identity::an_approved_request_gets_a_certificate(&cluster));
+        scope.spawn(|| streams::spdy_and_websockets_work(&cluster));
         scope.spawn(|| protection::a_quota_holds_under_concurrent_writes(&cluster));
     });
     operator::works_across_a_leader_kill(&cluster);
