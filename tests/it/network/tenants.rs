@@ -29,19 +29,18 @@ pub(super) fn a_host_belongs_to_its_namespace(lab: &Lab) {
     let paths = [("Prefix", "/shop", "bank")];
     let mut own = ingress("bank", json!({"rules": [rule("www.bank.test", &paths)], "tls": tls("bank")}));
     // The rival's Ingress is older, and is edited to name the host later.
-    let wildcard = rule("*.bank.test", &[("Prefix", "/", "thief")]);
+    let (wildcard, other) =
+        (rule("*.bank.test", &[("Prefix", "/", "thief")]), rule("thief.test", &[("Prefix", "/", "thief")]));
     lab.apply(&[
         service("rival/thief", json!({"selector": {"name": "thief"}})),
-        ingress("rival/thief", json!({"rules": [wildcard]})),
+        ingress("rival/thief", json!({"rules": [other]})),
     ]);
     lab.apply(&[service("bank", json!({"selector": {"name": "web-1"}})), secret, forged, own.clone()]);
     let get = |path| Request::get("www.bank.test", path);
     expect(lab, get("/shop"), "web-1");
+    lab.cluster.eventually_prints("get configmap -n kube-system balsa-hosts.default -o yaml", "www.bank.test");
     let stolen = rule("www.bank.test", &[("Prefix", "/shop/login", "thief")]);
-    lab.apply(&[ingress(
-        "rival/thief",
-        json!({"rules": [stolen, wildcard, rule("thief.test", &[("Prefix", "/", "thief")])], "tls": tls("forged")}),
-    )]);
+    lab.apply(&[ingress("rival/thief", json!({"rules": [stolen, wildcard, other], "tls": tls("forged")}))]);
     lab.cluster
         .eventually_prints("get events -n rival --field-selector involvedObject.kind=Ingress", "HostnameConflict");
     expect(lab, Request::get("thief.test", "/"), "rival/thief");

@@ -4,6 +4,7 @@
 //! ConfigMaps, because the age of objects is not enough: an old object can be edited to name a new host.
 
 use crate::GROUP;
+use crate::listeners::admits_namespace;
 use objects::kinds::ingress_class::{self, CLASS_ANNOTATION};
 use objects::strategy::Objects;
 use objects::{Key, Record, Value, ValueExt, json, registry};
@@ -27,7 +28,8 @@ pub fn record_key(namespace: &str) -> Key {
 pub fn matters(key: &Key) -> bool {
     let is_record =
         key.kind == registry::CONFIG_MAP && key.namespace == RECORD_NAMESPACE && key.name.starts_with(RECORD);
-    is_record || [registry::INGRESS, registry::INGRESS_CLASS, registry::DEFINITION].contains(&key.kind)
+    is_record
+        || [registry::INGRESS, registry::INGRESS_CLASS, registry::DEFINITION, registry::NAMESPACE].contains(&key.kind)
 }
 
 /// The reason that is reported on an object whose host is denied.
@@ -41,6 +43,10 @@ struct Claim {
     guests: Arc<BTreeSet<String>>,
     /// The fields of an Ingress that select its class.
     class: Value,
+    /// A Gateway's wildcard covers any number of labels, and an Ingress's covers one.
+    is_deep: bool,
+    /// For a route: the wildcards of the listeners that admit it.
+    admitted_under: BTreeSet<String>,
 }
 
 impl Claim {
@@ -54,6 +60,8 @@ impl Claim {
             hosts: hosts.filter(|host| !host.is_empty()).map(String::from).collect(),
             guests: Arc::new(guests.map(str::trim).filter(|name| !name.is_empty()).map(String::from).collect()),
             class,
+            is_deep: false,
+            admitted_under: BTreeSet::new(),
         }
     }
 
@@ -65,33 +73,57 @@ impl Claim {
     }
 }
 
-/// The claims of the Gateways that are ours, and of the routes that refer to them.
-fn gateway_claims<'a>(gateways: &[&'a Arc<Record>], routes: &[&'a Arc<Record>]) -> Vec<(&'a Arc<Record>, Arc<Claim>)> {
-    let mut by_name = BTreeMap::new();
+/// The wildcards that can cover a host, the most specific first.
+fn wildcards(host: &str) -> impl Iterator<Item = String> {
+    let named = host.strip_prefix("*.").unwrap_or(host);
+    named.match_indices('.').map(move |(at, _)| format!("*{}", &named[at..]))
+}
+
+/// The host names of the listeners that admit a route. An empty name stands for all hosts.
+fn admitting_names(
+    route: &Record,
+    gateways: &BTreeMap<(&str, &str), &Record>,
+    objects: &dyn Objects,
+) -> BTreeSet<String> {
+    let mut names = BTreeSet::new();
+    for reference in route.parsed().items("spec.parentRefs") {
+        let field = |name: &str| reference.at(name).as_str();
+        let is_gateway = (field("group").unwrap_or(GROUP), field("kind").unwrap_or("Gateway")) == (GROUP, "Gateway");
+        let name = (field("namespace").unwrap_or(&route.key.namespace), reference.text("name"));
+        let Some(gateway) = gateways.get(&name).filter(|_| is_gateway) else { continue };
+        for listener in gateway.parsed().items("spec.listeners") {
+            if admits_namespace(listener, gateway, &route.key.namespace, objects) {
+                names.insert(listener.text("hostname").to_string());
+            }
+        }
+    }
+    names
+}
+
+/// The claims of the Gateways that are ours, and of the routes that they admit.
+fn gateway_claims<'a>(
+    objects: &dyn Objects,
+    gateways: &[&'a Arc<Record>],
+    routes: &[&'a Arc<Record>],
+) -> Vec<(&'a Arc<Record>, Arc<Claim>)> {
+    let (mut claims, mut by_name) = (Vec::new(), BTreeMap::new());
     for record in gateways {
         let gateway = record.parsed();
         let claim =
             Claim::of(&gateway, gateway.items("spec.listeners").iter().map(|listener| listener.text("hostname")));
-        by_name.insert((record.key.namespace.to_string(), record.key.name.to_string()), (*record, Arc::new(claim)));
+        claims.push((*record, Arc::new(Claim { is_deep: true, ..claim })));
+        by_name.insert((record.key.namespace.as_str(), record.key.name.as_str()), record.as_ref());
     }
-    let mut claims = Vec::new();
     for record in routes {
-        let route = record.parsed();
-        let parent = |reference: &Value| {
-            let field = |name: &str| reference.at(name).as_str();
-            if (field("group").unwrap_or(GROUP), field("kind").unwrap_or("Gateway")) != (GROUP, "Gateway") {
-                return None;
-            }
-            let name = (field("namespace").unwrap_or(&record.key.namespace), reference.text("name"));
-            by_name.get(&(name.0.to_string(), name.1.to_string())).map(|(_, claim)| claim.clone())
-        };
-        let parents: Vec<Arc<Claim>> = route.items("spec.parentRefs").iter().filter_map(parent).collect();
+        let (route, admitted_under) = (record.parsed(), admitting_names(record, &by_name, objects));
         // A host that a listener names is the Gateway's to share.
-        let is_own = |host: &&str| !parents.is_empty() && !parents.iter().any(|parent| parent.hosts.contains(*host));
-        let hosts = route.items("spec.hostnames").iter().filter_map(Value::as_str).filter(is_own);
-        claims.push((*record, Arc::new(Claim::of(&route, hosts))));
+        let is_own = |host: &&str| {
+            !admitted_under.contains(*host)
+                && (admitted_under.contains("") || wildcards(host).any(|wildcard| admitted_under.contains(&wildcard)))
+        };
+        let claim = Claim::of(&route, route.items("spec.hostnames").iter().filter_map(Value::as_str).filter(is_own));
+        claims.push((*record, Arc::new(Claim { admitted_under, ..claim })));
     }
-    claims.extend(by_name.into_values());
     claims
 }
 
@@ -101,6 +133,22 @@ struct Holding {
     holders: BTreeSet<String>,
     /// One set for each of the holders' objects that shares the host.
     guests: Vec<Arc<BTreeSet<String>>>,
+    is_deep: bool,
+}
+
+impl Holding {
+    fn allows(&self, namespace: &str) -> bool {
+        self.holders.contains(namespace)
+            || self.guests.iter().any(|guests| guests.contains(namespace) || guests.contains("*"))
+    }
+
+    /// Adds what an object of a holder says about the host.
+    fn note(&mut self, claim: &Claim) {
+        self.is_deep |= claim.is_deep;
+        if !claim.guests.is_empty() {
+            self.guests.push(claim.guests.clone());
+        }
+    }
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -118,7 +166,7 @@ impl Hosts {
             objects.all(registry::INGRESS).map(|record| (record, record.derived(|| Claim::of_ingress(record))));
         let mut claims: Vec<_> =
             ingresses.filter(|(_, claim)| ingress_class::is_served(&claim.class, objects)).collect();
-        claims.extend(gateway_claims(gateways, routes));
+        claims.extend(gateway_claims(objects, gateways, routes));
         claims.sort_by_key(|(record, _)| (record.header.created, &record.key));
 
         let is_enforced = objects.get(&Key::new(registry::CONFIG_MAP, RECORD_NAMESPACE, RECORD)).is_some();
@@ -131,18 +179,25 @@ impl Hosts {
                 stored.at("data").text(RECORD_KEY).lines().map(String::from).collect()
             });
             for host in claim.hosts.iter().filter(|host| !is_enforced || held.contains(*host)) {
-                hosts.holdings.entry(host.clone()).or_default().holders.insert(namespace.into());
+                let holding = hosts.holdings.entry(host.clone()).or_default();
+                holding.holders.insert(namespace.into());
+                holding.note(claim);
             }
         }
         for (record, claim) in &claims {
             let namespace = record.key.namespace.as_str();
-            for host in &claim.hosts {
-                let holding = hosts
-                    .holdings
-                    .entry(host.clone())
-                    .or_insert_with(|| Holding { holders: [namespace.into()].into(), ..Holding::default() });
-                if holding.holders.contains(namespace) && !claim.guests.is_empty() {
-                    holding.guests.push(claim.guests.clone());
+            let held = &recorded[namespace];
+            for host in claim.hosts.iter().filter(|host| is_enforced && !held.contains(*host)) {
+                let is_covered = hosts.covering(host).is_some_and(|(wildcard, holding)| {
+                    !holding.allows(namespace) && !claim.admitted_under.contains(&wildcard)
+                });
+                if is_covered && !hosts.holdings.contains_key(host) {
+                    continue;
+                }
+                let first = || Holding { holders: [namespace.into()].into(), ..Holding::default() };
+                let holding = hosts.holdings.entry(host.clone()).or_insert_with(first);
+                if holding.holders.contains(namespace) {
+                    holding.note(claim);
                 }
             }
         }
@@ -156,11 +211,18 @@ impl Hosts {
         hosts
     }
 
+    /// The most specific wildcard that is held and covers a host.
+    fn covering(&self, host: &str) -> Option<(String, &Holding)> {
+        let is_one_label = |depth: usize| depth == 0 && !host.starts_with('*');
+        wildcards(host).enumerate().find_map(|(depth, wildcard)| {
+            let holding = self.holdings.get(&wildcard).filter(|holding| holding.is_deep || is_one_label(depth))?;
+            Some((wildcard, holding))
+        })
+    }
+
     pub fn allows(&self, namespace: &str, host: &str) -> bool {
-        let Some(Holding { holders, guests }) = self.holdings.get(host) else { return true };
-        !self.is_enforced
-            || holders.contains(namespace)
-            || guests.iter().any(|guests| guests.contains(namespace) || guests.contains("*"))
+        let holding = self.holdings.get(host).or_else(|| Some(self.covering(host)?.1));
+        !self.is_enforced || holding.is_none_or(|holding| holding.allows(namespace))
     }
 
     /// The hosts that each namespace holds.
@@ -225,6 +287,35 @@ mod tests {
         stored.enforce(&["a", "b"]);
         stored.claim("c", 2020, "");
         assert_eq!(stored.allowed(), ["a", "b"]);
+    }
+
+    #[test]
+    fn a_wildcard_holds_its_hosts_unless_they_were_held_before() {
+        for (guests, holders, allowed) in [("", &[][..], &["a"][..]), ("b", &[], &["b"]), ("", &["b"], &["b"])] {
+            let mut stored = Stored::default();
+            stored.enforce(holders);
+            let metadata =
+                json!({"creationTimestamp": "2021-01-01T00:00:00Z", "annotations": {SHARE_ANNOTATION: guests}});
+            let wildcard = json!({"metadata": metadata, "spec": {"rules": [{"host": "*.test"}]}});
+            stored.add(Key::new(registry::INGRESS, "a", "wildcard"), &wildcard);
+            stored.claim("b", 2022, "");
+            assert_eq!(stored.allowed(), allowed);
+        }
+    }
+
+    #[test]
+    fn a_route_holds_a_host_only_if_a_listener_admits_it() {
+        for (from, holders) in [("All", &["a", "b"][..]), ("Same", &["a"])] {
+            let (mut stored, kind) = (Stored::default(), KindId(KindId::CUSTOM.start));
+            let listener = json!({"hostname": "*.test", "allowedRoutes": {"namespaces": {"from": from}}});
+            stored.add(Key::new(kind, "a", "g"), &json!({"metadata": {}, "spec": {"listeners": [listener]}}));
+            let spec = json!({"parentRefs": [{"name": "g", "namespace": "a"}], "hostnames": ["x.y.test"]});
+            stored.add(Key::new(kind, "b", "r"), &json!({"metadata": {}, "spec": spec}));
+            stored.enforce(&[]);
+            let hosts = Hosts::among(&stored, &[&stored.0[0]], &[&stored.0[1]]);
+            assert_eq!(Vec::from_iter(hosts.by_namespace().into_keys()), holders);
+            assert_eq!(hosts.allows("b", "x.y.test"), from == "All");
+        }
     }
 
     #[test]

@@ -5,6 +5,7 @@ use base64::Engine;
 use netplan::gateway::{Gateway, Listener};
 use netplan::model::Certificate;
 use objects::selector::Selector;
+use objects::strategy::Objects;
 use objects::{Key, Record, Value, ValueExt, json, registry};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
@@ -97,17 +98,7 @@ impl Slot {
     }
 
     pub(crate) fn admits(&self, gateway: &Record, namespace: &str, world: &World) -> bool {
-        let rule = self.spec.at("allowedRoutes.namespaces");
-        let is_selected = |(selector, namespace): (Selector, &Arc<Record>)| selector.matches(&namespace.header.labels);
-        self.takes_http_routes()
-            && match rule.text("from") {
-                "All" => true,
-                "Selector" => Selector::from_object(rule.at("selector"))
-                    .zip(world.objects.get(&Key::new(registry::NAMESPACE, "", namespace)))
-                    .is_some_and(is_selected),
-                "" | "Same" => namespace == gateway.key.namespace,
-                _ => false,
-            }
+        self.takes_http_routes() && admits_namespace(&self.spec, gateway, namespace, world.objects)
     }
 
     fn problem(&self) -> Option<Problem> {
@@ -115,6 +106,20 @@ impl Slot {
             self.is_malformed || (self.spec.text("protocol") == "HTTPS" && self.served.certificate.is_none());
         let cause = self.unaccepted.as_ref().or(self.unresolved.as_ref().filter(|_| lacks_certificate));
         cause.map(|(_, why)| ("Invalid", why.clone()))
+    }
+}
+
+/// Whether the `allowedRoutes` of a listener include a namespace.
+pub(crate) fn admits_namespace(listener: &Value, gateway: &Record, namespace: &str, objects: &dyn Objects) -> bool {
+    let rule = listener.at("allowedRoutes.namespaces");
+    let is_selected = |(selector, namespace): (Selector, &Arc<Record>)| selector.matches(&namespace.header.labels);
+    match rule.text("from") {
+        "All" => true,
+        "Selector" => Selector::from_object(rule.at("selector"))
+            .zip(objects.get(&Key::new(registry::NAMESPACE, "", namespace)))
+            .is_some_and(is_selected),
+        "" | "Same" => namespace == gateway.key.namespace,
+        _ => false,
     }
 }
 

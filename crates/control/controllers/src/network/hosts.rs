@@ -28,10 +28,8 @@ fn key() -> Key {
 }
 
 fn matters(event: &Event, view: &View) -> bool {
-    let Key { kind, name, .. } = &event.key;
-    hosts::matters(&event.key)
-        || (*kind == registry::NAMESPACE && name == RECORD_NAMESPACE)
-        || (kind.is_custom() && gateway::kind_ids(view).any(|id| id == *kind))
+    let kind = &event.key.kind;
+    hosts::matters(&event.key) || (kind.is_custom() && gateway::kind_ids(view).any(|id| id == *kind))
 }
 
 fn reconcile(key: &Key, context: &mut Context) -> Plan {
