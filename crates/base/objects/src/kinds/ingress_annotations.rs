@@ -23,6 +23,11 @@ const FOREIGN: [&str; 17] = [
     "ingress.cilium.io/",
 ];
 
+/// Words in the domains of controllers that are not listed above.
+const PROXY_WORDS: [&str; 5] = ["ingress", "router", "haproxy", "nginx", "ngrok"];
+/// Parts of names that ask for a restriction, whatever their domain.
+const GUARDS: [&str; 6] = ["auth-type", "auth-url", "basic-auth", "whitelist", "allowlist", "source-range"];
+
 /// Parts of the names of annotations that can keep a client from reaching a backend. Snippets, plugins and middlewares
 /// can do anything.
 const RESTRICTING: [&str; 30] = [
@@ -65,7 +70,14 @@ const HARMLESS: [&str; 5] =
 fn foreign(ingress: &Value) -> impl Iterator<Item = (&str, &str)> {
     let annotations = ingress.at("metadata.annotations").as_object().into_iter().flatten();
     let annotations = annotations.map(|(key, value)| (key.as_str(), value.as_str().unwrap_or("").trim()));
-    annotations.filter(|(key, _)| FOREIGN.iter().any(|part| key.contains(part)))
+    annotations.filter(|(key, _)| is_foreign(key))
+}
+
+fn is_foreign(key: &str) -> bool {
+    let (domain, name) = key.split_once('/').unwrap_or(("", key));
+    FOREIGN.iter().any(|part| key.contains(part))
+        || domain.split(['.', '-']).any(|word| PROXY_WORDS.contains(&word))
+        || (!domain.is_empty() && GUARDS.iter().any(|part| name.contains(part)))
 }
 
 fn may_restrict(key: &str, value: &str) -> bool {
@@ -116,6 +128,11 @@ mod tests {
             ("nginx.ingress.kubernetes.io/configuration-snippet", "deny all;", true),
             ("traefik.ingress.kubernetes.io/router.middlewares", "a@kubernetescrd", true),
             ("traefik.ingress.kubernetes.io/router.entrypoints", "web,internal", true),
+            ("haproxy.router.openshift.io/ip_whitelist", "10.0.0.0/8", true),
+            ("ingress.bluemix.net/appid-auth", "a", true),
+            ("k8s.ngrok.com/traffic-policy", "a", true),
+            ("unknown.example/auth-type", "basic", true),
+            ("acme.cert-manager.io/http01-override-ingress-name", "a", false),
             ("konghq.com/plugins", "key-auth", true),
             ("haproxy.org/allow-list", "10.0.0.1", true),
             ("alb.ingress.kubernetes.io/scheme", "internal", true),
