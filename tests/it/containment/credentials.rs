@@ -92,11 +92,13 @@ pub(super) fn the_ca_rotates_under_load(cluster: &Cluster) {
             }
         });
         let rotation = scope.spawn(|| {
-            assert!(cluster.ok(&["ca", "rotate", "--pause"]).contains("Paused"));
-            // A member that restarts between the steps must find its way back.
-            cluster.dev(&["kill", "worker-2"]);
-            cluster.dev(&["start", "worker-2"]);
-            assert!(cluster.ok(&["ca", "rotate"]).contains("Rotated"));
+            // Each step is interrupted by a worker that is down, and the next run completes that same step.
+            for result in ["(step 1 of 3)", "(step 2 of 3)", "Rotated"] {
+                cluster.dev(&["kill", "worker-2"]);
+                assert!(!cluster.run(&["ca", "rotate", "--pause", "--timeout", "1s"]).status.success());
+                cluster.dev(&["start", "worker-2"]);
+                assert!(cluster.ok(&["ca", "rotate", "--pause"]).contains(result), "{result}");
+            }
         });
         let rotated = rotation.join();
         is_done.store(true, Ordering::Relaxed);

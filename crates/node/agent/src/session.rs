@@ -47,7 +47,7 @@ pub(crate) async fn keep(shared: &Arc<Shared>, mut up: mpsc::Receiver<from_worke
                 tracing::debug!(%master, %error, "failed to open a session");
                 // Some seconds of an election are no news.
                 if n_failures == ROUNDS_MAX * n_masters {
-                    tracing::warn!(%error, "cannot open a session with any master; check `masters` in the worker configuration");
+                    tracing::warn!(%error, "cannot open a session with any master; check `masters` in the worker configuration, or see docs/operations/credentials.md if this worker missed a CA rotation or was revoked");
                 }
             }
         }

@@ -182,9 +182,9 @@ fn advance(trust: &mut Trust) -> Result<()> {
 pub(crate) fn run(Verb::Rotate(args): Verb) -> Result<()> {
     let mut kubeconfig = Kubeconfig::open(&args.at)?;
     let trust = super::read(&kubeconfig.access)?;
-    // With --pause, a run that continues a rotation does not stop at the step that it found.
-    let found_at = trust.extras.step;
-    if trust.extras.rotation == Rotation::None {
+    // The kubeconfig keeps the old CA until the last step is complete.
+    let is_finishing = trust.extras.step > 0 && kubeconfig.access.ca.matches("BEGIN CERTIFICATE").count() > 1;
+    if trust.extras.rotation == Rotation::None && !is_finishing {
         args.begin(&kubeconfig.access, &trust)?;
     }
     loop {
@@ -201,17 +201,19 @@ pub(crate) fn run(Verb::Rotate(args): Verb) -> Result<()> {
             Rotation::None => break,
         };
         args.wait(what, || args.lagging(&kubeconfig.access, &probe, step))?;
+        // The bundle names its step, so the kubeconfig shows whether an earlier run has completed this one.
+        let was_completed = kubeconfig.access.ca == trust.bundle();
         kubeconfig.save(Access { ca: trust.bundle(), ..probe })?;
-        if args.pause && step != found_at {
-            println!("Paused. Both CAs are trusted. Run `balsa ca rotate` to continue.");
+        if args.pause && !was_completed {
+            println!("Paused: {what}. Both CAs are trusted. Run `balsa ca rotate` to continue.");
             return Ok(());
         }
         at_step(&kubeconfig.access, step, advance)?;
     }
     let trust = super::read(&kubeconfig.access)?;
-    kubeconfig.save(Access { ca: trust.bundle(), ..kubeconfig.access.clone() })?;
-    let access = &kubeconfig.access;
+    let access = &Access { ca: trust.bundle(), ..kubeconfig.access.clone() };
     args.wait("all members have dropped the old CA (step 3 of 3)", || args.lagging(access, access, trust.extras.step))?;
+    kubeconfig.save(access.clone())?;
     println!("Rotated the CA, and updated {}.", kubeconfig.path.display());
     println!(
         "All other kubeconfigs and all join tokens are invalid. Issue new ones with `balsa kubeconfig` and `balsa token`."
