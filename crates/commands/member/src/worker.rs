@@ -13,6 +13,7 @@ use objects::Quantity;
 use runtime::containerd::{ContainerdOptions, ContainerdRuntime, Daemon, DaemonOptions, External};
 use runtime::guard::{Guard, ProcessGuard};
 use runtime::{ProcessRuntime, Runtime};
+use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -79,6 +80,20 @@ async fn supervise(daemon: Option<Daemon>) {
     }
 }
 
+/// The addresses of the masters. A name that cannot be resolved gives its port with the unspecified address.
+async fn resolve_masters(config: &WorkerConfig) -> Vec<SocketAddr> {
+    const LOOKUP_MAX: std::time::Duration = std::time::Duration::from_millis(500);
+    let mut addresses = Vec::new();
+    for master in &config.masters {
+        if let Ok(Ok(found)) = tokio::time::timeout(LOOKUP_MAX, tokio::net::lookup_host(master)).await {
+            addresses.extend(found);
+        } else if let Some(port) = master.rsplit(':').next().and_then(|port| port.parse::<u16>().ok()) {
+            addresses.push((std::net::Ipv4Addr::UNSPECIFIED, port).into());
+        }
+    }
+    addresses
+}
+
 async fn containers(config: &WorkerConfig, dir: &DataDir) -> Result<Containers> {
     let program = std::env::current_exe().context("locating the balsa executable")?;
     let wanted = match config.runtime.as_str() {
@@ -122,6 +137,7 @@ async fn containers(config: &WorkerConfig, dir: &DataDir) -> Result<Containers> 
         resolv_conf: config.resolv_conf.clone().unwrap_or_else(|| "/etc/resolv.conf".into()),
         ingress: config.ingress,
         bridge_is_filtered: netd::filter_bridges().await,
+        masters: resolve_masters(config).await,
     };
     let daemon = match &config.runtime_socket {
         Some(_) => None,

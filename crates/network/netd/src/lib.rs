@@ -35,6 +35,8 @@ pub struct Options {
     pub ingress: IngressPorts,
     /// The result of `filter_bridges`.
     pub bridge_is_filtered: bool,
+    /// See `netplan::Local::masters`.
+    pub masters: Vec<std::net::SocketAddr>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -139,7 +141,13 @@ impl Daemon {
             self.dns.set_networks([&cluster.settings.pod_cidrs[..], &cluster.settings.service_cidrs[..]].concat());
         }
         let (bridge_is_filtered, has_tunnel) = (self.options.bridge_is_filtered, self.host.tunnel.is_some());
-        let local = Local { node: self.node.clone(), bridge_is_filtered, has_tunnel, pods };
+        let local = Local {
+            node: self.node.clone(),
+            bridge_is_filtered,
+            has_tunnel,
+            masters: self.options.masters.clone(),
+            pods,
+        };
         Update(self.planner.update(cluster, &local, dirty))
     }
 

@@ -19,6 +19,8 @@ pub struct Local {
     /// Whether the kernel passes bridged packets through netfilter (`br_netfilter`).
     pub bridge_is_filtered: bool,
     pub has_tunnel: bool,
+    /// The addresses at which this worker reaches the masters. A name that was not resolved has the unspecified address.
+    pub masters: Vec<SocketAddr>,
     /// The pods that have a network of their own here, by namespace and uid.
     pub pods: BTreeMap<Name, LocalPod>,
 }

@@ -108,12 +108,20 @@ fn an_external_ip_cannot_capture_a_load_balancer_or_a_reserved_port_of_a_node() 
         json!({"metadata": {"name": "n"}, "status": {"addresses": [{"type": "InternalIP", "address": "192.0.2.1"}]}});
     cluster.object(&request(Verb::Create, "nodes", "", node.clone()));
     cluster.object(&Request { subresource: "status".into(), ..request(Verb::Update, "nodes", "n", node) });
+    let subset = json!({"addresses": [{"ip": "192.0.2.2"}], "ports": [{"port": 6_443}]});
+    cluster.object(&request(
+        Verb::Create,
+        "endpoints",
+        "",
+        json!({"metadata": {"name": "kubernetes"}, "subsets": [subset]}),
+    ));
     let spec = |address: &str, port: u16| json!({"externalIPs": [address], "ports": [{"port": port}]});
     cluster.object(&service("a", spec("192.0.2.1", 8_080)));
     cluster.object(&service("b", spec("192.0.2.50", 80)));
     for request in [
         service("c", spec("192.0.2.200", 8_080)),
         service("c", spec("192.0.2.1", 443)),
+        service("c", spec("192.0.2.2", 6_443)),
         patch("a", spec("192.0.2.1", 22)),
     ] {
         assert!(cluster.run(&request).unwrap_err().message.contains("spec.externalIPs[0]"));

@@ -6,7 +6,7 @@
 //! Rules: kubernetes.io/docs/reference/networking/virtual-ips.
 
 use super::{Context, MASQUERADE, of_family, outside, ranges};
-use crate::model::{Endpoint, External, Name, Port, Preference, Service};
+use crate::model::{Endpoint, External, Name, Port, Preference, Protocol, Service};
 use crate::nft::{Family, digest_name};
 use crate::planner::Contribution;
 use crate::{Frontend, HealthCheck};
@@ -63,6 +63,14 @@ fn strangers(external: &External, family: Family, out: &mut Contribution) -> Opt
     Some(format!("{family} saddr != @{set} "))
 }
 
+/// A rule for such an address would cut the worker off, and so keep it from learning that the Service was deleted.
+fn leads_to_a_master(context: Context, address: SocketAddr) -> bool {
+    let is_it = |master: &SocketAddr| {
+        master.port() == address.port() && (master.ip() == address.ip() || master.ip().is_unspecified())
+    };
+    context.local.masters.iter().any(is_it)
+}
+
 pub(crate) fn plan(context: Context, name: &Name, service: &Service, out: &mut Contribution) {
     let default = External::default();
     let external = service.external.as_deref().unwrap_or(&default);
@@ -95,6 +103,13 @@ pub(crate) fn plan(context: Context, name: &Name, service: &Service, out: &mut C
                 .map(|ip| (ip, strangers.as_deref()))
                 .chain(external_ips)
             {
+                if port.protocol == Protocol::Tcp && leads_to_a_master(context, SocketAddr::new(*ip, port.port)) {
+                    out.problems.push(format!(
+                        "Service {}/{} is not served at port {} of {ip}, where this worker reaches a master",
+                        name.0, name.1, port.port
+                    ));
+                    continue;
+                }
                 balanced.external(Frontend { address: Some(*ip), port: port.port }, external, strangers, out);
             }
         }

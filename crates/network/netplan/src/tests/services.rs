@@ -103,3 +103,18 @@ fn the_source_ranges_annotation_applies_if_the_field_is_empty() {
     assert_eq!(ranges(json!([])), "[192.0.2.0/25, 192.0.2.128/26]");
     assert_eq!(ranges(json!(["198.51.100.0/24"])), "[198.51.100.0/24]");
 }
+
+#[test]
+fn an_external_ip_cannot_capture_the_way_to_the_masters() {
+    for (master, is_served) in [("192.0.2.9:80", false), ("0.0.0.0:80", false), ("192.0.2.9:6443", true)] {
+        let mut worker = Worker::new();
+        worker.local.masters = vec![master.parse().unwrap()];
+        worker.service("web", web(json!({"externalIPs": ["192.0.2.9"]})), json!([{"addresses": ["10.244.2.1"]}]));
+        let diff = worker.update();
+        assert_eq!(
+            [nft::script(&diff.rules).contains("192.0.2.9"), diff.problems.is_empty()],
+            [is_served; 2],
+            "{master}"
+        );
+    }
+}

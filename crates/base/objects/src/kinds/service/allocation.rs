@@ -115,6 +115,13 @@ impl Allocator<'_> {
         let nodes = self.objects.all(registry::NODE);
         let nodes = nodes.take_while(|_| protected.is_some() && !service.items("spec.externalIPs").is_empty());
         let node_addresses: BTreeSet<IpAddr> = nodes.flat_map(|node| internal_addresses(&node.value())).collect();
+        let masters =
+            self.objects.get(&Key::new(registry::ENDPOINTS, "default", "kubernetes")).map(|stored| stored.parsed());
+        let masters = masters
+            .iter()
+            .flat_map(|endpoints| endpoints.items("subsets"))
+            .flat_map(|subset| subset.items("addresses"));
+        let masters: BTreeSet<IpAddr> = masters.filter_map(|address| address.text("ip").parse().ok()).collect();
         for (i, entry) in service.items("spec.externalIPs").iter().enumerate() {
             let Some(address) = entry.as_str().and_then(|text| text.trim().parse().ok()) else { continue };
             let why = match protected {
@@ -123,6 +130,9 @@ impl Allocator<'_> {
                 }
                 Some(port) if node_addresses.contains(&address) => {
                     format!("is the address of a node, whose port {port} is reserved; use another port, or an Ingress")
+                }
+                Some(port) if masters.contains(&address) => {
+                    format!("is the address of a master, whose port {port} is reserved; use another port")
                 }
                 _ => continue,
             };
