@@ -198,7 +198,7 @@ pub fn is_bare_finalizer(name: &str) -> bool {
 }
 
 /// Kubernetes rejects bare finalizers, except on the kinds that have only the generic validation of metadata.
-fn rejects_bare_finalizers(kind: &Kind) -> bool {
+pub fn rejects_bare_finalizers(kind: &Kind) -> bool {
     const GENERIC: [&str; 6] = [
         "admissionregistration.k8s.io",
         "apiextensions.k8s.io",

@@ -249,6 +249,9 @@ fn all_kinds_share_their_metadata_rules() {
             if field == "metadata.namespace" && !served.kind.namespaced {
                 continue;
             }
+            if field == "metadata.finalizers[0]" && !objects::validate::rejects_bare_finalizers(served.kind) {
+                continue;
+            }
             let mut stage = Stage::new(served, &good);
             let request = stage.request_of(&faults::fault(&format!("shared {line}")));
             let before = stage.everything();
