@@ -114,12 +114,20 @@ fn weights_divide_the_range_and_another_namespace_needs_a_grant() {
 }
 
 #[test]
+fn a_route_with_an_unknown_guard_keeps_its_paths_and_has_no_backend() {
+    let rule = json!({"filters": [{"type": "ExtensionRef"}], "backendRefs": [{"name": "a", "port": 80}]});
+    let (reasons, routes) = resolved("n", json!({"rules": [rule]}), &[]);
+    assert_eq!(reasons, "UnsupportedValue ResolvedRefs");
+    assert!(entry(&routes, "/", "").unwrap().backend(0).is_none());
+}
+
+#[test]
 fn a_route_that_is_not_accepted_is_not_served() {
     for (namespace, mut route, reason) in [
         ("other", json!({}), "NotAllowedByListeners"),
         ("n", json!({"hostnames": ["a.example"]}), "NoMatchingListenerHostname"),
         ("n", json!({"parentRefs": [{"name": "g", "sectionName": "none"}]}), "NoMatchingParent"),
-        ("n", json!({"rules": [{"filters": [{"type": "ExtensionRef"}]}]}), "UnsupportedValue"),
+        ("n", json!({"rules": [{"filters": [{"type": "RequestMirror"}]}]}), "UnsupportedValue"),
     ] {
         route.default_to("rules", json!([{}]));
         let (reasons, routes) = resolved(namespace, route, &[]);
