@@ -8,6 +8,27 @@ use runtime::reference;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+/// How a container of the image starts.
+#[derive(Debug, clap::Args)]
+pub struct Process {
+    /// The entrypoint, to which a pod's `args` are appended. Repeat the flag for each further word.
+    #[arg(long, value_name = "WORD", allow_hyphen_values = true)]
+    entrypoint: Vec<String>,
+    /// The user of the container's process, as UID or UID:GID. Defaults to root.
+    #[arg(long)]
+    user: Option<String>,
+    /// Set an environment variable. Can be repeated.
+    #[arg(long, value_name = "NAME=VALUE", value_parser = variable)]
+    env: Vec<String>,
+}
+
+fn variable(text: &str) -> Result<String, String> {
+    match text.split_once('=') {
+        Some((name, _)) if !name.is_empty() => Ok(text.into()),
+        _ => Err("expected NAME=VALUE".into()),
+    }
+}
+
 impl Cluster {
     /// Gives an image to every worker.
     pub(super) fn load(&self, image: &Path) -> Result<()> {
@@ -47,7 +68,14 @@ fn add(path: &Path, depth: usize, entries: &mut Vec<Entry>) -> Result<()> {
 }
 
 /// Makes an image of programs of this machine and gives it to the workers, or writes it to `out`.
-pub(super) fn make(name: &str, programs: &[PathBuf], added: &[PathBuf], out: Option<&Path>, dir: &Path) -> Result<()> {
+pub(super) fn make(
+    name: &str,
+    programs: &[PathBuf],
+    added: &[PathBuf],
+    process: Process,
+    out: Option<&Path>,
+    dir: &Path,
+) -> Result<()> {
     let name = reference::normalized(name).map_err(|why| anyhow!("invalid image name {name:?}: {why}"))?;
     let mut recipe = Recipe { reference: name.clone(), ..Recipe::default() };
     for program in programs {
@@ -69,6 +97,11 @@ pub(super) fn make(name: &str, programs: &[PathBuf], added: &[PathBuf], out: Opt
             recipe.cmd = vec![format!("/bin/{given}")];
         }
     }
+    if !process.entrypoint.is_empty() {
+        recipe.cmd.clear();
+    }
+    (recipe.entrypoint, recipe.env) = (process.entrypoint, process.env);
+    recipe.user = process.user.unwrap_or_default();
     for path in added {
         add(&std::path::absolute(path)?, 0, &mut recipe.entries)
             .with_context(|| format!("--add {}", path.display()))?;

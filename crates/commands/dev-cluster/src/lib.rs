@@ -166,6 +166,8 @@ pub enum Verb {
         /// repeated.
         #[arg(long, value_name = "PATH")]
         add: Vec<PathBuf>,
+        #[command(flatten)]
+        process: images::Process,
         /// Write the image to this file instead of loading it.
         #[arg(long)]
         out: Option<PathBuf>,
@@ -208,7 +210,9 @@ pub fn run(verb: Verb) -> Result<()> {
             println!("loaded {} on {}", image.display(), cluster.workers().join(", "));
             Ok(())
         }
-        Verb::Image { name, programs, add, out, dir } => images::make(&name, &programs, &add, out.as_deref(), &dir),
+        Verb::Image { name, programs, add, process, out, dir } => {
+            images::make(&name, &programs, &add, process, out.as_deref(), &dir)
+        }
         Verb::Pause { name, dir } => send(&dir, &name, Signal::SIGSTOP),
         Verb::Resume { name, dir } => send(&dir, &name, Signal::SIGCONT),
         Verb::Down { dir } => down::down(&dir),

@@ -34,6 +34,10 @@ pub struct Recipe {
     pub reference: String,
     pub entrypoint: Vec<String>,
     pub cmd: Vec<String>,
+    /// `UID`, `UID:GID` or a name. Empty for root.
+    pub user: String,
+    /// Each as `NAME=VALUE`.
+    pub env: Vec<String>,
     pub entries: Vec<Entry>,
 }
 
@@ -97,17 +101,23 @@ fn layer(entries: &[Entry]) -> std::io::Result<Vec<u8>> {
 pub fn write(recipe: &Recipe, path: &Path) -> Result<(), Error> {
     let failed = |source| Error::Io { action: "creating the image", path: path.display().to_string(), source };
     let layer = layer(&recipe.entries).map_err(failed)?;
-    let config = json!({
+    let mut env = recipe.env.clone();
+    if !env.iter().any(|variable| variable.starts_with("PATH=")) {
+        env.insert(0, "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin".into());
+    }
+    let mut config = json!({
         "architecture": architecture(), "os": "linux",
         "config": {
-            "Env": ["PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"],
+            "Env": env,
             "Entrypoint": recipe.entrypoint, "Cmd": recipe.cmd,
         },
         "rootfs": {"type": "layers", "diff_ids": [digest(&layer)]},
         "history": [{"created_by": "balsa"}],
-    })
-    .to_string()
-    .into_bytes();
+    });
+    if !recipe.user.is_empty() {
+        config["config"]["User"] = recipe.user.as_str().into();
+    }
+    let config = config.to_string().into_bytes();
     let described =
         |media: &str, bytes: &[u8]| json!({"mediaType": media, "digest": digest(bytes), "size": bytes.len()});
     let manifest = json!({

@@ -207,8 +207,8 @@ impl Daemon {
         let recipe = Recipe {
             reference: PAUSE_IMAGE.into(),
             entrypoint: vec!["/pause".into()],
-            cmd: Vec::new(),
             entries: image::program(&program, "pause")?,
+            ..Recipe::default()
         };
         let path = self.options.state.join("pause.tar");
         image::write(&recipe, &path)?;
