@@ -17,6 +17,9 @@ const RACES_MAX: usize = 10;
 /// On a Node: its worker's last session, as `BOOT_ID/NUMBER`: a master of an older build leaves that of another start.
 const SESSION: &str = "balsa.dev/session";
 
+/// The feature level from which pods do not carry the number of their last report. Older masters rely on it.
+const UNNUMBERED_SINCE: u32 = 3;
+
 /// What a worker sends becomes part of an object that everybody reads: its fields must have their types.
 fn parse(what: &str, schema: &str, bytes: &[u8]) -> Result<Value, Status> {
     let value = serde_json::from_slice(bytes).map_err(|error| Status::bad_request(format!("{what}: {error}")))?;
@@ -187,9 +190,34 @@ pub(crate) fn is_boot(view: &View, node: &str, boot_id: &str) -> bool {
     record.is_some_and(|record| Summary::of(record).boot_id == boot_id)
 }
 
+fn is_superseded(view: &View, node: &str, hello: &pb::Hello) -> bool {
+    let Some(record) = view.get(&Key::new(registry::NODE, "", node)) else { return true };
+    last_session(&record.parsed(), hello).is_some_and(|last| last > hello.session)
+}
+
+fn remove_observation(pod: &mut Value) {
+    let annotations = pod.object("metadata.annotations");
+    annotations.remove(OBSERVATION);
+    if annotations.is_empty() {
+        pod.remove_at("metadata.annotations");
+    }
+}
+
+fn rewrite(record: &Record) -> Op {
+    let mut object = record.value();
+    object.remove_at("metadata.resourceVersion");
+    Op::Update { key: record.key.clone(), assumed: record.header.revision, object: objects::record::encode(&object) }
+}
+
 /// Stores a pod's status, or removes the pod once it has stopped. An error means: not stored, the
 /// worker will say it again.
-pub(crate) async fn pod_status(front: &Front, node: &str, boot_id: &str, report: &pb::PodStatus) -> Result<(), Status> {
+pub(crate) async fn pod_status(
+    front: &Front,
+    node: &str,
+    hello: &pb::Hello,
+    report: &pb::PodStatus,
+) -> Result<(), Status> {
+    let boot_id = hello.boot_id.as_str();
     let status = parse("pod status", "io.k8s.api.core.v1.PodStatus", &report.status)?;
     let key = Key::new(registry::POD, &report.namespace, &report.name);
     let decide = |view: &View, record: &Record| {
@@ -202,13 +230,21 @@ pub(crate) async fn pod_status(front: &Front, node: &str, boot_id: &str, report:
             return Err(store::Error::Unavailable(format!("the worker on node {node} has restarted")));
         }
         let mut pod = record.value();
-        // An older report of the same worker process, come late through another session.
-        let stored = pod.annotation(OBSERVATION).and_then(|text| text.split_once('/'));
-        if stored.is_some_and(|(boot, n)| boot == boot_id && n.parse::<u64>().is_ok_and(|n| n >= report.sequence)) {
-            return Ok(None);
+        if view.state().feature_level() >= UNNUMBERED_SINCE {
+            // Within a session, a pod's reports arrive one at a time.
+            if is_superseded(view, node, hello) {
+                return Err(store::Error::Unavailable(format!("the worker on node {node} has a newer session")));
+            }
+            remove_observation(&mut pod);
+        } else {
+            // An older report of the same worker process, come late through another session.
+            let stored = pod.annotation(OBSERVATION).and_then(|text| text.split_once('/'));
+            if stored.is_some_and(|(boot, n)| boot == boot_id && n.parse::<u64>().is_ok_and(|n| n >= report.sequence)) {
+                return Ok(None);
+            }
+            let observation = format!("{boot_id}/{}", report.sequence);
+            pod.object("metadata.annotations").insert(OBSERVATION.into(), observation.into());
         }
-        let observation = format!("{boot_id}/{}", report.sequence);
-        pod.object("metadata.annotations").insert(OBSERVATION.into(), observation.into());
         if report.stopped && record.header.deletion.is_some() {
             pod.set("metadata.deletionGracePeriodSeconds", 0);
             if record.header.finalizers.is_empty() {
@@ -224,7 +260,8 @@ pub(crate) async fn pod_status(front: &Front, node: &str, boot_id: &str, report:
         if !pod.items("spec.readinessGates").is_empty() {
             objects::kinds::lifecycle::apply_readiness_gates(&mut pod, &record.value(), Some(front.now().rfc3339()));
         }
-        Ok(api::change(record, pod))
+        // Also an unchanged status is written. The new revision voids an earlier report that is still being proposed.
+        Ok(api::change(record, pod).or_else(|| Some(rewrite(record))))
     };
     update(front, &key, decide).await.map_err(|error| Status::unavailable(error.to_string()))
 }

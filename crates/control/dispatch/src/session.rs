@@ -242,12 +242,13 @@ async fn take_in(
                 // The worker sends a pod's next report once this one is acknowledged; different pods
                 // need not wait for each other.
                 let (front, node, down) = (front.clone(), node.to_string(), down.clone());
-                let boot_id = hello.boot_id.clone();
+                let hello =
+                    pb::Hello { boot_id: hello.boot_id.clone(), session: hello.session, ..pb::Hello::default() };
                 storing.spawn(async move {
                     let (uid, sequence) = (report.uid.clone(), report.sequence);
                     let mut n_failures = 0;
                     let stored = loop {
-                        let storing = contain::future(Unit::Pod, intake::pod_status(&front, &node, &boot_id, &report));
+                        let storing = contain::future(Unit::Pod, intake::pod_status(&front, &node, &hello, &report));
                         match storing.await.unwrap_or_else(|panic| Err(objects::Status::bad_request(panic.to_string()))) {
                             Ok(()) => break true,
                             Err(status) if status.code < 500 => {
