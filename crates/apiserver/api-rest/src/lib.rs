@@ -10,6 +10,7 @@ mod failure;
 #[cfg(test)]
 mod fuzz;
 mod monitoring;
+mod node_pages;
 mod parameters;
 mod partial;
 mod path;
@@ -183,13 +184,18 @@ impl Rest {
         target: path::ResourceTarget,
         raw: RawRequest,
     ) -> Result<Response, Status> {
+        let is_node_page = target.served.kind.id == objects::registry::NODE
+            && node_pages::SUBRESOURCES.contains(&target.subresource.as_str());
         // The query and the body of a proxied request belong to the pod.
-        if let Some(rest) = target.proxied {
+        if is_node_page || target.proxied.is_some() {
             let verb = proxy::verb(raw.method()).ok_or_else(Status::method_not_allowed)?;
             let mut request = Request { origin, ..Request::new(identity, verb, target.served) };
             (request.namespace, request.name, request.subresource) =
                 (target.namespace, target.name, target.subresource);
-            return proxy::proxy(&self.front, request, &rest, raw).await;
+            if is_node_page {
+                return node_pages::serve(&self.front, request, target.proxied.as_deref()).await;
+            }
+            return proxy::proxy(&self.front, request, &target.proxied.unwrap_or_default(), raw).await;
         }
         let query = parameters::with_plain_booleans(path::query(raw.uri().query().unwrap_or("")));
         let get = |name: &str| query.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str());
@@ -220,7 +226,7 @@ impl Rest {
             Some("Object") => Include::Object,
             _ => Include::Metadata,
         };
-        let is_stream = ["log", "exec", "attach", "portforward", "metrics"].contains(&request.subresource.as_str());
+        let is_stream = ["log", "exec", "attach", "portforward"].contains(&request.subresource.as_str());
         let asked = if is_stream { "" } else { parameters::negotiate(accept(&headers))? };
         let (as_table, as_metadata) = (asked.contains("as=Table"), asked.contains("as=PartialObjectMetadata"));
         let is_apply = headers

@@ -39,10 +39,7 @@ pub(crate) fn parse<'a>(path: &'a str, view: &state::View) -> Target<'a> {
         ["namespaces", namespace, resource, name] => (*namespace, *resource, *name, ""),
         ["namespaces", namespace, resource, name, sub] => (*namespace, *resource, *name, *sub),
         ["namespaces", namespace, resource, name, "proxy", ..] => (*namespace, *resource, *name, "proxy"),
-        // The paths at which Prometheus configurations expect a kubelet.
-        ["nodes", name, "proxy", "metrics"] | ["nodes", name, "proxy", "metrics", "resource"] => {
-            ("", "nodes", *name, "metrics")
-        }
+        ["nodes", name, "proxy", ..] => ("", "nodes", *name, "proxy"),
         [resource] => ("", *resource, "", ""),
         [resource, name] => ("", *resource, *name, ""),
         [resource, name, sub] => ("", *resource, *name, *sub),

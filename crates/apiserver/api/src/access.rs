@@ -59,6 +59,7 @@ const OPERATIONS: &[(&str, &[Verb], Operation)] = &[
     ("portforward", OPENS, Operation::PortForward),
     ("proxy", &[Verb::Get, Verb::Create, Verb::Update, Verb::Patch, Verb::Delete], Operation::Proxy),
     ("metrics", &[Verb::Get], Operation::Metrics),
+    ("stats", &[Verb::Get], Operation::Metrics),
 ];
 
 impl Operation {

@@ -95,6 +95,7 @@ pub(crate) fn metrics(request: &Request, view: &View) -> Result<Step, Status> {
     Ok(Step::Worker(WorkerCall {
         node: find(request, view)?.key.name.to_string(),
         what: "metrics".into(),
+        params: request.params.clone(),
         ..WorkerCall::default()
     }))
 }

@@ -28,7 +28,6 @@ pub fn has_subresource(kind: &Kind, name: &str) -> bool {
 pub(crate) fn absent_subresource(kind: &Kind, name: &str) -> String {
     let what = match (kind.kind, name) {
         ("Pod", "resize") => "resizing pods in place is",
-        ("Node", "proxy") => "proxying to node paths other than metrics and metrics/resource is",
         _ => return "the server could not find the requested resource".into(),
     };
     format!("{what} not supported by this version")

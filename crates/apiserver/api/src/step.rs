@@ -72,6 +72,7 @@ fn decide(request: &Request, view: &View, context: &mut Context) -> Result<Step,
         Operation::IssueToken => crate::tokens::issue(request, view, context)?,
         Operation::Log | Operation::Exec => read::worker_call(request, view)?,
         Operation::PortForward => crate::connect::port_forward(request, view)?,
+        Operation::Proxy if kind.id == objects::registry::NODE => crate::connect::metrics(request, view)?,
         Operation::Proxy => crate::connect::proxy(request, view)?,
         Operation::Metrics => crate::connect::metrics(request, view)?,
     })

@@ -149,7 +149,7 @@ const READS: [&str; 3] = ["get", "list", "watch"];
 fn is_readable(attributes: &Attributes) -> bool {
     let (resource, subresource) = attributes.resource.split_once('/').unwrap_or((&attributes.resource, ""));
     resource != "secrets"
-        && ["", "status", "scale", "log", "metrics"].contains(&subresource)
+        && ["", "status", "scale", "log", "metrics", "stats"].contains(&subresource)
         && !attributes.resource.contains('*')
         && attributes.group != "*"
 }

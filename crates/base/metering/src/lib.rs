@@ -5,8 +5,10 @@
 pub mod documents;
 mod history;
 pub mod merge;
+mod page;
 
 pub use history::{FRESH_MS, History, Point};
+pub use page::Page;
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;

@@ -335,7 +335,11 @@ pub static KINDS: &[Kind] = &[
         schema: "io.k8s.api.core.v1.Node",
         define: define::<k::core::v1::Node>,
         strategy: node::STRATEGY,
-        subresources: &[("metrics", "Node", "v1", &["get"])],
+        subresources: &[
+            ("metrics", "Node", "v1", &["get"]),
+            ("proxy", "NodeProxyOptions", "v1", &["get"]),
+            ("stats", "Node", "v1", &["get"]),
+        ],
         has_status: true,
         selectable: &["spec.unschedulable"],
         columns: &[

@@ -138,6 +138,9 @@ pub(crate) struct Shared {
     pub(crate) renewed: watch::Sender<()>,
     /// The usage report that waits for the next heartbeat, or nothing.
     pub(crate) usage: Mutex<Vec<u8>>,
+    pub(crate) last_report: Mutex<metering::Report>,
+    /// The port on which the kubelet's monitoring pages are served, once it is open.
+    pub(crate) metrics_port: std::sync::OnceLock<u16>,
     pub(crate) ingress_counts: std::sync::OnceLock<Arc<netd::IngressCounts>>,
     /// Whether what runs here is known. Nothing that a master says is taken before.
     pub(crate) resumed: watch::Sender<bool>,
@@ -240,6 +243,8 @@ pub async fn run(options: Options, mut stop: watch::Receiver<bool>) {
         renewing: Mutex::default(),
         renewed: watch::Sender::default(),
         usage: Mutex::default(),
+        last_report: Mutex::default(),
+        metrics_port: std::sync::OnceLock::new(),
         ingress_counts: std::sync::OnceLock::new(),
         resumed: watch::Sender::new(false),
         saving: Mutex::default(),

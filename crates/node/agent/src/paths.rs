@@ -18,3 +18,8 @@ pub(crate) fn log_dir(shared: &Shared, uid: &str) -> PathBuf {
 pub(crate) fn log_file(container: &str, attempt: u32) -> String {
     format!("{container}/{attempt}.log")
 }
+
+/// A container's ID without a prefix such as `containerd://`.
+pub(crate) fn bare_id(id: &str) -> &str {
+    id.rsplit('/').next().unwrap_or(id)
+}

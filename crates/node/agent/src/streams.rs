@@ -29,7 +29,7 @@ pub(crate) async fn serve(shared: &Arc<Shared>, master: &str, open: pb::OpenStre
         "log" => log(shared, &open, &sender, &mut incoming).await,
         "exec" | "attach" => exec(shared, &open, &sender, &mut incoming).await,
         "search" => search(shared, &sender, &mut incoming).await,
-        "metrics" => metrics(shared, &sender).await,
+        "metrics" => metrics(shared, &open, &sender).await,
         "portforward" | "proxy" => crate::network::dial::carry(shared, &open, &sender, &mut incoming).await,
         other => Err((400, format!("this worker does not support stream type {other:?}"))),
     };
@@ -115,9 +115,11 @@ async fn log(
     }
 }
 
-async fn metrics(shared: &Arc<Shared>, sender: &mpsc::Sender<pb::Frame>) -> Result<(), Failed> {
+async fn metrics(shared: &Arc<Shared>, open: &pb::OpenStream, sender: &mpsc::Sender<pb::Frame>) -> Result<(), Failed> {
+    let name = param(open, "page").unwrap_or("worker");
+    let page = metering::Page::named(name).ok_or_else(|| (404, format!("this worker has no page {name:?}")))?;
     let shared = shared.clone();
-    let text = tokio::task::spawn_blocking(move || crate::monitor::scrape(&shared))
+    let text = tokio::task::spawn_blocking(move || crate::monitor::render(&shared, page))
         .await
         .map_err(|error| (500, error.to_string()))?;
     for piece in text.as_bytes().chunks(256 << 10) {

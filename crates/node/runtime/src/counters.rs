@@ -1,6 +1,6 @@
-//! The kernel's counters of CPU time, memory and network traffic.
+//! The kernel's counters of CPU time and memory.
 //!
-//! Sources: the kernel's admin-guide/cgroup-v2 and cgroup-v1/memory, proc_stat(5) and proc_pid_net(5).
+//! Sources: the kernel's admin-guide/cgroup-v2 and cgroup-v1/memory, and proc_stat(5).
 
 use crate::cgroup::Layout;
 use std::fs::read_to_string;
@@ -47,13 +47,6 @@ pub fn of_machine() -> Option<Counters> {
         cpu_ns: busy * 10_000_000,
         working_set: (field(&memory, "MemTotal:")? - field(&memory, "MemAvailable:")?) * 1024,
     })
-}
-
-/// Bytes received and sent on `eth0` in the network namespace of a cgroup's processes.
-pub fn network(group: &str) -> Option<(i64, i64)> {
-    let text = read_to_string(format!("/proc/{}/net/dev", crate::cgroup::processes(group).first()?)).ok()?;
-    let mut numbers = text.lines().find_map(|line| line.trim_start().strip_prefix("eth0:"))?.split_whitespace();
-    Some((numbers.next()?.parse().ok()?, numbers.nth(7)?.parse().ok()?))
 }
 
 #[cfg(test)]

@@ -14,6 +14,7 @@ mod process;
 pub mod process_id;
 pub mod reference;
 pub mod shim;
+pub mod statistics;
 #[cfg(test)]
 mod tests;
 

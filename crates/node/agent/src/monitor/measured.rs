@@ -1,0 +1,130 @@
+//! One measurement of the node and its pods, from which each page is rendered.
+
+use super::filesystems::{self, Space};
+use crate::{Shared, paths};
+use metering::Report;
+use objects::Timestamp;
+use runtime::counters::{self, Counters};
+use runtime::statistics::{self, Interface, Statistics};
+use runtime::{ContainerInfo, ContainerState, SandboxInfo, cgroup};
+
+#[derive(Default)]
+pub(super) struct Node {
+    pub(super) name: String,
+    pub(super) at: Timestamp,
+    pub(super) n_cpus: i64,
+    pub(super) memory_bytes: i64,
+    pub(super) counters: Counters,
+    /// Billionths of a core, in the last report.
+    pub(super) cpu_nano: i64,
+    /// The file system of the data directory.
+    pub(super) disk: Option<Space>,
+    pub(super) pods: Vec<Pod>,
+}
+
+/// A pod with at least one running container.
+#[derive(Default)]
+pub(super) struct Pod {
+    pub(super) namespace: String,
+    pub(super) name: String,
+    pub(super) uid: String,
+    /// `None` on the host's network.
+    pub(super) interface: Option<Interface>,
+    pub(super) containers: Vec<Container>,
+    pub(super) claims: Vec<Claim>,
+}
+
+#[derive(Default)]
+pub(super) struct Container {
+    pub(super) name: String,
+    /// Without the runtime's prefix.
+    pub(super) id: String,
+    pub(super) image: String,
+    pub(super) attempt: u32,
+    pub(super) started: Timestamp,
+    pub(super) cpu_nano: i64,
+    /// `None` with the process runtime.
+    pub(super) cgroup: Option<Cgroup>,
+}
+
+#[derive(Default)]
+pub(super) struct Cgroup {
+    pub(super) path: String,
+    pub(super) counters: Counters,
+    pub(super) statistics: Statistics,
+}
+
+pub(super) struct Claim {
+    pub(super) name: String,
+    /// The name of the volume in the pod.
+    pub(super) volume: String,
+    pub(super) space: Space,
+}
+
+impl Node {
+    pub(super) fn now(shared: &Shared) -> Node {
+        let (sandboxes, report) = (shared.worlds.borrow().clone(), shared.last_report.lock().clone());
+        let node = &shared.options.node;
+        Node {
+            name: node.name.clone(),
+            at: shared.now(),
+            n_cpus: node.machine.n_cpus,
+            memory_bytes: node.machine.memory_bytes,
+            counters: counters::of_machine().unwrap_or_default(),
+            cpu_nano: report.node.cpu_nano,
+            disk: filesystems::measure(&shared.options.dir),
+            pods: sandboxes.iter().filter_map(|sandbox| pod(shared, sandbox, &report)).collect(),
+        }
+    }
+}
+
+fn container(shared: &Shared, uid: &str, info: &ContainerInfo, report: &Report) -> Option<Container> {
+    let ContainerState::Running { started } = info.state else { return None };
+    let (root, layout) = (cgroup::root(), cgroup::layout(cgroup::root()));
+    let measure = |path: String| {
+        let counters = counters::of_cgroup(root, layout, &path)?;
+        Some(Cgroup { counters, statistics: statistics::of_cgroup(root, layout, &path), path })
+    };
+    let reported = report.pods.get(uid).and_then(|pod| pod.get(&info.name));
+    Some(Container {
+        name: info.name.clone(),
+        id: paths::bare_id(&info.id).into(),
+        image: info.image.clone(),
+        attempt: info.attempt,
+        started,
+        cpu_nano: reported.map_or(0, |amount| amount.cpu_nano),
+        cgroup: shared.options.runtime.cgroup(uid, &info.id).and_then(measure),
+    })
+}
+
+fn pod(shared: &Shared, sandbox: &SandboxInfo, report: &Report) -> Option<Pod> {
+    let assignment = shared.pods.lock().get(&sandbox.uid)?.subscribe();
+    // A pod that was force-deleted can still run while its successor has the same name.
+    if assignment.borrow().removed {
+        return None;
+    }
+    let containers: Vec<Container> =
+        sandbox.containers.iter().filter_map(|info| container(shared, &sandbox.uid, info, report)).collect();
+    let first = containers.first()?;
+    let mut interface = None;
+    if !sandbox.ips.contains(&shared.options.node.address) {
+        interface = first.cgroup.as_ref().and_then(|group| statistics::interface(&group.path));
+    }
+    let used: Vec<(String, String)> = objects::storage::claims_of(&assignment.borrow().pod)
+        .into_iter()
+        .map(|used| (used.claim.name.to_string(), used.volume.to_string()))
+        .collect();
+    let volumes = paths::volumes_dir(shared).join(&sandbox.uid);
+    let measure = |(name, volume): (String, String)| {
+        let space = filesystems::measure(&volumes.join(&volume))?;
+        Some(Claim { name, volume, space })
+    };
+    Some(Pod {
+        namespace: sandbox.namespace.clone(),
+        name: sandbox.name.clone(),
+        uid: sandbox.uid.clone(),
+        interface,
+        containers,
+        claims: used.into_iter().filter_map(measure).collect(),
+    })
+}
