@@ -5,6 +5,7 @@
 
 pub mod join_tokens;
 mod sec1;
+pub mod serving;
 mod standing;
 pub mod tls;
 pub mod token;

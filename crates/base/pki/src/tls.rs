@@ -16,7 +16,7 @@ pub fn install_provider() {
     drop(rustls::crypto::aws_lc_rs::default_provider().install_default());
 }
 
-fn parse(credential: &Credential) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), Error> {
+pub(crate) fn parse(credential: &Credential) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), Error> {
     let read = |error: rustls::pki_types::pem::Error| Error::Read(error.to_string());
     let chain = CertificateDer::pem_slice_iter(credential.certificate.as_bytes());
     let chain = chain.collect::<Result<Vec<_>, _>>().map_err(read)?;

@@ -64,6 +64,7 @@ fn worker_config(
         secondary_address: cluster.topology.ipv6_of(&cluster.topology.address(name)).and_then(|text| text.parse().ok()),
         resolv_conf,
         ingress: Default::default(),
+        metrics_port: None,
         masters,
         token: Some(token.into()),
         runtime: cluster.topology.runtime.clone(),

@@ -167,6 +167,15 @@ async fn containers(config: &WorkerConfig, dir: &DataDir) -> Result<Containers> 
     Ok(Containers { runtime: Arc::new(runtime), network: Some(network), daemon, guard })
 }
 
+/// `None` if the port is disabled, or the worker's address is a host name.
+fn metrics_port(config: &WorkerConfig) -> Result<Option<agent::MetricsPort>> {
+    const KUBELET_PORT: u16 = 10_250;
+    let (Ok(ip), port @ 1..) = (config.address.parse(), config.metrics_port.unwrap_or(KUBELET_PORT)) else {
+        return Ok(None);
+    };
+    Ok(Some(agent::MetricsPort { address: SocketAddr::new(ip, port), tls: Arc::new(pki::serving::self_signed(ip)?) }))
+}
+
 /// Checks the keys, and converts the caches to the current one.
 fn keys(config: &WorkerConfig, dir: &DataDir, is_new: bool) -> Result<at_rest::Keyring> {
     let stored = match agent::caches::key_ids(&dir.0) {
@@ -221,6 +230,8 @@ async fn serve(config: WorkerConfig, dir: DataDir, session_thread: tokio::runtim
         let credential = tls_dir.credential("worker").ok();
         pki::tls::tonic_client(credential.as_ref(), &tls_dir.ca().unwrap_or_else(|_| ca.clone()), "localhost")
     };
+    let has_containers = containers.network.is_some();
+    let metrics_port = if has_containers { metrics_port(&config)? } else { None };
     let options = agent::Options {
         node,
         addresses: config.masters,
@@ -239,6 +250,7 @@ async fn serve(config: WorkerConfig, dir: DataDir, session_thread: tokio::runtim
         guard: containers.guard,
         logs: config.logs.options()?,
         measures: true,
+        metrics_port,
         network: containers.network,
         clock: Arc::new(cli_support::now),
         boot_id,

@@ -38,6 +38,7 @@ pub use images::logins::read_auth_file;
 pub use logs::Options as LogOptions;
 pub use logs::shipping::Collector;
 pub use masters::{Incoming, Masters, TonicMasters};
+pub use monitor::port::MetricsPort;
 pub use netd::Options as NetworkOptions;
 pub use node::{Machine, NodeOptions};
 pub use podlife::Thresholds as ImageThresholds;
@@ -90,6 +91,7 @@ pub struct Options {
     pub logs: LogOptions,
     /// Whether usage is measured. A simulated worker has none.
     pub measures: bool,
+    pub metrics_port: Option<MetricsPort>,
     pub clock: Arc<dyn Fn() -> Timestamp + Send + Sync>,
     pub boot_id: String,
     /// `None` for a worker without a certificate, as in the simulator.
@@ -251,6 +253,7 @@ pub async fn run(options: Options, mut stop: watch::Receiver<bool>) {
         refreshing: tokio::sync::Mutex::default(),
     });
     let started_ms = shared.options.guard.as_ref().map_or(0, |guard| guard.now_ms());
+    let metrics_port = monitor::port::open(&shared).await;
     shared.check_health().await;
     assignments::remember_epoch(&shared);
     let poll = {
@@ -279,6 +282,7 @@ pub async fn run(options: Options, mut stop: watch::Receiver<bool>) {
             () = tasks::supervised(|| logs::retention::keep(&shared)) => {}
             () = tasks::supervised(|| logs::shipping::keep(&shared)) => {}
             () = tasks::supervised(|| monitor::keep(&shared)) => {}
+            () = tasks::supervised(|| monitor::port::keep(&shared, metrics_port.as_ref())) => {}
             () = tasks::supervised(|| images::keep_few(&shared)) => {}
             () = tasks::supervised(|| images::report(&shared)) => {}
             () = tasks::supervised(|| fence::keep(&shared, started_ms)) => {}

@@ -243,6 +243,9 @@ pub(crate) fn status(shared: &Shared) -> Value {
         conditions
             .insert(0, condition(objects::kinds::node::RUNTIME_UNAVAILABLE, true, "RuntimeNotResponding", &message));
     }
+    if let Some(port) = shared.metrics_port.get() {
+        status["daemonEndpoints"] = json!({"kubeletEndpoint": {"Port": port}});
+    }
     let images = shared.images.lock();
     if !images.is_empty() {
         status["images"] = images.clone().into();

@@ -225,6 +225,7 @@ impl Workers {
             guard: Some(Arc::new(guard)),
             protection: None,
             logs: agent::LogOptions::default(),
+            metrics_port: None,
             measures: false,
             keys: Default::default(),
             clock: Arc::new(move || weak.upgrade().map(|cluster| cluster.workers.now(worker)).unwrap_or_default()),

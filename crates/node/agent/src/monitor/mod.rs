@@ -4,6 +4,7 @@ mod cadvisor;
 mod filesystems;
 mod measured;
 mod own;
+pub(crate) mod port;
 mod summary;
 
 use crate::Shared;

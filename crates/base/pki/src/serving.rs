@@ -1,0 +1,17 @@
+//! TLS for a worker's metrics port.
+//!
+//! The certificate is self-signed, like a kubelet's. One from the cluster's CA would let a worker pose as a master.
+
+use crate::{Credential, Error, name};
+use rcgen::{CertificateParams, KeyPair};
+use rustls::ServerConfig;
+use std::net::IpAddr;
+
+/// An HTTP/1.1 server with a new key. It does not request client certificates.
+pub fn self_signed(address: IpAddr) -> Result<ServerConfig, Error> {
+    let (key, mut params) = (KeyPair::generate()?, CertificateParams::new([address.to_string()])?);
+    params.distinguished_name = name(&address.to_string(), None);
+    let credential = Credential { certificate: params.self_signed(&key)?.pem(), key: key.serialize_pem() };
+    let (chain, key) = crate::tls::parse(&credential)?;
+    Ok(ServerConfig::builder().with_no_client_auth().with_single_cert(chain, key)?)
+}

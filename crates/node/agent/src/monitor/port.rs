@@ -1,0 +1,143 @@
+//! The kubelet's port, on which a worker serves its monitoring pages and nothing else.
+//!
+//! The worker presents the caller's bearer token to a master, and asks whether its holder may get the page.
+
+use crate::{Shared, tasks};
+use bytes::Bytes;
+use http::{HeaderValue, Method, Request, Response, StatusCode, header};
+use http_body_util::Full;
+use hyper::body::Incoming;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use metering::Page;
+use objects::{Value, ValueExt, json};
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Semaphore;
+use tokio::task::JoinSet;
+use tokio_rustls::TlsAcceptor;
+use tokio_rustls::rustls::ServerConfig;
+
+const CONNECTIONS_MAX: usize = 64;
+/// Requests that are authorized or rendered at the same time.
+const REQUESTS_MAX: usize = 4;
+/// For the TLS handshake, and for a request's header.
+const HEAD_MAX: Duration = Duration::from_secs(5);
+/// For all of a connection, which carries one request.
+const CONNECTION_MAX: Duration = Duration::from_secs(30);
+const REVIEW_MAX: Duration = Duration::from_secs(2);
+const RETRY_AFTER: Duration = Duration::from_secs(1);
+
+/// Where the pages are served.
+pub struct MetricsPort {
+    pub address: SocketAddr,
+    pub tls: Arc<ServerConfig>,
+}
+
+type Refusal = (StatusCode, String);
+
+/// Opens the port. The worker runs without it if that fails.
+pub(crate) async fn open(shared: &Shared) -> Option<TcpListener> {
+    let address = shared.options.metrics_port.as_ref()?.address;
+    match TcpListener::bind(address).await {
+        Ok(listener) => {
+            shared.metrics_port.get_or_init(|| address.port());
+            Some(listener)
+        }
+        Err(error) => {
+            tracing::warn!(%address, %error, "metricsPort: cannot listen; specify another port, or 0 to disable it");
+            None
+        }
+    }
+}
+
+pub(crate) async fn keep(shared: &Arc<Shared>, listener: Option<&TcpListener>) {
+    let (Some(listener), Some(port)) = (listener, &shared.options.metrics_port) else {
+        return std::future::pending().await;
+    };
+    let (mut connections, turns) = (JoinSet::new(), Arc::new(Semaphore::new(REQUESTS_MAX)));
+    loop {
+        tokio::select! {
+            Some(_) = connections.join_next() => {}
+            accepted = listener.accept(), if connections.len() < CONNECTIONS_MAX => {
+                let Ok((stream, _)) = accepted else {
+                    tokio::time::sleep(RETRY_AFTER).await;
+                    continue;
+                };
+                let tls = TlsAcceptor::from(port.tls.clone());
+                let served = serve(shared.clone(), turns.clone(), tls, stream);
+                connections.spawn(tasks::of_pod(async { drop(tokio::time::timeout(CONNECTION_MAX, served).await) }));
+            }
+        }
+    }
+}
+
+async fn serve(shared: Arc<Shared>, turns: Arc<Semaphore>, tls: TlsAcceptor, stream: TcpStream) -> io::Result<()> {
+    let stream = tokio::time::timeout(HEAD_MAX, tls.accept(stream)).await??;
+    let service = hyper::service::service_fn(|request: Request<Incoming>| {
+        let (shared, turns) = (shared.clone(), turns.clone());
+        async move {
+            let _turn = turns.acquire().await;
+            let (status, content_type, body) = match respond(&shared, &request.into_parts().0).await {
+                Ok((page, body)) => (StatusCode::OK, page.content_type(), body),
+                Err((status, why)) => (status, "text/plain", why),
+            };
+            Response::builder()
+                .status(status)
+                .header(header::CONTENT_TYPE, content_type)
+                .body(Full::new(Bytes::from(body)))
+        }
+    });
+    let mut builder = hyper::server::conn::http1::Builder::new();
+    builder.timer(TokioTimer::new()).header_read_timeout(HEAD_MAX).keep_alive(false);
+    builder.serve_connection(TokioIo::new(stream), service).await.map_err(io::Error::other)
+}
+
+async fn respond(shared: &Arc<Shared>, request: &http::request::Parts) -> Result<(Page, String), Refusal> {
+    let Some(token) = request.headers.get(header::AUTHORIZATION) else {
+        return Err((StatusCode::UNAUTHORIZED, "a bearer token is required".into()));
+    };
+    let (&Method::GET, Some(page)) = (&request.method, Page::at(request.uri.path())) else {
+        let why = "this port serves only GET /metrics, /metrics/cadvisor, /metrics/resource and /stats/summary";
+        return Err((StatusCode::NOT_FOUND, why.into()));
+    };
+    authorize(shared, token, page).await?;
+    let shared = shared.clone();
+    let body = tasks::off_thread(move || super::render(&shared, page)).await;
+    Ok((page, body.ok_or((StatusCode::INTERNAL_SERVER_ERROR, "cannot render the page".into()))?))
+}
+
+async fn review(shared: &Shared, master: &str, token: &HeaderValue, page: Page) -> io::Result<Response<Bytes>> {
+    let trust = outbound::Trust::bundle(&tokio::fs::read(shared.options.dir.join("ca.crt")).await?)?;
+    let url = outbound::parse_url("https://localhost/apis/authorization.k8s.io/v1/selfsubjectaccessreviews")?;
+    let node = &shared.options.node.name;
+    let attributes = json!({"verb": "get", "resource": "nodes", "subresource": page.subresource(), "name": node});
+    let body = json!({
+        "apiVersion": "authorization.k8s.io/v1", "kind": "SelfSubjectAccessReview",
+        "spec": {"resourceAttributes": attributes},
+    });
+    let mut request = outbound::post(url, "application/json", body.to_string());
+    request.headers_mut().insert(header::AUTHORIZATION, token.clone());
+    let call = outbound::Call { trust: Some(trust), ..outbound::Call::within(REVIEW_MAX) };
+    call.send_over(TcpStream::connect(master), request).await
+}
+
+async fn authorize(shared: &Shared, token: &HeaderValue, page: Page) -> Result<(), Refusal> {
+    for master in &shared.options.addresses {
+        let Ok(response) = review(shared, master, token, page).await else { continue };
+        if response.status() == StatusCode::UNAUTHORIZED {
+            return Err((StatusCode::UNAUTHORIZED, "the bearer token is not valid".into()));
+        }
+        if !response.status().is_success() {
+            continue;
+        }
+        let result: Value = serde_json::from_slice(response.body()).unwrap_or_default();
+        if result.at("status.allowed") == true {
+            return Ok(());
+        }
+        return Err((StatusCode::FORBIDDEN, format!("the caller cannot get nodes/{}", page.subresource())));
+    }
+    Err((StatusCode::SERVICE_UNAVAILABLE, "no master is available to authorize the request".into()))
+}
