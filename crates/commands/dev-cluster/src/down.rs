@@ -36,6 +36,7 @@ pub(super) fn down(dir: &Path) -> Result<()> {
             let state = data.run_dir()?;
             clean_up(&state, &data.cgroup()?);
             leftovers::remove_dir(&state)?;
+            runtime::host_logs::remove_all(&data.path("logs")).context("removing the logs of pods")?;
         }
     }
     unmount_below(&cluster.dir.join("nodes"));

@@ -269,6 +269,10 @@ pub struct Logs {
     pub collector_format: String,
     /// HTTP headers for the collector, such as `Authorization`. Default: none.
     pub collector_headers: BTreeMap<String, String>,
+    /// Absolute path of the directory in whose `pods` and `containers` log agents find the logs. An empty string keeps the
+    /// logs in `dataDir`. Ignored by the process runtime. Default: `/var/log`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub host_dir: Option<PathBuf>,
 }
 
 impl Default for Logs {
@@ -280,6 +284,7 @@ impl Default for Logs {
             collector_url: None,
             collector_format: "jsonl".into(),
             collector_headers: BTreeMap::new(),
+            host_dir: None,
         }
     }
 }
@@ -302,7 +307,12 @@ impl Logs {
         )
         .context("logs.collectorHeaders")?;
         let collector = url.map(|url| agent::Collector { url, is_otlp: self.collector_format == "otlp", headers });
+        let host_dir = self.host_dir.clone().unwrap_or_else(|| "/var/log".into());
+        if !host_dir.is_absolute() && !host_dir.as_os_str().is_empty() {
+            bail!("logs.hostDir: {host_dir:?} must be an absolute path, or empty");
+        }
         Ok(agent::LogOptions {
+            host_dir: host_dir.is_absolute().then_some(host_dir),
             file_bytes: size as u64,
             n_files: self.max_files,
             retention: Duration::from_secs(self.retention_seconds.into()),

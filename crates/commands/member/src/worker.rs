@@ -232,6 +232,10 @@ async fn serve(config: WorkerConfig, dir: DataDir, session_thread: tokio::runtim
     };
     let has_containers = containers.network.is_some();
     let metrics_port = if has_containers { metrics_port(&config)? } else { None };
+    let mut logs = config.logs.options()?;
+    if !has_containers {
+        logs.host_dir = None;
+    }
     let options = agent::Options {
         node,
         addresses: config.masters,
@@ -248,7 +252,7 @@ async fn serve(config: WorkerConfig, dir: DataDir, session_thread: tokio::runtim
         can_mount: containers.network.is_some(),
         protection: containers.network.is_some().then_some(config.eviction.protection()?),
         guard: containers.guard,
-        logs: config.logs.options()?,
+        logs,
         measures: true,
         metrics_port,
         network: containers.network,

@@ -240,7 +240,13 @@ fn remove_leavings(shared: &Shared) {
             if shared.pods.lock().contains_key(uid) || crate::logs::retention::is_retained(&path) {
                 continue;
             }
-            let removed = if path.is_dir() { volumes::remove(&path) } else { std::fs::remove_file(&path) };
+            let removed = if path.is_symlink() && path.starts_with(paths::logs_dir(shared)) {
+                runtime::host_logs::remove(&path)
+            } else if path.is_dir() {
+                volumes::remove(&path)
+            } else {
+                std::fs::remove_file(&path)
+            };
             if let Err(error) = removed {
                 tracing::warn!(%error, path = %path.display(), "failed to remove leftover pod files");
             }

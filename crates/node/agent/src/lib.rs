@@ -279,6 +279,7 @@ pub async fn run(options: Options, mut stop: watch::Receiver<bool>) {
             () = poll => {}
             () = tasks::supervised(|| network::keep(&shared)) => {}
             () = tasks::supervised(|| logs::rotation::keep(&shared)) => {}
+            () = tasks::supervised(|| logs::host::keep(&shared)) => {}
             () = tasks::supervised(|| logs::retention::keep(&shared)) => {}
             () = tasks::supervised(|| logs::shipping::keep(&shared)) => {}
             () = tasks::supervised(|| monitor::keep(&shared)) => {}

@@ -454,7 +454,7 @@ impl Task<'_> {
         {
             return;
         }
-        if let Err(error) = tasks::blocking(|| std::fs::remove_dir_all(&logs))
+        if let Err(error) = tasks::blocking(|| runtime::host_logs::remove(&logs))
             && error.kind() != std::io::ErrorKind::NotFound
         {
             tracing::warn!(%error, path = %logs.display(), "removing the logs of a pod failed");
@@ -507,7 +507,12 @@ impl Task<'_> {
         match action {
             Action::StartSandbox { attempt } => {
                 let started = match self.sandbox_spec(attempt) {
-                    Ok(spec) => runtime.start_sandbox(&spec).await.map_err(|error| error.to_string()),
+                    Ok(spec) => {
+                        let pod =
+                            runtime::host_logs::Pod { namespace: &spec.namespace, name: &spec.name, uid: &spec.uid };
+                        logs::host::prepare(self.shared, pod);
+                        runtime.start_sandbox(&spec).await.map_err(|error| error.to_string())
+                    }
                     Err(why) => Err(why),
                 };
                 match started {

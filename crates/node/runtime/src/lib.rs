@@ -8,6 +8,7 @@ pub mod containerd;
 pub mod counters;
 pub mod files;
 pub mod guard;
+pub mod host_logs;
 pub mod image;
 pub mod inherited;
 mod process;

@@ -1,6 +1,7 @@
 //! CRI log files, one `TIME STREAM F|P TEXT` line each, and reading the log of one container.
 
 mod cursor;
+pub(crate) mod host;
 mod lines;
 pub(crate) mod retention;
 pub(crate) mod rotation;
@@ -28,11 +29,13 @@ pub struct Options {
     /// How long the logs of a deleted pod are kept.
     pub retention: Duration,
     pub collector: Option<shipping::Collector>,
+    /// Where log agents expect `pods/` and `containers/`. `None` keeps the logs in the data directory.
+    pub host_dir: Option<std::path::PathBuf>,
 }
 
 impl Default for Options {
     fn default() -> Options {
-        Options { file_bytes: 10 << 20, n_files: 5, retention: Duration::ZERO, collector: None }
+        Options { file_bytes: 10 << 20, n_files: 5, retention: Duration::ZERO, collector: None, host_dir: None }
     }
 }
 

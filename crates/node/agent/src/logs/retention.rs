@@ -82,9 +82,10 @@ fn remove_expired(shared: &Shared, age_max: Duration) -> bool {
     retained.sort();
     let (mut total, mut has_removed) = (0, false);
     for (i, (age, uid)) in retained.into_iter().enumerate() {
-        total += crate::volumes::usage::measure(&logs, std::slice::from_ref(&uid))[&uid];
+        // The final dot follows the link to the host's log directory.
+        total += crate::volumes::usage::measure(&logs, &[format!("{uid}/.")]).values().sum::<i64>();
         if age >= age_max || i >= PODS_MAX || total > BYTES_MAX {
-            has_removed |= std::fs::remove_dir_all(logs.join(uid)).is_ok();
+            has_removed |= runtime::host_logs::remove(&logs.join(uid)).is_ok();
         }
     }
     has_removed
