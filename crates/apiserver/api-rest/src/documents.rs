@@ -56,10 +56,10 @@ pub(crate) fn serve(view: &View, address: &str, parts: &[&str], headers: &Header
             document(installed.into_iter().find(|one| one["name"] == *group).or_else(|| discovery::group(group, view)))
         }
         ["apis", group, version] => document(discovery::resources(group, version, view)),
-        ["openapi", "v2"] => typed(
-            Response::new(Body::from(openapi::EMPTY_V2_PROTOBUF)),
-            "application/com.github.proto-openapi.spec.v2.v1.0+protobuf",
-        ),
+        ["openapi", "v2"] => {
+            let (body, content_type) = crate::swagger::negotiate(accept(headers));
+            typed(Response::new(Body::from(body)), content_type)
+        }
         ["openapi", "v3"] => document(Some(openapi::index(view))),
         ["openapi", "v3", rest @ ..] if let Some(json) = openapi::document(&rest.join("/"), view) => {
             Ok(json_response(200, json))

@@ -19,6 +19,7 @@ mod protobuf;
 mod proxy;
 mod spdy;
 mod stream;
+mod swagger;
 mod upgrade;
 
 use api::table::{self, Include};

@@ -15,6 +15,7 @@ pub mod disruption;
 pub mod events;
 mod list;
 pub mod openapi;
+pub mod openapi_v2;
 mod outcome;
 mod read;
 mod replay;

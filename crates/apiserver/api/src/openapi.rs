@@ -135,7 +135,7 @@ fn render(served: &[Served], (group, version): (&str, &str), view: &View) -> Opt
 }
 
 /// Adds the patch strategies and list types, which the schemas lack.
-fn mark_merge_facts(name: &str, definition: &mut Value) {
+pub(crate) fn mark_merge_facts(name: &str, definition: &mut Value) {
     let Some(properties) = definition.get_mut("properties").and_then(Value::as_object_mut) else { return };
     for (field, schema) in properties {
         let Some(facts) = fields::by_schema(name).and_then(|ty| ty.field(field)) else { continue };
@@ -154,7 +154,7 @@ fn mark_merge_facts(name: &str, definition: &mut Value) {
 }
 
 /// Only the names of a kind's fields are Kubernetes': there an object's metadata is not required.
-fn let_metadata_be_absent(definition: &mut Value) {
+pub(crate) fn let_metadata_be_absent(definition: &mut Value) {
     let is_object = definition.pointer("/properties/apiVersion").is_some();
     if let Some(required) = definition.get_mut("required").and_then(Value::as_array_mut).filter(|_| is_object) {
         required.retain(|field| field != "metadata");
@@ -165,7 +165,3 @@ fn let_metadata_be_absent(definition: &mut Value) {
         }
     }
 }
-
-/// An OpenAPI v2 document in protobuf that says nothing: the field `swagger` = "2.0". kubectl reads
-/// it and falls back to what it knows; a 404 would fail its handling of lists.
-pub const EMPTY_V2_PROTOBUF: &[u8] = &[0x0A, 0x03, b'2', b'.', b'0'];
