@@ -23,6 +23,7 @@ mod request;
 mod review;
 pub mod roles;
 mod step;
+pub mod system_objects;
 pub mod table;
 pub mod tokens;
 pub mod watch;

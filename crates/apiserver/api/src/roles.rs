@@ -130,7 +130,7 @@ pub fn reconciled(stored: &Value, default: &Value) -> Value {
     }
     let covers = |rule: &Value, wanted: &Value| {
         let has = |field: &str| wanted.items(field).iter().all(|item| rule.items(field).contains(item));
-        rule.items("resourceNames").is_empty()
+        (rule.items("resourceNames").is_empty() || rule.at("resourceNames") == wanted.at("resourceNames"))
             && ["apiGroups", "resources", "nonResourceURLs", "verbs"].into_iter().all(has)
     };
     let rules = stored.items("rules");

@@ -13,7 +13,7 @@ pub(crate) async fn ensure(front: &Front, leader: LeaderId) -> Result<(), Failur
     let namespaces = api::admission::SYSTEM_NAMESPACES.map(|name| json!({"metadata": {"name": name}}));
     let first = namespaces.map(|object| (registry::NAMESPACE, object));
     let then = api::roles::defaults().into_iter().map(|object| (registry::CLUSTER_ROLE, object));
-    let objects: Vec<(KindId, Value)> = first.into_iter().chain(then).collect();
+    let objects: Vec<(KindId, Value)> = first.into_iter().chain(then).chain(api::system_objects::all()).collect();
     for (kind, object) in objects {
         let view = front.store.view();
         if let Some(stored) = view.get(&Key::new(kind, "", object.text("metadata.name"))) {

@@ -34,9 +34,6 @@ pub(crate) fn is_needed(key: &Key) -> bool {
     is_system_namespace || in_system && is_one
 }
 
-const SYSTEM_PRIORITIES: [(&str, i64); 2] =
-    [("system-cluster-critical", 2_000_000_000), ("system-node-critical", 2_000_001_000)];
-
 /// What a new object is given before it is validated.
 /// Running it again changes nothing, so it runs both before and after the webhooks.
 pub(crate) fn complete(kind: &Kind, object: &mut Value, view: &View, rng: &mut stdx::Rng) -> Result<(), Status> {
@@ -407,7 +404,7 @@ fn admit_priority(pod: &mut Value, view: &View) -> Result<(), Status> {
     } else if let Some(record) = view.get(&Key::new(registry::PRIORITY_CLASS, "", &class)) {
         let class = record.value();
         (class.at("value").as_i64().unwrap_or(0), class.text("preemptionPolicy").to_string())
-    } else if let Some((_, priority)) = SYSTEM_PRIORITIES.iter().find(|(name, _)| *name == class) {
+    } else if let Some((_, priority)) = crate::system_objects::PRIORITIES.iter().find(|(name, _)| *name == class) {
         (*priority, String::new())
     } else {
         let why = format!("no PriorityClass with name {class} was found");
