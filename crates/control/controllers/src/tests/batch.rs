@@ -137,3 +137,13 @@ fn a_schedule_follows_its_time_zone() {
     let (mut cluster, cron) = cron(json!({"schedule": "0 9 * * *", "timeZone": "Asia/Kolkata"}));
     assert_eq!(cluster.jump(24 * 60 * MINUTE).field(&cron, "status.lastScheduleTime"), "2023-11-15T03:30:00Z");
 }
+
+#[test]
+fn a_job_runs_as_many_pods_as_its_quota_allows() {
+    let mut cluster = Cluster::at_level_2();
+    cluster.add(registry::RESOURCE_QUOTA, "q", json!({"spec": {"hard": {"pods": "3"}}}), json!({}));
+    cluster.add(registry::JOB, "j", job_spec(), json!({"spec": {"completions": 5, "parallelism": 5}}));
+    assert_eq!(cluster.active().len(), 3);
+    let events = cluster.keys(registry::EVENT);
+    assert_eq!(events.iter().filter(|event| cluster.field(event, "reason") == "SuccessfulCreate").count(), 3);
+}
