@@ -127,3 +127,11 @@ fn only_a_change_of_referenced_data_starts_a_rollout() {
         [1, 1, 2]
     );
 }
+
+#[test]
+fn a_canary_that_is_paused_at_a_step_follows_its_replicas() {
+    let (mut cluster, web) = deployed(json!({CANARY: "50%:manual,100%"}));
+    cluster.set_image(&web, "i:2").run_all().patch(&web, json!({"spec": {"paused": true}}));
+    let (n_old, n_new, _) = cluster.patch(&web, json!({"spec": {"replicas": 16}})).run_all().stage(&web);
+    assert_eq!((n_old, n_new), (8, 8));
+}

@@ -186,8 +186,13 @@ pub(crate) fn reconcile(key: &Key, context: &mut Context) -> Plan {
     let scales_only = rollout.paused || (rollout.is_scaled_elsewhere() && !has_step);
     let mut created = None;
     if scales_only {
-        if !has_step {
-            rollout.scale_in_proportion();
+        match (rollout.guidance.bounds, rollout.newest) {
+            (Some(bounds), Some(newest)) if rollout.is_scaled_elsewhere() => {
+                let (stable, n_stable) = bounds.old;
+                (rollout.sets[newest].replicas, rollout.sets[stable].replicas) = (bounds.new, n_stable);
+            }
+            (Some(_), Some(_)) => {}
+            _ => rollout.scale_in_proportion(),
         }
     } else if rollout.recreates {
         let waits = rollout.retire() || old_pods_left(&rollout, context);
