@@ -10,6 +10,8 @@ use std::time::Duration;
 
 /// Longer than any line, which the runtime splits at 16 KiB.
 const BLOCK: usize = 64 << 10;
+/// Longer than the time, the stream and the tag of a record.
+const HEADER_MAX: u64 = 64;
 /// The runtime can finish a write to a rotated file just after it has created the next one.
 const HANDOVER: Duration = Duration::from_millis(50);
 
@@ -41,19 +43,26 @@ impl Cursor {
         Ok(Cursor { path: path.into(), files: open_all(path)?, offset: 0, end: None })
     }
 
-    /// Before the last `n` complete lines.
+    /// Before the last `n` lines. The runtime stores a long line as several records.
     pub(super) fn at_tail(path: &Path, n: usize) -> io::Result<Cursor> {
         let (mut cursor, mut n_seen, mut block) = (Cursor::at_start(path)?, 0, Vec::new());
         for index in (0..cursor.files.len()).rev() {
-            let mut end = cursor.files[index].metadata()?.len();
+            let length = cursor.files[index].metadata()?.len();
+            // The end of the record whose start comes next.
+            let (mut end, mut record_end) = (length, None);
             while end > 0 {
                 let start = end.saturating_sub(BLOCK as u64);
-                block.resize((end - start) as usize, 0);
+                block.resize((length.min(end + HEADER_MAX) - start) as usize, 0);
                 cursor.files[index].read_exact_at(&mut block, start)?;
-                for (at, _) in block.iter().enumerate().rev().filter(|(_, byte)| **byte == b'\n') {
+                let breaks = (0..(end - start) as usize).rev().filter(|at| block[*at] == b'\n');
+                for at in breaks.map(|at| at + 1).chain((start == 0).then_some(0)) {
+                    let Some(offset) = record_end.replace(start + at as u64) else { continue };
+                    if n_seen > 0 && super::is_piece(&block[at..]) {
+                        continue;
+                    }
                     if n_seen == n {
                         cursor.files.drain(..index);
-                        return Ok(Cursor { offset: start + at as u64 + 1, ..cursor });
+                        return Ok(Cursor { offset, ..cursor });
                     }
                     n_seen += 1;
                 }
@@ -133,5 +142,17 @@ mod tests {
         std::fs::remove_file(dir.path().join("0.log.1")).unwrap();
         let rest = |cursor: &mut Cursor| (0..5).flat_map(|_| cursor.read().unwrap()).collect::<Vec<u8>>();
         assert_eq!((rest(&mut cursor), rest(&mut fixed)), (b"half done\nb\nc\n".to_vec(), b"a\n".to_vec()));
+    }
+
+    #[test]
+    fn a_tail_starts_at_the_first_piece_of_a_long_line() {
+        let dir = tempfile::tempdir().unwrap();
+        let (path, long) = (dir.path().join("0.log"), "t stdout P b\nt stdout P c\nt stdout F d\n");
+        std::fs::write(&path, format!("t stdout F a\n{long}t stdout F e\n")).unwrap();
+        let tail = |n| String::from_utf8(Cursor::at_tail(&path, n).unwrap().read().unwrap()).unwrap();
+        assert_eq!(
+            [tail(0), tail(1), tail(2)],
+            [String::new(), "t stdout F e\n".into(), format!("{long}t stdout F e\n")]
+        );
     }
 }
