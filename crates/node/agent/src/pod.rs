@@ -226,6 +226,18 @@ pub(crate) async fn live(shared: &Arc<Shared>, mut assigned: watch::Receiver<Ass
     }
 }
 
+/// A status that names the generation of the pod that it describes.
+fn observed_at(status: &Value, generation: &Value) -> Value {
+    let mut status = status.clone();
+    if !generation.is_null() {
+        status.set("observedGeneration", generation.clone());
+        for condition in status.get_mut("conditions").and_then(Value::as_array_mut).into_iter().flatten() {
+            condition.set("observedGeneration", generation.clone());
+        }
+    }
+    status
+}
+
 impl Task<'_> {
     /// Takes up what woke the pod.
     async fn hear(&mut self, wake: Wake) {
@@ -385,7 +397,8 @@ impl Task<'_> {
         if self.assignment.removed {
             return;
         }
-        let news = (self.shared.newest.lock().0, step.status.clone(), step.stopped);
+        let status = observed_at(&step.status, self.assignment.pod.at("metadata.generation"));
+        let news = (self.shared.newest.lock().0, status, step.stopped);
         if self.reported.as_ref() == Some(&news) {
             return;
         }
@@ -398,7 +411,7 @@ impl Task<'_> {
             name: pod.text("metadata.name").into(),
             uid: self.uid.clone(),
             sequence: self.sequence,
-            status: step.status.to_string().into(),
+            status: news.1.to_string().into(),
             stopped: step.stopped,
         });
         self.reported = Some(news);
