@@ -111,7 +111,9 @@ impl Rest {
         let caller = request.extensions().get::<Caller>().and_then(|caller| caller.0.clone());
         let path = request.uri().path().to_string();
         match path.as_str() {
-            "/healthz" | "/livez" => return Ok(Response::new("ok".into())),
+            "/healthz" | "/livez" | "/healthz/ping" | "/livez/ping" | "/readyz/ping" => {
+                return Ok(Response::new("ok".into()));
+            }
             "/readyz" => {
                 return match (self.ready)() {
                     true => Ok(Response::new("ok".into())),
@@ -148,11 +150,15 @@ impl Rest {
                 .authorize_path(&identity, &origin, "/metrics")
                 .map(|()| monitoring::targets(&self.front, &request));
         }
-        if path == "/metrics" && request.method() == Method::GET {
+        if ["/metrics", "/metrics/slis"].contains(&path.as_str()) && request.method() == Method::GET {
             self.authorize_path(&identity, &origin, &path)?;
             return Ok(axum::response::IntoResponse::into_response((
                 [(header::CONTENT_TYPE, telemetry::CONTENT_TYPE)],
-                (self.metrics)(),
+                if path == "/metrics" {
+                    (self.metrics)()
+                } else {
+                    telemetry::health_checks(&[("leader", (self.ready)())])
+                },
             )));
         }
         let mut target = path::parse(&path, &self.front.store.view());

@@ -56,7 +56,7 @@ pub fn defaults() -> Vec<Value> {
     ]);
     let mut roles = vec![json!({"metadata": {"name": "cluster-admin"}, "rules": everything})];
     let scraping = json!([
-        {"nonResourceURLs": ["/metrics"], "verbs": ["get"]}, {"apiGroups": [""], "resources": ["nodes", "nodes/metrics"], "verbs": READ},
+        {"nonResourceURLs": ["/metrics", "/metrics/slis"], "verbs": ["get"]}, {"apiGroups": [""], "resources": ["nodes", "nodes/metrics"], "verbs": READ},
     ]);
     roles.push(json!({"metadata": {"name": "system:monitoring"}, "rules": scraping}));
     let reviews = [("authentication.k8s.io", "tokenreviews"), ("authorization.k8s.io", "subjectaccessreviews")];

@@ -10,12 +10,15 @@ pub enum Page {
     /// The same without the series of containers.
     Kubelet,
     Cadvisor,
+    Probes,
+    Health,
     /// The kubelet's summary API, in JSON.
     Summary,
 }
 
 impl Page {
-    const ALL: [Page; 5] = [Page::Worker, Page::Resource, Page::Kubelet, Page::Cadvisor, Page::Summary];
+    const ALL: [Page; 7] =
+        [Page::Worker, Page::Resource, Page::Kubelet, Page::Cadvisor, Page::Probes, Page::Health, Page::Summary];
 
     /// The name by which a master requests the page.
     pub fn name(self) -> &'static str {
@@ -24,6 +27,8 @@ impl Page {
             Page::Resource => "resource",
             Page::Kubelet => "kubelet",
             Page::Cadvisor => "cadvisor",
+            Page::Probes => "probes",
+            Page::Health => "health",
             Page::Summary => "summary",
         }
     }
@@ -39,6 +44,8 @@ impl Page {
             "/metrics" => Some(Page::Kubelet),
             "/metrics/resource" => Some(Page::Resource),
             "/metrics/cadvisor" => Some(Page::Cadvisor),
+            "/metrics/probes" => Some(Page::Probes),
+            "/metrics/slis" => Some(Page::Health),
             "/stats/summary" => Some(Page::Summary),
             _ => None,
         }

@@ -67,6 +67,16 @@ impl Scrape {
     }
 }
 
+/// The page `/metrics/slis` of a Kubernetes component, given the name and the result of each check.
+pub fn health_checks(checks: &[(&str, bool)]) -> String {
+    let mut scrape = Scrape::default();
+    for (name, passes) in checks {
+        let labels = [("name", *name), ("type", "healthz")];
+        scrape.add("kubernetes_healthcheck", "Whether a health check passes.", &labels, (*passes).into());
+    }
+    scrape.text()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

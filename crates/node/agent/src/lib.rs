@@ -140,6 +140,7 @@ pub(crate) struct Shared {
     pub(crate) renewed: watch::Sender<()>,
     /// The usage report that waits for the next heartbeat, or nothing.
     pub(crate) usage: Mutex<Vec<u8>>,
+    pub(crate) probe_counts: Arc<monitor::probes::Counts>,
     pub(crate) last_report: Mutex<metering::Report>,
     /// The port on which the kubelet's monitoring pages are served, once it is open.
     pub(crate) metrics_port: std::sync::OnceLock<u16>,
@@ -245,6 +246,7 @@ pub async fn run(options: Options, mut stop: watch::Receiver<bool>) {
         renewing: Mutex::default(),
         renewed: watch::Sender::default(),
         usage: Mutex::default(),
+        probe_counts: Arc::default(),
         last_report: Mutex::default(),
         metrics_port: std::sync::OnceLock::new(),
         ingress_counts: std::sync::OnceLock::new(),

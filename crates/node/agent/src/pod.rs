@@ -564,8 +564,13 @@ impl Task<'_> {
             },
             Action::Probe { container, id, kind } => {
                 let (spec, answers, ip) = (self.container(&container), self.answers.clone(), self.ip(world));
+                let (counts, uid) =
+                    (self.shared.options.measures.then(|| self.shared.probe_counts.clone()), self.uid.clone());
                 self.ask(async move {
                     let answer = probe::ask(&*runtime, &spec, &id, kind, &ip).await;
+                    if let Some(counts) = counts {
+                        counts.add(&uid, &container, kind, &answer);
+                    }
                     drop(answers.send((container, id, kind, answer)).await);
                 });
                 return false;

@@ -5,6 +5,7 @@ mod filesystems;
 mod measured;
 mod own;
 pub(crate) mod port;
+pub(crate) mod probes;
 mod summary;
 
 use crate::Shared;
@@ -89,6 +90,7 @@ pub(crate) async fn keep(shared: &Arc<Shared>) {
     let mut samples = VecDeque::new();
     loop {
         let (sandboxes, own) = (shared.worlds.borrow().clone(), shared.clone());
+        shared.probe_counts.retain(|uid| sandboxes.iter().any(|sandbox| sandbox.uid == uid));
         let seen = sandboxes.clone();
         let Some(now) = crate::tasks::off_thread(move || sample(&own, &seen)).await else { continue };
         if let Some((oldest, previous)) = samples.front().zip(samples.back()) {
@@ -108,6 +110,8 @@ pub(crate) fn render(shared: &Shared, page: Page) -> String {
     match page {
         Page::Worker | Page::Resource | Page::Kubelet => own::scrape(shared, &measured, page),
         Page::Cadvisor => cadvisor::scrape(&measured),
+        Page::Probes => shared.probe_counts.scrape(&measured),
+        Page::Health => telemetry::health_checks(&[("ping", true), ("runtime", shared.health.borrow().is_none())]),
         Page::Summary => summary::document(&measured).to_string(),
     }
 }

@@ -100,7 +100,7 @@ async fn respond(shared: &Arc<Shared>, request: &http::request::Parts) -> Result
         return Err((StatusCode::UNAUTHORIZED, "a bearer token is required".into()));
     };
     let (&Method::GET, Some(page)) = (&request.method, Page::at(request.uri.path())) else {
-        let why = "this port serves only GET /metrics, /metrics/cadvisor, /metrics/resource and /stats/summary";
+        let why = "this port serves only GET /metrics, /metrics/{cadvisor,probes,resource,slis} and /stats/summary";
         return Err((StatusCode::NOT_FOUND, why.into()));
     };
     authorize(shared, token, page).await?;
