@@ -73,6 +73,13 @@ pub(crate) fn expired(error: ListError) -> Status {
     }
 }
 
+/// In a continue token: the list goes on at whichever revision is current.
+const CURRENT: Revision = Revision(0);
+
+fn token(revision: Revision, last: &Key) -> String {
+    URL_SAFE_NO_PAD.encode(format!("{revision}\n{}\n{}", last.namespace, last.name))
+}
+
 fn parse_token(token: &str, request: &Request) -> Result<(Revision, Key), Status> {
     let invalid = || Status::bad_request("continue key is not valid: it was not issued by this server").at("continue");
     let bytes = URL_SAFE_NO_PAD.decode(token).map_err(|_| invalid())?;
@@ -87,7 +94,7 @@ fn parse_token(token: &str, request: &Request) -> Result<(Revision, Key), Status
 
 /// The revision at which a list goes on, if its continue token is one.
 pub fn continues_at(request: &Request) -> Option<Revision> {
-    parse_token(&request.options.continue_token, request).ok().map(|(revision, _)| revision)
+    parse_token(&request.options.continue_token, request).ok().map(|(revision, _)| revision).filter(|at| *at != CURRENT)
 }
 
 /// The first step of a list, which is the only one of a short one.
@@ -109,7 +116,12 @@ pub(crate) fn list(request: &Request, view: &View) -> Result<Step, Status> {
         }
     } else {
         let (revision, key) = parse_token(&options.continue_token, request)?;
-        (view.at(kind.id, revision).map_err(expired)?, Some(key))
+        let gone = |error: ListError| match expired(error) {
+            status if status.code == 410 => Status { continue_token: Some(token(CURRENT, &key).into()), ..status },
+            status => status,
+        };
+        let view = if revision == CURRENT { view.clone() } else { view.at(kind.id, revision).map_err(gone)? };
+        (view, Some(key))
     };
     let limit = if options.limit == 0 { usize::MAX } else { options.limit };
     let (served, items) = (request.served, Vec::new());
@@ -180,12 +192,11 @@ impl Listing {
 
     fn reply(self) -> ListReply {
         let (revision, goes_on) = (self.view.revision(), self.n_beyond > 0);
-        let token = |last: Key| URL_SAFE_NO_PAD.encode(format!("{revision}\n{}\n{}", last.namespace, last.name));
         ListReply {
             served: self.served,
             revision,
             items: self.items,
-            continue_token: self.last.filter(|_| goes_on).map(token).unwrap_or_default(),
+            continue_token: self.last.filter(|_| goes_on).map(|last| token(revision, &last)).unwrap_or_default(),
             remaining: (goes_on && self.filter.is_whole()).then_some(self.n_beyond),
         }
     }

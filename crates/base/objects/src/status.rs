@@ -16,6 +16,8 @@ pub struct Status {
     pub kind: String,
     pub causes: FieldErrors,
     pub retry_after_s: Option<u32>,
+    /// Continues a list whose revision has expired, at the current revision.
+    pub continue_token: Option<Box<str>>,
 }
 
 impl Status {
@@ -29,6 +31,7 @@ impl Status {
             kind: String::new(),
             causes: FieldErrors::default(),
             retry_after_s: None,
+            continue_token: None,
         }
     }
 
@@ -158,8 +161,9 @@ impl Status {
         if let Some(seconds) = self.retry_after_s {
             details["retryAfterSeconds"] = json!(seconds);
         }
+        let metadata = self.continue_token.as_ref().map_or(json!({}), |token| json!({"continue": token}));
         json!({
-            "kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Failure",
+            "kind": "Status", "apiVersion": "v1", "metadata": metadata, "status": "Failure",
             "message": self.message, "reason": self.reason, "details": details, "code": self.code,
         })
     }
