@@ -36,8 +36,12 @@ impl Filter {
     pub(crate) fn of(request: &Request) -> Result<Filter, Status> {
         let wrong = |option: &'static str| move |why: String| Status::bad_request(why).at(option);
         let labels = Selector::parse(&request.options.label_selector).map_err(wrong("labelSelector"))?;
-        let mut fields = FieldSelector::parse(&request.options.field_selector, request.served.kind.selectable)
-            .map_err(wrong("fieldSelector"))?;
+        let mut selector = request.options.field_selector.clone();
+        if request.served.group == "events.k8s.io" {
+            selector = objects::kinds::core::stored_event_selector(&selector);
+        }
+        let mut fields =
+            FieldSelector::parse(&selector, request.served.kind.selectable).map_err(wrong("fieldSelector"))?;
         // The request was authorized for this name only.
         let name = request.target_name();
         if !name.is_empty() {

@@ -495,6 +495,8 @@ pub static KINDS: &[Kind] = &[
             wide("Count"),
         ],
         row: core::event_row,
+        name_rule: NameRule::PathSegment,
+        default: core::default_event,
         validate: core::validate_event,
         strategy: Strategy::CREATES_ON_UPDATE,
         ..BASE

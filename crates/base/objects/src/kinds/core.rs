@@ -245,6 +245,13 @@ fn at_most(event: &Value, field: &str, max: usize, errors: &mut FieldErrors) {
     }
 }
 
+/// Clients such as JupyterHub read these fields without checking that they exist.
+pub fn default_event(event: &mut Value) {
+    for field in ["eventTime", "firstTimestamp", "lastTimestamp"] {
+        event.default_to(field, Value::Null);
+    }
+}
+
 pub fn validate_event(event: &Value, errors: &mut FieldErrors) {
     let (about, own) = (event.text("involvedObject.namespace"), event.text("metadata.namespace"));
     // Events about what lies in no namespace are kept in one of these.
@@ -283,6 +290,7 @@ fn validate_series(event: &Value, errors: &mut FieldErrors) {
 /// What events.k8s.io/v1 asks beyond core/v1: a new-style event, and nothing but its series changes.
 pub fn validate_strict_event(event: &Value, old: Option<&Value>, errors: &mut FieldErrors) {
     let Some(old) = old else {
+        validate::name(validate::NameRule::Subdomain, event.at("metadata.name"), "metadata.name", errors);
         validate_series(event, errors);
         if event.at("eventTime").is_null() {
             errors.required("eventTime", "");
@@ -341,6 +349,15 @@ pub fn events_group_field(path: &str) -> Option<String> {
         Some(rest) => format!("{newer}.{rest}"),
         None => (*newer).to_string(),
     })
+}
+
+/// A field selector of events.k8s.io/v1 with the names of the stored form.
+pub fn stored_event_selector(selector: &str) -> String {
+    let translate = |term: &str| {
+        let renamed = EVENT_FIELDS.iter().find_map(|(core, newer)| Some((core, term.strip_prefix(newer)?)));
+        renamed.map_or_else(|| term.to_string(), |(core, rest)| format!("{core}{rest}"))
+    };
+    selector.split(',').map(translate).collect::<Vec<_>>().join(",")
 }
 
 pub fn event_to_events_group(event: &mut Value) {
