@@ -7,6 +7,7 @@ use front::protection::Reservation;
 use http::{HeaderMap, header};
 use http_body_util::BodyExt;
 use objects::{Status, Value};
+use serde_saphyr::DuplicateKeyPolicy;
 use std::time::Duration;
 
 const WRITE_TYPES: [&str; 3] = ["application/json", "application/yaml", PROTOBUF];
@@ -76,9 +77,11 @@ pub(crate) fn parse(request: &mut Request, headers: &HeaderMap, bytes: Bytes) ->
             return Ok(());
         }
         "application/yaml" | APPLY => {
-            let value: Value =
-                serde_saphyr::from_slice_with_options(&bytes, serde_saphyr::options! { legacy_octal_numbers: true })
-                    .map_err(|error| Status::bad_request(format!("the object provided is not valid YAML: {error}")))?;
+            let is_strict = request.options.field_validation == "Strict";
+            let duplicate_keys = if is_strict { DuplicateKeyPolicy::Error } else { DuplicateKeyPolicy::LastWins };
+            let options = serde_saphyr::options! { legacy_octal_numbers: true, duplicate_keys: duplicate_keys };
+            let value: Value = serde_saphyr::from_slice_with_options(&bytes, options)
+                .map_err(|error| Status::bad_request(format!("the object provided is not valid YAML: {error}")))?;
             value.to_string().into()
         }
         PROTOBUF if !bytes.is_empty() => {
@@ -92,6 +95,10 @@ pub(crate) fn parse(request: &mut Request, headers: &HeaderMap, bytes: Bytes) ->
         other => return Err(Status::unsupported_media(other, &WRITE_TYPES)),
     };
     request.body = ParsedBody::parse(&json)?;
+    let creates_custom = request.verb == Verb::Create && request.served.kind.id.is_custom();
+    if creates_custom && request.body.value.is_object() && request.body.value.get("kind").is_none() {
+        return Err(Status::bad_request("Object 'Kind' is missing; a custom resource must specify its kind").at("kind"));
+    }
     if matches!(request.verb, Verb::Delete | Verb::DeleteCollection) {
         delete_options(request)?;
     }

@@ -391,6 +391,7 @@ fn options(verb: Verb, query: &[(String, String)]) -> Result<Options, Status> {
         precondition_revision: None,
         allow_bookmarks: get("allowWatchBookmarks") == "true",
         send_initial_events: get("sendInitialEvents") == "true",
+        skip_initial_events: get("sendInitialEvents") == "false",
         field_manager: get("fieldManager").into(),
         force: get("force") == "true",
     })

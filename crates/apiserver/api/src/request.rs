@@ -121,6 +121,8 @@ pub struct Options {
     pub precondition_revision: Option<u64>,
     pub allow_bookmarks: bool,
     pub send_initial_events: bool,
+    /// `sendInitialEvents=false`: a watch without a revision starts now.
+    pub skip_initial_events: bool,
     pub field_manager: String,
     /// An apply takes the fields that conflict.
     pub force: bool,

@@ -73,7 +73,7 @@ impl Watch {
         let options = &request.options;
         let filter = Filter::of(request)?;
         let from = options.resource_version.filter(|revision| *revision > 0).map(Revision);
-        let initial = options.send_initial_events || from.is_none();
+        let initial = options.send_initial_events || (from.is_none() && !options.skip_initial_events);
         let watch = Watch {
             served: request.served,
             filter,

@@ -202,7 +202,7 @@ impl Writer<'_> {
         let mut contested = changed.clone();
         if let Some(own) = self.client_side(live).filter(|_| self.manager == "kubectl") {
             contested.remove(&own);
-            object.object("metadata.annotations").insert(LAST_APPLIED.into(), config.to_string().into());
+            object.object("metadata.annotations").insert(LAST_APPLIED.into(), format!("{config}\n").into());
         }
         let conflicts: Vec<_> = entries
             .iter()

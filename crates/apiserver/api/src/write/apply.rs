@@ -120,6 +120,10 @@ pub(super) fn track(
     if [old, new].iter().all(|object| object.at(managed::PATH).is_null()) {
         return Ok(());
     }
+    // The empty list has been removed with the other zero values.
+    if request.body.value.at(managed::PATH) == &json!([]) {
+        new.set(managed::PATH, json!([{}]));
+    }
     with_writer(request, view, request.served.kind.schema, context, |writer| writer.update(old, new))
 }
 
