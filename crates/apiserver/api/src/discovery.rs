@@ -143,6 +143,9 @@ fn verbs(kind: &Kind) -> Vec<&'static str> {
     if kind.read_only.is_some() {
         return vec!["get", "list", "watch"];
     }
+    if kind.id.is_custom() {
+        return vec!["delete", "deletecollection", "get", "list", "patch", "create", "update", "watch"];
+    }
     let mut verbs = VERBS.to_vec();
     if kind.strategy.deletes_collections {
         verbs.insert(2, "deletecollection");

@@ -43,6 +43,15 @@ pub(crate) fn bind(request: &Request, view: &View, _: &mut Context) -> Result<St
         return Err(Status::conflict(kind, &format!("{}/binding", request.name), &why).at("metadata.uid").into());
     }
     warnings.extend(crate::hooks::Attempt { request, view, operation: "CREATE", old: &Value::Null }.check(&binding)?);
+    if let Some(added) = binding.at("metadata.annotations").as_object() {
+        let before = pod.clone();
+        pod.object("metadata.annotations").extend(added.clone());
+        crate::admission::pod_security::review(kind, &pod, Some(&before), view)?;
+    }
+    objects::validate::metadata(&pod, kind, &mut errors);
+    if !errors.is_empty() {
+        return Err(Status::invalid(kind, &request.name, errors).into());
+    }
     bind_object(&mut pod, target.text("name"), view.stamp());
     let op = Op::Update { key: old.key.clone(), assumed: old.header.revision, object: record::encode(&pod) };
     let pending = Pending {

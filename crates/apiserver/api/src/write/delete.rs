@@ -67,6 +67,11 @@ pub(crate) fn delete(request: &Request, view: &View, context: &mut Context) -> R
         super::set_condition(&mut object, disrupted);
     }
     let propagation = if options.propagation.is_empty() { default_propagation(old) } else { &options.propagation };
+    if kind.id == objects::registry::JOB && options.propagation.is_empty() && propagation == "Orphan" {
+        warnings.push(
+            "the pods of a deleted Job are kept by default; set propagationPolicy=Background to delete them".into(),
+        );
+    }
     let done = mark_deleted(kind, &mut object, options.grace_period_seconds, propagation, context);
     let assumed = old.header.revision;
     let key = old.key.clone();

@@ -57,7 +57,11 @@ pub const POLICY: Kind = Kind {
     row: |policy, now| {
         vec![
             policy.items("spec.validations").len().into(),
-            super::or_none(policy.text("spec.paramKind.kind")),
+            policy
+                .at("spec")
+                .get("paramKind")
+                .map_or("<unset>".into(), |kind| format!("{}/{}", kind.text("apiVersion"), kind.text("kind")))
+                .into(),
             age(policy, now),
         ]
     },

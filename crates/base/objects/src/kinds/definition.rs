@@ -162,11 +162,17 @@ fn validate(crd: &Value, errors: &mut FieldErrors) {
     require(spec, "spec", &["group", "scope", "names.plural", "names.kind"], errors);
     one_of(spec, "spec", "scope", &["Cluster", "Namespaced"], errors);
     validate::name(NameRule::Subdomain, spec.at("group"), "spec.group", errors);
-    if !group.contains('.') || registry::kinds().iter().any(|kind| kind.group == group) {
+    let clashes = |served: registry::Served| {
+        served.group == group
+            && (served.kind.plural == names.text("plural")
+                || served.kind.kind == names.text("kind")
+                || versions.iter().any(|version| version.text("name") == served.version))
+    };
+    if !group.contains('.') || registry::served().any(clashes) || group == "internal.balsa.dev" {
         errors.invalid(
             "spec.group",
             spec.at("group"),
-            "must be a domain with at least one dot, and not a built-in group",
+            "must be a domain with at least one dot, and share no version or name with a built-in group",
         );
     }
     if crd.text("metadata.name") != format!("{}.{group}", names.text("plural")) {

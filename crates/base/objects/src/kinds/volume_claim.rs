@@ -34,7 +34,10 @@ pub const KIND: Kind = Kind {
         wide("VolumeMode"),
     ],
     row,
-    default,
+    default: |claim| {
+        default(claim);
+        mirror_data_source(claim);
+    },
     validate: |claim, errors| validate_spec(claim.at("spec"), "spec", errors),
     warn,
     validate_update,
@@ -74,6 +77,16 @@ fn row(claim: &Value, now: Timestamp) -> Vec<Value> {
 pub(super) fn default(claim: &mut Value) {
     claim.default_to("spec.volumeMode", "Filesystem");
     claim.default_to("status.phase", "Pending");
+}
+
+/// `dataSource` and `dataSourceRef` name the same object, unless that is in another namespace.
+fn mirror_data_source(claim: &mut Value) {
+    let (source, reference) = (claim.at("spec.dataSource").clone(), claim.at("spec.dataSourceRef").clone());
+    if reference.is_null() && !source.is_null() {
+        claim.set("spec.dataSourceRef", source);
+    } else if source.is_null() && !reference.is_null() && reference.text("namespace").is_empty() {
+        claim.set("spec.dataSource", reference);
+    }
 }
 
 /// Gives a new claim the default class, and lets a claim grow only if its class allows that.

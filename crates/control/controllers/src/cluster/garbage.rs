@@ -150,7 +150,11 @@ fn as_owner(record: &Arc<Record>, view: &View, plan: &mut Plan) {
             let mut object = dependent.value();
             let mut kept = object.items("metadata.ownerReferences").to_vec();
             kept.retain(|owner| owner.text("uid") != uid.as_str());
-            object.set("metadata.ownerReferences", kept);
+            if kept.is_empty() {
+                object.remove_at("metadata.ownerReferences");
+            } else {
+                object.set("metadata.ownerReferences", kept);
+            }
             plan.update(dependent, object);
         }
         release = dependents.is_empty().then_some(ORPHAN);

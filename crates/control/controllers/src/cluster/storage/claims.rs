@@ -172,7 +172,8 @@ fn request_provisioning(record: &Arc<Record>, provisioner: &str, node: Option<&A
 }
 
 fn reference(claim: &Record) -> Value {
-    json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "namespace": claim.key.namespace, "name": claim.key.name, "uid": claim.header.uid})
+    json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "namespace": claim.key.namespace, "name": claim.key.name, "uid": claim.header.uid,
+        "resourceVersion": claim.header.revision.to_string()})
 }
 
 /// A volume of the built-in provisioner. It is bound once the node's worker has created its directory.
