@@ -189,6 +189,7 @@ const CONTROLLERS: &[Definition] = &[
     cluster::extension_auth::CONTROLLER,
     network::gateway::CONTROLLER,
     network::hosts::CONTROLLER,
+    cluster::policies::CONTROLLER,
 ];
 
 /// In `Definition::watches`: objects of every kind.

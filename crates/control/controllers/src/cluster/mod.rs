@@ -9,6 +9,7 @@ pub(crate) mod garbage;
 pub(crate) mod namespace;
 pub(crate) mod node;
 pub(crate) mod pods;
+pub(crate) mod policies;
 pub(crate) mod quota;
 pub(crate) mod silence;
 pub(crate) mod storage;
