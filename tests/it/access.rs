@@ -115,6 +115,7 @@ fn target(served: &Served) -> &'static str {
         "Node" => OTHER,
         "CustomResourceDefinition" => "widgets.example.com",
         "APIService" => "v1.example.com",
+        "IPAddress" => "192.0.2.1",
         _ => "x",
     }
 }
@@ -168,7 +169,7 @@ fn routes_of(served: &Served, wire: &Wire, admin: Option<&Credential>) -> Vec<Ro
         return vec![Route::get(&all), Route::send("POST", &all, &good(served))];
     }
     let mut fresh = good(served);
-    fresh["metadata"]["name"] = "y".into();
+    fresh["metadata"]["name"] = if kind.id == registry::IP_ADDRESS { "192.0.2.2" } else { "y" }.into();
     let mut routes = Vec::new();
     if kind.namespaced {
         let everywhere = format!("{}/{}", base(served), kind.plural);

@@ -58,7 +58,7 @@ impl Stage<'_> {
 
     /// The name of some kinds follows from their spec.
     fn name(&self, wanted: &str) -> String {
-        let is_fixed = ["CustomResourceDefinition", "APIService"].contains(&self.served.kind.kind);
+        let is_fixed = ["CustomResourceDefinition", "APIService", "IPAddress"].contains(&self.served.kind.kind);
         self.file.good["metadata"]["name"].as_str().filter(|_| is_fixed).unwrap_or(wanted).into()
     }
 

@@ -48,6 +48,11 @@ fn decide(request: &Request, view: &View, context: &mut Context) -> Result<Step,
     if let Some(why) = kind.read_only.filter(|_| !reads) {
         return Err(Status { message: why.into(), ..Status::method_not_allowed() }.into());
     }
+    let key = || objects::Key::new(kind.id, "", &request.name);
+    if !reads && kind.id == objects::registry::IP_ADDRESS && objects::kinds::claim::is_held(&key(), view) {
+        let why = "IPAddress objects of a Service are created and deleted with it; change the Service instead";
+        return Err(Status { message: why.into(), ..Status::method_not_allowed() }.into());
+    }
     if !reads && let Some(reply) = crate::replay(request, view) {
         return Ok(Step::Answer(reply));
     }

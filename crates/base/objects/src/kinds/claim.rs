@@ -1,7 +1,7 @@
 //! The claims that make cluster IPs, pool addresses and node ports unique.
 //!
-//! The API creates and deletes a claim in the transaction of the Service that holds the value. Users can read
-//! IPAddress objects; node port claims are not served.
+//! The API creates and deletes a claim in the transaction of the Service that holds the value. Users can create
+//! further IPAddress objects, which reserves their addresses. Node port claims are not served.
 
 use super::age;
 use crate::registry::{self, BASE, Kind, TEXT, column};
@@ -22,7 +22,8 @@ pub const IP_ADDRESS: Kind = Kind {
     name_rule: NameRule::PathSegment,
     columns: &[column("ParentRef", TEXT)],
     row,
-    read_only: Some("IPAddress objects are created and deleted with their Service; change the Service instead"),
+    validate: validate_address,
+    validate_update: |new, old, errors| crate::validate::immutable(new, old, "spec.parentRef", errors),
     since: 2,
     ..BASE
 };
@@ -37,6 +38,8 @@ pub const NODE_PORT_CLAIM: Kind = Kind {
     columns: &[column("Age", TEXT)],
     row: |claim, now| vec![age(claim, now)],
     internal: true,
+    validate: super::core::validate_nothing,
+    read_only: Some("claims are created and deleted with their holder"),
     ..IP_ADDRESS
 };
 
@@ -69,6 +72,26 @@ pub fn object(key: &Key, holder: &Key, uid: &str, now: Timestamp) -> Value {
             "namespace": holder.namespace.as_str(), "name": holder.name.as_str(),
         }},
     })
+}
+
+fn validate_address(claim: &Value, errors: &mut crate::FieldErrors) {
+    let name = claim.text("metadata.name");
+    if !name.parse::<std::net::IpAddr>().is_ok_and(|address| address.to_string() == name) {
+        errors.invalid("metadata.name", claim.at("metadata.name"), "must be an IP address in its canonical form");
+    }
+    super::require(claim, "", &["spec.parentRef.name", "spec.parentRef.resource"], errors);
+}
+
+/// Whether the claim at `key` belongs to a Service that has its address. Only a change of that Service may change it.
+pub fn is_held(key: &Key, objects: &dyn crate::strategy::Objects) -> bool {
+    if key.kind != registry::IP_ADDRESS {
+        return false;
+    }
+    let Some(claim) = objects.get(key).map(|record| record.value()) else { return false };
+    let parent = claim.at("spec.parentRef");
+    let service = objects.get(&Key::new(registry::SERVICE, parent.text("namespace"), parent.text("name")));
+    let claims = registry::must(registry::SERVICE).strategy.claims;
+    service.zip(claims).is_some_and(|(service, claims)| claims(&service.value()).contains(key))
 }
 
 fn row(claim: &Value, _: Timestamp) -> Vec<Value> {
