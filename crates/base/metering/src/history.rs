@@ -46,7 +46,12 @@ pub struct History {
     autoscalers: BTreeMap<Key, Series>,
     /// The result of each query to Prometheus, or why there is none.
     pub queries: BTreeMap<String, (Timestamp, Result<f64, String>)>,
+    /// The result of each request to a metrics adapter, by its path.
+    pub adapted: BTreeMap<String, (Timestamp, Result<Adapted, String>)>,
 }
+
+/// The values of a metric, by the name of the object that they describe. Those of an external metric have no name, and are summed.
+pub type Adapted = BTreeMap<String, f64>;
 
 impl History {
     /// A report that was recorded before is ignored.

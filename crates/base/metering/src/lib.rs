@@ -7,7 +7,7 @@ mod history;
 pub mod merge;
 mod page;
 
-pub use history::{FRESH_MS, History, Point};
+pub use history::{Adapted, FRESH_MS, History, Point};
 pub use page::Page;
 
 use serde::{Deserialize, Serialize};

@@ -4,6 +4,7 @@
 #[macro_use]
 extern crate cli_support;
 
+mod adapters;
 mod authority_service;
 pub mod backup;
 mod cluster_service;

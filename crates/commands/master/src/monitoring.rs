@@ -150,6 +150,8 @@ pub(crate) fn start(front: &Front, hub: &Arc<Hub>, peers: Arc<PeerMasters>, name
     let (sharing, querying, hub) = (front.clone(), front.clone(), hub.clone());
     supervise(move || share_usage(sharing.clone(), hub.clone(), peers.clone()));
     supervise(move || run_queries(querying.clone()));
+    let adapting = front.clone();
+    supervise(move || crate::adapters::keep(adapting.clone()));
     tokio::spawn(export_traces(front.clone(), name.into()));
 }
 

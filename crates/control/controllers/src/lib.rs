@@ -21,6 +21,7 @@ pub use events::event;
 pub use transaction::{failed_creation, transaction};
 pub use wakes::{all_keys, wakes};
 pub use workloads::autoscaler;
+pub use workloads::autoscaler::{AdapterRequest, adapter_request};
 
 use objects::{Key, KindId, Record, Timestamp, Value};
 use state::{Event, View};

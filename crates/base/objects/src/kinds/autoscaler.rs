@@ -126,20 +126,28 @@ pub fn query(autoscaler: &Value, metric: &Value) -> Result<String, String> {
     Ok(format!("sum({name}{{{}}})", selector.iter().map(matcher).collect::<Vec<_>>().join(",")))
 }
 
+/// Whether the autoscaler has a Prometheus query for an `External` metric.
+pub fn has_query(autoscaler: &Value, metric: &Value) -> bool {
+    autoscaler.annotation(&format!("{QUERY_PREFIX}{}", metric.text("external.metric.name"))).is_some()
+}
+
+/// Whether this is the `Object` metric that the ingress proxies measure.
+pub fn is_request_rate(metric: &Value) -> bool {
+    metric.text("object.metric.name") == REQUEST_RATE
+        && ["Ingress", "Service"].contains(&metric.text("object.describedObject.kind"))
+}
+
 /// Why no value can ever be computed for this metric.
 pub fn unsupported(autoscaler: &Value, metric: &Value) -> Option<String> {
     let source = metric.at(source_field(metric));
-    let is_request_rate = source.text("metric.name") == REQUEST_RATE
-        && ["Ingress", "Service"].contains(&source.text("describedObject.kind"));
     match metric.text("type") {
         "Resource" | "ContainerResource" => {
             (!["cpu", "memory"].contains(&source.text("name"))).then(|| "only cpu and memory are measured".into())
         }
-        "Object" => {
-            (!is_request_rate).then(|| format!("the only Object metric is {REQUEST_RATE} of an Ingress or a Service"))
+        "External" if has_query(autoscaler, metric) => {
+            crate::monitoring::Settings::default().query(autoscaler, metric).err()
         }
-        "External" => crate::monitoring::Settings::default().query(autoscaler, metric).err(),
-        _ => Some("Pods metrics are not supported; use an External metric with an AverageValue target".into()),
+        _ => None,
     }
 }
 
@@ -267,14 +275,22 @@ fn row(autoscaler: &Value, now: Timestamp) -> Vec<Value> {
                 percent => format!("{percent}%"),
             });
         match source.text("name") {
-            "" => format!("{current}/{wanted}{}", if amount == "averageValue" { " (avg)" } else { "" }),
+            "" => {
+                format!("{current}/{wanted}{}", if amount == "averageValue" && field != "pods" { " (avg)" } else { "" })
+            }
             name => format!("{name}: {current}/{wanted}"),
         }
     };
     let spec = autoscaler.at("spec");
+    const SHOWN_MAX: usize = 2;
+    let metrics = spec.items("metrics");
+    let mut targets = metrics.iter().enumerate().take(SHOWN_MAX).map(target).collect::<Vec<_>>().join(", ");
+    if metrics.len() > SHOWN_MAX {
+        targets += &format!(" + {} more...", metrics.len() - SHOWN_MAX);
+    }
     vec![
         format!("{}/{}", spec.text("scaleTargetRef.kind"), spec.text("scaleTargetRef.name")).into(),
-        spec.items("metrics").iter().enumerate().map(target).collect::<Vec<_>>().join(", ").into(),
+        targets.into(),
         spec.at("minReplicas").to_string().into(),
         spec.at("maxReplicas").clone(),
         autoscaler.at("status.currentReplicas").as_i64().unwrap_or(0).into(),

@@ -98,3 +98,25 @@ fn requests_scale_a_deployment_to_zero_and_back() {
     );
     assert_eq!([scaled.run(60, Some(0)), scaled.run(5, Some(1)), scaled.run(20, Some(35))], [0, 1, 4]);
 }
+
+#[test]
+fn a_pods_metric_is_read_from_an_installed_adapter() {
+    let metric = json!({"name": "queue", "selector": {"matchLabels": {"kind": "mail"}}});
+    let pods = json!({"metric": metric, "target": {"type": "AverageValue", "averageValue": "10"}});
+    let mut scaled = scaled(json!({"metrics": [{"type": "Pods", "pods": pods}]}));
+    assert_eq!(scaled.run(5, Some(0)), 2);
+    assert!(scaled.conditions().contains("install a metrics adapter"), "{}", scaled.conditions());
+
+    let service = json!({"namespace": "default", "name": "s"});
+    let spec = json!({"group": "custom.metrics.k8s.io", "version": "v1beta2", "service": service, "groupPriorityMinimum": 1, "versionPriority": 1});
+    let cluster = &mut scaled.cluster;
+    cluster.create(registry::API_SERVICE, json!({"metadata": {"name": "v1beta2.custom.metrics.k8s.io"}, "spec": spec}));
+    let autoscaler = cluster.get(&scaled.autoscaler).unwrap();
+    let request = crate::adapter_request(&autoscaler, &autoscaler.items("spec.metrics")[0], &cluster.view());
+    let path = request.unwrap().unwrap().path;
+    assert!(path.starts_with("/apis/custom.metrics.k8s.io/v1beta2/namespaces/default/pods/*/queue?labelSelector="));
+    assert!(path.ends_with("&metricLabelSelector=kind%3Dmail"), "{path}");
+    let values = cluster.keys(registry::POD).iter().map(|pod| (pod.name.to_string(), 20.0)).collect();
+    cluster.facts.usage.write().adapted.insert(path, (cluster.now, Ok(values)));
+    assert_eq!(cluster.jump(0).field(&scaled.deployment, "spec.replicas"), 4);
+}

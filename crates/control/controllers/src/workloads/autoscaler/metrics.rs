@@ -3,7 +3,7 @@
 use super::formula::{self, Pod, Reading, Tolerance};
 use crate::Context;
 use crate::workloads::replicaset::{is_active, ready_since};
-use metering::History;
+use metering::{Adapted, History};
 use objects::kinds::autoscaler::{amount, source_field, target_field, unsupported};
 use objects::kinds::node::{CAPABILITY_INGRESS, condition, has_capability};
 use objects::kinds::pod::is_sidecar;
@@ -91,13 +91,12 @@ fn of_pods(
     subject: &Subject,
     source: &Value,
     target: f64,
-    history: &History,
-    now: Timestamp,
+    read: impl Fn(&Record) -> (Reading, Option<f64>),
 ) -> Result<Proposal, String> {
     let is_utilization = target_field(source.at("target")) == "averageUtilization";
     let (mut pods, mut used, mut requested, mut n_read) = (Vec::new(), 0.0, 0.0, 0.0);
     for record in subject.pods.iter().filter(|pod| is_active(pod)) {
-        let (reading, request) = read(record, source, history, now);
+        let (reading, request) = read(record);
         let pod = match request.filter(|request| *request > 0.0) {
             _ if !is_utilization => Pod { reading, target, fallback: target },
             Some(request) => {
@@ -119,7 +118,7 @@ fn of_pods(
     if n_read == 0.0 {
         return Err("did not receive metrics for any ready pod".into());
     }
-    let average = if source.text("name") == "cpu" { used / n_read } else { (used / n_read).round() };
+    let average = if source.text("name") == "memory" { (used / n_read).round() } else { used / n_read };
     let mut status = json!({"averageValue": quantity(average)});
     if is_utilization {
         status["averageUtilization"] = ((100.0 * used / requested) as i64).min(i32::MAX.into()).into();
@@ -168,11 +167,12 @@ fn of_one_value(
     subject: &Subject,
     metric: &Value,
     target: f64,
-    history: &History,
+    (history, adapted): (&History, Option<&Adapted>),
     context: &Context,
 ) -> Result<Proposal, String> {
     let source = metric.at(source_field(metric));
     let (value, gap) = match metric.text("type") {
+        _ if let Some(values) = adapted => (values.values().sum(), None),
         "Object" => {
             request_rate(subject.autoscaler.text("metadata.namespace"), source.at("describedObject"), history, context)?
         }
@@ -198,14 +198,30 @@ fn of_one_value(
     Ok(Proposal { replicas, status, gap })
 }
 
+fn latest<'a>(path: &str, history: &'a History, now: Timestamp) -> Result<&'a Adapted, String> {
+    let recent = history.adapted.get(path).filter(|(at, _)| now.since_ms(*at).abs() < metering::FRESH_MS);
+    let (_, result) = recent.ok_or("the metrics adapter has not responded yet")?;
+    result.as_ref().map_err(String::clone)
+}
+
+fn adapted_reading(pod: &Record, values: &Adapted) -> Reading {
+    if pod.header.phase.as_deref() == Some("Pending") {
+        return Reading::Unready;
+    }
+    values.get(pod.key.name.as_str()).map_or(Reading::Missing, |value| Reading::Value(*value))
+}
+
 pub(super) fn propose(subject: &Subject, metric: &Value, context: &Context) -> Result<Proposal, String> {
     unsupported(subject.autoscaler, metric).map_or(Ok(()), Err)?;
     let (field, history) = (source_field(metric), context.facts.usage.read());
     let mut source = metric.at(field).clone();
     let target = amount(source.at("target").at(target_field(source.at("target")))).ok_or("the target has no value")?;
-    let proposal = match metric.text("type") {
-        "Object" | "External" => of_one_value(subject, metric, target, &history, context)?,
-        _ => of_pods(subject, &source, target, &history, context.now)?,
+    let request = super::adapter_request(subject.autoscaler, metric, context.view).transpose()?;
+    let adapted = request.map(|request| latest(&request.path, &history, context.now)).transpose()?;
+    let proposal = match (metric.text("type"), adapted) {
+        ("Object" | "External", _) => of_one_value(subject, metric, target, (&history, adapted), context)?,
+        (_, Some(values)) => of_pods(subject, &source, target, |pod| (adapted_reading(pod, values), None))?,
+        (_, None) => of_pods(subject, &source, target, |pod| read(pod, &source, &history, context.now))?,
     };
     source.remove_at("target");
     source["current"] = proposal.status;

@@ -2,10 +2,12 @@
 //!
 //! Any metric that cannot be read in full prevents a scale-down, and the condition `AbleToScale` says which.
 
+mod adapter;
 mod behavior;
 mod formula;
 mod metrics;
 
+pub use adapter::{AdapterRequest, adapter_request};
 pub use behavior::Memory;
 
 use crate::workloads::workload::{number, set_counts};

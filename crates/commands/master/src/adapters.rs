@@ -1,0 +1,89 @@
+//! Reads the metrics that autoscalers need from installed metrics adapters, such as those of KEDA and Prometheus.
+
+use anyhow::{Context, Result, bail};
+use controllers::{AdapterRequest, adapter_request};
+use front::Front;
+use futures::StreamExt;
+use metering::Adapted;
+use objects::kinds::autoscaler::amount;
+use objects::{Key, Value, ValueExt, registry};
+use state::View;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+const READ_EVERY: Duration = Duration::from_secs(5);
+const CALL_MAX: Duration = Duration::from_secs(5);
+const CONCURRENT_CALLS: usize = 16;
+
+fn needed(view: &View) -> BTreeSet<AdapterRequest> {
+    let mut requests = BTreeSet::new();
+    for autoscaler in view.list(registry::AUTOSCALER, "", None).map(|record| record.value()) {
+        let metrics = autoscaler.items("spec.metrics").iter();
+        requests.extend(metrics.filter_map(|metric| adapter_request(&autoscaler, metric, view)?.ok()));
+    }
+    requests
+}
+
+/// Reads a MetricValueList or an ExternalMetricValueList.
+fn values_of(list: &Value) -> Result<Adapted> {
+    let mut values = Adapted::new();
+    for item in list.items("items") {
+        let value = amount(item.at("value")).filter(|value| *value >= 0.0);
+        *values.entry(item.text("describedObject.name").into()).or_default() +=
+            value.context("a value is not a quantity of at least 0")?;
+    }
+    if values.is_empty() {
+        bail!("the response contains no values");
+    }
+    Ok(values)
+}
+
+async fn read(front: &Front, request: &AdapterRequest) -> Result<Adapted> {
+    let key = Key::new(registry::API_SERVICE, "", request.server);
+    let server = front.store.view().get(&key).context("its APIService was deleted")?.value();
+    let (host, port, trust) = front.extension_server(server.at("spec"))?;
+    let get = http::Request::get(format!("https://{host}:{port}{}", request.path))
+        .header("accept", "application/json")
+        .header("x-remote-user", api::system_objects::AUTOSCALER_USER)
+        .header("x-remote-group", "system:authenticated");
+    let call = outbound::Call { trust: Some(trust), ..outbound::Call::within(CALL_MAX) };
+    let response = front.send(&call, get.body(bytes::Bytes::new())?).await?;
+    let body: Value = serde_json::from_slice(response.body()).unwrap_or_default();
+    if !response.status().is_success() {
+        bail!("it responded with {}: {:.300}", response.status(), body.text("message"));
+    }
+    values_of(&body)
+}
+
+pub(crate) async fn keep(front: Front) {
+    let usage = front.workers.usage();
+    loop {
+        let is_leader = front.store.leadership().borrow().active.is_some();
+        let requests = if is_leader { needed(&front.store.view()) } else { BTreeSet::new() };
+        let paths: BTreeSet<String> = requests.iter().map(|request| request.path.clone()).collect();
+        usage.write().adapted.retain(|path, _| paths.contains(path));
+        let refresh = |request: AdapterRequest| {
+            let front = front.clone();
+            async move {
+                let result = read(&front, &request).await.map_err(|error| format!("metrics adapter: {error:#}"));
+                front.workers.usage().write().adapted.insert(request.path, (front.now(), result));
+            }
+        };
+        let all = futures::stream::iter(requests).for_each_concurrent(CONCURRENT_CALLS, refresh);
+        tokio::join!(all, tokio::time::sleep(READ_EVERY));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use objects::json;
+
+    #[test]
+    fn values_are_kept_by_object_and_summed_without_one() {
+        let of_pod = json!({"describedObject": {"name": "a"}, "value": "1500m"});
+        let values = values_of(&json!({"items": [of_pod, {"value": "2"}, {"value": "1k"}]})).unwrap();
+        assert_eq!(values, [("a".to_string(), 1.5), (String::new(), 1002.0)].into());
+        assert!(values_of(&json!({"items": []})).is_err() && values_of(&json!({"items": [{"value": "x"}]})).is_err());
+    }
+}
