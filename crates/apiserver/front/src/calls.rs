@@ -35,7 +35,8 @@ impl Front {
         let request = outbound::post(outbound::parse_url(&url)?, "application/json", review.to_string());
         let sent = async {
             let _turn = self.services.webhooks.wait(&url).await;
-            self.send(&outbound::Call { trust, timeout, response_bytes_max: RESPONSE_BYTES_MAX }, request).await
+            let call = outbound::Call { trust, timeout, response_bytes_max: RESPONSE_BYTES_MAX };
+            self.send_pooled(&call, config.text("caBundle"), request).await
         };
         let late = |_| std::io::Error::other(format!("no response within {timeout:?}"));
         let response = tokio::time::timeout(timeout, sent).await.map_err(late)??;

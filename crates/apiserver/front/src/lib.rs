@@ -86,6 +86,8 @@ pub struct Services {
     quotas: Gates,
     /// With the time and the step of the CA rotation at which it was issued.
     proxy_credential: Mutex<Option<(Timestamp, pki::Credential, u64)>>,
+    /// To webhooks.
+    connections: outbound::Pool,
 }
 
 impl Services {
@@ -97,6 +99,7 @@ impl Services {
             webhooks: Gates::new(WEBHOOK_CALLS_MAX),
             quotas: Gates::new(1),
             proxy_credential: Mutex::default(),
+            connections: outbound::Pool::default(),
             limits,
             audit,
         })

@@ -53,6 +53,24 @@ impl Front {
         call.send_over(self.connect_service(namespace, name, port), request).await
     }
 
+    /// Sends a request that can be repeated over a kept connection. `bundle` identifies the trust of `call`.
+    pub(crate) async fn send_pooled(
+        &self,
+        call: &outbound::Call,
+        bundle: &str,
+        request: http::Request<Bytes>,
+    ) -> io::Result<http::Response<Bytes>> {
+        let (uri, pool) = (request.uri().clone(), &self.services.connections);
+        let (host, port) = outbound::host_and_port(&uri);
+        let Some((namespace, name)) = service_of(host) else {
+            return pool.send(call, &format!("{host}:{port} {bundle}"), outbound::connect(&uri), request).await;
+        };
+        // A change of the endpoints ends the use of older connections, whose pod may be gone.
+        let revision = self.store.view().slices_of(namespace, name).map(|slice| slice.header.revision).max();
+        let key = format!("{host}:{port} {revision:?} {bundle}");
+        pool.send(call, &key, self.connect_service(namespace, name, port), request).await
+    }
+
     /// The host and port of an APIService's server, and the TLS settings with which this master speaks to it.
     pub fn extension_server(&self, spec: &Value) -> io::Result<(String, u16, outbound::Trust)> {
         let trust = Trust::of(&self.store.view()).ok_or_else(|| io::Error::other("the cluster has no CA"))?;

@@ -1,10 +1,14 @@
 //! One HTTP request to another server, with a deadline and a bounded response. Redirects are not followed.
 
 mod pinned;
+mod pool;
+
+pub use pool::Pool;
 
 use bytes::Bytes;
 use http::{Request, Response, Uri, header};
 use http_body_util::{BodyExt, Full, Limited};
+use pool::Connection;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
@@ -67,25 +71,34 @@ pub fn post(url: Uri, content_type: &'static str, body: impl Into<Bytes>) -> Req
     request
 }
 
-async fn exchange(
-    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    mut request: Request<Bytes>,
-    bytes_max: usize,
-) -> Result<Response<Bytes>> {
-    let host = request.uri().authority().map_or("", |authority| authority.as_str()).parse().map_err(Error::other)?;
-    request.headers_mut().insert(header::HOST, host);
-    *request.uri_mut() = request.uri().path_and_query().cloned().map(Uri::from).unwrap_or_default();
-    let (mut sender, connection) =
-        hyper::client::conn::http1::handshake(hyper_util::rt::TokioIo::new(stream)).await.map_err(Error::other)?;
-    // Dropping the set closes the connection.
-    let mut driver = tokio::task::JoinSet::new();
-    driver.spawn(connection);
-    let (head, body) = sender.send_request(request.map(Full::new)).await.map_err(Error::other)?.into_parts();
-    let body = Limited::new(body, bytes_max)
-        .collect()
-        .await
-        .map_err(|error| Error::other(format!("cannot read the response: {error}")))?;
-    Ok(Response::from_parts(head, body.to_bytes()))
+impl Connection {
+    async fn over(stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static) -> Result<Connection> {
+        let (sender, connection) =
+            hyper::client::conn::http1::handshake(hyper_util::rt::TokioIo::new(stream)).await.map_err(Error::other)?;
+        let mut driver = tokio::task::JoinSet::new();
+        driver.spawn(connection);
+        Ok(Connection { sender, _driver: driver, opened: std::time::Instant::now() })
+    }
+
+    async fn exchange(&mut self, mut request: Request<Bytes>, bytes_max: usize) -> Result<Response<Bytes>> {
+        let host =
+            request.uri().authority().map_or("", |authority| authority.as_str()).parse().map_err(Error::other)?;
+        request.headers_mut().insert(header::HOST, host);
+        *request.uri_mut() = request.uri().path_and_query().cloned().map(Uri::from).unwrap_or_default();
+        self.sender.ready().await.map_err(Error::other)?;
+        let (head, body) = self.sender.send_request(request.map(Full::new)).await.map_err(Error::other)?.into_parts();
+        let body = Limited::new(body, bytes_max)
+            .collect()
+            .await
+            .map_err(|error| Error::other(format!("cannot read the response: {error}")))?;
+        Ok(Response::from_parts(head, body.to_bytes()))
+    }
+}
+
+/// A TCP connection to the server of an absolute URL.
+pub async fn connect(uri: &Uri) -> Result<tokio::net::TcpStream> {
+    let stream = tokio::net::TcpStream::connect(host_and_port(uri)).await?;
+    stream.set_nodelay(true).map(|()| stream)
 }
 
 /// The settings of a request.
@@ -105,11 +118,7 @@ impl Call {
     /// Sends a request with an absolute URL over TCP.
     pub async fn send(&self, request: Request<Bytes>) -> Result<Response<Bytes>> {
         let uri = request.uri().clone();
-        let connect = async {
-            let stream = tokio::net::TcpStream::connect(host_and_port(&uri)).await?;
-            stream.set_nodelay(true).map(|()| stream)
-        };
-        self.send_over(connect, request).await
+        self.send_over(connect(&uri), request).await
     }
 
     /// Sends it over the connection that `connect` makes.
@@ -119,14 +128,26 @@ impl Call {
         request: Request<Bytes>,
     ) -> Result<Response<Bytes>> {
         let sent = async {
-            let stream = connect.await?;
-            if request.uri().scheme_str() != Some("https") {
-                return exchange(stream, request, self.response_bytes_max).await;
-            }
-            let name = ServerName::try_from(host_and_port(request.uri()).0.to_string()).map_err(Error::other)?;
-            let connector = tokio_rustls::TlsConnector::from(self.trust.clone().unwrap_or_else(Trust::system).0);
-            exchange(connector.connect(name, stream).await?, request, self.response_bytes_max).await
+            let mut connection = self.open(connect.await?, request.uri()).await?;
+            connection.exchange(request, self.response_bytes_max).await
         };
+        self.in_time(sent).await
+    }
+
+    async fn open(
+        &self,
+        stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+        uri: &Uri,
+    ) -> Result<Connection> {
+        if uri.scheme_str() != Some("https") {
+            return Connection::over(stream).await;
+        }
+        let name = ServerName::try_from(host_and_port(uri).0.to_string()).map_err(Error::other)?;
+        let connector = tokio_rustls::TlsConnector::from(self.trust.clone().unwrap_or_else(Trust::system).0);
+        Connection::over(connector.connect(name, stream).await?).await
+    }
+
+    async fn in_time<T>(&self, sent: impl Future<Output = Result<T>>) -> Result<T> {
         let late = |_| Error::new(std::io::ErrorKind::TimedOut, format!("no response within {:?}", self.timeout));
         tokio::time::timeout(self.timeout, sent).await.map_err(late)?
     }
