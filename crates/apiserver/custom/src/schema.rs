@@ -2,7 +2,6 @@
 
 use crate::rules::Rule;
 use objects::{FieldErrors, Value, ValueExt, json};
-use regex::Regex;
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
 
@@ -46,7 +45,7 @@ pub struct Schema {
     pub(crate) choices: Vec<Value>,
     /// (keyword, limit, whether the limit itself is excluded).
     pub(crate) bounds: Vec<(&'static str, f64, bool)>,
-    pub(crate) pattern: Option<Box<(String, OnceLock<Option<Regex>>)>>,
+    pub(crate) pattern: Option<Box<(String, OnceLock<Option<expression::pattern::Pattern>>)>>,
     pub(crate) junctions: Vec<(&'static str, Vec<Schema>)>,
     pub(crate) rules: Vec<Rule>,
     /// It or a schema below it has rules.

@@ -89,14 +89,11 @@ impl<'a> Machine<'a> {
         self.charge((1 + text.len() / 10).saturating_mul(1 + source.len() / 4).saturating_mul(n_passes))?;
         Ok(match name {
             "matches" => Val::Bool(regex.is_match(text)),
-            "find" => regex.find(text).map_or("", |found| found.as_str()).into(),
-            _ => Val::List(Arc::new(
-                regex
-                    .find_iter(text)
-                    .take(usize::try_from(limit).unwrap_or(usize::MAX))
-                    .map(|found| found.as_str().into())
-                    .collect(),
-            )),
+            "find" => regex.find(text, 1).first().copied().unwrap_or("").into(),
+            _ => {
+                let found = regex.find(text, usize::try_from(limit).unwrap_or(usize::MAX));
+                Val::List(Arc::new(found.into_iter().map(Val::from).collect()))
+            }
         })
     }
 

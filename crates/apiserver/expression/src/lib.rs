@@ -3,6 +3,7 @@
 //! The `cel` crate parses, and `kube-cel` supplies the Kubernetes function library. The syntax tree is evaluated here,
 //! because their interpreter has no cost limit. Rules: kubernetes.io/docs/reference/using-api/cel.
 
+mod alphabet;
 mod arguments;
 mod evaluate;
 mod functions;

@@ -1,6 +1,7 @@
 //! Regular expressions in Go's syntax. Matching takes linear time.
 
 use crate::Error;
+use crate::alphabet::Reduced;
 use regex::{Regex, RegexBuilder};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -59,19 +60,46 @@ fn translate(source: &str) -> String {
     out
 }
 
-pub fn compile(source: &str) -> Result<Regex, String> {
+/// A compiled regular expression.
+#[derive(Debug)]
+pub enum Pattern {
+    Plain(Regex),
+    Reduced(Reduced),
+}
+
+impl Pattern {
+    /// Whether it matches any part of the text.
+    pub fn is_match(&self, text: &str) -> bool {
+        match self {
+            Pattern::Plain(regex) => regex.is_match(text),
+            Pattern::Reduced(reduced) => reduced.is_match(text),
+        }
+    }
+
+    /// The first matches.
+    pub(crate) fn find<'a>(&self, text: &'a str, limit: usize) -> Vec<&'a str> {
+        match self {
+            Pattern::Plain(regex) => regex.find_iter(text).take(limit).map(|found| found.as_str()).collect(),
+            Pattern::Reduced(reduced) => reduced.find(text, limit),
+        }
+    }
+}
+
+pub fn compile(source: &str) -> Result<Pattern, String> {
     if source.len() > SOURCE_BYTES_MAX {
         return Err(format!("the regular expression is longer than {SOURCE_BYTES_MAX} bytes"));
     }
-    RegexBuilder::new(&translate(source))
-        .octal(true)
-        .size_limit(COMPILED_BYTES_MAX)
-        .build()
-        .map_err(|error| error.to_string().lines().last().unwrap_or_default().into())
+    let source = translate(source);
+    let error = match RegexBuilder::new(&source).octal(true).size_limit(COMPILED_BYTES_MAX).build() {
+        Ok(regex) => return Ok(Pattern::Plain(regex)),
+        Err(error) => error,
+    };
+    let reduced = Reduced::new(&source, COMPILED_BYTES_MAX).map(Pattern::Reduced);
+    reduced.ok_or_else(|| error.to_string().lines().last().unwrap_or_default().into())
 }
 
-pub(crate) fn cached(source: &str, charge: impl FnOnce(usize) -> Result<(), Error>) -> Result<Arc<Regex>, Error> {
-    thread_local!(static CACHE: RefCell<BTreeMap<String, Arc<Regex>>> = RefCell::default());
+pub(crate) fn cached(source: &str, charge: impl FnOnce(usize) -> Result<(), Error>) -> Result<Arc<Pattern>, Error> {
+    thread_local!(static CACHE: RefCell<BTreeMap<String, Arc<Pattern>>> = RefCell::default());
     CACHE.with_borrow_mut(|cache| {
         if !cache.contains_key(source) {
             charge(COMPILE_COST)?;
@@ -105,5 +133,13 @@ mod tests {
     #[test]
     fn octal_escapes_are_characters() {
         assert!(compile(r"^a\012\101$").unwrap().is_match("a\nA"));
+    }
+
+    #[test]
+    fn a_unicode_class_can_be_repeated_many_times() {
+        let tag = compile(r"^([\p{L}\p{Z}\p{N}_.:/=+\-@]{0,256})$").unwrap();
+        let texts = ["gr\u{fc}n 7:\u{4e16}", "a!", "\u{1f600}", &"\u{e9}".repeat(256), &"\u{e9}".repeat(257)];
+        assert_eq!(texts.map(|text| tag.is_match(text)), [true, false, false, true, false]);
+        assert_eq!(compile(r"\p{L}{2,500}").unwrap().find("1 \u{e9}t\u{e9} x ab", 9), ["\u{e9}t\u{e9}", "ab"]);
     }
 }
