@@ -10,13 +10,14 @@ use std::sync::Arc;
 pub(crate) type Outcome = Result<Val, Error>;
 
 /// Macros that the parser leaves as calls, with the number of variables that their first arguments name.
-pub(crate) const MACROS: [(&str, usize); 10] = [
+pub(crate) const MACROS: [(&str, usize); 11] = [
     ("all", 2),
     ("exists", 2),
     ("existsOne", 2),
     ("exists_one", 2),
     ("transformList", 2),
     ("transformMap", 2),
+    ("transformMapEntry", 2),
     ("sortBy", 1),
     ("bind", 1),
     ("optMap", 1),
@@ -41,6 +42,22 @@ fn identifier(node: &IdedExpr) -> Option<&str> {
     if let Expr::Ident(name) = &node.expr { Some(name) } else { None }
 }
 
+/// The name of a type that is written like a selection, such as `google.protobuf.Duration`.
+pub(crate) fn qualified_type(node: &IdedExpr) -> Option<&'static str> {
+    const NAMES: [&str; 4] = ["google.protobuf.Duration", "google.protobuf.Timestamp", "net.CIDR", "net.IP"];
+    let is_written = |name: &&str| {
+        let (mut here, mut parts) = (node, name.rsplit('.'));
+        while let Expr::Select(select) = &here.expr {
+            if select.test || parts.next() != Some(&select.field) {
+                return false;
+            }
+            here = &select.operand;
+        }
+        identifier(here).is_some() && identifier(here) == parts.next() && parts.next().is_none()
+    };
+    NAMES.into_iter().find(is_written)
+}
+
 /// The `sets` of `sets.contains(a, b)`.
 pub(crate) fn prefix_of(call: &CallExpr) -> Option<&str> {
     identifier(call.target.as_ref()?)
@@ -57,7 +74,7 @@ pub(crate) fn as_optional(value: &Val) -> Option<Option<&Val>> {
 }
 
 /// A property name as the object has it. Kubernetes escapes the characters and words that CEL does not allow.
-fn unescaped(field: &str) -> String {
+pub(crate) fn unescaped(field: &str) -> String {
     let escapes = [("__dash__", "-"), ("__dot__", "."), ("__slash__", "/"), ("__underscores__", "__")];
     match escapes.iter().fold(field.to_string(), |name, (from, to)| name.replace(from, to)) {
         same if same == field => {
@@ -73,9 +90,38 @@ fn field_of(value: &Val, field: &str) -> Option<Val> {
     get(field.into()).or_else(|| get(unescaped(field)))
 }
 
+fn whole(number: &Val) -> Option<i128> {
+    match number {
+        Val::Int(number) => Some((*number).into()),
+        Val::UInt(number) => Some((*number).into()),
+        Val::Float(number) if number.fract() == 0.0 => Some(*number as i128),
+        _ => None,
+    }
+}
+
+/// `Ok(None)` if a value is NaN.
+fn order(name: &str, left: &Val, right: &Val) -> Result<Option<Ordering>, Error> {
+    let is_number = |value: &Val| matches!(value, Val::Int(_) | Val::UInt(_) | Val::Float(_));
+    match (left, right) {
+        (Val::Bytes(left), Val::Bytes(right)) => Ok(Some(left.cmp(right))),
+        (Val::Null, _) => Err(mismatch(name)),
+        _ if is_number(left) && is_number(right) => Ok(left.partial_cmp(right)),
+        _ => left.partial_cmp(right).map(Some).ok_or_else(|| mismatch(name)),
+    }
+}
+
 fn item_of(value: &Val, index: &Val) -> Result<Option<Val>, Error> {
     match (value, index) {
-        (Val::List(items), Val::Int(at)) => Ok(usize::try_from(*at).ok().and_then(|at| items.get(at)).cloned()),
+        (Val::List(items), _) => {
+            let at = whole(index).ok_or_else(|| mismatch("_[_]"))?;
+            Ok(usize::try_from(at).ok().and_then(|at| items.get(at)).cloned())
+        }
+        // Numbers of different types can be equal.
+        (Val::Map(map), Val::Int(_) | Val::UInt(_) | Val::Float(_)) => {
+            let Some(number) = whole(index) else { return Ok(None) };
+            let keys = [i64::try_from(number).map(Key::Int), u64::try_from(number).map(Key::Uint)];
+            Ok(keys.into_iter().flatten().find_map(|key| map.map.get(&key)).cloned())
+        }
         (Val::Map(map), key) => Ok(map.map.get(&key_of(key)?).cloned()),
         _ => Err(mismatch("_[_]")),
     }
@@ -107,7 +153,10 @@ impl<'a> Machine<'a> {
                 .map
                 .iter()
                 .try_for_each(|(key, item)| self.weigh(&key.into(), 0).and_then(|()| self.weigh(item, depth + 1))),
-            other => as_optional(other).flatten().map_or(Ok(()), |inner| self.weigh(inner, depth + 1)),
+            other => match as_optional(other).flatten() {
+                Some(inner) => self.weigh(inner, depth + 1),
+                None => self.charge(crate::builtins::url::size(other) / 10),
+            },
         }
     }
 
@@ -133,6 +182,7 @@ impl<'a> Machine<'a> {
                 None if TYPES.contains(&name.as_str()) => Ok(crate::functions::type_named(name)),
                 None => Err(failed(format!("no such attribute: {name}"))),
             },
+            Expr::Select(_) if let Some(name) = qualified_type(node) => Ok(crate::functions::type_named(name)),
             Expr::Select(select) => {
                 let operand = self.run(&select.operand)?;
                 let inner = as_optional(&operand);
@@ -160,6 +210,9 @@ impl<'a> Machine<'a> {
                 for entry in &map.entries {
                     let EntryExpr::MapEntry(pair) = &entry.expr else { continue };
                     let (key, value) = (key_of(&self.weighed(&pair.key)?)?, self.weighed(&pair.value)?);
+                    if entries.contains_key(&key) {
+                        return Err(failed("a key of the map is repeated"));
+                    }
                     entries.extend(
                         as_optional(&value)
                             .filter(|_| pair.optional)
@@ -226,11 +279,18 @@ impl<'a> Machine<'a> {
             let result = self.with([(names[0], inner.clone())], body)?;
             return self.weigh(&result, 0).map(|()| if name == "optMap" { optional(Some(result)) } else { result });
         }
-        let mut results = Vec::new();
+        let (mut results, mut error) = (Vec::new(), None);
         for (key, item) in self.pairs(&range)? {
             let bindings: Vec<_> = names.iter().rev().copied().zip([item.clone(), key.clone()]).collect();
             if before.first().map_or(Ok(true), |filter| truth(self.with(bindings.clone(), filter)))? {
-                let result = self.with(bindings, body)?;
+                let result = match self.with(bindings, body) {
+                    // Another item can still decide the result.
+                    Err(Error::Failed(why)) if ["all", "exists"].contains(&name) => {
+                        error = Some(Error::Failed(why));
+                        continue;
+                    }
+                    result => result?,
+                };
                 self.weigh(&result, 0)?;
                 if [("all", Val::Bool(false)), ("exists", Val::Bool(true))].contains(&(name, result.clone())) {
                     return Ok(result);
@@ -238,7 +298,20 @@ impl<'a> Machine<'a> {
                 results.push((key, item, result));
             }
         }
+        if let Some(error) = error {
+            return Err(error);
+        }
         match name {
+            "transformMapEntry" => {
+                let mut entries = HashMap::new();
+                for (_, _, result) in results {
+                    let Val::Map(part) = result else { return Err(mismatch(name)) };
+                    if part.map.iter().any(|(key, value)| entries.insert(key.clone(), value.clone()).is_some()) {
+                        return Err(failed("insert failed: a key of the map is repeated"));
+                    }
+                }
+                Ok(Val::Map(Map { map: Arc::new(entries) }))
+            }
             "transformList" => Ok(Val::List(Arc::new(results.into_iter().map(|(_, _, result)| result).collect()))),
             "transformMap" => Ok(Val::Map(Map {
                 map: Arc::new(
@@ -286,6 +359,7 @@ impl<'a> Machine<'a> {
             (op::NOT_STRICTLY_FALSE, [operand]) => self.run(operand).map(|value| Val::Bool(value != Val::Bool(false))),
             (op::NEGATE, [operand]) => match self.run(operand)? {
                 Val::Float(number) => Ok(Val::Float(-number)),
+                Val::Duration(duration) => Ok(Val::Duration(-duration)),
                 other => (Val::Int(0) - other).map_err(failed),
             },
             (op::INDEX | op::OPT_INDEX | op::OPT_SELECT, [operand, index]) => {
@@ -315,8 +389,12 @@ impl<'a> Machine<'a> {
 
     fn operate(&mut self, name: &str, left: Val, right: Val) -> Outcome {
         match (name, &left, &right) {
-            (op::IN, key, Val::Map(map)) => {
-                return self.weigh(key, 0).and(key_of(key)).map(|key| Val::Bool(map.map.contains_key(&key)));
+            (op::ADD, Val::Bytes(first), Val::Bytes(second)) => {
+                self.charge((first.len() + second.len()) / 10)?;
+                return Ok(Val::Bytes(Arc::new([&first[..], &second[..]].concat())));
+            }
+            (op::IN, key, Val::Map(_)) => {
+                return self.weigh(key, 0).and(item_of(&right, key)).map(|found| Val::Bool(found.is_some()));
             }
             // The items are shared, and were weighed when the lists were made.
             (op::ADD, Val::List(first), Val::List(second)) => self.charge(first.len() / 16 + second.len())?,
@@ -324,7 +402,7 @@ impl<'a> Machine<'a> {
             _ => self.weigh(&left, 0).and_then(|()| self.weigh(&right, 0))?,
         }
         let order = |is_true: fn(Ordering) -> bool| {
-            left.partial_cmp(&right).map(is_true).map(Val::Bool).ok_or_else(|| mismatch(name))
+            order(name, &left, &right).map(|order| Val::Bool(order.is_some_and(is_true)))
         };
         match (name, &right) {
             (op::EQUALS | op::NOT_EQUALS, _) => Ok(Val::Bool((left == right) == (name == op::EQUALS))),
@@ -341,7 +419,8 @@ impl<'a> Machine<'a> {
                 op::MODULO => left % right,
                 _ => return Err(mismatch(name)),
             }
-            .map_err(failed),
+            .map_err(failed)
+            .and_then(crate::builtins::time::in_range),
         }
     }
 }

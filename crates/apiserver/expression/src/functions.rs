@@ -10,6 +10,8 @@ use stdx::contain::{self, Unit};
 
 /// The key that marks a map as an authorization check in the making.
 pub(crate) const AUTHORIZER: &str = "@authorizer";
+/// A type is represented as a string. No object has this prefix by chance.
+const TYPE_PREFIX: &str = "\0type ";
 const CHECK_PARTS: [&str; 10] = [
     "check",
     "fieldSelector",
@@ -63,11 +65,14 @@ pub(crate) fn exists(prefix: Option<&str>, name: &str) -> bool {
             Ok(Err(ExecutionError::UndeclaredReference(_)))
         )
     };
-    full == "cel.bind" || (prefix.is_none() && is_own) || is_in_library()
+    full == "cel.bind"
+        || crate::builtins::ADDED.contains(&full.as_str())
+        || (prefix.is_none() && is_own)
+        || is_in_library()
 }
 
 pub(crate) fn type_named(name: &str) -> Val {
-    format!("@type {name}").into()
+    format!("{TYPE_PREFIX}{name}").into()
 }
 
 pub(crate) fn text_of(value: &Val) -> String {
@@ -78,6 +83,10 @@ fn type_of(value: &Val) -> Val {
     type_named(&match value {
         Val::Float(_) => "double".into(),
         Val::Null => "null_type".into(),
+        Val::Timestamp(_) => "google.protobuf.Timestamp".into(),
+        Val::Duration(_) => "google.protobuf.Duration".into(),
+        Val::String(text) if text.starts_with(TYPE_PREFIX) => "type".into(),
+        Val::Opaque(opaque) => opaque.runtime_type_name().into(),
         other => other.type_of().to_string(),
     })
 }
@@ -145,7 +154,6 @@ impl<'a> Machine<'a> {
             ("dyn", [value]) | ("bool", [value @ Val::Bool(_)]) | ("string", [value @ Val::String(_)]) => {
                 return Ok(value.clone());
             }
-            ("bool", [Val::String(text)]) => return text.to_lowercase().parse().map(Val::Bool).map_err(failed),
             ("string", [Val::Bool(value)]) => return Ok(value.to_string().into()),
             ("type", [value]) => return Ok(type_of(value)),
             ("optional.of", [value]) => return Ok(optional(Some(value.clone()))),
@@ -195,6 +203,9 @@ impl<'a> Machine<'a> {
             _ => {}
         }
         self.charge(LIBRARY_CALL_COST)?;
+        if let Some(outcome) = crate::builtins::call(name, &values) {
+            return outcome;
+        }
         let target = target.map(|_| values.remove(0));
         library(name, target, values)
     }

@@ -5,6 +5,7 @@
 
 mod alphabet;
 mod arguments;
+mod builtins;
 mod evaluate;
 mod functions;
 pub mod pattern;
@@ -26,7 +27,8 @@ pub const REQUEST_COST_MAX: u64 = 10_000_000;
 /// The parser recurses once for each operator of a chain.
 const PARSER_STACK_BYTES: usize = 256 << 20;
 /// Identifiers that are types, or prefixes of function names.
-const TYPES: [&str; 10] = ["bool", "bytes", "double", "int", "list", "map", "null_type", "string", "type", "uint"];
+const TYPES: [&str; 11] =
+    ["bool", "bytes", "double", "int", "list", "map", "null_type", "optional_type", "string", "type", "uint"];
 const PREFIXES: [&str; 10] =
     ["base64", "cel", "format", "ip", "jsonpatch", "lists", "math", "optional", "sets", "strings"];
 
@@ -92,6 +94,7 @@ fn free_variables(
                 .filter_map(|entry| if let EntryExpr::MapEntry(pair) = &entry.expr { Some(pair) } else { None });
             pairs.flat_map(|pair| [&pair.key, &pair.value]).collect()
         }
+        Expr::Select(_) if evaluate::qualified_type(node).is_some() => Vec::new(),
         Expr::Select(select) => vec![&select.operand],
         Expr::Literal(_) => Vec::new(),
         Expr::Struct(_) | Expr::Unspecified => return Err("object construction is not supported".into()),
@@ -196,7 +199,7 @@ pub fn formatted(format: &str, text: &str) -> Option<Val> {
     match format {
         "date-time" => time(text),
         "date" => time(&format!("{text}T00:00:00Z")),
-        "duration" if text.len() < 100 => functions::library("duration", None, vec![text.into()]).ok(),
+        "duration" if text.len() < 100 => builtins::time::schema_duration(text),
         _ => None,
     }
 }
@@ -267,5 +270,28 @@ mod tests {
         ] {
             assert!(run(&source).is_err_and(|error| error.contains(expected)), "{source:.80}: {:?}", run(&source));
         }
+    }
+
+    #[test]
+    fn functions_give_the_results_of_kubernetes() {
+        for source in [
+            "'aaa'.replace('a', 'b', -1) == 'bbb' && 'ab'.split('') == ['a', 'b'] && 'a,b,c'.split(',', 2) == ['a', 'b,c']",
+            "'\u{e4}bab'.indexOf('b', 2) == 3 && 'abab'.lastIndexOf('a', 1) == 0 && '\u{e4}bc'.substring(1, 2) == 'b'",
+            "'%s %f %d%%'.format([duration('90s'), -1234.5, 7]) == '90s -1,234.500000 7%' && string(1e21) == '1e+21'",
+            "timestamp('2026-07-01T00:30:00Z').getHours('Europe/Berlin') == 2 && timestamp(0).getFullYear('-01:00') == 1969",
+            "duration('1h1.5s') == duration('3601500ms') && string(duration('-1.5s')) == '-1.5s'",
+            "type(duration('0')) == google.protobuf.Duration && type(type(1)) == type",
+            "url('https://u@Example.com:443/a b?k=1&k=2').getHost() == 'Example.com:443' && isURL('/path') && !isURL('word')",
+            "url('https://[::1]:80/a b').getHostname() == '::1' && url('/a b?k=1&k=2').getEscapedPath() == '/a%20b'",
+            "url('/?k=1&k=2').getQuery() == {'k': ['1', '2']} && url('https://a').getEscapedPath() == ''",
+            "semver('1.0.0+a') == semver('1.0.0+b') && format.named('uuid').hasValue() && !format.named('x').hasValue()",
+            "quantity('1e40').isGreaterThan(quantity('9Ei')) && !quantity('9Ei').isInteger() && quantity('1Ki') == quantity('1024')",
+            "quantity('1k').sub(1).asInteger() == 999 && sign(quantity('-1n')) == -1 && !isQuantity('1K')",
+            "{'a': 'b'}.transformMapEntry(k, v, {v: k}) == {'b': 'a'} && [optional.of(1), optional.none()].unwrapOpt() == [1]",
+            "{1: 'a'}[1u] == 'a' && b'a' + b'b' < b'b' && [0, 1].exists(i, v, 1 / v == 1)",
+        ] {
+            assert_eq!(run(source), Ok(true), "{source}");
+        }
+        assert_eq!(formatted("duration", "2 weeks"), formatted("duration", "336h"));
     }
 }
