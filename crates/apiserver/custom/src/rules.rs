@@ -3,7 +3,7 @@
 use crate::Schema;
 use crate::shape::shown;
 use base64::prelude::{BASE64_STANDARD, Engine};
-use expression::{Budget, Error, Expression, Val};
+use expression::{Budget, Error, Expression, Unordered, Val};
 use objects::json::FINDINGS_MAX;
 use objects::{FieldErrors, Value, ValueExt, validate};
 use std::sync::{Arc, OnceLock};
@@ -74,7 +74,7 @@ impl Rule {
 
 impl Schema {
     /// A value with the CEL types that its schema gives it.
-    fn typed(&self, value: &Value) -> Val {
+    fn typed(&self, value: &Value, unordered: &mut Unordered) -> Val {
         match (value, &self.inner) {
             (Value::Number(number), _) if self.ty == "number" => Val::Float(number.as_f64().unwrap_or(0.0)),
             (Value::Number(number), _) if self.ty == "integer" && number.is_f64() => {
@@ -87,14 +87,16 @@ impl Schema {
                 expression::formatted(&self.format, text).unwrap_or_else(|| text.as_str().into())
             }
             (Value::Array(items), Some(inner)) => {
-                Val::List(Arc::new(items.iter().map(|item| inner.typed(item)).collect()))
+                let items = items.iter().map(|item| inner.typed(item, unordered)).collect();
+                if self.list_type.is_empty() { Val::List(Arc::new(items)) } else { unordered.list(items) }
             }
             (Value::Object(fields), _) => {
                 let present = fields.iter().filter(|(_, inner)| !inner.is_null());
                 expression::map(present.map(|(name, inner)| {
                     (
                         name.as_str(),
-                        self.field(name).map_or_else(|| expression::from_json(inner), |schema| schema.typed(inner)),
+                        self.field(name)
+                            .map_or_else(|| expression::from_json(inner), |schema| schema.typed(inner, unordered)),
                     )
                 }))
             }
@@ -114,14 +116,18 @@ impl Schema {
             return;
         }
         let (old, mut converted) = (old.filter(|old| !old.is_null()), None);
+        let mut unordered = Unordered::default();
         for rule in &self.rules {
             let is_transition = rule.condition().as_ref().is_ok_and(|condition| condition.uses("oldSelf"));
             let is_optional = rule.source.at("optionalOldSelf") == true;
             if if is_transition { old.is_none() && !is_optional } else { old == Some(value) } {
                 continue;
             }
-            let (new, before) =
-                converted.get_or_insert_with(|| (self.typed(value), old.map(|old| self.typed(old)))).clone();
+            let (new, before) = converted
+                .get_or_insert_with(|| {
+                    (self.typed(value, &mut unordered), old.map(|old| self.typed(old, &mut unordered)))
+                })
+                .clone();
             let variables = [
                 ("self", new),
                 ("oldSelf", if is_optional { expression::optional(before) } else { before.unwrap_or(Val::Null) }),
@@ -130,7 +136,8 @@ impl Schema {
                 .condition()
                 .as_ref()
                 .map_err(|why| Error::Failed(why.clone()))
-                .and_then(|condition| condition.holds(&variables, None, budget));
+                .and_then(|condition| condition.evaluate_with(&variables, &unordered, None, budget))
+                .and_then(expression::condition);
             match result {
                 Ok(true) => {}
                 Ok(false) => rule.report(&variables, value, path, budget, errors),

@@ -28,6 +28,7 @@ pub(crate) struct Machine<'a> {
     pub(crate) scope: Vec<(&'a str, Val)>,
     pub(crate) left: u64,
     pub(crate) authorize: Option<Authorize<'a>>,
+    pub(crate) unordered: &'a crate::Unordered,
 }
 
 pub(crate) fn failed(why: impl ToString) -> Error {
@@ -398,6 +399,15 @@ impl<'a> Machine<'a> {
             }
             // The items are shared, and were weighed when the lists were made.
             (op::ADD, Val::List(first), Val::List(second)) => self.charge(first.len() / 16 + second.len())?,
+            (op::EQUALS | op::NOT_EQUALS, Val::List(_), Val::List(_))
+            | (op::EQUALS | op::NOT_EQUALS, Val::Map(_), Val::Map(_))
+                if !self.unordered.is_empty() =>
+            {
+                self.weigh(&right, 0)?;
+                let is_equal =
+                    left == right || self.weigh(&left, 0).map(|()| self.unordered.are_equal(&left, &right))?;
+                return Ok(Val::Bool(is_equal == (name == op::EQUALS)));
+            }
             (op::EQUALS | op::NOT_EQUALS, ..) => self.weigh(&right, 0)?,
             _ => self.weigh(&left, 0).and_then(|()| self.weigh(&right, 0))?,
         }

@@ -9,8 +9,10 @@ mod builtins;
 mod evaluate;
 mod functions;
 pub mod pattern;
+mod unordered;
 
 pub use kube_cel::cel::Value as Val;
+pub use unordered::Unordered;
 
 use kube_cel::cel::common::ast::{EntryExpr, Expr, IdedExpr};
 use kube_cel::cel::objects::{Key, Map, OptionalValue};
@@ -139,8 +141,19 @@ impl Expression {
         authorize: Option<Authorize>,
         budget: &mut Budget,
     ) -> Result<Val, Error> {
+        self.evaluate_with(variables, &Unordered::default(), authorize, budget)
+    }
+
+    /// The same for variables with lists whose order does not count.
+    pub fn evaluate_with(
+        &self,
+        variables: &[(&str, Val)],
+        unordered: &Unordered,
+        authorize: Option<Authorize>,
+        budget: &mut Budget,
+    ) -> Result<Val, Error> {
         let allowed = budget.0.min(EXPRESSION_COST_MAX);
-        let mut machine = evaluate::Machine { scope: variables.to_vec(), left: allowed, authorize };
+        let mut machine = evaluate::Machine { scope: variables.to_vec(), left: allowed, authorize, unordered };
         let result = machine.run(&self.tree);
         budget.0 -= allowed - machine.left;
         result
@@ -153,10 +166,15 @@ impl Expression {
         authorize: Option<Authorize>,
         budget: &mut Budget,
     ) -> Result<bool, Error> {
-        match self.evaluate(variables, authorize, budget)? {
-            Val::Bool(holds) => Ok(holds),
-            other => Err(Error::Failed(format!("the result must be a bool, not {}", other.type_of()))),
-        }
+        self.evaluate(variables, authorize, budget).and_then(condition)
+    }
+}
+
+/// The result of an expression that must be a condition.
+pub fn condition(result: Val) -> Result<bool, Error> {
+    match result {
+        Val::Bool(holds) => Ok(holds),
+        other => Err(Error::Failed(format!("the result must be a bool, not {}", other.type_of()))),
     }
 }
 
