@@ -4,6 +4,8 @@
 
 mod check;
 mod kind;
+#[cfg(test)]
+mod rule_tests;
 mod rules;
 mod schema;
 mod shape;

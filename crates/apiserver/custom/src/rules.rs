@@ -3,7 +3,7 @@
 use crate::Schema;
 use crate::shape::shown;
 use base64::prelude::{BASE64_STANDARD, Engine};
-use expression::{Budget, Error, Expression, Unordered, Val};
+use expression::{Budget, Error, Expression, Type, Unordered, Val};
 use objects::json::FINDINGS_MAX;
 use objects::{FieldErrors, Value, ValueExt, validate};
 use std::sync::{Arc, OnceLock};
@@ -32,13 +32,36 @@ impl Rule {
         Some(self.message.get_or_init(|| Expression::compile(source, &VARIABLES)))
     }
 
-    pub(crate) fn check(&self, path: &str, errors: &mut FieldErrors) {
-        for (field, compiled) in [("rule", Some(self.condition())), ("messageExpression", self.message())] {
-            if let Some(Err(why)) = compiled {
+    /// `schema` is that of the value that the rule is about.
+    pub(crate) fn check(&self, schema: &Schema, path: &str, errors: &mut FieldErrors) {
+        let is_optional = self.source.at("optionalOldSelf") == true;
+        let old = if is_optional { Type::Optional(Box::new(schema.cel_type())) } else { schema.cel_type() };
+        let variables = [("self", schema.cel_type()), ("oldSelf", old)];
+        let expressions =
+            [("rule", Some(self.condition()), Type::Bool), ("messageExpression", self.message(), Type::String)];
+        for (field, compiled, expected) in expressions {
+            let Some(compiled) = compiled else { continue };
+            let checked =
+                compiled.as_ref().map_err(String::clone).and_then(|own| own.check_types(&variables, &expected));
+            if let Err(why) = checked {
                 errors.invalid(format!("{path}.{field}"), self.source.at(field), &format!("compilation failed: {why}"));
             }
         }
+        if is_optional && self.condition().is_ok() && !self.is_transition() {
+            errors.invalid(
+                format!("{path}.optionalOldSelf"),
+                &true.into(),
+                "may not be set if oldSelf is not used in rule",
+            );
+        }
+        if !schema.has_path(self.source.text("fieldPath")) {
+            errors.invalid(format!("{path}.fieldPath"), self.source.at("fieldPath"), "must be a valid path");
+        }
         validate::one_of(&self.source, path, "reason", &REASONS, errors);
+    }
+
+    pub(crate) fn is_transition(&self) -> bool {
+        self.condition().as_ref().is_ok_and(|condition| condition.uses("oldSelf"))
     }
 
     fn report(
@@ -72,7 +95,50 @@ impl Rule {
     }
 }
 
+impl expression::Fields for Schema {
+    fn type_of(&self, name: &str) -> Option<Type<'_>> {
+        if self.is_resource && ["apiVersion", "kind", "metadata"].contains(&name) {
+            return Some(Type::Dyn);
+        }
+        self.properties.get(name).map(Schema::cel_type)
+    }
+}
+
 impl Schema {
+    fn cel_type(&self) -> Type<'_> {
+        let inner = || Box::new(self.inner.as_deref().map_or(Type::Dyn, Schema::cel_type));
+        match (self.ty, &*self.format) {
+            _ if self.is_int_or_string || self.keeps_unknown => Type::Dyn,
+            ("boolean", _) => Type::Bool,
+            ("integer", _) => Type::Int,
+            ("number", _) => Type::Double,
+            ("string", "byte") => Type::Bytes,
+            ("string", "date" | "date-time") => Type::Timestamp,
+            ("string", "duration") => Type::Duration,
+            ("string", _) => Type::String,
+            ("array", _) => Type::List(inner()),
+            ("object", _) if self.inner.is_some() => Type::Map(inner()),
+            ("object", _) => Type::Object(self),
+            _ => Type::Dyn,
+        }
+    }
+
+    /// Whether a path such as `.a['b.c']` leads to a field.
+    fn has_path(&self, path: &str) -> bool {
+        let step = match path.strip_prefix("['") {
+            Some(rest) => rest.split_once("']"),
+            None => path.strip_prefix('.').map(|rest| rest.split_at(rest.find(['.', '[']).unwrap_or(rest.len()))),
+        };
+        let Some((name, rest)) = step else { return path.is_empty() };
+        self.field(name).map_or(self.keeps_unknown || self.is_resource, |field| field.has_path(rest))
+    }
+
+    /// Whether a rule at or below this schema uses `oldSelf`.
+    pub(crate) fn has_transition_rules(&self) -> bool {
+        let mut below = self.properties.values().chain(self.inner.as_deref());
+        self.has_rules && (self.rules.iter().any(Rule::is_transition) || below.any(Schema::has_transition_rules))
+    }
+
     /// A value with the CEL types that its schema gives it.
     fn typed(&self, value: &Value, unordered: &mut Unordered) -> Val {
         match (value, &self.inner) {
@@ -118,7 +184,7 @@ impl Schema {
         let (old, mut converted) = (old.filter(|old| !old.is_null()), None);
         let mut unordered = Unordered::default();
         for rule in &self.rules {
-            let is_transition = rule.condition().as_ref().is_ok_and(|condition| condition.uses("oldSelf"));
+            let is_transition = rule.is_transition();
             let is_optional = rule.source.at("optionalOldSelf") == true;
             if if is_transition { old.is_none() && !is_optional } else { old == Some(value) } {
                 continue;

@@ -5,6 +5,8 @@ use objects::{FieldErrors, Value, ValueExt, json};
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
 
+/// For the rules of one default value.
+const DEFAULT_COST_MAX: u64 = 100_000;
 const TYPES: [&str; 6] = ["array", "boolean", "integer", "number", "object", "string"];
 const UNSUPPORTED: [&str; 7] =
     ["$ref", "$schema", "additionalItems", "definitions", "dependencies", "id", "patternProperties"];
@@ -114,7 +116,7 @@ impl Schema {
             is_int_or_string: node.at("x-kubernetes-int-or-string") == true,
             keeps_unknown: node.at("x-kubernetes-preserve-unknown-fields") == true
                 || node.at("additionalProperties") == true,
-            is_resource: node.at("x-kubernetes-embedded-resource") == true,
+            is_resource: node.at("x-kubernetes-embedded-resource") == true || path.ends_with(".openAPIV3Schema"),
             is_atomic_map: node.text("x-kubernetes-map-type") == "atomic",
             list_type: ["map", "set"].into_iter().find(|ty| *ty == node.text("x-kubernetes-list-type")).unwrap_or(""),
             list_keys: texts(node.items("x-kubernetes-list-map-keys")),
@@ -185,7 +187,13 @@ impl Schema {
         self.rules
             .iter()
             .enumerate()
-            .for_each(|(i, rule)| rule.check(&at(&format!("x-kubernetes-validations[{i}]")), errors));
+            .for_each(|(i, rule)| rule.check(self, &at(&format!("x-kubernetes-validations[{i}]")), errors));
+        if self.ty == "array"
+            && self.list_type != "map"
+            && self.inner.as_ref().is_some_and(|items| items.has_transition_rules())
+        {
+            errors.forbidden(at("items"), "oldSelf cannot be used on the items of a list, unless its list type is map");
+        }
         if let Some(mut value) = self.default.clone() {
             let mut unknown = Vec::new();
             self.prune(&mut value, &mut String::new(), &mut unknown);
@@ -194,6 +202,9 @@ impl Schema {
             }
             self.fill(&mut value);
             self.check_value(&value, None, &mut at("default"), errors);
+            if errors.is_empty() {
+                self.check_rules(&value, None, &mut at("default"), &mut expression::Budget(DEFAULT_COST_MAX), errors);
+            }
         }
     }
 

@@ -9,9 +9,11 @@ mod builtins;
 mod evaluate;
 mod functions;
 pub mod pattern;
+mod types;
 mod unordered;
 
 pub use kube_cel::cel::Value as Val;
+pub use types::{Fields, Type};
 pub use unordered::Unordered;
 
 use kube_cel::cel::common::ast::{EntryExpr, Expr, IdedExpr};
@@ -129,6 +131,15 @@ impl Expression {
             let compiled = joined.unwrap_or_else(|payload| std::panic::resume_unwind(payload));
             compiled.unwrap_or_else(|_| Err("syntax error".into()))
         })
+    }
+
+    /// Checks the types, given those of the variables. The result must fit `expected`.
+    pub fn check_types<'a>(&'a self, variables: &[(&'a str, Type<'a>)], expected: &Type) -> Result<(), String> {
+        let found = types::Checker(variables.to_vec()).check(&self.tree)?;
+        if found.fits(expected) {
+            return Ok(());
+        }
+        Err(format!("the expression must evaluate to a {}, not {}", expected.name(), found.name()))
     }
 
     pub fn uses(&self, variable: &str) -> bool {

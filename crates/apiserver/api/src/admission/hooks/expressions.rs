@@ -2,7 +2,7 @@
 
 use super::Attempt;
 use authz::{Attributes, Identity, Verdict};
-use expression::{Budget, Error, Expression, Val};
+use expression::{Budget, Error, Expression, Type, Val};
 use objects::{FieldErrors, Kind, Record, Value, ValueExt, registry};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -42,6 +42,15 @@ fn compile(object: &Value, source: &str) -> Result<Expression, String> {
     Expression::compile(source, &VARIABLES[..n_declared])
 }
 
+/// The `variables` of a policy.
+struct VariableNames<'a>(&'a [Value]);
+
+impl expression::Fields for VariableNames<'_> {
+    fn type_of(&self, name: &str) -> Option<Type<'_>> {
+        self.0.iter().any(|variable| variable.text("name") == name).then_some(Type::Dyn)
+    }
+}
+
 pub(crate) fn check_expressions(kind: &Kind, object: &Value, errors: &mut FieldErrors) {
     if ![registry::MUTATING_WEBHOOKS, registry::VALIDATING_WEBHOOKS, registry::ADMISSION_POLICY].contains(&kind.id) {
         return;
@@ -51,7 +60,14 @@ pub(crate) fn check_expressions(kind: &Kind, object: &Value, errors: &mut FieldE
         return errors.too_many(&sources[EXPRESSIONS_MAX].0, sources.len(), EXPRESSIONS_MAX);
     }
     for (path, source) in sources {
+        let expected = match path.rsplit(['.', '[']).nth(2) {
+            _ if path.ends_with(".messageExpression") => Type::String,
+            Some("matchConditions" | "validations") => Type::Bool,
+            _ => Type::Dyn,
+        };
+        let names = VariableNames(object.items("spec.variables"));
         compile(object, source)
+            .and_then(|compiled| compiled.check_types(&[("variables", Type::Object(&names))], &expected))
             .err()
             .inspect(|why| errors.invalid(path, &source.into(), &format!("compilation failed: {why}")));
     }
