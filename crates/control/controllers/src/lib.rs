@@ -191,6 +191,7 @@ const CONTROLLERS: &[Definition] = &[
     network::gateway::CONTROLLER,
     network::hosts::CONTROLLER,
     cluster::policies::CONTROLLER,
+    network::service_cidrs::CONTROLLER,
 ];
 
 /// In `Definition::watches`: objects of every kind.

@@ -15,7 +15,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use stdx::contain::{self, Unit};
 
 /// The kinds whose changes can change the feed.
-pub(crate) const KINDS: [KindId; 11] = [
+pub(crate) const KINDS: [KindId; 12] = [
+    registry::SERVICE_CIDR,
     registry::DEFINITION,
     registry::POD,
     registry::CONFIG_MAP,
@@ -133,6 +134,9 @@ impl Feed {
             rescan.insert(registry::INGRESS);
         }
         if std::mem::replace(&mut self.level, view.state().feature_level()) != self.level || !rescan.is_empty() {
+            keys.insert(network::key());
+        }
+        if keys.iter().any(|key| key.kind == registry::SERVICE_CIDR) {
             keys.insert(network::key());
         }
         if !rescan.is_empty() {

@@ -24,7 +24,7 @@ fn number<T: TryFrom<i64>>(value: &Value) -> Option<T> {
 pub fn settings(settings: &network::Settings, has_services: bool) -> model::Settings {
     model::Settings {
         pod_cidrs: settings.pod_cidrs.clone(),
-        service_cidrs: if has_services { settings.service_cidrs.clone() } else { Vec::new() },
+        service_cidrs: if has_services { settings.routed_cidrs() } else { Vec::new() },
         dns: settings.dns_address().filter(|_| has_services),
         always_vxlan: settings.always_vxlan,
     }

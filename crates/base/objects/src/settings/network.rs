@@ -1,5 +1,6 @@
 //! The cluster's network settings, which the ConfigMap `kube-system/balsa-network` stores.
 
+use crate::kinds::service_cidr;
 use crate::strategy::Objects;
 use crate::{FieldErrors, Key, Value, ValueExt, json, registry};
 use ipnet::IpNet;
@@ -35,11 +36,20 @@ pub struct AddressRange {
     pub last: IpAddr,
 }
 
+/// One CIDR of a ServiceCIDR object.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct AddedRange {
+    pub cidr: IpNet,
+    pub is_terminating: bool,
+}
+
 #[derive(Clone, Debug, PartialEq)]
 pub struct Settings {
     pub pod_cidrs: Vec<IpNet>,
     /// One for each family; the first is the cluster's default family.
     pub service_cidrs: Vec<IpNet>,
+    /// The ranges of the ServiceCIDR objects that are in effect.
+    pub added_ranges: Vec<AddedRange>,
     pub node_ports: RangeInclusive<u16>,
     pub load_balancer_pool: Vec<AddressRange>,
     /// Use VXLAN even between workers that share a link.
@@ -201,13 +211,39 @@ impl Settings {
             invalid(ENCAPSULATION, "must be \"auto\" or \"vxlan\"".into());
         }
         let always_vxlan = data.text(ENCAPSULATION) == "vxlan";
-        Settings { pod_cidrs, service_cidrs, node_ports, load_balancer_pool, always_vxlan }
+        Settings { pod_cidrs, service_cidrs, added_ranges: Vec::new(), node_ports, load_balancer_pool, always_vxlan }
     }
 
     /// The stored settings; the defaults while the ConfigMap does not exist.
     pub fn of(objects: &dyn Objects) -> Settings {
         let stored = objects.get(&key()).map(|record| record.value()).unwrap_or_default();
-        Settings::parse(stored.at("data"), &mut FieldErrors::default())
+        let mut settings = Settings::parse(stored.at("data"), &mut FieldErrors::default());
+        for record in objects.all(registry::SERVICE_CIDR).filter(|record| record.key.name != service_cidr::DEFAULT_NAME) {
+            let range = record.parsed();
+            let ready = service_cidr::readiness(&range);
+            if ready.text("status") == "True" || ready.text("reason") == service_cidr::TERMINATING {
+                let is_terminating = record.header.deletion.is_some();
+                settings.added_ranges.extend(service_cidr::cidrs(&range).into_iter().map(|cidr| AddedRange { cidr, is_terminating }));
+            }
+        }
+        settings
+    }
+
+    /// The ranges from which cluster IPs are allocated, those of the ConfigMap first.
+    pub fn open_cidrs(&self) -> impl Iterator<Item = IpNet> {
+        let added = self.added_ranges.iter().filter(|range| !range.is_terminating);
+        self.service_cidrs.iter().copied().chain(added.map(|range| range.cidr))
+    }
+
+    /// The ranges that can contain cluster IPs, those of the ConfigMap first.
+    pub fn routed_cidrs(&self) -> Vec<IpNet> {
+        let mut all = self.service_cidrs.clone();
+        for range in &self.added_ranges {
+            if !all.iter().any(|known| known.contains(&range.cidr)) {
+                all.push(range.cidr);
+            }
+        }
+        all
     }
 
     /// The Service range of a family (`IPv4` or `IPv6`).
@@ -235,7 +271,7 @@ impl Settings {
 /// Validates a write to the settings' ConfigMap. The Service ranges must keep covering the users' cluster IPs.
 pub fn validate(config_map: &Value, objects: &dyn Objects, errors: &mut FieldErrors) {
     let data = config_map.at("data");
-    let settings = Settings::parse(data, errors);
+    let settings = Settings { added_ranges: Settings::of(objects).added_ranges, ..Settings::parse(data, errors) };
     if list(data.text(POD_CIDRS)).count() != settings.pod_cidrs.len() {
         let why = "must be networks in CIDR notation, separated by commas";
         errors.invalid(format!("data[{POD_CIDRS}]"), &json!(data.text(POD_CIDRS)), why);
@@ -247,7 +283,7 @@ pub fn validate(config_map: &Value, objects: &dyn Objects, errors: &mut FieldErr
         let name = (record.key.namespace.as_str(), record.key.name.as_str());
         let service = record.value();
         let mut addresses = crate::kinds::service::cluster_ips(&service).into_iter();
-        let is_outside = |address: &IpAddr| !settings.service_cidrs.iter().any(|cidr| cidr.contains(address));
+        let is_outside = |address: &IpAddr| !settings.open_cidrs().any(|cidr| cidr.contains(address));
         if let Some(address) = addresses.find(is_outside).filter(|_| name != API_SERVICE && name != DNS_SERVICE) {
             let why = format!("must contain {address}, the cluster IP of {}; delete that Service first", record.key);
             return errors.invalid(format!("data[{SERVICE_CIDRS}]"), &json!(data.text(SERVICE_CIDRS)), &why);

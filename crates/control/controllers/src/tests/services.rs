@@ -189,3 +189,24 @@ fn an_ingress_gets_the_addresses_of_the_workers_and_an_event_for_a_missing_backe
     cluster.entry_node(2);
     assert_eq!(cluster.balanced_at(&ingress), ["192.0.2.1", "192.0.2.2"]);
 }
+
+#[test]
+fn a_service_cidr_adds_addresses_and_stays_while_they_are_used() {
+    let mut cluster = Cluster::with_services(json!({"podCIDRs": "10.244.0.0/16"}));
+    cluster.state.raise(3);
+    cluster.poll();
+    let mut add = |name: &str, cidr: &str| {
+        cluster.add(registry::SERVICE_CIDR, name, json!({"spec": {"cidrs": [cidr]}}), json!({}));
+        Key::new(registry::SERVICE_CIDR, "", name)
+    };
+    let (more, clash) = (add("more", "10.50.0.0/24"), add("clash", "10.244.1.0/24"));
+    assert!(conditions(&cluster.get(&clash).unwrap()).contains("overlaps the pod network"));
+    let routed = objects::network::Settings::of(&cluster.view()).routed_cidrs();
+    assert_eq!(format!("{routed:?}"), "[10.96.0.0/16, 10.50.0.0/24]");
+
+    let service = cluster.service("s", json!({"clusterIP": "10.50.0.9"}));
+    let deleted = json!({"metadata": {"deletionTimestamp": cluster.now.rfc3339()}});
+    assert!(conditions(&cluster.patch(&more, deleted).later(20_000).get(&more).unwrap()).contains("Terminating"));
+    cluster.remove(&service);
+    assert!(cluster.later(20_000).get(&more).is_none());
+}

@@ -146,27 +146,30 @@ impl Allocator<'_> {
         let name = (service.text("metadata.namespace"), service.text("metadata.name"));
         for (i, family) in texts(service, "spec.ipFamilies").into_iter().enumerate() {
             let Some(cidr) = self.settings.service_cidr(family) else { continue };
-            let range = AddressRange::hosts(cidr);
+            let of_family = self.settings.open_cidrs().filter(|cidr| network::family(cidr.addr()) == family);
+            let ranges: Vec<AddressRange> = of_family.map(AddressRange::hosts).collect();
             let is_taken = |address: IpAddr| {
                 self.objects.get(&address_claim(address)).is_some()
                     || self.settings.reserved_for(address).is_some_and(|owner| owner != name)
             };
             let Some(&address) = addresses.get(i) else {
                 // Kubernetes' static band: a sixteenth of the range, from 16 to 256 addresses.
-                let band = (range.size() / 16).clamp(16, 256);
-                let drawn = draw(range.size(), band, self.rng, |offset| !is_taken(offset_address(range.first, offset)));
-                let offset = drawn.ok_or_else(|| {
+                let drawn = ranges.iter().find_map(|range| {
+                    let (band, at) = ((range.size() / 16).clamp(16, 256), |offset| offset_address(range.first, offset));
+                    draw(range.size(), band, self.rng, |offset| !is_taken(at(offset))).map(at)
+                });
+                let address = drawn.ok_or_else(|| {
                     Status::internal(format!(
                         "failed to allocate a serviceIP: range is full: every address of {cidr} is in use; delete a \
-                         Service, or widen serviceCIDRs in the ConfigMap kube-system/balsa-network"
+                         Service, create a ServiceCIDR, or widen serviceCIDRs in the ConfigMap kube-system/balsa-network"
                     ))
                 })?;
-                addresses.push(offset_address(range.first, offset));
+                addresses.push(address);
                 continue;
             };
             let problem = match () {
                 () if self.own.contains(&address_claim(address)) => continue,
-                () if !range.contains(address) => {
+                () if !ranges.iter().any(|range| range.contains(address)) => {
                     format!("the provided IP ({address}) is not in the valid range. The range of valid IPs is {cidr}")
                 }
                 () if is_taken(address) => "provided IP is already allocated".into(),
