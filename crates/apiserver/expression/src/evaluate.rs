@@ -1,7 +1,9 @@
 //! Walks a syntax tree, and charges the budget for each step.
 
 use crate::{Authorize, Error, PREFIXES, TYPES, Val, optional};
-use kube_cel::cel::common::ast::{CallExpr, ComprehensionExpr, EntryExpr, Expr, IdedExpr, operators as op};
+use kube_cel::cel::common::ast::{
+    CallExpr, ComprehensionExpr, EntryExpr, Expr, IdedExpr, StructExpr, StructFieldExpr, operators as op,
+};
 use kube_cel::cel::objects::{Key, Map, OptionalValue};
 use std::cmp::Ordering;
 use std::collections::HashMap;
@@ -57,6 +59,14 @@ pub(crate) fn qualified_type(node: &IdedExpr) -> Option<&'static str> {
         identifier(here).is_some() && identifier(here) == parts.next() && parts.next().is_none()
     };
     NAMES.into_iter().find(is_written)
+}
+
+/// The fields of an expression such as `Object{a: 1}`.
+pub(crate) fn members(object: &StructExpr) -> impl Iterator<Item = &StructFieldExpr> {
+    object
+        .entries
+        .iter()
+        .filter_map(|entry| if let EntryExpr::StructField(member) = &entry.expr { Some(member) } else { None })
 }
 
 /// The `sets` of `sets.contains(a, b)`.
@@ -225,7 +235,16 @@ impl<'a> Machine<'a> {
             }
             Expr::Comprehension(comprehension) => self.comprehend(comprehension),
             Expr::Call(call) => self.call(call),
-            Expr::Struct(_) | Expr::Unspecified => Err(failed("unsupported expression")),
+            Expr::Struct(object) => {
+                let mut entries = HashMap::new();
+                for member in members(object) {
+                    let value = self.weighed(&member.value)?;
+                    let present = if member.optional { as_optional(&value).flatten() } else { Some(&value) };
+                    entries.extend(present.map(|value| (Key::from(unescaped(&member.field)), value.clone())));
+                }
+                Ok(Val::Map(Map { map: Arc::new(entries) }))
+            }
+            Expr::Unspecified => Err(failed("unsupported expression")),
         }
     }
 

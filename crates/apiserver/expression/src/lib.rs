@@ -101,7 +101,11 @@ fn free_variables(
         Expr::Select(_) if evaluate::qualified_type(node).is_some() => Vec::new(),
         Expr::Select(select) => vec![&select.operand],
         Expr::Literal(_) => Vec::new(),
-        Expr::Struct(_) | Expr::Unspecified => return Err("object construction is not supported".into()),
+        Expr::Struct(object) => {
+            found.extend(object.type_name.split('.').next().map(String::from));
+            evaluate::members(object).map(|member| &member.value).collect()
+        }
+        Expr::Unspecified => return Err("syntax error".into()),
     };
     children.into_iter().try_for_each(|child| free_variables(child, bound, depth + 1, found))?;
     bound.truncate(n_bound);
@@ -109,7 +113,8 @@ fn free_variables(
 }
 
 impl Expression {
-    /// Checks the syntax, and that only the `declared` variables and known functions are used. Types are not checked.
+    /// Checks the syntax, and that only the `declared` variables and known functions are used. The type of a
+    /// constructed object, such as `Object.spec`, must start with a declared name.
     pub fn compile(source: &str, declared: &[&str]) -> Result<Expression, String> {
         if source.len() > SOURCE_BYTES_MAX {
             return Err(format!("the expression is longer than {SOURCE_BYTES_MAX} bytes"));
@@ -220,6 +225,28 @@ pub fn from_json(value: &Value) -> Val {
         Value::Array(items) => Val::List(Arc::new(items.iter().map(from_json).collect())),
         Value::Object(fields) => map(fields.iter().map(|(name, inner)| (name.as_str(), from_json(inner)))),
     }
+}
+
+/// `None` for a value that JSON cannot represent.
+pub fn to_json(value: &Val) -> Option<Value> {
+    Some(match value {
+        Val::Null => Value::Null,
+        Val::Bool(value) => (*value).into(),
+        Val::Int(number) => (*number).into(),
+        Val::UInt(number) => (*number).into(),
+        Val::Float(number) => serde_json::Number::from_f64(*number)?.into(),
+        Val::String(text) => text.as_str().into(),
+        Val::List(items) => items.iter().map(to_json).collect::<Option<_>>()?,
+        Val::Map(map) => {
+            let member = |(key, value): (&Key, &Val)| match key {
+                Key::String(name) => Some((name.to_string(), to_json(value)?)),
+                _ => None,
+            };
+            map.map.iter().map(member).collect::<Option<_>>()?
+        }
+        Val::Timestamp(_) | Val::Duration(_) => to_json(&builtins::call("string", std::slice::from_ref(value))?.ok()?)?,
+        _ => return None,
+    })
 }
 
 /// A string of the schema format `date-time`, `date` or `duration` as that type.

@@ -268,3 +268,9 @@ pub fn keep_times(old: &Value, new: &mut Value) {
         objects::strategy::restore(new, old, PATH);
     }
 }
+
+/// Merges a configuration into an object as an apply does, without managers.
+pub fn merged(shape: Shape, live: &Value, config: &Value) -> Result<Value, String> {
+    claimed(shape, config).map_err(|why| format!("the configuration cannot be applied: {why}"))?;
+    Ok(merge::merge(shape, live, config))
+}

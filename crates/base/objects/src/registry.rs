@@ -219,6 +219,9 @@ pub const RESOURCE_QUOTA: KindId = KindId(42);
 pub const LIMIT_RANGE: KindId = KindId(43);
 pub const API_SERVICE: KindId = KindId(44);
 pub const SIGNING_REQUEST: KindId = KindId(45);
+pub const SERVICE_CIDR: KindId = KindId(54);
+pub const MUTATING_POLICY: KindId = KindId(59);
+pub const MUTATING_POLICY_BINDING: KindId = KindId(60);
 // 46 to 61 are in `kinds::inert`, and `KindId::CUSTOM` is the range of custom resources.
 
 // Questions. They are never stored, so their numbers are in no log.
@@ -710,13 +713,13 @@ pub static KINDS: &[Kind] = &[
     kinds::inert::VOLUME_ATTRIBUTES_CLASS,
     kinds::inert::FLOW_SCHEMA,
     kinds::inert::PRIORITY_LEVEL,
-    kinds::inert::SERVICE_CIDR,
+    kinds::service_cidr::KIND,
     kinds::inert::DEVICE_CLASS,
     kinds::inert::RESOURCE_CLAIM,
     kinds::inert::RESOURCE_CLAIM_TEMPLATE,
     kinds::inert::RESOURCE_SLICE,
-    kinds::inert::MUTATING_POLICY,
-    kinds::inert::MUTATING_POLICY_BINDING,
+    kinds::mutating_policy::POLICY,
+    kinds::mutating_policy::BINDING,
     kinds::inert::COMPONENT_STATUS,
     Kind {
         id: LOCAL_SUBJECT_ACCESS_REVIEW,

@@ -162,9 +162,16 @@ pub(crate) fn may_decide(
 /// A policy can show the content of its parameters, so its author must be allowed to read them.
 pub(crate) fn may_read_parameters(identity: &Identity, kind: &Kind, object: &Value, view: &View) -> Result<(), Status> {
     let (policy, reference) = match kind.id {
-        registry::ADMISSION_POLICY => (object.clone(), &Value::Null),
-        registry::ADMISSION_POLICY_BINDING if object.at("spec.paramRef").is_object() => {
-            let policy = view.get(&Key::new(registry::ADMISSION_POLICY, "", object.text("spec.policyName")));
+        registry::ADMISSION_POLICY | registry::MUTATING_POLICY => (object.clone(), &Value::Null),
+        registry::ADMISSION_POLICY_BINDING | registry::MUTATING_POLICY_BINDING
+            if object.at("spec.paramRef").is_object() =>
+        {
+            let of = if kind.id == registry::MUTATING_POLICY_BINDING {
+                registry::MUTATING_POLICY
+            } else {
+                registry::ADMISSION_POLICY
+            };
+            let policy = view.get(&Key::new(of, "", object.text("spec.policyName")));
             (policy.map_or(json!({"spec": {"paramKind": {}}}), |policy| policy.value()), object.at("spec.paramRef"))
         }
         _ => return Ok(()),

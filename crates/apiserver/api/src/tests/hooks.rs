@@ -106,3 +106,32 @@ fn a_quota_counts_the_defaults_of_a_limit_range() {
     let exceeded = "pods \"c\" is forbidden: exceeded quota: q, requested: requests.cpu=400m, used: requests.cpu=800m, limited: requests.cpu=1";
     assert_eq!(outcomes, [None, None, Some(exceeded.into())]);
 }
+
+#[test]
+fn a_mutating_policy_patches_and_applies() {
+    let mut cluster = Cluster::new();
+    let sidecar = "Object{spec: Object.spec{containers: [Object.spec.containers{name: variables.name, image: 'i'}]}}";
+    let label = "[JSONPatch{op: 'add', path: '/metadata/labels', value: {'n': string(size(object.spec.containers))}}]";
+    let untested =
+        "[JSONPatch{op: 'remove', path: '/metadata/labels'}, JSONPatch{op: 'test', path: '/kind', value: 'x'}]";
+    let patch = |source: &str| json!({"patchType": "JSONPatch", "jsonPatch": {"expression": source}});
+    let mutations = [
+        json!({"patchType": "ApplyConfiguration", "applyConfiguration": {"expression": sidecar}}),
+        patch(label),
+        patch(untested),
+    ];
+    let variables = [json!({"name": "name", "expression": "object.metadata.name + '-proxy'"})];
+    let policy = |mutations: &[Value]| json!({"spec": {"matchConstraints": {"resourceRules": pod_rules()}, "variables": variables, "mutations": mutations}});
+    cluster.add("mutatingadmissionpolicies", "a", policy(&mutations)).unwrap();
+    cluster.add("mutatingadmissionpolicybindings", "a", json!({"spec": {"policyName": "a"}})).unwrap();
+    let pod = cluster.reviewed(|_, _| unreachable!()).1.unwrap();
+    assert_eq!(pod["metadata"]["labels"], json!({"n": "2"}));
+    let added = pod.items("spec.containers").iter().find(|container| container["name"] == "p-proxy").unwrap();
+    assert_eq!(added["imagePullPolicy"], "Always");
+
+    cluster
+        .add("mutatingadmissionpolicies", "b", policy(&[patch("[JSONPatch{op: 'remove', path: '/none'}]")]))
+        .unwrap();
+    cluster.add("mutatingadmissionpolicybindings", "b", json!({"spec": {"policyName": "b"}})).unwrap();
+    assert!(cluster.reviewed(|_, _| unreachable!()).1.unwrap_err().contains("policy 'b' with binding 'b' denied"));
+}

@@ -54,17 +54,7 @@ pub const POLICY: Kind = Kind {
     define: schema::define::<v1::ValidatingAdmissionPolicy>,
     has_status: true,
     columns: &[column("Validations", INT), column("ParamKind", TEXT), column("Age", TEXT)],
-    row: |policy, now| {
-        vec![
-            policy.items("spec.validations").len().into(),
-            policy
-                .at("spec")
-                .get("paramKind")
-                .map_or("<unset>".into(), |kind| format!("{}/{}", kind.text("apiVersion"), kind.text("kind")))
-                .into(),
-            age(policy, now),
-        ]
-    },
+    row: |policy, now| vec![policy.items("spec.validations").len().into(), parameter_kind(policy), age(policy, now)],
     default: |policy| {
         policy.default_to("spec.failurePolicy", "Fail");
         policy.pointer_mut("/spec/matchConstraints").into_iter().for_each(default_match);
@@ -103,11 +93,19 @@ pub const BINDING: Kind = Kind {
 
 const RULE_LISTS: [&str; 3] = ["rules", "resourceRules", "excludeResourceRules"];
 
+/// The table cell for a policy's `paramKind`.
+pub(super) fn parameter_kind(policy: &Value) -> Value {
+    match policy.at("spec").get("paramKind") {
+        Some(kind) => format!("{}/{}", kind.text("apiVersion"), kind.text("kind")).into(),
+        None => "<unset>".into(),
+    }
+}
+
 pub(super) fn default_client(config: &mut Value) {
     config.get_mut("service").into_iter().for_each(|service| service.default_to("port", 443));
 }
 
-fn default_match(criteria: &mut Value) {
+pub(super) fn default_match(criteria: &mut Value) {
     criteria.default_to("matchPolicy", "Equivalent");
     ["namespaceSelector", "objectSelector"].iter().for_each(|field| criteria.default_to(field, json!({})));
     RULE_LISTS.iter().for_each(|list| items_mut(criteria, list).for_each(|rule| rule.default_to("scope", "*")));
@@ -154,7 +152,7 @@ pub(super) fn validate_client(webhook: &Value, path: &str, versions: &str, error
     }
 }
 
-fn validate_match(criteria: &Value, path: &str, errors: &mut FieldErrors) {
+pub(super) fn validate_match(criteria: &Value, path: &str, errors: &mut FieldErrors) {
     const OPERATIONS: [&str; 5] = ["*", "CONNECT", "CREATE", "DELETE", "UPDATE"];
     one_of(criteria, path, "matchPolicy", &["Equivalent", "Exact"], errors);
     ["namespaceSelector", "objectSelector"]
@@ -234,6 +232,11 @@ fn validate_binding(binding: &Value, errors: &mut FieldErrors) {
     {
         errors.invalid("spec.validationActions", &json!(actions), "must be Deny or Warn, Audit, or both of those");
     }
+    validate_parameters(spec, errors);
+}
+
+/// The `paramRef` of a binding's `spec`.
+pub(super) fn validate_parameters(spec: &Value, errors: &mut FieldErrors) {
     if let Some(reference) = spec.get("paramRef") {
         require(reference, "spec.paramRef", &["parameterNotFoundAction"], errors);
         one_of(reference, "spec.paramRef", "parameterNotFoundAction", &["Allow", "Deny"], errors);

@@ -9,7 +9,6 @@ use k8s_openapi::api as k;
 const CSI: &str = "CSI drivers are not supported";
 const FLOWS: &str = "each user gets the same share of a master; see `limits` in the master's configuration";
 const DEVICES: &str = "dynamic resource allocation is not supported";
-const MUTATION: &str = "mutating admission policies are not evaluated; use a mutating webhook";
 
 const INERT: Kind = Kind { namespaced: false, since: 2, ..BASE };
 
@@ -148,30 +147,6 @@ pub const PRIORITY_LEVEL: Kind = Kind {
     ..INERT
 };
 
-pub const SERVICE_CIDR: Kind = Kind {
-    id: KindId(54),
-    group: "networking.k8s.io",
-    kind: "ServiceCIDR",
-    plural: "servicecidrs",
-    singular: "servicecidr",
-    has_status: true,
-    schema: "io.k8s.api.networking.v1.ServiceCIDR",
-    define: define::<k::networking::v1::ServiceCIDR>,
-    validate: |object, errors| {
-        require(object, "", &["spec.cidrs"], errors);
-        for (i, cidr) in object
-            .items("spec.cidrs")
-            .iter()
-            .enumerate()
-            .filter(|(_, cidr)| cidr.as_str().is_none_or(|text| text.parse::<ipnet::IpNet>().is_err()))
-        {
-            errors.invalid(format!("spec.cidrs[{i}]"), cidr, "must be a valid CIDR value");
-        }
-    },
-    warn: |object| warning(object, "cluster IPs come from the ranges in the ConfigMap kube-system/balsa-network"),
-    ..INERT
-};
-
 pub const DEVICE_CLASS: Kind = Kind {
     id: KindId(55),
     group: "resource.k8s.io",
@@ -224,32 +199,6 @@ pub const RESOURCE_SLICE: Kind = Kind {
     define: define::<k::resource::v1::ResourceSlice>,
     validate: |object, errors| require(object, "", &["spec.driver", "spec.pool.name"], errors),
     warn: |object| warning(object, DEVICES),
-    ..INERT
-};
-
-pub const MUTATING_POLICY: Kind = Kind {
-    id: KindId(59),
-    group: "admissionregistration.k8s.io",
-    kind: "MutatingAdmissionPolicy",
-    plural: "mutatingadmissionpolicies",
-    singular: "mutatingadmissionpolicy",
-    schema: "io.k8s.api.admissionregistration.v1.MutatingAdmissionPolicy",
-    define: define::<k::admissionregistration::v1::MutatingAdmissionPolicy>,
-    validate: |object, errors| require(object, "", &["spec.matchConstraints", "spec.mutations"], errors),
-    warn: |object| warning(object, MUTATION),
-    ..INERT
-};
-
-pub const MUTATING_POLICY_BINDING: Kind = Kind {
-    id: KindId(60),
-    group: "admissionregistration.k8s.io",
-    kind: "MutatingAdmissionPolicyBinding",
-    plural: "mutatingadmissionpolicybindings",
-    singular: "mutatingadmissionpolicybinding",
-    schema: "io.k8s.api.admissionregistration.v1.MutatingAdmissionPolicyBinding",
-    define: define::<k::admissionregistration::v1::MutatingAdmissionPolicyBinding>,
-    validate: |object, errors| require(object, "", &["spec.policyName"], errors),
-    warn: |object| warning(object, MUTATION),
     ..INERT
 };
 

@@ -37,7 +37,11 @@ pub const KIND: Kind = Kind {
 
 /// The valid entries of `spec.cidrs`.
 pub fn cidrs(range: &Value) -> Vec<IpNet> {
-    texts(range, "spec.cidrs").into_iter().filter_map(|text| text.parse().ok()).map(|cidr: IpNet| cidr.trunc()).collect()
+    texts(range, "spec.cidrs")
+        .into_iter()
+        .filter_map(|text| text.parse().ok())
+        .map(|cidr: IpNet| cidr.trunc())
+        .collect()
 }
 
 /// The condition `Ready`, or null.

@@ -218,12 +218,15 @@ impl Settings {
     pub fn of(objects: &dyn Objects) -> Settings {
         let stored = objects.get(&key()).map(|record| record.value()).unwrap_or_default();
         let mut settings = Settings::parse(stored.at("data"), &mut FieldErrors::default());
-        for record in objects.all(registry::SERVICE_CIDR).filter(|record| record.key.name != service_cidr::DEFAULT_NAME) {
+        for record in objects.all(registry::SERVICE_CIDR).filter(|record| record.key.name != service_cidr::DEFAULT_NAME)
+        {
             let range = record.parsed();
             let ready = service_cidr::readiness(&range);
             if ready.text("status") == "True" || ready.text("reason") == service_cidr::TERMINATING {
                 let is_terminating = record.header.deletion.is_some();
-                settings.added_ranges.extend(service_cidr::cidrs(&range).into_iter().map(|cidr| AddedRange { cidr, is_terminating }));
+                settings
+                    .added_ranges
+                    .extend(service_cidr::cidrs(&range).into_iter().map(|cidr| AddedRange { cidr, is_terminating }));
             }
         }
         settings

@@ -11,6 +11,8 @@ const EXPRESSIONS_MAX: usize = 1_000;
 /// The first four are those of a webhook's match conditions. `params` needs a `paramKind`.
 const VARIABLES: [&str; 7] = ["object", "oldObject", "request", "authorizer", "namespaceObject", "variables", "params"];
 
+const N_REQUEST_VARIABLES: usize = 4;
+
 /// A stored configuration with its expressions, by their source.
 pub(super) struct Compiled {
     pub(super) object: Value,
@@ -33,13 +35,18 @@ fn sources(object: &Value) -> Vec<(String, &str)> {
             }
         }
     }
+    for (i, mutation) in object.items("spec.mutations").iter().enumerate() {
+        let field = objects::kinds::mutating_policy::expression_field(mutation);
+        found.push((format!("spec.mutations[{i}].{field}"), mutation.text(field)));
+    }
     found
 }
 
 fn compile(object: &Value, source: &str) -> Result<Expression, String> {
     let n_declared =
         if object.at("spec").is_null() { 4 } else { 6 + usize::from(object.at("spec.paramKind").is_object()) };
-    Expression::compile(source, &VARIABLES[..n_declared])
+    let types: &[&str] = if object.at("spec.mutations").is_null() { &[] } else { &["Object", "JSONPatch"] };
+    Expression::compile(source, &[&VARIABLES[..n_declared], types].concat())
 }
 
 /// The `variables` of a policy.
@@ -52,7 +59,14 @@ impl expression::Fields for VariableNames<'_> {
 }
 
 pub(crate) fn check_expressions(kind: &Kind, object: &Value, errors: &mut FieldErrors) {
-    if ![registry::MUTATING_WEBHOOKS, registry::VALIDATING_WEBHOOKS, registry::ADMISSION_POLICY].contains(&kind.id) {
+    if ![
+        registry::MUTATING_WEBHOOKS,
+        registry::VALIDATING_WEBHOOKS,
+        registry::ADMISSION_POLICY,
+        registry::MUTATING_POLICY,
+    ]
+    .contains(&kind.id)
+    {
         return;
     }
     let sources = sources(object);
@@ -93,7 +107,7 @@ pub(super) struct Scope<'a> {
     attempt: &'a Attempt<'a>,
     compiled: &'a Compiled,
     pub(super) variables: Vec<(&'static str, Val)>,
-    budget: Budget,
+    pub(super) budget: Budget,
 }
 
 fn is_allowed(attempt: &Attempt, check: &Value) -> bool {
@@ -138,6 +152,25 @@ impl<'a> Scope<'a> {
             ("authorizer", expression::with_entry(expression::authorizer([]), "requestResource", own_resource)),
         ];
         Scope { attempt, compiled, variables, budget: Budget::default() }
+    }
+
+    /// Adds what a policy sees besides the request: the namespace, its parameters and its variables.
+    pub(super) fn enter(&mut self, policy: &Value, parameters: &Value) {
+        let namespace =
+            self.attempt.namespace().map_or(Val::Null, |namespace| expression::from_json(&namespace.parsed()));
+        self.variables.truncate(N_REQUEST_VARIABLES);
+        self.variables.extend([("namespaceObject", namespace), ("params", expression::from_json(parameters))]);
+        let mut defined = expression::map([]);
+        for variable in policy.items("variables") {
+            self.variables.push(("variables", defined.clone()));
+            let value = self.evaluate(variable.text("expression"));
+            self.variables.pop();
+            // A variable that fails is an error only for the expressions that use it.
+            if let Ok(value) = value {
+                defined = expression::with_entry(defined, variable.text("name"), value);
+            }
+        }
+        self.variables.push(("variables", defined));
     }
 
     pub(super) fn evaluate(&mut self, source: &str) -> Result<Val, Error> {

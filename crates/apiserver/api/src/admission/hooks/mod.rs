@@ -3,6 +3,7 @@
 //! Rules: kubernetes.io/docs/reference/access-authn-authz/extensible-admission-controllers.
 
 mod expressions;
+mod mutations;
 mod policies;
 mod webhooks;
 
@@ -35,6 +36,7 @@ pub fn are_configured(view: &View) -> bool {
     [registry::MUTATING_WEBHOOKS, registry::VALIDATING_WEBHOOKS, registry::ADMISSION_POLICY_BINDING]
         .into_iter()
         .any(|kind| has_any(view, kind))
+        || mutations::are_configured(view)
 }
 
 pub(crate) fn review_version(accepted: &[Value]) -> &str {
@@ -58,12 +60,17 @@ impl Attempt<'_> {
     }
 
     pub(crate) fn may_be_mutated(&self) -> bool {
-        !self.is_exempt() && has_any(self.view, registry::MUTATING_WEBHOOKS)
+        !self.is_exempt() && (has_any(self.view, registry::MUTATING_WEBHOOKS) || mutations::are_configured(self.view))
     }
 
-    /// Calls the mutating webhooks. `object` is null for a deletion.
+    /// Applies the mutating policies and calls the mutating webhooks. `object` is null for a deletion.
     pub(crate) fn mutate(&self, object: &mut Value, warnings: &mut Vec<String>) -> Result<(), Stop> {
-        if self.may_be_mutated() { webhooks::mutate(self, object, warnings) } else { Ok(()) }
+        if !self.may_be_mutated() {
+            return Ok(());
+        }
+        let reinvoke = mutations::mutate(self, object)?;
+        webhooks::mutate(self, object, warnings)?;
+        reinvoke(object)
     }
 
     pub(crate) fn validate(&self, object: &Value, warnings: &mut Vec<String>) -> Result<(), Stop> {

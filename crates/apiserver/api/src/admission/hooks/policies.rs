@@ -12,7 +12,7 @@ const REASONS: [(&str, u16); 4] =
     [("Invalid", 422), ("Forbidden", 403), ("RequestEntityTooLarge", 413), ("Unauthorized", 401)];
 
 /// The policy is evaluated once for each of these.
-fn parameters(attempt: &Attempt, policy: &Value, reference: &Value) -> Result<Vec<Value>, String> {
+pub(super) fn parameters(attempt: &Attempt, policy: &Value, reference: &Value) -> Result<Vec<Value>, String> {
     let named = policy.at("paramKind");
     if named.is_null() || reference.is_null() {
         return Ok(vec![Value::Null]);
@@ -47,15 +47,6 @@ fn parameters(attempt: &Attempt, policy: &Value, reference: &Value) -> Result<Ve
 
 /// (reason, message) of each validation that is false, or the error of one that cannot be evaluated.
 fn violations<'a>(scope: &mut Scope, policy: &'a Value) -> Vec<Result<(&'a str, String), String>> {
-    let mut defined = expression::map([]);
-    for variable in policy.items("variables") {
-        scope.variables.push(("variables", defined.clone()));
-        // A variable that fails is an error only for the expressions that use it.
-        if let Ok(value) = scope.evaluate(variable.text("expression")) {
-            defined = expression::with_entry(defined, variable.text("name"), value);
-        }
-    }
-    scope.variables.push(("variables", defined));
     match scope.meets_conditions(policy) {
         Ok(true) => {}
         other => return Vec::from_iter(other.err().map(Err)),
@@ -93,12 +84,8 @@ pub(super) fn validate(attempt: &Attempt, object: &Value, warnings: &mut Vec<Str
             continue;
         };
         let mut scope = Scope::new(attempt, &compiled, &attempt.described(object, &served)?);
-        scope.variables.push((
-            "namespaceObject",
-            attempt.namespace().map_or(Val::Null, |namespace| expression::from_json(&namespace.parsed())),
-        ));
         let evaluate = |params: Value| {
-            scope.variables.push(("params", expression::from_json(&params)));
+            scope.enter(policy, &params);
             violations(&mut scope, policy)
         };
         let results = parameters(attempt, policy, binding.at("spec.paramRef"))

@@ -114,22 +114,37 @@ fn invoke(
     if patch.is_null() {
         return Ok(());
     }
-    attempt.translate(object, &served, true)?;
+    let change = |object: &mut Value| objects::patch::json_patch(object, &patch).map_err(|error| error.to_string());
+    Ok(apply_change(attempt, &served, object, change)?.map_err(invalid)?)
+}
+
+/// Changes an object in the form `served`, and defaults the result. The inner error says why the change is invalid.
+pub(super) fn apply_change(
+    attempt: &Attempt,
+    served: &Served,
+    object: &mut Value,
+    change: impl FnOnce(&mut Value) -> Result<(), String>,
+) -> Result<Result<(), String>, Stop> {
+    attempt.translate(object, served, true)?;
     let identity = |object: &Value| ["apiVersion", "kind", "metadata.namespace"].map(|path| object.at(path).clone());
     let before = identity(object);
-    objects::patch::json_patch(object, &patch).map_err(|error| invalid(error.to_string()))?;
+    if let Err(why) = change(object) {
+        return Ok(Err(why));
+    }
     if identity(object) != before {
-        return Err(invalid("it changes the kind or the namespace".into()).into());
+        return Ok(Err("it changes the kind or the namespace".into()));
     }
     if object.text("kind") == served.kind.kind {
-        *object =
-            crate::accept::mutated(&served, attempt.view, object.take()).map_err(|status| invalid(status.message))?;
+        match crate::accept::mutated(served, attempt.view, object.take()) {
+            Ok(accepted) => *object = accepted,
+            Err(status) => return Ok(Err(status.message)),
+        }
     }
-    attempt.translate(object, &served, false)?;
+    attempt.translate(object, served, false)?;
     if object.text("kind") == served.kind.kind && attempt.request.subresource != "status" {
         (served.kind.default)(object);
     }
-    Ok(())
+    Ok(Ok(()))
 }
 
 pub(super) fn mutate(attempt: &Attempt, object: &mut Value, warnings: &mut Vec<String>) -> Result<(), Stop> {

@@ -1,0 +1,157 @@
+//! MutatingAdmissionPolicy.
+//!
+//! Rules: kubernetes.io/docs/reference/access-authn-authz/mutating-admission-policy.
+
+use super::expressions::{Compiled, Scope};
+use super::{Attempt, has_any, policies, webhooks};
+use crate::{Stop, conversion};
+use expression::Budget;
+use managed::Shape;
+use objects::kinds::mutating_policy::{EVALUATED_SINCE, expression_field};
+use objects::{Key, Record, Served, Status, Value, ValueExt, registry};
+use state::View;
+use std::sync::Arc;
+
+/// Each mutation converts the whole object. It is charged one unit for this many bytes of it.
+const BYTES_PER_COST: usize = 10;
+
+pub(super) fn are_configured(view: &View) -> bool {
+    view.state().feature_level() >= EVALUATED_SINCE && has_any(view, registry::MUTATING_POLICY_BINDING)
+}
+
+/// A policy with one of its bindings.
+struct Bound {
+    binding: Arc<Record>,
+    compiled: Arc<Compiled>,
+}
+
+enum Failure {
+    /// The policy's `failurePolicy` decides.
+    Policy(String),
+    Stop(Stop),
+}
+
+impl From<Stop> for Failure {
+    fn from(stop: Stop) -> Failure {
+        Failure::Stop(stop)
+    }
+}
+
+fn patch(
+    attempt: &Attempt,
+    served: &Served,
+    mutation: &Value,
+    result: &Value,
+    object: &mut Value,
+) -> Result<(), String> {
+    if mutation.text("patchType") != "JSONPatch" {
+        if !result.is_object() {
+            return Err("the result must be an Object".into());
+        }
+        let definition = conversion::definition(served.kind, attempt.view).map_err(|status| status.message)?;
+        let version = definition.as_ref().and_then(|definition| definition.version(served.version));
+        let shape = version.map_or_else(|| Shape::built_in(served.schema), |version| Shape::Custom(version.schema()));
+        *object = managed::merged(shape, object, result)?;
+        return Ok(());
+    }
+    let mut patched = object.clone();
+    for operation in result.as_array().ok_or("the result must be a list of JSONPatch")? {
+        match objects::patch::json_patch(&mut patched, &Value::Array(vec![operation.clone()])) {
+            Ok(()) => {}
+            // A test that fails leaves the object unchanged, and is not an error.
+            Err(_) if operation.text("op") == "test" => return Ok(()),
+            Err(error) => return Err(error.to_string()),
+        }
+    }
+    *object = patched;
+    Ok(())
+}
+
+impl Bound {
+    fn policy(&self) -> &Value {
+        self.compiled.object.at("spec")
+    }
+
+    /// Each mutation sees the result of the one before.
+    fn mutate_with(
+        &self,
+        attempt: &Attempt,
+        served: &Served,
+        parameters: &Value,
+        object: &mut Value,
+        budget: &mut Budget,
+    ) -> Result<(), Failure> {
+        for (i, mutation) in self.policy().items("mutations").iter().enumerate() {
+            let left = budget.0.checked_sub((object.to_string().len() / BYTES_PER_COST) as u64);
+            budget.0 = left.ok_or_else(|| Failure::Policy("the cost budget of the request is used up".into()))?;
+            let mut scope = Scope::new(attempt, &self.compiled, &attempt.described(object, served)?);
+            scope.budget.0 = budget.0;
+            scope.enter(self.policy(), parameters);
+            let applies = if i == 0 { scope.meets_conditions(self.policy()) } else { Ok(true) };
+            let result = (applies == Ok(true)).then(|| scope.evaluate(mutation.text(expression_field(mutation))));
+            budget.0 = scope.budget.0;
+            let Some(result) = result else { return applies.map(drop).map_err(Failure::Policy) };
+            let result = result.map_err(|error| Failure::Policy(error.to_string()))?;
+            let result =
+                expression::to_json(&result).ok_or_else(|| Failure::Policy("the result is not JSON".into()))?;
+            let change = |object: &mut Value| patch(attempt, served, mutation, &result, object);
+            webhooks::apply_change(attempt, served, object, change)?.map_err(Failure::Policy)?;
+        }
+        Ok(())
+    }
+
+    fn mutate(&self, attempt: &Attempt, object: &mut Value, budget: &mut Budget) -> Result<(), Stop> {
+        let (binding, constraints) = (self.binding.parsed(), self.policy().at("matchConstraints"));
+        let is_bound = !constraints.items("resourceRules").is_empty()
+            && attempt.matched(binding.at("spec.matchResources"), "resourceRules", object).is_some();
+        let (true, Some(served)) = (is_bound, attempt.matched(constraints, "resourceRules", object)) else {
+            return Ok(());
+        };
+        let mut changed = object.clone();
+        let parameters =
+            policies::parameters(attempt, self.policy(), binding.at("spec.paramRef")).map_err(Failure::Policy);
+        let outcome = parameters.and_then(|all| {
+            all.iter().try_for_each(|parameters| self.mutate_with(attempt, &served, parameters, &mut changed, budget))
+        });
+        match outcome {
+            Ok(()) => *object = changed,
+            Err(Failure::Stop(stop)) => return Err(stop),
+            Err(Failure::Policy(_)) if self.policy().text("failurePolicy") == "Ignore" => {}
+            Err(Failure::Policy(why)) => {
+                let (policy, binding) = (binding.text("spec.policyName"), &self.binding.key.name);
+                let why = format!("policy '{policy}' with binding '{binding}' denied request: {why}");
+                let mut status = Status::forbidden(served.kind, attempt.request.object_name(), &why);
+                // kubectl prints only the causes of an invalid object.
+                status.causes.told("", why);
+                return Err(Status { code: 422, reason: "Invalid", ..status }.into());
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Applies the policies. Returns the step that repeats those with `reinvocationPolicy: IfNeeded`, for after the webhooks.
+pub(super) fn mutate<'a>(
+    attempt: &'a Attempt<'a>,
+    object: &mut Value,
+) -> Result<impl FnOnce(&mut Value) -> Result<(), Stop> + use<'a>, Stop> {
+    let (mut budget, mut repeatable) = (Budget::default(), Vec::new());
+    let applies = are_configured(attempt.view) && ["CREATE", "UPDATE"].contains(&attempt.operation);
+    for binding in attempt.view.list(registry::MUTATING_POLICY_BINDING, "", None).take_while(|_| applies) {
+        let key = Key::new(registry::MUTATING_POLICY, "", binding.parsed().text("spec.policyName"));
+        let Some(policy) = attempt.view.get(&key) else { continue };
+        let bound = Bound { binding: binding.clone(), compiled: Compiled::of(policy) };
+        bound.mutate(attempt, object, &mut budget)?;
+        if bound.policy().text("reinvocationPolicy") == "IfNeeded" {
+            repeatable.push((bound, object.clone()));
+        }
+    }
+    Ok(move |object: &mut Value| {
+        for (bound, result) in repeatable {
+            if result != *object {
+                bound.mutate(attempt, object, &mut budget)?;
+            }
+        }
+        Ok(())
+    })
+}
