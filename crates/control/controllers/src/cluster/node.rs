@@ -242,8 +242,10 @@ fn evict(node: &Record, (ready, taints): (&str, &[Value]), pods: &[&Arc<Record>]
     }
     for pod_record in active().take_while(|_| !taints.is_empty()) {
         let pod = pod_record.value();
-        // A pod on a local volume could not start anywhere else, so it waits for its node.
-        let is_pinned = objects::storage::is_pinned(&pod, |key| context.view.get(key).map(|found| found.value()));
+        // A pod on a local volume could not start anywhere else, so it waits for its node. An operator has replicas
+        // elsewhere, and may fail over only once the pod is deleted.
+        let is_pinned = !has_operator(pod_record, context)
+            && objects::storage::is_pinned(&pod, |key| context.view.get(key).map(|found| found.value()));
         let applying = taints.iter().filter(|taint| !(is_pinned && is_health(taint)));
         match applying.filter_map(|taint| leaves_at(&pod, taint, context.now)).min() {
             None => {}
@@ -256,6 +258,13 @@ fn evict(node: &Record, (ready, taints): (&str, &[Value]), pods: &[&Arc<Record>]
             }
         }
     }
+}
+
+/// Whether a custom resource controls the pod.
+fn has_operator(pod: &Record, context: &Context) -> bool {
+    let kind =
+        pod.header.controller().and_then(|owner| custom::kind_named(context.view, &owner.api_version, &owner.kind));
+    kind.is_some_and(|kind| kind.id.is_custom())
 }
 
 /// The pod with the condition that tells why it is disrupted, at the same revision.

@@ -326,3 +326,38 @@ fn wrong_clocks_of_masters_keep_no_dead_node() {
     cluster.later(10_000);
     assert!(cluster.is_leaving("on-a"));
 }
+
+#[test]
+fn a_pod_on_a_local_volume_waits_for_its_node_unless_an_operator_controls_it() {
+    let mut cluster = Cluster::at_level_2();
+    cluster.node("a");
+    let version =
+        json!({"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": {"type": "object"}}});
+    let names = json!({"plural": "databases", "kind": "Database"});
+    let spec = json!({"group": "example.com", "scope": "Namespaced", "names": names, "versions": [version]});
+    cluster.add(registry::DEFINITION, "databases.example.com", json!({"spec": spec}), json!({}));
+    let kind = custom::kind_named(&cluster.view(), "example.com/v1", "Database").unwrap();
+    let metadata = json!({"namespace": "default", "name": "db", "uid": "db-uid"});
+    let database = json!({"apiVersion": "example.com/v1", "kind": "Database", "metadata": metadata});
+    let op = state::Op::Create { key: Key::new(kind.id, "default", "db"), object: objects::record::encode(&database) };
+    cluster.state.apply(state::LeaderId::default(), &state::Txn { ops: vec![op], ..state::Txn::default() });
+
+    let term = json!({"matchFields": [{"key": "metadata.name", "operator": "In", "values": ["a"]}]});
+    let (modes, size) = (json!(["ReadWriteOnce"]), json!({"storage": "1Gi"}));
+    let affinity = json!({"required": {"nodeSelectorTerms": [term]}});
+    let volume = json!({"accessModes": modes, "capacity": size, "local": {"path": "/v"}, "nodeAffinity": affinity});
+    cluster.add(registry::PERSISTENT_VOLUME, "v", json!({"spec": volume}), json!({}));
+    let claim =
+        json!({"accessModes": modes, "resources": {"requests": size}, "storageClassName": "", "volumeName": "v"});
+    cluster.add(registry::PERSISTENT_VOLUME_CLAIM, "c", json!({"spec": claim}), json!({}));
+    let spec = json!({"nodeName": "a", "volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": "c"}}]});
+    let owner =
+        json!({"apiVersion": "example.com/v1", "kind": "Database", "name": "db", "uid": "db-uid", "controller": true});
+    cluster.pod("plain", json!({"spec": spec}));
+    cluster.pod("operated", json!({"metadata": {"ownerReferences": [owner]}, "spec": spec}));
+    cluster.run_pods().jump(100_000);
+    assert!(!cluster.is_leaving("operated"));
+    cluster.silence("a");
+    cluster.later(20_000);
+    assert_eq!([cluster.is_leaving("plain"), cluster.is_leaving("operated")], [false, true]);
+}
