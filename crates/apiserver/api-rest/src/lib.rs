@@ -16,6 +16,8 @@ mod partial;
 mod path;
 mod port_forward;
 mod protobuf;
+#[cfg(test)]
+mod protobuf_tests;
 mod proxy;
 mod spdy;
 mod stream;
