@@ -20,8 +20,12 @@ pub(super) fn a_search_returns_every_line_across_a_rotation(cluster: &Cluster) {
     let search =
         |pattern: &str| cluster.ok(&["logs", "-l", "app=talker", "--grep", pattern, "--since", "10m", "--timestamps"]);
     cluster.wait("the last lines", PATIENCE, || search("^end$").lines().count() == 3);
-    let rotated =
-        || std::process::Command::new("find").arg(cluster.dir.join("nodes")).args(["-name", "0.log.*"]).output();
+    let rotated = || {
+        std::process::Command::new("sh")
+            .args(["-c", r#"ls "$0"/*/*/logs/*/*/0.log.*"#])
+            .arg(cluster.dir.join("nodes"))
+            .output()
+    };
     cluster
         .wait("the rotation", PATIENCE, || String::from_utf8(rotated().unwrap().stdout).unwrap().lines().count() >= 3);
     assert_eq!(cluster.kubectl(&["logs", "talker-1"], "").lines().count(), N_LINES + 1);

@@ -3,6 +3,7 @@
 mod autoscaling;
 mod browser;
 mod dashboard;
+mod kubelet;
 mod logs;
 mod prometheus;
 
@@ -54,6 +55,7 @@ fn applications_are_scaled_monitored_and_debugged() {
         scope.spawn(|| autoscaling::replicas_follow_cpu(&cluster));
         scope.spawn(|| autoscaling::replicas_follow_requests_from_zero(&cluster));
         scope.spawn(|| autoscaling::replicas_follow_a_query(&cluster, &server));
+        scope.spawn(|| kubelet::pages_and_logs_are_where_a_kubelet_has_them(&cluster));
         scope.spawn(|| logs::containers_can_be_attached_and_debugged(&cluster));
     });
     logs::a_search_returns_every_line_across_a_rotation(&cluster);
