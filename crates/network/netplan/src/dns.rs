@@ -16,6 +16,8 @@ pub enum Key {
     Name(Box<str>),
     /// The reverse name of an address.
     Address(IpAddr),
+    /// The same for an endpoint without a host name. It applies only if no Service gives the address a name.
+    Unnamed(IpAddr),
 }
 
 /// Names have no trailing dot.
@@ -85,7 +87,8 @@ pub(crate) fn plan_service(cluster: &Cluster, name: &Name, service: &Service, re
                 add_ports(records, &slice.ports, &own);
             }
             if is_headless || !endpoint.hostname.is_empty() {
-                records.entry(Key::Address(endpoint.address)).or_insert_with(|| vec![Record::Pointer(own.into())]);
+                let key = if endpoint.hostname.is_empty() { Key::Unnamed } else { Key::Address };
+                records.entry(key(endpoint.address)).or_insert_with(|| vec![Record::Pointer(own.into())]);
             }
         }
     }
@@ -139,7 +142,7 @@ impl Zone {
     }
 
     pub fn lookup_address(&self, address: IpAddr) -> Lookup {
-        match self.records.get(&Key::Address(address)) {
+        match self.records.get(&Key::Address(address)).or_else(|| self.records.get(&Key::Unnamed(address))) {
             Some(records) => Lookup::Found(records.clone()),
             None if self.networks.iter().any(|network| network.contains(&address)) => Lookup::NoSuchName,
             None => Lookup::Foreign,

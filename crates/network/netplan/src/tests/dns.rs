@@ -61,3 +61,14 @@ fn a_name_is_empty_missing_or_foreign() {
     assert_eq!(zone.lookup_address([10, 96, 0, 99].into()), Lookup::NoSuchName);
     assert_eq!(zone.lookup_address([192, 0, 2, 1].into()), Lookup::Foreign);
 }
+
+#[test]
+fn a_pod_in_several_services_resolves_back_to_its_host_name() {
+    let (mut worker, mut zone) = (Worker::new(), Zone::default());
+    let headless = json!({"clusterIPs": ["None"], "ports": [{"port": 80}]});
+    worker.service("all", headless.clone(), json!([{"addresses": ["10.244.1.2"]}]));
+    worker.service("db", headless, json!([{"addresses": ["10.244.1.2"], "hostname": "db-0"}]));
+    zone.apply(worker.update().records);
+    let expected = Record::Pointer("db-0.db.shop.svc.cluster.local".into());
+    assert_eq!(zone.lookup_address("10.244.1.2".parse().unwrap()), Lookup::Found(vec![expected]));
+}
