@@ -84,7 +84,11 @@ fn read(record: &Record, source: &Value, history: &History, now: Timestamp) -> (
 /// The usage of a crashed container is not unknown, so it does not block a scale-down.
 fn is_between_restarts(pod: &Value) -> bool {
     let is_down = |status: &Value| status.at("state.running").is_null();
-    pod.items("status.containerStatuses").iter().any(is_down)
+    let sidecars: Vec<&str> =
+        pod.items("spec.initContainers").iter().filter(|init| is_sidecar(init)).map(|init| init.text("name")).collect();
+    let of_sidecars =
+        pod.items("status.initContainerStatuses").iter().filter(|status| sidecars.contains(&status.text("name")));
+    pod.items("status.containerStatuses").iter().chain(of_sidecars).any(is_down)
 }
 
 fn of_pods(
@@ -226,4 +230,18 @@ pub(super) fn propose(subject: &Subject, metric: &Value, context: &Context) -> R
     source.remove_at("target");
     source["current"] = proposal.status;
     Ok(Proposal { status: json!({"type": metric.at("type"), field: source}), ..proposal })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_crashed_sidecar_is_not_a_missing_metric() {
+        let pod = |policy: Value| {
+            let status = json!({"initContainerStatuses": [{"name": "s", "state": {"waiting": {}}}]});
+            json!({"spec": {"initContainers": [{"name": "s", "restartPolicy": policy}]}, "status": status})
+        };
+        assert!(is_between_restarts(&pod("Always".into())) && !is_between_restarts(&pod(Value::Null)));
+    }
 }
