@@ -86,6 +86,9 @@ pub(crate) fn as_optional(value: &Val) -> Option<Option<&Val>> {
 
 /// A property name as the object has it. Kubernetes escapes the characters and words that CEL does not allow.
 pub(crate) fn unescaped(field: &str) -> String {
+    if field.starts_with('`') {
+        return field.trim_matches('`').into();
+    }
     let escapes = [("__dash__", "-"), ("__dot__", "."), ("__slash__", "/"), ("__underscores__", "__")];
     match escapes.iter().fold(field.to_string(), |name, (from, to)| name.replace(from, to)) {
         same if same == field => {

@@ -9,6 +9,7 @@ mod builtins;
 mod evaluate;
 mod functions;
 pub mod pattern;
+mod source;
 mod types;
 mod unordered;
 
@@ -120,7 +121,10 @@ impl Expression {
             return Err(format!("the expression is longer than {SOURCE_BYTES_MAX} bytes"));
         }
         let compile = || {
-            let tree = Parser::new().enable_optional_syntax(true).parse(source).map_err(|error| error.to_string())?;
+            let tree = Parser::new()
+                .enable_optional_syntax(true)
+                .parse(&source::normalized(source)?)
+                .map_err(|error| error.to_string())?;
             let mut used = BTreeSet::new();
             free_variables(&tree, &mut Vec::new(), 0, &mut used)?;
             match used.iter().find(|name| !declared.contains(&name.as_str())) {
@@ -344,6 +348,8 @@ mod tests {
             "quantity('1e40').isGreaterThan(quantity('9Ei')) && !quantity('9Ei').isInteger() && quantity('1Ki') == quantity('1024')",
             "quantity('1k').sub(1).asInteger() == 999 && sign(quantity('-1n')) == -1 && !isQuantity('1K')",
             "{'a': 'b'}.transformMapEntry(k, v, {v: k}) == {'b': 'a'} && [optional.of(1), optional.none()].unwrapOpt() == [1]",
+            r#"!!true && !!!false && --1 == 1 && 3--1 == 4 && -0x10 == -16 && {'a-b': 1}.`a-b` == 1 // it's true"#,
+            r#"'\"' == '"' && "\'" == "'" && '''a'b''' == "a'b" && b'\n\101' == b"\x0aA" && r'\d' == '\\d'"#,
             "{1: 'a'}[1u] == 'a' && b'a' + b'b' < b'b' && [0, 1].exists(i, v, 1 / v == 1)",
         ] {
             assert_eq!(run(source), Ok(true), "{source}");
