@@ -11,7 +11,7 @@ use stdx::contain::{self, Unit};
 /// The key that marks a map as an authorization check in the making.
 pub(crate) const AUTHORIZER: &str = "@authorizer";
 /// A type is represented as a string. No object has this prefix by chance.
-const TYPE_PREFIX: &str = "\0type ";
+pub(crate) const TYPE_PREFIX: &str = "\0type ";
 const CHECK_PARTS: [&str; 10] = [
     "check",
     "fieldSelector",

@@ -350,6 +350,8 @@ mod tests {
             "{'a': 'b'}.transformMapEntry(k, v, {v: k}) == {'b': 'a'} && [optional.of(1), optional.none()].unwrapOpt() == [1]",
             r#"!!true && !!!false && --1 == 1 && 3--1 == 4 && -0x10 == -16 && {'a-b': 1}.`a-b` == 1 // it's true"#,
             r#"'\"' == '"' && "\'" == "'" && '''a'b''' == "a'b" && b'\n\101' == b"\x0aA" && r'\d' == '\\d'"#,
+            r#"'%s'.format([{'b': [b'x'], 'a': null}]) == '{"a":null, "b":[b"x"]}'"#,
+            "[duration('1s'), duration('1m')].sum() == duration('61s')",
             "{1: 'a'}[1u] == 'a' && b'a' + b'b' < b'b' && [0, 1].exists(i, v, 1 / v == 1)",
         ] {
             assert_eq!(run(source), Ok(true), "{source}");

@@ -9,7 +9,7 @@ mod text;
 pub(crate) mod time;
 pub(crate) mod url;
 
-use crate::evaluate::{Outcome, as_optional, mismatch};
+use crate::evaluate::{Outcome, as_optional, failed, mismatch};
 use crate::functions::library;
 use crate::{Val, optional};
 use std::sync::Arc;
@@ -50,6 +50,10 @@ fn other(name: &str, values: &[Val]) -> Option<Outcome> {
         ("optional.unwrap" | "unwrapOpt", [Val::List(items)]) => {
             let inner: Option<Vec<_>> = items.iter().map(as_optional).collect();
             inner.map(|inner| list(inner.into_iter().flatten().cloned())).ok_or_else(|| mismatch(name))
+        }
+        ("sum", [Val::List(items)]) if matches!(items.first(), Some(Val::Duration(_))) => {
+            let add = |sum: Val, item: &Val| (sum + item.clone()).map_err(failed).and_then(time::in_range);
+            items.iter().try_fold(Val::Duration(chrono::TimeDelta::zero()), add)
         }
         ("first", [Val::List(items)]) => Ok(optional(items.first().cloned())),
         ("last", [Val::List(items)]) => Ok(optional(items.last().cloned())),

@@ -3,7 +3,7 @@
 use super::list;
 use crate::Val;
 use crate::evaluate::{Outcome, failed, mismatch};
-use crate::functions::library;
+use crate::functions::{TYPE_PREFIX, library, text_of};
 
 /// A negative count means no limit.
 fn limit(count: i64) -> usize {
@@ -48,7 +48,39 @@ fn grouped(number: &str) -> String {
     text + fraction
 }
 
-/// The library formats one clause at a time.
+/// A value for the clause `%s`. Inside a list or a map, it is written as a literal.
+fn shown(value: &Val, is_inner: bool) -> Result<String, crate::Error> {
+    let plain = match value {
+        Val::List(items) => {
+            let items: Vec<String> = items.iter().map(|item| shown(item, true)).collect::<Result<_, _>>()?;
+            return Ok(format!("[{}]", items.join(", ")));
+        }
+        Val::Map(map) => {
+            let mut entries = Vec::new();
+            for (key, value) in map.map.iter() {
+                entries.push(format!("{}:{}", shown(&key.into(), true)?, shown(value, true)?));
+            }
+            entries.sort();
+            return Ok(format!("{{{}}}", entries.join(", ")));
+        }
+        Val::Null => "null".into(),
+        Val::Bool(value) => value.to_string(),
+        Val::Int(number) => number.to_string(),
+        Val::UInt(number) => number.to_string(),
+        Val::Float(number) if is_inner => format!("{number:.6}"),
+        Val::String(text) => text.trim_start_matches(TYPE_PREFIX).into(),
+        other => text_of(&super::call("string", std::slice::from_ref(other)).ok_or_else(|| mismatch("format"))??),
+    };
+    Ok(match value {
+        Val::String(_) if is_inner => format!("{plain:?}"),
+        Val::Bytes(_) if is_inner => format!("b{plain:?}"),
+        Val::Timestamp(_) if is_inner => format!("timestamp({plain:?})"),
+        Val::Duration(_) if is_inner => format!("duration({plain:?})"),
+        _ => plain,
+    })
+}
+
+/// The library formats the numbers, one clause at a time.
 fn format(template: &str, arguments: &[Val]) -> Outcome {
     let (mut text, mut rest, mut arguments) = (String::new(), template, arguments.iter());
     while let Some((before, after)) = rest.split_once('%') {
@@ -61,9 +93,10 @@ fn format(template: &str, arguments: &[Val]) -> Outcome {
             text.push('%');
             continue;
         }
-        let mut argument = arguments.next().ok_or_else(|| failed("format: too few arguments"))?.clone();
-        if verb == 's' && matches!(argument, Val::Duration(_) | Val::Timestamp(_)) {
-            argument = super::time::call("string", &[argument]).ok_or_else(|| mismatch("format"))??;
+        let argument = arguments.next().ok_or_else(|| failed("format: too few arguments"))?.clone();
+        if clause == "s" {
+            text += &shown(&argument, false)?;
+            continue;
         }
         let Val::String(formatted) = library("format", Some(format!("%{clause}").into()), vec![list([argument])])?
         else {
