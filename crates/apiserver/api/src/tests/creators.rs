@@ -38,3 +38,10 @@ fn no_creator_is_stored_at_feature_level_1() {
     cluster.object(&create);
     assert_eq!(cluster.view().get(&Key::new(registry::NAMESPACE, "", "n")).unwrap().creator, None);
 }
+
+#[test]
+fn a_rest_client_with_a_versioned_user_agent_is_recorded_at_once() {
+    let mut create = by("operator/v1.2 (linux)", Verb::Create, None, "1");
+    create.origin.path = "/api/v1/namespaces/default/configmaps".into();
+    assert_eq!(Cluster::new().object(&create)["metadata"]["managedFields"][0]["manager"], "operator");
+}

@@ -15,6 +15,12 @@ fn manager(request: &Request) -> Option<&str> {
         .find(|name| !name.is_empty())
 }
 
+/// Whether a client passes `fieldManager`, or is a Kubernetes client with a `User-Agent` of the form `PRODUCT/VERSION`.
+fn names_itself(request: &Request) -> bool {
+    let is_rest = request.origin.path.starts_with("/api");
+    !request.options.field_manager.is_empty() || (is_rest && request.origin.user_agent.contains('/'))
+}
+
 /// Runs `work` with the writer of a request. `schema` names the form of a built-in object.
 fn with_writer<T>(
     request: &Request,
@@ -79,7 +85,7 @@ pub(super) fn track_creation(
     context: &Context,
 ) -> Result<(), Status> {
     object.remove_at(managed::PATH);
-    if request.options.field_manager.is_empty() {
+    if !names_itself(request) {
         return Ok(());
     }
     let mut defaulted = object.clone();
@@ -93,9 +99,7 @@ pub(super) fn track_creation(
 pub(super) fn note_creator(request: &Request, view: &View, op: &mut Op) {
     match (op, manager(request)) {
         (Op::Create { object, .. }, Some(name))
-            if request.patch.is_none()
-                && request.options.field_manager.is_empty()
-                && view.state().feature_level() >= 2 =>
+            if request.patch.is_none() && !names_itself(request) && view.state().feature_level() >= 2 =>
         {
             *object = record::with_creator(object, name);
         }
