@@ -40,6 +40,10 @@ fn translate(source: &str) -> String {
             }
             ('\\', Some('Q')) => (Some(regex::escape(rest[2..until("\\E")].trim_end_matches("\\E"))), until("\\E")),
             ('\\', Some(literal @ ('<' | '>'))) => (Some(literal.into()), 2),
+            ('\\', Some(letter @ ('p' | 'P'))) if after[1..].starts_with("{^") => {
+                let negated = if letter == 'p' { 'P' } else { 'p' };
+                (Some(format!("\\{negated}{{{}", &rest[4..until("}")])), until("}"))
+            }
             ('\\', Some('p' | 'P' | 'x')) if after[1..].starts_with('{') => (None, until("}")),
             ('\\', Some(next)) => (None, 1 + next.len_utf8()),
             ('[', Some(':')) if in_class && rest.contains(":]") => (None, until(":]")),
@@ -123,6 +127,7 @@ mod tests {
             (r"^[^\s[]+$", "a", "a["),
             (r"^{{\d}}$", "{{1}}", "1"),
             (r"^[a&&b]\Q.*\E$", "&.*", "ab"),
+            (r"^\p{^L}$", "1", "a"),
             (r"^[]a]\pL\p{Lu}$", "]aB", "]ab"),
         ] {
             assert_eq!([yes, no].map(|text| compile(source).unwrap().is_match(text)), [true, false], "{source}");
