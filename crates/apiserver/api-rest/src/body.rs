@@ -70,6 +70,7 @@ pub(crate) fn parse(request: &mut Request, headers: &HeaderMap, bytes: Bytes) ->
             other => return Err(Status::unsupported_media(other, &PATCH_TYPES)),
         });
     }
+    let mut repeated_key = None;
     let json = match media {
         // Most clients apply JSON, which is YAML too.
         APPLY if let Ok(body) = ParsedBody::parse(&bytes) => {
@@ -77,11 +78,8 @@ pub(crate) fn parse(request: &mut Request, headers: &HeaderMap, bytes: Bytes) ->
             return Ok(());
         }
         "application/yaml" | APPLY => {
-            let is_strict = request.options.field_validation == "Strict";
-            let duplicate_keys = if is_strict { DuplicateKeyPolicy::Error } else { DuplicateKeyPolicy::LastWins };
-            let options = serde_saphyr::options! { legacy_octal_numbers: true, duplicate_keys: duplicate_keys };
-            let value: Value = serde_saphyr::from_slice_with_options(&bytes, options)
-                .map_err(|error| Status::bad_request(format!("the object provided is not valid YAML: {error}")))?;
+            let value;
+            (value, repeated_key) = parse_yaml(&bytes)?;
             value.to_string().into()
         }
         PROTOBUF if !bytes.is_empty() => {
@@ -95,6 +93,7 @@ pub(crate) fn parse(request: &mut Request, headers: &HeaderMap, bytes: Bytes) ->
         other => return Err(Status::unsupported_media(other, &WRITE_TYPES)),
     };
     request.body = ParsedBody::parse(&json)?;
+    request.body.duplicates.extend(repeated_key);
     let creates_custom = request.verb == Verb::Create && request.served.kind.id.is_custom();
     if creates_custom && request.body.value.is_object() && request.body.value.get("kind").is_none() {
         return Err(Status::bad_request("Object 'Kind' is missing; a custom resource must specify its kind").at("kind"));
@@ -105,8 +104,35 @@ pub(crate) fn parse(request: &mut Request, headers: &HeaderMap, bytes: Bytes) ->
     Ok(())
 }
 
+/// The last value of a repeated key counts. Also returns the place of the first such key.
+fn parse_yaml(bytes: &[u8]) -> Result<(Value, Option<String>), Status> {
+    let parse = |policy: DuplicateKeyPolicy| {
+        let options = serde_saphyr::options! { legacy_octal_numbers: true, duplicate_keys: policy };
+        serde_saphyr::from_slice_with_options::<Value>(bytes, options).map_err(Box::new)
+    };
+    let line = match parse(DuplicateKeyPolicy::Error) {
+        Ok(value) => return Ok((value, None)),
+        Err(error) => error.location().map_or(0, |location| location.line()),
+    };
+    match parse(DuplicateKeyPolicy::LastWins) {
+        Ok(value) => Ok((value, Some(format!("at line {line}")))),
+        Err(error) => Err(Status::bad_request(format!("the object provided is not valid YAML: {error}"))),
+    }
+}
+
 /// The body of a DELETE is `DeleteOptions`; it overrides the query.
 fn delete_options(request: &mut Request) -> Result<(), Status> {
     let body = std::mem::take(&mut request.body).value;
     request.options.take_delete_options(&body)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_repeated_yaml_key_is_reported_and_its_last_value_counts() {
+        let parsed = parse_yaml(b"a: x\na: z\n").unwrap();
+        assert_eq!(parsed, (objects::json!({"a": "z"}), Some("at line 2".into())));
+    }
 }
