@@ -132,7 +132,9 @@ fn mark_deleted(kind: &Kind, object: &mut Value, grace: Option<i64>, propagation
         object.set("metadata.deletionTimestamp", deadline.rfc3339());
         // Of a pod that has stopped it is 0, and stays so.
         let left = object.at("metadata.deletionGracePeriodSeconds").as_i64().unwrap_or(grace);
-        object.set("metadata.deletionGracePeriodSeconds", grace.min(left));
+        if kind.id != objects::registry::NAMESPACE {
+            object.set("metadata.deletionGracePeriodSeconds", grace.min(left));
+        }
     }
     (kind.strategy.prepare_delete)(object);
     // Grace 0 is the worker's word that the pod has stopped, or a person's that it must go.
