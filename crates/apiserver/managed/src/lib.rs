@@ -77,6 +77,28 @@ fn store(mut entries: Vec<Entry>, object: &mut Value) {
     }
 }
 
+/// The fields of an object that its creator manages. Those that admission adds to a pod have no manager.
+fn created(shape: Shape, object: &Value) -> FieldSet {
+    let mut fields = everything(shape, object);
+    let is_pod = (object.text("apiVersion"), object.text("kind")) == ("v1", "Pod");
+    let Some(spec) = fields.children.get_mut("f:spec").filter(|_| is_pod) else { return fields };
+    let is_default = |toleration: &Value| {
+        ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"].contains(&toleration.text("key"))
+    };
+    spec.is_member = false;
+    spec.children.retain(|step, child| match step.as_str() {
+        "f:priority" | "f:preemptionPolicy" => false,
+        "f:serviceAccount" | "f:serviceAccountName" => object.text("spec.serviceAccountName") != "default",
+        "f:tolerations" => !object.items("spec.tolerations").iter().all(is_default),
+        "f:containers" => {
+            child.is_member = false;
+            true
+        }
+        _ => true,
+    });
+    fields
+}
+
 fn conflict(conflicts: Vec<(&Value, FieldSet)>) -> Status {
     let mut causes = FieldErrors::default();
     for (head, fields) in conflicts {
@@ -157,8 +179,7 @@ impl Writer<'_> {
     /// so that entry must not include fields that others have set.
     fn first_entries(&self, live: &Value) -> Vec<Entry> {
         let main = Writer { subresource: "", time: live.text("metadata.creationTimestamp"), ..*self };
-        let (kubectl, mut rest) =
-            (main.client_side(live).unwrap_or_default(), main.scoped(everything(self.shape, live)));
+        let (kubectl, mut rest) = (main.client_side(live).unwrap_or_default(), main.scoped(created(self.shape, live)));
         rest.remove(&kubectl);
         vec![
             Entry { head: Writer { manager: "kubectl-client-side-apply", ..main }.head("Update"), fields: kubectl },
@@ -224,7 +245,7 @@ impl Writer<'_> {
 
     /// Gives all fields of a new object to its creator.
     pub fn create(&self, object: &mut Value) {
-        let fields = self.scoped(everything(self.shape, object));
+        let fields = self.scoped(created(self.shape, object));
         store(vec![Entry { head: self.head("Update"), fields }], object);
     }
 

@@ -137,3 +137,11 @@ fn a_creator_that_is_recorded_can_hand_its_fields_to_an_apply() {
     let applied = apply("helm", &live, &pod(json!([{"name": "a", "image": "2"}])), false).unwrap();
     assert_eq!(applied["spec"]["containers"], json!([{"name": "a", "image": "2"}]));
 }
+
+#[test]
+fn what_admission_adds_to_a_pod_has_no_manager() {
+    let spec = json!({"priority": 0, "serviceAccountName": "default", "hostname": "h"});
+    let pod = json!({"apiVersion": "v1", "kind": "Pod", "spec": spec});
+    let fields = crate::created(crate::Shape::built_in("io.k8s.api.core.v1.Pod"), &pod);
+    assert_eq!(fields.to_json()["f:spec"], json!({"f:hostname": {}}));
+}
