@@ -88,3 +88,16 @@ fn what_changes_between_steps_is_not_in_the_list() {
     assert_eq!((whole.items.len(), whole.revision), (600, before.revision()));
     assert_eq!(page(&mut cluster, &list).0.items.len(), 599);
 }
+
+#[test]
+fn an_expired_list_can_continue_at_the_current_revision() {
+    let (mut cluster, mut list) = (with_pods(3), pods("", "", 2));
+    list.options.continue_token = page(&mut cluster, &list).0.continue_token;
+    cluster.object(&request(Verb::Create, "pods", "", pod("q")));
+    cluster.state = cluster.state.without_history();
+    let expired = cluster.run(&list).unwrap_err().to_json();
+    assert_eq!(expired["code"], 410);
+    list.options.continue_token = expired.text("metadata.continue").into();
+    let rest = cluster.object(&list);
+    assert_eq!(Vec::from_iter(rest.items("items").iter().map(|pod| pod.text("metadata.name"))), ["p0002", "q"]);
+}
