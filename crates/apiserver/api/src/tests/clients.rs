@@ -55,3 +55,35 @@ fn a_viewer_reads_only_its_own_namespace() {
     });
     assert_eq!(codes, [None, Some(403)]);
 }
+
+#[test]
+fn an_event_has_null_timestamps_and_is_selected_by_either_groups_names() {
+    let mut cluster = Cluster::new();
+    let event = json!({"metadata": {"name": "system:a.1"}, "involvedObject": {"kind": "Pod", "name": "p", "namespace": "default"}});
+    let stored = cluster.object(&request(Verb::Create, "events", "", event));
+    assert_eq!([stored.get("eventTime"), stored.get("lastTimestamp")], [Some(&Value::Null); 2]);
+    let mut list = request(Verb::List, "events", "", Value::Null);
+    list.served = registry::find_served("events.k8s.io", "v1", "events").unwrap();
+    list.options.field_selector = "regarding.name=p".into();
+    assert_eq!(cluster.object(&list).items("items").len(), 1);
+}
+
+#[test]
+fn an_ip_address_can_be_reserved_but_not_taken_from_its_service() {
+    let mut cluster = Cluster::new();
+    let mut write = |verb: Verb, plural: &str, name: &str, body: Value| {
+        let mut write = request(verb, plural, name, body);
+        if plural == "ipaddresses" {
+            write.namespace.clear();
+        }
+        cluster.run(&write).err().map(|status| status.code)
+    };
+    let service = |ip: &str| json!({"metadata": {"name": "s"}, "spec": {"clusterIP": ip, "ports": [{"port": 80}]}});
+    let reservation =
+        json!({"metadata": {"name": "10.96.0.50"}, "spec": {"parentRef": {"resource": "things", "name": "t"}}});
+    assert_eq!(write(Verb::Create, "ipaddresses", "", reservation), None);
+    assert_eq!(write(Verb::Create, "services", "", service("10.96.0.50")), Some(422));
+    assert_eq!(write(Verb::Create, "services", "", service("10.96.0.51")), None);
+    assert_eq!(write(Verb::Delete, "ipaddresses", "10.96.0.51", Value::Null), Some(405));
+    assert_eq!(write(Verb::Delete, "ipaddresses", "10.96.0.50", Value::Null), None);
+}
