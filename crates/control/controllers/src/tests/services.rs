@@ -208,5 +208,5 @@ fn a_service_cidr_adds_addresses_and_stays_while_they_are_used() {
     let deleted = json!({"metadata": {"deletionTimestamp": cluster.now.rfc3339()}});
     assert!(conditions(&cluster.patch(&more, deleted).later(20_000).get(&more).unwrap()).contains("Terminating"));
     cluster.remove(&service);
-    assert!(cluster.later(20_000).get(&more).is_none());
+    assert!(cluster.jump(20_000).get(&more).is_none());
 }
