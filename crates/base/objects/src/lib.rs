@@ -22,6 +22,7 @@ pub mod quantity;
 pub mod record;
 pub mod references;
 pub mod registry;
+pub mod resources;
 pub mod rollout;
 pub mod schedule;
 pub mod schema;

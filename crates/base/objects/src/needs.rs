@@ -16,7 +16,30 @@ pub type Resources = BTreeMap<CompactString, i64>;
 const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 
 /// More than any node has, and so little that the sum over a node's pods is one.
-const AMOUNT_MAX: i64 = 1 << 50;
+pub(crate) const AMOUNT_MAX: i64 = 1 << 50;
+
+/// One of the two lists in a `resources` field.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Side {
+    Requests,
+    Limits,
+}
+
+impl Side {
+    pub const BOTH: [Side; 2] = [Side::Requests, Side::Limits];
+
+    pub fn name(self) -> &'static str {
+        match self {
+            Side::Requests => "requests",
+            Side::Limits => "limits",
+        }
+    }
+
+    /// This list of a container, a pod spec or one of their statuses.
+    pub fn of(self, owner: &Value) -> &Value {
+        owner.at("resources").at(self.name())
+    }
+}
 
 fn amount(resource: &str, value: &Value) -> i64 {
     let text = value.as_str().map_or_else(|| value.to_string(), ToString::to_string);
@@ -49,10 +72,9 @@ fn raise(total: &mut Resources, to: &Resources) {
     }
 }
 
-/// What a pod occupies at its hungriest moment, `of` saying what one container does: all containers and
-/// sidecars together, or an init container with the sidecars started before it; what the pod asks for
-/// as a whole goes before that; the overhead comes on top.
-pub fn total(pod: &Value, of: impl Fn(&Value) -> Resources) -> Resources {
+/// The most that a pod's containers use at one time, given what `of` returns for each: all containers and sidecars
+/// together, or an init container with the sidecars that start before it.
+pub fn of_containers(pod: &Value, of: impl Fn(&Value) -> Resources) -> Resources {
     let (mut together, mut sidecars, mut starting) = (Resources::new(), Resources::new(), Resources::new());
     for container in pod.items("spec.containers") {
         add(&mut together, &of(container));
@@ -69,15 +91,67 @@ pub fn total(pod: &Value, of: impl Fn(&Value) -> Resources) -> Resources {
         raise(&mut starting, &now);
     }
     raise(&mut together, &starting);
-    together.extend(amounts(pod.at("spec.resources.requests")));
-    add(&mut together, &amounts(pod.at("spec.overhead")));
-    together.values_mut().for_each(|amount| *amount = (*amount).min(AMOUNT_MAX));
     together
+}
+
+/// Replaces the containers' sum by the amounts that are stated for the whole pod, and adds the overhead.
+fn complete(pod: &Value, side: Side, mut total: Resources, pod_level: Resources) -> Resources {
+    total.extend(pod_level);
+    let mut overhead = amounts(pod.at("spec.overhead"));
+    if side == Side::Limits {
+        overhead.retain(|name, _| total.get(name).is_some_and(|limit| *limit > 0));
+    }
+    add(&mut total, &overhead);
+    total.values_mut().for_each(|amount| *amount = (*amount).min(AMOUNT_MAX));
+    total
+}
+
+/// The requests of a pod, given what `of` returns for each container.
+pub fn total(pod: &Value, of: impl Fn(&Value) -> Resources) -> Resources {
+    complete(pod, Side::Requests, of_containers(pod, of), amounts(Side::Requests.of(pod.at("spec"))))
+}
+
+/// The requests or limits in the spec of a pod.
+pub fn stated(pod: &Value, side: Side) -> Resources {
+    let of_containers = of_containers(pod, |container| amounts(side.of(container)));
+    complete(pod, side, of_containers, amounts(side.of(pod.at("spec"))))
+}
+
+/// The requests or limits that a pod holds. During a resize, that is the larger of its old and its new size. A size
+/// that its node can never provide does not count.
+pub fn held(pod: &Value, side: Side) -> Resources {
+    let is_infeasible = pod.items("status.conditions").iter().any(|condition| {
+        condition.text("type") == crate::resources::RESIZE_PENDING
+            && condition.text("reason") == crate::resources::INFEASIBLE
+            && condition.at("observedGeneration") == pod.at("metadata.generation")
+    });
+    let larger = |spec: &Value, status: &Value| {
+        if !status.at("resources").is_object() {
+            return amounts(side.of(spec));
+        }
+        let mut held = amounts(side.of(status));
+        if side == Side::Requests {
+            raise(&mut held, &amounts(status.at("allocatedResources")));
+        }
+        if !is_infeasible {
+            raise(&mut held, &amounts(side.of(spec)));
+        }
+        held
+    };
+    let statuses = pod.items("status.containerStatuses").iter().chain(pod.items("status.initContainerStatuses"));
+    let statuses: BTreeMap<&str, &Value> = statuses.map(|status| (status.text("name"), status)).collect();
+    let of_container = |container: &Value| match statuses.get(container.text("name")) {
+        Some(status) => larger(container, status),
+        None => amounts(side.of(container)),
+    };
+    let mut pod_level = larger(pod.at("spec"), pod.at("status"));
+    pod_level.retain(|name, _| side.of(pod.at("spec")).get(name.as_str()).is_some());
+    complete(pod, side, of_containers(pod, of_container), pod_level)
 }
 
 /// What a pod takes from its node; itself counts as one of the node's pods.
 pub fn requests(pod: &Value) -> Resources {
-    let mut requests = total(pod, |container| amounts(container.at("resources.requests")));
+    let mut requests = held(pod, Side::Requests);
     requests.insert("pods".into(), 1);
     requests
 }
@@ -165,5 +239,24 @@ impl NodeChoice {
     pub fn allows(&self, node: &str, labels: &Labels) -> bool {
         self.selector.iter().all(|requirement| requirement.matches(labels))
             && self.terms.as_ref().is_none_or(|terms| terms.iter().any(|term| term.matches(node, labels)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pod_holds_the_larger_size_during_a_resize() {
+        let cpu = |wanted: &str, actual: &str, conditions: Value| {
+            let size = |cpu: &str| crate::json!([{"name": "c", "resources": {"requests": {"cpu": cpu}}}]);
+            let status = crate::json!({"containerStatuses": size(actual), "conditions": conditions});
+            let pod =
+                crate::json!({"metadata": {"generation": 2}, "spec": {"containers": size(wanted)}, "status": status});
+            requests(&pod)["cpu"]
+        };
+        let infeasible = |generation: i64| crate::json!([{"type": "PodResizePending", "reason": "Infeasible", "observedGeneration": generation}]);
+        assert_eq!([cpu("2", "1", Value::Null), cpu("1", "2", Value::Null)], [2_000, 2_000]);
+        assert_eq!([cpu("99", "1", infeasible(2)), cpu("3", "1", infeasible(1))], [1_000, 3_000]);
     }
 }

@@ -32,6 +32,9 @@ pub fn set_used(quota: &mut Value, used: &Resources) {
 fn unspecified(hard: &Resources, pod: &Value) -> Option<String> {
     hard.keys().find_map(|name| {
         let (list, resource) = name.split_once('.').unwrap_or(("requests", name));
+        if !pod.at("spec.resources").at(list).at(resource).is_null() {
+            return None;
+        }
         let containers = pod.items("spec.containers").iter().chain(pod.items("spec.initContainers"));
         let lacking: Vec<&str> = containers
             .filter(|container| container.at("resources")[list][resource].is_null())

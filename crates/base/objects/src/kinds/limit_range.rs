@@ -133,11 +133,9 @@ pub fn violations(range: &Value, kind: &Kind, object: &Value) -> Vec<String> {
                 .iter()
                 .flat_map(|list| object.items(list))
                 .for_each(|container| check(limit, &sides.map(|side| amounts(container.at(side))), &mut found)),
-            ("Pod", registry::POD) => check(
-                limit,
-                &sides.map(|side| needs::total(object, |container| amounts(container.at(side)))),
-                &mut found,
-            ),
+            ("Pod", registry::POD) => {
+                check(limit, &needs::Side::BOTH.map(|side| needs::stated(object, side)), &mut found)
+            }
             ("PersistentVolumeClaim", registry::PERSISTENT_VOLUME_CLAIM) => {
                 check(limit, &sides.map(|side| amounts(object.at("spec").at(side))), &mut found)
             }

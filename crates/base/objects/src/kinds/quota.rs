@@ -108,10 +108,10 @@ pub fn usage(kind: &Kind, object: &Value) -> Resources {
     }
     match kind.id {
         registry::POD => {
-            for list in ["requests", "limits"] {
-                for (name, amount) in needs::total(object, |container| amounts(container.at("resources").at(list))) {
-                    count(format!("{list}.{name}"), amount);
-                    if list == "requests" && !name.contains('/') {
+            for side in needs::Side::BOTH {
+                for (name, amount) in needs::held(object, side) {
+                    count(format!("{}.{name}", side.name()), amount);
+                    if side == needs::Side::Requests && !name.contains('/') {
                         count(name.into(), amount);
                     }
                 }
