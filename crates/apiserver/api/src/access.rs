@@ -49,6 +49,8 @@ const OPERATIONS: &[(&str, &[Verb], Operation)] = &[
     ("approval", UPDATES, Operation::Update),
     ("ephemeralcontainers", &[Verb::Get], Operation::Get),
     ("ephemeralcontainers", UPDATES, Operation::Update),
+    ("resize", &[Verb::Get], Operation::Get),
+    ("resize", UPDATES, Operation::Update),
     ("finalize", UPDATES, Operation::Update),
     ("binding", &[Verb::Create], Operation::Bind),
     ("eviction", &[Verb::Create], Operation::Evict),

@@ -9,6 +9,7 @@ mod hooks;
 mod lists;
 mod pod_security;
 mod refusals;
+mod resizing;
 mod rights;
 mod services;
 
@@ -170,15 +171,15 @@ fn patch_pods(cluster: &mut Cluster, fields: Value) -> Result<(), String> {
 
 #[test]
 fn what_older_rules_took_is_no_reason_to_refuse_other_changes() {
-    let mut cluster = stored_under_older_rules("overhead", json!({"cpu": "1"}));
+    let mut cluster = stored_under_older_rules("schedulingGroup", json!({"podGroupName": "g"}));
     patch_pods(&mut cluster, json!({"terminationGracePeriodSeconds": 5})).unwrap();
     let worse = patch_pods(&mut cluster, json!({"restartPolicy": "Never"})).unwrap_err();
-    assert!(worse.contains("restartPolicy") && !worse.contains("overhead"), "{worse}");
+    assert!(worse.contains("restartPolicy") && !worse.contains("schedulingGroup"), "{worse}");
 }
 
 #[test]
 fn what_older_rules_took_is_refused_once_it_is_changed() {
-    let options = |level: &str| json!({"seLinuxOptions": {"level": level}});
+    let options = |policy: &str| json!({"fsGroupChangePolicy": policy});
     let mut cluster = stored_under_older_rules("securityContext", options("a"));
     let changed = patch_pods(&mut cluster, json!({"securityContext": options("b")})).unwrap_err();
     assert!(changed.contains("spec.template.spec.securityContext"), "{changed}");

@@ -384,6 +384,7 @@ pub static KINDS: &[Kind] = &[
             ("log", "Pod", "v1", &["get"]),
             ("portforward", "PodPortForwardOptions", "v1", &["create", "get"]),
             ("proxy", "PodProxyOptions", "v1", PROXY_VERBS),
+            ("resize", "Pod", "v1", &["get", "patch", "update"]),
         ],
         selectable: &[
             "spec.nodeName",

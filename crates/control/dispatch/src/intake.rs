@@ -7,6 +7,7 @@ use objects::json::{DEPTH_MAX, depth};
 pub use objects::kinds::node::BOOT_ID;
 use objects::kinds::node::Summary;
 pub(crate) use objects::kinds::pod::OBSERVATION;
+use objects::resources::{RESIZE_IN_PROGRESS, RESIZE_PENDING};
 use objects::schema::schemas;
 use objects::{Key, Record, Status, Value, ValueExt, json, registry};
 use protos::dispatch as pb;
@@ -255,6 +256,8 @@ pub(crate) async fn pod_status(
         let is_reported = |ty: &str| status.items("conditions").iter().any(|c| c.text("type") == ty);
         let mut kept = pod.items("status.conditions").to_vec();
         kept.retain(|c| c.text("type") == "PodScheduled" || !is_reported(c.text("type")));
+        // The worker clears these by leaving them out.
+        kept.retain(|c| ![RESIZE_PENDING, RESIZE_IN_PROGRESS].contains(&c.text("type")));
         pod.set("status", status.clone());
         kept.into_iter().for_each(|condition| api::set_condition(&mut pod, condition));
         if !pod.items("spec.readinessGates").is_empty() {

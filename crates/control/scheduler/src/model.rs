@@ -105,8 +105,9 @@ fn is_same_pod(old: &Record, new: &Record) -> bool {
         json.find(scheduling::REBALANCE)
             .and_then(|at| json.as_bytes().get(at + scheduling::REBALANCE.len() + 3).copied())
     });
+    // After a change of the spec, which may be a resize, the requests also depend on the status.
     b.node_name.is_some()
-        && b.generation > 0
+        && b.generation == 1
         && (&a.uid, a.generation, &a.labels, &a.owners, a.deletion.is_some())
             == (&b.uid, b.generation, &b.labels, &b.owners, b.deletion.is_some())
         && annotations(old) == annotations(new)

@@ -5,6 +5,7 @@ pub(crate) mod pod_security;
 pub mod quota;
 
 use authz::{Attributes, Identity, Verdict};
+use objects::resources::sizes;
 use objects::{Key, Kind, Status, Value, ValueExt, json, registry};
 use state::View;
 
@@ -106,9 +107,19 @@ pub(crate) fn validate(
     Ok(())
 }
 
-/// Pods are checked when they are created, and claims also when they grow.
+/// Fails while the cluster may have a master that would mishandle `what`.
+pub(crate) fn require_level_3(view: &View, what: &str) -> Result<(), Status> {
+    let level = view.state().feature_level();
+    if level < 3 {
+        let why = format!("{what} needs feature level 3, but the cluster is at level {level}; upgrade all masters");
+        return Err(Status::unavailable(why));
+    }
+    Ok(())
+}
+
+/// Pods and claims are checked when they are created or resized.
 pub(crate) fn within_limits(kind: &Kind, object: &Value, old: Option<&Value>, view: &View) -> Result<(), Status> {
-    let is_checked = (kind.id == registry::POD && old.is_none())
+    let is_checked = (kind.id == registry::POD && old.is_none_or(|old| sizes(old) != sizes(object)))
         || (kind.id == registry::PERSISTENT_VOLUME_CLAIM
             && old.is_none_or(|old| old.at("spec.resources") != object.at("spec.resources")));
     let ranges = view.list(registry::LIMIT_RANGE, object.text("metadata.namespace"), None).take_while(|_| is_checked);

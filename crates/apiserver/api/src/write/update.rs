@@ -161,7 +161,12 @@ fn validate_change(request: &Request, view: &View, object: &mut Value, old: &Val
         (kind.validate_status)(object, old, &mut errors);
     } else {
         errors.extend(new_faults(kind.validate, object, old));
-        (kind.validate_update)(object, old, &mut errors);
+        if request.subresource == "resize" {
+            admission::require_level_3(view, "resizing a pod")?;
+            objects::kinds::pod_resources::validate_resize(object, old, &mut errors);
+        } else {
+            (kind.validate_update)(object, old, &mut errors);
+        }
         if let Some(validate) = served.validate {
             validate(object, Some(old), &mut errors);
         }

@@ -134,7 +134,7 @@ fn is_countable(resource: &str) -> bool {
     resource.contains('/') || resource.starts_with("hugepages-")
 }
 
-fn resources(container: &Value, base: &str, errors: &mut FieldErrors) {
+pub(super) fn resources(container: &Value, base: &str, errors: &mut FieldErrors) {
     let base = format!("{base}.resources");
     let resources = container.at("resources");
     if !resources.items("claims").is_empty() {
@@ -342,9 +342,6 @@ fn container(container: &Value, base: &str, around: &Surroundings, errors: &mut 
     }
     one_of(container, base, "imagePullPolicy", PULL_POLICIES, errors);
     one_of(container, base, "terminationMessagePolicy", &["File", "FallbackToLogsOnError"], errors);
-    if !container.items("resizePolicy").is_empty() {
-        errors.forbidden(format!("{base}.resizePolicy"), "resizing containers in place is not supported by Balsa");
-    }
     if !container.items("restartPolicyRules").is_empty() {
         errors
             .forbidden(format!("{base}.restartPolicyRules"), "restart rules per exit code are not supported by Balsa");
@@ -378,6 +375,7 @@ pub(super) fn containers(spec: &Value, base: &str, around: &Surroundings, errors
                 }
             }
             container(one, &path, around, errors);
+            super::pod_resources::validate_policy(one, spec, &path, errors);
             if list == "containers" || super::pod::is_sidecar(one) {
                 handler::lifecycle(one.at("lifecycle"), &format!("{path}.lifecycle"), around.grace_s, errors);
             }

@@ -67,13 +67,18 @@ fn prepare_pod_update(pod: &mut Value, old: &Value, subresource: &str) {
     if subresource == "ephemeralcontainers" {
         return super::ephemeral::keep_the_rest(pod, old);
     }
+    if subresource == "resize" {
+        return super::pod_resources::keep_the_rest(pod, old);
+    }
     crate::fence::keep_mark(pod, old, subresource);
     if subresource == "status" {
         return apply_readiness_gates(pod, old, None);
     }
     crate::token::keep_volume(pod, old);
     // The binding and admission set these fields; a client that leaves them out does not unset them.
-    for field in ["nodeName", "priority", "preemptionPolicy", "serviceAccountName", "serviceAccount", "tolerations"] {
+    for field in
+        ["nodeName", "priority", "preemptionPolicy", "serviceAccountName", "serviceAccount", "tolerations", "overhead"]
+    {
         if pod.at("spec").get(field).is_none() {
             restore(pod, old, &format!("spec.{field}"));
         }

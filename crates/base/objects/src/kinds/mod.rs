@@ -31,6 +31,7 @@ pub mod node;
 pub mod persistent_volume;
 mod placement;
 pub mod pod;
+pub mod pod_resources;
 pub mod pod_template;
 pub mod pod_warnings;
 pub mod quota;

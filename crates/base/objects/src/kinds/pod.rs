@@ -135,18 +135,23 @@ pub fn default_pod(pod: &mut Value) {
             }
         }
     }
+    super::pod_resources::default(pod);
     pod.default_to("status.phase", "Pending");
     let class = qos_class(pod.at("spec"));
     pod.default_to("status.qosClass", class);
 }
 
-/// `Guaranteed`, `Burstable` or `BestEffort`, from the requests and limits of all containers.
+/// `Guaranteed`, `Burstable` or `BestEffort`, from the pod's own requests and limits, or else those of all containers.
 pub fn qos_class(spec: &Value) -> &'static str {
-    let containers = || spec.items("containers").iter().chain(spec.items("initContainers"));
+    let sized: Vec<&Value> = if crate::resources::has_pod_level(spec) {
+        vec![spec]
+    } else {
+        spec.items("containers").iter().chain(spec.items("initContainers")).collect()
+    };
     let quantity = |container: &Value, path: &str| Quantity::parse(container.text(path)).map_or(0, Quantity::milli);
     let mut any = false;
-    let mut guaranteed = containers().next().is_some();
-    for container in containers() {
+    let mut guaranteed = !sized.is_empty();
+    for container in sized {
         for resource in ["cpu", "memory"] {
             let request = quantity(container, &format!("resources.requests.{resource}"));
             let limit = quantity(container, &format!("resources.limits.{resource}"));
@@ -165,9 +170,7 @@ pub fn qos_class(spec: &Value) -> &'static str {
 
 /// Fields that nothing here acts on. Refused: a pod that asks for them must not run without them.
 const UNSUPPORTED: &[(&str, &str)] = &[
-    ("overhead", "pod overhead is not supported by Balsa"),
     ("resourceClaims", "resource claims are not supported by Balsa"),
-    ("resources", "pod-level resources are not supported by Balsa; set resources per container"),
     ("schedulingGroup", "scheduling groups are not supported by Balsa"),
 ];
 
@@ -191,6 +194,7 @@ pub fn validate_spec(spec: &Value, base: &str, errors: &mut FieldErrors) {
         }
     }
     security::of_pod(spec.at("securityContext"), &format!("{base}.securityContext"), errors);
+    super::pod_resources::validate(spec, base, errors);
     container::host_names(spec, base, errors);
     container::name_resolution(spec, base, errors);
     placement::affinity(spec.at("affinity"), &format!("{base}.affinity"), errors);

@@ -53,7 +53,10 @@ pub(crate) fn review(kind: &Kind, object: &Value, old: Option<&Value>, view: &Vi
     let is_unchanged = |old: &Value| match kind.id {
         registry::POD => {
             let lists = ["spec.containers", "spec.initContainers", "spec.ephemeralContainers"];
-            lists.iter().all(|list| old.at(list) == object.at(list)) && profiles(old).eq(profiles(object))
+            // A resize does not change the privileges of a pod.
+            let mut resized = old.clone();
+            objects::resources::set_sizes(&mut resized, &objects::resources::sizes(object));
+            lists.iter().all(|list| resized.at(list) == object.at(list)) && profiles(old).eq(profiles(object))
         }
         _ => old.at(kind.template) == pod,
     };
