@@ -12,10 +12,11 @@ use stdx::contain::{self, Unit};
 
 const PODS_MAX: usize = 10_000;
 /// The kinds, other than workloads, that can change where a pod goes.
-const CONTEXT: [KindId; 10] = [
+const CONTEXT: [KindId; 11] = [
     registry::NAMESPACE,
     registry::NODE,
     registry::PRIORITY_CLASS,
+    registry::RUNTIME_CLASS,
     registry::SERVICE_ACCOUNT,
     registry::LIMIT_RANGE,
     registry::RESOURCE_QUOTA,

@@ -11,6 +11,7 @@ mod pod_security;
 mod refusals;
 mod resizing;
 mod rights;
+mod runtime_classes;
 mod services;
 
 use crate::*;

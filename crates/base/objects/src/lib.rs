@@ -5,6 +5,7 @@
 //! `objects::k8s`. User objects never round-trip through those structs: they would lose unknown
 //! fields. The record of truth is JSON.
 
+pub mod features;
 pub mod fence;
 pub mod field_error;
 pub mod fields;
@@ -28,6 +29,7 @@ pub mod schedule;
 pub mod schema;
 pub mod selector;
 mod settings;
+pub mod signal;
 pub mod status;
 pub mod storage;
 pub mod strategy;

@@ -219,6 +219,7 @@ pub const RESOURCE_QUOTA: KindId = KindId(42);
 pub const LIMIT_RANGE: KindId = KindId(43);
 pub const API_SERVICE: KindId = KindId(44);
 pub const SIGNING_REQUEST: KindId = KindId(45);
+pub const RUNTIME_CLASS: KindId = KindId(46);
 pub const SERVICE_CIDR: KindId = KindId(54);
 pub const MUTATING_POLICY: KindId = KindId(59);
 pub const MUTATING_POLICY_BINDING: KindId = KindId(60);
@@ -706,7 +707,7 @@ pub static KINDS: &[Kind] = &[
     kinds::limit_range::KIND,
     kinds::api_service::KIND,
     kinds::signing_request::KIND,
-    kinds::inert::RUNTIME_CLASS,
+    kinds::runtime_class::KIND,
     kinds::inert::CSI_DRIVER,
     kinds::inert::CSI_NODE,
     kinds::inert::CSI_CAPACITY,

@@ -90,7 +90,7 @@ impl Known {
         changed: &mut Vec<pb::Assignment>,
     ) -> Option<Known> {
         let pod = record.value();
-        if known.is_none() && objects::kinds::unrunnable::is_withheld(&pod) {
+        if known.is_none() && !objects::kinds::unrunnable::withheld(&pod, view).is_empty() {
             return None;
         }
         let objects: Vec<(Key, Option<&Arc<Record>>)> =
@@ -125,7 +125,7 @@ fn revision_of(record: Option<&Arc<Record>>) -> Option<Revision> {
     record.map(|record| record.header.revision)
 }
 
-/// The objects that a pod refers to: ConfigMaps, Secrets, claims, and the volumes of those claims.
+/// The objects that a pod refers to: ConfigMaps, Secrets, its RuntimeClass, claims, and the volumes of those claims.
 fn references(pod: &Value, view: &View) -> BTreeSet<Key> {
     let namespace = pod.text("metadata.namespace");
     let mut keys = objects::references::configuration(namespace, pod.at("spec"));
@@ -134,6 +134,7 @@ fn references(pod: &Value, view: &View) -> BTreeSet<Key> {
             .iter()
             .map(|secret| Key::new(registry::SECRET, namespace, secret.text("name"))),
     );
+    keys.extend(objects::features::runtime_class(pod));
     for used in objects::storage::claims_of(pod) {
         let claim =
             view.get(&used.claim).map(|claim| claim.value()).filter(|claim| claim.text("status.phase") == "Bound");

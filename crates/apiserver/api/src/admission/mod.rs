@@ -47,6 +47,7 @@ pub(crate) fn admit(kind: &Kind, object: &mut Value, view: &View, rng: &mut stdx
         registry::POD => {
             crate::admission::pod_security::enforce(object, view)?;
             admit_exclusive_claims(object, view)?;
+            admit_features(object, view)?;
             merge_label_keys(object);
             Ok(())
         }
@@ -330,6 +331,7 @@ fn complete_pod(pod: &mut Value, view: &View, rng: &mut stdx::Rng) -> Result<(),
     }
     crate::tokens::mount(pod, &account, view, rng);
     admit_priority(pod, view)?;
+    admit_runtime_class(pod, view)?;
     for key in ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"] {
         let tolerated = pod.items("spec.tolerations").iter().any(|toleration| {
             let matches_key = [key, ""].contains(&toleration.text("key"));
@@ -400,6 +402,30 @@ fn merge_label_keys(pod: &mut Value) {
                 merge(term);
             }
         });
+    }
+}
+
+fn admit_runtime_class(pod: &mut Value, view: &View) -> Result<(), Status> {
+    let name = pod.text("metadata.name").to_string();
+    let rejected = |(field, why): (&str, String)| {
+        Status::forbidden(registry::must(registry::POD), &name, &format!("pod rejected: {why}")).at(field)
+    };
+    let class = match objects::features::runtime_class(pod) {
+        Some(key) => {
+            let missing = || rejected(("spec.runtimeClassName", format!("RuntimeClass {:?} not found", key.name)));
+            view.get(&key).ok_or_else(missing)?.value()
+        }
+        None => Value::Null,
+    };
+    objects::kinds::runtime_class::apply(&class, pod).map_err(rejected)
+}
+
+/// Older masters keep a pod with a user namespace or an image volume from its worker, but not one with the other features.
+fn admit_features(pod: &Value, view: &View) -> Result<(), Status> {
+    use objects::features::{Feature, of_spec};
+    match of_spec(pod).iter().find(|feature| !matches!(feature, Feature::UserNamespaces | Feature::ImageVolumes)) {
+        Some(feature) => require_level_3(view, &format!("a pod with the feature {}", feature.capability())),
+        None => Ok(()),
     }
 }
 

@@ -279,7 +279,6 @@ fn environment(container: &Value, base: &str, errors: &mut FieldErrors) {
 
 // ---- mounts ----
 
-/// No runtime here makes what is mounted below a read-only mount read-only as well.
 fn recursive_read_only(mount: &Value, path: &str, errors: &mut FieldErrors) {
     let field = "recursiveReadOnly";
     let at = format!("{path}.{field}");
@@ -291,10 +290,7 @@ fn recursive_read_only(mount: &Value, path: &str, errors: &mut FieldErrors) {
         errors.forbidden(at.clone(), "may only be specified when readOnly is true");
     }
     if !["", "None"].contains(&mount.text("mountPropagation")) {
-        errors.forbidden(at.clone(), "may only be specified when mountPropagation is None or not specified");
-    }
-    if mount.text(field) == "Enabled" {
-        errors.forbidden(at, "recursive read-only mounts are not supported by Balsa; use IfPossible");
+        errors.forbidden(at, "may only be specified when mountPropagation is None or not specified");
     }
 }
 
@@ -376,6 +372,14 @@ pub(super) fn containers(spec: &Value, base: &str, around: &Surroundings, errors
             }
             container(one, &path, around, errors);
             super::pod_resources::validate_policy(one, spec, &path, errors);
+            if one.text("securityContext.procMount") == "Unmasked" && spec.at("hostUsers") != false {
+                let why = "`hostUsers` must be false to use `Unmasked`";
+                errors.invalid(format!("{path}.securityContext.procMount"), one.at("securityContext.procMount"), why);
+            }
+            if !one.text("lifecycle.stopSignal").is_empty() && spec.at("os").is_null() {
+                let why = "may not be set for containers with empty `spec.os.name`";
+                errors.forbidden(format!("{path}.lifecycle.stopSignal"), why);
+            }
             if list == "containers" || super::pod::is_sidecar(one) {
                 handler::lifecycle(one.at("lifecycle"), &format!("{path}.lifecycle"), around.grace_s, errors);
             }

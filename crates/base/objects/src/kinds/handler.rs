@@ -88,8 +88,9 @@ pub(super) fn lifecycle(lifecycle: &Value, path: &str, grace_s: i64, errors: &mu
             errors.invalid(format!("{path}.sleep.seconds"), seconds, &why);
         }
     }
-    if !lifecycle.text("stopSignal").is_empty() {
-        let why = "a per-container stop signal is not supported by Balsa; set STOPSIGNAL in the image";
-        errors.forbidden(format!("{path}.stopSignal"), why);
+    let signal = lifecycle.text("stopSignal");
+    if !signal.is_empty() && crate::signal::number(signal).is_none() {
+        let why = "must be the name of a Linux signal, such as SIGQUIT";
+        errors.invalid(format!("{path}.stopSignal"), lifecycle.at("stopSignal"), why);
     }
 }

@@ -25,24 +25,6 @@ fn default_driver(driver: &mut Value) {
     driver.default_to("spec.volumeLifecycleModes", json!(["Persistent"]));
 }
 
-pub const RUNTIME_CLASS: Kind = Kind {
-    id: KindId(46),
-    group: "node.k8s.io",
-    kind: "RuntimeClass",
-    plural: "runtimeclasses",
-    singular: "runtimeclass",
-    schema: "io.k8s.api.node.v1.RuntimeClass",
-    define: define::<k::node::v1::RuntimeClass>,
-    validate: |object, errors| {
-        require(object, "", &["handler"], errors);
-        crate::validate::dns_label(object.at("handler"), "handler", errors);
-    },
-    warn: |object| {
-        warning(object, "workers use their default runtime, and a pod that names a RuntimeClass stays Pending")
-    },
-    ..INERT
-};
-
 pub const CSI_DRIVER: Kind = Kind {
     id: KindId(47),
     group: "storage.k8s.io",

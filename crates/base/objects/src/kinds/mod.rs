@@ -37,6 +37,7 @@ pub mod pod_warnings;
 pub mod quota;
 pub mod rbac;
 pub mod replication_controller;
+pub mod runtime_class;
 pub mod security;
 pub mod service;
 pub mod service_cidr;

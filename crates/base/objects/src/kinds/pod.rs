@@ -111,6 +111,10 @@ pub fn default_spec(spec: &mut Value) {
                 .into_iter()
                 .for_each(|token| token.default_to("expirationSeconds", crate::token::DEFAULT_S));
         }
+        if volume.get("image").is_some_and(Value::is_object) {
+            let policy = default_pull_policy(volume.text("image.reference"));
+            volume.default_to("image.pullPolicy", policy);
+        }
         if volume.get("hostPath").is_some_and(Value::is_object) {
             volume.default_to("hostPath.type", "");
         }
@@ -195,6 +199,11 @@ pub fn validate_spec(spec: &Value, base: &str, errors: &mut FieldErrors) {
     }
     security::of_pod(spec.at("securityContext"), &format!("{base}.securityContext"), errors);
     super::pod_resources::validate(spec, base, errors);
+    for field in ["hostNetwork", "hostPID", "hostIPC"] {
+        if spec.at("hostUsers") == false && spec.at(field) == true {
+            errors.forbidden(format!("{base}.{field}"), "when `hostUsers` is false");
+        }
+    }
     container::host_names(spec, base, errors);
     container::name_resolution(spec, base, errors);
     placement::affinity(spec.at("affinity"), &format!("{base}.affinity"), errors);

@@ -1,7 +1,6 @@
 //! Security contexts of pods and containers: identities, and how the runtime is to fence them in.
 //!
-//! Rules: kubernetes.io/docs/tasks/configure-pod-container/security-context. What no runtime here does
-//! is refused: a pod that asks for it must not run without it.
+//! Rules: kubernetes.io/docs/tasks/configure-pod-container/security-context.
 
 use super::volume::descending_path;
 use crate::validate::{in_range, one_of};
@@ -47,9 +46,6 @@ fn common(context: &Value, path: &str, errors: &mut FieldErrors) {
     ids(context, path, errors);
     profile(context, path, ("seccompProfile", "seccomp"), errors);
     profile(context, path, ("appArmorProfile", "AppArmor"), errors);
-    if context.at("seLinuxOptions").as_object().is_some_and(|options| !options.is_empty()) {
-        errors.forbidden(format!("{path}.seLinuxOptions"), "SELinux labels are not supported by Balsa; omit the field");
-    }
 }
 
 /// `spec.securityContext`.
@@ -58,21 +54,12 @@ pub(super) fn of_pod(context: &Value, path: &str, errors: &mut FieldErrors) {
     one_of(context, path, "fsGroupChangePolicy", &["Always", "OnRootMismatch"], errors);
     one_of(context, path, "seLinuxChangePolicy", &["MountOption", "Recursive"], errors);
     one_of(context, path, "supplementalGroupsPolicy", &["Merge", "Strict"], errors);
-    if context.text("supplementalGroupsPolicy") == "Strict" {
-        let why = "excluding the supplemental groups defined in the image is not supported by Balsa; use Merge";
-        errors.forbidden(format!("{path}.supplementalGroupsPolicy"), why);
-    }
 }
 
 /// `securityContext` of a container.
 pub(super) fn of_container(context: &Value, path: &str, errors: &mut FieldErrors) {
     common(context, path, errors);
     one_of(context, path, "procMount", &["Default", "Unmasked"], errors);
-    if context.text("procMount") == "Unmasked" {
-        let why =
-            "`hostUsers` must be false to use `Unmasked`, and user namespaces are not supported by Balsa; use Default";
-        errors.forbidden(format!("{path}.procMount"), why);
-    }
     if context.at("allowPrivilegeEscalation") == false && context.at("privileged") == true {
         let why = "cannot set `allowPrivilegeEscalation` to false and `privileged` to true";
         errors.invalid(path, context, why);

@@ -5,18 +5,13 @@
 
 use super::security::APP_ARMOR;
 use super::volume::SOURCES;
+use crate::strategy::Objects;
 use crate::{Value, ValueExt};
 
 /// Lists the unimplemented fields of a pod or pod template, each as `FIELD: REASON`.
 pub fn fields(pod: &Value) -> Vec<String> {
     const PROFILE: &str = "Localhost AppArmor profiles are not supported; use RuntimeDefault or Unconfined";
     let mut found = Vec::new();
-    if pod.at("spec.hostUsers") == false {
-        found.push("spec.hostUsers: user namespaces are not supported; omit the field".to_string());
-    }
-    if !pod.text("spec.runtimeClassName").is_empty() {
-        found.push("spec.runtimeClassName: workers have only their default runtime; omit the field".to_string());
-    }
     for (key, profile) in pod.at("metadata.annotations").as_object().into_iter().flatten() {
         if key.starts_with(APP_ARMOR) && profile.as_str().is_some_and(|name| name.starts_with("localhost/")) {
             found.push(format!("metadata.annotations[{key}]: {PROFILE}"));
@@ -38,13 +33,18 @@ pub fn fields(pod: &Value) -> Vec<String> {
     found
 }
 
-/// Whether the pod must be kept from its worker. A pod that an older version has started keeps running.
-pub fn is_withheld(pod: &Value) -> bool {
-    pod.at("status.startTime").is_null() && pod.at("metadata.deletionTimestamp").is_null() && !fields(pod).is_empty()
+/// Why a bound pod must be kept from its worker; empty if it need not be. A pod that has started keeps running.
+pub fn withheld(pod: &Value, objects: &dyn Objects) -> Vec<String> {
+    if !pod.at("status.startTime").is_null() || !pod.at("metadata.deletionTimestamp").is_null() {
+        return Vec::new();
+    }
+    let lacking = crate::features::lacking(pod, objects).into_iter();
+    let node = pod.text("spec.nodeName");
+    fields(pod).into_iter().chain(lacking.map(|feature| format!("node {node} does not support {feature}"))).collect()
 }
 
 /// The security contexts of a pod and of its containers, with their paths.
-pub(super) fn contexts(pod: &Value) -> impl Iterator<Item = (String, &Value)> {
+pub(crate) fn contexts(pod: &Value) -> impl Iterator<Item = (String, &Value)> {
     let of_containers = ["initContainers", "containers", "ephemeralContainers"].into_iter().flat_map(|list| {
         let containers = pod.at("spec").items(list).iter().enumerate();
         containers.filter_map(move |(i, one)| {
@@ -61,11 +61,9 @@ mod tests {
     use crate::json;
 
     #[test]
-    fn a_pod_with_an_unimplemented_field_is_withheld_until_it_is_deleted() {
+    fn an_unimplemented_field_is_named() {
         let profile = json!({"appArmorProfile": {"type": "Localhost", "localhostProfile": "p"}});
         for (spec, field) in [
-            (json!({"hostUsers": false}), "spec.hostUsers:"),
-            (json!({"runtimeClassName": "gvisor"}), "spec.runtimeClassName:"),
             (
                 json!({"containers": [{"securityContext": profile}]}),
                 "spec.containers[0].securityContext.appArmorProfile:",
@@ -75,13 +73,8 @@ mod tests {
                 "spec.volumes[1].cinder:",
             ),
         ] {
-            let mut pod = json!({"spec": spec});
+            let pod = json!({"spec": spec});
             assert!(matches!(&fields(&pod)[..], [only] if only.starts_with(field)), "{pod}");
-            assert!(is_withheld(&pod));
-            pod.set("metadata.deletionTimestamp", "2026-01-01T00:00:00Z");
-            assert!(!is_withheld(&pod));
         }
-        assert!(!is_withheld(&json!({"spec": {"hostUsers": true}})));
-        assert!(!is_withheld(&json!({"spec": {"hostUsers": false}, "status": {"startTime": "2026-01-01T00:00:00Z"}})));
     }
 }

@@ -18,6 +18,7 @@ pub(super) const SOURCES: &[&str] = &[
     "persistentVolumeClaim",
     "ephemeral",
     "nfs",
+    "image",
 ];
 const HOST_PATH_TYPES: &[&str] =
     &["", "BlockDevice", "CharDevice", "Directory", "DirectoryOrCreate", "File", "FileOrCreate", "Socket"];
@@ -190,6 +191,12 @@ pub(super) fn source(name: &str, inner: &Value, path: &str, errors: &mut FieldEr
             if !inner.text("path").starts_with('/') {
                 errors.invalid(format!("{at}.path"), inner.at("path"), "must be an absolute path");
             }
+        }
+        "image" => {
+            if inner.text("reference").is_empty() {
+                errors.required(format!("{at}.reference"), "");
+            }
+            one_of(inner, &at, "pullPolicy", &["Always", "IfNotPresent", "Never"], errors);
         }
         // See `unrunnable`.
         _ => {}

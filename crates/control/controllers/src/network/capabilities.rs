@@ -64,8 +64,9 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
     let node = pod.header.node_name.as_ref().and_then(|name| view.get(&Key::new(registry::NODE, "", name)));
     let Some((name, node)) = node.map(|node| (&node.key.name, Summary::of(node))) else { return plan };
     let object = pod.value();
-    if unrunnable::is_withheld(&object) {
-        let message = format!("The pod cannot start: {}", unrunnable::fields(&object).join("; "));
+    let withheld = unrunnable::withheld(&object, view);
+    if !withheld.is_empty() {
+        let message = format!("The pod cannot start: {}", withheld.join("; "));
         plan.tell(pod, COMPONENT, ("Warning", "FeatureNotSupported", &message), context);
     }
     if !node.has_capability(CAPABILITY_POD_FEATURES)
@@ -75,9 +76,8 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
         plan.tell(pod, COMPONENT, ("Warning", "FeatureNotSupported", &message), context);
     }
     if !node.has_capability(CAPABILITY_FENCING) && objects::fence::period_ms(&object).is_some() {
-        let message = format!(
-            "The worker on node {name} cannot fence pods: that needs a current worker with containerd and the cgroupfs driver"
-        );
+        let message =
+            format!("The worker on node {name} cannot fence pods: that needs a current worker with containerd");
         plan.tell(pod, COMPONENT, ("Warning", "FeatureNotSupported", &message), context);
     }
     if !node.has_capability(CAPABILITY_NETWORK_POLICY) {

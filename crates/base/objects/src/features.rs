@@ -1,0 +1,128 @@
+//! The features of a pod that depend on its node's worker or container runtime.
+//!
+//! A worker lists those that it has among its capabilities. The scheduler avoids a node that lacks one, and a pod that
+//! is bound to such a node anyway is kept from its worker.
+
+use crate::kinds::unrunnable::contexts;
+use crate::strategy::Objects;
+use crate::{Key, Value, ValueExt, registry};
+use std::borrow::Cow;
+use std::fmt;
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Feature {
+    PodResources,
+    UserNamespaces,
+    ImageVolumes,
+    RecursiveReadOnly,
+    StrictGroups,
+    SeLinux,
+    StopSignal,
+    /// The handler of the pod's RuntimeClass.
+    Handler(String),
+    /// The name of a RuntimeClass that does not exist. No node has this feature.
+    MissingClass(String),
+}
+
+impl Feature {
+    /// Its name among the capabilities of a node.
+    pub fn capability(&self) -> Cow<'static, str> {
+        match self {
+            Feature::PodResources => "pod-resources".into(),
+            Feature::UserNamespaces => "user-namespaces".into(),
+            Feature::ImageVolumes => "image-volumes".into(),
+            Feature::RecursiveReadOnly => "recursive-read-only".into(),
+            Feature::StrictGroups => "strict-groups".into(),
+            Feature::SeLinux => "selinux".into(),
+            Feature::StopSignal => "stop-signal".into(),
+            Feature::Handler(name) => format!("handler/{name}").into(),
+            Feature::MissingClass(name) => format!("missing-class/{name}").into(),
+        }
+    }
+}
+
+impl fmt::Display for Feature {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Feature::PodResources => f.write_str("pod-level resources (needs a current worker with containerd)"),
+            Feature::UserNamespaces => f.write_str("hostUsers: false (needs containerd 2.0 with runc 1.2 or crun)"),
+            Feature::ImageVolumes => f.write_str("image volumes (needs containerd 2.1)"),
+            Feature::RecursiveReadOnly => f.write_str("recursiveReadOnly (needs containerd 2.0)"),
+            Feature::StrictGroups => f.write_str("supplementalGroupsPolicy: Strict (needs containerd 2.0)"),
+            Feature::SeLinux => f.write_str("seLinuxOptions (needs containerd with SELinux enabled)"),
+            Feature::StopSignal => f.write_str("stopSignal (needs a current worker with containerd)"),
+            Feature::Handler(name) => write!(f, "the runtime handler {name:?}"),
+            Feature::MissingClass(name) => write!(f, "the RuntimeClass {name:?}, which does not exist"),
+        }
+    }
+}
+
+/// The key of the RuntimeClass that a pod names.
+pub fn runtime_class(pod: &Value) -> Option<Key> {
+    let name = pod.text("spec.runtimeClassName");
+    (!name.is_empty()).then(|| Key::new(registry::RUNTIME_CLASS, "", name))
+}
+
+/// The features that a pod needs, apart from its runtime handler.
+pub fn of_spec(pod: &Value) -> Vec<Feature> {
+    let spec = pod.at("spec");
+    let containers =
+        || ["containers", "initContainers", "ephemeralContainers"].into_iter().flat_map(|list| spec.items(list));
+    let has_labels = |context: &Value| context.at("seLinuxOptions").as_object().is_some_and(|set| !set.is_empty());
+    let mut mounts = containers().flat_map(|container| container.items("volumeMounts"));
+    let uses = [
+        (Feature::PodResources, crate::resources::has_pod_level(spec)),
+        (Feature::UserNamespaces, spec.at("hostUsers") == false),
+        (Feature::ImageVolumes, spec.items("volumes").iter().any(|volume| !volume.at("image").is_null())),
+        (Feature::RecursiveReadOnly, mounts.any(|mount| mount.text("recursiveReadOnly") == "Enabled")),
+        (Feature::StrictGroups, spec.text("securityContext.supplementalGroupsPolicy") == "Strict"),
+        (Feature::SeLinux, contexts(pod).any(|(_, context)| has_labels(context))),
+        (Feature::StopSignal, containers().any(|container| !container.text("lifecycle.stopSignal").is_empty())),
+    ];
+    uses.into_iter().filter(|(_, is_used)| *is_used).map(|(feature, _)| feature).collect()
+}
+
+/// All features that a pod needs.
+pub fn needed(pod: &Value, objects: &dyn Objects) -> Vec<Feature> {
+    let handler = runtime_class(pod).map(|key| match objects.get(&key) {
+        Some(class) => Feature::Handler(class.parsed().text("handler").into()),
+        None => Feature::MissingClass(key.name.to_string()),
+    });
+    handler.into_iter().chain(of_spec(pod)).collect()
+}
+
+/// The features that a bound pod needs and its node lacks.
+pub fn lacking(pod: &Value, objects: &dyn Objects) -> Vec<Feature> {
+    let mut needed = needed(pod, objects);
+    if !needed.is_empty()
+        && let Some(node) = objects.get(&Key::new(registry::NODE, "", pod.text("spec.nodeName")))
+    {
+        let node = crate::kinds::node::Summary::of(node);
+        needed.retain(|feature| !node.has_capability(&feature.capability()));
+    }
+    needed
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::json;
+
+    #[test]
+    fn each_field_names_its_feature() {
+        let container = |fields: Value| json!({"containers": [fields]});
+        for (spec, expected) in [
+            (json!({"resources": {"limits": {"cpu": "1"}}}), Feature::PodResources),
+            (json!({"hostUsers": false}), Feature::UserNamespaces),
+            (json!({"volumes": [{"image": {"reference": "a"}}]}), Feature::ImageVolumes),
+            (container(json!({"volumeMounts": [{"recursiveReadOnly": "Enabled"}]})), Feature::RecursiveReadOnly),
+            (json!({"securityContext": {"supplementalGroupsPolicy": "Strict"}}), Feature::StrictGroups),
+            (container(json!({"securityContext": {"seLinuxOptions": {"level": "s0"}}})), Feature::SeLinux),
+            (container(json!({"lifecycle": {"stopSignal": "SIGQUIT"}})), Feature::StopSignal),
+        ] {
+            assert_eq!(of_spec(&json!({"spec": spec})), [expected]);
+        }
+        let plain = json!({"hostUsers": true, "resources": {}, "securityContext": {"seLinuxOptions": {}}});
+        assert_eq!(of_spec(&json!({"spec": plain})), []);
+    }
+}
