@@ -13,6 +13,7 @@ const FILTERS: &[(&str, Filter)] = &[
     ("NodeUnschedulable", unschedulable),
     ("TaintToleration", taints),
     ("NodeAffinity", node_affinity),
+    ("NodeDeclaredFeatures", features),
     ("NodePorts", ports),
     ("NodeResourcesFit", resources::fit),
     ("VolumeBinding", |case, node| case.volumes.check(node).into_iter().collect()),
@@ -55,6 +56,10 @@ pub(crate) fn is_eligible(pod: &PodInfo, node: &NodeInfo) -> bool {
 
 fn node_affinity(case: &Case, node: &NodeInfo) -> Vec<Reason> {
     unless(is_eligible(case.pod, node), Reason::NodeAffinity)
+}
+
+fn features(case: &Case, node: &NodeInfo) -> Vec<Reason> {
+    Vec::from_iter(case.pod.lacking_feature(node).map(|at| Reason::Feature(case.pod.features[at].clone())))
 }
 
 fn ports(case: &Case, node: &NodeInfo) -> Vec<Reason> {

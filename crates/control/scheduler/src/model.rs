@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// The kinds that the model follows. Its settings are read at each `sync` too.
-pub const KINDS: [KindId; 10] = [
+pub const KINDS: [KindId; 11] = [
     registry::NAMESPACE,
     registry::NODE,
     registry::REPLICA_SET,
@@ -27,6 +27,7 @@ pub const KINDS: [KindId; 10] = [
     registry::PERSISTENT_VOLUME,
     registry::STORAGE_CLASS,
     registry::POD_DISRUPTION_BUDGET,
+    registry::RUNTIME_CLASS,
     registry::POD,
 ];
 
@@ -198,7 +199,7 @@ impl Model {
         match key.kind {
             registry::POD => {
                 set(&mut self.succeeded, key.clone(), record.and_then(crate::gang::succeeded_in));
-                self.update_pod(key, old, record.filter(|pod| !is_finished(pod)));
+                self.update_pod(key, old, record.filter(|pod| !is_finished(pod)), view);
             }
             registry::NODE => {
                 self.note(Cure::Cluster, |model| model.columns.set_node(&key.name, record.map(NodeInfo::of)))
@@ -208,6 +209,15 @@ impl Model {
                 {
                     self.tallies.drop_selections();
                     self.news.cures.insert(Cure::Cluster);
+                }
+            }
+            // The pods that wait are read again, with the handler that their class has now.
+            registry::RUNTIME_CLASS => {
+                let waiting =
+                    self.pods.iter().filter(|(_, entry)| entry.slot.is_none() && !entry.pod.features.is_empty());
+                for pod in waiting.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
+                    self.remove(&pod);
+                    self.read(&pod, None, view);
                 }
             }
             registry::POD_DISRUPTION_BUDGET => {
@@ -237,7 +247,7 @@ impl Model {
         }
     }
 
-    fn update_pod(&mut self, key: &Key, old: Option<&Record>, record: Option<&Record>) {
+    fn update_pod(&mut self, key: &Key, old: Option<&Record>, record: Option<&Record>, view: &View) {
         let Some(record) = record else { return drop(self.remove(key)) };
         let (header, known) = (&record.header, self.pods.get(key).filter(|entry| entry.uid == record.header.uid));
         if known.is_some_and(|entry| entry.revision == header.revision) {
@@ -246,7 +256,7 @@ impl Model {
         let is_reusable =
             |entry: &&Entry| old.is_some_and(|old| old.header.revision == entry.revision && is_same_pod(old, record));
         let pod = known.filter(is_reusable).map(|entry| entry.pod.clone()).unwrap_or_else(|| {
-            let pod = PodInfo::of(record);
+            let pod = PodInfo::of(record, view);
             let template = self
                 .latest
                 .take()

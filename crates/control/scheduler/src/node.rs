@@ -1,11 +1,11 @@
 //! A node as placement needs it.
 
 use compact_str::CompactString;
-use objects::kinds::node::{CAPABILITY_VOLUMES, has_capability};
+use objects::kinds::node::{CAPABILITIES, CAPABILITY_VOLUMES, has_capability};
 use objects::needs::{Resources, amounts};
 use objects::selector::Labels;
 use objects::{Record, Value, ValueExt};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Taint {
@@ -30,6 +30,7 @@ pub struct NodeInfo {
     pub allocatable: Resources,
     /// Its worker can create local volumes.
     pub has_volumes: bool,
+    pub capabilities: BTreeSet<CompactString>,
     /// Bytes of each image the node holds, by every name it has.
     pub images: BTreeMap<String, i64>,
 }
@@ -64,6 +65,7 @@ impl NodeInfo {
                 .map(|(name, amount)| (name, amount.clamp(0, 1 << 56)))
                 .collect(),
             has_volumes: has_capability(&node, CAPABILITY_VOLUMES),
+            capabilities: node.annotation(CAPABILITIES).unwrap_or("").split(',').map(Into::into).collect(),
             images: node.items("status.images").iter().flat_map(named).collect(),
         }
     }

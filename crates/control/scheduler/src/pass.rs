@@ -20,6 +20,8 @@ pub(crate) enum Fit {
     /// With a bit for each of the pod's requests that the node lacks.
     Resources(u32),
     Ports,
+    /// With the position of the first of the pod's features that the node lacks.
+    Feature(u32),
     NodeAffinity,
     /// The cordon or a taint of this class of nodes.
     Class(u32),
@@ -125,12 +127,18 @@ impl Pass {
             let tolerance = self.tolerances[class as usize];
             self.is_eligible[slot] = allows_all
                 || place().node.as_ref().is_some_and(|node| demand.node_choice.allows(&node.name, &node.labels));
-            self.fits[slot] = match () {
-                () if tolerance.is_cordoned || tolerance.is_repelled => Fit::Class(class),
-                () if !self.is_eligible[slot] => Fit::NodeAffinity,
-                () if demand.host_ports.iter().any(is_taken) => Fit::Ports,
-                () if lacking != 0 => Fit::Resources(lacking),
-                () => Fit::Yes,
+            let lacking_feature = if demand.features.is_empty() {
+                None
+            } else {
+                place().node.as_ref().and_then(|node| demand.lacking_feature(node))
+            };
+            self.fits[slot] = match lacking_feature {
+                _ if tolerance.is_cordoned || tolerance.is_repelled => Fit::Class(class),
+                _ if !self.is_eligible[slot] => Fit::NodeAffinity,
+                Some(at) => Fit::Feature(at as u32),
+                None if demand.host_ports.iter().any(is_taken) => Fit::Ports,
+                None if lacking != 0 => Fit::Resources(lacking),
+                None => Fit::Yes,
             };
             if self.fits[slot] != Fit::Yes {
                 continue;
@@ -190,6 +198,7 @@ impl Pass {
                     );
                 }
                 Fit::NodeAffinity => explanation.add([Reason::NodeAffinity], n),
+                Fit::Feature(at) => explanation.add([Reason::Feature(demand.features[at as usize].clone())], n),
                 Fit::Ports => explanation.add([Reason::Ports], n),
                 Fit::Resources(mask) => {
                     let names = demand.requests.keys().take(32).enumerate().filter(|(i, _)| mask & 1 << i != 0);

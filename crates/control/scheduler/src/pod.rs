@@ -3,6 +3,7 @@
 use crate::node::Taint;
 use crate::resources;
 use compact_str::CompactString;
+use objects::features::{self, Feature};
 use objects::needs::{self, HostPort, NodeChoice, NodeTerm, Resources, host_ports};
 use objects::scheduling::{Gang, REBALANCE};
 use objects::selector::{Labels, Requirement, Selector};
@@ -99,6 +100,7 @@ pub struct Demand {
     pub tolerations: Vec<Toleration>,
     pub node_choice: NodeChoice,
     pub node_preferences: Vec<(i64, NodeTerm)>,
+    pub features: Vec<Feature>,
     pub images: Vec<String>,
     pub scheduler: String,
 }
@@ -173,7 +175,7 @@ fn toleration(toleration: &Value) -> Toleration {
 }
 
 impl PodInfo {
-    pub fn of(record: &Record) -> PodInfo {
+    pub fn of(record: &Record, view: &state::View) -> PodInfo {
         let pod = record.value();
         let spec = pod.at("spec");
         let labels = &record.header.labels;
@@ -194,6 +196,7 @@ impl PodInfo {
             host_ports: host_ports(spec),
             tolerations: spec.items("tolerations").iter().map(toleration).collect(),
             node_choice: NodeChoice::of(spec),
+            features: features::needed(&pod, view),
             node_preferences: node
                 .items(PREFERRED)
                 .iter()
@@ -229,6 +232,11 @@ impl PodInfo {
 }
 
 impl Demand {
+    /// The position in `features` of the first one that a node lacks.
+    pub(crate) fn lacking_feature(&self, node: &crate::NodeInfo) -> Option<usize> {
+        self.features.iter().position(|feature| !node.capabilities.contains(&*feature.capability()))
+    }
+
     pub fn tolerates(&self, taint: &Taint) -> bool {
         self.tolerations.iter().any(|toleration| toleration.tolerates(taint))
     }

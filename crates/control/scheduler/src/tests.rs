@@ -70,6 +70,7 @@ fn node(words: &[&str]) -> Value {
                 let (key, value) = taint.split_once('=').unwrap_or((taint, ""));
                 push(&mut node, "spec.taints", json!({"key": key, "value": value, "effect": effect}));
             }
+            "can" => drop(node.object("metadata.annotations").insert("balsa.dev/capabilities".into(), value.into())),
             "image" => {
                 let (name, mb) = value.rsplit_once(':').unwrap();
                 push(&mut node, "status.images", json!({"names": [name], "sizeBytes": number(mb) << 20}));

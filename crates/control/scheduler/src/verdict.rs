@@ -15,6 +15,7 @@ pub(crate) enum Reason {
         value: String,
     },
     NodeAffinity,
+    Feature(objects::features::Feature),
     Ports,
     TooManyPods,
     Insufficient(String),
@@ -37,6 +38,7 @@ impl fmt::Display for Reason {
             Reason::Unschedulable => f.write_str("node(s) were unschedulable"),
             Reason::Taint { key, value } => write!(f, "node(s) had untolerated taint {{{key}: {value}}}"),
             Reason::NodeAffinity => f.write_str("node(s) didn't match Pod's node affinity/selector"),
+            Reason::Feature(feature) => write!(f, "node(s) didn't support {feature}"),
             Reason::Ports => f.write_str("node(s) didn't have free ports for the requested pod ports"),
             Reason::TooManyPods => f.write_str("Too many pods"),
             Reason::Insufficient(resource) => write!(f, "Insufficient {resource}"),
@@ -72,7 +74,11 @@ impl Explanation {
     /// The changes that could make a node fit.
     pub(crate) fn cures(&self) -> Vec<Cure> {
         let cures = |reason: &Reason| match reason {
-            Reason::Unschedulable | Reason::Taint { .. } | Reason::NodeAffinity | Reason::SpreadLabel => &[][..],
+            Reason::Unschedulable
+            | Reason::Taint { .. }
+            | Reason::NodeAffinity
+            | Reason::Feature(_)
+            | Reason::SpreadLabel => &[][..],
             Reason::Ports | Reason::TooManyPods | Reason::Insufficient(_) => &[Cure::Departure],
             Reason::Claim(_) | Reason::VolumeAffinity | Reason::VolumeElsewhere | Reason::NoVolume => {
                 &[Cure::Storage, Cure::Departure]

@@ -891,3 +891,19 @@ fn match_and_mismatch_label_keys_of_affinity_stand_for_the_pods_own_values() {
     "#]],
     );
 }
+
+#[test]
+fn a_node_without_a_feature_of_the_pod_is_avoided() {
+    check(
+        r#"node a
+        node b can=feed,user-namespaces
+        pod x :: {"hostUsers": false}
+        pod y :: {"hostUsers": false, "volumes": [{"name": "v", "image": {"reference": "i"}}]}
+        pod z :: {"runtimeClassName": "gone"}"#,
+        expect![[r#"
+            x -> b
+            y: 0/2 nodes are available: 1 node(s) didn't support hostUsers: false (needs containerd 2.0 with runc 1.2 or crun), 1 node(s) didn't support image volumes (needs containerd 2.1).
+            z: 0/2 nodes are available: 2 node(s) didn't support the RuntimeClass "gone", which does not exist.
+        "#]],
+    );
+}
