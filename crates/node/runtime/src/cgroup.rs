@@ -1,7 +1,6 @@
 //! The machine's control groups: which layout it has, and removing what pods leave there.
 //!
-//! The runtime makes the groups (`PARENT/podUID/CONTAINER`) and forgets the pod's own; a folder that
-//! nobody removes is a leak of kernel memory.
+//! The runtime removes the cgroup of a container, but not that of its pod, which would leak kernel memory.
 
 use std::path::{Path, PathBuf};
 
@@ -76,6 +75,12 @@ pub fn remove_if_empty(parent: &str) {
             tracing::debug!(%error, parent, "failed to remove a cgroup");
         }
     }
+}
+
+/// The number of processes and threads in a cgroup and below.
+pub fn n_tasks(group: &str) -> Option<i64> {
+    let tree = if layout(root()) == Layout::V2 { root().to_path_buf() } else { root().join("pids") };
+    std::fs::read_to_string(tree.join(group.trim_start_matches('/')).join("pids.current")).ok()?.trim().parse().ok()
 }
 
 /// Every process in the group `parent` and below.

@@ -3,6 +3,7 @@
 //! A lease is a file, named after the pod's UID, that holds its expiry time by the boot-time clock. That clock cannot be set, and
 //! it runs while the machine is suspended. The guard runs only while leases exist.
 
+use crate::cgroup_tree::Tree;
 use crate::{cgroup, files};
 use nix::sys::signal::{Signal, kill};
 use nix::time::{ClockId, clock_gettime};
@@ -14,7 +15,8 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 const CHECK_EVERY: Duration = Duration::from_millis(100);
-const LOCK: &str = ".lock";
+/// Not `.lock`: the guard of an older worker may still hold that file, and it does not know the cgroups of QoS classes.
+const LOCK: &str = ".lock-2";
 
 pub trait Guard: Send + Sync + 'static {
     /// The clock of the leases.
@@ -108,7 +110,8 @@ pub fn run(dir: &Path, cgroup_parent: &str) -> io::Result<()> {
         }
         let now_ms = boot_time_ms();
         for (uid, _) in leases.iter().filter(|(_, until_ms)| **until_ms <= now_ms) {
-            for pid in cgroup::processes(&format!("{cgroup_parent}/pod{uid}")).into_iter().filter(|pid| *pid > 0) {
+            let groups = Tree { node: cgroup_parent.into() }.places_of(uid);
+            for pid in groups.iter().flat_map(|group| cgroup::processes(group)).filter(|pid| *pid > 0) {
                 // A process that has exited meanwhile needs no signal, and any other failure is retried.
                 kill(nix::unistd::Pid::from_raw(pid), Signal::SIGKILL).ok();
             }

@@ -4,6 +4,7 @@
 //! isolates nothing, and says so. `containerd` speaks CRI. Both pass one contract test.
 
 pub mod cgroup;
+pub mod cgroup_tree;
 pub mod containerd;
 pub mod counters;
 pub mod files;
@@ -22,7 +23,9 @@ mod tests;
 pub use process::ProcessRuntime;
 
 use async_trait::async_trait;
+use cgroup_tree::{Qos, Settings};
 use objects::Timestamp;
+use objects::resources::Limits;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -74,6 +77,72 @@ pub struct SandboxSpec {
     pub log_dir: PathBuf,
     pub dns: Dns,
     pub sysctls: BTreeMap<String, String>,
+    pub qos: Qos,
+    /// Of the pod's own cgroup.
+    pub cgroup: Settings,
+    /// Empty for the default runtime handler.
+    pub handler: String,
+    /// The host ID of root in the pod's user namespace, which has `USER_IDS` IDs. `None`: the host's namespace.
+    pub first_host_id: Option<u32>,
+    pub selinux: Option<SeLinux>,
+}
+
+/// The number of user and group IDs in the user namespace of a pod.
+pub const USER_IDS: u32 = 65_536;
+
+/// The parts of an SELinux label. The runtime chooses those that are empty.
+#[derive(Clone, Debug, Default, PartialEq, serde::Deserialize)]
+#[serde(default)]
+pub struct SeLinux {
+    pub user: String,
+    pub role: String,
+    pub r#type: String,
+    pub level: String,
+}
+
+/// What one runtime handler supports.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct Handler {
+    pub recursive_read_only: bool,
+    pub user_namespaces: bool,
+}
+
+/// What a runtime supports beyond running containers.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Features {
+    /// Pods have cgroups, and the limits of running containers can change.
+    pub resizing: bool,
+    pub stop_signals: bool,
+    pub strict_groups: bool,
+    pub image_volumes: bool,
+    pub selinux: bool,
+    /// The Container Device Interface.
+    pub cdi: bool,
+    /// By name. The default handler also has the empty name.
+    pub handlers: BTreeMap<String, Handler>,
+}
+
+impl Features {
+    pub fn handler(&self, name: &str) -> Handler {
+        self.handlers.get(name).copied().unwrap_or_default()
+    }
+}
+
+/// The limits of all pods together.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct NodeLimits {
+    pub all: Settings,
+    /// The sum of the CPU requests of the Burstable pods.
+    pub burstable_cpu_milli: i64,
+}
+
+/// A device node of the host that a container gets.
+#[derive(Clone, Debug, Default, PartialEq, serde::Serialize, serde::Deserialize)]
+pub struct Device {
+    pub host: String,
+    pub container: String,
+    /// Some of `r`, `w` and `m`.
+    pub permissions: String,
 }
 
 /// What a pod's resolv.conf says.
@@ -99,6 +168,12 @@ pub struct Mount {
     pub container: String,
     pub read_only: bool,
     pub propagation: Propagation,
+    /// Mounts below a read-only mount are read-only too.
+    pub is_recursive: bool,
+    /// The files are the pod's own, so the runtime may give them its SELinux label.
+    pub may_relabel: bool,
+    /// The image to mount in place of `host`, and the path inside it.
+    pub image: Option<(String, String)>,
 }
 
 /// What a container asks of AppArmor. Where the node has none, only what was said makes a difference: a
@@ -124,10 +199,7 @@ pub struct ContainerSpec {
     pub mounts: Vec<Mount>,
     /// Relative to the sandbox's log folder.
     pub log_file: String,
-    /// Thousandths of a CPU, and bytes.
-    pub cpu_request_milli: Option<i64>,
-    pub cpu_limit_milli: Option<i64>,
-    pub memory_limit: Option<i64>,
+    pub limits: Limits,
     /// -1000 (never) to 1000 (first), when the machine is out of memory.
     pub oom_score_adj: i64,
     pub privileged: bool,
@@ -148,6 +220,16 @@ pub struct ContainerSpec {
     pub stdin_once: bool,
     /// The ID of a container whose processes this one sees.
     pub process_namespace_of: Option<String>,
+    /// The groups of the image's user are left out.
+    pub has_strict_groups: bool,
+    /// Nothing in /proc is masked or read-only.
+    pub has_unmasked_proc: bool,
+    pub selinux: Option<SeLinux>,
+    /// `None` for the image's stop signal.
+    pub stop_signal: Option<u32>,
+    pub devices: Vec<Device>,
+    pub cdi_devices: Vec<String>,
+    pub annotations: BTreeMap<String, String>,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -258,6 +340,8 @@ pub struct ContainerUsage {
     /// The working set.
     pub memory: i64,
     pub writable_layer: i64,
+    /// The number of files in the writable layer.
+    pub inodes: i64,
 }
 
 /// Credentials for an image registry.
@@ -325,6 +409,19 @@ pub trait Runtime: Send + Sync + 'static {
     /// The cgroup of a container of the pod `uid`; `None` if containers have none.
     fn cgroup(&self, _uid: &str, _id: &str) -> Option<String> {
         None
+    }
+    /// The result is up to date after `healthy`.
+    fn features(&self) -> Features {
+        Features::default()
+    }
+    /// Limits all pods together. A runtime without cgroups does nothing.
+    async fn limit_node(&self, _limits: NodeLimits) -> Result<(), Error> {
+        Ok(())
+    }
+    /// Changes the limits of a pod and of some of its running containers, by ID. It fails without lowering a memory limit
+    /// if more than that is in use.
+    async fn resize(&self, _uid: &str, _pod: Settings, _containers: &[(String, Limits)]) -> Result<(), Error> {
+        Err(Error::Failed("this runtime cannot resize containers; use the containerd runtime".into()))
     }
     /// Connects to the standard streams of a running container. Its exit code is not reported.
     async fn attach(&self, _id: &str, _tty: bool, _stdin: bool) -> Result<ExecStream, Error> {

@@ -197,6 +197,23 @@ async fn opened(open: tokio::task::JoinHandle<std::io::Result<File>>) -> Result<
     file.map_err(|error| Error::Failed(format!("opening a pipe: {error}")))
 }
 
+/// Sends a signal to the first process of a container, and waits at most `grace` for it to exit.
+pub(super) async fn signal_and_wait(
+    channel: Channel,
+    id: &str,
+    signal: u32,
+    grace: Duration,
+) -> Result<(), tonic::Status> {
+    let mut client = TasksClient::new(channel);
+    let kill = tasks::KillRequest { container_id: id.into(), exec_id: String::new(), signal, all: false };
+    super::within(super::SLOW, client.kill(scoped(kill))).await?;
+    let wait = tasks::WaitRequest { container_id: id.into(), exec_id: String::new() };
+    match tokio::time::timeout(grace, client.wait(scoped(wait))).await {
+        Ok(exited) => exited.map(drop),
+        Err(_) => Ok(()),
+    }
+}
+
 /// Kills the youngest generation first, so that each parent can reap its children. The first process of a container
 /// often reaps no orphans, and every probe timeout would leave a zombie.
 async fn kill_descendants(root: u32) {

@@ -7,6 +7,8 @@ mod attach;
 mod daemon;
 mod exec;
 mod external;
+mod features;
+mod limits;
 mod spec;
 
 pub use daemon::{
@@ -15,14 +17,16 @@ pub use daemon::{
 };
 pub use external::External;
 
+use crate::cgroup_tree::{self, Settings};
 use crate::{
-    ContainerInfo, ContainerSpec, ContainerState, Disk, Error, ExecOutput, ExecStream, Image, ImageStore, Login,
-    Runtime, SandboxInfo, SandboxSpec, StoredImage, Terminal, cgroup,
+    ContainerInfo, ContainerSpec, ContainerState, Disk, Error, ExecOutput, ExecStream, Features, Image, ImageStore,
+    Login, NodeLimits, Runtime, SandboxInfo, SandboxSpec, StoredImage, Terminal,
 };
 use async_trait::async_trait;
 use cri::image_service_client::ImageServiceClient;
 use cri::runtime_service_client::RuntimeServiceClient;
 use objects::Timestamp;
+use objects::resources::Limits;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};
@@ -49,6 +53,12 @@ const CONTAINER_NAME: &str = "io.kubernetes.container.name";
 const WORKER: &str = "balsa.dev/worker";
 /// The image as the pod names it: the runtime tells only what it resolved that to.
 const IMAGE: &str = "balsa.dev/image";
+/// On a sandbox: the cgroup of its pod.
+const CGROUP: &str = "balsa.dev/cgroup";
+/// On a container: the number of the signal that stops it.
+const STOP_SIGNAL: &str = "balsa.dev/stop-signal";
+/// The host's containerd can be reconfigured at any time.
+const FEATURES_EVERY: Duration = Duration::from_secs(30);
 
 /// Answers from memory.
 const QUICK: Duration = Duration::from_secs(5);
@@ -79,6 +89,12 @@ pub struct ContainerdRuntime {
     /// of sandboxes and ends of containers, by id.
     addresses: Mutex<HashMap<String, Vec<String>>>,
     states: Mutex<HashMap<String, (i32, Told)>>,
+    /// The cgroup of each pod, by UID.
+    cgroups: Mutex<HashMap<String, String>>,
+    /// The containers that have their own stop signal, by ID.
+    signals: Mutex<HashMap<String, u32>>,
+    features: Mutex<Features>,
+    features_read: Mutex<Option<std::time::Instant>>,
 }
 
 /// What a container's status tells beyond the list.
@@ -158,6 +174,10 @@ impl ContainerdRuntime {
             version: Mutex::new("containerd://".into()),
             addresses: Mutex::default(),
             states: Mutex::default(),
+            cgroups: Mutex::default(),
+            signals: Mutex::default(),
+            features: Mutex::default(),
+            features_read: Mutex::default(),
         }
     }
 
@@ -172,7 +192,15 @@ impl ContainerdRuntime {
     async fn sandboxes(&self) -> Result<Vec<cri::PodSandbox>, Error> {
         let call = request(cri::ListPodSandboxRequest {}, QUICK);
         let list = within(QUICK, self.client().list_pod_sandbox(call)).await.map_err(failed)?;
-        Ok(list.items.into_iter().filter(|item| item.labels.get(WORKER) == Some(&self.options.worker)).collect())
+        let mut own = list.items;
+        own.retain(|item| item.labels.get(WORKER) == Some(&self.options.worker));
+        let cgroup = |sandbox: &cri::PodSandbox| {
+            let uid = sandbox.labels.get(POD_UID)?;
+            Some((uid.clone(), sandbox.annotations.get(CGROUP).cloned().unwrap_or_else(|| self.tree().older_pod(uid))))
+        };
+        // Entries are only added here, because this list may be older than another caller's.
+        self.cgroups.lock().extend(own.iter().filter_map(cgroup));
+        Ok(own)
     }
 
     async fn containers(&self) -> Result<Vec<cri::Container>, Error> {
@@ -269,9 +297,26 @@ impl Runtime for ContainerdRuntime {
         let call = request(cri::VersionRequest { version: "v1".into() }, QUICK);
         let version = within(QUICK, self.client().version(call)).await.map_err(failed)?;
         *self.version.lock() = format!("{}://{}", version.runtime_name, version.runtime_version);
-        let call = request(cri::StatusRequest { verbose: false }, QUICK);
-        let status = within(QUICK, self.client().status(call)).await.map_err(failed)?.status.unwrap_or_default();
-        readiness(&status.conditions)
+        let verbose = self.features_read.lock().is_none_or(|at| at.elapsed() > FEATURES_EVERY);
+        let call = request(cri::StatusRequest { verbose }, QUICK);
+        let response = within(QUICK, self.client().status(call)).await.map_err(failed)?;
+        if verbose {
+            *self.features.lock() = features::of(&version.runtime_version, &response);
+            *self.features_read.lock() = Some(std::time::Instant::now());
+        }
+        readiness(&response.status.unwrap_or_default().conditions)
+    }
+
+    fn features(&self) -> Features {
+        self.features.lock().clone()
+    }
+
+    async fn limit_node(&self, limits: NodeLimits) -> Result<(), Error> {
+        self.limit_classes(limits).await
+    }
+
+    async fn resize(&self, uid: &str, pod: Settings, containers: &[(String, Limits)]) -> Result<(), Error> {
+        self.resize_pod(uid, pod, containers).await
     }
 
     async fn list(&self) -> Result<Vec<SandboxInfo>, Error> {
@@ -290,6 +335,11 @@ impl Runtime for ContainerdRuntime {
             });
         }
         self.states.lock().retain(|id, _| containers.iter().any(|container| container.id == *id));
+        let signal = |one: &cri::Container| Some((one.id.clone(), one.annotations.get(STOP_SIGNAL)?.parse().ok()?));
+        *self.signals.lock() = containers.iter().filter_map(signal).collect();
+        let uids: std::collections::HashSet<&String> =
+            sandboxes.iter().filter_map(|one| one.labels.get(POD_UID)).collect();
+        self.cgroups.lock().retain(|uid, _| uids.contains(uid));
         self.addresses.lock().retain(|id, _| sandboxes.iter().any(|sandbox| sandbox.id == *id));
         let mut list = Vec::new();
         for sandbox in sandboxes {
@@ -318,12 +368,17 @@ impl Runtime for ContainerdRuntime {
             path: spec.log_dir.display().to_string(),
             source,
         })?;
-        let call =
-            cri::RunPodSandboxRequest { config: Some(self.sandbox_config(spec)), runtime_handler: String::new() };
+        let group = self.cgroup_for(spec);
+        self.limit_pod(group.clone(), spec.cgroup).await?;
+        let call = cri::RunPodSandboxRequest {
+            config: Some(self.sandbox_config(spec)),
+            runtime_handler: spec.handler.clone(),
+        };
         match within(SLOW, self.client().run_pod_sandbox(request(call, SLOW))).await {
             Ok(response) => Ok(response.pod_sandbox_id),
             Err(status) => {
                 self.clear_half_made(spec).await?;
+                self.remove_cgroup(group).await;
                 Err(failed(status))
             }
         }
@@ -338,10 +393,12 @@ impl Runtime for ContainerdRuntime {
         self.stop_sandbox(id).await?;
         let known = self.sandboxes().await?;
         let uid = known.iter().find(|sandbox| sandbox.id == id).and_then(|sandbox| sandbox.labels.get(POD_UID));
+        let is_last = known.iter().filter(|sandbox| sandbox.labels.get(POD_UID) == uid).count() == 1;
+        let group = uid.and_then(|uid| self.pod_cgroup(uid));
         let call = request(cri::RemovePodSandboxRequest { pod_sandbox_id: id.into() }, SLOW);
         gone_is_fine(within(SLOW, self.client().remove_pod_sandbox(call)).await.map(drop))?;
-        if let Some(uid) = uid.filter(|_| !self.uses_systemd()) {
-            cgroup::remove(&self.pod_cgroup(uid));
+        if is_last && let Some(group) = group {
+            self.remove_cgroup(group).await;
         }
         Ok(())
     }
@@ -417,14 +474,18 @@ impl Runtime for ContainerdRuntime {
             |value: Option<cri::UInt64Value>| value.map_or(0, |bytes| i64::try_from(bytes.value).unwrap_or(i64::MAX));
         let usage = |one: cri::ContainerStats| {
             let memory = bytes(one.memory.and_then(|memory| memory.working_set_bytes));
-            let writable_layer = bytes(one.writable_layer.and_then(|layer| layer.used_bytes));
-            Some((format!("containerd://{}", one.attributes?.id), crate::ContainerUsage { memory, writable_layer }))
+            let layer = one.writable_layer.unwrap_or_default();
+            let (writable_layer, inodes) = (bytes(layer.used_bytes), bytes(layer.inodes_used));
+            Some((
+                format!("containerd://{}", one.attributes?.id),
+                crate::ContainerUsage { memory, writable_layer, inodes },
+            ))
         };
         Ok(stats.into_iter().filter_map(usage).collect())
     }
 
     fn cgroup(&self, uid: &str, id: &str) -> Option<String> {
-        Some(self.container_cgroup(uid, bare(id)))
+        Some(cgroup_tree::container(&self.pod_cgroup(uid)?, bare(id)))
     }
 
     async fn attach(&self, id: &str, tty: bool, stdin: bool) -> Result<ExecStream, Error> {
@@ -478,7 +539,15 @@ impl Runtime for ContainerdRuntime {
     }
 
     async fn stop_container(&self, id: &str, grace: Duration) -> Result<(), Error> {
-        let grace = grace.min(crate::WAIT_MAX);
+        let mut grace = grace.min(crate::WAIT_MAX);
+        let signal = self.signals.lock().get(bare(id)).copied();
+        // containerd ignores the stop signal of CRI, and would send the image's.
+        if let Some(signal) = signal
+            && !grace.is_zero()
+        {
+            gone_is_fine(exec::signal_and_wait(self.channel.clone(), bare(id), signal, grace).await)?;
+            grace = Duration::ZERO;
+        }
         let deadline = grace + SLOW;
         let timeout = i64::try_from(grace.as_secs()).unwrap_or(i64::MAX);
         let call = request(cri::StopContainerRequest { container_id: bare(id).into(), timeout }, deadline);

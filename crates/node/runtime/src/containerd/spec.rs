@@ -1,12 +1,12 @@
 //! Sandboxes and containers in the words of CRI.
 
 use super::cri;
-use super::{CONTAINER_NAME, ContainerdRuntime, IMAGE, POD_NAME, POD_NAMESPACE, POD_UID, WORKER};
-use crate::{AppArmor, ContainerSpec, Propagation, SandboxSpec};
+use super::{CGROUP, CONTAINER_NAME, ContainerdRuntime, IMAGE, POD_NAME, POD_NAMESPACE, POD_UID, STOP_SIGNAL, WORKER};
+use crate::cgroup::{self, Layout};
+use crate::cgroup_tree::{CPU_PERIOD_US, quota_us, shares};
+use crate::{AppArmor, ContainerSpec, Propagation, SandboxSpec, SeLinux, USER_IDS};
+use objects::resources::Limits;
 use std::collections::HashMap;
-
-/// The period over which a CPU limit is measured, in microseconds: the kernel's default.
-const CPU_PERIOD_US: i64 = 100_000;
 
 /// What an unprivileged container must not see of /proc and /sys, as container runtimes agree.
 const MASKED: [&str; 12] = [
@@ -25,24 +25,38 @@ const MASKED: [&str; 12] = [
 ];
 const READ_ONLY: [&str; 5] = ["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"];
 
+pub(super) fn resources(limits: Limits) -> cri::LinuxContainerResources {
+    cri::LinuxContainerResources {
+        cpu_period: CPU_PERIOD_US,
+        cpu_quota: limits.cpu_limit_milli.map_or(0, quota_us),
+        cpu_shares: shares(limits.cpu_request_milli),
+        memory_limit_in_bytes: limits.memory_limit.unwrap_or(0),
+        ..Default::default()
+    }
+}
+
+/// Makes the OOM killer kill all processes of a container, which only cgroup v2 can do.
+fn oom_group() -> HashMap<String, String> {
+    if cgroup::layout(cgroup::root()) == Layout::V2 {
+        return [("memory.oom.group".into(), "1".into())].into();
+    }
+    HashMap::new()
+}
+
+fn id_mappings(pod: &SandboxSpec) -> Vec<cri::IdMapping> {
+    Vec::from_iter(pod.first_host_id.map(|host_id| cri::IdMapping { host_id, container_id: 0, length: USER_IDS }))
+}
+
+fn selinux(label: Option<&SeLinux>) -> Option<cri::SeLinuxOption> {
+    label.cloned().map(|SeLinux { user, role, r#type, level }| cri::SeLinuxOption { user, role, r#type, level })
+}
+
 impl ContainerdRuntime {
     /// The bytes of the CRI configurations of a pod, for generated tests. Nothing is sent.
     pub fn rehearse(&self, pod: &SandboxSpec, containers: &[ContainerSpec]) -> usize {
         use prost::Message;
         let of_containers = containers.iter().map(|spec| self.container_config(pod, spec).encoded_len());
         self.sandbox_config(pod).encoded_len() + of_containers.sum::<usize>()
-    }
-
-    pub(super) fn uses_systemd(&self) -> bool {
-        self.options.cgroup_parent.ends_with(".slice")
-    }
-
-    pub(super) fn pod_cgroup(&self, uid: &str) -> String {
-        // systemd keeps an empty slice, so all pods share one. Limits are set per container.
-        if self.uses_systemd() {
-            return self.options.cgroup_parent.clone();
-        }
-        format!("{}/pod{uid}", self.options.cgroup_parent)
     }
 
     pub(super) fn labels(&self, pod: &SandboxSpec) -> HashMap<String, String> {
@@ -60,6 +74,11 @@ impl ContainerdRuntime {
             pid: mode(pod.host_pid, pid).into(),
             ipc: mode(pod.host_ipc, cri::NamespaceMode::Pod).into(),
             target_id: String::new(),
+            userns_options: pod.first_host_id.map(|_| cri::UserNamespace {
+                mode: cri::NamespaceMode::Pod.into(),
+                uids: id_mappings(pod),
+                gids: id_mappings(pod),
+            }),
         }
     }
 
@@ -74,16 +93,8 @@ impl ContainerdRuntime {
         }
     }
 
-    /// systemd nests the slice `a-b.slice` in `a.slice`.
-    pub(super) fn container_cgroup(&self, uid: &str, id: &str) -> String {
-        let Some(slice) = self.options.cgroup_parent.strip_suffix(".slice") else {
-            return format!("{}/{id}", self.pod_cgroup(uid));
-        };
-        let parents: String = slice.match_indices('-').map(|(at, _)| format!("{}.slice/", &slice[..at])).collect();
-        format!("{parents}{slice}.slice/cri-containerd-{id}.scope")
-    }
-
     pub(super) fn sandbox_config(&self, pod: &SandboxSpec) -> cri::PodSandboxConfig {
+        let group = self.cgroup_for(pod);
         cri::PodSandboxConfig {
             metadata: Some(cri::PodSandboxMetadata {
                 name: pod.name.clone(),
@@ -100,12 +111,13 @@ impl ContainerdRuntime {
                 options: pod.dns.options.clone(),
             }),
             labels: self.labels(pod),
-            annotations: HashMap::new(),
+            annotations: [(CGROUP.to_string(), group.clone())].into(),
             linux: Some(cri::LinuxPodSandboxConfig {
-                cgroup_parent: self.pod_cgroup(&pod.uid),
+                cgroup_parent: group,
                 security_context: Some(cri::LinuxSandboxSecurityContext {
                     namespace_options: Some(Self::namespaces(pod)),
                     privileged: pod.privileged,
+                    selinux_options: selinux(pod.selinux.as_ref()),
                     ..Default::default()
                 }),
                 sysctls: pod.sysctls.clone().into_iter().collect(),
@@ -132,7 +144,7 @@ impl ContainerdRuntime {
             AppArmor::RuntimeDefault => Some(profile(ProfileType::RuntimeDefault, "")),
             AppArmor::Unconfined => Some(profile(ProfileType::Unconfined, "")),
         };
-        let paths = |paths: &[&str]| match spec.privileged {
+        let paths = |paths: &[&str]| match spec.privileged || spec.has_unmasked_proc {
             true => Vec::new(),
             false => paths.iter().map(ToString::to_string).collect(),
         };
@@ -140,6 +152,12 @@ impl ContainerdRuntime {
             container_path: mount.container.clone(),
             host_path: mount.host.display().to_string(),
             readonly: mount.read_only,
+            recursive_read_only: mount.is_recursive,
+            selinux_relabel: mount.may_relabel && self.features.lock().selinux,
+            uid_mappings: id_mappings(pod),
+            gid_mappings: id_mappings(pod),
+            image: mount.image.clone().map(|(image, _)| cri::ImageSpec { image }),
+            image_sub_path: mount.image.clone().map(|(_, path)| path).unwrap_or_default(),
             propagation: match mount.propagation {
                 Propagation::Private => cri::MountPropagation::PropagationPrivate,
                 Propagation::HostToContainer => cri::MountPropagation::PropagationHostToContainer,
@@ -147,7 +165,19 @@ impl ContainerdRuntime {
             }
             .into(),
         };
-        let limit_cpu = spec.cpu_limit_milli.filter(|milli| *milli > 0);
+        let device = |device: &crate::Device| cri::Device {
+            container_path: device.container.clone(),
+            host_path: device.host.clone(),
+            permissions: device.permissions.clone(),
+        };
+        let mut annotations: HashMap<String, String> = spec.annotations.clone().into_iter().collect();
+        annotations.insert(IMAGE.into(), spec.image.clone());
+        annotations.extend(spec.stop_signal.map(|signal| (STOP_SIGNAL.into(), signal.to_string())));
+        let groups_policy = if spec.has_strict_groups {
+            cri::SupplementalGroupsPolicy::Strict
+        } else {
+            cri::SupplementalGroupsPolicy::Merge
+        };
         cri::ContainerConfig {
             metadata: Some(cri::ContainerMetadata { name: spec.name.clone(), attempt: spec.attempt }),
             image: Some(cri::ImageSpec { image: spec.image.clone() }),
@@ -161,20 +191,18 @@ impl ContainerdRuntime {
                 .collect(),
             mounts: spec.mounts.iter().map(mount).collect(),
             labels,
-            annotations: [(IMAGE.to_string(), spec.image.clone())].into(),
+            annotations,
+            devices: spec.devices.iter().map(device).collect(),
+            cdi_devices: spec.cdi_devices.iter().map(|name| cri::CdiDevice { name: name.clone() }).collect(),
             log_path: spec.log_file.clone(),
             stdin: spec.stdin,
             stdin_once: spec.stdin_once,
             tty: spec.tty,
             linux: Some(cri::LinuxContainerConfig {
                 resources: Some(cri::LinuxContainerResources {
-                    cpu_period: CPU_PERIOD_US,
-                    // The kernel takes no less than 1 ms of 100 ms.
-                    cpu_quota: limit_cpu.map_or(0, |milli| (milli * CPU_PERIOD_US / 1000).max(1000)),
-                    // 1,024 shares are one CPU; the kernel takes no less than 2.
-                    cpu_shares: spec.cpu_request_milli.or(limit_cpu).map_or(2, |milli| (milli * 1024 / 1000).max(2)),
-                    memory_limit_in_bytes: spec.memory_limit.unwrap_or(0),
                     oom_score_adj: spec.oom_score_adj,
+                    unified: oom_group(),
+                    ..resources(spec.limits)
                 }),
                 security_context: Some(cri::LinuxContainerSecurityContext {
                     capabilities: Some(cri::Capability {
@@ -193,6 +221,8 @@ impl ContainerdRuntime {
                     readonly_paths: paths(&READ_ONLY),
                     seccomp: Some(seccomp),
                     apparmor: app_armor,
+                    selinux_options: selinux(spec.selinux.as_ref()),
+                    supplemental_groups_policy: groups_policy.into(),
                 }),
             }),
         }
