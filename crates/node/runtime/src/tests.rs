@@ -197,6 +197,7 @@ async fn containerd_keeps_the_contract() {
         cni_conf: dir.path().join("cni"),
         registries: None,
         stream_address: "127.0.0.1".into(),
+        selinux: false,
     };
     let daemon = Daemon::start(options).await.unwrap();
     let socket = Daemon::socket(&contained.state);

@@ -27,13 +27,31 @@ const WATCH_EVERY: Duration = Duration::from_millis(200);
 const RESTART: Backoff = Backoff::new(200, 30_000);
 /// One that lived this long starts over at the short end.
 const STEADY_AFTER: Duration = Duration::from_secs(60);
-/// Its log is begun anew at a start when it is larger.
+/// A larger log is moved to `containerd.log.1`.
 const LOG_BYTES_MAX: u64 = 10 << 20;
+/// The worker and containerd are killed last when the host runs out of memory. Guaranteed pods have -997.
+const OOM_SCORE: i32 = -999;
+/// The runtime handlers that are configured if the host has their program.
+const HANDLERS: [(&str, Engine); 5] = [
+    ("crun", Engine::Oci("crun")),
+    ("youki", Engine::Oci("youki")),
+    ("nvidia", Engine::Oci("nvidia-container-runtime")),
+    ("runsc", Engine::Shim("runsc", "v1")),
+    ("kata", Engine::Shim("kata", "v2")),
+];
 /// The sandbox image; it holds `PAUSE_PROGRAM` and the libraries that it needs.
 pub const PAUSE_IMAGE: &str = concat!("registry.local/balsa-pause:", env!("CARGO_PKG_VERSION"));
 const PAUSE_PROGRAM: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/balsa-pause"));
 /// Where distributions put CNI plugins.
 const CNI_FOLDERS: [&str; 3] = ["/usr/lib/cni", "/opt/cni/bin", "/usr/libexec/cni"];
+
+#[derive(Clone, Copy)]
+enum Engine {
+    /// A program that takes runc's command line.
+    Oci(&'static str),
+    /// A shim of its own, by name and version.
+    Shim(&'static str, &'static str),
+}
 
 #[derive(Clone, Debug)]
 pub struct DaemonOptions {
@@ -47,17 +65,35 @@ pub struct DaemonOptions {
     pub registries: Option<PathBuf>,
     /// Where exec and attach streams are served by containerd; never used from outside.
     pub stream_address: String,
+    /// Containers get SELinux labels.
+    pub selinux: bool,
+}
+
+fn find_program(name: &str) -> Option<PathBuf> {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let folders = std::env::split_paths(&path).chain(["/usr/sbin", "/sbin", "/usr/local/bin"].map(PathBuf::from));
+    folders.map(|folder| folder.join(name)).find(|program| program.is_file())
+}
+
+/// Makes the OOM killer prefer any pod to this process and to those that it starts.
+pub fn protect_from_oom_killer() {
+    if may_lower_oom_scores()
+        && let Err(error) = std::fs::write("/proc/self/oom_score_adj", OOM_SCORE.to_string())
+    {
+        tracing::warn!(%error, "failed to lower the OOM score");
+    }
+}
+
+/// containerd and its shims keep the file open for appending, so it is copied and then emptied.
+fn rotate_log(path: &Path) -> std::io::Result<()> {
+    std::fs::copy(path, path.with_extension("log.1"))?;
+    std::fs::OpenOptions::new().write(true).open(path)?.set_len(0)
 }
 
 /// The programs that real containers need and this machine lacks.
 pub fn missing_programs() -> Vec<&'static str> {
-    let on_path = |name: &str| {
-        let path = std::env::var_os("PATH").unwrap_or_default();
-        let folders = std::env::split_paths(&path).chain(["/usr/sbin", "/sbin", "/usr/local/bin"].map(PathBuf::from));
-        folders.map(|folder| folder.join(name)).any(|program| program.is_file())
-    };
     let mut missing: Vec<&str> =
-        ["containerd", "ctr", "runc", "nft", "ip"].into_iter().filter(|name| !on_path(name)).collect();
+        ["containerd", "ctr", "runc", "nft", "ip"].into_iter().filter(|name| find_program(name).is_none()).collect();
     if cni_folder().is_none() {
         missing.push("the CNI plugins bridge and host-local");
     }
@@ -155,9 +191,6 @@ impl Daemon {
 
     fn spawn(&self) -> Result<(), Error> {
         let path = self.log_file();
-        if std::fs::metadata(&path).is_ok_and(|meta| meta.len() > LOG_BYTES_MAX) {
-            std::fs::remove_file(&path).map_err(Error::io("removing", &path))?;
-        }
         let log =
             std::fs::OpenOptions::new().create(true).append(true).open(&path).map_err(Error::io("opening", &path))?;
         let again = log.try_clone().map_err(Error::io("opening", &path))?;
@@ -222,6 +255,12 @@ impl Daemon {
         let (mut n_failures, mut since) = (0, tokio::time::Instant::now());
         loop {
             tokio::time::sleep(WATCH_EVERY).await;
+            let log = self.log_file();
+            if std::fs::metadata(&log).is_ok_and(|meta| meta.len() > LOG_BYTES_MAX)
+                && let Ok(Err(error)) = tokio::task::spawn_blocking(move || rotate_log(&log)).await
+            {
+                tracing::debug!(%error, "failed to rotate the log of containerd");
+            }
             if self.is_alive() {
                 if since.elapsed() > STEADY_AFTER {
                     n_failures = 0;
@@ -260,7 +299,8 @@ pub fn clean_up(state: &Path, cgroup_parent: &str) {
     for pid in processes() {
         let line = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
         let line = String::from_utf8_lossy(&line).replace('\0', " ");
-        if line.contains("containerd-shim") && line.contains(&socket) {
+        let is_edge = line.trim_end().ends_with(&format!(" edge {}", state.display()));
+        if is_edge || (line.contains("containerd-shim") && line.contains(&socket)) {
             end(pid);
         }
     }
@@ -361,8 +401,39 @@ fn may_lower_oom_scores() -> bool {
         && read("uid_map").split_whitespace().eq(["0", "0", "4294967295"])
 }
 
+fn quoted(path: &Path) -> String {
+    serde_json::Value::from(path.display().to_string()).to_string()
+}
+
+fn usable_program(name: &str) -> Option<PathBuf> {
+    // crun does not run where controllers are spread over both versions of cgroups.
+    let unified = std::fs::read_to_string(cgroup::root().join("unified/cgroup.controllers")).unwrap_or_default();
+    if name == "crun" && !unified.trim().is_empty() {
+        return None;
+    }
+    find_program(name)
+}
+
+/// The configuration of the handlers whose programs `find` returns.
+fn handlers(state: &Path, find: impl Fn(&str) -> Option<PathBuf>) -> String {
+    let section = |(name, engine): (&str, Engine)| {
+        let table = format!("plugins.\"io.containerd.grpc.v1.cri\".containerd.runtimes.{name}");
+        Some(match engine {
+            Engine::Oci(program) => format!(
+                "[{table}]\nruntime_type = \"io.containerd.runc.v2\"\n[{table}.options]\nBinaryName = {}\nRoot = {}\n",
+                quoted(&find(program)?),
+                quoted(&state.join(name))
+            ),
+            Engine::Shim(shim, version) => {
+                find(&format!("containerd-shim-{shim}-{version}"))?;
+                format!("[{table}]\nruntime_type = \"io.containerd.{shim}.{version}\"\n")
+            }
+        })
+    };
+    HANDLERS.into_iter().filter_map(section).collect()
+}
+
 fn config(options: &DaemonOptions) -> String {
-    let quoted = |path: &Path| serde_json::Value::from(path.display().to_string()).to_string();
     let state = &options.state;
     let registries = match &options.registries {
         Some(dir) => format!("  [plugins.\"io.containerd.grpc.v1.cri\".registry]\n    config_path = {}\n", quoted(dir)),
@@ -376,7 +447,7 @@ fn config(options: &DaemonOptions) -> String {
         r#"version = 2
 root = {root}
 state = {own_state}
-oom_score = 0
+oom_score = {oom_score}
 disabled_plugins = ["io.containerd.internal.v1.opt", "io.containerd.snapshotter.v1.btrfs", "io.containerd.snapshotter.v1.aufs", "io.containerd.snapshotter.v1.zfs", "io.containerd.snapshotter.v1.devmapper"]
 
 [grpc]
@@ -384,6 +455,8 @@ disabled_plugins = ["io.containerd.internal.v1.opt", "io.containerd.snapshotter.
 
 [plugins."io.containerd.grpc.v1.cri"]
   restrict_oom_score_adj = {restrict}
+  enable_cdi = true
+  enable_selinux = {selinux}
   sandbox_image = "{PAUSE_IMAGE}"
   netns_mounts_under_state_dir = true
   stream_server_address = "{stream}"
@@ -398,7 +471,10 @@ disabled_plugins = ["io.containerd.internal.v1.opt", "io.containerd.snapshotter.
       [plugins."io.containerd.grpc.v1.cri".containerd.runtimes.runc.options]
         Root = {runc}
         SystemdCgroup = false
-"#,
+{handlers}"#,
+        handlers = handlers(state, usable_program),
+        oom_score = if may_lower_oom_scores() { OOM_SCORE } else { 0 },
+        selinux = options.selinux,
         restrict = !may_lower_oom_scores(),
         root = quoted(&options.root.join("data")),
         own_state = quoted(&state.join("containerd")),
@@ -408,4 +484,30 @@ disabled_plugins = ["io.containerd.internal.v1.opt", "io.containerd.snapshotter.
         cni_conf = quoted(&options.cni_conf),
         runc = quoted(&state.join("runc")),
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_installed_handlers_are_configured() {
+        let installed = ["crun", "containerd-shim-runsc-v1"];
+        let text = handlers(Path::new("/s"), |name| installed.contains(&name).then(|| Path::new("/bin").join(name)));
+        assert!(text.contains("BinaryName = \"/bin/crun\"\nRoot = \"/s/crun\""), "{text}");
+        assert!(text.contains("\"io.containerd.runsc.v1\"") && !text.contains("nvidia"), "{text}");
+    }
+
+    #[test]
+    fn a_rotated_log_is_continued_by_its_open_writer() {
+        use std::io::Write;
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("containerd.log");
+        let mut log = std::fs::OpenOptions::new().create(true).append(true).open(&path).unwrap();
+        log.write_all(b"old").unwrap();
+        rotate_log(&path).unwrap();
+        log.write_all(b"new").unwrap();
+        let read = |name: &str| std::fs::read_to_string(dir.path().join(name)).unwrap();
+        assert_eq!([read("containerd.log.1"), read("containerd.log")], ["old", "new"]);
+    }
 }

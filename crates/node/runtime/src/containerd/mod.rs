@@ -13,7 +13,7 @@ mod spec;
 
 pub use daemon::{
     Daemon, DaemonOptions, clean_up, has_mounts_below, image_names, import, missing_programs, mount_points,
-    unmount_below,
+    protect_from_oom_killer, unmount_below,
 };
 pub use external::External;
 
