@@ -9,6 +9,7 @@ mod hooks;
 mod images;
 pub mod pressure;
 mod probes;
+pub mod resize;
 mod status;
 #[cfg(test)]
 mod tests;
@@ -122,6 +123,29 @@ pub struct Memory {
     /// Whether a Service selects the pod. The caller sets it before each step.
     pub is_selected: bool,
     detach: ending::Detach,
+    /// The caller sets this and the next field before each step.
+    pub support: Support,
+    pub resize_pending: Option<resize::Pending>,
+    sizes: resize::Sizes,
+}
+
+/// What the container runtime can do for a pod.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Support {
+    /// It has cgroups and mounts, which the status then describes.
+    pub resizing: bool,
+    pub recursive_read_only: bool,
+}
+
+impl Support {
+    /// Whether the mounts below a read-only volume mount are read-only too.
+    pub fn is_recursive(self, mount: &Value) -> bool {
+        match mount.text("recursiveReadOnly") {
+            "Enabled" => true,
+            "IfPossible" => self.recursive_read_only,
+            _ => false,
+        }
+    }
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -146,6 +170,10 @@ pub enum Action {
         id: String,
         name: String,
         grace_s: i64,
+    },
+    /// Gives the pod's cgroup and these running containers, by name, their size in the spec. Then call `resize::resized`.
+    Resize {
+        containers: Vec<String>,
     },
     /// Waits until no worker sends new connections to the pod, and then calls `detached`.
     Detach,
@@ -210,6 +238,7 @@ pub fn step(pod: &Value, removed: bool, world: &World, memory: &mut Memory, now:
     memory.probes.retain(|(id, _), _| known(id));
     memory.hooks.retain(|(id, _), _| known(id));
     memory.ending.retain(|id, _| known(id));
+    memory.sizes.replaced.retain(known);
     let is_ending =
         |id: &String| world.containers.iter().any(|container| container.id == *id && must_be_stopped(container));
     let deleting = removed || !pod.at("metadata.deletionTimestamp").is_null();
@@ -362,11 +391,15 @@ fn run(pod: &Value, world: &World, memory: &mut Memory, now: Timestamp, step: &m
         None => {
             match memory.failures.get("") {
                 Some(failure) if is_backed_off(failure, now) => step.wake_at(retry_at(failure)),
-                _ => step.actions.push(Action::StartSandbox { attempt: next_sandbox(pod) }),
+                _ => {
+                    memory.sizes.starts_sandbox(pod);
+                    step.actions.push(Action::StartSandbox { attempt: next_sandbox(pod) });
+                }
             }
             return;
         }
     }
+    resize::run(pod, world, memory, now, step);
     let mut inits_done = true;
     // A container whose postStart hook is not done holds up those that have yet to start.
     let mut held = false;
@@ -388,7 +421,7 @@ fn run(pod: &Value, world: &World, memory: &mut Memory, now: Timestamp, step: &m
         match latest {
             Some(running @ Observed { state: State::Running { .. }, .. }) => {
                 // What has begun to end goes on ending, also when its image is taken back meanwhile.
-                let ends = running.image != container.text("image") || memory.ending.contains_key(&running.id);
+                let ends = is_outdated(container, running, memory);
                 if !is_init && ends {
                     let message = format!("Container {name} definition changed, will be restarted");
                     hooks::end(container, running, (grace(pod), message), memory, now, step);
@@ -408,6 +441,9 @@ fn run(pod: &Value, world: &World, memory: &mut Memory, now: Timestamp, step: &m
                 start(container, created.attempt, memory, now, step);
             }
             Some(Observed { state: State::Exited { code: 0, .. }, .. }) if is_init => {}
+            Some(ended) if memory.sizes.replaced.contains(&ended.id) => {
+                start(container, ended.attempt + 1, memory, now, step);
+            }
             Some(ended @ Observed { state: State::Exited { started, finished, code, .. }, .. }) => {
                 inits_done &= !is_init;
                 if restarts(pod, is_init, *code) {
@@ -437,6 +473,13 @@ fn run(pod: &Value, world: &World, memory: &mut Memory, now: Timestamp, step: &m
         }
     }
     sweep(world, step);
+}
+
+/// Whether a running attempt must be replaced.
+fn is_outdated(container: &Value, running: &Observed, memory: &Memory) -> bool {
+    running.image != container.text("image")
+        || memory.ending.contains_key(&running.id)
+        || memory.sizes.replaced.contains(&running.id)
 }
 
 /// An ephemeral container starts at once, even before the init containers have finished, and runs only once.
@@ -472,13 +515,16 @@ fn run_sidecar(
     };
     match latest.state {
         State::Created => start(container, latest.attempt, memory, now, step),
+        State::Exited { .. } if memory.sizes.replaced.contains(&latest.id) => {
+            start(container, latest.attempt + 1, memory, now, step);
+        }
         State::Exited { started, finished, .. } => {
             if finished.since_ms(started) > FORGIVEN_AFTER_MS {
                 memory.forgiven.insert(name.into(), latest.attempt);
             }
             restart(pod, container, latest, finished, memory, now, step);
         }
-        State::Running { .. } if latest.image != container.text("image") || memory.ending.contains_key(&latest.id) => {
+        State::Running { .. } if is_outdated(container, latest, memory) => {
             let message = format!("Container {name} definition changed, will be restarted");
             hooks::end(container, latest, (grace(pod), message), memory, now, step);
         }
@@ -565,7 +611,10 @@ fn start(container: &Value, attempt: u32, memory: &mut Memory, now: Timestamp, s
                 tell_back_off("Normal", message, name, failure.n_failures, memory, step);
             }
         }
-        _ => step.actions.push(Action::StartContainer { name: name.into(), attempt }),
+        _ => {
+            memory.sizes.starts(container, attempt);
+            step.actions.push(Action::StartContainer { name: name.into(), attempt });
+        }
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! Rules: kubernetes.io/docs/concepts/workloads/pods/pod-lifecycle.
 
-use crate::{BACKOFF, Memory, Observed, State, World, containers, hooks, probes, restarts};
+use crate::{BACKOFF, Memory, Observed, State, World, containers, hooks, probes, resize, restarts};
 use objects::kinds::pod::is_sidecar;
 use objects::{Timestamp, Value, ValueExt, json};
 
@@ -133,6 +133,13 @@ fn container_status(pod: &Value, container: &Value, is_init: bool, world: &World
             if let Some(failure) = failure.filter(|_| again) {
                 status["state"] = failed(failure, container);
                 status["lastState"] = json!({"terminated": ended});
+            } else if memory.sizes.replaced.contains(&latest.id)
+                && !deleting
+                && memory.evicted.is_none()
+                && !memory.overran
+            {
+                status["state"] = waiting("ContainerCreating", "");
+                status["lastState"] = json!({"terminated": ended});
             } else if again && latest.attempt > 0 {
                 let forgiven = memory.forgiven.get(name).copied().unwrap_or(0);
                 let delay = BACKOFF.delay_ms(latest.attempt.saturating_sub(forgiven));
@@ -150,6 +157,21 @@ fn container_status(pod: &Value, container: &Value, is_init: bool, world: &World
         }
     }
     status
+}
+
+fn describe_mounts(container: &Value, memory: &Memory, status: &mut Value) {
+    let describe = |mount: &Value| {
+        let mut described = json!({"name": mount.at("name"), "mountPath": mount.at("mountPath")});
+        if mount.at("readOnly") == true {
+            let is_recursive = memory.support.is_recursive(mount);
+            described.set("readOnly", true);
+            described.set("recursiveReadOnly", if is_recursive { "Enabled" } else { "Disabled" });
+        }
+        described
+    };
+    if !container.items("volumeMounts").is_empty() {
+        status.set("volumeMounts", container.items("volumeMounts").iter().map(describe).collect::<Value>());
+    }
 }
 
 /// After the first failure an image is said to be backed off.
@@ -225,7 +247,11 @@ pub(crate) fn status(pod: &Value, world: &World, memory: &Memory, now: Timestamp
     // Of a pod that was never admitted there is nothing to tell but why.
     let rejected = pod.text("status.phase") == "Failed" && pod.at("status.containerStatuses").is_null();
     for (container, is_init) in containers(pod) {
-        let status = container_status(pod, container, is_init, world, memory);
+        let mut status = container_status(pod, container, is_init, world, memory);
+        if memory.support.resizing {
+            resize::describe(pod, container, world, memory, &mut status);
+            describe_mounts(container, memory, &mut status);
+        }
         if is_init { inits.push(status) } else { mains.push(status) }
     }
     // Sidecars count for readiness, and not for the phase.
@@ -276,6 +302,9 @@ pub(crate) fn status(pod: &Value, world: &World, memory: &Memory, now: Timestamp
         conditions.push(old.cloned().unwrap_or_else(|| json!({"type": "DisruptionTarget", "status": "True", "reason": "TerminationByKubelet", "message": memory.evicted, "lastTransitionTime": now.rfc3339()})));
     }
     status.set("conditions", conditions);
+    if memory.support.resizing {
+        resize::describe_pod(pod, world, memory, now, &mut status);
+    }
     if rejected && world.containers.is_empty() {
         return status;
     }

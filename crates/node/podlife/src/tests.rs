@@ -9,6 +9,7 @@ mod hooks;
 mod images;
 mod inits;
 mod probes;
+mod resizing;
 mod restarts;
 mod sandboxes;
 mod sidecars;
@@ -27,6 +28,8 @@ struct Life {
     trace: String,
     /// What people were told: `REASON` or `REASON: message`.
     notes: Vec<String>,
+    /// Why the runtime fails to resize.
+    resize_error: Option<String>,
 }
 
 impl Life {
@@ -41,6 +44,7 @@ impl Life {
             now: Timestamp(1_000_000),
             trace: String::new(),
             notes: Vec::new(),
+            resize_error: None,
         }
     }
 
@@ -87,6 +91,12 @@ impl Life {
                 format!("remove {id}")
             }
             Action::Detach => "detach".into(),
+            Action::Resize { containers } => {
+                let result = self.resize_error.clone().map_or(Ok(()), Err);
+                let note = resize::resized((&self.pod, &self.world), &containers, result, &mut self.memory, self.now);
+                self.notes.extend(note.map(|note| note.reason.to_string()));
+                format!("resize {containers:?}")
+            }
             Action::StopSandbox { id } => {
                 self.world.sandbox.as_mut().unwrap().ready = false;
                 format!("stop {id}")

@@ -111,6 +111,7 @@ fn live(mut pod: Value, mut now: Timestamp, rng: &mut Rng) -> Value {
     podlife::pressure::over_limit(&pod, &usage);
     podlife::pressure::victim(podlife::pressure::Resource::Memory, &[(pod.clone(), usage)]);
     let (mut world, mut memory) = (podlife::World::default(), Memory::default());
+    memory.support.resizing = true;
     for _ in 0..POD_STEPS {
         let step = podlife::step(&pod, false, &world, &mut memory, now, "10.0.0.1");
         pod.set("status", step.status);
@@ -160,6 +161,9 @@ fn live(mut pod: Value, mut now: Timestamp, rng: &mut Rng) -> Value {
                     drop(podlife::hooked(&container, &id, kind, Err(String::new()), &mut memory))
                 }
                 Action::Detach => podlife::detached(&mut memory),
+                Action::Resize { containers } => {
+                    drop(podlife::resize::resized((&pod, &world), &containers, Ok(()), &mut memory, now))
+                }
             }
         }
         now = now.plus_secs(*pick(rng, &[0, 1, 20]));
