@@ -10,6 +10,7 @@ mod images;
 pub mod pressure;
 mod probes;
 pub mod resize;
+pub mod shutdown;
 mod status;
 #[cfg(test)]
 mod tests;
@@ -123,7 +124,10 @@ pub struct Memory {
     /// Whether a Service selects the pod. The caller sets it before each step.
     pub is_selected: bool,
     detach: ending::Detach,
-    /// The caller sets this and the next field before each step.
+    /// The sandbox that is known to hold no address any more.
+    released: Option<String>,
+    /// The caller sets this and the next two fields before each step.
+    pub halt: Option<shutdown::Halt>,
     pub support: Support,
     pub resize_pending: Option<resize::Pending>,
     sizes: resize::Sizes,
@@ -248,8 +252,15 @@ pub fn step(pod: &Value, removed: bool, world: &World, memory: &mut Memory, now:
     }
     let phase_was = pod.text("status.phase");
     let terminal = ["Succeeded", "Failed"].contains(&phase_was);
-    if deleting {
+    if memory.halt == Some(shutdown::Halt::Waiting) {
+        // Also a deletion waits, because the masters evict all pods of a node that is not ready.
+    } else if deleting {
+        if let Some(shutdown::Halt::Until(until)) = memory.halt {
+            memory.leaves = Some(memory.leaves.map_or(until, |known| known.min(until)));
+        }
         stop(pod, removed, world, memory, now, &mut step);
+    } else if let Some(shutdown::Halt::Until(until)) = memory.halt {
+        shutdown::stop(pod, world, until, memory, now, &mut step);
     } else if terminal {
         rest(pod, world, memory, now, &mut step);
     } else if memory.evicted.is_some() {
@@ -263,7 +274,8 @@ pub fn step(pod: &Value, removed: bool, world: &World, memory: &mut Memory, now:
         run_ephemeral(pod, world, memory, now, &mut step);
     }
     step.status = status::status(pod, world, memory, now, host_ip);
-    if !deleting && ["Succeeded", "Failed"].contains(&step.status.text("phase")) && step.actions.is_empty() {
+    let has_finished = ["Succeeded", "Failed"].contains(&step.status.text("phase"));
+    if !deleting && has_finished && memory.halt.is_none() && step.actions.is_empty() {
         rest(pod, world, memory, now, &mut step);
     }
     step
@@ -320,11 +332,14 @@ fn rest(pod: &Value, world: &World, memory: &mut Memory, now: Timestamp, step: &
             .actions
             .extend(world.sandbox.iter().map(|sandbox| Action::RemoveSandbox { id: sandbox.id.clone() }));
     }
-    if let Some(sandbox) = world.sandbox.as_ref().filter(|sandbox| sandbox.ready) {
+    // A sandbox that died, as in a reboot, keeps its address until it is stopped.
+    let is_held = |sandbox: &&Sandbox| sandbox.ready || memory.released.as_ref() != Some(&sandbox.id);
+    if let Some(sandbox) = world.sandbox.as_ref().filter(is_held) {
         if world.containers.iter().any(must_be_stopped) {
             let left = if pod.text("status.reason") == "Evicted" { 1 } else { grace(pod) };
             stop_all(pod, world, left, memory, now, step);
         } else {
+            memory.released = Some(sandbox.id.clone());
             step.actions.push(Action::StopSandbox { id: sandbox.id.clone() });
         }
     }

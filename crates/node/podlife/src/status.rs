@@ -116,12 +116,14 @@ fn container_status(pod: &Value, container: &Value, is_init: bool, world: &World
             status["state"] = json!({"running": {"startedAt": started.rfc3339()}});
             status["started"] = probes::is_started(container, &latest.id, memory).into();
             // A container that is about to be restarted takes its pod out of the Services first.
-            let is_leaving = memory.is_selected && !deleting && memory.ending.contains_key(&latest.id);
+            let is_leaving =
+                memory.halt.is_some() || (memory.is_selected && !deleting && memory.ending.contains_key(&latest.id));
             status["ready"] = (!is_init && !is_leaving && probes::is_ready(container, &latest.id, memory)).into();
         }
         State::Exited { code, .. } => {
             let ended = terminated(pod, latest).expect("it exited");
             let again = match is_sidecar {
+                _ if memory.halt.is_some() => false,
                 true => {
                     !deleting
                         && memory.evicted.is_none()
@@ -273,7 +275,7 @@ pub(crate) fn status(pod: &Value, world: &World, memory: &Memory, now: Timestamp
     let is_overdue = deadline.is_some_and(|deadline| now >= deadline) && (memory.overran || !is_terminal(phase));
     let overdue =
         is_overdue.then_some(("DeadlineExceeded", "Pod was active on the node longer than the specified deadline"));
-    let cause = memory.evicted.as_deref().map(|why| ("Evicted", why)).or(overdue);
+    let cause = memory.evicted.as_deref().map(|why| (crate::shutdown::reason_of(why), why)).or(overdue);
     let is_ending = cause.is_some() || !pod.at("metadata.deletionTimestamp").is_null();
     if is_terminal(pod.text("status.phase")) {
         // The phase and its reason are final.
@@ -295,6 +297,11 @@ pub(crate) fn status(pod: &Value, world: &World, memory: &Memory, now: Timestamp
         let ips = world.sandbox.iter().flat_map(|sandbox| &sandbox.ips);
         status.set("podIPs", ips.map(|ip| json!({"ip": ip})).collect::<Vec<_>>());
         status.set("podIP", ip.as_str());
+    } else if is_terminal(phase) {
+        // The last address stays in the status, although another pod may get it.
+        for field in ["podIP", "podIPs"] {
+            objects::strategy::restore(&mut status, pod.at("status"), field);
+        }
     }
     let mut conditions = conditions(pod, world, phase, [&plain_inits, &sidecars, &mains], now);
     if memory.is_disrupted {

@@ -12,6 +12,7 @@ mod probes;
 mod resizing;
 mod restarts;
 mod sandboxes;
+mod shutdown;
 mod sidecars;
 
 use super::*;
