@@ -330,13 +330,23 @@ pub struct Eviction {
     /// Space that must stay available on the file system of `dataDir`, as a quantity or a percentage. `0` disables the
     /// check. Default: `1Gi`.
     pub disk_available: String,
+    /// Inodes that must stay free on that file system, as a number or a percentage. `0` disables the check. Default: `5%`.
+    pub inodes_free: String,
+    /// Process IDs that must stay available, as a number or a percentage. `0` disables the check. Default: `5%`.
+    pub pid_available: String,
     /// Time, in seconds, for which a pressure condition stays true after the pressure has ended. Default: 300.
     pub transition_seconds: u32,
 }
 
 impl Default for Eviction {
     fn default() -> Eviction {
-        Eviction { memory_available: "100Mi".into(), disk_available: "1Gi".into(), transition_seconds: 300 }
+        Eviction {
+            memory_available: "100Mi".into(),
+            disk_available: "1Gi".into(),
+            inodes_free: "5%".into(),
+            pid_available: "5%".into(),
+            transition_seconds: 300,
+        }
     }
 }
 
@@ -350,6 +360,8 @@ impl Eviction {
         Ok(agent::Protection {
             memory: parse("memoryAvailable", &self.memory_available)?,
             disk: parse("diskAvailable", &self.disk_available)?,
+            inodes: parse("inodesFree", &self.inodes_free)?,
+            pids: parse("pidAvailable", &self.pid_available)?,
             transition: Duration::from_secs(self.transition_seconds.into()),
         })
     }

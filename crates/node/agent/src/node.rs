@@ -31,6 +31,8 @@ pub struct Machine {
     pub memory_bytes: i64,
     /// Of the file system that volumes, logs and images lie on; 0 where there is none.
     pub disk_bytes: i64,
+    /// The most processes and threads.
+    pub pids: i64,
     /// `amd`, `intel`, `arm` or `other`.
     pub cpu_class: String,
     /// `fast` or `slow`.
@@ -52,6 +54,11 @@ impl Machine {
             n_cpus: std::thread::available_parallelism().map_or(1, std::num::NonZero::get) as i64,
             memory_bytes: memory_bytes(),
             disk_bytes: disk_bytes(dir),
+            pids: ["pid_max", "threads-max"]
+                .iter()
+                .filter_map(|name| read(&format!("/proc/sys/kernel/{name}")).trim().parse().ok())
+                .min()
+                .unwrap_or(0),
             cpu_class: cpu_model_class().into(),
             disk_class: disk_class().into(),
             kernel_version: uname.map(|u| u.release().to_string_lossy().into_owned()).unwrap_or_default(),
@@ -207,9 +214,13 @@ pub(crate) fn status(shared: &Shared) -> Value {
             condition("MemoryPressure", false, "KubeletHasSufficientMemory", "worker has sufficient memory available")
         }
     };
-    let disk = match shared.pressure.borrow().contains(&Resource::Disk) {
+    let disk = match shared.pressure.borrow().iter().any(|short| matches!(short, Resource::Disk | Resource::Inodes)) {
         true => condition("DiskPressure", true, "KubeletHasDiskPressure", "worker has disk pressure"),
         false => condition("DiskPressure", false, "KubeletHasNoDiskPressure", "worker has no disk pressure"),
+    };
+    let pids = match shared.pressure.borrow().contains(&Resource::Pids) {
+        true => condition("PIDPressure", true, "KubeletHasInsufficientPID", "worker has insufficient PID available"),
+        false => condition("PIDPressure", false, "KubeletHasSufficientPID", "worker has sufficient PID available"),
     };
     let internal = options.addresses().into_iter();
     let mut addresses: Vec<Value> = internal.map(|address| json!({"type": "InternalIP", "address": address})).collect();
@@ -225,7 +236,7 @@ pub(crate) fn status(shared: &Shared) -> Value {
         "conditions": [
             memory,
             disk,
-            condition("PIDPressure", false, "KubeletHasSufficientPID", "worker has sufficient PID available"),
+            pids,
             ready,
         ],
         "nodeInfo": {

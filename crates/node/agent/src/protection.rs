@@ -4,6 +4,7 @@ use crate::assignment::Evicted;
 use crate::{Shared, events, paths, volumes::usage};
 use objects::{Value, ValueExt};
 use podlife::pressure::{self, Resource, Threshold, Usage};
+use runtime::cgroup;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,11 +19,13 @@ const RECLAIM_MAX: Duration = Duration::from_secs(30);
 pub struct Protection {
     pub memory: Threshold,
     pub disk: Threshold,
+    pub inodes: Threshold,
+    pub pids: Threshold,
     /// How long a pressure condition stays true after the pressure has ended.
     pub transition: Duration,
 }
 
-/// (available, capacity) in bytes.
+/// (available, capacity).
 fn amounts(shared: &Shared, resource: Resource) -> Option<(i64, i64)> {
     let machine = &shared.options.node.machine;
     match resource {
@@ -41,11 +44,22 @@ fn amounts(shared: &Shared, resource: Resource) -> Option<(i64, i64)> {
             let stat = nix::sys::statvfs::statvfs(&shared.options.dir).ok()?;
             Some((i64::try_from(stat.blocks_available() * stat.fragment_size()).ok()?, machine.disk_bytes))
         }
+        Resource::Inodes => {
+            // A file system that allocates inodes on demand reports none.
+            let stat = nix::sys::statvfs::statvfs(&shared.options.dir).ok().filter(|stat| stat.files() > 0)?;
+            Some((i64::try_from(stat.files_available()).ok()?, i64::try_from(stat.files()).ok()?))
+        }
+        Resource::Pids => {
+            // The fourth field is RUNNING/ALL, in threads.
+            let load = std::fs::read_to_string("/proc/loadavg").ok()?;
+            let used: i64 = load.split([' ', '/']).nth(4)?.parse().ok()?;
+            (machine.pids > 0).then_some((machine.pids - used, machine.pids))
+        }
     }
 }
 
-/// The usage of the active pods that `is_wanted` selects. Directories are measured only `with_disk`.
-async fn measure(shared: &Shared, is_wanted: fn(&Value) -> bool, with_disk: bool) -> Vec<(Value, Usage)> {
+/// The usage of the active pods that `is_wanted` selects. Directories are read only if `resource` needs it.
+async fn measure(shared: &Shared, is_wanted: fn(&Value) -> bool, resource: Resource) -> Vec<(Value, Usage)> {
     let pods: Vec<Value> = {
         let pods = shared.pods.lock();
         let assignments = pods.values().map(|pod| pod.borrow());
@@ -66,25 +80,30 @@ async fn measure(shared: &Shared, is_wanted: fn(&Value) -> bool, with_disk: bool
         .unwrap_or_default();
     let (sandboxes, volumes, logs) =
         (shared.worlds.borrow().clone(), paths::volumes_dir(shared), paths::logs_dir(shared));
+    let runtime = shared.options.runtime.clone();
     let of_pod = move |pod: Value| {
         let (uid, mut used) = (pod.text("metadata.uid"), Usage::default());
         for container in sandboxes.iter().filter(|sandbox| sandbox.uid == uid).flat_map(|sandbox| &sandbox.containers) {
             let own = containers.get(&container.id).copied().unwrap_or_default();
             used.memory += own.memory;
+            used.inodes += own.inodes;
+            used.pids += runtime.cgroup(uid, &container.id).and_then(|group| cgroup::n_tasks(&group)).unwrap_or(0);
             let largest = used.containers.entry(container.name.clone()).or_default();
             *largest = own.writable_layer.max(*largest);
         }
-        if with_disk {
+        let on_disk = pod
+            .items("spec.volumes")
+            .iter()
+            .filter(|volume| !volume.at("emptyDir").is_null() && volume.text("emptyDir.medium").is_empty());
+        let on_disk: Vec<String> = on_disk.map(|volume| volume.text("name").into()).collect();
+        if resource == Resource::Disk {
             let names: Vec<String> = used.containers.keys().cloned().collect();
             usage::measure(&logs.join(uid), &names)
                 .into_iter()
                 .for_each(|(name, bytes)| *used.containers.entry(name).or_default() += bytes);
-            let on_disk = pod
-                .items("spec.volumes")
-                .iter()
-                .filter(|volume| !volume.at("emptyDir").is_null() && volume.text("emptyDir.medium").is_empty());
-            let names: Vec<String> = on_disk.map(|volume| volume.text("name").into()).collect();
-            used.volumes = usage::measure(&volumes.join(uid), &names).values().sum();
+            used.volumes = usage::measure(&volumes.join(uid), &on_disk).values().sum();
+        } else if resource == Resource::Inodes {
+            used.inodes += usage::count_files(&volumes.join(uid), &on_disk);
         }
         (pod, used)
     };
@@ -103,7 +122,7 @@ fn evict(shared: &Shared, pod: &Value, evicted: Evicted) {
 async fn enforce_limits(shared: &Shared) {
     loop {
         tokio::time::sleep(LIMITS_EVERY).await;
-        for (pod, usage) in measure(shared, pressure::has_storage_limit, true).await {
+        for (pod, usage) in measure(shared, pressure::has_storage_limit, Resource::Disk).await {
             if let Some(message) = pressure::over_limit(&pod, &usage) {
                 evict(shared, &pod, Evicted { message, is_disruption: false });
             }
@@ -119,10 +138,15 @@ async fn relieve(shared: &Arc<Shared>, protection: Protection) {
             let (available, capacity) = amounts(shared, resource)?;
             (available < threshold.of(capacity)).then_some((resource, threshold.of(capacity), available))
         };
-        let short: Vec<_> = [(Resource::Memory, protection.memory), (Resource::Disk, protection.disk)]
-            .into_iter()
-            .filter_map(shortage)
-            .collect();
+        let short: Vec<_> = [
+            (Resource::Memory, protection.memory),
+            (Resource::Pids, protection.pids),
+            (Resource::Disk, protection.disk),
+            (Resource::Inodes, protection.inodes),
+        ]
+        .into_iter()
+        .filter_map(shortage)
+        .collect();
         last_short.retain(|_, at| at.elapsed() < protection.transition);
         for (resource, ..) in &short {
             if last_short.insert(*resource, Instant::now()).is_none() {
@@ -135,18 +159,22 @@ async fn relieve(shared: &Arc<Shared>, protection: Protection) {
         let now: Vec<Resource> = last_short.keys().copied().collect();
         shared.pressure.send_if_modified(|pressure| std::mem::replace(pressure, now.clone()) != now);
         let Some(&(resource, threshold, available)) = short.first() else { continue };
-        if resource == Resource::Disk
+        if matches!(resource, Resource::Disk | Resource::Inodes)
             && (crate::logs::retention::expire(shared, Duration::ZERO).await || crate::images::reclaim(shared).await)
         {
             continue;
         }
-        let pods = measure(shared, |_| true, resource == Resource::Disk).await;
+        let pods = measure(shared, |_| true, resource).await;
         let Some(pod) = pressure::victim(resource, &pods) else { continue };
+        let shown = |amount: i64| match resource {
+            Resource::Memory | Resource::Disk => format!("{}Ki", amount / 1024),
+            Resource::Inodes | Resource::Pids => amount.to_string(),
+        };
         let message = format!(
-            "The node was low on resource: {}. Threshold quantity: {}Ki, available: {}Ki. ",
+            "The node was low on resource: {}. Threshold quantity: {}, available: {}. ",
             resource.name(),
-            threshold / 1024,
-            available / 1024
+            shown(threshold),
+            shown(available)
         );
         evict(shared, pod, Evicted { message, is_disruption: true });
         let (uid, deadline) = (pod.text("metadata.uid"), Instant::now() + RECLAIM_MAX);

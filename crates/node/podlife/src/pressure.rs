@@ -1,4 +1,4 @@
-//! Which pod a node evicts when it runs short of memory or disk space, or when a pod exceeds its storage limit.
+//! Which pod a node evicts when it runs short of memory, disk space, inodes or process IDs, or when a pod exceeds its storage limit.
 //!
 //! Rules: kubernetes.io/docs/concepts/scheduling-eviction/node-pressure-eviction, and
 //! kubernetes.io/docs/concepts/storage/ephemeral-storage.
@@ -13,6 +13,8 @@ const CRITICAL: i64 = 2_000_000_000;
 pub enum Resource {
     Memory,
     Disk,
+    Inodes,
+    Pids,
 }
 
 impl Resource {
@@ -20,6 +22,8 @@ impl Resource {
         match self {
             Resource::Memory => "memory",
             Resource::Disk => "ephemeral-storage",
+            Resource::Inodes => "inodes",
+            Resource::Pids => "pids",
         }
     }
 }
@@ -50,7 +54,7 @@ impl Threshold {
     }
 }
 
-/// What a pod uses, in bytes.
+/// What a pod uses. Memory and disk space are in bytes.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Usage {
     pub memory: i64,
@@ -58,12 +62,18 @@ pub struct Usage {
     pub containers: BTreeMap<String, i64>,
     /// All `emptyDir` volumes on disk.
     pub volumes: i64,
+    /// The number of files in those volumes and in the writable layers.
+    pub inodes: i64,
+    /// The number of processes and threads.
+    pub pids: i64,
 }
 
 impl Usage {
     fn of(&self, resource: Resource) -> i64 {
         match resource {
             Resource::Memory => self.memory,
+            Resource::Inodes => self.inodes,
+            Resource::Pids => self.pids,
             Resource::Disk => self.volumes + self.containers.values().sum::<i64>(),
         }
     }
@@ -138,8 +148,11 @@ mod tests {
     fn storage_limits_apply_to_each_container_and_to_the_pod() {
         let limited = |name: &str| json!({"name": name, "resources": {"limits": {"ephemeral-storage": "100"}}});
         let pod = json!({"spec": {"containers": [limited("a"), limited("b")]}});
-        let usage =
-            |a: i64, volumes: i64| Usage { memory: 0, containers: [("a".into(), a), ("b".into(), 50)].into(), volumes };
+        let usage = |a: i64, volumes: i64| Usage {
+            containers: [("a".into(), a), ("b".into(), 50)].into(),
+            volumes,
+            ..Usage::default()
+        };
         assert_eq!(over_limit(&pod, &usage(100, 50)), None);
         assert!(over_limit(&pod, &usage(101, 0)).unwrap().starts_with("Container a exceeded"));
         assert!(over_limit(&pod, &usage(100, 51)).unwrap().starts_with("Pod ephemeral"));
@@ -153,5 +166,15 @@ mod tests {
             ["1Ki", "2.5%", "0", "100%", "-1", "much"].map(of),
             [Some(1_024), Some(50), Some(0), None, None, None]
         );
+    }
+
+    #[test]
+    fn the_pod_with_the_most_processes_or_files_goes_first() {
+        let pod = |name: &str, pids, inodes| {
+            (json!({"metadata": {"name": name}}), Usage { pids, inodes, ..Usage::default() })
+        };
+        let pods = [pod("forks", 900, 1), pod("writes", 2, 900)];
+        let first = |resource| victim(resource, &pods).unwrap().text("metadata.name");
+        assert_eq!([first(Resource::Pids), first(Resource::Inodes)], ["forks", "writes"]);
     }
 }

@@ -2,7 +2,7 @@
 
 use objects::{Quantity, Value, ValueExt};
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::File;
+use std::fs::{File, Metadata};
 use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
@@ -30,15 +30,22 @@ pub(crate) fn measure(dir: &Path, names: &[String]) -> BTreeMap<String, i64> {
     names.iter().map(|name| (name.clone(), i64::try_from(bytes(name)).unwrap_or(i64::MAX))).collect()
 }
 
+/// The number of files in these volumes.
+pub(crate) fn count_files(dir: &Path, names: &[String]) -> i64 {
+    let count = |name: &String| add_up(&dir.join(name), 0, &mut BTreeSet::new(), |_| 1).unwrap_or(0);
+    i64::try_from(names.iter().map(count).sum::<u64>()).unwrap_or(i64::MAX)
+}
+
 /// Bytes on disk at and below a folder, a file with several names counted once.
 fn below(dir: &Path) -> io::Result<u64> {
     match dir.symlink_metadata() {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(0),
-        _ => add_up(dir, 0, &mut BTreeSet::new()),
+        // The kernel counts in blocks of 512 bytes, whatever the file system's.
+        _ => add_up(dir, 0, &mut BTreeSet::new(), |meta| meta.blocks() * 512),
     }
 }
 
-fn add_up(dir: &Path, depth: usize, seen: &mut BTreeSet<(u64, u64)>) -> io::Result<u64> {
+fn add_up(dir: &Path, depth: usize, seen: &mut BTreeSet<(u64, u64)>, size: fn(&Metadata) -> u64) -> io::Result<u64> {
     // A container changes the folder meanwhile: what is opened is looked at by its handle, and no link
     // that has taken its place is followed out of the volume.
     let flags = nix::fcntl::OFlag::O_DIRECTORY | nix::fcntl::OFlag::O_NOFOLLOW;
@@ -55,10 +62,9 @@ fn add_up(dir: &Path, depth: usize, seen: &mut BTreeSet<(u64, u64)>) -> io::Resu
         if meta.nlink() > 1 && !meta.is_dir() && !seen.insert((meta.dev(), meta.ino())) {
             continue;
         }
-        // The kernel counts in blocks of 512 bytes, whatever the file system's.
-        total += meta.blocks() * 512;
+        total += size(&meta);
         if meta.is_dir() && depth < DEPTH_MAX {
-            total += match add_up(&path, depth + 1, seen) {
+            total += match add_up(&path, depth + 1, seen, size) {
                 Err(error) if [io::ErrorKind::NotFound, io::ErrorKind::NotADirectory].contains(&error.kind()) => 0,
                 bytes => bytes?,
             };
