@@ -42,6 +42,10 @@ fn stage(binary: &Path, usr: &Path) -> Result<()> {
     for unit in ["balsa-master.service", "balsa-worker.service"] {
         write(&usr.join("lib/systemd/system").join(unit), std::fs::read(root().join("packaging").join(unit))?, 0o644)?;
     }
+    for directory in ["balsa.slice.d", "balsa-.slice.d"] {
+        let settings = std::fs::read(root().join("packaging/balsa-slices.conf"))?;
+        write(&usr.join("lib/systemd/system").join(directory).join("balsa.conf"), settings, 0o644)?;
+    }
     for (shell, path) in COMPLETIONS {
         write(&usr.join("share").join(path), run_tool(binary, &[&"completion", &shell])?, 0o644)?;
     }

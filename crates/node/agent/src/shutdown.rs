@@ -1,0 +1,83 @@
+//! Stops the pods when the host shuts down. `podlife::shutdown` has the rules.
+//!
+//! systemd stops the worker before the network, the mounts and a local master, and waits for it to exit.
+
+use crate::{Shared, events};
+use objects::{Timestamp, Value};
+use podlife::shutdown::{Halt, next_turn, priority};
+use runtime::ContainerState;
+use std::collections::BTreeSet;
+use std::process::Stdio;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout};
+
+const POLL: Duration = Duration::from_millis(100);
+const QUERY_MAX: Duration = Duration::from_secs(10);
+/// After its deadline, a container gets 2 s for its signal, and must then be killed.
+const KILL_MAX: Duration = Duration::from_secs(5);
+/// The wait for a master to store the final statuses.
+const REPORT_MAX: Duration = Duration::from_secs(3);
+
+/// How far the shutdown is.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Progress {
+    /// Pods of this priority and below are stopping.
+    priority: i64,
+    until: Timestamp,
+}
+
+impl Progress {
+    pub(crate) fn halt(self, pod: &Value) -> Halt {
+        if priority(pod) <= self.priority { Halt::Until(self.until) } else { Halt::Waiting }
+    }
+}
+
+async fn is_host_stopping() -> bool {
+    let mut command = tokio::process::Command::new("systemctl");
+    let output = command.arg("is-system-running").stdin(Stdio::null()).kill_on_drop(true).output();
+    matches!(timeout(QUERY_MAX, output).await, Ok(Ok(output)) if output.stdout.trim_ascii() == b"stopping")
+}
+
+/// The pods that have a running container.
+fn running(shared: &Shared) -> Vec<Value> {
+    let worlds = shared.worlds.borrow().clone();
+    let runs = |state: &ContainerState| matches!(state, ContainerState::Running { .. });
+    let active = worlds.iter().filter(|sandbox| sandbox.containers.iter().any(|container| runs(&container.state)));
+    let (uids, pods): (BTreeSet<&String>, _) = (active.map(|sandbox| &sandbox.uid).collect(), shared.pods.lock());
+    uids.into_iter().filter_map(|uid| Some(pods.get(uid)?.borrow().pod.clone())).collect()
+}
+
+async fn wait(limit: Duration, is_done: impl Fn() -> bool) {
+    let deadline = Instant::now() + limit;
+    while !is_done() && Instant::now() < deadline {
+        sleep(POLL).await;
+    }
+}
+
+/// Returns at once if only the worker is stopping.
+pub(crate) async fn stop_pods_if_host_stops(shared: &Shared) {
+    let total_s = i64::from(shared.options.host.shutdown_seconds);
+    if total_s == 0 || !is_host_stopping().await {
+        return;
+    }
+    tracing::info!(seconds = total_s, "the host is shutting down; stopping all pods");
+    events::about_node(shared, ("Normal", "Shutdown", "The host is shutting down; stopping all pods"));
+    let (started, mut done) = (Instant::now(), None);
+    loop {
+        let left_s = (total_s - started.elapsed().as_secs() as i64).max(0);
+        let pods = running(shared);
+        let Some(turn) = next_turn(pods.iter().filter(|pod| Some(priority(pod)) > done), left_s) else { break };
+        shared
+            .shutdown
+            .send_replace(Some(Progress { priority: turn.priority, until: shared.now().plus_secs(turn.seconds) }));
+        // A turn that cannot end, as on a dead NFS mount, must not delay the others beyond the total.
+        let limit = Duration::from_secs(turn.seconds.unsigned_abs()) + if left_s > 0 { KILL_MAX } else { POLL };
+        wait(limit, || running(shared).iter().all(|pod| priority(pod) > turn.priority)).await;
+        done = Some(turn.priority);
+    }
+    shared.shutdown.send_replace(Some(Progress { priority: i64::MAX, until: shared.now() }));
+    wait(KILL_MAX, || shared.worlds.borrow().iter().all(|sandbox| !sandbox.ready)).await;
+    sleep(POLL).await;
+    wait(REPORT_MAX, || shared.unacked.lock().is_empty()).await;
+    tracing::info!(n_running = running(shared).len(), "finished stopping pods");
+}
