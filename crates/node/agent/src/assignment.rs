@@ -15,6 +15,39 @@ pub(crate) struct Assignment {
     pub(crate) stopped: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) evicted: Option<Evicted>,
+    /// The sizes that the cluster asks for, while `pod` still has those that this worker accepted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) wanted_sizes: Option<Value>,
+    /// Why they are not accepted.
+    #[serde(skip)]
+    pub(crate) resize_pending: Option<podlife::resize::Pending>,
+    #[serde(skip_serializing_if = "Allocations::is_empty")]
+    pub(crate) allocations: Allocations,
+}
+
+/// The parts of the node that this worker has given to a pod.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Allocations {
+    /// The start of the ID range of the pod's user namespace.
+    pub(crate) first_host_id: Option<u32>,
+    pub(crate) devices: Vec<Allocated>,
+}
+
+/// The devices of one resource for one container.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Allocated {
+    pub(crate) container: String,
+    pub(crate) resource: String,
+    /// The kernel's boot ID. After a reboot, the plugin must prepare the devices again.
+    pub(crate) boot_id: String,
+    pub(crate) grant: plugins::Grant,
+}
+
+impl Allocations {
+    fn is_empty(&self) -> bool {
+        *self == Allocations::default()
+    }
 }
 
 /// The worker's decision to end a pod.
