@@ -75,6 +75,11 @@ fn worker_config(
         taints: Vec::new(),
         reserved: Default::default(),
         max_pods: 110,
+        pod_pids_limit: None,
+        shutdown_grace_seconds: None,
+        // The workers share a file system, and the path of a socket must be short.
+        kubelet_dir: cluster.data(name).run_dir().ok().map(|dir| dir.join("kubelet")),
+        selinux: false,
         images: Default::default(),
         logs: Default::default(),
         encryption: None,

@@ -232,12 +232,25 @@ pub struct WorkerConfig {
     /// Taints of the Node. Default: none.
     #[serde(default)]
     pub taints: Vec<Taint>,
-    /// CPU and memory that are reserved for the host and not available to pods. Default: none.
+    /// Resources that are reserved for the host and not available to pods. Default: the default of each key.
     #[serde(default)]
     pub reserved: Reserved,
     /// Maximum number of pods on this node. Default: 110.
     #[serde(default = "default_pods")]
     pub max_pods: i64,
+    /// Maximum number of processes and threads in one pod. Default: none; all pods share what `reserved.pids` leaves.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pod_pids_limit: Option<u32>,
+    /// Time, in seconds, in which all pods are stopped when systemd shuts the host down, at most 600. 0 leaves them
+    /// running. Default: 90.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub shutdown_grace_seconds: Option<u32>,
+    /// Absolute path of the directory in which device plugins find the worker. Default: `/var/lib/kubelet`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kubelet_dir: Option<PathBuf>,
+    /// Whether the worker's own containerd gives containers SELinux labels, which `seLinuxOptions` needs. Default: false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub selinux: bool,
     /// Thresholds for the garbage collection of unused images. Default: the default of each key.
     #[serde(default)]
     pub images: Images,
@@ -409,6 +422,9 @@ pub struct Reserved {
     /// Memory reserved for the host, as a quantity of bytes, such as `1Gi`. Default: 0.
     #[serde(default)]
     pub memory: String,
+    /// Number of process IDs reserved for the host. Default: 1000.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pids: Option<u32>,
 }
 
 fn default_api_port() -> u16 {
@@ -635,6 +651,31 @@ impl WorkerConfig {
         KeyFile::new(self.encryption.as_ref(), &self.data_dir)
     }
 
+    /// The settings that apply with the containerd runtime.
+    pub fn host(&self) -> Result<agent::HostOptions> {
+        // `TimeoutStopSec` in balsa-worker.service allows for this.
+        const SHUTDOWN_MAX_S: u32 = 600;
+        // The sandbox and the runtime's own threads count too.
+        const POD_PIDS_MIN: u32 = 32;
+        let shutdown_seconds = self.shutdown_grace_seconds.unwrap_or(90);
+        if shutdown_seconds > SHUTDOWN_MAX_S {
+            bail!("shutdownGraceSeconds: {shutdown_seconds} must not exceed {SHUTDOWN_MAX_S}");
+        }
+        if let Some(limit @ ..POD_PIDS_MIN) = self.pod_pids_limit {
+            bail!("podPidsLimit: {limit} must be at least {POD_PIDS_MIN}; remove the field for no limit");
+        }
+        let kubelet_dir = self.kubelet_dir.clone().unwrap_or_else(|| agent::KUBELET_DIR.into());
+        if !kubelet_dir.is_absolute() {
+            bail!("kubeletDir: {kubelet_dir:?} must be an absolute path");
+        }
+        Ok(agent::HostOptions {
+            kubelet_dir: Some(kubelet_dir),
+            pod_pids: self.pod_pids_limit.map(i64::from),
+            reserved_pids: self.reserved.pids.unwrap_or(1_000).into(),
+            shutdown_seconds,
+        })
+    }
+
     pub fn load(path: &Path) -> Result<WorkerConfig> {
         let mut config: WorkerConfig = load(path)?;
         check_name(&config.name)?;
@@ -668,6 +709,7 @@ impl WorkerConfig {
         if config.images.high_percent > 100 || config.images.low_percent > config.images.high_percent {
             bail!("images: lowPercent must not exceed highPercent, and highPercent must not exceed 100");
         }
+        config.host()?;
         config.eviction.protection()?;
         config.logs.options()?;
         for taint in &config.taints {

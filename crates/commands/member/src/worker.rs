@@ -125,6 +125,7 @@ async fn containers(config: &WorkerConfig, dir: &DataDir) -> Result<Containers> 
     if !nix::unistd::geteuid().is_root() {
         bail!("runtime: containerd requires root; run the worker as root, or set `runtime: process`");
     }
+    runtime::containerd::protect_from_oom_killer();
     let state = dir.run_dir()?;
     let external = match &config.runtime_socket {
         Some(socket) => Some(External::inspect(socket).await?),
@@ -148,14 +149,14 @@ async fn containers(config: &WorkerConfig, dir: &DataDir) -> Result<Containers> 
                 cni_conf: network.cni_conf.clone(),
                 registries: config.registries.clone(),
                 stream_address: "127.0.0.1".into(),
+                selinux: config.selinux,
             };
             Some(Daemon::start(options).await?)
         }
     };
     let cgroup_parent = external.map_or(cgroup.clone(), |external| external.cgroup_parent(&cgroup));
-    // With the systemd driver, a pod has no cgroup of its own that the guard could kill.
-    let guard = (cgroup_parent == cgroup)
-        .then(|| Arc::new(ProcessGuard::new(&state, &Machine::here(&dir.0).boot_id, cgroup)) as Arc<dyn Guard>);
+    let guard = ProcessGuard::new(&state, &Machine::here(&dir.0).boot_id, cgroup_parent.clone());
+    let uses_systemd = cgroup_parent != cgroup;
     let runtime = ContainerdRuntime::new(ContainerdOptions {
         socket: config.runtime_socket.clone().unwrap_or_else(|| Daemon::socket(&state)),
         worker: config.name.clone(),
@@ -164,6 +165,14 @@ async fn containers(config: &WorkerConfig, dir: &DataDir) -> Result<Containers> 
         host_ip: config.address.clone(),
         is_private: config.runtime_socket.is_none(),
     });
+    // The guard kills a pod by its cgroup.
+    let can_fence = !uses_systemd || !runtime.has_pods_without_cgroups().await?;
+    if !can_fence {
+        tracing::warn!(
+            "pods of an older worker have no cgroups; to enable fencing, drain this node and restart the worker"
+        );
+    }
+    let guard = can_fence.then(|| Arc::new(guard) as Arc<dyn Guard>);
     Ok(Containers { runtime: Arc::new(runtime), network: Some(network), daemon, guard })
 }
 
@@ -237,6 +246,7 @@ async fn serve(config: WorkerConfig, dir: DataDir, session_thread: tokio::runtim
         logs.host_dir = None;
     }
     let options = agent::Options {
+        host: if has_containers { config.host()? } else { agent::HostOptions::default() },
         node,
         addresses: config.masters,
         masters: Arc::new(TonicMasters::new(tls)),

@@ -1,8 +1,8 @@
 //! What this worker is told to run: heard from the masters, admitted, and kept (`kept`) for a restart without them.
 
-use crate::assignment::Assignment;
+use crate::assignment::{Allocations, Assignment};
 use crate::kept::{self, Kept};
-use crate::{Shared, broken, epoch, events, node, paths, volumes};
+use crate::{Shared, broken, epoch, events, node, paths, sizes, volumes};
 use objects::{Value, ValueExt};
 use protos::dispatch as pb;
 use serde_json::json;
@@ -11,6 +11,27 @@ use stdx::contain::{self, Unit};
 use tokio::sync::watch;
 
 impl Shared {
+    /// Changes what a pod has of the node, given what the other active pods have, and keeps the result.
+    pub(crate) fn allocate(&self, uid: &str, change: impl FnOnce(&mut Allocations, &[Allocations])) -> Allocations {
+        let mut own = Allocations::default();
+        {
+            let pods = self.pods.lock();
+            let is_active = |one: &Assignment| !one.stopped && podlife::holds_its_place(&one.pod);
+            let others = pods.iter().filter(|(other, sender)| *other != uid && is_active(&sender.borrow()));
+            let others: Vec<Allocations> = others.map(|(_, sender)| sender.borrow().allocations.clone()).collect();
+            if let Some(sender) = pods.get(uid) {
+                // The caller is the pod's task, so nobody is woken.
+                sender.send_if_modified(|assignment| {
+                    change(&mut assignment.allocations, &others);
+                    own = assignment.allocations.clone();
+                    false
+                });
+            }
+        }
+        self.save(uid);
+        own
+    }
+
     /// Keeps what is known of a pod, or that nothing is any more.
     pub(crate) fn save(&self, uid: &str) {
         let _saving = self.saving.lock();
@@ -51,6 +72,7 @@ pub(crate) fn resume(shared: &Arc<Shared>) {
     for assignment in assignments {
         take(shared, assignment);
     }
+    sizes::reconsider(shared);
 }
 
 /// Takes an assignment, and keeps it.
@@ -67,6 +89,8 @@ fn take(shared: &Arc<Shared>, mut assignment: Assignment) -> bool {
     let uid = assignment.uid();
     let mut pods = shared.pods.lock();
     if let Some(sender) = pods.get(&uid) {
+        sizes::hold_back(&mut assignment, &sender.borrow());
+        sizes::decide(shared, &pods, &mut assignment);
         return sender.send_if_modified(|known| {
             // What was observed here is newer than what the cluster has of it, and each report makes a revision.
             for field in ["status", "metadata.resourceVersion"] {
@@ -74,6 +98,7 @@ fn take(shared: &Arc<Shared>, mut assignment: Assignment) -> bool {
             }
             assignment.stopped = known.stopped;
             assignment.evicted = known.evicted.clone();
+            assignment.allocations = known.allocations.clone();
             let is_news = *known != assignment;
             if is_news {
                 *known = assignment;
@@ -89,7 +114,7 @@ fn take(shared: &Arc<Shared>, mut assignment: Assignment) -> bool {
                 other.holds_its_place().then(|| other.pod.clone())
             })
             .collect();
-        let here = node::for_admission(&shared.options.node, shared.labels.lock().clone());
+        let here = node::for_admission(shared);
         // What runs was admitted by an earlier worker, whose word of it is lost.
         let verdict = match shared.worlds.borrow().iter().any(|sandbox| sandbox.uid == uid) {
             true => Ok(()),

@@ -194,9 +194,16 @@ pub(crate) fn security(pod: &Value, container: &Value, profiles: &Path) -> Resul
             "RuntimeDefault" | "runtime/default" => AppArmor::RuntimeDefault,
             _ => AppArmor::Unsaid,
         },
+        has_strict_groups: shared.text("supplementalGroupsPolicy") == "Strict",
+        has_unmasked_proc: own.text("procMount") == "Unmasked",
+        selinux: selinux(either("seLinuxOptions")),
         read_only_root: own.at("readOnlyRootFilesystem") == true,
         ..ContainerSpec::default()
     })
+}
+
+pub(crate) fn selinux(options: &Value) -> Option<runtime::SeLinux> {
+    serde::Deserialize::deserialize(options).ok().filter(|label| *label != runtime::SeLinux::default())
 }
 
 /// Who goes first when the machine is out of memory, by quality of service.

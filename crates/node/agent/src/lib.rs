@@ -7,6 +7,7 @@ mod assignment;
 mod assignments;
 mod broken;
 pub mod caches;
+mod devices;
 mod environment;
 mod epoch;
 mod events;
@@ -26,6 +27,8 @@ mod pod;
 mod probes;
 mod protection;
 mod session;
+mod shutdown;
+mod sizes;
 mod sources;
 pub mod specs;
 mod start;
@@ -40,10 +43,11 @@ pub use logs::shipping::Collector;
 pub use masters::{Incoming, Masters, TonicMasters};
 pub use monitor::port::MetricsPort;
 pub use netd::Options as NetworkOptions;
-pub use node::{Machine, NodeOptions};
+pub use node::{HostOptions, Machine, NodeOptions};
 pub use podlife::Thresholds as ImageThresholds;
 pub use podlife::pressure::Threshold;
 pub use protection::Protection;
+pub use volumes::KUBELET_DIR;
 
 use assignment::Assignment;
 use objects::Timestamp;
@@ -67,6 +71,7 @@ const UP_MAX: usize = 1024;
 
 pub struct Options {
     pub node: NodeOptions,
+    pub host: HostOptions,
     /// host:port of each known master.
     pub addresses: Vec<String>,
     /// How they are reached.
@@ -130,6 +135,10 @@ pub(crate) struct Shared {
     /// The highest revision of the feed that every Ready worker is known to have applied.
     pub(crate) barrier_passed: watch::Sender<u64>,
     pub(crate) health: watch::Sender<Option<health::Outage>>,
+    pub(crate) features: watch::Sender<runtime::Features>,
+    pub(crate) devices: devices::Manager,
+    /// `Some` once the host is shutting down.
+    pub(crate) shutdown: watch::Sender<Option<shutdown::Progress>>,
     /// The resources that the node is short of.
     pub(crate) pressure: watch::Sender<Vec<podlife::pressure::Resource>>,
     pub(crate) volume_tasks: watch::Sender<Vec<pb::VolumeTask>>,
@@ -191,6 +200,10 @@ impl Shared {
     /// would be started a second time.
     async fn resume(self: &Arc<Self>) {
         self.refreshed().await;
+        // The runtime may have been down at the first check, so its features may be unknown.
+        if self.health.borrow().is_some() {
+            self.check_health().await;
+        }
         assignments::resume(self);
         self.resumed.send_replace(true);
     }
@@ -198,6 +211,8 @@ impl Shared {
     /// Asks the runtime how it is; the node's readiness follows.
     async fn check_health(&self) {
         self.set_health(self.options.runtime.healthy().await);
+        let features = self.options.runtime.features();
+        self.features.send_if_modified(|known| std::mem::replace(known, features.clone()) != features);
     }
 
     fn set_health(&self, told: Result<(), runtime::Error>) {
@@ -221,12 +236,15 @@ impl Shared {
     }
 }
 
-/// Runs the worker until `stop` turns true. Pods go on running without it.
+/// Runs the worker until `stop` turns true. Pods keep running without it, unless the host is shutting down.
 pub async fn run(options: Options, mut stop: watch::Receiver<bool>) {
     let (up, up_receiver) = mpsc::channel(UP_MAX);
     let shared = Arc::new(Shared {
         feed: Mutex::new(network::feed::Feed::load(&options.dir, options.keys.clone())),
+        devices: devices::Manager::load(&options),
         options,
+        features: watch::Sender::default(),
+        shutdown: watch::Sender::default(),
         worlds: watch::Sender::new(Arc::default()),
         unacked: Mutex::default(),
         unacked_changed: watch::Sender::new(0),
@@ -291,11 +309,17 @@ pub async fn run(options: Options, mut stop: watch::Receiver<bool>) {
             () = tasks::supervised(|| fence::keep(&shared, started_ms)) => {}
             () = tasks::supervised(|| volumes::provision::keep(&shared)) => {}
             () = tasks::supervised(|| protection::keep(&shared)) => {}
+            () = tasks::supervised(|| sizes::keep(&shared)) => {}
+            () = tasks::supervised(|| devices::keep(&shared)) => {}
         }
+    };
+    let stopped = async {
+        drop(stop.wait_for(|stop| *stop).await);
+        shutdown::stop_pods_if_host_stops(&shared).await;
     };
     tokio::select! {
         () = work => {}
         () = session::keep(&shared, up_receiver) => {}
-        _ = async { drop(stop.wait_for(|stop| *stop).await) } => {}
+        () = stopped => {}
     }
 }

@@ -1,8 +1,8 @@
 //! The Node object this worker reports: labels, capacity, addresses, conditions.
 
 use crate::Shared;
+use objects::features::Feature;
 use objects::needs::amounts;
-use objects::selector::Labels;
 use objects::{Timestamp, Value};
 use podlife::pressure::Resource;
 use serde_json::json;
@@ -22,6 +22,19 @@ pub struct NodeOptions {
     pub reserved_memory: i64,
     pub pods_max: i64,
     pub machine: Machine,
+}
+
+/// How a worker with real containers shares its host. The default turns everything off.
+#[derive(Clone, Debug, Default)]
+pub struct HostOptions {
+    /// The directory in which plugins expect a kubelet.
+    pub kubelet_dir: Option<std::path::PathBuf>,
+    /// The most processes and threads of one pod.
+    pub pod_pids: Option<i64>,
+    /// Process IDs that pods cannot use.
+    pub reserved_pids: i64,
+    /// The time in which all pods are stopped when the host shuts down.
+    pub shutdown_seconds: u32,
 }
 
 /// What a worker tells of the machine it runs on.
@@ -72,6 +85,10 @@ impl Machine {
 impl NodeOptions {
     pub(crate) fn addresses(&self) -> Vec<String> {
         std::iter::once(self.address.clone()).chain(self.secondary_address.map(|ip| ip.to_string())).collect()
+    }
+
+    pub(crate) fn cpu_for_pods_milli(&self) -> i64 {
+        (self.machine.n_cpus * 1000 - self.reserved_cpu_milli).max(0)
     }
 
     /// Bytes of memory that pods may have.
@@ -151,8 +168,23 @@ pub(crate) fn links(options: &crate::Options) -> Vec<String> {
     own.filter(|_| options.network.is_some()).filter_map(netd::network_of).map(|network| network.to_string()).collect()
 }
 
+/// The features that a pod with this runtime handler can use.
+pub(crate) fn features(runtime: &runtime::Features, handler: &str) -> Vec<Feature> {
+    let all = [
+        (Feature::PodResources, runtime.resizing),
+        (Feature::UserNamespaces, runtime.handler(handler).user_namespaces),
+        (Feature::ImageVolumes, runtime.image_volumes),
+        (Feature::RecursiveReadOnly, runtime.handler(handler).recursive_read_only),
+        (Feature::StrictGroups, runtime.strict_groups),
+        (Feature::SeLinux, runtime.selinux),
+        (Feature::StopSignal, runtime.stop_signals),
+    ];
+    let handlers = runtime.handlers.keys().filter(|name| !name.is_empty()).map(|name| Feature::Handler(name.clone()));
+    all.into_iter().filter(|(_, has)| *has).map(|(feature, _)| feature).chain(handlers).collect()
+}
+
 /// What this worker can do, for its hello.
-pub(crate) fn capabilities(options: &crate::Options) -> Vec<String> {
+pub(crate) fn capabilities(options: &crate::Options, runtime: &runtime::Features) -> Vec<String> {
     use objects::kinds::node as known;
     let network = options.network.as_ref();
     let all = [
@@ -169,13 +201,14 @@ pub(crate) fn capabilities(options: &crate::Options) -> Vec<String> {
             network.is_some_and(|network| network.ingress.http_port.max(network.ingress.https_port) > 0),
         ),
     ];
-    all.into_iter().filter(|(_, has)| *has).map(|(name, _)| name.to_string()).collect()
+    let of_runtime = features(runtime, "").into_iter().map(|feature| feature.capability().into_owned());
+    all.into_iter().filter(|(_, has)| *has).map(|(name, _)| name.to_string()).chain(of_runtime).collect()
 }
 
 /// What pods may have of the machine.
 pub(crate) fn allocatable(options: &NodeOptions) -> Value {
     json!({
-        "cpu": format!("{}m", (options.machine.n_cpus * 1000 - options.reserved_cpu_milli).max(0)),
+        "cpu": format!("{}m", options.cpu_for_pods_milli()),
         "memory": format!("{}Ki", options.memory_for_pods() / 1024),
         "ephemeral-storage": format!("{}Ki", options.machine.disk_bytes / 1024),
         "pods": options.pods_max.to_string(),
@@ -183,8 +216,14 @@ pub(crate) fn allocatable(options: &NodeOptions) -> Value {
 }
 
 /// The node that pods are admitted to, with the labels that the masters told, if they did.
-pub(crate) fn for_admission(options: &NodeOptions, labels: Option<Labels>) -> podlife::Node {
-    podlife::Node { name: options.name.clone(), allocatable: amounts(&allocatable(options)), labels }
+pub(crate) fn for_admission(shared: &Shared) -> podlife::Node {
+    let options = &shared.options.node;
+    let mut allocatable = amounts(&allocatable(options));
+    // A pod waits for a device that is unhealthy.
+    for (resource, inventory) in shared.devices.plugins.inventories.borrow().iter() {
+        allocatable.insert(resource.into(), inventory.all.len() as i64);
+    }
+    podlife::Node { name: options.name.clone(), allocatable, labels: shared.labels.lock().clone() }
 }
 
 /// The status with its conditions as of now.
@@ -198,6 +237,9 @@ pub(crate) fn status(shared: &Shared) -> Value {
             "lastHeartbeatTime": now.rfc3339(), "lastTransitionTime": now.rfc3339()})
     };
     let ready = match &unhealthy {
+        _ if shared.shutdown.borrow().is_some() => {
+            condition("Ready", false, "KubeletNotReady", "node is shutting down")
+        }
         Some(outage) if !outage.is_tolerated(now) => {
             condition("Ready", false, "KubeletNotReady", &format!("container runtime is down: {}", outage.why))
         }
@@ -256,6 +298,17 @@ pub(crate) fn status(shared: &Shared) -> Value {
     }
     if let Some(port) = shared.metrics_port.get() {
         status["daemonEndpoints"] = json!({"kubeletEndpoint": {"Port": port}});
+    }
+    crate::devices::describe(shared, &mut status);
+    let features = shared.features.borrow();
+    if !features.handlers.is_empty() {
+        let describe = |(name, handler): (&String, &runtime::Handler)| {
+            json!({"name": name, "features": {
+                "recursiveReadOnlyMounts": handler.recursive_read_only, "userNamespaces": handler.user_namespaces,
+            }})
+        };
+        status["runtimeHandlers"] = features.handlers.iter().map(describe).collect();
+        status["features"] = json!({"supplementalGroupsPolicy": features.strict_groups});
     }
     let images = shared.images.lock();
     if !images.is_empty() {

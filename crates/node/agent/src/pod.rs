@@ -9,6 +9,7 @@ use crate::{
     volumes::usage,
 };
 use objects::kinds::pod::OBSERVATION;
+use objects::resources::{Limits, sizes};
 use objects::{Timestamp, Value, ValueExt};
 use podlife::{Action, Answer, Failure, HookKind, Memory, Note, Observed, ProbeKind, Sandbox, State, Step, World};
 use protos::dispatch as pb;
@@ -72,9 +73,12 @@ pub(crate) struct Task<'a> {
     /// By image. A pull may take minutes, in which the pod must still be probed, and stopped.
     pub(crate) pulls: BTreeMap<String, Pull>,
     pub(crate) pulled: mpsc::Sender<(String, Result<(), String>)>,
+    /// The image volumes whose image is here, by name.
+    pub(crate) image_volumes: std::collections::BTreeSet<String>,
     /// What ended containers left to be read, by id.
     last_words: BTreeMap<String, String>,
     measured: mpsc::Sender<BTreeMap<String, i64>>,
+    is_step_due: bool,
     /// A look at the volumes is under way.
     measuring: bool,
     /// When volumes are to be brought up to date: at first too, as the last worker may have been killed
@@ -136,21 +140,27 @@ pub(crate) async fn live(shared: &Arc<Shared>, mut assigned: watch::Receiver<Ass
         stopped,
         pulls: BTreeMap::new(),
         pulled,
+        image_volumes: Default::default(),
         last_words: BTreeMap::new(),
         measured,
         measuring: false,
+        is_step_due: false,
         refresh_at: Some(shared.now()),
         left: Vec::new(),
         asked: JoinSet::new(),
         detaching: JoinSet::new(),
     };
     let (mut worlds, mut renewed) = (shared.worlds.subscribe(), shared.renewed.subscribe());
+    let mut shutdown = shared.shutdown.subscribe();
     loop {
         let seen: Vec<SandboxInfo> = own(&task.uid, &worlds.borrow_and_update()).cloned().collect();
         let world = task.world(&seen).await;
         let removed = task.assignment.removed;
         let address = &shared.options.node.address;
         task.memory.is_selected = task.is_selected();
+        task.memory.support = task.support();
+        task.memory.resize_pending = task.assignment.resize_pending.clone();
+        task.memory.halt = shutdown.borrow_and_update().map(|progress| progress.halt(&task.assignment.pod));
         if let Some(evicted) = &task.assignment.evicted {
             podlife::evict(&evicted.message, evicted.is_disruption, &mut task.memory);
         }
@@ -197,7 +207,7 @@ pub(crate) async fn live(shared: &Arc<Shared>, mut assigned: watch::Receiver<Ass
         let wake_at = step.wake.into_iter().chain(task.refresh_at).min();
         let wake_in = wake_at.map(|at| Duration::from_millis(at.since_ms(shared.now()).max(1) as u64));
         // What was done, or failed, is to be told: look again soon, even if the runtime shows no change.
-        let soon = acted.then_some(AGAIN);
+        let soon = (std::mem::take(&mut task.is_step_due) || acted).then_some(AGAIN);
         let wake_in = wake_in.into_iter().chain(soon).min();
         let timer = async {
             match wake_in {
@@ -213,6 +223,7 @@ pub(crate) async fn live(shared: &Arc<Shared>, mut assigned: watch::Receiver<Ass
             },
             () = news(&task.uid, &seen, &mut worlds) => Wake::World,
             () = timer => Wake::Timer,
+            _ = shutdown.changed() => Wake::Timer,
             _ = renewed.changed(), if needs_lease => Wake::Timer,
             Some(answered) = answered.recv() => Wake::Answered(answered),
             Some(hooked) = hooks.recv() => Wake::Hooked(hooked),
@@ -287,7 +298,9 @@ impl Task<'_> {
             let metadata = assignment.pod.at("metadata");
             (metadata.at("labels").clone(), metadata.at("annotations").clone())
         };
-        let referred = news.objects != self.assignment.objects || told(&news) != told(&self.assignment);
+        // A downward API volume can show the size of a container.
+        let is_resized = sizes(&news.pod) != sizes(&self.assignment.pod);
+        let referred = news.objects != self.assignment.objects || told(&news) != told(&self.assignment) || is_resized;
         self.forget_failures_of_other_images(&news);
         self.assignment = news;
         if referred {
@@ -519,7 +532,7 @@ impl Task<'_> {
         let runtime = self.shared.options.runtime.clone();
         match action {
             Action::StartSandbox { attempt } => {
-                let started = match self.sandbox_spec(attempt) {
+                let started = match self.prepare_sandbox().and_then(|()| self.sandbox_spec(attempt)) {
                     Ok(spec) => {
                         let pod =
                             runtime::host_logs::Pod { namespace: &spec.namespace, name: &spec.name, uid: &spec.uid };
@@ -548,6 +561,12 @@ impl Task<'_> {
             }
             Action::StopContainer { id, grace_s, .. } => {
                 self.stop(id, grace_s);
+                return false;
+            }
+            Action::Resize { containers } => {
+                self.resize(&containers, world).await;
+                // The runtime's list does not change, but the status does.
+                self.is_step_due = true;
                 return false;
             }
             Action::Detach => {
@@ -586,6 +605,18 @@ impl Task<'_> {
             }
         }
         true
+    }
+
+    async fn resize(&mut self, names: &[String], world: &World) {
+        let pod = &self.assignment.pod;
+        let limits =
+            |name: &String| Some((world.latest(name)?.id.clone(), Limits::of_container(pod, &self.container(name))));
+        let containers: Vec<_> = names.iter().filter_map(limits).collect();
+        let result = self.shared.options.runtime.resize(&self.uid, self.cgroup(), &containers).await;
+        let result = result.map_err(|error| error.to_string());
+        if let Some(note) = podlife::resize::resized((pod, world), names, result, &mut self.memory, self.shared.now()) {
+            self.tell(&note);
+        }
     }
 
     /// Carries a probe or a hook out beside the pod's life.

@@ -87,13 +87,14 @@ async fn hold(
 ) -> Result<(), tonic::Status> {
     let (sender, receiver) = mpsc::channel(64);
     let mut held = shared.options.rotation.as_ref().map(|rotation| rotation.held.clone());
+    let mut features = shared.features.subscribe();
     let hello = pb::Hello {
         trust_step: held.as_mut().map_or(0, |held| *held.borrow_and_update()),
         boot_id: shared.options.boot_id.clone(),
         node: node::node(shared).to_string().into(),
         epoch: shared.newest.lock().0,
         session,
-        capabilities: node::capabilities(&shared.options),
+        capabilities: node::capabilities(&shared.options, &features.borrow_and_update()),
         links: node::links(&shared.options),
     };
     let closed = |_| tonic::Status::unavailable("the session closed");
@@ -115,6 +116,7 @@ async fn hold(
     let mut unacked = shared.unacked_changed.subscribe();
     let mut health = shared.health.subscribe();
     let mut pressure = shared.pressure.subscribe();
+    let (mut devices, mut shutdown) = (shared.devices.plugins.inventories.subscribe(), shared.shutdown.subscribe());
     shared.volume_tasks.send_replace(Vec::new());
     let mut resumed = shared.resumed.subscribe();
     let (mut applied, mut has_feed) = (shared.network_applied.subscribe(), false);
@@ -129,6 +131,8 @@ async fn hold(
             _ = resumed.changed() => {}
             // The next session uses the new certificate, and reports its step.
             Some(()) = async { held.as_mut()?.changed().await.ok() } => return Ok(()),
+            // The next hello has the new capabilities.
+            _ = features.changed() => return Ok(()),
             message = incoming.next(), if is_ready => match message {
                 None => return Ok(()),
                 Some(message) => {
@@ -160,6 +164,12 @@ async fn hold(
                 sender.send(from(node_status(shared))).await.map_err(closed)?;
             }
             _ = pressure.changed() => {
+                sender.send(from(node_status(shared))).await.map_err(closed)?;
+            }
+            _ = devices.changed() => {
+                sender.send(from(node_status(shared))).await.map_err(closed)?;
+            }
+            _ = shutdown.changed() => {
                 sender.send(from(node_status(shared))).await.map_err(closed)?;
             }
             _ = unacked.changed() => {

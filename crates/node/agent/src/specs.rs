@@ -5,7 +5,9 @@ use crate::environment;
 use crate::network::{names, resolver};
 use crate::paths::log_file;
 use crate::sources::{Missing, Sources};
-use objects::{Quantity, Value, ValueExt};
+use objects::resources::Limits;
+use objects::{Value, ValueExt};
+use runtime::cgroup_tree::{Qos, Settings};
 use runtime::{ContainerSpec, Dns, SandboxSpec};
 use std::path::{Path, PathBuf};
 
@@ -27,6 +29,14 @@ pub(crate) fn sandbox(pod: &Value, attempt: u32, log_dir: PathBuf, dns: Dns) -> 
         log_dir,
         dns,
         sysctls: pod.items("spec.securityContext.sysctls").iter().map(sysctl).collect(),
+        qos: match objects::kinds::pod::qos_class(pod.at("spec")) {
+            "Guaranteed" => Qos::Guaranteed,
+            "BestEffort" => Qos::BestEffort,
+            _ => Qos::Burstable,
+        },
+        cgroup: Settings { limits: Limits::of_pod(pod), pids: None },
+        selinux: environment::selinux(pod.at("spec.securityContext.seLinuxOptions")),
+        ..SandboxSpec::default()
     })
 }
 
@@ -48,7 +58,6 @@ pub(crate) fn container(
     let mut words = |field: &str| -> Result<Vec<String>, Missing> {
         container.items(field).iter().map(|word| scope.expand(word.as_str().unwrap_or(""))).collect()
     };
-    let amount = |path: &str| Quantity::parse(container.text(path));
     Ok(ContainerSpec {
         name: name.into(),
         attempt,
@@ -57,9 +66,8 @@ pub(crate) fn container(
         args: words("args")?,
         working_dir: container.text("workingDir").into(),
         log_file: log_file(name, attempt),
-        cpu_request_milli: amount("resources.requests.cpu").map(Quantity::milli),
-        cpu_limit_milli: amount("resources.limits.cpu").map(Quantity::milli),
-        memory_limit: amount("resources.limits.memory").map(Quantity::value),
+        limits: Limits::of_container(pod, container),
+        stop_signal: objects::signal::number(container.text("lifecycle.stopSignal")),
         oom_score_adj: environment::oom_score(pod, container, host.memory_bytes),
         tty: container.at("tty") == true,
         stdin: container.at("stdin") == true,

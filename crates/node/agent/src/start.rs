@@ -5,15 +5,83 @@ use crate::pod::{Refused, Task};
 use crate::sources::{Missing, Sources};
 use crate::volumes::Place;
 use crate::{environment, last_words, network::names, node, specs, volumes, volumes::claims};
+use objects::features::Feature;
+use objects::resources::Limits;
 use objects::{Value, ValueExt};
 use podlife::World;
+use runtime::cgroup_tree::Settings;
 use runtime::{Mount, SandboxSpec};
+use std::collections::BTreeSet;
 use std::path::Path;
 
+/// The host IDs of user namespaces. Neither /etc/subuid nor systemd uses this range by default.
+const HOST_IDS: std::ops::Range<u32> = 0x7000_0000..0x7ffe_0000;
+
 impl Task<'_> {
+    /// The handler of the pod's RuntimeClass, or the default one. `None` if the class does not exist.
+    fn handler(&self) -> Option<&str> {
+        if self.assignment.pod.text("spec.runtimeClassName").is_empty() {
+            return Some("");
+        }
+        let class = self.assignment.objects.iter().find(|object| object.text("kind") == "RuntimeClass");
+        class.map(|class| class.text("handler"))
+    }
+
+    pub(crate) fn support(&self) -> podlife::Support {
+        let features = self.shared.features.borrow();
+        let recursive_read_only = features.handler(self.handler().unwrap_or("")).recursive_read_only;
+        podlife::Support { resizing: features.resizing, recursive_read_only }
+    }
+
+    /// A runtime ignores a field that it does not know, so a pod must not reach a runtime that lacks one of its features.
+    fn check_features(&self, handler: &str) -> Result<(), String> {
+        let supported = node::features(&self.shared.features.borrow(), handler);
+        let mut needed = objects::features::of_spec(&self.assignment.pod);
+        needed.extend((!handler.is_empty()).then(|| Feature::Handler(handler.into())));
+        match needed.iter().find(|feature| !supported.contains(feature)) {
+            Some(feature) => Err(format!("this node does not support {feature}")),
+            None => Ok(()),
+        }
+    }
+
+    /// Checks that the node can run the pod, and allocates the IDs of its user namespace.
+    pub(crate) fn prepare_sandbox(&mut self) -> Result<(), String> {
+        let class = self.assignment.pod.text("spec.runtimeClassName");
+        self.check_features(self.handler().ok_or_else(|| format!("RuntimeClass {class:?} not found"))?)?;
+        if self.assignment.pod.at("spec.hostUsers") != false || self.assignment.allocations.first_host_id.is_some() {
+            return Ok(());
+        }
+        self.assignment.allocations = self.shared.allocate(&self.uid, |own, others| {
+            let taken: BTreeSet<u32> = others.iter().filter_map(|other| other.first_host_id).collect();
+            own.first_host_id = HOST_IDS.step_by(runtime::USER_IDS as usize).find(|first| !taken.contains(first));
+        });
+        self.assignment.allocations.first_host_id.map(drop).ok_or_else(|| "no range of user IDs is free".into())
+    }
+
+    pub(crate) fn cgroup(&self) -> Settings {
+        Settings { limits: Limits::of_pod(&self.assignment.pod), pids: self.shared.options.host.pod_pids }
+    }
+
     /// Why there can be none is told where one is asked for.
     pub(crate) fn sandbox_spec(&self, attempt: u32) -> Result<SandboxSpec, String> {
-        specs::sandbox(&self.assignment.pod, attempt, log_dir(self.shared, &self.uid), self.dns())
+        Ok(SandboxSpec {
+            cgroup: self.cgroup(),
+            handler: self.handler().unwrap_or("").into(),
+            first_host_id: self.assignment.allocations.first_host_id,
+            ..specs::sandbox(&self.assignment.pod, attempt, log_dir(self.shared, &self.uid), self.dns())?
+        })
+    }
+
+    /// Gets the images of the pod's image volumes.
+    async fn volume_images(&mut self, container: &str) -> Result<(), Refused> {
+        let volumes = self.assignment.pod.items("spec.volumes").iter().filter(|volume| !volume.at("image").is_null());
+        for volume in volumes.cloned().collect::<Vec<_>>() {
+            if !self.image_volumes.contains(volume.text("name")) {
+                self.image(container, volume.text("image.reference"), volume.text("image.pullPolicy")).await?;
+                self.image_volumes.insert(volume.text("name").into());
+            }
+        }
+        Ok(())
     }
 
     fn dns(&self) -> runtime::Dns {
@@ -31,6 +99,7 @@ impl Task<'_> {
             can_mount_memory: nix::unistd::geteuid().is_root(),
             node_memory: options.node.memory_for_pods(),
             now: self.shared.now(),
+            kubelet_dir: options.host.kubelet_dir.clone(),
         }
     }
 
@@ -52,6 +121,10 @@ impl Task<'_> {
         let dir = self.volumes();
         let log = log_dir(self.shared, &self.uid).join(log_file(name, attempt));
         let mut mounts = volumes::mounts(sources, container, &self.place(&dir))?;
+        let support = self.support();
+        for (mount, asked) in mounts.iter_mut().zip(container.items("volumeMounts")) {
+            mount.is_recursive = support.is_recursive(asked);
+        }
         mounts.extend(names::hosts(&self.assignment.pod, container, &dir, crate::sources::primary(sources.pod_ip))?);
         let words = last_words::mount(container, &log);
         mounts.extend(words.map_err(|error| format!("failed to create the termination message file: {error}"))?);
@@ -69,6 +142,8 @@ impl Task<'_> {
         let node = &self.shared.options.node;
         let (address, allocatable) = (node.addresses().join(","), node::allocatable(node));
         let config = |message: String| ("CreateContainerConfigError", message);
+        // An ephemeral container can need a feature that its pod did not.
+        self.check_features(self.handler().unwrap_or("")).map_err(config)?;
         let sources =
             Sources { assignment: &self.assignment, host_ip: &address, pod_ip: &ip, allocatable: &allocatable };
         let (namespace, links) =
@@ -85,6 +160,7 @@ impl Task<'_> {
         let profiles = self.shared.options.dir.join("seccomp");
         let host = specs::Host { seccomp_profiles: &profiles, memory_bytes: node.machine.memory_bytes };
         let mut spec = specs::container(&self.assignment.pod, &container, attempt, env, &host).map_err(config)?;
+        self.volume_images(name).await?;
         self.image(name, &image, container.text("imagePullPolicy")).await?;
         if environment::must_not_be_root(&self.assignment.pod, &container) && spec.run_as_user.is_none() {
             let user = self.inspect(&image).await?.unwrap_or_default().user;
@@ -101,6 +177,9 @@ impl Task<'_> {
         let target = world.latest(container.text("targetContainerName"));
         let running = target.filter(|target| matches!(target.state, podlife::State::Running { .. }));
         (spec.mounts, spec.process_namespace_of) = (mounts, running.map(|target| target.id.clone()));
+        for grant in self.devices(&container).await.map_err(config)? {
+            crate::devices::add_to(&mut spec, grant);
+        }
         let pod = self.sandbox_spec(sandbox.attempt).map_err(config)?;
         if !crate::fence::may_start(self.shared, &self.assignment) {
             return Err(config("the pod's lease has expired".into()));

@@ -211,6 +211,7 @@ impl Workers {
         let wires = Wires { cluster: self.cluster.clone(), worker, life: life.clone() };
         let weak = self.cluster.clone();
         let options = agent::Options {
+            host: agent::HostOptions::default(),
             rotation: None,
             session_thread: None,
             node,

@@ -27,7 +27,11 @@ pub(crate) struct Place<'a> {
     /// Bytes of memory that pods may have on this node.
     pub(crate) node_memory: i64,
     pub(crate) now: Timestamp,
+    pub(crate) kubelet_dir: Option<PathBuf>,
 }
+
+/// Where the manifests of plugins expect the kubelet.
+pub const KUBELET_DIR: &str = "/var/lib/kubelet";
 
 /// What fsGroup adds to what a group may do with folders that it may write to.
 const GROUP_WRITES: u32 = 0o2770;
@@ -212,6 +216,19 @@ pub(crate) fn host_path(spec: &Value) -> Result<PathBuf, Missing> {
     }
 }
 
+/// A `hostPath` that names a plugin directory of the kubelet leads to this worker's, wherever that is.
+fn relocated(spec: &Value, place: &Place) -> Value {
+    let mut spec = spec.clone();
+    if let Some(own) = &place.kubelet_dir
+        && let Ok(below) = Path::new(spec.text("path")).strip_prefix(KUBELET_DIR)
+        && (below.starts_with(plugins::DEVICE_PLUGINS) || below.starts_with(plugins::REGISTRY))
+    {
+        let path = own.join(below).display().to_string();
+        spec.set("path", path);
+    }
+    spec
+}
+
 /// What a volume stands for: the name of its source, and the source.
 fn source(volume: &Value) -> Option<(&str, &Value)> {
     let mut fields = volume.as_object().into_iter().flatten();
@@ -219,7 +236,7 @@ fn source(volume: &Value) -> Option<(&str, &Value)> {
 }
 
 fn is_from_objects(source: &str) -> bool {
-    !["hostPath", "emptyDir"].contains(&source) && !claims::SOURCES.contains(&source)
+    !["hostPath", "emptyDir", "image"].contains(&source) && !claims::SOURCES.contains(&source)
 }
 
 /// Brings the volumes that are made from objects, and are there, up to date; returns why some stay as they
@@ -251,7 +268,17 @@ pub(crate) fn mounts(sources: &Sources, container: &Value, place: &Place) -> Res
         let Some((source, spec)) = source(volume) else { return Err(format!("volume {name:?} has no source")) };
         let own = place.dir.join(name);
         let host = match source {
-            "hostPath" => host_path(spec)?,
+            "hostPath" => host_path(&relocated(spec, place))?,
+            "image" => {
+                let image = Some((spec.text("reference").into(), mount.text("subPath").into()));
+                mounts.push(Mount {
+                    container: mount.text("mountPath").into(),
+                    read_only: true,
+                    image,
+                    ..Mount::default()
+                });
+                continue;
+            }
             "emptyDir" => {
                 empty_dir(pod, spec, &own, place).map_err(|error| format!("failed to create a volume: {error}"))?;
                 own
@@ -282,10 +309,18 @@ pub(crate) fn mounts(sources: &Sources, container: &Value, place: &Place) -> Res
             "Bidirectional" => Propagation::Bidirectional,
             _ => Propagation::Private,
         };
+        let may_relabel = source == "emptyDir" || is_from_objects(source);
         if read_only && is_own {
             closed.push(mounts.len());
         }
-        mounts.push(Mount { host, container: mount.text("mountPath").into(), read_only, propagation });
+        mounts.push(Mount {
+            host,
+            container: mount.text("mountPath").into(),
+            read_only,
+            propagation,
+            may_relabel,
+            ..Mount::default()
+        });
     }
     make_mount_points(&mounts, &closed)
         .map_err(|error| format!("failed to create the mount point of a nested volume: {error}"))?;
@@ -321,7 +356,7 @@ fn make_mount_points(mounts: &[Mount], closed: &[usize]) -> io::Result<()> {
         };
         if closed.binary_search(outer).is_ok() {
             let below = path.strip_prefix(above).map_err(io::Error::other)?;
-            sub_path::create_mount_point(&mounts[*outer].host, below, !inner.host.is_dir())?;
+            sub_path::create_mount_point(&mounts[*outer].host, below, !inner.host.is_dir() && inner.image.is_none())?;
         }
     }
     Ok(())
@@ -360,7 +395,8 @@ mod tests {
         let pod = json!({"metadata": {"name": "p"}, "spec": {"volumes": [{"name": "m", "configMap": {"name": "m"}}]}});
         let map = |value: &str| json!({"kind": "ConfigMap", "metadata": {"name": "m"}, "data": {"k": value}});
         let assignment = |objects: Vec<Value>| Assignment { pod: pod.clone(), objects, ..Assignment::default() };
-        let place = Place { dir: dir.path(), can_mount_memory: false, node_memory: 0, now: Timestamp(0) };
+        let place =
+            Place { dir: dir.path(), can_mount_memory: false, node_memory: 0, now: Timestamp(0), kubelet_dir: None };
         let container = json!({"volumeMounts": [
             {"name": "m", "mountPath": "/all"}, {"name": "m", "mountPath": "/one", "subPath": "k"}]});
         let with = |assignment: &Assignment, then: &dyn Fn(&Sources)| {
@@ -473,7 +509,8 @@ mod tests {
         let assignment = Assignment { pod, objects, ..Assignment::default() };
         let sources = Sources { assignment: &assignment, host_ip: "h", pod_ip: "i", allocatable: &Value::Null };
         let volumes = dir.path().join("volumes");
-        let place = Place { dir: &volumes, can_mount_memory: true, node_memory: 1 << 30, now: Timestamp(0) };
+        let place =
+            Place { dir: &volumes, can_mount_memory: true, node_memory: 1 << 30, now: Timestamp(0), kubelet_dir: None };
         let container = json!({"volumeMounts": [{"name": "s", "mountPath": "/s"}, {"name": "e", "mountPath": "/e"}]});
         // Twice: a worker that comes back finds what it mounted.
         for _ in 0..2 {
