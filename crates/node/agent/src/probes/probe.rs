@@ -29,7 +29,10 @@ pub(crate) async fn ask(runtime: &dyn Runtime, container: &Value, id: &str, kind
     let seconds = probe.at("timeoutSeconds").as_u64().unwrap_or(1).max(1);
     let timeout = Duration::from_secs(seconds);
     if !probe.at("exec").is_null() {
-        return exec(runtime, id, probe.items("exec.command"), timeout).await;
+        return match expanded(container, probe.items("exec.command")) {
+            Ok(command) => exec(runtime, id, &command, timeout).await,
+            Err(why) => Answer::Failed(why),
+        };
     }
     let asked = async {
         if let grpc @ Value::Object(_) = probe.at("grpc") {
@@ -46,6 +49,13 @@ pub(crate) async fn ask(runtime: &dyn Runtime, container: &Value, id: &str, kind
         Ok(answer) => answer.unwrap_or_else(Answer::Failed),
         Err(_) => Answer::Failed(format!("no response within {seconds} s")),
     }
+}
+
+/// As with the kubelet, `$(NAME)` in a probe stands for the `value` in the container's `env`.
+fn expanded(container: &Value, command: &[Value]) -> Result<Vec<Value>, String> {
+    let variable = |variable: &Value| (variable.text("name").into(), variable.text("value").into());
+    let mut scope = crate::environment::Scope::of(&container.items("env").iter().map(variable).collect::<Vec<_>>());
+    command.iter().map(|word| scope.expand(word.as_str().unwrap_or("")).map(Value::from)).collect()
 }
 
 /// Runs a command in a container: its exit code, and the beginning of what it said.
@@ -84,5 +94,17 @@ async fn http(container: &Value, get: &Value, pod_ip: &str) -> Result<Answer, St
         200..=299 => Ok(Answer::Passed),
         300..=399 => Ok(Answer::Warned("Probe terminated redirects".into())),
         code => Err(format!("HTTP probe failed with statuscode: {code}")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn variables_are_expanded_in_the_command() {
+        let container = objects::json!({"env": [{"name": "PORT", "value": "80"}]});
+        let command = ["-p$(PORT)", "$$(PORT)", "$(hostname)"].map(Value::from);
+        assert_eq!(expanded(&container, &command).unwrap(), ["-p80", "$(PORT)", "$(hostname)"]);
     }
 }
