@@ -40,6 +40,14 @@ pub(crate) fn fs_group(pod: &Value) -> Option<u32> {
     pod.at("spec.securityContext.fsGroup").as_u64().and_then(|group| u32::try_from(group).ok())
 }
 
+/// The user that all containers of a pod are set to run as.
+fn common_user(pod: &Value) -> Option<u32> {
+    let user = |owner: &Value| mode_of(owner, "securityContext.runAsUser");
+    let mut users = objects::resources::containers(pod).map(|container| user(container).or(user(pod.at("spec"))));
+    let first = users.next()??;
+    users.all(|user| user == Some(first)).then_some(first)
+}
+
 fn mode_of(object: &Value, field: &str) -> Option<u32> {
     object.at(field).as_u64().and_then(|mode| u32::try_from(mode).ok())
 }
@@ -60,6 +68,7 @@ fn files(sources: &Sources, source: &str, spec: &Value, mode: u32) -> Result<Vec
         path: item.text("path").into(),
         bytes,
         mode: mode_of(item, "mode").unwrap_or(mode),
+        owner: None,
     };
     match source {
         "configMap" | "secret" => {
@@ -75,7 +84,7 @@ fn files(sources: &Sources, source: &str, spec: &Value, mode: u32) -> Result<Vec
             };
             let all = entries(object);
             if spec.items("items").is_empty() {
-                return Ok(all.into_iter().map(|(path, bytes)| File { path, bytes, mode }).collect());
+                return Ok(all.into_iter().map(|(path, bytes)| File { path, bytes, mode, owner: None }).collect());
             }
             let (mut chosen, mut n_bytes) = (Vec::new(), 0);
             for item in spec.items("items") {
@@ -106,7 +115,13 @@ fn files(sources: &Sources, source: &str, spec: &Value, mode: u32) -> Result<Vec
         "serviceAccountToken" => {
             let token = sources.find(objects::token::ASSIGNED_KIND, &objects::token::assigned_name(spec));
             let token = token.ok_or("no token was issued; the pod's ServiceAccount must exist")?;
-            Ok(vec![file(spec, token.text("token").into())])
+            let (pod, mut file) = (&sources.assignment.pod, file(spec, token.text("token").into()));
+            // As with the kubelet, only the pod's user and group can read the token, if the pod names them.
+            file.owner = common_user(pod);
+            if file.owner.is_some() || fs_group(pod).is_some() {
+                file.mode = 0o600;
+            }
+            Ok(vec![file])
         }
         "projected" => {
             let (mut all, mut n_bytes) = (Vec::new(), 0);
@@ -382,7 +397,7 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     fn file(path: &str, text: &str, mode: u32) -> File {
-        File { path: path.into(), bytes: text.as_bytes().to_vec(), mode }
+        File { path: path.into(), bytes: text.as_bytes().to_vec(), mode, owner: None }
     }
 
     fn mode(path: &Path) -> u32 {
@@ -526,5 +541,14 @@ mod tests {
         remove(&volumes).unwrap();
         let mounts = std::fs::read_to_string("/proc/self/mounts").unwrap();
         assert!(!volumes.exists() && !mounts.contains(&volumes.display().to_string()));
+    }
+
+    #[test]
+    fn a_token_belongs_to_the_user_of_all_containers() {
+        let user = |second: Value| {
+            let containers = json!([{}, {"securityContext": {"runAsUser": second}}]);
+            common_user(&json!({"spec": {"securityContext": {"runAsUser": 5}, "containers": containers}}))
+        };
+        assert_eq!([user(Value::Null), user(json!(5)), user(json!(6))], [Some(5), Some(5), None]);
     }
 }

@@ -24,17 +24,19 @@ pub(crate) struct File {
     pub(crate) path: String,
     pub(crate) bytes: Vec<u8>,
     pub(crate) mode: u32,
+    /// The user that owns it, if that is not the worker.
+    pub(crate) owner: Option<u32>,
 }
 
-/// What is to be in a generation, by path: bytes and mode. Of two files with one path the later counts.
-type Wanted<'a> = BTreeMap<PathBuf, (&'a [u8], u32)>;
+/// What is to be in a generation, by path: bytes, mode and owner. Of two files with one path the later counts.
+type Wanted<'a> = BTreeMap<PathBuf, (&'a [u8], u32, Option<u32>)>;
 
 fn wanted(files: &[File], group: Option<u32>) -> Wanted<'_> {
     let plain = |path: &str| -> PathBuf {
         Path::new(path).components().filter(|part| matches!(part, Component::Normal(_))).collect()
     };
     let mode = |file: &File| file.mode | group.map_or(0, |_| GROUP_READS);
-    files.iter().map(|file| (plain(&file.path), (file.bytes.as_slice(), mode(file)))).collect()
+    files.iter().map(|file| (plain(&file.path), (file.bytes.as_slice(), mode(file), file.owner))).collect()
 }
 
 /// Sets a folder's mode, and hands it to a group with more rights.
@@ -82,10 +84,12 @@ fn holds(generation: &Path, wanted: &Wanted, group: Option<u32>) -> io::Result<b
     if !generation.is_dir() || files_below(generation)? != wanted.keys().cloned().collect() {
         return Ok(false);
     }
-    for (path, (bytes, mode)) in wanted {
+    for (path, (bytes, mode, owner)) in wanted {
         let path = generation.join(path);
         let meta = path.metadata()?;
-        let same = meta.mode() & 0o777 == *mode && group.is_none_or(|group| meta.gid() == group);
+        let same = meta.mode() & 0o777 == *mode
+            && group.is_none_or(|group| meta.gid() == group)
+            && owner.is_none_or(|owner| meta.uid() == owner);
         if !same || std::fs::read(&path)? != *bytes {
             return Ok(false);
         }
@@ -95,7 +99,7 @@ fn holds(generation: &Path, wanted: &Wanted, group: Option<u32>) -> io::Result<b
 
 fn write(generation: &Path, wanted: &Wanted, group: Option<u32>) -> io::Result<()> {
     give_to_readers(generation, group)?;
-    for (path, (bytes, mode)) in wanted {
+    for (path, (bytes, mode, owner)) in wanted {
         let mut folder = generation.to_path_buf();
         for part in path.parent().into_iter().flat_map(Path::components) {
             folder.push(part);
@@ -105,6 +109,9 @@ fn write(generation: &Path, wanted: &Wanted, group: Option<u32>) -> io::Result<(
             }
         }
         replace_as(&generation.join(path), bytes, Owned { mode: *mode, group })?;
+        if owner.is_some() {
+            chown(generation.join(path), *owner, None)?;
+        }
     }
     Ok(())
 }
@@ -188,7 +195,7 @@ mod tests {
     const NOW: Timestamp = Timestamp(0);
 
     fn file(path: &str, text: &str, mode: u32) -> File {
-        File { path: path.into(), bytes: text.as_bytes().to_vec(), mode }
+        File { path: path.into(), bytes: text.as_bytes().to_vec(), mode, owner: None }
     }
 
     fn names(dir: &Path) -> Vec<String> {
