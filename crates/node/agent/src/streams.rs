@@ -58,9 +58,10 @@ fn is_waiting(shared: &Shared, open: &pb::OpenStream) -> bool {
     lists.into_iter().flatten().any(|one| one.text("name") == open.container && !one.at("state.waiting").is_null())
 }
 
-fn has_exited(sandbox: &runtime::SandboxInfo, container: &str) -> bool {
+/// Whether the container has exited, or has not started in this sandbox.
+fn is_idle(sandbox: &runtime::SandboxInfo, container: &str) -> bool {
     let newest = sandbox.containers.iter().filter(|one| one.name == container).max_by_key(|one| one.attempt);
-    newest.is_some_and(|one| matches!(one.state, runtime::ContainerState::Exited { .. }))
+    newest.is_none_or(|one| matches!(one.state, runtime::ContainerState::Exited { .. }))
 }
 
 async fn log(
@@ -85,11 +86,16 @@ async fn log(
     let sandbox = worlds.iter().filter(|sandbox| sandbox.uid == open.pod_uid).max_by_key(|sandbox| sandbox.attempt);
     let attempts = sandbox.into_iter().flat_map(|s| &s.containers).filter(|c| c.name == open.container);
     let mut attempts: Vec<u32> = attempts.map(|container| container.attempt).collect();
+    // The containers of an earlier sandbox are gone, as after a reboot, but their logs are not.
+    let files = std::fs::read_dir(crate::paths::log_dir(shared, &open.pod_uid).join(&open.container));
+    let names = files.into_iter().flatten().flatten().filter_map(|file| file.file_name().into_string().ok());
+    attempts.extend(names.filter_map(|name| name.strip_suffix(".log")?.parse::<u32>().ok()));
     attempts.sort_unstable();
+    attempts.dedup();
     let attempt = match previous {
         false => attempts.last(),
         // While a container waits to be restarted, its last state is its newest attempt.
-        true if is_waiting(shared, open) && sandbox.is_some_and(|sandbox| has_exited(sandbox, &open.container)) => {
+        true if is_waiting(shared, open) && sandbox.is_none_or(|sandbox| is_idle(sandbox, &open.container)) => {
             attempts.last()
         }
         true => attempts.iter().rev().nth(1),
