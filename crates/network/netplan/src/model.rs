@@ -40,6 +40,8 @@ pub struct Settings {
     pub service_cidrs: Vec<IpNet>,
     pub dns: Option<IpAddr>,
     pub always_vxlan: bool,
+    #[serde(skip_serializing_if = "objects::network::StubDomains::is_empty")]
+    pub stub_domains: objects::network::StubDomains,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

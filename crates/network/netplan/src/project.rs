@@ -27,6 +27,7 @@ pub fn settings(settings: &network::Settings, has_services: bool) -> model::Sett
         service_cidrs: if has_services { settings.routed_cidrs() } else { Vec::new() },
         dns: settings.dns_address().filter(|_| has_services),
         always_vxlan: settings.always_vxlan,
+        stub_domains: settings.stub_domains.clone(),
     }
 }
 

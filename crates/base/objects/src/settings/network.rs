@@ -4,7 +4,8 @@ use crate::kinds::service_cidr;
 use crate::strategy::Objects;
 use crate::{FieldErrors, Key, Value, ValueExt, json, registry};
 use ipnet::IpNet;
-use std::net::IpAddr;
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
 use std::ops::RangeInclusive;
 
 pub const NAMESPACE: &str = "kube-system";
@@ -14,6 +15,7 @@ pub const SERVICE_CIDRS: &str = "serviceCIDRs";
 pub const NODE_PORT_RANGE: &str = "nodePortRange";
 pub const LOAD_BALANCER_POOL: &str = "loadBalancerPool";
 pub const ENCAPSULATION: &str = "encapsulation";
+pub const STUB_DOMAINS: &str = "stubDomains";
 
 pub const CLUSTER_DOMAIN: &str = "cluster.local";
 /// The Service that leads to the masters, as (namespace, name).
@@ -54,7 +56,11 @@ pub struct Settings {
     pub load_balancer_pool: Vec<AddressRange>,
     /// Use VXLAN even between workers that share a link.
     pub always_vxlan: bool,
+    pub stub_domains: StubDomains,
 }
+
+/// The DNS servers for the names at and below each domain, which is in lower case and has no trailing dot.
+pub type StubDomains = BTreeMap<String, Vec<SocketAddr>>;
 
 fn number(address: IpAddr) -> u128 {
     match address {
@@ -188,6 +194,34 @@ fn pool(text: &str, used: &[IpNet]) -> Result<Vec<AddressRange>, String> {
     list(text).map(parse).collect()
 }
 
+/// The format is that of kube-dns.
+fn stub_domains(text: &str) -> Result<StubDomains, String> {
+    const DOMAINS_MAX: usize = 256;
+    if text.trim().is_empty() {
+        return Ok(StubDomains::new());
+    }
+    let listed: BTreeMap<String, Vec<String>> = serde_json::from_str(text)
+        .map_err(|_| r#"must be JSON that maps domains to servers, such as {"corp.example": ["10.0.0.53"]}"#)?;
+    if listed.len() > DOMAINS_MAX {
+        return Err(format!("must have at most {DOMAINS_MAX} domains"));
+    }
+    let server = |text: &String| {
+        let address = text.parse().or_else(|_| text.parse().map(|ip: IpAddr| SocketAddr::new(ip, 53)));
+        address.map_err(|_| format!("the server {text:?} must be an IP address, with an optional port"))
+    };
+    let stub = |(domain, servers): (&String, &Vec<String>)| {
+        let name = domain.trim_end_matches('.').to_lowercase();
+        if !crate::validate::is_dns_subdomain(&name) || format!(".{name}").ends_with(&format!(".{CLUSTER_DOMAIN}")) {
+            return Err(format!("{domain:?} must be a domain name outside {CLUSTER_DOMAIN}"));
+        }
+        if !(1..=3).contains(&servers.len()) {
+            return Err(format!("{domain:?} must have one to three servers"));
+        }
+        Ok((name, servers.iter().map(server).collect::<Result<_, String>>()?))
+    };
+    listed.iter().map(stub).collect()
+}
+
 impl Settings {
     /// Reads the ConfigMap's `data`. An invalid value is reported in `errors` and replaced by its default.
     pub fn parse(data: &Value, errors: &mut FieldErrors) -> Settings {
@@ -211,7 +245,19 @@ impl Settings {
             invalid(ENCAPSULATION, "must be \"auto\" or \"vxlan\"".into());
         }
         let always_vxlan = data.text(ENCAPSULATION) == "vxlan";
-        Settings { pod_cidrs, service_cidrs, added_ranges: Vec::new(), node_ports, load_balancer_pool, always_vxlan }
+        let stub_domains = stub_domains(data.text(STUB_DOMAINS)).unwrap_or_else(|why| {
+            invalid(STUB_DOMAINS, why);
+            StubDomains::new()
+        });
+        Settings {
+            pod_cidrs,
+            service_cidrs,
+            added_ranges: Vec::new(),
+            node_ports,
+            load_balancer_pool,
+            always_vxlan,
+            stub_domains,
+        }
     }
 
     /// The stored settings; the defaults while the ConfigMap does not exist.
@@ -336,6 +382,15 @@ mod tests {
             (ENCAPSULATION, "gre"),
         ] {
             assert_eq!(parse(json!({POD_CIDRS: "10.244.0.0/16", key: value})).1, [format!("data[{key}]")], "{value}");
+        }
+    }
+
+    #[test]
+    fn stub_domains_have_servers_and_lie_outside_the_cluster() {
+        let parsed = stub_domains(r#"{"Corp.Example.": ["10.0.0.53", "[fd00::1]:5353"]}"#).unwrap();
+        assert_eq!(format!("{parsed:?}"), r#"{"corp.example": [10.0.0.53:53, [fd00::1]:5353]}"#);
+        for bad in ["corp", r#"{"a": []}"#, r#"{"a": ["ns.example"]}"#, r#"{"svc.cluster.local": ["10.0.0.1"]}"#] {
+            assert!(stub_domains(bad).is_err(), "{bad}");
         }
     }
 }

@@ -2,8 +2,11 @@
 
 use super::respond::PAYLOAD_BYTES_MAX;
 use super::{read_message, write_message};
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
 use hickory_proto::op::{Edns, Message, MessageType, Query, ResponseCode};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
+use objects::network::StubDomains;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::io;
@@ -13,11 +16,13 @@ use std::time::{Duration, Instant};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// Queries that wait for an upstream server; each has a socket. Further ones get SERVFAIL.
+/// Queries that wait for an upstream server; each attempt has a socket. Further ones get SERVFAIL.
 const IN_FLIGHT_MAX: usize = 512;
-/// Three servers are tried within the five seconds that a client waits by default.
-const UPSTREAMS_MAX: usize = 3;
-const UPSTREAM_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// A query is sent this often, to the servers in turn. A response to any attempt counts.
+const ATTEMPTS_MAX: usize = 5;
+const ATTEMPT_EVERY: Duration = Duration::from_millis(700);
+/// Less than the five seconds that a client waits by default.
+const RESOLVE_MAX: Duration = Duration::from_millis(4_500);
 const CACHED_MAX: usize = 4_096;
 /// A result with more records is not cached, which bounds the cache to a few tens of megabytes.
 const CACHED_RECORDS_MAX: usize = 32;
@@ -41,8 +46,9 @@ pub(super) struct Resolved {
 }
 
 pub(super) struct Forwarder {
-    /// A server that failed moves to the end.
+    /// A server that responds in place of the first one moves to the front.
     upstreams: Mutex<Vec<SocketAddr>>,
+    stubs: Mutex<StubDomains>,
     /// Each result with the time at which it expires.
     cache: Mutex<HashMap<Question, (Instant, Resolved)>>,
     in_flight: Arc<Semaphore>,
@@ -52,6 +58,7 @@ impl Default for Forwarder {
     fn default() -> Forwarder {
         Forwarder {
             upstreams: Mutex::default(),
+            stubs: Mutex::default(),
             cache: Mutex::default(),
             in_flight: Arc::new(Semaphore::new(IN_FLIGHT_MAX)),
         }
@@ -93,25 +100,57 @@ impl Forwarder {
         Some(resolved)
     }
 
+    pub(super) fn set_stubs(&self, stubs: StubDomains) {
+        if std::mem::replace(&mut *self.stubs.lock(), stubs.clone()) != stubs {
+            self.cache.lock().clear();
+        }
+    }
+
+    /// The servers of the longest stub domain that contains the name, or else the node's.
+    fn servers(&self, name: &Name) -> Vec<SocketAddr> {
+        let name = name.to_ascii().to_lowercase();
+        let name = name.trim_end_matches('.');
+        let mut domains = std::iter::once(name).chain(name.match_indices('.').map(|(at, _)| &name[at + 1..]));
+        let stubs = self.stubs.lock();
+        domains.find_map(|domain| stubs.get(domain)).cloned().unwrap_or_else(|| self.upstreams.lock().clone())
+    }
+
     /// `None` if no upstream server responds.
     pub(super) async fn resolve(&self, question: &Question) -> Option<Resolved> {
-        let upstreams = self.upstreams.lock().clone();
-        let mut last = None;
-        for upstream in upstreams.into_iter().take(UPSTREAMS_MAX) {
-            let Ok(Ok(message)) = tokio::time::timeout(UPSTREAM_TIMEOUT, exchange(upstream, question)).await else {
-                tracing::debug!(%upstream, "an upstream DNS server did not respond");
-                self.upstreams.lock().sort_by_key(|server| *server == upstream);
-                continue;
-            };
+        let mut failure = None;
+        let resolved = tokio::time::timeout(RESOLVE_MAX, self.ask_in_turn(question, &mut failure)).await;
+        resolved.ok().flatten().or(failure)
+    }
+
+    /// The first useful response. The last SERVFAIL or REFUSED is left in `failure`.
+    async fn ask_in_turn(&self, question: &Question, failure: &mut Option<Resolved>) -> Option<Resolved> {
+        let mut servers = std::collections::VecDeque::from(self.servers(&question.name));
+        let (first, mut attempts) = (servers.front().copied(), FuturesUnordered::new());
+        for n_sent in 0.. {
+            if n_sent < ATTEMPTS_MAX
+                && let Some(server) = servers.pop_front()
+            {
+                servers.push_back(server);
+                attempts.push(async move { (server, exchange(server, question).await) });
+            }
+            let Ok(ended) = tokio::time::timeout(ATTEMPT_EVERY, attempts.next()).await else { continue };
+            let (server, result) = ended?;
+            servers.retain(|other| *other != server);
+            let Ok(message) = result else { continue };
             let code = message.response_code;
             let Message { answers, authorities, additionals, .. } = message;
-            let resolved = last.insert(Resolved { code, answers, authorities, additionals });
-            if ![ResponseCode::ServFail, ResponseCode::Refused].contains(&code) {
-                self.remember(question, resolved);
-                break;
+            let mut resolved = Resolved { code, answers, authorities, additionals };
+            if [ResponseCode::ServFail, ResponseCode::Refused].contains(&code) {
+                *failure = Some(resolved);
+                continue;
             }
+            if Some(server) != first {
+                self.upstreams.lock().sort_by_key(|other| *other != server);
+            }
+            self.remember(question, &mut resolved);
+            return Some(resolved);
         }
-        last
+        None
     }
 
     fn remember(&self, question: &Question, resolved: &mut Resolved) {

@@ -81,6 +81,10 @@ impl Server {
         self.state.zone.write().networks = networks;
     }
 
+    pub(crate) fn set_stubs(&self, stubs: objects::network::StubDomains) {
+        self.state.forwarder.set_stubs(stubs);
+    }
+
     pub(crate) fn update(&self, changes: Changes<Key, Vec<Record>>) {
         if !changes.is_empty() {
             self.state.zone.write().apply(changes);

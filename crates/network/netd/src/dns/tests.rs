@@ -145,3 +145,40 @@ async fn malformed_queries_are_rejected_and_responses_are_ignored() {
         }
     }
 }
+
+/// A server that ignores its first queries, and passes the next one on to a working server after a delay.
+async fn unreliable_upstream(n_lost: usize, delay: Duration) -> SocketAddr {
+    let (socket, (working, _)) = (tokio::net::UdpSocket::bind(LOOPBACK).await.unwrap(), upstream().await);
+    let address = socket.local_addr().unwrap();
+    tokio::spawn(async move {
+        let mut buffer = [0; 512];
+        for _ in 0..n_lost {
+            socket.recv_from(&mut buffer).await.unwrap();
+        }
+        let (size, client) = socket.recv_from(&mut buffer).await.unwrap();
+        let relay = tokio::net::UdpSocket::bind(LOOPBACK).await.unwrap();
+        relay.send_to(&buffer[..size], working).await.unwrap();
+        let size = relay.recv(&mut buffer).await.unwrap();
+        tokio::time::sleep(delay).await;
+        socket.send_to(&buffer[..size], client).await.unwrap();
+    });
+    address
+}
+
+#[tokio::test]
+async fn a_lost_query_is_repeated_and_a_late_response_counts() {
+    for (n_lost, delay_ms) in [(1, 0), (0, 1_800)] {
+        let fixture = Fixture::new();
+        let upstream = unreliable_upstream(n_lost, Duration::from_millis(delay_ms)).await;
+        fixture.server.state.forwarder.set_upstreams(vec![upstream]);
+        assert_eq!(answers(&fixture.ask("example.test.").await), ["192.0.2.7"]);
+    }
+}
+
+#[tokio::test]
+async fn only_names_of_a_stub_domain_go_to_its_servers() {
+    let (fixture, (stub, _)) = (Fixture::new(), upstream().await);
+    fixture.server.set_stubs([("corp.test".into(), vec![stub])].into());
+    assert_eq!(answers(&fixture.ask("db.Corp.test.").await), ["192.0.2.7"]);
+    assert_eq!(fixture.ask("notcorp.test.").await.response_code, ResponseCode::ServFail);
+}
