@@ -132,7 +132,8 @@ fn in_use(shared: &Shared) -> BTreeSet<String> {
         let assignment = assignment.borrow();
         let containers = ["spec.containers", "spec.initContainers"].map(|list| assignment.pod.items(list));
         let names = containers.into_iter().flatten().map(|container: &Value| container.text("image"));
-        used.extend(names.filter_map(|name| reference::asked_for(name).ok()));
+        let volumes = assignment.pod.items("spec.volumes").iter().map(|volume| volume.text("image.reference"));
+        used.extend(names.chain(volumes).filter_map(|name| reference::asked_for(name).ok()));
     }
     used
 }
