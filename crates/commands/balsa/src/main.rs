@@ -161,6 +161,13 @@ enum Command {
         /// The parent of the pods' cgroups.
         cgroup: String,
     },
+    /// Serve DNS and Ingress for the worker that starts this process (internal).
+    #[command(after_help = "Examples:\n  balsa edge DIR")]
+    #[command(hide = true)]
+    Edge {
+        /// The worker's run directory.
+        dir: PathBuf,
+    },
     /// Run the API load balancer of a development cluster (internal).
     #[command(after_help = "Examples:\n  balsa balancer --listen 127.0.0.1:20020 --target 127.0.0.1:20021")]
     #[command(hide = true)]
@@ -207,7 +214,10 @@ fn run() -> u8 {
     pki::tls::install_provider();
     panics::install_hook();
     let cli = Cli::parse();
-    let daemon = matches!(cli.command, Command::Master { .. } | Command::Worker { .. } | Command::Balancer { .. });
+    let daemon = matches!(
+        cli.command,
+        Command::Master { .. } | Command::Worker { .. } | Command::Balancer { .. } | Command::Edge { .. }
+    );
     // openraft warns of every heartbeat to a dead peer, and tells its own end as an error, also of a planned stop; what
     // matters of it reaches our own lines.
     let default = if daemon { "info,openraft=off" } else { "warn" };
@@ -248,6 +258,7 @@ fn run() -> u8 {
         Command::Pause => pause::run(),
         Command::ProcessShim { dir } => runtime::shim::run(&dir).map_err(Into::into),
         Command::FenceGuard { dir, cgroup } => runtime::guard::run(&dir, &cgroup).map_err(Into::into),
+        Command::Edge { dir } => member::worker::run_edge(&dir),
         Command::Balancer { listen, target } => dev_cluster::balancer::run(&listen, target),
     };
     match result {

@@ -32,6 +32,11 @@ pub fn run(path: &Path) -> Result<()> {
     result
 }
 
+/// `balsa edge`.
+pub fn run_edge(run_dir: &Path) -> Result<()> {
+    Ok(cli_support::multi_thread("edge", 1)?.block_on(netd::edge::run(run_dir))?)
+}
+
 /// Gets a certificate from the first master that gives one; tries until one does.
 async fn enroll(config: &WorkerConfig, dir: &DataDir) -> Result<()> {
     let token = config.token.clone().context(
@@ -127,6 +132,7 @@ async fn containers(config: &WorkerConfig, dir: &DataDir) -> Result<Containers> 
     }
     runtime::containerd::protect_from_oom_killer();
     let state = dir.run_dir()?;
+    std::fs::create_dir_all(&state).with_context(|| format!("creating {}", state.display()))?;
     let external = match &config.runtime_socket {
         Some(socket) => Some(External::inspect(socket).await?),
         None => None,
@@ -135,6 +141,7 @@ async fn containers(config: &WorkerConfig, dir: &DataDir) -> Result<Containers> 
     let network = NetworkOptions {
         cni_conf: external.as_ref().map_or_else(|| state.join("cni"), |external| external.cni_conf.clone()),
         ipam: dir.path("ipam"),
+        run_dir: state.clone(),
         resolv_conf: config.resolv_conf.clone().unwrap_or_else(|| "/etc/resolv.conf".into()),
         ingress: config.ingress,
         bridge_is_filtered: netd::filter_bridges().await,

@@ -1,14 +1,15 @@
 //! The `healthCheckNodePort` of each Service: reports to an external load balancer whether this node has endpoints.
 
+use crate::edge::sockets::{self, Offer};
 use crate::ingress::bind;
 use crate::{Error, Task, apply_changes, failed};
 use netplan::{Changes, HealthCheck};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::watch;
-use tokio::task::JoinSet;
+use tokio::sync::{Semaphore, watch};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 const CONNECTIONS_MAX: usize = 64;
@@ -31,8 +32,8 @@ impl Servers {
     pub(crate) fn listen(&mut self) -> Vec<Error> {
         let mut problems = Vec::new();
         for (port, (state, task)) in self.0.iter_mut().filter(|(_, (_, task))| task.is_none()) {
-            match bind(*port) {
-                Ok(listener) => *task = Some(Task::spawn(serve(listener, state.subscribe()))),
+            match bind(*port).and_then(|listener| Ok((sockets::offer(&listener)?, listener))) {
+                Ok((offer, listener)) => *task = Some(Task::spawn(serve(listener, offer, state.subscribe()))),
                 Err(error) => problems.push(failed(format!("listen on the health check node port {port}"))(error)),
             }
         }
@@ -40,16 +41,13 @@ impl Servers {
     }
 }
 
-async fn serve(listener: TcpListener, state: watch::Receiver<HealthCheck>) {
-    let mut connections = JoinSet::new();
-    loop {
-        while connections.try_join_next().is_some() {}
-        if connections.len() >= CONNECTIONS_MAX {
-            connections.join_next().await;
-        }
+async fn serve(listener: TcpListener, _offer: Offer, state: watch::Receiver<HealthCheck>) {
+    let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    while let Ok(slot) = slots.clone().acquire_owned().await {
         match listener.accept().await {
             Ok((stream, _)) => {
-                drop(connections.spawn(tokio::time::timeout(REQUEST_TIMEOUT, respond(stream, state.borrow().clone()))))
+                let responding = tokio::time::timeout(REQUEST_TIMEOUT, respond(stream, state.borrow().clone()));
+                tokio::spawn(async move { (responding.await, slot).0 });
             }
             Err(_) => tokio::time::sleep(REQUEST_TIMEOUT).await,
         }

@@ -1,11 +1,12 @@
 //! Applies what `netplan` plans: nftables rules, routes, the DNS server, the ingress proxy and address announcements.
 //!
-//! Rules and routes stay in the kernel when the worker exits. The servers are threads of the worker's process.
+//! Rules and routes stay in the kernel when the worker exits. The servers are in a process of their own, `edge`.
 
 mod announce;
 mod command;
 mod conntrack;
 mod dns;
+pub mod edge;
 mod firewall;
 mod health;
 mod host;
@@ -13,14 +14,15 @@ mod ingress;
 pub mod neighbour;
 pub mod resolv;
 
+pub use edge::Counters as IngressCounts;
 pub use host::{filter_bridges, network_of};
 pub use ingress::Ports as IngressPorts;
-pub use ingress::counts::Counts as IngressCounts;
 
 use netplan::host::{Host, Link};
 use netplan::model::Name;
 use netplan::{Changes, Cluster, Diff, Dirty, Local, LocalPod, Planner, nft};
 use std::collections::BTreeMap;
+use std::mem::take;
 use std::path::PathBuf;
 use tokio::task::JoinHandle;
 
@@ -30,6 +32,8 @@ pub struct Options {
     pub cni_conf: PathBuf,
     /// The directory in which CNI records the addresses of this node's pods.
     pub ipam: PathBuf,
+    /// The directory of the worker's sockets.
+    pub run_dir: PathBuf,
     /// The file that names the upstream DNS servers.
     pub resolv_conf: PathBuf,
     pub ingress: IngressPorts,
@@ -82,18 +86,22 @@ pub struct Daemon {
     host_is_stale: bool,
     /// The kernel's rules are not known to equal the plan, so the tables must be replaced.
     rules_are_stale: bool,
-    dns: dns::Server,
-    proxy: ingress::Proxy,
+    settings: edge::Settings,
+    /// `None` before the first update, and after the edge process has failed.
+    edge: Option<edge::Link>,
     announcers: announce::Announcers,
-    health: health::Servers,
     problems: Vec<Error>,
 }
 
 impl Daemon {
     pub fn new(node: String, options: Options) -> Daemon {
         Daemon {
-            dns: dns::Server::new(options.resolv_conf.clone()),
-            proxy: ingress::Proxy::new(options.ingress),
+            settings: edge::Settings {
+                ports: options.ingress,
+                resolv_conf: options.resolv_conf.clone(),
+                ..Default::default()
+            },
+            edge: None,
             options,
             node,
             planner: Planner::default(),
@@ -102,18 +110,25 @@ impl Daemon {
             host_is_stale: true,
             rules_are_stale: true,
             announcers: announce::Announcers::default(),
-            health: health::Servers::default(),
             problems: Vec::new(),
         }
     }
 
     pub fn ingress_counts(&self) -> std::sync::Arc<IngressCounts> {
-        self.proxy.counts()
+        std::sync::Arc::new(edge::Counters(self.options.run_dir.clone()))
+    }
+
+    /// Returns when the edge process has exited. The next update starts a new one.
+    pub async fn edge_lost(&mut self) {
+        let Some(link) = &mut self.edge else { return std::future::pending().await };
+        link.closed().await;
+        self.edge = None;
+        self.problems.push(Error::Invalid("the process that serves DNS and Ingress has exited; restarting it".into()));
     }
 
     /// The failures since the last call that did not prevent the rules from being applied.
     pub fn take_problems(&mut self) -> Vec<Error> {
-        std::mem::take(&mut self.problems)
+        take(&mut self.problems)
     }
 
     /// Reads the machine's state, so that the next update repairs what another program has changed.
@@ -130,7 +145,6 @@ impl Daemon {
             }
             Err(error) => self.problems.push(error),
         }
-        self.dns.read_upstreams();
     }
 
     /// Computes the update. This does no I/O, so the caller may hold a lock on `cluster`.
@@ -138,7 +152,9 @@ impl Daemon {
         self.host_is_stale |= dirty.everything || dirty.nodes;
         if self.host_is_stale {
             self.host = netplan::host::plan(cluster, &self.node, &self.links);
-            self.dns.set_networks([&cluster.settings.pod_cidrs[..], &cluster.settings.service_cidrs[..]].concat());
+            self.settings.dns = self.host.dns;
+            self.settings.networks = [&cluster.settings.pod_cidrs[..], &cluster.settings.service_cidrs[..]].concat();
+            self.settings.stub_domains = cluster.settings.stub_domains.clone();
         }
         let (bridge_is_filtered, has_tunnel) = (self.options.bridge_is_filtered, self.host.tunnel.is_some());
         let local = Local {
@@ -152,14 +168,21 @@ impl Daemon {
     }
 
     /// Applies an update. After an error the rules are not in effect, and the next call replaces them all.
-    pub async fn apply(&mut self, Update(diff): Update) -> Result<(), Error> {
-        self.problems.extend(diff.problems.into_iter().map(Error::Invalid));
-        self.dns.update(diff.records);
-        self.health.update(diff.health);
-        self.announcers.update(diff.announced);
-        if let Some(routes) = diff.routes {
-            self.problems.extend(self.proxy.set_routes(routes));
+    pub async fn apply(&mut self, Update(mut diff): Update) -> Result<(), Error> {
+        self.problems.extend(take(&mut diff.problems).into_iter().map(Error::Invalid));
+        self.announcers.update(take(&mut diff.announced));
+        let for_kernel = Diff { rules: take(&mut diff.rules), udp: take(&mut diff.udp), ..Diff::default() };
+        // The DNS server can listen only after the host has its address.
+        if self.host_is_stale {
+            let result = self.program(for_kernel).await;
+            self.serve(diff).await;
+            return result;
         }
+        self.serve(diff).await;
+        self.program(for_kernel).await
+    }
+
+    async fn program(&mut self, diff: Diff) -> Result<(), Error> {
         let is_whole = std::mem::replace(&mut self.rules_are_stale, true);
         let (script, udp) = match is_whole {
             true => (nft::reset() + &nft::script(&self.planner.all_rules()), self.planner.all_udp()),
@@ -170,14 +193,29 @@ impl Daemon {
         }
         self.rules_are_stale = false;
         self.forget_flows(udp).await;
-        if std::mem::take(&mut self.host_is_stale) {
+        if take(&mut self.host_is_stale) {
             self.problems.extend(host::apply(&self.host, &self.options).await);
-            self.problems.extend(self.dns.listen(self.host.dns).err());
         }
-        self.problems.extend(self.proxy.listen());
-        self.problems.extend(self.health.listen());
         self.problems.extend(self.announcers.start(&self.links));
         Ok(())
+    }
+
+    /// Updates the edge process. A new one gets the complete state.
+    async fn serve(&mut self, diff: Diff) {
+        let sending = async {
+            let (mut link, Diff { records, health, routes, .. }) = match self.edge.take() {
+                Some(link) => (link, diff),
+                None => (edge::Link::start(&self.options.run_dir)?, self.planner.all_served()),
+            };
+            let problems =
+                link.send(&edge::Update { settings: self.settings.clone(), records, health, routes }).await?;
+            self.edge = Some(link);
+            Ok(problems)
+        };
+        match sending.await.map_err(failed("update the process that serves DNS and Ingress")) {
+            Ok(problems) => self.problems.extend(problems.into_iter().map(Error::Invalid)),
+            Err(error) => self.problems.push(error),
+        }
     }
 
     async fn forget_flows(&mut self, changes: conntrack::Frontends) {

@@ -1,9 +1,10 @@
 //! A map whose entries are contributed by owners, and which reports how each new contribution changes it.
 
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 /// The value of a key before and after; `None` means absent.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Change<V> {
     pub old: Option<V>,
     pub new: Option<V>,

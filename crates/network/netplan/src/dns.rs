@@ -7,10 +7,11 @@ use crate::model::{Name, Service};
 use crate::{Changes, Cluster};
 use ipnet::IpNet;
 use objects::network::CLUSTER_DOMAIN;
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Key {
     /// A name with its labels in reverse order, so that the names below it follow it.
     Name(Box<str>),
@@ -21,13 +22,13 @@ pub enum Key {
 }
 
 /// Names have no trailing dot.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Record {
     Address(IpAddr),
     Alias(Box<str>),
     Service { port: u16, target: Box<str> },
     Pointer(Box<str>),
-    Text(&'static str),
+    Text(Box<str>),
 }
 
 #[derive(Debug, PartialEq)]
@@ -50,7 +51,7 @@ fn add(records: &mut Records, name: &str, record: Record) {
 }
 
 pub(crate) fn plan_zone(records: &mut Records) {
-    add(records, &format!("dns-version.{CLUSTER_DOMAIN}"), Record::Text("1.1.0"));
+    add(records, &format!("dns-version.{CLUSTER_DOMAIN}"), Record::Text("1.1.0".into()));
 }
 
 pub(crate) fn plan_service(cluster: &Cluster, name: &Name, service: &Service, records: &mut Records) {

@@ -122,7 +122,7 @@ pub struct Incoming<'a> {
 }
 
 /// One match of a rule, for one host name.
-#[derive(Debug, PartialEq)]
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
 pub struct Entry {
     pub hostname: String,
     matcher: Match,
@@ -186,14 +186,14 @@ impl Entry {
 }
 
 /// The listeners of all Gateways on one port. Those with the same host name are merged.
-#[derive(Debug, Default, PartialEq)]
+#[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Port {
     pub is_tls: bool,
     /// The most specific first.
     listeners: Vec<Merged>,
 }
 
-#[derive(Debug, Default, PartialEq)]
+#[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
 struct Merged {
     hostname: String,
     /// Of its Gateways and its routes.

@@ -4,9 +4,10 @@
 //! backends of other namespaces must not receive its remaining requests.
 
 use compact_str::CompactString;
+use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-#[derive(Debug, Default, PartialEq)]
+#[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
 struct Holding {
     namespaces: BTreeSet<CompactString>,
     /// A Gateway's wildcard covers any number of labels, and an Ingress's covers one.
@@ -14,7 +15,7 @@ struct Holding {
 }
 
 /// By host name. A wildcard has the key `.SUFFIX`.
-#[derive(Debug, Default, PartialEq)]
+#[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Holders(BTreeMap<String, Holding>);
 
 /// The namespaces whose routes can receive the requests for one host. `None`: all.

@@ -7,6 +7,7 @@ use crate::routes::Routes;
 use crate::rules::{self, Context};
 use crate::{Change, Changes, Cluster, Dirty, dns};
 use compact_str::CompactString;
+use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -49,7 +50,7 @@ pub struct Frontend {
 }
 
 /// What a `healthCheckNodePort` reports.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct HealthCheck {
     pub service: Name,
     pub local_endpoints: usize,
@@ -190,6 +191,12 @@ impl Planner {
     /// All rules, as a change to empty tables.
     pub fn all_rules(&self) -> Changes<Item, CompactString> {
         as_additions(&self.rules)
+    }
+
+    /// All DNS records and health checks, as additions, and the routes.
+    pub fn all_served(&self) -> Diff {
+        let (records, health) = (as_additions(&self.records), as_additions(&self.health));
+        Diff { records, health, routes: Some(self.routes.clone()), ..Diff::default() }
     }
 
     /// All UDP frontends, as additions.

@@ -7,6 +7,7 @@ use crate::gateway::{self, Listener, Rule};
 use crate::holders::{self, Holders};
 use crate::model::{Backend, Certificate, Ingress, Name, Protocol};
 use crate::rules::service::usable;
+use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,7 +16,7 @@ use std::sync::Arc;
 use stdx::contain::{self, Unit};
 
 /// How the proxy talks to a backend, by the Service port's `appProtocol`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Scheme {
     #[default]
     Http,
@@ -25,7 +26,7 @@ pub enum Scheme {
     Https,
 }
 
-#[derive(Debug, Default, PartialEq)]
+#[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Upstream {
     /// Empty if the Service, its port or its endpoints do not exist.
     pub targets: Vec<SocketAddr>,
@@ -43,14 +44,14 @@ pub struct Upstream {
 }
 
 /// The names under which requests are counted.
-#[derive(Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Origin {
     pub namespace: String,
     pub ingress: String,
     pub service: String,
 }
 
-#[derive(Debug, PartialEq)]
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
 struct Route {
     /// A prefix has no trailing slash.
     path: String,
@@ -58,7 +59,7 @@ struct Route {
     upstream: Arc<Upstream>,
 }
 
-#[derive(Debug, Default, PartialEq)]
+#[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
 struct Host {
     /// In order of precedence.
     routes: Vec<Route>,
@@ -67,13 +68,13 @@ struct Host {
 }
 
 /// A namespace's certificate for a host.
-#[derive(Debug, PartialEq)]
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
 pub struct Offer {
     pub namespace: String,
     pub certificate: Arc<Certificate>,
 }
 
-#[derive(Debug, Default, PartialEq)]
+#[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Routes {
     /// By host name. A wildcard has the key `.SUFFIX`, and rules without a host have the empty key.
     hosts: BTreeMap<String, Host>,

@@ -84,7 +84,11 @@ impl Resolved {
 
 impl Forwarder {
     pub(super) fn set_upstreams(&self, upstreams: Vec<SocketAddr>) {
-        *self.upstreams.lock() = upstreams;
+        let mut known = self.upstreams.lock();
+        // The same servers keep the order of their responsiveness.
+        if known.len() != upstreams.len() || !upstreams.iter().all(|server| known.contains(server)) {
+            *known = upstreams;
+        }
     }
 
     pub(super) fn admit(&self) -> Option<OwnedSemaphorePermit> {

@@ -7,6 +7,7 @@ mod respond;
 #[cfg(test)]
 mod tests;
 
+use crate::edge::sockets;
 use crate::resolv::Resolver;
 use crate::{Error, Task, failed};
 use forward::Forwarder;
@@ -26,7 +27,7 @@ use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Handle;
-use tokio::task::JoinSet;
+use tokio::sync::Semaphore;
 
 /// A longer query is cut off, and rejected as malformed.
 const QUERY_BYTES_MAX: usize = 1_232;
@@ -45,6 +46,8 @@ struct State {
     /// Rises with every change to the zone.
     generation: AtomicU64,
     forwarder: Forwarder,
+    /// Another process has taken over, so a TCP connection is closed after its next response.
+    is_draining: AtomicBool,
 }
 
 pub(crate) struct Server {
@@ -56,6 +59,7 @@ pub(crate) struct Server {
 struct Listening {
     address: SocketAddr,
     stop: Arc<AtomicBool>,
+    _offers: [sockets::Offer; 2],
     _tcp: Task,
 }
 
@@ -71,7 +75,10 @@ impl Server {
     }
 
     pub(crate) fn read_upstreams(&self) {
-        let own = self.listening.as_ref().map(|listening| listening.address.ip());
+        self.set_upstreams(self.listening.as_ref().map(|listening| listening.address.ip()));
+    }
+
+    fn set_upstreams(&self, own: Option<IpAddr>) {
         // A node that uses the cluster's DNS itself must not make the server forward to itself.
         let servers = Resolver::read(&self.resolv_conf).servers.into_iter().filter(|server| Some(*server) != own);
         self.state.forwarder.set_upstreams(servers.map(|server| SocketAddr::new(server, 53)).collect());
@@ -92,37 +99,56 @@ impl Server {
         }
     }
 
+    /// Stops receiving queries, and responds to those that were received.
+    pub(crate) fn drain(&mut self) {
+        self.listening = None;
+        self.state.is_draining.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether no thread or task of the server is left.
+    pub(crate) fn is_idle(&self) -> bool {
+        Arc::strong_count(&self.state) == 1
+    }
+
     /// Listens at `address`, unless the server already does.
     pub(crate) fn listen(&mut self, address: Option<IpAddr>) -> Result<(), Error> {
         let address = address.map(|address| SocketAddr::new(address, DNS_PORT));
         if address != self.listening.as_ref().map(|listening| listening.address) {
             self.listening = None;
             if let Some(address) = address {
+                // An inherited socket has queries at once.
+                self.set_upstreams(Some(address.ip()));
                 self.listening = Some(start(&self.state, address).map_err(failed(format!("serve DNS at {address}")))?);
-                self.read_upstreams();
             }
         }
         Ok(())
     }
 }
 
-fn start(state: &Arc<State>, address: SocketAddr) -> io::Result<Listening> {
+fn bind_tcp(address: SocketAddr) -> io::Result<Socket> {
     let tcp = Socket::new(Domain::for_address(address), Type::STREAM.nonblocking(), None)?;
     tcp.set_reuse_address(true)?;
     tcp.bind(&address.into())?;
     tcp.listen(TCP_CONNECTIONS_MAX as i32)?;
+    Ok(tcp)
+}
+
+fn start(state: &Arc<State>, address: SocketAddr) -> io::Result<Listening> {
+    let tcp = sockets::take(Type::STREAM, |own| own == address).map_or_else(|| bind_tcp(address), Ok)?;
     let tcp = TcpListener::from_std(tcp.into())?;
     let address = tcp.local_addr()?;
-    let udp = UdpSocket::bind(address)?;
+    let udp = sockets::take(Type::DGRAM, |own| own == address)
+        .map_or_else(|| UdpSocket::bind(address), |udp| Ok(udp.into()))?;
+    let offers = [sockets::offer(&tcp)?, sockets::offer(&udp)?];
     socket2::SockRef::from(&udp).set_recv_buffer_size(RECEIVE_BUFFER_BYTES)?;
     // The thread looks at `stop` at least this often.
-    udp.set_read_timeout(Some(TCP_TIMEOUT))?;
+    udp.set_read_timeout(Some(Duration::from_secs(2)))?;
     let stop = Arc::new(AtomicBool::new(false));
     let (shared, stopped, runtime) = (state.clone(), stop.clone(), Handle::current());
     std::thread::Builder::new()
         .name("dns".into())
         .spawn(move || serve_udp(&shared, &Arc::new(udp), &stopped, &runtime))?;
-    Ok(Listening { address, stop, _tcp: Task::spawn(serve_tcp(state.clone(), tcp)) })
+    Ok(Listening { address, stop, _offers: offers, _tcp: Task::spawn(serve_tcp(state.clone(), tcp)) })
 }
 
 fn serve_udp(state: &Arc<State>, socket: &Arc<UdpSocket>, stop: &AtomicBool, runtime: &Handle) {
@@ -168,14 +194,13 @@ fn serve_udp(state: &Arc<State>, socket: &Arc<UdpSocket>, stop: &AtomicBool, run
 }
 
 async fn serve_tcp(state: Arc<State>, listener: TcpListener) {
-    let mut connections = JoinSet::new();
-    loop {
-        while connections.try_join_next().is_some() {}
-        if connections.len() >= TCP_CONNECTIONS_MAX {
-            connections.join_next().await;
-        }
+    let slots = Arc::new(Semaphore::new(TCP_CONNECTIONS_MAX));
+    while let Ok(slot) = slots.clone().acquire_owned().await {
         match listener.accept().await {
-            Ok((stream, _)) => drop(connections.spawn(tcp_connection(state.clone(), stream))),
+            Ok((stream, _)) => {
+                let serving = tcp_connection(state.clone(), stream);
+                tokio::spawn(async move { (serving.await, slot).0 });
+            }
             Err(_) => tokio::time::sleep(REUSE).await,
         }
     }
@@ -206,5 +231,8 @@ async fn tcp_connection(state: Arc<State>, mut stream: TcpStream) -> io::Result<
             Decision::Forward(pending) => pending.resolve(&state).await,
         };
         tokio::time::timeout(TCP_TIMEOUT, write_message(&mut stream, &response)).await??;
+        if state.is_draining.load(Ordering::Relaxed) {
+            return Ok(());
+        }
     }
 }

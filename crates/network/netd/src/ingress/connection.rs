@@ -2,7 +2,7 @@
 
 use super::pool::Pool;
 use super::{Door, Shared, forward};
-use http::HeaderValue;
+use http::{HeaderValue, StatusCode};
 use hyper::server::conn::{http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use std::convert::Infallible;
@@ -20,6 +20,8 @@ use tokio_rustls::TlsAcceptor;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A connection without a request in progress must deliver the complete head of the next one within this time.
 pub(super) const IDLE_MAX_S: u32 = 30;
+/// The same after another process has taken over, because the routes of this one do not change any more.
+const DRAINING_IDLE_MAX_S: u32 = 10;
 pub(super) const HEAD_BYTES_MAX: usize = 64 << 10;
 const STREAMS_MAX: u32 = 256;
 
@@ -57,13 +59,24 @@ impl Client {
         self.quiet_s.store(0, Relaxed);
     }
 
+    fn is_draining(&self) -> bool {
+        self.shared.is_draining.load(Relaxed)
+    }
+
+    async fn draining(&self) {
+        while !self.is_draining() {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+    }
+
     /// Returns when the connection has made no progress for too long. One timer for each connection is cheaper than
     /// several for each request.
     async fn stalled(&self) {
         loop {
             tokio::time::sleep(Duration::from_secs(1)).await;
             // Two seconds more, so that a request that times out gets its 504 first.
-            let limit = if self.requests.load(Relaxed) == 0 { IDLE_MAX_S } else { self.allowance_s.load(Relaxed) + 2 };
+            let idle_max_s = if self.is_draining() { DRAINING_IDLE_MAX_S } else { IDLE_MAX_S };
+            let limit = if self.requests.load(Relaxed) == 0 { idle_max_s } else { self.allowance_s.load(Relaxed) + 2 };
             if self.quiet_s.fetch_add(1, Relaxed) >= limit {
                 return;
             }
@@ -127,13 +140,26 @@ async fn serve_http(
     let own = client.clone();
     let service = hyper::service::service_fn(move |request| {
         let client = own.clone();
-        async move { Ok::<_, Infallible>(forward::handle(request, &client).await) }
+        async move {
+            let mut response = forward::handle(request, &client).await;
+            // Closing an idle connection could cross with the client's next request. This header cannot.
+            if client.is_draining() && !is_http2 && response.status() != StatusCode::SWITCHING_PROTOCOLS {
+                response.headers_mut().insert(http::header::CONNECTION, HeaderValue::from_static("close"));
+            }
+            Ok::<_, Infallible>(response)
+        }
     });
     let served = async {
         if is_http2 {
             let mut builder = http2::Builder::new(TokioExecutor::new());
             builder.max_concurrent_streams(STREAMS_MAX).max_header_list_size(HEAD_BYTES_MAX as u32);
-            builder.serve_connection(TokioIo::new(stream), service).await
+            let mut connection = std::pin::pin!(builder.serve_connection(TokioIo::new(stream), service));
+            tokio::select! {
+                biased;
+                served = &mut connection => return served,
+                () = client.draining() => connection.as_mut().graceful_shutdown(),
+            }
+            connection.await
         } else {
             let mut builder = http1::Builder::new();
             builder.max_buf_size(HEAD_BYTES_MAX).header_read_timeout(None);

@@ -2,10 +2,11 @@
 
 use netplan::routes::{Origin, Routes};
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub struct Count {
     pub received: u64,
     /// Received, and without a response so far.

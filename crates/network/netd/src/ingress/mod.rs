@@ -13,6 +13,7 @@ mod pool;
 mod tests;
 mod tls;
 
+use crate::edge::sockets;
 use crate::{Error, Task, failed};
 use netplan::routes::Routes;
 use parking_lot::RwLock;
@@ -23,6 +24,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
@@ -52,6 +54,8 @@ struct Shared {
     routes: RwLock<Arc<Routes>>,
     certificates: Arc<tls::Certificates>,
     counts: Arc<counts::Counts>,
+    /// Another process has taken over, so clients are asked to connect again.
+    is_draining: AtomicBool,
 }
 
 /// One thread of the proxy. It stops when this is dropped.
@@ -82,6 +86,9 @@ impl Door {
 
 /// Listens on a port of every address, in both families where the machine has IPv6.
 pub(crate) fn bind(port: u16) -> io::Result<TcpListener> {
+    if let Some(socket) = sockets::take(Type::STREAM, |own| own.port() == port && own.ip().is_unspecified()) {
+        return TcpListener::from_std(socket.into());
+    }
     let (socket, address) = match Socket::new(Domain::IPV6, Type::STREAM.nonblocking(), None) {
         Ok(socket) => {
             socket.set_only_v6(false)?;
@@ -117,6 +124,16 @@ impl Proxy {
 
     pub(crate) fn counts(&self) -> Arc<counts::Counts> {
         self.shared.counts.clone()
+    }
+
+    /// Stops accepting connections, and lets the open ones finish.
+    pub(crate) fn drain(&mut self) {
+        self.listeners.clear();
+        self.shared.is_draining.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_idle(&self) -> bool {
+        self.slots.available_permits() == CONNECTIONS_MAX
     }
 
     /// Switches to new routes, and returns the certificates that cannot be used.
@@ -162,7 +179,9 @@ impl Proxy {
         }
         let tls = door.is_tls.then(|| tls::acceptor(self.shared.certificates.clone(), door)).transpose()?;
         let (shared, lanes, slots) = (self.shared.clone(), self.lanes.clone(), self.slots.clone());
+        let offer = sockets::offer(&listener)?;
         Ok(Task::spawn(async move {
+            let _offer = offer;
             for lane in lanes.iter().cycle() {
                 let Ok(slot) = slots.clone().acquire_owned().await else { return };
                 match listener.accept().await.and_then(|(stream, _)| stream.into_std()) {

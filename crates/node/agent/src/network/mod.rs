@@ -135,6 +135,7 @@ pub(crate) async fn keep(shared: &Arc<Shared>) {
         tokio::select! {
             _ = requests.changed() => {}
             _ = worlds.changed() => {}
+            () = daemon.edge_lost() => {}
             () = tokio::time::sleep_until(inspect_at) => {}
         }
     }
