@@ -11,10 +11,10 @@ use std::net::IpAddr;
 use std::path::Path;
 
 #[derive(Deserialize)]
-struct Interface {
-    ifname: String,
+pub(crate) struct Interface {
+    pub(crate) ifname: String,
     #[serde(default)]
-    mtu: u32,
+    pub(crate) mtu: u32,
     #[serde(default)]
     addr_info: Vec<Address>,
 }
@@ -25,11 +25,15 @@ struct Address {
     prefixlen: u8,
 }
 
+/// The interfaces that an `ip` command lists.
+pub(crate) async fn interfaces(command: &[&str]) -> Result<Vec<Interface>, Error> {
+    let shown = run("ip", &[&["-json"], command].concat(), "").await?;
+    serde_json::from_str(&shown).map_err(|error| Error::Invalid(format!("cannot read the output of `ip`: {error}")))
+}
+
 /// The addresses of this machine's interfaces.
 pub(crate) async fn links() -> Result<Vec<Link>, Error> {
-    let shown = run("ip", &["-json", "address", "show"], "").await?;
-    let interfaces: Vec<Interface> = serde_json::from_str(&shown)
-        .map_err(|error| Error::Invalid(format!("cannot read the output of `ip address`: {error}")))?;
+    let interfaces = interfaces(&["address", "show"]).await?;
     let links = interfaces.iter().flat_map(|interface| {
         let networks =
             interface.addr_info.iter().filter_map(|address| IpNet::new(address.local, address.prefixlen).ok());

@@ -11,6 +11,7 @@ mod firewall;
 mod health;
 mod host;
 mod ingress;
+pub mod mtu;
 pub mod neighbour;
 pub mod resolv;
 
@@ -116,6 +117,11 @@ impl Daemon {
 
     pub fn ingress_counts(&self) -> std::sync::Arc<IngressCounts> {
         std::sync::Arc::new(edge::Counters(self.options.run_dir.clone()))
+    }
+
+    /// The MTU of pods, by the last plan.
+    pub fn mtu(&self) -> u32 {
+        self.host.mtu
     }
 
     /// Returns when the edge process has exited. The next update starts a new one.

@@ -22,6 +22,8 @@ use tokio::time::Instant;
 
 /// How often the kernel's state is compared with the plan.
 const INSPECT_EVERY: Duration = Duration::from_secs(10);
+/// A sandbox that was being created when the MTU changed can still get the old one.
+const MTU_SETTLES: Duration = Duration::from_secs(90);
 const RETRY: Duration = Duration::from_secs(1);
 /// How long the start of a container waits for its pod's policies.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(10);
@@ -93,6 +95,19 @@ impl Shared {
     }
 }
 
+async fn set_mtu(shared: &Shared, mtu: u32) -> Result<(), netd::Error> {
+    let ports = netd::mtu::stale_ports(mtu).await?;
+    if ports.is_empty() {
+        return Ok(());
+    }
+    let (worlds, mut namespaces) = (shared.worlds.borrow().clone(), Vec::new());
+    for sandbox in worlds.iter().filter(|sandbox| sandbox.ready) {
+        namespaces.extend(shared.options.runtime.network_namespace(&sandbox.id).await.ok().flatten());
+    }
+    tracing::info!(mtu, n_pods = ports.len(), "changing the MTU of running pods");
+    netd::mtu::set(mtu, &namespaces, &ports).await
+}
+
 /// Runs as long as the worker does.
 pub(crate) async fn keep(shared: &Arc<Shared>) {
     let Some(options) = shared.options.network.clone() else { return std::future::pending().await };
@@ -101,13 +116,15 @@ pub(crate) async fn keep(shared: &Arc<Shared>) {
     shared.ingress_counts.get_or_init(|| daemon.ingress_counts());
     let (mut requests, mut worlds) = (shared.network_requests.subscribe(), shared.worlds.subscribe());
     let (mut inspect_at, mut problems) = (Instant::now(), Problems::default());
+    let (mut mtu, mut mtu_changed) = (0, Instant::now());
     loop {
         let has_range = || shared.feed.lock().cluster.nodes.get(node).is_some_and(|own| !own.pod_cidrs.is_empty());
         if !has_range() {
             drop(requests.changed().await);
             continue;
         }
-        if Instant::now() >= inspect_at {
+        let mut is_inspecting = Instant::now() >= inspect_at;
+        if is_inspecting {
             daemon.inspect().await;
             problems.forget_solved();
             inspect_at = Instant::now() + INSPECT_EVERY;
@@ -130,6 +147,15 @@ pub(crate) async fn keep(shared: &Arc<Shared>) {
                 tokio::time::sleep(RETRY).await;
                 requests.mark_changed();
             }
+        }
+        if std::mem::replace(&mut mtu, daemon.mtu()) != mtu {
+            (mtu_changed, is_inspecting) = (Instant::now(), true);
+        }
+        if is_inspecting
+            && mtu_changed.elapsed() < MTU_SETTLES
+            && let Err(error) = set_mtu(shared, mtu).await
+        {
+            problems.report(shared, &error);
         }
         daemon.take_problems().iter().for_each(|problem| problems.report(shared, problem));
         tokio::select! {
