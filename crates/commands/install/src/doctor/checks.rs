@@ -30,7 +30,11 @@ pub(super) fn all(config: &Config) -> Vec<Finding> {
             let ingress =
                 [("ingress.httpPort", worker.ingress.http_port), ("ingress.httpsPort", worker.ingress.https_port)];
             let own = || ingress.into_iter().filter(|(_, port)| *port != 0);
-            findings.extend(own().map(|one| port(&worker.address, one, is_running(config, "worker.lock"))));
+            // The edge process keeps the ports while the worker is stopped.
+            let has_edge = DataDir(worker.data_dir.clone()).run_dir().is_ok_and(|dir| netd::edge::is_running(&dir));
+            let is_serving = has_edge || is_running(config, "worker.lock");
+            findings.extend(own().map(|one| port(&worker.address, one, is_serving)));
+            findings.extend(dns_port(netplan::DNS_PORT, is_serving));
             findings.push(runtime(worker));
             findings.extend(disk_pressure(worker));
             if worker.runtime != "process" {
@@ -38,7 +42,10 @@ pub(super) fn all(config: &Config) -> Vec<Finding> {
                 findings.push(kernel());
             }
             findings.push(firewall::check(
-                &own().map(|(_, port)| ("tcp", port)).chain([("udp", 8472)]).collect::<Vec<_>>(),
+                &own()
+                    .map(|(_, port)| ("tcp", port))
+                    .chain([("udp", netplan::TUNNEL_PORT), ("udp", netplan::DNS_PORT), ("tcp", netplan::DNS_PORT)])
+                    .collect::<Vec<_>>(),
             ));
             findings.extend(worker.masters.iter().flat_map(|master| server(master, config)));
         }
@@ -83,6 +90,19 @@ fn port(address: &str, (field, port): (&str, u16), is_running: bool) -> Finding 
             failed(format!("cannot listen on {address}: {error}"), "Set address to an address of this host.".into())
         }
     }
+}
+
+/// The DNS server listens on one address only, so only a program on all addresses is in its way.
+fn dns_port(port: u16, is_running: bool) -> Option<Finding> {
+    let unused = (std::net::Ipv4Addr::new(127, 0, 53, 53), port);
+    let results = [TcpListener::bind(unused).map(drop), std::net::UdpSocket::bind(unused).map(drop)];
+    let is_taken =
+        results.iter().any(|result| result.as_ref().is_err_and(|error| error.kind() == ErrorKind::AddrInUse));
+    let level = if is_running { Level::Warning } else { Level::Error };
+    let remedy = format!("Stop the program that `ss -ltunp sport = :{port}` shows.");
+    is_taken.then(|| {
+        Finding::new(level, "ports", format!("{port}, the port of the cluster's DNS server, is in use"), remedy)
+    })
 }
 
 pub(super) fn clock() -> Finding {
@@ -337,5 +357,11 @@ mod tests {
         let check = |is_running| port("127.0.0.1", ("apiPort", listener.local_addr().unwrap().port()), is_running);
         assert_eq!((check(false).level, check(true).level), (Level::Error, Level::Ok));
         assert!(check(false).remedy.contains("apiPort"));
+    }
+
+    #[test]
+    fn a_program_on_the_dns_port_is_reported() {
+        let socket = std::net::UdpSocket::bind("0.0.0.0:0").unwrap();
+        assert_eq!(dns_port(socket.local_addr().unwrap().port(), false).unwrap().level, Level::Error);
     }
 }
