@@ -7,6 +7,7 @@ mod placement;
 mod search;
 mod status;
 mod streams;
+mod usage;
 
 #[cfg(test)]
 mod tests;

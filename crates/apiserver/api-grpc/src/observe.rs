@@ -49,6 +49,13 @@ impl Observe for ObserveService {
             .map_err(|status| to_tonic(&status))
     }
 
+    async fn usage(&self, raw: tonic::Request<pb::UsageRequest>) -> Result<Response<pb::UsageResponse>, Status> {
+        crate::usage::usage(&self.front, &sender_to("Usage", &raw)?, raw.into_inner())
+            .await
+            .map(Response::new)
+            .map_err(|status| to_tonic(&status))
+    }
+
     async fn search_logs(
         &self,
         raw: tonic::Request<pb::SearchLogsRequest>,

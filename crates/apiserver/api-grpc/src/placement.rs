@@ -27,7 +27,7 @@ const CONTEXT: [KindId; 11] = [
 ];
 
 /// A model of a large cluster takes seconds and much memory, so one is built at a time, away from the other requests.
-async fn compute<T: Send + 'static>(
+pub(crate) async fn compute<T: Send + 'static>(
     front: &Front,
     work: impl FnOnce(View) -> Result<T, Status> + Send + 'static,
 ) -> Result<T, Status> {

@@ -3,10 +3,12 @@
 //! None of this enters the Raft log. Each master keeps its own copy in memory.
 
 pub mod documents;
+mod estimate;
 mod history;
 pub mod merge;
 mod page;
 
+pub use estimate::{Estimate, Recommendation};
 pub use history::{Adapted, FRESH_MS, History, Point};
 pub use page::Page;
 
@@ -52,5 +54,8 @@ pub struct Report {
     pub node: Amount,
     /// By pod UID and container name.
     pub pods: BTreeMap<String, BTreeMap<String, Amount>>,
+    /// With the same keys.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub recommendations: BTreeMap<String, BTreeMap<String, Recommendation>>,
     pub traffic: Vec<Traffic>,
 }

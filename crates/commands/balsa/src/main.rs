@@ -14,6 +14,7 @@ mod placement;
 #[cfg(test)]
 mod reference;
 mod rollout;
+mod top;
 mod trust;
 mod user;
 mod verbs;

@@ -126,6 +126,9 @@ pub(crate) enum Verb {
         after_help = "Examples:\n  balsa logs web-1\n  balsa logs web-1 -c app --follow --tail 20\n  balsa logs -l app=web --grep 'error|panic' --since 10m -f"
     )]
     Logs(crate::logs::Args),
+    /// Show the CPU and memory usage of containers, and recommend requests.
+    #[command(after_help = "Examples:\n  balsa top\n  balsa top -l app=web --recommend")]
+    Top(crate::top::Args),
     /// Show each node's filter result and scores for a pod.
     #[command(after_help = "Examples:\n  balsa explain pod web-1\n  balsa explain pod/web-1 -o json")]
     Explain(crate::placement::Explain),
@@ -198,6 +201,7 @@ pub(crate) fn run(verb: Verb) -> Result<()> {
         Verb::Rollout(verb) => crate::rollout::run(verb),
         Verb::Describe { scope, what } => user::describe(&scope, &what),
         Verb::Delete { scope, what, file, grace_period } => user::delete(&scope, &what, &file, grace_period),
+        Verb::Top(args) => crate::top::run(&args),
         Verb::Explain(args) => crate::placement::explain(&args),
         Verb::Plan(args) => crate::placement::plan(&args),
         Verb::Logs(args) => crate::logs::run(args),

@@ -1,6 +1,7 @@
 //! Measures the node, its containers and its ingress proxy: as reports for the masters, and as Prometheus metrics.
 
 mod cadvisor;
+mod estimates;
 mod filesystems;
 mod measured;
 mod own;
@@ -87,14 +88,15 @@ pub(crate) async fn keep(shared: &Arc<Shared>) {
     if !shared.options.measures {
         return std::future::pending().await;
     }
-    let mut samples = VecDeque::new();
+    let (mut samples, mut estimates) = (VecDeque::new(), estimates::Estimates::load(shared));
     loop {
         let (sandboxes, own) = (shared.worlds.borrow().clone(), shared.clone());
         shared.probe_counts.retain(|uid| sandboxes.iter().any(|sandbox| sandbox.uid == uid));
         let seen = sandboxes.clone();
         let Some(now) = crate::tasks::off_thread(move || sample(&own, &seen)).await else { continue };
         if let Some((oldest, previous)) = samples.front().zip(samples.back()) {
-            let report = Report { sequence: shared.now().0 as u64, ..report(&sandboxes, [oldest, previous, &now]) };
+            let mut report = Report { sequence: shared.now().0 as u64, ..report(&sandboxes, [oldest, previous, &now]) };
+            estimates.update(shared, &mut report);
             *shared.usage.lock() = serde_json::to_vec(&report).unwrap_or_default();
             *shared.last_report.lock() = report;
         }

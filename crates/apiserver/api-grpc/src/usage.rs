@@ -1,0 +1,56 @@
+//! The `Usage` RPC: what containers use, request, and should request.
+
+use crate::Sender;
+use authz::Attributes;
+use front::Front;
+use metering::History;
+use objects::needs::{Side, amounts};
+use objects::selector::Selector;
+use objects::{Record, Status, Timestamp, ValueExt, registry, resources};
+use protos::observe as pb;
+
+fn of_pod(record: &Record, history: &History, now: Timestamp) -> Option<Vec<pb::ContainerUsage>> {
+    let (report, _) = history.latest(record.header.node_name.as_deref()?, now)?;
+    let (uid, pod) = (record.header.uid.as_str(), record.value());
+    let measured = report.pods.get(uid)?;
+    let of_container = |container: &objects::Value| {
+        let (name, requests) = (container.text("name"), amounts(Side::Requests.of(container)));
+        let used = measured.get(name)?;
+        let recommended = report.recommendations.get(uid).and_then(|containers| containers.get(name));
+        let requested = |resource: &str| requests.get(resource).copied().unwrap_or(0);
+        Some(pb::ContainerUsage {
+            namespace: record.key.namespace.to_string(),
+            pod: record.key.name.to_string(),
+            container: name.into(),
+            used: Some(pb::Compute { cpu_milli: used.cpu_nano / 1_000_000, memory_bytes: used.memory }),
+            requested: Some(pb::Compute { cpu_milli: requested("cpu"), memory_bytes: requested("memory") }),
+            recommended: recommended.map(|one| pb::Compute { cpu_milli: one.cpu_milli, memory_bytes: one.memory }),
+            observed_seconds: recommended.map_or(0, |one| one.observed_s),
+        })
+    };
+    Some(resources::containers(&pod).filter_map(of_container).collect())
+}
+
+pub(crate) async fn usage(
+    front: &Front,
+    sender: &Sender,
+    request: pb::UsageRequest,
+) -> Result<pb::UsageResponse, Status> {
+    for group in ["", metering::documents::GROUP] {
+        let namespace = &request.namespace;
+        let attributes =
+            Attributes { verb: "list", group, resource: "pods".into(), namespace, ..Attributes::default() };
+        front.authorize_read((&sender.0, &sender.1), &attributes)?;
+    }
+    let selector =
+        Selector::parse(&request.label_selector).map_err(|why| Status::bad_request(why).at("label_selector"))?;
+    let (history, now) = (front.workers.usage(), front.now());
+    crate::placement::compute(front, move |view| {
+        let pods =
+            view.list(registry::POD, &request.namespace, None).filter(|pod| selector.matches(&pod.header.labels));
+        Ok(pb::UsageResponse {
+            containers: pods.filter_map(|pod| of_pod(pod, &history.read(), now)).flatten().collect(),
+        })
+    })
+    .await
+}
