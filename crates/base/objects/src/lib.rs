@@ -30,6 +30,7 @@ pub mod schema;
 pub mod selector;
 mod settings;
 pub mod signal;
+pub mod sizing;
 pub mod status;
 pub mod storage;
 pub mod strategy;

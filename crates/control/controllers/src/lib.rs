@@ -23,6 +23,7 @@ pub use wakes::{all_keys, wakes};
 pub use workloads::autoscaler;
 pub use workloads::autoscaler::{AdapterRequest, adapter_request};
 
+use objects::resources::sizes;
 use objects::{Key, KindId, Record, Timestamp, Value};
 use state::{Event, View};
 use std::net::SocketAddr;
@@ -80,6 +81,20 @@ impl Action {
             Action::Create { kind, object } if *kind != objects::registry::EVENT => Some((*kind, object)),
             Action::Together { actions, .. } => actions.iter().find_map(Action::created),
             _ => None,
+        }
+    }
+
+    /// The object for which quotas are charged: one that it creates, or a pod that it resizes.
+    pub fn charged(&self) -> Option<(KindId, &Value)> {
+        match self {
+            Action::Update { record, object }
+                if record.key.kind == objects::registry::POD
+                    && workloads::auto_resize::may_have_policy(record)
+                    && sizes(&record.parsed()) != sizes(object) =>
+            {
+                Some((record.key.kind, object))
+            }
+            _ => self.created(),
         }
     }
 
@@ -192,6 +207,7 @@ const CONTROLLERS: &[Definition] = &[
     network::hosts::CONTROLLER,
     cluster::policies::CONTROLLER,
     network::service_cidrs::CONTROLLER,
+    workloads::auto_resize::CONTROLLER,
 ];
 
 /// In `Definition::watches`: objects of every kind.

@@ -12,9 +12,9 @@ pub fn transaction(
     context: &mut api::Context,
     responses: &Responses,
 ) -> Result<Option<Txn>, Stop> {
-    let (mut txn, creates) = (Txn::default(), action.created().is_some());
+    let (mut txn, is_charged) = (Txn::default(), action.charged().is_some());
     add(action, view, context, responses, &mut txn)?;
-    if creates {
+    if is_charged {
         api::quota::charge(&mut txn, view)?;
     }
     Ok((!txn.ops.is_empty()).then_some(txn))

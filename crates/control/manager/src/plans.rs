@@ -21,7 +21,7 @@ pub(crate) struct Prepared {
 }
 
 fn place_of(action: &Action) -> Option<Key> {
-    action.created().map(|(kind, object)| Key::new(kind, object.text("metadata.namespace"), ""))
+    action.charged().map(|(kind, object)| Key::new(kind, object.text("metadata.namespace"), ""))
 }
 
 /// Keeps the first failure, unless a later one ends all work.

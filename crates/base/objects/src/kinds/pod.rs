@@ -229,6 +229,7 @@ pub fn validate_spec(spec: &Value, base: &str, errors: &mut FieldErrors) {
 pub fn validate_pod(pod: &Value, errors: &mut FieldErrors) {
     validate_spec(pod.at("spec"), "spec", errors);
     crate::fence::validate(pod, "metadata", errors);
+    crate::sizing::validate(pod, "metadata", errors);
     crate::scheduling::validate(pod, "metadata", errors);
     security::app_armor_annotations(pod.at("metadata"), "metadata", errors);
     if !pod.items("spec.schedulingGates").is_empty() && !pod.text("spec.nodeName").is_empty() {

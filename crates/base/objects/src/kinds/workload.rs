@@ -151,6 +151,7 @@ pub(super) fn validate_template(object: &Value, path: &str, policies: &[&str], e
     validate::finalizers(metadata.at("finalizers"), &format!("{path}.metadata.finalizers"), errors);
     super::security::app_armor_annotations(metadata, &format!("{path}.metadata"), errors);
     crate::scheduling::validate(object.at(path), &format!("{path}.metadata"), errors);
+    crate::sizing::validate(object.at(path), &format!("{path}.metadata"), errors);
     crate::fence::validate(object.at(path), &format!("{path}.metadata"), errors);
     pod::validate_spec(spec, &format!("{path}.spec"), errors);
     if !spec.items("ephemeralContainers").is_empty() {

@@ -1,5 +1,6 @@
 //! Controllers that create and replace pods, and the code that they share.
 
+pub(crate) mod auto_resize;
 pub mod autoscaler;
 pub(crate) mod claim;
 pub(crate) mod cron_job;
