@@ -13,6 +13,7 @@ mod failover;
 mod faults;
 mod group;
 mod grpc;
+mod hosts;
 mod house;
 mod kills;
 mod kubectl;
