@@ -73,6 +73,7 @@ const DUAL_STACK: &[&[Scenario]] = &[
     scenarios![hosts::pod_to_pod, hosts::host_ports, replacement::steady_udp_sender, replacement::detach_before_stop],
     scenarios![hosts::forward_policy_drop],
     scenarios![outages::api_service_follows_the_masters],
+    scenarios![outages::a_worker_restarts_without_a_failed_request],
     scenarios![outages::masters_down],
     scenarios![outages::pool_address_moves],
     // Last, because it does not restore the workers' addresses.

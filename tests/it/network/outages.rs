@@ -1,6 +1,7 @@
 //! The network while masters or workers are down.
 
 use super::dns::{self, address_case};
+use super::dns_wire::query;
 use super::hosts::all_paths;
 use super::http::Request;
 use super::ingress::{certificate, ingress, rule};
@@ -9,6 +10,7 @@ use super::load_balancers::{announcer, balance};
 use super::probe::{PATIENCE, check, check_now, check_within, eventually};
 use serde_json::json;
 use std::net::IpAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 pub(super) fn api_service_follows_the_masters(lab: &Lab) {
@@ -111,4 +113,55 @@ pub(super) fn pool_address_moves(lab: &Lab) {
     assert_eq!(balancer_ips(&moved), ips);
     // This is shorter than the lifetime of a neighbour entry, so the new node must have announced the address.
     check_within(Duration::from_secs(4), "after the node died", &probes);
+}
+
+pub(super) fn a_worker_restarts_without_a_failed_request(lab: &Lab) {
+    lab.expose("steady", json!({}));
+    lab.apply(&[ingress("steady", json!({"rules": [rule("steady.test", &[("Prefix", "/", "steady")])]}))]);
+    let (outside, client, server) = (lab.outside(), lab.in_pod("client-1"), dns::server(lab));
+    let proxy = (lab.node_ip(1, Family::V4), 80).into();
+    let request = Request::get("steady.test", "/");
+    request.wait_for(&outside, proxy, 200);
+    let is_done = AtomicBool::new(false);
+    let repeat = |attempt: &(dyn Fn() -> Result<(), String> + Sync)| {
+        let (mut n_sent, mut failures) = (0, Vec::new());
+        while !is_done.load(Ordering::Relaxed) {
+            n_sent += 1;
+            failures.extend(attempt().err());
+            std::thread::sleep(Duration::from_millis(5));
+        }
+        assert!(n_sent > 10 && failures.is_empty(), "{} of {n_sent} failed: {:?}", failures.len(), failures.first());
+    };
+    let resolve = |is_tcp: bool| match query(&client, server, is_tcp, "A", "steady.default.svc.cluster.local") {
+        Ok(answers) if matches!(&answers[..], [only] if only.starts_with("A ")) => Ok(()),
+        other => Err(format!("{other:?}")),
+    };
+    let get = |request: Request| match request.send(&outside, proxy)? {
+        response if response.status == 200 => Ok(()),
+        response => Err(format!("{response:?}")),
+    };
+    std::thread::scope(|scope| {
+        scope.spawn(|| repeat(&|| resolve(false)));
+        scope.spawn(|| repeat(&|| resolve(true)));
+        scope.spawn(|| repeat(&|| get(request)));
+        scope.spawn(|| repeat(&|| get(Request { is_http2: true, ..request })));
+        let restarts = scope.spawn(|| {
+            for _ in 0..10 {
+                lab.cluster.dev(&["kill", "worker-1"]);
+                lab.cluster.dev(&["start", "worker-1"]);
+                std::thread::sleep(Duration::from_millis(500));
+            }
+        });
+        let restarted = restarts.join();
+        is_done.store(true, Ordering::Relaxed);
+        restarted.unwrap();
+    });
+    // Only the last edge process is left, and it follows changes.
+    lab.delete("ingress", "steady");
+    eventually(PATIENCE, || get(request).err().map(drop).ok_or("the route is still served".into()));
+    eventually(PATIENCE, || match lab.shell("worker-1", "ss -Hlunp sport = :10053").matches("pid=").count() {
+        // The edge process has the socket twice.
+        2 => Ok(()),
+        n => Err(format!("the DNS socket is open {n} times")),
+    });
 }

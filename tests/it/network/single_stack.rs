@@ -62,10 +62,14 @@ pub(super) fn node_port_range(lab: &Lab) {
 
 pub(super) fn forced_vxlan(lab: &Lab) {
     let probes = all_paths(lab);
-    for (encapsulation, kind) in [("vxlan", "vxlan"), ("auto", "veth")] {
+    for (encapsulation, kind, has_full_mtu) in [("vxlan", "vxlan", false), ("auto", "veth", true)] {
         lab.configure("encapsulation", encapsulation);
         wait_for_routes(lab, kind);
         check(&format!("encapsulation: {encapsulation}"), &probes);
         lab.in_pod("client-1").transfer(lab.pod_ips("web-2")[0]);
+        super::probe::eventually(super::probe::PATIENCE, || match lab.exec("web-1", "cat /sys/class/net/eth0/mtu") {
+            mtu if (mtu.trim() == "1500") == has_full_mtu => Ok(()),
+            mtu => Err(format!("a running pod has the MTU {mtu} with {encapsulation}")),
+        });
     }
 }
