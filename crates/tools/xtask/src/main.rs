@@ -17,6 +17,7 @@ mod network;
 mod package;
 mod setup;
 mod test;
+mod vm;
 
 use anyhow::{Result, bail};
 use setup::Purpose;
@@ -32,7 +33,9 @@ cargo xtask fuzz [SECONDS]  fuzz the parsers of protobuf, selectors, patches and
                             field sets, and generate odd objects and CEL
                             expressions, side by side (600 s for each crate)
 cargo xtask soak [-- FILTER]
-                            the same tests with all their repetitions
+                            the same tests with all their repetitions, and `vm`
+cargo xtask vm              checks the packaged worker in an emulated Debian 13
+                            machine: cgroup v2, crun, NFS, a reboot (as root)
 cargo xtask lint            clippy; fails on a warning in any file that
                             .ci/older-files does not list
 cargo xtask api-fields CHECKOUTS
@@ -95,6 +98,7 @@ fn main() -> Result<()> {
     match words.as_slice() {
         ["test", flags @ ..] => test::run(flags, false),
         ["soak", flags @ ..] => test::run(flags, true),
+        ["vm"] => build_binaries(&setup::prepare(Purpose::Build)?, &["balsa"]).and_then(|()| vm::run()),
         ["lint"] => lint::run(),
         ["api-fields", checkouts] => fields::run(checkouts),
         ["demo"] => demo::run(),

@@ -14,6 +14,8 @@ pub(crate) enum Purpose {
     /// A cluster of real containers.
     Run,
     Test,
+    /// The virtual machine of `vm`.
+    Vm,
     /// The peers and load generators of `bench network`.
     BenchNetwork,
 }
@@ -85,7 +87,7 @@ fn has_python_grpc() -> bool {
 fn missing(purpose: Purpose) -> Vec<(Purpose, &'static str)> {
     let busybox = || Path::new("/bin/busybox").exists();
     let has = |path: &str| Path::new(path).exists();
-    let table: [(Purpose, bool, &[&str]); 20] = [
+    let table: [(Purpose, bool, &[&str]); 21] = [
         (Purpose::Build, has_libclang(), &["libclang-dev"]),
         (Purpose::Build, exists("g++"), &["g++"]),
         (Purpose::Run, exists("containerd") && exists("ctr"), &["containerd"]),
@@ -102,6 +104,11 @@ fn missing(purpose: Purpose) -> Vec<(Purpose, &'static str)> {
             &["nginx", "libnginx-mod-http-lua", "lua-nginx-redis"],
         ),
         (Purpose::Run, has("/usr/bin/redis-server"), &["redis-server"]),
+        (
+            Purpose::Vm,
+            exists("qemu-system-x86_64") && exists("mmdebstrap") && exists("mke2fs"),
+            &["qemu-system-x86", "mmdebstrap", "e2fsprogs"],
+        ),
         (Purpose::BenchNetwork, has("/usr/sbin/dnsmasq"), &["dnsmasq-base"]),
         (Purpose::BenchNetwork, exists("dnsperf") && exists("wrk"), &["dnsperf", "wrk"]),
         (Purpose::BenchNetwork, has("/usr/bin/iperf3"), &["iperf3"]),
@@ -119,7 +126,9 @@ fn missing(purpose: Purpose) -> Vec<(Purpose, &'static str)> {
             &["protobuf-compiler", "protobuf-compiler-grpc"],
         ),
     ];
-    let needed = table.into_iter().filter(|(first, have, _)| *first <= purpose && !have);
+    let needed = table
+        .into_iter()
+        .filter(|(first, have, _)| *first <= purpose && !have && (*first != Purpose::Vm || purpose == Purpose::Vm));
     needed.flat_map(|(first, _, names)| names.iter().map(move |name| (first, *name))).collect()
 }
 

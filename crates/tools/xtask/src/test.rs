@@ -54,6 +54,9 @@ pub(crate) fn run(words: &[&str], soak: bool) -> Result<()> {
     if flags.no_skips && !skipped.is_empty() {
         bail!("{} tests were skipped, and --no-skips allows none", skipped.len());
     }
+    if soak && flags.filter.is_empty() {
+        crate::vm::run()?;
+    }
     Ok(())
 }
 

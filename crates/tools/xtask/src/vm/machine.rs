@@ -1,0 +1,85 @@
+//! QEMU with software emulation. The guest can reach one master, and nothing else.
+
+use anyhow::{Context, Result, bail};
+use std::cell::{Cell, RefCell};
+use std::io::{BufRead, BufReader, Write};
+use std::os::unix::net::UnixStream;
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+
+/// The address of the master as the guest sees it.
+pub(super) const MASTER: &str = "10.0.2.100:6443";
+const COMMAND_MAX: Duration = Duration::from_secs(180);
+
+/// The machine runs until this is dropped.
+pub(super) struct Machine {
+    qemu: Child,
+    console: RefCell<Option<BufReader<UnixStream>>>,
+    n_commands: Cell<u32>,
+}
+
+impl Machine {
+    /// `master` is (host, port). The kernel's log goes to `boot.log` in `dir`.
+    pub(super) fn boot(dir: &Path, master: (&str, &str)) -> Result<Machine> {
+        let mut command = Command::new("qemu-system-x86_64");
+        command.args(["-accel", "tcg", "-cpu", "max", "-m", "1536", "-display", "none", "-nodefaults"]);
+        command.args(["-kernel", "vmlinuz", "-initrd", "initrd.img"]);
+        command.args(["-append", "root=/dev/nvme0n1 rootfstype=ext4 rw console=ttyS0 net.ifnames=0 mitigations=off"]);
+        command.args([
+            "-drive",
+            "file=disk.img,format=raw,if=none,id=d,cache=unsafe",
+            "-device",
+            "nvme,drive=d,serial=1",
+        ]);
+        let forward = format!("guestfwd=tcp:{MASTER}-cmd:busybox nc {} {}", master.0, master.1);
+        command.args(["-nic", &format!("user,model=virtio-net-pci,restrict=on,{forward}")]);
+        command.args(["-serial", "file:boot.log", "-serial", "unix:console.sock,server=on,wait=off"]);
+        let qemu = command.current_dir(dir).stdin(Stdio::null()).spawn().context("starting QEMU")?;
+        let machine = Machine { qemu, console: RefCell::new(None), n_commands: Cell::new(0) };
+        let console = super::wait("the serial port", || Ok(Some(UnixStream::connect(dir.join("console.sock"))?)))?;
+        machine.console.replace(Some(BufReader::new(console)));
+        machine.wait_for_boot("")?;
+        Ok(machine)
+    }
+
+    /// Waits until the guest is up with another boot ID than `earlier`, and returns that ID.
+    pub(super) fn wait_for_boot(&self, earlier: &str) -> Result<String> {
+        super::wait("the guest to boot", || {
+            let id = self.run_within("cat /proc/sys/kernel/random/boot_id", Duration::from_secs(5))?;
+            Ok((id != earlier).then_some(id))
+        })
+    }
+
+    /// Runs a one-line shell command as root, and returns its output.
+    pub(super) fn run(&self, line: &str) -> Result<String> {
+        self.run_within(line, COMMAND_MAX)
+    }
+
+    fn run_within(&self, line: &str, limit: Duration) -> Result<String> {
+        let mut console = self.console.borrow_mut();
+        let console = console.as_mut().context("the serial port is not connected")?;
+        let id = self.n_commands.replace(self.n_commands.get() + 1);
+        console.get_ref().set_read_timeout(Some(limit))?;
+        writeln!(console.get_ref(), "{id} {line}")?;
+        let mut printed = String::new();
+        for text in console.lines() {
+            let text = text.with_context(|| format!("waiting for `{line}`"))?;
+            match text.split(' ').collect::<Vec<_>>()[..] {
+                ["END", own, "0"] if own == id.to_string() => return Ok(printed.trim().into()),
+                ["END", own, status] if own == id.to_string() => bail!("`{line}` exited with {status}: {printed}"),
+                // The end of a command that timed out.
+                ["END", _, _] => printed.clear(),
+                _ => printed += &format!("{text}\n"),
+            }
+        }
+        bail!("QEMU has exited")
+    }
+}
+
+impl Drop for Machine {
+    fn drop(&mut self) {
+        drop(self.qemu.kill());
+        drop(self.qemu.wait());
+    }
+}

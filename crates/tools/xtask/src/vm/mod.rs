@@ -1,0 +1,112 @@
+//! `cargo xtask vm`: runs the packaged worker on Debian 13, with systemd and cgroup v2. The master runs on this host.
+
+mod checks;
+mod image;
+mod machine;
+
+use crate::dev::Dev;
+use crate::setup::{self, Purpose};
+use anyhow::{Context, Result, bail};
+use machine::{MASTER, Machine};
+use serde_json::Value;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+/// An emulated machine is about twenty times slower than its host.
+const WAIT_MAX: Duration = Duration::from_secs(300);
+const IMAGE: &str = "registry.local/busybox:1";
+const CONFIG: &str = "/etc/balsa/worker.yaml";
+
+/// A cluster whose only worker is the virtual machine.
+struct Lab<'a> {
+    dev: &'a Dev,
+    machine: Machine,
+}
+
+/// Calls `attempt` until it returns a value. A timeout reports the last error.
+fn wait<T>(what: &str, mut attempt: impl FnMut() -> Result<Option<T>>) -> Result<T> {
+    let started = Instant::now();
+    loop {
+        match attempt() {
+            Ok(Some(value)) => return Ok(value),
+            result if started.elapsed() > WAIT_MAX => bail!("timed out waiting for {what}: {:?}", result.err()),
+            _ => std::thread::sleep(Duration::from_secs(1)),
+        }
+    }
+}
+
+impl Lab<'_> {
+    fn until(&self, kind: &str, name: &str, is_done: impl Fn(&Value) -> bool) -> Result<Value> {
+        wait(&format!("{kind} {name}"), || {
+            let object = self.dev.json(&["get", kind, name])?;
+            if !is_done(&object) {
+                bail!("its status is {}", object["status"]);
+            }
+            Ok(Some(object))
+        })
+    }
+
+    fn ready(&self, name: &str) -> Result<Value> {
+        self.until("pod", name, |pod| pod["status"]["containerStatuses"][0]["ready"] == true)
+    }
+
+    fn delete_pods(&self, names: &[&str]) -> Result<()> {
+        self.dev.run(&[&["delete", "pod"], names].concat())?;
+        wait("the pods to be deleted", || {
+            Ok(names.iter().all(|name| self.dev.run(&["get", "pod", name]).is_err()).then_some(()))
+        })
+    }
+
+    fn import_image(&self, socket: &str) -> Result<()> {
+        let import = format!("ctr -a {socket} -n k8s.io images import /root/busybox.tar");
+        wait("containerd", || self.machine.run(&import).map(Some)).map(drop)
+    }
+
+    fn join(&self) -> Result<()> {
+        let token = self.dev.json(&["token"])?;
+        let token = token["worker"].as_str().context("the cluster has a worker token")?;
+        self.machine.run(&format!("balsa join {MASTER} --token {token} --name vm --address 10.0.2.15"))?;
+        self.machine
+            .run(&format!("echo 'reserved: {{memory: 400Mi}}' >> {CONFIG}; systemctl enable --now balsa-worker"))?;
+        self.import_image("/run/balsa/*/containerd.sock")?;
+        let is_ready = |one: &Value| one["type"] == "Ready" && one["status"] == "True";
+        self.until("node", "vm", |node| {
+            node["status"]["conditions"].as_array().is_some_and(|all| all.iter().any(is_ready))
+        })
+        .map(drop)
+    }
+}
+
+fn check(dev: &Dev, dir: &Path) -> Result<()> {
+    dev.run(&["dev", "up", "--masters", "1", "--workers", "0"])?;
+    dev.run(&["dev", "image", IMAGE, "/bin/busybox", "--out", &dir.join("busybox.tar").to_string_lossy()])?;
+    eprintln!("== installing the package (about 1 min)");
+    image::build(dir)?;
+    let status = dev.json(&["status"])?;
+    let master = status["members"][0]["api"].as_str().and_then(|address| address.rsplit_once(':'));
+    eprintln!("== booting (about 2 min)");
+    let lab = Lab { dev, machine: Machine::boot(dir, master.context("the master has an address")?)? };
+    let run_all = || {
+        lab.join()?;
+        for (name, check) in checks::ALL {
+            let started = Instant::now();
+            let seen = check(&lab).context(name)?;
+            println!("{name}: {seen} ({} s)", started.elapsed().as_secs());
+        }
+        Ok(())
+    };
+    run_all().inspect_err(|_| {
+        let journal = lab.machine.run("journalctl -u balsa-worker -n 40 --no-pager");
+        eprintln!("{}\n{}", journal.unwrap_or_default(), dev.run(&["get", "events"]).unwrap_or_default());
+    })
+}
+
+/// Uses the release binary as it is.
+pub(crate) fn run() -> Result<()> {
+    setup::prepare(Purpose::Vm)?;
+    let dir = setup::new_temp_dir("vm")?;
+    let dev = Dev { dir: dir.join("cluster") };
+    let result = check(&dev, &dir);
+    let removed = dev.run(&["dev", "down"]).and_then(|_| Ok(std::fs::remove_dir_all(&dir)?));
+    result.and(removed)
+}
