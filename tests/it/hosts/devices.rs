@@ -87,7 +87,7 @@ fn serve(plugin: &Plugin, socket: &Path) -> Runtime {
 }
 
 pub(super) fn devices_stay_allocated_across_restarts(cluster: &Cluster) {
-    let config: Value = serde_saphyr::from_str(&cluster.worker_config()).unwrap();
+    let config = cluster.worker_config();
     let kubelet_dir = Path::new(config["kubeletDir"].as_str().unwrap());
     let wait_for_healthy = |n: &str| {
         let node = cluster.until("node", "worker-1", |node| node["status"]["allocatable"][RESOURCE] == n);

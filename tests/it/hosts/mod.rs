@@ -34,8 +34,8 @@ impl Cluster {
         self.ok(&["exec", pod, "--", "sh", "-c", script]).trim().into()
     }
 
-    fn worker_config(&self) -> String {
-        std::fs::read_to_string(self.dir.join("nodes/worker-1/config.yaml")).unwrap()
+    fn worker_config(&self) -> Value {
+        std::fs::read_to_string(self.dir.join("nodes/worker-1/config.yaml")).unwrap().parse().unwrap()
     }
 
     fn restart_worker(&self) {

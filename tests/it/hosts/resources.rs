@@ -75,7 +75,7 @@ pub(super) fn requests_follow_usage(cluster: &Cluster) {
 
 pub(super) fn limits_of_the_host_are_enforced(cluster: &Cluster) {
     let path = cluster.dir.join("nodes/worker-1/config.yaml");
-    let mut config: Value = serde_saphyr::from_str(&cluster.worker_config()).unwrap();
+    let mut config = cluster.worker_config();
     (config["podPidsLimit"], config["reserved"]["memory"]) = (40.into(), "1Gi".into());
     std::fs::write(path, config.to_string()).unwrap();
     cluster.restart_worker();

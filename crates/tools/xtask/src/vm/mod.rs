@@ -83,7 +83,7 @@ fn check(dev: &Dev, dir: &Path) -> Result<()> {
     eprintln!("== installing the package (about 1 min)");
     image::build(dir)?;
     let status = dev.json(&["status"])?;
-    let master = status["members"][0]["api"].as_str().and_then(|address| address.rsplit_once(':'));
+    let master = status["members"][0]["apiAddress"].as_str().and_then(|address| address.rsplit_once(':'));
     eprintln!("== booting (about 2 min)");
     let lab = Lab { dev, machine: Machine::boot(dir, master.context("the master has an address")?)? };
     let run_all = || {
