@@ -108,18 +108,39 @@ fn measure_in(dir: &Path) -> Result<[f64; 3]> {
     Ok([largest(dir, "master")?, largest(dir, "worker")?, seconds])
 }
 
-/// The resident memory of the largest of the three members with this role, in MiB.
+/// The resident memory of the largest of the three members with this role, in MiB. A worker includes its edge process.
 pub(crate) fn largest(dir: &Path, role: &str) -> Result<f64> {
     let mut most: f64 = 0.0;
     for i in 1..=3 {
         let pid = std::fs::read_to_string(dir.join(format!("nodes/{role}-{i}/pid")))?;
         let pid = pid.split_whitespace().next().context("an empty pid file")?;
-        let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
-        let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).context("no VmRSS")?;
-        let kib: f64 = line.trim().trim_end_matches(" kB").parse()?;
+        let mut kib = memory_kib(pid, "VmRSS:")?;
+        // The edge process runs the same binary as its worker, so its file pages are counted already.
+        if let Some(edge) = edge_process(pid)? {
+            kib += memory_kib(&edge, "RssAnon:")?;
+        }
         most = most.max(kib / 1024.0);
     }
     Ok(most)
+}
+
+fn memory_kib(pid: &str, field: &str) -> Result<f64> {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
+    let line = status.lines().find_map(|line| line.strip_prefix(field)).with_context(|| format!("no {field}"))?;
+    Ok(line.trim().trim_end_matches(" kB").parse()?)
+}
+
+/// The ID of a member's edge process. A master has none.
+fn edge_process(member: &str) -> Result<Option<String>> {
+    for thread in std::fs::read_dir(format!("/proc/{member}/task"))? {
+        let children = std::fs::read_to_string(thread?.path().join("children")).unwrap_or_default();
+        for child in children.split_whitespace() {
+            if std::fs::read(format!("/proc/{child}/cmdline")).is_ok_and(|line| line.starts_with(b"balsa\0edge\0")) {
+                return Ok(Some(child.into()));
+            }
+        }
+    }
+    Ok(None)
 }
 
 #[cfg(test)]
