@@ -4,6 +4,25 @@ use crate::setup::{self, Purpose};
 use crate::{HELP, binary, build, cargo, root, step};
 use anyhow::{Result, bail};
 
+/// Test targets that run with the same settings.
+struct Group {
+    step: &'static str,
+    takes: &'static str,
+    targets: &'static [&'static str],
+    starts_clusters: bool,
+}
+
+const GROUPS: [Group; 3] = [
+    Group { step: "running unit tests", takes: "about 5 min", targets: &["--lib"], starts_clusters: false },
+    Group { step: "running documentation tests", takes: "a minute", targets: &["--doc"], starts_clusters: false },
+    Group {
+        step: "running end-to-end tests",
+        takes: "about 20 min; a soak, 40",
+        targets: &["--bins", "--test", "*"],
+        starts_clusters: true,
+    },
+];
+
 #[derive(Default)]
 struct Flags {
     quick: bool,
@@ -33,17 +52,24 @@ pub(crate) fn run(words: &[&str], soak: bool) -> Result<()> {
     let skips = root().join("target/skipped-tests.txt");
     std::fs::create_dir_all(root().join("target"))?;
     std::fs::write(&skips, "")?;
-    let mut command = cargo(&setup);
-    command.args(["test", "--release", "--workspace", "--locked", "--no-fail-fast", "--"]).args(&flags.filter);
-    if !flags.quick {
-        // Clusters share the machine's two cores: one at a time, or they time each other out.
-        command.arg("--test-threads=1").env("RUN_SLOW_TESTS", "1");
+    let mut tested = Ok(());
+    for group in GROUPS {
+        let mut command = cargo(&setup);
+        command.args(["test", "--release", "--workspace", "--locked", "--no-fail-fast"]).args(group.targets);
+        command.arg("--").args(&flags.filter);
+        if !flags.quick {
+            command.env("RUN_SLOW_TESTS", "1");
+        }
+        if !flags.quick && group.starts_clusters {
+            // Clusters share the machine's two cores: one at a time, or they time each other out.
+            command.arg("--test-threads=1");
+        }
+        if soak {
+            command.env("BALSA_SOAK", "1").env("BALSA_LEVEL_1_BINARY", level_1_binary(&setup)?);
+        }
+        command.env("BALSA_BINARY", binary()).env("BALSA_SKIPS", &skips);
+        tested = tested.and(step(group.step, if flags.quick { "a minute" } else { group.takes }, &mut command));
     }
-    if soak {
-        command.env("BALSA_SOAK", "1").env("BALSA_LEVEL_1_BINARY", level_1_binary(&setup)?);
-    }
-    command.env("BALSA_BINARY", binary()).env("BALSA_SKIPS", &skips);
-    let tested = step("testing", if flags.quick { "a minute" } else { "about 15 min; a soak, 40" }, &mut command);
     let text = std::fs::read_to_string(&skips)?;
     let skipped: Vec<&str> = text.lines().collect();
     if !skipped.is_empty() {
