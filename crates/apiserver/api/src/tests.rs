@@ -417,13 +417,14 @@ fn what_is_kept_and_not_acted_on_is_told() {
         Reply::List(_) => panic!("one object was made"),
     };
     let mut asking = pod("a");
-    asking.set("spec.hostUsers", false);
+    let profile = json!({"appArmorProfile": {"type": "Localhost", "localhostProfile": "p"}});
+    asking.set("spec.securityContext", profile.clone());
     let warnings = told("pods", asking.clone());
     assert_eq!(warnings.len(), 1);
-    assert!(warnings[0].starts_with("spec.hostUsers: user namespaces are not supported"), "{warnings:?}");
+    assert!(warnings[0].starts_with("spec.securityContext.appArmorProfile: Localhost AppArmor"), "{warnings:?}");
     let mut deployed = deployment("d");
-    deployed.set("spec.template.spec.hostUsers", false);
-    assert!(told("deployments", deployed)[0].starts_with("spec.template.spec.hostUsers"));
+    deployed.set("spec.template.spec.securityContext", profile);
+    assert!(told("deployments", deployed)[0].starts_with("spec.template.spec.securityContext.appArmorProfile"));
     assert!(told("pods", pod("b")).is_empty());
 }
 

@@ -453,7 +453,7 @@ fn overhead_comes_on_top_and_pod_level_requests_go_before() {
         "#]],
     );
     check(
-        r#"node a cpu=2
+        r#"node a cpu=2 can=pod-resources
         pod x cpu=3 :: {"resources": {"requests": {"cpu": "2"}}}"#,
         expect![[r#"
             x -> a
