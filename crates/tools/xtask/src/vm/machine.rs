@@ -9,7 +9,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 /// The address of the master as the guest sees it.
-pub(super) const MASTER: &str = "10.0.2.100:6443";
+pub(super) const MASTER: &str = "10.0.2.100";
 const COMMAND_MAX: Duration = Duration::from_secs(180);
 
 /// The machine runs until this is dropped.
@@ -32,7 +32,7 @@ impl Machine {
             "-device",
             "nvme,drive=d,serial=1",
         ]);
-        let forward = format!("guestfwd=tcp:{MASTER}-cmd:busybox nc {} {}", master.0, master.1);
+        let forward = format!("guestfwd=tcp:{MASTER}:6443-cmd:busybox nc {} {}", master.0, master.1);
         command.args(["-nic", &format!("user,model=virtio-net-pci,restrict=on,{forward}")]);
         command.args(["-serial", "file:boot.log", "-serial", "unix:console.sock,server=on,wait=off"]);
         let qemu = command.current_dir(dir).stdin(Stdio::null()).spawn().context("starting QEMU")?;

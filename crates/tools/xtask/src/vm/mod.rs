@@ -65,7 +65,9 @@ impl Lab<'_> {
     fn join(&self) -> Result<()> {
         let token = self.dev.json(&["token"])?;
         let token = token["worker"].as_str().context("the cluster has a worker token")?;
-        self.machine.run(&format!("balsa join {MASTER} --token {token} --name vm --address 10.0.2.15"))?;
+        // The master's certificate has its name, and not the address at which the guest reaches it.
+        self.machine.run(&format!("echo '{MASTER} master-1' >> /etc/hosts"))?;
+        self.machine.run(&format!("balsa join master-1:6443 --token {token} --name vm --address 10.0.2.15"))?;
         self.machine
             .run(&format!("echo 'reserved: {{memory: 400Mi}}' >> {CONFIG}; systemctl enable --now balsa-worker"))?;
         self.import_image("/run/balsa/*/containerd.sock")?;
