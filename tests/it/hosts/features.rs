@@ -59,6 +59,13 @@ pub(super) fn newer_features_work_or_keep_the_pod_pending(cluster: &Cluster) {
             "/v/bin/busybox\nread-only",
         ),
         (
+            "image-sub-paths",
+            json!({"volumes": [{"name": "v", "image": {"reference": IMAGE}}]}),
+            mounted(json!({"name": "v", "mountPath": "/v", "subPath": "bin"})),
+            "ls /v/busybox",
+            "/v/busybox",
+        ),
+        (
             "recursive-read-only",
             json!({"volumes": [{"name": "v", "hostPath": {"path": "/dev"}}]}),
             mounted(json!({"name": "v", "mountPath": "/v", "readOnly": true, "recursiveReadOnly": "Enabled"})),

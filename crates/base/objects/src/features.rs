@@ -7,6 +7,7 @@ use crate::kinds::unrunnable::contexts;
 use crate::strategy::Objects;
 use crate::{Key, Value, ValueExt, registry};
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 use std::fmt;
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -14,6 +15,7 @@ pub enum Feature {
     PodResources,
     UserNamespaces,
     ImageVolumes,
+    ImageSubPaths,
     RecursiveReadOnly,
     StrictGroups,
     SeLinux,
@@ -31,6 +33,7 @@ impl Feature {
             Feature::PodResources => "pod-resources".into(),
             Feature::UserNamespaces => "user-namespaces".into(),
             Feature::ImageVolumes => "image-volumes".into(),
+            Feature::ImageSubPaths => "image-sub-paths".into(),
             Feature::RecursiveReadOnly => "recursive-read-only".into(),
             Feature::StrictGroups => "strict-groups".into(),
             Feature::SeLinux => "selinux".into(),
@@ -47,6 +50,7 @@ impl fmt::Display for Feature {
             Feature::PodResources => f.write_str("pod-level resources (needs a current worker with containerd)"),
             Feature::UserNamespaces => f.write_str("hostUsers: false (needs containerd 2.0 with runc 1.2 or crun)"),
             Feature::ImageVolumes => f.write_str("image volumes (needs containerd 2.1)"),
+            Feature::ImageSubPaths => f.write_str("subPath in an image volume (needs containerd 2.2)"),
             Feature::RecursiveReadOnly => f.write_str("recursiveReadOnly (needs containerd 2.0)"),
             Feature::StrictGroups => f.write_str("supplementalGroupsPolicy: Strict (needs containerd 2.0)"),
             Feature::SeLinux => f.write_str("seLinuxOptions (needs containerd with SELinux enabled)"),
@@ -69,12 +73,16 @@ pub fn of_spec(pod: &Value) -> Vec<Feature> {
     let containers =
         || ["containers", "initContainers", "ephemeralContainers"].into_iter().flat_map(|list| spec.items(list));
     let has_labels = |context: &Value| context.at("seLinuxOptions").as_object().is_some_and(|set| !set.is_empty());
-    let mut mounts = containers().flat_map(|container| container.items("volumeMounts"));
+    let mounts = || containers().flat_map(|container| container.items("volumeMounts"));
+    let images = spec.items("volumes").iter().filter(|volume| !volume.at("image").is_null());
+    let images: BTreeSet<&str> = images.map(|volume| volume.text("name")).collect();
+    let has_sub_path = |mount: &Value| !mount.text("subPath").is_empty() || !mount.text("subPathExpr").is_empty();
     let uses = [
         (Feature::PodResources, crate::resources::has_pod_level(spec)),
         (Feature::UserNamespaces, spec.at("hostUsers") == false),
-        (Feature::ImageVolumes, spec.items("volumes").iter().any(|volume| !volume.at("image").is_null())),
-        (Feature::RecursiveReadOnly, mounts.any(|mount| mount.text("recursiveReadOnly") == "Enabled")),
+        (Feature::ImageVolumes, !images.is_empty()),
+        (Feature::ImageSubPaths, mounts().any(|mount| images.contains(mount.text("name")) && has_sub_path(mount))),
+        (Feature::RecursiveReadOnly, mounts().any(|mount| mount.text("recursiveReadOnly") == "Enabled")),
         (Feature::StrictGroups, spec.text("securityContext.supplementalGroupsPolicy") == "Strict"),
         (Feature::SeLinux, contexts(pod).any(|(_, context)| has_labels(context))),
         (Feature::StopSignal, containers().any(|container| !container.text("lifecycle.stopSignal").is_empty())),

@@ -174,6 +174,7 @@ pub(crate) fn features(runtime: &runtime::Features, handler: &str) -> Vec<Featur
         (Feature::PodResources, runtime.resizing),
         (Feature::UserNamespaces, runtime.handler(handler).user_namespaces),
         (Feature::ImageVolumes, runtime.image_volumes),
+        (Feature::ImageSubPaths, runtime.image_sub_paths),
         (Feature::RecursiveReadOnly, runtime.handler(handler).recursive_read_only),
         (Feature::StrictGroups, runtime.strict_groups),
         (Feature::SeLinux, runtime.selinux),

@@ -115,6 +115,8 @@ pub struct Features {
     pub stop_signals: bool,
     pub strict_groups: bool,
     pub image_volumes: bool,
+    /// Older versions of containerd ignore the path and mount the whole image.
+    pub image_sub_paths: bool,
     pub selinux: bool,
     /// The Container Device Interface.
     pub cdi: bool,

@@ -423,7 +423,10 @@ fn admit_runtime_class(pod: &mut Value, view: &View) -> Result<(), Status> {
 /// Older masters keep a pod with a user namespace or an image volume from its worker, but not one with the other features.
 fn admit_features(pod: &Value, view: &View) -> Result<(), Status> {
     use objects::features::{Feature, of_spec};
-    match of_spec(pod).iter().find(|feature| !matches!(feature, Feature::UserNamespaces | Feature::ImageVolumes)) {
+    match of_spec(pod)
+        .iter()
+        .find(|feature| !matches!(feature, Feature::UserNamespaces | Feature::ImageVolumes | Feature::ImageSubPaths))
+    {
         Some(feature) => require_level_3(view, &format!("a pod with the feature {}", feature.capability())),
         None => Ok(()),
     }

@@ -25,6 +25,7 @@ pub(super) fn of(version: &str, status: &cri::StatusResponse) -> Features {
         stop_signals: true,
         strict_groups: status.features.is_some_and(|features| features.supplemental_groups_policy),
         image_volumes: numbers(version) >= [2, 1, 0],
+        image_sub_paths: numbers(version) >= [2, 2, 0],
         selinux: config.at("enableSelinux") == true && std::path::Path::new("/sys/fs/selinux/enforce").exists(),
         cdi: config.at("enableCDI") == true && numbers(version) >= [1, 7, 2],
         handlers: configured.chain(reported).collect(),
