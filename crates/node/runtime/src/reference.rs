@@ -8,6 +8,16 @@ const NAME_MAX: usize = 255;
 const TAG_MAX: usize = 128;
 const DEFAULT_DOMAIN: &str = "docker.io";
 
+/// The name under which containerd stores an image. Unlike `normalized`, this accepts a digest.
+pub(crate) fn stored_name(reference: &str) -> String {
+    let (name, digest) = reference.split_once('@').map_or((reference, None), |(name, digest)| (name, Some(digest)));
+    let Ok(tagged) = normalized(name) else { return reference.into() };
+    match digest.zip(tagged.rsplit_once(':')) {
+        Some((digest, (repository, _))) => format!("{repository}@{digest}"),
+        None => tagged,
+    }
+}
+
 /// The whole name that `name` stands for; the error says which part is wrong.
 pub fn normalized(name: &str) -> Result<String, String> {
     if name.contains('@') {
@@ -157,5 +167,11 @@ mod tests {
         for name in ["a@x", "a@sha256:12", "A", &format!("A@{digest}")] {
             assert!(asked_for(name).unwrap_err().starts_with("couldn't parse image name"), "{name}");
         }
+    }
+
+    #[test]
+    fn a_short_reference_is_stored_under_its_complete_name() {
+        assert_eq!(stored_name("redis"), "docker.io/library/redis:latest");
+        assert_eq!(stored_name("team/app:1@sha256:ab"), "docker.io/team/app@sha256:ab");
     }
 }

@@ -156,7 +156,10 @@ impl ContainerdRuntime {
             selinux_relabel: mount.may_relabel && self.features.lock().selinux,
             uid_mappings: id_mappings(pod),
             gid_mappings: id_mappings(pod),
-            image: mount.image.clone().map(|(image, _)| cri::ImageSpec { image }),
+            image: mount
+                .image
+                .as_ref()
+                .map(|(image, _)| cri::ImageSpec { image: crate::reference::stored_name(image) }),
             image_sub_path: mount.image.clone().map(|(_, path)| path).unwrap_or_default(),
             propagation: match mount.propagation {
                 Propagation::Private => cri::MountPropagation::PropagationPrivate,
