@@ -215,7 +215,12 @@ pub(crate) fn oom_score(pod: &Value, container: &Value, memory_bytes: i64) -> i6
         "Guaranteed" => -997,
         "BestEffort" => 1000,
         _ => {
-            let request = Quantity::parse(container.text("resources.requests.memory")).map_or(0, Quantity::value);
+            let requested =
+                |one: &Value| Quantity::parse(one.text("resources.requests.memory")).map_or(0, Quantity::value);
+            // The containers share what the pod requests beyond their own requests.
+            let all = || objects::resources::containers(pod);
+            let spare = all().map(requested).fold(requested(pod.at("spec")), i64::saturating_sub).max(0);
+            let request = requested(container).saturating_add(spare / all().count().max(1) as i64);
             let share = request.saturating_mul(1000) / memory_bytes.max(1);
             (1000 - share).clamp(3, 999)
         }

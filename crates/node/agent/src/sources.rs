@@ -78,7 +78,8 @@ impl Sources<'_> {
         let own = Quantity::parse(other.unwrap_or(container).at("resources").text(resource)).unwrap_or_default();
         let amount = match resource.strip_prefix("limits.") {
             Some(limited) if own.milli() == 0 => {
-                Quantity::parse(self.allocatable.text(limited)).unwrap_or_default().milli()
+                let of_pod = Quantity::parse(self.assignment.pod.at("spec.resources").text(resource));
+                of_pod.or(Quantity::parse(self.allocatable.text(limited))).unwrap_or_default().milli()
             }
             _ => own.milli(),
         };
@@ -145,5 +146,13 @@ mod tests {
             (of("first", "limits.cpu", "1"), of("free", "limits.ephemeral-storage", "1")),
             ("3".into(), "0".into())
         );
+    }
+
+    #[test]
+    fn a_limit_of_the_pod_goes_before_what_the_node_has() {
+        let pod = json!({"spec": {"resources": {"limits": {"memory": "1Ki"}}}});
+        let (assignment, allocatable) = (Assignment { pod, ..Assignment::default() }, json!({"memory": "2Ki"}));
+        let sources = Sources { assignment: &assignment, host_ip: "h", pod_ip: "i", allocatable: &allocatable };
+        assert_eq!(sources.resource(&json!({}), &json!({"resource": "limits.memory"})), "1024");
     }
 }

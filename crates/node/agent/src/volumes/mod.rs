@@ -145,7 +145,10 @@ fn memory_limit(pod: &Value, volume: &Value, node_memory: i64) -> i64 {
         |value: &Value, path: &str| Quantity::parse(value.text(path)).map(Quantity::value).filter(|n| *n > 0);
     let limits = pod.items("spec.containers").iter().map(|c| quantity(c, "resources.limits.memory"));
     let together = limits.sum::<Option<i64>>().filter(|bytes| *bytes > 0);
-    [together, quantity(volume, "sizeLimit")].into_iter().flatten().fold(node_memory, i64::min)
+    [together, quantity(pod, "spec.resources.limits.memory"), quantity(volume, "sizeLimit")]
+        .into_iter()
+        .flatten()
+        .fold(node_memory, i64::min)
 }
 
 /// Whether something is mounted here: what an earlier worker mounted is still there.
@@ -500,6 +503,8 @@ mod tests {
         assert_eq!(limit(&["100", "200"], "50"), 50);
         assert_eq!(limit(&["100", ""], ""), 1000);
         assert_eq!(limit(&["100", ""], "0"), 1000);
+        let shared = json!({"spec": {"resources": {"limits": {"memory": "64"}}}});
+        assert_eq!(memory_limit(&shared, &json!({}), 1000), 64);
     }
 
     #[test]
