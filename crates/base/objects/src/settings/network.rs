@@ -207,7 +207,8 @@ fn stub_domains(text: &str) -> Result<StubDomains, String> {
     }
     let server = |text: &String| {
         let address = text.parse().or_else(|_| text.parse().map(|ip: IpAddr| SocketAddr::new(ip, 53)));
-        address.map_err(|_| format!("the server {text:?} must be an IP address, with an optional port"))
+        let address = address.ok().filter(|address| address.port() != 0);
+        address.ok_or_else(|| format!("the server {text:?} must be an IP address, with an optional port"))
     };
     let stub = |(domain, servers): (&String, &Vec<String>)| {
         let name = domain.trim_end_matches('.').to_lowercase();
@@ -389,7 +390,13 @@ mod tests {
     fn stub_domains_have_servers_and_lie_outside_the_cluster() {
         let parsed = stub_domains(r#"{"Corp.Example.": ["10.0.0.53", "[fd00::1]:5353"]}"#).unwrap();
         assert_eq!(format!("{parsed:?}"), r#"{"corp.example": [10.0.0.53:53, [fd00::1]:5353]}"#);
-        for bad in ["corp", r#"{"a": []}"#, r#"{"a": ["ns.example"]}"#, r#"{"svc.cluster.local": ["10.0.0.1"]}"#] {
+        for bad in [
+            "corp",
+            r#"{"a": ["10.0.0.1:0"]}"#,
+            r#"{"a": []}"#,
+            r#"{"a": ["ns.example"]}"#,
+            r#"{"svc.cluster.local": ["10.0.0.1"]}"#,
+        ] {
             assert!(stub_domains(bad).is_err(), "{bad}");
         }
     }
