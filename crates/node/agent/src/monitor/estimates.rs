@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 /// In the data directory.
 const FILE: &str = "usage.json";
-const SAVE_EVERY: Duration = Duration::from_secs(300);
+const SAVE_EVERY: Duration = Duration::from_secs(60);
 
 pub(super) struct Estimates {
     /// By pod UID and container name.
