@@ -258,6 +258,11 @@ pub(crate) async fn pod_status(
         kept.retain(|c| c.text("type") == "PodScheduled" || !is_reported(c.text("type")));
         // The worker clears these by leaving them out.
         kept.retain(|c| ![RESIZE_PENDING, RESIZE_IN_PROGRESS].contains(&c.text("type")));
+        for condition in kept.iter_mut().filter(|c| c.text("type") == "PodScheduled") {
+            if let Some(generation) = status.get("observedGeneration") {
+                condition.set("observedGeneration", generation.clone());
+            }
+        }
         pod.set("status", status.clone());
         kept.into_iter().for_each(|condition| api::set_condition(&mut pod, condition));
         if !pod.items("spec.readinessGates").is_empty() {

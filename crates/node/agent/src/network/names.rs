@@ -48,6 +48,10 @@ pub(crate) fn hostname(pod: &Value) -> Result<String, String> {
     }
 }
 
+/// As the kubelet writes them.
+const MULTICAST_HOSTS: &str =
+    "fe00::0\tip6-localnet\nfe00::0\tip6-mcastprefix\nfe00::1\tip6-allnodes\nfe00::2\tip6-allrouters\n";
+
 /// The text of a pod's /etc/hosts. `node` is that of the node, which a pod on its network goes on from.
 fn hosts_text(pod: &Value, pod_ip: &str, node: &str) -> String {
     let mut text = match pod.at("spec.hostNetwork") == true {
@@ -57,7 +61,7 @@ fn hosts_text(pod: &Value, pod_ip: &str, node: &str) -> String {
             let Names { short, full } = names(pod);
             let all: Vec<String> = full.into_iter().chain([short]).collect();
             let local = "127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n";
-            format!("{local}{pod_ip}\t{}\n", all.join("\t"))
+            format!("{local}{MULTICAST_HOSTS}{pod_ip}\t{}\n", all.join("\t"))
         }
     };
     for alias in pod.items("spec.hostAliases") {
@@ -116,6 +120,7 @@ mod tests {
         assert_eq!(
             hosts_text(&own, "10.0.0.9", "not this"),
             "127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n\
+             fe00::0\tip6-localnet\nfe00::0\tip6-mcastprefix\nfe00::1\tip6-allnodes\nfe00::2\tip6-allrouters\n\
              10.0.0.9\tweb-0.s.d.svc.cluster.local\tweb-0\n10.1.1.1\ta\tb\n"
         );
         let on_node = pod(json!({"hostNetwork": true, "hostAliases": aliases}));

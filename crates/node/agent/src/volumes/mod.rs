@@ -189,8 +189,8 @@ fn empty_dir(pod: &Value, spec: &Value, path: &Path, place: &Place) -> io::Resul
     create_dir(path, 0o755)?;
     let size = memory_limit(pod, spec, place.node_memory);
     let options = match group {
-        Some(group) => format!("size={size},mode={:o},gid={group}", 0o777 | GROUP_WRITES),
-        None => format!("size={size},mode=777"),
+        Some(group) => format!("size={size},mode={:o},gid={group}", 0o1777 | GROUP_WRITES),
+        None => format!("size={size},mode=1777"),
     };
     mount_memory(path, &options, nix::mount::MsFlags::empty())
 }
