@@ -34,7 +34,7 @@ cargo xtask fuzz [SECONDS]  fuzz the parsers of protobuf, selectors, patches and
                             expressions, side by side (600 s for each crate)
 cargo xtask soak [-- FILTER]
                             the same tests with all their repetitions, and `vm`
-cargo xtask vm              checks the packaged worker in an emulated Debian 13
+cargo xtask vm [CHECK...]   checks the packaged worker in an emulated Debian 13
                             machine: cgroup v2, crun, NFS, a reboot (as root)
 cargo xtask lint            clippy; fails on a warning in any file that
                             .ci/older-files does not list
@@ -98,7 +98,9 @@ fn main() -> Result<()> {
     match words.as_slice() {
         ["test", flags @ ..] => test::run(flags, false),
         ["soak", flags @ ..] => test::run(flags, true),
-        ["vm"] => build_binaries(&setup::prepare(Purpose::Build)?, &["balsa"]).and_then(|()| vm::run()),
+        ["vm", names @ ..] => {
+            build_binaries(&setup::prepare(Purpose::Build)?, &["balsa"]).and_then(|()| vm::run(names))
+        }
         ["lint"] => lint::run(),
         ["api-fields", checkouts] => fields::run(checkouts),
         ["demo"] => demo::run(),

@@ -81,7 +81,7 @@ pub(crate) fn run(words: &[&str], soak: bool) -> Result<()> {
         bail!("{} tests were skipped, and --no-skips allows none", skipped.len());
     }
     if soak && flags.filter.is_empty() {
-        crate::vm::run()?;
+        crate::vm::run(&[])?;
     }
     Ok(())
 }

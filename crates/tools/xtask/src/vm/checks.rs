@@ -85,7 +85,7 @@ fn a_memory_hog_is_killed_alone(lab: &Lab) -> Result<String> {
     ensure!(kills == "constraint=CONSTRAINT_MEMCG", "the hog was not stopped by the limit of all pods: {kills}");
     ensure!(daemons()? == before, "a daemon was restarted");
     ensure!(lab.ready("guaranteed")?["status"]["containerStatuses"][0]["restartCount"] == 0, "a bystander restarted");
-    lab.delete_pods(&["hog"])?;
+    lab.delete_pods(&["hog", "guaranteed"])?;
     Ok(format!("{} within the memory of all pods; no other process was killed", ended["reason"]))
 }
 
@@ -125,6 +125,8 @@ fn resize(lab: &Lab, name: &str) -> Result<String> {
 }
 
 fn a_pod_is_resized(lab: &Lab) -> Result<String> {
+    create(lab, "guaranteed", IDLE, json!({"resources": size("200m", "64Mi")}), json!({}))?;
+    lab.ready("guaranteed")?;
     let seen = resize(lab, "guaranteed")?;
     lab.delete_pods(&["guaranteed"])?;
     Ok(seen)

@@ -13,7 +13,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 /// An emulated machine is about twenty times slower than its host.
-const WAIT_MAX: Duration = Duration::from_secs(300);
+const WAIT_MAX: Duration = Duration::from_secs(600);
 const IMAGE: &str = "registry.local/busybox:1";
 const CONFIG: &str = "/etc/balsa/worker.yaml";
 
@@ -79,7 +79,7 @@ impl Lab<'_> {
     }
 }
 
-fn check(dev: &Dev, dir: &Path) -> Result<()> {
+fn check(dev: &Dev, dir: &Path, names: &[&str]) -> Result<()> {
     dev.run(&["dev", "up", "--masters", "1", "--workers", "0"])?;
     dev.run(&["dev", "image", IMAGE, "/bin/busybox", "--out", &dir.join("busybox.tar").to_string_lossy()])?;
     eprintln!("== installing the package (about 1 min)");
@@ -90,7 +90,7 @@ fn check(dev: &Dev, dir: &Path) -> Result<()> {
     let lab = Lab { dev, machine: Machine::boot(dir, master.context("the master has an address")?)? };
     let run_all = || {
         lab.join()?;
-        for (name, check) in checks::ALL {
+        for (name, check) in checks::ALL.into_iter().filter(|(name, _)| names.is_empty() || names.contains(name)) {
             let started = Instant::now();
             let seen = check(&lab).context(name)?;
             println!("{name}: {seen} ({} s)", started.elapsed().as_secs());
@@ -104,11 +104,16 @@ fn check(dev: &Dev, dir: &Path) -> Result<()> {
 }
 
 /// Uses the release binary as it is.
-pub(crate) fn run() -> Result<()> {
+/// Runs the checks with these names, or else all.
+pub(crate) fn run(names: &[&str]) -> Result<()> {
+    let known = checks::ALL.map(|(name, _)| name);
+    if let Some(unknown) = names.iter().find(|name| !known.contains(name)) {
+        bail!("{unknown:?} is not a check; the checks are {known:?}");
+    }
     setup::prepare(Purpose::Vm)?;
     let dir = setup::new_temp_dir("vm")?;
     let dev = Dev { dir: dir.join("cluster") };
-    let result = check(&dev, &dir);
+    let result = check(&dev, &dir, names);
     let removed = dev.run(&["dev", "down"]).and_then(|_| Ok(std::fs::remove_dir_all(&dir)?));
     result.and(removed)
 }
