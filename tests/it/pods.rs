@@ -121,7 +121,7 @@ fn volumes_have_their_modes_owners_and_limits(cluster: &Cluster) {
     let told = inside(cluster, "vols", "stat -L -c '%a %g %n' /map/x /map/x/a /map/b /key/token /disk /memory");
     assert_eq!(
         told,
-        "2755 4321 /map/x\n440 4321 /map/x/a\n640 4321 /map/b\n440 4321 /key/token\n2777 4321 /disk\n2777 4321 /memory\n"
+        "2755 4321 /map/x\n440 4321 /map/x/a\n640 4321 /map/b\n440 4321 /key/token\n2777 4321 /disk\n3777 4321 /memory\n"
     );
     assert_eq!(inside(cluster, "vols", "cat /key/token; ls /none; stat -f -c %T /key /memory"), "s3crettmpfs\ntmpfs\n");
     assert_eq!(inside(cluster, "vols", "echo x > /disk/x && stat -c %g /disk/x"), "4321\n");

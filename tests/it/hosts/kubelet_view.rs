@@ -67,7 +67,9 @@ fn flatten(path: &str, value: &Value, lines: &mut Vec<String>) {
         }
         Value::Array(items) => {
             for item in items {
-                flatten(&format!("{path}[{}{}]", item.text("type"), item.text("name")), item, lines);
+                // The name of the token's volume ends at random.
+                let name = item.text("name").split("-access-").next().unwrap();
+                flatten(&format!("{path}[{}{name}]", item.text("type")), item, lines);
             }
         }
         _ if path.ends_with("].type") || path.ends_with("].name") => {}
@@ -105,6 +107,8 @@ fn observe(kubectl: Kubectl) -> String {
                 || ["phase", "qosClass", "esources", "volumeMounts"].iter().any(|part| line.contains(part))
         };
         status.retain(is_special);
+        // Kubernetes reports these from version 1.36, and the recording is older.
+        status.retain(|line| !line.starts_with("status.resources") && !line.starts_with("status.allocatedResources"));
         status.sort();
         text += &format!("== {name}\n{}\n{}\n", run(&["logs", name, "-c", "c"], "").trim_end(), status.join("\n"));
     }

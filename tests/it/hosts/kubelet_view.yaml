@@ -2,7 +2,10 @@
 functions: |
   show_env() { env | grep -v '^KUBERNETES_\|^SHLVL=\|^PWD=' | sort; }
   files() { find -L "$@" ! -name '..*' ! -path '*/..*' | sort | xargs stat -L -c '%n %a %u:%g %F'; }
-  mounts() { grep " $1" /proc/mounts | awk '{split($4, o, ","); print $2, ($3 == "tmpfs" ? $3 : "other"), o[1]}'; }
+  mounts() { grep " $1" /proc/mounts | awk '{split($4, o, ","); print $2, o[1]}'; }
+  in_memory() { grep -c " $1 tmpfs " /proc/mounts; }
+  # The mode of a read-only volume's own directory is a documented difference.
+  contents() { files "$1" | sed '1s/ [0-9]* / /'; }
   process() { grep -E "^($1):" /proc/self/status; }
   host() { sed 's/^/host: /'; }
   cgroup() { for f in cpu.shares cpu.cfs_quota_us cpu.weight cpu.max memory.limit_in_bytes memory.max memory.oom.group; do
@@ -68,38 +71,39 @@ pods:
   capabilities-of-user:
     run: "process 'Cap...|NoNewPrivs'"
     container: {securityContext: {runAsUser: 5, allowPrivilegeEscalation: false, capabilities: {add: [NET_ADMIN]}}}
-  privileged: {run: "process CapEff | host; process Seccomp; mounts '/sys '; mounts /proc/", container: {securityContext: {privileged: true}}}
+  privileged: {run: "process CapEff | host; process Seccomp; mounts '/sys ' | host; mounts /proc/", container: {securityContext: {privileged: true}}}
   seccomp-default: {run: process Seccomp, spec: {securityContext: {seccompProfile: {type: RuntimeDefault}}}}
   seccomp-unconfined: {run: process Seccomp, container: {securityContext: {seccompProfile: {type: Unconfined}}}}
-  root-read-only: {run: "mounts '/ '; touch /a; touch /dev/termination-log; mounts /etc/ | sed 's/ [a-z]* / /' | sort", container: {securityContext: {readOnlyRootFilesystem: true}}}
-  mounts-default: {run: "mounts / | cut -d' ' -f1,3 | sort | host; files /dev/shm /dev/termination-log /etc/hosts; df -k /dev/shm | tail -1"}
+  root-read-only: {run: "mounts '/ '; touch /a 2>&1; touch /dev/termination-log 2>&1; mounts /etc/ | sort", container: {securityContext: {readOnlyRootFilesystem: true}}}
+  mounts-default: {run: "mounts / | sort | host; files /dev/shm /dev/termination-log /etc/hosts; df -k /dev/shm | tail -1"}
   rlimits: {run: "cat /proc/self/limits | host"}
   sysctls:
     run: "cat /proc/sys/net/ipv4/ip_unprivileged_port_start /proc/sys/kernel/shm_rmid_forced"
     spec: {securityContext: {sysctls: [{name: net.ipv4.ip_unprivileged_port_start, value: "80"}, {name: kernel.shm_rmid_forced, value: "1"}]}}
-  names: {run: "hostname; sed 's/^[0-9.]*\\t\\(.*h\\)$/ADDRESS \\1/' /etc/hosts | grep -v '^#'", spec: {hostname: h, hostAliases: [{ip: 192.0.2.9, hostnames: [a.test, b]}]}}
+  names: {run: "hostname; sed 's/^[0-9.]*\\t\\(.*h\\)$/ADDRESS \\1/' /etc/hosts | grep -v '^#\\|^$'", spec: {hostname: h, hostAliases: [{ip: 192.0.2.9, hostnames: [a.test, b]}]}}
   resolver:
-    run: cat /etc/resolv.conf
+    # The kubelet writes the options in random order.
+    run: grep -v ^options /etc/resolv.conf; grep ^options /etc/resolv.conf | xargs -n1 | sort
     spec: {dnsPolicy: None, dnsConfig: {nameservers: [192.0.2.53], searches: [a.test, b.test], options: [{name: ndots, value: "2"}, {name: edns0}]}}
   shared-processes: {run: "[ $$ = 1 ] || echo shared", spec: {shareProcessNamespace: true}}
   host-processes: {run: "[ $$ = 1 ] || echo shared", spec: {hostPID: true, hostIPC: true}}
   empty-dir: {run: "files /v; mounts /v", spec: {volumes: [{name: v, emptyDir: {}}]}, container: &v {volumeMounts: [{name: v, mountPath: /v}]}}
   empty-dir-group: {run: "touch /v/a; files /v", spec: {securityContext: {fsGroup: 20}, volumes: [{name: v, emptyDir: {}}]}, container: *v}
-  empty-dir-memory: {run: "files /v; mounts /v; df -k /v | tail -1", spec: {volumes: [{name: v, emptyDir: {medium: Memory, sizeLimit: 3Mi}}]}, container: *v}
-  config-map: {run: "files /v; mounts /v; readlink /v/a; od -c /v/bin", spec: {volumes: [{name: v, configMap: {name: map}}]}, container: *v}
+  empty-dir-memory: {run: "files /v; mounts /v; in_memory /v; df -k /v | tail -1", spec: {volumes: [{name: v, emptyDir: {medium: Memory, sizeLimit: 3Mi}}]}, container: *v}
+  config-map: {run: "contents /v; mounts /v; readlink /v/a; od -c /v/bin", spec: {volumes: [{name: v, configMap: {name: map}}]}, container: *v}
   config-map-items:
-    run: files /v
+    run: contents /v
     spec: {volumes: [{name: v, configMap: {name: map, defaultMode: 256, items: [{key: a, path: x/y}, {key: b.c, path: z, mode: 493}]}}]}
     container: *v
   config-map-group:
-    run: files /v
+    run: contents /v
     spec: {securityContext: {fsGroup: 20}, volumes: [{name: v, configMap: {name: map, defaultMode: 256, items: [{key: a, path: x/y}]}}]}
     container: *v
-  secret: {run: "files /v; mounts /v", spec: {volumes: [{name: v, secret: {secretName: secret}}]}, container: *v}
-  secret-group: {run: files /v, spec: {securityContext: {fsGroup: 20}, volumes: [{name: v, secret: {secretName: secret, defaultMode: 256}}]}, container: *v}
-  secret-missing: {run: files /v, spec: {volumes: [{name: v, secret: {secretName: none, optional: true}}]}, container: *v}
+  secret: {run: "contents /v; mounts /v; in_memory /v", spec: {volumes: [{name: v, secret: {secretName: secret}}]}, container: *v}
+  secret-group: {run: contents /v, spec: {securityContext: {fsGroup: 20}, volumes: [{name: v, secret: {secretName: secret, defaultMode: 256}}]}, container: *v}
+  secret-missing: {run: contents /v, spec: {volumes: [{name: v, secret: {secretName: none, optional: true}}]}, container: *v}
   downward:
-    run: "files /v; mounts /v; cat /v/labels; echo; grep ^note= /v/annotations; cat /v/memory"
+    run: "contents /v; mounts /v; cat /v/labels; echo; grep ^note= /v/annotations; cat /v/memory"
     spec:
       volumes:
       - name: v
@@ -109,12 +113,12 @@ pods:
           - {path: annotations, fieldRef: {fieldPath: metadata.annotations}}
           - {path: memory, resourceFieldRef: {containerName: c, resource: requests.memory}}
     container: *v
-  token: {run: "files /var/run/secrets; cat /var/run/secrets/*/*/namespace", spec: {serviceAccountName: default, automountServiceAccountToken: true}}
+  token: {run: "contents /var/run/secrets/*/*; cat /var/run/secrets/*/*/namespace", spec: {serviceAccountName: default, automountServiceAccountToken: true}}
   token-of-user:
-    run: "files /v; head -c 2 /v/token"
+    run: "contents /v; head -c 2 /v/token"
     spec: {securityContext: {runAsUser: 1000}, volumes: &token [{name: v, projected: {defaultMode: 256, sources: [{serviceAccountToken: {path: token}}, {secret: {name: secret}}]}}]}
     container: *v
-  token-of-group: {run: files /v, spec: {securityContext: {fsGroup: 20}, volumes: *token}, container: *v}
+  token-of-group: {run: contents /v, spec: {securityContext: {fsGroup: 20}, volumes: *token}, container: *v}
   sub-paths:
     run: "files /d /f; cat /f; echo; mounts /f"
     spec: {volumes: [{name: v, emptyDir: {}}, {name: m, configMap: {name: map}}]}
