@@ -171,7 +171,7 @@ mod tests {
 
     #[test]
     fn a_short_reference_is_stored_under_its_complete_name() {
-        assert_eq!(stored_name("redis"), "docker.io/library/redis:latest");
-        assert_eq!(stored_name("team/app:1@sha256:ab"), "docker.io/team/app@sha256:ab");
+        assert_eq!(super::stored_name("redis"), "docker.io/library/redis:latest");
+        assert_eq!(super::stored_name("team/app:1@sha256:ab"), "docker.io/team/app@sha256:ab");
     }
 }
