@@ -540,7 +540,7 @@ mod tests {
         }
         let key = volumes.join("s/k");
         assert_eq!((mode(&key), key.metadata().unwrap().gid()), (0o440, 4321));
-        assert_eq!((mode(&volumes.join("e")), volumes.join("e").metadata().unwrap().gid()), (0o2777, 4321));
+        assert_eq!((mode(&volumes.join("e")), volumes.join("e").metadata().unwrap().gid()), (0o3777, 4321));
         std::fs::write(volumes.join("e/fits"), [0; 1000]).unwrap();
         assert!(std::fs::write(volumes.join("e/too-much"), vec![0; 2 << 20]).is_err());
         remove(&volumes).unwrap();
