@@ -20,7 +20,7 @@ impl Shared {
             let others = pods.iter().filter(|(other, sender)| *other != uid && is_active(&sender.borrow()));
             let others: Vec<Allocations> = others.map(|(_, sender)| sender.borrow().allocations.clone()).collect();
             if let Some(sender) = pods.get(uid) {
-                // The caller is the pod's task, so nobody is woken.
+                // The caller is the pod's task, so no task needs to be woken.
                 sender.send_if_modified(|assignment| {
                     change(&mut assignment.allocations, &others);
                     own = assignment.allocations.clone();
