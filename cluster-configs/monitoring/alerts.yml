@@ -44,6 +44,12 @@ groups:
         annotations:
           summary: No scheduled backup has been written for two intervals.
           description: Run `balsa status` to see the last failure.
+      - alert: BalsaVolumeBackupOverdue
+        expr: time() > max by (namespace, persistentvolumeclaim) (balsa_volume_backup_deadline_timestamp_seconds)
+        labels: {severity: warning}
+        annotations:
+          summary: The backup of claim {{ $labels.namespace }}/{{ $labels.persistentvolumeclaim }} is overdue.
+          description: Run `kubectl describe pvc` to see the last failure.
       - alert: BalsaNodeDown
         expr: max by (node) (balsa_node_ready) == 0
         for: 1m

@@ -88,6 +88,11 @@ impl Cluster {
         self.planned("runtime")
     }
 
+    /// The path of a member's network namespace.
+    pub(crate) fn namespace(&self, member: &str) -> String {
+        format!("/run/netns/balsa-{}-{member}", self.planned("tag"))
+    }
+
     /// `namespaces` or `loopback`.
     pub(crate) fn mode(&self) -> String {
         self.planned("mode")

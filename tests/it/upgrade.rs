@@ -54,7 +54,7 @@ fn upgrade(cluster: &Cluster) {
     assert_eq!(files_with_secret(&cluster.dir.join("nodes")), "");
 }
 
-fn restore(cluster: &Cluster, backup: &str) {
+pub(crate) fn restore(cluster: &Cluster, backup: &str) {
     let ports = [(); 2]
         .map(|()| std::net::TcpListener::bind("127.0.0.1:0").unwrap())
         .map(|one| one.local_addr().unwrap().port());

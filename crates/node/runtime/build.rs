@@ -1,21 +1,21 @@
-//! Generates the clients of CRI and of containerd's task service from `proto/`, and compiles the sandbox program.
+//! Generates the clients of CRI and of containerd's task service from `proto/`, and compiles the programs in `src/bin`.
 
 use std::{env, path::PathBuf};
 
-/// Every new worker imports the sandbox image. An image of the whole `balsa` binary would take seconds.
-fn compile_pause() {
-    const SOURCE: &str = "src/bin/balsa-pause.rs";
-    println!("cargo:rerun-if-changed={SOURCE}");
+/// Every new worker imports the sandbox image, and every pod runs the helper. The whole `balsa` binary would be too slow.
+fn compile(source: &str) {
+    println!("cargo:rerun-if-changed={source}");
     let variable = |name: &str| env::var(name).expect("cargo sets it");
     let mut rustc = std::process::Command::new(variable("RUSTC"));
-    rustc.args([SOURCE, "--edition=2024", "-O", "-Cpanic=abort", "-Cstrip=symbols"]);
+    rustc.args([source, "--edition=2024", "-O", "-Cpanic=abort", "-Cstrip=symbols"]);
     rustc.args(["--target", &variable("TARGET"), "--out-dir", &variable("OUT_DIR")]);
     rustc.args(env::var("RUSTC_LINKER").map(|linker| format!("-Clinker={linker}")));
-    assert!(rustc.status().expect("rustc runs").success(), "{SOURCE} does not compile");
+    assert!(rustc.status().expect("rustc runs").success(), "{source} does not compile");
 }
 
 fn main() {
-    compile_pause();
+    compile("src/bin/balsa-pause.rs");
+    compile("src/bin/balsa-helper.rs");
     let root = PathBuf::from(env::var("CARGO_MANIFEST_DIR").expect("cargo sets it")).join("proto");
     println!("cargo:rerun-if-changed={}", root.display());
     let files = ["cri.proto", "tasks.proto", "containers.proto", "content.proto"].map(|name| root.join(name));

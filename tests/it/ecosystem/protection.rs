@@ -43,7 +43,10 @@ pub(super) fn limits_hold_and_requests_are_audited(cluster: &Cluster) {
         let body = json!({"metadata": {"name": name}, "data": {"k": "secret".repeat(bytes / 6)}}).to_string();
         wire.rest(RestCall::new(None, "POST", MAPS).json(&body).bearing(&token)).got()
     };
-    assert_eq!([create("large", 1_040_000).code, create("small", 6).code], [201, 507]);
+    assert_eq!(create("large", 1_040_000).code, 201);
+    // A follower checks the limit against its own copy of the state. A read returns when that copy is current.
+    cluster.words("--context master-2 get configmap large").unwrap();
+    assert_eq!(create("small", 6).code, 507);
     assert_eq!(wire.rest(RestCall::new(None, "DELETE", &format!("{MAPS}/large")).bearing(&token)).got().code, 200);
     cluster.wait("room for an object", PATIENCE, || create("small", 6).code == 201);
 

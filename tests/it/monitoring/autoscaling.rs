@@ -80,8 +80,8 @@ pub(super) fn replicas_follow_a_query(cluster: &Cluster, server: &prometheus::Se
     cluster.put("ConfigMap", "balsa-monitoring", json!({"metadata": {"namespace": "kube-system"}, "data": {"prometheusURL": format!("http://{}", server.address)}}));
     let external = json!({"metric": {"name": "classes"}, "target": {"type": "AverageValue", "averageValue": "1"}});
     deploy(cluster, "queue", "exec sleep 9999", 1, json!({"type": "External", "external": external}));
-    // The number of StorageClasses stands in for the length of a queue.
-    let query = r#"query.balsa.dev/classes=max(balsa_objects{resource=~"storageclasses.*"})"#;
+    // The number of StorageClasses, of which two are built in, stands in for the length of a queue.
+    let query = r#"query.balsa.dev/classes=max(balsa_objects{resource=~"storageclasses.*"}) - 1"#;
     cluster.kubectl(&["annotate", "hpa", "queue", query], "");
     for name in ["a", "b"] {
         cluster.put("StorageClass", name, json!({"provisioner": "local.balsa.dev"}));

@@ -90,6 +90,14 @@ impl Browser {
         }
     }
 
+    pub(crate) fn wait_until(&mut self, condition: &str) {
+        let started = Instant::now();
+        while self.run(condition) != true {
+            assert!(started.elapsed() < PATIENCE / 2, "still false: {condition}");
+            std::thread::sleep(Duration::from_millis(200));
+        }
+    }
+
     /// Saves the page in light and dark, if `BALSA_SCREENSHOTS` names a directory.
     pub(crate) fn capture(&mut self, name: &str) {
         let Some(directory) = std::env::var_os("BALSA_SCREENSHOTS") else { return };

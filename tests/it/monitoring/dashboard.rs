@@ -18,6 +18,51 @@ fn press(browser: &mut Browser, question: &str, number: u32) {
     assert_eq!(browser.run(&script), true, "{question}");
 }
 
+fn click(browser: &mut Browser, label: &str) {
+    browser.wait_for(label);
+    let all = "[...document.querySelectorAll('main a, main button')]";
+    assert_eq!(browser.run(&format!("{all}.find((one) => one.textContent.startsWith('{label}')).click(); true")), true);
+}
+
+fn open(browser: &mut Browser, page: &str, text: &str) {
+    browser.run(&format!("location.hash = '#/{page}'; document.querySelector('main').replaceChildren()"));
+    browser.wait_for(text);
+}
+
+fn a_previous_log_is_two_clicks_from_the_front_page(browser: &mut Browser) {
+    open(browser, "cluster", "default/crashing-");
+    click(browser, "default/crashing-");
+    click(browser, "Previous log");
+    let chosen = "[...document.querySelectorAll('.choices b')].some((one) => one.textContent === 'Previous log')";
+    browser.wait_until(chosen);
+    browser.wait_for("Code 3");
+    browser.wait_for("last words");
+    assert_eq!(browser.run("document.querySelector('.log span').textContent"), "last words");
+    browser.capture("crashing-pod");
+}
+
+fn a_secret_is_hidden_until_asked_for(browser: &mut Browser) {
+    for (page, text) in [("secrets/default/login?view=yaml", "kind: Secret"), ("secrets/default/login", "password")] {
+        open(browser, page, text);
+        let html = browser.run("document.body.innerHTML").to_string();
+        assert!(!html.contains("hunter2") && !html.contains("aHVudGVyMg"), "{html}");
+    }
+    click(browser, "Show values");
+    browser.wait_for("hunter2");
+}
+
+fn a_shell_runs_commands(browser: &mut Browser) {
+    open(browser, "pods/default/markup", HTML);
+    click(browser, "Shell");
+    browser.wait_for("/ #");
+    let keys = "[...'echo $((6*7))x', 'Enter']";
+    let terminal = "document.querySelector('#shell pre')";
+    browser.run(&format!("{keys}.forEach((key) => {terminal}.dispatchEvent(new KeyboardEvent('keydown', {{key}})))"));
+    browser.wait_for("42x");
+    browser.capture("shell");
+    browser.run("document.querySelector('#shell').close()");
+}
+
 pub(super) fn shows_and_changes_the_cluster(cluster: &Cluster) {
     cluster.put(
         "Deployment",
@@ -29,6 +74,15 @@ pub(super) fn shows_and_changes_the_cluster(cluster: &Cluster) {
     let mut huge = template("huge", "true");
     huge["spec"]["containers"][0]["resources"] = json!({"requests": {"cpu": "900"}});
     cluster.put("Pod", "huge", huge);
+    let crashing = template("crashing", r"printf '\033[31mlast words\033[0m\n'; exit 3");
+    let spec = json!({"selector": {"matchLabels": {"app": "crashing"}}, "template": crashing});
+    cluster.put("Deployment", "crashing", json!({"spec": spec}));
+    cluster.put("Secret", "login", json!({"stringData": {"password": "hunter2"}}));
+    cluster.put("ConfigMap", "markup", json!({"data": {"page": HTML}}));
+    let claim = json!({"storageClassName": "missing", "accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
+    cluster.put("PersistentVolumeClaim", "unbound", json!({"spec": claim}));
+    let backend = json!({"service": {"name": "web", "port": {"number": 80}}});
+    cluster.put("Ingress", "front", json!({"spec": {"defaultBackend": backend}}));
     cluster.ready("markup", &Value::Null);
 
     let mut ui = Running(
@@ -64,17 +118,26 @@ pub(super) fn shows_and_changes_the_cluster(cluster: &Cluster) {
         ("pods", "default/markup"),
         ("services", "80/TCP"),
         ("events", "FailedScheduling"),
+        ("deployments/default/web", "Revisions"),
+        ("routes", "default/front"),
+        ("storage", "default/unbound"),
+        ("config", "default/login"),
+        ("custom", "Custom resources"),
+        ("configmaps/default/markup", HTML),
         ("pods/default/markup", HTML),
     ];
     for (page, text) in pages {
-        browser.run(&format!("location.hash = '#/{page}'; document.querySelector('main').replaceChildren()"));
-        browser.wait_for(text);
+        open(browser, page, text);
         browser.capture(&page.replace('/', "-"));
     }
     assert_eq!(
         browser.run("[document.title, document.querySelectorAll('img, #injected').length]"),
         json!(["Balsa", 0])
     );
+
+    a_previous_log_is_two_clicks_from_the_front_page(browser);
+    a_secret_is_hidden_until_asked_for(browser);
+    a_shell_runs_commands(browser);
 
     browser.run("location.hash = '#/cluster'");
     let old = cluster.leader();

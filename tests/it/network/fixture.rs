@@ -1,6 +1,7 @@
 //! The server in the tests' pods. It is this test executable, which an ignored test turns into a server.
 //!
 //! An HTTP request or a UDP datagram gets a JSON reply with the pod's name, the local port and the client's address.
+//! The pod `NAME` responds to `/fail/NAME` with status 500.
 
 use serde_json::{Map, Value, json};
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -87,8 +88,9 @@ async fn respond(mut stream: TcpStream, name: &str, health: HealthReporter) -> s
             health.set_service_status(service, status).await;
         }
     }
+    let status = if path.strip_prefix("/fail/") == Some(name) { "500 Failed" } else { "200 OK" };
     (body["path"], body["headers"]) = (path.into(), headers.into());
     let body = body.to_string();
-    let response = format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\nconnection: close\r\n\r\n{body}", body.len());
+    let response = format!("HTTP/1.1 {status}\r\ncontent-length: {}\r\nconnection: close\r\n\r\n{body}", body.len());
     stream.write_all(response.as_bytes()).await
 }

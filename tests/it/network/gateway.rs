@@ -5,7 +5,7 @@ use super::ingress::certificate;
 use super::lab::{Lab, object, service};
 use serde_json::{Value, json};
 
-const API: &str = "gateway.networking.k8s.io/v1";
+pub(super) const API: &str = "gateway.networking.k8s.io/v1";
 
 fn definition(kind: &str, plural: &str, scope: &str) -> Value {
     let schema = json!({"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}});
@@ -21,13 +21,17 @@ fn definition(kind: &str, plural: &str, scope: &str) -> Value {
     )
 }
 
-pub(super) fn routes(lab: &Lab) {
+pub(super) fn install(lab: &Lab) {
     lab.apply(&[
         definition("Gateway", "gateways", "Namespaced"),
         definition("HTTPRoute", "httproutes", "Namespaced"),
         definition("GatewayClass", "gatewayclasses", "Cluster"),
     ]);
     lab.wait_for("gatewayclass", "balsa", "Accepted", |class| class["status"]["conditions"][0]["status"] == "True");
+}
+
+pub(super) fn routes(lab: &Lab) {
+    install(lab);
     let (ca, secret) = certificate("gateway-tls", "gateway.test");
     let listeners = json!([
         {"name": "http", "port": 80, "protocol": "HTTP", "hostname": "gateway.test"},

@@ -3,6 +3,8 @@
 //! The scenarios share one dual-stack cluster, and a failed scenario does not stop the others. To run some of them, set
 //! `BALSA_SCENARIOS` to a comma-separated list of parts of their names, such as `dns::,ingress::tls`.
 
+mod acme;
+mod canary;
 mod dns;
 mod dns_wire;
 mod fixture;
@@ -58,9 +60,11 @@ const DUAL_STACK: &[&[Scenario]] = &[
         ingress::forwarded_headers,
         ingress::tls,
         gateway::routes,
+        canary::weights_and_errors,
         tenants::a_host_belongs_to_its_namespace,
         tenants::unapplied_restrictions_close_an_ingress,
         tenants::a_large_policy_is_enforced,
+        tenants::a_pod_cannot_send_from_another_address,
         pods::service_variables,
         pods::grpc_probes,
         pods::sidecars,
@@ -72,6 +76,7 @@ const DUAL_STACK: &[&[Scenario]] = &[
     ],
     scenarios![hosts::pod_to_pod, hosts::host_ports, replacement::steady_udp_sender, replacement::detach_before_stop],
     scenarios![hosts::forward_policy_drop],
+    scenarios![acme::issued_and_renewed_across_a_leader_kill],
     scenarios![outages::api_service_follows_the_masters],
     scenarios![outages::a_worker_restarts_without_a_failed_request],
     scenarios![outages::masters_down],

@@ -58,7 +58,7 @@ pub(super) fn a_host_belongs_to_its_namespace(lab: &Lab) {
 pub(super) fn unapplied_restrictions_close_an_ingress(lab: &Lab) {
     lab.apply(&[service("guarded", json!({"selector": {"name": "web-1"}}))]);
     let mut guarded = ingress("guarded", json!({"rules": [rule("guarded.test", &[("Prefix", "/", "guarded")])]}));
-    guarded["metadata"]["annotations"] = json!({"nginx.ingress.kubernetes.io/auth-type": "basic"});
+    guarded["metadata"]["annotations"] = json!({"nginx.ingress.kubernetes.io/auth-type": "digest"});
     let warning =
         lab.cluster.try_kubectl(&["apply", "--warnings-as-errors", "-f", "-"], &guarded.to_string()).unwrap_err();
     assert!(warning.contains("auth-type") && warning.contains("503"), "{warning}");
@@ -90,4 +90,23 @@ pub(super) fn a_large_policy_is_enforced(lab: &Lab) {
     );
     assert!(lab.shell("worker-2", "nft list ruleset | grep -c 'dport'").trim().parse::<u32>().unwrap() < 500);
     lab.delete("networkpolicy", "wide/blocks");
+}
+
+pub(super) fn a_pod_cannot_send_from_another_address(lab: &Lab) {
+    use std::net::IpAddr;
+    let mut forger = lab.pod("forger", 3, json!({}));
+    forger["spec"]["containers"][0]["securityContext"] = json!({"capabilities": {"add": ["NET_ADMIN"]}});
+    lab.start(&[forger, lab.pod("witness", 3, json!({}))]);
+    // A VPN makes its tunnel in this way.
+    let tunnel = "mkdir /dev/net; mknod /dev/net/tun c 10 200; tunctl -t t0 >/dev/null && ls /sys/class/net";
+    assert!(lab.exec("forger", tunnel).contains("t0"));
+    for (own, witness) in lab.pod_ips("forger").into_iter().zip(lab.pod_ips("witness")) {
+        let unused = match own {
+            IpAddr::V4(own) => IpAddr::V4((own.to_bits() & !0xff | 250).into()),
+            IpAddr::V6(own) => IpAddr::V6((own.to_bits() & !0xff | 250).into()),
+        };
+        let ping = |source: IpAddr| format!("ping -c 1 -W 3 -I {source} {witness} | grep -o '. packets received';");
+        let script = format!("{} ip address add {unused} dev eth0; sleep 1; {}", ping(own), ping(unused));
+        assert_eq!(lab.exec("forger", &script).trim(), "1 packets received\n0 packets received", "{own}");
+    }
 }

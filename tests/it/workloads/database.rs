@@ -3,7 +3,7 @@
 use super::{Cluster, PATIENCE, node_of, template};
 use serde_json::{Value, json};
 
-const IMAGE: &str = "registry.local/postgresql:1";
+pub(crate) const IMAGE: &str = "registry.local/postgresql:1";
 /// `fsGroup` leaves the data directory with more rights than PostgreSQL accepts.
 const SERVER: &str = "test -s $PGDATA/PG_VERSION || initdb -U app -A trust --no-locale --no-sync
     chmod 700 $PGDATA; rm -f $PGDATA/postmaster.pid
@@ -21,7 +21,8 @@ fn with_postgresql(mut template: Value, bin: &str) -> Value {
     template
 }
 
-pub(super) fn committed_rows_survive(cluster: &Cluster) {
+/// Loads the image, and returns the directory of its programs.
+pub(crate) fn load_image(cluster: &Cluster) -> String {
     let version = std::fs::read_dir("/usr/lib/postgresql")
         .expect("PostgreSQL is installed")
         .flatten()
@@ -45,6 +46,11 @@ pub(super) fn committed_rows_survive(cluster: &Cluster) {
             .chain(files.iter().flat_map(|file| ["--add", file]))
             .collect::<Vec<_>>(),
     );
+    bin
+}
+
+pub(super) fn committed_rows_survive(cluster: &Cluster) {
+    let bin = load_image(cluster);
     cluster.put("ConfigMap", "users", json!({"data": {"passwd": "postgres:x:999:999::/:/bin/sh\n"}}));
     cluster.put(
         "Service",

@@ -1,6 +1,6 @@
 //! Workload kinds, storage and rollout strategies, with real containers.
 
-mod database;
+pub(crate) mod database;
 mod jobs;
 mod nodes;
 mod partitions;

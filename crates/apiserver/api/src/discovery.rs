@@ -9,12 +9,13 @@ const VERBS: [&str; 7] = ["create", "delete", "get", "list", "patch", "update", 
 
 /// The Kubernetes version whose semantics are served.
 pub const MINOR: &str = "36";
+const PLATFORM: &str = if cfg!(target_arch = "aarch64") { "linux/arm64" } else { "linux/amd64" };
 
 pub fn version(git_commit: &str) -> Value {
     json!({
         "major": "1", "minor": MINOR, "gitVersion": format!("v1.{MINOR}.0+balsa-{}", env!("CARGO_PKG_VERSION")),
         "gitCommit": git_commit, "gitTreeState": "clean", "buildDate": "2026-01-01T00:00:00Z",
-        "goVersion": "none", "compiler": "rustc", "platform": "linux/amd64",
+        "goVersion": "none", "compiler": "rustc", "platform": PLATFORM,
     })
 }
 

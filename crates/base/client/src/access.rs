@@ -43,7 +43,7 @@ pub struct Access {
 }
 
 impl Access {
-    /// Reads a kubeconfig, in YAML or JSON.
+    /// Reads a kubeconfig, in YAML or JSON, whose user has a client certificate. [`crate::Kubeconfig`] reads any user.
     pub fn read(path: &Path) -> Result<Access, Error> {
         let read = |source| Error::Read { path: path.display().to_string(), source };
         let text = std::fs::read_to_string(path).map_err(read)?;
@@ -58,26 +58,12 @@ impl Access {
     /// The same of a text in `folder`, from where the files are looked for that it names. Fails with the
     /// field that is missing.
     pub fn parse_in(text: &str, folder: &Path) -> Result<Access, Error> {
-        let config: Value = serde_saphyr::from_str(text).map_err(|error| Error::Kubeconfig(error.to_string()))?;
-        let current = config["current-context"].as_str().unwrap_or("");
-        let context = named(&config, "contexts", current)?;
-        let cluster = named(&config, "clusters", context["context"]["cluster"].as_str().unwrap_or(""))?;
-        let user = &named(&config, "users", context["context"]["user"].as_str().unwrap_or(""))?["user"];
-        if let Some(field) = ["as", "as-uid", "as-groups", "as-user-extra"].iter().find(|field| !user[field].is_null())
-        {
-            return Err(Error::Kubeconfig(format!("impersonation is not supported; remove {field:?} from the user")));
-        }
-        let own = server(cluster);
-        let all = config["clusters"].as_array().into_iter().flatten().map(server);
-        let others = all.filter(|other| other.address != own.address && !is_another_s(&config, other, context));
+        let config = document(text)?;
+        let context = Context::of(&config, None)?;
         Ok(Access {
-            ca: pem(&cluster["cluster"], "certificate-authority", folder)?,
-            identity: Some(Identity {
-                certificate: pem(user, "client-certificate", folder)?,
-                key: pem(user, "client-key", folder)?,
-            }),
-            servers: std::iter::once(own.clone()).chain(others).collect(),
-            namespace: said(&context["context"], "namespace").map(Into::into),
+            ca: pem(context.cluster, "certificate-authority", folder)?,
+            identity: Some(context.identity(folder)?),
+            ..context.access_without_credentials()
         })
     }
 
@@ -112,6 +98,49 @@ impl Access {
     }
 }
 
+pub(crate) fn document(text: &str) -> Result<Value, Error> {
+    serde_saphyr::from_str(text).map_err(|error| Error::Kubeconfig(error.to_string()))
+}
+
+/// One context of a kubeconfig, with the sections that it names.
+pub(crate) struct Context<'a> {
+    config: &'a Value,
+    entry: &'a Value,
+    server: Server,
+    pub(crate) cluster: &'a Value,
+    pub(crate) user: &'a Value,
+}
+
+impl<'a> Context<'a> {
+    pub(crate) fn of(config: &'a Value, name: Option<&str>) -> Result<Context<'a>, Error> {
+        let entry = named(config, "contexts", name.or(config["current-context"].as_str()).unwrap_or(""))?;
+        let cluster = named(config, "clusters", entry["context"]["cluster"].as_str().unwrap_or(""))?;
+        let user = &named(config, "users", entry["context"]["user"].as_str().unwrap_or(""))?["user"];
+        if let Some(field) = ["as", "as-uid", "as-groups", "as-user-extra"].iter().find(|field| !user[field].is_null())
+        {
+            return Err(Error::Kubeconfig(format!("impersonation is not supported; remove {field:?} from the user")));
+        }
+        Ok(Context { config, entry, server: server(cluster), cluster: &cluster["cluster"], user })
+    }
+
+    pub(crate) fn identity(&self, folder: &Path) -> Result<Identity, Error> {
+        let certificate = pem(self.user, "client-certificate", folder)?;
+        Ok(Identity { certificate, key: pem(self.user, "client-key", folder)? })
+    }
+
+    pub(crate) fn access_without_credentials(&self) -> Access {
+        let all = self.config["clusters"].as_array().into_iter().flatten().map(server);
+        let others =
+            all.filter(|other| other.address != self.server.address && !is_another_s(self.config, other, self.entry));
+        Access {
+            ca: String::new(),
+            identity: None,
+            servers: std::iter::once(self.server.clone()).chain(others).collect(),
+            namespace: said(&self.entry["context"], "namespace").map(Into::into),
+        }
+    }
+}
+
 /// Whether the file's contexts name this server, and none with the user of the current one: it is of another cluster, such as
 /// one restored from a backup, which has the same authority.
 fn is_another_s(config: &Value, server: &Server, current: &Value) -> bool {
@@ -134,12 +163,12 @@ fn named<'a>(config: &'a Value, list: &str, name: &str) -> Result<&'a Value, Err
 }
 
 /// A field's text. An empty one says nothing, as with kubectl.
-fn said<'a>(of: &'a Value, field: &str) -> Option<&'a str> {
+pub(crate) fn said<'a>(of: &'a Value, field: &str) -> Option<&'a str> {
     of[field].as_str().filter(|text| !text.is_empty())
 }
 
 /// What stands in the field's `-data`, or else in the file that the field names.
-fn pem(of: &Value, field: &str, folder: &Path) -> Result<String, Error> {
+pub(crate) fn pem(of: &Value, field: &str, folder: &Path) -> Result<String, Error> {
     let data = format!("{field}-data");
     match (said(of, &data), said(of, field)) {
         (Some(text), _) => {

@@ -25,6 +25,8 @@
 //! # }
 //! ```
 //!
+//! **Tokens and credential plugins** need [`Kubeconfig::read`] and [`Client::with_login`].
+//!
 //! **Writes need a `request_id`.** A connection that breaks under a call leaves open whether it was
 //! applied. The same request under the same id is answered with the first outcome, at any master, also
 //! after a change of leader.
@@ -34,9 +36,15 @@
 //! from the last revision heard of.
 
 mod access;
+mod bearer;
+mod kubeconfig;
+mod login;
 mod patience;
+mod plugin;
 
 pub use access::{Access, Identity, Server};
+pub use kubeconfig::Kubeconfig;
+pub use login::Login;
 pub use patience::{Patience, Round, is_transient};
 pub use protos;
 
@@ -113,6 +121,7 @@ impl From<Status> for Error {
 pub struct Client {
     access: Access,
     patience: Patience,
+    login: Option<Login>,
     /// The server that answered last, by its place in `access`, and the connection to it.
     kept: Mutex<Option<(usize, Channel)>>,
 }
@@ -124,7 +133,12 @@ impl Client {
     }
 
     pub fn with_patience(access: Access, patience: Patience) -> Client {
-        Client { access, patience, kept: Mutex::new(None) }
+        Client { access, patience, login: None, kept: Mutex::new(None) }
+    }
+
+    /// Sends the login's bearer token with every call.
+    pub fn with_login(self, login: Option<Login>) -> Client {
+        Client { login, ..self }
     }
 
     pub fn access(&self) -> &Access {
@@ -222,10 +236,14 @@ impl Client {
     async fn open(&self, server: &Server, round: &Round) -> Result<Channel, Error> {
         let address = || server.address.clone();
         let endpoint = self.access.endpoint(server)?;
-        match tokio::time::timeout(round.connect, endpoint.connect()).await {
-            Ok(connected) => connected.map_err(|source| Error::Connect { server: address(), source }),
-            Err(_) => Err(Error::Deaf { server: address(), ms: round.connect.as_millis() }),
-        }
+        let channel = match tokio::time::timeout(round.connect, endpoint.connect()).await {
+            Ok(connected) => connected.map_err(|source| Error::Connect { server: address(), source })?,
+            Err(_) => return Err(Error::Deaf { server: address(), ms: round.connect.as_millis() }),
+        };
+        Ok(match &self.login {
+            Some(login) => bearer::wrap(channel, login.clone()),
+            None => channel,
+        })
     }
 }
 

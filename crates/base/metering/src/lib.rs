@@ -44,6 +44,34 @@ pub struct Traffic {
     pub per_second: f64,
 }
 
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Responses {
+    pub total: u64,
+    /// Those with a 5xx status.
+    pub errors: u64,
+}
+
+impl Responses {
+    pub fn plus(self, other: Responses) -> Responses {
+        Responses { total: self.total.saturating_add(other.total), errors: self.errors.saturating_add(other.errors) }
+    }
+
+    pub fn minus(self, other: Responses) -> Responses {
+        Responses { total: self.total.saturating_sub(other.total), errors: self.errors.saturating_sub(other.errors) }
+    }
+}
+
+/// The responses to the requests that a worker's proxy has sent to the new pods of a canary rollout.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct CanaryTraffic {
+    pub namespace: String,
+    pub replica_set: String,
+    /// In the window of the request rates.
+    pub recent: Responses,
+    pub all: Responses,
+}
+
 /// One measurement of a node.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -58,4 +86,6 @@ pub struct Report {
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub recommendations: BTreeMap<String, BTreeMap<String, Recommendation>>,
     pub traffic: Vec<Traffic>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub canaries: Vec<CanaryTraffic>,
 }

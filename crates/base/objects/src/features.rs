@@ -20,6 +20,8 @@ pub enum Feature {
     StrictGroups,
     SeLinux,
     StopSignal,
+    /// Inline CSI volumes and raw block devices.
+    VolumeDrivers,
     /// The handler of the pod's RuntimeClass.
     Handler(String),
     /// The name of a RuntimeClass that does not exist. No node has this feature.
@@ -38,6 +40,7 @@ impl Feature {
             Feature::StrictGroups => "strict-groups".into(),
             Feature::SeLinux => "selinux".into(),
             Feature::StopSignal => "stop-signal".into(),
+            Feature::VolumeDrivers => crate::kinds::node::CAPABILITY_VOLUME_DRIVERS.into(),
             Feature::Handler(name) => format!("handler/{name}").into(),
             Feature::MissingClass(name) => format!("missing-class/{name}").into(),
         }
@@ -55,6 +58,9 @@ impl fmt::Display for Feature {
             Feature::StrictGroups => f.write_str("supplementalGroupsPolicy: Strict (needs containerd 2.0)"),
             Feature::SeLinux => f.write_str("seLinuxOptions (needs containerd with SELinux enabled)"),
             Feature::StopSignal => f.write_str("stopSignal (needs a current worker with containerd)"),
+            Feature::VolumeDrivers => {
+                f.write_str("csi volumes and volumeDevices (needs a current worker with containerd)")
+            }
             Feature::Handler(name) => write!(f, "the runtime handler {name:?}"),
             Feature::MissingClass(name) => write!(f, "the RuntimeClass {name:?}, which does not exist"),
         }
@@ -85,6 +91,11 @@ pub fn of_spec(pod: &Value) -> Vec<Feature> {
         (Feature::RecursiveReadOnly, mounts().any(|mount| mount.text("recursiveReadOnly") == "Enabled")),
         (Feature::StrictGroups, spec.text("securityContext.supplementalGroupsPolicy") == "Strict"),
         (Feature::SeLinux, contexts(pod).any(|(_, context)| has_labels(context))),
+        (
+            Feature::VolumeDrivers,
+            spec.items("volumes").iter().any(|volume| !volume.at("csi").is_null())
+                || containers().any(|container| !container.items("volumeDevices").is_empty()),
+        ),
         (Feature::StopSignal, containers().any(|container| !container.text("lifecycle.stopSignal").is_empty())),
     ];
     uses.into_iter().filter(|(_, is_used)| *is_used).map(|(feature, _)| feature).collect()

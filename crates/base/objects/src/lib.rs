@@ -5,6 +5,7 @@
 //! `objects::k8s`. User objects never round-trip through those structs: they would lose unknown
 //! fields. The record of truth is JSON.
 
+pub mod edge;
 pub mod features;
 pub mod fence;
 pub mod field_error;
@@ -38,6 +39,7 @@ pub mod time;
 pub mod token;
 pub mod trust;
 pub mod validate;
+pub mod volumes;
 
 pub use field_error::{FieldError, FieldErrors};
 pub use json::ValueExt;

@@ -177,6 +177,25 @@ impl Record {
         serde_json::from_slice(&self.json).expect("stored JSON was parsed when it was sealed")
     }
 
+    /// The metadata, `spec` and `status`. It skips the managed fields, which can be half of the object.
+    pub fn contents(&self) -> Value {
+        #[derive(Deserialize)]
+        struct Contents<'a> {
+            #[serde(borrow)]
+            metadata: std::collections::BTreeMap<&'a str, &'a serde_json::value::RawValue>,
+            #[serde(default)]
+            spec: Value,
+            #[serde(default)]
+            status: Value,
+        }
+        let Ok(Contents { mut metadata, spec, status }) = serde_json::from_slice(&self.json) else {
+            return self.value();
+        };
+        metadata.remove("managedFields");
+        let metadata = metadata.into_iter().map(|(key, raw)| (key, raw.get().parse::<Value>().unwrap_or_default()));
+        Value::from_iter([("metadata", metadata.collect()), ("spec", spec), ("status", status)])
+    }
+
     /// The typed form; fields the struct does not know are dropped, so never write it back.
     pub fn decode<T: serde::de::DeserializeOwned>(&self) -> Result<T, serde_json::Error> {
         serde_json::from_slice(&self.json)

@@ -220,6 +220,11 @@ pub const LIMIT_RANGE: KindId = KindId(43);
 pub const API_SERVICE: KindId = KindId(44);
 pub const SIGNING_REQUEST: KindId = KindId(45);
 pub const RUNTIME_CLASS: KindId = KindId(46);
+pub const CSI_DRIVER: KindId = KindId(47);
+pub const CSI_NODE: KindId = KindId(48);
+pub const CSI_CAPACITY: KindId = KindId(49);
+pub const VOLUME_ATTACHMENT: KindId = KindId(50);
+pub const VOLUME_ATTRIBUTES_CLASS: KindId = KindId(51);
 pub const SERVICE_CIDR: KindId = KindId(54);
 pub const MUTATING_POLICY: KindId = KindId(59);
 pub const MUTATING_POLICY_BINDING: KindId = KindId(60);
@@ -429,6 +434,7 @@ pub static KINDS: &[Kind] = &[
         validate: |config_map, errors| {
             core::validate_config_map(config_map, errors);
             crate::monitoring::validate(config_map, errors);
+            crate::edge::settings::validate(config_map, errors);
             crate::scheduling::validate_settings(config_map, errors);
         },
         validate_update: core::validate_config_map_update,
@@ -708,11 +714,11 @@ pub static KINDS: &[Kind] = &[
     kinds::api_service::KIND,
     kinds::signing_request::KIND,
     kinds::runtime_class::KIND,
-    kinds::inert::CSI_DRIVER,
-    kinds::inert::CSI_NODE,
-    kinds::inert::CSI_CAPACITY,
-    kinds::inert::VOLUME_ATTACHMENT,
-    kinds::inert::VOLUME_ATTRIBUTES_CLASS,
+    kinds::csi::CSI_DRIVER,
+    kinds::csi::CSI_NODE,
+    kinds::csi::CSI_CAPACITY,
+    kinds::csi::VOLUME_ATTACHMENT,
+    kinds::csi::VOLUME_ATTRIBUTES_CLASS,
     kinds::inert::FLOW_SCHEMA,
     kinds::inert::PRIORITY_LEVEL,
     kinds::service_cidr::KIND,

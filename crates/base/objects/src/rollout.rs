@@ -5,6 +5,8 @@ use crate::{FieldErrors, Value, ValueExt, json, time, validate};
 
 pub const AUTO_ROLLBACK: &str = "balsa.dev/auto-rollback";
 pub const CANARY: &str = "balsa.dev/canary";
+/// The share of 5xx responses from the new pods above which a canary is rolled back.
+pub const CANARY_MAX_ERRORS: &str = "balsa.dev/canary-max-error-percent";
 /// The Service to switch.
 pub const BLUE_GREEN: &str = "balsa.dev/blue-green";
 pub const BLUE_GREEN_PAUSE: &str = "balsa.dev/blue-green-pause";
@@ -22,11 +24,12 @@ pub const COMPLETED: &str = "balsa.dev/completed";
 pub const PROGRESS: &str = "balsa.dev/progress";
 /// The annotations that record the state of a rollout. They are not copied to ReplicaSets.
 pub const STATE: [&str; 6] = [STEP, PROMOTE, ABORT, CONFIG_HASH, COMPLETED, PROGRESS];
-pub const SETTINGS: [&str; 5] = [AUTO_ROLLBACK, CANARY, BLUE_GREEN, BLUE_GREEN_PAUSE, ON_CONFIG_CHANGE];
+pub const SETTINGS: [&str; 6] =
+    [AUTO_ROLLBACK, CANARY, CANARY_MAX_ERRORS, BLUE_GREEN, BLUE_GREEN_PAUSE, ON_CONFIG_CHANGE];
 /// The type of the condition that reports the current step or the last rollback.
 pub const CONDITION: &str = "Rollout";
 
-/// A share of the replicas, and how long the rollout stays there once they are available.
+/// A share of the replicas and of the proxy's requests, and how long the rollout stays there once they are available.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Step {
     pub percent: i64,
@@ -40,6 +43,7 @@ pub struct Policy {
     /// A blue-green rollout has one step of 100%, during which the old pods stay.
     pub steps: Vec<Step>,
     pub service: Option<String>,
+    pub max_error_percent: Option<f64>,
     pub on_config_change: bool,
 }
 
@@ -91,6 +95,13 @@ impl Policy {
         if wait.is_some() && service.is_none() {
             invalid(BLUE_GREEN_PAUSE, &format!("requires {BLUE_GREEN}"));
         }
+        if let Some(text) = deployment.annotation(CANARY_MAX_ERRORS) {
+            match text.trim().trim_end_matches('%').parse::<f64>() {
+                Ok(_) if canary.is_none() => invalid(CANARY_MAX_ERRORS, &format!("requires {CANARY}")),
+                Ok(percent) if (0.0..100.0).contains(&percent) => policy.max_error_percent = Some(percent),
+                _ => invalid(CANARY_MAX_ERRORS, "must be a percentage from 0 to below 100, such as \"5\""),
+            }
+        }
         match (canary, service) {
             (None, None) => {}
             (Some(_), Some(_)) => invalid(CANARY, &format!("cannot be combined with {BLUE_GREEN}")),
@@ -123,10 +134,27 @@ impl Policy {
     }
 }
 
+/// The step that a ReplicaSet's revision is at, and since when its pods have been available. Stored as
+/// `REVISION/STEP/MILLISECONDS`.
+pub fn progress(set: &Value, revision: i64) -> Option<(usize, Option<time::Timestamp>)> {
+    let (step, since) = set.annotation(PROGRESS)?.strip_prefix(&format!("{revision}/"))?.split_once('/')?;
+    Some((step.parse().ok()?, since.parse().ok().map(time::Timestamp)))
+}
+
+/// The share of the proxy's requests for a ReplicaSet, if it is the Deployment's canary. A step's share applies once
+/// its pods are available.
+pub fn canary_percent(deployment: &Value, set: &Value) -> Option<u8> {
+    let policy = Some(Policy::of(deployment)).filter(|policy| policy.service.is_none())?;
+    let (step, available_since) = progress(set, deployment.annotation(STEP)?.split_once('/')?.0.parse().ok()?)?;
+    let reached = policy.steps.get(..step.checked_add(usize::from(available_since.is_some()))?)?;
+    reached.last().map_or(0, |step| step.percent).try_into().ok()
+}
+
 /// Warns of misspelled and misplaced annotations.
 pub(crate) fn warnings(deployment: &Value) -> Vec<String> {
     let keys = deployment.at("metadata.annotations").as_object().into_iter().flatten().map(|(key, _)| key.as_str());
-    let is_known = |key: &&str| SETTINGS.contains(key) || STATE.contains(key) || *key == crate::fence::AFTER;
+    let others = [crate::fence::AFTER, "balsa.dev/last-applied-configuration"];
+    let is_known = |key: &&str| SETTINGS.contains(key) || STATE.contains(key) || others.contains(key);
     let unknown = keys.filter(|key| key.starts_with("balsa.dev/") && !is_known(key));
     let unknown = unknown.map(|key| {
         format!("metadata.annotations[{key}]: unknown annotation; the known ones are {}", SETTINGS.join(", "))
@@ -146,4 +174,16 @@ pub(crate) fn misplaced(workload: &Value) -> Vec<String> {
             format!("{path}metadata.annotations[{key}]: has an effect only in the metadata of a Deployment")
         })
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_misspelled_annotation_is_a_warning_but_that_of_balsa_apply_is_not() {
+        let warned = |key: &str| warnings(&json!({"metadata": {"annotations": {key: "true"}}})).len();
+        assert_eq!(["balsa.dev/auto-rolback", AUTO_ROLLBACK].map(warned), [1, 0]);
+        assert_eq!(warned("balsa.dev/last-applied-configuration"), 0);
+    }
 }

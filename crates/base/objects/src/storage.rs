@@ -7,7 +7,7 @@ use crate::kinds::net::texts;
 use crate::needs::NodeTerm;
 use crate::selector::{Labels, Requirement, Selector};
 use crate::strategy::Objects;
-use crate::{Key, Quantity, Record, Value, ValueExt, registry};
+use crate::{Key, Quantity, Record, Value, ValueExt, registry, volumes};
 
 /// The built-in provisioner, and the CSI driver name of its volumes: directories on one node.
 pub const LOCAL_DRIVER: &str = "local.balsa.dev";
@@ -98,7 +98,9 @@ pub fn claims_of(pod: &Value) -> Vec<ClaimUse> {
 pub fn is_node_local(volume: &Value) -> bool {
     let spec = volume.at("spec");
     !spec.at("nodeAffinity").is_null()
-        && (!spec.at("local").is_null() || !spec.at("hostPath").is_null() || spec.text("csi.driver") == LOCAL_DRIVER)
+        && (!spec.at("local").is_null()
+            || !spec.at("hostPath").is_null()
+            || volumes::is_built_in(spec.text("csi.driver")))
 }
 
 /// Whether a pod cannot run on another node, because one of its volumes that outlives it is local. `get` finds objects.
@@ -120,10 +122,34 @@ pub struct Claim {
     pub controller: Option<String>,
     pub selected_node: Option<String>,
     pub modes: Vec<String>,
-    bytes: i64,
-    is_block: bool,
+    pub bytes: i64,
+    pub is_block: bool,
     selector: Option<Selector>,
-    has_source: bool,
+    pub source: Option<DataSource>,
+    /// Its first contents come from a backup.
+    pub is_restore: bool,
+    attributes_class: String,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub enum DataSource {
+    /// These name an object in the claim's namespace.
+    Claim(String),
+    Snapshot(String),
+    Other,
+}
+
+impl DataSource {
+    fn of(claim: &Value) -> Option<DataSource> {
+        let source = claim.at("spec").get("dataSourceRef").or(claim.at("spec").get("dataSource"))?;
+        let (name, is_local) =
+            (source.text("name").into(), ["", claim.text("metadata.namespace")].contains(&source.text("namespace")));
+        Some(match (source.text("apiGroup"), source.text("kind")) {
+            ("", "PersistentVolumeClaim") if is_local => DataSource::Claim(name),
+            (volumes::SNAPSHOT_GROUP, "VolumeSnapshot") if is_local => DataSource::Snapshot(name),
+            _ => DataSource::Other,
+        })
+    }
 }
 
 impl Claim {
@@ -142,7 +168,9 @@ impl Claim {
             bytes: bytes(claim.at("spec.resources.requests.storage")),
             is_block: claim.text("spec.volumeMode") == "Block",
             selector: Selector::from_object(claim.at("spec.selector")),
-            has_source: !claim.at("spec.dataSource").is_null() || !claim.at("spec.dataSourceRef").is_null(),
+            source: DataSource::of(&claim),
+            is_restore: claim.annotation(volumes::backup::RESTORE_FROM).is_some(),
+            attributes_class: claim.text("spec.volumeAttributesClassName").into(),
         }
     }
 
@@ -150,12 +178,23 @@ impl Claim {
         self.modes.iter().all(|own| own == mode)
     }
 
-    /// Why the built-in provisioner cannot provide a volume for this claim.
-    pub fn unsupported_locally(&self) -> Option<&'static str> {
+    /// What keeps a provisioner from providing a volume for this claim, as far as the masters can tell.
+    pub fn unsupported_by(&self, provisioner: &str) -> Option<&'static str> {
+        if !volumes::is_built_in(provisioner) {
+            return if self.is_restore { Some("balsa.dev/restore-from; use the class local or sized") } else { None };
+        }
+        let is_local = provisioner == LOCAL_DRIVER;
         let features = [
-            (self.is_block, "volumeMode Block"),
+            (is_local && self.is_block, "volumeMode Block"),
             (self.selector.is_some(), "a selector"),
-            (self.has_source, "a data source"),
+            (is_local && self.source.is_some(), "a data source"),
+            (
+                self.source == Some(DataSource::Other),
+                "this data source; name a claim or a VolumeSnapshot in the same namespace",
+            ),
+            (self.source.is_some() && self.is_restore, "a data source together with balsa.dev/restore-from"),
+            (!self.attributes_class.is_empty(), "volumeAttributesClassName"),
+            (!is_local && self.modes.iter().any(|mode| mode.ends_with("Many")), "access modes for several nodes"),
         ];
         features.into_iter().find(|(is_used, _)| *is_used).map(|(_, name)| name)
     }
@@ -166,8 +205,13 @@ pub struct Volume {
     pub name: String,
     /// The claim that it is bound to or reserved for, and that claim's UID, which may be empty.
     pub claim: Option<(Key, String)>,
+    /// Empty unless it is a CSI or built-in volume.
+    pub driver: String,
+    /// The node that holds a built-in volume.
+    pub node: Option<String>,
     class: String,
-    bytes: i64,
+    attributes_class: String,
+    pub bytes: i64,
     modes: Vec<String>,
     is_block: bool,
     is_available: bool,
@@ -188,11 +232,15 @@ impl Volume {
         Volume {
             name: record.key.name.to_string(),
             claim: volume.at("spec").get("claimRef").map(reference),
+            driver: volume.text("spec.csi.driver").into(),
+            node: volume.annotation(SELECTED_NODE).map(String::from),
             class: class_name(&volume).into(),
+            attributes_class: volume.text("spec.volumeAttributesClassName").into(),
             bytes: bytes(volume.at("spec.capacity.storage")),
             modes: texts(&volume, "spec.accessModes").into_iter().map(String::from).collect(),
             is_block: volume.text("spec.volumeMode") == "Block",
-            is_available: record.header.deletion.is_none() && !record.header.labels.contains_key(TASK),
+            is_available: record.header.deletion.is_none()
+                && ![TASK, volumes::JOB].iter().any(|label| record.header.labels.contains_key(*label)),
             labels: record.header.labels.clone(),
             terms: volume.items("spec.nodeAffinity.required.nodeSelectorTerms").iter().map(NodeTerm::of).collect(),
         }
@@ -215,6 +263,11 @@ impl Volume {
             (self.bytes < claim.bytes, "it is too small"),
             (self.is_block != claim.is_block, "its volumeMode is different"),
             (!claim.modes.iter().all(|mode| self.modes.contains(mode)), "it lacks an access mode"),
+            (!is_reserved && claim.is_restore, "the claim is to be restored from a backup"),
+            (
+                !is_reserved && self.attributes_class != claim.attributes_class,
+                "its volumeAttributesClassName is different",
+            ),
             (!is_reserved && self.class != claim.class, "its storageClassName is different"),
             (
                 !is_reserved && claim.selector.as_ref().is_some_and(|selector| !selector.matches(&self.labels)),

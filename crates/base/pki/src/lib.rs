@@ -4,6 +4,7 @@
 //! first start.
 
 pub mod join_tokens;
+mod member_client;
 mod sec1;
 pub mod serving;
 mod standing;

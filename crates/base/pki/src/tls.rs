@@ -1,5 +1,6 @@
 //! rustls configurations from credentials.
 
+pub use crate::member_client::member_client;
 use crate::{Credential, Error};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::pem::PemObject;
@@ -77,6 +78,20 @@ pub fn client(credential: &Credential, ca: &str, protocol: &str) -> Result<Clien
     let mut config = builder.with_client_auth_cert(chain, key)?;
     config.alpn_protocols = vec![protocol.into()];
     Ok(config)
+}
+
+/// An HTTP/1.1 client that trusts `ca` and `other_roots`. Without a credential, the user sends a token.
+pub fn user_client(
+    credential: Option<&Credential>,
+    ca: &str,
+    other_roots: Vec<CertificateDer<'static>>,
+) -> Result<ClientConfig, Error> {
+    let mut roots = roots(ca)?;
+    roots.add_parsable_certificates(other_roots);
+    let builder = ClientConfig::builder().with_root_certificates(roots);
+    let Some(credential) = credential else { return Ok(builder.with_no_client_auth()) };
+    let (chain, key) = parse(credential)?;
+    Ok(builder.with_client_auth_cert(chain, key)?)
 }
 
 /// tonic's client configuration: the cluster's CA, and the caller's certificate when it has one.

@@ -1,4 +1,6 @@
-//! Messages and stubs generated from `proto/`. Nothing here is written by hand.
+//! Messages and stubs generated from `proto/`.
+
+pub mod packing;
 
 mod balsa {
     pub mod raft {

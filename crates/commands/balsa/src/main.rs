@@ -113,6 +113,23 @@ enum Command {
     /// "Damaged disks" in docs/operations/runbooks.md.
     #[command(after_help = "Examples:\n  balsa rejoin --config master-3.yaml 10.0.0.1:6443")]
     Rejoin(rejoin::Args),
+    /// Import applications from another cluster, from manifests or from a Compose file.
+    ///
+    /// Prints a report, and changes nothing unless you pass --apply. The source is only read, and the command can be
+    /// repeated. The contents of volumes are not copied.
+    #[command(after_help = "Examples:\n  \
+        balsa import /etc/rancher/k3s/k3s.yaml\n  \
+        balsa import manifests/ --apply\n  \
+        balsa import compose.yaml --namespace shop --apply")]
+    Import(import::Args),
+    /// Upgrade a running cluster from a package, one member at a time.
+    ///
+    /// Every host must run `balsa upgrade agent`. A member that does not return healthy is rolled back. Run the same
+    /// command again to resume. See docs/operations/upgrading.md.
+    #[command(after_help = "Examples:\n  \
+        balsa upgrade balsa-0.2.0-linux-x86_64.tar.gz --checksums SHA256SUMS\n  \
+        balsa upgrade finish")]
+    Upgrade(upgrade::Args),
     /// Manage development clusters on this host.
     #[command(after_help = "Examples:\n  balsa dev up\n  balsa dev status\n  balsa dev down")]
     #[command(subcommand)]
@@ -218,7 +235,7 @@ fn run() -> u8 {
     let daemon = matches!(
         cli.command,
         Command::Master { .. } | Command::Worker { .. } | Command::Balancer { .. } | Command::Edge { .. }
-    );
+    ) || matches!(&cli.command, Command::Upgrade(args) if args.is_agent());
     // openraft warns of every heartbeat to a dead peer, and tells its own end as an error, also of a planned stop; what
     // matters of it reaches our own lines.
     let default = if daemon { "info,openraft=off" } else { "warn" };
@@ -247,6 +264,13 @@ fn run() -> u8 {
         Command::Backup(verb) => backup::run(verb),
         Command::Recover(args) => recover::run(&args),
         Command::Rejoin(args) => rejoin::run(&args),
+        Command::Import(args) => import::run(&args),
+        Command::Upgrade(args) => {
+            let save = |file, at| {
+                backup::run(backup::Verb::Save { file, recipient: Vec::new(), at, output: Default::default() })
+            };
+            upgrade::run(args, &save)
+        }
         Command::Dev(verb) => dev_cluster::run(verb),
         Command::Chaos(verb) => match chaos_run::run(verb) {
             Ok(code) => return code,

@@ -78,7 +78,7 @@ pub fn status_json(status: &pb::StatusResponse) -> Value {
 
 /// The cluster, for somebody at a terminal.
 pub fn cluster(access: &Access) -> Client {
-    Client::with_patience(access.clone(), Patience::once())
+    Client::with_patience(access.clone(), Patience::once()).with_login(kubeconfig::login(access))
 }
 
 /// Takes lists of any length: gRPC's bound of 4 MiB is one for strangers' messages.
@@ -102,7 +102,8 @@ pub fn call_within<T>(
 ) -> Result<T> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let patience = Patience { answer: patience, ..Patience::once() };
-    Ok(runtime.block_on(Client::with_patience(access.clone(), patience).call(attempt))?)
+    let client = Client::with_patience(access.clone(), patience).with_login(kubeconfig::login(access));
+    Ok(runtime.block_on(client.call(attempt))?)
 }
 
 pub fn cluster_status(access: &Access) -> Result<pb::StatusResponse> {

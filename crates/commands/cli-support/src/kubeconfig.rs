@@ -3,10 +3,21 @@
 use anyhow::{Context, Result};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use client::Access;
+use client::{Access, Kubeconfig, Login};
 use objects::json;
 use pki::Credential;
 use std::path::Path;
+use std::sync::{Mutex, PoisonError};
+
+/// The logins of the kubeconfigs that `read` has loaded, each with its cluster's CA. `Access` is public API of the
+/// `client` crate, so it cannot gain a field for this.
+static LOGINS: Mutex<Vec<(String, Login)>> = Mutex::new(Vec::new());
+
+/// The token login of the kubeconfig from which `access` was read or derived.
+pub fn login(access: &Access) -> Option<Login> {
+    let logins = LOGINS.lock().unwrap_or_else(PoisonError::into_inner);
+    logins.iter().rev().find(|(ca, _)| *ca == access.ca).map(|(_, login)| login.clone())
+}
 
 /// A kubeconfig with a context per (name, host:port), `current` chosen.
 pub fn document(servers: &[(String, String)], current: &str, ca: &str, user: &Credential) -> String {
@@ -27,10 +38,16 @@ pub fn document(servers: &[(String, String)], current: &str, ca: &str, user: &Cr
 
 /// How our own verbs reach the cluster.
 pub fn read(path: &Path) -> Result<Access> {
-    Access::read(path).with_context(|| match path.exists() {
+    let Kubeconfig { access, login } = Kubeconfig::read(path, None).with_context(|| match path.exists() {
         true => format!("cannot load kubeconfig {}", path.display()),
         false => {
             "no kubeconfig found; pass --kubeconfig, set $KUBECONFIG, or pass --dir for a development cluster".into()
         }
-    })
+    })?;
+    if access.ca.is_empty() {
+        let why = "neither certificate-authority-data nor certificate-authority is set";
+        anyhow::bail!("cannot load kubeconfig {}: invalid kubeconfig: {why}", path.display());
+    }
+    LOGINS.lock().unwrap_or_else(PoisonError::into_inner).extend(login.map(|login| (access.ca.clone(), login)));
+    Ok(access)
 }

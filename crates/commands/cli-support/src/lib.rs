@@ -4,9 +4,11 @@
 pub mod output;
 
 pub mod connection;
+pub mod discovery;
 pub mod kubeconfig;
 pub mod manifests;
 mod process;
 pub mod progress;
+pub mod rest;
 
 pub use process::{CLOCK_SKEW, allow_open_files, multi_thread, now, seed, stop_signal};

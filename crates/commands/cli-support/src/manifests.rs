@@ -42,8 +42,31 @@ fn files(path: &Path) -> Result<Vec<PathBuf>> {
     Ok(files)
 }
 
+/// The manifest files of a directory and its subdirectories, in name order. Hidden entries and links to directories are
+/// skipped.
+pub fn files_below(directory: &Path) -> Result<Vec<PathBuf>> {
+    let (mut pending, mut files) = (vec![directory.to_path_buf()], Vec::new());
+    while let Some(directory) = pending.pop() {
+        for entry in std::fs::read_dir(&directory).with_context(|| format!("reading {}", directory.display()))? {
+            let entry = entry?;
+            let path = entry.path();
+            if entry.file_name().as_encoded_bytes().starts_with(b".") {
+                continue;
+            }
+            if entry.file_type()?.is_dir() {
+                pending.push(path);
+            } else if path.is_file() && path.extension().is_some_and(|end| EXTENSIONS.iter().any(|known| end == *known))
+            {
+                files.push(path);
+            }
+        }
+    }
+    files.sort();
+    Ok(files)
+}
+
 /// UTF-8, or UTF-16 with a byte order mark, as Windows PowerShell writes it.
-fn decode(bytes: &[u8]) -> Result<String> {
+pub fn decode(bytes: &[u8]) -> Result<String> {
     let utf16 = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
         String::from_utf16(&rest.as_chunks().0.iter().copied().map(unit).collect::<Vec<u16>>())
     };
@@ -54,7 +77,8 @@ fn decode(bytes: &[u8]) -> Result<String> {
     })
 }
 
-fn parse(bytes: &[u8]) -> Result<Vec<Value>> {
+/// The objects of one file.
+pub fn parse(bytes: &[u8]) -> Result<Vec<Value>> {
     let text = decode(bytes)?;
     // JSON documents follow one another without a separator.
     let json =

@@ -9,18 +9,39 @@ if (offered) {
   history.replaceState(null, "", "#/");
 }
 
-/** @type {Record<string, string>} */
-const GROUPS = {
-  deployments: "apis/apps/v1", statefulsets: "apis/apps/v1", daemonsets: "apis/apps/v1", replicasets: "apis/apps/v1",
-  controllerrevisions: "apis/apps/v1", jobs: "apis/batch/v1", cronjobs: "apis/batch/v1",
-  horizontalpodautoscalers: "apis/autoscaling/v2", endpointslices: "apis/discovery.k8s.io/v1",
-  ingresses: "apis/networking.k8s.io/v1",
-};
+/** @typedef {{tone: "good" | "warn" | "bad" | "muted", status: string, reason: string, container: string, restarts: number}} Summary */
+/** @typedef {{summary: Summary, object: Item}} Row */
+/** @typedef {{total: number, good: number, rows: Row[]}} Rows */
+
+/** The API version of each built-in resource outside the core group. Any other is written `RESOURCE.VERSION.GROUP`. @type {Map<string, string>} */
+const VERSIONS = new Map(Object.entries({
+  deployments: "apps/v1", statefulsets: "apps/v1", daemonsets: "apps/v1", replicasets: "apps/v1", controllerrevisions: "apps/v1",
+  jobs: "batch/v1", cronjobs: "batch/v1", horizontalpodautoscalers: "autoscaling/v2", endpointslices: "discovery.k8s.io/v1",
+  ingresses: "networking.k8s.io/v1", storageclasses: "storage.k8s.io/v1", customresourcedefinitions: "apiextensions.k8s.io/v1",
+}));
+
+/** @param {string} resource @returns {[group: string, version: string, plural: string]} */
+function parts(resource) {
+  const [plural, version, ...group] = resource.split(".");
+  if (version) return [group.join("."), version, plural];
+  const [builtIn, served] = (VERSIONS.get(plural) ?? "/v1").split("/");
+  return [builtIn, served, plural];
+}
+
+/** The resource of a reference, by the usual rule for plurals. @param {Item} reference */
+export function resourceOf({ apiVersion = "v1", kind = "" }) {
+  const plural = kind.toLowerCase().replace(/(s|x|ch|sh)$/, "$1e").replace(/([^aeiou])y$/, "$1ie") + "s";
+  const [group, version] = apiVersion.split("/");
+  return !version || VERSIONS.get(plural) === apiVersion ? plural : `${plural}.${version}.${group}`;
+}
+
+export const token = () => sessionStorage.getItem("token") ?? "";
+
 const REVISION = "deployment.kubernetes.io/revision";
 
 /** @param {string} path @param {RequestInit} [options] @param {Record<string, string>} [headers] */
 export async function text(path, options, headers) {
-  const response = await fetch(path, { ...options, headers: { ...headers, "x-balsa-token": sessionStorage.getItem("token") ?? "" } });
+  const response = await fetch(path, { ...options, headers: { ...headers, "x-balsa-token": token() } });
   const body = await response.text();
   if (response.ok) return body;
   throw new Error(body.startsWith("{") ? JSON.parse(body).message : body || response.statusText);
@@ -33,26 +54,27 @@ export const json = async (path) => JSON.parse(await text(path));
 const scope = (namespace) => (namespace ? `/namespaces/${encodeURIComponent(namespace)}` : "");
 
 /** @param {string} resource @param {string} [namespace] @param {string} [name] */
-export function url(resource, namespace = "", name = "") {
-  return `/cluster/${GROUPS[resource] ?? "api/v1"}${scope(namespace)}/${resource}${name && "/" + encodeURIComponent(name)}`;
+export function url(resource, namespace = "", name = "", route = "cluster") {
+  const [group, version, plural] = parts(resource).map(encodeURIComponent);
+  return `/${route}/${group ? `apis/${group}` : "api"}/${version}${scope(namespace)}/${plural}${name && "/" + encodeURIComponent(name)}`;
 }
 
-/** @param {string} resource @param {string} [namespace] @param {string} [fieldSelector] @returns {Promise<Item[]>} */
-export async function list(resource, namespace = "", fieldSelector = "") {
-  return (await json(`${url(resource, namespace)}?${new URLSearchParams({ fieldSelector })}`)).items;
+/** One page of a resource. `rows.rs` lists the parameters. @param {string} resource @param {Record<string, string>} query */
+export const rows = async (resource, query) => /** @type {Rows} */ (await json(`/rows/${parts(resource).map(encodeURIComponent).join("/")}?${new URLSearchParams(query)}`));
+
+/** The objects that belong to any of `parents`. @param {string} resource @param {Item[]} parents @returns {Promise<Item[]>} */
+export async function children(resource, parents) {
+  if (parents.length === 0) return [];
+  const query = { namespace: parents[0].metadata.namespace ?? "", parents: parents.map((one) => one.metadata.uid).join(","), sort: "Age" };
+  return (await rows(resource, query)).rows.map((row) => row.object);
 }
 
 /** @param {Item} item */
 export const keyOf = ({ metadata }) => `${metadata.namespace ?? ""}/${metadata.name}`;
 
-/**
- * The recent measurements by `keyOf`. Empty if the user may not read them.
- * @param {string} resource @param {string} [namespace] @returns {Promise<Map<string, number[][]>>}
- */
-export async function usage(resource, namespace = "") {
-  /** @type {Item[]} */
-  const items = await json(`/cluster/history${scope(namespace)}/${resource}`).then((all) => all.items, () => []);
-  return new Map(items.map((item) => [keyOf(item), item.points]));
+/** The recent measurements of one object, if there are any that the user may read. @param {string} resource @param {Item} item @returns {Promise<number[][] | undefined>} */
+export function usage(resource, { metadata }) {
+  return json(`/cluster/history${scope(metadata.namespace ?? "")}/${resource}/${encodeURIComponent(metadata.name)}`).then((one) => one.points, () => undefined);
 }
 
 /** @param {string} resource @param {Item} item @param {object} body */
@@ -79,14 +101,19 @@ export async function restart(resource, item) {
   return patch(resource, item, { spec: { template: { metadata: { annotations } } } });
 }
 
+/** @param {Item} one A ReplicaSet or a ControllerRevision. */
+export const revisionOf = (one) => Number(one.revision ?? one.metadata.annotations?.[REVISION] ?? 0);
+
+/** The newest first. @param {string} resource @param {Item} item */
+export async function revisions(resource, item) {
+  const all = await children(resource === "deployments" ? "replicasets" : "controllerrevisions", [item]);
+  return all.sort((a, b) => revisionOf(b) - revisionOf(a));
+}
+
 /** Returns to the previous revision, as `kubectl rollout undo` does. @param {string} resource @param {Item} item */
 export async function rollBack(resource, item) {
   requireUnpaused(item);
-  const all = await list(resource === "deployments" ? "replicasets" : "controllerrevisions", item.metadata.namespace);
-  /** @param {Item} one */
-  const number = (one) => Number(one.revision ?? one.metadata.annotations?.[REVISION] ?? 0);
-  const owned = all.filter((one) => one.metadata.ownerReferences?.some((/** @type {Item} */ owner) => owner.uid === item.metadata.uid));
-  const previous = owned.sort((a, b) => number(b) - number(a))[1];
+  const previous = (await revisions(resource, item))[1];
   if (!previous) throw new Error("there is no earlier revision");
   if (previous.data) return patch(resource, item, previous.data, "strategic-merge-patch");
   delete previous.spec.template.metadata.labels["pod-template-hash"];

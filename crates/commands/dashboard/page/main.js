@@ -1,8 +1,8 @@
 // @ts-check
 // Routing, periodic refresh, and the confirmation of actions.
 
-import { list } from "./api.js";
-import { PAGES } from "./pages.js";
+import { json, rows } from "./api.js";
+import { TABS, page } from "./pages.js";
 import { actions, element, link, update } from "./view.js";
 
 const REFRESH_MS = 2000;
@@ -11,18 +11,20 @@ const NOTICE_MS = 8000;
 /** @param {string} selector */
 const find = (selector) => /** @type {HTMLElement} */ (document.querySelector(selector));
 const [main, stale, notice] = ["main", "#stale", "#notice"].map(find);
-const dialog = /** @type {HTMLDialogElement} */ (find("dialog"));
+const dialog = /** @type {HTMLDialogElement} */ (find("#confirmation"));
 const namespace = /** @type {HTMLSelectElement} */ (find("#namespace"));
 const number = /** @type {HTMLInputElement} */ (find("#number"));
+const search = /** @type {HTMLInputElement} */ (find("#search"));
 let [generation, refreshTimer, noticeTimer] = [0, 0, 0];
 
 /** @param {unknown} error */
 const describe = (error) => (error instanceof TypeError ? `${error.message}. Is \`balsa ui\` still running?` : error instanceof Error ? error.message : String(error));
 
 async function listNamespaces() {
-  const [chosen, all] = [namespace.value, await list("namespaces").catch(() => undefined)];
-  if (!all) return;
-  const names = new Set(["", ...all.map((one) => one.metadata.name), chosen]);
+  const all = await rows("namespaces", {}).catch(() => undefined);
+  // A user who cannot list namespaces gets the one of the kubeconfig.
+  const chosen = namespace.value || (all ? "" : ((await json("/defaults").catch(() => undefined))?.namespace ?? ""));
+  const names = new Set(["", ...(all?.rows ?? []).map((row) => row.object.metadata.name), chosen]);
   update(namespace, element("select", {}, ...[...names].map((name) => element("option", { value: name }, name || "All"))));
   namespace.value = chosen;
 }
@@ -32,16 +34,16 @@ async function refresh() {
   const own = ++generation;
   clearTimeout(refreshTimer);
   try {
-    const [first, ...path] = location.hash.slice(2).split("/").map(decodeURIComponent);
-    const current = PAGES.has(first) ? first : "cluster";
-    const tabs = [...PAGES.keys()].map((name) => {
+    const path = (location.hash.slice(2).split("?")[0] || "cluster").split("/").map(decodeURIComponent);
+    const current = [...TABS].find(([name, resources]) => name === path[0] || resources.includes(path[0]))?.[0];
+    const tabs = [...TABS.keys()].map((name) => {
       const tab = link(name[0].toUpperCase() + name.slice(1), name);
       if (name === current) tab.setAttribute("aria-current", "page");
       return tab;
     });
     update(find("nav"), element("nav", {}, ...tabs));
     listNamespaces();
-    const content = (await PAGES.get(current)?.(namespace.value, ...path)) ?? [];
+    const content = await page(path, { namespace: namespace.value, search: search.value });
     if (own !== generation) return;
     update(main, element("main", {}, ...content));
     stale.hidden = true;
@@ -64,6 +66,7 @@ function notify(tone, message) {
 main.addEventListener("click", ({ target }) => {
   const action = target instanceof Node && actions.get(target);
   if (!action) return;
+  if (!action.question) return void action.run(0).then(refresh);
   find("#question").textContent = action.question;
   Object.assign(number, { hidden: action.number === undefined, value: action.number ?? 0 });
   find("form").onsubmit = (event) => {
@@ -75,10 +78,11 @@ main.addEventListener("click", ({ target }) => {
 });
 find("#cancel").addEventListener("click", () => dialog.close());
 namespace.addEventListener("change", refresh);
+search.addEventListener("input", refresh);
 document.addEventListener("visibilitychange", refresh);
-addEventListener("hashchange", () => {
+addEventListener("hashchange", ({ oldURL, newURL }) => {
   if (location.hash.startsWith("#token=")) return location.reload();
-  main.replaceChildren();
+  if (oldURL.split("?")[0] !== newURL.split("?")[0]) main.replaceChildren();
   refresh();
 });
 refresh();

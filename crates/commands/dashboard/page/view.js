@@ -53,13 +53,38 @@ export function tiles(values) {
   return element("div", { class: "tiles" }, ...Object.entries(values).map(([name, value]) => element("section", {}, muted(name), element("b", {}, value))));
 }
 
-/** @template T @param {T[]} items @param {Record<string, (item: T) => Content>} columns */
-export function table(items, columns) {
+/** @template T @param {T[]} items @param {Record<string, (item: T) => Content>} columns @param {(name: string) => Content} [heading] */
+export function table(items, columns, heading = (name) => name) {
   if (items.length === 0) return muted("None");
-  const head = element("tr", {}, ...Object.keys(columns).map((name) => element("th", { scope: "col" }, name)));
+  const head = element("tr", {}, ...Object.keys(columns).map((name) => element("th", { scope: "col" }, heading(name))));
   const rows = items.slice(0, ROWS_MAX).map((item) => element("tr", {}, ...Object.values(columns).map((cell) => element("td", {}, cell(item)))));
   const more = items.length > ROWS_MAX ? muted(`Showing the first ${ROWS_MAX} of ${items.length}.`) : "";
   return element("div", {}, element("table", {}, element("thead", {}, head), element("tbody", {}, ...rows)), more);
+}
+
+/** Labelled values; empty ones are left out. @param {Record<string, Content | undefined>} values */
+export function facts(values) {
+  return element("dl", {}, ...Object.entries(values).flatMap(([name, value]) => (value === undefined || value === "" ? [] : [element("div", {}, element("dt", {}, name), element("dd", {}, value))])));
+}
+
+/** @param {Content[]} items */
+export const lines = (items) => element("div", {}, ...items.map((item) => element("div", {}, item)));
+
+/** The parameters after `?` in the page's address. */
+export const parameters = () => new URLSearchParams(location.hash.split("?")[1]);
+
+/** A link to the current page with changed parameters. @param {string} label @param {Record<string, string>} changes */
+export function option(label, changes, isCurrent = false) {
+  const changed = new URLSearchParams({ ...Object.fromEntries(parameters()), ...changes });
+  return isCurrent ? element("b", {}, label) : element("a", { href: `${location.hash.split("?")[0]}?${changed}` }, label);
+}
+
+/** A quantity such as `500m` or `2Gi` as a number. @param {string | undefined} text */
+export function quantity(text) {
+  const [, number, unit] = /^([\d.]+(?:e\d+)?)([a-zA-Z]*)$/.exec(text ?? "") ?? [];
+  if (!number) return 0;
+  const power = unit ? "KMGTP".indexOf(unit[0].toUpperCase()) + 1 : 0;
+  return unit === "m" ? Number(number) / 1000 : Number(number) * (unit.endsWith("i") ? 1024 : 1000) ** power;
 }
 
 /** @param {Record<string, Action | false>} offered */
@@ -78,15 +103,15 @@ export function progress(done, total) {
   return element("span", { class: "chart" }, element("progress", { value: Math.min(done, total), max: total || 1 }), `${done}/${total}`);
 }
 
-/** One column of (time, value, value) points, with the latest value. @param {number[][] | undefined} points @param {number} column @param {string} unit */
-export function chart(points, column, unit, size = "") {
+/** One column of (time, value, value) points, with the latest value. The top is the capacity, if there is one. @param {number[][] | undefined} points @param {number} column @param {string} unit */
+export function chart(points, column, unit, capacity = 0) {
   const last = points?.at(-1);
   if (!points || !last) return muted("No data");
-  const [span, top] = [Math.min(CHART_MS, last[0] - points[0][0]) || 1, Math.max(1, ...points.map((point) => point[column]))];
+  const [span, top] = [Math.min(CHART_MS, last[0] - points[0][0]) || 1, Math.max(1, capacity, ...points.map((point) => point[column]))];
   const line = points.map((point) => `${(100 - (100 * (last[0] - point[0])) / span).toFixed(1)},${(98 - (94 * point[column]) / top).toFixed(1)}`);
   const label = `Last ${Math.ceil(span / 60_000)} min, from 0 to ${Number(top.toFixed(1))}${unit}`;
   const drawing = element("svg", { viewBox: "0 0 100 100", preserveAspectRatio: "none", role: "img", "aria-label": label }, element("polyline", { points: line.join(" ") }));
-  return element("span", { class: `chart ${size}`, title: label }, drawing, `${Number(last[column].toFixed(last[column] < 10 ? 1 : 0))}${unit}`);
+  return element("span", { class: "chart", title: label }, drawing, `${Number(last[column].toFixed(last[column] < 10 ? 1 : 0))}${unit}`, muted(capacity ? `of ${Math.round(capacity)}${unit}` : ""));
 }
 
 /** @param {string | number | undefined} time */

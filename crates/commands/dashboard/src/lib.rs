@@ -3,42 +3,53 @@
 //! Other local users and other web origins can reach the port too. So the API needs a token, which the page gets from
 //! the fragment of its URL and sends in a header that no other origin may set.
 
+mod mirror;
+mod rows;
+mod shell;
+mod summary;
+
 use anyhow::{Context, Result};
 use axum::body::Body;
-use axum::extract::{Request, State};
+use axum::extract::{FromRequest, Request, State, WebSocketUpgrade};
 use axum::response::{IntoResponse, Response};
+use cli_support::rest::{self, Rest};
 use client::Access;
 use http::{HeaderMap, Method, StatusCode, header};
-use objects::json;
+use mirror::{Kind, Mirrors};
+use objects::{ValueExt, json};
 use protos::cluster::StatusRequest;
 use protos::cluster::cluster_client::ClusterClient;
 use sha2::{Digest, Sha256};
 use std::io::Write;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 /// (path, content type, content).
-const FILES: [(&str, &str, &str); 6] = [
+const FILES: [(&str, &str, &str); 11] = [
     ("/", "text/html; charset=utf-8", include_str!("../page/index.html")),
     ("/style.css", "text/css; charset=utf-8", include_str!("../page/style.css")),
     ("/main.js", SCRIPT, include_str!("../page/main.js")),
     ("/api.js", SCRIPT, include_str!("../page/api.js")),
     ("/view.js", SCRIPT, include_str!("../page/view.js")),
+    ("/ansi.js", SCRIPT, include_str!("../page/ansi.js")),
+    ("/details.js", SCRIPT, include_str!("../page/details.js")),
+    ("/kinds.js", SCRIPT, include_str!("../page/kinds.js")),
+    ("/listing.js", SCRIPT, include_str!("../page/listing.js")),
+    ("/shell.js", SCRIPT, include_str!("../page/shell.js")),
     ("/pages.js", SCRIPT, include_str!("../page/pages.js")),
 ];
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'";
+const PLAIN: [(header::HeaderName, &str); 1] = [(header::CONTENT_TYPE, "text/plain; charset=utf-8")];
 const TOKEN_HEADER: &str = "x-balsa-token";
 const TIMEOUT: Duration = Duration::from_secs(4);
 const PATCH_BYTES_MAX: usize = 3 << 20;
 
 struct Dashboard {
     access: Access,
-    call: outbound::Call,
+    rest: Rest,
+    mirrors: Mirrors,
     token: String,
-    /// The server that responded last.
-    preferred: AtomicUsize,
 }
 
 fn failure(code: StatusCode, message: &str) -> Response {
@@ -85,40 +96,53 @@ impl Dashboard {
         let Ok(body) = axum::body::to_bytes(body, PATCH_BYTES_MAX).await else {
             return failure(StatusCode::PAYLOAD_TOO_LARGE, "the patch is too large");
         };
-        let (first, n_servers, mut why) =
-            (self.preferred.load(Ordering::Relaxed), self.access.servers.len(), String::new());
-        for at in (first..first + n_servers).map(|at| at % n_servers) {
-            let builder = http::Request::builder()
-                .method(&head.method)
-                .uri(format!("https://{}{path}", self.access.servers[at].address));
-            let content_type = head
-                .headers
-                .get(header::CONTENT_TYPE)
-                .cloned()
-                .unwrap_or(header::HeaderValue::from_static("application/json"));
-            let Ok(request) = builder.header(header::CONTENT_TYPE, content_type).body(body.clone()) else { break };
-            match self.call.send(request).await {
-                Ok(response) if ![503, 504].contains(&response.status().as_u16()) => {
-                    self.preferred.store(at, Ordering::Relaxed);
-                    return (
-                        response.status(),
-                        [(header::CONTENT_TYPE, "text/plain; charset=utf-8")],
-                        response.into_body(),
-                    )
-                        .into_response();
-                }
-                Ok(response) => {
-                    why = objects::ValueExt::text(
-                        &String::from_utf8_lossy(response.body()).parse::<objects::Value>().unwrap_or_default(),
-                        "message",
-                    )
-                    .into()
-                }
-                Err(error) if why.is_empty() => why = format!("no master can be reached: {error}"),
-                Err(_) => {}
-            }
+        let content_type = head.headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
+        match self.rest.send(head.method.clone(), path, content_type.unwrap_or(rest::JSON), body).await {
+            Ok(response) => (response.status(), PLAIN, response.into_body()).into_response(),
+            Err(error) => failure(StatusCode::BAD_GATEWAY, &format!("{error:#}")),
         }
-        failure(StatusCode::BAD_GATEWAY, &why)
+    }
+
+    /// An object as JSON and as YAML, with a Secret's values hidden.
+    async fn object(&self, path: &str) -> Response {
+        let mut object = match self.rest.get(path).await {
+            Ok(Some(object)) => object,
+            Ok(None) => return failure(StatusCode::NOT_FOUND, "the object does not exist"),
+            Err(error) => return failure(StatusCode::BAD_GATEWAY, &format!("{error:#}")),
+        };
+        let group = object.text("apiVersion").rsplit_once('/').map_or("", |(group, _)| group);
+        let summary = summary::of(group, path.rsplit('/').nth(1).unwrap_or(""), &object);
+        object.remove_at("metadata.managedFields");
+        if (object.text("apiVersion"), object.text("kind")) == ("v1", "Secret") {
+            rows::hide_values(&mut object);
+        }
+        let yaml = serde_saphyr::to_string(&object).unwrap_or_else(|error| error.to_string());
+        (PLAIN, json!({"object": object, "summary": summary, "yaml": yaml}).to_string()).into_response()
+    }
+
+    /// `kind` is `GROUP/VERSION/RESOURCE`.
+    async fn rows(&self, kind: &str, query: &str) -> Response {
+        let [group, version, resource] = segments(kind);
+        match self
+            .mirrors
+            .page(Kind { group, version, resource, namespace: String::new() }, &rows::Query::parse(query))
+            .await
+        {
+            Ok(page) => (PLAIN, page).into_response(),
+            Err(why) if why.code == tonic::Code::PermissionDenied => failure(StatusCode::FORBIDDEN, &why.message),
+            Err(why) => failure(StatusCode::BAD_GATEWAY, &why.message),
+        }
+    }
+
+    /// `target` is `NAMESPACE/POD/CONTAINER`.
+    async fn shell(&self, request: Request<Body>, target: &str) -> Response {
+        let (access, target) = (self.access.clone(), segments(target));
+        match WebSocketUpgrade::from_request(request, &()).await {
+            Ok(upgrade) => {
+                upgrade.protocols([self.token.clone()]).on_upgrade(|socket| shell::serve(access, target, socket))
+            }
+            Err(rejection) => rejection.into_response(),
+        }
     }
 
     async fn respond(&self, request: Request<Body>) -> Response {
@@ -129,20 +153,34 @@ impl Dashboard {
         if let Some((_, content_type, content)) = FILES.iter().find(|(path, ..)| *path == request.uri().path()) {
             return ([(header::CONTENT_TYPE, *content_type)], *content).into_response();
         }
+        // A WebSocket can have no other header of the page's choice.
+        let token = request.headers().get(TOKEN_HEADER).or(request.headers().get(header::SEC_WEBSOCKET_PROTOCOL));
         // Digests are compared, so that the time taken reveals nothing of the token.
-        if request
-            .headers()
-            .get(TOKEN_HEADER)
-            .is_none_or(|token| Sha256::digest(token.as_bytes()) != Sha256::digest(&self.token))
-        {
+        if token.is_none_or(|token| Sha256::digest(token.as_bytes()) != Sha256::digest(&self.token)) {
             return failure(StatusCode::UNAUTHORIZED, "open the address that `balsa ui` printed");
         }
-        match (request.method(), target.strip_prefix("/cluster").filter(|path| path.starts_with('/'))) {
-            (&Method::GET, None) if target == "/status" => self.status().await,
-            (&Method::GET | &Method::PATCH, Some(path)) => self.forward(request, path).await,
+        let (route, path) = target.split_at(target.match_indices('/').nth(1).map_or(target.len(), |(at, _)| at));
+        match (request.method(), route) {
+            (&Method::GET, "/status") => self.status().await,
+            (&Method::GET, "/defaults") => {
+                (PLAIN, json!({"namespace": self.access.namespace}).to_string()).into_response()
+            }
+            (&Method::GET | &Method::PATCH, "/cluster") => self.forward(request, path).await,
+            (&Method::GET, "/object") => self.object(path).await,
+            (&Method::GET, "/rows") => {
+                let (kind, query) = path.split_once('?').unwrap_or((path, ""));
+                self.rows(kind, query).await
+            }
+            (&Method::GET, "/shell") => self.shell(request, path).await,
             _ => failure(StatusCode::NOT_FOUND, "not found"),
         }
     }
+}
+
+/// The first three segments of an absolute path.
+fn segments(path: &str) -> [String; 3] {
+    let mut segments = path.split('/').skip(1);
+    [(); 3].map(|()| segments.next().unwrap_or("").into())
 }
 
 async fn handle(State(dashboard): State<Arc<Dashboard>>, request: Request<Body>) -> Response {
@@ -174,17 +212,7 @@ fn open_browser(url: &str) -> std::io::Result<std::path::PathBuf> {
 }
 
 pub fn run(access: Access, port: u16, opens_browser: bool) -> Result<()> {
-    let identity = access
-        .identity
-        .clone()
-        .context("the kubeconfig has no client certificate; create one with `balsa kubeconfig`")?;
-    let tls = pki::tls::client(
-        &pki::Credential { certificate: identity.certificate, key: identity.key },
-        &access.ca,
-        "http/1.1",
-    )?;
-    let call =
-        outbound::Call { trust: Some(outbound::Trust(Arc::new(tls))), timeout: TIMEOUT, response_bytes_max: 256 << 20 };
+    let rest = Rest::of(&access, TIMEOUT)?;
     let token = format!("{:032x}", rand::random::<u128>());
     cli_support::multi_thread("ui", 2)?.block_on(async {
         let listener = tokio::net::TcpListener::bind(("127.0.0.1", port))
@@ -194,10 +222,10 @@ pub fn run(access: Access, port: u16, opens_browser: bool) -> Result<()> {
         cli_support::output::bytes(format!("Dashboard: {url}\nPress Ctrl-C to stop.\n").as_bytes());
         let redirect = opens_browser.then(|| open_browser(&url).ok()).flatten();
         let router = axum::Router::new().fallback(handle).with_state(Arc::new(Dashboard {
+            mirrors: Mirrors::new(access.clone()),
             access,
-            call,
+            rest,
             token,
-            preferred: AtomicUsize::new(0),
         }));
         let ended = tokio::select! {
             served = axum::serve(listener, router) => served.map_err(Into::into),

@@ -40,6 +40,7 @@ pub(super) fn down(dir: &Path) -> Result<()> {
         }
     }
     unmount_below(&cluster.dir.join("nodes"));
+    leftovers::detach_images(&cluster.dir);
     if cluster.topology.mode == Mode::Namespaces {
         network::remove(&cluster.topology)?;
     }

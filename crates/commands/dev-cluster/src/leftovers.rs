@@ -99,6 +99,7 @@ pub(super) fn remove(dir: &Path) -> Result<Vec<String>> {
     }
     tell(workers.len(), "container runtime", "container runtimes");
     unmount_below(&dir.join("nodes"));
+    detach_images(dir);
     if network::supported().is_ok() {
         let topology = Topology::of(dir, Mode::Namespaces, "");
         tell(network::namespaces(&topology).len(), "network namespace", "network namespaces");
@@ -117,6 +118,21 @@ pub(super) fn remove_dir(dir: &Path) -> Result<()> {
             Err(error).with_context(|| format!("removing {}", dir.display()))
         }
         _ => Ok(()),
+    }
+}
+
+/// Detaches the loop devices of the raw block volumes of a cluster.
+pub(super) fn detach_images(dir: &Path) {
+    for device in std::fs::read_dir("/sys/block").into_iter().flatten().flatten() {
+        let backing = std::fs::read_to_string(device.path().join("loop/backing_file")).unwrap_or_default();
+        if Path::new(&backing).starts_with(dir.join("nodes")) {
+            drop(
+                std::process::Command::new("losetup")
+                    .arg("--detach")
+                    .arg(Path::new("/dev").join(device.file_name()))
+                    .output(),
+            );
+        }
     }
 }
 

@@ -42,6 +42,7 @@ fn master_config(cluster: &Cluster, name: &str, join: Option<Join>) -> MasterCon
         service_network: String::new(),
         node_port_range: String::new(),
         load_balancer_pool: topology.load_balancer_pool(),
+        manifests: None,
         backup: None,
         oidc: None,
         audit: None,
@@ -69,6 +70,7 @@ fn worker_config(
         token: Some(token.into()),
         runtime: cluster.topology.runtime.clone(),
         runtime_socket: None,
+        oci_runtime: None,
         registries: None,
         registry_auth_file: None,
         labels: Default::default(),
@@ -80,6 +82,7 @@ fn worker_config(
         // The workers share a file system, and the path of a socket must be short.
         kubelet_dir: cluster.data(name).run_dir().ok().map(|dir| dir.join("kubelet")),
         selinux: false,
+        image_archives: None,
         images: Default::default(),
         logs: Default::default(),
         encryption: None,

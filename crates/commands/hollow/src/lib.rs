@@ -40,9 +40,16 @@ pub struct Args {
     /// Leave out the taint `balsa.dev/hollow`, so that any pod can be placed on these nodes.
     #[arg(long)]
     no_taint: bool,
-    /// Receive the feed of nodes and Services, as real workers do. Its cost grows with the square of the number of nodes.
+    /// Do not receive the feed of nodes, Services and policies. Its cost grows with the square of the number of nodes.
     #[arg(long)]
+    no_feed: bool,
+    /// Has no effect: receiving the feed is the default.
+    #[arg(long, hide = true, conflicts_with = "no_feed")]
     feed: bool,
+    /// Print a line whenever 99 % of the workers have received a new value of this entry of the feed, such as
+    /// `endpointslice/default/web`.
+    #[arg(long, value_name = "KEY", conflicts_with = "no_feed")]
+    trace: Option<String>,
 }
 
 fn quantity(text: &str) -> Result<String, &'static str> {
@@ -61,6 +68,26 @@ struct Fleet {
     joining: tokio::sync::Semaphore,
     n_connected: AtomicUsize,
     n_addresses: AtomicUsize,
+    /// How many workers have received each value of the traced entry.
+    traced: std::sync::Mutex<std::collections::HashMap<Vec<u8>, u32>>,
+}
+
+impl Fleet {
+    fn trace(&self, entry: &protos::dispatch::FeedEntry) {
+        if self.args.trace.as_ref() != Some(&entry.key) {
+            return;
+        }
+        let mut traced = self.traced.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let n_workers = traced.entry(entry.value.to_vec()).or_default();
+        *n_workers += 1;
+        if *n_workers == (self.args.nodes * 99).div_ceil(100) {
+            println!(
+                "99 % of the workers have {}: {}",
+                entry.key,
+                String::from_utf8_lossy(&protos::packing::unpack(&entry.value))
+            );
+        }
+    }
 }
 
 /// A simulated worker must not take the place of a real one.
@@ -107,6 +134,7 @@ pub fn run(args: Args) -> Result<()> {
         joining,
         n_connected: AtomicUsize::new(0),
         n_addresses: AtomicUsize::new(0),
+        traced: Default::default(),
     });
     tokio::runtime::Builder::new_multi_thread().enable_all().build()?.block_on(async {
         let mut workers: tokio::task::JoinSet<_> =

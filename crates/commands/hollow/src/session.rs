@@ -3,7 +3,7 @@
 use crate::{Fleet, reports};
 use anyhow::{Context, Result};
 use objects::ValueExt;
-use objects::kinds::node::{CAPABILITY_DETACHED, CAPABILITY_FEED, CAPABILITY_POD_FEATURES};
+use objects::kinds::node::{CAPABILITY_DETACHED, CAPABILITY_FEED, CAPABILITY_NETWORK_POLICY, CAPABILITY_POD_FEATURES};
 use protos::dispatch::dispatch_client::DispatchClient;
 use protos::dispatch::{self as pb, from_worker::Message as Up, to_worker::Message as Down};
 use std::sync::Arc;
@@ -22,6 +22,7 @@ struct Worker {
     number: u32,
     n_sessions: u64,
     n_reports: u64,
+    digests: pb::FeedDigests,
 }
 
 fn send(outbox: &Outbox, message: Up) {
@@ -35,10 +36,11 @@ impl Worker {
         endpoint: &tonic::transport::Endpoint,
     ) -> Result<(Outbox, tonic::Streaming<pb::ToWorker>)> {
         let (fleet, (outbox, outgoing)) = (&self.fleet, mpsc::unbounded_channel());
-        let capabilities =
-            [CAPABILITY_POD_FEATURES, if fleet.args.feed { CAPABILITY_FEED } else { CAPABILITY_DETACHED }]
-                .map(String::from)
-                .into();
+        let capabilities = [CAPABILITY_POD_FEATURES, CAPABILITY_DETACHED, CAPABILITY_NETWORK_POLICY]
+            .into_iter()
+            .chain((!fleet.args.no_feed).then_some(CAPABILITY_FEED))
+            .map(String::from)
+            .collect();
         let node = reports::node(&fleet.args, self.number, cli_support::now()).to_string().into();
         self.n_sessions += 1;
         send(
@@ -48,6 +50,7 @@ impl Worker {
                 node,
                 session: self.n_sessions,
                 capabilities,
+                feed: Some(self.digests.clone()),
                 ..Default::default()
             }),
         );
@@ -74,6 +77,15 @@ impl Worker {
         })
     }
 
+    /// Keeps only the digests, with which a real worker would also resume.
+    fn accept(&mut self, outbox: &Outbox, feed: pb::Feed) {
+        feed.entries.iter().for_each(|entry| self.fleet.trace(entry));
+        self.digests.by_shard.extend(feed.digests.into_iter().map(|(shard, digest)| (shard, digest.to_vec().into())));
+        if !feed.more {
+            send(outbox, Up::Applied(pb::Applied { revision: feed.revision }));
+        }
+    }
+
     /// Returns when the session has ended.
     async fn serve(&mut self, outbox: &Outbox, mut incoming: tonic::Streaming<pb::ToWorker>) {
         let mut beats = tokio::time::interval(HEARTBEAT);
@@ -92,7 +104,7 @@ impl Worker {
                     .iter()
                     .filter_map(|one| self.report(one))
                     .for_each(|report| send(outbox, Up::PodStatus(report))),
-                Ok(Some(Some(Down::Feed(feed)))) => send(outbox, Up::Applied(pb::Applied { revision: feed.revision })),
+                Ok(Some(Some(Down::Feed(feed)))) => self.accept(outbox, feed),
                 Ok(Some(_)) => {}
                 Ok(None) | Err(_) => return,
             }
@@ -105,8 +117,11 @@ pub(crate) async fn keep(fleet: Arc<Fleet>, number: u32) -> Result<()> {
     let (name, mut turn) = (format!("{}-{number}", fleet.args.prefix), Some(fleet.joining.acquire().await?));
     let pki::Credential { certificate, key } = fleet.authority.issue(authz::Role::Worker, &name, &[])?;
     let access = client::Access { identity: Some(client::Identity { certificate, key }), ..fleet.access.clone() };
-    let (mut worker, mut at, n_servers) =
-        (Worker { fleet: fleet.clone(), number, n_sessions: 0, n_reports: 0 }, number as usize, access.servers.len());
+    let (mut worker, mut at, n_servers) = (
+        Worker { fleet: fleet.clone(), number, n_sessions: 0, n_reports: 0, digests: Default::default() },
+        number as usize,
+        access.servers.len(),
+    );
     loop {
         match worker.open(&access.endpoint(&access.servers[at % n_servers])?).await {
             Ok((outbox, incoming)) => {

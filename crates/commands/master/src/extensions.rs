@@ -1,5 +1,5 @@
-//! The leader's work that needs keys or the network, and so is no controller: issuing credentials, and probing the
-//! servers of APIServices.
+//! The leader's work that needs keys or the network, and so is no controller: issuing credentials, ordering
+//! certificates, and probing the servers of APIServices.
 
 use crate::threads::supervise;
 use anyhow::{Context, Result};
@@ -131,7 +131,13 @@ async fn probe_servers(front: Front) {
     }
 }
 
-pub(crate) fn start(front: &Front) {
+pub(crate) fn start(front: &Front, hub: &Arc<dispatch::Hub>) {
+    let (ordering, store, hub) = (front.clone(), front.store.clone(), hub.clone());
+    let barrier: acme::Barrier = Arc::new(move |revision| {
+        let (store, hub) = (store.clone(), hub.clone());
+        Box::pin(async move { hub.barrier(&store, revision).await })
+    });
+    supervise(move || acme::run(ordering.clone(), barrier.clone()));
     let (issuing, probing) = (front.clone(), front.clone());
     supervise(move || issue_credentials(issuing.clone()));
     supervise(move || probe_servers(probing.clone()));

@@ -11,6 +11,8 @@ mod cluster_service;
 mod credentials;
 mod extensions;
 mod faces;
+mod level_hold;
+mod manifests;
 mod metrics;
 mod monitoring;
 mod peer_masters;

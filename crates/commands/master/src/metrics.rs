@@ -60,6 +60,20 @@ fn add_cluster(view: &View, scrape: &mut Scrape) {
             (condition(&node.value(), "Ready") == "True").into(),
         );
     }
+    let may_have_backups = |claim: &&std::sync::Arc<objects::Record>| {
+        str::from_utf8(&claim.json).is_ok_and(|json| json.contains(objects::volumes::backup::SCHEDULE))
+    };
+    for record in view.list(objects::registry::PERSISTENT_VOLUME_CLAIM, "", None).filter(may_have_backups) {
+        let claim = record.value();
+        if let Some(at) = objects::volumes::backup::Policy::of(&claim).and_then(|policy| policy.overdue_at(&claim)) {
+            scrape.add(
+                "balsa_volume_backup_deadline_timestamp_seconds",
+                "When the next scheduled backup of a claim is overdue.",
+                &[("namespace", &record.key.namespace), ("persistentvolumeclaim", &record.key.name)],
+                at.0 as f64 / 1e3,
+            );
+        }
+    }
     if let Some(backup) = backup::schedule::told(view) {
         scrape.add(
             "balsa_backup_last_success_timestamp_seconds",

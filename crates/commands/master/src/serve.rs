@@ -170,7 +170,12 @@ async fn serve(
     );
     belong(&config, &dir, &start, &mut consensus, &api).await?;
     begin_work(&config, &start, &consensus, &api, seat, (&threads, controllers))?;
-    consensus.node.serve();
+    crate::level_hold::serve(&consensus.node, &dir)?;
+    let manifests = config.manifests.clone().unwrap_or_else(|| dir.path("manifests"));
+    if config.manifests.is_some() && !manifests.is_dir() {
+        tracing::error!(directory = %manifests.display(), "manifests: the directory does not exist");
+    }
+    front::spawn(crate::manifests::keep(manifests, dir.clone(), config.api_addr()));
     let failed = tokio::select! {
         signal = stop_signal() => {
             signal?;
@@ -491,7 +496,7 @@ fn begin_work(
     match controllers {
         Controllers::Run => {
             let _entered = threads.control.enter();
-            crate::extensions::start(front);
+            crate::extensions::start(front, hub);
             tasks.control.into_iter().for_each(|task| drop(tokio::spawn(task)));
         }
         Controllers::Paused => tracing::warn!("the scheduler and the controllers are paused by --pause-controllers"),

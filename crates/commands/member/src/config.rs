@@ -57,6 +57,10 @@ pub struct MasterConfig {
     /// init`. Default: none.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub load_balancer_pool: String,
+    /// Directory with manifests, which this master applies when it starts and when a file changes. Default: `manifests` in
+    /// `dataDir`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub manifests: Option<PathBuf>,
     /// Scheduled backups. The leader writes them, so set this on every master. Default: disabled.
     #[serde(default)]
     pub backup: Option<Backup>,
@@ -93,6 +97,23 @@ pub struct Backup {
     /// encrypted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub recipients: Vec<String>,
+    /// S3-compatible storage that receives a copy of each backup, and keeps as many. Needs `recipients`. Default: none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub s3: Option<S3>,
+}
+
+/// The `backup.s3` section of a master's configuration.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct S3 {
+    /// The endpoint, an existing bucket and an optional directory, as `https://HOST/BUCKET/PATH`. Required.
+    pub url: String,
+    /// The region for request signatures. Default: `us-east-1`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub region: Option<String>,
+    /// Absolute path of a file with the lines `AWS_ACCESS_KEY_ID=...` and `AWS_SECRET_ACCESS_KEY=...`, or of an AWS
+    /// credentials file with one profile. It is read before each backup. Required.
+    pub credentials_file: PathBuf,
 }
 
 /// Backups are not taken more often: each reads the whole state.
@@ -116,6 +137,17 @@ impl Backup {
     fn check(&self) -> Result<()> {
         self.period()?;
         crate::encryption::recipients(&self.recipients).context("backup.recipients")?;
+        if let Some(s3) = &self.s3 {
+            if self.recipients.is_empty() {
+                bail!("backup.s3: set backup.recipients, because a backup contains every Secret");
+            }
+            if !outbound::parse_url(&s3.url).is_ok_and(|url| url.path().len() > 1) {
+                bail!("backup.s3.url: must be of the form https://HOST/BUCKET/PATH");
+            }
+            if !s3.credentials_file.is_absolute() {
+                bail!("backup.s3.credentialsFile: must be an absolute path");
+            }
+        }
         if self.keep == 0 {
             bail!("backup.keep: must be at least 1");
         }
@@ -219,6 +251,9 @@ pub struct WorkerConfig {
     /// Path to the socket of an externally managed containerd. Default: none; the worker runs its own containerd.
     #[serde(default)]
     pub runtime_socket: Option<PathBuf>,
+    /// `runc` or `crun`, for new pods without a RuntimeClass. Default: crun if it is installed, otherwise runc.
+    #[serde(default)]
+    pub oci_runtime: Option<String>,
     /// Directory with registry mirrors and credentials, in containerd's `certs.d` layout. Default: none.
     #[serde(default)]
     pub registries: Option<PathBuf>,
@@ -251,6 +286,10 @@ pub struct WorkerConfig {
     /// Whether the worker's own containerd gives containers SELinux labels, which `seLinuxOptions` needs. Default: false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub selinux: bool,
+    /// Directory with image archives (`.tar`, `.tar.gz`, `.tar.zst`), which the worker imports when it starts. Their images
+    /// are never garbage collected. Default: `image-archives` in `dataDir`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub image_archives: Option<PathBuf>,
     /// Thresholds for the garbage collection of unused images. Default: the default of each key.
     #[serde(default)]
     pub images: Images,
@@ -670,6 +709,7 @@ impl WorkerConfig {
         }
         Ok(agent::HostOptions {
             kubelet_dir: Some(kubelet_dir),
+            drivers: Default::default(),
             pod_pids: self.pod_pids_limit.map(i64::from),
             reserved_pids: self.reserved.pids.unwrap_or(1_000).into(),
             shutdown_seconds,
@@ -691,6 +731,11 @@ impl WorkerConfig {
         }
         if let Some(Err(why)) = config.registry_auth_file.as_deref().map(agent::read_auth_file) {
             bail!("registryAuthFile: {why}");
+        }
+        if config.runtime_socket.is_some() && config.oci_runtime.is_some() {
+            bail!(
+                "ociRuntime has no effect with runtimeSocket; set default_runtime_name in containerd's configuration"
+            );
         }
         if config.runtime_socket.is_some() && config.registries.is_some() {
             tracing::warn!(
@@ -747,7 +792,8 @@ mod tests {
     #[test]
     fn an_interval_has_a_unit() {
         let period = |interval: &str| {
-            let backup = Backup { directory: "/b".into(), interval: interval.into(), keep: 1, recipients: Vec::new() };
+            let backup =
+                Backup { directory: "/b".into(), interval: interval.into(), keep: 1, recipients: Vec::new(), s3: None };
             backup.period().map(|period| period.as_secs()).map_err(|error| error.to_string())
         };
         assert_eq!(

@@ -17,6 +17,8 @@ pub const BOOTSTRAP: &str = "bootstrap.json";
 pub const JOINING: &str = "joining";
 /// A worker's file with the id of its present start (`Hello.boot_id`).
 pub const BOOT_ID: &str = "boot-id";
+/// Holds the highest feature level that a master reports, from `balsa upgrade` until `balsa upgrade finish`.
+pub const LEVEL_HOLD: &str = "level-hold";
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Identity {

@@ -74,13 +74,13 @@ struct Containers {
     runtime: Arc<dyn Runtime>,
     network: Option<NetworkOptions>,
     /// The containerd of our own, to be kept alive.
-    daemon: Option<Daemon>,
+    daemon: Option<(Daemon, netd::cni::Server)>,
     guard: Option<Arc<dyn Guard>>,
 }
 
-async fn supervise(daemon: Option<Daemon>) {
+async fn supervise(daemon: Option<(Daemon, netd::cni::Server)>) {
     match daemon {
-        Some(daemon) => daemon.supervise().await,
+        Some((daemon, _cni)) => daemon.supervise().await,
         None => std::future::pending().await,
     }
 }
@@ -110,7 +110,7 @@ async fn containers(config: &WorkerConfig, dir: &DataDir) -> Result<Containers> 
             if !why.is_empty() && nix::unistd::geteuid().is_root() && !runs_processes() {
                 bail!(
                     "runtime: {why}. Install the missing programs (Debian: apt-get install containerd runc \
-                     containernetworking-plugins nftables iproute2), or set `runtime: process`. The process runtime \
+                     nftables iproute2), or set `runtime: process`. The process runtime \
                      provides no isolation: any user who can create pods gets root access to this host"
                 );
             }
@@ -140,10 +140,12 @@ async fn containers(config: &WorkerConfig, dir: &DataDir) -> Result<Containers> 
     let cgroup = dir.cgroup()?;
     let network = NetworkOptions {
         cni_conf: external.as_ref().map_or_else(|| state.join("cni"), |external| external.cni_conf.clone()),
+        serves_cni: external.is_none(),
         ipam: dir.path("ipam"),
         run_dir: state.clone(),
         resolv_conf: config.resolv_conf.clone().unwrap_or_else(|| "/etc/resolv.conf".into()),
         ingress: config.ingress,
+        access_log: dir.path("access.log"),
         bridge_is_filtered: netd::filter_bridges().await,
         masters: resolve_masters(config).await,
     };
@@ -154,18 +156,27 @@ async fn containers(config: &WorkerConfig, dir: &DataDir) -> Result<Containers> 
                 root: dir.path("containerd"),
                 state: state.clone(),
                 cni_conf: network.cni_conf.clone(),
+                cni_socket: state.join("cni.sock"),
+                oci_runtime: config.oci_runtime.clone(),
                 registries: config.registries.clone(),
                 stream_address: "127.0.0.1".into(),
                 selinux: config.selinux,
             };
-            Some(Daemon::start(options).await?)
+            let cni = netd::cni::Server::start(&options.cni_socket, &network.ipam).context("serving CNI requests")?;
+            Some((Daemon::start(options).await?, cni))
         }
     };
     let cgroup_parent = external.map_or(cgroup.clone(), |external| external.cgroup_parent(&cgroup));
     let guard = ProcessGuard::new(&state, &Machine::here(&dir.0).boot_id, cgroup_parent.clone());
     let uses_systemd = cgroup_parent != cgroup;
+    let socket = config.runtime_socket.clone().unwrap_or_else(|| Daemon::socket(&state));
+    let archives = config.image_archives.clone().unwrap_or_else(|| dir.path("image-archives"));
+    if config.image_archives.is_some() && !archives.is_dir() {
+        tracing::error!(directory = %archives.display(), "imageArchives: the directory does not exist");
+    }
     let runtime = ContainerdRuntime::new(ContainerdOptions {
-        socket: config.runtime_socket.clone().unwrap_or_else(|| Daemon::socket(&state)),
+        pinned: runtime::containerd::archives::import_all(&socket, &archives, &dir.path("image-archives.json")).await,
+        socket,
         worker: config.name.clone(),
         cgroup_parent,
         pipes: state.join("exec"),

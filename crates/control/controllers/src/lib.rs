@@ -8,7 +8,7 @@ mod cluster;
 mod network;
 mod workloads;
 
-mod events;
+pub mod events;
 mod rejections;
 mod transaction;
 mod wakes;
@@ -208,6 +208,10 @@ const CONTROLLERS: &[Definition] = &[
     cluster::policies::CONTROLLER,
     network::service_cidrs::CONTROLLER,
     workloads::auto_resize::CONTROLLER,
+    cluster::storage::attachments::CONTROLLER,
+    cluster::storage::SIZED_CLASS_CONTROLLER,
+    cluster::storage::snapshots::CONTROLLER,
+    cluster::storage::backups::CONTROLLER,
 ];
 
 /// In `Definition::watches`: objects of every kind.

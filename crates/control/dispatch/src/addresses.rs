@@ -17,7 +17,7 @@ pub const NAME: &str = api::admission::NETWORK;
 pub const CLUSTER_CIDRS: &str = "podCIDRs";
 /// `node.NAME`: the pieces of a node.
 const NODE_PREFIX: &str = "node.";
-/// A node's piece: 254 addresses, more than twice the pods a node runs by default.
+/// A node's piece before feature level 3, which has a setting for it.
 const NODE_BITS_V4: u8 = 24;
 const NODE_BITS_V6: u8 = 64;
 /// Two nodes that come at once race for the same piece; each race is won by one.
@@ -31,10 +31,33 @@ fn parse(text: &str) -> Option<IpNet> {
     text.trim().parse().ok().filter(|network: &IpNet| network.prefix_len() > 0).map(|network| network.trunc())
 }
 
-/// The subnets of a network that nodes get, in order. A network no larger than one subnet is one subnet.
-fn pieces(network: IpNet) -> impl Iterator<Item = String> {
-    let bits = if network.addr().is_ipv6() { NODE_BITS_V6 } else { NODE_BITS_V4 };
-    network.subnets(bits.max(network.prefix_len())).into_iter().flatten().map(|subnet| subnet.to_string())
+/// One network of all pods, as it is divided among nodes.
+struct Network {
+    whole: IpNet,
+    bits: u8,
+    /// Its subnets that were allocated with another size.
+    irregular: Vec<IpNet>,
+}
+
+impl Network {
+    /// A network no larger than one subnet is one subnet.
+    fn new<'a>(whole: IpNet, bits_v4: u8, allocated: impl Iterator<Item = &'a str>) -> Network {
+        let bits = if whole.addr().is_ipv6() { NODE_BITS_V6 } else { bits_v4 }.max(whole.prefix_len());
+        let suffix = bits.to_string();
+        let others =
+            allocated.filter(|piece| !piece.ends_with(&suffix)).filter_map(|piece| parse(&piece.replace('_', "/")));
+        Network { whole, bits, irregular: others.filter(|piece| whole.contains(piece)).collect() }
+    }
+
+    fn is_clear(&self, piece: &IpNet) -> bool {
+        !self.irregular.iter().any(|other| other.contains(piece) || piece.contains(other))
+    }
+
+    /// The subnets that nodes get, in order.
+    fn pieces(&self) -> impl Iterator<Item = String> {
+        let all = self.whole.subnets(self.bits).into_iter().flatten();
+        all.filter(|piece| self.is_clear(piece)).map(|piece| piece.to_string())
+    }
 }
 
 /// Whether a text names networks, separated by commas.
@@ -45,7 +68,7 @@ pub fn are_networks(text: &str) -> bool {
 /// The pieces for `node`: those it has, else one of each network that nobody has, else one whose node
 /// is gone. An error names the network that is used up.
 fn choose(
-    networks: &[IpNet],
+    networks: &[Network],
     given: &BTreeMap<String, Vec<String>>,
     exists: impl Fn(&str) -> bool,
     node: &str,
@@ -58,9 +81,9 @@ fn choose(
         nodes.flat_map(|(_, pieces)| pieces).collect()
     };
     let (all, live) = (of(false), of(true));
-    let pick = |network: &IpNet| {
-        let free = |taken: &BTreeSet<&String>| pieces(*network).find(|piece| !taken.contains(piece));
-        let full = || format!("all subnets of the pod network {} are allocated to nodes", network);
+    let pick = |network: &Network| {
+        let free = |taken: &BTreeSet<&String>| network.pieces().find(|piece| !taken.contains(piece));
+        let full = || format!("all subnets of the pod network {} are allocated to nodes", network.whole);
         free(&all).or_else(|| free(&live)).ok_or_else(full)
     };
     networks.iter().map(pick).collect()
@@ -86,28 +109,29 @@ fn claim_key(piece: &str) -> Key {
 
 /// The pieces of a network, from one that depends on the node's name. Nodes that join at once rarely want the same, and
 /// one that registers again finds its claim before any free piece.
-fn probes(network: IpNet, node: &str) -> impl Iterator<Item = String> {
-    let bits = if network.addr().is_ipv6() { NODE_BITS_V6 } else { NODE_BITS_V4 }.max(network.prefix_len());
+fn probes(divided: &Network, node: &str) -> impl Iterator<Item = String> {
+    let (network, bits) = (divided.whole, divided.bits);
     let n_pieces = 1_u64 << u32::from(bits - network.prefix_len()).min(PIECES_MAX);
     let start = stdx::Rng::new(node.bytes().fold(0_u64, |hash, byte| hash.wrapping_mul(131).wrapping_add(byte.into())))
         .below(n_pieces);
-    (0..n_pieces).map(move |i| {
+    let all = (0..n_pieces).map(move |i| {
         let offset = u128::from((start + i) % n_pieces) << (network.max_prefix_len() - bits);
         match network.addr() {
             IpAddr::V4(first) => format!("{}/{bits}", Ipv4Addr::from(u32::from(first) + offset as u32)),
             IpAddr::V6(first) => format!("{}/{bits}", Ipv6Addr::from(u128::from(first) + offset)),
         }
-    })
+    });
+    all.filter(|piece| parse(piece).is_some_and(|piece| divided.is_clear(&piece)))
 }
 
 /// A piece of each network that the ConfigMap does not list: the node's own, a free one, or that of a node that is gone.
-fn claim(networks: &[IpNet], listed: &BTreeMap<String, Vec<String>>, view: &View, node: &str) -> Option<Vec<String>> {
+fn claim(networks: &[Network], listed: &BTreeMap<String, Vec<String>>, view: &View, node: &str) -> Option<Vec<String>> {
     let listed: BTreeSet<&String> = listed.values().flatten().collect();
     let holder =
         |piece: &String| view.get(&claim_key(piece)).map(|claim| claim.value().text("spec.parentRef.name").to_string());
-    let pick = |network: &IpNet| {
+    let pick = |network: &Network| {
         let find = |is_usable: &dyn Fn(&str) -> bool| {
-            probes(*network, node)
+            probes(network, node)
                 .find(|piece| !listed.contains(piece) && holder(piece).is_none_or(|holder| is_usable(&holder)))
         };
         find(&|holder| holder == node)
@@ -158,9 +182,16 @@ pub(crate) async fn ensure(front: &Front, allocating: &tokio::sync::Mutex<()>, n
         let given = data.iter().filter_map(|(key, value)| {
             Some((key.strip_prefix(NODE_PREFIX)?.to_string(), split(value.as_str().unwrap_or(""))))
         });
-        let networks: Vec<IpNet> = cluster_cidrs(&view).iter().filter_map(|text| parse(text)).collect();
         let exists = |name: &str| view.get(&Key::new(registry::NODE, "", name)).is_some();
         let mut given: BTreeMap<String, Vec<String>> = given.collect();
+        let setting = objects::network::node_mask_size(stored.at("data").text(objects::network::NODE_CIDR_MASK_SIZE));
+        // A master of an earlier level would allocate overlapping subnets.
+        let bits = if view.state().feature_level() >= 3 { setting.unwrap_or(NODE_BITS_V4) } else { NODE_BITS_V4 };
+        let divide = |text: &String| {
+            let claimed = view.list(registry::SUBNET_CLAIM, "", None).map(|claim| claim.key.name.as_str());
+            Some(Network::new(parse(text)?, bits, given.values().flatten().map(String::as_str).chain(claimed)))
+        };
+        let networks: Vec<Network> = cluster_cidrs(&view).iter().filter_map(divide).collect();
         let has_claims = view.list(registry::SUBNET_CLAIM, "", None).next().is_some();
         let is_large =
             view.state().feature_level() >= 2 && (has_claims || given.len() >= LISTED_MAX) && !given.contains_key(name);
@@ -207,8 +238,17 @@ pub(crate) async fn ensure(front: &Front, allocating: &tokio::sync::Mutex<()>, n
 mod tests {
     use super::*;
 
+    #[test]
+    fn subnets_of_a_new_size_avoid_those_of_the_old() {
+        let network =
+            Network::new(parse("10.0.0.0/20").unwrap(), 22, ["10.0.1.0/24", "10.0.9.0_24", "10.0.4.0/22"].into_iter());
+        assert_eq!(Vec::from_iter(network.pieces()), ["10.0.4.0/22", "10.0.12.0/22"]);
+        assert_eq!(BTreeSet::from_iter(probes(&network, "n")), network.pieces().collect());
+    }
+
     fn chosen(networks: &[&str], given: &[(&str, &str)], node: &str) -> String {
-        let networks: Vec<IpNet> = networks.iter().map(|text| parse(text).unwrap()).collect();
+        let networks: Vec<Network> =
+            networks.iter().map(|text| Network::new(parse(text).unwrap(), 24, [].into_iter())).collect();
         let given = given.iter().map(|(name, pieces)| (name.to_string(), split(pieces))).collect();
         match choose(&networks, &given, |name| !name.starts_with("gone"), node) {
             Ok(pieces) => pieces.join(" "),

@@ -32,7 +32,7 @@ impl Hub {
     }
 
     /// Returns whether all Ready workers, on any master, applied the feed up to `revision` in time.
-    pub(crate) async fn barrier(&self, store: &Store, revision: Revision) -> bool {
+    pub async fn barrier(&self, store: &Store, revision: Revision) -> bool {
         let mut waiting = required(&store.view());
         let peers = self.peers.lock().clone();
         let poll = async {

@@ -1,10 +1,13 @@
 //! The feed of cluster-wide objects. Each entry is projected and encoded once per master, for all its workers.
 //!
-//! Pods and Namespaces are in the feed only while a NetworkPolicy exists, and a Secret only while a served Ingress
+//! Pods and Namespaces are in it only while a NetworkPolicy exists, and a Secret only while a served Ingress
 //! refers to it.
 
+use crate::canaries::Canaries;
+use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use netplan::{Cluster, project};
+use objects::edge::acme;
 use objects::kinds::ingress_class;
 use objects::trust::{self, Trust};
 use objects::{Key, KindId, Record, ValueExt, network, registry};
@@ -15,7 +18,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use stdx::contain::{self, Unit};
 
 /// The kinds whose changes can change the feed.
-pub(crate) const KINDS: [KindId; 12] = [
+pub(crate) const KINDS: [KindId; 14] = [
+    registry::DEPLOYMENT,
+    registry::REPLICA_SET,
     registry::SERVICE_CIDR,
     registry::DEFINITION,
     registry::POD,
@@ -37,10 +42,13 @@ pub(crate) struct Feed {
     level: u32,
     /// (Secret, Ingress) for each reference of a served Ingress.
     secrets: BTreeSet<(Key, Key)>,
+    /// The same for annotations. The entry of the Ingress holds what it needs of the Secret.
+    annotated_secrets: BTreeSet<(Key, Key)>,
     /// By the key of the entry. A Gateway's entry holds its routes and certificates.
     gateways: BTreeMap<String, Bytes>,
-    gateway_secrets: BTreeSet<Key>,
+    gateway_references: BTreeSet<Key>,
     hosts: gateway::hosts::Hosts,
+    canaries: Canaries,
     /// The step of the CA rotation. It has an entry unless it is 0.
     trust_step: u64,
 }
@@ -50,21 +58,17 @@ fn encode(entry: impl Serialize) -> Option<Bytes> {
 }
 
 fn entry(key: &Key, value: Bytes) -> pb::FeedEntry {
+    if acme::is_order(key) {
+        return pb::FeedEntry { key: format!("challenges/{}", key.name), value };
+    }
     pb::FeedEntry { key: if *key == network::key() { Cluster::SETTINGS.into() } else { key.to_string() }, value }
 }
 
-impl Feed {
-    pub(crate) fn snapshot(&self) -> Vec<pb::FeedEntry> {
-        let gateways =
-            self.gateways.iter().map(|(key, value)| pb::FeedEntry { key: key.clone(), value: value.clone() });
-        self.entries
-            .iter()
-            .map(|(key, value)| entry(key, value.clone()))
-            .chain(gateways)
-            .chain(self.trust_entry())
-            .collect()
-    }
+fn challenges(order: &Record) -> Option<Vec<acme::Challenge>> {
+    serde_json::from_slice(&BASE64_STANDARD.decode(order.value().at("data").text(acme::CHALLENGES)).ok()?).ok()
+}
 
+impl Feed {
     fn trust_entry(&self) -> Option<pb::FeedEntry> {
         if self.trust_step == 0 {
             return None;
@@ -72,23 +76,23 @@ impl Feed {
         Some(pb::FeedEntry { key: trust::FEED_KEY.into(), value: encode(self.trust_step)? })
     }
 
-    /// If the holder of a host has changed, returns the objects that were denied a host before.
+    /// If the holder of a host may have changed, returns the objects that were denied a host before.
     fn update_hosts(&mut self, view: &View, changed: Option<&BTreeSet<Key>>) -> Option<Vec<Key>> {
-        if changed.is_some_and(|keys| !keys.iter().any(|key| key.kind.is_custom() || gateway::hosts::matters(key))) {
-            return None;
-        }
-        let hosts = contain::run(Unit::Network, || gateway::hosts(view)).ok()?;
-        if hosts == self.hosts {
-            return None;
-        }
-        Some(std::mem::replace(&mut self.hosts, hosts).denied.into_keys().collect())
+        let updated = contain::run(Unit::Network, || {
+            let is_harmless =
+                |key: &Key| !key.kind.is_custom() && (!gateway::hosts::matters(key) || self.hosts.absorb(key, view));
+            if changed.is_some_and(|keys| keys.iter().all(is_harmless)) { None } else { Some(gateway::hosts(view)) }
+        });
+        let before = std::mem::replace(&mut self.hosts, updated.ok()??);
+        Some(before.denied.into_keys().collect())
     }
 
     fn update_gateways(&mut self, view: &View, changed: Option<&BTreeSet<Key>>) -> Vec<pb::FeedEntry> {
         let matters = |key: &Key| {
             key.kind.is_custom()
                 || [registry::DEFINITION, registry::NAMESPACE].contains(&key.kind)
-                || self.gateway_secrets.contains(key)
+                || *key == network::key()
+                || self.gateway_references.contains(key)
         };
         if changed.is_some_and(|keys| !keys.iter().any(matters)) {
             return Vec::new();
@@ -100,7 +104,7 @@ impl Feed {
             .iter()
             .filter_map(|((namespace, name), one)| Some((format!("gateway/{namespace}/{name}"), encode(one)?)));
         let before = std::mem::replace(&mut self.gateways, encoded.collect());
-        self.gateway_secrets = resolution.secrets;
+        self.gateway_references = resolution.references;
         let keys: BTreeSet<&String> = before
             .keys()
             .chain(self.gateways.keys())
@@ -120,7 +124,9 @@ impl Feed {
             changes.extend(self.trust_entry());
         }
         let mut rescan = BTreeSet::from_iter(changed.is_none().then_some(KINDS).into_iter().flatten());
+        let reweighted = contain::run(Unit::Network, || self.canaries.update(view, changed.as_ref()));
         let mut keys = changed.unwrap_or_default();
+        keys.extend(reweighted.unwrap_or_default());
         if let Some(before) = denied_before {
             keys.extend(
                 before.into_iter().chain(self.hosts.denied.keys().cloned()).filter(|key| key.kind == registry::INGRESS),
@@ -136,8 +142,12 @@ impl Feed {
         if std::mem::replace(&mut self.level, view.state().feature_level()) != self.level || !rescan.is_empty() {
             keys.insert(network::key());
         }
-        if keys.iter().any(|key| key.kind == registry::SERVICE_CIDR) {
+        if keys.contains(&objects::edge::settings::key()) || keys.iter().any(|key| key.kind == registry::SERVICE_CIDR) {
             keys.insert(network::key());
+        }
+        if rescan.contains(&registry::SECRET) {
+            let secrets = view.list(registry::SECRET, acme::NAMESPACE, None).map(|record| record.key.clone());
+            keys.extend(secrets.filter(acme::is_order));
         }
         if !rescan.is_empty() {
             keys.extend(self.entries.keys().filter(|key| rescan.contains(&key.kind)).cloned());
@@ -147,6 +157,9 @@ impl Feed {
                 .filter(|kind| ![registry::CONFIG_MAP, registry::SECRET, registry::DEFINITION].contains(kind));
             keys.extend(listed.flat_map(|kind| view.list(*kind, "", None)).map(|record| record.key.clone()));
         }
+        let dependent = self.annotated_secrets.iter().filter(|(secret, _)| keys.contains(secret));
+        let dependent: Vec<Key> = dependent.map(|(_, ingress)| ingress.clone()).collect();
+        keys.extend(dependent);
         let ingresses: Vec<Key> = keys.iter().filter(|key| key.kind == registry::INGRESS).cloned().collect();
         ingresses.iter().for_each(|ingress| self.track_secrets(ingress, view, &mut keys));
         for key in keys {
@@ -174,6 +187,9 @@ impl Feed {
         keys.extend(self.secrets.extract_if(.., |(_, referrer)| referrer == ingress).map(|(secret, _)| secret));
         let object =
             view.get(ingress).map(|record| record.value()).filter(|object| ingress_class::is_served(object, view));
+        self.annotated_secrets.retain(|(_, referrer)| referrer != ingress);
+        let annotated = object.iter().flat_map(|object| objects::edge::nginx::read(object, view).secrets);
+        self.annotated_secrets.extend(annotated.map(|secret| (secret, ingress.clone())));
         for tls in object.iter().flat_map(|object| object.items("spec.tls")) {
             let secret = Key::new(registry::SECRET, &ingress.namespace, tls.text("secretName"));
             self.secrets.insert((secret.clone(), ingress.clone()));
@@ -189,17 +205,27 @@ impl Feed {
         match record.key.kind {
             registry::CONFIG_MAP if record.key == network::key() => {
                 let has_services = self.level >= registry::must(registry::SERVICE).since;
-                encode(project::settings(&network::Settings::of(view), has_services))
+                let edge = objects::edge::settings::Settings::of(view);
+                encode(netplan::model::Settings {
+                    edge,
+                    ..project::settings(&network::Settings::of(view), has_services)
+                })
             }
             registry::NODE => encode(project::node(&record.value())),
             registry::SERVICE => encode(project::service(&record.value())),
-            registry::ENDPOINT_SLICE => encode(project::slice(&record.value())?),
+            registry::ENDPOINT_SLICE => {
+                let canary_of = |pod: &str| self.canaries.of_pod(view, &record.key.namespace, pod);
+                encode(project::slice_with_canaries(&record.value(), canary_of)?)
+            }
             registry::INGRESS => {
                 let object = Some(record.value()).filter(|object| ingress_class::is_served(object, view))?;
-                let mut ingress = project::ingress(record, &object);
-                ingress.retain_hosts(|host| self.hosts.allows(&record.key.namespace, host));
+                let mut ingress = project::ingress(record, &object, view);
+                if let Some(denied) = self.hosts.denied.get(&record.key) {
+                    ingress.retain_hosts(|host| denied.binary_search_by(|one| one.as_str().cmp(host)).is_err());
+                }
                 encode(ingress)
             }
+            registry::SECRET if acme::is_order(&record.key) => encode(challenges(record)?),
             registry::SECRET if is_referred_to() => encode(project::certificate(&record.value())?),
             registry::NETWORK_POLICY => encode(project::policy(&record.value())),
             registry::POD if self.has_policies => encode(project::pod(record)?),

@@ -157,12 +157,23 @@ fn merge_node_status(node: &mut Value, status: &Value) {
     }
     // Extended resources are advertised by patching the capacity, and all of it is allocatable.
     for (name, amount) in node.at("status.capacity").as_object().into_iter().flatten() {
-        if name.contains('/') && status.at("capacity").get(name).is_none() {
+        if name.contains('/') && name != objects::volumes::SIZED_RESOURCE && status.at("capacity").get(name).is_none() {
             status.object("capacity").insert(name.clone(), amount.clone());
             status.object("allocatable").insert(name.clone(), amount.clone());
         }
     }
+    if let Some(n_addresses) = n_pod_addresses(node)
+        && status.text("allocatable.pods").parse::<u64>().is_ok_and(|n_pods| n_pods > n_addresses)
+    {
+        status.set("allocatable.pods", n_addresses.to_string());
+    }
     node.set("status", status);
+}
+
+/// The addresses of the node's IPv4 subnet, without the first, the last and the gateway's.
+fn n_pod_addresses(node: &Value) -> Option<u64> {
+    let subnet: ipnet::Ipv4Net = node.items("spec.podCIDRs").iter().find_map(|cidr| cidr.as_str()?.parse().ok())?;
+    Some((1_u64 << (32 - subnet.prefix_len())).saturating_sub(3))
 }
 
 /// Stores what the session that began with `hello` says of its node, unless the worker has opened another since.
@@ -316,6 +327,15 @@ mod tests {
     use super::*;
     use front::workers::NoWorkers;
     use std::sync::Arc;
+
+    #[test]
+    fn a_node_takes_no_more_pods_than_it_has_addresses() {
+        for (cidr, expected) in [("10.0.0.0/28", "13"), ("10.0.0.0/24", "110"), ("fd00::/64", "110")] {
+            let mut node = json!({"spec": {"podCIDRs": [cidr]}});
+            merge_node_status(&mut node, &json!({"allocatable": {"pods": "110"}}));
+            assert_eq!(node.text("status.allocatable.pods"), expected);
+        }
+    }
 
     #[tokio::test]
     async fn what_an_earlier_session_says_of_its_node_is_dropped() {

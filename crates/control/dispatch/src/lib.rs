@@ -4,6 +4,7 @@
 pub mod addresses;
 mod assigned;
 mod barrier;
+mod canaries;
 mod feed;
 mod intake;
 mod leases;
@@ -17,6 +18,7 @@ mod tests;
 mod tokens;
 mod usage;
 mod volume_tasks;
+mod volumes;
 
 pub use intake::BOOT_ID;
 pub use liveness::Liveness;
@@ -41,6 +43,9 @@ use tokio::sync::{Notify, mpsc, oneshot};
 
 /// A worker that is asked for a stream opens it within this.
 const STREAM_OPEN_MAX: Duration = Duration::from_secs(5);
+/// How long a request waits for a worker without a session, which may be moving to another master.
+const RECONNECT_WAIT_MAX: Duration = Duration::from_secs(3);
+const RECONNECT_POLL: Duration = Duration::from_millis(100);
 /// Messages waiting for one worker; a session that lets more pile up is ended, and begins anew.
 pub(crate) const DOWN_MAX: usize = 256;
 
@@ -186,15 +191,26 @@ impl Workers for Hub {
                 .map(|(name, value)| pb::Param { name: name.clone(), value: value.clone() })
                 .collect(),
         };
-        if let Some(stream) = self.open_here(&call.node, open.clone()).await {
-            return stream;
+        // A log search covers many nodes, and reports those that it cannot reach.
+        let patience = if call.what == "search" { Duration::ZERO } else { RECONNECT_WAIT_MAX };
+        let deadline = tokio::time::Instant::now() + patience;
+        loop {
+            if let Some(stream) = self.open_here(&call.node, open.clone()).await {
+                return stream;
+            }
+            let peers = self.peers.lock().clone();
+            if let Some(peers) = peers
+                && let Some(stream) = peers.relay(call, open.clone()).await
+            {
+                return stream;
+            }
+            if tokio::time::Instant::now() >= deadline {
+                return Err(Status::unavailable(format!(
+                    "node {} is not connected to any reachable master",
+                    call.node
+                )));
+            }
+            tokio::time::sleep(RECONNECT_POLL).await;
         }
-        let peers = self.peers.lock().clone();
-        if let Some(peers) = peers
-            && let Some(stream) = peers.relay(call, open).await
-        {
-            return stream;
-        }
-        Err(Status::unavailable(format!("node {} is not connected to any reachable master", call.node)))
     }
 }

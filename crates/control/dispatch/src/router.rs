@@ -2,16 +2,24 @@
 //!
 //! A session is woken only for its own node, its own pods and what they refer to, and for the feed.
 
+mod log;
+mod peers;
+mod reader;
+
 use crate::feed::{self, Feed};
+use log::Log;
 use objects::{Key, Revision, registry};
+use peers::{Interest, Peers};
 use protos::dispatch as pb;
+use reader::Reader;
 use state::View;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::Notify;
 
-/// Increments that may wait for one session. A session that is further behind gets a snapshot instead.
-const BACKLOG_MAX: usize = 256;
+/// A master sends about this many increments per second at most. In a large cluster, changes then wait for each other.
+const INCREMENTS_PER_SECOND: u32 = 3_000;
 
 /// (node, session number).
 pub(crate) type SessionId = (String, u64);
@@ -22,6 +30,7 @@ pub(crate) fn kinds(view: &View) -> impl Iterator<Item = objects::KindId> + use<
         .into_iter()
         .chain([registry::PERSISTENT_VOLUME_CLAIM, registry::PERSISTENT_VOLUME, registry::SERVICE_ACCOUNT])
         .chain(gateway::kind_ids(view))
+        .chain(crate::volumes::jobs::snapshot_kind(view))
 }
 
 #[derive(Default)]
@@ -29,6 +38,8 @@ pub(crate) struct Router {
     /// The revision up to which changes are routed; `None` while there are no sessions.
     position: Option<Revision>,
     feed: Feed,
+    log: Log,
+    peers: Peers,
     routes: BTreeMap<SessionId, Route>,
     /// The sessions that get the feed or the list of peers.
     attached: BTreeSet<SessionId>,
@@ -36,21 +47,19 @@ pub(crate) struct Router {
     referrers: BTreeMap<Key, BTreeSet<SessionId>>,
 }
 
+/// What a session waits for.
+#[derive(Default)]
+pub(crate) struct Wake {
+    /// Its node, its pods or what they refer to.
+    pub(crate) own: Notify,
+    pub(crate) feed: Notify,
+}
+
 struct Route {
-    wake: Arc<Notify>,
+    wake: Arc<Wake>,
     references: BTreeSet<Key>,
     /// `None` for a worker that does not read the feed.
     reader: Option<Reader>,
-}
-
-#[derive(Default)]
-struct Reader {
-    /// The increments that are not sent yet; `None` if a snapshot is due.
-    backlog: Option<Vec<(Revision, Arc<[pb::FeedEntry]>)>>,
-    /// The revision of the last change that was queued or sent.
-    newest: Revision,
-    /// The revision that the worker has put into effect.
-    applied: Revision,
 }
 
 impl Router {
@@ -58,9 +67,9 @@ impl Router {
         self.routes.is_empty()
     }
 
-    pub(crate) fn add(&mut self, id: SessionId, reads_feed: bool) -> Arc<Notify> {
-        let wake = Arc::new(Notify::new());
-        let reader = reads_feed.then(Reader::default);
+    pub(crate) fn add(&mut self, id: SessionId, reads_feed: bool, known: Option<pb::FeedDigests>) -> Arc<Wake> {
+        let wake = Arc::new(Wake::default());
+        let reader = reads_feed.then(|| Reader::new(known));
         self.attached.insert(id.clone());
         self.routes.insert(id, Route { wake: wake.clone(), references: BTreeSet::new(), reader });
         wake
@@ -73,7 +82,9 @@ impl Router {
     pub(crate) fn remove(&mut self, id: &SessionId) {
         self.detach(id);
         self.refer(id, &BTreeSet::new());
-        self.routes.remove(id);
+        if let Some(reader) = self.routes.remove(id).and_then(|route| route.reader) {
+            self.peers.subscribe(id, &reader.interest, &Interest::new());
+        }
         if self.is_idle() {
             *self = Router::default();
         }
@@ -102,23 +113,31 @@ impl Router {
         }
         let changed = self.position.replace(view.revision()).and_then(|position| self.wake_concerned(view, position));
         if changed.is_none() {
-            self.routes.values().for_each(|route| route.wake.notify_one());
+            self.routes.values().for_each(|route| route.wake.own.notify_one());
         }
-        let entries: Arc<[pb::FeedEntry]> = self.feed.update(view, changed).into();
-        let changes_peers =
-            || entries.iter().any(|entry| entry.key.starts_with("node/") || entry.key == netplan::Cluster::SETTINGS);
-        for id in self.attached.iter().take_while(|_| !entries.is_empty()) {
-            let Some(route) = self.routes.get_mut(id) else { continue };
-            match &mut route.reader {
-                Some(reader) => {
+        let (mut is_for_all, mut changes_nodes) = (false, false);
+        for entry in self.feed.update(view, changed) {
+            self.peers.apply(&entry, |id, pod| {
+                if let Some(Route { wake, reader: Some(reader), .. }) = self.routes.get_mut(id) {
+                    reader.due_pods.insert(pod.clone());
                     reader.newest = view.revision();
-                    reader.backlog = reader.backlog.take().filter(|backlog| backlog.len() < BACKLOG_MAX);
-                    reader.backlog.iter_mut().for_each(|backlog| backlog.push((view.revision(), entries.clone())));
+                    wake.feed.notify_one();
                 }
-                None if changes_peers() => {}
-                None => continue,
+            });
+            is_for_all |= netplan::Cluster::shard_of(&entry.key).is_some();
+            changes_nodes |= entry.key.starts_with("node/") || entry.key == netplan::Cluster::SETTINGS;
+            self.log.push(entry);
+        }
+        if !is_for_all {
+            return;
+        }
+        for (id, route) in &mut self.routes {
+            if let Some(reader) = &mut route.reader {
+                reader.newest = view.revision();
+                route.wake.feed.notify_one();
+            } else if changes_nodes && self.attached.contains(id) {
+                route.wake.own.notify_one();
             }
-            route.wake.notify_one();
         }
     }
 
@@ -127,7 +146,7 @@ impl Router {
         let wake_node = |node: &str| {
             self.routes
                 .range((node.to_string(), 0)..=(node.to_string(), u64::MAX))
-                .for_each(|(_, route)| route.wake.notify_one());
+                .for_each(|(_, route)| route.wake.own.notify_one());
         };
         let mut changed = BTreeSet::new();
         for kind in kinds(view) {
@@ -137,13 +156,19 @@ impl Router {
                     registry::POD => versions.filter_map(|pod| pod.header.node_name.as_deref()).for_each(wake_node),
                     registry::NODE => wake_node(&event.key.name),
                     _ => {
+                        if kind.is_custom()
+                            || [registry::PERSISTENT_VOLUME, registry::PERSISTENT_VOLUME_CLAIM].contains(&kind)
+                        {
+                            let nodes = versions.clone().flat_map(|record| crate::volumes::jobs::nodes_of(record));
+                            nodes.for_each(|node| wake_node(&node));
+                        }
                         if kind == registry::PERSISTENT_VOLUME {
                             versions
                                 .filter_map(|volume| crate::volume_tasks::task_of(volume))
                                 .for_each(|(node, _)| wake_node(&node));
                         }
                         let sessions = self.referrers.get(&event.key).into_iter().flatten();
-                        sessions.filter_map(|id| self.routes.get(id)).for_each(|route| route.wake.notify_one());
+                        sessions.filter_map(|id| self.routes.get(id)).for_each(|route| route.wake.own.notify_one());
                     }
                 }
                 changed.extend((feed::KINDS.contains(&kind) || kind.is_custom()).then(|| event.key.clone()));
@@ -152,16 +177,28 @@ impl Router {
         Some(changed)
     }
 
-    /// The part of the feed that a session has not been sent, as one message.
-    pub(crate) fn take_feed(&mut self, id: &SessionId, epoch: u64) -> Option<pb::Feed> {
+    /// The policies that select a session's pods must be looked up again.
+    pub(crate) fn pods_changed(&mut self, id: &SessionId) {
+        if let Some(reader) = self.routes.get_mut(id).and_then(|route| route.reader.as_mut()) {
+            reader.generation = None;
+        }
+    }
+
+    /// The next message of the feed that a session has not been sent. `view` has the pods that it is assigned.
+    pub(crate) fn take_feed(&mut self, id: &SessionId, epoch: u64, view: &View) -> Option<pb::Feed> {
         let reader = self.routes.get_mut(id)?.reader.as_mut()?;
-        let Some(backlog) = reader.backlog.replace(Vec::new()) else {
-            reader.newest = self.position.unwrap_or_default();
-            return Some(pb::Feed { epoch, revision: reader.newest.0, complete: true, entries: self.feed.snapshot() });
-        };
-        let revision = backlog.last()?.0.0;
-        let entries = backlog.iter().flat_map(|(_, entries)| entries.iter().cloned()).collect();
-        Some(pb::Feed { epoch, revision, complete: false, entries })
+        let feed = reader.take(id, &mut self.log, &mut self.peers, view)?;
+        let revision = self.position.unwrap_or_default();
+        if feed.complete {
+            reader.newest = revision;
+        }
+        Some(pb::Feed { epoch, revision: revision.0, ..feed })
+    }
+
+    /// How long a session waits between increments, unless its own pods change.
+    pub(crate) fn pause(&self) -> Duration {
+        let pause = Duration::from_secs(self.attached.len() as u64) / INCREMENTS_PER_SECOND;
+        pause.min(Duration::from_secs(1))
     }
 
     pub(crate) fn set_applied(&mut self, id: &SessionId, revision: Revision) {
@@ -172,8 +209,7 @@ impl Router {
 
     /// The nodes that have put every change up to `revision` into effect. The router must have advanced to it.
     pub(crate) fn settled(&self, revision: Revision) -> impl Iterator<Item = &String> {
-        let is_settled =
-            move |reader: &Reader| reader.backlog.is_some() && reader.applied >= revision.min(reader.newest);
+        let is_settled = move |reader: &Reader| reader.is_settled(revision);
         self.routes
             .iter()
             .filter(move |(_, route)| route.reader.as_ref().is_some_and(is_settled))

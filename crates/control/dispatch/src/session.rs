@@ -2,7 +2,7 @@
 
 use crate::assigned::{Assigned, Due};
 use crate::networks::Networks;
-use crate::router::SessionId;
+use crate::router::{SessionId, Wake};
 use crate::tokens::Issuer;
 use crate::{DOWN_MAX, Down, Hub, intake, leases, volume_tasks};
 use front::Front;
@@ -22,7 +22,7 @@ use std::time::Duration;
 use stdx::Backoff;
 use stdx::contain::{self, Unit};
 use tokio::runtime::Handle;
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
@@ -41,6 +41,9 @@ const BARRIERS_MAX: usize = 64;
 
 /// Lease renewals of one session that may wait for a quorum at a time; a further one is dropped.
 const RENEWALS_MAX: usize = 8;
+
+/// The same for calls about volumes.
+const VOLUME_CALLS_MAX: usize = 512;
 
 #[derive(Clone)]
 pub struct DispatchService {
@@ -76,7 +79,7 @@ impl DispatchService {
             .next()
             .await
             .ok_or_else(|| Status::invalid_argument("the session closed before the Hello message"))??;
-        let Some(from_worker::Message::Hello(hello)) = first.message else {
+        let Some(from_worker::Message::Hello(mut hello)) = first.message else {
             return Err(Status::invalid_argument("the first message of a session must be Hello"));
         };
         if hello.epoch > self.epoch {
@@ -102,8 +105,8 @@ impl DispatchService {
         let number = self.hub.register(&node, down.clone());
         self.hub.liveness.beat(&node);
         let id: SessionId = (node.clone(), number);
-        let wake = self.hub.router.lock().add(id.clone(), reads_feed(&hello));
-        if is_detached(&hello) {
+        let wake = self.hub.router.lock().add(id.clone(), reads_feed(&hello), hello.feed.take());
+        if is_detached(&hello) && !reads_feed(&hello) {
             self.hub.router.lock().detach(&id);
         }
         self.hub.joined.notify_one();
@@ -224,8 +227,9 @@ async fn take_in(
     // They end with the session: each holds an end of it, and the worker would not move. What is not acknowledged it says
     // again to the next master.
     let (node, mut storing, mut barriers) = (id.0.as_str(), JoinSet::new(), JoinSet::new());
-    let mut renewals = JoinSet::new();
+    let (mut renewals, mut calls) = (JoinSet::new(), JoinSet::new());
     loop {
+        while calls.try_join_next().is_some() {}
         while renewals.try_join_next().is_some() {}
         while storing.try_join_next().is_some() {}
         let message = match tokio::time::timeout(SILENCE_MAX, incoming.next()).await {
@@ -236,7 +240,12 @@ async fn take_in(
         };
         hub.liveness.beat(node);
         match message.message {
-            Some(from_worker::Message::Heartbeat(beat)) => hub.usage.receive(node, beat.usage, front.now()),
+            Some(from_worker::Message::Heartbeat(beat)) => {
+                hub.usage.receive(node, beat.usage, front.now());
+                if !beat.awaited.is_empty() {
+                    storing.spawn(crate::usage::wake_autoscalers(front.clone(), beat.awaited));
+                }
+            }
             Some(from_worker::Message::Hello(_)) => {}
             Some(from_worker::Message::PodStatus(report)) => {
                 // The worker sends a pod's next report once this one is acknowledged; different pods
@@ -317,6 +326,15 @@ async fn take_in(
                     }
                 });
             }
+            Some(from_worker::Message::VolumeCall(_)) if calls.len() >= VOLUME_CALLS_MAX => {}
+            Some(from_worker::Message::VolumeCall(call)) => {
+                let (front, node, down) = (front.clone(), node.to_string(), down.clone());
+                calls.spawn(async move {
+                    let response =
+                        to_worker::Message::VolumeResponse(crate::volumes::respond(&front, &node, call).await);
+                    drop(down.send(Ok(pb::ToWorker { message: Some(response) })).await);
+                });
+            }
             None => tracing::warn!(%node, "ignoring a message of unknown type; this master is older than the worker"),
         }
     }
@@ -328,7 +346,7 @@ async fn send_assignments(
     hub: &Hub,
     epoch: u64,
     (id, hello): (&SessionId, &pb::Hello),
-    wake: &Notify,
+    wake: &Wake,
     down: &Down,
 ) {
     let (node, boot_id) = (id.0.as_str(), hello.boot_id.as_str());
@@ -344,6 +362,7 @@ async fn send_assignments(
     let authenticator =
         hello.capabilities.iter().any(|name| name == CAPABILITY_TOKENS).then_some(&front.services.authenticator);
     let mut volumes = volume_tasks::Sent::default();
+    let mut next_feed = tokio::time::Instant::now();
     loop {
         // The session's hello had stored the Node. Whoever deletes it while its worker lives sees it come
         // back, registered anew, with the worker's next session: it is not in a limbo of its own. One that is there again
@@ -362,19 +381,28 @@ async fn send_assignments(
         }
         looked_at = revision;
         let Due { changed, removed } = assigned.due(&view, Issuer { authenticator, now: front.now() });
-        let feed = {
+        let (mut feed, pause) = {
             let mut router = hub.router.lock();
             router.advance(&view);
             if router.refer(id, assigned.references()) {
-                wake.notify_one();
+                wake.own.notify_one();
             }
-            router.take_feed(id, epoch)
+            if !changed.is_empty() || !removed.is_empty() {
+                router.pods_changed(id);
+            }
+            (router.take_feed(id, epoch, &view), router.pause())
         };
         // First, so that a pod finds the Services and policies that were created before it.
-        if let Some(feed) = feed
-            && down.send(Ok(pb::ToWorker { message: Some(to_worker::Message::Feed(feed)) })).await.is_err()
-        {
-            return;
+        while let Some(part) = feed.take() {
+            let has_more = part.more;
+            if down.send(Ok(pb::ToWorker { message: Some(to_worker::Message::Feed(part)) })).await.is_err() {
+                return;
+            }
+            // The next part is made when this one has left the queue.
+            if has_more && down.reserve_many(DOWN_MAX).await.is_ok() {
+                feed = hub.router.lock().take_feed(id, epoch, &view);
+            }
+            next_feed = tokio::time::Instant::now() + pause;
         }
         if complete || !changed.is_empty() || !removed.is_empty() {
             let revision = view.revision().0;
@@ -403,9 +431,21 @@ async fn send_assignments(
         }
         // Who waits with a view keeps in memory whatever is replaced meanwhile.
         drop(view);
+        let feed_changed = async {
+            wake.feed.notified().await;
+            if tokio::time::Instant::now() < next_feed {
+                tokio::time::sleep_until(next_feed).await;
+            }
+        };
+        let woken = async {
+            tokio::select! {
+                () = wake.own.notified() => {}
+                () = feed_changed => {}
+            }
+        };
         match assigned.renewal().map(|at| at.since_ms(front.now()).clamp(1, 60_000).unsigned_abs()) {
-            Some(ms) => drop(tokio::time::timeout(std::time::Duration::from_millis(ms), wake.notified()).await),
-            None => wake.notified().await,
+            Some(ms) => drop(tokio::time::timeout(std::time::Duration::from_millis(ms), woken).await),
+            None => woken.await,
         }
         view = front.store.view();
     }

@@ -277,3 +277,22 @@ async fn a_stream_is_opened_by_the_worker_that_was_asked() {
     assert_eq!(from_client.recv().await, Some(frame));
     assert!(hub.opened("w1", &open.id).is_none(), "it is opened once");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_request_waits_for_a_worker_that_is_reconnecting() {
+    let hub = Hub::new(Arc::default());
+    let call = WorkerCall { node: "w1".into(), what: "log".into(), ..WorkerCall::default() };
+    let failure = hub.open(&call).await.err().unwrap();
+    assert_eq!(failure.message, "node w1 is not connected to any reachable master");
+
+    let reconnect = async {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        let (down, mut asked) = mpsc::channel(DOWN_MAX);
+        hub.register("w1", down);
+        let message = asked.recv().await.unwrap().unwrap().message;
+        let Some(to_worker::Message::OpenStream(open)) = message else { panic!("{message:?}") };
+        hub.opened("w1", &open.id)
+    };
+    let (stream, worker) = tokio::join!(hub.open(&call), reconnect);
+    assert!(stream.is_ok() && worker.is_some());
+}

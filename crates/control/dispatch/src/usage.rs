@@ -48,3 +48,22 @@ impl Usage {
         self.history.write().expire(now);
     }
 }
+
+/// Marks the autoscalers of the backends for which requests wait.
+pub(crate) async fn wake_autoscalers(front: front::Front, awaited: Vec<protos::dispatch::Backend>) {
+    use controllers::autoscaler::waking;
+    if front.store.view().state().feature_level() < 3 {
+        return;
+    }
+    for backend in awaited {
+        let sleepers = waking::sleepers(&front.store.view(), &backend.namespace, &backend.ingress, &backend.service);
+        for key in sleepers {
+            let mark = |_: &state::View, record: &objects::Record| {
+                Ok(waking::awaited(record.value(), front.now()).and_then(|marked| api::change(record, marked)))
+            };
+            if let Err(error) = crate::intake::update(&front, &key, mark).await {
+                tracing::debug!(%key, %error, "failed to wake an autoscaler; the next usage report will");
+            }
+        }
+    }
+}

@@ -1,6 +1,7 @@
 //! Sends a worker the built-in volumes that it must create or delete, and records what it has done.
 
 use crate::intake;
+use crate::volumes::jobs;
 use front::Front;
 use objects::storage::{SELECTED_NODE, TASK};
 use objects::{Key, Record, Revision, ValueExt, registry};
@@ -27,21 +28,37 @@ pub(crate) fn task_of(record: &Record) -> Option<(String, pb::VolumeTask)> {
 #[derive(Default)]
 pub(crate) struct Sent {
     position: Option<Revision>,
-    tasks: Vec<pb::VolumeTask>,
+    sent: pb::VolumeTasks,
 }
 
 impl Sent {
     /// The new list, if it differs from the last one. A session starts with an empty list.
     pub(crate) fn due(&mut self, view: &View, node: &str) -> Option<pb::VolumeTasks> {
-        let kind = registry::PERSISTENT_VOLUME;
-        let is_quiet = |position: Revision| view.events_after(kind, position).is_ok_and(|events| events.is_empty());
+        let is_quiet = |position: Revision| {
+            jobs::kinds(view).all(|kind| {
+                view.events_after(kind, position).is_ok_and(|events| {
+                    !events
+                        .iter()
+                        .flat_map(|event| [&event.old, &event.new])
+                        .flatten()
+                        .any(|record| may_have_work(record))
+                })
+            })
+        };
         if self.position.replace(view.revision()).is_some_and(is_quiet) {
             return None;
         }
-        let own = view.list(kind, "", None).filter_map(|volume| task_of(volume)).filter(|(owner, _)| owner == node);
-        let tasks: Vec<pb::VolumeTask> = own.map(|(_, task)| task).collect();
-        (std::mem::replace(&mut self.tasks, tasks.clone()) != tasks).then_some(pb::VolumeTasks { tasks })
+        let volumes = view.list(registry::PERSISTENT_VOLUME, "", None);
+        let tasks =
+            volumes.filter_map(|volume| task_of(volume)).filter(|(owner, _)| owner == node).map(|(_, task)| task);
+        let jobs = jobs::of_node(view, node).map(|job| objects::json!(job).to_string().into());
+        let due = pb::VolumeTasks { tasks: tasks.collect(), jobs: jobs.collect() };
+        if std::mem::replace(&mut self.sent, due.clone()) == due { None } else { Some(due) }
     }
+}
+
+fn may_have_work(record: &Record) -> bool {
+    record.header.labels.contains_key(TASK) || !jobs::nodes_of(record).is_empty()
 }
 
 pub(crate) async fn done(front: &Front, node: &str, task: &pb::VolumeTask) -> Result<(), store::Error> {

@@ -34,6 +34,7 @@ pub(crate) struct Place {
     pub(crate) pods: BTreeMap<Key, Arc<PodInfo>>,
     pub(crate) used: Resources,
     pub(crate) n_with_ports: i64,
+    pub(crate) n_claim_uses: usize,
 }
 
 /// Numbers the distinct values of a column. Numbers are not reused.
@@ -159,10 +160,12 @@ impl Columns {
         if sign > 0 {
             add(&mut place.used, &pod.requests);
             place.pods.insert(pod.key.clone(), pod.clone());
+            place.n_claim_uses += pod.claims.len();
         } else {
             subtract(&mut place.used, &pod.requests);
             place.used.retain(|_, amount| *amount != 0);
             place.pods.remove(&pod.key);
+            place.n_claim_uses -= pod.claims.len();
         }
         place.n_with_ports += sign * i64::from(!pod.host_ports.is_empty());
         load.used = CORE.map(|resource| place.used.get(resource).copied().unwrap_or(0));

@@ -25,6 +25,7 @@ mod score;
 mod spread;
 mod tallies;
 mod verdict;
+mod volume_drivers;
 mod volumes;
 
 #[cfg(test)]

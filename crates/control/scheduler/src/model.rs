@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// The kinds that the model follows. Its settings are read at each `sync` too.
-pub const KINDS: [KindId; 11] = [
+pub const KINDS: [KindId; 14] = [
     registry::NAMESPACE,
     registry::NODE,
     registry::REPLICA_SET,
@@ -26,6 +26,9 @@ pub const KINDS: [KindId; 11] = [
     registry::PERSISTENT_VOLUME_CLAIM,
     registry::PERSISTENT_VOLUME,
     registry::STORAGE_CLASS,
+    registry::CSI_DRIVER,
+    registry::CSI_NODE,
+    registry::CSI_CAPACITY,
     registry::POD_DISRUPTION_BUDGET,
     registry::RUNTIME_CLASS,
     registry::POD,
@@ -53,8 +56,8 @@ pub struct Model {
     settings_revision: Option<Revision>,
     /// The number of placed pods of each priority.
     pub(crate) priorities: BTreeMap<i64, i64>,
-    /// The placed pods that have claims.
-    with_claims: BTreeSet<Key>,
+    /// The placed pods that use each claim.
+    users: BTreeMap<Key, BTreeSet<Key>>,
     /// The members of each gang, by namespace and name.
     pub(crate) gangs: BTreeMap<(CompactString, String), BTreeSet<Key>>,
     /// The members of gangs that have succeeded, with the gang's name and their controller's UID.
@@ -99,7 +102,7 @@ pub(crate) fn is_finished(pod: &Record) -> bool {
     matches!(pod.header.phase.as_deref(), Some("Succeeded" | "Failed"))
 }
 
-/// Whether an update of a bound pod, such as a new status, leaves its projection as it is.
+/// Whether an update of a pod, such as a new status, leaves its projection as it is.
 fn is_same_pod(old: &Record, new: &Record) -> bool {
     let ((a, b), annotations) = ((&old.header, &new.header), |record: &Record| {
         let json = str::from_utf8(&record.json).unwrap_or("");
@@ -107,7 +110,8 @@ fn is_same_pod(old: &Record, new: &Record) -> bool {
             .and_then(|at| json.as_bytes().get(at + scheduling::REBALANCE.len() + 3).copied())
     });
     // After a change of the spec, which may be a resize, the requests also depend on the status.
-    b.node_name.is_some()
+    let is_nominated = |pod: &Record| memchr::memmem::find(&pod.json, b"nominatedNodeName").is_some();
+    (b.node_name.is_some() || !(is_nominated(old) || is_nominated(new)))
         && b.generation == 1
         && (&a.uid, a.generation, &a.labels, &a.owners, a.deletion.is_some())
             == (&b.uid, b.generation, &b.labels, &b.owners, b.deletion.is_some())
@@ -225,9 +229,12 @@ impl Model {
                     self.passes.drop_costs();
                 }
             }
-            registry::PERSISTENT_VOLUME_CLAIM | registry::PERSISTENT_VOLUME | registry::STORAGE_CLASS => {
-                self.note(Cure::Storage, |model| model.storage.update(key, record))
-            }
+            registry::PERSISTENT_VOLUME_CLAIM
+            | registry::PERSISTENT_VOLUME
+            | registry::STORAGE_CLASS
+            | registry::CSI_DRIVER
+            | registry::CSI_NODE
+            | registry::CSI_CAPACITY => self.note(Cure::Storage, |model| model.storage.update(key, record)),
             // Selectors change only with the spec.
             _ if old.zip(record).is_some_and(|(old, new)| {
                 new.header.generation > 0
@@ -337,11 +344,17 @@ impl Model {
         let n = self.priorities.get(&pod.priority).unwrap_or(&0) + i64::from(sign);
         set(&mut self.priorities, pod.priority, (n > 0).then_some(n));
         if sign < 0 {
-            self.with_claims.remove(&pod.key);
+            for used in &pod.claims {
+                if self.users.get_mut(&used.claim).is_some_and(|users| users.remove(&pod.key) && users.is_empty()) {
+                    self.users.remove(&used.claim);
+                }
+            }
             self.news.cures.insert(Cure::Departure);
             return;
         }
-        self.with_claims.extend((!pod.claims.is_empty()).then(|| pod.key.clone()));
+        for used in &pod.claims {
+            self.users.entry(used.claim.clone()).or_default().insert(pod.key.clone());
+        }
         self.news.arrivals.extend(self.queue.is_awaited(Cure::Arrival).then(|| pod.template.clone()));
     }
 
@@ -478,14 +491,14 @@ impl Model {
         self.place_of(name)?.node.as_ref()
     }
 
-    /// Every use of a claim by a placed pod, with the pod's node.
-    pub(crate) fn claim_users(&self) -> impl Iterator<Item = (&str, &PodInfo, &objects::storage::ClaimUse)> {
-        let placed = self
-            .with_claims
-            .iter()
-            .map(|key| &self.pods[key])
-            .filter_map(|entry| Some((self.columns.places[entry.slot?].name.as_str(), &*entry.pod)));
-        placed.flat_map(|(node, pod)| pod.claims.iter().map(move |used| (node, pod, used)))
+    /// The placed pods that use a claim, with their nodes.
+    pub(crate) fn users_of(&self, claim: &Key) -> impl Iterator<Item = (&str, &PodInfo)> + use<'_> {
+        let entries = self.users.get(claim).into_iter().flatten().map(|key| &self.pods[key]);
+        entries.filter_map(|entry| Some((self.columns.places[entry.slot?].name.as_str(), &*entry.pod)))
+    }
+
+    pub(crate) fn n_claim_uses(&self, node: &str) -> usize {
+        self.place_of(node).map_or(0, |place| place.n_claim_uses)
     }
 
     pub fn pods_on(&self, node: &str) -> impl Iterator<Item = &Arc<PodInfo>> {

@@ -30,6 +30,8 @@ pub struct NodeInfo {
     pub allocatable: Resources,
     /// Its worker can create local volumes.
     pub has_volumes: bool,
+    /// The bytes that all its `sized` volumes can have together.
+    pub sized_bytes: i64,
     pub capabilities: BTreeSet<CompactString>,
     /// Bytes of each image the node holds, by every name it has.
     pub images: BTreeMap<String, i64>,
@@ -64,6 +66,7 @@ impl NodeInfo {
                 .into_iter()
                 .map(|(name, amount)| (name, amount.clamp(0, 1 << 56)))
                 .collect(),
+            sized_bytes: objects::storage::bytes(&node.at("status.capacity")[objects::volumes::SIZED_RESOURCE]),
             has_volumes: has_capability(&node, CAPABILITY_VOLUMES),
             capabilities: node.annotation(CAPABILITIES).unwrap_or("").split(',').map(Into::into).collect(),
             images: node.items("status.images").iter().flat_map(named).collect(),

@@ -176,7 +176,7 @@ fn toleration(toleration: &Value) -> Toleration {
 
 impl PodInfo {
     pub fn of(record: &Record, view: &state::View) -> PodInfo {
-        let pod = record.value();
+        let pod = record.contents();
         let spec = pod.at("spec");
         let labels = &record.header.labels;
         let node = spec.at("affinity.nodeAffinity");

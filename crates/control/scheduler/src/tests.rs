@@ -18,6 +18,7 @@ mod properties;
 mod rebalance;
 mod scores;
 mod verdicts;
+mod volumes;
 
 use super::*;
 use expect_test::Expect;

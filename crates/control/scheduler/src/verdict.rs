@@ -24,6 +24,9 @@ pub(crate) enum Reason {
     VolumeAffinity,
     VolumeElsewhere,
     NoVolume,
+    NoVolumeDriver,
+    TooManyVolumes,
+    NoStorage,
     Spread,
     SpreadLabel,
     Affinity,
@@ -45,6 +48,9 @@ impl fmt::Display for Reason {
             Reason::Claim(why) => write!(f, "node(s) rejected because {why}"),
             Reason::VolumeAffinity => f.write_str("node(s) didn't match PersistentVolume's node affinity"),
             Reason::VolumeElsewhere => f.write_str("node(s) cannot use a claim that is in use on another node"),
+            Reason::NoVolumeDriver => f.write_str("node(s) do not run the CSI driver of a volume"),
+            Reason::TooManyVolumes => f.write_str("node(s) exceed max volume count"),
+            Reason::NoStorage => f.write_str("node(s) did not have enough free storage"),
             Reason::NoVolume => f.write_str("node(s) didn't find available persistent volumes to bind"),
             Reason::Spread => f.write_str("node(s) didn't match pod topology spread constraints"),
             Reason::SpreadLabel => {
@@ -80,9 +86,13 @@ impl Explanation {
             | Reason::Feature(_)
             | Reason::SpreadLabel => &[][..],
             Reason::Ports | Reason::TooManyPods | Reason::Insufficient(_) => &[Cure::Departure],
-            Reason::Claim(_) | Reason::VolumeAffinity | Reason::VolumeElsewhere | Reason::NoVolume => {
-                &[Cure::Storage, Cure::Departure]
-            }
+            Reason::Claim(_)
+            | Reason::VolumeAffinity
+            | Reason::VolumeElsewhere
+            | Reason::NoVolume
+            | Reason::NoVolumeDriver
+            | Reason::TooManyVolumes
+            | Reason::NoStorage => &[Cure::Storage, Cure::Departure],
             Reason::Spread | Reason::Affinity => &[Cure::Arrival, Cure::Departure],
             Reason::AntiAffinity | Reason::ExistingAntiAffinity => &[Cure::Departure],
         };

@@ -3,8 +3,10 @@
 //! The scheduler only binds the pod. The volume controller then binds each waiting claim on the pod's node.
 
 use crate::verdict::Reason;
+use crate::volume_drivers::Drivers;
 use crate::{Model, NodeInfo, PodInfo};
 use objects::storage::{Claim, ClaimUse, Class, LOCAL_DRIVER, Volume, best_match};
+use objects::volumes::SIZED_DRIVER;
 use objects::{Key, Record, registry};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,10 +17,17 @@ pub(crate) struct Storage {
     claims: Projected<Claim>,
     volumes: Projected<Volume>,
     classes: Projected<Class>,
+    drivers: Drivers,
+    /// The claims that name no volume.
+    unbound: BTreeSet<Key>,
+    /// The volumes by the claim that they are bound to or reserved for.
+    by_claim: BTreeMap<Option<Key>, BTreeSet<Key>>,
+    /// The bytes of each node's `sized` volumes.
+    sized: BTreeMap<String, i128>,
 }
 
 /// Returns whether the projection changed.
-fn update<T: PartialEq>(known: &mut Projected<T>, key: &Key, new: Option<T>) -> bool {
+pub(crate) fn update<T: PartialEq>(known: &mut Projected<T>, key: &Key, new: Option<T>) -> bool {
     let has_changed = known.get(key) != new.as_ref();
     match new {
         Some(new) => known.insert(key.clone(), new),
@@ -30,18 +39,73 @@ fn update<T: PartialEq>(known: &mut Projected<T>, key: &Key, new: Option<T>) -> 
 impl Storage {
     pub(crate) fn update(&mut self, key: &Key, record: Option<&Record>) -> bool {
         match key.kind {
-            registry::PERSISTENT_VOLUME_CLAIM => update(&mut self.claims, key, record.map(Claim::of)),
-            registry::PERSISTENT_VOLUME => update(&mut self.volumes, key, record.map(Volume::of)),
-            _ => update(&mut self.classes, key, record.map(Class::of)),
+            registry::PERSISTENT_VOLUME_CLAIM => self.update_claim(key, record.map(Claim::of)),
+            registry::PERSISTENT_VOLUME => self.update_volume(key, record.map(Volume::of)),
+            registry::STORAGE_CLASS => update(&mut self.classes, key, record.map(Class::of)),
+            _ => self.drivers.update(key, record),
         }
     }
 
+    fn update_claim(&mut self, key: &Key, new: Option<Claim>) -> bool {
+        if new.as_ref().is_some_and(|claim| claim.volume.is_empty()) {
+            self.unbound.insert(key.clone());
+        } else {
+            self.unbound.remove(key);
+        }
+        update(&mut self.claims, key, new)
+    }
+
+    fn update_volume(&mut self, key: &Key, new: Option<Volume>) -> bool {
+        let old = self.volumes.remove(key);
+        let has_changed = old != new;
+        old.inspect(|old| self.index(key, old, -1));
+        if let Some(new) = new {
+            self.index(key, &new, 1);
+            self.volumes.insert(key.clone(), new);
+        }
+        has_changed
+    }
+
+    /// Adds a volume to the indexes with `sign` 1, and removes it with -1.
+    fn index(&mut self, key: &Key, volume: &Volume, sign: i128) {
+        let claim = volume.claim.as_ref().map(|(claim, _)| claim.clone());
+        if sign > 0 {
+            self.by_claim.entry(claim).or_default().insert(key.clone());
+        } else if self.by_claim.get_mut(&claim).is_some_and(|volumes| volumes.remove(key) && volumes.is_empty()) {
+            self.by_claim.remove(&claim);
+        }
+        if let (SIZED_DRIVER, Some(node)) = (volume.driver.as_str(), &volume.node) {
+            let total = self.sized.remove(node).unwrap_or(0) + sign * i128::from(volume.bytes);
+            self.sized.extend((total != 0).then(|| (node.clone(), total)));
+        }
+    }
+
+    fn volumes_of(&self, claim: Option<&Key>) -> impl Iterator<Item = &Volume> + use<'_> {
+        self.by_claim.get(&claim.cloned()).into_iter().flatten().map(|key| &self.volumes[key])
+    }
+
+    fn has_reserved_volume(&self, claim: &Claim) -> bool {
+        self.volumes_of(Some(&claim.key)).any(|volume| volume.is_reserved_for(claim))
+    }
+
     pub(crate) fn keys(&self) -> impl Iterator<Item = &Key> {
-        self.claims.keys().chain(self.volumes.keys()).chain(self.classes.keys())
+        self.claims.keys().chain(self.volumes.keys()).chain(self.classes.keys()).chain(self.drivers.keys())
     }
 
     fn claim(&self, key: &Key) -> Option<&Claim> {
         self.claims.get(key)
+    }
+
+    /// The driver of a claim's volume, or of the volume that it will get.
+    fn driver(&self, claim: &Claim) -> Option<&str> {
+        match self.volumes.get(&Key::new(registry::PERSISTENT_VOLUME, "", &claim.volume)) {
+            Some(volume) => Some(&volume.driver),
+            None => Some(&self.class(claim)?.provisioner),
+        }
+    }
+
+    fn driver_of(&self, used: &ClaimUse) -> Option<&str> {
+        self.driver(self.claim(&used.claim)?)
     }
 
     fn class(&self, claim: &Claim) -> Option<&Class> {
@@ -60,23 +124,38 @@ pub(crate) struct Needs<'a> {
     nodes: BTreeSet<&'a str>,
     /// The volumes that the waiting claims of placed pods will not take.
     free: Vec<&'a Volume>,
+    /// The pod's claims for each CSI driver.
+    by_driver: BTreeMap<&'a str, BTreeSet<&'a Key>>,
+    /// The bytes of the `sized` volumes that each node's placed pods will get.
+    promised: BTreeMap<&'a str, i128>,
+    /// `None` for a pod without claims.
+    model: Option<&'a Model>,
 }
 
 pub(crate) fn needs<'a>(model: &'a Model, pod: &'a PodInfo) -> Needs<'a> {
-    let mut needs = Needs::default();
+    let (mut needs, storage) = (Needs::default(), &model.storage);
     needs.obstacle = pod.claims.iter().find_map(|used| needs.add(model, used).err());
-    if !needs.waiting.is_empty() {
-        needs.free = model.storage.volumes.values().filter(|volume| volume.claim.is_none()).collect();
-        let own = |claim: &Claim| pod.claims.iter().any(|used| used.claim == claim.key);
-        let pending = model
-            .claim_users()
-            .filter_map(|(node, _, used)| Some((&used.claim, (model.node(node)?, model.storage.claim(&used.claim)?))));
-        for (node, claim) in pending
-            .filter(|(_, (_, claim))| claim.volume.is_empty() && !own(claim))
-            .collect::<BTreeMap<_, _>>()
-            .into_values()
-        {
-            take(&mut needs.free, claim, node);
+    for used in &pod.claims {
+        needs.model = Some(model);
+        if let Some(driver) = storage.driver_of(used).filter(|driver| storage.drivers.is_registered(driver)) {
+            needs.by_driver.entry(driver).or_default().insert(&used.claim);
+        }
+    }
+    if needs.waiting.is_empty() {
+        return needs;
+    }
+    needs.free = storage.volumes_of(None).collect();
+    let wants_sized = needs.waiting.iter().any(|(_, class)| class.provisioner == SIZED_DRIVER);
+    if needs.free.is_empty() && !wants_sized {
+        return needs;
+    }
+    // The other unbound claims whose pods are placed.
+    for key in storage.unbound.iter().filter(|key| pod.claims.iter().all(|used| used.claim != **key)) {
+        let (claim, user) = (&storage.claims[key], model.users_of(key).last());
+        let Some(node) = user.and_then(|(node, _)| model.node(node)) else { continue };
+        take(&mut needs.free, claim, node);
+        if storage.driver(claim) == Some(SIZED_DRIVER) && !storage.has_reserved_volume(claim) {
+            *needs.promised.entry(&node.name).or_default() += i128::from(claim.bytes);
         }
     }
     needs
@@ -99,7 +178,7 @@ impl<'a> Needs<'a> {
         if used.owner.is_some() && used.owner != claim.controller {
             return Err(problem("was not created for this pod"));
         }
-        for (node, other, _) in model.claim_users().filter(|(_, _, theirs)| theirs.claim == used.claim) {
+        for (node, other) in model.users_of(&used.claim) {
             if claim.has_only("ReadWriteOncePod") {
                 return Err(problem("has the ReadWriteOncePod access mode and is used by another pod"));
             }
@@ -117,7 +196,11 @@ impl<'a> Needs<'a> {
             self.bound.push(volume.ok_or_else(|| problem("is bound to a volume that does not exist"))?);
             return Ok(());
         }
-        let is_reserved = storage.volumes.values().any(|volume| volume.is_reserved_for(claim));
+        let is_sized = storage.class(claim).is_some_and(|class| class.provisioner == SIZED_DRIVER);
+        if is_sized && claim.source.is_some() && claim.selected_node.is_none() {
+            return Err(problem("waits for its data source"));
+        }
+        let is_reserved = storage.has_reserved_volume(claim);
         match storage.class(claim).filter(|class| class.waits && claim.volume.is_empty() && !is_reserved) {
             Some(class) => self.waiting.push((claim, class)),
             None => return Err(Reason::Claim("pod has unbound immediate PersistentVolumeClaims".into())),
@@ -128,22 +211,60 @@ impl<'a> Needs<'a> {
 }
 
 impl Needs<'_> {
-    pub(crate) fn check(&self, node: &NodeInfo) -> Option<Reason> {
-        let needs = self;
-        let mut free = needs.free.clone();
-        let mut can_bind = |(claim, class): &(&Claim, &Class)| {
-            let is_supported =
-                class.provisioner != LOCAL_DRIVER || (node.has_volumes && claim.unsupported_locally().is_none());
-            take(&mut free, claim, node) || (is_supported && class.can_provision_on(&node.labels))
-        };
-        match () {
-            () if needs.obstacle.is_some() => needs.obstacle.clone(),
-            () if !needs.bound.iter().all(|volume| volume.allows(&node.name, &node.labels)) => {
-                Some(Reason::VolumeAffinity)
+    /// Why the claims that wait for a node cannot get volumes on this one.
+    fn check_waiting(&self, node: &NodeInfo) -> Option<Reason> {
+        let (storage, name, mut free) = (&self.model?.storage, node.name.as_str(), self.free.clone());
+        let mut sized: i128 = storage.sized.get(name).into_iter().chain(self.promised.get(name)).sum();
+        for (claim, class) in &self.waiting {
+            if take(&mut free, claim, node) {
+                continue;
             }
-            () if needs.nodes.iter().any(|other| *other != node.name) => Some(Reason::VolumeElsewhere),
-            () if !needs.waiting.iter().all(&mut can_bind) => Some(Reason::NoVolume),
-            () => None,
+            let provisioner = class.provisioner.as_str();
+            let is_supported =
+                (provisioner != LOCAL_DRIVER || node.has_volumes) && claim.unsupported_by(provisioner).is_none();
+            if !is_supported || !class.can_provision_on(&node.labels) {
+                return Some(Reason::NoVolume);
+            }
+            if provisioner == SIZED_DRIVER {
+                sized += i128::from(claim.bytes);
+            }
+            let has_space = provisioner != SIZED_DRIVER || sized <= node.sized_bytes.into();
+            if !has_space || !storage.drivers.has_capacity(provisioner, claim, node) {
+                return Some(Reason::NoStorage);
+            }
         }
+        None
+    }
+
+    fn check_drivers(&self, node: &NodeInfo) -> Option<Reason> {
+        let model = self.model?;
+        for (driver, own) in &self.by_driver {
+            let Some(limit) = model.storage.drivers.limit(&node.name, driver) else {
+                return Some(Reason::NoVolumeDriver);
+            };
+            // Only a node that could be at its limit has its pods examined.
+            if own.len() + model.n_claim_uses(&node.name) <= limit {
+                continue;
+            }
+            let uses = model.pods_on(&node.name).flat_map(|pod| &pod.claims);
+            let attached = uses.filter(|used| model.storage.driver_of(used) == Some(driver)).map(|used| &used.claim);
+            if attached.chain(own.iter().copied()).collect::<BTreeSet<_>>().len() > limit {
+                return Some(Reason::TooManyVolumes);
+            }
+        }
+        None
+    }
+
+    pub(crate) fn check(&self, node: &NodeInfo) -> Option<Reason> {
+        if self.obstacle.is_some() {
+            return self.obstacle.clone();
+        }
+        if !self.bound.iter().all(|volume| volume.allows(&node.name, &node.labels)) {
+            return Some(Reason::VolumeAffinity);
+        }
+        if self.nodes.iter().any(|other| *other != node.name) {
+            return Some(Reason::VolumeElsewhere);
+        }
+        self.check_waiting(node).or_else(|| self.check_drivers(node))
     }
 }

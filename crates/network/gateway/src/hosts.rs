@@ -82,15 +82,18 @@ fn wildcards(host: &str) -> impl Iterator<Item = String> {
 /// The host names of the listeners that admit a route. An empty name stands for all hosts.
 fn admitting_names(
     route: &Record,
-    gateways: &BTreeMap<(&str, &str), &Record>,
+    parents: &BTreeMap<(bool, &str, &str), &Record>,
     objects: &dyn Objects,
 ) -> BTreeSet<String> {
     let mut names = BTreeSet::new();
     for reference in route.parsed().items("spec.parentRefs") {
         let field = |name: &str| reference.at(name).as_str();
-        let is_gateway = (field("group").unwrap_or(GROUP), field("kind").unwrap_or("Gateway")) == (GROUP, "Gateway");
-        let name = (field("namespace").unwrap_or(&route.key.namespace), reference.text("name"));
-        let Some(gateway) = gateways.get(&name).filter(|_| is_gateway) else { continue };
+        let kind = field("kind").unwrap_or("Gateway");
+        if field("group").unwrap_or(GROUP) != GROUP || !["Gateway", "ListenerSet"].contains(&kind) {
+            continue;
+        }
+        let name = (kind == "ListenerSet", field("namespace").unwrap_or(&route.key.namespace), reference.text("name"));
+        let Some(gateway) = parents.get(&name) else { continue };
         for listener in gateway.parsed().items("spec.listeners") {
             if admits_namespace(listener, gateway, &route.key.namespace, objects) {
                 names.insert(listener.text("hostname").to_string());
@@ -100,7 +103,7 @@ fn admitting_names(
     names
 }
 
-/// The claims of the Gateways that are ours, and of the routes that they admit.
+/// The claims of the Gateways and ListenerSets that are ours, and of the routes that they admit.
 fn gateway_claims<'a>(
     objects: &dyn Objects,
     gateways: &[&'a Arc<Record>],
@@ -112,7 +115,8 @@ fn gateway_claims<'a>(
         let claim =
             Claim::of(&gateway, gateway.items("spec.listeners").iter().map(|listener| listener.text("hostname")));
         claims.push((*record, Arc::new(Claim { is_deep: true, ..claim })));
-        by_name.insert((record.key.namespace.as_str(), record.key.name.as_str()), record.as_ref());
+        let is_listener_set = gateway.at("spec.parentRef").is_object();
+        by_name.insert((is_listener_set, record.key.namespace.as_str(), record.key.name.as_str()), record.as_ref());
     }
     for record in routes {
         let (route, admitted_under) = (record.parsed(), admitting_names(record, &by_name, objects));
@@ -158,7 +162,15 @@ pub struct Hosts {
     holdings: BTreeMap<String, Holding>,
     /// The hosts that each object names and may not use.
     pub denied: BTreeMap<Key, Vec<String>>,
+    /// The namespaces that name each host. `absorb` only adds to it.
+    claimants: BTreeMap<String, BTreeSet<String>>,
+    /// The objects with a wildcard, or with a host that another namespace may want.
+    contested: BTreeSet<Key>,
+    n_absorbed: usize,
 }
+
+/// After this many changes, the hosts are computed again, which forgets old claims.
+const ABSORBED_MAX: usize = 10_000;
 
 impl Hosts {
     pub(crate) fn among(objects: &dyn Objects, gateways: &[&Arc<Record>], routes: &[&Arc<Record>]) -> Hosts {
@@ -202,6 +214,12 @@ impl Hosts {
             }
         }
         for (record, claim) in &claims {
+            hosts.add_claimant(&record.key.namespace, claim);
+        }
+        for (record, claim) in &claims {
+            if hosts.is_contested(&record.key.namespace, claim) {
+                hosts.contested.insert(record.key.clone());
+            }
             let denied: Vec<String> =
                 claim.hosts.iter().filter(|host| !hosts.allows(&record.key.namespace, host)).cloned().collect();
             if !denied.is_empty() {
@@ -209,6 +227,39 @@ impl Hosts {
             }
         }
         hosts
+    }
+
+    fn add_claimant(&mut self, namespace: &str, claim: &Claim) {
+        for host in &claim.hosts {
+            self.claimants.entry(host.clone()).or_default().insert(namespace.into());
+        }
+    }
+
+    fn is_contested(&self, namespace: &str, claim: &Claim) -> bool {
+        let has_rival =
+            |name: &String| self.claimants.get(name).is_some_and(|all| all.iter().any(|one| one != namespace));
+        claim
+            .hosts
+            .iter()
+            .any(|host| host.starts_with('*') || has_rival(host) || wildcards(host).any(|one| has_rival(&one)))
+    }
+
+    /// Takes a changed object into account, if it cannot change `denied`, and returns whether it did. Afterwards, only
+    /// `denied` is current.
+    pub fn absorb(&mut self, key: &Key, objects: &dyn Objects) -> bool {
+        self.n_absorbed += 1;
+        if key.kind == registry::CONFIG_MAP {
+            let namespace = key.name.strip_prefix(RECORD).and_then(|rest| rest.strip_prefix('.'));
+            return namespace.is_some_and(|namespace| !self.contested.iter().any(|one| one.namespace == namespace));
+        }
+        if key.kind != registry::INGRESS || self.contested.contains(key) || self.n_absorbed > ABSORBED_MAX {
+            return false;
+        }
+        let Some(claim) = objects.get(key).map(|record| record.derived(|| Claim::of_ingress(record))) else {
+            return true;
+        };
+        self.add_claimant(&key.namespace, &claim);
+        !self.is_contested(&key.namespace, &claim)
     }
 
     /// The most specific wildcard that is held and covers a host.
@@ -316,6 +367,20 @@ mod tests {
             assert_eq!(Vec::from_iter(hosts.by_namespace().into_keys()), holders);
             assert_eq!(hosts.allows("b", "x.y.test"), from == "All");
         }
+    }
+
+    #[test]
+    fn only_a_change_without_a_rival_is_absorbed() {
+        let mut stored = Stored::default();
+        stored.enforce(&[]);
+        let (mut hosts, key) =
+            (Hosts::among(&stored, &[], &[]), |namespace| Key::new(registry::INGRESS, namespace, "i"));
+        stored.claim("a", 2021, "");
+        assert!(hosts.absorb(&key("a"), &stored) && hosts.absorb(&record_key("a"), &stored));
+        stored.claim("b", 2022, "");
+        assert!(!hosts.absorb(&key("b"), &stored));
+        let mut hosts = Hosts::among(&stored, &[], &[]);
+        assert!(!hosts.absorb(&key("a"), &stored) && !hosts.absorb(&record_key("a"), &stored));
     }
 
     #[test]

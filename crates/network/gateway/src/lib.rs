@@ -1,37 +1,46 @@
-//! The Gateway API: decides which listeners and HTTPRoutes are valid, what workers serve, and what each status says.
+//! The Gateway API: decides which listeners and routes are valid, what workers serve, and what each status says.
 //!
 //! Rules: gateway-api.sigs.k8s.io/reference/spec. The kinds are custom resources that the user installs.
 
+pub mod address;
+mod features;
 pub mod hosts;
 mod listeners;
+mod parent;
+mod policies;
 mod routes;
+mod rules;
 #[cfg(test)]
 mod tests;
+mod world;
 
 use hosts::Hosts;
 use netplan::gateway::Gateway;
 use netplan::model::Name;
 use objects::strategy::Objects;
 use objects::{Key, KindId, Record, Value, ValueExt, json, registry};
+use routes::RouteKind;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use stdx::contain::{self, Unit};
+use world::World;
 
 pub const GROUP: &str = "gateway.networking.k8s.io";
 pub const CONTROLLER: &str = "balsa.dev/gateway-controller";
 /// The GatewayClass that is created when its definition is installed.
 pub const CLASS: &str = "balsa";
-const PLURALS: [&str; 4] = ["gatewayclasses", "gateways", "httproutes", "referencegrants"];
+const OTHER_PLURALS: [&str; 5] =
+    ["gatewayclasses", "gateways", "listenersets", "referencegrants", "backendtlspolicies"];
 
-/// The definitions of GatewayClass, Gateway, HTTPRoute and ReferenceGrant, where they are installed.
-pub fn definitions(objects: &dyn Objects) -> [Option<Arc<custom::Definition>>; 4] {
-    PLURALS.map(|plural| {
-        custom::definition_in(objects.get(&Key::new(registry::DEFINITION, "", &format!("{plural}.{GROUP}")))?)
-    })
+/// The definition of a kind, if it is installed.
+pub fn definition(objects: &dyn Objects, plural: &str) -> Option<Arc<custom::Definition>> {
+    custom::definition_in(objects.get(&Key::new(registry::DEFINITION, "", &format!("{plural}.{GROUP}")))?)
 }
 
 pub fn kind_ids(objects: &dyn Objects) -> impl Iterator<Item = KindId> + use<> {
-    definitions(objects).into_iter().flatten().map(|definition| definition.id)
+    let plurals = OTHER_PLURALS.into_iter().chain(RouteKind::ALL.map(RouteKind::plural));
+    let ids: Vec<KindId> = plurals.filter_map(|plural| Some(definition(objects, plural)?.id)).collect();
+    ids.into_iter()
 }
 
 #[derive(Default)]
@@ -39,8 +48,10 @@ pub struct Resolution {
     pub gateways: BTreeMap<Name, Gateway>,
     /// The status that each object should have, without the times of its conditions and a Gateway's addresses.
     pub statuses: Vec<(Arc<Record>, Value)>,
-    /// The Secrets that listeners refer to.
-    pub secrets: BTreeSet<Key>,
+    /// The Secrets, ConfigMaps and Services that the result depends on.
+    pub references: BTreeSet<Key>,
+    /// The Gateways that have their own address.
+    pub own_addresses: BTreeMap<Key, address::OwnAddress>,
 }
 
 /// A reason and a message.
@@ -51,98 +62,98 @@ fn condition(record: &Record, ty: &str, problem: Option<&Problem>) -> Value {
     json!({"type": ty, "status": status, "reason": reason, "message": message, "observedGeneration": record.header.generation})
 }
 
-struct World<'a> {
-    objects: &'a dyn Objects,
+/// A condition whose status `True` reports a problem or an exception.
+fn raised(record: &Record, ty: &str, problem: &Problem) -> Value {
+    let mut raised = condition(record, ty, Some(problem));
+    raised.set("status", "True");
+    raised
+}
+
+/// The Gateway API objects, oldest first.
+#[derive(Default)]
+struct Kinds<'a> {
+    classes: Vec<&'a Arc<Record>>,
+    gateways: Vec<&'a Arc<Record>>,
+    listener_sets: Vec<&'a Arc<Record>>,
+    routes: Vec<(RouteKind, &'a Arc<Record>)>,
     grants: Vec<&'a Arc<Record>>,
-    hosts: Hosts,
+    policies: Vec<&'a Arc<Record>>,
 }
 
-impl World<'_> {
-    /// The key of the Service or Secret that a reference of `from`, an object of `from_kind`, names.
-    fn referent(&self, (from, from_kind): (&Record, &str), reference: &Value, kind: KindId) -> Result<Key, Problem> {
-        let (wanted, name) = (registry::must(kind).kind, reference.text("name"));
-        let namespace = reference.at("namespace").as_str().unwrap_or(&from.key.namespace);
-        if !reference.text("group").is_empty() || !["", wanted].contains(&reference.text("kind")) {
-            return Err(("InvalidKind", format!("{name:?} is not a {wanted}")));
-        }
-        let allows = |grant: &Value| {
-            grant.items("spec.from").iter().any(|one| {
-                [one.text("group"), one.text("kind"), one.text("namespace")] == [GROUP, from_kind, &from.key.namespace]
-            }) && grant.items("spec.to").iter().any(|one| {
-                [one.text("group"), one.text("kind")] == ["", wanted] && ["", name].contains(&one.text("name"))
-            })
+impl<'a> Kinds<'a> {
+    /// Leaves out the classes and Gateways of other controllers.
+    fn of(objects: &'a dyn Objects) -> Kinds<'a> {
+        let all = |plural: &str| {
+            let mut records: Vec<_> =
+                definition(objects, plural).into_iter().flat_map(|one| objects.all(one.id)).collect();
+            records.sort_by_key(|record| record.header.created);
+            records
         };
-        match namespace == from.key.namespace
-            || self.grants.iter().any(|grant| grant.key.namespace == namespace && allows(&grant.parsed()))
-        {
-            true => Ok(Key::new(kind, namespace, name)),
-            false => Err((
-                "RefNotPermitted",
-                format!("no ReferenceGrant in namespace {namespace} allows the reference to {wanted} {name}"),
-            )),
-        }
+        let [mut classes, mut gateways, listener_sets, grants, policies] = OTHER_PLURALS.map(all);
+        classes.retain(|class| class.parsed().text("spec.controllerName") == CONTROLLER);
+        gateways.retain(|one| classes.iter().any(|class| class.key.name == one.parsed().text("spec.gatewayClassName")));
+        gateways.sort_by_key(|gateway| (gateway.header.created, gateway.header.uid.clone()));
+        let of_kind = |kind: RouteKind| all(kind.plural()).into_iter().map(move |route| (kind, route));
+        let routes = RouteKind::ALL.into_iter().flat_map(of_kind).collect();
+        Kinds { classes, gateways, listener_sets, routes, grants, policies }
     }
-}
 
-/// The objects of each kind in `PLURALS`.
-fn stored(objects: &dyn Objects) -> [Vec<&Arc<Record>>; 4] {
-    let all = |definition: Option<Arc<custom::Definition>>| {
-        definition.into_iter().flat_map(|definition| objects.all(definition.id)).collect::<Vec<_>>()
-    };
-    definitions(objects).map(all)
-}
-
-/// Removes the classes and Gateways of other controllers.
-fn keep_ours(classes: &mut Vec<&Arc<Record>>, gateways: &mut Vec<&Arc<Record>>) {
-    classes.retain(|class| class.parsed().text("spec.controllerName") == CONTROLLER);
-    gateways
-        .retain(|gateway| classes.iter().any(|class| class.key.name == gateway.parsed().text("spec.gatewayClassName")));
+    /// A Gateway with its own address competes for no host.
+    fn hosts(&self, objects: &dyn Objects) -> Hosts {
+        let mut shared = self.gateways.clone();
+        shared.retain(|gateway| !address::is_own(&gateway.parsed(), objects));
+        let is_attached =
+            |set: &&Arc<Record>| shared.iter().any(|gateway| parent::admits_set(gateway, set, objects) == Some(true));
+        let sets: Vec<_> = self.listener_sets.iter().copied().filter(is_attached).collect();
+        let routes: Vec<_> = self.routes.iter().map(|(_, route)| *route).collect();
+        Hosts::among(objects, &[shared, sets].concat(), &routes)
+    }
 }
 
 /// The holders of all hosts, those of Ingresses included.
 pub fn hosts(objects: &dyn Objects) -> Hosts {
-    let [mut classes, mut gateways, routes, _] = stored(objects);
-    keep_ours(&mut classes, &mut gateways);
-    Hosts::among(objects, &gateways, &routes)
+    Kinds::of(objects).hosts(objects)
+}
+
+/// The Gateways of this controller's classes.
+pub fn own_gateways(objects: &dyn Objects) -> Vec<&Arc<Record>> {
+    Kinds::of(objects).gateways
 }
 
 pub fn resolve(objects: &dyn Objects) -> Resolution {
-    resolve_among(objects, stored(objects))
+    resolve_among(objects, Kinds::of(objects))
 }
 
-fn resolve_among<'a>(
-    objects: &'a dyn Objects,
-    [mut classes, mut gateways, routes, grants]: [Vec<&'a Arc<Record>>; 4],
-) -> Resolution {
-    keep_ours(&mut classes, &mut gateways);
-    let hosts = if gateways.is_empty() { Hosts::default() } else { Hosts::among(objects, &gateways, &routes) };
-    let (world, mut resolution) = (World { objects, grants, hosts }, Resolution::default());
-    for class in &classes {
-        let problem = class
-            .parsed()
-            .at("spec.parametersRef")
-            .is_object()
-            .then(|| ("InvalidParameters", "this controller has no parameters".to_string()));
-        resolution
-            .statuses
-            .push(((*class).clone(), json!({"conditions": [condition(class, "Accepted", problem.as_ref())]})));
+fn resolve_among<'a>(objects: &'a dyn Objects, kinds: Kinds<'a>) -> Resolution {
+    let hosts = if kinds.gateways.is_empty() { Hosts::default() } else { kinds.hosts(objects) };
+    let world = World { objects, grants: kinds.grants, hosts, references: Default::default() };
+    let mut resolution = Resolution::default();
+    for class in kinds.classes {
+        let has_parameters = class.parsed().at("spec.parametersRef").is_object();
+        let problem = has_parameters.then(|| ("InvalidParameters", "this controller has no parameters".to_string()));
+        let features: Value = features::SUPPORTED.iter().map(|name| json!({"name": name})).collect();
+        let status =
+            json!({"conditions": [condition(class, "Accepted", problem.as_ref())], "supportedFeatures": features});
+        resolution.statuses.push((class.clone(), status));
     }
-    gateways.sort_by_key(|gateway| (gateway.header.created, gateway.header.uid.clone()));
-    let mut is_tls = BTreeMap::from([(80, false), (443, true)]);
-    let mut parents: Vec<_> = gateways
-        .into_iter()
-        .map(|record| listeners::Parent::of(record, &world, &mut is_tls, &mut resolution.secrets))
+    let mut shared = listeners::Claims::shared();
+    let mut parents: Vec<_> = kinds
+        .gateways
+        .iter()
+        .map(|record| parent::Parent::of(record, &kinds.listener_sets, &world, &mut shared))
         .collect();
-    listeners::reject_taken_hosts(&mut parents);
-    for route in routes {
-        let status = contain::run(Unit::Network, || routes::attach(route, &mut parents, &world));
+    let mut policies = policies::Policies::of(&kinds.policies, &world);
+    for (kind, route) in kinds.routes {
+        let status = contain::run(Unit::Network, || routes::attach(kind, route, &mut parents, &mut policies, &world));
         resolution.statuses.extend(status.ok().map(|status| (route.clone(), status)));
     }
+    resolution.statuses.extend(policies.statuses());
     for parent in parents {
-        resolution.statuses.push((parent.record.clone(), parent.status()));
-        resolution
-            .gateways
-            .insert((parent.record.key.namespace.clone(), parent.record.key.name.clone()), parent.into_served());
+        let key = parent.record.key.clone();
+        resolution.statuses.extend(parent.statuses());
+        resolution.own_addresses.extend(parent.own_address.clone().map(|own| (key.clone(), own)));
+        resolution.gateways.insert((key.namespace, key.name), parent.into_served());
     }
+    resolution.references = world.references.into_inner();
     resolution
 }

@@ -1,9 +1,11 @@
-//! The listeners of a Gateway: whether each is valid, and which routes it admits.
+//! One listener of a Gateway or a ListenerSet: whether it is valid, and which routes it admits.
 
-use crate::{GROUP, Problem, World, condition};
-use base64::Engine;
-use netplan::gateway::{Gateway, Listener};
+use crate::routes::RouteKind;
+use crate::world::{Referrer, World, decode};
+use crate::{GROUP, Problem, condition, raised};
+use netplan::gateway::{Listener, Protocol};
 use netplan::model::Certificate;
+use objects::edge::options::{ClientAuth, Verification};
 use objects::selector::Selector;
 use objects::strategy::Objects;
 use objects::{Key, Record, Value, ValueExt, json, registry};
@@ -12,198 +14,220 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-pub(crate) struct Slot {
+/// Listeners can share a port if their connections start in the same way.
+#[derive(Clone, Copy, PartialEq)]
+enum Family {
+    Http,
+    Tls,
+    Tcp,
+    Udp,
+}
+
+/// (`TCP` or `UDP`, port).
+type Socket = (&'static str, u16);
+
+/// The ports and host names that are in use on one address.
+#[derive(Default)]
+pub(crate) struct Claims {
+    families: BTreeMap<Socket, Family>,
+    namespaces: BTreeMap<(Socket, String), String>,
+}
+
+impl Claims {
+    /// The claims on the workers' addresses before any Gateway.
+    pub(crate) fn shared() -> Claims {
+        Claims { families: [(("TCP", 80), Family::Http), (("TCP", 443), Family::Tls)].into(), ..Claims::default() }
+    }
+}
+
+pub(crate) struct Slot<'a> {
+    /// The Gateway or the ListenerSet.
+    pub(crate) owner: &'a Arc<Record>,
     pub(crate) spec: Value,
     pub(crate) served: Listener,
-    pub(crate) n_routes: usize,
-    unaccepted: Option<Problem>,
+    pub(crate) routes: BTreeSet<Key>,
+    pub(crate) unaccepted: Option<Problem>,
+    family: Option<Family>,
     unresolved: Option<Problem>,
+    lacks_certificate: bool,
     /// The certificate is unusable. Workers still receive the listener, and keep its previous certificate.
-    is_malformed: bool,
-}
-
-pub(crate) struct Parent<'a> {
-    pub(crate) record: &'a Arc<Record>,
-    pub(crate) slots: Vec<Slot>,
-    unaccepted: Option<Problem>,
-}
-
-fn is_http_route(kind: &Value) -> bool {
-    kind.text("kind") == "HTTPRoute" && kind.at("group").as_str().is_none_or(|group| group == GROUP)
+    pub(crate) is_malformed: bool,
 }
 
 /// Only a worker finds out whether the key belongs to the certificate.
-fn is_pem(certificate: &Certificate) -> bool {
-    let decode = |text: &str| base64::engine::general_purpose::STANDARD.decode(text).unwrap_or_default();
+pub(crate) fn is_pem(certificate: &Certificate) -> bool {
     CertificateDer::from_pem_slice(&decode(&certificate.chain)).is_ok()
         && PrivateKeyDer::from_pem_slice(&decode(&certificate.key)).is_ok()
 }
 
-impl Slot {
-    /// `is_tls` has the protocol of each port that is in use. All Gateways share the addresses of the workers.
-    fn of(
-        gateway: &Record,
-        spec: &Value,
-        world: &World,
-        is_tls: &mut BTreeMap<u16, bool>,
-        secrets: &mut BTreeSet<Key>,
-    ) -> Slot {
-        let (port, protocol): (u16, &str) =
-            (spec.at("port").as_u64().and_then(|port| port.try_into().ok()).unwrap_or(0), spec.text("protocol"));
-        let unaccepted = match protocol {
-            "HTTPS" if spec.text("tls.mode") == "Passthrough" => {
-                Some(("UnsupportedProtocol", "TLS passthrough is not supported".into()))
-            }
-            _ if objects::network::RESERVED_PORTS.contains(&i64::from(port)) => {
-                Some(("PortUnavailable", format!("port {port} is reserved for SSH or the masters")))
-            }
-            _ if !world.hosts.allows(&gateway.key.namespace, spec.text("hostname")) => {
-                Some(("HostnameConflict", crate::hosts::conflict(spec.text("hostname"))))
-            }
-            "HTTP" | "HTTPS" if *is_tls.entry(port).or_insert(protocol == "HTTPS") == (protocol == "HTTPS") => None,
-            "HTTP" | "HTTPS" => Some(("PortUnavailable", format!("port {port} is used with another protocol"))),
-            _ => Some(("UnsupportedProtocol", "only HTTP and HTTPS are supported".into())),
-        };
-        let mut certificate = || {
-            let key = world.referent((gateway, "Gateway"), &spec.at("tls.certificateRefs")[0], registry::SECRET);
-            let key = key.map_err(|(reason, why)| {
-                (if reason == "InvalidKind" { "InvalidCertificateRef" } else { reason }, why)
-            })?;
-            secrets.insert(key.clone());
-            let found = world.objects.get(&key).and_then(|secret| netplan::project::certificate(&secret.value()));
-            found.ok_or((
-                "InvalidCertificateRef",
-                format!("Secret {:?} does not exist, or lacks tls.crt or tls.key", key.name),
-            ))
-        };
-        let certificate = (protocol == "HTTPS").then(&mut certificate).transpose();
-        let other_kind = (!spec.items("allowedRoutes.kinds").iter().all(is_http_route))
-            .then(|| ("InvalidRouteKinds", "only HTTPRoute is supported".into()));
-        let is_malformed = matches!(&certificate, Ok(Some(found)) if !is_pem(found));
-        let malformed =
-            is_malformed.then(|| ("InvalidCertificateRef", "tls.crt or tls.key is not in PEM format".into()));
-        let unresolved = certificate.as_ref().err().cloned().or(malformed).or(other_kind);
-        let served = Listener {
-            port,
-            hostname: spec.text("hostname").into(),
-            certificate: certificate.unwrap_or(None),
-            rules: Vec::new(),
-        };
-        Slot { spec: spec.clone(), served, n_routes: 0, unaccepted, unresolved, is_malformed }
-    }
-
-    fn takes_http_routes(&self) -> bool {
-        let kinds = self.spec.items("allowedRoutes.kinds");
-        self.spec.text("protocol").starts_with("HTTP") && (kinds.is_empty() || kinds.iter().any(is_http_route))
-    }
-
-    pub(crate) fn admits(&self, gateway: &Record, namespace: &str, world: &World) -> bool {
-        self.takes_http_routes() && admits_namespace(&self.spec, gateway, namespace, world.objects)
-    }
-
-    fn problem(&self) -> Option<Problem> {
-        let lacks_certificate =
-            self.is_malformed || (self.spec.text("protocol") == "HTTPS" && self.served.certificate.is_none());
-        let cause = self.unaccepted.as_ref().or(self.unresolved.as_ref().filter(|_| lacks_certificate));
-        cause.map(|(_, why)| ("Invalid", why.clone()))
-    }
-}
-
-/// Whether the `allowedRoutes` of a listener include a namespace.
-pub(crate) fn admits_namespace(listener: &Value, gateway: &Record, namespace: &str, objects: &dyn Objects) -> bool {
-    let rule = listener.at("allowedRoutes.namespaces");
+/// Whether the `namespaces` field of `allowedRoutes` or `allowedListeners` includes a namespace.
+pub(crate) fn includes(rule: &Value, own: &str, namespace: &str, objects: &dyn Objects) -> bool {
     let is_selected = |(selector, namespace): (Selector, &Arc<Record>)| selector.matches(&namespace.header.labels);
     match rule.text("from") {
         "All" => true,
         "Selector" => Selector::from_object(rule.at("selector"))
             .zip(objects.get(&Key::new(registry::NAMESPACE, "", namespace)))
             .is_some_and(is_selected),
-        "" | "Same" => namespace == gateway.key.namespace,
+        "" | "Same" => namespace == own,
         _ => false,
     }
 }
 
-/// A host name on a port belongs to the namespace of the oldest Gateway that names it. `parents` are ordered by age.
-pub(crate) fn reject_taken_hosts(parents: &mut [Parent]) {
-    let mut owners = BTreeMap::new();
-    for parent in parents.iter_mut().filter(|parent| parent.unaccepted.is_none()) {
-        let namespace = &parent.record.key.namespace;
-        for slot in parent.slots.iter_mut().filter(|slot| slot.unaccepted.is_none() && !slot.served.hostname.is_empty())
-        {
-            if *owners.entry((slot.served.port, slot.served.hostname.clone())).or_insert(namespace) != namespace {
-                let why = format!("an older Gateway in another namespace has the host name {}", slot.served.hostname);
-                slot.unaccepted = Some(("HostnameConflict", why));
-            }
-        }
-    }
+/// Whether the `allowedRoutes` of a listener include a namespace.
+pub(crate) fn admits_namespace(listener: &Value, owner: &Record, namespace: &str, objects: &dyn Objects) -> bool {
+    includes(listener.at("allowedRoutes.namespaces"), &owner.key.namespace, namespace, objects)
 }
 
-impl<'a> Parent<'a> {
-    pub(crate) fn of(
-        record: &'a Arc<Record>,
-        world: &World,
-        is_tls: &mut BTreeMap<u16, bool>,
-        secrets: &mut BTreeSet<Key>,
-    ) -> Parent<'a> {
-        let gateway = record.parsed();
-        let slots: Vec<Slot> =
-            gateway.items("spec.listeners").iter().map(|spec| Slot::of(record, spec, world, is_tls, secrets)).collect();
-        let problems = [
-            (
-                !gateway.items("spec.addresses").is_empty(),
-                "UnsupportedAddress",
-                "a Gateway has the addresses of the workers; remove spec.addresses",
-            ),
-            (gateway.at("spec.tls").is_object(), "Invalid", "client certificates (spec.tls) are not supported"),
-            (
-                gateway.at("spec.infrastructure.parametersRef").is_object(),
-                "InvalidParameters",
-                "this controller has no parameters",
-            ),
-            (slots.iter().all(|slot| slot.unaccepted.is_some()), "ListenersNotValid", "no listener is valid"),
-        ];
-        Parent {
-            record,
-            slots,
-            unaccepted: problems
-                .into_iter()
-                .find(|(applies, ..)| *applies)
-                .map(|(_, reason, why)| (reason, why.into())),
+impl<'a> Slot<'a> {
+    pub(crate) fn of(owner: &'a Arc<Record>, gateway: &Record, spec: &Value, world: &World) -> Slot<'a> {
+        let (family, protocol, is_terminated) = match (spec.text("protocol"), spec.text("tls.mode") == "Passthrough") {
+            ("HTTP", _) => (Some(Family::Http), Protocol::Http, false),
+            ("HTTPS", false) => (Some(Family::Tls), Protocol::Http, true),
+            ("TLS", is_passthrough) => (Some(Family::Tls), Protocol::Tls, !is_passthrough),
+            ("TCP", _) => (Some(Family::Tcp), Protocol::Tcp, false),
+            ("UDP", _) => (Some(Family::Udp), Protocol::Udp, false),
+            _ => (None, Protocol::Http, false),
+        };
+        let port = spec.at("port").as_u64().and_then(|port| port.try_into().ok()).unwrap_or(0);
+        let unsupported = || ("UnsupportedProtocol", "the protocol must be HTTP, HTTPS, TLS, TCP or UDP".to_string());
+        let mut slot = Slot {
+            owner,
+            spec: spec.clone(),
+            served: Listener { port, hostname: spec.text("hostname").into(), protocol, ..Listener::default() },
+            routes: BTreeSet::new(),
+            unaccepted: family.is_none().then(unsupported),
+            family,
+            unresolved: None,
+            lacks_certificate: false,
+            is_malformed: false,
+        };
+        if is_terminated {
+            slot.read_certificate((owner, if owner.key == gateway.key { "Gateway" } else { "ListenerSet" }), world);
+            slot.read_client_auth(gateway, world);
+        }
+        let is_supported = |named: &Value| slot.kinds().iter().any(|kind| kind.is_named_by(named));
+        if !spec.items("allowedRoutes.kinds").iter().all(is_supported) {
+            slot.unresolved
+                .get_or_insert(("InvalidRouteKinds", "a kind in allowedRoutes does not fit the protocol".into()));
+        }
+        slot
+    }
+
+    fn read_certificate(&mut self, owner: Referrer, world: &World) {
+        let reference = self.spec.items("tls.certificateRefs").first().unwrap_or(&Value::Null);
+        match world.certificate(owner, reference, "InvalidCertificateRef") {
+            Ok(certificate) => {
+                self.is_malformed = !is_pem(&certificate);
+                if self.is_malformed {
+                    self.unresolved = Some(("InvalidCertificateRef", "tls.crt or tls.key is not in PEM format".into()));
+                }
+                self.served.certificate = Some(certificate);
+            }
+            Err(problem) => (self.unresolved, self.lacks_certificate) = (Some(problem), true),
         }
     }
 
-    /// Whether a route of this namespace may serve a host. A listener that names the host shares it with its routes.
-    pub(crate) fn permits(&self, namespace: &str, host: &str, world: &World) -> bool {
-        let shares = |slot: &Slot| slot.served.hostname == host && slot.admits(self.record, namespace, world);
-        world.hosts.allows(namespace, host)
-            || (world.hosts.allows(&self.record.key.namespace, host) && self.slots.iter().any(shares))
+    fn read_client_auth(&mut self, gateway: &Record, world: &World) {
+        let object = gateway.parsed();
+        let of_port = object.items("spec.tls.frontend.perPort").iter().find(|one| one.at("port") == self.served.port);
+        let validation = of_port.map_or(object.at("spec.tls.frontend.default"), |one| one.at("tls")).at("validation");
+        if validation.is_null() {
+            return;
+        }
+        let (authorities, problem) = world.authorities((gateway, "Gateway"), validation.items("caCertificateRefs"));
+        if let Some((reason, why)) = problem {
+            self.unresolved
+                .get_or_insert((if reason == "InvalidKind" { "InvalidCACertificateKind" } else { reason }, why));
+        }
+        if authorities.is_empty() {
+            self.unaccepted
+                .get_or_insert(("NoValidCACertificate", "spec.tls.frontend has no valid CA certificate".into()));
+        }
+        let is_lenient = validation.text("mode") == "AllowInsecureFallback";
+        let verification = if is_lenient { Verification::None } else { Verification::Required };
+        self.served.client_auth = Some(ClientAuth { authorities, verification, passes_certificate: false });
+    }
+
+    /// `None` for an unsupported protocol.
+    pub(crate) fn socket(&self) -> Option<Socket> {
+        Some((if self.family? == Family::Udp { "UDP" } else { "TCP" }, self.served.port))
+    }
+
+    /// Claims the port and the host name within the Gateway and, without an address of its own, on the workers.
+    pub(crate) fn claim(&mut self, own: &mut Claims, shared: Option<&mut Claims>, world: &World) {
+        if self.unaccepted.is_none() {
+            self.unaccepted = self.try_claim(own, shared, world).err();
+        }
+    }
+
+    fn try_claim(&self, own: &mut Claims, shared: Option<&mut Claims>, world: &World) -> Result<(), Problem> {
+        let Some((socket @ (_, port), family)) = self.socket().zip(self.family) else { return Ok(()) };
+        let (namespace, host) = (self.owner.key.namespace.as_str(), &self.served.hostname);
+        if *own.families.entry(socket).or_insert(family) != family {
+            return Err(("ProtocolConflict", format!("another listener uses port {port} with another protocol")));
+        }
+        if own.namespaces.insert((socket, host.clone()), namespace.into()).is_some() {
+            return Err(("HostnameConflict", format!("another listener has the same host name on port {port}")));
+        }
+        let Some(shared) = shared else { return Ok(()) };
+        let is_reserved = match family {
+            Family::Udp => [netplan::TUNNEL_PORT, netplan::DNS_PORT].contains(&port),
+            _ => objects::network::RESERVED_PORTS.contains(&i64::from(port)),
+        };
+        if is_reserved {
+            return Err(("PortUnavailable", format!("port {port} is reserved for SSH or the cluster")));
+        }
+        if !world.hosts.allows(namespace, host) {
+            return Err(("HostnameConflict", crate::hosts::conflict(host)));
+        }
+        if *shared.families.entry(socket).or_insert(family) != family {
+            return Err(("PortUnavailable", format!("port {port} is used with another protocol")));
+        }
+        let is_exclusive = !host.is_empty() || matches!(family, Family::Tcp | Family::Udp);
+        if is_exclusive && shared.namespaces.entry((socket, host.clone())).or_insert(namespace.into()) != namespace {
+            let reason = if host.is_empty() { "PortUnavailable" } else { "HostnameConflict" };
+            return Err((reason, format!("an older Gateway in another namespace listens on {host}:{port}")));
+        }
+        Ok(())
+    }
+
+    fn kinds(&self) -> Vec<RouteKind> {
+        let possible: &[RouteKind] = match self.served.protocol {
+            _ if self.family.is_none() => &[],
+            Protocol::Http => &[RouteKind::Http, RouteKind::Grpc],
+            Protocol::Tls => &[RouteKind::Tls],
+            Protocol::Tcp => &[RouteKind::Tcp],
+            Protocol::Udp => &[RouteKind::Udp],
+        };
+        let named = self.spec.items("allowedRoutes.kinds");
+        possible
+            .iter()
+            .copied()
+            .filter(|kind| named.is_empty() || named.iter().any(|one| kind.is_named_by(one)))
+            .collect()
+    }
+
+    pub(crate) fn admits(&self, kind: RouteKind, namespace: &str, world: &World) -> bool {
+        self.kinds().contains(&kind) && admits_namespace(&self.spec, self.owner, namespace, world.objects)
+    }
+
+    fn conflict(&self) -> Option<&Problem> {
+        self.unaccepted.as_ref().filter(|(reason, _)| ["HostnameConflict", "ProtocolConflict"].contains(reason))
+    }
+
+    /// Why the listener is not programmed.
+    pub(crate) fn problem(&self) -> Option<Problem> {
+        let is_unusable = self.is_malformed || self.lacks_certificate;
+        let unresolved = if is_unusable { self.unresolved.as_ref() } else { None };
+        let cause = self.unaccepted.as_ref().or(unresolved);
+        self.conflict().cloned().or(cause.map(|(_, why)| ("Invalid", why.clone())))
     }
 
     pub(crate) fn status(&self) -> Value {
-        let listener = |slot: &Slot| {
-            let conditions =
-                [("Accepted", &slot.unaccepted), ("ResolvedRefs", &slot.unresolved), ("Programmed", &slot.problem())]
-                    .map(|(ty, problem)| condition(self.record, ty, problem.as_ref()));
-            let kinds = Vec::from_iter(slot.takes_http_routes().then(|| json!({"group": GROUP, "kind": "HTTPRoute"})));
-            json!({"name": slot.spec["name"], "supportedKinds": kinds, "attachedRoutes": slot.n_routes, "conditions": conditions})
-        };
-        let is_idle = self.unaccepted.is_some() || self.slots.iter().all(|slot| slot.problem().is_some());
-        let idle = is_idle.then(|| ("Invalid", "no listener is served".to_string()));
-        let mut accepted = condition(self.record, "Accepted", self.unaccepted.as_ref());
-        if self.unaccepted.is_none() && self.slots.iter().any(|slot| slot.unaccepted.is_some()) {
-            accepted.set("reason", "ListenersNotValid");
-            accepted.set("message", "some listeners are not valid");
-        }
-        let conditions = [accepted, condition(self.record, "Programmed", idle.as_ref())];
-        json!({"conditions": conditions, "listeners": self.slots.iter().map(listener).collect::<Value>()})
-    }
-
-    pub(crate) fn into_served(self) -> Gateway {
-        let is_served = |slot: &Slot| slot.problem().is_none() || (slot.is_malformed && slot.unaccepted.is_none());
-        let valid = self.slots.into_iter().filter(|slot| self.unaccepted.is_none() && is_served(slot));
-        Gateway {
-            created: self.record.header.created.unwrap_or_default().0,
-            listeners: valid.map(|slot| slot.served).collect(),
-        }
+        let own = [("Accepted", &self.unaccepted), ("ResolvedRefs", &self.unresolved), ("Programmed", &self.problem())];
+        let mut conditions = Vec::from(own.map(|(ty, problem)| condition(self.owner, ty, problem.as_ref())));
+        conditions.extend(self.conflict().map(|problem| raised(self.owner, "Conflicted", problem)));
+        let kinds: Value = self.kinds().iter().map(|kind| json!({"group": GROUP, "kind": kind.name()})).collect();
+        json!({"name": self.spec.at("name"), "supportedKinds": kinds, "attachedRoutes": self.routes.len(), "conditions": conditions})
     }
 }

@@ -40,7 +40,16 @@ fn resolved(namespace: &str, mut route: Value, grants: &[Value]) -> (String, Rou
         custom(namespace, "r", route),
         grants.iter().map(|grant| custom("other", "grant", grant.clone())).collect::<Vec<_>>(),
     );
-    let resolution = resolve_among(&stored, [vec![&class], vec![&gateway], vec![&route], grants.iter().collect()]);
+    let resolution = resolve_among(
+        &stored,
+        Kinds {
+            classes: vec![&class],
+            gateways: vec![&gateway],
+            routes: vec![(RouteKind::Http, &route)],
+            grants: grants.iter().collect(),
+            ..Kinds::default()
+        },
+    );
     let reasons: Vec<&str> =
         resolution.statuses[1].1["parents"][0].items("conditions").iter().map(|one| one.text("reason")).collect();
     let mut cluster = netplan::Cluster::default();
@@ -127,7 +136,11 @@ fn a_route_that_is_not_accepted_is_not_served() {
         ("other", json!({}), "NotAllowedByListeners"),
         ("n", json!({"hostnames": ["a.example"]}), "NoMatchingListenerHostname"),
         ("n", json!({"parentRefs": [{"name": "g", "sectionName": "none"}]}), "NoMatchingParent"),
-        ("n", json!({"rules": [{"filters": [{"type": "RequestMirror"}]}]}), "UnsupportedValue"),
+        (
+            "n",
+            json!({"rules": [{"matches": [{"path": {"type": "RegularExpression", "value": "/(?!a)"}}]}]}),
+            "UnsupportedValue",
+        ),
     ] {
         route.default_to("rules", json!([{}]));
         let (reasons, routes) = resolved(namespace, route, &[]);
@@ -143,7 +156,10 @@ fn a_host_name_is_served_for_one_namespace() {
     let gateways = [("n", "old"), ("n", "sibling"), ("other", "new")]
         .map(|(namespace, name)| custom(namespace, name, spec.clone()));
     let stored = Stored(Vec::new());
-    let resolution = resolve_among(&stored, [vec![&class], gateways.iter().collect(), Vec::new(), Vec::new()]);
+    let resolution = resolve_among(
+        &stored,
+        Kinds { classes: vec![&class], gateways: gateways.iter().collect(), ..Kinds::default() },
+    );
     let reasons: Vec<&str> = resolution.statuses[1..]
         .iter()
         .map(|(_, status)| status["listeners"][0]["conditions"][0].text("reason"))
@@ -169,7 +185,8 @@ fn a_listener_with_a_malformed_certificate_is_not_programmed() {
             json!({"name": "l", "port": 443, "protocol": "HTTPS", "tls": {"certificateRefs": [{"name": "s"}]}});
         let gateway = custom("n", "g", json!({"gatewayClassName": CLASS, "listeners": [listener]}));
         let stored = Stored(vec![Arc::new(secret.unwrap())]);
-        let resolution = resolve_among(&stored, [vec![&class], vec![&gateway], vec![], vec![]]);
+        let resolution =
+            resolve_among(&stored, Kinds { classes: vec![&class], gateways: vec![&gateway], ..Kinds::default() });
         let (_, status) = resolution.statuses.iter().find(|(record, _)| record.key == gateway.key).unwrap();
         let reasons: Vec<&str> =
             status["listeners"][0].items("conditions").iter().map(|one| one.text("reason")).collect();
@@ -179,5 +196,67 @@ fn a_listener_with_a_malformed_certificate_is_not_programmed() {
             1,
             "workers keep the previous certificate"
         );
+    }
+}
+
+#[test]
+fn each_route_kind_attaches_only_to_its_own_protocol() {
+    let custom = |name, spec| record(KindId(KindId::CUSTOM.start), "n", name, spec);
+    let listeners = json!([
+        {"name": "http", "port": 80, "protocol": "HTTP"},
+        {"name": "tls", "port": 443, "protocol": "TLS", "tls": {"mode": "Passthrough"}},
+        {"name": "tcp", "port": 53, "protocol": "TCP"},
+        {"name": "udp", "port": 53, "protocol": "UDP"},
+        {"name": "clash", "port": 53, "protocol": "HTTP"},
+    ]);
+    let gateway = custom("g", json!({"gatewayClassName": CLASS, "listeners": listeners}));
+    let route = |name, matches| {
+        custom(name, json!({"parentRefs": [{"name": "g"}], "rules": [{"matches": matches, "backendRefs": to(name)}]}))
+    };
+    let all = [
+        (RouteKind::Grpc, route("grpc", json!([{"method": {"method": "Get"}}]))),
+        (RouteKind::Http, route("http", json!([{"path": {"type": "RegularExpression", "value": "/v[0-9]+"}}]))),
+        (RouteKind::Tls, route("tls", json!([]))),
+        (RouteKind::Tcp, route("tcp", json!([]))),
+        (RouteKind::Udp, route("udp", json!([]))),
+    ];
+    let routes = all.iter().map(|(kind, record)| (*kind, record)).collect();
+    let stored = Stored(Vec::new());
+    let resolution = resolve_among(&stored, Kinds { gateways: vec![&gateway], routes, ..Kinds::default() });
+    let status = &resolution.statuses.last().unwrap().1;
+    assert_eq!(status["listeners"][4]["conditions"][0]["reason"], "ProtocolConflict");
+    let served = resolution.gateways.values().next().unwrap();
+    assert!(served.listeners.iter().all(|one| one.rules.is_empty()), "older workers must serve none of these");
+
+    let mut cluster = netplan::Cluster::default();
+    cluster.gateways = resolution.gateways;
+    let routes = Routes::of(&cluster);
+    let name =
+        |entry: Option<&Arc<netplan::gateway::Entry>>| entry.map_or("-".into(), |entry| entry.route.1.1.to_string());
+    for (port, path, expected) in
+        [(80, "/a.B/Get", "grpc"), (80, "/v12", "http"), (80, "/v1/x", "-"), (443, "/", "tls"), (53, "/", "tcp")]
+    {
+        assert_eq!(name(routes.find_rule(port, &Incoming::get("a.test", path))), expected, "{port} {path}");
+    }
+    assert_eq!(name(routes.find_udp_rule(53)), "udp");
+}
+
+#[test]
+fn a_backend_with_an_invalid_tls_policy_receives_nothing() {
+    let custom = |name, spec| record(KindId(KindId::CUSTOM.start), "n", name, spec);
+    let gateway = custom("g", json!({"listeners": [{"name": "http", "port": 80, "protocol": "HTTP"}]}));
+    let route = custom("r", json!({"parentRefs": [{"name": "g"}], "rules": [{"backendRefs": to("a")}]}));
+    let stored = Stored(vec![record(registry::SERVICE, "n", "a", json!({}))]);
+    for (validation, is_served) in [
+        (json!({"hostname": "a.test", "wellKnownCACertificates": "System"}), true),
+        (json!({"hostname": "a.test", "caCertificateRefs": [{"kind": "ConfigMap", "name": "missing"}]}), false),
+    ] {
+        let policy = custom("p", json!({"targetRefs": [{"kind": "Service", "name": "a"}], "validation": validation}));
+        let routes = vec![(RouteKind::Http, &route)];
+        let kinds = Kinds { gateways: vec![&gateway], routes, policies: vec![&policy], ..Kinds::default() };
+        let resolution = resolve_among(&stored, kinds);
+        let listener = &resolution.gateways.values().next().unwrap().listeners[0];
+        let backend = &listener.rules.iter().chain(&listener.newer_rules).next().unwrap().backends[0];
+        assert_eq!((backend.service.is_some(), backend.tls.is_some()), (is_served, is_served));
     }
 }

@@ -98,11 +98,42 @@ fn has_interface(name: &str) -> bool {
     nix::net::if_::if_nametoindex(name).is_ok()
 }
 
-async fn bridge(host: &Host) -> Result<(), Error> {
+/// The `ip -batch` lines that leave the bridge with the pods' gateways. After a restore, the node may get other subnets.
+fn gateway_commands(host: &Host, links: &[Link]) -> Vec<String> {
+    let gateway = |cidr: &IpNet| IpNet::new(crate::cni::gateway(*cidr), cidr.prefix_len()).ok();
+    let wanted: Vec<IpNet> = host.pod_cidrs.iter().filter_map(gateway).collect();
+    let is_link_local = |address: &IpNet| matches!(address.addr(), IpAddr::V6(v6) if v6.is_unicast_link_local());
+    let present = links.iter().filter(|link| link.name == BRIDGE).map(|link| link.network);
+    let stale = present.filter(|address| !wanted.contains(address) && !is_link_local(address));
+    let add = |address: &IpNet| {
+        format!("address replace {address} dev {BRIDGE}{}", if address.addr().is_ipv6() { " nodad" } else { "" })
+    };
+    stale
+        .map(|address| format!("address flush dev {BRIDGE} to {}", address.addr()))
+        .chain(wanted.iter().map(add))
+        .collect()
+}
+
+/// All network namespaces share one table per family, of 1,024 entries by default, and each pod needs at least two.
+fn enlarge_neighbour_tables(host: &Host) -> Result<(), Error> {
+    for family in host.pod_cidrs.iter().map(|cidr| if cidr.addr().is_ipv4() { "ipv4" } else { "ipv6" }) {
+        for (name, least) in [("gc_thresh2", 8_192), ("gc_thresh3", 16_384)] {
+            let setting = format!("{family}/neigh/default/{name}");
+            // Only the host's first network namespace has the setting.
+            if read_setting(&setting).parse().is_ok_and(|entries: u32| entries < least) {
+                write_setting(&setting, &least.to_string())?;
+            }
+        }
+    }
+    Ok(())
+}
+
+async fn bridge(host: &Host, links: &[Link]) -> Result<(), Error> {
     // With an explicit MAC address the bridge does not adopt that of a pod's interface.
     let create = format!("link add {BRIDGE} address {} type bridge", mac(&format!("{:?}", host.pod_cidrs)));
     let mut lines = Vec::from_iter((!has_interface(BRIDGE)).then_some(create));
     lines.push(format!("link set {BRIDGE} up"));
+    lines.extend(gateway_commands(host, links));
     // The address must never be chosen as the source of the node's own connections.
     lines.extend(host.dns.map(|dns| match dns {
         IpAddr::V4(_) => format!("address replace {dns}/32 dev lo scope host"),
@@ -166,7 +197,8 @@ async fn routes(host: &Host) -> Result<(), Error> {
 }
 
 fn write_cni(host: &Host, options: &Options) -> std::io::Result<()> {
-    let (path, text) = (options.cni_conf.join("10-balsa.conflist"), host.cni(&options.ipam.to_string_lossy()));
+    let plugin = if options.serves_cni { "balsa" } else { "bridge" };
+    let (path, text) = (options.cni_conf.join("10-balsa.conflist"), host.cni(plugin, &options.ipam.to_string_lossy()));
     if std::fs::read_to_string(&path).is_ok_and(|old| old == text) {
         return Ok(());
     }
@@ -178,14 +210,34 @@ fn write_cni(host: &Host, options: &Options) -> std::io::Result<()> {
 }
 
 /// Applies every part, also after one has failed, and returns the failures.
-pub(crate) async fn apply(host: &Host, options: &Options) -> Vec<Error> {
+pub(crate) async fn apply(host: &Host, links: &[Link], options: &Options) -> Vec<Error> {
     let results = [
         enable_forwarding(host),
-        bridge(host).await,
+        bridge(host, links).await,
+        enlarge_neighbour_tables(host),
         tunnel(host).await,
         routes(host).await,
         // Last: with this file the node accepts pods.
         write_cni(host, options).map_err(failed("write the CNI configuration")),
     ];
     results.into_iter().filter_map(Result::err).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_bridge_keeps_only_its_gateways() {
+        let host = Host { pod_cidrs: vec!["10.0.4.0/22".parse().unwrap()], ..Host::default() };
+        let links = ["10.0.9.1/24", "10.0.4.1/22", "fe80::1/64"].map(|address| Link {
+            name: BRIDGE.into(),
+            network: address.parse().unwrap(),
+            mtu: 1_500,
+        });
+        assert_eq!(
+            gateway_commands(&host, &links),
+            [format!("address flush dev {BRIDGE} to 10.0.9.1"), format!("address replace 10.0.4.1/22 dev {BRIDGE}")]
+        );
+    }
 }

@@ -3,6 +3,7 @@
 //! Rules and routes stay in the kernel when the worker exits. The servers are in a process of their own, `edge`.
 
 mod announce;
+pub mod cni;
 mod command;
 mod conntrack;
 mod dns;
@@ -22,7 +23,7 @@ pub use ingress::Ports as IngressPorts;
 use netplan::host::{Host, Link};
 use netplan::model::Name;
 use netplan::{Changes, Cluster, Diff, Dirty, Local, LocalPod, Planner, nft};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
 use std::path::PathBuf;
 use tokio::task::JoinHandle;
@@ -31,6 +32,8 @@ use tokio::task::JoinHandle;
 pub struct Options {
     /// The directory of the CNI configuration.
     pub cni_conf: PathBuf,
+    /// A `cni::Server` connects the pods, instead of the plugin `bridge`.
+    pub serves_cni: bool,
     /// The directory in which CNI records the addresses of this node's pods.
     pub ipam: PathBuf,
     /// The directory of the worker's sockets.
@@ -38,6 +41,8 @@ pub struct Options {
     /// The file that names the upstream DNS servers.
     pub resolv_conf: PathBuf,
     pub ingress: IngressPorts,
+    /// The file that the proxy logs requests to, if that is turned on.
+    pub access_log: PathBuf,
     /// The result of `filter_bridges`.
     pub bridge_is_filtered: bool,
     /// See `netplan::Local::masters`.
@@ -92,6 +97,7 @@ pub struct Daemon {
     edge: Option<edge::Link>,
     announcers: announce::Announcers,
     problems: Vec<Error>,
+    open_ports: BTreeSet<u16>,
 }
 
 impl Daemon {
@@ -100,6 +106,7 @@ impl Daemon {
             settings: edge::Settings {
                 ports: options.ingress,
                 resolv_conf: options.resolv_conf.clone(),
+                access_log: options.access_log.clone(),
                 ..Default::default()
             },
             edge: None,
@@ -112,11 +119,17 @@ impl Daemon {
             rules_are_stale: true,
             announcers: announce::Announcers::default(),
             problems: Vec::new(),
+            open_ports: BTreeSet::new(),
         }
     }
 
     pub fn ingress_counts(&self) -> std::sync::Arc<IngressCounts> {
         std::sync::Arc::new(edge::Counters(self.options.run_dir.clone()))
+    }
+
+    /// The ports that the proxy had open after the last update.
+    pub fn open_ports(&self) -> &BTreeSet<u16> {
+        &self.open_ports
     }
 
     /// The MTU of pods, by the last plan.
@@ -200,7 +213,7 @@ impl Daemon {
         self.rules_are_stale = false;
         self.forget_flows(udp).await;
         if take(&mut self.host_is_stale) {
-            self.problems.extend(host::apply(&self.host, &self.options).await);
+            self.problems.extend(host::apply(&self.host, &self.links, &self.options).await);
         }
         self.problems.extend(self.announcers.start(&self.links));
         Ok(())
@@ -213,13 +226,19 @@ impl Daemon {
                 Some(link) => (link, diff),
                 None => (edge::Link::start(&self.options.run_dir)?, self.planner.all_served()),
             };
-            let problems =
-                link.send(&edge::Update { settings: self.settings.clone(), records, health, routes }).await?;
+            let routes = routes.map(|new| {
+                let known = std::mem::replace(&mut link.routes, new.clone());
+                new.without_known(&known)
+            });
+            let outcome = link.send(&edge::Update { settings: self.settings.clone(), records, health, routes }).await?;
             self.edge = Some(link);
-            Ok(problems)
+            Ok(outcome)
         };
         match sending.await.map_err(failed("update the process that serves DNS and Ingress")) {
-            Ok(problems) => self.problems.extend(problems.into_iter().map(Error::Invalid)),
+            Ok(outcome) => {
+                self.problems.extend(outcome.problems.into_iter().map(Error::Invalid));
+                self.open_ports = outcome.open_ports;
+            }
             Err(error) => self.problems.push(error),
         }
     }

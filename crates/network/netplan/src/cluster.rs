@@ -19,6 +19,8 @@ pub struct Cluster {
     pub ingresses: BTreeMap<Name, Ingress>,
     pub gateways: BTreeMap<Name, crate::gateway::Gateway>,
     pub certificates: BTreeMap<Name, Certificate>,
+    /// By the name of their order.
+    pub challenges: BTreeMap<CompactString, Vec<objects::edge::acme::Challenge>>,
     pub policies: BTreeMap<Name, Policy>,
     pub pods: BTreeMap<Name, Pod>,
     pub namespaces: BTreeMap<CompactString, Labels>,
@@ -30,7 +32,10 @@ pub struct Dirty {
     pub everything: bool,
     pub nodes: bool,
     pub services: BTreeSet<Name>,
+    /// Anything about the routes.
     pub ingresses: bool,
+    /// The shards of the Ingresses that changed; `None` if none did.
+    pub shards: Option<BTreeSet<u8>>,
     pub policies: bool,
 }
 
@@ -51,6 +56,15 @@ impl Cluster {
     /// The key of the settings. All other keys are `KIND/NAME` or `KIND/NAMESPACE/NAME`.
     pub const SETTINGS: &str = "settings";
 
+    /// The shard of an entry, as `FeedDigests` in the dispatch protocol defines it.
+    pub fn shard_of(key: &str) -> Option<u8> {
+        if key.starts_with("pod/") {
+            return None;
+        }
+        let hash = key.bytes().fold(0x811c_9dc5_u32, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193));
+        Some(hash.to_le_bytes()[0])
+    }
+
     /// Applies one entry of the feed; `None` removes it. Entries of unknown kinds are ignored.
     pub fn set(&mut self, key: &str, json: Option<&[u8]>, dirty: &mut Dirty) -> serde_json::Result<()> {
         let mut parts = key.splitn(3, '/');
@@ -65,9 +79,18 @@ impl Cluster {
             "node" => dirty.nodes |= put(&mut self.nodes, name.0, json)?,
             "service" if put(&mut self.services, name.clone(), json)? => drop(dirty.services.insert(name)),
             "endpointslice" => self.set_slice(name, json.map(serde_json::from_slice).transpose()?, dirty),
-            "ingress" => dirty.ingresses |= put(&mut self.ingresses, name, json)?,
+            "ingress" => {
+                let shards = |cluster: &Cluster| {
+                    Vec::from_iter(cluster.ingresses.get(&name).into_iter().flat_map(crate::shards::of_ingress))
+                };
+                let before = shards(self);
+                if put(&mut self.ingresses, name.clone(), json)? {
+                    dirty.shards.get_or_insert_default().extend(before.into_iter().chain(shards(self)));
+                }
+            }
             "gateway" => dirty.ingresses |= put(&mut self.gateways, name, json)?,
             "secret" => dirty.ingresses |= put(&mut self.certificates, name, json)?,
+            "challenges" => dirty.ingresses |= put(&mut self.challenges, name.0, json)?,
             "networkpolicy" => dirty.policies |= put(&mut self.policies, name, json)?,
             "pod" => dirty.policies |= put(&mut self.pods, name, json)?,
             "namespace" => dirty.policies |= put(&mut self.namespaces, name.0, json)?,

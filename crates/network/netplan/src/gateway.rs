@@ -2,9 +2,15 @@
 //!
 //! Rules: gateway-api.sigs.k8s.io/reference/spec.
 
-use crate::holders::Allowed;
+pub use crate::entry::{Entry, Incoming};
+
+use crate::entry::{Filter, Share, Table};
+use crate::holders::{self, Allowed};
 use crate::model::{Certificate, Name};
-use crate::routes::{Upstream, normalized};
+use crate::routes::normalized;
+use crate::upstream::Upstream;
+use objects::edge::Pattern;
+use objects::edge::options::{BackendTls, ClientAuth, Cors, Persistence};
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,6 +21,19 @@ use std::sync::Arc;
 pub struct Gateway {
     pub created: i64,
     pub listeners: Vec<Listener>,
+    /// The listeners that workers of feature level 2 would serve wrongly.
+    pub newer_listeners: Vec<Listener>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub enum Protocol {
+    /// HTTPS if the listener has a certificate.
+    #[default]
+    Http,
+    /// Terminated if the listener has a certificate, and otherwise passed through.
+    Tls,
+    Tcp,
+    Udp,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -26,6 +45,12 @@ pub struct Listener {
     /// Present for HTTPS.
     pub certificate: Option<Certificate>,
     pub rules: Vec<Rule>,
+    /// The rules that workers of feature level 2 would serve wrongly.
+    pub newer_rules: Vec<Rule>,
+    pub protocol: Protocol,
+    pub client_auth: Option<ClientAuth>,
+    /// For a Gateway with its own address: the node port that `port` of that address is translated to.
+    pub own_port: Option<u16>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -40,6 +65,27 @@ pub struct Rule {
     pub timeout_seconds: u32,
     /// The time from sending a request until its response starts.
     pub deadline_ms: Option<u64>,
+    pub retry: Option<Retry>,
+    pub persistence: Option<Persistence>,
+    pub is_grpc: bool,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Retry {
+    pub codes: Vec<u16>,
+    /// In addition to the first attempt.
+    pub attempts: u32,
+    pub backoff_ms: u64,
+    /// For all attempts together.
+    pub total_ms: Option<u64>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Mirror {
+    pub backend: WeightedBackend,
+    pub millionths: u32,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -47,6 +93,8 @@ pub struct Rule {
 pub struct Match {
     pub path: String,
     pub exact: bool,
+    /// Replaces `path`, whose length still decides the precedence.
+    pub pattern: Option<Pattern>,
     pub method: String,
     pub headers: Vec<Pair>,
     pub query: Vec<Pair>,
@@ -56,6 +104,15 @@ pub struct Match {
 pub struct Pair {
     pub name: String,
     pub value: String,
+    /// In a match, it replaces `value`.
+    #[serde(default)]
+    pub pattern: Option<Pattern>,
+}
+
+impl Pair {
+    pub fn accepts(&self, value: &[u8]) -> bool {
+        self.pattern.as_ref().map_or_else(|| self.value.as_bytes() == value, |pattern| pattern.is_match(value))
+    }
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -64,6 +121,8 @@ pub struct WeightedBackend {
     pub weight: u32,
     /// `None` for a reference that is not allowed. Its share of the requests gets status 500.
     pub service: Option<(Name, u16)>,
+    pub tls: Option<BackendTls>,
+    pub filters: Option<Box<Filters>>,
 }
 
 /// The fields have the names of the API.
@@ -74,6 +133,8 @@ pub struct Filters {
     pub response_header_modifier: HeaderChanges,
     pub request_redirect: Option<Destination>,
     pub url_rewrite: Destination,
+    pub cors: Option<Cors>,
+    pub mirrors: Vec<Mirror>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -106,82 +167,43 @@ pub fn covers(pattern: &str, host: &str) -> bool {
     pattern.is_empty() || pattern == host || pattern.strip_prefix('*').is_some_and(|suffix| host.ends_with(suffix))
 }
 
-/// Sorts exact names first, then longer wildcards.
-fn specificity(hostname: &str) -> impl Ord + use<> {
-    (hostname.is_empty() || hostname.starts_with('*'), Reverse(hostname.len()))
-}
+/// Finds the endpoints of a rule's backend.
+pub(crate) type Resolve<'a> = dyn FnMut(&Rule, &WeightedBackend) -> Option<Arc<Upstream>> + 'a;
 
-/// What a rule needs to know of a request.
-pub struct Incoming<'a> {
-    pub host: &'a str,
-    pub method: &'a str,
-    pub path: &'a str,
-    pub query: &'a str,
-    /// Whether the request has this header with this value.
-    pub has_header: &'a dyn Fn(&Pair) -> bool,
-}
-
-/// One match of a rule, for one host name.
-#[derive(Debug, PartialEq, Serialize, Deserialize)]
-pub struct Entry {
-    pub hostname: String,
-    matcher: Match,
-    route: (i64, Name),
-    pub filters: Filters,
-    backends: Vec<(u32, Option<Arc<Upstream>>)>,
-}
-
-impl Entry {
-    fn matches(&self, request: &Incoming, path: &str) -> bool {
-        let matcher = &self.matcher;
-        let has_parameter = |wanted: &Pair| {
-            form_urlencoded::parse(request.query.as_bytes())
-                .find(|(name, _)| *name == wanted.name)
-                .is_some_and(|(_, value)| value == wanted.value)
-        };
-        covers(&self.hostname, request.host)
-            && path
-                .strip_prefix(matcher.path.as_str())
-                .is_some_and(|rest| rest.is_empty() || !matcher.exact && rest.starts_with('/'))
-            && ["", request.method].contains(&matcher.method.as_str())
-            && matcher.headers.iter().all(request.has_header)
-            && matcher.query.iter().all(has_parameter)
+fn compile_filters(filters: &Filters, rule: &Rule, resolve: &mut Resolve) -> Vec<Filter> {
+    let mut compiled = Vec::from_iter(filters.cors.clone().map(Filter::Cors));
+    if filters.response_header_modifier != HeaderChanges::default() {
+        compiled.push(Filter::ResponseHeaders(filters.response_header_modifier.clone()));
     }
-
-    /// The backend at the point `draw / 2^64` of the weights; `None` if that share has no valid backend.
-    pub fn backend(&self, draw: u64) -> Option<&Arc<Upstream>> {
-        let total: u128 = self.backends.iter().map(|(weight, _)| u128::from(*weight)).sum();
-        let (point, mut end) = ((u128::from(draw) * total) >> 64, 0);
-        let chosen = self.backends.iter().find(|(weight, _)| {
-            end += u128::from(*weight);
-            point < end
-        });
-        chosen?.1.as_ref()
+    compiled.extend(filters.request_redirect.clone().map(Filter::Redirect));
+    if filters.url_rewrite != Destination::default() {
+        compiled.push(Filter::Rewrite(filters.url_rewrite.clone()));
     }
+    if filters.request_header_modifier != HeaderChanges::default() {
+        compiled.push(Filter::RequestHeaders(filters.request_header_modifier.clone()));
+    }
+    for mirror in &filters.mirrors {
+        compiled.extend(resolve(rule, &mirror.backend).map(|upstream| Filter::Mirror(upstream, mirror.millionths)));
+    }
+    compiled
+}
 
-    /// The path after a redirect or a rewrite; `None` if it stays.
-    pub fn changed_path(&self, change: &PathChange, path: &str) -> Option<String> {
-        let Some(prefix) = &change.replace_prefix_match else { return change.replace_full_path.clone() };
-        // The rest keeps its encoding. A path that matched only after normalization could escape the new prefix.
-        let is_plain = path.starts_with(&self.matcher.path) && !path.to_lowercase().replace("%2e", ".").contains("..");
-        let rest = match is_plain {
-            true => path[self.matcher.path.len()..].to_string(),
-            false => {
-                let normal = normalized(path);
-                let segments = normal.get(self.matcher.path.len()..).unwrap_or("").split('/');
-                segments
-                    .map(|part| {
-                        form_urlencoded::byte_serialize(part.as_bytes()).collect::<String>().replace('+', "%20")
-                    })
-                    .collect::<Vec<_>>()
-                    .join("/")
-            }
-        };
-        Some(
-            Some(format!("{}{rest}", prefix.trim_end_matches('/')))
-                .filter(|path| !path.is_empty())
-                .unwrap_or("/".into()),
-        )
+fn compile_rule(rule: &Rule, listener: &Listener, resolve: &mut Resolve) -> Entry {
+    let mut filters = Vec::from_iter(listener.client_auth.clone().map(Arc::new).map(Filter::ClientCertificate));
+    filters.extend(compile_filters(&rule.filters, rule, resolve));
+    let share = |backend: &WeightedBackend| Share {
+        weight: backend.weight,
+        upstream: resolve(rule, backend),
+        filters: backend.filters.as_ref().map(|own| compile_filters(own, rule, resolve)).unwrap_or_default(),
+    };
+    Entry {
+        route: rule.route.clone(),
+        filters,
+        shares: rule.backends.iter().map(share).collect(),
+        retry: rule.retry.clone(),
+        persistence: rule.persistence.clone(),
+        is_passthrough: listener.protocol == Protocol::Tls && listener.certificate.is_none(),
+        ..Entry::default()
     }
 }
 
@@ -189,79 +211,77 @@ impl Entry {
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Port {
     pub is_tls: bool,
-    /// The most specific first.
-    listeners: Vec<Merged>,
+    pub is_tcp: bool,
+    /// For a Gateway with its own address: the port that clients connect to.
+    pub public_port: Option<u16>,
+    /// By host name. A wildcard has the key `.SUFFIX`.
+    listeners: BTreeMap<String, Merged>,
 }
 
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
-struct Merged {
-    hostname: String,
+pub struct Merged {
+    pub hostname: String,
+    pub protocol: Protocol,
+    pub client_auth: Option<Arc<ClientAuth>>,
     /// Of its Gateways and its routes.
     namespaces: BTreeSet<String>,
-    /// In order of precedence.
-    entries: Vec<Arc<Entry>>,
+    /// With the same keys as `Port::listeners`.
+    tables: BTreeMap<String, Table>,
+}
+
+impl Merged {
+    /// The entry for a request. For a connection that does not carry HTTP, the path is `/`.
+    pub(crate) fn find(&self, request: &Incoming, allowed: Allowed) -> Option<&Arc<Entry>> {
+        let (mut tables, path) =
+            (holders::keys(request.host).chain([""]).filter_map(|key| self.tables.get(key)), normalized(request.path));
+        tables.find_map(|table| table.find(request, &path, allowed))
+    }
 }
 
 impl Port {
-    /// Each listener comes with the namespace of its Gateway.
-    pub(crate) fn of(
-        listeners: &[(&str, &Listener)],
-        mut resolve: impl FnMut(&Rule, &(Name, u16)) -> Option<Arc<Upstream>>,
-    ) -> Port {
-        let mut merged: BTreeMap<&str, Merged> = BTreeMap::new();
+    /// Each listener comes with the namespace of its Gateway. The oldest is first.
+    pub(crate) fn of(listeners: &[(&str, &Listener)], resolve: &mut Resolve) -> Port {
+        let (mut port, mut entries) = (Port::default(), Vec::new());
         for (namespace, listener) in listeners {
-            let Merged { hostname, namespaces, entries } = merged.entry(&listener.hostname).or_default();
-            hostname.clone_from(&listener.hostname);
-            namespaces.insert(namespace.to_string());
-            namespaces.extend(listener.rules.iter().map(|rule| rule.route.1.0.to_string()));
-            for rule in &listener.rules {
-                let backends: Vec<_> = rule
-                    .backends
-                    .iter()
-                    .map(|one| (one.weight, one.service.as_ref().and_then(|service| resolve(rule, service))))
-                    .collect();
-                for (hostname, matcher) in rule
-                    .hostnames
-                    .iter()
-                    .flat_map(|hostname| rule.matches.iter().map(move |matcher| (hostname, matcher)))
-                {
-                    let path = normalized(&matcher.path);
-                    let matcher = Match {
-                        path: if matcher.exact { &path } else { path.trim_end_matches('/') }.into(),
-                        ..matcher.clone()
-                    };
-                    entries.push(Arc::new(Entry {
-                        hostname: hostname.clone(),
-                        matcher,
-                        route: rule.route.clone(),
-                        filters: rule.filters.clone(),
-                        backends: backends.clone(),
-                    }));
+            port.is_tls |= listener.certificate.is_some() || listener.protocol == Protocol::Tls;
+            port.is_tcp |= listener.protocol == Protocol::Tcp;
+            port.public_port = listener.own_port.and(Some(listener.port));
+            let key = listener.hostname.trim_start_matches('*');
+            let merged = port.listeners.entry(key.into()).or_insert_with(|| Merged {
+                hostname: listener.hostname.clone(),
+                protocol: listener.protocol,
+                client_auth: listener.client_auth.clone().map(Arc::new),
+                ..Merged::default()
+            });
+            if merged.protocol != listener.protocol {
+                continue;
+            }
+            merged.namespaces.insert(namespace.to_string());
+            for rule in listener.rules.iter().chain(&listener.newer_rules) {
+                merged.namespaces.insert(rule.route.1.0.to_string());
+                let compiled = compile_rule(rule, listener, resolve);
+                for hostname in &rule.hostnames {
+                    let entry =
+                        |one: &Match| Entry { hostname: hostname.clone(), matcher: one.clone(), ..compiled.clone() };
+                    entries.extend(rule.matches.iter().map(|one| (key, entry(one))));
                 }
             }
-            entries.sort_by_cached_key(|entry| {
-                let Match { path, exact, method, headers, query } = &entry.matcher;
-                (
-                    specificity(&entry.hostname),
-                    Reverse((*exact, path.len(), !method.is_empty(), headers.len(), query.len())),
-                    entry.route.clone(),
-                )
-            });
         }
-        let is_tls = listeners.iter().any(|(_, listener)| listener.certificate.is_some());
-        let mut listeners: Vec<Merged> = merged.into_values().collect();
-        listeners.sort_by_key(|listener| specificity(&listener.hostname));
-        Port { is_tls, listeners }
+        entries.sort_by_cached_key(|(_, entry)| {
+            let Match { method, headers, query, .. } = &entry.matcher;
+            (Reverse((!method.is_empty(), headers.len(), query.len())), entry.route.clone())
+        });
+        for (key, entry) in entries {
+            let tables = &mut port.listeners.entry(key.into()).or_default().tables;
+            tables.entry(entry.hostname.trim_start_matches('*').into()).or_default().add(entry);
+        }
+        port
     }
 
-    /// Only the most specific listener that an allowed namespace uses for the host is considered.
-    pub(crate) fn find(&self, request: &Incoming, allowed: Allowed) -> Option<&Arc<Entry>> {
-        let serves = |listener: &&Merged| {
-            covers(&listener.hostname, request.host)
-                && listener.namespaces.iter().any(|namespace| allowed.has(namespace))
-        };
-        let (listener, path) = (self.listeners.iter().find(serves)?, normalized(request.path));
-        listener.entries.iter().find(|entry| entry.matches(request, &path) && allowed.has(&entry.route.1.0))
+    /// The most specific listener that an allowed namespace uses for the host.
+    pub(crate) fn listener(&self, host: &str, allowed: Allowed) -> Option<&Merged> {
+        let mut covering = holders::keys(host).chain([""]).filter_map(|key| self.listeners.get(key));
+        covering.find(|listener| listener.namespaces.iter().any(|namespace| allowed.has(namespace)))
     }
 }
 

@@ -7,7 +7,7 @@ use compact_str::CompactString;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-#[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 struct Holding {
     namespaces: BTreeSet<CompactString>,
     /// A Gateway's wildcard covers any number of labels, and an Ingress's covers one.
@@ -15,7 +15,7 @@ struct Holding {
 }
 
 /// By host name. A wildcard has the key `.SUFFIX`.
-#[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Holders(BTreeMap<String, Holding>);
 
 /// The namespaces whose routes can receive the requests for one host. `None`: all.
@@ -23,6 +23,8 @@ pub(crate) struct Holders(BTreeMap<String, Holding>);
 pub(crate) struct Allowed<'a>(Option<&'a BTreeSet<CompactString>>);
 
 impl Allowed<'_> {
+    pub(crate) const ALL: Allowed<'static> = Allowed(None);
+
     pub(crate) fn has(self, namespace: &str) -> bool {
         self.0.is_none_or(|namespaces| namespaces.contains(namespace))
     }
@@ -42,10 +44,11 @@ impl Holders {
         }
     }
 
-    pub(crate) fn of(&self, host: &str) -> Allowed<'_> {
+    /// `part` returns the holders among which a key is.
+    pub(crate) fn of<'a>(host: &str, part: impl Fn(&str) -> Option<&'a Holders>) -> Allowed<'a> {
         let holding = keys(host)
             .enumerate()
-            .find_map(|(depth, key)| self.0.get(key).filter(|holding| depth <= 1 || holding.is_deep));
+            .find_map(|(depth, key)| part(key)?.0.get(key).filter(|holding| depth <= 1 || holding.is_deep));
         Allowed(holding.map(|holding| &holding.namespaces))
     }
 }
@@ -60,8 +63,11 @@ mod tests {
         holders.add("www.a.test", "exact", false);
         holders.add("*.a.test", "shallow", false);
         holders.add("*.test", "deep", true);
-        let allowed =
-            |host| Vec::from_iter(["exact", "shallow", "deep"].into_iter().filter(|one| holders.of(host).has(one)));
+        let allowed = |host| {
+            Vec::from_iter(
+                ["exact", "shallow", "deep"].into_iter().filter(|one| Holders::of(host, |_| Some(&holders)).has(one)),
+            )
+        };
         assert_eq!(
             [allowed("www.a.test"), allowed("x.a.test"), allowed("x.y.a.test")],
             [["exact"], ["shallow"], ["deep"]]

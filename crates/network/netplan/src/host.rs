@@ -122,14 +122,14 @@ impl Host {
     }
 
     /// The CNI configuration of this node's pods. `ipam` is the directory of the allocated addresses.
-    pub fn cni(&self, ipam: &str) -> String {
+    pub fn cni(&self, plugin: &str, ipam: &str) -> String {
         let ranges: Vec<_> = self.pod_cidrs.iter().map(|cidr| json!([{"subnet": cidr.to_string()}])).collect();
         let defaults: BTreeSet<&str> =
             self.pod_cidrs.iter().map(|cidr| if cidr.addr().is_ipv4() { "0.0.0.0/0" } else { "::/0" }).collect();
         let routes: Vec<_> = defaults.into_iter().map(|dst| json!({"dst": dst})).collect();
         let bridge = json!({
             // Our own rules masquerade only what leaves the cluster.
-            "type": "bridge", "bridge": BRIDGE, "isGateway": true, "ipMasq": false, "hairpinMode": true, "mtu": self.mtu,
+            "type": plugin, "bridge": BRIDGE, "isGateway": true, "ipMasq": false, "hairpinMode": true, "mtu": self.mtu,
             // After a restore the node may get another range while the bridge still has the old address.
             "forceAddress": true,
             "ipam": {"type": "host-local", "dataDir": ipam, "ranges": ranges, "routes": routes},

@@ -6,18 +6,23 @@
 mod cluster;
 mod derived;
 pub mod dns;
+pub mod entry;
 pub mod environment;
 pub mod gateway;
 mod holders;
 pub mod host;
+mod ingress;
 pub mod model;
 pub mod nft;
+pub mod peers;
 mod planner;
 pub mod project;
 pub mod routes;
 mod rules;
+pub mod shards;
 #[cfg(test)]
 mod tests;
+mod upstream;
 
 pub use cluster::{Cluster, Dirty};
 pub use derived::{Change, Changes};

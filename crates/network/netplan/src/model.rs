@@ -10,6 +10,10 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::net::IpAddr;
 
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
+
 /// (namespace, name).
 pub type Name = (CompactString, CompactString);
 
@@ -42,6 +46,8 @@ pub struct Settings {
     pub always_vxlan: bool,
     #[serde(skip_serializing_if = "objects::network::StubDomains::is_empty")]
     pub stub_domains: objects::network::StubDomains,
+    #[serde(skip_serializing_if = "is_default")]
+    pub edge: objects::edge::settings::Settings,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -103,6 +109,9 @@ pub struct External {
     pub source_ranges: Vec<IpNet>,
     pub local: bool,
     pub health_port: Option<u16>,
+    /// The Service is the address of a Gateway. Its traffic goes to the local proxy, which listens on the node ports.
+    #[serde(skip_serializing_if = "is_default")]
+    pub is_gateway: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -117,6 +126,15 @@ pub struct Endpoint {
     pub node: CompactString,
     #[serde(default, skip_serializing_if = "str::is_empty")]
     pub zone: CompactString,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub canary: Option<Box<Canary>>,
+}
+
+/// The new pods of a canary rollout, and their share of the proxy's requests.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Canary {
+    pub replica_set: CompactString,
+    pub percent: u8,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -132,6 +150,9 @@ pub struct Slice {
 #[serde(default)]
 pub struct Backend {
     pub service: CompactString,
+    /// Replaces an empty `service`. Workers of feature level 2 ignore it, as they ignore restrictions.
+    #[serde(skip_serializing_if = "is_default")]
+    pub newer_service: CompactString,
     pub port_name: CompactString,
     pub port: u16,
 }
@@ -142,6 +163,9 @@ pub struct IngressPath {
     pub host: String,
     pub path: String,
     pub exact: bool,
+    /// The path type is `ImplementationSpecific`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub is_unspecified: bool,
     pub backend: Backend,
 }
 
@@ -169,12 +193,18 @@ pub struct Ingress {
     pub bare_hosts: Vec<String>,
     pub paths: Vec<IngressPath>,
     pub tls: Vec<IngressTls>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub options: Option<Box<objects::edge::options::Options>>,
+    /// A canary has these instead of `paths`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub canary_paths: Vec<IngressPath>,
 }
 
 impl Ingress {
     /// Removes the routes and certificates of the other hosts.
     pub fn retain_hosts(&mut self, is_kept: impl Fn(&str) -> bool) {
         self.paths.retain(|path| is_kept(&path.host));
+        self.canary_paths.retain(|path| is_kept(&path.host));
         self.bare_hosts.retain(|host| is_kept(host));
         // An entry without hosts is for all of them.
         self.tls.retain(|tls| tls.hosts.is_empty() || tls.hosts.iter().any(|host| is_kept(host)));

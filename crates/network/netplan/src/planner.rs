@@ -145,7 +145,12 @@ impl Planner {
             );
             services.extend(cluster.services.keys().cloned());
         }
-        let reroute = everything || dirty.ingresses || services.iter().any(|name| self.routes.uses(name));
+        let stale = if everything || dirty.ingresses {
+            Some(crate::shards::all())
+        } else {
+            let both = [self.routes.stale_shards(&services, dirty.policies), dirty.shards];
+            both.into_iter().flatten().reduce(|one, other| &one | &other)
+        };
         for name in services {
             self.contribute(Owner::Service(Arc::new(name.clone())), |out| {
                 let Some(service) = cluster.services.get(&name) else { return };
@@ -161,10 +166,13 @@ impl Planner {
                 }
             });
         }
-        let routes = reroute.then(|| Routes::of(cluster)).filter(|routes| *routes != *self.routes).map(Arc::new);
+        let routes = stale
+            .map(|stale| self.routes.updated(cluster, &stale))
+            .filter(|routes| *routes != *self.routes)
+            .map(Arc::new);
         if let Some(routes) = &routes {
             self.routes = routes.clone();
-            self.problems.extend(routes.problems.iter().cloned());
+            self.problems.extend(routes.problems().cloned());
         }
         Diff {
             rules: self.rules.take_changes(),

@@ -7,6 +7,8 @@ use objects::{Record, Value, ValueExt, network};
 use serde::Deserialize;
 use std::str::FromStr;
 
+/// On the Service that the gateway controller creates for a Gateway with its own address.
+pub const GATEWAY_ANNOTATION: &str = "balsa.dev/gateway";
 const ZONE: &str = "topology.kubernetes.io/zone";
 
 fn parsed<'a, T: FromStr>(texts: impl IntoIterator<Item = &'a Value>) -> Vec<T> {
@@ -28,6 +30,7 @@ pub fn settings(settings: &network::Settings, has_services: bool) -> model::Sett
         dns: settings.dns_address().filter(|_| has_services),
         always_vxlan: settings.always_vxlan,
         stub_domains: settings.stub_domains.clone(),
+        edge: Default::default(),
     }
 }
 
@@ -55,6 +58,7 @@ pub fn service(object: &Value) -> model::Service {
         ),
         local: spec.text("externalTrafficPolicy") == "Local",
         health_port: number(spec.at("healthCheckNodePort")),
+        is_gateway: object.annotation(GATEWAY_ANNOTATION).is_some(),
     };
     model::Service {
         cluster_ips: service::cluster_ips(object),
@@ -70,6 +74,11 @@ pub fn service(object: &Value) -> model::Service {
 
 /// `None` for a slice that belongs to no Service.
 pub fn slice(slice: &Value) -> Option<model::Slice> {
+    slice_with_canaries(slice, |_| None)
+}
+
+/// `canary_of` receives the name of a pod.
+pub fn slice_with_canaries(slice: &Value, canary_of: impl Fn(&str) -> Option<model::Canary>) -> Option<model::Slice> {
     let endpoint = |endpoint: &Value| {
         let condition = |name: &str| endpoint.at("conditions").at(name).as_bool();
         let ready = condition("ready").unwrap_or(true);
@@ -81,6 +90,7 @@ pub fn slice(slice: &Value) -> Option<model::Slice> {
             hostname: endpoint.text("hostname").into(),
             node: endpoint.text("nodeName").into(),
             zone: endpoint.text("zone").into(),
+            canary: canary_of(endpoint.text("targetRef.name")).map(Box::new),
         })
     };
     let mut ports: Vec<Port> = typed(slice.items("ports"));
@@ -93,10 +103,12 @@ pub fn slice(slice: &Value) -> Option<model::Slice> {
     })
 }
 
-pub fn ingress(record: &Record, object: &Value) -> model::Ingress {
-    let is_closed = objects::kinds::ingress_annotations::is_closed(object);
+pub fn ingress(record: &Record, object: &Value, objects: &dyn objects::strategy::Objects) -> model::Ingress {
+    let objects::edge::nginx::Reading { options, is_closed, .. } = objects::edge::nginx::read(object, objects);
+    let is_restricted = is_closed || options.as_ref().is_some_and(|options| options.restricts());
     let backend = |backend: &Value| Backend {
-        service: if is_closed { "" } else { backend.text("service.name") }.into(),
+        service: if is_restricted { "" } else { backend.text("service.name") }.into(),
+        newer_service: if is_restricted && !is_closed { backend.text("service.name") } else { "" }.into(),
         port_name: backend.text("service.port.name").into(),
         port: number(backend.at("service.port.number")).unwrap_or(0),
     };
@@ -109,12 +121,36 @@ pub fn ingress(record: &Record, object: &Value) -> model::Ingress {
             host: rule.text("host").into(),
             path: path.text("path").into(),
             exact: path.text("pathType") == "Exact",
+            is_unspecified: path.text("pathType") == "ImplementationSpecific",
             backend: backend(path.at("backend")),
         }));
     }
+    let created = record.header.created.unwrap_or_default().0;
+    let timeout_seconds = match options.as_ref().and_then(|options| options.timeout_seconds) {
+        Some(seconds) if object.annotation(ingress::TIMEOUT_ANNOTATION).is_none() => seconds,
+        _ => ingress::timeout_seconds(object),
+    };
+    let mut options = options.map(Box::new);
+    if let Some(options) = options.as_mut().filter(|_| is_closed) {
+        // Only these still decide which requests the Ingress receives.
+        let (uses_regex, canary) = (options.uses_regex, options.canary.take());
+        **options = objects::edge::options::Options { uses_regex, canary, ..Default::default() };
+    }
+    if options.as_ref().is_some_and(|options| options.canary.is_some()) {
+        return model::Ingress {
+            created,
+            timeout_seconds,
+            is_closed,
+            options,
+            canary_paths: paths,
+            ..Default::default()
+        };
+    }
     model::Ingress {
-        created: record.header.created.unwrap_or_default().0,
-        timeout_seconds: ingress::timeout_seconds(object),
+        created,
+        timeout_seconds,
+        options,
+        canary_paths: Vec::new(),
         waits: !is_closed && object.annotation(ingress::WAIT_ANNOTATION) == Some("true"),
         is_closed,
         default_backend: object.get("spec").and_then(|spec| spec.get("defaultBackend")).map(backend),

@@ -2,92 +2,46 @@
 //!
 //! Rules: kubernetes.io/docs/concepts/services-networking/ingress. Where Ingresses conflict, the oldest wins.
 
+pub use crate::upstream::{Origin, Scheme, Upstream};
+
 use crate::Cluster;
-use crate::gateway::{self, Listener, Rule};
-use crate::holders::{self, Holders};
-use crate::model::{Backend, Certificate, Ingress, Name, Protocol};
-use crate::rules::service::usable;
+use crate::entry::{Entry, Incoming};
+use crate::gateway::{self, Listener, Merged, Rule, WeightedBackend};
+use crate::holders::{self, Allowed, Holders};
+use crate::model::{Backend, Certificate, Name, Protocol};
+use crate::shards::{self, Host, Shard, ShardId};
+use crate::upstream::Resolver;
+use ipnet::IpNet;
+use objects::edge::acme::{CHALLENGE_PATH, Challenge};
+use objects::edge::options::ClientAuth;
+use objects::edge::settings::Settings;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
 use std::sync::Arc;
 use stdx::contain::{self, Unit};
 
-/// How the proxy talks to a backend, by the Service port's `appProtocol`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub enum Scheme {
-    #[default]
-    Http,
-    /// HTTP/2 without TLS.
-    H2c,
-    /// HTTP/1.1 over TLS. The backend's certificate is not verified.
-    Https,
-}
-
-#[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Upstream {
-    /// Empty if the Service, its port or its endpoints do not exist.
-    pub targets: Vec<SocketAddr>,
-    pub scheme: Scheme,
-    /// The Service has `sessionAffinity: ClientIP`.
-    pub sticky: bool,
-    pub timeout_seconds: u32,
-    /// The time from sending a request until its response starts.
-    pub deadline_ms: Option<u64>,
-    /// A request waits for an endpoint if there is none.
-    pub waits: bool,
-    /// The Ingress asks for a restriction that the proxy does not apply.
-    pub is_closed: bool,
-    pub origin: Arc<Origin>,
-}
-
-/// The names under which requests are counted.
-#[derive(Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Origin {
-    pub namespace: String,
-    pub ingress: String,
-    pub service: String,
-}
-
-#[derive(Debug, PartialEq, Serialize, Deserialize)]
-struct Route {
-    /// A prefix has no trailing slash.
-    path: String,
-    exact: bool,
-    upstream: Arc<Upstream>,
-}
-
-#[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
-struct Host {
-    /// In order of precedence.
-    routes: Vec<Route>,
-    /// The default backends of the Ingresses that have rules for this host: the oldest of each namespace.
-    fallbacks: Vec<Arc<Upstream>>,
-}
-
 /// A namespace's certificate for a host.
-#[derive(Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Offer {
     pub namespace: String,
     pub certificate: Arc<Certificate>,
 }
 
-#[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Routes {
-    /// By host name. A wildcard has the key `.SUFFIX`, and rules without a host have the empty key.
-    hosts: BTreeMap<String, Host>,
-    /// With the same keys, oldest first.
-    pub certificates: BTreeMap<String, Vec<Offer>>,
-    holders: Holders,
-    services: BTreeSet<Name>,
+    shards: BTreeMap<ShardId, Arc<Shard>>,
+    /// The certificates, dependencies and problems of the Gateways.
+    of_gateways: Shard,
     pub has_ingresses: bool,
-    /// By the port that their listeners name.
-    pub gateways: BTreeMap<u16, gateway::Port>,
-    pub origins: BTreeSet<Arc<Origin>>,
-    /// Why Ingresses or Gateways are left out.
-    pub(crate) problems: Vec<String>,
+    /// By the port that their listeners name, or by the node port for a Gateway with its own address.
+    pub gateways: BTreeMap<u16, Arc<gateway::Port>>,
+    pub udp_gateways: BTreeMap<u16, Arc<gateway::Port>>,
+    pub settings: Settings,
+    /// The ACME challenges in progress, by token.
+    challenges: BTreeMap<String, Challenge>,
+    /// The pod and Service ranges, which a name outside the cluster must not lead to.
+    pub networks: Vec<IpNet>,
 }
 
 /// The keys under which a host name is looked up, most specific first. A wildcard covers one label.
@@ -95,36 +49,17 @@ pub fn host_keys(host: &str) -> [&str; 3] {
     [host, host.find('.').map_or("", |at| &host[at..]), ""]
 }
 
-fn upstream(cluster: &Cluster, name: &Name, backend: &Backend, missing: Upstream) -> Upstream {
-    let Some(service) = cluster.services.get(name) else { return missing };
-    let mut ports = service.ports.iter().filter(|port| port.protocol == Protocol::Tcp);
-    let found =
-        ports.find(|port| if backend.port == 0 { port.name == backend.port_name } else { port.port == backend.port });
-    let Some(port) = found else { return missing };
-    // A pod of a dual-stack Service is listed once in each family.
-    let is_primary =
-        |address: std::net::IpAddr| service.cluster_ips.first().is_none_or(|ip| ip.is_ipv4() == address.is_ipv4());
-    let endpoints: Vec<_> =
-        cluster.endpoints(name, port).filter(|(endpoint, _)| is_primary(endpoint.address)).collect();
-    let scheme = match port.app_protocol.as_deref().map(str::to_lowercase).as_deref() {
-        Some("kubernetes.io/h2c" | "h2c" | "http2" | "grpc") => Scheme::H2c,
-        Some("https" | "kubernetes.io/wss") => Scheme::Https,
-        _ => Scheme::Http,
-    };
-    Upstream {
-        targets: usable(endpoints.iter().copied()),
-        scheme,
-        sticky: service.affinity_seconds.is_some(),
-        ..missing
-    }
-}
-
 /// Decodes a path and resolves its dot segments, as a backend would. Matching the raw path would let
 /// `/public/../admin` pass as `/public`.
-pub(crate) fn normalized(path: &str) -> Cow<'_, str> {
+pub fn normalized(path: &str) -> Cow<'_, str> {
     if !path.contains('%') && !path.contains("/.") && !path.contains("//") {
         return path.into();
     }
+    String::from_utf8_lossy(&normalized_bytes(path)).into_owned().into()
+}
+
+/// The same without loss, for a path that is passed on. It need not be UTF-8.
+pub fn normalized_bytes(path: &str) -> Vec<u8> {
     let (mut decoded, mut rest) = (Vec::with_capacity(path.len()), path.as_bytes());
     while let [first, after @ ..] = rest {
         let hex = after.get(..2).filter(|digits| *first == b'%' && digits.iter().all(u8::is_ascii_hexdigit));
@@ -132,153 +67,142 @@ pub(crate) fn normalized(path: &str) -> Cow<'_, str> {
         decoded.push(byte.unwrap_or(*first));
         rest = if byte.is_some() { &after[2..] } else { after };
     }
-    let decoded = String::from_utf8_lossy(&decoded);
     let mut segments = Vec::new();
-    for segment in decoded.split('/') {
+    for segment in decoded.split(|byte| *byte == b'/') {
         match segment {
-            "" | "." => {}
-            ".." => drop(segments.pop()),
+            b"" | b"." => {}
+            b".." => drop(segments.pop()),
             _ => segments.push(segment),
         }
     }
-    let slash = if decoded.ends_with('/') && !segments.is_empty() { "/" } else { "" };
-    format!("/{}{slash}", segments.join("/")).into()
-}
-
-/// The key of a host or a wildcard in `Routes::hosts`.
-fn key_of(host: &str) -> String {
-    host.trim_start_matches('*').into()
+    let slash: &[u8] = if decoded.ends_with(b"/") && !segments.is_empty() { b"/" } else { b"" };
+    [b"/", &segments.join(&b'/')[..], slash].concat()
 }
 
 impl Routes {
     pub fn of(cluster: &Cluster) -> Routes {
-        let mut routes = Routes { has_ingresses: !cluster.ingresses.is_empty(), ..Routes::default() };
-        let mut ingresses = Vec::from_iter(&cluster.ingresses);
-        ingresses.sort_by_key(|(name, ingress)| (ingress.created, *name));
-        for (name, ingress) in ingresses {
-            if let Err(panic) = contain::run(Unit::Network, || routes.add_ingress(cluster, name, ingress)) {
-                routes.problems.push(format!("Ingress {}/{} is not served: {panic}", name.0, name.1));
+        Routes::default().updated(cluster, &shards::all())
+    }
+
+    /// The routes after a change that concerns only the `stale` shards and the Gateways.
+    pub(crate) fn updated(&self, cluster: &Cluster, stale: &BTreeSet<ShardId>) -> Routes {
+        let mut routes = Routes {
+            shards: self.shards.clone(),
+            has_ingresses: !cluster.ingresses.is_empty(),
+            settings: cluster.settings.edge.clone(),
+            challenges: cluster.challenges.values().flatten().map(|one| (one.token.clone(), one.clone())).collect(),
+            networks: [&cluster.settings.pod_cidrs[..], &cluster.settings.service_cidrs[..]].concat(),
+            ..Routes::default()
+        };
+        for (id, shard) in shards::compile(cluster, stale) {
+            if self.shards.get(&id).is_none_or(|known| **known != shard) {
+                routes.shards.insert(id, Arc::new(shard));
             }
         }
-        for host in routes.hosts.values_mut() {
-            host.routes.sort_by_key(|route| (Reverse(route.exact), Reverse(route.path.len())));
-        }
-        routes.add_gateways(cluster);
+        let mut resolver = Resolver::new(cluster);
+        routes.add_gateways(&mut resolver);
+        routes.of_gateways.used = resolver.used;
         routes
     }
 
-    fn add_ingress(&mut self, cluster: &Cluster, (namespace, ingress_name): &Name, ingress: &Ingress) {
-        let mut upstreams = BTreeMap::new();
-        let mut resolve = |backend: &Backend| {
-            let name = (namespace.clone(), backend.service.clone());
-            let origin = Origin {
-                namespace: namespace.to_string(),
-                ingress: ingress_name.to_string(),
-                service: backend.service.to_string(),
-            };
-            let missing = Upstream {
-                timeout_seconds: ingress.timeout_seconds,
-                waits: ingress.waits,
-                is_closed: ingress.is_closed,
-                origin: origin.into(),
-                ..Upstream::default()
-            };
-            let known = upstreams
-                .entry(backend.clone())
-                .or_insert_with(|| Arc::new(upstream(cluster, &name, backend, missing)))
-                .clone();
-            self.services.insert(name);
-            self.origins.insert(known.origin.clone());
-            known
-        };
-        let fallback = ingress.default_backend.as_ref().map(&mut resolve);
-        for entry in &ingress.paths {
-            let path = normalized(&entry.path);
-            let path = if entry.exact { &path } else { path.trim_end_matches('/') };
-            let route = Route { path: path.into(), exact: entry.exact, upstream: resolve(&entry.backend) };
-            self.hosts.entry(key_of(&entry.host)).or_default().routes.push(route);
-        }
-        let routed: BTreeSet<&str> = ingress
-            .paths
-            .iter()
-            .map(|entry| &entry.host)
-            .chain(&ingress.bare_hosts)
-            .map(String::as_str)
-            .chain([""])
-            .collect();
-        for name in &routed {
-            self.holders.add(name, namespace, false);
-            let fallbacks = &mut self.hosts.entry(key_of(name)).or_default().fallbacks;
-            if !fallbacks.iter().any(|older| older.origin.namespace == *namespace) {
-                fallbacks.extend(fallback.clone());
-            }
-        }
-        let mut covers_all = false;
-        for tls in &ingress.tls {
-            let Some(certificate) = cluster.certificates.get(&(namespace.clone(), tls.secret_name.clone())) else {
-                continue;
-            };
-            let certificate = Arc::new(certificate.clone());
-            if tls.hosts.is_empty() && !std::mem::replace(&mut covers_all, true) {
-                routed.iter().for_each(|host| self.add_certificate(key_of(host), namespace, &certificate));
-            }
-            tls.hosts.iter().for_each(|host| self.add_certificate(key_of(host), namespace, &certificate));
-        }
+    /// These routes without the shards that the holder of `known` has.
+    pub fn without_known(&self, known: &Routes) -> Routes {
+        let is_known =
+            |id: &ShardId, shard: &Arc<Shard>| known.shards.get(id).is_some_and(|own| Arc::ptr_eq(own, shard));
+        let mut changed = self.clone();
+        changed.shards.retain(|id, shard| !is_known(id, shard));
+        changed
     }
 
-    fn add_certificate(&mut self, key: String, namespace: &str, certificate: &Arc<Certificate>) {
-        let offers = self.certificates.entry(key).or_default();
-        if !offers.iter().any(|older| older.namespace == namespace) {
-            offers.push(Offer { namespace: namespace.into(), certificate: certificate.clone() });
+    /// The reverse of `without_known`.
+    pub fn with_known(mut self, known: &Routes) -> Routes {
+        for (id, shard) in &known.shards {
+            self.shards.entry(*id).or_insert_with(|| shard.clone());
         }
+        self
     }
 
-    fn add_gateways(&mut self, cluster: &Cluster) {
-        let (mut gateways, mut ports) =
-            (Vec::from_iter(&cluster.gateways), BTreeMap::<u16, Vec<(&str, &Listener)>>::new());
+    fn shard(&self, key: &str) -> Option<&Shard> {
+        self.shards.get(&shards::id_of(key)).map(Arc::as_ref)
+    }
+
+    fn parts(&self) -> impl Iterator<Item = &Shard> {
+        self.shards.values().map(Arc::as_ref).chain([&self.of_gateways])
+    }
+
+    /// The certificates of each host key, oldest first.
+    pub fn certificates(&self) -> impl Iterator<Item = (&String, &Vec<Offer>)> {
+        self.parts().flat_map(|part| &part.certificates)
+    }
+
+    pub fn has_origin(&self, origin: &Origin) -> bool {
+        self.parts().any(|part| part.used.origins.contains(origin))
+    }
+
+    /// Why Ingresses or Gateways are left out.
+    pub(crate) fn problems(&self) -> impl Iterator<Item = &String> {
+        self.parts().flat_map(|part| &part.problems)
+    }
+
+    /// The shards that a change concerns. `None` if it concerns neither a shard nor a Gateway.
+    pub(crate) fn stale_shards(&self, services: &BTreeSet<Name>, policies: bool) -> Option<BTreeSet<ShardId>> {
+        let is_stale = |part: &Shard| (policies && part.used.policies) || !part.used.services.is_disjoint(services);
+        let stale = BTreeSet::from_iter(self.shards.iter().filter(|(_, shard)| is_stale(shard)).map(|(id, _)| *id));
+        if stale.is_empty() && !is_stale(&self.of_gateways) { None } else { Some(stale) }
+    }
+
+    fn holders_of(&self, host: &str) -> Allowed<'_> {
+        Holders::of(host, |key| Some(&self.shard(key)?.holders))
+    }
+
+    fn add_gateways(&mut self, resolver: &mut Resolver) {
+        let cluster = resolver.cluster;
+        let mut gateways = Vec::from_iter(&cluster.gateways);
         gateways.sort_by_key(|(_, gateway)| gateway.created);
+        // By (has its own address, protocol, port). A node port goes last, so it replaces a listener that names it.
+        let mut ports = BTreeMap::<(bool, Protocol, u16), Vec<(&str, &Listener)>>::new();
         for ((namespace, _), gateway) in gateways {
-            for listener in &gateway.listeners {
-                ports.entry(listener.port).or_default().push((namespace, listener));
-                self.holders.add(&listener.hostname, namespace, true);
-                for rule in &listener.rules {
-                    let (_, (route_namespace, _)) = &rule.route;
-                    rule.hostnames.iter().for_each(|host| self.holders.add(host, route_namespace, true));
-                }
+            for listener in gateway.listeners.iter().chain(&gateway.newer_listeners) {
+                let protocol = if listener.protocol == gateway::Protocol::Udp { Protocol::Udp } else { Protocol::Tcp };
+                let number = listener.own_port.unwrap_or(listener.port);
+                ports.entry((listener.own_port.is_some(), protocol, number)).or_default().push((namespace, listener));
                 if let Some(certificate) = &listener.certificate {
-                    let key = gateway::certificate_key(listener.port, &listener.hostname);
-                    self.add_certificate(key, namespace, &Arc::new(certificate.clone()));
+                    let key = gateway::certificate_key(number, &listener.hostname);
+                    self.of_gateways.add_certificate(key, namespace, &Arc::new(certificate.clone()));
                 }
             }
         }
-        let resolve = &mut |rule: &Rule, (name, port): &(Name, u16)| {
-            let origin = Arc::new(Origin {
-                namespace: name.0.to_string(),
-                ingress: format!("httproute/{}", rule.route.1.1),
-                service: name.1.to_string(),
-            });
-            self.services.insert(name.clone());
-            self.origins.insert(origin.clone());
-            let missing = Upstream {
-                timeout_seconds: rule.timeout_seconds,
-                deadline_ms: rule.deadline_ms,
-                origin,
-                ..Upstream::default()
-            };
-            let backend = Backend { port: *port, ..Backend::default() };
-            cluster.services.contains_key(name).then(|| Arc::new(upstream(cluster, name, &backend, missing)))
-        };
-        for (number, listeners) in ports {
-            match contain::run(Unit::Network, || gateway::Port::of(&listeners, &mut *resolve)) {
-                Ok(port) => drop(self.gateways.insert(number, port)),
-                Err(panic) => self.problems.push(format!("the Gateways on port {number} are not served: {panic}")),
+        for ((_, protocol, number), listeners) in ports {
+            let resolve =
+                &mut |rule: &Rule, backend: &WeightedBackend| gateway_upstream(rule, backend, protocol, resolver);
+            let served = if protocol == Protocol::Udp { &mut self.udp_gateways } else { &mut self.gateways };
+            match contain::run(Unit::Network, || gateway::Port::of(&listeners, resolve)) {
+                Ok(port) => drop(served.insert(number, Arc::new(port))),
+                Err(panic) => {
+                    self.of_gateways.problems.push(format!("the Gateways on port {number} are not served: {panic}"))
+                }
             }
         }
     }
 
-    /// The rule of an HTTPRoute for a request to a port.
-    pub fn find_rule(&self, port: u16, request: &gateway::Incoming) -> Option<&Arc<gateway::Entry>> {
-        self.gateways.get(&port)?.find(request, self.holders.of(request.host))
+    /// Hosts have holders only on the addresses that all namespaces share.
+    fn allowed_at(&self, port: u16, host: &str) -> Allowed<'_> {
+        let is_own = self.gateways.get(&port).is_some_and(|port| port.public_port.is_some());
+        if is_own { Allowed::ALL } else { self.holders_of(host) }
+    }
+
+    /// The Gateway listener for a host or server name.
+    pub fn listener(&self, port: u16, host: &str) -> Option<&Merged> {
+        self.gateways.get(&port)?.listener(host, self.allowed_at(port, host))
+    }
+
+    /// The rule of a Gateway API route for a request or a connection to a port.
+    pub fn find_rule(&self, port: u16, request: &Incoming) -> Option<&Arc<Entry>> {
+        self.listener(port, request.host)?.find(request, self.allowed_at(port, request.host))
+    }
+
+    pub fn find_udp_rule(&self, port: u16) -> Option<&Arc<Entry>> {
+        self.udp_gateways.get(&port)?.listener("", Allowed::ALL)?.find(&Incoming::get("", "/"), Allowed::ALL)
     }
 
     /// The certificate for a server name, as its key in `certificates` and its namespace. The most specific one of a
@@ -290,43 +214,99 @@ impl Routes {
         with_ingresses: bool,
         is_usable: impl Fn(&str, &str) -> bool,
     ) -> Option<(&str, &str)> {
+        let of_ingresses = |key: &str| self.shard(key)?.certificates.get_key_value(key);
         let mut candidates = Vec::new();
         for (depth, key) in holders::keys(host).enumerate() {
-            candidates.extend(self.certificates.get_key_value(&gateway::certificate_key(port, key)));
+            candidates.extend(self.of_gateways.certificates.get_key_value(&gateway::certificate_key(port, key)));
             if with_ingresses && depth <= 1 {
-                candidates.extend(self.certificates.get_key_value(key));
+                candidates.extend(of_ingresses(key));
             }
         }
         if with_ingresses {
-            candidates.extend(self.certificates.get_key_value(""));
+            candidates.extend(of_ingresses(""));
         }
-        candidates.extend(self.certificates.get_key_value(&gateway::certificate_key(port, "")));
+        candidates.extend(self.of_gateways.certificates.get_key_value(&gateway::certificate_key(port, "")));
         let offers = || {
             candidates
                 .iter()
                 .flat_map(|&(key, offers)| offers.iter().map(move |offer| (key.as_str(), offer.namespace.as_str())))
                 .filter(|(key, namespace)| is_usable(key, namespace))
         };
-        let allowed = self.holders.of(host);
+        let allowed = self.allowed_at(port, host);
         offers().find(|(_, namespace)| allowed.has(namespace)).or_else(|| offers().next())
     }
 
-    pub(crate) fn uses(&self, service: &Name) -> bool {
-        self.services.contains(service)
+    /// The response to a CA's HTTP-01 request. It goes before all routes, so that no redirect or restriction applies.
+    pub fn challenge(&self, port: u16, host: &str, path: &str) -> Option<&str> {
+        let challenge = self.challenges.get(path.strip_prefix(CHALLENGE_PATH)?)?;
+        if challenge.port == port && challenge.host == host { Some(&challenge.response) } else { None }
     }
 
-    /// The upstream for a lower-case host without a port, and a request path.
-    pub fn find(&self, host: &str, path: &str) -> Option<&Arc<Upstream>> {
-        let path = normalized(path);
-        let matches = |route: &&Route| match path.strip_prefix(route.path.as_str()) {
-            Some(rest) => rest.is_empty() || !route.exact && rest.starts_with('/'),
-            None => false,
-        };
-        let allowed = self.holders.of(host);
-        let is_allowed = |upstream: &&Arc<Upstream>| allowed.has(&upstream.origin.namespace);
-        let hosts = || host_keys(host).into_iter().filter_map(|key| self.hosts.get(key));
-        let routed =
-            hosts().flat_map(|host| &host.routes).filter(matches).map(|route| &route.upstream).find(is_allowed);
-        routed.or_else(|| hosts().flat_map(|host| &host.fallbacks).find(is_allowed))
+    /// The keys of the TCP ports that the proxy must listen on.
+    pub fn ports(&self) -> BTreeSet<u16> {
+        let mut ports: BTreeSet<u16> = self.gateways.keys().copied().collect();
+        if self.has_ingresses {
+            ports.extend([80, 443]);
+        }
+        if self.challenges.values().any(|challenge| challenge.port == 80) {
+            ports.insert(80);
+        }
+        ports
     }
+
+    fn hosts<'a>(&'a self, name: &str) -> impl Iterator<Item = &'a Host> + use<'a> {
+        host_keys(name).map(|key| self.shard(key)?.hosts.get(key)).into_iter().flatten()
+    }
+
+    /// The entry of an Ingress for a request. Its host is in lower case, and has no port.
+    pub fn find_ingress(&self, request: &Incoming) -> Option<&Arc<Entry>> {
+        let (path, allowed) = (normalized(request.path), self.holders_of(request.host));
+        let routed = self.hosts(request.host).find_map(|host| host.table.find(request, &path, allowed));
+        let fallback =
+            || self.hosts(request.host).flat_map(|host| &host.fallbacks).find(|one| allowed.has(&one.route.1.0));
+        routed.or_else(fallback)
+    }
+
+    /// The upstream of the Ingress for a host and a path.
+    pub fn find(&self, host: &str, path: &str) -> Option<&Arc<Upstream>> {
+        self.find_ingress(&Incoming::get(host, path))?.backend(0)
+    }
+
+    /// The Ingress that receives the TLS connections for a server name unopened.
+    pub fn passthrough(&self, name: &str) -> Option<&Arc<Entry>> {
+        let allowed = self.holders_of(name);
+        self.hosts(name).next()?.passthrough.iter().find(|entry| allowed.has(&entry.route.1.0))
+    }
+
+    /// The check of client certificates that an Ingress asks for under a server name.
+    pub fn client_auth(&self, name: &str) -> Option<&Arc<ClientAuth>> {
+        let allowed = self.holders_of(name);
+        self.hosts(name).next()?.client_auth.iter().find(|(namespace, _)| allowed.has(namespace)).map(|(_, auth)| auth)
+    }
+}
+
+fn gateway_upstream(
+    rule: &Rule,
+    backend: &WeightedBackend,
+    protocol: Protocol,
+    resolver: &mut Resolver,
+) -> Option<Arc<Upstream>> {
+    let (name, port) = backend.service.as_ref()?;
+    let ingress = format!("{}/{}", if rule.is_grpc { "grpcroute" } else { "httproute" }, rule.route.1.1);
+    let base = Upstream {
+        timeout_seconds: rule.timeout_seconds,
+        deadline_ms: rule.deadline_ms,
+        tls: backend.tls.clone().unwrap_or_default(),
+        origin: Arc::new(Origin {
+            namespace: name.0.to_string(),
+            ingress,
+            service: name.1.to_string(),
+            ..Origin::default()
+        }),
+        ..Upstream::default()
+    };
+    let mut upstream = resolver.service(name, &Backend { port: *port, ..Backend::default() }, protocol, base);
+    let scheme = upstream.scheme;
+    upstream.set_scheme(Scheme::new(rule.is_grpc || scheme.is_http2(), backend.tls.is_some() || scheme.is_tls()));
+    resolver.cluster.services.contains_key(name).then(|| Arc::new(upstream))
 }

@@ -181,7 +181,9 @@ pub(crate) async fn keep(shared: &Shared) {
     let serving = async {
         let mut reported = String::new();
         loop {
-            let error = plugins::serve(shared.devices.plugins.clone(), dir).await.to_string();
+            let error = plugins::serve(shared.devices.plugins.clone(), shared.options.host.drivers.clone(), dir)
+                .await
+                .to_string();
             if error != reported {
                 tracing::warn!(error, "device plugins cannot register");
                 events::about_node(shared, ("Warning", "DevicePluginsUnavailable", &error));

@@ -44,10 +44,10 @@ pub use masters::{Incoming, Masters, TonicMasters};
 pub use monitor::port::MetricsPort;
 pub use netd::Options as NetworkOptions;
 pub use node::{HostOptions, Machine, NodeOptions};
+pub use plugins::KUBELET_DIR;
 pub use podlife::Thresholds as ImageThresholds;
 pub use podlife::pressure::Threshold;
 pub use protection::Protection;
-pub use volumes::KUBELET_DIR;
 
 use assignment::Assignment;
 use objects::Timestamp;
@@ -132,6 +132,7 @@ pub(crate) struct Shared {
     /// Counts the requests to update the network.
     pub(crate) network_requests: watch::Sender<u64>,
     pub(crate) network_applied: watch::Sender<network::Applied>,
+    pub(crate) proxy_ports: watch::Sender<std::collections::BTreeSet<u16>>,
     /// The highest revision of the feed that every Ready worker is known to have applied.
     pub(crate) barrier_passed: watch::Sender<u64>,
     pub(crate) health: watch::Sender<Option<health::Outage>>,
@@ -142,6 +143,9 @@ pub(crate) struct Shared {
     /// The resources that the node is short of.
     pub(crate) pressure: watch::Sender<Vec<podlife::pressure::Resource>>,
     pub(crate) volume_tasks: watch::Sender<Vec<pb::VolumeTask>>,
+    pub(crate) volume_jobs: watch::Sender<Vec<objects::volumes::protocol::Job>>,
+    pub(crate) volume_calls: volumes::calls::Calls,
+    pub(crate) mounts: volumes::drivers::Mounts,
     /// The expiry time of each lease that the guard is known to enforce, by pod UID.
     pub(crate) leases: Mutex<BTreeMap<String, i64>>,
     /// Held while leases are read and written back.
@@ -160,7 +164,8 @@ pub(crate) struct Shared {
     saving: Mutex<()>,
     /// Held from asking the runtime to publishing its answer: an answer from before an action must not
     /// overwrite one from after it, or the action would be done twice.
-    refreshing: tokio::sync::Mutex<()>,
+    /// It holds the time at which the published answer was asked for.
+    refreshing: tokio::sync::Mutex<Option<std::time::Instant>>,
 }
 
 impl Shared {
@@ -170,9 +175,17 @@ impl Shared {
 
     /// Asks the runtime at once, after something was done; whether it answered.
     pub(crate) async fn refresh(&self) -> bool {
-        let _refreshing = self.refreshing.lock().await;
+        let wanted = std::time::Instant::now();
+        let mut asked = self.refreshing.lock().await;
+        // One list serves all pods that waited for it.
+        if asked.is_some_and(|asked| asked > wanted) {
+            return true;
+        }
+        let now = std::time::Instant::now();
         match self.options.runtime.list().await {
-            Ok(list) => {
+            Ok(mut list) => {
+                *asked = Some(now);
+                list.sort_by(|a, b| a.uid.cmp(&b.uid));
                 self.worlds.send_if_modified(|worlds| {
                     let changed = **worlds != list;
                     if changed {
@@ -242,6 +255,9 @@ pub async fn run(options: Options, mut stop: watch::Receiver<bool>) {
     let shared = Arc::new(Shared {
         feed: Mutex::new(network::feed::Feed::load(&options.dir, options.keys.clone())),
         devices: devices::Manager::load(&options),
+        mounts: volumes::drivers::Mounts::load(&options),
+        volume_jobs: watch::Sender::default(),
+        volume_calls: Default::default(),
         options,
         features: watch::Sender::default(),
         shutdown: watch::Sender::default(),
@@ -256,6 +272,7 @@ pub async fn run(options: Options, mut stop: watch::Receiver<bool>) {
         images: Mutex::default(),
         network_requests: watch::Sender::new(0),
         network_applied: watch::Sender::default(),
+        proxy_ports: watch::Sender::default(),
         barrier_passed: watch::Sender::new(0),
         health: watch::Sender::new(None),
         pressure: watch::Sender::default(),
@@ -303,11 +320,15 @@ pub async fn run(options: Options, mut stop: watch::Receiver<bool>) {
             () = tasks::supervised(|| logs::retention::keep(&shared)) => {}
             () = tasks::supervised(|| logs::shipping::keep(&shared)) => {}
             () = tasks::supervised(|| monitor::keep(&shared)) => {}
+            () = tasks::supervised(|| monitor::awaited::keep(&shared)) => {}
             () = tasks::supervised(|| monitor::port::keep(&shared, metrics_port.as_ref())) => {}
             () = tasks::supervised(|| images::keep_few(&shared)) => {}
             () = tasks::supervised(|| images::report(&shared)) => {}
             () = tasks::supervised(|| fence::keep(&shared, started_ms)) => {}
             () = tasks::supervised(|| volumes::provision::keep(&shared)) => {}
+            () = tasks::supervised(|| volumes::drivers::keep(&shared)) => {}
+            () = tasks::supervised(|| volumes::drivers::registration::keep(&shared)) => {}
+            () = tasks::supervised(|| volumes::jobs::keep(&shared)) => {}
             () = tasks::supervised(|| protection::keep(&shared)) => {}
             () = tasks::supervised(|| sizes::keep(&shared)) => {}
             () = tasks::supervised(|| devices::keep(&shared)) => {}

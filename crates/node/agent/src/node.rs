@@ -29,6 +29,8 @@ pub struct NodeOptions {
 pub struct HostOptions {
     /// The directory in which plugins expect a kubelet.
     pub kubelet_dir: Option<std::path::PathBuf>,
+    /// The volume drivers, to which those that register in `kubelet_dir` are added.
+    pub drivers: plugins::csi::Drivers,
     /// The most processes and threads of one pod.
     pub pod_pids: Option<i64>,
     /// Process IDs that pods cannot use.
@@ -192,11 +194,16 @@ pub(crate) fn capabilities(options: &crate::Options, runtime: &runtime::Features
         (known::CAPABILITY_FEED, true),
         (known::CAPABILITY_POD_FEATURES, true),
         (known::CAPABILITY_VOLUMES, options.can_mount),
+        (known::CAPABILITY_VOLUME_DRIVERS, options.host.kubelet_dir.is_some()),
         (known::CAPABILITY_TOKENS, true),
         (known::CAPABILITY_CA_ROTATION, options.rotation.is_some()),
         (known::CAPABILITY_FENCING, options.guard.is_some()),
         (known::CAPABILITY_NETWORK, network.is_some()),
         (known::CAPABILITY_NETWORK_POLICY, network.is_some_and(|network| network.bridge_is_filtered)),
+        (
+            known::CAPABILITY_ROUTES,
+            network.is_some_and(|network| network.ingress.http_port.max(network.ingress.https_port) > 0),
+        ),
         (
             known::CAPABILITY_INGRESS,
             network.is_some_and(|network| network.ingress.http_port.max(network.ingress.https_port) > 0),
@@ -296,6 +303,17 @@ pub(crate) fn status(shared: &Shared) -> Value {
         // kubectl users expect Ready to be the last condition.
         conditions
             .insert(0, condition(objects::kinds::node::RUNTIME_UNAVAILABLE, true, "RuntimeNotResponding", &message));
+    }
+    let ports = shared.proxy_ports.borrow().clone();
+    if !ports.is_empty()
+        && let Some(conditions) = status["conditions"].as_array_mut()
+    {
+        let message = objects::edge::ports::message(&ports);
+        conditions.insert(0, condition(objects::edge::ports::CONDITION, false, "ProxyListening", &message));
+    }
+    if shared.options.host.kubelet_dir.is_some() {
+        let bytes = disks::Store::in_data_dir(&shared.options.dir).capacity();
+        status["capacity"][objects::volumes::SIZED_RESOURCE] = format!("{}Mi", bytes >> 20).into();
     }
     if let Some(port) = shared.metrics_port.get() {
         status["daemonEndpoints"] = json!({"kubeletEndpoint": {"Port": port}});

@@ -92,9 +92,10 @@ pub(crate) struct Task<'a> {
     detaching: JoinSet<()>,
 }
 
-/// Of all that the runtime has, what is of one pod.
+/// Of all that the runtime has, sorted by UID, what is of one pod.
 fn own<'a>(uid: &'a str, list: &'a [SandboxInfo]) -> impl Iterator<Item = &'a SandboxInfo> {
-    list.iter().filter(move |sandbox| sandbox.uid == uid)
+    let first = list.partition_point(|sandbox| sandbox.uid.as_str() < uid);
+    list[first..].iter().take_while(move |sandbox| sandbox.uid == uid)
 }
 
 /// Returns once the runtime has something else of the pod than what was seen: news of one pod are none to the others.
@@ -152,7 +153,9 @@ pub(crate) async fn live(shared: &Arc<Shared>, mut assigned: watch::Receiver<Ass
     };
     let (mut worlds, mut renewed) = (shared.worlds.subscribe(), shared.renewed.subscribe());
     let mut shutdown = shared.shutdown.subscribe();
+    let mut published = shared.mounts.published.subscribe();
     loop {
+        published.mark_unchanged();
         let seen: Vec<SandboxInfo> = own(&task.uid, &worlds.borrow_and_update()).cloned().collect();
         let world = task.world(&seen).await;
         let removed = task.assignment.removed;
@@ -193,6 +196,7 @@ pub(crate) async fn live(shared: &Arc<Shared>, mut assigned: watch::Receiver<Ass
             task.refresh_volumes(&world);
         }
         let (mut acted, mut needs_lease) = (false, false);
+        let is_starting = step.actions.iter().any(|action| matches!(action, Action::StartContainer { .. }));
         for action in step.actions {
             if matches!(action, Action::StartSandbox { .. } | Action::StartContainer { .. })
                 && !fence::may_start(shared, &task.assignment)
@@ -225,6 +229,7 @@ pub(crate) async fn live(shared: &Arc<Shared>, mut assigned: watch::Receiver<Ass
             () = timer => Wake::Timer,
             _ = shutdown.changed() => Wake::Timer,
             _ = renewed.changed(), if needs_lease => Wake::Timer,
+            _ = published.changed(), if is_starting => Wake::Timer,
             Some(answered) = answered.recv() => Wake::Answered(answered),
             Some(hooked) = hooks.recv() => Wake::Hooked(hooked),
             Some(Ok(())) = task.detaching.join_next() => Wake::Detached,
@@ -507,6 +512,7 @@ impl Task<'_> {
         {
             tracing::warn!(%error, path = %dir.display(), "removing the volumes of a pod failed");
         }
+        self.shared.mounts.wake();
     }
 
     pub(crate) fn volumes(&self) -> PathBuf {

@@ -73,7 +73,11 @@ async fn send_heartbeats(
             continue;
         }
         let usage = std::mem::take(&mut *shared.usage.lock()).into();
-        if sender.send(from(from_worker::Message::Heartbeat(pb::Heartbeat { usage }))).await.is_err() {
+        if sender
+            .send(from(from_worker::Message::Heartbeat(pb::Heartbeat { usage, awaited: Vec::new() })))
+            .await
+            .is_err()
+        {
             return;
         }
     }
@@ -88,7 +92,9 @@ async fn hold(
     let (sender, receiver) = mpsc::channel(64);
     let mut held = shared.options.rotation.as_ref().map(|rotation| rotation.held.clone());
     let mut features = shared.features.subscribe();
+    let digests = shared.feed.lock().digests();
     let hello = pb::Hello {
+        feed: Some(digests),
         trust_step: held.as_mut().map_or(0, |held| *held.borrow_and_update()),
         boot_id: shared.options.boot_id.clone(),
         node: node::node(shared).to_string().into(),
@@ -116,8 +122,10 @@ async fn hold(
     let mut unacked = shared.unacked_changed.subscribe();
     let mut health = shared.health.subscribe();
     let mut pressure = shared.pressure.subscribe();
+    let mut proxy_ports = shared.proxy_ports.subscribe();
     let (mut devices, mut shutdown) = (shared.devices.plugins.inventories.subscribe(), shared.shutdown.subscribe());
     shared.volume_tasks.send_replace(Vec::new());
+    shared.volume_calls.start_session();
     let mut resumed = shared.resumed.subscribe();
     let (mut applied, mut has_feed) = (shared.network_applied.subscribe(), false);
     let mut reported = 0;
@@ -141,7 +149,7 @@ async fn hold(
                         in_flight.remove(&ack.uid);
                         unacked.mark_changed();
                     }
-                    has_feed |= matches!(message.message, Some(to_worker::Message::Feed(_)));
+                    has_feed |= matches!(&message.message, Some(to_worker::Message::Feed(feed)) if !feed.more);
                     handle(shared, master, message).await?;
                 }
             },
@@ -161,6 +169,9 @@ async fn hold(
                 sender.send(from(node_status(shared))).await.map_err(closed)?;
             }
             _ = health.changed() => {
+                sender.send(from(node_status(shared))).await.map_err(closed)?;
+            }
+            _ = proxy_ports.changed() => {
                 sender.send(from(node_status(shared))).await.map_err(closed)?;
             }
             _ = pressure.changed() => {
@@ -211,12 +222,13 @@ async fn handle(shared: &Arc<Shared>, master: &str, message: pb::ToWorker) -> Re
         }
         // The assignments that follow end a session with a replaced master.
         Some(to_worker::Message::Feed(feed)) if feed.epoch < shared.newest.lock().0 => {}
-        Some(to_worker::Message::Feed(feed)) => {
+        Some(to_worker::Message::Feed(part)) => {
+            let Some(feed) = shared.feed.lock().join(part) else { return Ok(()) };
             if feed.complete {
                 // Revisions start again after a restore.
                 shared.barrier_passed.send_replace(0);
             }
-            let step = feed.entries.iter().find(|entry| entry.key == objects::trust::FEED_KEY);
+            let step = feed.entries.iter().rfind(|entry| entry.key == objects::trust::FEED_KEY);
             let step = step.and_then(|entry| serde_json::from_slice(&entry.value).ok());
             if let Some((rotation, step)) = shared.options.rotation.as_ref().zip(step) {
                 rotation.announced.send_replace(step);
@@ -238,7 +250,13 @@ async fn handle(shared: &Arc<Shared>, master: &str, message: pb::ToWorker) -> Re
             shared.update_network();
         }
         Some(to_worker::Message::Renewal(renewal)) => fence::renew(shared, &renewal),
-        Some(to_worker::Message::VolumeTasks(pending)) => drop(shared.volume_tasks.send_replace(pending.tasks)),
+        Some(to_worker::Message::VolumeTasks(pending)) => {
+            shared.volume_tasks.send_replace(pending.tasks);
+            shared
+                .volume_jobs
+                .send_replace(pending.jobs.iter().filter_map(|job| serde_json::from_slice(job).ok()).collect());
+        }
+        Some(to_worker::Message::VolumeResponse(response)) => shared.volume_calls.receive(response),
         Some(to_worker::Message::OpenStream(open)) => {
             let (shared, master) = (shared.clone(), master.to_string());
             tokio::spawn(crate::tasks::of_pod(async move {

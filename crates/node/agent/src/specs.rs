@@ -11,6 +11,17 @@ use runtime::cgroup_tree::{Qos, Settings};
 use runtime::{ContainerSpec, Dns, SandboxSpec};
 use std::path::{Path, PathBuf};
 
+/// A start that hangs blocks the shim, with all its pods. An outside volume can hang, and so can a named pipe that the pod
+/// has put where the runtime reads /etc/passwd.
+fn may_hang(pod: &Value, volume: &Value) -> bool {
+    if volume.at("emptyDir").is_object() {
+        let containers = pod.items("spec.containers").iter().chain(pod.items("spec.initContainers"));
+        let mut mounts = containers.flat_map(|container| container.items("volumeMounts"));
+        return mounts.any(|mount| mount.at("name") == volume.at("name") && mount.text("mountPath").contains("etc"));
+    }
+    !["configMap", "secret", "projected", "downwardAPI"].iter().any(|source| volume.at(source).is_object())
+}
+
 pub(crate) fn sandbox(pod: &Value, attempt: u32, log_dir: PathBuf, dns: Dns) -> Result<SandboxSpec, Missing> {
     let privileged = |container: &Value| container.at("securityContext").at("privileged") == true;
     let all = || pod.items("spec.containers").iter().chain(pod.items("spec.initContainers"));
@@ -26,6 +37,7 @@ pub(crate) fn sandbox(pod: &Value, attempt: u32, log_dir: PathBuf, dns: Dns) -> 
         host_ipc: pod.at("spec.hostIPC") == true,
         share_pid: pod.at("spec.shareProcessNamespace") == true,
         privileged: all().any(privileged),
+        shares_shim: !pod.items("spec.volumes").iter().any(|volume| may_hang(pod, volume)),
         log_dir,
         dns,
         sysctls: pod.items("spec.securityContext.sysctls").iter().map(sysctl).collect(),
@@ -92,4 +104,27 @@ pub fn rehearse(pod: Value, objects: Vec<Value>) -> Result<(SandboxSpec, Vec<Con
     }
     let dns = resolver::dns(pod, &netd::resolv::Resolver::default(), Some([10, 96, 0, 10].into()));
     Ok((sandbox(pod, 0, PathBuf::new(), dns)?, containers))
+}
+
+#[cfg(test)]
+mod tests {
+    use objects::json;
+
+    #[test]
+    fn a_pod_with_an_outside_volume_has_its_own_shim() {
+        for (source, is_shared) in [("emptyDir", true), ("hostPath", false), ("persistentVolumeClaim", false)] {
+            let pod = json!({"metadata": {"name": "p"}, "spec": {"volumes": [{"name": "v", source: {}}]}});
+            assert_eq!(super::rehearse(pod, Vec::new()).unwrap().0.shares_shim, is_shared, "{source}");
+        }
+    }
+
+    #[test]
+    fn a_pod_that_can_write_its_passwd_file_has_its_own_shim() {
+        for (path, is_shared) in [("/cache", true), ("/etc/passwd", false)] {
+            let container = json!({"name": "c", "volumeMounts": [{"name": "v", "mountPath": path}]});
+            let spec = json!({"containers": [container], "volumes": [{"name": "v", "emptyDir": {}}]});
+            let pod = json!({"metadata": {"name": "p"}, "spec": spec});
+            assert_eq!(super::rehearse(pod, Vec::new()).unwrap().0.shares_shim, is_shared, "{path}");
+        }
+    }
 }

@@ -37,6 +37,8 @@ impl Task<'_> {
     fn check_features(&self, handler: &str) -> Result<(), String> {
         let supported = node::features(&self.shared.features.borrow(), handler);
         let mut needed = objects::features::of_spec(&self.assignment.pod);
+        // The worker provides this one, and not the runtime.
+        needed.retain(|feature| *feature != Feature::VolumeDrivers);
         needed.extend((!handler.is_empty()).then(|| Feature::Handler(handler.into())));
         match needed.iter().find(|feature| !supported.contains(feature)) {
             Some(feature) => Err(format!("this node does not support {feature}")),
@@ -152,6 +154,10 @@ impl Task<'_> {
         let services = netplan::environment::variables(&self.shared.feed.lock().cluster, namespace, links != false);
         let env = environment::variables_after(services, &sources, &container).map_err(config)?;
         environment::expand_sub_paths(&mut container, &env).map_err(config)?;
+        if !crate::tasks::blocking(|| volumes::drivers::link(self.shared, &sources, &self.volumes())).map_err(config)? {
+            return Err((crate::images::PULLING, String::new()));
+        }
+        let block_devices = claims::devices(&sources, &container, &self.volumes()).map_err(config)?;
         if self.shared.options.can_mount {
             let attached = claims::attach(&sources, &self.volumes(), &self.shared.options.dir).await;
             attached.inspect_err(|why| self.note("Warning", "FailedMount", why.clone(), "")).map_err(config)?;
@@ -177,6 +183,7 @@ impl Task<'_> {
         let target = world.latest(container.text("targetContainerName"));
         let running = target.filter(|target| matches!(target.state, podlife::State::Running { .. }));
         (spec.mounts, spec.process_namespace_of) = (mounts, running.map(|target| target.id.clone()));
+        spec.devices.extend(block_devices);
         for grant in self.devices(&container).await.map_err(config)? {
             crate::devices::add_to(&mut spec, grant);
         }

@@ -1,7 +1,8 @@
-//! The worker's side of the kubelet's plugin protocols: registration, and device plugins.
+//! The worker's side of the kubelet's plugin protocols: registration, CSI drivers and device plugins.
 //!
 //! Rules: kubernetes.io/docs/concepts/extend-kubernetes/compute-storage-net/device-plugins.
 
+pub mod csi;
 mod devices;
 mod headers;
 mod registration;
@@ -16,6 +17,9 @@ use tonic::transport::{Channel, Endpoint};
 /// Generated from `proto/`. The server side of a plugin is for tests.
 pub mod api {
     #![allow(clippy::all, missing_docs)]
+    pub mod csi {
+        tonic::include_proto!("csi.v1");
+    }
     pub mod devices {
         tonic::include_proto!("v1beta1");
     }
@@ -24,6 +28,11 @@ pub mod api {
     }
 }
 
+/// Where the manifests of plugins expect the kubelet.
+pub const KUBELET_DIR: &str = "/var/lib/kubelet";
+/// The directories, below the kubelet's, in which drivers stage and publish volumes.
+pub const STAGES: &str = "plugins";
+pub const PODS: &str = "pods";
 /// The directory, below the kubelet's, of `kubelet.sock` and of the sockets of device plugins.
 pub const DEVICE_PLUGINS: &str = "device-plugins";
 /// The directory, below the kubelet's, in which a plugin of any type can put a socket.

@@ -4,6 +4,7 @@ use crate::api::devices::registration_server::{Registration, RegistrationServer}
 use crate::api::devices::{Empty, RegisterRequest};
 use crate::api::registration::registration_client::RegistrationClient;
 use crate::api::registration::{self, PluginInfo, RegistrationStatus};
+use crate::csi::Drivers;
 use crate::{DEVICE_PLUGINS, Devices, Error, REGISTRY, call, channel, headers};
 use std::collections::BTreeSet;
 use std::io;
@@ -75,21 +76,36 @@ fn with_valid_headers(mut client: UnixStream) -> DuplexStream {
     inner
 }
 
-async fn accept(devices: &Devices, socket: &Path, info: &PluginInfo) -> Result<(), Error> {
+/// What plugins register with.
+#[derive(Clone)]
+struct Registry {
+    devices: Arc<Devices>,
+    drivers: Drivers,
+    kubelet_dir: PathBuf,
+}
+
+async fn accept(registry: &Registry, socket: &Path, info: &PluginInfo) -> Result<(), Error> {
+    let endpoint = if info.endpoint.is_empty() { socket } else { Path::new(&info.endpoint) };
+    if info.r#type == "CSIPlugin" {
+        if !info.supported_versions.iter().any(|version| version.trim_start_matches('v').starts_with("1.")) {
+            return Err(Error::Invalid("the driver must support version 1 of CSI".into()));
+        }
+        return registry.drivers.connect(&info.name, endpoint, socket, &registry.kubelet_dir).await;
+    }
     if info.r#type != "DevicePlugin" {
         return Err(Error::Invalid(format!("plugins of the type {:?} are not supported", info.r#type)));
     }
     if !info.supported_versions.iter().any(|version| version == VERSION) {
         return Err(Error::Invalid(format!("the plugin must support version {VERSION}")));
     }
-    devices.connect(&info.name, if info.endpoint.is_empty() { socket } else { Path::new(&info.endpoint) }).await
+    registry.devices.connect(&info.name, endpoint).await
 }
 
 /// Registers the plugin behind a socket. An error means that the plugin did not respond.
-async fn greet(devices: &Devices, socket: &Path) -> Result<(), Error> {
+async fn greet(registry: &Registry, socket: &Path) -> Result<(), Error> {
     let mut client = RegistrationClient::new(channel(socket));
     let info = call("GetInfo", client.get_info(registration::Empty {})).await?;
-    let status = match accept(devices, socket, &info).await {
+    let status = match accept(registry, socket, &info).await {
         Ok(()) => RegistrationStatus { plugin_registered: true, error: String::new() },
         Err(error) => {
             tracing::warn!(%error, plugin = info.name, "rejected a plugin");
@@ -99,7 +115,7 @@ async fn greet(devices: &Devices, socket: &Path) -> Result<(), Error> {
     call("NotifyRegistrationStatus", client.notify_registration_status(status)).await.map(drop)
 }
 
-async fn watch_registry(devices: Arc<Devices>, directory: PathBuf) {
+async fn watch_registry(registry: Registry, directory: PathBuf) {
     let (mut known, mut greetings) = (BTreeSet::new(), JoinSet::new());
     loop {
         while let Some(finished) = greetings.try_join_next() {
@@ -108,9 +124,10 @@ async fn watch_registry(devices: Arc<Devices>, directory: PathBuf) {
             }
         }
         let present = sockets(&directory);
+        known.difference(&present).for_each(|(gone, ..)| registry.drivers.withdraw(gone));
         for socket in present.difference(&known).cloned() {
-            let devices = devices.clone();
-            greetings.spawn(async move { greet(&devices, &socket.0).await.is_err().then_some(socket) });
+            let registry = registry.clone();
+            greetings.spawn(async move { greet(&registry, &socket.0).await.is_err().then_some(socket) });
         }
         known = present;
         tokio::time::sleep(SCAN_EVERY).await;
@@ -118,7 +135,7 @@ async fn watch_registry(devices: Arc<Devices>, directory: PathBuf) {
 }
 
 /// Accepts plugins below `kubelet_dir`. It returns only if that is not possible.
-pub async fn serve(devices: Arc<Devices>, kubelet_dir: &Path) -> Error {
+pub async fn serve(devices: Arc<Devices>, drivers: Drivers, kubelet_dir: &Path) -> Error {
     let (directory, registry) = (kubelet_dir.join(DEVICE_PLUGINS), kubelet_dir.join(REGISTRY));
     let socket = directory.join("kubelet.sock");
     let failed = |source| Error::Listen { path: socket.display().to_string(), source };
@@ -134,7 +151,7 @@ pub async fn serve(devices: Arc<Devices>, kubelet_dir: &Path) -> Error {
     let serving = tonic::transport::Server::builder().add_service(service).serve_with_incoming(connections);
     let ended = tokio::select! {
         result = serving => result.err(),
-        () = watch_registry(devices, registry) => None,
+        () = watch_registry(Registry { devices, drivers, kubelet_dir: kubelet_dir.into() }, registry) => None,
     };
     failed(ended.map_or(io::ErrorKind::BrokenPipe.into(), io::Error::other))
 }

@@ -73,6 +73,8 @@ pub struct SandboxSpec {
     pub share_pid: bool,
     /// Some container is privileged.
     pub privileged: bool,
+    /// The pod may have the same shim as others of its namespace.
+    pub shares_shim: bool,
     /// Holds the containers' log files.
     pub log_dir: PathBuf,
     pub dns: Dns,

@@ -195,6 +195,8 @@ async fn containerd_keeps_the_contract() {
         root: dir.path().join("containerd"),
         state: contained.state.clone(),
         cni_conf: dir.path().join("cni"),
+        cni_socket: contained.state.join("cni.sock"),
+        oci_runtime: None,
         registries: None,
         stream_address: "127.0.0.1".into(),
         selinux: false,
@@ -208,6 +210,7 @@ async fn containerd_keeps_the_contract() {
         cgroup_parent: contained.cgroup.clone(),
         pipes: contained.state.join("exec"),
         host_ip: "127.0.0.1".into(),
+        pinned: Default::default(),
         is_private: true,
     });
     std::fs::create_dir_all(dir.path().join("cni")).unwrap();

@@ -145,8 +145,8 @@ struct Inner {
     log: Log,
     disk: Arc<HaltingDisk>,
     feature_level: u32,
-    /// Whether it serves: the leader is told of its level from then on.
-    serves: AtomicBool,
+    /// The feature level that this master reports to the leader. It is 0 until the master serves requests.
+    served_level: std::sync::atomic::AtomicU32,
     heard_levels: Heard,
     /// Why it must end, other than what openraft knows.
     refused: watch::Sender<Option<Failure>>,
@@ -258,7 +258,7 @@ impl Node {
             log: promises,
             disk: halting,
             feature_level: options.feature_level,
-            serves: AtomicBool::new(false),
+            served_level: 0.into(),
             heard_levels,
             refused: watch::Sender::new(None),
             told: Mutex::default(),
@@ -297,7 +297,13 @@ impl Node {
 
     /// From now on the others are told what its build knows: to be called once all of it is up.
     pub fn serve(&self) {
-        self.0.serves.store(true, Ordering::Relaxed);
+        self.serve_up_to(u32::MAX);
+    }
+
+    /// Like `serve`, but reports at most `level`. A level that is already in force is reported in any case.
+    pub fn serve_up_to(&self, level: u32) {
+        let (_, in_force) = self.0.machine.group();
+        self.0.served_level.store(level.max(in_force).min(self.0.feature_level), Ordering::Relaxed);
         self.0.heard_levels.wake();
     }
 
@@ -429,7 +435,7 @@ impl Inner {
 
     /// What the leader is told of its build.
     fn told_level(&self) -> Option<u32> {
-        self.serves.load(Ordering::Relaxed).then_some(self.feature_level)
+        Some(self.served_level.load(Ordering::Relaxed)).filter(|level| *level > 0)
     }
 
     /// The members, by id.

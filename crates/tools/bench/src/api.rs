@@ -3,7 +3,7 @@
 use crate::wire::{Access, Answer, Connection};
 use anyhow::{Result, bail};
 use http_body_util::{BodyExt, Full};
-use objects::Value;
+use objects::{Value, ValueExt};
 use prost::bytes::Bytes;
 use tower::Service;
 
@@ -26,15 +26,54 @@ async fn body_of(mut answer: Answer) -> Result<Vec<u8>> {
     Ok(bytes)
 }
 
+/// The events of a watch, which is resumed when the server ends it.
+pub(crate) struct Events {
+    api: Api,
+    path: String,
+    stream: Answer,
+    unread: Vec<u8>,
+    revision: String,
+}
+
+impl Events {
+    pub(crate) async fn next(&mut self) -> Result<Value> {
+        loop {
+            if let Some(end) = self.unread.iter().position(|byte| *byte == b'\n') {
+                let event: Value = serde_json::from_slice(self.unread.drain(..=end).as_slice())?;
+                anyhow::ensure!(event["type"] != "ERROR", "the watch failed: {}", event.text("object.message"));
+                self.revision = event.text("object.metadata.resourceVersion").into();
+                return Ok(event);
+            }
+            match self.stream.frame().await {
+                Some(frame) => self.unread.extend(frame?.into_data().unwrap_or_default()),
+                None => *self = self.api.watch_from(&self.path, &self.revision).await?,
+            }
+        }
+    }
+}
+
 impl Api {
+    pub(crate) async fn watch(&self, path: &str) -> Result<Events> {
+        self.watch_from(path, "0").await
+    }
+
+    async fn watch_from(&self, path: &str, revision: &str) -> Result<Events> {
+        let stream = self
+            .send(0, ("GET", &format!("{path}&resourceVersion={revision}")), "application/json", String::new())
+            .await?;
+        Ok(Events { api: self.clone(), path: path.into(), stream, unread: Vec::new(), revision: revision.into() })
+    }
+
     pub(crate) async fn connect(access: &Access, addr: &str) -> Result<Api> {
         Ok(Api { pool: access.pool(addr, N_CLIENTS).await? })
     }
 
     async fn send(&self, client: usize, (method, path): (&str, &str), accept: &str, body: String) -> Result<Answer> {
+        // kubectl names a field manager too.
+        let uri = if method == "POST" { format!("{path}?fieldManager=bench") } else { path.into() };
         let request = http::Request::builder()
             .method(method)
-            .uri(path)
+            .uri(uri)
             .header("content-type", if method == "PATCH" { "application/apply-patch+yaml" } else { "application/json" })
             .header("accept", accept);
         let mut connection = self.pool[client % self.pool.len()].clone();

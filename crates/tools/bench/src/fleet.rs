@@ -10,14 +10,19 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 const PODS: &str = "/api/v1/namespaces/default/pods";
-const REPLICAS: usize = 100;
+const REPLICAS: usize = 50;
+const SLICES: &str = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices";
+const SPREAD_MAX: Duration = Duration::from_secs(1);
+const MEMORY_MAX_MIB: f64 = 1_024.0;
+const N_CHANGES: usize = 5;
 const BINDING_MAX: Duration = Duration::from_secs(1);
-const STEP_MAX: Duration = Duration::from_secs(240);
+const STEP_MAX: Duration = Duration::from_secs(360);
 /// Several times what it takes to declare a node dead.
 const OBSERVED: Duration = Duration::from_secs(20);
 
 /// Connect hollow workers to three masters and run pods on them. Prints the masters' memory and idle CPU, then kills the
-/// leader. Fails if the next binding takes over 1 s, or a node is declared dead.
+/// leader. Fails if an endpoint change or the next binding takes over 1 s, a master needs over 1 GiB, or a node is
+/// declared dead.
 #[derive(clap::Args)]
 pub(crate) struct Options {
     #[command(flatten)]
@@ -25,9 +30,15 @@ pub(crate) struct Options {
     /// Number of workers.
     #[arg(long, default_value_t = 5_000)]
     nodes: usize,
-    /// Number of pods, in Deployments of 100.
+    /// Number of pods, in Deployments of 50.
     #[arg(long, default_value_t = 50_000)]
     pods: usize,
+    /// Number of Services. Each selects one Deployment.
+    #[arg(long, default_value_t = 1_000)]
+    services: usize,
+    /// Number of NetworkPolicies. Each lets one Deployment reach another.
+    #[arg(long, default_value_t = 100)]
+    policies: usize,
 }
 
 fn template(app: &str) -> Value {
@@ -36,8 +47,8 @@ fn template(app: &str) -> Value {
 
 /// A few Deployments at a time, as a busy team would create them.
 async fn run_pods(api: &Api, n_pods: usize) -> Result<()> {
-    for first in (0..n_pods / REPLICAS).step_by(10) {
-        let (n, wave) = ((n_pods / REPLICAS - first).min(10), format!("w{first}"));
+    for first in (0..n_pods / REPLICAS).step_by(20) {
+        let (n, wave) = ((n_pods / REPLICAS - first).min(20), format!("w{first}"));
         let running = api
             .count_added(
                 &format!("{PODS}?watch=true&labelSelector=wave%3D{wave}&fieldSelector=status.phase%3DRunning"),
@@ -57,6 +68,36 @@ async fn run_pods(api: &Api, n_pods: usize) -> Result<()> {
         .await?;
     }
     Ok(())
+}
+
+async fn connect_pods(api: &Api, options: &Options) -> Result<()> {
+    let app = |i: usize| json!({"app": format!("app-{i}")});
+    let policy = |i: usize| {
+        let from = json!([{"podSelector": {"matchLabels": app(i + 1)}}]);
+        json!({"metadata": {"name": format!("p{i}")}, "spec": {"podSelector": {"matchLabels": app(i)}, "ingress": [{"from": from}]}})
+    };
+    api.create_all("/apis/networking.k8s.io/v1/namespaces/default/networkpolicies", options.policies, policy).await?;
+    let slices = api.count_added(&format!("{SLICES}?watch=true&labelSelector=bench"), options.services).await?;
+    let service = |i: usize| json!({"metadata": {"name": format!("s{i}"), "labels": {"bench": ""}}, "spec": {"selector": app(i), "ports": [{"port": 80}]}});
+    futures::future::try_join(api.create_all("/api/v1/namespaces/default/services", options.services, service), slices)
+        .await
+        .map(drop)
+}
+
+/// The time from a write to an EndpointSlice until `balsa hollow` reports that 99 % of its workers have it.
+async fn spread(api: &Api, log: &std::path::Path, i: usize) -> Result<Duration> {
+    let address = format!("198.19.255.{}", i + 1);
+    let slice = json!({
+        "apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice", "addressType": "IPv4", "endpoints": [{"addresses": [address]}],
+        "metadata": {"name": "probe", "labels": {"kubernetes.io/service-name": "probe"}},
+    });
+    let started = Instant::now();
+    api.send_all("PATCH", 1, |_| (format!("{SLICES}/probe?fieldManager=bench"), slice.to_string())).await?;
+    while !std::fs::read_to_string(log)?.contains(&format!("\"{address}\"")) {
+        anyhow::ensure!(started.elapsed() < STEP_MAX, "an endpoint change did not reach the workers in time");
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    Ok(started.elapsed())
 }
 
 async fn bind_one(api: &Api) -> Result<()> {
@@ -91,14 +132,34 @@ pub(crate) async fn run(options: &Options) -> Result<()> {
     command
         .arg("-n-10")
         .arg(&options.at.balsa)
-        .args(["hollow", "--no-taint", "--nodes", &options.nodes.to_string(), "--kubeconfig"])
+        .args([
+            "hollow",
+            "--no-taint",
+            "--trace",
+            "endpointslice/default/probe",
+            "--nodes",
+            &options.nodes.to_string(),
+            "--kubeconfig",
+        ])
         .arg(balsa.kubeconfig()?);
-    let mut workers = Server::start(&mut command, &root.0.join("hollow.log"))?;
+    let log = root.0.join("hollow.log");
+    let mut workers = Server::start(&mut command, &log)?;
     tokio::time::timeout(STEP_MAX, registered).await.context("the workers did not register in time")??;
     let joined_s = started.elapsed().as_secs_f64();
     tokio::time::timeout(STEP_MAX, run_pods(&api, options.pods)).await.context("the pods did not run in time")??;
     let running_s = started.elapsed().as_secs_f64() - joined_s;
-    tokio::time::sleep(OBSERVED / 2).await;
+    eprintln!("workers registered after {joined_s:.0} s, and pods ran after another {running_s:.0} s");
+    eprintln!("the largest master has {:.0} MiB", largest_rss_mib(&pids)?);
+    tokio::time::timeout(STEP_MAX, connect_pods(&api, options))
+        .await
+        .context("the Services got no endpoints in time")??;
+    spread(&api, &log, N_CHANGES).await?;
+    let connected_s = started.elapsed().as_secs_f64() - joined_s - running_s;
+    let mut slowest = Duration::ZERO;
+    for i in 0..N_CHANGES {
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        slowest = slowest.max(spread(&api, &log, i).await?);
+    }
     let meters = pids.chunks(1).map(Meter::start).collect::<Result<Vec<_>>>()?;
     tokio::time::sleep(OBSERVED / 2).await;
     let cpu = meters
@@ -118,17 +179,20 @@ pub(crate) async fn run(options: &Options) -> Result<()> {
     let n_dead = n_declared_dead(&survivor).await?;
     let text = || {
         format!(
-            "{} workers registered in {joined_s:.1} s, and {} pods ran after another {running_s:.1} s\nidle masters: {mib:?} MiB, {cpu:?} % of a core\n\
+            "{} workers registered in {joined_s:.1} s, and {} pods ran after another {running_s:.1} s\n\
+             all workers had {} Services and {} policies after another {connected_s:.1} s\n\
+             slowest of {N_CHANGES} endpoint changes to reach 99 % of the workers: {slowest:.2?} (target {SPREAD_MAX:?})\n\
+             idle masters: {mib:?} MiB (target {MEMORY_MAX_MIB}), {cpu:?} % of a core\n\
              first binding after a leader kill: {binding:.2?} (target {BINDING_MAX:?})\nnodes declared dead: {n_dead}, of them {n_dead_before} before the kill (target 0)\n",
-            options.nodes, options.pods
+            options.nodes, options.pods, options.services, options.policies
         )
     };
     show(
         &options.at,
         text,
-        || json!({"memoryMiB": mib, "idleCpuPercent": cpu, "firstBindingSeconds": binding.as_secs_f64(), "declaredDead": n_dead}),
+        || json!({"endpointChangeSeconds": slowest.as_secs_f64(), "memoryMiB": mib, "idleCpuPercent": cpu, "firstBindingSeconds": binding.as_secs_f64(), "declaredDead": n_dead}),
     )?;
-    if binding > BINDING_MAX || n_dead > 0 {
+    if binding > BINDING_MAX || n_dead > 0 || slowest > SPREAD_MAX || mib.iter().any(|mib| *mib >= MEMORY_MAX_MIB) {
         bail!("a target was missed");
     }
     Ok(())

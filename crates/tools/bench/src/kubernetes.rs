@@ -12,6 +12,8 @@ use std::time::{Duration, Instant};
 const START_MAX: Duration = Duration::from_secs(120);
 /// So high that client-side throttling does not decide the result.
 const QPS: &str = "5000";
+/// Objects that a controller works on at once; the default is 5.
+const SYNCS: &str = "50";
 
 /// Where the peer's programs are. Without them, only Balsa is measured.
 #[derive(clap::Args)]
@@ -65,8 +67,6 @@ impl Kubernetes {
             ("service-account-signing-key-file", &key),
             ("disable-admission-plugins", "ServiceAccount,TaintNodesByCondition"),
             ("enable-priority-and-fairness", "false"),
-            // With it, a watch without a revision needs a newer etcd than Debian 12 has.
-            ("feature-gates", "WatchList=false"),
         ];
         let (mut server, started) = (start("kube-apiserver", &flags)?, Instant::now());
         let ready = async || {
@@ -96,7 +96,10 @@ impl Kubernetes {
             ("leader-elect", "false"),
             ("secure-port", "0"),
         ];
-        flags.extend((component == "kube-controller-manager").then_some(("flex-volume-plugin-dir", plugins.as_str())));
+        if component == "kube-controller-manager" {
+            flags.push(("flex-volume-plugin-dir", &plugins));
+            flags.extend([("concurrent-deployment-syncs", SYNCS), ("concurrent-replicaset-syncs", SYNCS)]);
+        }
         let servers = (!component.is_empty())
             .then(|| start(component, &flags))
             .transpose()?

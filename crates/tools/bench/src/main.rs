@@ -10,6 +10,7 @@ mod fleet;
 mod kubernetes;
 mod load;
 mod placement;
+mod pods;
 mod process;
 mod proposer;
 mod report;
@@ -128,6 +129,8 @@ enum Bench {
     Scheduler(scheduling::Options),
     #[command(after_help = "Examples:\n  cargo xtask bench hollow --nodes 1000 --pods 10000")]
     Hollow(fleet::Options),
+    #[command(after_help = "Examples:\n  cargo xtask bench pods --pods 1000 --no-kubernetes")]
+    Pods(pods::Options),
 }
 
 impl Options {
@@ -205,6 +208,7 @@ async fn run(bench: &Bench) -> Result<()> {
         Bench::Api(options) => requests::run(options).await,
         Bench::Scheduler(options) => scheduling::run(options).await,
         Bench::Hollow(options) => fleet::run(options).await,
+        Bench::Pods(options) => pods::run(options).await,
         Bench::Churn(options) => churn::run(options).await,
         Bench::Steady(options) => steady::run(options).await,
     }

@@ -7,8 +7,15 @@ use std::time::Instant;
 
 const HOST: &str = "kubernetes.io/hostname";
 const ZONE: &str = "topology.kubernetes.io/zone";
-pub(crate) const CASES: [&str; 6] =
-    ["plain", "spread", "required affinity", "preferred affinity", "required anti-affinity", "preferred anti-affinity"];
+pub(crate) const CASES: [&str; 7] = [
+    "plain",
+    "spread",
+    "required affinity",
+    "preferred affinity",
+    "required anti-affinity",
+    "preferred anti-affinity",
+    "500 templates",
+];
 
 /// A Node without a worker.
 pub(crate) fn node(i: usize, cpu: &str) -> Value {
@@ -33,6 +40,7 @@ pub(crate) fn pod(case: &str, app: &str, i: usize) -> Value {
         Some("spread") => {
             spec["topologySpreadConstraints"] = json!([{"maxSkew": 1, "whenUnsatisfiable": "DoNotSchedule", "topologyKey": ZONE, "labelSelector": {"matchLabels": {"app": app}}}])
         }
+        Some("500") => spec["containers"][0].set("resources.requests.cpu", format!("{}m", 100 + i % 500)),
         _ => {}
     }
     json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": format!("{app}-{i}"), "namespace": "default", "labels": {"app": app}}, "spec": spec})

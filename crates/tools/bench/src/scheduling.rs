@@ -17,6 +17,7 @@ const PLACED: usize = 100_000;
 /// Pods in each case. Kubernetes gets fewer, so that the run ends within minutes.
 const N_PODS: [usize; 2] = [5_000, 1_000];
 const PREEMPTORS: usize = 1_000;
+const SPEED_UP_MIN: f64 = 25.0;
 const KEPT_MIN: f64 = 0.8;
 const CASE_MAX: Duration = Duration::from_secs(200);
 /// Balsa marks a Node without a worker as silent after 4 s.
@@ -128,7 +129,7 @@ pub(crate) async fn run(options: &Options) -> Result<()> {
             report.compare(
                 &format!("{NODES} nodes, {case}"),
                 ours[i],
-                theirs.get(i).map(|rate| (peer.as_str(), *rate, if i == 0 { 15.0 } else { 25.0 })),
+                theirs.get(i).map(|rate| (peer.as_str(), *rate, SPEED_UP_MIN)),
             );
         }
         report.compare(

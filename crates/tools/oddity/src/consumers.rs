@@ -24,6 +24,7 @@ static CONTAINERD: LazyLock<(ContainerdRuntime, tokio::runtime::Runtime)> = Lazy
         cgroup_parent: "/balsa".into(),
         pipes: "/nonexistent".into(),
         host_ip: "10.0.0.1".into(),
+        pinned: Default::default(),
         is_private: true,
     };
     (threads.block_on(async { ContainerdRuntime::new(options) }), threads)
@@ -182,7 +183,7 @@ fn plan_network(view: &View) {
             registry::NODE => serde_json::to_vec(&project::node(&record.value())),
             registry::SERVICE => serde_json::to_vec(&project::service(&record.value())),
             registry::ENDPOINT_SLICE => serde_json::to_vec(&project::slice(&record.value()).unwrap_or_default()),
-            registry::INGRESS => serde_json::to_vec(&project::ingress(record, &record.value())),
+            registry::INGRESS => serde_json::to_vec(&project::ingress(record, &record.value(), view)),
             registry::NETWORK_POLICY => serde_json::to_vec(&project::policy(&record.value())),
             registry::POD => {
                 let pod = project::pod(record).unwrap_or_default();

@@ -38,6 +38,7 @@ pub(crate) struct Cluster {
     pub(crate) history: Mutex<History>,
     pub(crate) chronicle: Mutex<Chronicle>,
     pub(crate) workers: Workers,
+    pub(crate) storage: Mutex<crate::volumes::Storage>,
     pub(crate) twin: Option<Twin>,
     /// What was found wrong on the way.
     pub(crate) problems: Mutex<Vec<String>>,
@@ -166,6 +167,7 @@ impl Cluster {
             ),
             workers: Workers::new(&mix, &mut rng, cluster.clone()),
             chronicle: Mutex::default(),
+            storage: Mutex::default(),
             mix,
             trace,
             history: Mutex::default(),

@@ -84,6 +84,9 @@ impl Desk {
                 Op::Update { key, assumed, .. } if twin == Twin::LostUpdate => {
                     *assumed = view.get(key).map_or(*assumed, |record| record.header.revision);
                 }
+                Op::Update { key, object, .. } if twin == Twin::Seizing && key.kind == registry::PERSISTENT_VOLUME => {
+                    *object = record::encode(&crate::volumes::seized(parsed(object)));
+                }
                 Op::Update { key, object, .. } if twin == Twin::Crowding && key.kind == registry::POD => {
                     let mut pod = parsed(object);
                     let binds = old.is_some_and(|old| old.text("spec.nodeName") != pod.text("spec.nodeName"));

@@ -36,6 +36,7 @@ mod services;
 mod tenants;
 mod trace;
 mod twin;
+mod volumes;
 mod workers;
 mod workloads;
 mod world;

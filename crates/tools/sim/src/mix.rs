@@ -129,6 +129,8 @@ pub(crate) struct Mix {
     pub(crate) has_places: bool,
     /// The client of `workloads` takes part.
     pub(crate) has_workloads: bool,
+    /// The same for `volumes`.
+    pub(crate) has_volumes: bool,
 }
 
 pub(crate) fn pick<T: Copy>(rng: &mut Rng, from: &[T]) -> T {
@@ -186,6 +188,7 @@ impl Mix {
             ),
             has_places: n_workers > 0 && rng.chance(1, 2),
             has_workloads: false,
+            has_volumes: false,
         }
     }
 

@@ -71,10 +71,12 @@ pub enum Twin {
     Impatient,
     /// The fence guard lets a pod run after its lease has expired.
     Unguarded,
+    /// A volume leaves its node as soon as no pod there needs it, without waiting for the worker.
+    Seizing,
 }
 
 impl Twin {
-    pub const ALL: [Twin; 34] = [
+    pub const ALL: [Twin; 35] = [
         Twin::LyingDisk,
         Twin::Amnesia,
         Twin::Garbling,
@@ -109,6 +111,7 @@ impl Twin {
         Twin::Restless,
         Twin::Impatient,
         Twin::Unguarded,
+        Twin::Seizing,
     ];
 
     pub fn name(self) -> &'static str {
@@ -147,6 +150,7 @@ impl Twin {
             Twin::Restless => "restless",
             Twin::Impatient => "impatient",
             Twin::Unguarded => "unguarded",
+            Twin::Seizing => "seizing",
         }
     }
 
@@ -155,6 +159,7 @@ impl Twin {
     pub fn seed(self) -> u64 {
         match self {
             Twin::Namesake => 67,
+            Twin::Seizing => 15,
             Twin::Masking => 76,
             Twin::Impatient => 26,
             Twin::Unfenced => 32,
@@ -224,6 +229,7 @@ impl Twin {
             Twin::MistakenWatch => &["watch-created"],
             Twin::Restless => &["settled"],
             Twin::Impatient | Twin::Unguarded => &["at-most-one"],
+            Twin::Seizing => &["published-once"],
         }
     }
 
@@ -238,7 +244,7 @@ impl Twin {
             Twin::TornWatch | Twin::LeapingWatch | Twin::LateWatch | Twin::HastyWatch => "front, api",
             Twin::LeakyWatch | Twin::BareWatch | Twin::MistakenWatch | Twin::ForgettingWatch => "front, api",
             Twin::Crowding | Twin::Rebinding | Twin::Careless | Twin::Unsociable => "scheduler",
-            Twin::Doubling | Twin::Restless | Twin::Impatient => "controllers",
+            Twin::Doubling | Twin::Restless | Twin::Impatient | Twin::Seizing => "controllers",
             Twin::Unclaimed => "api",
             Twin::Forgotten | Twin::Namesake | Twin::Silent => "dispatch",
             Twin::Undead | Twin::Blind | Twin::Masking | Twin::Unguarded => "podlife, agent",

@@ -37,8 +37,8 @@ pub(crate) const ZONES: [&str; 2] = ["a", "b"];
 pub(crate) const DEDICATED: &str = "sim/dedicated";
 /// The node with that taint, where there are so many: three are left for everybody, in both zones.
 const DEDICATED_WORKER: usize = 3;
-/// What a worker keeps for its next boot: a file that is synced, and a folder of files that are not.
-const KEPT_FILE: &str = "epoch";
+/// What a worker keeps for its next boot: files that are synced, and a folder of files that are not.
+const KEPT_FILES: [&str; 2] = ["epoch", "mounts.json"];
 const KEPT_FOLDER: &str = "assignments";
 /// Messages in each direction of a session.
 const MESSAGES_MAX: usize = 64;
@@ -71,8 +71,8 @@ pub(crate) fn folder() -> PathBuf {
 /// Copies what a worker kept to the folder of its next boot. A power loss leaves some of what was not synced empty.
 fn carry_over(from: &Path, to: &Path, mut power_loss: Option<&mut Rng>) -> io::Result<()> {
     std::fs::create_dir_all(to.join(KEPT_FOLDER))?;
-    if from.join(KEPT_FILE).exists() {
-        std::fs::copy(from.join(KEPT_FILE), to.join(KEPT_FILE))?;
+    for file in KEPT_FILES.iter().filter(|file| from.join(file).exists()) {
+        std::fs::copy(from.join(file), to.join(file))?;
     }
     let mut names = match from.join(KEPT_FOLDER).exists() {
         true => std::fs::read_dir(from.join(KEPT_FOLDER))?.collect::<io::Result<Vec<_>>>()?,
@@ -148,6 +148,9 @@ impl Workers {
     /// The machine starts again; its worker is down until `start`.
     pub(crate) fn reboot(&self, worker: usize) -> bool {
         let was_up = self.crash(worker);
+        if let Some(cluster) = self.cluster.upgrade().filter(|cluster| cluster.mix.has_volumes) {
+            cluster.storage.lock().reboot(worker);
+        }
         let mut worker = self.workers[worker].lock();
         worker.machine.reboot();
         worker.lost_power = true;
@@ -195,6 +198,7 @@ impl Workers {
             rng: Mutex::new(Rng::new(rng.next_u64())),
             twin: cluster.twin,
         };
+        let boot_id = cluster.storage.lock().boot_id(worker);
         let node = NodeOptions {
             name: label(worker),
             address: format!("10.0.0.{}", worker + 1),
@@ -205,13 +209,13 @@ impl Workers {
             },
             reserved_cpu_milli: 3_000 - CPU_MILLI,
             pods_max: 20,
-            machine: agent::Machine { n_cpus: 3, memory_bytes: 8 << 30, ..agent::Machine::default() },
+            machine: agent::Machine { n_cpus: 3, memory_bytes: 8 << 30, boot_id, ..agent::Machine::default() },
             ..NodeOptions::default()
         };
         let wires = Wires { cluster: self.cluster.clone(), worker, life: life.clone() };
         let weak = self.cluster.clone();
         let options = agent::Options {
-            host: agent::HostOptions::default(),
+            host: agent::HostOptions { drivers: crate::volumes::drivers(&cluster, worker), ..Default::default() },
             rotation: None,
             session_thread: None,
             node,
@@ -541,6 +545,7 @@ fn up_name(message: &pb::FromWorker) -> (&'static str, Option<Subject>) {
         Some(from_worker::Message::Barrier(_)) => ("barrier", None),
         Some(from_worker::Message::Renew(_)) => ("renew", None),
         Some(from_worker::Message::VolumeDone(_)) => ("volume done", None),
+        Some(from_worker::Message::VolumeCall(_)) => ("volume call", None),
         None => ("nothing", None),
     }
 }
@@ -555,6 +560,7 @@ fn down_name(message: &Result<pb::ToWorker, Status>) -> (&'static str, Option<Su
         Ok(Some(to_worker::Message::BarrierPassed(_))) => ("barrier passed", None),
         Ok(Some(to_worker::Message::Renewal(_))) => ("renewal", None),
         Ok(Some(to_worker::Message::VolumeTasks(_))) => ("volume tasks", None),
+        Ok(Some(to_worker::Message::VolumeResponse(_))) => ("volume response", None),
         Ok(None) | Err(_) => ("nothing", None),
     }
 }

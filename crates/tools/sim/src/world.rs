@@ -50,6 +50,8 @@ pub(crate) async fn play(options: Options) -> Report {
     let wants_workloads =
         options.twin.map_or(options.seed.is_multiple_of(2), |twin| twin.noticed_by().contains(&"at-most-one"));
     mix.has_workloads = mix.n_workers > 0 && wants_workloads;
+    let wants_volumes = options.twin.map_or(options.seed % 4 == 1, |twin| twin == crate::Twin::Seizing);
+    mix.has_volumes = mix.n_workers > 0 && wants_volumes;
     let cluster = Cluster::new(mix, Rng::new(rng.next_u64()), options.twin, options.printed);
     drop(std::fs::remove_dir_all(workers::folder()));
     cluster.trace.note(format_args!("{:?}", cluster.mix));
@@ -147,6 +149,10 @@ async fn run(cluster: &Arc<Cluster>, rng: &mut Rng, counts: &mut Counts) {
     if cluster.mix.has_workloads {
         users.spawn(crate::workloads::run(cluster.clone(), until));
     }
+    if cluster.mix.has_volumes {
+        users.spawn(crate::volumes::run(cluster.clone(), until));
+        tokio::spawn(crate::volumes::attach(cluster.clone()));
+    }
     cluster.network.points.arm(true);
     let repairs = torment(cluster, rng, until, counts).await;
     heal(cluster, repairs).await;
@@ -171,6 +177,9 @@ async fn run(cluster: &Arc<Cluster>, rng: &mut Rng, counts: &mut Counts) {
     if cluster.mix.n_workers > 0 {
         // The last words of broken connections have come up since: it must be so still.
         converge(cluster).await;
+        if cluster.mix.has_volumes {
+            crate::volumes::expect_no_leftovers(cluster).await;
+        }
         rest(cluster).await;
     }
     let up = cluster.network.up();

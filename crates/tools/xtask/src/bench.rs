@@ -48,12 +48,12 @@ pub(crate) fn store(flags: &[&str]) -> Result<()> {
 pub(crate) fn beside_kubernetes(what: &str, flags: &[&str]) -> Result<()> {
     let mut command = command(what);
     if !flags.iter().any(|flag| ["-h", "--help"].contains(flag)) {
-        build(&setup::prepare(Purpose::Build)?)?;
+        build(&setup::prepare(if what == "pods" { Purpose::Run } else { Purpose::Build })?)?;
         if !flags.contains(&"--no-kubernetes") {
-            let etcd = setup::etcd()?.context("etcd is not installed; install etcd-server, or pass --no-kubernetes")?;
+            let etcd = crate::etcd::for_kubernetes()?;
             let programs = setup::kubernetes_programs(
-                &["kube-apiserver", "kube-controller-manager", "kube-scheduler"],
-                &["kubernetes-server"],
+                &["kube-apiserver", "kube-controller-manager", "kube-scheduler", "kubelet"],
+                &["kubernetes-server", "kubernetes-node"],
             )?;
             command.arg("--etcd").arg(etcd).arg("--kubernetes").arg(programs);
         }

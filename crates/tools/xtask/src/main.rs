@@ -4,8 +4,10 @@
 mod baseline;
 mod bench;
 mod check;
+mod cross;
 mod demo;
 mod dev;
+mod etcd;
 mod failover;
 mod fields;
 #[cfg(test)]
@@ -16,6 +18,7 @@ mod lint;
 mod network;
 mod package;
 mod setup;
+mod storage;
 mod test;
 mod vm;
 
@@ -54,8 +57,10 @@ cargo xtask bench idle      memory of an idle master and worker, and the time
                             of `dev up`; fails when a target is missed
 cargo xtask bench network [--only PART,...]
                             Services, Ingress and DNS, compared with kube-proxy,
-                            nginx and dnsmasq (about 5 min, as root); fails when
-                            a target is missed
+                            nginx, HAProxy and dnsmasq (about 10 min, as root);
+                            fails when a target is missed
+cargo xtask bench storage   writes to a `sized` volume, compared with a plain
+                            directory (as root); fails when a target is missed
 cargo xtask bench controllers [--no-kubernetes]
                             time from creating 500 Deployments until all pods
                             exist, compared with kube-controller-manager; fails
@@ -66,7 +71,11 @@ cargo xtask bench api [--no-kubernetes]
 cargo xtask bench scheduler [--no-kubernetes]
                             pods bound per second on 5,000 nodes, compared with
                             Kubernetes; preemption; the scheduler alone
-cargo xtask bench hollow    5,000 hollow workers with 50,000 pods, and a leader kill
+cargo xtask bench pods [--no-kubernetes]
+                            pod starts and removals on one node, compared with
+                            a kubelet (as root); fails when a target is missed
+cargo xtask bench hollow    5,000 hollow workers on the feed, with 50,000 pods,
+                            and a leader kill
 cargo xtask bench kills [N] N leaders killed with -9 (30) idle, in a rollout,
                             and while 200 pods are created: what each costs;
                             fails when writes pause for longer than design asks
@@ -86,7 +95,8 @@ cargo xtask bench failover [--kills N] [--others N] [--report DIR] [-o json]
                             frozen, cut off and stopped (100 each) under 500
                             writes/s: ms until writes and binds go on; fails
                             when a target is missed
-cargo xtask package         a .deb and a tarball, in target/package
+cargo xtask package [--arch arm64]
+                            a .deb, a tarball and SHA256SUMS, in target/package
 cargo xtask build           the release binary, with RocksDB from the cache
 
 If ROCKSDB_LIB_DIR is set, the RocksDB library in that directory is linked
@@ -107,15 +117,19 @@ fn main() -> Result<()> {
         ["bench", "--check", flags @ ..] => check::bench(flags),
         ["bench", "idle"] => idle::bench(),
         ["bench", "network", flags @ ..] => network::bench(flags),
+        ["bench", "storage"] => storage::bench(),
         ["bench", "kills"] => kills::bench("30"),
         ["bench", "kills", n] => kills::bench(n),
         ["bench", "failover", flags @ ..] => failover::bench(flags),
-        ["bench", what @ ("controllers" | "api" | "scheduler"), flags @ ..] => bench::beside_kubernetes(what, flags),
+        ["bench", what @ ("controllers" | "api" | "scheduler" | "pods"), flags @ ..] => {
+            bench::beside_kubernetes(what, flags)
+        }
         ["fuzz"] => test::fuzz("600"),
         ["fuzz", seconds] => test::fuzz(seconds),
         ["bench", "store", flags @ ..] => bench::store(flags),
         ["bench", what @ ("scale" | "churn" | "steady" | "hollow"), flags @ ..] => bench::alone(what, flags),
-        ["package"] => package::run(),
+        ["package"] => package::run(None),
+        ["package", "--arch", architecture] => package::run(Some(architecture)),
         ["build"] => build(&setup::prepare(Purpose::Build)?),
         [] | ["help" | "--help" | "-h"] => {
             println!("{HELP}");
@@ -129,9 +143,12 @@ pub(crate) fn root() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../..").canonicalize().expect("this file lies in the workspace")
 }
 
+pub(crate) fn target_dir() -> PathBuf {
+    std::env::var_os("CARGO_TARGET_DIR").map_or_else(|| root().join("target"), PathBuf::from)
+}
+
 pub(crate) fn binary() -> PathBuf {
-    let target = std::env::var_os("CARGO_TARGET_DIR").map_or_else(|| root().join("target"), PathBuf::from);
-    target.join("release/balsa")
+    target_dir().join("release/balsa")
 }
 
 /// Says what is done and about how long it takes, does it, and says how long it took.

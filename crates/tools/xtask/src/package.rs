@@ -15,15 +15,52 @@ const COMPLETIONS: [(&str, &str); 3] = [
     ("fish", "fish/vendor_completions.d/balsa.fish"),
 ];
 
-pub(crate) fn run() -> Result<()> {
-    build_binaries(&setup::prepare(Purpose::Build)?, &["balsa"])?;
-    if run_tool("ldd", &[&binary()])?.contains("librocksdb") {
+/// The program that is packaged, and its CPU architecture as Rust and Debian name it.
+pub(crate) struct Target {
+    pub(crate) binary: PathBuf,
+    pub(crate) architecture: String,
+    pub(crate) debian: String,
+    /// The command that runs the program on this host, if it is for another architecture.
+    pub(crate) emulator: &'static [&'static str],
+}
+
+impl Target {
+    fn native(binary: &Path) -> Result<Target> {
+        let debian = run_tool("dpkg", &[&"--print-architecture"]).context("building the .deb requires dpkg")?;
+        Ok(Target {
+            binary: binary.into(),
+            architecture: std::env::consts::ARCH.into(),
+            debian: debian.trim().into(),
+            emulator: &[],
+        })
+    }
+
+    pub(crate) fn command(&self) -> Command {
+        let mut command = Command::new("env");
+        command.args(self.emulator).arg(&self.binary);
+        command
+    }
+
+    pub(crate) fn run(&self, arguments: &[&dyn AsRef<std::ffi::OsStr>]) -> Result<String> {
+        output(self.command().args(arguments), "")
+    }
+}
+
+pub(crate) fn run(architecture: Option<&str>) -> Result<()> {
+    let native = Target::native(&binary())?;
+    let target = match architecture {
+        Some(name) if name != native.debian => crate::cross::build(name)?,
+        _ => build_binaries(&setup::prepare(Purpose::Build)?, &["balsa"]).map(|()| native)?,
+    };
+    if run_tool("readelf", &[&"-d", &target.binary])?.contains("librocksdb") {
         eprintln!("warning: the binary loads RocksDB from ROCKSDB_LIB_DIR, so the packages work only on this host");
     }
-    for path in build(&binary(), &root().join("target/package"))? {
+    let out = root().join("target/package");
+    for path in build_for(&target, &out)? {
         println!("{}", path.display());
     }
-    Ok(())
+    let sums = output(Command::new("sh").args(["-c", "sha256sum balsa[-_]*"]).current_dir(&out), "")?;
+    write(&out.join("SHA256SUMS"), sums, 0o644)
 }
 
 fn run_tool(program: impl AsRef<std::ffi::OsStr>, arguments: &[&dyn AsRef<std::ffi::OsStr>]) -> Result<String> {
@@ -37,9 +74,9 @@ fn write(path: &Path, contents: impl AsRef<[u8]>, mode: u32) -> Result<()> {
 }
 
 /// Fills `usr` with everything that is installed.
-fn stage(binary: &Path, usr: &Path) -> Result<()> {
-    write(&usr.join("bin/balsa"), std::fs::read(binary)?, 0o755)?;
-    for unit in ["balsa-master.service", "balsa-worker.service"] {
+fn stage(target: &Target, usr: &Path) -> Result<()> {
+    write(&usr.join("bin/balsa"), std::fs::read(&target.binary)?, 0o755)?;
+    for unit in ["balsa-master.service", "balsa-worker.service", "balsa-upgrade.service"] {
         write(&usr.join("lib/systemd/system").join(unit), std::fs::read(root().join("packaging").join(unit))?, 0o644)?;
     }
     for directory in ["balsa.slice.d", "balsa-.slice.d"] {
@@ -47,11 +84,11 @@ fn stage(binary: &Path, usr: &Path) -> Result<()> {
         write(&usr.join("lib/systemd/system").join(directory).join("balsa.conf"), settings, 0o644)?;
     }
     for (shell, path) in COMPLETIONS {
-        write(&usr.join("share").join(path), run_tool(binary, &[&"completion", &shell])?, 0o644)?;
+        write(&usr.join("share").join(path), target.run(&[&"completion", &shell])?, 0o644)?;
     }
     let (man, doc) = (usr.join("share/man/man1"), usr.join("share/doc/balsa"));
     std::fs::create_dir_all(&man)?;
-    run_tool(binary, &[&"man-pages", &man])?;
+    target.run(&[&"man-pages", &man])?;
     run_tool("gzip", &[&"-9nr", &man])?;
     write(&doc.join("copyright"), std::fs::read(root().join("LICENSE"))?, 0o644)?;
     let [readme, docs, configs] = ["README.md", "docs", "cluster-configs"].map(|name| root().join(name));
@@ -61,24 +98,28 @@ fn stage(binary: &Path, usr: &Path) -> Result<()> {
 
 /// Writes the .deb and the tarball into `out`, and returns their paths.
 pub(crate) fn build(binary: &Path, out: &Path) -> Result<[PathBuf; 2]> {
+    build_for(&Target::native(binary)?, out)
+}
+
+fn build_for(target: &Target, out: &Path) -> Result<[PathBuf; 2]> {
     let tree = out.join("tree");
     if tree.exists() {
         std::fs::remove_dir_all(&tree)?;
     }
-    stage(binary, &tree.join("usr"))?;
-    let tarball = out.join(format!("balsa-{VERSION}-linux-{}.tar.gz", std::env::consts::ARCH));
+    stage(target, &tree.join("usr"))?;
+    let tarball = out.join(format!("balsa-{VERSION}-linux-{}.tar.gz", target.architecture));
     run_tool("tar", &[&"--owner=0", &"--group=0", &"--sort=name", &"-czf", &tarball, &"-C", &tree, &"usr"])?;
 
-    let architecture = run_tool("dpkg", &[&"--print-architecture"]).context("building the .deb requires dpkg")?;
+    let architecture = &target.debian;
     let libc = run_tool("getconf", &[&"GNU_LIBC_VERSION"])?;
     let source = |name: &str| std::fs::read_to_string(root().join("packaging/debian").join(name));
-    let control = source("control")?.replace("@VERSION@", VERSION).replace("@ARCHITECTURE@", architecture.trim());
+    let control = source("control")?.replace("@VERSION@", VERSION).replace("@ARCHITECTURE@", architecture);
     write(&tree.join("DEBIAN/control"), control.replace("@LIBC@", libc.trim().trim_start_matches("glibc ")), 0o644)?;
     for script in ["postinst", "prerm"] {
         write(&tree.join("DEBIAN").join(script), source(script)?, 0o755)?;
     }
     std::fs::set_permissions(tree.join("DEBIAN"), std::fs::Permissions::from_mode(0o755))?;
-    let deb = out.join(format!("balsa_{VERSION}_{}.deb", architecture.trim()));
+    let deb = out.join(format!("balsa_{VERSION}_{}.deb", architecture));
     run_tool("dpkg-deb", &[&"--root-owner-group", &"-Zgzip", &"-z6", &"--build", &tree, &deb])?;
     std::fs::remove_dir_all(&tree)?;
     Ok([deb, tarball])

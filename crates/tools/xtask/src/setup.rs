@@ -40,6 +40,20 @@ pub(crate) fn prepare(purpose: Purpose) -> Result<Setup> {
     Ok(Setup { rocksdb: None })
 }
 
+/// Installs the packages of a cross build, each given with a program that it contains.
+pub(crate) fn prepare_cross(tools: &[(&str, &str)]) -> Result<()> {
+    packages(Purpose::Build)?;
+    let names: Vec<&str> = tools.iter().filter(|(program, _)| !exists(program)).map(|(_, package)| *package).collect();
+    if names.is_empty() {
+        return Ok(());
+    }
+    if !is_root() {
+        bail!("packages are missing; install them as root: apt-get install {}", names.join(" "));
+    }
+    step("package lists", "seconds", Command::new("apt-get").args(["update", "-qq"]))?;
+    step("packages", "a minute", &mut installing(&names))
+}
+
 /// A new folder for what is there for a while: what lies in it is run as root, so it must be nobody else's.
 pub(crate) fn new_temp_dir(what: &str) -> Result<PathBuf> {
     // On a disk: /tmp may be memory, where a sync costs nothing.
@@ -87,11 +101,12 @@ fn has_python_grpc() -> bool {
 fn missing(purpose: Purpose) -> Vec<(Purpose, &'static str)> {
     let busybox = || Path::new("/bin/busybox").exists();
     let has = |path: &str| Path::new(path).exists();
-    let table: [(Purpose, bool, &[&str]); 21] = [
+    let table: [(Purpose, bool, &[&str]); 25] = [
         (Purpose::Build, has_libclang(), &["libclang-dev"]),
         (Purpose::Build, exists("g++"), &["g++"]),
         (Purpose::Run, exists("containerd") && exists("ctr"), &["containerd"]),
         (Purpose::Run, exists("runc"), &["runc"]),
+        (Purpose::Run, exists("crun"), &["crun"]),
         (Purpose::Run, has_cni(), &["containernetworking-plugins"]),
         (Purpose::Run, exists("nft"), &["nftables"]),
         (Purpose::Run, exists("ip"), &["iproute2"]),
@@ -110,11 +125,18 @@ fn missing(purpose: Purpose) -> Vec<(Purpose, &'static str)> {
             &["qemu-system-x86", "mmdebstrap", "e2fsprogs"],
         ),
         (Purpose::BenchNetwork, has("/usr/sbin/dnsmasq"), &["dnsmasq-base"]),
-        (Purpose::BenchNetwork, exists("dnsperf") && exists("wrk"), &["dnsperf", "wrk"]),
+        (Purpose::BenchNetwork, exists("dnsperf"), &["dnsperf"]),
+        (
+            Purpose::BenchNetwork,
+            has("/usr/sbin/haproxy") && exists("h2load"),
+            &["haproxy", "nghttp2-client", "openssl"],
+        ),
         (Purpose::BenchNetwork, has("/usr/bin/iperf3"), &["iperf3"]),
         // The StatefulSet test runs it in containers.
         (Purpose::Test, has("/usr/lib/postgresql") && exists("pg_ctlcluster"), &["postgresql"]),
         (Purpose::Test, exists("prometheus") && exists("promtool"), &["prometheus"]),
+        (Purpose::Test, exists("restic") && has("/usr/sbin/mkfs.xfs"), &["restic", "xfsprogs", "e2fsprogs"]),
+        (Purpose::Test, exists("pebble"), &["pebble"]),
         (Purpose::Test, exists("systemd-analyze"), &["systemd"]),
         (Purpose::Test, exists("curl") && exists("man"), &["curl", "man-db"]),
         (Purpose::Test, exists("chromium"), &["chromium", "fonts-dejavu-core"]),

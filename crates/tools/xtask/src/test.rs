@@ -1,8 +1,10 @@
 //! `cargo xtask test`: every test, and a list of what was left out.
 
 use crate::setup::{self, Purpose};
-use crate::{HELP, binary, build, cargo, root, step};
+use crate::{HELP, binary, build_binaries, cargo, root, step, target_dir};
 use anyhow::{Result, bail};
+use std::path::PathBuf;
+use std::process::Command;
 
 /// Test targets that run with the same settings.
 struct Group {
@@ -48,7 +50,9 @@ fn parse(words: &[&str]) -> Result<Flags> {
 pub(crate) fn run(words: &[&str], soak: bool) -> Result<()> {
     let flags = parse(words)?;
     let setup = setup::prepare(if flags.quick { Purpose::Build } else { Purpose::Test })?;
-    build(&setup)?;
+    let older = if soak { older_binaries(&setup)? } else { Vec::new() };
+    // `cargo test` does not build the binary of a package without integration tests, and two tests run the examples.
+    build_binaries(&setup, &["balsa", "balsa-bench", "example-rust", "example-operator"])?;
     let skips = root().join("target/skipped-tests.txt");
     std::fs::create_dir_all(root().join("target"))?;
     std::fs::write(&skips, "")?;
@@ -65,7 +69,7 @@ pub(crate) fn run(words: &[&str], soak: bool) -> Result<()> {
             command.arg("--test-threads=1");
         }
         if soak {
-            command.env("BALSA_SOAK", "1").env("BALSA_LEVEL_1_BINARY", level_1_binary(&setup)?);
+            command.env("BALSA_SOAK", "1").envs(older.iter().cloned());
         }
         command.env("BALSA_BINARY", binary()).env("BALSA_SKIPS", &skips);
         tested = tested.and(step(group.step, if flags.quick { "a minute" } else { group.takes }, &mut command));
@@ -86,27 +90,51 @@ pub(crate) fn run(words: &[&str], soak: bool) -> Result<()> {
     Ok(())
 }
 
-/// The build from which the soak upgrades a cluster, unless the environment names one.
-fn level_1_binary(setup: &setup::Setup) -> Result<std::path::PathBuf> {
-    const COMMIT: &str = "f7885a5";
-    if let Some(path) = std::env::var_os("BALSA_LEVEL_1_BINARY") {
-        return Ok(path.into());
-    }
-    let dir = setup::cache()?.join("level-1");
-    let built = dir.join("target/release/balsa");
-    if !built.exists() {
-        std::fs::create_dir_all(&dir)?;
-        let mut export = std::process::Command::new("bash");
-        export.args(["-o", "pipefail", "-c", r#"git archive "$0" | tar -x -C "$1""#, COMMIT]).arg(&dir);
-        step("exporting feature level 1", "seconds", &mut export)?;
-        let mut build = cargo(setup);
-        build.args(["build", "--release", "--locked", "-p", "balsa", "--manifest-path"]).arg(dir.join("Cargo.toml"));
-        if let Some(shared) = std::env::var_os("ROCKSDB_LIB_DIR") {
-            build.env("RUSTFLAGS", format!("-Clink-arg=-Wl,-rpath,{}", shared.display()));
+/// The variables that name the builds from which the soak upgrades a cluster, except those that are already set.
+fn older_binaries(setup: &setup::Setup) -> Result<Vec<(String, PathBuf)>> {
+    let mut variables = Vec::new();
+    for (level, commit) in [(1, "f7885a5"), (2, "08535f5")] {
+        let name = format!("BALSA_LEVEL_{level}_BINARY");
+        if std::env::var_os(&name).is_none() {
+            variables.push((name, older_binary(setup, level, commit)?));
         }
-        step("building feature level 1, once", "about 15 min", build.arg("--target-dir").arg(dir.join("target")))?;
     }
-    Ok(built)
+    Ok(variables)
+}
+
+/// Builds in this version's target directory, to reuse its dependencies. That removes this version's binary.
+fn older_binary(setup: &setup::Setup, level: u32, commit: &str) -> Result<PathBuf> {
+    let cache = setup::cache()?;
+    let (kept, source) = (cache.join(format!("balsa-level-{level}")), cache.join("older-source"));
+    if kept.exists() {
+        return Ok(kept);
+    }
+    if source.exists() {
+        std::fs::remove_dir_all(&source)?;
+    }
+    std::fs::create_dir_all(&source)?;
+    // Both levels have the same paths. Only with new modification times does Cargo rebuild their crates.
+    let mut export = Command::new("bash");
+    export.args(["-o", "pipefail", "-c", r#"git archive "$0" | tar -x -m -C "$1""#, commit]).arg(&source);
+    step(&format!("exporting feature level {level}"), "seconds", &mut export)?;
+    // The build script of level 1 does not link a shared RocksDB.
+    std::fs::copy(root().join("crates/commands/balsa/build.rs"), source.join("crates/balsa/build.rs"))?;
+
+    let mut build = cargo(setup);
+    build.args(["build", "--release", "--workspace", "--locked", "--bin", "balsa"]);
+    build.arg("--manifest-path").arg(source.join("Cargo.toml")).arg("--target-dir").arg(target_dir());
+    build.args(["--config", "profile.release.incremental=false", "--config", "profile.release.debug=false"]);
+    // The speed of these binaries is not measured, so their own crates get only quick optimizations.
+    for entry in std::fs::read_dir(source.join("crates"))? {
+        build.arg("--config").arg(format!("profile.release.package.{}.opt-level=1", entry?.file_name().display()));
+    }
+    step(&format!("building feature level {level}, once"), "about 10 min", &mut build)?;
+    let partial = kept.with_extension("partial");
+    std::fs::copy(binary(), &partial)?;
+    std::fs::rename(partial, &kept)?;
+    std::fs::remove_file(binary())?;
+    std::fs::remove_dir_all(&source)?;
+    Ok(kept)
 }
 
 pub(crate) fn fuzz(seconds: &str) -> Result<()> {

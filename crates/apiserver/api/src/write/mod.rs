@@ -59,10 +59,16 @@ fn accept_object(request: &Request, view: &View, object: Value) -> Result<(Value
 
 /// The warnings about the content of an object.
 fn warnings_of(kind: &Kind, object: &Value) -> Vec<String> {
-    let is_unserved = kind.group == "gateway.networking.k8s.io"
-        && !["GatewayClass", "Gateway", "HTTPRoute", "ReferenceGrant"].contains(&kind.kind);
-    let unserved =
-        is_unserved.then(|| format!("{} is stored, but the built-in gateway controller ignores it", kind.kind));
+    let unserved = match kind.group {
+        "gateway.networking.k8s.io" if objects::edge::routes::KINDS.contains(&kind.kind) => {
+            objects::edge::routes::unsupported(object)
+                .map(|why| format!("the built-in gateway controller rejects this route: {why}"))
+        }
+        "gateway.networking.k8s.io" => {
+            Some(format!("{} is stored, but the built-in gateway controller ignores it", kind.kind))
+        }
+        _ => None,
+    };
     let finalizers = object.items("metadata.finalizers").iter().filter_map(Value::as_str);
     let bare =
         finalizers.filter(|name| kind.id.is_custom() && validate::is_bare_finalizer(name)).take(10).map(|name| {
@@ -73,11 +79,16 @@ fn warnings_of(kind: &Kind, object: &Value) -> Vec<String> {
     [(kind.warn)(object), objects::ignored::warnings(kind.id, object), bare.chain(unserved).collect()].concat()
 }
 
-/// The warnings that every write of an Ingress gets, if the built-in proxy serves it.
-fn ingress_warnings(request: &Request, object: &Value, view: &View) -> Vec<String> {
+/// The warnings that depend on other objects: for a claim, and for an Ingress that the built-in proxy serves.
+fn contextual_warnings(request: &Request, object: &Value, view: &View) -> Vec<String> {
     let is_ingress = request.served.kind.id == registry::INGRESS && request.subresource.is_empty();
     if is_ingress && objects::kinds::ingress_class::is_served(object, view) {
-        return objects::kinds::ingress_annotations::problems(object);
+        let mut problems = objects::edge::nginx::read(object, view).problems;
+        problems.extend(objects::edge::acme::is_requested(object, view).err());
+        return problems;
+    }
+    if request.served.kind.id == registry::PERSISTENT_VOLUME_CLAIM && request.subresource.is_empty() {
+        return Vec::from_iter(objects::kinds::volume_claim::sharing_warning(object, view));
     }
     Vec::new()
 }
@@ -135,7 +146,7 @@ pub(crate) fn create(request: &Request, view: &View, context: &mut Context) -> R
         ["username", "groups"].iter().for_each(|field| object["spec"][field] = user[field].clone());
     }
     admit_new(&request.served, &mut object, view, context)?;
-    warnings.extend(ingress_warnings(request, &object, view));
+    warnings.extend(contextual_warnings(request, &object, view));
     admission::may_read_parameters(&request.identity, kind, &object, view)?;
     warnings.extend(crate::admission::pod_security::review(kind, &object, None, view)?);
     admission::no_escalation(&request.identity, &object, None, kind, view)?;

@@ -269,7 +269,7 @@ pub(crate) fn update(request: &Request, view: &View, context: &mut Context) -> R
         admission::may_decide(&request.identity, &request.subresource, &object, &old_object, view)?;
     }
     admission::check(kind, &object, view)?;
-    warnings.extend(super::ingress_warnings(request, &object, view));
+    warnings.extend(super::contextual_warnings(request, &object, view));
     warnings.extend(crate::admission::pod_security::review(kind, &object, Some(&old_object), view)?);
     if request.subresource != "status" {
         (kind.strategy.allocate)(&mut object, Some(&old_object), view, context.rng)?;

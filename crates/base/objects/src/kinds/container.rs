@@ -323,8 +323,28 @@ fn mounts(container: &Value, base: &str, around: &Surroundings, errors: &mut Fie
         }
         recursive_read_only(mount, &path, errors);
     }
-    if !container.items("volumeDevices").is_empty() {
-        errors.forbidden(format!("{base}.volumeDevices"), "block devices are not supported by Balsa");
+    let mounted: BTreeSet<&str> = container.items("volumeMounts").iter().map(|mount| mount.text("name")).collect();
+    for (i, device) in container.items("volumeDevices").iter().enumerate() {
+        let path = format!("{base}.volumeDevices[{i}]");
+        match device.text("name") {
+            "" => errors.required(format!("{path}.name"), ""),
+            name if !around.volumes.contains(name) => errors.not_found(format!("{path}.name"), device.at("name")),
+            name if mounted.contains(name) => {
+                errors.invalid(format!("{path}.name"), device.at("name"), "must not already exist in volumeMounts");
+            }
+            _ => {}
+        }
+        match device.text("devicePath") {
+            "" => errors.required(format!("{path}.devicePath"), ""),
+            place if place.split('/').any(|step| step == "..") || !mount_paths.insert(place) => {
+                errors.invalid(
+                    format!("{path}.devicePath"),
+                    device.at("devicePath"),
+                    "must be unique, and must not contain '..'",
+                );
+            }
+            _ => {}
+        }
     }
 }
 

@@ -3,10 +3,9 @@
 use super::require;
 use crate::registry::{BASE, Kind};
 use crate::schema::define;
-use crate::{KindId, Value, ValueExt, json};
+use crate::{KindId, Value, ValueExt};
 use k8s_openapi::api as k;
 
-const CSI: &str = "CSI drivers are not supported";
 const FLOWS: &str = "each user gets the same share of a master; see `limits` in the master's configuration";
 const DEVICES: &str = "dynamic resource allocation is not supported";
 
@@ -15,84 +14,6 @@ const INERT: Kind = Kind { namespaced: false, since: 2, ..BASE };
 fn warning(object: &Value, why: &str) -> Vec<String> {
     vec![format!("{} is stored, but has no effect: {why}", object.text("kind"))]
 }
-
-fn default_driver(driver: &mut Value) {
-    ["podInfoOnMount", "requiresRepublish", "seLinuxMount", "storageCapacity"]
-        .iter()
-        .for_each(|field| driver.default_to(&format!("spec.{field}"), false));
-    driver.default_to("spec.attachRequired", true);
-    driver.default_to("spec.fsGroupPolicy", "ReadWriteOnceWithFSType");
-    driver.default_to("spec.volumeLifecycleModes", json!(["Persistent"]));
-}
-
-pub const CSI_DRIVER: Kind = Kind {
-    id: KindId(47),
-    group: "storage.k8s.io",
-    kind: "CSIDriver",
-    plural: "csidrivers",
-    singular: "csidriver",
-    schema: "io.k8s.api.storage.v1.CSIDriver",
-    define: define::<k::storage::v1::CSIDriver>,
-    default: default_driver,
-    validate: |object, errors| require(object, "", &["spec"], errors),
-    warn: |object| warning(object, CSI),
-    ..INERT
-};
-
-pub const CSI_NODE: Kind = Kind {
-    id: KindId(48),
-    group: "storage.k8s.io",
-    kind: "CSINode",
-    plural: "csinodes",
-    singular: "csinode",
-    schema: "io.k8s.api.storage.v1.CSINode",
-    define: define::<k::storage::v1::CSINode>,
-    validate: |object, errors| require(object, "", &["spec"], errors),
-    warn: |object| warning(object, CSI),
-    ..INERT
-};
-
-pub const CSI_CAPACITY: Kind = Kind {
-    id: KindId(49),
-    group: "storage.k8s.io",
-    kind: "CSIStorageCapacity",
-    plural: "csistoragecapacities",
-    singular: "csistoragecapacity",
-    namespaced: true,
-    schema: "io.k8s.api.storage.v1.CSIStorageCapacity",
-    define: define::<k::storage::v1::CSIStorageCapacity>,
-    validate: |object, errors| require(object, "", &["storageClassName"], errors),
-    warn: |object| warning(object, CSI),
-    ..INERT
-};
-
-pub const VOLUME_ATTACHMENT: Kind = Kind {
-    id: KindId(50),
-    group: "storage.k8s.io",
-    kind: "VolumeAttachment",
-    plural: "volumeattachments",
-    singular: "volumeattachment",
-    has_status: true,
-    schema: "io.k8s.api.storage.v1.VolumeAttachment",
-    define: define::<k::storage::v1::VolumeAttachment>,
-    validate: |object, errors| require(object, "", &["spec.attacher", "spec.nodeName", "spec.source"], errors),
-    warn: |object| warning(object, CSI),
-    ..INERT
-};
-
-pub const VOLUME_ATTRIBUTES_CLASS: Kind = Kind {
-    id: KindId(51),
-    group: "storage.k8s.io",
-    kind: "VolumeAttributesClass",
-    plural: "volumeattributesclasses",
-    singular: "volumeattributesclass",
-    short_names: &["vac"],
-    schema: "io.k8s.api.storage.v1.VolumeAttributesClass",
-    define: define::<k::storage::v1::VolumeAttributesClass>,
-    validate: |object, errors| require(object, "", &["driverName", "parameters"], errors),
-    warn: |object| warning(object, CSI),
-    ..INERT
-};
 
 pub const FLOW_SCHEMA: Kind = Kind {
     id: KindId(52),

@@ -1,4 +1,4 @@
-//! The Ingress annotations of other controllers. The built-in proxy implements none of them.
+//! The Ingress annotations of other controllers that the built-in proxy does not implement. See also `edge::nginx`.
 
 use crate::{Value, ValueExt};
 

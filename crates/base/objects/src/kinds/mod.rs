@@ -9,6 +9,7 @@ mod container;
 pub mod controller_revision;
 pub mod core;
 pub mod cron_job;
+pub mod csi;
 pub mod daemon_set;
 pub mod definition;
 pub mod disruption_budget;

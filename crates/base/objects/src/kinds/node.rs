@@ -32,8 +32,12 @@ pub const CAPABILITY_POD_FEATURES: &str = "pod-features-2";
 pub const CAPABILITY_NETWORK: &str = "network";
 pub const CAPABILITY_NETWORK_POLICY: &str = "network-policy";
 pub const CAPABILITY_INGRESS: &str = "ingress";
+/// The proxy applies Ingress annotations and every kind of Gateway API route.
+pub const CAPABILITY_ROUTES: &str = "routes-2";
 /// The worker mounts persistent volumes, and creates and deletes local ones.
 pub const CAPABILITY_VOLUMES: &str = "volumes";
+/// The worker mounts CSI and `sized` volumes, and runs volume jobs.
+pub const CAPABILITY_VOLUME_DRIVERS: &str = "volume-drivers";
 /// The worker has a guard that kills a pod whose lease has expired.
 pub const CAPABILITY_FENCING: &str = "fencing";
 

@@ -59,14 +59,13 @@ fn sources(volume: &Value) -> impl Iterator<Item = (&String, &Value)> {
 
 /// Why workers cannot mount this volume.
 pub fn unmountable(volume: &Value) -> Option<String> {
-    let supported = "workers mount only local, hostPath and nfs volumes";
-    match sources(volume).next()? {
-        _ if volume.text("spec.volumeMode") == "Block" => {
-            Some("spec.volumeMode: workers do not support raw block volumes".into())
+    match sources(volume).next()?.0.as_str() {
+        "csi" if volume.text("spec.csi.driver") != LOCAL_DRIVER => None,
+        "csi" | "hostPath" | "nfs" if volume.text("spec.volumeMode") == "Block" => {
+            Some("spec.volumeMode: only CSI and local volumes can be raw block volumes".into())
         }
-        (name, _) if ["local", "hostPath", "nfs"].contains(&name.as_str()) => None,
-        (_, csi) if csi.text("driver") == LOCAL_DRIVER => None,
-        (name, _) => Some(format!("spec.{name}: {supported}")),
+        "csi" | "local" | "hostPath" | "nfs" => None,
+        name => Some(format!("spec.{name}: workers mount only csi, local, hostPath and nfs volumes")),
     }
 }
 
@@ -82,7 +81,7 @@ fn row(volume: &Value, now: Timestamp) -> Vec<Value> {
         volume_claim::shown_phase(volume),
         &claim,
         storage::class_name(volume),
-        "<unset>",
+        volume_claim::attributes_class(volume),
         volume.text("status.reason"),
     ];
     cells.into_iter().map(Value::from).chain([age(volume, now), volume.at("spec.volumeMode").clone()]).collect()
@@ -118,7 +117,7 @@ fn validate(object: &Value, errors: &mut FieldErrors) {
             {
                 errors.invalid("spec.local.path", source.at("path"), "must be an absolute path without '..'");
             }
-            "csi" if source.text("driver") == LOCAL_DRIVER => {
+            "csi" if crate::volumes::is_built_in(source.text("driver")) => {
                 validate::name(
                     validate::NameRule::Subdomain,
                     source.at("volumeHandle"),
@@ -138,7 +137,7 @@ fn validate(object: &Value, errors: &mut FieldErrors) {
     if terms.is_empty()
         && (!spec.at("nodeAffinity").is_null()
             || !spec.at("local").is_null()
-            || spec.text("csi.driver") == LOCAL_DRIVER)
+            || crate::volumes::is_built_in(spec.text("csi.driver")))
     {
         errors.required(
             if spec.at("nodeAffinity").is_null() { "spec.nodeAffinity" } else { path },
@@ -149,8 +148,7 @@ fn validate(object: &Value, errors: &mut FieldErrors) {
 }
 
 fn warn(volume: &Value) -> Vec<String> {
-    // The volume controller reports other CSI drivers with an event.
-    let mut warnings = Vec::from_iter(unmountable(volume).filter(|_| volume.at("spec.csi").is_null()));
+    let mut warnings = Vec::from_iter(unmountable(volume));
     if volume.text("spec.persistentVolumeReclaimPolicy") == "Recycle" {
         warnings.push("spec.persistentVolumeReclaimPolicy: Recycle is deprecated, and is treated as Retain".into());
     }

@@ -6,7 +6,7 @@ use super::age;
 use crate::registry::{self, BASE, Kind, TEXT, column};
 use crate::storage::{self, LOCAL_DRIVER};
 use crate::strategy::Strategy;
-use crate::{FieldErrors, Timestamp, Value, ValueExt, schema, validate};
+use crate::{FieldErrors, Timestamp, Value, ValueExt, schema, validate, volumes};
 
 pub const KIND: Kind = Kind {
     id: registry::STORAGE_CLASS,
@@ -44,7 +44,7 @@ fn row(class: &Value, now: Timestamp) -> Vec<Value> {
 
 fn default(class: &mut Value) {
     class.default_to("reclaimPolicy", "Delete");
-    let is_local = class.text("provisioner") == LOCAL_DRIVER;
+    let is_local = volumes::is_built_in(class.text("provisioner"));
     class.default_to("volumeBindingMode", if is_local { storage::WAIT } else { "Immediate" });
 }
 
@@ -54,7 +54,7 @@ fn validate(class: &Value, errors: &mut FieldErrors) {
         name => validate::qualified_name(&name.to_lowercase(), "provisioner", errors),
     }
     validate::one_of(class, "", "reclaimPolicy", &["Delete", "Retain"], errors);
-    let is_local = class.text("provisioner") == LOCAL_DRIVER;
+    let is_local = volumes::is_built_in(class.text("provisioner"));
     validate::one_of(
         class,
         "",
@@ -62,6 +62,9 @@ fn validate(class: &Value, errors: &mut FieldErrors) {
         if is_local { &[storage::WAIT] } else { &["Immediate", storage::WAIT] },
         errors,
     );
+    if class.text("provisioner") == volumes::SIZED_DRIVER {
+        validate_sized(class, errors);
+    }
     for (i, term) in class.items("allowedTopologies").iter().enumerate() {
         for (j, expression) in term.items("matchLabelExpressions").iter().enumerate() {
             let path = format!("allowedTopologies[{i}].matchLabelExpressions[{j}]");
@@ -70,6 +73,14 @@ fn validate(class: &Value, errors: &mut FieldErrors) {
                 errors.required(format!("{path}.values"), "");
             }
         }
+    }
+}
+
+fn validate_sized(class: &Value, errors: &mut FieldErrors) {
+    let parameters = class.at("parameters");
+    validate::one_of(parameters, "parameters", "fsType", &["ext4", "xfs"], errors);
+    for key in parameters.as_object().into_iter().flatten().map(|(key, _)| key).filter(|key| *key != "fsType") {
+        errors.unsupported(format!("parameters[{key}]"), &Value::from(key.as_str()), &["fsType"]);
     }
 }
 

@@ -18,6 +18,7 @@ pub(super) const SOURCES: &[&str] = &[
     "persistentVolumeClaim",
     "ephemeral",
     "nfs",
+    "csi",
     "image",
 ];
 const HOST_PATH_TYPES: &[&str] =
@@ -176,6 +177,7 @@ pub(super) fn source(name: &str, inner: &Value, path: &str, errors: &mut FieldEr
         "projected" => projection(inner, &at, errors),
         "persistentVolumeClaim" if inner.text("claimName").is_empty() => errors.required(format!("{at}.claimName"), ""),
         "persistentVolumeClaim" => {}
+        "csi" if inner.text("driver").is_empty() => errors.required(format!("{at}.driver"), ""),
         "ephemeral" => match inner.at("volumeClaimTemplate") {
             Value::Null => errors.required(format!("{at}.volumeClaimTemplate"), ""),
             template => super::volume_claim::validate_template(template, &format!("{at}.volumeClaimTemplate"), errors),

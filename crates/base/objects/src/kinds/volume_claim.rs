@@ -38,8 +38,10 @@ pub const KIND: Kind = Kind {
         default(claim);
         mirror_data_source(claim);
     },
-    validate: |claim, errors| validate_spec(claim.at("spec"), "spec", errors),
-    warn,
+    validate: |claim, errors| {
+        validate_spec(claim.at("spec"), "spec", errors);
+        crate::volumes::backup::Policy::read(claim, errors);
+    },
     validate_update,
     tier: Tier::Application,
     strategy: Strategy {
@@ -61,6 +63,10 @@ pub(super) fn shown_phase(object: &Value) -> &str {
     if object.at("metadata.deletionTimestamp").is_null() { object.text("status.phase") } else { "Terminating" }
 }
 
+pub(super) fn attributes_class(object: &Value) -> &str {
+    object.at("spec.volumeAttributesClassName").as_str().filter(|name| !name.is_empty()).unwrap_or("<unset>")
+}
+
 fn row(claim: &Value, now: Timestamp) -> Vec<Value> {
     let modes = short_modes(claim.at("status"));
     let cells = [
@@ -69,7 +75,7 @@ fn row(claim: &Value, now: Timestamp) -> Vec<Value> {
         claim.text("status.capacity.storage"),
         &modes,
         storage::class_name(claim),
-        "<unset>",
+        attributes_class(claim),
     ];
     cells.into_iter().map(Value::from).chain([age(claim, now), claim.at("spec.volumeMode").clone()]).collect()
 }
@@ -104,6 +110,17 @@ fn admit(claim: &mut Value, old: Option<&Value>, objects: &dyn Objects) -> Resul
     Ok(())
 }
 
+/// The warning for a claim that expects a `local` volume to be shared between nodes.
+pub fn sharing_warning(claim: &Value, objects: &dyn Objects) -> Option<String> {
+    let class = objects.get(&Key::new(registry::STORAGE_CLASS, "", storage::class_name(claim)))?;
+    if !texts(claim, "spec.accessModes").contains(&"ReadWriteMany")
+        || class.value().text("provisioner") != storage::LOCAL_DRIVER
+    {
+        return None;
+    }
+    Some("spec.accessModes: the volume is a directory on one node, so all its pods run there; use a CSI driver for ReadWriteMany across nodes".into())
+}
+
 /// The rules that claims and volumes share. `size` is the path of the amount of storage.
 pub(super) fn validate_common(spec: &Value, base: &str, size: &str, errors: &mut FieldErrors) {
     let (path, modes, known) = (format!("{base}.accessModes"), texts(spec, "accessModes"), MODES.map(|(mode, _)| mode));
@@ -131,7 +148,8 @@ pub(super) fn validate_common(spec: &Value, base: &str, size: &str, errors: &mut
     }
     validate::one_of(spec, base, "volumeMode", &["Block", "Filesystem"], errors);
     if !spec.text("volumeAttributesClassName").is_empty() {
-        errors.forbidden(format!("{base}.volumeAttributesClassName"), "volume attributes classes are not supported");
+        let path = format!("{base}.volumeAttributesClassName");
+        validate::name(validate::NameRule::Subdomain, spec.at("volumeAttributesClassName"), &path, errors);
     }
 }
 
@@ -147,26 +165,20 @@ pub(super) fn validate_template(template: &Value, path: &str, errors: &mut Field
     validate_spec(template.at("spec"), &format!("{path}.spec"), errors);
 }
 
-fn warn(claim: &Value) -> Vec<String> {
-    Vec::from_iter(
-        (claim.text("spec.volumeMode") == "Block")
-            .then(|| "spec.volumeMode: workers do not support raw block volumes".into()),
-    )
-}
-
 fn validate_update(new: &Value, old: &Value, errors: &mut FieldErrors) {
     let is_bound = old.text("status.phase") == "Bound";
     let fixed = |claim: &Value| {
         let mut claim = crate::json!({"spec": claim.at("spec")});
         let set_once = ["spec.volumeName", "spec.storageClassName"].into_iter().filter(|path| old.at(path).is_null());
-        set_once.chain(is_bound.then_some(REQUEST)).for_each(|path| drop(claim.remove_at(path)));
+        let mutable: &[&str] = if is_bound { &[REQUEST, "spec.volumeAttributesClassName"] } else { &[] };
+        set_once.chain(mutable.iter().copied()).for_each(|path| drop(claim.remove_at(path)));
         claim
     };
     if fixed(new) != fixed(old) {
         let changed = crate::json::differences(&fixed(old), &fixed(new)).join(", ");
         errors.forbidden(
             "spec",
-            &format!("spec is immutable after creation except resources.requests for bound claims; changed: {changed}"),
+            &format!("spec is immutable after creation except resources.requests and volumeAttributesClassName for bound claims; changed: {changed}"),
         );
     }
     let size = bytes(new.at(REQUEST));

@@ -11,6 +11,7 @@ use std::ops::RangeInclusive;
 pub const NAMESPACE: &str = "kube-system";
 pub const NAME: &str = "balsa-network";
 pub const POD_CIDRS: &str = "podCIDRs";
+pub const NODE_CIDR_MASK_SIZE: &str = "nodeCIDRMaskSize";
 pub const SERVICE_CIDRS: &str = "serviceCIDRs";
 pub const NODE_PORT_RANGE: &str = "nodePortRange";
 pub const LOAD_BALANCER_POOL: &str = "loadBalancerPool";
@@ -168,6 +169,15 @@ fn service_cidrs(text: &str, pod_cidrs: &[IpNet]) -> Result<Vec<IpNet>, String> 
     Ok(if cidrs.is_empty() { default_service_cidrs(pod_cidrs) } else { cidrs })
 }
 
+/// The prefix length of a new node's IPv4 subnet. The default has 253 addresses for pods.
+pub fn node_mask_size(text: &str) -> Result<u8, &'static str> {
+    if text.trim().is_empty() {
+        return Ok(24);
+    }
+    let size = text.trim().parse().ok().filter(|size| (22..=28).contains(size));
+    size.ok_or("must be a prefix length from 22 (1,021 pods per node) to 28 (13 pods)")
+}
+
 fn node_ports(text: &str) -> Result<RangeInclusive<u16>, String> {
     if text.trim().is_empty() {
         return Ok(30_000..=32_767);
@@ -237,6 +247,9 @@ impl Settings {
             invalid(NODE_PORT_RANGE, why);
             30_000..=32_767
         });
+        if let Err(why) = node_mask_size(data.text(NODE_CIDR_MASK_SIZE)) {
+            invalid(NODE_CIDR_MASK_SIZE, why.into());
+        }
         let used = [&pod_cidrs[..], &service_cidrs[..]].concat();
         let load_balancer_pool = pool(data.text(LOAD_BALANCER_POOL), &used).unwrap_or_else(|why| {
             invalid(LOAD_BALANCER_POOL, why);
@@ -381,6 +394,7 @@ mod tests {
             (LOAD_BALANCER_POOL, "192.0.2.9-192.0.2.1"),
             (LOAD_BALANCER_POOL, "10.96.0.77"),
             (ENCAPSULATION, "gre"),
+            (NODE_CIDR_MASK_SIZE, "16"),
         ] {
             assert_eq!(parse(json!({POD_CIDRS: "10.244.0.0/16", key: value})).1, [format!("data[{key}]")], "{value}");
         }

@@ -12,8 +12,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 const TIMEOUT: Duration = Duration::from_secs(2);
-const PACKAGES: &str =
-    "On Debian, run: apt-get install containerd runc containernetworking-plugins nftables iproute2 kmod";
+const PACKAGES: &str = "On Debian, run: apt-get install containerd runc crun nftables iproute2 kmod";
 
 pub(super) fn all(config: &Config) -> Vec<Finding> {
     let mut findings = vec![space(config.data_dir()), encryption(config)];
@@ -322,9 +321,12 @@ fn kernel() -> Finding {
         "br_netfilter" | "bridge" => Path::new("/proc/sys/net/bridge").exists(),
         "nf_tables" => firewall::ruleset().is_ok(),
         "veth" => read("/proc/kallsyms").contains(" veth_"),
+        "sch_ingress" => read("/proc/kallsyms").contains(" ingress_init"),
+        "cls_bpf" => read("/proc/kallsyms").contains(" cls_bpf_"),
         _ => false,
     };
-    let needed = ["overlay", "bridge", "br_netfilter", "veth", "vxlan", "nf_tables", "nf_conntrack"];
+    let needed =
+        ["overlay", "bridge", "br_netfilter", "veth", "vxlan", "nf_tables", "nf_conntrack", "sch_ingress", "cls_bpf"];
     match needed.into_iter().filter(|name| !is_known(name)).collect::<Vec<_>>()[..] {
         [] => Finding::ok("kernel", needed.join(", ")),
         ref missing => Finding::new(

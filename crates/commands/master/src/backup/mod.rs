@@ -2,6 +2,7 @@
 
 mod encryption;
 mod restore;
+mod s3;
 pub(crate) mod schedule;
 pub(crate) mod service;
 

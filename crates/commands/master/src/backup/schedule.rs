@@ -185,7 +185,14 @@ pub(crate) async fn keep(config: Backup, data: PathBuf, front: Front, node: Node
             () = tokio::time::sleep(pause) => {}
             _ = async { drop(leadership.wait_for(|now| now.active.is_none()).await) } => continue,
         }
-        let outcome = take(&config, &data, &series, &front, &node, &identity).await;
+        let mut outcome = take(&config, &data, &series, &front, &node, &identity).await;
+        let mut tidied_remotely = Ok(());
+        if let (Some(s3), Ok(path)) = (&config.s3, &outcome) {
+            match super::s3::upload(s3, path).await {
+                Ok(bucket) => tidied_remotely = bucket.delete_from(|names| surplus(&series, names, config.keep)).await,
+                Err(error) => outcome = Err(error.context(format!("{} was written, but not uploaded", path.display()))),
+            }
+        }
         match &outcome {
             Ok(path) => tracing::info!(path = %path.display(), "backup written"),
             Err(error) => {
@@ -195,7 +202,7 @@ pub(crate) async fn keep(config: Backup, data: PathBuf, front: Front, node: Node
         }
         // Whatever came of it: a folder that fills up takes no more of them.
         let (folder, of) = (config.clone(), series.clone());
-        let tidied = aside(HANGS_AFTER, move || tidy(&folder, &of)).await;
+        let tidied = aside(HANGS_AFTER, move || tidy(&folder, &of)).await.and(tidied_remotely);
         if let Err(error) = &tidied {
             tracing::warn!("{error:#}");
         }
@@ -415,7 +422,13 @@ mod tests {
     #[test]
     fn what_cannot_be_removed_is_told_and_the_rest_is_removed() {
         let folder = tempfile::tempdir().unwrap();
-        let config = Backup { directory: folder.path().into(), interval: "1h".into(), keep: 1, recipients: Vec::new() };
+        let config = Backup {
+            directory: folder.path().into(),
+            interval: "1h".into(),
+            keep: 1,
+            recipients: Vec::new(),
+            s3: None,
+        };
         let name = |revision| file_name("c", taken(revision, 60));
         // A folder is no file, and stays.
         std::fs::create_dir(folder.path().join(name(1))).unwrap();

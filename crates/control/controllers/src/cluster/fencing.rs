@@ -61,7 +61,14 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
             plan.wake_after(since_ms + wait_ms - tenure.elapsed_ms)
         }
         Some(Some(_)) => {
-            plan.delete(record, Some(0));
+            let mut together = Plan::default();
+            super::storage::attachments::revoke(record, view, &mut together);
+            if together.actions.is_empty() {
+                plan.delete(record, Some(0));
+            } else {
+                together.delete(record, Some(0));
+                plan.together(together, Vec::new());
+            }
             plan.tell(
                 record,
                 COMPONENT,

@@ -31,7 +31,7 @@ const COMPONENT: &str = "node-controller";
 const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
 const NOT_READY: &str = "node.kubernetes.io/not-ready";
 const UNSCHEDULABLE: &str = "node.kubernetes.io/unschedulable";
-const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
+pub(crate) const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 /// Conditions that keep new pods away while they hold, and their taints.
 const PRESSURES: [(&str, &str); 5] = [
     (objects::kinds::node::RUNTIME_UNAVAILABLE, "node.kubernetes.io/runtime-unavailable"),
@@ -40,6 +40,9 @@ const PRESSURES: [(&str, &str); 5] = [
     ("PIDPressure", "node.kubernetes.io/pid-pressure"),
     ("NetworkUnavailable", "node.kubernetes.io/network-unavailable"),
 ];
+
+/// On a Node: until this time its worker is being restarted, and its containers keep running. `balsa upgrade` sets it.
+const RESTARTING_UNTIL: &str = "balsa.dev/restarting-until";
 
 /// The reason of the `Ready` condition of a pod whose node is not ready.
 const MARK: &str = "NodeNotReady";
@@ -235,7 +238,9 @@ fn evict(node: &Record, (ready, taints): (&str, &[Value]), pods: &[&Arc<Record>]
         let Census { n_nodes, n_silent, .. } = context.facts.silence.census(node, context.view, context.now);
         // A node's health is unknown if a previous leader marked it, or if it has reconnected but not yet sent a status.
         let is_unsure = ready == "Unknown" && !is_silent(node, context);
-        if is_unsure || (n_silent > 2 && n_silent * 100 > n_nodes * SILENT_MAX_PERCENT) {
+        let restart_end = node.value().annotation(RESTARTING_UNTIL).and_then(Timestamp::parse);
+        let is_restarting = restart_end.is_some_and(|end| end > context.now);
+        if is_unsure || is_restarting || (n_silent > 2 && n_silent * 100 > n_nodes * SILENT_MAX_PERCENT) {
             // What a person asked for is still done.
             taints.retain(|taint| !is_health(taint));
         }

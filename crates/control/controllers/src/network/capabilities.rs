@@ -6,7 +6,7 @@ use objects::kinds::node::{CAPABILITY_FENCING, CAPABILITY_NETWORK_POLICY, CAPABI
 use objects::kinds::pod::is_sidecar;
 use objects::kinds::unrunnable;
 use objects::selector::Selector;
-use objects::{Key, Value, ValueExt, registry};
+use objects::{Key, Record, Value, ValueExt, registry};
 use state::{Event, View};
 
 pub(crate) const CONTROLLER: Definition = Definition {
@@ -31,8 +31,15 @@ fn if_newly_bound(event: &Event, _: &View) -> Vec<Key> {
     Vec::from_iter(changed.then(|| event.key.clone()))
 }
 
+fn selects(policy: &Record, pod: &Record) -> bool {
+    let selector = policy.derived(|| Selector::from_object(policy.value().at("spec.podSelector")));
+    selector.as_ref().as_ref().is_some_and(|selector| selector.matches(&pod.header.labels))
+}
+
 fn pods_of_policy(event: &Event, view: &View) -> Vec<Key> {
-    if event.new.is_some() { keys_of(view, registry::POD, &event.key.namespace) } else { Vec::new() }
+    let Some(policy) = &event.new else { return Vec::new() };
+    let selected = view.list(registry::POD, &event.key.namespace, None).filter(|pod| selects(policy, pod));
+    selected.map(|pod| pod.key.clone()).collect()
 }
 
 fn pods_if_lacking(node: &str, view: &View) -> Vec<Key> {
@@ -81,12 +88,8 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
         plan.tell(pod, COMPONENT, ("Warning", "FeatureNotSupported", &message), context);
     }
     if !node.has_capability(CAPABILITY_NETWORK_POLICY) {
-        let selects = |policy: &Value| {
-            Selector::from_object(policy.at("spec.podSelector")).is_some_and(|s| s.matches(&pod.header.labels))
-        };
-        if let Some(policy) =
-            view.list(registry::NETWORK_POLICY, &key.namespace, None).find(|policy| selects(&policy.value()))
-        {
+        let mut policies = view.list(registry::NETWORK_POLICY, &key.namespace, None);
+        if let Some(policy) = policies.find(|policy| selects(policy, pod)) {
             let message = format!(
                 "NetworkPolicy {} is not enforced on node {name}: that needs a current worker with the containerd runtime \
                  and the kernel module br_netfilter",

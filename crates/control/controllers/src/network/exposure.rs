@@ -1,6 +1,7 @@
 //! What the load balancer and ingress controllers share: the nodes that accept outside traffic, and who holds a port of
 //! the nodes' own addresses.
 
+use objects::edge::ports::open_on;
 use objects::kinds::node::{CAPABILITY_NETWORK, condition, has_capability};
 use objects::kinds::service::{LOAD_BALANCER_CLASS, pool_addresses};
 use objects::kinds::{ingress_class, node};
@@ -27,6 +28,32 @@ pub(crate) fn entry_nodes(view: &View) -> Vec<(&str, Vec<IpAddr>)> {
     view.list(registry::NODE, "", None)
         .filter_map(|node| Some((node.key.name.as_str(), entry_addresses(node)?)))
         .collect()
+}
+
+/// The addresses of the entry nodes whose proxy has a capability and has opened one of the ports. An address in
+/// `published` stays, so that a restart of its worker does not withdraw it.
+pub(crate) fn proxy_addresses(view: &View, capability: &str, ports: &[u16], published: &[&str]) -> Vec<IpAddr> {
+    let mut found = Vec::new();
+    for record in view.list(registry::NODE, "", None) {
+        let Some(addresses) = entry_addresses(record) else { continue };
+        let node = record.value();
+        let is_open =
+            open_on(&node).is_none_or(|open| ports.is_empty() || ports.iter().any(|port| open.contains(port)));
+        let is_published = addresses.iter().any(|address| published.contains(&address.to_string().as_str()));
+        if has_capability(&node, capability) && (is_open || is_published) {
+            found.extend(addresses);
+        }
+    }
+    found
+}
+
+/// Whether an event about a node changes `proxy_addresses`.
+pub(crate) fn changes_proxy(event: &Event) -> bool {
+    let proxy = |record: &Record| {
+        let node = record.value();
+        (has_capability(&node, node::CAPABILITY_INGRESS), open_on(&node))
+    };
+    changes_entry(event) || event.old.as_deref().map(proxy) != event.new.as_deref().map(proxy)
 }
 
 /// Whether an event about a node changes `entry_nodes`.

@@ -1,8 +1,16 @@
-//! Writes the statuses of GatewayClasses, Gateways and HTTPRoutes, and creates the built-in class.
+//! Writes the statuses of GatewayClasses, Gateways, routes and policies, and creates the built-in class.
 
-use crate::{ANY_KIND, Context, Definition, Plan, network::exposure};
-use objects::{Key, Timestamp, Value, ValueExt, json, registry};
+use crate::network::{conditions, exposure, gateway_service};
+use crate::wakes::versions;
+use crate::{ANY_KIND, Context, Definition, Plan};
+use netplan::gateway::Gateway;
+use objects::kinds::node::{CAPABILITY_NETWORK, CAPABILITY_ROUTES};
+use objects::{Key, Value, ValueExt, json, registry};
 use state::{Event, View};
+use std::net::IpAddr;
+
+/// The limit of the API.
+const ADDRESSES_MAX: usize = 16;
 
 pub(crate) const CONTROLLER: Definition = Definition {
     name: "gateway",
@@ -18,60 +26,75 @@ fn key() -> Key {
     Key::new(registry::DEFINITION, "", gateway::GROUP)
 }
 
+fn may_have_ca(config_map: &objects::Record) -> bool {
+    str::from_utf8(&config_map.json).is_ok_and(|json| json.contains("\"ca.crt\""))
+}
+
 fn matters(event: &Event, view: &View) -> bool {
     let is_installed = || gateway::kind_ids(view).next().is_some();
     match event.key.kind {
         registry::DEFINITION => event.key.name.ends_with(gateway::GROUP),
-        registry::NODE => is_installed() && exposure::changes_entry(event),
+        registry::NODE => is_installed() && exposure::changes_proxy(event),
         registry::SERVICE | registry::SECRET | registry::NAMESPACE => is_installed(),
+        registry::CONFIG_MAP if event.key == objects::network::key() || versions(event).any(may_have_ca) => {
+            is_installed()
+        }
         _ if gateway::hosts::matters(&event.key) => is_installed(),
         kind => kind.is_custom() && gateway::kind_ids(view).any(|id| id == kind),
     }
 }
 
-/// Gives each condition in `status` its transition time. A condition keeps the one at its place in `old`.
-fn stamp(status: &mut Value, old: &Value, now: Timestamp) {
-    for (field, list) in status.as_object_mut().into_iter().flatten() {
-        for (i, item) in list.as_array_mut().into_iter().flatten().enumerate() {
-            let before = &old[field][i];
-            match field.as_str() {
-                "conditions" if ["type", "status"].iter().all(|part| item[part] == before[part]) => {
-                    item.default_to("lastTransitionTime", before["lastTransitionTime"].clone())
-                }
-                "conditions" => item.default_to("lastTransitionTime", now.rfc3339()),
-                _ => stamp(item, before, now),
-            }
-        }
+/// The addresses of the workers that serve a Gateway without an address of its own.
+fn shared_addresses(object: &Value, served: &Gateway, view: &View) -> Result<Vec<IpAddr>, (&'static str, String)> {
+    let is_newer = !served.newer_listeners.is_empty() || served.listeners.iter().any(|one| !one.newer_rules.is_empty());
+    let capability = if is_newer { CAPABILITY_ROUTES } else { CAPABILITY_NETWORK };
+    let ports = Vec::from_iter(served.listeners.iter().chain(&served.newer_listeners).map(|listener| listener.port));
+    let published = Vec::from_iter(object.items("status.addresses").iter().map(|address| address.text("value")));
+    let mut addresses = exposure::proxy_addresses(view, capability, &ports, &published);
+    if addresses.is_empty() {
+        let why = "no Ready worker runs the proxy; it needs root, the containerd runtime and free ports";
+        return Err(("AddressNotAssigned", why.into()));
     }
+    addresses.truncate(ADDRESSES_MAX);
+    Ok(addresses)
 }
 
 fn reconcile(_: &Key, context: &mut Context) -> Plan {
     let (view, mut plan) = (context.view, Plan::default());
-    let [Some(classes), gateways, ..] = gateway::definitions(view) else { return plan };
+    let Some(classes) = gateway::definition(view, "gatewayclasses") else { return plan };
+    let gateways = gateway::definition(view, "gateways");
     if !classes.is_terminating && view.get(&Key::new(classes.id, "", gateway::CLASS)).is_none() {
         plan.create(
             classes.id,
             json!({"metadata": {"name": gateway::CLASS}, "spec": {"controllerName": gateway::CONTROLLER}}),
         );
     }
-    let nodes = exposure::entry_nodes(view).into_iter().flat_map(|(_, addresses)| addresses);
-    // The API allows 16 addresses.
-    let addresses: Vec<Value> = nodes.take(16).map(|ip| json!({"type": "IPAddress", "value": ip})).collect();
-    for (record, mut status) in gateway::resolve(view).statuses {
+    let (resolution, mut node_ports) =
+        (gateway::resolve(view), gateway_service::NodePorts { view, drawn: Default::default() });
+    for (record, mut status) in resolution.statuses {
         let mut object = record.value();
         if gateways.as_ref().is_some_and(|gateways| gateways.id == record.key.kind) {
-            status["addresses"] = addresses.clone().into();
-            if addresses.is_empty() {
-                let why = "no Ready worker runs the proxy; it needs root and the containerd runtime";
-                [("status", "False"), ("reason", "AddressNotAssigned"), ("message", why)]
+            let addresses = match resolution.own_addresses.get(&record.key) {
+                Some(own) => gateway_service::reconcile(&record, own, &mut node_ports, &mut plan),
+                None => {
+                    let served = resolution.gateways.get(&(record.key.namespace.clone(), record.key.name.clone()));
+                    shared_addresses(&object, served.unwrap_or(&Gateway::default()), view)
+                }
+            };
+            let entries: Value =
+                addresses.iter().flatten().map(|ip| json!({"type": "IPAddress", "value": ip})).collect();
+            status.set("addresses", entries);
+            if let Err((reason, why)) = addresses {
+                [("status", "False"), ("reason", reason), ("message", &why)]
                     .into_iter()
                     .for_each(|(field, value)| status["conditions"][1][field] = value.into());
             }
         }
-        if status == json!({"parents": []}) && object.items("status.parents").is_empty() {
+        let is_empty = |list: &str| status == json!({list: []}) && object.at("status").items(list).is_empty();
+        if is_empty("parents") || is_empty("ancestors") {
             continue;
         }
-        stamp(&mut status, object.at("status"), context.now);
+        conditions::carry_over(&mut status, object.at("status"), context.now);
         object["status"] = status;
         plan.put(record.key.kind, Some(&record), object);
     }

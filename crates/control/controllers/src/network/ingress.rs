@@ -4,7 +4,7 @@
 use crate::network::exposure::{self, INGRESS_PORTS};
 use crate::wakes::{keys_of, versions};
 use crate::{Context, Definition, Plan};
-use objects::kinds::node::{CAPABILITY_INGRESS, has_capability};
+use objects::kinds::node::{CAPABILITY_INGRESS, CAPABILITY_ROUTES};
 use objects::kinds::{ingress, ingress_class};
 use objects::{Key, Value, ValueExt, json, registry};
 use state::View;
@@ -13,7 +13,7 @@ pub(crate) const CONTROLLER: Definition = Definition {
     name: "ingress",
     primary: Some(registry::INGRESS),
     watches: &[
-        (registry::NODE, |event, view| all_if(view, || exposure::changes_entry(event) || changes_proxy(event))),
+        (registry::NODE, |event, view| all_if(view, || exposure::changes_proxy(event))),
         (registry::INGRESS_CLASS, |_, view| all_if(view, || true)),
         (registry::SERVICE, |event, view| all_if(view, || versions(event).any(exposure::may_be_balanced))),
     ],
@@ -31,26 +31,23 @@ fn all_if(view: &View, condition: impl Fn() -> bool) -> Vec<Key> {
     if has_any && condition() { keys_of(view, registry::INGRESS, "") } else { Vec::new() }
 }
 
-fn changes_proxy(event: &state::Event) -> bool {
-    let has_proxy: Vec<bool> = versions(event).map(|node| has_capability(&node.value(), CAPABILITY_INGRESS)).collect();
-    has_proxy.first() != has_proxy.last()
-}
-
 fn reconcile(key: &Key, context: &mut Context) -> Plan {
     let (view, mut plan) = (context.view, Plan::default());
     let Some(record) = view.get(key) else { return plan };
     let mut object = record.value();
-    let has_proxy = |name: &str| {
-        view.get(&Key::new(registry::NODE, "", name))
-            .is_some_and(|node| has_capability(&node.value(), CAPABILITY_INGRESS))
-    };
-    let nodes = exposure::entry_nodes(view).into_iter().filter(|(name, _)| has_proxy(name));
-    let entries: Vec<Value> = nodes.flat_map(|(_, addresses)| addresses).map(|ip| json!({"ip": ip})).collect();
+    // An older worker does not serve a route whose restrictions it cannot apply.
+    let is_restricted = objects::edge::nginx::read(&object, view).options.is_some_and(|options| options.restricts());
+    let needed = if is_restricted { CAPABILITY_ROUTES } else { CAPABILITY_INGRESS };
+    let published = Vec::from_iter(object.items("status.loadBalancer.ingress").iter().map(|entry| entry.text("ip")));
+    let addresses = exposure::proxy_addresses(view, needed, &[80, 443], &published);
+    let entries: Vec<Value> = addresses.into_iter().map(|ip| json!({"ip": ip})).collect();
     let mut warnings = Vec::new();
     if ingress_class::is_served(&object, view) {
         warnings = problems(&object, view);
         if entries.is_empty() {
-            warnings.push("no Ready worker runs the ingress proxy; it needs root and the containerd runtime".into());
+            warnings.push(
+                "no Ready worker runs the ingress proxy; it needs root, the containerd runtime and free ports".into(),
+            );
         }
         object.set("status.loadBalancer", if entries.is_empty() { json!({}) } else { json!({"ingress": entries}) });
     } else if let Some(class) = ingress_class::class_of(&object).map(String::from)
@@ -69,8 +66,17 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
         left_ms @ 1.. => plan.wake_after(left_ms.min(SETTLE_MS)),
         _ => plan.tell(record, COMPONENT, ("Warning", "NotFullyServed", &warnings.join("; ")), context),
     }
-    plan.put(registry::INGRESS, Some(record), object);
+    if !belongs_to_another_controller(&object, view) {
+        plan.put(registry::INGRESS, Some(record), object);
+    }
     plan
+}
+
+/// Whether another controller writes the status of an Ingress that no IngressClass assigns. Both would otherwise
+/// overwrite each other without end. This controller's own writes leave no entry in `managedFields`.
+fn belongs_to_another_controller(object: &Value, view: &View) -> bool {
+    let class = ingress_class::class_of(object).and_then(|name| view.get(&Key::new(registry::INGRESS_CLASS, "", name)));
+    class.is_none() && object.items("metadata.managedFields").iter().any(|entry| entry.text("subresource") == "status")
 }
 
 fn problems(object: &Value, view: &View) -> Vec<String> {
@@ -87,9 +93,7 @@ fn problems(object: &Value, view: &View) -> Vec<String> {
         problems.extend(match find(registry::SERVICE, name) {
             _ if name.is_empty() => Some("resource backends are not supported".into()),
             None => Some(format!("Service {name:?} does not exist")),
-            Some(service) if service.text("spec.type") == "ExternalName" => {
-                Some(format!("Service {name:?} is of type ExternalName, which is not supported as a backend"))
-            }
+            Some(service) if service.text("spec.type") == "ExternalName" && port.text("name").is_empty() => None,
             Some(service) if !service.items("spec.ports").iter().any(is_it) => {
                 Some(format!("Service {name:?} has no port {port}"))
             }
@@ -105,7 +109,22 @@ fn problems(object: &Value, view: &View) -> Vec<String> {
         let holder = exposure::service_on_port(view, "TCP", port);
         problems.extend(holder.map(|holder| format!("port {port} of the nodes' addresses is used by {holder}")));
     }
-    problems.extend(objects::kinds::ingress_annotations::problems(object));
+    let reading = objects::edge::nginx::read(object, view);
+    problems.extend(reading.problems.into_iter().chain(reading.unresolved));
     problems.dedup();
     problems
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_status_of_a_classless_ingress_is_left_to_a_controller_that_writes_it() {
+        let view = View::new(state::State::new());
+        for (subresource, expected) in [("status", true), ("", false)] {
+            let ingress = json!({"metadata": {"managedFields": [{"manager": "traefik", "subresource": subresource}]}});
+            assert_eq!(belongs_to_another_controller(&ingress, &view), expected);
+        }
+    }
 }

@@ -5,11 +5,13 @@ use crate::network::exposure::{self, INGRESS_PORTS};
 use crate::wakes::versions;
 use crate::{Context, Definition, Plan};
 use objects::kinds::net::texts;
+use objects::kinds::node;
 use objects::kinds::service::{self, ANNOUNCED_BY, POOL_CONDITION};
 use objects::network::{self, AddressRange, Settings};
 use objects::{Key, Record, Value, ValueExt, json, registry};
 use sha2::{Digest, Sha256};
 use state::{Event, View};
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 pub(crate) const CONTROLLER: Definition = Definition {
@@ -86,14 +88,35 @@ type Nodes<'a> = [(&'a str, Vec<IpAddr>)];
 /// The nodes that may receive the Service's traffic.
 fn candidates<'a>(key: &Key, service: &Value, view: &'a View) -> Vec<(&'a str, Vec<IpAddr>)> {
     let mut nodes = exposure::entry_nodes(view);
-    if service.text("spec.externalTrafficPolicy") == "Local" {
+    if service.annotation(netplan::project::GATEWAY_ANNOTATION).is_some() {
+        let has_proxy = |node: &Record| node::Summary::of(node).has_capability(node::CAPABILITY_ROUTES);
+        nodes.retain(|(name, _)| view.get(&Key::new(registry::NODE, "", name)).is_some_and(|node| has_proxy(node)));
+    } else if service.text("spec.externalTrafficPolicy") == "Local" {
         let slices: Vec<Value> = view.slices_of(&key.namespace, &key.name).map(|slice| slice.value()).collect();
-        let endpoints = || slices.iter().flat_map(|slice| slice.items("endpoints"));
-        let has_ready =
-            |node: &str| endpoints().any(|one| one.text("nodeName") == node && one.at("conditions.ready") != false);
-        nodes.retain(|(node, _)| has_ready(node));
+        let nodes_with = |is_usable: fn(&Value) -> bool| -> BTreeSet<&str> {
+            let endpoints = slices.iter().flat_map(|slice| slice.items("endpoints"));
+            endpoints.filter(|one| is_usable(one)).map(|one| one.text("nodeName")).collect()
+        };
+        let mut usable = nodes_with(|one| one.at("conditions.ready") != false);
+        if !nodes.iter().any(|(node, _)| usable.contains(node)) {
+            // Workers send connections to terminating pods that still serve, so the address must stay reachable.
+            usable = nodes_with(|one| one.at("conditions.serving") == true && one.at("conditions.terminating") == true);
+        }
+        nodes.retain(|(node, _)| usable.contains(node));
     }
     nodes
+}
+
+/// The addresses that the Service of a Gateway tries first. Gateways are often created together, and all but one would
+/// fail to claim the lowest free address, and back off.
+fn spread(service: &Value, range: &AddressRange) -> Vec<IpAddr> {
+    const CANDIDATES: usize = 4;
+    if service.annotation(netplan::project::GATEWAY_ANNOTATION).is_none() {
+        return Vec::new();
+    }
+    let digest = Sha256::digest(service.text("metadata.uid"));
+    let offset = |pair: &[u8]| pair.iter().fold(0, |number, byte| number << 8 | u64::from(*byte)) % range.size();
+    digest.chunks(2).take(CANDIDATES).map(|pair| network::offset_address(range.first, offset(pair))).collect()
 }
 
 fn from_pool(service: &Value, pool: &[AddressRange], view: &View) -> Result<Vec<IpAddr>, String> {
@@ -119,6 +142,7 @@ fn from_pool(service: &Value, pool: &[AddressRange], view: &View) -> Result<Vec<
         let known = requested.into_iter().chain(held.iter().copied().filter(in_pool));
         known
             .filter(|address| network::family(*address) == family)
+            .chain(ranges.clone().flat_map(|range| spread(service, range)))
             .chain(ranges.flat_map(AddressRange::addresses))
             .find(is_free)
     };

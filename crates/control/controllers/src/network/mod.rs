@@ -1,9 +1,11 @@
 //! Controllers for endpoints, load balancers, Ingresses and Gateways.
 
 pub(crate) mod capabilities;
+mod conditions;
 pub(crate) mod endpoints;
 pub(crate) mod exposure;
 pub(crate) mod gateway;
+mod gateway_service;
 pub(crate) mod hosts;
 pub(crate) mod ingress;
 pub(crate) mod load_balancer;

@@ -97,6 +97,15 @@ fn requests_scale_a_deployment_to_zero_and_back() {
         json!({"minReplicas": 0, "metrics": [{"type": "Object", "object": object}], "behavior": {"scaleDown": {"stabilizationWindowSeconds": 30}}}),
     );
     assert_eq!([scaled.run(60, Some(0)), scaled.run(5, Some(1)), scaled.run(20, Some(35))], [0, 1, 4]);
+
+    use crate::autoscaler::waking;
+    assert_eq!(scaled.run(90, Some(0)), 0);
+    let (now, cluster) = (scaled.cluster.now, &mut scaled.cluster);
+    assert_eq!(waking::sleepers(&cluster.view(), "default", "web", "other"), []);
+    assert_eq!(waking::sleepers(&cluster.view(), "default", "web", "s"), std::slice::from_ref(&scaled.autoscaler));
+    cluster.change(&scaled.autoscaler, |autoscaler| *autoscaler = waking::awaited(autoscaler.clone(), now).unwrap());
+    assert_eq!(cluster.jump(0).field(&scaled.deployment, "spec.replicas"), 1, "a waiting request needs no report");
+    assert_eq!([scaled.run(10, Some(0)), scaled.run(90, Some(0))], [1, 0]);
 }
 
 #[test]

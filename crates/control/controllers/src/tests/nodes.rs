@@ -100,6 +100,20 @@ fn its_pods_leave_when_their_tolerations_end() {
 }
 
 #[test]
+fn pods_stay_while_their_worker_is_being_upgraded() {
+    let mut cluster = Cluster::with_pods(&["a"], json!(null));
+    let until = cluster.now.plus_secs(30).rfc3339();
+    cluster.change(&Key::new(registry::NODE, "", "a"), |node| {
+        node.set("metadata.annotations", json!({"balsa.dev/restarting-until": until}));
+    });
+    cluster.silence("a");
+    cluster.later(20_000);
+    assert!(!cluster.is_leaving("on-a"));
+    cluster.later(12_000);
+    assert!(cluster.is_leaving("on-a"));
+}
+
+#[test]
 fn explicit_tolerations_are_obeyed() {
     let toleration = |seconds: Value| json!([{"key": "node.kubernetes.io/unreachable", "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": seconds}]);
     let mut cluster = Cluster::with_pods(&["a"], toleration(json!(60)));
@@ -360,4 +374,19 @@ fn a_pod_on_a_local_volume_waits_for_its_node_unless_an_operator_controls_it() {
     cluster.silence("a");
     cluster.later(20_000);
     assert_eq!([cluster.is_leaving("plain"), cluster.is_leaving("operated")], [false, true]);
+}
+
+#[test]
+fn a_policy_that_a_node_cannot_enforce_is_reported_for_the_pods_that_it_selects() {
+    let mut cluster = Cluster::with_pods(&["a"], json!(null));
+    cluster.state.raise(2);
+    cluster.poll();
+    let policy = |app: &str| {
+        let spec = json!({"podSelector": {"matchLabels": {"app": app}}});
+        json!({"metadata": {"name": app, "namespace": "default"}, "spec": spec})
+    };
+    cluster.create(registry::NETWORK_POLICY, policy("other"));
+    assert!(!cluster.settle().reasons().contains("NetworkPolicyNotEnforced"));
+    cluster.create(registry::NETWORK_POLICY, policy("w"));
+    assert!(cluster.settle().reasons().contains("NetworkPolicyNotEnforced"));
 }

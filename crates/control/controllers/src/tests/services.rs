@@ -166,6 +166,27 @@ fn another_node_announces_the_address_of_a_failed_node() {
 }
 
 #[test]
+fn a_local_address_is_announced_while_its_last_pod_drains() {
+    let mut cluster = Cluster::with_services(json!({"loadBalancerPool": "192.0.2.200-192.0.2.209"}));
+    cluster.entry_node(1);
+    cluster.entry_node(2);
+    let service = cluster.service("a", json!({"type": "LoadBalancer", "externalTrafficPolicy": "Local"}));
+    let announcer =
+        |cluster: &mut Cluster| cluster.settle().get(&service).unwrap().annotation(ANNOUNCED_BY).map(String::from);
+    let draining = cluster.backend(1, json!({"nodeName": "n1"}));
+    assert_eq!(announcer(&mut cluster).as_deref(), Some("n1"));
+    cluster.delete(&draining, "");
+    assert_eq!(announcer(&mut cluster).as_deref(), Some("n1"));
+
+    let ready = cluster.backend(2, json!({"nodeName": "n2"}));
+    assert_eq!(announcer(&mut cluster).as_deref(), Some("n2"));
+    cluster.remove(&ready);
+    assert_eq!(announcer(&mut cluster).as_deref(), Some("n1"));
+    cluster.change(&draining, |pod| api::set_condition(pod, json!({"type": "Ready", "status": "False"})));
+    assert_eq!(announcer(&mut cluster), None);
+}
+
+#[test]
 fn without_a_pool_one_service_gets_a_port_of_the_nodes() {
     let mut cluster = Cluster::with_services(json!({}));
     cluster.entry_node(1);

@@ -97,3 +97,49 @@ fn the_claim_of_an_ephemeral_volume_lives_as_long_as_its_pod() {
     cluster.remove(&pod);
     assert_eq!(cluster.settle().n(registry::PERSISTENT_VOLUME_CLAIM), 0);
 }
+
+fn at_level_3() -> Cluster {
+    let mut cluster = Cluster::at_level_2();
+    cluster.state.raise(3);
+    cluster.poll();
+    cluster
+}
+
+#[test]
+fn a_single_node_volume_moves_only_after_its_release_or_when_its_node_is_out_of_service() {
+    use objects::volumes::holders::{self, Hold};
+    let mut cluster = at_level_3();
+    let volume = cluster.volume("v", "2Gi", json!({"hostPath": null, "csi": {"driver": "d", "volumeHandle": "h"}}));
+    cluster.claim(json!({"storageClassName": ""}));
+    let first = cluster.consumer(claimed());
+    let attached = |cluster: &Cluster| {
+        let attachments = cluster.keys(registry::VOLUME_ATTACHMENT);
+        Vec::from_iter(attachments.iter().map(|key| cluster.get(key).unwrap().text("spec.nodeName").to_string()))
+    };
+    assert_eq!(attached(&cluster), ["a"]);
+    cluster.change(&volume, |volume| holders::store(volume, &[("a".into(), Hold::InUse(1))].into()));
+    cluster.remove(&first);
+    cluster.node("b");
+    cluster.pod("q", json!({"spec": {"nodeName": "b", "volumes": [claimed()]}}));
+    cluster.settle();
+    assert_eq!(attached(&cluster), ["a"]);
+    assert!(cluster.reasons().contains("FailedAttachVolume"), "{}", cluster.reasons());
+    cluster.silent_ms.insert("a".into(), 60_000);
+    cluster.change(&Key::new(registry::NODE, "", "a"), |node| {
+        api::set_condition(node, json!({"type": "Ready", "status": "Unknown"}));
+        node.set("spec.taints", json!([{"key": "node.kubernetes.io/out-of-service", "effect": "NoExecute"}]));
+    });
+    assert_eq!(attached(cluster.settle()), ["b"]);
+}
+
+#[test]
+fn the_built_in_volume_of_a_deleted_node_goes_with_its_claim() {
+    let mut cluster = at_level_3();
+    let claim = cluster.claim(json!({}));
+    let pod = cluster.consumer(claimed());
+    assert_eq!(cluster.n(registry::PERSISTENT_VOLUME), 1);
+    cluster.remove(&pod);
+    cluster.remove(&Key::new(registry::NODE, "", "a"));
+    cluster.delete(&claim, "Background");
+    assert_eq!(cluster.settle().n(registry::PERSISTENT_VOLUME), 0);
+}

@@ -1,8 +1,8 @@
 //! The worker's side of its edge process.
 
-use super::{SEND_COUNTS, Update, connect, read_message, write_message};
+use super::{Outcome, SEND_COUNTS, Update, connect, read_message, write_message};
 use crate::ingress::counts::Count;
-use netplan::routes::Origin;
+use netplan::routes::{Origin, Routes};
 use std::collections::BTreeMap;
 use std::io::{self, Read};
 use std::os::fd::OwnedFd;
@@ -18,7 +18,11 @@ use tokio::net::UnixStream;
 const UPDATE_MAX: Duration = Duration::from_secs(30);
 const COUNTS_MAX: Duration = Duration::from_secs(2);
 
-pub(crate) struct Link(UnixStream);
+pub(crate) struct Link {
+    stream: UnixStream,
+    /// What the process has.
+    pub(crate) routes: Arc<Routes>,
+}
 
 impl Link {
     /// Starts an edge process, which does nothing before its first update.
@@ -30,21 +34,21 @@ impl Link {
         let mut child = command.process_group(0).spawn()?;
         std::thread::Builder::new().spawn(move || child.wait())?;
         own.set_nonblocking(true)?;
-        UnixStream::from_std(own).map(Link)
+        Ok(Link { stream: UnixStream::from_std(own)?, routes: Arc::default() })
     }
 
-    /// Returns when the update is in effect, with the problems that it met.
-    pub(crate) async fn send(&mut self, update: &Update) -> io::Result<Vec<String>> {
+    /// Returns when the update is in effect.
+    pub(crate) async fn send(&mut self, update: &Update) -> io::Result<Outcome> {
         let exchange = async {
-            write_message(&mut self.0, update).await?;
-            read_message(&mut self.0).await
+            write_message(&mut self.stream, update).await?;
+            read_message(&mut self.stream).await
         };
         tokio::time::timeout(UPDATE_MAX, exchange).await?
     }
 
     /// Returns when the process has exited. It sends nothing between updates.
     pub(crate) async fn closed(&mut self) {
-        drop(self.0.read(&mut [0]).await);
+        drop(self.stream.read(&mut [0]).await);
     }
 }
 

@@ -3,11 +3,14 @@
 //! It outlives its worker, and then serves its last state. Each worker starts a new one, which takes over the listening
 //! sockets. The older process finishes its open connections and exits.
 
+pub mod awaited;
 mod link;
 pub(crate) mod sockets;
+mod stand_in;
 
 pub use link::Counters;
 pub(crate) use link::Link;
+pub use stand_in::StandIn;
 
 use crate::ingress::counts::Counts;
 use crate::ingress::{Ports, Proxy};
@@ -50,6 +53,7 @@ const DRAIN_POLL: Duration = Duration::from_millis(2_100);
 pub(crate) struct Settings {
     pub(crate) ports: Ports,
     pub(crate) resolv_conf: PathBuf,
+    pub(crate) access_log: PathBuf,
     pub(crate) dns: Option<IpAddr>,
     pub(crate) networks: Vec<IpNet>,
     pub(crate) stub_domains: StubDomains,
@@ -61,7 +65,15 @@ pub(crate) struct Update {
     pub(crate) settings: Settings,
     pub(crate) records: Changes<netplan::dns::Key, Vec<netplan::dns::Record>>,
     pub(crate) health: Changes<u16, HealthCheck>,
-    pub(crate) routes: Option<Arc<Routes>>,
+    /// Without the shards that an earlier update has brought.
+    pub(crate) routes: Option<Routes>,
+}
+
+/// The response to an `Update`, once it is in effect.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Outcome {
+    pub(crate) problems: Vec<String>,
+    pub(crate) open_ports: std::collections::BTreeSet<u16>,
 }
 
 async fn write_message(stream: &mut tokio::net::UnixStream, message: &impl Serialize) -> io::Result<()> {
@@ -88,6 +100,11 @@ pub fn is_running(run_dir: &Path) -> bool {
     UnixStream::connect(run_dir.join(SOCKET)).is_ok()
 }
 
+/// Asks the edge process to close its listening sockets, finish its connections and exit.
+pub fn retire(run_dir: &Path) -> io::Result<()> {
+    connect(run_dir, DRAIN, EXCHANGE_MAX).map(drop)
+}
+
 struct Servers {
     dns: dns::Server,
     proxy: Proxy,
@@ -95,18 +112,18 @@ struct Servers {
 }
 
 impl Servers {
-    /// Returns the problems.
-    fn apply(&mut self, Update { settings, records, health, routes }: Update) -> Vec<String> {
+    fn apply(&mut self, Update { settings, records, health, routes }: Update) -> Outcome {
         self.dns.set_networks(settings.networks);
         self.dns.set_stubs(settings.stub_domains);
         self.dns.update(records);
         self.health.update(health);
+        let routes = routes.map(|routes| Arc::new(routes.with_known(&self.proxy.routes())));
         let mut problems = routes.map(|routes| self.proxy.set_routes(routes)).unwrap_or_default();
         problems.extend(self.dns.listen(settings.dns).err());
         self.dns.read_upstreams();
         problems.extend(self.proxy.listen());
         problems.extend(self.health.listen());
-        problems.iter().map(ToString::to_string).collect()
+        Outcome { problems: problems.iter().map(ToString::to_string).collect(), open_ports: self.proxy.open_ports() }
     }
 
     async fn drain(mut self) {
@@ -152,12 +169,17 @@ fn respond(mut client: UnixStream, counts: &Counts, replaced: &Notify) -> io::Re
 }
 
 /// Takes the place of the previous process on `SOCKET`.
-fn listen(run_dir: &Path, counts: Arc<Counts>, replaced: Arc<Notify>) -> io::Result<()> {
+fn bind(run_dir: &Path) -> io::Result<UnixListener> {
     let temporary = run_dir.join(format!("edge-{}.sock", std::process::id()));
     drop(std::fs::remove_file(&temporary));
     let listener = UnixListener::bind(&temporary)?;
     std::fs::set_permissions(&temporary, std::fs::Permissions::from_mode(0o600))?;
     std::fs::rename(temporary, run_dir.join(SOCKET))?;
+    Ok(listener)
+}
+
+fn listen(run_dir: &Path, counts: Arc<Counts>, replaced: Arc<Notify>) -> io::Result<()> {
+    let listener = bind(run_dir)?;
     let serve = move || {
         for client in listener.incoming() {
             let (counts, replaced) = (counts.clone(), replaced.clone());
@@ -177,18 +199,20 @@ pub async fn run(run_dir: &Path) -> io::Result<()> {
     let mut worker = tokio::net::UnixStream::from_std(worker)?;
     let first: Update = read_message(&mut worker).await?;
     let (dns, proxy) = (dns::Server::new(first.settings.resolv_conf.clone()), Proxy::new(first.settings.ports));
+    awaited::send_to(run_dir)?;
+    proxy.log_to(first.settings.access_log.clone());
     let (mut servers, replaced) = (Servers { dns, proxy, health: health::Servers::default() }, Arc::new(Notify::new()));
     let previous = inherit(run_dir);
-    let mut problems = servers.apply(first);
+    let mut outcome = servers.apply(first);
     sockets::close_unused();
     listen(run_dir, servers.proxy.counts(), replaced.clone())?;
     // A process that has exited needs no draining.
     drop(previous.map(|mut previous| previous.write_all(&[DRAIN])));
     let following = async {
-        while write_message(&mut worker, &problems).await.is_ok()
+        while write_message(&mut worker, &outcome).await.is_ok()
             && let Ok(update) = read_message(&mut worker).await
         {
-            problems = servers.apply(update);
+            outcome = servers.apply(update);
         }
         tracing::info!("the worker has exited; DNS and Ingress keep their last state");
         std::future::pending::<()>().await;

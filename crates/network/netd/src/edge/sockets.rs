@@ -43,8 +43,12 @@ pub(super) fn close_unused() {
     INHERITED.lock().clear();
 }
 
-pub(super) fn send(mut successor: &UnixStream) -> io::Result<()> {
+pub(super) fn send(successor: &UnixStream) -> io::Result<()> {
     let sockets: Vec<Arc<OwnedFd>> = OFFERED.lock().iter().filter_map(Weak::upgrade).collect();
+    send_each(successor, &sockets)
+}
+
+pub(super) fn send_each(mut successor: &UnixStream, sockets: &[impl AsRawFd]) -> io::Result<()> {
     for socket in sockets {
         let descriptors = [socket.as_raw_fd()];
         let rights = [ControlMessage::ScmRights(&descriptors)];

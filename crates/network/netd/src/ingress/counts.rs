@@ -38,7 +38,7 @@ impl Counts {
     }
 
     pub(super) fn retain(&self, routes: &Routes) {
-        self.0.lock().retain(|origin, _| routes.origins.contains(origin));
+        self.0.lock().retain(|origin, _| routes.has_origin(origin));
     }
 }
 

@@ -1,33 +1,21 @@
-//! Finds the HTTPRoute rule of a request, and applies its filters.
+//! Applies the filters of a route to a request and to its response.
 
-use super::Door;
-use super::body::Body;
-use http::header::LOCATION;
-use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode, Uri};
-use netplan::gateway::{Destination, Entry, HeaderChanges, Incoming, Pair};
-use netplan::routes::Routes;
-use std::sync::Arc;
+use super::call::{BAD_RULE, Call, FORBIDDEN, Failure, Stop, TOO_LARGE, escape};
+use super::{access, cors, headers};
+use base64::Engine;
+use http::header::{CONTENT_LENGTH, HOST};
+use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri};
+use netplan::entry::{Entry, Filter};
+use netplan::gateway::{Destination, HeaderChanges, Pair};
+use netplan::routes::normalized_bytes;
+use objects::edge::options::ClientAuth;
+use objects::edge::{Pattern, Template};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// A rule that names a host goes before the Ingresses on the same port, and one that does not goes after them.
-pub(super) fn find<B>(routes: &Routes, door: Door, host: &str, request: &Request<B>) -> Option<Arc<Entry>> {
-    let uri = request.uri();
-    let has_header = &|wanted: &Pair| {
-        request.headers().get_all(wanted.name.as_str()).iter().any(|value| value == wanted.value.as_str())
-    };
-    let entry = routes.find_rule(
-        door.port,
-        &Incoming {
-            host,
-            method: request.method().as_str(),
-            path: uri.path(),
-            query: uri.query().unwrap_or(""),
-            has_header,
-        },
-    )?;
-    let yields = entry.hostname.is_empty() && Door::INGRESS.contains(&door) && routes.find(host, uri.path()).is_some();
-    (!yields).then(|| entry.clone())
-}
+const CLOSED: Failure =
+    (StatusCode::SERVICE_UNAVAILABLE, "the Ingress has an access restriction that is not supported\n");
+const LIMITED: Failure = (StatusCode::SERVICE_UNAVAILABLE, "the client has exceeded its rate limit\n");
+pub(super) const MISDIRECTED: Failure = (StatusCode::MISDIRECTED_REQUEST, "this host needs its own TLS connection\n");
 
 /// Successive values spread evenly over the range, so that even a few requests follow the weights.
 pub(super) fn draw() -> u64 {
@@ -35,13 +23,13 @@ pub(super) fn draw() -> u64 {
     POINT.fetch_add(0x9E37_79B9_7F4A_7C15, Ordering::Relaxed)
 }
 
-pub(super) fn change_headers(changes: &HeaderChanges, headers: &mut HeaderMap) {
-    // A changed length or framing would let one message pass as two.
-    let name = |name: &str| {
-        HeaderName::try_from(name)
-            .ok()
-            .filter(|name| !["content-length", "transfer-encoding", "connection", "upgrade"].contains(&name.as_str()))
-    };
+/// A changed length or framing would let one message pass as two.
+pub(super) fn is_framing(name: &HeaderName) -> bool {
+    ["content-length", "transfer-encoding", "connection", "upgrade"].contains(&name.as_str())
+}
+
+fn change_headers(changes: &HeaderChanges, headers: &mut HeaderMap) {
+    let name = |name: &str| HeaderName::try_from(name).ok().filter(|name| !is_framing(name));
     let parsed = |pair: &Pair| name(&pair.name).zip(HeaderValue::try_from(&pair.value).ok());
     changes.set.iter().filter_map(parsed).for_each(|(name, value)| drop(headers.insert(name, value)));
     for (name, value) in changes.add.iter().filter_map(parsed) {
@@ -51,25 +39,133 @@ pub(super) fn change_headers(changes: &HeaderChanges, headers: &mut HeaderMap) {
 }
 
 /// The path and the query after a redirect or a rewrite.
-pub(super) fn target(entry: &Entry, to: &Destination, uri: &Uri) -> String {
+fn target(entry: &Entry, to: &Destination, uri: &Uri) -> String {
     let path = entry.changed_path(&to.path, uri.path()).unwrap_or_else(|| uri.path().into());
     let slash = if path.starts_with('/') { "" } else { "/" };
     format!("{slash}{path}{}", uri.query().map(|query| format!("?{query}")).unwrap_or_default())
 }
 
-pub(super) fn redirect(entry: &Entry, to: &Destination, door: Door, host: &str, uri: &Uri) -> Option<Response<Body>> {
-    let scheme = to.scheme.as_deref().unwrap_or(if door.is_tls { "https" } else { "http" });
+fn redirect(entry: &Entry, to: &Destination, call: &Call) -> Stop {
+    let scheme = to.scheme.as_deref().unwrap_or(if call.client.door.is_tls { "https" } else { "http" });
     let usual = if scheme == "https" { 443 } else { 80 };
-    let port = to.port.or(to.scheme.is_none().then_some(door.port)).filter(|port| *port != usual);
+    let port = to.port.or(to.scheme.is_none().then_some(call.client.public_port)).filter(|port| *port != usual);
     let location = format!(
         "{scheme}://{}{}{}",
-        to.hostname.as_deref().unwrap_or(host),
+        to.hostname.as_deref().unwrap_or(call.host),
         port.map(|port| format!(":{port}")).unwrap_or_default(),
-        target(entry, to, uri)
+        target(entry, to, &call.uri)
     );
-    let mut response = Response::new(Body::default());
-    *response.status_mut() = StatusCode::from_u16(to.status_code.unwrap_or(302)).ok()?;
-    response.headers_mut().insert(LOCATION, location.try_into().ok()?);
-    change_headers(&entry.filters.response_header_modifier, response.headers_mut());
-    Some(response)
+    Stop::redirect(to.status_code.unwrap_or(302), location)
+}
+
+/// The `rewrite` directive of nginx: the query is kept unless the target ends with `?`, and a URL redirects.
+fn rewrite(pattern: &Pattern, template: &Template, call: &mut Call) -> Result<(), Stop> {
+    let path = normalized_bytes(call.uri.path());
+    let Some(captures) = pattern.regex().and_then(|regex| regex.captures(&path)) else { return Ok(()) };
+    let groups: Vec<&[u8]> = captures.iter().map(|group| group.map_or(&[][..], |group| group.as_bytes())).collect();
+    let mut target = call.expand(template, &groups);
+    if target.ends_with('?') {
+        target.pop();
+    } else if let Some(query) = call.uri.query() {
+        target = format!("{target}{}{query}", if target.contains('?') { '&' } else { '?' });
+    }
+    let fixed_start = template.expand(|_, text| text.push('$'));
+    if fixed_start.starts_with("http") {
+        return Err(Stop::redirect(302, target));
+    }
+    // A group such as `..` in `/app../admin` must not lead out of the target's directory.
+    if target.split('?').next().unwrap_or("").split('/').any(|segment| segment == "..") {
+        return Err(FORBIDDEN.into());
+    }
+    let slash = if target.starts_with('/') { "" } else { "/" };
+    call.head.uri = format!("{slash}{target}").parse().map_err(|_| BAD_RULE)?;
+    Ok(())
+}
+
+fn check_certificate(auth: &ClientAuth, call: &mut Call) -> Result<(), Stop> {
+    let applied = call.client.client_auth.as_deref();
+    if applied
+        .is_none_or(|applied| (&applied.authorities, applied.verification) != (&auth.authorities, auth.verification))
+    {
+        return Err(if call.client.door.is_tls { MISDIRECTED } else { FORBIDDEN }.into());
+    }
+    super::identity::add(&mut call.head.headers, call.client.certificate.as_deref(), auth.verification);
+    if auth.passes_certificate
+        && let Some(certificate) = &call.client.certificate
+    {
+        let encoded = base64::engine::general_purpose::STANDARD.encode(certificate);
+        let lines = encoded.as_bytes().chunks(64).collect::<Vec<_>>().join(&b'\n');
+        let mut value = String::new();
+        escape(
+            &[b"-----BEGIN CERTIFICATE-----\n", &lines[..], b"\n-----END CERTIFICATE-----\n"].concat(),
+            b"",
+            &mut value,
+        );
+        call.head.headers.insert(headers::CLIENT_CERTIFICATE, value.try_into().map_err(|_| BAD_RULE)?);
+    }
+    Ok(())
+}
+
+fn apply_one(filter: &Filter, entry: &Entry, call: &mut Call) -> Result<(), Stop> {
+    match filter {
+        Filter::Closed => return Err(CLOSED.into()),
+        Filter::RedirectToTls if !call.is_https => {
+            return Err(Stop::redirect(308, format!("https://{}{}", call.host, call.request_uri())));
+        }
+        Filter::ClientCertificate(auth) => check_certificate(auth, call)?,
+        Filter::Cors(cors) => cors::preflight(cors, &call.head)?,
+        Filter::Limit(limits) => {
+            let permit = call.client.shared.limiter.admit(limits, &entry.route.1, call.address).ok_or(LIMITED)?;
+            call.permit = Some(permit);
+        }
+        Filter::BodyBytesMax(limit) => {
+            let length =
+                call.head.headers.get(CONTENT_LENGTH).and_then(|value| value.to_str().ok()?.parse::<u64>().ok());
+            if length.is_some_and(|length| length > *limit) {
+                return Err(TOO_LARGE.into());
+            }
+            call.body_bytes_max = call.body_bytes_max.min(*limit);
+        }
+        Filter::AppRoot(root) if call.uri.path() == "/" => return Err(Stop::redirect(302, root.clone())),
+        Filter::RedirectTo(code, location) => return Err(Stop::redirect(*code, call.expand(location, &[]))),
+        Filter::Redirect(to) => return Err(redirect(entry, to, call)),
+        Filter::Rewrite(to) => {
+            call.head.uri = target(entry, to, &call.uri).parse().map_err(|_| BAD_RULE)?;
+            if let Some(host) = &to.hostname {
+                call.head.headers.insert(HOST, HeaderValue::try_from(host).map_err(|_| BAD_RULE)?);
+            }
+        }
+        Filter::RewriteTo(pattern, template) => rewrite(pattern, template, call)?,
+        Filter::RequestHeaders(changes) => change_headers(changes, &mut call.head.headers),
+        Filter::Mirror(upstream, millionths) if rand::random_range(0..1_000_000) < *millionths => {
+            call.mirrors.push(upstream.clone());
+        }
+        Filter::RedirectToTls
+        | Filter::AppRoot(_)
+        | Filter::Mirror(..)
+        | Filter::Access(..)
+        | Filter::ResponseHeaders(_) => {}
+    }
+    Ok(())
+}
+
+pub(super) async fn apply(filters: &[Filter], entry: &Entry, call: &mut Call<'_>) -> Result<(), Stop> {
+    for filter in filters {
+        match filter {
+            Filter::Access(rules, server) => Box::pin(access::check(rules, server.as_deref(), call)).await?,
+            other => apply_one(other, entry, call)?,
+        }
+    }
+    Ok(())
+}
+
+/// `origin` is the header of the request.
+pub(super) fn apply_to_response(filters: &[Filter], origin: Option<&HeaderValue>, headers: &mut HeaderMap) {
+    for filter in filters {
+        match filter {
+            Filter::Cors(cors) => cors::decorate(cors, origin, headers),
+            Filter::ResponseHeaders(changes) => change_headers(changes, headers),
+            _ => {}
+        }
+    }
 }

@@ -1,50 +1,49 @@
-//! Routes one request, and sends it to an endpoint of its Service.
+//! Routes one request, passes it through its filters, and forwards it.
 
-use super::body::Body;
+use super::body::{Body, Upload};
+use super::call::{BAD_RULE, Call, Failure, Stop, TOO_LARGE};
 use super::connection::Client;
-use super::pool::{Lease, Sender};
-use super::{Door, filters, headers};
-use http::header::{CONTENT_TYPE, HOST};
-use http::{HeaderValue, Method, Request, Response, StatusCode, Uri, Version};
+use super::send::{self, BACKEND_FAILED, NO_ENDPOINTS, Preference, Sent};
+use super::{Door, access_log, choice, filters, headers};
+use http::header::{CONTENT_TYPE, EXPECT, HOST, ORIGIN, SERVER, SET_COOKIE};
+use http::{HeaderValue, Method, Request, Response, StatusCode, Version};
 use http_body::Body as _;
+use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
-use netplan::routes::{Scheme, Upstream};
+use netplan::entry::{self, Entry};
+use netplan::gateway::{Pair, Protocol, Retry};
+use netplan::routes::{Routes, Scheme, Upstream};
 use std::borrow::Cow;
-use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
+use tokio::sync::Semaphore;
 
-/// Endpoints that are tried for one request.
-const ATTEMPTS_MAX: usize = 3;
 /// How often a waiting request looks for an endpoint.
-const WAIT_STEP_MS: u32 = 50;
+const WAIT_STEP_MS: u32 = 20;
+/// A request with a larger body, or one of unknown size, is not retried.
+const RETRY_BYTES_MAX: u64 = 64 << 10;
+const MIRROR_TIMEOUT: Duration = Duration::from_secs(30);
+/// Further copies are dropped while this many are in progress.
+static MIRRORS: Semaphore = Semaphore::const_new(1_024);
 
-/// A response of the proxy itself.
-type Failure = (StatusCode, &'static str);
-
-const BAD_HOST: Failure = (StatusCode::BAD_REQUEST, "the request must have exactly one valid Host header\n");
+pub(super) const BAD_HOST: Failure = (StatusCode::BAD_REQUEST, "the request must have exactly one valid Host header\n");
 const NO_ROUTE: Failure = (StatusCode::NOT_FOUND, "no Ingress rule matches this host and path\n");
-const BAD_RULE: Failure = (StatusCode::INTERNAL_SERVER_ERROR, "the HTTPRoute rule has no valid backend or filter\n");
 const NO_TUNNELS: Failure = (StatusCode::METHOD_NOT_ALLOWED, "CONNECT is not supported\n");
-const NO_ENDPOINTS: Failure = (StatusCode::SERVICE_UNAVAILABLE, "the Service has no ready endpoints\n");
-const CLOSED: Failure =
-    (StatusCode::SERVICE_UNAVAILABLE, "the Ingress has an access restriction that is not supported\n");
-const BACKEND_FAILED: Failure = (StatusCode::BAD_GATEWAY, "the connection to the backend failed\n");
+const OTHER_CODING: Failure = (StatusCode::NOT_IMPLEMENTED, "only the transfer coding chunked is supported\n");
+const BAD_BODY: Failure = (StatusCode::BAD_REQUEST, "the body of the request is incomplete\n");
 const TIMED_OUT: Failure = (StatusCode::GATEWAY_TIMEOUT, "the backend did not respond in time\n");
 
 pub(super) async fn handle(request: Request<Incoming>, client: &Arc<Client>) -> Response<Body> {
     client.progress();
-    let mut pending = None;
-    let response = forward(request, client, &mut pending).await.unwrap_or_else(|(status, text)| {
-        let mut response = Response::new(Body::fixed(text));
-        *response.status_mut() = status;
-        response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/plain"));
-        response
-    });
-    pending.iter_mut().for_each(|pending| pending.status = Some(response.status().as_u16()));
+    let mut line = None;
+    let mut response = route(request, client, &mut line).await.unwrap_or_else(|failure| *Stop::from(failure).0);
+    response.headers_mut().entry(SERVER).or_insert(HeaderValue::from_static("balsa"));
+    if let Some(line) = line {
+        client.shared.access_log.write(line, &response);
+    }
     response
 }
 
@@ -71,167 +70,277 @@ fn host_name(authority: &HeaderValue) -> Option<Cow<'_, str>> {
     })
 }
 
-async fn forward<'a>(
+/// A Gateway's rule that names a host goes before the Ingresses on the same port, and one that does not goes after them.
+fn find(routes: &Routes, client: &Client, host: &str, request: &Request<Incoming>) -> Result<Arc<Entry>, Failure> {
+    let (door, uri) = (client.door, request.uri());
+    let has_header =
+        &|wanted: &Pair| request.headers().get_all(&wanted.name).iter().any(|value| wanted.accepts(value.as_bytes()));
+    let incoming = entry::Incoming {
+        host,
+        method: request.method().as_str(),
+        path: uri.path(),
+        query: uri.query().unwrap_or(""),
+        has_header,
+    };
+    let listener = routes.listener(door.port, host);
+    let has_other_name = !client.server_name.is_empty() && client.server_name != host;
+    if has_other_name
+        && let Some(listener) = listener
+        && routes.listener(door.port, &client.server_name).is_some_and(|other| other.hostname != listener.hostname)
+    {
+        return Err(filters::MISDIRECTED);
+    }
+    let is_http = listener.is_some_and(|listener| listener.protocol == Protocol::Http);
+    let rule = if is_http { routes.find_rule(door.port, &incoming) } else { None };
+    if !Door::INGRESS.contains(&door) || rule.is_some_and(|rule| !rule.hostname.is_empty()) {
+        return rule.cloned().ok_or(NO_ROUTE);
+    }
+    let Some(entry) = routes.find_ingress(&incoming) else { return rule.cloned().ok_or(NO_ROUTE) };
+    // A check of client certificates applies to all Ingresses of its host.
+    let is_unchecked = routes.client_auth(host).is_some_and(|auth| client.client_auth.as_ref() != Some(auth));
+    if door.is_tls && (is_unchecked || entry.is_passthrough) {
+        return Err(filters::MISDIRECTED);
+    }
+    Ok(entry.clone())
+}
+
+/// Finds the route again until its Service has an endpoint, or the timeout has passed.
+async fn wait_for_endpoints(
+    mut entry: Arc<Entry>,
+    client: &Client,
+    host: &str,
+    path: &str,
+) -> Result<Arc<Entry>, Failure> {
+    let mut waited_ms = 0;
+    while let Some(upstream) =
+        entry.backend(0).filter(|one| one.waits && one.targets.is_empty() && one.outside.is_none())
+    {
+        if waited_ms >= upstream.timeout_seconds * 1_000 {
+            break;
+        }
+        tokio::time::sleep(Duration::from_millis(WAIT_STEP_MS.into())).await;
+        client.progress();
+        waited_ms += WAIT_STEP_MS;
+        entry = client.shared.routes.read().find_ingress(&entry::Incoming::get(host, path)).cloned().ok_or(NO_ROUTE)?;
+    }
+    Ok(entry)
+}
+
+async fn route(
     mut request: Request<Incoming>,
-    client: &'a Arc<Client>,
-    pending: &mut Option<super::counts::Pending<'a>>,
+    client: &Arc<Client>,
+    line: &mut Option<Box<access_log::Line>>,
 ) -> Result<Response<Body>, Failure> {
     if request.method() == Method::CONNECT {
         return Err(NO_TUNNELS);
     }
+    if headers::has_other_coding(request.headers()) {
+        return Err(OTHER_CODING);
+    }
     let authority = authority(&request).ok_or(BAD_HOST)?;
     let host = host_name(&authority).ok_or(BAD_HOST)?;
-    let find = |path: &str| {
-        client
-            .shared
-            .routes
-            .read()
-            .find(&host, path)
-            .filter(|_| Door::INGRESS.contains(&client.door))
-            .cloned()
-            .ok_or(NO_ROUTE)
-    };
-    let rule = filters::find(&client.shared.routes.read(), client.door, &host, &request);
-    let mut upstream = match &rule {
-        Some(rule) if let Some(to) = &rule.filters.request_redirect => {
-            return filters::redirect(rule, to, client.door, &host, request.uri()).ok_or(BAD_RULE);
+    let (entry, behind_proxy) = {
+        let routes = client.shared.routes.read();
+        if let Some(response) = routes.challenge(client.door.port, &host, request.uri().path()) {
+            return Ok(Response::new(Body::fixed(response.to_string())));
         }
-        Some(rule) => rule.backend(filters::draw()).cloned().ok_or(BAD_RULE)?,
-        None => find(request.uri().path())?,
-    };
-    *pending = Some(client.shared.counts.receive(&upstream.origin));
-    let (in_progress, mut waited_ms) = (client.begin(upstream.timeout_seconds), 0);
-    while upstream.targets.is_empty() {
-        if !upstream.waits || waited_ms >= upstream.timeout_seconds * 1_000 {
-            return Err(if upstream.is_closed { CLOSED } else { NO_ENDPOINTS });
+        let (found, settings) = (find(&routes, client, &host, &request), &routes.settings);
+        let behind_proxy = settings
+            .trusts(client.address)
+            .then(|| headers::client_address(request.headers(), client.address, settings));
+        if found.as_ref().ok().and_then(|entry| entry.access_log).unwrap_or(settings.access_log) {
+            *line = Some(access_log::Line::new(
+                &request,
+                &host,
+                behind_proxy.unwrap_or(client.address),
+                found.as_deref().ok(),
+            ));
         }
-        tokio::time::sleep(Duration::from_millis(WAIT_STEP_MS.into())).await;
-        client.progress();
-        (upstream, waited_ms) = (find(request.uri().path())?, waited_ms + WAIT_STEP_MS);
-    }
+        (found?, behind_proxy)
+    };
     let is_http2 = request.version() == Version::HTTP_2;
-    let is_websocket = !is_http2 && headers::asks_for_websocket(request.headers());
-    let upgrade = is_websocket.then(|| hyper::upgrade::on(&mut request));
-    let is_grpc = |ty: &HeaderValue| ty == "application/grpc" || ty.as_bytes().starts_with(b"application/grpc+");
-    let scheme = match upstream.scheme {
-        Scheme::Http if is_http2 && request.headers().get(CONTENT_TYPE).is_some_and(is_grpc) => Scheme::H2c,
-        Scheme::H2c if is_websocket => Scheme::Http,
-        scheme => scheme,
-    };
+    let protocol = if is_http2 { None } else { headers::upgrade(request.headers()) };
+    let upgrade = protocol.is_some().then(|| hyper::upgrade::on(&mut request));
     let (mut head, incoming) = request.into_parts();
-    let mut rewritten_host = None;
-    if let Some((rule, to)) = rule.as_ref().map(|rule| (rule, &rule.filters.url_rewrite)) {
-        head.uri = filters::target(rule, to, &head.uri).parse().map_err(|_| BAD_RULE)?;
-        rewritten_host = to.hostname.as_ref().and_then(|host| HeaderValue::try_from(host).ok());
-    }
-    head.uri = target_uri(head.uri, rewritten_host.as_ref().unwrap_or(&authority), scheme).ok_or(BAD_HOST)?;
-    head.version = if scheme == Scheme::H2c { Version::HTTP_2 } else { Version::HTTP_11 };
-    headers::prepare(&mut head.headers, authority, client, is_websocket, is_http2);
-    if let Some(host) = rewritten_host {
-        head.headers.insert(HOST, host);
-    }
-    rule.iter().for_each(|rule| filters::change_headers(&rule.filters.request_header_modifier, &mut head.headers));
-    if scheme == Scheme::H2c {
-        head.headers.remove(HOST);
-    }
-    let moved = (!incoming.is_end_stream()).then(Arc::<AtomicBool>::default);
-    let body = match &moved {
-        Some(moved) => Body::request(incoming, client.begin(upstream.timeout_seconds), moved.clone()),
-        None => Body::default(),
+    // First, so that the client's `Connection` header cannot remove what a filter adds.
+    headers::prepare(&mut head.headers, authority.clone(), (client, behind_proxy), protocol, is_http2);
+    let origin = if entry.filters.is_empty() && entry.shares.iter().all(|share| share.filters.is_empty()) {
+        None
+    } else {
+        head.headers.get(ORIGIN).cloned()
     };
-    let mut sent = std::pin::pin!(send(Request::from_parts(head, body), &upstream, scheme, client));
-    // The timeout counts from the last piece of the request's body.
-    let (response, lease) = loop {
-        let limit =
-            upstream.deadline_ms.map_or(Duration::from_secs(upstream.timeout_seconds.into()), Duration::from_millis);
-        match tokio::time::timeout(limit, &mut sent).await {
-            Ok(result) => break result?,
-            Err(_) if upstream.deadline_ms.is_some() => return Err(TIMED_OUT),
-            Err(_) if moved.as_ref().is_some_and(|moved| moved.swap(false, Ordering::Relaxed)) => {}
-            Err(_) => return Err(TIMED_OUT),
+    let mut call = Call {
+        client,
+        host: &host,
+        uri: head.uri.clone(),
+        address: behind_proxy.unwrap_or(client.address),
+        is_https: client.door.is_tls
+            || (behind_proxy.is_some() && head.headers.get(headers::PROTO).is_some_and(|proto| proto == "https")),
+        head,
+        body_bytes_max: u64::MAX,
+        mirrors: Vec::new(),
+        cookies: Vec::new(),
+        permit: None,
+    };
+    let (mut incoming, expects) = (Some(incoming), call.head.headers.contains_key(EXPECT));
+    let forwarded = forward(&entry, &mut call, (&mut incoming, upgrade), origin.as_ref()).await;
+    let mut response = forwarded.unwrap_or_else(|stop| *stop.0);
+    // Some clients drop a response if their upload is cut off.
+    if !expects && let Some(unread) = incoming {
+        send::discard(unread);
+    }
+    filters::apply_to_response(&entry.filters, origin.as_ref(), response.headers_mut());
+    for cookie in call.cookies {
+        response.headers_mut().append(SET_COOKIE, cookie);
+    }
+    response.body_mut().permit = call.permit;
+    Ok(response)
+}
+
+async fn forward(
+    entry: &Arc<Entry>,
+    call: &mut Call<'_>,
+    (incoming, upgrade): (&mut Option<Incoming>, Option<OnUpgrade>),
+    origin: Option<&HeaderValue>,
+) -> Result<Response<Body>, Stop> {
+    filters::apply(&entry.filters, entry, call).await?;
+    let (share, preference) = choice::choose(entry, call).ok_or(BAD_RULE)?;
+    let exchanged = async {
+        filters::apply(&share.filters, entry, call).await?;
+        let mut upstream = choice::side(share.upstream.as_ref().ok_or(BAD_RULE)?, preference).clone();
+        let client = call.client;
+        let mut pending = client.shared.counts.receive(&upstream.origin);
+        let result = async {
+            if upstream.waits && upstream.targets.is_empty() {
+                let _in_progress = client.begin(upstream.timeout_seconds);
+                crate::edge::awaited::announce(&upstream.origin);
+                let found = Box::pin(wait_for_endpoints(entry.clone(), client, call.host, call.uri.path())).await?;
+                upstream = found.backend(0).cloned().ok_or(NO_ENDPOINTS)?;
+            }
+            exchange(entry, (&upstream, preference), call, (incoming, upgrade)).await
+        };
+        let result = result.await;
+        pending.status = Some(result.as_ref().map_or_else(|(status, _)| *status, Response::status).as_u16());
+        Ok::<_, Stop>(result?)
+    };
+    let mut response = exchanged.await.unwrap_or_else(|stop| *stop.0);
+    filters::apply_to_response(&share.filters, origin, response.headers_mut());
+    Ok(response)
+}
+
+async fn exchange(
+    entry: &Entry,
+    (upstream, preference): (&Upstream, Preference),
+    call: &mut Call<'_>,
+    (incoming, upgrade): (&mut Option<Incoming>, Option<OnUpgrade>),
+) -> Result<Response<Body>, Failure> {
+    let (client, head) = (call.client, &mut call.head);
+    let in_progress = client.begin(upstream.timeout_seconds);
+    let is_grpc = |ty: &HeaderValue| ty == "application/grpc" || ty.as_bytes().starts_with(b"application/grpc+");
+    let carries_grpc = head.version == Version::HTTP_2 && head.headers.get(CONTENT_TYPE).is_some_and(is_grpc);
+    let scheme =
+        Scheme::new(upgrade.is_none() && (carries_grpc || upstream.scheme.is_http2()), upstream.scheme.is_tls());
+    let (mut body, mut upload) = (Body::default(), None);
+    if let Some(incoming) = incoming.take().filter(|incoming| !incoming.is_end_stream()) {
+        let state: &Arc<Upload> = upload.insert(Arc::default());
+        body = Body::request(incoming, client.begin(upstream.timeout_seconds), state.clone(), call.body_bytes_max);
+        if entry.retry.is_some() && body.size_hint().exact().is_some_and(|size| size <= RETRY_BYTES_MAX) {
+            body = Body::fixed(Box::pin(body.collect()).await.map_err(|_| BAD_BODY)?.to_bytes());
         }
+    }
+    let mut request = Request::new(body);
+    (*request.method_mut(), *request.uri_mut()) = (head.method.clone(), std::mem::take(&mut head.uri));
+    *request.headers_mut() = std::mem::take(&mut head.headers);
+    if upgrade.is_some() {
+        call.mirrors.clear();
+    }
+    for mirror in call.mirrors.drain(..) {
+        let body = request.body_mut().copy();
+        send_copy(send::with_body(&request, body), mirror, client.clone());
+    }
+    let attempt = Attempt { upstream, scheme, preference, client, upload: upload.as_deref() };
+    let sent = match &entry.retry {
+        Some(retry) => Box::pin(attempt.with_retries(request, retry)).await?,
+        None => attempt.once(request).await?,
     };
     client.progress();
-    if response.status() == StatusCode::SWITCHING_PROTOCOLS {
-        return Ok(tunnel(response, upgrade.ok_or(BACKEND_FAILED)?, client.clone()));
+    if sent.response.status() == StatusCode::SWITCHING_PROTOCOLS {
+        return Ok(tunnel(sent.response, upgrade.ok_or(BACKEND_FAILED)?, client.clone()));
     }
-    let (mut head, incoming) = response.into_parts();
-    headers::remove_hop_by_hop(&mut head.headers);
-    rule.iter().for_each(|rule| filters::change_headers(&rule.filters.response_header_modifier, &mut head.headers));
-    head.version = Version::HTTP_11;
-    Ok(Response::from_parts(head, Body::response(incoming, in_progress, lease)))
+    if headers::has_other_coding(sent.response.headers()) {
+        return Err((StatusCode::BAD_GATEWAY, OTHER_CODING.1));
+    }
+    let (target, mut response) = (sent.target, sent.into_response(Some(in_progress)));
+    headers::remove_hop_by_hop(response.headers_mut());
+    if preference != Preference::Endpoint(target) {
+        choice::remember(entry, target, call.is_https, response.headers_mut());
+    }
+    *response.version_mut() = Version::HTTP_11;
+    Ok(response)
 }
 
-/// HTTP/1.1 sends the path alone, and HTTP/2 also the scheme and authority.
-fn target_uri(uri: Uri, authority: &HeaderValue, scheme: Scheme) -> Option<Uri> {
-    if scheme != Scheme::H2c && uri.authority().is_none() {
-        return Some(uri);
-    }
-    let path = uri.path_and_query().map_or("/", |path| path.as_str());
-    match scheme {
-        Scheme::H2c => Uri::builder().scheme("http").authority(authority.as_bytes()).path_and_query(path).build().ok(),
-        Scheme::Http | Scheme::Https => path.parse().ok(),
-    }
+/// Sends a mirrored request, and ignores the result.
+fn send_copy(request: Request<Body>, upstream: Arc<Upstream>, client: Arc<Client>) {
+    let Ok(permit) = MIRRORS.try_acquire() else { return };
+    tokio::spawn(tokio::time::timeout(MIRROR_TIMEOUT, async move {
+        let _permit = permit;
+        if let Ok(sent) = send::send(request, &upstream, upstream.scheme, Preference::LeastLoad, &client).await {
+            send::discard(sent.into_response(None).into_body());
+        }
+    }));
 }
 
-/// Sends the request. Another endpoint is tried if the request was not sent, or if it is idempotent and has no body.
-async fn send(
-    mut request: Request<Body>,
-    upstream: &Upstream,
+struct Attempt<'a> {
+    upstream: &'a Upstream,
     scheme: Scheme,
-    client: &Client,
-) -> Result<(Response<Incoming>, Option<Lease>), Failure> {
-    let first = match upstream.sticky {
-        true => sticky_choice(upstream, client),
-        false => client.pool.next_turn(),
-    };
-    for attempt in 0..ATTEMPTS_MAX {
-        let target = (upstream.targets[first.wrapping_add(attempt) % upstream.targets.len()], scheme);
-        let pooled = if attempt == 0 { client.pool.reuse(target) } else { None };
-        let sender = match pooled {
-            Some(sender) => sender,
-            None => match Box::pin(client.pool.connect(target)).await {
-                Ok(sender) => sender,
-                Err(error) => {
-                    tracing::debug!(backend = %target.0, %error, "cannot connect to a backend");
-                    continue;
+    preference: Preference,
+    client: &'a Client,
+    upload: Option<&'a Upload>,
+}
+
+impl Attempt<'_> {
+    /// Without a deadline, the timeout counts from the last piece of the request's body.
+    async fn once(&self, request: Request<Body>) -> Result<Sent, Failure> {
+        let upstream = self.upstream;
+        let mut sent = std::pin::pin!(send::send(request, upstream, self.scheme, self.preference, self.client));
+        let limit =
+            upstream.deadline_ms.map_or(Duration::from_secs(upstream.timeout_seconds.into()), Duration::from_millis);
+        loop {
+            match tokio::time::timeout(limit, &mut sent).await {
+                Ok(Err(_)) if self.upload.is_some_and(|upload| upload.is_too_large.load(Relaxed)) => {
+                    return Err(TOO_LARGE);
                 }
-            },
-        };
-        let copy = (request.method().is_idempotent() && request.body().is_end_stream()).then(|| without_body(&request));
-        let (result, lease) = match sender {
-            Sender::Http1(mut lease) => (lease.sender.try_send_request(request).await, Some(lease)),
-            Sender::Http2(mut sender) => (sender.try_send_request(request).await, None),
-        };
-        match result {
-            Ok(response) => return Ok((response, lease)),
-            Err(mut error) => {
-                tracing::debug!(backend = %target.0, error = %error.error(), "a request to a backend failed");
-                request = error.take_message().or(copy).ok_or(BACKEND_FAILED)?;
+                Ok(result) => return result,
+                Err(_) if upstream.deadline_ms.is_some() => return Err(TIMED_OUT),
+                Err(_) if self.upload.is_some_and(|upload| upload.moved.swap(false, Relaxed)) => {}
+                Err(_) => return Err(TIMED_OUT),
             }
         }
     }
-    Err(BACKEND_FAILED)
+
+    async fn with_retries(&self, request: Request<Body>, retry: &Retry) -> Result<Sent, Failure> {
+        let attempts = async {
+            for _ in 0..retry.attempts {
+                let Some(body) = request.body().try_clone() else { break };
+                match self.once(send::with_body(&request, body)).await {
+                    Ok(sent) if !retry.codes.contains(&sent.response.status().as_u16()) => return Ok(sent),
+                    Ok(sent) => send::discard(sent.into_response(None).into_body()),
+                    Err(_) => {}
+                }
+                self.client.progress();
+                tokio::time::sleep(Duration::from_millis(retry.backoff_ms)).await;
+                self.client.progress();
+            }
+            self.once(request).await
+        };
+        match retry.total_ms {
+            Some(ms) => tokio::time::timeout(Duration::from_millis(ms), attempts).await.map_err(|_| TIMED_OUT)?,
+            None => attempts.await,
+        }
+    }
 }
 
-/// Rendezvous hashing: a client keeps its endpoint while other endpoints come and go, on every worker.
-fn sticky_choice(upstream: &Upstream, client: &Client) -> usize {
-    let weight = |at: &usize| {
-        let mut hasher = DefaultHasher::new();
-        (client.address, upstream.targets[*at]).hash(&mut hasher);
-        hasher.finish()
-    };
-    (0..upstream.targets.len()).max_by_key(weight).unwrap_or(0)
-}
-
-fn without_body(request: &Request<Body>) -> Request<Body> {
-    let mut copy = Request::new(Body::default());
-    (*copy.method_mut(), *copy.uri_mut()) = (request.method().clone(), request.uri().clone());
-    (*copy.version_mut(), *copy.headers_mut()) = (request.version(), request.headers().clone());
-    copy
-}
-
-/// Joins the two connections of a WebSocket. It has no idle limit, and counts as a client connection.
+/// Joins the two connections of an upgrade. It has no idle limit, and counts as a client connection.
 fn tunnel(mut response: Response<Incoming>, downstream: OnUpgrade, client: Arc<Client>) -> Response<Body> {
     let upstream = hyper::upgrade::on(&mut response);
     tokio::spawn(async move {

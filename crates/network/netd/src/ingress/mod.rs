@@ -2,13 +2,28 @@
 //!
 //! Each thread has its own runtime and pool of backend connections, so a request never crosses threads.
 
+mod access;
+mod access_log;
+mod backend_tls;
+mod balance;
 mod body;
+mod call;
+mod choice;
 mod connection;
+mod cors;
 pub mod counts;
+mod datagrams;
 mod filters;
 mod forward;
 mod headers;
+mod identity;
+mod limits;
+mod passwords;
 mod pool;
+mod proxy_protocol;
+mod send;
+mod streams;
+mod targets;
 #[cfg(test)]
 mod tests;
 mod tls;
@@ -20,6 +35,7 @@ use parking_lot::RwLock;
 use pool::Pool;
 use serde::{Deserialize, Serialize};
 use socket2::{Domain, Socket, Type};
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -54,6 +70,10 @@ struct Shared {
     routes: RwLock<Arc<Routes>>,
     certificates: Arc<tls::Certificates>,
     counts: Arc<counts::Counts>,
+    balancer: balance::Balancer,
+    limiter: limits::Limiter,
+    passwords: passwords::Checker,
+    access_log: access_log::Log,
     /// Another process has taken over, so clients are asked to connect again.
     is_draining: AtomicBool,
 }
@@ -70,10 +90,11 @@ pub(crate) struct Proxy {
     shared: Arc<Shared>,
     lanes: Arc<[Lane]>,
     slots: Arc<Semaphore>,
-    listeners: BTreeMap<Door, Task>,
+    listeners: BTreeMap<u16, Task>,
+    udp_listeners: BTreeMap<u16, Task>,
 }
 
-/// A port as Gateways name it. The ports 80 and 443 stand for the configured ones, which also serve Ingresses.
+/// A key of `Routes::gateways`. The ports 80 and 443 stand for the configured ones, which also serve Ingresses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Door {
     port: u16,
@@ -119,7 +140,18 @@ impl Lane {
 impl Proxy {
     pub(crate) fn new(ports: Ports) -> Proxy {
         let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-        Proxy { ports, shared: Arc::default(), lanes: Arc::new([]), slots, listeners: BTreeMap::new() }
+        Proxy {
+            ports,
+            shared: Arc::default(),
+            lanes: Arc::new([]),
+            slots,
+            listeners: BTreeMap::new(),
+            udp_listeners: BTreeMap::new(),
+        }
+    }
+
+    pub(crate) fn log_to(&self, path: std::path::PathBuf) {
+        self.shared.access_log.set_path(path);
     }
 
     pub(crate) fn counts(&self) -> Arc<counts::Counts> {
@@ -129,11 +161,16 @@ impl Proxy {
     /// Stops accepting connections, and lets the open ones finish.
     pub(crate) fn drain(&mut self) {
         self.listeners.clear();
+        self.udp_listeners.clear();
         self.shared.is_draining.store(true, Ordering::Relaxed);
     }
 
     pub(crate) fn is_idle(&self) -> bool {
         self.slots.available_permits() == CONNECTIONS_MAX
+    }
+
+    pub(crate) fn routes(&self) -> Arc<Routes> {
+        self.shared.routes.read().clone()
     }
 
     /// Switches to new routes, and returns the certificates that cannot be used.
@@ -147,37 +184,44 @@ impl Proxy {
     /// Opens the ports that Ingresses and Gateways need, and closes the others. Returns the failures.
     pub(crate) fn listen(&mut self) -> Vec<Error> {
         let routes = self.shared.routes.read().clone();
-        let gateways = routes.gateways.iter().map(|(port, listeners)| Door { port: *port, is_tls: listeners.is_tls });
-        let wanted: BTreeSet<Door> =
-            Door::INGRESS.into_iter().filter(|_| routes.has_ingresses).chain(gateways).collect();
-        self.listeners.retain(|door, _| wanted.contains(door));
+        let wanted = routes.ports();
+        self.listeners.retain(|port, _| wanted.contains(port));
         let mut problems = Vec::new();
-        for door in wanted {
-            let port = match door.port {
-                80 => self.ports.http_port,
-                443 => self.ports.https_port,
-                port => port,
+        for key in wanted {
+            let (port, action) = match key {
+                80 => (self.ports.http_port, "serve Ingresses (see `ingress` in the worker's configuration)"),
+                443 => (self.ports.https_port, "serve Ingresses (see `ingress` in the worker's configuration)"),
+                port => (port, "serve a Gateway"),
             };
-            if port != 0 && !self.listeners.contains_key(&door) {
-                let action = match Door::INGRESS.contains(&door) {
-                    true => format!("serve Ingresses on port {port} (see `ingress` in the worker's configuration)"),
-                    false => format!("serve a Gateway on port {port}"),
-                };
-                match bind(port).and_then(|listener| self.serve(listener, door)) {
-                    Ok(task) => drop(self.listeners.insert(door, task)),
-                    Err(error) => problems.push(failed(action)(error)),
+            if port != 0 && !self.listeners.contains_key(&key) {
+                match bind(port).and_then(|listener| self.serve(listener, key)) {
+                    Ok(task) => drop(self.listeners.insert(key, task)),
+                    Err(error) => problems.push(failed(format!("{action} on port {port}"))(error)),
+                }
+            }
+        }
+        self.udp_listeners.retain(|port, _| routes.udp_gateways.contains_key(port));
+        for &port in routes.udp_gateways.keys() {
+            if let Entry::Vacant(vacant) = self.udp_listeners.entry(port) {
+                match datagrams::listen(port, self.shared.clone()) {
+                    Ok(task) => drop(vacant.insert(task)),
+                    Err(error) => problems.push(failed(format!("serve a Gateway on UDP port {port}"))(error)),
                 }
             }
         }
         problems
     }
 
-    fn serve(&mut self, listener: TcpListener, door: Door) -> io::Result<Task> {
+    /// The keys of the TCP and UDP ports that are open.
+    pub(crate) fn open_ports(&self) -> BTreeSet<u16> {
+        self.listeners.keys().chain(self.udp_listeners.keys()).copied().collect()
+    }
+
+    fn serve(&mut self, listener: TcpListener, port: u16) -> io::Result<Task> {
         if self.lanes.is_empty() {
             let n_threads = std::thread::available_parallelism().map_or(1, usize::from).min(THREADS_MAX);
             self.lanes = (0..n_threads).map(|_| Lane::start()).collect::<io::Result<_>>()?;
         }
-        let tls = door.is_tls.then(|| tls::acceptor(self.shared.certificates.clone(), door)).transpose()?;
         let (shared, lanes, slots) = (self.shared.clone(), self.lanes.clone(), self.slots.clone());
         let offer = sockets::offer(&listener)?;
         Ok(Task::spawn(async move {
@@ -187,7 +231,7 @@ impl Proxy {
                 match listener.accept().await.and_then(|(stream, _)| stream.into_std()) {
                     Ok(stream) => drop(lane.runtime.spawn(connection::serve(
                         stream,
-                        (door, tls.clone()),
+                        port,
                         shared.clone(),
                         lane.pool.clone(),
                         slot,

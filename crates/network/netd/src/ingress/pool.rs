@@ -1,15 +1,17 @@
 //! Connections to backends, kept open between requests.
 
 use super::body::Body;
+use super::connection::{HEAD_BYTES_MAX, HEADERS_MAX};
 use hyper::client::conn::{http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use netplan::routes::Scheme;
+use netplan::routes::{Scheme, Upstream};
 use parking_lot::Mutex;
+use rustls_pki_types::ServerName;
 use std::collections::BTreeMap;
+use std::hash::BuildHasher;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
@@ -21,15 +23,16 @@ const IDLE_PER_TARGET_MAX: usize = 256;
 /// after five seconds, and a request sent at that moment would fail.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(2);
 
-type Target = (SocketAddr, Scheme);
+/// The number identifies the TLS settings, so that a connection is reused only under the checks that it passed.
+type Target = (SocketAddr, Scheme, u64);
 /// A connection, and whether it was used since the last sweep.
 type Kept<T> = (T, bool);
 
 #[derive(Default)]
 pub(super) struct Pool {
     idle: Mutex<BTreeMap<Target, Vec<Kept<http1::SendRequest<Body>>>>>,
-    multiplexed: Mutex<BTreeMap<SocketAddr, Kept<http2::SendRequest<Body>>>>,
-    turn: AtomicUsize,
+    multiplexed: Mutex<BTreeMap<Target, Kept<http2::SendRequest<Body>>>>,
+    hasher: std::hash::RandomState,
 }
 
 /// An HTTP/1.1 connection in use. It is closed unless it is released.
@@ -57,21 +60,25 @@ impl Lease {
 async fn handshake(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
 ) -> io::Result<http1::SendRequest<Body>> {
-    let (sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
+    let shaken = http1::Builder::new().max_headers(HEADERS_MAX).handshake(TokioIo::new(stream)).await;
+    let (sender, connection) = shaken.map_err(io::Error::other)?;
     tokio::spawn(connection.with_upgrades());
     Ok(sender)
 }
 
+pub(super) fn connect_timeout(upstream: &Upstream) -> Duration {
+    upstream.connect_seconds.map_or(CONNECT_TIMEOUT, |seconds| Duration::from_secs(seconds.into()))
+}
+
 impl Pool {
-    /// A number that rises with each call, for round robin.
-    pub(super) fn next_turn(&self) -> usize {
-        self.turn.fetch_add(1, Ordering::Relaxed)
+    pub(super) fn target(&self, address: SocketAddr, scheme: Scheme, upstream: &Upstream) -> Target {
+        (address, scheme, if scheme.is_tls() { self.hasher.hash_one(&upstream.tls) } else { 0 })
     }
 
     pub(super) fn reuse(self: &Arc<Pool>, target: Target) -> Option<Sender> {
-        if target.1 == Scheme::H2c {
+        if target.1.is_http2() {
             let mut multiplexed = self.multiplexed.lock();
-            let (sender, is_used) = multiplexed.get_mut(&target.0).filter(|(sender, _)| !sender.is_closed())?;
+            let (sender, is_used) = multiplexed.get_mut(&target).filter(|(sender, _)| !sender.is_closed())?;
             *is_used = true;
             return Some(Sender::Http2(sender.clone()));
         }
@@ -81,27 +88,39 @@ impl Pool {
         Some(Sender::Http1(Lease { sender, target, pool: self.clone() }))
     }
 
-    pub(super) async fn connect(self: &Arc<Pool>, target: Target) -> io::Result<Sender> {
-        let (address, scheme) = target;
+    async fn over(
+        self: &Arc<Pool>,
+        stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+        target: Target,
+    ) -> io::Result<Sender> {
+        if !target.1.is_http2() {
+            return Ok(Sender::Http1(Lease { sender: handshake(stream).await?, target, pool: self.clone() }));
+        }
+        let mut builder = http2::Builder::new(TokioExecutor::new());
+        let shaken = builder.max_header_list_size(HEAD_BYTES_MAX as u32).handshake(TokioIo::new(stream)).await;
+        let (sender, connection) = shaken.map_err(io::Error::other)?;
+        tokio::spawn(connection);
+        self.multiplexed.lock().insert(target, (sender.clone(), true));
+        Ok(Sender::Http2(sender))
+    }
+
+    pub(super) async fn connect(self: &Arc<Pool>, target: Target, upstream: &Upstream) -> io::Result<Sender> {
+        let (address, scheme, _) = target;
         let connect = async {
             let stream = TcpStream::connect(address).await?;
             stream.set_nodelay(true)?;
-            let sender = match scheme {
-                Scheme::Http => handshake(stream).await?,
-                Scheme::Https => {
-                    handshake(pki::tls::handshake_unverified(stream, &address.ip().to_string()).await?).await?
-                }
-                Scheme::H2c => {
-                    let shaken = http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await;
-                    let (sender, connection) = shaken.map_err(io::Error::other)?;
-                    tokio::spawn(connection);
-                    self.multiplexed.lock().insert(address, (sender.clone(), true));
-                    return Ok(Sender::Http2(sender));
-                }
+            if !scheme.is_tls() {
+                return self.over(stream, target).await;
+            }
+            let name = match upstream.tls.server_name.as_str() {
+                "" => ServerName::from(address.ip()),
+                name => ServerName::try_from(name.to_string()).map_err(io::Error::other)?,
             };
-            Ok(Sender::Http1(Lease { sender, target, pool: self.clone() }))
+            let connector =
+                tokio_rustls::TlsConnector::from(super::backend_tls::config(&upstream.tls, scheme.is_http2())?);
+            self.over(connector.connect(name, stream).await?, target).await
         };
-        tokio::time::timeout(CONNECT_TIMEOUT, connect).await?
+        tokio::time::timeout(connect_timeout(upstream), connect).await?
     }
 
     /// Runs as long as the pool's thread. Streams in progress keep their HTTP/2 connection open.

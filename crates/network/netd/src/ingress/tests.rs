@@ -1,5 +1,11 @@
 //! The proxy on loopback, in front of local backends.
 
+mod annotations;
+mod balancing;
+mod differential;
+mod endpoint_annotations;
+mod tls_annotations;
+
 use super::*;
 use bytes::Bytes;
 use http::{HeaderMap, Request, Response};
@@ -41,11 +47,9 @@ async fn echo() -> SocketAddr {
     tokio::spawn(async move {
         while let Ok((mut stream, _)) = listener.accept().await {
             let head = read_head(&mut stream).await;
-            if head.contains("upgrade: websocket") {
-                stream
-                    .write_all(b"HTTP/1.1 101 Switching Protocols\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\n")
-                    .await
-                    .unwrap();
+            if let Some(upgrade) = head.lines().find(|line| line.starts_with("upgrade:")) {
+                let response = format!("HTTP/1.1 101 Switching Protocols\r\nConnection: upgrade\r\n{upgrade}\r\n\r\n");
+                stream.write_all(response.as_bytes()).await.unwrap();
                 let (mut reader, mut writer) = stream.split();
                 drop(tokio::io::copy(&mut reader, &mut writer).await);
             } else {
@@ -58,24 +62,39 @@ async fn echo() -> SocketAddr {
     address
 }
 
+/// A Service that `web.example/PATH` is routed to.
+struct Service<'a> {
+    path: &'a str,
+    app_protocol: Option<&'a str>,
+    backends: &'a [SocketAddr],
+}
+
 impl Fixture {
     /// Routes `web.example` to the backends, with a timeout of one second.
     async fn new(backends: &[SocketAddr]) -> Fixture {
+        Fixture::of(&[Service { path: "/", app_protocol: None, backends }], 1).await
+    }
+
+    async fn of(services: &[Service<'_>], timeout_seconds: u64) -> Fixture {
         let mut cluster = Cluster::default();
         let mut set = |key: &str, entry: serde_json::Value| {
             cluster.set(key, Some(entry.to_string().as_bytes()), &mut Dirty::default()).unwrap();
         };
-        set("service/shop/web", json!({"ports": [{"port": 80}]}));
-        let path = json!({"host": "web.example", "path": "/", "backend": {"service": "web", "port": 80}});
-        set("ingress/shop/web", json!({"timeout_seconds": 1, "paths": [path]}));
-        for backend in backends {
-            let endpoint = json!({"address": backend.ip(), "ready": true, "serving": true, "terminating": false});
-            let slice = json!({"service": "web", "ports": [{"port": backend.port()}], "endpoints": [endpoint]});
-            set(&format!("endpointslice/shop/{}", backend.port()), slice);
+        let mut paths = Vec::new();
+        for (number, service) in services.iter().enumerate() {
+            let name = format!("web-{number}");
+            set(&format!("service/shop/{name}"), json!({"ports": [{"port": 80, "appProtocol": service.app_protocol}]}));
+            paths.push(json!({"host": "web.example", "path": service.path, "backend": {"service": name, "port": 80}}));
+            for backend in service.backends {
+                let endpoint = json!({"address": backend.ip(), "ready": true, "serving": true, "terminating": false});
+                let slice = json!({"service": name, "ports": [{"port": backend.port()}], "endpoints": [endpoint]});
+                set(&format!("endpointslice/shop/{}", backend.port()), slice);
+            }
         }
+        set("ingress/shop/web", json!({"timeout_seconds": timeout_seconds, "paths": paths}));
         let (mut proxy, (listener, address)) = (Proxy::new(Ports::default()), listener().await);
         assert!(proxy.set_routes(Arc::new(Routes::of(&cluster))).is_empty());
-        Fixture { address, _running: (proxy.serve(listener, Door::INGRESS[0]).unwrap(), proxy) }
+        Fixture { address, _running: (proxy.serve(listener, 80).unwrap(), proxy) }
     }
 
     async fn open(&self, request: &str) -> TcpStream {
@@ -97,7 +116,8 @@ async fn the_backend_learns_the_client_from_the_proxy_alone() {
     let fixture = Fixture::new(&[echo().await]).await;
     let request = "GET /a?b=%20 HTTP/1.1\r\nHost: WEB.example:80\r\nX-Forwarded-For: 192.0.2.66\r\nConnection: x-hop\r\nX-Hop: 1\r\nX-Kept: 1\r\n\r\n";
     let mut stream = fixture.open(request).await;
-    assert!(read_head(&mut stream).await.starts_with("HTTP/1.1 200"));
+    let head = read_head(&mut stream).await;
+    assert!(head.starts_with("HTTP/1.1 200") && head.contains("\nserver: balsa\r"), "{head}");
     let seen = read_head(&mut stream).await;
     for part in [
         "GET /a?b=%20 HTTP/1.1\r\n",
@@ -140,11 +160,16 @@ async fn malformed_and_silent_clients_do_not_affect_others() {
         ("GET / HTTP/1.1\r\nHost: web.example\r\nHost: other.example\r\n\r\n", "400"),
         ("POST / HTTP/1.1\r\nHost: web.example\r\nContent-Length: 1\r\nContent-Length: 2\r\n\r\n", "400"),
         ("CONNECT web.example:80 HTTP/1.1\r\nHost: web.example\r\n\r\n", "405"),
+        ("POST / HTTP/1.1\r\nHost: web.example\r\nTransfer-Encoding: gzip, chunked\r\n\r\n0\r\n\r\n", "501"),
         (GET, "200"),
+        ("GET /?q=\"a\" HTTP/1.1\r\nHost: web.example\r\n\r\n", "200"),
     ];
     for (request, status) in cases {
         assert_eq!(fixture.status(request).await, status, "{request:?}");
     }
+    let with_headers = |count| GET.replace("Host", &format!("{}Host", "X-Many: 1\r\n".repeat(count)));
+    assert_eq!(fixture.status(&with_headers(connection::HEADERS_MAX - 1)).await, "200");
+    assert_eq!(fixture.status(&with_headers(connection::HEADERS_MAX)).await, "431");
     let unfinished = format!("GET / HTTP/1.1\r\nX-Long: {}", "a".repeat(connection::HEAD_BYTES_MAX));
     assert_eq!(fixture.status(&unfinished[..connection::HEAD_BYTES_MAX]).await, "431");
 }
@@ -158,6 +183,22 @@ async fn a_websocket_outlives_the_request_timeout() {
     tokio::time::sleep(Duration::from_secs(5)).await;
     stream.write_all(b"ping\r\n\r\n").await.unwrap();
     assert_eq!(read_head(&mut stream).await, "ping\r\n\r\n");
+}
+
+#[tokio::test]
+async fn an_upgrade_is_passed_on_unless_it_would_bypass_the_routes() {
+    let fixture = Fixture::new(&[echo().await]).await;
+    let request = |protocol| GET.replace("Host", &format!("Connection: Upgrade\r\nUpgrade: {protocol}\r\nHost"));
+    for protocol in ["SPDY/3.1", "tcp", "tailscale-control-protocol"] {
+        let mut stream = fixture.open(&request(protocol)).await;
+        let head = read_head(&mut stream).await;
+        assert!(head.starts_with("HTTP/1.1 101") && head.contains(&format!("upgrade: {protocol}\r")), "{head}");
+        stream.write_all(b"ping\r\n\r\n").await.unwrap();
+        assert_eq!(read_head(&mut stream).await, "ping\r\n\r\n");
+    }
+    for protocol in ["h2c", "H2C", "websocket, h2c", "websocket h2c", "HTTP/2.0", "TLS/1.2", ""] {
+        assert_eq!(fixture.status(&request(protocol)).await, "200", "{protocol}");
+    }
 }
 
 #[tokio::test]

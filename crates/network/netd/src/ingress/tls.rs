@@ -5,17 +5,31 @@ use crate::Error;
 use base64::Engine;
 use netplan::model::Certificate;
 use netplan::routes::{Offer, Routes};
+use objects::edge::options::{ClientAuth, Verification};
+use parking_lot::Mutex;
 use parking_lot::RwLock;
 use rustls::ServerConfig;
+use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::aws_lc_rs::default_provider;
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::server::{Accepted, Acceptor, WebPkiClientVerifier};
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
+use rustls::{DigitallySignedStruct, DistinguishedName, SignatureScheme};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use std::collections::BTreeMap;
+use std::collections::HashMap;
+use std::io;
 use std::sync::{Arc, OnceLock};
-use tokio_rustls::TlsAcceptor;
+use tokio::io::AsyncReadExt;
 
+const HELLO_BYTES_MAX: usize = 64 << 10;
+/// Beyond this number, all configurations are built again on demand.
+const CONFIGS_MAX: usize = 1_024;
+
+/// (port, carries HTTP, check of client certificates).
+type Use = (u16, bool, Option<Arc<ClientAuth>>);
 type Failure = Box<dyn std::error::Error>;
 
 /// A key with what it was parsed from.
@@ -31,6 +45,8 @@ struct Loaded {
 #[derive(Debug, Default)]
 pub(super) struct Certificates {
     loaded: RwLock<Loaded>,
+    /// Each has its own session cache, so a resumed session has passed the same check.
+    configs: Mutex<HashMap<Use, Arc<ServerConfig>>>,
     /// For names without a certificate, so that the client sees a certificate error and not a broken handshake.
     self_signed: OnceLock<Option<Arc<CertifiedKey>>>,
 }
@@ -60,7 +76,7 @@ impl Certificates {
         let (before, mut keys, mut problems) = (self.loaded.read().keys.clone(), BTreeMap::new(), Vec::new());
         // One certificate can be for thousands of hosts.
         let mut parsed: BTreeMap<&Certificate, Arc<CertifiedKey>> = BTreeMap::new();
-        for (host, offers) in &routes.certificates {
+        for (host, offers) in routes.certificates() {
             for Offer { namespace, certificate } in offers {
                 let id = (host.clone(), namespace.clone());
                 let known = before.get(&id).cloned();
@@ -91,11 +107,11 @@ impl Certificates {
 }
 
 #[derive(Debug)]
-struct Resolver(Arc<Certificates>, Door);
+struct Resolver(std::sync::Weak<Certificates>, Door);
 
 impl ResolvesServerCert for Resolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        let (Resolver(certificates, door), host) = (self, hello.server_name().unwrap_or(""));
+        let (certificates, door, host) = (self.0.upgrade()?, &self.1, hello.server_name().unwrap_or(""));
         let loaded = certificates.loaded.read();
         let is_loaded = |key: &str, namespace: &str| loaded.keys.contains_key(&(key.into(), namespace.into()));
         let chosen = loaded.routes.certificate_for(door.port, host, Door::INGRESS.contains(door), is_loaded);
@@ -106,15 +122,106 @@ impl ResolvesServerCert for Resolver {
     }
 }
 
-pub(super) fn acceptor(certificates: Arc<Certificates>, door: Door) -> std::io::Result<TlsAcceptor> {
+/// Requests a certificate and accepts any whose key the client holds.
+#[derive(Debug)]
+struct AnyCertificate(Arc<dyn ClientCertVerifier>);
+
+impl ClientCertVerifier for AnyCertificate {
+    fn client_auth_mandatory(&self) -> bool {
+        false
+    }
+
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        &[]
+    }
+
+    fn verify_client_cert(
+        &self,
+        _: &CertificateDer,
+        _: &[CertificateDer],
+        _: rustls_pki_types::UnixTime,
+    ) -> Result<ClientCertVerified, rustls::Error> {
+        Ok(ClientCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        self.0.verify_tls12_signature(message, certificate, signed)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        self.0.verify_tls13_signature(message, certificate, signed)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.0.supported_verify_schemes()
+    }
+}
+
+fn verifier(auth: &ClientAuth) -> io::Result<Arc<dyn ClientCertVerifier>> {
+    let mut roots = rustls::RootCertStore::empty();
+    roots.add_parsable_certificates(CertificateDer::pem_slice_iter(auth.authorities.as_bytes()).flatten());
+    let builder = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::new(default_provider()));
+    let verifier = match auth.verification {
+        Verification::Required => builder.build(),
+        Verification::Optional => builder.allow_unauthenticated().build(),
+        Verification::None => {
+            builder.build().map(|strict| Arc::new(AnyCertificate(strict)) as Arc<dyn ClientCertVerifier>)
+        }
+    };
+    verifier.map_err(io::Error::other)
+}
+
+pub(super) fn config(
+    certificates: &Arc<Certificates>,
+    door: Door,
+    is_http: bool,
+    auth: Option<Arc<ClientAuth>>,
+) -> io::Result<Arc<ServerConfig>> {
+    let key = (door.port, is_http, auth);
+    if let Some(known) = certificates.configs.lock().get(&key) {
+        return Ok(known.clone());
+    }
     let builder =
         ServerConfig::builder_with_provider(Arc::new(default_provider())).with_safe_default_protocol_versions();
-    let mut config = builder
-        .map_err(std::io::Error::other)?
-        .with_no_client_auth()
-        .with_cert_resolver(Arc::new(Resolver(certificates, door)));
-    config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-    Ok(TlsAcceptor::from(Arc::new(config)))
+    let verifier = key.2.as_deref().map_or_else(|| Ok(WebPkiClientVerifier::no_client_auth()), verifier)?;
+    let resolver = Arc::new(Resolver(Arc::downgrade(certificates), door));
+    let mut config =
+        builder.map_err(io::Error::other)?.with_client_cert_verifier(verifier).with_cert_resolver(resolver);
+    if is_http {
+        config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+    }
+    let mut configs = certificates.configs.lock();
+    if configs.len() >= CONFIGS_MAX {
+        configs.clear();
+    }
+    Ok(configs.entry(key).or_insert(Arc::new(config)).clone())
+}
+
+/// Reads a ClientHello, and also returns the bytes that were read.
+pub(super) async fn read_hello(stream: &mut tokio::net::TcpStream) -> io::Result<(Accepted, Vec<u8>)> {
+    let (mut acceptor, mut bytes) = (Acceptor::default(), Vec::with_capacity(2_048));
+    while bytes.len() < HELLO_BYTES_MAX {
+        let start = bytes.len();
+        if stream.read_buf(&mut bytes).await? == 0 {
+            break;
+        }
+        let mut new = &bytes[start..];
+        while !new.is_empty() && acceptor.read_tls(&mut new)? > 0 {}
+        if let Some(accepted) = acceptor.accept().map_err(|(error, _)| io::Error::other(error))? {
+            return Ok((accepted, bytes));
+        }
+    }
+    Err(io::ErrorKind::InvalidData.into())
 }
 
 #[cfg(test)]

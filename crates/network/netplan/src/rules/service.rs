@@ -92,7 +92,7 @@ pub(crate) fn plan(context: Context, name: &Name, service: &Service, out: &mut C
             if Some(*cluster_ip) != context.cluster.settings.dns {
                 balanced.internal(*cluster_ip, out);
             }
-            if let Some(node_port) = port.node_port {
+            if let Some(node_port) = port.node_port.filter(|_| !external.is_gateway) {
                 balanced.external(Frontend { address: None, port: node_port }, external, None, out);
             }
             let external_ips = external.external_ips.iter().filter(is_usable).map(|ip| (ip, None));
@@ -132,6 +132,11 @@ pub(crate) fn plan(context: Context, name: &Name, service: &Service, out: &mut C
 
 impl<'a> Balanced<'a> {
     fn new(context: Context<'a>, name: &'a Name, service: &'a Service, port: &'a Port, family: Family) -> Balanced<'a> {
+        if service.external.as_ref().is_some_and(|external| external.is_gateway) {
+            let own = context.node.addresses.iter().find(|address| Family::of(**address) == family);
+            let proxy = Vec::from_iter(own.zip(port.node_port).map(|(address, port)| SocketAddr::new(*address, port)));
+            return Balanced { context, name, service, port, family, cluster: proxy.clone(), local: proxy };
+        }
         let all = context.cluster.endpoints(name, port).filter(|(endpoint, _)| Family::of(endpoint.address) == family);
         let all: Vec<(&Endpoint, u16)> = all.collect();
         let on_node = |endpoint: &Endpoint| endpoint.node == context.local.node;

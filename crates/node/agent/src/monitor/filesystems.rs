@@ -39,6 +39,16 @@ fn read(path: &Path) -> Option<Space> {
     })
 }
 
+/// What a volume's driver has reported.
+pub(super) fn reported(stats: &plugins::api::csi::StatsResponse) -> Option<Space> {
+    use plugins::api::csi::stats_response::Unit;
+    let of = |unit: Unit| stats.usage.iter().find(|usage| usage.unit() == unit).copied();
+    let (bytes, inodes) = (of(Unit::Bytes)?, of(Unit::Inodes).unwrap_or_default());
+    let [capacity, available, used, inodes, inodes_free] =
+        [bytes.total, bytes.available, bytes.used, inodes.total, inodes.available].map(|n| n.try_into().unwrap_or(0));
+    Some(Space { capacity, available, used, inodes, inodes_free })
+}
+
 /// `None` if the path does not exist, or its file system does not respond.
 pub(super) fn measure(path: &Path) -> Option<Space> {
     if HUNG.lock().contains(path) {

@@ -116,7 +116,13 @@ fn pod(shared: &Shared, sandbox: &SandboxInfo, report: &Report) -> Option<Pod> {
         .collect();
     let volumes = paths::volumes_dir(shared).join(&sandbox.uid);
     let measure = |(name, volume): (String, String)| {
-        let space = filesystems::measure(&volumes.join(&volume))?;
+        let user = (sandbox.uid.clone(), volume.clone());
+        // Only the driver is asked, because its file system can hang.
+        let space = if shared.mounts.is_from_driver(&user) {
+            filesystems::reported(shared.mounts.usage.lock().get(&user)?)?
+        } else {
+            filesystems::measure(&volumes.join(&volume))?
+        };
         Some(Claim { name, volume, space })
     };
     Some(Pod {

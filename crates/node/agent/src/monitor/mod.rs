@@ -1,5 +1,6 @@
 //! Measures the node, its containers and its ingress proxy: as reports for the masters, and as Prometheus metrics.
 
+pub(crate) mod awaited;
 mod cadvisor;
 mod estimates;
 mod filesystems;
@@ -10,7 +11,7 @@ pub(crate) mod probes;
 mod summary;
 
 use crate::Shared;
-use metering::{Amount, Page, REPORT_EVERY_MS, Report, Traffic};
+use metering::{Amount, CanaryTraffic, Page, REPORT_EVERY_MS, Report, Responses, Traffic};
 use netplan::routes::Origin;
 use runtime::counters::{self, Counters};
 use runtime::{ContainerInfo, ContainerState, SandboxInfo, cgroup};
@@ -28,6 +29,7 @@ struct Sample {
     containers: BTreeMap<String, Counters>,
     /// (received, pending).
     requests: BTreeMap<Arc<Origin>, (u64, u64)>,
+    canaries: BTreeMap<Arc<Origin>, Responses>,
 }
 
 fn running(sandboxes: &[SandboxInfo]) -> impl Iterator<Item = (&SandboxInfo, &ContainerInfo)> {
@@ -42,7 +44,10 @@ fn sample(shared: &Shared, sandboxes: &[SandboxInfo]) -> Sample {
         Some((container.id.clone(), counters::of_cgroup(cgroup::root(), layout, &group)?))
     };
     let counts = shared.ingress_counts.get().map(|counts| counts.all()).unwrap_or_default();
+    let of_canaries = counts.iter().filter(|(origin, _)| !origin.canary.is_empty());
+    let responses = |by_class: [u64; 5]| Responses { total: by_class.iter().sum(), errors: by_class[4] };
     Sample {
+        canaries: of_canaries.map(|(origin, count)| (origin.clone(), responses(count.responses))).collect(),
         at: Instant::now(),
         machine: counters::of_machine().unwrap_or_default(),
         containers: running(sandboxes).filter_map(read).collect(),
@@ -80,6 +85,12 @@ fn report(sandboxes: &[SandboxInfo], [oldest, previous, now]: [&Sample; 3]) -> R
             per_second: n as f64 / (now.at - oldest.at).as_secs_f64(),
         }));
     }
+    report.canaries.extend(now.canaries.iter().map(|(origin, all)| CanaryTraffic {
+        namespace: origin.namespace.clone(),
+        replica_set: origin.canary.clone(),
+        recent: all.minus(oldest.canaries.get(origin).copied().unwrap_or_default()),
+        all: *all,
+    }));
     report
 }
 

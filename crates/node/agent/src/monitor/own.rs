@@ -37,12 +37,15 @@ pub(super) fn scrape(shared: &Shared, now: &Node, page: Page) -> String {
     }
     for (origin, count) in shared.ingress_counts.get().map(|counts| counts.all()).unwrap_or_default() {
         for (class, n) in ["1xx", "2xx", "3xx", "4xx", "5xx"].into_iter().zip(count.responses).filter(|(_, n)| *n > 0) {
-            let labels = [
+            let mut labels = vec![
                 ("namespace", origin.namespace.as_str()),
                 ("ingress", &origin.ingress),
                 ("service", &origin.service),
                 ("code", class),
             ];
+            if !origin.canary.is_empty() {
+                labels.push(("canary", &origin.canary));
+            }
             scrape.add(
                 "balsa_ingress_requests_total",
                 "Requests that the ingress proxy responded to.",

@@ -25,6 +25,10 @@ pub(crate) struct Feed {
     /// Of the last message from a master; 0 before the first.
     pub(crate) revision: u64,
     entries: BTreeMap<String, Bytes>,
+    /// What the masters said of `entries`. They are not stored, so a new process gets a whole snapshot.
+    digests: pb::FeedDigests,
+    /// The parts of a message that has not ended.
+    unfinished: Option<pb::Feed>,
     path: PathBuf,
     keys: Keyring,
     /// Bytes that may be appended before the file is rewritten.
@@ -50,6 +54,41 @@ impl Feed {
             }
         }
         feed
+    }
+
+    pub(crate) fn digests(&self) -> pb::FeedDigests {
+        self.digests.clone()
+    }
+
+    /// Returns the message that a part ends, with the entries that it keeps. Every session begins with a snapshot.
+    pub(crate) fn join(&mut self, mut part: pb::Feed) -> Option<pb::Feed> {
+        for entry in &mut part.entries {
+            entry.value = protos::packing::unpack(&entry.value);
+        }
+        if let Some(mut first) = self.unfinished.take()
+            && !part.complete
+        {
+            first.entries.append(&mut part.entries);
+            part =
+                pb::Feed { complete: first.complete, entries: first.entries, kept_shards: first.kept_shards, ..part };
+        }
+        if part.more {
+            self.unfinished = Some(part);
+            return None;
+        }
+        let kept: std::collections::BTreeSet<u32> = part.kept_shards.drain(..).collect();
+        if part.complete {
+            self.digests.by_shard.retain(|shard, _| kept.contains(shard));
+            let is_kept = |key: &str| Cluster::shard_of(key).is_some_and(|shard| kept.contains(&shard.into()));
+            let entries = self.entries.iter().filter(|(key, _)| is_kept(key));
+            part.entries
+                .splice(..0, entries.map(|(key, value)| pb::FeedEntry { key: key.clone(), value: value.clone() }));
+        }
+        // Copies, so that a digest does not keep its whole message in memory.
+        self.digests
+            .by_shard
+            .extend(part.digests.drain().map(|(shard, digest)| (shard, Bytes::copy_from_slice(&digest))));
+        Some(part)
     }
 
     pub(crate) fn accept(&mut self, message: pb::Feed) {
@@ -93,6 +132,7 @@ impl Feed {
         };
         let others = peers.peers.iter().map(|peer| node(&peer.node, &peer.address, &peer.pod_cidrs));
         let entries = others.chain([node(own, own_address, &peers.own_pod_cidrs), settings]).collect();
+        self.digests = pb::FeedDigests::default();
         self.accept(pb::Feed { complete: true, entries, ..pb::Feed::default() });
     }
 
@@ -170,6 +210,23 @@ mod tests {
         feed.accept(message(true, &[("service/n/b", "{}")]));
         assert_eq!(services(&feed), ["b"]);
         assert_eq!(feed.dirty.services, [("n".into(), "a".into())].into());
+    }
+
+    #[test]
+    fn parts_apply_together_and_keep_the_named_shards() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut feed = Feed::load(dir.path(), Keyring::default());
+        feed.accept(message(true, &[("service/n/a", "{}"), ("service/n/b", "{}")]));
+        assert!(feed.join(pb::Feed { more: true, ..message(false, &[("service/n/abandoned", "{}")]) }).is_none());
+        let kept_shards = vec![Cluster::shard_of("service/n/a").unwrap().into()];
+        assert!(feed.join(pb::Feed { more: true, kept_shards, ..message(true, &[("service/n/c", "{}")]) }).is_none());
+        let digests = [(7, Bytes::from("digest"))].into();
+        let whole = feed.join(pb::Feed { digests, ..message(false, &[("service/n/d", "{}")]) }).unwrap();
+        feed.accept(whole);
+        assert_eq!(services(&Feed::load(dir.path(), Keyring::default())), ["a", "c", "d"]);
+        assert_eq!(feed.digests().by_shard[&7], "digest");
+        feed.join(message(true, &[]));
+        assert!(feed.digests().by_shard.is_empty());
     }
 
     #[test]

@@ -148,6 +148,9 @@ pub(crate) async fn keep(shared: &Arc<Shared>) {
                 requests.mark_changed();
             }
         }
+        if *shared.proxy_ports.borrow() != *daemon.open_ports() {
+            shared.proxy_ports.send_replace(daemon.open_ports().clone());
+        }
         if std::mem::replace(&mut mtu, daemon.mtu()) != mtu {
             (mtu_changed, is_inspecting) = (Instant::now(), true);
         }

@@ -13,7 +13,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-pub(crate) const SOURCES: [&str; 3] = ["persistentVolumeClaim", "ephemeral", "nfs"];
+pub(crate) const SOURCES: [&str; 4] = ["persistentVolumeClaim", "ephemeral", "nfs", "csi"];
 const MOUNT_MAX: Duration = Duration::from_secs(30);
 
 #[derive(Debug, PartialEq)]
@@ -21,6 +21,8 @@ enum Backing {
     /// A directory that must exist. `fsGroup` applies to it.
     Directory(PathBuf),
     HostPath(Value),
+    /// A `local` PersistentVolume that is a raw block volume.
+    Device(PathBuf),
     Nfs {
         share: String,
         options: Vec<String>,
@@ -37,7 +39,7 @@ fn nfs(spec: &Value, options: Vec<&str>) -> Backing {
 }
 
 /// The claim and the PersistentVolume behind a volume of the pod, if they are bound to each other.
-fn bound<'a>(sources: &'a Sources, name: &str) -> Result<(&'a Value, &'a Value), Missing> {
+pub(super) fn bound<'a>(sources: &'a Sources, name: &str) -> Result<(&'a Value, &'a Value), Missing> {
     let used = storage::claims_of(&sources.assignment.pod).into_iter().find(|used| used.volume == name);
     let used = used.ok_or_else(|| format!("volume {name:?} names no claim"))?;
     let claim_name = used.claim.name.as_str();
@@ -64,11 +66,35 @@ fn bound<'a>(sources: &'a Sources, name: &str) -> Result<(&'a Value, &'a Value),
 
 pub(crate) fn is_read_only(sources: &Sources, volume: &Value) -> bool {
     let is_restricted = |(claim, stored): (&Value, &Value)| {
-        texts(claim, "spec.accessModes") == ["ReadOnlyMany"] || stored.at("spec.nfs.readOnly") == true
+        texts(claim, "spec.accessModes") == ["ReadOnlyMany"]
+            || stored.at("spec.nfs.readOnly") == true
+            || stored.at("spec.csi.readOnly") == true
     };
     volume.at("persistentVolumeClaim.readOnly") == true
         || volume.at("nfs.readOnly") == true
+        || volume.at("csi.readOnly") == true
         || bound(sources, volume.text("name")).is_ok_and(is_restricted)
+}
+
+pub(crate) fn is_block(sources: &Sources, name: &str) -> bool {
+    bound(sources, name).is_ok_and(|(_, stored)| stored.text("spec.volumeMode") == "Block")
+}
+
+/// The `volumeDevices` of a container. `dir` is the pod's volume directory.
+pub(crate) fn devices(sources: &Sources, container: &Value, dir: &Path) -> Result<Vec<runtime::Device>, Missing> {
+    let device = |device: &Value| {
+        let name = device.text("name");
+        let volume = sources.assignment.pod.items("spec.volumes").iter().find(|volume| volume.text("name") == name);
+        let Some(volume) = volume.filter(|volume| is_block(sources, volume.text("name"))) else {
+            return Err(format!("volume {name:?} is in volumeDevices, so it must be a claim with volumeMode Block"));
+        };
+        Ok(runtime::Device {
+            host: std::path::absolute(dir.join(name)).map_err(|error| error.to_string())?.display().to_string(),
+            container: device.text("devicePath").into(),
+            permissions: if is_read_only(sources, volume) { "r" } else { "rwm" }.into(),
+        })
+    };
+    container.items("volumeDevices").iter().map(device).collect()
 }
 
 fn backing(sources: &Sources, volume: &Value, data: &Path) -> Result<Backing, Missing> {
@@ -87,6 +113,10 @@ fn backing(sources: &Sources, volume: &Value, data: &Path) -> Result<Backing, Mi
         () if spec.text("csi.driver") == LOCAL_DRIVER => Backing::Directory(
             provision::directory(data, spec.text("csi.volumeHandle")).map_err(|error| error.to_string())?,
         ),
+        () if !spec.at("csi").is_null() => {
+            return Err(format!("spec.csi: volume {:?} is not published", volume.text("name")));
+        }
+        () if spec.text("volumeMode") == "Block" => Backing::Device(spec.text("local.path").into()),
         () if !spec.at("local").is_null() => Backing::Directory(spec.text("local.path").into()),
         () if !spec.at("nfs").is_null() => nfs(spec.at("nfs"), texts(spec, "mountOptions")),
         () => Backing::HostPath(spec.at("hostPath").clone()),
@@ -138,6 +168,9 @@ pub(crate) async fn attach(sources: &Sources<'_>, dir: &Path, data: &Path) -> Re
                 spec.text("path").into()
             }
             Backing::HostPath(spec) => blocking(|| volumes::host_path(&spec))?,
+            Backing::Device(path) => {
+                blocking(|| volumes::host_path(&objects::json!({"path": path, "type": "BlockDevice"})))?
+            }
             // An empty directory in its place would hide that the data is lost.
             Backing::Directory(path) if !blocking(|| path.is_dir()) => {
                 return Err(format!("volume {name:?}: {} is not a directory on this node", path.display()));

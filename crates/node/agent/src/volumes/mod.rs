@@ -3,7 +3,11 @@
 //! Rules: kubernetes.io/docs/concepts/storage/volumes and …/projected-volumes; fsGroup: …/tasks/
 //! configure-pod-container/security-context.
 
+mod backup;
+pub(crate) mod calls;
 pub(crate) mod claims;
+pub(crate) mod drivers;
+pub(crate) mod jobs;
 pub(crate) mod ownership;
 pub(crate) mod provision;
 pub(crate) mod published;
@@ -13,6 +17,7 @@ pub(crate) mod usage;
 use crate::sources::{Missing, Sources, entries};
 use crate::volumes::published::{File, give, give_to_readers, newest, publish};
 use objects::{Quantity, Timestamp, Value, ValueExt};
+use plugins::KUBELET_DIR;
 use runtime::{Mount, Propagation};
 use std::collections::BTreeMap;
 use std::io;
@@ -30,8 +35,7 @@ pub(crate) struct Place<'a> {
     pub(crate) kubelet_dir: Option<PathBuf>,
 }
 
-/// Where the manifests of plugins expect the kubelet.
-pub const KUBELET_DIR: &str = "/var/lib/kubelet";
+const PLUGIN_DIRECTORIES: [&str; 4] = [plugins::DEVICE_PLUGINS, plugins::REGISTRY, plugins::STAGES, plugins::PODS];
 
 /// What fsGroup adds to what a group may do with folders that it may write to.
 const GROUP_WRITES: u32 = 0o2770;
@@ -239,7 +243,7 @@ fn relocated(spec: &Value, place: &Place) -> Value {
     let mut spec = spec.clone();
     if let Some(own) = &place.kubelet_dir
         && let Ok(below) = Path::new(spec.text("path")).strip_prefix(KUBELET_DIR)
-        && (below.starts_with(plugins::DEVICE_PLUGINS) || below.starts_with(plugins::REGISTRY))
+        && (below == Path::new("") || PLUGIN_DIRECTORIES.iter().any(|name| below.starts_with(name)))
     {
         let path = own.join(below).display().to_string();
         spec.set("path", path);
@@ -300,6 +304,9 @@ pub(crate) fn mounts(sources: &Sources, container: &Value, place: &Place) -> Res
             "emptyDir" => {
                 empty_dir(pod, spec, &own, place).map_err(|error| format!("failed to create a volume: {error}"))?;
                 own
+            }
+            source if claims::SOURCES.contains(&source) && claims::is_block(sources, name) => {
+                return Err(format!("volume {name:?} has volumeMode Block, so it belongs in volumeDevices"));
             }
             source if claims::SOURCES.contains(&source) => own
                 .canonicalize()

@@ -7,6 +7,7 @@
 use super::channel;
 use super::cri::VersionRequest;
 use super::cri::runtime_service_client::RuntimeServiceClient;
+use super::programs::{self, Helpers, SHIM_GROUP, quoted};
 use crate::image::{self, Recipe};
 use crate::process_id::ProcessId;
 use crate::{Error, cgroup};
@@ -31,27 +32,9 @@ const STEADY_AFTER: Duration = Duration::from_secs(60);
 const LOG_BYTES_MAX: u64 = 10 << 20;
 /// The worker and containerd are killed last when the host runs out of memory. Guaranteed pods have -997.
 const OOM_SCORE: i32 = -999;
-/// The runtime handlers that are configured if the host has their program.
-const HANDLERS: [(&str, Engine); 5] = [
-    ("crun", Engine::Oci("crun")),
-    ("youki", Engine::Oci("youki")),
-    ("nvidia", Engine::Oci("nvidia-container-runtime")),
-    ("runsc", Engine::Shim("runsc", "v1")),
-    ("kata", Engine::Shim("kata", "v2")),
-];
 /// The sandbox image; it holds `PAUSE_PROGRAM` and the libraries that it needs.
 pub const PAUSE_IMAGE: &str = concat!("registry.local/balsa-pause:", env!("CARGO_PKG_VERSION"));
 const PAUSE_PROGRAM: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/balsa-pause"));
-/// Where distributions put CNI plugins.
-const CNI_FOLDERS: [&str; 3] = ["/usr/lib/cni", "/opt/cni/bin", "/usr/libexec/cni"];
-
-#[derive(Clone, Copy)]
-enum Engine {
-    /// A program that takes runc's command line.
-    Oci(&'static str),
-    /// A shim of its own, by name and version.
-    Shim(&'static str, &'static str),
-}
 
 #[derive(Clone, Debug)]
 pub struct DaemonOptions {
@@ -61,18 +44,16 @@ pub struct DaemonOptions {
     pub state: PathBuf,
     /// Holds the one CNI configuration, which the worker's network writes.
     pub cni_conf: PathBuf,
+    /// The socket on which the worker serves CNI requests.
+    pub cni_socket: PathBuf,
+    /// `runc` or `crun`. `None`: crun if it is installed.
+    pub oci_runtime: Option<String>,
     /// Mirrors and credentials of registries, in containerd's `certs.d` layout.
     pub registries: Option<PathBuf>,
     /// Where exec and attach streams are served by containerd; never used from outside.
     pub stream_address: String,
     /// Containers get SELinux labels.
     pub selinux: bool,
-}
-
-fn find_program(name: &str) -> Option<PathBuf> {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let folders = std::env::split_paths(&path).chain(["/usr/sbin", "/sbin", "/usr/local/bin"].map(PathBuf::from));
-    folders.map(|folder| folder.join(name)).find(|program| program.is_file())
 }
 
 /// Makes the OOM killer prefer any pod to this process and to those that it starts.
@@ -92,19 +73,7 @@ fn rotate_log(path: &Path) -> std::io::Result<()> {
 
 /// The programs that real containers need and this machine lacks.
 pub fn missing_programs() -> Vec<&'static str> {
-    let mut missing: Vec<&str> =
-        ["containerd", "ctr", "runc", "nft", "ip"].into_iter().filter(|name| find_program(name).is_none()).collect();
-    if cni_folder().is_none() {
-        missing.push("the CNI plugins bridge and host-local");
-    }
-    missing
-}
-
-fn cni_folder() -> Option<&'static Path> {
-    CNI_FOLDERS
-        .iter()
-        .map(Path::new)
-        .find(|folder| folder.join("bridge").is_file() && folder.join("host-local").is_file())
+    ["containerd", "ctr", "runc", "nft", "ip"].into_iter().filter(|name| programs::find(name).is_none()).collect()
 }
 
 pub struct Daemon {
@@ -118,7 +87,7 @@ impl Daemon {
         if !missing.is_empty() {
             return Err(Error::Failed(format!(
                 "the containerd runtime needs {}; install them (Debian: apt-get install containerd runc \
-                 containernetworking-plugins nftables iproute2) or set runtime: process",
+                 nftables iproute2) or set runtime: process",
                 missing.join(", ")
             )));
         }
@@ -130,11 +99,13 @@ impl Daemon {
         for dir in [&options.root, &options.state, &options.cni_conf] {
             std::fs::create_dir_all(dir).map_err(Error::io("creating", dir))?;
         }
-        let daemon = Daemon { options };
-        if std::fs::read_to_string(daemon.config_file()).is_ok_and(|old| old != config(&daemon.options)) {
+        helpers(&options).install(&options.cni_socket)?;
+        let (config, daemon) = (config(&options)?, Daemon { options });
+        let path = daemon.config_file();
+        if std::fs::read_to_string(&path).is_ok_and(|old| old != config) {
             daemon.stop().await?;
         }
-        daemon.configure()?;
+        std::fs::write(&path, config).map_err(Error::io("writing", &path))?;
         if !daemon.is_alive() {
             daemon.spawn()?;
         }
@@ -182,11 +153,6 @@ impl Daemon {
             ))),
             false => Ok(()),
         }
-    }
-
-    fn configure(&self) -> Result<(), Error> {
-        let path = self.config_file();
-        std::fs::write(&path, config(&self.options)).map_err(Error::io("writing", &path))
     }
 
     fn spawn(&self) -> Result<(), Error> {
@@ -401,39 +367,11 @@ fn may_lower_oom_scores() -> bool {
         && read("uid_map").split_whitespace().eq(["0", "0", "4294967295"])
 }
 
-fn quoted(path: &Path) -> String {
-    serde_json::Value::from(path.display().to_string()).to_string()
+fn helpers(options: &DaemonOptions) -> Helpers {
+    Helpers(options.root.join("bin"))
 }
 
-fn usable_program(name: &str) -> Option<PathBuf> {
-    // crun does not run where controllers are spread over both versions of cgroups.
-    let unified = std::fs::read_to_string(cgroup::root().join("unified/cgroup.controllers")).unwrap_or_default();
-    if name == "crun" && !unified.trim().is_empty() {
-        return None;
-    }
-    find_program(name)
-}
-
-/// The configuration of the handlers whose programs `find` returns.
-fn handlers(state: &Path, find: impl Fn(&str) -> Option<PathBuf>) -> String {
-    let section = |(name, engine): (&str, Engine)| {
-        let table = format!("plugins.\"io.containerd.grpc.v1.cri\".containerd.runtimes.{name}");
-        Some(match engine {
-            Engine::Oci(program) => format!(
-                "[{table}]\nruntime_type = \"io.containerd.runc.v2\"\n[{table}.options]\nBinaryName = {}\nRoot = {}\n",
-                quoted(&find(program)?),
-                quoted(&state.join(name))
-            ),
-            Engine::Shim(shim, version) => {
-                find(&format!("containerd-shim-{shim}-{version}"))?;
-                format!("[{table}]\nruntime_type = \"io.containerd.{shim}.{version}\"\n")
-            }
-        })
-    };
-    HANDLERS.into_iter().filter_map(section).collect()
-}
-
-fn config(options: &DaemonOptions) -> String {
+fn config(options: &DaemonOptions) -> Result<String, Error> {
     let state = &options.state;
     let registries = match &options.registries {
         Some(dir) => format!("  [plugins.\"io.containerd.grpc.v1.cri\".registry]\n    config_path = {}\n", quoted(dir)),
@@ -443,7 +381,7 @@ fn config(options: &DaemonOptions) -> String {
     // below our own, and would start no sandbox at all.
     // netns_mounts_under_state_dir and runc's Root: their defaults are shared with other containerds.
     // stream_server: CRI's own streams are not used, so they listen where nobody else reaches them.
-    format!(
+    Ok(format!(
         r#"version = 2
 root = {root}
 state = {own_state}
@@ -465,14 +403,16 @@ disabled_plugins = ["io.containerd.internal.v1.opt", "io.containerd.snapshotter.
     bin_dir = {cni_bin}
     conf_dir = {cni_conf}
 {registries}  [plugins."io.containerd.grpc.v1.cri".containerd]
-    default_runtime_name = "runc"
+    default_runtime_name = "{default_handler}"
     [plugins."io.containerd.grpc.v1.cri".containerd.runtimes.runc]
       runtime_type = "io.containerd.runc.v2"
+      pod_annotations = ["{SHIM_GROUP}"]
       [plugins."io.containerd.grpc.v1.cri".containerd.runtimes.runc.options]
         Root = {runc}
         SystemdCgroup = false
 {handlers}"#,
-        handlers = handlers(state, usable_program),
+        handlers = programs::handlers(state, |name| helpers(options).usable(name)),
+        default_handler = programs::default_handler(options.oci_runtime.as_deref(), programs::find)?,
         oom_score = if may_lower_oom_scores() { OOM_SCORE } else { 0 },
         selinux = options.selinux,
         restrict = !may_lower_oom_scores(),
@@ -480,23 +420,15 @@ disabled_plugins = ["io.containerd.internal.v1.opt", "io.containerd.snapshotter.
         own_state = quoted(&state.join("containerd")),
         socket = quoted(&Daemon::socket(state)),
         stream = options.stream_address,
-        cni_bin = quoted(cni_folder().unwrap_or(Path::new(CNI_FOLDERS[0]))),
+        cni_bin = quoted(&helpers(options).0),
         cni_conf = quoted(&options.cni_conf),
         runc = quoted(&state.join("runc")),
-    )
+    ))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn only_installed_handlers_are_configured() {
-        let installed = ["crun", "containerd-shim-runsc-v1"];
-        let text = handlers(Path::new("/s"), |name| installed.contains(&name).then(|| Path::new("/bin").join(name)));
-        assert!(text.contains("BinaryName = \"/bin/crun\"\nRoot = \"/s/crun\""), "{text}");
-        assert!(text.contains("\"io.containerd.runsc.v1\"") && !text.contains("nvidia"), "{text}");
-    }
 
     #[test]
     fn a_rotated_log_is_continued_by_its_open_writer() {

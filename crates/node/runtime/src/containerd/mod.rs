@@ -3,13 +3,16 @@
 //! Only what this worker made is looked at: a socket may be shared with others. The labels are those
 //! that CRI tools know (`io.kubernetes.pod.uid`, …) and one that names the worker.
 
+pub mod archives;
 mod attach;
 mod daemon;
 mod exec;
 mod external;
 mod features;
 mod limits;
+mod programs;
 mod spec;
+mod stops;
 
 pub use daemon::{
     Daemon, DaemonOptions, clean_up, has_mounts_below, image_names, import, missing_programs, mount_points,
@@ -30,6 +33,7 @@ use objects::resources::Limits;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Status};
@@ -79,6 +83,8 @@ pub struct ContainerdOptions {
     pub host_ip: String,
     /// Nobody else uses this runtime: images that our pods do not use are nobody's.
     pub is_private: bool,
+    /// Images that are never garbage collected.
+    pub pinned: std::collections::BTreeSet<String>,
 }
 
 pub struct ContainerdRuntime {
@@ -93,6 +99,9 @@ pub struct ContainerdRuntime {
     cgroups: Mutex<HashMap<String, String>>,
     /// The containers that have their own stop signal, by ID.
     signals: Mutex<HashMap<String, u32>>,
+    stops: stops::Stops,
+    /// By the name of each shared shim.
+    shims: Mutex<HashMap<String, Weak<tokio::sync::Mutex<()>>>>,
     features: Mutex<Features>,
     features_read: Mutex<Option<std::time::Instant>>,
 }
@@ -161,6 +170,11 @@ fn readiness(conditions: &[cri::RuntimeCondition]) -> Result<(), Error> {
     }
 }
 
+/// A shared shim exits with its last container, also if a new pod has just connected to it.
+fn has_lost_shim(status: &Status) -> bool {
+    ["ttrpc: closed", "failed to start shim"].iter().any(|cause| status.message().contains(cause))
+}
+
 fn time(nanos: i64) -> Timestamp {
     Timestamp(nanos / 1_000_000)
 }
@@ -176,6 +190,8 @@ impl ContainerdRuntime {
             states: Mutex::default(),
             cgroups: Mutex::default(),
             signals: Mutex::default(),
+            stops: stops::Stops::default(),
+            shims: Mutex::default(),
             features: Mutex::default(),
             features_read: Mutex::default(),
         }
@@ -190,7 +206,16 @@ impl ContainerdRuntime {
     }
 
     async fn sandboxes(&self) -> Result<Vec<cri::PodSandbox>, Error> {
-        let call = request(cri::ListPodSandboxRequest {}, QUICK);
+        self.sandboxes_where(None).await
+    }
+
+    async fn sandboxes_of(&self, uid: &str) -> Result<Vec<cri::PodSandbox>, Error> {
+        let label_selector = [(POD_UID.to_string(), uid.to_string())].into();
+        self.sandboxes_where(Some(cri::PodSandboxFilter { label_selector, ..Default::default() })).await
+    }
+
+    async fn sandboxes_where(&self, filter: Option<cri::PodSandboxFilter>) -> Result<Vec<cri::PodSandbox>, Error> {
+        let call = request(cri::ListPodSandboxRequest { filter }, QUICK);
         let list = within(QUICK, self.client().list_pod_sandbox(call)).await.map_err(failed)?;
         let mut own = list.items;
         own.retain(|item| item.labels.get(WORKER) == Some(&self.options.worker));
@@ -204,7 +229,11 @@ impl ContainerdRuntime {
     }
 
     async fn containers(&self) -> Result<Vec<cri::Container>, Error> {
-        let call = request(cri::ListContainersRequest {}, QUICK);
+        self.containers_where(None).await
+    }
+
+    async fn containers_where(&self, filter: Option<cri::ContainerFilter>) -> Result<Vec<cri::Container>, Error> {
+        let call = request(cri::ListContainersRequest { filter }, QUICK);
         let list = within(QUICK, self.client().list_containers(call)).await.map_err(failed)?;
         Ok(list.containers.into_iter().filter(|item| item.labels.get(WORKER) == Some(&self.options.worker)).collect())
     }
@@ -275,9 +304,22 @@ impl ContainerdRuntime {
         Ok(Some(told))
     }
 
+    /// A shim answers nothing while it has containers to create, and containerd fails a start after waiting 2 s for the
+    /// state of the sandbox. So the pods of a shared shim wait here instead.
+    async fn turn_of(&self, pod: &SandboxSpec) -> Option<tokio::sync::OwnedMutexGuard<()>> {
+        let turn = {
+            let (group, mut shims) = (self.shim_group(pod)?, self.shims.lock());
+            shims.retain(|_, turn| turn.strong_count() > 0);
+            let turn = shims.get(&group).and_then(Weak::upgrade).unwrap_or_default();
+            shims.insert(group, Arc::downgrade(&turn));
+            turn
+        };
+        Some(turn.lock_owned().await)
+    }
+
     /// Ends what an earlier try at this very sandbox left half made: the runtime keeps its name taken.
     async fn clear_half_made(&self, spec: &SandboxSpec) -> Result<(), Error> {
-        for sandbox in self.sandboxes().await? {
+        for sandbox in self.sandboxes_of(&spec.uid).await? {
             let same = sandbox.metadata.as_ref().is_some_and(|m| m.uid == spec.uid && m.attempt == spec.attempt);
             if same {
                 self.remove_sandbox(&sandbox.id).await?;
@@ -334,13 +376,15 @@ impl Runtime for ContainerdRuntime {
                 state,
             });
         }
-        self.states.lock().retain(|id, _| containers.iter().any(|container| container.id == *id));
+        let ids: std::collections::HashSet<&String> =
+            containers.iter().map(|one| &one.id).chain(sandboxes.iter().map(|one| &one.id)).collect();
+        self.states.lock().retain(|id, _| ids.contains(id));
         let signal = |one: &cri::Container| Some((one.id.clone(), one.annotations.get(STOP_SIGNAL)?.parse().ok()?));
         *self.signals.lock() = containers.iter().filter_map(signal).collect();
         let uids: std::collections::HashSet<&String> =
             sandboxes.iter().filter_map(|one| one.labels.get(POD_UID)).collect();
         self.cgroups.lock().retain(|uid, _| uids.contains(uid));
-        self.addresses.lock().retain(|id, _| sandboxes.iter().any(|sandbox| sandbox.id == *id));
+        self.addresses.lock().retain(|id, _| ids.contains(id));
         let mut list = Vec::new();
         for sandbox in sandboxes {
             let metadata = sandbox.metadata.clone().unwrap_or_default();
@@ -374,7 +418,15 @@ impl Runtime for ContainerdRuntime {
             config: Some(self.sandbox_config(spec)),
             runtime_handler: spec.handler.clone(),
         };
-        match within(SLOW, self.client().run_pod_sandbox(request(call, SLOW))).await {
+        let _turn = self.turn_of(spec).await;
+        let run = async || within(SLOW, self.client().run_pod_sandbox(request(call.clone(), SLOW))).await;
+        let mut result = run().await;
+        if spec.shares_shim && result.as_ref().is_err_and(has_lost_shim) {
+            self.clear_half_made(spec).await?;
+            self.limit_pod(group.clone(), spec.cgroup).await?;
+            result = run().await;
+        }
+        match result {
             Ok(response) => Ok(response.pod_sandbox_id),
             Err(status) => {
                 self.clear_half_made(spec).await?;
@@ -386,14 +438,18 @@ impl Runtime for ContainerdRuntime {
 
     async fn stop_sandbox(&self, id: &str) -> Result<(), Error> {
         let call = request(cri::StopPodSandboxRequest { pod_sandbox_id: id.into() }, SLOW);
-        gone_is_fine(within(SLOW, self.client().stop_pod_sandbox(call)).await.map(drop))
+        let stop = async { within(SLOW, self.client().stop_pod_sandbox(call)).await };
+        gone_is_fine(self.stops.in_turn(Duration::ZERO, stop).await.map(drop))
     }
 
     async fn remove_sandbox(&self, id: &str) -> Result<(), Error> {
         self.stop_sandbox(id).await?;
-        let known = self.sandboxes().await?;
+        let known = self.sandboxes_where(Some(cri::PodSandboxFilter { id: id.into(), ..Default::default() })).await?;
         let uid = known.iter().find(|sandbox| sandbox.id == id).and_then(|sandbox| sandbox.labels.get(POD_UID));
-        let is_last = known.iter().filter(|sandbox| sandbox.labels.get(POD_UID) == uid).count() == 1;
+        let is_last = match uid {
+            Some(uid) => self.sandboxes_of(uid).await?.len() == 1,
+            None => false,
+        };
         let group = uid.and_then(|uid| self.pod_cgroup(uid));
         let call = request(cri::RemovePodSandboxRequest { pod_sandbox_id: id.into() }, SLOW);
         gone_is_fine(within(SLOW, self.client().remove_pod_sandbox(call)).await.map(drop))?;
@@ -441,7 +497,8 @@ impl Runtime for ContainerdRuntime {
         let image = |image: cri::Image| {
             let names: Vec<String> = image.repo_tags.into_iter().chain(image.repo_digests).collect();
             // Runtimes before containerd 1.7 do not say what they need.
-            let pinned = image.pinned || names.iter().any(|name| name == daemon::PAUSE_IMAGE);
+            let pinned = image.pinned
+                || names.iter().any(|name| name == daemon::PAUSE_IMAGE || self.options.pinned.contains(name));
             StoredImage { id: image.id, names, bytes: image.size, pinned }
         };
         Ok(list.into_iter().map(image).collect())
@@ -514,7 +571,9 @@ impl Runtime for ContainerdRuntime {
             let metadata = container.metadata.clone().unwrap_or_default();
             container.pod_sandbox_id == sandbox && metadata.name == spec.name && metadata.attempt == spec.attempt
         };
-        let made = self.containers().await?.into_iter().find(same);
+        let _turn = self.turn_of(pod).await;
+        let filter = cri::ContainerFilter { pod_sandbox_id: sandbox.into() };
+        let made = self.containers_where(Some(filter)).await?.into_iter().find(same);
         let id = match made {
             // Made by an earlier try that was cut short; anything further along is this very attempt.
             Some(container) if container.state() == cri::ContainerState::ContainerCreated => container.id,
@@ -545,13 +604,15 @@ impl Runtime for ContainerdRuntime {
         if let Some(signal) = signal
             && !grace.is_zero()
         {
-            gone_is_fine(exec::signal_and_wait(self.channel.clone(), bare(id), signal, grace).await)?;
+            let stop = exec::signal_and_wait(self.channel.clone(), bare(id), signal, grace);
+            gone_is_fine(self.stops.in_turn(grace, stop).await)?;
             grace = Duration::ZERO;
         }
         let deadline = grace + SLOW;
         let timeout = i64::try_from(grace.as_secs()).unwrap_or(i64::MAX);
         let call = request(cri::StopContainerRequest { container_id: bare(id).into(), timeout }, deadline);
-        gone_is_fine(within(deadline, self.client().stop_container(call)).await.map(drop))
+        let stop = async { within(deadline, self.client().stop_container(call)).await };
+        gone_is_fine(self.stops.in_turn(grace, stop).await.map(drop))
     }
 
     async fn remove_container(&self, id: &str) -> Result<(), Error> {

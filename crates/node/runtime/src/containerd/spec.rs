@@ -51,6 +51,17 @@ fn selinux(label: Option<&SeLinux>) -> Option<cri::SeLinuxOption> {
     label.cloned().map(|SeLinux { user, role, r#type, level }| cri::SeLinuxOption { user, role, r#type, level })
 }
 
+/// runc lets every container open the TUN device, and crun does not. CRI permits a device only by adding its node, which
+/// has another name here because programs create or mount /dev/net/tun themselves.
+fn tun_permission(pod: &SandboxSpec, spec: &ContainerSpec) -> Option<crate::Device> {
+    const TUN: &str = "/dev/net/tun";
+    let can_use = spec.add_capabilities.iter().any(|name| name.ends_with("NET_ADMIN") || name == "ALL");
+    if !can_use || spec.privileged || !pod.handler.is_empty() || !std::path::Path::new(TUN).exists() {
+        return None;
+    }
+    Some(crate::Device { host: TUN.into(), container: "/dev/.tun".into(), permissions: "rwm".into() })
+}
+
 impl ContainerdRuntime {
     /// The bytes of the CRI configurations of a pod, for generated tests. Nothing is sent.
     pub fn rehearse(&self, pod: &SandboxSpec, containers: &[ContainerSpec]) -> usize {
@@ -93,6 +104,16 @@ impl ContainerdRuntime {
         }
     }
 
+    /// A shim creates one container at a time, so a namespace has several. It never serves two namespaces.
+    pub(super) fn shim_group(&self, pod: &SandboxSpec) -> Option<String> {
+        const GROUPS: usize = 4;
+        if !self.options.is_private || !pod.shares_shim || !pod.handler.is_empty() {
+            return None;
+        }
+        let group = pod.uid.bytes().map(usize::from).sum::<usize>() % GROUPS;
+        Some(format!("{}.{group}", pod.namespace))
+    }
+
     pub(super) fn sandbox_config(&self, pod: &SandboxSpec) -> cri::PodSandboxConfig {
         let group = self.cgroup_for(pod);
         cri::PodSandboxConfig {
@@ -111,7 +132,10 @@ impl ContainerdRuntime {
                 options: pod.dns.options.clone(),
             }),
             labels: self.labels(pod),
-            annotations: [(CGROUP.to_string(), group.clone())].into(),
+            annotations: [(CGROUP.to_string(), group.clone())]
+                .into_iter()
+                .chain(self.shim_group(pod).map(|shim| (super::programs::SHIM_GROUP.into(), shim)))
+                .collect(),
             linux: Some(cri::LinuxPodSandboxConfig {
                 cgroup_parent: group,
                 security_context: Some(cri::LinuxSandboxSecurityContext {
@@ -195,7 +219,7 @@ impl ContainerdRuntime {
             mounts: spec.mounts.iter().map(mount).collect(),
             labels,
             annotations,
-            devices: spec.devices.iter().map(device).collect(),
+            devices: spec.devices.iter().chain(&tun_permission(pod, spec)).map(device).collect(),
             cdi_devices: spec.cdi_devices.iter().map(|name| cri::CdiDevice { name: name.clone() }).collect(),
             log_path: spec.log_file.clone(),
             stdin: spec.stdin,

@@ -99,7 +99,7 @@ fn follow(guide: &str, hosts: &[Host]) -> Result<String> {
             let script = format!("{block}echo \"${{KUBECONFIG:-}}\" >.kubeconfig-path");
             let mut shell = host.shell(&format!("export KUBECONFIG=$(cat .kubeconfig-path 2>/dev/null)\n{script}"));
             last = output(shell.envs(&variables), "").with_context(|| format!("on {}", host.name))?;
-            eprintln!("{}: {block}{last}", host.name);
+            eprintln!("{}: {}", host.name, block.lines().nth(1).unwrap_or_default());
             for (variable, prefix) in [("MASTER_TOKEN", "balsa.master."), ("WORKER_TOKEN", "balsa.worker.")] {
                 variables.extend(
                     last.split_whitespace()
@@ -145,8 +145,11 @@ fn the_deployment_guide_and_runbooks_work() {
     }
     let (dir, mut hosts) = (setup::new_temp_dir("guide").unwrap(), Vec::new());
     let result = Host::boot(&dir, "switch").and_then(|switch| check(&dir, &mut hosts, &switch));
-    for host in hosts.iter().filter(|_| result.is_err()) {
-        eprintln!("== {}\n{}", host.name, host.run("tail -n 15 *.log").unwrap_or_default());
+    if let Err(error) = &result {
+        eprintln!("{error:#}");
+        for host in &hosts {
+            eprintln!("== {}\n{}", host.name, host.run("tail -n 15 *.log").unwrap_or_default());
+        }
     }
     drop(hosts);
     std::fs::remove_dir_all(&dir).unwrap();

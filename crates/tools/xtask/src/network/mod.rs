@@ -1,6 +1,8 @@
 //! `cargo xtask bench network`: Services, Ingress and DNS, each compared with a peer in the same run.
 
+mod peers;
 mod programming;
+mod proxy;
 mod traffic;
 
 use crate::dev::Dev;
@@ -147,9 +149,9 @@ fn measure(dev: &Dev, parts: &[&str], kubernetes: &Path) -> Result<Vec<Row>> {
         Ok(vec![Row { what: "idle worker, MB", balsa, peer: ("limit", WORKER_MB_MAX), target: Target::AtMost(1.0) }])
     })?;
     add("throughput", &|| Ok(vec![traffic::throughput(&lab)?]))?;
-    add("ingress", &|| Ok(vec![traffic::ingress(&lab)?]))?;
+    let api = programming::Api::start(&lab, kubernetes)?;
+    add("ingress", &|| proxy::measure(&lab, &api))?;
     if parts.contains(&"dns") || parts.contains(&"programming") {
-        let api = programming::Api::start(&lab, kubernetes)?;
         let services = api.create_services(&lab)?;
         add("dns", &|| Ok(vec![traffic::dns(&lab, &services)?]))?;
         add("programming", &|| programming::measure(&lab, &api, &services, kubernetes))?;

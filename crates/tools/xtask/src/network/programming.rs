@@ -47,7 +47,7 @@ impl Api {
         Ok(api)
     }
 
-    fn call(&self, method: &str, path: &str, body: &Value) -> Result<Value> {
+    pub(super) fn call(&self, method: &str, path: &str, body: &Value) -> Result<Value> {
         let response = http(UnixStream::connect(&self.socket)?, (method, "localhost", path), &body.to_string())?;
         Ok(serde_json::from_str(&response)?)
     }

@@ -1,16 +1,13 @@
-//! The load measurements: iperf3 through a cluster IP, wrk through an Ingress, and dnsperf.
+//! The load measurements: iperf3 through a cluster IP and dnsperf.
 
 use super::programming::Service;
 use super::{Lab, Row, Running, Target, median};
-use crate::dev::{http, output, wait};
+use crate::dev::output;
 use anyhow::{Context, Result, bail};
 use serde_json::{Value, json};
-use std::net::TcpStream;
-use std::process::Command;
 
 const ROUNDS: usize = 5;
 const SECONDS: &str = "3";
-const TEMP_PATHS: [&str; 5] = ["client_body", "proxy", "fastcgi", "scgi", "uwsgi"];
 
 /// The medians of Balsa and of the peer, measured in turn.
 fn alternate(measure: impl Fn(bool) -> Result<f64>) -> Result<(f64, f64)> {
@@ -20,13 +17,19 @@ fn alternate(measure: impl Fn(bool) -> Result<f64>) -> Result<(f64, f64)> {
     Ok((median(ours), median(theirs)))
 }
 
-fn number_after(text: &str, label: &str) -> Result<f64> {
+pub(super) fn number_after(text: &str, label: &str) -> Result<f64> {
     let word = text.split_once(label).and_then(|(_, rest)| rest.split_whitespace().next());
     word.and_then(|word| word.parse().ok()).with_context(|| format!("no {label:?} in:\n{text}"))
 }
 
 /// Runs a pod behind a Service of the same name, and returns the pod's address and the cluster IP.
-fn serve(lab: &Lab, (name, node): (&str, &str), program: &str, script: &str, port: u16) -> Result<[String; 2]> {
+pub(super) fn serve(
+    lab: &Lab,
+    (name, node): (&str, &str),
+    program: &str,
+    script: &str,
+    port: u16,
+) -> Result<[String; 2]> {
     let image = format!("registry.local/{name}:1");
     lab.dev.run(&["dev", "image", &image, program, "/bin/busybox"])?;
     let container = json!({
@@ -59,61 +62,6 @@ pub(super) fn throughput(lab: &Lab) -> Result<Row> {
         Ok(bits.with_context(|| format!("iperf3 reported no rate: {report}"))? / 1e6)
     })?;
     Ok(Row { what: "cluster IP, Mbit/s", balsa, peer: ("direct", direct), target: Target::AtLeast(0.9) })
-}
-
-/// A configuration with `http` as its HTTP block, and its files in `directory`.
-fn nginx_conf(directory: &str, processes: &str, http: &str) -> String {
-    let temporary = TEMP_PATHS.map(|name| format!("{name}_temp_path {directory}/{name};")).concat();
-    format!(
-        "daemon off; pid {directory}/nginx.pid; error_log stderr; worker_processes {processes}; \
-         events {{ worker_connections 4096; }} http {{ access_log off; keepalive_requests 100000000; {temporary} {http} }}"
-    )
-}
-
-/// Both proxies run on worker-1, use all cores, keep backend connections open and add the same headers.
-pub(super) fn ingress(lab: &Lab) -> Result<Row> {
-    let conf = nginx_conf("/tmp", "1", "server { listen 8080; return 200 \"hello\"; }");
-    let script = format!("echo '{conf}' > /tmp/nginx.conf; exec nginx -e stderr -c /tmp/nginx.conf");
-    let [pod, _] = serve(lab, ("backend", "worker-2"), "/usr/sbin/nginx", &script, 8080)?;
-    let backend = json!({"service": {"name": "backend", "port": {"number": 8080}}});
-    let rule =
-        json!({"host": "bench.example", "http": {"paths": [{"path": "/", "pathType": "Prefix", "backend": backend}]}});
-    let ingress = json!({"apiVersion": "networking.k8s.io/v1", "kind": "Ingress", "metadata": {"name": "bench"}, "spec": {"rules": [rule]}});
-    lab.dev.apply(&ingress.to_string())?;
-
-    let headers = [
-        "Connection \"\"",
-        "Host $http_host",
-        "X-Forwarded-For $remote_addr",
-        "X-Real-IP $remote_addr",
-        "X-Forwarded-Proto $scheme",
-        "X-Forwarded-Port $server_port",
-        "X-Forwarded-Host $http_host",
-    ];
-    let headers = headers.map(|header| format!("proxy_set_header {header};")).concat();
-    let proxy = format!(
-        "upstream pods {{ server {pod}:8080; keepalive 256; keepalive_requests 100000000; }} server {{ listen 8081 reuseport; \
-         server_name bench.example; location / {{ proxy_pass http://pods; proxy_http_version 1.1; {headers} }} }}"
-    );
-    std::fs::create_dir_all(lab.file("nginx"))?;
-    std::fs::write(lab.file("nginx.conf"), nginx_conf(&lab.file("nginx").to_string_lossy(), "auto", &proxy))?;
-    let mut nginx = lab.inside("worker-1", "/usr/sbin/nginx");
-    let _nginx =
-        Running::start(nginx.args(["-e", "stderr", "-c"]).arg(lab.file("nginx.conf")), &lab.file("nginx.log"))?;
-    let (balsa, theirs) = alternate(|is_balsa| {
-        let address = format!("{}:{}", lab.address(21), if is_balsa { 80 } else { 8081 });
-        wait("the proxy", || http(TcpStream::connect(&address)?, ("GET", "bench.example", "/"), "").map(Some))?;
-        let mut wrk = Command::new("wrk");
-        let report = output(
-            wrk.args(["-t1", "-c64", "-d", SECONDS, "-H", "Host: bench.example", &format!("http://{address}/")]),
-            "",
-        )?;
-        if report.contains("Non-2xx") || report.contains("Socket errors") {
-            bail!("requests to {address} failed:\n{report}");
-        }
-        number_after(&report, "Requests/sec:")
-    })?;
-    Ok(Row { what: "Ingress, requests/s", balsa, peer: ("nginx", theirs), target: Target::AtLeast(0.8) })
 }
 
 /// Both servers have the names of all Services, and are queried on worker-1.

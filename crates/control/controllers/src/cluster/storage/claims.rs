@@ -2,13 +2,14 @@
 //!
 //! The claim and the volume are written in one transaction, so they never disagree.
 
-use super::{BOUND_BY_CONTROLLER, COMPONENT, PROVISIONED_BY};
+use super::{BOUND_BY_CONTROLLER, COMPONENT, built_in};
 use crate::wakes::versions;
 use crate::workloads::workload::{is_finished, set_annotation, without_finalizer};
 use crate::{Context, Definition, Plan};
 use objects::storage::{
-    self, CLAIM_PROTECTION, Claim, Class, LOCAL_DRIVER, NO_PROVISIONER, SELECTED_NODE, TASK, Volume, bytes,
+    self, CLAIM_PROTECTION, Claim, Class, LOCAL_DRIVER, NO_PROVISIONER, SELECTED_NODE, Volume, bytes,
 };
+use objects::volumes::{self, SIZED_DRIVER};
 use objects::{Key, Record, Value, ValueExt, json, registry};
 use state::{Event, View};
 use std::sync::Arc;
@@ -26,7 +27,9 @@ pub(crate) const CONTROLLER: Definition = Definition {
     ..Definition::BASE
 };
 
-const REQUEST: &str = "spec.resources.requests.storage";
+pub(super) const REQUEST: &str = "spec.resources.requests.storage";
+/// For a claim that waits for space or for its data source.
+const RETRY_MS: i64 = 5_000;
 
 fn claims_of_pod(event: &Event, _: &View) -> Vec<Key> {
     let pod = versions(event).last().filter(|pod| storage::may_have_claims(pod));
@@ -48,7 +51,7 @@ fn claims_of_volume(event: &Event, view: &View) -> Vec<Key> {
 }
 
 /// The pods with a node that use a claim, except deleted ones whose containers have stopped.
-fn users<'a>(claim: &'a Key, view: &'a View) -> impl Iterator<Item = &'a Arc<Record>> {
+pub(super) fn users<'a>(claim: &'a Key, view: &'a View) -> impl Iterator<Item = &'a Arc<Record>> {
     view.list(registry::POD, &claim.namespace, None)
         .filter(|pod| pod.header.node_name.is_some() && storage::may_have_claims(pod))
         .filter(|record| {
@@ -126,28 +129,52 @@ fn find_volume(record: &Arc<Record>, claim: &Claim, context: &Context, plan: &mu
         return bind(record, stored, context, plan);
     }
     let provisioner = class.map(|class| Class::of(class).provisioner).unwrap_or_default();
+    if provisioner == SIZED_DRIVER
+        && let Ok((_, Some(holder))) = built_in::source(record, claim, view)
+        && claim.selected_node.as_ref() != Some(&holder)
+    {
+        // A copy is made on the node of its source, so that is where its pods must run.
+        let mut pinned = record.value();
+        set_annotation(&mut pinned, SELECTED_NODE, holder);
+        return plan.update(record, pinned);
+    }
     let (ty, reason, message) = match (class, node) {
         (None, _) if !claim.class.is_empty() => {
             ("Warning", "ProvisioningFailed", format!("storageclass.storage.k8s.io {:?} not found", claim.class))
         }
-        _ if provisioner == LOCAL_DRIVER
-            && let Some(feature) = claim.unsupported_locally() =>
+        (Some(_), _) if let Some(feature) = claim.unsupported_by(&provisioner) => {
+            ("Warning", "ProvisioningFailed", format!("the provisioner {provisioner} does not support {feature}"))
+        }
+        (Some(_), None)
+            if volumes::is_built_in(&provisioner)
+                && let Err(why) = built_in::source(record, claim, view) =>
         {
-            ("Warning", "ProvisioningFailed", format!("the provisioner {LOCAL_DRIVER} does not support {feature}"))
+            plan.wake_after(RETRY_MS);
+            ("Warning", "ProvisioningFailed", why)
         }
         (_, None) if waits => {
             ("Normal", "WaitForFirstConsumer", "waiting for first consumer to be created before binding".into())
         }
-        (Some(class), Some(node)) if provisioner == LOCAL_DRIVER => {
-            let volume = local_volume(record, &class.value(), &node.key.name);
-            let message = format!("Creating volume {} on node {}", volume.text("metadata.name"), node.key.name);
-            if view.get(&Key::new(registry::PERSISTENT_VOLUME, "", volume.text("metadata.name"))).is_none() {
-                let mut together = Plan::default();
-                together.create(registry::PERSISTENT_VOLUME, volume);
-                request_provisioning(record, &provisioner, Some(node), &mut together);
-                plan.together(together, Vec::new());
+        (Some(class), Some(node)) if volumes::is_built_in(&provisioner) => {
+            let name = built_in::volume_name(record);
+            let creating = ("Normal", "Provisioning", format!("Creating volume {name} on node {}", node.key.name));
+            if view.get(&Key::new(registry::PERSISTENT_VOLUME, "", &name)).is_some() {
+                creating
+            } else {
+                match built_in::new_volume(record, claim, &class.value(), node, view) {
+                    Ok(volume) => {
+                        let mut together = Plan::default();
+                        together.create(registry::PERSISTENT_VOLUME, volume);
+                        request_provisioning(record, &provisioner, Some(node), &mut together);
+                        plan.together(together, Vec::new());
+                        creating
+                    }
+                    Err(why) => {
+                        plan.wake_after(RETRY_MS);
+                        ("Warning", "ProvisioningFailed", why)
+                    }
+                }
             }
-            ("Normal", "Provisioning", message)
         }
         (Some(_), _) if provisioner != NO_PROVISIONER => {
             request_provisioning(record, &provisioner, node, plan);
@@ -171,26 +198,12 @@ fn request_provisioning(record: &Arc<Record>, provisioner: &str, node: Option<&A
     plan.put(record.key.kind, Some(record), claim);
 }
 
-fn reference(claim: &Record) -> Value {
+pub(super) fn reference(claim: &Record) -> Value {
     json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "namespace": claim.key.namespace, "name": claim.key.name, "uid": claim.header.uid,
         "resourceVersion": claim.header.revision.to_string()})
 }
 
-/// A volume of the built-in provisioner. It is bound once the node's worker has created its directory.
-fn local_volume(record: &Record, class: &Value, node: &str) -> Value {
-    let (claim, name) = (record.value(), format!("pvc-{}", record.header.uid));
-    let term = json!({"matchFields": [{"key": "metadata.name", "operator": "In", "values": [node]}]});
-    json!({
-        "metadata": {"name": name, "labels": {TASK: "create"}, "annotations": {PROVISIONED_BY: LOCAL_DRIVER, SELECTED_NODE: node}},
-        "spec": {
-            "accessModes": claim.at("spec.accessModes"), "capacity": {"storage": claim.at(REQUEST)}, "claimRef": reference(record),
-            "csi": {"driver": LOCAL_DRIVER, "volumeHandle": name}, "nodeAffinity": {"required": {"nodeSelectorTerms": [term]}},
-            "persistentVolumeReclaimPolicy": class.at("reclaimPolicy"), "storageClassName": class.at("metadata.name"),
-        },
-    })
-}
-
-/// Binds the two, or keeps them bound. A built-in volume is a directory, so it grows as soon as its claim does.
+/// Binds the two, or keeps them bound. A `local` volume is a directory, so it grows as soon as its claim does.
 fn bind(record: &Arc<Record>, stored: &Arc<Record>, context: &Context, plan: &mut Plan) {
     let (mut claim, mut volume) = (record.value(), stored.value());
     if volume.at("spec.claimRef").is_null() {
@@ -209,6 +222,11 @@ fn bind(record: &Arc<Record>, stored: &Arc<Record>, context: &Context, plan: &mu
                 ("Normal", "VolumeResizeSuccessful", &format!("Resized to {}", claim.text(REQUEST))),
                 context,
             );
+        } else if volume.text("spec.csi.driver") == SIZED_DRIVER {
+            if let Err(why) = built_in::grow(&mut claim, &mut volume, context) {
+                plan.tell(record, COMPONENT, ("Warning", "VolumeResizeFailed", &why), context);
+                plan.wake_after(RETRY_MS);
+            }
         } else {
             plan.tell(
                 record,
@@ -223,9 +241,16 @@ fn bind(record: &Arc<Record>, stored: &Arc<Record>, context: &Context, plan: &mu
         set_annotation(&mut claim, BOUND_BY_CONTROLLER, "yes");
     }
     set_annotation(&mut claim, "pv.kubernetes.io/bind-completed", "yes");
+    // Once a driver's volume is bound, the resizer and the workers report its size.
+    let has_driver = !["", LOCAL_DRIVER].contains(&volume.text("spec.csi.driver"));
+    if !has_driver || claim.text("status.phase") != "Bound" {
+        claim.set("status.capacity", volume.at("spec.capacity").clone());
+        if !volume.text("spec.volumeAttributesClassName").is_empty() {
+            claim.set("status.currentVolumeAttributesClassName", volume.at("spec.volumeAttributesClassName").clone());
+        }
+    }
     claim.set("status.phase", "Bound");
     claim.set("status.accessModes", volume.at("spec.accessModes").clone());
-    claim.set("status.capacity", volume.at("spec.capacity").clone());
     let mut together = Plan::default();
     together.put(stored.key.kind, Some(stored), volume);
     together.put(record.key.kind, Some(record), claim);

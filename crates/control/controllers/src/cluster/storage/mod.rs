@@ -1,13 +1,19 @@
-//! Persistent storage: binding and provisioning (`claims`), reclaiming (`volumes`), and generic ephemeral volumes.
+//! Persistent storage: binding and provisioning (`claims`), reclaiming (`volumes`), attaching, snapshots, backups, and
+//! generic ephemeral volumes.
 //!
 //! Rules: kubernetes.io/docs/concepts/storage/persistent-volumes.
 
+pub(crate) mod attachments;
+pub(crate) mod backups;
+mod built_in;
 pub(crate) mod claims;
 pub(crate) mod ephemeral;
+pub(crate) mod snapshots;
 pub(crate) mod volumes;
 
 use crate::{Context, Definition, Plan};
 use objects::storage::{self, DEFAULT_CLASS, LOCAL_CLASS, LOCAL_DRIVER};
+use objects::volumes::{SIZED_CLASS, SIZED_DRIVER};
 use objects::{Key, json, registry};
 
 const COMPONENT: &str = "persistentvolume-controller";
@@ -34,6 +40,30 @@ fn ensure_local_class(key: &Key, context: &mut Context) -> Plan {
         let annotations = json!({DEFAULT_CLASS: storage::default_class(context.view).is_none().to_string()});
         let class = json!({"metadata": {"name": LOCAL_CLASS, "annotations": annotations}, "provisioner": LOCAL_DRIVER, "allowVolumeExpansion": true});
         plan.create(key.kind, class);
+    }
+    plan
+}
+
+pub(crate) const SIZED_CLASS_CONTROLLER: Definition = Definition {
+    name: "sized-storage-class",
+    watches: &[(registry::STORAGE_CLASS, |_, _| vec![sized_class()])],
+    other_keys: |_| vec![sized_class()],
+    since: 3,
+    reconcile: ensure_sized_class,
+    ..Definition::BASE
+};
+
+fn sized_class() -> Key {
+    Key::new(registry::STORAGE_CLASS, "", SIZED_CLASS)
+}
+
+fn ensure_sized_class(key: &Key, context: &mut Context) -> Plan {
+    let mut plan = Plan::default();
+    if context.view.get(key).is_none() {
+        plan.create(
+            key.kind,
+            json!({"metadata": {"name": SIZED_CLASS}, "provisioner": SIZED_DRIVER, "allowVolumeExpansion": true}),
+        );
     }
     plan
 }

@@ -4,10 +4,11 @@
 
 use super::{BOUND_BY_CONTROLLER, COMPONENT, PROVISIONED_BY};
 use crate::wakes::versions;
-use crate::workloads::workload::{remove_annotation, set_label, without_finalizer};
+use crate::workloads::workload::{remove_annotation, set_annotation, set_label, without_finalizer};
 use crate::{Context, Definition, Plan};
 use objects::kinds::persistent_volume::unmountable;
 use objects::storage::{Claim, LOCAL_DRIVER, SELECTED_NODE, TASK, VOLUME_PROTECTION, Volume};
+use objects::volumes::{self, JOB, JOB_NODE, holders};
 use objects::{Key, Record, Timestamp, Value, ValueExt, json, registry};
 use state::{Event, View};
 use std::sync::Arc;
@@ -54,9 +55,14 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
         plan.tell(record, COMPONENT, ("Warning", "VolumeNotSupported", &why), context);
     }
     // `reclaim` sets the task again if it is still due. The worker may not have received it yet.
-    if volume.label(TASK) == Some("delete") {
-        volume.object("metadata.labels").remove(TASK);
+    for label in [TASK, JOB] {
+        if volume.label(label) == Some("delete") {
+            volume.object("metadata.labels").remove(label);
+        }
     }
+    let has_worker =
+        volume.annotation(SELECTED_NODE).is_some_and(|node| view.get(&Key::new(registry::NODE, "", node)).is_some());
+    let is_held = !holders::of(&volume).is_empty();
     match Volume::of(record).claim.filter(|(_, uid)| !uid.is_empty()) {
         None => set_phase(&mut volume, "Available", context.now),
         Some((claim, uid)) => match view.get(&claim).map(|claim| Claim::of(claim)).filter(|claim| claim.uid == uid) {
@@ -72,12 +78,19 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
                 };
                 remove_annotation(&mut volume, BOUND_BY_CONTROLLER);
             }
+            // A provisioner would delete a volume that is still mounted.
+            _ if is_held => {}
             _ => reclaim(record, &mut volume, context, &mut plan),
         },
     }
-    let has_worker =
-        volume.annotation(SELECTED_NODE).is_some_and(|node| view.get(&Key::new(registry::NODE, "", node)).is_some());
-    if record.header.deletion.is_some() && !(volume.label(TASK) == Some("delete") && has_worker) {
+    let is_deleting_data = [TASK, JOB].iter().any(|label| volume.label(label) == Some("delete"));
+    if is_deleting_data && !has_worker && record.header.deletion.is_none() {
+        let message = "the volume's node was deleted; any data on its disk is left there";
+        plan.tell(record, COMPONENT, ("Warning", "NodeDeleted", message), context);
+        plan.delete(record, None);
+        return plan;
+    }
+    if record.header.deletion.is_some() && !is_held && !(is_deleting_data && has_worker) {
         volume = without_finalizer(volume, VOLUME_PROTECTION);
     }
     plan.put(key.kind, Some(record), volume);
@@ -85,10 +98,16 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
 }
 
 fn reclaim(record: &Record, volume: &mut Value, context: &Context, plan: &mut Plan) {
-    let is_built_in = volume.text("spec.csi.driver") == LOCAL_DRIVER && volume.annotation(SELECTED_NODE).is_some();
+    let is_built_in =
+        volumes::is_built_in(volume.text("spec.csi.driver")) && volume.annotation(SELECTED_NODE).is_some();
     let deletes = volume.text("spec.persistentVolumeReclaimPolicy") == "Delete";
-    if deletes && is_built_in {
+    if deletes && is_built_in && volume.text("spec.csi.driver") == LOCAL_DRIVER && volume.annotation(JOB_NODE).is_none()
+    {
         set_label(volume, TASK, "delete");
+    } else if deletes && is_built_in {
+        let node = volume.annotation(SELECTED_NODE).unwrap_or("").to_string();
+        set_annotation(volume, JOB_NODE, node);
+        set_label(volume, JOB, "delete");
     } else if deletes && volume.annotation(PROVISIONED_BY).is_none() {
         let message = "no provisioner can delete this volume; remove its data and the PersistentVolume by hand";
         set_phase(volume, "Failed", context.now);

@@ -6,6 +6,7 @@ mod adapter;
 mod behavior;
 mod formula;
 mod metrics;
+pub mod waking;
 
 pub use adapter::{AdapterRequest, adapter_request};
 pub use behavior::Memory;
@@ -153,6 +154,9 @@ fn decide(
     if let Some(why) = gap.filter(|_| recommended < current) {
         report.set("AbleToScale", true, "MetricsIncomplete", &format!("not scaling down: {why}"));
         recommended = current;
+    }
+    if waking::is_awaited(autoscaler, context.now) {
+        recommended = recommended.max(1);
     }
     let stable = memory.stabilize(&behavior, current, recommended.clamp(least - 1, most + 1), now_ms);
     if stable.clamp(least, most) != recommended.clamp(least, most) {

@@ -5,6 +5,7 @@
 
 pub(crate) mod blue_green;
 pub(crate) mod configuration;
+mod error_rate;
 mod rollback;
 mod steps;
 
@@ -110,6 +111,9 @@ pub(crate) fn guide(rollout: &mut Rollout, next: &mut Value, context: &Context, 
             let is_untried = rollout.newest.is_none_or(|newest| completed(rollout, newest).is_none());
             if let Some(stable) = stable.filter(|_| is_untried) {
                 steps::guide(&policy.steps, stable, rollout, next, context.now, plan);
+                if policy.max_error_percent.is_some() && rollout.guidance.bounds.is_some() {
+                    plan.wake_after(metering::REPORT_EVERY_MS);
+                }
             }
             true
         }

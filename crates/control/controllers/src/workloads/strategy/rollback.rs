@@ -5,7 +5,7 @@ use crate::Context;
 use crate::workloads::deployment::{Rollout, bare_template};
 use crate::workloads::replicaset::{is_active, pods_of};
 use crate::workloads::workload::remove_annotation;
-use objects::rollout::{ABORT, COMPLETED, Policy};
+use objects::rollout::{ABORT, COMPLETED, Policy, STEP};
 use objects::{Key, Record, Value, ValueExt, registry};
 use state::{Event, View};
 
@@ -67,6 +67,12 @@ pub(super) fn reason(
     }
     if rollout.value.annotation(ABORT) == Some(&revision.to_string()) {
         return Some(("Aborted", message("the rollout was aborted")));
+    }
+    if let Some(percent_max) = policy.max_error_percent
+        && rollout.value.annotation(STEP).is_some()
+        && let Some(why) = super::error_rate::excess(&set.record.key, percent_max, context)
+    {
+        return Some(("RolledBack", message(&why)));
     }
     let is_proven = own.is_some_and(|(_, first)| is_complete && context.now.since_ms(first) >= PROBATION_MS);
     if !policy.auto_rollback || rollout.paused || is_proven {

@@ -4,14 +4,8 @@ use super::Bounds;
 use crate::Plan;
 use crate::workloads::deployment::Rollout;
 use crate::workloads::workload::set_annotation;
-use objects::rollout::{PROGRESS, PROMOTE, STEP, Step};
+use objects::rollout::{PROGRESS, PROMOTE, STEP, Step, progress};
 use objects::{Timestamp, Value, ValueExt, time};
-
-/// The step that a revision is at, and since when its pods have been available. Stored as `REVISION/STEP/MILLISECONDS`.
-fn progress(set: &Value, revision: i64) -> Option<(usize, Option<Timestamp>)> {
-    let (step, since) = set.annotation(PROGRESS)?.strip_prefix(&format!("{revision}/"))?.split_once('/')?;
-    Some((step.parse().ok()?, since.parse().ok().map(Timestamp)))
-}
 
 /// Both ReplicaSets have at least one pod. At 100%, which is a blue-green step, both have all.
 fn bounds(step: Step, stable: usize, replicas: i64) -> Bounds {

@@ -1,0 +1,181 @@
+//! Reads the annotations of ingress-nginx.
+//!
+//! Rules: kubernetes.github.io/ingress-nginx/user-guide/nginx-configuration/annotations. An invalid value has no
+//! effect, unless its annotation restricts access. Then the Ingress is closed.
+
+mod access;
+mod routing;
+
+use super::options::Options;
+use super::{Pattern, settings};
+use crate::kinds::{ingress, ingress_annotations, ingress_class};
+use crate::strategy::Objects;
+use crate::{Key, Map, Value, ValueExt, json, registry};
+use base64::Engine;
+use std::collections::BTreeMap;
+
+pub const PREFIX: &str = "nginx.ingress.kubernetes.io/";
+/// Each path carries a copy of the options to the proxy.
+const EXPANDED_BYTES_MAX: usize = 16 << 20;
+/// (former name, current name).
+const RENAMED: [(&str, &str); 2] =
+    [("whitelist-source-range", "allowlist-source-range"), ("limit-whitelist", "limit-allowlist")];
+
+/// The result of reading an Ingress.
+#[derive(Debug, Default)]
+pub struct Reading {
+    /// `None` if the Ingress has none of the annotations.
+    pub options: Option<Options>,
+    /// A restriction cannot be applied, so no route may be served.
+    pub is_closed: bool,
+    /// One sentence for each annotation that is not applied.
+    pub problems: Vec<String>,
+    /// The same for Secrets, which are often created after the Ingress.
+    pub unresolved: Vec<String>,
+    /// The Secrets that the annotations refer to.
+    pub secrets: Vec<Key>,
+}
+
+struct Reader<'a> {
+    /// The annotations that have not been read yet, without the prefix.
+    unread: BTreeMap<String, String>,
+    ingress: &'a Value,
+    objects: &'a dyn Objects,
+    reading: Reading,
+}
+
+impl Reader<'_> {
+    fn text(&mut self, name: &str) -> Option<String> {
+        self.unread.remove(name).filter(|text| !text.is_empty())
+    }
+
+    fn optional<T>(&mut self, name: &str, parse: impl FnOnce(&str) -> Result<T, String>) -> Option<T> {
+        let parsed = parse(&self.text(name)?);
+        parsed
+            .map_err(|why| self.reading.problems.push(format!("the annotation {PREFIX}{name} {why}; it has no effect")))
+            .ok()
+    }
+
+    /// Reads an annotation that restricts access.
+    fn guard<T>(&mut self, name: &str, parse: impl FnOnce(&str) -> Result<T, String>) -> Option<T> {
+        let parsed = parse(&self.text(name)?);
+        parsed.map_err(|why| self.close(name, &why)).ok()
+    }
+
+    fn flag(&mut self, name: &str) -> bool {
+        self.optional(name, settings::flag).unwrap_or(false)
+    }
+
+    fn close(&mut self, name: &str, why: &str) {
+        self.reading.is_closed = true;
+        self.reading
+            .problems
+            .push(format!("the annotation {PREFIX}{name} {why}, so all routes of this Ingress return 503"));
+    }
+
+    fn unresolved(&mut self, name: &str, why: &str) {
+        self.reading.is_closed = true;
+        self.reading
+            .unresolved
+            .push(format!("the Secret of {PREFIX}{name} {why}, so all routes of this Ingress return 503"));
+    }
+
+    /// The decoded data of the Secret that a required annotation names. Without it, the Ingress is closed.
+    fn secret(&mut self, name: &str) -> Option<BTreeMap<String, String>> {
+        let Some(reference) = self.text(name) else {
+            self.close(name, "is required");
+            return None;
+        };
+        let own = self.ingress.text("metadata.namespace");
+        let (namespace, secret) = reference.split_once('/').unwrap_or((own, &reference));
+        if namespace != own {
+            self.close(name, "must name a Secret in the namespace of the Ingress");
+            return None;
+        }
+        let key = Key::new(registry::SECRET, namespace, secret);
+        self.reading.secrets.push(key.clone());
+        let Some(record) = self.objects.get(&key) else {
+            self.unresolved(name, "does not exist");
+            return None;
+        };
+        let decode = |(key, value): (&String, &Value)| {
+            let bytes = base64::engine::general_purpose::STANDARD.decode(value.as_str()?).ok()?;
+            Some((key.clone(), String::from_utf8_lossy(&bytes).into_owned()))
+        };
+        Some(record.value().at("data").as_object().into_iter().flatten().filter_map(decode).collect())
+    }
+}
+
+fn number(text: &str) -> Result<u32, String> {
+    text.parse().map_err(|_| "must be a whole number".into())
+}
+
+fn list(text: &str) -> Vec<String> {
+    text.split(',').map(str::trim).filter(|one| !one.is_empty()).map(String::from).collect()
+}
+
+/// A header or cookie name.
+fn token(text: &str) -> Result<String, String> {
+    http::HeaderName::try_from(text).map(|_| text.into()).map_err(|_| "must be a valid name".into())
+}
+
+fn header_value(text: &str) -> Result<String, String> {
+    http::HeaderValue::try_from(text).map(|_| text.into()).map_err(|_| "must not have control characters".into())
+}
+
+fn annotations(object: &Value) -> impl Iterator<Item = (&String, &Value)> {
+    object.at("metadata.annotations").as_object().into_iter().flatten()
+}
+
+fn nginx_annotations(object: &Value) -> impl Iterator<Item = (String, String)> {
+    annotations(object).filter_map(|(key, value)| {
+        let (name, text) = (key.strip_prefix(PREFIX)?, value.as_str()?.trim());
+        let current = RENAMED.iter().find(|(former, _)| *former == name).map(|(_, current)| *current);
+        if current.is_some_and(|current| {
+            object.annotation(&format!("{PREFIX}{current}")).is_some_and(|text| !text.is_empty())
+        }) {
+            return None;
+        }
+        Some((current.unwrap_or(name).to_string(), text.to_string())).filter(|(_, text)| !text.is_empty())
+    })
+}
+
+/// Reads the annotations of an Ingress. Those of its IngressClass are defaults.
+pub fn read(ingress: &Value, objects: &dyn Objects) -> Reading {
+    let class = ingress_class::class_of(ingress).map(String::from).or_else(|| ingress_class::default_class(objects));
+    let class = class.and_then(|name| objects.get(&Key::new(registry::INGRESS_CLASS, "", &name)));
+    let class = class.map(|record| record.value()).unwrap_or_default();
+    let unread: BTreeMap<String, String> = nginx_annotations(&class).chain(nginx_annotations(ingress)).collect();
+    let mut reader = Reader { unread, ingress, objects, reading: Reading::default() };
+    if !reader.unread.is_empty() {
+        let mut options = Options::default();
+        routing::read(&mut reader, &mut options);
+        access::read(&mut reader, &mut options);
+        check_paths(&mut reader, &options);
+        reader.reading.options = Some(options);
+    }
+    let Reader { unread, mut reading, .. } = reader;
+    let others = annotations(ingress).filter(|(key, _)| !key.starts_with(PREFIX));
+    let mut rest: Map<String, Value> = others.map(|(key, value)| (key.clone(), value.clone())).collect();
+    rest.extend(unread.into_iter().map(|(name, value)| (format!("{PREFIX}{name}"), value.into())));
+    let rest = json!({"metadata": {"annotations": rest}});
+    reading.is_closed |= ingress_annotations::is_closed(&rest);
+    reading.problems.extend(ingress_annotations::problems(&rest));
+    reading
+}
+
+fn check_paths(reader: &mut Reader, options: &Options) {
+    let size = serde_json::to_vec(options).map_or(0, |json| json.len());
+    if size.saturating_mul(ingress::backends(reader.ingress).count()) > EXPANDED_BYTES_MAX {
+        reader.reading.is_closed = true;
+        let why = "the annotations and their Secrets are too large for this many paths, so all routes return 503";
+        return reader.reading.problems.push(format!("{why}; split the Ingress"));
+    }
+    if !options.uses_regex {
+        return;
+    }
+    let mut paths = reader.ingress.items("spec.rules").iter().flat_map(|rule| rule.items("http.paths"));
+    if let Some(path) = paths.find(|path| !Pattern::location(path.text("path")).is_valid()) {
+        reader.close("use-regex", &format!("needs paths in RE2 syntax, which {:?} is not", path.text("path")));
+    }
+}

@@ -1,0 +1,150 @@
+//! The kinds through which CSI drivers and their sidecars work.
+//!
+//! Rules: kubernetes-csi.github.io/docs.
+
+use super::net::texts;
+use super::{age, require};
+use crate::registry::{self, BASE, Kind, TEXT, column};
+use crate::schema::define;
+use crate::{FieldErrors, Timestamp, Value, ValueExt, json, validate};
+use k8s_openapi::api as k;
+
+const CLUSTER_WIDE: Kind = Kind { namespaced: false, since: 2, ..BASE };
+
+fn immutable(new: &Value, old: &Value, paths: &[&str], errors: &mut FieldErrors) {
+    paths.iter().for_each(|path| validate::immutable(new, old, path, errors));
+}
+
+fn validate_driver(driver: &Value, errors: &mut FieldErrors) {
+    const MODES: [&str; 2] = ["Ephemeral", "Persistent"];
+    require(driver, "", &["spec"], errors);
+    validate::one_of(driver.at("spec"), "spec", "fsGroupPolicy", &["File", "None", "ReadWriteOnceWithFSType"], errors);
+    for (i, mode) in driver.items("spec.volumeLifecycleModes").iter().enumerate() {
+        if !MODES.iter().any(|known| mode == known) {
+            errors.unsupported(format!("spec.volumeLifecycleModes[{i}]"), mode, &MODES);
+        }
+    }
+    for (i, request) in driver.items("spec.tokenRequests").iter().enumerate() {
+        crate::token::validate_lifetime(request, &format!("spec.tokenRequests[{i}]"), errors);
+    }
+}
+
+fn driver_row(driver: &Value, now: Timestamp) -> Vec<Value> {
+    let flag = |name: &str| Value::from(driver.at("spec").at(name) == true);
+    let audiences = Vec::from_iter(driver.items("spec.tokenRequests").iter().map(|request| request.text("audience")));
+    vec![
+        flag("attachRequired"),
+        flag("podInfoOnMount"),
+        flag("storageCapacity"),
+        if audiences.is_empty() { "<unset>".into() } else { audiences.join(",").into() },
+        flag("requiresRepublish"),
+        texts(driver, "spec.volumeLifecycleModes").join(",").into(),
+        age(driver, now),
+    ]
+}
+
+fn attachment_row(attachment: &Value, now: Timestamp) -> Vec<Value> {
+    let names =
+        ["spec.attacher", "spec.source.persistentVolumeName", "spec.nodeName"].map(|path| attachment.text(path).into());
+    names.into_iter().chain([(attachment.at("status.attached") == true).into(), age(attachment, now)]).collect()
+}
+
+fn default_driver(driver: &mut Value) {
+    ["podInfoOnMount", "requiresRepublish", "seLinuxMount", "storageCapacity"]
+        .iter()
+        .for_each(|field| driver.default_to(&format!("spec.{field}"), false));
+    driver.default_to("spec.attachRequired", true);
+    driver.default_to("spec.fsGroupPolicy", "ReadWriteOnceWithFSType");
+    driver.default_to("spec.volumeLifecycleModes", json!(["Persistent"]));
+}
+
+pub const CSI_DRIVER: Kind = Kind {
+    id: registry::CSI_DRIVER,
+    group: "storage.k8s.io",
+    kind: "CSIDriver",
+    plural: "csidrivers",
+    singular: "csidriver",
+    schema: "io.k8s.api.storage.v1.CSIDriver",
+    define: define::<k::storage::v1::CSIDriver>,
+    default: default_driver,
+    validate: validate_driver,
+    validate_update: |new, old, errors| {
+        immutable(new, old, &["spec.attachRequired", "spec.volumeLifecycleModes"], errors)
+    },
+    columns: &[
+        column("AttachRequired", TEXT),
+        column("PodInfoOnMount", TEXT),
+        column("StorageCapacity", TEXT),
+        column("TokenRequests", TEXT),
+        column("RequiresRepublish", TEXT),
+        column("Modes", TEXT),
+        column("Age", TEXT),
+    ],
+    row: driver_row,
+    ..CLUSTER_WIDE
+};
+
+pub const CSI_NODE: Kind = Kind {
+    id: registry::CSI_NODE,
+    group: "storage.k8s.io",
+    kind: "CSINode",
+    plural: "csinodes",
+    singular: "csinode",
+    schema: "io.k8s.api.storage.v1.CSINode",
+    define: define::<k::storage::v1::CSINode>,
+    columns: &[column("Drivers", TEXT), column("Age", TEXT)],
+    row: |node, now| vec![node.items("spec.drivers").len().into(), age(node, now)],
+    validate: |object, errors| require(object, "", &["spec"], errors),
+    ..CLUSTER_WIDE
+};
+
+pub const CSI_CAPACITY: Kind = Kind {
+    id: registry::CSI_CAPACITY,
+    group: "storage.k8s.io",
+    kind: "CSIStorageCapacity",
+    plural: "csistoragecapacities",
+    singular: "csistoragecapacity",
+    namespaced: true,
+    schema: "io.k8s.api.storage.v1.CSIStorageCapacity",
+    define: define::<k::storage::v1::CSIStorageCapacity>,
+    validate: |object, errors| require(object, "", &["storageClassName"], errors),
+    ..CLUSTER_WIDE
+};
+
+pub const VOLUME_ATTACHMENT: Kind = Kind {
+    id: registry::VOLUME_ATTACHMENT,
+    group: "storage.k8s.io",
+    kind: "VolumeAttachment",
+    plural: "volumeattachments",
+    singular: "volumeattachment",
+    has_status: true,
+    schema: "io.k8s.api.storage.v1.VolumeAttachment",
+    define: define::<k::storage::v1::VolumeAttachment>,
+    validate: |object, errors| require(object, "", &["spec.attacher", "spec.nodeName", "spec.source"], errors),
+    validate_update: |new, old, errors| immutable(new, old, &["spec"], errors),
+    columns: &[
+        column("Attacher", TEXT),
+        column("PV", TEXT),
+        column("Node", TEXT),
+        column("Attached", TEXT),
+        column("Age", TEXT),
+    ],
+    row: attachment_row,
+    ..CLUSTER_WIDE
+};
+
+pub const VOLUME_ATTRIBUTES_CLASS: Kind = Kind {
+    id: registry::VOLUME_ATTRIBUTES_CLASS,
+    group: "storage.k8s.io",
+    kind: "VolumeAttributesClass",
+    plural: "volumeattributesclasses",
+    singular: "volumeattributesclass",
+    short_names: &["vac"],
+    schema: "io.k8s.api.storage.v1.VolumeAttributesClass",
+    define: define::<k::storage::v1::VolumeAttributesClass>,
+    validate: |object, errors| require(object, "", &["driverName", "parameters"], errors),
+    validate_update: |new, old, errors| immutable(new, old, &["driverName", "parameters"], errors),
+    columns: &[column("DriverName", TEXT), column("Age", TEXT)],
+    row: |class, now| vec![class.at("driverName").clone(), age(class, now)],
+    ..CLUSTER_WIDE
+};

@@ -1,0 +1,177 @@
+//! The annotations with which a claim opts in to backups of its contents, or starts from one.
+
+use super::protocol::{Source, Texts};
+use crate::schedule::Schedule;
+use crate::{FieldErrors, Timestamp, Value, ValueExt, json, validate};
+use serde::{Deserialize, Serialize};
+
+/// The Secret, in the claim's namespace, that names the repository and has its credentials.
+pub const SECRET: &str = "balsa.dev/backup-secret";
+pub const SCHEDULE: &str = "balsa.dev/backup-schedule";
+pub const KEEP: &str = "balsa.dev/backup-keep";
+/// Each new value starts one backup.
+pub const NOW: &str = "balsa.dev/backup-now";
+/// Written by the masters: a `Status` as JSON.
+pub const STATUS: &str = "balsa.dev/backup-status";
+/// `NAMESPACE/CLAIM`, or `NAMESPACE/CLAIM@ID`.
+pub const RESTORE_FROM: &str = "balsa.dev/restore-from";
+/// On a pod: the commands that run around the backup of one of its claims, and the container for them.
+pub const BEFORE: &str = "balsa.dev/backup-before";
+pub const AFTER: &str = "balsa.dev/backup-after";
+pub const CONTAINER: &str = "balsa.dev/backup-container";
+
+const KEEP_DEFAULT: u32 = 14;
+/// A backup is overdue this long after its scheduled time, or one period after it if that is shorter.
+const GRACE_MAX_MS: i64 = 6 * 3_600_000;
+const REQUIRED_KEYS: [&str; 4] = ["RESTIC_REPOSITORY", "RESTIC_PASSWORD", "AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"];
+const OPTIONAL_KEYS: [&str; 3] = ["AWS_DEFAULT_REGION", "AWS_SESSION_TOKEN", "ca.crt"];
+
+pub struct Policy {
+    pub schedule: Option<Schedule>,
+    pub keep: u32,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Status {
+    /// The start of the running backup, or of the last one, in milliseconds.
+    pub started_ms: i64,
+    pub percent: u8,
+    /// The value of `NOW` at that start.
+    pub trigger: String,
+    /// The start of the last successful backup, and its ID.
+    pub succeeded_ms: i64,
+    pub id: String,
+    /// Why the last backup failed.
+    pub error: String,
+}
+
+impl Status {
+    pub fn of(claim: &Value) -> Status {
+        claim.annotation(STATUS).and_then(|json| serde_json::from_str(json).ok()).unwrap_or_default()
+    }
+
+    pub fn store(&self, claim: &mut Value) {
+        claim.object("metadata.annotations").insert(STATUS.into(), json!(self).to_string().into());
+    }
+
+    /// The time from which the schedule counts.
+    fn since(&self, claim: &Value) -> Timestamp {
+        Timestamp(self.succeeded_ms).max(Timestamp::parse(claim.text("metadata.creationTimestamp")).unwrap_or_default())
+    }
+}
+
+impl Policy {
+    /// `None` for a claim without backups. A malformed value is reported and ignored.
+    pub fn read(claim: &Value, errors: &mut FieldErrors) -> Option<Policy> {
+        let mut invalid = |key: &str, why: &str| {
+            errors.invalid(format!("metadata.annotations[{key}]"), &json!(claim.annotation(key)), why);
+        };
+        if claim.annotation(RESTORE_FROM).is_some() && restore_source(claim).is_none() {
+            invalid(RESTORE_FROM, "must be NAMESPACE/CLAIM, or NAMESPACE/CLAIM@ID with the ID of a backup");
+        }
+        let used = [SCHEDULE, NOW, RESTORE_FROM].into_iter().find(|key| claim.annotation(key).is_some())?;
+        if !claim.annotation(SECRET).is_some_and(validate::is_dns_subdomain) {
+            invalid(used, &format!("requires {SECRET} with the name of a Secret"));
+            return None;
+        }
+        if claim.text("spec.volumeMode") == "Block" {
+            invalid(used, "requires volumeMode Filesystem");
+            return None;
+        }
+        let parsed = claim.annotation(SCHEDULE).map(|text| Schedule::parse(text, Some("UTC")));
+        let schedule = parsed.and_then(|parsed| parsed.map_err(|why| invalid(SCHEDULE, &why)).ok());
+        let keep = claim.annotation(KEEP).map_or(Some(KEEP_DEFAULT), |text| text.parse().ok().filter(|keep| *keep > 0));
+        if keep.is_none() {
+            invalid(KEEP, "must be a number of backups, at least 1");
+        }
+        Some(Policy { schedule, keep: keep.unwrap_or(KEEP_DEFAULT) })
+    }
+
+    pub fn of(claim: &Value) -> Option<Policy> {
+        Policy::read(claim, &mut FieldErrors::default())
+    }
+
+    /// The first scheduled time after the last successful backup.
+    pub fn due_at(&self, claim: &Value) -> Option<Timestamp> {
+        self.schedule.as_ref()?.next(Status::of(claim).since(claim))
+    }
+
+    pub fn overdue_at(&self, claim: &Value) -> Option<Timestamp> {
+        let due = self.due_at(claim)?;
+        Some(self.schedule.as_ref()?.next(due)?.min(due.plus_ms(GRACE_MAX_MS)))
+    }
+}
+
+pub fn restore_source(claim: &Value) -> Option<Source> {
+    let text = claim.annotation(RESTORE_FROM)?;
+    let (name, id) = text.split_once('@').map_or((text, None), |(name, id)| (name, Some(id)));
+    let (namespace, short) = name.split_once('/')?;
+    let is_id = |id: &str| (8..=64).contains(&id.len()) && id.bytes().all(|byte| byte.is_ascii_hexdigit());
+    if !validate::is_dns_label(namespace) || !validate::is_dns_subdomain(short) || !id.is_none_or(is_id) {
+        return None;
+    }
+    Some(Source::Backup { claim: name.into(), id: id.map(String::from) })
+}
+
+/// Selects restic's settings from the decoded keys of a Secret. Other keys could make it run a program.
+pub fn credentials(mut data: Texts) -> Result<Texts, String> {
+    data.retain(|key, _| REQUIRED_KEYS.contains(&key.as_str()) || OPTIONAL_KEYS.contains(&key.as_str()));
+    data.values_mut().for_each(|value| value.truncate(value.trim_end_matches(['\r', '\n']).len()));
+    if let Some(key) = REQUIRED_KEYS.iter().find(|key| data.get(**key).is_none_or(String::is_empty)) {
+        return Err(format!("lacks the key {key}"));
+    }
+    if !["s3:https://", "s3:http://"].iter().any(|prefix| data["RESTIC_REPOSITORY"].starts_with(prefix)) {
+        return Err("must have a RESTIC_REPOSITORY of the form s3:https://HOST/BUCKET/PATH".into());
+    }
+    Ok(data)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn claim(annotations: Value) -> Value {
+        json!({"metadata": {"creationTimestamp": "2030-01-01T00:30:00Z", "annotations": annotations}})
+    }
+
+    #[test]
+    fn a_backup_is_overdue_one_period_or_six_hours_after_its_time() {
+        let times = |schedule: &str| {
+            let claim = claim(json!({SECRET: "s", SCHEDULE: schedule}));
+            let policy = Policy::of(&claim).unwrap();
+            [policy.due_at(&claim), policy.overdue_at(&claim)].map(|at| at.unwrap().rfc3339())
+        };
+        assert_eq!(times("@hourly"), ["2030-01-01T01:00:00Z", "2030-01-01T02:00:00Z"]);
+        assert_eq!(times("0 3 * * *"), ["2030-01-01T03:00:00Z", "2030-01-01T09:00:00Z"]);
+    }
+
+    #[test]
+    fn a_malformed_setting_names_its_annotation() {
+        for (annotations, named) in [
+            (json!({SCHEDULE: "@daily"}), SECRET),
+            (json!({SECRET: "s", SCHEDULE: "often"}), SCHEDULE),
+            (json!({SECRET: "s", NOW: "1", KEEP: "0"}), KEEP),
+            (json!({SECRET: "s", RESTORE_FROM: "a/b@--help"}), RESTORE_FROM),
+        ] {
+            let mut errors = FieldErrors::default();
+            Policy::read(&claim(annotations), &mut errors);
+            assert!(format!("{errors:?}").contains(named), "{errors:?}");
+        }
+    }
+
+    #[test]
+    fn only_an_s3_repository_and_known_keys_reach_restic() {
+        let secret = |repository: &str| {
+            let mut data: Texts = REQUIRED_KEYS.map(|key| (key.into(), "x\n".into())).into();
+            data.extend([
+                ("RESTIC_REPOSITORY".into(), repository.into()),
+                ("RESTIC_PASSWORD_COMMAND".into(), "id".into()),
+            ]);
+            credentials(data)
+        };
+        let accepted = secret("s3:https://s3.test/b").unwrap();
+        assert_eq!((accepted.len(), accepted["RESTIC_PASSWORD"].as_str()), (4, "x"));
+        assert!(["/etc", "rclone:x", "sftp:host:/x"].iter().all(|repository| secret(repository).is_err()));
+    }
+}

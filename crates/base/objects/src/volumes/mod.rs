@@ -1,0 +1,83 @@
+//! What masters and workers share about volumes that a driver mounts: CSI drivers, and the built-in `sized` driver.
+
+pub mod backup;
+pub mod holders;
+pub mod protocol;
+
+use crate::storage::LOCAL_DRIVER;
+use crate::strategy::Objects;
+use crate::{Key, Value, ValueExt, registry};
+use sha2::{Digest, Sha256};
+
+/// The built-in provisioner and driver whose volumes are images of a fixed size on one node.
+pub const SIZED_DRIVER: &str = "sized.balsa.dev";
+pub const SIZED_CLASS: &str = "sized";
+/// The bytes that all `sized` volumes of a node can have together, in the node's capacity.
+pub const SIZED_RESOURCE: &str = "balsa.dev/sized-storage";
+/// The label of an object for which the worker in its annotation `JOB_NODE` has work to do.
+pub const JOB: &str = "balsa.dev/volume-job";
+pub const JOB_NODE: &str = "balsa.dev/volume-node";
+/// On a built-in volume that is being created: a `protocol::Source` as JSON.
+pub const SOURCE: &str = "balsa.dev/volume-source";
+pub const SNAPSHOT_GROUP: &str = "snapshot.storage.k8s.io";
+/// Keeps a VolumeSnapshotContent until its data is deleted.
+pub const SNAPSHOT_PROTECTION: &str = "snapshot.storage.kubernetes.io/volumesnapshotcontent-bound-protection";
+/// The condition of a claim whose volume has grown, and whose file system has not.
+pub const RESIZE_PENDING: &str = "FileSystemResizePending";
+
+/// The size of the image of a `sized` volume with this capacity.
+pub fn image_bytes(capacity: u64) -> u64 {
+    capacity.max(16 << 20).saturating_add(4_095) / 4_096 * 4_096
+}
+
+pub fn is_built_in(driver: &str) -> bool {
+    [LOCAL_DRIVER, SIZED_DRIVER].contains(&driver)
+}
+
+/// The driver of a PersistentVolume, unless it is built in.
+pub fn csi_driver(volume: &Value) -> Option<&str> {
+    Some(volume.text("spec.csi.driver")).filter(|driver| !driver.is_empty() && !is_built_in(driver))
+}
+
+pub fn digest(text: &str) -> String {
+    format!("{:x}", Sha256::digest(text))
+}
+
+/// The VolumeAttachment of a volume on a node, under the name that Kubernetes gives it.
+pub fn attachment_key(volume: &Value, node: &str) -> Key {
+    let text = format!("{}{}{node}", volume.text("spec.csi.volumeHandle"), volume.text("spec.csi.driver"));
+    Key::new(registry::VOLUME_ATTACHMENT, "", &format!("csi-{}", digest(&text)))
+}
+
+/// The `spec` of a CSIDriver; null if there is none.
+pub fn driver_spec(objects: &dyn Objects, driver: &str) -> Value {
+    objects.get(&Key::new(registry::CSI_DRIVER, "", driver)).map(|one| one.value()["spec"].take()).unwrap_or_default()
+}
+
+pub fn needs_attachment(objects: &dyn Objects, driver: &str) -> bool {
+    driver_spec(objects, driver).at("attachRequired") != false
+}
+
+/// Whether a PersistentVolume can be used on several nodes at once.
+pub fn is_multi_node(volume: &Value) -> bool {
+    volume.items("spec.accessModes").iter().any(|mode| mode == "ReadWriteMany" || mode == "ReadOnlyMany")
+}
+
+/// Whether a node must still grow the file system or the device of a claim's volume.
+pub fn needs_node_expansion(claim: &Value, volume: &Value) -> bool {
+    let is_pending = claim.items("status.conditions").iter().any(|one| one.text("type") == RESIZE_PENDING)
+        || claim.text("status.allocatedResourceStatuses.storage").starts_with("NodeResize");
+    is_pending
+        && crate::storage::bytes(volume.at("spec.capacity.storage"))
+            > crate::storage::bytes(claim.at("status.capacity.storage"))
+}
+
+pub fn remove_conditions(claim: &mut Value, types: &[&str]) {
+    let mut conditions = claim.items("status.conditions").to_vec();
+    conditions.retain(|condition| !types.contains(&condition.text("type")));
+    if conditions.is_empty() {
+        claim.remove_at("status.conditions");
+    } else {
+        claim.set("status.conditions", conditions);
+    }
+}

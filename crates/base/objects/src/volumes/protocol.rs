@@ -1,0 +1,123 @@
+//! The messages about volumes between a worker and its master. They are JSON inside the session's messages.
+//!
+//! Add fields with defaults, and never rename one.
+
+use crate::Value;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+pub type Texts = BTreeMap<String, String>;
+
+/// The error of a call about a job that is no longer due.
+pub const WITHDRAWN: &str = "the job was withdrawn";
+
+/// What a CSI driver reports about the node.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NodeInfo {
+    pub node_id: String,
+    /// 0 for no limit.
+    pub volumes_max: i64,
+    pub topology: Texts,
+}
+
+/// A volume in the spec of a pod.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct PodVolume {
+    pub namespace: String,
+    pub pod: String,
+    pub uid: String,
+    pub volume: String,
+}
+
+/// A worker's request. The response is a `Result<Value, String>`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum Call {
+    /// `None` withdraws the driver.
+    Register {
+        driver: String,
+        info: Option<NodeInfo>,
+    },
+    /// Asks for a `Grant` to publish a volume. It waits some seconds for the attachment.
+    Acquire(PodVolume),
+    /// Asks for a `Grant` with current Secrets and tokens, for a volume that is published.
+    Refresh(PodVolume),
+    /// The node has grown the volume to this quantity.
+    Expanded(PodVolume, String),
+    /// Asks for the environment of restic, for a job that is due.
+    Credentials(Job),
+    /// Asks whether this backup may create its repository now. restic corrupts one that two processes create.
+    MayCreateRepository(Job),
+    /// The percentage that a job has completed. It also checks that the job is still due.
+    Progress(Job, u8),
+    Finished(Job, Result<Outcome, String>),
+}
+
+/// What a worker needs to call a driver. It is never stored on the worker.
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Grant {
+    /// The `spec` of the CSIDriver, or null.
+    pub driver: Value,
+    pub publish_context: Texts,
+    pub stage_secrets: Texts,
+    pub publish_secrets: Texts,
+    pub expand_secrets: Texts,
+    /// The service account tokens that the driver requests, as the JSON that it expects.
+    pub tokens: Option<String>,
+}
+
+/// Where the first contents of a built-in volume come from.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub enum Source {
+    #[default]
+    Empty,
+    /// The handle of a `sized` volume or snapshot on the same node.
+    Image(String),
+    /// The newest backup of the claim `NAMESPACE/NAME`, or the one with this ID.
+    Backup { claim: String, id: Option<String> },
+}
+
+/// Work for one worker. It is repeated until its master has recorded that it is finished.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Job {
+    /// The kind ID, namespace, name and UID of the object that asks for it.
+    pub subject: (u16, String, String, String),
+    pub driver: String,
+    pub handle: String,
+    pub work: Work,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum Work {
+    /// Unstage a CSI volume that no pod uses. See `holders`.
+    Release {
+        token: u64,
+    },
+    Create {
+        bytes: u64,
+        fs_type: String,
+        is_block: bool,
+        source: Source,
+    },
+    Delete,
+    /// Copy the volume `of` to the job's handle.
+    Snapshot {
+        of: String,
+    },
+    Backup {
+        started_ms: i64,
+        keep: u32,
+    },
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Outcome {
+    /// The size of a snapshot or a backup.
+    pub bytes: u64,
+    /// The ID of a backup.
+    pub id: String,
+    /// What went wrong without making the job fail.
+    pub warning: String,
+}

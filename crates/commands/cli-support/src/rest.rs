@@ -1,0 +1,106 @@
+//! REST requests to Balsa or Kubernetes with the credentials of a kubeconfig. A request moves to the next server if one
+//! is unavailable, so it must be safe to repeat.
+
+use anyhow::{Context, Result, anyhow, bail};
+use bytes::Bytes;
+use client::{Access, Login};
+use http::{Method, Response, StatusCode, header};
+use objects::{Value, ValueExt};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+pub const JSON: &str = "application/json";
+pub const MERGE_PATCH: &str = "application/merge-patch+json";
+const RESPONSE_BYTES_MAX: usize = 512 << 20;
+
+pub struct Rest {
+    servers: Vec<String>,
+    login: Option<Login>,
+    call: outbound::Call,
+    /// The server that responded last.
+    preferred: AtomicUsize,
+}
+
+/// The message of a failed response.
+pub fn message(response: &Response<Bytes>) -> String {
+    let status: Value = serde_json::from_slice(response.body()).unwrap_or_default();
+    match status.text("message") {
+        "" => response.status().to_string(),
+        message => message.into(),
+    }
+}
+
+/// The JSON of a successful response.
+pub fn document(response: &Response<Bytes>) -> Result<Value> {
+    if !response.status().is_success() {
+        bail!("{}", message(response));
+    }
+    serde_json::from_slice(response.body()).context("the response is not JSON")
+}
+
+impl Rest {
+    /// `timeout` applies to each server.
+    pub fn new(access: &Access, login: Option<Login>, timeout: Duration) -> Result<Rest> {
+        let credential =
+            access.identity.clone().map(|own| pki::Credential { certificate: own.certificate, key: own.key });
+        let system = if access.ca.is_empty() { rustls_native_certs::load_native_certs().certs } else { Vec::new() };
+        let tls = pki::tls::user_client(credential.as_ref(), &access.ca, system)?;
+        let trust = Some(outbound::Trust(Arc::new(tls)));
+        Ok(Rest {
+            servers: access.servers.iter().map(|server| server.address.clone()).collect(),
+            login,
+            call: outbound::Call { trust, timeout, response_bytes_max: RESPONSE_BYTES_MAX },
+            preferred: AtomicUsize::new(0),
+        })
+    }
+
+    /// For a cluster that `kubeconfig::read` has loaded.
+    pub fn of(access: &Access, timeout: Duration) -> Result<Rest> {
+        Rest::new(access, crate::kubeconfig::login(access), timeout)
+    }
+
+    /// Fails only if no server is available.
+    pub async fn send(&self, method: Method, path: &str, content_type: &str, body: Bytes) -> Result<Response<Bytes>> {
+        let (first, n_servers) = (self.preferred.load(Ordering::Relaxed), self.servers.len());
+        let mut failure = None;
+        for at in (first..first + n_servers).map(|at| at % n_servers) {
+            let url = format!("https://{}{path}", self.servers[at]);
+            let mut request =
+                http::Request::builder().method(&method).uri(url).header(header::CONTENT_TYPE, content_type);
+            if let Some(login) = &self.login {
+                request = request.header(header::AUTHORIZATION, login.authorization().await?);
+            }
+            let response = match self.call.send(request.body(body.clone())?).await {
+                Ok(response) => response,
+                Err(error) => {
+                    failure.get_or_insert_with(|| format!("no master can be reached: {}: {error}", self.servers[at]));
+                    continue;
+                }
+            };
+            if matches!(response.status(), StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT) {
+                failure = Some(message(&response));
+                continue;
+            }
+            if let (StatusCode::UNAUTHORIZED, Some(login)) = (response.status(), &self.login) {
+                login.forget();
+            }
+            self.preferred.store(at, Ordering::Relaxed);
+            return Ok(response);
+        }
+        Err(anyhow!(failure.unwrap_or_else(|| "the kubeconfig has no server".into())))
+    }
+
+    /// `None` if the path is not found.
+    pub async fn get(&self, path: &str) -> Result<Option<Value>> {
+        let response = self.send(Method::GET, path, JSON, Bytes::new()).await?;
+        if response.status() == StatusCode::NOT_FOUND {
+            return Ok(None);
+        }
+        document(&response).map(Some)
+    }
+
+    pub async fn merge(&self, path: &str, patch: &Value) -> Result<Value> {
+        document(&self.send(Method::PATCH, path, MERGE_PATCH, patch.to_string().into()).await?)
+    }
+}

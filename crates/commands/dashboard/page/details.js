@@ -1,0 +1,142 @@
+// @ts-check
+// The page of one object.
+
+import { colored } from "./ansi.js";
+import { json, revisionOf, revisions, text, url } from "./api.js";
+import { kindOf, objectLink, ownLink, referenceLink } from "./kinds.js";
+import { cells, listing } from "./listing.js";
+import { openShell } from "./shell.js";
+import { actions, age, element, facts, lines, muted, option, parameters, section, state, table } from "./view.js";
+
+/** @typedef {import("./api.js").Item} Item */
+/** @typedef {(resource: string, item: Item, summary: import("./api.js").Summary) => Promise<Element[]>} Parts */
+
+const LOG_LINES = 500;
+const LOG_BYTES = 2 ** 20;
+/** The Secret whose values the user has asked for. It is not in the address, so that a link cannot reveal them. */
+let revealed = "";
+addEventListener("hashchange", () => (revealed = ""));
+
+/** A button that acts without a confirmation. @param {string} label @param {() => void} run */
+function button(label, run) {
+  const made = element("button", {}, label);
+  actions.set(made, { question: "", run: async () => run() });
+  return made;
+}
+
+/** @param {Item | undefined} terminated */
+const exit = (terminated) => (terminated ? `Code ${terminated.exitCode} (${terminated.reason ?? "Error"}), ${age(terminated.finishedAt)} ago` : "");
+
+/** @param {Item | undefined} status */
+function containerState(status) {
+  const { running, waiting, terminated } = status?.state ?? {};
+  if (running) return state(status?.ready ? "good" : "warn", status?.ready ? "Running" : "Not ready");
+  return terminated ? state(terminated.exitCode ? "bad" : "muted", "Terminated") : state("warn", waiting?.reason ?? "Waiting");
+}
+
+/** @param {Item} pod @param {string[]} containers @param {string} faulty */
+async function log({ metadata }, containers, faulty) {
+  const [container, isPrevious] = [parameters().get("container") ?? (faulty || containers[0]), parameters().get("previous") === "true"];
+  const query = new URLSearchParams({ container, previous: String(isPrevious), tailLines: String(LOG_LINES), limitBytes: String(LOG_BYTES) });
+  const show = (/** @type {string} */ output) => {
+    const pre = element("pre", {});
+    colored(output).forEach((part) => pre.append(part));
+    return output ? element("div", { class: "log" }, pre) : muted("The log is empty.");
+  };
+  const content = await text(`${url("pods", metadata.namespace, metadata.name)}/log?${query}`).then(show, (error) => muted(error.message));
+  const choices = element("div", { class: "choices" }, muted("Container"), ...containers.map((one) => option(one, { container: one }, one === container)),
+    muted("Run"), option("Current log", { previous: "false" }, !isPrevious), option("Previous log", { previous: "true" }, isPrevious));
+  return section(`Log (last ${LOG_LINES} lines)`, choices, content);
+}
+
+/** @type {Parts} */
+async function pod(_, item, summary) {
+  const { metadata, spec, status } = item;
+  /** @type {Item[]} */
+  const containers = [...spec.containers, ...(spec.initContainers ?? []), ...(spec.ephemeralContainers ?? [])];
+  /** @type {Item[]} */
+  const statuses = [...(status.containerStatuses ?? []), ...(status.initContainerStatuses ?? []), ...(status.ephemeralContainerStatuses ?? [])];
+  /** @param {Item} container */
+  const own = (container) => statuses.find((one) => one.name === container.name);
+  const shown = table(containers, {
+    Container: (one) => one.name,
+    Image: (one) => one.image,
+    State: (one) => containerState(own(one)),
+    Restarts: (one) => own(one)?.restartCount ?? 0,
+    "Last exit": (one) => exit(own(one)?.state?.terminated ?? own(one)?.lastState?.terminated),
+    "": (one) => (own(one)?.state?.running ? element("div", { class: "actions" }, button("Shell", () => openShell(metadata.namespace, metadata.name, one.name))) : ""),
+  });
+  return [section("Containers", shown), await log(item, containers.map((one) => one.name), summary.container)];
+}
+
+/** @param {Item} pod */
+function volumeLinks({ metadata, spec }) {
+  const links = (spec?.containers ? (spec.volumes ?? []) : []).map((/** @type {Item} */ volume) =>
+    objectLink("persistentvolumeclaims", metadata.namespace, volume.persistentVolumeClaim?.claimName) || objectLink("configmaps", metadata.namespace, volume.configMap?.name) || objectLink("secrets", metadata.namespace, volume.secret?.secretName)).filter(Boolean);
+  return links.length ? lines(links) : "";
+}
+
+/** @param {string} resource @param {Item[]} parents */
+const owned = (resource, parents) => listing(resource, { namespace: parents[0].metadata.namespace, parents: parents.map((one) => one.metadata.uid).join(",") });
+
+/** @type {Parts} */
+async function workload(resource, item) {
+  const all = await revisions(resource, item);
+  const shown = table(all, {
+    Revision: revisionOf,
+    Name: (one) => ownLink(one.data ? "controllerrevisions" : "replicasets", one),
+    Images: (one) => lines(((one.data ?? one).spec?.template?.spec?.containers ?? []).map((/** @type {Item} */ container) => container.image)),
+    Replicas: (one) => one.spec?.replicas ?? "",
+    Age: (one) => age(one.metadata.creationTimestamp),
+  });
+  return [...(await owned("pods", [item, ...all])), section("Revisions", shown)];
+}
+
+/** @param {string} encoded */
+const decode = (encoded) => new TextDecoder().decode(Uint8Array.from(atob(encoded), (letter) => letter.charCodeAt(0)));
+/** @param {[string, string][]} entries */
+const dataTable = (entries) => table(entries, { Key: ([key]) => key, Value: ([, value]) => element("pre", { class: "value" }, value) });
+
+/** @type {Parts} */
+async function secret(resource, { metadata, data }) {
+  const isRevealed = revealed === metadata.uid;
+  /** @type {[string, string][]} */
+  const entries = Object.entries((isRevealed ? (await json(url(resource, metadata.namespace, metadata.name))).data : data) ?? {});
+  const toggle = button(isRevealed ? "Hide values" : "Show values", () => (revealed = isRevealed ? "" : metadata.uid));
+  return [section("Data", toggle, dataTable(entries.map(([key, value]) => [key, isRevealed ? decode(value) : value])))];
+}
+
+/** @type {Map<string, Parts>} */
+const PARTS = new Map(Object.entries(/** @type {Record<string, Parts>} */ ({
+  pods: pod, deployments: workload, statefulsets: workload, daemonsets: workload, secrets: secret,
+  replicasets: (_, item) => owned("pods", [item]),
+  jobs: (_, item) => owned("pods", [item]),
+  cronjobs: (_, item) => owned("jobs", [item]),
+  nodes: (_, { metadata }) => listing("pods", { node: metadata.name }),
+  configmaps: async (_, { data }) => [section("Data", dataTable(Object.entries(data ?? {})))],
+})));
+
+/** @param {string} resource @param {string} namespace @param {string} name */
+export async function details(resource, namespace, name) {
+  const { object, summary, yaml } = await json(url(resource, namespace, name, "object"));
+  const isYaml = parameters().get("view") === "yaml";
+  const head = element("div", { class: "title" }, element("h1", {}, muted(`${object.kind} `), namespace ? `${namespace}/${name}` : name),
+    element("div", { class: "choices" }, option("Overview", { view: "" }, !isYaml), option("YAML", { view: "yaml" }, isYaml)));
+  if (isYaml) return [head, element("section", {}, element("pre", {}, yaml))];
+  const [{ "": buttons, ...own }, parts, events] = await Promise.all([
+    cells(kindOf(resource).columns, { object, summary }),
+    PARTS.get(resource)?.(resource, object, summary) ?? [],
+    listing("events", { namespace, parents: object.metadata.uid }, true),
+  ]);
+  /** @type {Item[][]} */
+  const [owners, conditions] = [object.metadata.ownerReferences ?? [], Array.isArray(object.status?.conditions) ? object.status.conditions : []];
+  const general = facts({
+    ...own,
+    IP: object.status?.podIPs?.map((/** @type {Item} */ one) => one.ip).join(", ") ?? object.status?.podIP,
+    Volumes: volumeLinks(object),
+    Owner: owners.length ? lines(owners.map((/** @type {Item} */ owner) => referenceLink(owner, namespace))) : "",
+    Age: age(object.metadata.creationTimestamp),
+  });
+  const conditionTable = table(/** @type {Item[]} */ (conditions), { Type: (one) => one.type, Status: (one) => one.status, Message: (one) => one.message ?? one.reason ?? "" });
+  return [head, element("section", {}, general, buttons ?? ""), ...parts, ...events, ...(conditions.length ? [section("Conditions", conditionTable)] : [])];
+}

@@ -1,0 +1,51 @@
+// @ts-check
+// A sortable, paged table of one kind.
+
+import { rows } from "./api.js";
+import { kindOf, ownLink } from "./kinds.js";
+import { age, element, muted, option, parameters, section, table } from "./view.js";
+
+/** @typedef {import("./kinds.js").Columns} Columns */
+
+const PAGE = 50;
+const SORTABLE = ["Name", "Status", "Age", "Node", "Restarts"];
+
+/** The cells of one row, by column. @param {Columns} columns @param {import("./api.js").Row} row */
+export async function cells(columns, row) {
+  const cell = async (/** @type {[string, Columns[string]]} */ [name, show]) => /** @type {const} */ ([name, await show(row.object, row)]);
+  return Object.fromEntries(await Promise.all(Object.entries(columns).map(cell)));
+}
+
+/** @param {string} resource @param {Record<string, string>} filter @returns {Promise<Element[]>} */
+export async function listing(resource, filter, isOptional = false) {
+  const [{ title, columns: own }, chosen] = [kindOf(resource), parameters()];
+  const [sortKey, reverseKey, offsetKey] = ["sort", "reverse", "offset"].map((name) => `${resource}.${name}`);
+  const sort = chosen.get(sortKey) ?? (resource === "events" ? "Age" : "Name");
+  const [isReversed, offset] = [chosen.get(reverseKey) === "true", Number(chosen.get(offsetKey))];
+  const page = await rows(resource, { ...filter, sort, reverse: String(isReversed), offset: String(offset), limit: String(PAGE) }).catch((error) => {
+    if (!isOptional) throw error;
+  });
+  if (page && offset > 0 && offset >= page.total) {
+    // A search or a deletion has shortened the list.
+    chosen.set(offsetKey, "0");
+    history.replaceState(null, "", `${location.hash.split("?")[0]}?${chosen}`);
+    return listing(resource, filter, isOptional);
+  }
+  if (!page || (isOptional && page.total === 0)) return [];
+  const { "": actions, ...others } = own;
+  /** @type {Columns} */
+  const columns = resource === "events" ? own : { Name: (item) => ownLink(resource, item), ...others, Age: (item) => age(item.metadata.creationTimestamp), ...(actions && { "": actions }) };
+  const shown = await Promise.all(page.rows.map((row) => cells(columns, row)));
+  /** @param {string} name */
+  function heading(name) {
+    if (!SORTABLE.includes(name)) return name;
+    const mark = name !== sort ? "" : isReversed ? " \u25b4" : " \u25be";
+    return option(name + mark, { [sortKey]: name, [reverseKey]: String(name === sort && !isReversed), [offsetKey]: "0" });
+  }
+  const pager = element("div", { class: "choices pager" },
+    offset > 0 ? option("Previous", { [offsetKey]: String(Math.max(0, offset - PAGE)) }) : "",
+    muted(`${Math.min(offset + 1, page.total)} to ${Math.min(offset + PAGE, page.total)} of ${page.total}`),
+    offset + PAGE < page.total ? option("Next", { [offsetKey]: String(offset + PAGE) }) : "");
+  const readers = Object.fromEntries(Object.keys(columns).map((name) => [name, (/** @type {(typeof shown)[number]} */ row) => row[name]]));
+  return [section(title, table(shown, readers, heading), page.total > PAGE || offset > 0 ? pager : "")];
+}

@@ -1,0 +1,201 @@
+//! Searches and sorts the objects of one kind, so that the browser receives only one page of them. Pure.
+
+use crate::summary::{self, Summary, Tone};
+use objects::{Timestamp, Value, ValueExt};
+use serde::Serialize;
+use serde_json::value::RawValue;
+use std::cmp::Ordering;
+
+const PAGE_MAX: usize = 500;
+
+#[derive(Serialize)]
+pub(crate) struct Row {
+    #[serde(skip)]
+    pub(crate) key: (String, String),
+    /// Of the creation, or of an event's last occurrence.
+    #[serde(skip)]
+    time: String,
+    #[serde(skip)]
+    node: String,
+    /// The UIDs of its owners, or of an event's subject, and its Service if it is an EndpointSlice.
+    #[serde(skip)]
+    parents: Vec<String>,
+    /// In lower case.
+    #[serde(skip)]
+    searched: String,
+    summary: Summary,
+    object: Box<RawValue>,
+}
+
+/// Removes a Secret's values. Its annotations can hold a copy, as `last-applied-configuration` does.
+pub(crate) fn hide_values(secret: &mut Value) {
+    for pointer in ["/data", "/stringData", "/metadata/annotations"] {
+        let fields = secret.pointer_mut(pointer).and_then(Value::as_object_mut).into_iter().flatten();
+        fields.for_each(|(_, value)| *value = "(hidden)".into());
+    }
+}
+
+impl Row {
+    pub(crate) fn of(group: &str, resource: &str, json: &[u8]) -> serde_json::Result<Row> {
+        let mut object: Value = serde_json::from_slice(json)?;
+        let summary = summary::of(group, resource, &object);
+        object.remove_at("metadata.managedFields");
+        match (group, resource) {
+            ("", "secrets") => hide_values(&mut object),
+            // Lists show only the keys.
+            ("", "configmaps") => object.object("data").values_mut().for_each(|value| *value = "".into()),
+            ("apiextensions.k8s.io", _) => {
+                let versions = object.pointer_mut("/spec/versions").and_then(Value::as_array_mut).into_iter().flatten();
+                versions.for_each(|version| drop(version.remove_at("schema")));
+            }
+            _ => {}
+        }
+        let [namespace, name, node] =
+            ["metadata.namespace", "metadata.name", "spec.nodeName"].map(|path| object.text(path).to_string());
+        let owners = object
+            .items("metadata.ownerReferences")
+            .iter()
+            .chain(object.get("involvedObject"))
+            .map(|one| one.text("uid"));
+        let time = ["lastTimestamp", "eventTime", "metadata.creationTimestamp"]
+            .iter()
+            .find_map(|path| object.at(path).as_str());
+        Ok(Row {
+            searched: format!(
+                "{namespace}/{name} {node} {} {} {}",
+                object.text("status.podIP"),
+                summary.status,
+                summary.reason
+            )
+            .to_lowercase(),
+            parents: owners.chain(object.label("kubernetes.io/service-name")).map(String::from).collect(),
+            time: time.unwrap_or("").into(),
+            object: serde_json::value::to_raw_value(&object)?,
+            key: (namespace, name),
+            node,
+            summary,
+        })
+    }
+}
+
+#[derive(Clone, Copy, Default)]
+enum Sort {
+    #[default]
+    Name,
+    Status,
+    Age,
+    Node,
+    Restarts,
+}
+
+#[derive(Default)]
+pub(crate) struct Query {
+    pub(crate) namespace: String,
+    /// Every word must occur.
+    words: Vec<String>,
+    node: String,
+    parents: Vec<String>,
+    only_problems: bool,
+    sort: Sort,
+    is_reversed: bool,
+    offset: usize,
+    limit: usize,
+}
+
+#[derive(Serialize)]
+pub(crate) struct Page<'a> {
+    total: usize,
+    /// How many of `total` are healthy.
+    good: usize,
+    rows: Vec<&'a Row>,
+}
+
+impl Query {
+    pub(crate) fn parse(text: &str) -> Query {
+        let mut query = Query { limit: PAGE_MAX, ..Query::default() };
+        for (name, value) in form_urlencoded::parse(text.as_bytes()) {
+            match (&*name, &*value) {
+                ("namespace", _) => query.namespace = value.into(),
+                ("search", _) => query.words = value.to_lowercase().split_whitespace().map(String::from).collect(),
+                ("node", _) => query.node = value.into(),
+                ("parents", _) => query.parents = value.split(',').map(String::from).collect(),
+                ("problems", "true") => query.only_problems = true,
+                ("reverse", "true") => query.is_reversed = true,
+                ("sort", "Status") => query.sort = Sort::Status,
+                ("sort", "Age") => query.sort = Sort::Age,
+                ("sort", "Node") => query.sort = Sort::Node,
+                ("sort", "Restarts") => query.sort = Sort::Restarts,
+                ("offset", _) => query.offset = value.parse().unwrap_or(0),
+                ("limit", _) => query.limit = value.parse().unwrap_or(PAGE_MAX).min(PAGE_MAX),
+                _ => {}
+            }
+        }
+        query
+    }
+
+    fn matches(&self, row: &Row, now: Timestamp) -> bool {
+        (self.namespace.is_empty() || row.key.0.is_empty() || row.key.0 == self.namespace)
+            && (self.node.is_empty() || row.node == self.node)
+            && (!self.only_problems || row.summary.problem_from.is_some_and(|from| from <= now))
+            && (self.parents.is_empty() || row.parents.iter().any(|parent| self.parents.contains(parent)))
+            && self.words.iter().all(|word| row.searched.contains(word))
+    }
+
+    fn compare(&self, a: &Row, b: &Row) -> Ordering {
+        let order = match self.sort {
+            Sort::Name => Ordering::Equal,
+            Sort::Status => (a.summary.tone, &a.summary.status).cmp(&(b.summary.tone, &b.summary.status)),
+            Sort::Age => b.time.cmp(&a.time),
+            Sort::Node => a.node.cmp(&b.node),
+            Sort::Restarts => b.summary.restarts.cmp(&a.summary.restarts),
+        };
+        let order = order.then_with(|| a.key.cmp(&b.key));
+        if self.is_reversed { order.reverse() } else { order }
+    }
+
+    pub(crate) fn run<'a>(&self, all: impl Iterator<Item = &'a Row>, now: Timestamp) -> Page<'a> {
+        let mut rows: Vec<&Row> = all.filter(|row| self.matches(row, now)).collect();
+        let (total, good) = (rows.len(), rows.iter().filter(|row| row.summary.tone == Tone::Good).count());
+        let end = self.offset.saturating_add(self.limit);
+        if end < total {
+            rows.select_nth_unstable_by(end, |a, b| self.compare(a, b));
+            rows.truncate(end);
+        }
+        rows.sort_unstable_by(|a, b| self.compare(a, b));
+        Page { total, good, rows: rows.into_iter().skip(self.offset).collect() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use objects::json;
+
+    #[test]
+    fn rows_are_searched_sorted_and_paged() {
+        let pod = |i: u64| {
+            let status = json!({"phase": if i == 3 { "Failed" } else { "Succeeded" }, "containerStatuses": [{"restartCount": i}]});
+            let metadata = json!({"namespace": "n", "name": format!("Web-{i}"), "ownerReferences": [{"uid": format!("u{}", i % 2)}]});
+            Row::of("", "pods", json!({"metadata": metadata, "status": status}).to_string().as_bytes()).unwrap()
+        };
+        let rows: Vec<Row> = (0..6).map(pod).collect();
+        let names = |query: &str| {
+            let page = Query::parse(query).run(rows.iter(), Timestamp(1));
+            format!("{} of {}", page.rows.iter().map(|row| &row.key.1[4..]).collect::<String>(), page.total)
+        };
+        assert_eq!(names("sort=Restarts&offset=1&limit=2"), "43 of 6");
+        assert_eq!(names("parents=u1,other&reverse=true"), "531 of 3");
+        assert_eq!(
+            [names("search=WEB+fail"), names("problems=true"), names("sort=Status&limit=1")],
+            ["3 of 1", "3 of 1", "3 of 6"]
+        );
+        assert_eq!([names("namespace=m"), names("offset=9")], [" of 0", " of 6"]);
+    }
+
+    #[test]
+    fn a_row_has_no_secret_value() {
+        let secret = json!({"metadata": {"annotations": {"applied": "c2VjcmV0"}}, "data": {"key": "c2VjcmV0"}});
+        let row = serde_json::to_string(&Row::of("", "secrets", secret.to_string().as_bytes()).unwrap()).unwrap();
+        assert!(row.contains("\"key\"") && !row.contains("c2VjcmV0"), "{row}");
+    }
+}

@@ -1,0 +1,123 @@
+//! A shell in a container. The terminal is emulated here: the page sends keys, and receives the screen as lines with colors.
+
+use anyhow::{Context, Result};
+use axum::extract::ws::{Message, WebSocket};
+use cli_support::connection::{cluster, objects_client};
+use client::Access;
+use objects::{Value, ValueExt, json};
+use protos::dispatch::Frame;
+use protos::objects::{ExecRequest, ExecStart};
+use std::num::NonZeroU16;
+use std::time::Duration;
+use tokio_stream::wrappers::ReceiverStream;
+use vt100::{Color, Screen};
+
+const ROWS: NonZeroU16 = NonZeroU16::new(30).unwrap();
+const COLUMNS: NonZeroU16 = NonZeroU16::new(120).unwrap();
+const REDRAW: Duration = Duration::from_millis(30);
+const SHELL: &str = "export TERM=xterm-256color; if command -v bash >/dev/null; then exec bash; else exec sh; fi";
+// The channels of v5.channel.k8s.io.
+const STDIN: u32 = 0;
+const STATUS: u32 = 3;
+const RESIZE: u32 = 4;
+
+fn color(base: u8, color: Color) -> String {
+    match color {
+        Color::Default => String::new(),
+        Color::Idx(index) => format!(";{base};5;{index}"),
+        Color::Rgb(red, green, blue) => format!(";{base};2;{red};{green};{blue}"),
+    }
+}
+
+/// The screen as text whose only escape sequences select colors. The cursor's cell is inverted.
+fn draw(screen: &Screen) -> String {
+    let (mut text, mut current) = (String::new(), String::new());
+    for row in 0..ROWS.get() {
+        for column in 0..COLUMNS.get() {
+            let Some(cell) = screen.cell(row, column).filter(|cell| !cell.is_wide_continuation()) else { continue };
+            let is_cursor = !screen.hide_cursor() && screen.cursor_position() == (row, column);
+            let (bold, inverse) =
+                (if cell.bold() { ";1" } else { "" }, if cell.inverse() != is_cursor { ";7" } else { "" });
+            let style = format!("\x1b[0{bold}{inverse}{}{}m", color(38, cell.fgcolor()), color(48, cell.bgcolor()));
+            if style != current {
+                text += &style;
+                current = style;
+            }
+            text += if cell.has_contents() { cell.contents() } else { " " };
+        }
+        text.push('\n');
+    }
+    text
+}
+
+/// Returns the message that the page shows at the end.
+async fn relay(access: &Access, start: ExecStart, socket: &mut WebSocket) -> Result<String> {
+    let (input, requests) = tokio::sync::mpsc::channel(64);
+    let frame = |channel: u32, data: bytes::Bytes| ExecRequest { start: None, frame: Some(Frame { channel, data }) };
+    input.send(ExecRequest { start: Some(start), frame: None }).await?;
+    input.send(frame(RESIZE, json!({"Width": COLUMNS, "Height": ROWS}).to_string().into())).await?;
+    let mut client = objects_client(cluster(access).connect().await?);
+    let mut output = client.exec(ReceiverStream::new(requests)).await.map_err(client::Error::from)?.into_inner();
+    let (mut terminal, mut is_changed) = (vt100::Parser::new(ROWS, COLUMNS, 0), false);
+    let mut redraws = tokio::time::interval(REDRAW);
+    redraws.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    loop {
+        let mut ending = None;
+        tokio::select! {
+            typed = socket.recv() => match typed {
+                Some(Ok(Message::Text(keys))) => input.send(frame(STDIN, keys.into())).await?,
+                Some(Ok(_)) => {}
+                Some(Err(_)) | None => return Ok(String::new()),
+            },
+            received = output.message() => {
+                let received = received.map_err(client::Error::from)?.context("the connection closed")?;
+                if received.channel != STATUS {
+                    terminal.process(&received.data);
+                    is_changed = true;
+                    continue;
+                }
+                let status: Value = serde_json::from_slice(&received.data)?;
+                ending = Some(format!("The shell has exited. {}", status.text("message")));
+            }
+            _ = redraws.tick(), if is_changed => {}
+        }
+        if std::mem::take(&mut is_changed) {
+            let screen = terminal.screen();
+            socket
+                .send(
+                    json!({"screen": draw(screen), "applicationKeys": screen.application_cursor()}).to_string().into(),
+                )
+                .await?;
+        }
+        if let Some(ending) = ending {
+            return Ok(ending);
+        }
+    }
+}
+
+/// `target` is the namespace, the pod and the container.
+pub(crate) async fn serve(access: Access, target: [String; 3], mut socket: WebSocket) {
+    let [namespace, pod, container] = target;
+    let command = ["sh", "-c", SHELL].map(String::from).into();
+    let start = ExecStart { namespace, pod, container, command, stdin: true, tty: true };
+    // The container controls what the emulator reads.
+    let ending = match stdx::contain::future(stdx::contain::Unit::Request, relay(&access, start, &mut socket)).await {
+        Ok(Ok(ending)) => ending,
+        Ok(Err(error)) => format!("{error:#}"),
+        Err(panic) => panic.to_string(),
+    };
+    // The page may be closed already.
+    drop(socket.send(json!({"ended": ending}).to_string().into()).await);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cursor_movements_are_resolved_and_colors_are_kept() {
+        let mut terminal = vt100::Parser::new(ROWS, COLUMNS, 0);
+        terminal.process(b"xy\r\x1b[31ma\x1b]0;title\x07");
+        assert!(draw(terminal.screen()).starts_with("\x1b[0;38;5;1ma\x1b[0;7my\x1b[0m  "));
+    }
+}

@@ -1,0 +1,68 @@
+//! Keeps the source's class names, and points them at Balsa's provisioner and proxy. Claims, Ingresses and Helm charts
+//! that name such a class then need no change.
+
+use crate::classify::group_and_kind;
+use objects::kinds::ingress_class::CONTROLLER;
+use objects::storage::{DEFAULT_CLASS, LOCAL_DRIVER, WAIT};
+use objects::{Value, ValueExt, json};
+
+const LOCAL_PROVISIONERS: [&str; 4] =
+    ["rancher.io/local-path", "docker.io/hostpath", "k8s.io/minikube-hostpath", "microk8s.io/hostpath"];
+const NGINX: &str = "k8s.io/ingress-nginx";
+const TRAEFIK: &str = "traefik.io/ingress-controller";
+
+pub(crate) fn is_local_provisioner(name: &str) -> bool {
+    LOCAL_PROVISIONERS.contains(&name) || name.ends_with("local-path-provisioner")
+}
+
+/// The kind and name of each class that an object refers to.
+pub(crate) fn used_by(object: &Value) -> Vec<(&'static str, &str)> {
+    let claims = match group_and_kind(object) {
+        ("networking.k8s.io", "Ingress") => {
+            let name = object.at("spec.ingressClassName").as_str().or(object.annotation("kubernetes.io/ingress.class"));
+            return Vec::from_iter(name.map(|name| ("IngressClass", name)));
+        }
+        ("", "PersistentVolumeClaim") => std::slice::from_ref(object),
+        ("apps", "StatefulSet") => object.items("spec.volumeClaimTemplates"),
+        _ => &[],
+    };
+    claims.iter().map(|claim| ("StorageClass", claim.text("spec.storageClassName"))).collect()
+}
+
+/// The class that manifests expect their cluster to have.
+pub(crate) fn well_known(kind: &str, name: &str) -> Option<Value> {
+    let mut class = match (kind, name) {
+        ("StorageClass", "local-path") => {
+            json!({"apiVersion": "storage.k8s.io/v1", "provisioner": LOCAL_PROVISIONERS[0]})
+        }
+        ("IngressClass", "nginx") => json!({"apiVersion": "networking.k8s.io/v1", "spec": {"controller": NGINX}}),
+        ("IngressClass", "traefik") => json!({"apiVersion": "networking.k8s.io/v1", "spec": {"controller": TRAEFIK}}),
+        _ => return None,
+    };
+    class.set("kind", kind);
+    class.set("metadata.name", name);
+    Some(class)
+}
+
+/// Returns a note if the object is a class that was changed.
+pub(crate) fn translate(class: &mut Value) -> Option<&'static str> {
+    match group_and_kind(class) {
+        ("storage.k8s.io", "StorageClass") if is_local_provisioner(class.text("provisioner")) => {
+            class.set("provisioner", LOCAL_DRIVER);
+            class.set("volumeBindingMode", WAIT);
+            class.remove_at("parameters");
+            class.object("metadata.annotations").remove(DEFAULT_CLASS);
+            Some("provides Balsa's local volumes, like the class local")
+        }
+        ("networking.k8s.io", "IngressClass") if [NGINX, TRAEFIK].contains(&class.text("spec.controller")) => {
+            if class.text("spec.controller") == NGINX {
+                let annotations = class.object("metadata.annotations");
+                annotations.insert("nginx.ingress.kubernetes.io/ssl-redirect".into(), "true".into());
+                annotations.insert("nginx.ingress.kubernetes.io/proxy-body-size".into(), "1m".into());
+            }
+            class.set("spec", json!({"controller": CONTROLLER}));
+            Some("is served by Balsa's ingress proxy")
+        }
+        _ => None,
+    }
+}

@@ -1,0 +1,89 @@
+//! Reads a Compose mapping key by key, so that the keys that remain can be reported.
+
+use objects::{Map, Value};
+use std::collections::BTreeMap;
+
+pub(super) struct Fields {
+    path: String,
+    map: Map<String, Value>,
+}
+
+/// YAML gives numbers and booleans where Compose expects text.
+pub(super) fn scalar(value: &Value) -> Option<String> {
+    match value {
+        Value::String(text) => Some(text.clone()),
+        Value::Number(_) | Value::Bool(_) => Some(value.to_string()),
+        _ => None,
+    }
+}
+
+/// A valid name for a Service, a container or a volume.
+pub(super) fn label(name: &str) -> String {
+    const LENGTH_MAX: usize = 50;
+    let plain = name
+        .to_lowercase()
+        .chars()
+        .map(|letter| if letter.is_ascii_alphanumeric() { letter } else { '-' })
+        .take(LENGTH_MAX)
+        .collect::<String>();
+    let plain = plain.trim_matches('-');
+    if plain.starts_with(|first: char| first.is_ascii_alphabetic()) { plain.into() } else { format!("x{plain}") }
+}
+
+impl Fields {
+    pub(super) fn of(path: &str, value: Value) -> Fields {
+        let map = match value {
+            Value::Object(map) => map,
+            _ => Map::new(),
+        };
+        Fields { path: path.into(), map }
+    }
+
+    pub(super) fn take(&mut self, key: &str) -> Value {
+        self.map.remove(key).unwrap_or_default()
+    }
+
+    pub(super) fn text(&mut self, key: &str) -> Option<String> {
+        let text = scalar(self.map.get(key)?)?;
+        self.map.remove(key);
+        Some(text)
+    }
+
+    pub(super) fn flag(&mut self, key: &str) -> bool {
+        self.text(key).is_some_and(|text| ["true", "yes", "on", "y"].contains(&text.to_lowercase().as_str()))
+    }
+
+    /// A single value counts as a list of one.
+    pub(super) fn list(&mut self, key: &str) -> Vec<Value> {
+        match self.take(key) {
+            Value::Array(items) => items,
+            Value::Null => Vec::new(),
+            one => vec![one],
+        }
+    }
+
+    pub(super) fn texts(&mut self, key: &str) -> Vec<String> {
+        self.list(key).iter().filter_map(scalar).collect()
+    }
+
+    /// A mapping, or a list of `KEY=VALUE` or `KEY`.
+    pub(super) fn pairs(&mut self, key: &str) -> BTreeMap<String, Value> {
+        if self.map.get(key).is_some_and(Value::is_object) {
+            return self.nested(key).map.into_iter().collect();
+        }
+        let pair = |item: String| {
+            item.split_once('=').map_or((item.clone(), Value::Null), |(key, value)| (key.into(), value.into()))
+        };
+        self.texts(key).into_iter().map(pair).collect()
+    }
+
+    pub(super) fn nested(&mut self, key: &str) -> Fields {
+        Fields::of(&format!("{}{key}.", self.path), self.take(key))
+    }
+
+    /// A note for each key that was not read. Keys that start with `x-` are for anchors and other tools.
+    pub(super) fn unsupported(self) -> Vec<String> {
+        let left = self.map.iter().filter(|(key, value)| !key.starts_with("x-") && !value.is_null());
+        left.map(|(key, _)| format!("{}{key} is not supported, and is ignored", self.path)).collect()
+    }
+}

@@ -1,0 +1,158 @@
+//! Reads the objects of a cluster or of manifest files. It sends only GET requests.
+
+use crate::classify;
+use crate::report::{Category, Entry, Report};
+use anyhow::{Context, Result, bail};
+use cli_support::discovery::{self, Resource, escape};
+use cli_support::manifests;
+use cli_support::progress::Progress;
+use cli_support::rest::Rest;
+use objects::{Value, ValueExt, json, registry};
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+const COMPOSE_FILES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yaml", "docker-compose.yml"];
+/// Groups and kinds that only describe the running cluster. They can be large, and are not read.
+const UNREAD: [&str; 6] = ["Event", "ComponentStatus", "NodeMetrics", "PodMetrics", "Lease", "IPAddress"];
+const PAGE: usize = 500;
+
+pub(crate) enum Source {
+    Cluster,
+    Compose(PathBuf),
+    Manifests(Vec<PathBuf>),
+}
+
+impl Source {
+    pub(crate) fn detect(path: &Path) -> Result<Source> {
+        if path.is_dir() {
+            if let Some(file) = COMPOSE_FILES.iter().map(|name| path.join(name)).find(|file| file.is_file()) {
+                return Ok(Source::Compose(file));
+            }
+            let files = manifests::files_below(path)?;
+            if files.is_empty() {
+                bail!("{} has no .json, .yaml or .yml file", path.display());
+            }
+            return Ok(Source::Manifests(files));
+        }
+        let bytes = std::fs::read(path).with_context(|| format!("reading {}", path.display()))?;
+        let documents = manifests::parse(&bytes).with_context(|| format!("{} is not valid YAML", path.display()))?;
+        Ok(match documents.as_slice() {
+            [config] if config.get("clusters").is_some() && config.get("contexts").is_some() => Source::Cluster,
+            [file] if file.get("kind").is_none() => Source::Compose(path.into()),
+            _ => Source::Manifests(vec![path.into()]),
+        })
+    }
+}
+
+fn is_cluster_scoped(object: &Value, all: &[Value]) -> bool {
+    let (group, kind) = classify::group_and_kind(object);
+    if let Some(served) = registry::served().find(|served| served.group == group && served.kind.kind == kind) {
+        return !served.kind.namespaced;
+    }
+    classify::definition_of(object, all.iter()).is_some_and(|definition| definition.text("spec.scope") == "Cluster")
+}
+
+pub(crate) fn manifests(files: &[PathBuf], namespace: &str) -> Report {
+    let (mut objects, mut unread) = (Vec::new(), Vec::new());
+    for file in files {
+        let mut reject =
+            |why: String| unread.push(Entry::about("File", &file.display().to_string(), Category::Unsupported, why));
+        let documents = std::fs::read(file).map_err(Into::into).and_then(|bytes| manifests::parse(&bytes));
+        for document in documents.map_err(|error| reject(format!("{error:#}"))).unwrap_or_default() {
+            if document.text("kind") == "Kustomization" && document.text("apiVersion").starts_with("kustomize.config") {
+                reject("Kustomize is not applied; import the output of `kubectl kustomize` instead".into());
+            } else if let Some(field) =
+                ["apiVersion", "kind", "metadata.name"].iter().find(|path| document.text(path).is_empty())
+            {
+                reject(format!("a document has no {field}"));
+            } else {
+                objects.push(document);
+            }
+        }
+    }
+    let definitions: Vec<Value> =
+        objects.iter().filter(|one| one.text("kind") == "CustomResourceDefinition").cloned().collect();
+    for object in &mut objects {
+        if is_cluster_scoped(object, &definitions) {
+            object.remove_at("metadata.namespace");
+        } else if object.text("metadata.namespace").is_empty() {
+            object.set("metadata.namespace", namespace);
+        }
+    }
+    let mut report = classify::all(objects);
+    report.entries.extend(unread);
+    report
+}
+
+/// The preferred version of each group comes first.
+async fn api_versions(rest: &Rest) -> Result<Vec<String>> {
+    let groups = rest.get("/apis").await?.context("the server is not a Kubernetes API server")?;
+    let mut versions = vec!["v1".to_string()];
+    for group in groups.items("groups") {
+        let all = std::iter::once(group.at("preferredVersion")).chain(group.items("versions"));
+        for version in all.map(|version| version.text("groupVersion").to_string()) {
+            if !version.is_empty() && !versions.contains(&version) {
+                versions.push(version);
+            }
+        }
+    }
+    Ok(versions)
+}
+
+async fn list(rest: &Rest, resource: &Resource, namespace: Option<&str>) -> Result<Vec<Value>> {
+    let path = namespace.map_or_else(|| resource.path_of_all(), |namespace| resource.path(namespace, ""));
+    let (mut items, mut token) = (Vec::new(), String::new());
+    loop {
+        let mut page = rest.get(&format!("{path}?limit={PAGE}&continue={}", escape(&token))).await?.unwrap_or_default();
+        if let Some(Value::Array(listed)) = page.remove_at("items") {
+            items.extend(listed);
+        }
+        token = page.text("metadata.continue").into();
+        if token.is_empty() {
+            break;
+        }
+    }
+    for item in &mut items {
+        item.set("apiVersion", resource.api_version.as_str());
+        item.set("kind", json!(resource.kind));
+    }
+    Ok(items)
+}
+
+/// A resource that cannot be listed is named in the report.
+pub(crate) async fn cluster(rest: &Rest, namespace: Option<&str>) -> Result<Report> {
+    let progress = Progress::start("Reading the source cluster");
+    let (mut objects, mut unread, mut seen) = (Vec::new(), Vec::new(), BTreeSet::new());
+    let mut fail = |name: &str, error: anyhow::Error| {
+        unread.push(Entry::about("Resource", name, Category::Unsupported, format!("cannot be read: {error:#}")));
+    };
+    for api_version in api_versions(rest).await.context("cannot read the source cluster")? {
+        let group = api_version.rsplit_once('/').map_or("", |(group, _)| group);
+        if group.ends_with("metrics.k8s.io") {
+            continue;
+        }
+        let resources = discovery::resources(rest, &api_version).await.map_err(|error| fail(&api_version, error));
+        for resource in resources.unwrap_or_default() {
+            let is_unread =
+                UNREAD.contains(&resource.kind.as_str()) && (group.is_empty() || group.ends_with(".k8s.io"));
+            if is_unread || !resource.allows("list") || !seen.insert((group.to_string(), resource.name.clone())) {
+                continue;
+            }
+            progress.step(format!("Reading {}", resource.name));
+            match list(rest, &resource, namespace).await {
+                Ok(items) => objects.extend(items),
+                Err(error) => fail(&format!("{api_version} {}", resource.name), error),
+            }
+        }
+    }
+    if let Some(namespace) = namespace {
+        objects.retain(|object| match classify::group_and_kind(object) {
+            ("", "Namespace") => object.text("metadata.name") == namespace,
+            ("", "PersistentVolume") => object.text("spec.claimRef.namespace") == namespace,
+            _ => true,
+        });
+    }
+    let mut report = classify::all(objects);
+    report.entries.extend(unread);
+    Ok(report)
+}

@@ -1,0 +1,64 @@
+//! The request that brings an imported object up to date. Pure.
+
+use crate::classify::group_and_kind;
+use crate::clean::ASSIGNED_ANNOTATIONS;
+use cli_support::rest::{JSON, MERGE_PATCH};
+use http::Method;
+use objects::{Value, ValueExt};
+
+pub(crate) struct Update {
+    pub(crate) method: Method,
+    pub(crate) content_type: &'static str,
+    pub(crate) body: Value,
+}
+
+/// The cluster fills in fields of these kinds that can never change or be removed.
+fn has_assigned_fields(object: &Value) -> bool {
+    match group_and_kind(object) {
+        ("", "Secret") => object.text("type") == "kubernetes.io/service-account-token",
+        ("", "Namespace" | "PersistentVolume" | "PersistentVolumeClaim" | "Pod") | ("batch", "Job") => true,
+        _ => false,
+    }
+}
+
+/// Replaces `present`, so that a field that the source has dropped is removed. What the target's controllers own stays.
+pub(crate) fn of(mut wanted: Value, present: &Value) -> Update {
+    wanted.remove_at("status");
+    if has_assigned_fields(&wanted) {
+        return Update { method: Method::PATCH, content_type: MERGE_PATCH, body: wanted };
+    }
+    // Without `replicas`, an autoscaler sets them.
+    for path in
+        ["metadata.resourceVersion", "metadata.finalizers", "metadata.ownerReferences", "spec.replicas", "status"]
+    {
+        if wanted.at(path).is_null() && !present.at(path).is_null() {
+            wanted.set(path, present.at(path).clone());
+        }
+    }
+    for (key, value) in present.at("metadata.annotations").as_object().into_iter().flatten() {
+        if ASSIGNED_ANNOTATIONS.contains(&key.as_str()) || objects::rollout::STATE.contains(&key.as_str()) {
+            wanted.object("metadata.annotations").entry(key.clone()).or_insert_with(|| value.clone());
+        }
+    }
+    Update { method: Method::PUT, content_type: JSON, body: wanted }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use objects::json;
+
+    #[test]
+    fn dropped_fields_are_removed_and_assigned_ones_stay() {
+        let revision = "deployment.kubernetes.io/revision";
+        let present = json!({
+            "metadata": {"resourceVersion": "7", "annotations": {revision: "3", "old": "x"}},
+            "spec": {"replicas": 4, "paused": true},
+        });
+        let update = of(json!({"apiVersion": "apps/v1", "kind": "Deployment", "spec": {}}), &present);
+        assert_eq!(update.method, Method::PUT);
+        assert_eq!(update.body["metadata"], json!({"resourceVersion": "7", "annotations": {revision: "3"}}));
+        assert_eq!(update.body["spec"], json!({"replicas": 4}));
+        assert_eq!(of(json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim"}), &present).method, Method::PATCH);
+    }
+}

@@ -1,0 +1,82 @@
+//! The HTTP client of the ACME library. It remembers the `Retry-After` of the last response.
+
+use bytes::Bytes;
+use http::header::RETRY_AFTER;
+use http::{HeaderMap, Request};
+use http_body_util::{BodyExt, Full};
+use instant_acme::{BodyWrapper, BytesResponse, Error, HttpClient};
+use objects::edge::acme::Issuer;
+use parking_lot::Mutex;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+const TIMEOUT: Duration = Duration::from_secs(30);
+const RESPONSE_BYTES_MAX: usize = 256 << 10;
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(30 * 86_400);
+
+#[derive(Clone, Default)]
+pub(crate) struct Transport {
+    roots: Arc<str>,
+    retry_after: Arc<Mutex<Option<Duration>>>,
+}
+
+fn retry_after(headers: &HeaderMap, now: SystemTime) -> Option<Duration> {
+    let text = headers.get(RETRY_AFTER)?.to_str().ok()?.trim();
+    let wait = match text.parse() {
+        Ok(seconds) => Duration::from_secs(seconds),
+        Err(_) => httpdate::parse_http_date(text).ok()?.duration_since(now).unwrap_or_default(),
+    };
+    Some(wait.min(RETRY_AFTER_MAX))
+}
+
+impl Transport {
+    pub(crate) fn to(issuer: &Issuer) -> Transport {
+        Transport { roots: issuer.roots.as_str().into(), ..Transport::default() }
+    }
+
+    pub(crate) fn retry_after(&self) -> Option<Duration> {
+        *self.retry_after.lock()
+    }
+
+    async fn send(&self, request: Request<Bytes>) -> std::io::Result<http::Response<Bytes>> {
+        let trust = if self.roots.is_empty() { None } else { Some(outbound::Trust::bundle(self.roots.as_bytes())?) };
+        let call = outbound::Call { trust, timeout: TIMEOUT, response_bytes_max: RESPONSE_BYTES_MAX };
+        let response = call.send(request).await?;
+        *self.retry_after.lock() = retry_after(response.headers(), SystemTime::now());
+        Ok(response)
+    }
+}
+
+impl HttpClient for Transport {
+    fn request(
+        &self,
+        request: Request<BodyWrapper<Bytes>>,
+    ) -> Pin<Box<dyn Future<Output = Result<BytesResponse, Error>> + Send>> {
+        let transport = self.clone();
+        Box::pin(async move {
+            if request.uri().scheme_str() != Some("https") {
+                return Err(Error::Str("the CA named a URL without https"));
+            }
+            let (head, body) = request.into_parts();
+            let Ok(body) = body.collect().await;
+            let sent = transport.send(Request::from_parts(head, body.to_bytes())).await;
+            Ok(sent.map_err(|error| Error::Other(error.into()))?.map(Full::new).into())
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn retry_after_is_seconds_or_a_date() {
+        let seconds = |text: &str| {
+            let headers = HeaderMap::from_iter([(RETRY_AFTER, text.parse().unwrap())]);
+            retry_after(&headers, SystemTime::UNIX_EPOCH).map(|wait| wait.as_secs())
+        };
+        assert_eq!([seconds("120"), seconds("Thu, 01 Jan 1970 01:00:00 GMT")], [Some(120), Some(3_600)]);
+        assert_eq!([seconds("18446744073709551615"), seconds("soon")], [Some(RETRY_AFTER_MAX.as_secs()), None]);
+    }
+}

@@ -1,0 +1,110 @@
+//! Starts the backups of claims on the node that can read them, and reports those that are overdue.
+
+use super::claims::users;
+use crate::workloads::workload::{set_annotation, set_label};
+use crate::{Context, Definition, Plan};
+use objects::kinds::node::{CAPABILITY_VOLUME_DRIVERS, Summary};
+use objects::storage::{Claim, Volume};
+use objects::volumes::backup::{NOW, Policy, SECRET, Status};
+use objects::volumes::{self, JOB, JOB_NODE};
+use objects::{Key, Record, Timestamp, ValueExt, registry};
+use state::View;
+
+pub(crate) const CONTROLLER: Definition = Definition {
+    name: "volume-backups",
+    primary: Some(registry::PERSISTENT_VOLUME_CLAIM),
+    since: 3,
+    reconcile,
+    ..Definition::BASE
+};
+
+const COMPONENT: &str = "volume-backup-controller";
+/// After a failure, and while a backup waits for its node or runs.
+const RETRY_MS: i64 = 60_000;
+
+fn is_usable(node: &str, view: &View) -> bool {
+    let summary = view.get(&Key::new(registry::NODE, "", node)).map(|node| Summary::of(node));
+    summary.is_some_and(|node| node.ready == "True" && node.has_capability(CAPABILITY_VOLUME_DRIVERS))
+}
+
+/// The node of a built-in volume, or a node on which a pod has the volume mounted.
+fn reader(claim: &Claim, view: &View) -> Result<String, &'static str> {
+    let volume = view.get(&Key::new(registry::PERSISTENT_VOLUME, "", &claim.volume)).map(|volume| Volume::of(volume));
+    if let Some(node) = volume.filter(|volume| volumes::is_built_in(&volume.driver)).and_then(|volume| volume.node) {
+        return if is_usable(&node, view) {
+            Ok(node)
+        } else {
+            Err("the volume's node is not Ready, or its worker is too old")
+        };
+    }
+    let running = users(&claim.key, view).filter(|pod| pod.header.phase.as_deref() == Some("Running"));
+    let node = running.filter_map(|pod| pod.header.node_name.as_deref()).find(|node| is_usable(node, view));
+    node.map(String::from).ok_or("this volume can be read only while a pod uses it")
+}
+
+fn report_overdue(record: &Record, overdue_at: Timestamp, context: &Context, plan: &mut Plan) {
+    if overdue_at > context.now {
+        return plan.wake_after(overdue_at.since_ms(context.now));
+    }
+    let message = format!("No scheduled backup has succeeded by {}", overdue_at.rfc3339());
+    plan.tell(record, COMPONENT, ("Warning", "BackupOverdue", &message), context);
+}
+
+fn reconcile(key: &Key, context: &mut Context) -> Plan {
+    let (view, mut plan, now) = (context.view, Plan::default(), context.now);
+    let may_opt_in =
+        |record: &Record| str::from_utf8(&record.json).is_ok_and(|json| json.contains(SECRET) || json.contains(JOB));
+    let Some(record) = view.get(key).filter(|record| may_opt_in(record)) else { return plan };
+    let (mut object, claim) = (record.value(), Claim::of(record));
+    let policy = if claim.is_bound && !claim.is_deleting { Policy::of(&object) } else { None };
+    let mut status = Status::of(&object);
+    let is_running = object.label(JOB).is_some();
+    let Some(policy) = policy else {
+        if is_running {
+            object.object("metadata.labels").remove(JOB);
+            plan.update(record, object);
+        }
+        return plan;
+    };
+    if let Some(overdue_at) = policy.overdue_at(&object) {
+        report_overdue(record, overdue_at, context, &mut plan);
+    }
+    if is_running {
+        if !is_usable(object.annotation(JOB_NODE).unwrap_or(""), view) {
+            status.error = "the node became unavailable during the backup".into();
+            plan.tell(record, COMPONENT, ("Warning", "BackupFailed", &status.error), context);
+            status.store(&mut object);
+            object.object("metadata.labels").remove(JOB);
+            plan.update(record, object);
+        }
+        plan.wake_after(RETRY_MS);
+        return plan;
+    }
+    let trigger = object.annotation(NOW).unwrap_or("").to_string();
+    let due = if !trigger.is_empty() && trigger != status.trigger {
+        Some(now)
+    } else if status.error.is_empty() {
+        policy.due_at(&object)
+    } else {
+        Some(Timestamp(status.started_ms).plus_ms(RETRY_MS))
+    };
+    let Some(due) = due else { return plan };
+    if due > now {
+        plan.wake_after(due.since_ms(now));
+        return plan;
+    }
+    match reader(&claim, view) {
+        Ok(node) => {
+            plan.tell(record, COMPONENT, ("Normal", "BackupStarted", &format!("Backing up on node {node}")), context);
+            Status { started_ms: now.0, percent: 0, trigger, ..status }.store(&mut object);
+            set_annotation(&mut object, JOB_NODE, node);
+            set_label(&mut object, JOB, "backup");
+            plan.update(record, object);
+        }
+        Err(why) => {
+            plan.tell(record, COMPONENT, ("Warning", "BackupWaiting", why), context);
+            plan.wake_after(RETRY_MS);
+        }
+    }
+    plan
+}

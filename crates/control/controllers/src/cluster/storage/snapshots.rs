@@ -1,0 +1,77 @@
+//! Does for `sized` volumes what the csi-snapshotter sidecar does for a CSI driver: it has the data of a
+//! VolumeSnapshotContent created and deleted. The snapshot controller of Kubernetes does the rest.
+
+use crate::workloads::workload::{set_annotation, set_label, without_finalizer};
+use crate::{ANY_KIND, Context, Definition, Plan};
+use objects::storage::SELECTED_NODE;
+use objects::volumes::{JOB, JOB_NODE, SIZED_DRIVER, SNAPSHOT_GROUP, SNAPSHOT_PROTECTION};
+use objects::{Key, KindId, Value, ValueExt, json, registry};
+use state::View;
+
+pub(crate) const CONTROLLER: Definition = Definition {
+    name: "sized-snapshots",
+    watches: &[
+        (ANY_KIND, |event, view| {
+            let is_content = event.key.kind.is_custom() && kind(view, CONTENTS) == Some(event.key.kind);
+            if is_content { vec![event.key.clone()] } else { Vec::new() }
+        }),
+        (registry::NODE, |event, view| if event.new.is_none() { all(view) } else { Vec::new() }),
+    ],
+    other_keys: all,
+    since: 3,
+    reconcile,
+    ..Definition::BASE
+};
+
+const CONTENTS: &str = "volumesnapshotcontents";
+/// The snapshot controller sets this when the VolumeSnapshot is gone.
+const BEING_DELETED: &str = "snapshot.storage.kubernetes.io/volumesnapshot-being-deleted";
+
+pub(super) fn kind(view: &View, plural: &str) -> Option<KindId> {
+    let definition = view.get(&Key::new(registry::DEFINITION, "", &format!("{plural}.{SNAPSHOT_GROUP}")))?;
+    Some(custom::definition_in(definition)?.id)
+}
+
+fn all(view: &View) -> Vec<Key> {
+    kind(view, CONTENTS).into_iter().flat_map(|kind| view.list(kind, "", None)).map(|one| one.key.clone()).collect()
+}
+
+/// A built-in volume has its handle as its name.
+fn node_of_source(content: &Value, view: &View) -> Option<String> {
+    let volume = view.get(&Key::new(registry::PERSISTENT_VOLUME, "", content.text("spec.source.volumeHandle")))?;
+    volume.value().annotation(SELECTED_NODE).map(String::from)
+}
+
+fn reconcile(key: &Key, context: &mut Context) -> Plan {
+    let (view, mut plan) = (context.view, Plan::default());
+    let Some(record) = view.get(key) else { return plan };
+    let mut content = record.value();
+    if content.text("spec.driver") != SIZED_DRIVER {
+        return plan;
+    }
+    let has_worker =
+        content.annotation(JOB_NODE).is_some_and(|node| view.get(&Key::new(registry::NODE, "", node)).is_some());
+    let is_released =
+        content.annotation(BEING_DELETED).is_some() || content.text("spec.volumeSnapshotRef.uid").is_empty();
+    if record.header.deletion.is_some() && is_released {
+        let is_protected = record.header.finalizers.iter().any(|name| name == SNAPSHOT_PROTECTION);
+        if is_protected && has_worker && content.text("spec.deletionPolicy") == "Delete" {
+            set_label(&mut content, JOB, "delete");
+        } else {
+            content = without_finalizer(content, SNAPSHOT_PROTECTION);
+        }
+    } else if content.at("status.readyToUse") != true && content.label(JOB).is_none() {
+        match node_of_source(&content, view) {
+            Some(node) => {
+                set_annotation(&mut content, JOB_NODE, node);
+                set_label(&mut content, JOB, "create");
+            }
+            None => {
+                let message = format!("spec.source.volumeHandle must name a volume of {SIZED_DRIVER}");
+                content.set("status", json!({"readyToUse": false, "error": {"message": message}}));
+            }
+        }
+    }
+    plan.put(key.kind, Some(record), content);
+    plan
+}

@@ -1,0 +1,78 @@
+//! Gateways with their own address. Each has a LoadBalancer Service, whose node ports the proxy listens on.
+
+use crate::hosts::{RECORD, RECORD_NAMESPACE};
+use crate::world::World;
+use objects::network::Settings;
+use objects::strategy::Objects;
+use objects::{Key, Record, Value, ValueExt, registry};
+use sha2::{Digest, Sha256};
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+/// The condition that records the decision, so that it outlasts changes to the pool.
+pub const CONDITION: &str = "balsa.dev/OwnAddress";
+/// With the prefix and the digest, the name of the Service is a DNS label.
+const NAME_BYTES_MAX: usize = 40;
+
+#[derive(Clone, Debug)]
+pub struct OwnAddress {
+    pub service_key: Key,
+    /// `None` until it is created, or if the name is taken by a Service that is not the Gateway's.
+    pub service: Option<Arc<Record>>,
+    /// (`TCP` or `UDP`, port) of each listener.
+    pub ports: BTreeSet<(&'static str, u16)>,
+    /// The address in `spec.addresses`, or why it cannot be used.
+    pub requested: Result<Option<IpAddr>, String>,
+}
+
+/// Whether a Gateway has its own address, or gets one. A Gateway that is already served on the workers' addresses
+/// stays there, unless it asks for an address.
+pub(crate) fn is_own(gateway: &Value, objects: &dyn Objects) -> bool {
+    if gateway.items("status.conditions").iter().any(|one| one.text("type") == CONDITION) {
+        return true;
+    }
+    let is_open = gateway.items("status.listeners").is_empty() || !gateway.items("spec.addresses").is_empty();
+    // This record exists from feature level 3, at which every master knows about such Gateways.
+    let is_supported = || objects.get(&Key::new(registry::CONFIG_MAP, RECORD_NAMESPACE, RECORD)).is_some();
+    is_open && is_supported() && !Settings::of(objects).load_balancer_pool.is_empty()
+}
+
+fn requested(gateway: &Value, objects: &dyn Objects) -> Result<Option<IpAddr>, String> {
+    let values = gateway.items("spec.addresses").iter().map(|address| address.text("value"));
+    match values.filter(|value| !value.is_empty()).collect::<Vec<_>>()[..] {
+        [] => Ok(None),
+        [text] => {
+            let pool = Settings::of(objects).load_balancer_pool;
+            let address = text.parse().ok().filter(|address| pool.iter().any(|range| range.contains(*address)));
+            address.map(Some).ok_or_else(|| format!("spec.addresses: {text} is not in loadBalancerPool"))
+        }
+        _ => Err("spec.addresses: a Gateway can request one address".into()),
+    }
+}
+
+impl OwnAddress {
+    pub(crate) fn of(gateway: &Record, world: &World) -> OwnAddress {
+        let readable: String = gateway.key.name.replace('.', "-").chars().take(NAME_BYTES_MAX).collect();
+        let digest = format!("{:x}", Sha256::digest(gateway.key.name.as_bytes()));
+        let service_key =
+            Key::new(registry::SERVICE, &gateway.key.namespace, &format!("gateway-{readable}-{digest:.8}"));
+        let is_owned =
+            |service: &&Arc<Record>| service.header.controller().is_some_and(|owner| owner.uid == gateway.header.uid);
+        let service = world.get(&service_key).filter(is_owned).cloned();
+        OwnAddress {
+            service_key,
+            service,
+            ports: BTreeSet::new(),
+            requested: requested(&gateway.parsed(), world.objects),
+        }
+    }
+
+    /// The node port that a port of the address is translated to.
+    pub fn node_port(&self, protocol: &str, port: u16) -> Option<u16> {
+        let service = self.service.as_ref()?.parsed();
+        let mut ports = service.items("spec.ports").iter();
+        let found = ports.find(|one| one.text("protocol") == protocol && one.at("port") == port)?;
+        found.at("nodePort").as_u64()?.try_into().ok()
+    }
+}

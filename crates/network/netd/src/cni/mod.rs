@@ -1,0 +1,158 @@
+//! Serves the CNI requests of the worker's own containerd, which `balsa-helper` passes on. The configuration is that of
+//! the plugins `bridge` and `host-local`, which would cost three Go processes per pod.
+
+mod addresses;
+mod guard;
+mod link;
+
+pub(crate) use addresses::gateway;
+
+use crate::Task;
+use addresses::Addresses;
+use ipnet::IpNet;
+use objects::{Value, json};
+use parking_lot::Mutex;
+use serde::Deserialize;
+use std::fs::File;
+use std::io;
+use std::net::IpAddr;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{UnixListener, UnixStream};
+
+const VERSION: &str = "0.4.0";
+const REQUEST_BYTES_MAX: u64 = 1 << 20;
+
+#[derive(Deserialize)]
+struct Config {
+    mtu: u32,
+    ipam: Ipam,
+}
+
+#[derive(Deserialize)]
+struct Ipam {
+    ranges: Vec<[Range; 1]>,
+}
+
+#[derive(Deserialize)]
+struct Range {
+    subnet: IpNet,
+}
+
+struct Request<'a> {
+    sandbox: &'a str,
+    namespace: &'a str,
+    config: Config,
+}
+
+fn in_subnet(address: IpAddr, subnet: IpNet) -> IpNet {
+    IpNet::new(address, subnet.prefix_len()).unwrap_or(address.into())
+}
+
+impl Request<'_> {
+    fn subnets(&self) -> impl Iterator<Item = IpNet> {
+        self.config.ipam.ranges.iter().map(|[range]| range.subnet)
+    }
+
+    /// After a failure, containerd sends `DEL`.
+    fn add(&self, reserved: &Mutex<Addresses>) -> io::Result<Value> {
+        let reserve = |(range, subnet)| Ok(in_subnet(reserved.lock().reserve(self.sandbox, range, subnet)?, subnet));
+        let addresses = self.subnets().enumerate().map(reserve).collect::<io::Result<Vec<IpNet>>>()?;
+        // An interface name has at most 15 bytes.
+        let port = format!("veth{:.11}", self.sandbox);
+        link::add(&port, &File::open(self.namespace)?, self.config.mtu, &addresses)?;
+        let describe = |address: &IpNet| {
+            let version = if address.addr().is_ipv4() { "4" } else { "6" };
+            json!({"version": version, "interface": 0, "address": address, "gateway": gateway(*address)})
+        };
+        let ips: Vec<Value> = addresses.iter().map(describe).collect();
+        Ok(
+            json!({"cniVersion": VERSION, "interfaces": [{"name": link::INTERFACE, "sandbox": self.namespace}], "ips": ips}),
+        )
+    }
+
+    fn delete(&self, reserved: &Mutex<Addresses>) -> io::Result<()> {
+        let with_prefix = |address| Some(in_subnet(address, self.subnets().find(|subnet| subnet.contains(&address))?));
+        let addresses: Vec<IpNet> = reserved.lock().of(self.sandbox).into_iter().filter_map(with_prefix).collect();
+        // The namespace is gone after a reboot, and has no interface after a failed `ADD`.
+        if !addresses.is_empty()
+            && let Err(error) = File::open(self.namespace).and_then(|namespace| link::remove(&namespace, &addresses))
+        {
+            tracing::debug!(%error, sandbox = self.sandbox, "found no address to remove");
+        }
+        reserved.lock().release(self.sandbox)
+    }
+}
+
+/// Returns the output of the plugin. Blocks.
+fn perform(text: &str, reserved: &Mutex<Addresses>) -> io::Result<String> {
+    let [command, sandbox, namespace, config] = text.splitn(4, '\n').collect::<Vec<_>>()[..] else {
+        return Err(io::Error::other("the CNI request is incomplete"));
+    };
+    let request = Request { sandbox, namespace, config: serde_json::from_str(config)? };
+    match command {
+        "ADD" => request.add(reserved).map(|result| result.to_string()),
+        "DEL" => request.delete(reserved).map(|()| String::new()),
+        "CHECK" => Ok(String::new()),
+        other => Err(io::Error::other(format!("the CNI command {other} is not supported"))),
+    }
+}
+
+async fn respond(mut stream: UnixStream, reserved: Arc<Mutex<Addresses>>) -> io::Result<()> {
+    let mut request = String::new();
+    (&mut stream).take(REQUEST_BYTES_MAX).read_to_string(&mut request).await?;
+    let (code, output) = match tokio::task::spawn_blocking(move || perform(&request, &reserved)).await? {
+        Ok(output) => (0, output),
+        Err(error) => (1, json!({"cniVersion": VERSION, "code": 100, "msg": error.to_string()}).to_string()),
+    };
+    stream.write_all(&[&[code], output.as_bytes()].concat()).await
+}
+
+/// Serves until it is dropped.
+pub struct Server {
+    _task: Task,
+}
+
+impl Server {
+    /// `ipam` is the directory of the allocated addresses.
+    pub fn start(socket: &Path, ipam: &Path) -> io::Result<Server> {
+        let reserved = Arc::new(Mutex::new(Addresses::load(ipam.join("balsa"))?));
+        drop(std::fs::remove_file(socket));
+        let listener = UnixListener::bind(socket)?;
+        std::fs::set_permissions(socket, std::fs::Permissions::from_mode(0o600))?;
+        let serve = async move {
+            loop {
+                match listener.accept().await {
+                    Ok((stream, _)) => drop(tokio::spawn(respond(stream, reserved.clone()))),
+                    Err(error) => {
+                        tracing::warn!(%error, "failed to accept a CNI request");
+                        tokio::time::sleep(Duration::from_millis(100)).await;
+                    }
+                }
+            }
+        };
+        Ok(Server { _task: Task::spawn(serve) })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failed_addition_is_undone_by_its_deletion() {
+        let dir = tempfile::tempdir().unwrap();
+        let reserved = Mutex::new(Addresses::load(dir.path().into()).unwrap());
+        let host = netplan::host::Host { pod_cidrs: vec!["10.0.0.0/24".parse().unwrap()], ..Default::default() };
+        let config = host.cni("balsa", "/ipam").parse::<Value>().unwrap()["plugins"][0].clone();
+        assert!(perform(&format!("ADD\ns1\n/nonexistent\n{config}"), &reserved).is_err());
+        assert!(dir.path().join("10.0.0.2").exists());
+        for _ in 0..2 {
+            assert_eq!(perform(&format!("DEL\ns1\n\n{config}"), &reserved).unwrap(), "");
+        }
+        assert!(!dir.path().join("10.0.0.2").exists());
+    }
+}

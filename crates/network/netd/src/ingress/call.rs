@@ -1,0 +1,108 @@
+//! One request on its way through the filters, and the responses of the proxy itself.
+
+use super::body::Body;
+use super::connection::Client;
+use super::headers;
+use http::header::{CONTENT_TYPE, LOCATION};
+use http::request::Parts;
+use http::{HeaderValue, Response, StatusCode, Uri};
+use netplan::routes::{Upstream, normalized_bytes};
+use objects::edge::{Template, Variable};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+/// A status and its explanation.
+pub(super) type Failure = (StatusCode, &'static str);
+
+pub(super) const BAD_RULE: Failure =
+    (StatusCode::INTERNAL_SERVER_ERROR, "the HTTPRoute rule has no valid backend or filter\n");
+pub(super) const TOO_LARGE: Failure = (StatusCode::PAYLOAD_TOO_LARGE, "the body of the request is too large\n");
+pub(super) const FORBIDDEN: Failure = (StatusCode::FORBIDDEN, "access is denied\n");
+
+/// A response that ends a request before it reaches a backend.
+pub(super) struct Stop(pub(super) Box<Response<Body>>);
+
+impl From<Failure> for Stop {
+    fn from((status, text): Failure) -> Stop {
+        let mut response = Response::new(Body::fixed(text));
+        *response.status_mut() = status;
+        response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/plain"));
+        Stop(Box::new(response))
+    }
+}
+
+impl Stop {
+    pub(super) fn redirect(code: u16, location: String) -> Stop {
+        let (Ok(status), Ok(location)) = (StatusCode::from_u16(code), HeaderValue::try_from(location)) else {
+            return BAD_RULE.into();
+        };
+        let mut response = Response::new(Body::default());
+        *response.status_mut() = status;
+        response.headers_mut().insert(LOCATION, location);
+        Stop(Box::new(response))
+    }
+}
+
+pub(super) struct Call<'a> {
+    pub(super) client: &'a Arc<Client>,
+    /// As the backend will receive it.
+    pub(super) head: Parts,
+    /// As the client sent them. The host is in lower case, and has no port.
+    pub(super) host: &'a str,
+    pub(super) uri: Uri,
+    /// These take trusted proxies into account.
+    pub(super) address: IpAddr,
+    pub(super) is_https: bool,
+    pub(super) body_bytes_max: u64,
+    pub(super) mirrors: Vec<Arc<Upstream>>,
+    /// For `Set-Cookie` in the response.
+    pub(super) cookies: Vec<HeaderValue>,
+    pub(super) permit: Option<Arc<()>>,
+}
+
+/// Percent-encodes every byte other than unreserved ones and those in `kept`.
+pub(super) fn escape(bytes: &[u8], kept: &[u8], text: &mut String) {
+    for byte in bytes {
+        if byte.is_ascii_alphanumeric() || b"-._~".contains(byte) || kept.contains(byte) {
+            text.push(char::from(*byte));
+        } else {
+            text.push_str(&format!("%{byte:02X}"));
+        }
+    }
+}
+
+/// The characters that a decoded path keeps when it is encoded again after `start`. In a query, it must stay one value.
+fn kept(start: &str) -> &'static [u8] {
+    if start.contains('?') { b"/:@" } else { b"/!$&'()*+,;=:@" }
+}
+
+impl Call<'_> {
+    pub(super) fn scheme(&self) -> &'static str {
+        if self.is_https { "https" } else { "http" }
+    }
+
+    pub(super) fn request_uri(&self) -> &str {
+        self.uri.path_and_query().map_or("/", |target| target.as_str())
+    }
+
+    /// `groups` are those of the regular expression that matched the decoded path.
+    pub(super) fn expand(&self, template: &Template, groups: &[&[u8]]) -> String {
+        template.expand(|variable, text| match variable {
+            Variable::Capture(group) => escape(groups.get(*group).copied().unwrap_or_default(), kept(text), text),
+            Variable::Scheme => text.push_str(self.scheme()),
+            Variable::Host => escape(self.host.as_bytes(), b"[:]", text),
+            Variable::Method => text.push_str(self.head.method.as_str()),
+            Variable::RequestUri => text.push_str(self.request_uri()),
+            Variable::EscapedRequestUri => escape(self.request_uri().as_bytes(), b"", text),
+            Variable::Path => escape(&normalized_bytes(self.uri.path()), kept(text), text),
+            Variable::Query => text.push_str(self.uri.query().unwrap_or("")),
+            Variable::ClientAddress => text.push_str(&self.address.to_string()),
+            Variable::Header(name) => {
+                escape(self.head.headers.get(name).map_or(&[], HeaderValue::as_bytes), b"[:]", text)
+            }
+            Variable::Cookie(name) => {
+                escape(headers::cookie(&self.head.headers, name).unwrap_or("").as_bytes(), b"", text)
+            }
+        })
+    }
+}

@@ -1,0 +1,115 @@
+//! Chooses among the backends of a route: by canary rule, session token or weight.
+
+use super::call::Call;
+use super::send::Preference;
+use super::{filters, headers};
+use http::header::SET_COOKIE;
+use http::{HeaderMap, HeaderName, HeaderValue};
+use netplan::entry::{Entry, Share};
+use netplan::routes::Upstream;
+use objects::edge::options::{Canary, Persistence};
+use sha2::{Digest, Sha256};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+fn now_s() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
+}
+
+/// The same on every worker and in every version.
+fn digest(text: &str) -> u64 {
+    Sha256::digest(text).iter().take(8).fold(0, |number, byte| number << 8 | u64::from(*byte))
+}
+
+fn token(entry: &Entry, target: SocketAddr) -> u64 {
+    digest(&format!("{} {} {target}", entry.route.0, entry.route.1.1))
+}
+
+fn always_or_never(text: &[u8]) -> Option<bool> {
+    match text {
+        b"always" => Some(true),
+        b"never" => Some(false),
+        _ => None,
+    }
+}
+
+/// Whether a header or a cookie sends the request to the canary, or away from it.
+fn explicit_choice(canary: &Canary, headers: &HeaderMap) -> Option<bool> {
+    let by_header = headers.get(&canary.header).and_then(|value| match &canary.header_pattern {
+        Some(pattern) => pattern.is_match(value.as_bytes()).then_some(true),
+        None => always_or_never(value.as_bytes()),
+    });
+    by_header.or_else(|| always_or_never(headers::cookie(headers, &canary.cookie)?.as_bytes()))
+}
+
+/// The endpoint that the request's token names. A token is `ENDPOINT-ISSUED` in hexadecimal.
+fn session<'a>(
+    entry: &'a Entry,
+    shares: impl Iterator<Item = &'a Share>,
+    headers: &HeaderMap,
+) -> Option<(&'a Share, SocketAddr)> {
+    let Persistence { name, is_header, lifetime_seconds, .. } = entry.persistence.as_ref()?;
+    let text = if *is_header { headers.get(name)?.to_str().ok()? } else { headers::cookie(headers, name)? };
+    let (wanted, issued) = text.split_once('-')?;
+    let (wanted, issued) = (u64::from_str_radix(wanted, 16).ok()?, u64::from_str_radix(issued, 16).ok()?);
+    if lifetime_seconds.is_some_and(|lifetime| now_s().saturating_sub(issued) > lifetime) {
+        return None;
+    }
+    let mut endpoints =
+        shares.flat_map(|share| share.upstream.iter().flat_map(|one| &one.targets).map(move |target| (share, *target)));
+    endpoints.find(|(_, target)| token(entry, *target) == wanted)
+}
+
+/// `None` if all weights are zero.
+pub(super) fn choose<'a>(entry: &'a Entry, call: &Call) -> Option<(&'a Share, Preference)> {
+    let (headers, canary) = (&call.head.headers, entry.canary.as_deref());
+    let explicit = canary.and_then(|(rule, _)| explicit_choice(rule, headers));
+    let is_open = |rule: &Canary, share: &Share| {
+        let has_endpoints = share.upstream.as_ref().is_some_and(|one| !one.targets.is_empty() || one.outside.is_some());
+        has_endpoints && explicit.unwrap_or(rule.weight > 0)
+    };
+    let canary = canary.filter(|(rule, share)| is_open(rule, share));
+    let is_forced = canary.is_some() && explicit == Some(true);
+    let main_shares: &[Share] = if is_forced { &[] } else { &entry.shares };
+    let candidates = main_shares.iter().chain(canary.map(|(_, share)| share));
+    if let Some((share, target)) = session(entry, candidates, headers) {
+        return Some((share, Preference::Endpoint(target)));
+    }
+    let share = match canary {
+        Some((rule, share)) if is_forced || rand::random_range(0..rule.total.max(1)) < rule.weight => share,
+        _ if entry.shares.len() == 1 => entry.share(0)?,
+        _ => entry.share(filters::draw())?,
+    };
+    let key = match &entry.hash_by {
+        Some(template) => Some(call.expand(template, &[])),
+        None if share.upstream.as_ref().is_some_and(|upstream| upstream.sticky) => Some(call.address.to_string()),
+        None => None,
+    };
+    Some((share, key.map_or(Preference::LeastLoad, |key| Preference::Hash(digest(&key)))))
+}
+
+/// The old or the new pods of a canary rollout. A client with a session or a hash key stays on its side.
+pub(super) fn side(upstream: &Arc<Upstream>, preference: Preference) -> &Arc<Upstream> {
+    let Some(split) = &upstream.split else { return upstream };
+    let is_canary = match preference {
+        Preference::Endpoint(target) => split.canary.targets.contains(&target),
+        Preference::Hash(key) => key % 100 < u64::from(split.percent),
+        Preference::LeastLoad => rand::random_range(0..100) < split.percent,
+    };
+    if is_canary { &split.canary } else { &split.stable }
+}
+
+/// Gives the client a token for the endpoint that served it.
+pub(super) fn remember(entry: &Entry, target: SocketAddr, is_https: bool, headers: &mut HeaderMap) -> Option<()> {
+    let Persistence { name, is_header, attributes, .. } = entry.persistence.as_ref()?;
+    let text = format!("{:x}-{:x}", token(entry, target), now_s());
+    if *is_header {
+        let name = HeaderName::try_from(name).ok().filter(|name| !filters::is_framing(name))?;
+        headers.insert(name, text.try_into().ok()?);
+    } else {
+        let secure = if is_https && !attributes.ends_with("; Secure") { "; Secure" } else { "" };
+        headers.append(SET_COOKIE, HeaderValue::try_from(format!("{name}={text}{attributes}{secure}; HttpOnly")).ok()?);
+    }
+    Some(())
+}

@@ -1,0 +1,200 @@
+//! Sends a request to an endpoint of an upstream.
+
+use super::Shared;
+use super::balance::Load;
+use super::body::Body;
+use super::call::Failure;
+use super::connection::{Client, InProgress};
+use super::pool::{Lease, Sender};
+use http::header::{CONTENT_LENGTH, HOST, TRANSFER_ENCODING};
+use http::{HeaderValue, Request, Response, StatusCode, Uri, Version};
+use http_body::Body as _;
+use http_body_util::{BodyExt, Limited};
+use hyper::body::Incoming;
+use netplan::routes::{Scheme, Upstream};
+use std::borrow::Cow;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+use tokio::sync::Semaphore;
+
+/// Endpoints that are tried for one request.
+pub(super) const ATTEMPTS_MAX: usize = 3;
+/// An unwanted body is read up to these limits, which keeps its connection usable.
+const DISCARD_BYTES_MAX: usize = 1 << 20;
+const DISCARD_TIMEOUT: Duration = Duration::from_secs(5);
+/// Each lookup blocks a thread.
+static LOOKUPS: Semaphore = Semaphore::const_new(32);
+
+pub(super) const NO_ENDPOINTS: Failure = (StatusCode::SERVICE_UNAVAILABLE, "the Service has no ready endpoints\n");
+pub(super) const BACKEND_FAILED: Failure = (StatusCode::BAD_GATEWAY, "the connection to the backend failed\n");
+
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Preference {
+    LeastLoad,
+    Endpoint(SocketAddr),
+    /// Rendezvous hashing: a key keeps its endpoint while other endpoints come and go, on every worker.
+    Hash(u64),
+}
+
+pub(super) struct Sent {
+    pub(super) response: Response<Incoming>,
+    pub(super) target: SocketAddr,
+    lease: Option<Lease>,
+    load: Load,
+}
+
+impl Sent {
+    pub(super) fn into_response(self, request: Option<InProgress>) -> Response<Body> {
+        self.response.map(|incoming| Body::response(incoming, request, self.lease, self.load))
+    }
+}
+
+pub(super) fn discard<B>(body: B)
+where
+    B: http_body::Body<Data: Send, Error: Into<Box<dyn std::error::Error + Send + Sync>>> + Send + Unpin + 'static,
+{
+    if body.is_end_stream() {
+        return;
+    }
+    let mut body = Limited::new(body, DISCARD_BYTES_MAX);
+    tokio::spawn(tokio::time::timeout(DISCARD_TIMEOUT, async move { while let Some(Ok(_)) = body.frame().await {} }));
+}
+
+/// A user's DNS name must not lead to the worker's loopback address, a metadata service or past a NetworkPolicy.
+fn is_outside(address: IpAddr, cluster: &[ipnet::IpNet]) -> bool {
+    let address = address.to_canonical();
+    let is_link_local = match address {
+        IpAddr::V4(v4) => v4.is_link_local(),
+        IpAddr::V6(v6) => v6.is_unicast_link_local(),
+    };
+    let is_special = is_link_local || address.is_loopback() || address.is_unspecified() || address.is_multicast();
+    !is_special && !cluster.iter().any(|network| network.contains(&address))
+}
+
+async fn look_up(host: &str, port: u16, shared: &Shared) -> Vec<SocketAddr> {
+    let (permit, name) = (LOOKUPS.acquire().await, (host.to_string(), port));
+    let lookup = move || {
+        let _permit = permit;
+        std::net::ToSocketAddrs::to_socket_addrs(&name).map(Vec::from_iter).unwrap_or_default()
+    };
+    let mut found = tokio::task::spawn_blocking(lookup).await.unwrap_or_default();
+    let routes = shared.routes.read();
+    found.retain(|address| is_outside(address.ip(), &routes.networks));
+    if found.iter().any(SocketAddr::is_ipv4) {
+        found.retain(SocketAddr::is_ipv4);
+    }
+    found
+}
+
+pub(super) async fn targets<'a>(upstream: &'a Upstream, shared: &Shared) -> Cow<'a, [SocketAddr]> {
+    match &upstream.outside {
+        Some((host, port)) => Box::pin(look_up(host, *port, shared)).await.into(),
+        None => upstream.targets.as_slice().into(),
+    }
+}
+
+/// The position of the first endpoint to try.
+pub(super) fn first(targets: &[SocketAddr], preference: Preference, shared: &Shared) -> Option<(usize, Load)> {
+    let weight = |key: u64, at: &usize| {
+        let mut hasher = DefaultHasher::new();
+        (key, targets[*at]).hash(&mut hasher);
+        hasher.finish()
+    };
+    let preferred = match preference {
+        Preference::LeastLoad => None,
+        Preference::Endpoint(wanted) => targets.iter().position(|target| *target == wanted),
+        Preference::Hash(key) => (0..targets.len()).max_by_key(|at| weight(key, at)),
+    };
+    match preferred {
+        Some(position) => Some((position, shared.balancer.charge(targets[position]))),
+        None => shared.balancer.choose(targets, rand::random()),
+    }
+}
+
+/// HTTP/1.1 sends the path alone, and HTTP/2 also the scheme and the authority.
+fn frame(request: &mut Request<Body>, scheme: Scheme) -> Option<()> {
+    let path = || request.uri().path_and_query().map_or("/", |path| path.as_str());
+    if scheme.is_http2() {
+        let uri = Uri::builder().scheme(if scheme.is_tls() { "https" } else { "http" }).path_and_query(path());
+        *request.uri_mut() = uri.authority(request.headers_mut().remove(HOST)?.as_bytes()).build().ok()?;
+        *request.version_mut() = Version::HTTP_2;
+        return Some(());
+    }
+    if request.uri().authority().is_some() {
+        *request.uri_mut() = path().parse().ok()?;
+    }
+    *request.version_mut() = Version::HTTP_11;
+    let is_unsized = !request.body().is_end_stream() && request.body().size_hint().exact().is_none();
+    if is_unsized && !request.headers().contains_key(CONTENT_LENGTH) {
+        // Without this header, hyper assumes that a GET or HEAD of unknown length has no body.
+        request.headers_mut().insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
+    }
+    Some(())
+}
+
+pub(super) fn with_body(request: &Request<Body>, body: Body) -> Request<Body> {
+    let mut copy = Request::new(body);
+    (*copy.method_mut(), *copy.uri_mut()) = (request.method().clone(), request.uri().clone());
+    (*copy.version_mut(), *copy.headers_mut()) = (request.version(), request.headers().clone());
+    copy
+}
+
+/// Sends the request. Another endpoint is tried if the request was not sent, or if it is idempotent and has no body.
+pub(super) async fn send(
+    mut request: Request<Body>,
+    upstream: &Upstream,
+    scheme: Scheme,
+    preference: Preference,
+    client: &Client,
+) -> Result<Sent, Failure> {
+    frame(&mut request, scheme).ok_or(super::forward::BAD_HOST)?;
+    let targets = targets(upstream, &client.shared).await;
+    let (first, mut load) = first(&targets, preference, &client.shared).ok_or(NO_ENDPOINTS)?;
+    for attempt in 0..ATTEMPTS_MAX {
+        let target = targets[first.wrapping_add(attempt) % targets.len()];
+        if attempt > 0 {
+            load = client.shared.balancer.charge(target);
+        }
+        let key = client.pool.target(target, scheme, upstream);
+        let pooled = if attempt == 0 { client.pool.reuse(key) } else { None };
+        let sender = match pooled {
+            Some(sender) => sender,
+            None => match Box::pin(client.pool.connect(key, upstream)).await {
+                Ok(sender) => sender,
+                Err(error) => {
+                    tracing::debug!(backend = %target, %error, "cannot connect to a backend");
+                    continue;
+                }
+            },
+        };
+        let is_repeatable = request.method().is_idempotent() && request.body().is_end_stream();
+        let copy = is_repeatable.then(|| with_body(&request, Body::default()));
+        let (result, lease) = match sender {
+            Sender::Http1(mut lease) => (lease.sender.try_send_request(request).await, Some(lease)),
+            Sender::Http2(mut sender) => (sender.try_send_request(request).await, None),
+        };
+        match result {
+            Ok(response) => return Ok(Sent { response, target, lease, load }),
+            Err(mut error) => {
+                tracing::debug!(backend = %target, error = %error.error(), "a request to a backend failed");
+                request = error.take_message().or(copy).ok_or(BACKEND_FAILED)?;
+            }
+        }
+    }
+    Err(BACKEND_FAILED)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_cannot_lead_to_the_node_or_into_the_cluster() {
+        let allows = |text: &str| is_outside(text.parse().unwrap(), &["10.224.0.0/16".parse().unwrap()]);
+        assert!(allows("192.0.2.1") && allows("2001:db8::1"));
+        for text in ["127.0.0.1", "::1", "::ffff:127.0.0.1", "0.0.0.0", "169.254.1.1", "fe80::1", "10.224.1.5"] {
+            assert!(!allows(text), "{text}");
+        }
+    }
+}

@@ -1,0 +1,58 @@
+//! Relays connections that the proxy does not read as HTTP: TCPRoutes, TLSRoutes and `ssl-passthrough`.
+
+use super::connection::Client;
+use super::send::{self, Preference};
+use super::{access, filters, pool};
+use netplan::entry::{Entry, Filter};
+use std::io;
+use std::sync::Arc;
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
+use tokio::net::TcpStream;
+
+/// `start` has already been read from the client. Without a usable route, the connection is closed.
+pub(super) async fn relay(
+    mut stream: impl AsyncRead + AsyncWrite + Unpin,
+    start: &[u8],
+    entry: Option<Arc<Entry>>,
+    client: &Client,
+) -> io::Result<()> {
+    let Some(entry) = entry else { return Ok(()) };
+    let mut _permit = None;
+    for filter in &entry.filters {
+        let is_allowed = match filter {
+            Filter::Closed => false,
+            Filter::Access(rules, _) => access::allows_address(rules, client.address),
+            Filter::ClientCertificate(auth) => client.client_auth.as_ref() == Some(auth),
+            Filter::Limit(limits) => {
+                _permit = client.shared.limiter.admit(limits, &entry.route.1, client.address);
+                _permit.is_some()
+            }
+            _ => true,
+        };
+        if !is_allowed {
+            return Ok(());
+        }
+    }
+    let Some(upstream) = entry.backend(filters::draw()) else { return Ok(()) };
+    let targets = send::targets(upstream, &client.shared).await;
+    let Some((first, _load)) = send::first(&targets, Preference::LeastLoad, &client.shared) else { return Ok(()) };
+    for target in targets.iter().cycle().skip(first).take(send::ATTEMPTS_MAX) {
+        let Ok(Ok(mut backend)) =
+            tokio::time::timeout(pool::connect_timeout(upstream), TcpStream::connect(target)).await
+        else {
+            continue;
+        };
+        backend.set_nodelay(true)?;
+        if upstream.tls.roots != objects::edge::options::Roots::Unverified && !entry.is_passthrough {
+            let name =
+                rustls_pki_types::ServerName::try_from(upstream.tls.server_name.clone()).map_err(io::Error::other)?;
+            let connector = tokio_rustls::TlsConnector::from(super::backend_tls::config(&upstream.tls, false)?);
+            let mut backend =
+                tokio::time::timeout(pool::connect_timeout(upstream), connector.connect(name, backend)).await??;
+            return tokio::io::copy_bidirectional(&mut stream, &mut backend).await.map(drop);
+        }
+        backend.write_all(start).await?;
+        return tokio::io::copy_bidirectional(&mut stream, &mut backend).await.map(drop);
+    }
+    Ok(())
+}

@@ -1,0 +1,305 @@
+//! Volumes that a driver mounts. They are published below the kubelet's directory, and a pod's own volume directory has
+//! only links to them, so deleting it cannot delete their data.
+//!
+//! A pod holds its volumes from the creation of that directory until its removal. Each volume of each pod has a task
+//! of its own, so a driver that hangs delays only the pods that use it.
+
+mod ledger;
+pub(crate) mod registration;
+mod steps;
+mod wanted;
+
+pub(crate) use ledger::VolumeId;
+pub(crate) use steps::unstage_if_unused;
+
+use crate::sources::{Missing, Sources};
+use crate::tasks::blocking;
+use crate::{Options, Shared, events, paths};
+use ledger::Ledger;
+use objects::{Value, ValueExt};
+use parking_lot::Mutex;
+use plugins::api::csi::StatsResponse;
+use runtime::ContainerState;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use stdx::Backoff;
+use tokio::sync::{Notify, OwnedMutexGuard, watch};
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+use wanted::Wanted;
+
+const RETRY: Backoff = Backoff::new(500, 16_000);
+/// How often a task looks for a change of its pod or claim.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+const REPUBLISH_EVERY: Duration = Duration::from_secs(10);
+const MEASURE_EVERY: Duration = Duration::from_secs(10);
+
+/// (pod UID, name of the pod's volume).
+type User = (String, String);
+
+pub(crate) struct Mounts {
+    /// The kubelet's directory.
+    root: PathBuf,
+    data: PathBuf,
+    /// Without its record, the worker neither publishes nor releases a volume.
+    ledger: Mutex<Result<Ledger, String>>,
+    /// The volumes that need a task.
+    asked: Mutex<BTreeSet<User>>,
+    asking: Notify,
+    /// A pod has removed its volume directory.
+    released: watch::Sender<()>,
+    pub(crate) published: watch::Sender<()>,
+    locks: Mutex<BTreeMap<VolumeId, Arc<tokio::sync::Mutex<()>>>>,
+    pub(crate) usage: Mutex<BTreeMap<User, StatsResponse>>,
+}
+
+impl Mounts {
+    pub(crate) fn load(options: &Options) -> Mounts {
+        let root = options.host.kubelet_dir.clone().unwrap_or_else(|| options.dir.join("kubelet"));
+        if options.host.kubelet_dir.is_some()
+            && let Err(error) = registration::prepare(options, &root)
+        {
+            tracing::warn!(%error, path = %root.display(), "cannot prepare the directory for CSI drivers");
+        }
+        Mounts {
+            root: root.canonicalize().unwrap_or(root),
+            data: options.dir.clone(),
+            ledger: Mutex::new(Ledger::load(&options.dir)),
+            asked: Mutex::default(),
+            asking: Notify::new(),
+            released: watch::Sender::default(),
+            published: watch::Sender::default(),
+            locks: Mutex::default(),
+            usage: Mutex::default(),
+        }
+    }
+
+    pub(crate) fn wake(&self) {
+        self.released.send_replace(());
+    }
+
+    fn read<T>(&self, look: impl FnOnce(&Ledger) -> T) -> Result<T, String> {
+        self.ledger.lock().as_ref().map(look).map_err(Clone::clone)
+    }
+
+    /// Changes the ledger, but only if the change reaches the disk.
+    fn record(&self, change: impl FnOnce(&mut Ledger)) -> Result<(), String> {
+        blocking(|| {
+            let mut current = self.ledger.lock();
+            let mut ledger = current.clone()?;
+            change(&mut ledger);
+            if current.as_ref() != Ok(&ledger) {
+                ledger.save(&self.data).map_err(|error| format!("cannot record the mount: {error}"))?;
+                *current = Ok(ledger);
+            }
+            Ok(())
+        })
+    }
+
+    pub(crate) async fn lock(&self, volume: &VolumeId) -> OwnedMutexGuard<()> {
+        let lock = {
+            let mut locks = self.locks.lock();
+            locks.retain(|_, lock| Arc::strong_count(lock) > 1);
+            locks.entry(volume.clone()).or_default().clone()
+        };
+        lock.lock_owned().await
+    }
+
+    pub(crate) fn is_from_driver(&self, user: &User) -> bool {
+        self.read(|ledger| ledger.publication(user).is_some()).unwrap_or(false)
+    }
+
+    /// The volumes that may be staged.
+    pub(crate) fn staged(&self) -> Vec<VolumeId> {
+        self.read(|ledger| ledger.stages.iter().map(|stage| stage.volume.clone()).collect()).unwrap_or_default()
+    }
+}
+
+fn is_complete(shared: &Shared, user: &User) -> Result<bool, String> {
+    let boot_id = &shared.options.node.machine.boot_id;
+    shared.mounts.read(|ledger| ledger.publication(user).is_some_and(|one| one.completed_in.as_ref() == Some(boot_id)))
+}
+
+/// Links the published volumes of a pod into its directory `dir`. Returns `false` while one is not published.
+pub(crate) fn link(shared: &Shared, sources: &Sources, dir: &Path) -> Result<bool, Missing> {
+    let (mounts, mut are_all_published) = (&shared.mounts, true);
+    for wanted in wanted::of(sources) {
+        let failed = |error: std::io::Error| format!("failed to attach volume {:?}: {error}", wanted.user.volume);
+        // First, so that the volume is not unpublished after the check below.
+        super::create_dir(dir, 0o700).map_err(failed)?;
+        mounts.asked.lock().insert(wanted.key());
+        mounts.asking.notify_one();
+        let at = dir.join(&wanted.user.volume);
+        if !is_complete(shared, &wanted.key())? {
+            are_all_published = false;
+        } else if !at.is_symlink() {
+            std::os::unix::fs::symlink(mounts.root.join(wanted.target_path()), at).map_err(failed)?;
+        }
+    }
+    Ok(are_all_published)
+}
+
+fn is_held(shared: &Shared, uid: &str) -> bool {
+    let is_running = |container: &runtime::ContainerInfo| matches!(container.state, ContainerState::Running { .. });
+    paths::volumes_dir(shared).join(uid).exists()
+        || shared.worlds.borrow().iter().any(|sandbox| sandbox.uid == uid && sandbox.containers.iter().any(is_running))
+}
+
+/// The volume as its pod wants it now, and the pod's metadata.
+fn wanted_by(shared: &Shared, (uid, name): &User) -> Option<(Wanted, Value)> {
+    let assignment = shared.pods.lock().get(uid)?.subscribe();
+    let assignment = assignment.borrow();
+    let sources = Sources { assignment: &assignment, host_ip: "", pod_ip: "", allocatable: &Value::Null };
+    let wanted = wanted::of(&sources).into_iter().find(|wanted| wanted.user.volume == *name && !assignment.removed)?;
+    Some((wanted, objects::json!({"metadata": assignment.pod.at("metadata")})))
+}
+
+/// The life of one volume of one pod.
+struct Attendant {
+    shared: Arc<Shared>,
+    user: User,
+    republished: Instant,
+    measured: Option<Instant>,
+    grown_to: Option<String>,
+}
+
+impl Attendant {
+    /// An error has the reason of its event.
+    async fn maintain(&mut self, wanted: &Wanted) -> Result<(), (&'static str, String)> {
+        let (shared, not_mounted) = (&*self.shared, |why| ("FailedMount", why));
+        if !is_complete(shared, &self.user).map_err(not_mounted)? {
+            let _locked = shared.mounts.lock(&wanted.id).await;
+            steps::publish(shared, wanted).await.map_err(not_mounted)?;
+            self.republished = Instant::now();
+        }
+        let is_repeated =
+            shared.mounts.read(|ledger| ledger.publication(&self.user).is_some_and(|one| one.is_repeated));
+        if is_repeated == Ok(true) && self.republished.elapsed() >= REPUBLISH_EVERY {
+            let _locked = shared.mounts.lock(&wanted.id).await;
+            steps::republish(shared, wanted).await.map_err(not_mounted)?;
+            self.republished = Instant::now();
+        }
+        if shared.options.measures && !wanted.is_block() && self.measured.is_none_or(|at| at.elapsed() >= MEASURE_EVERY)
+        {
+            steps::measure(shared, wanted).await;
+            self.measured = Some(Instant::now());
+        }
+        if let Some(size) =
+            wanted.grows_to.as_ref().filter(|size| self.grown_to.as_ref() != Some(size) && !wanted.is_read_only)
+        {
+            let _locked = shared.mounts.lock(&wanted.id).await;
+            steps::expand(shared, wanted, size).await.map_err(|why| ("FileSystemResizeFailed", why))?;
+            self.grown_to = Some(size.clone());
+        }
+        Ok(())
+    }
+
+    /// Returns whether the volume is gone.
+    async fn release(&self) -> Result<bool, String> {
+        let (shared, mut withdrawn) = (&*self.shared, None);
+        // Under the ledger's lock, so that `link` either prevents this or sees it.
+        shared.mounts.record(|ledger| {
+            if let Some(publication) = ledger.publications.iter_mut().find(|one| one.user == self.user)
+                && !is_held(shared, &self.user.0)
+            {
+                publication.completed_in = None;
+                withdrawn = Some(publication.clone());
+            }
+        })?;
+        let Some(publication) = withdrawn else { return Ok(!shared.mounts.is_from_driver(&self.user)) };
+        let _locked = shared.mounts.lock(&publication.volume).await;
+        steps::unpublish(shared, &publication).await.map(|()| true)
+    }
+
+    async fn run(mut self) -> User {
+        let (shared, mut n_failures) = (self.shared.clone(), 0);
+        let (mut released, mut drivers) =
+            (shared.mounts.released.subscribe(), shared.options.host.drivers.0.subscribe());
+        let mut ended = released.clone();
+        loop {
+            let was_held = is_held(&shared, &self.user.0);
+            let has_failed = if !was_held {
+                match self.release().await {
+                    Ok(true) => return self.user,
+                    Ok(false) => false,
+                    Err(why) => {
+                        let message = format!("Volume {:?} of the pod with UID {}: {why}", self.user.1, self.user.0);
+                        events::about_node(&shared, ("Warning", "FailedUnmount", &message));
+                        true
+                    }
+                }
+            } else if let Some((wanted, pod)) = wanted_by(&shared, &self.user)
+                && let Err((reason, why)) = self.maintain(&wanted).await
+            {
+                events::about_pod(&shared, &pod, ("Warning", reason, &format!("Volume {:?}: {why}", self.user.1)), "");
+                true
+            } else {
+                false
+            };
+            n_failures = if has_failed { n_failures + 1 } else { 0 };
+            let pause = if has_failed { Duration::from_millis(RETRY.delay_ms(n_failures)) } else { LOOK_EVERY };
+            tokio::select! {
+                biased;
+                _ = drivers.changed() => {}
+                _ = released.changed(), if !has_failed => {}
+                // The pause after a failure must not keep the volume of a pod that has ended.
+                _ = ended.wait_for(|_| !is_held(&shared, &self.user.0)), if has_failed && was_held => {}
+                () = tokio::time::sleep(pause) => {}
+            }
+        }
+    }
+}
+
+/// Unstages a volume after its last pod, unless another has come.
+async fn unstage(shared: Arc<Shared>, volume: VolumeId) -> VolumeId {
+    for n_failures in 1.. {
+        let locked = shared.mounts.lock(&volume).await;
+        let Err(why) = unstage_if_unused(&shared, &volume).await else { break };
+        drop(locked);
+        events::about_node(
+            &shared,
+            ("Warning", "FailedUnmount", &format!("Volume {} of {}: {why}", volume.1, volume.0)),
+        );
+        tokio::time::sleep(Duration::from_millis(RETRY.delay_ms(n_failures))).await;
+    }
+    volume
+}
+
+pub(crate) async fn keep(shared: &Arc<Shared>) {
+    let (mut attended, mut attendants) = (BTreeSet::new(), JoinSet::new());
+    let (mut unstaging, mut unstagers) = (BTreeSet::new(), JoinSet::new());
+    loop {
+        let mut asked = std::mem::take(&mut *shared.mounts.asked.lock());
+        let ledger = shared.mounts.read(Ledger::clone).unwrap_or_default();
+        asked.extend(ledger.publications.iter().map(|publication| publication.user.clone()));
+        for user in asked.into_iter().filter(|user| attended.insert(user.clone())) {
+            let attendant =
+                Attendant { shared: shared.clone(), user, republished: Instant::now(), measured: None, grown_to: None };
+            attendants.spawn(attendant.run());
+        }
+        for stage in ledger.stages.iter().filter(|stage| !ledger.is_published(&stage.volume)) {
+            if unstaging.insert(stage.volume.clone()) {
+                unstagers.spawn(unstage(shared.clone(), stage.volume.clone()));
+            }
+        }
+        tokio::select! {
+            biased;
+            Some(ended) = attendants.join_next() => {
+                // After a panic, the supervisor starts this loop again.
+                let user = match ended.map_err(tokio::task::JoinError::try_into_panic) {
+                    Ok(user) => user,
+                    Err(Ok(panic)) => std::panic::resume_unwind(panic),
+                    Err(Err(_)) => return,
+                };
+                attended.remove(&user);
+                if is_held(shared, &user.0) {
+                    shared.mounts.asked.lock().insert(user);
+                }
+            }
+            Some(Ok(volume)) = unstagers.join_next() => drop(unstaging.remove(&volume)),
+            () = shared.mounts.asking.notified() => {}
+        }
+    }
+}

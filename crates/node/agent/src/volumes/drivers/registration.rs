@@ -1,0 +1,92 @@
+//! Prepares the kubelet's directory for drivers, and tells the masters which drivers run here.
+
+use crate::volumes::calls::call;
+use crate::{Options, Shared, events};
+use nix::mount::{MsFlags, mount};
+use objects::volumes::protocol::{Call, NodeInfo};
+use std::collections::BTreeMap;
+use std::io;
+use std::path::Path;
+use std::time::Duration;
+
+const RETRY: Duration = Duration::from_secs(2);
+
+/// Whether the mount that contains `path` propagates mounts, by the text of /proc/self/mountinfo.
+fn is_shared(path: &Path, mount_info: &str) -> bool {
+    let mounts = mount_info.lines().filter_map(|line| Some((line.split(' ').nth(4)?.replace("\\040", " "), line)));
+    let innermost = mounts.filter(|(point, _)| path.starts_with(point)).max_by_key(|(point, _)| point.len());
+    innermost.is_some_and(|(_, line)| line.split(" - ").next().is_some_and(|fields| fields.contains(" shared:")))
+}
+
+/// A driver mounts in its container, and the mount must appear on the host.
+pub(super) fn prepare(options: &Options, root: &Path) -> io::Result<()> {
+    options.host.drivers.add(objects::volumes::SIZED_DRIVER, disks::driver(disks::Store::in_data_dir(&options.dir)));
+    for name in [plugins::STAGES, plugins::PODS] {
+        crate::volumes::create_dir(&root.join(name), 0o750)?;
+    }
+    if !is_shared(&root.canonicalize()?, &std::fs::read_to_string("/proc/self/mountinfo")?) {
+        mount(Some(root), root, None::<&str>, MsFlags::MS_BIND | MsFlags::MS_REC, None::<&str>)?;
+        mount(None::<&str>, root, None::<&str>, MsFlags::MS_SHARED | MsFlags::MS_REC, None::<&str>)?;
+    }
+    Ok(())
+}
+
+fn node_info(info: &plugins::api::csi::Info) -> NodeInfo {
+    let topology = info.accessible_topology.iter().flat_map(|topology| topology.segments.clone()).collect();
+    NodeInfo { node_id: info.node_id.clone(), volumes_max: info.max_volumes_per_node, topology }
+}
+
+pub(crate) async fn keep(shared: &Shared) {
+    let (mut drivers, mut sessions) =
+        (shared.options.host.drivers.0.subscribe(), shared.volume_calls.sessions.subscribe());
+    // What this session has told the masters about each driver that has ever registered.
+    let mut told: BTreeMap<String, Option<Option<NodeInfo>>> = BTreeMap::new();
+    let mut reported = String::new();
+    loop {
+        let current: BTreeMap<String, NodeInfo> = drivers
+            .borrow_and_update()
+            .iter()
+            .filter_map(|(name, one)| Some((name.clone(), node_info(one.info.as_ref()?))))
+            .collect();
+        for name in current.keys() {
+            told.entry(name.clone()).or_default();
+        }
+        let mut has_failed = false;
+        for (name, known) in &mut told {
+            let info = current.get(name).cloned();
+            if known.as_ref() == Some(&info) {
+                continue;
+            }
+            match call(shared, Call::Register { driver: name.clone(), info: info.clone() }).await {
+                Ok(()) => *known = Some(info),
+                Err(why) => {
+                    has_failed = true;
+                    if std::mem::replace(&mut reported, why.clone()) != why {
+                        events::about_node(
+                            shared,
+                            ("Warning", "DriverNotRegistered", &format!("CSI driver {name}: {why}")),
+                        );
+                    }
+                }
+            }
+        }
+        tokio::select! {
+            biased;
+            // The Node may have been created again.
+            _ = sessions.changed() => told.values_mut().for_each(|known| *known = None),
+            _ = drivers.changed() => {}
+            () = tokio::time::sleep(RETRY), if has_failed => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_innermost_mount_decides_the_propagation() {
+        let info = "1 0 8:1 / / rw shared:1 - ext4 /dev/a rw\n2 1 8:2 / /var rw master:3 - ext4 shared:x rw\n";
+        assert!(is_shared(Path::new("/variant/kubelet"), info) && !is_shared(Path::new("/var/lib/kubelet"), info));
+    }
+}

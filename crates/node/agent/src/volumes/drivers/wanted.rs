@@ -1,0 +1,216 @@
+//! The volumes of a pod that drivers mount, and the arguments of the calls for them.
+
+use super::ledger::VolumeId;
+use crate::sources::Sources;
+use crate::volumes::{claims, fs_group};
+use objects::kinds::net::texts;
+use objects::storage::LOCAL_DRIVER;
+use objects::volumes::protocol::{Grant, PodVolume};
+use objects::{Value, ValueExt, json, volumes};
+use plugins::api::csi::capabilities::Type;
+use plugins::api::csi::volume_capability::{AccessMode, AccessType, Mode, Mount};
+use plugins::api::csi::{Empty, VolumeCapability};
+use plugins::csi::Driver;
+use std::collections::HashMap;
+use std::path::{Path, PathBuf};
+
+const PREFIX: &str = "csi.storage.k8s.io";
+
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct Wanted {
+    pub(super) id: VolumeId,
+    pub(super) user: PodVolume,
+    /// The PersistentVolume, or one with only `spec.csi` for an inline volume.
+    volume: Value,
+    pub(super) is_inline: bool,
+    pub(super) is_read_only: bool,
+    /// The quantity to which this node must grow it.
+    pub(super) grows_to: Option<String>,
+    account: String,
+    group: Option<u32>,
+    pub(super) owns_only_on_mismatch: bool,
+}
+
+/// A claim that is not bound yet is left out.
+pub(super) fn of(sources: &Sources) -> Vec<Wanted> {
+    let pod = &sources.assignment.pod;
+    let one = |entry: &Value| {
+        let (name, uid, mut grows_to) = (entry.text("name"), pod.text("metadata.uid"), None);
+        let volume = match entry.get("csi") {
+            Some(source) => {
+                let mut volume = json!({"metadata": {"name": name}, "spec": {"csi": source}});
+                volume.set("spec.csi.volumeHandle", format!("csi-{}", volumes::digest(&format!("{uid}{name}"))));
+                volume
+            }
+            None if entry.get("persistentVolumeClaim").or(entry.get("ephemeral")).is_none() => return None,
+            None => {
+                let (claim, volume) = claims::bound(sources, name).ok()?;
+                if volumes::needs_node_expansion(claim, volume) {
+                    grows_to = Some(volume.text("spec.capacity.storage").into());
+                }
+                volume.clone()
+            }
+        };
+        let driver = Some(volume.text("spec.csi.driver")).filter(|driver| !driver.is_empty())?;
+        if driver == LOCAL_DRIVER && entry.get("csi").is_none() {
+            return None;
+        }
+        let text = |path: &str| pod.text(path).to_string();
+        Some(Wanted {
+            id: (driver.into(), volume.text("spec.csi.volumeHandle").into()),
+            user: PodVolume {
+                namespace: text("metadata.namespace"),
+                pod: text("metadata.name"),
+                uid: uid.into(),
+                volume: name.into(),
+            },
+            is_inline: entry.get("csi").is_some(),
+            is_read_only: claims::is_read_only(sources, entry),
+            grows_to,
+            account: text("spec.serviceAccountName"),
+            group: fs_group(pod),
+            owns_only_on_mismatch: pod.text("spec.securityContext.fsGroupChangePolicy") == "OnRootMismatch",
+            volume,
+        })
+    };
+    pod.items("spec.volumes").iter().filter_map(one).collect()
+}
+
+impl Wanted {
+    pub(super) fn key(&self) -> (String, String) {
+        (self.user.uid.clone(), self.user.volume.clone())
+    }
+
+    pub(super) fn is_block(&self) -> bool {
+        self.volume.text("spec.volumeMode") == "Block"
+    }
+
+    /// These two are the kubelet's paths, relative to its directory.
+    pub(super) fn staging_path(&self) -> PathBuf {
+        let base = Path::new(plugins::STAGES).join("kubernetes.io/csi");
+        if self.is_block() {
+            return base.join("volumeDevices/staging").join(self.volume.text("metadata.name"));
+        }
+        base.join(&self.id.0).join(volumes::digest(&self.id.1)).join("globalmount")
+    }
+
+    /// A pod can name one claim in several volumes, so the path has the name of the pod's volume.
+    pub(super) fn target_path(&self) -> PathBuf {
+        let PodVolume { uid, volume, .. } = &self.user;
+        if self.is_block() {
+            return Path::new(plugins::STAGES).join("kubernetes.io/csi/volumeDevices/publish").join(uid).join(volume);
+        }
+        Path::new(plugins::PODS).join(uid).join("volumes/kubernetes.io~csi").join(volume).join("mount")
+    }
+
+    pub(super) fn capability(&self, driver: &Driver) -> VolumeCapability {
+        let modes = texts(&self.volume, "spec.accessModes");
+        let mode = match modes.first().copied() {
+            _ if modes.contains(&"ReadWriteMany") => Mode::MultiNodeMultiWriter,
+            Some("ReadOnlyMany") => Mode::MultiNodeReaderOnly,
+            _ if !driver.has(Type::SingleNodeMultiWriter) => Mode::SingleNodeWriter,
+            Some("ReadWriteOncePod") => Mode::SingleNodeSingleWriter,
+            _ => Mode::SingleNodeMultiWriter,
+        };
+        let group = if driver.has(Type::VolumeMountGroup) { self.group } else { None };
+        let mount = Mount {
+            fs_type: self.volume.text("spec.csi.fsType").into(),
+            mount_flags: texts(&self.volume, "spec.mountOptions").into_iter().map(String::from).collect(),
+            volume_mount_group: group.map(|group| group.to_string()).unwrap_or_default(),
+        };
+        VolumeCapability {
+            access_type: Some(if self.is_block() { AccessType::Block(Empty {}) } else { AccessType::Mount(mount) }),
+            access_mode: Some(AccessMode { mode: mode.into() }),
+        }
+    }
+
+    pub(super) fn attributes(&self) -> HashMap<String, String> {
+        serde_json::from_value(self.volume.at("spec.csi.volumeAttributes").clone()).unwrap_or_default()
+    }
+
+    /// The `volume_context` and the `secrets` of NodePublishVolume.
+    pub(super) fn publish_arguments(&self, grant: &Grant) -> [HashMap<String, String>; 2] {
+        let (mut context, mut secrets) = (self.attributes(), HashMap::from_iter(grant.publish_secrets.clone()));
+        if self.is_inline {
+            // A pod must not pass itself off as another.
+            context.retain(|key, _| !key.starts_with(PREFIX));
+        }
+        if grant.driver.at("podInfoOnMount") == true {
+            let PodVolume { namespace, pod, uid, .. } = &self.user;
+            let is_inline = self.is_inline.to_string();
+            let facts = [
+                ("pod.name", pod),
+                ("pod.namespace", namespace),
+                ("pod.uid", uid),
+                ("serviceAccount.name", &self.account),
+                ("ephemeral", &is_inline),
+            ];
+            context.extend(facts.map(|(key, value)| (format!("{PREFIX}/{key}"), value.clone())));
+        }
+        let holder = if grant.driver.at("serviceAccountTokenInSecrets") == true { &mut secrets } else { &mut context };
+        holder.extend(grant.tokens.clone().map(|tokens| (format!("{PREFIX}/serviceAccount.tokens"), tokens)));
+        [context, secrets]
+    }
+
+    /// The group to which the worker gives the volume's files.
+    pub(super) fn owning_group(&self, driver: &Driver, grant: &Grant) -> Option<u32> {
+        let is_single_node = self.is_inline
+            || texts(&self.volume, "spec.accessModes").iter().any(|mode| mode.starts_with("ReadWriteOnce"));
+        let applies = match grant.driver.text("fsGroupPolicy") {
+            "None" => false,
+            "File" => true,
+            _ => is_single_node && !self.volume.text("spec.csi.fsType").is_empty(),
+        };
+        if applies && !self.is_read_only && !self.is_block() && !driver.has(Type::VolumeMountGroup) {
+            self.group
+        } else {
+            None
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::assignment::Assignment;
+
+    fn inline(source: Value) -> Wanted {
+        let spec = json!({"serviceAccountName": "own", "securityContext": {"fsGroup": 7}, "volumes": [{"name": "v", "csi": source}]});
+        let pod = json!({"metadata": {"name": "p", "namespace": "n", "uid": "u"}, "spec": spec});
+        let assignment = Assignment { pod, ..Assignment::default() };
+        of(&Sources { assignment: &assignment, host_ip: "", pod_ip: "", allocatable: &Value::Null }).remove(0)
+    }
+
+    #[test]
+    fn a_pod_cannot_forge_what_the_driver_learns_about_it() {
+        let wanted =
+            inline(json!({"driver": "d", "volumeAttributes": {"a": "b", "csi.storage.k8s.io/pod.namespace": "other"}}));
+        let arguments =
+            |driver: Value| wanted.publish_arguments(&Grant { driver, tokens: Some("T".into()), ..Grant::default() });
+        let [context, secrets] = arguments(json!({"podInfoOnMount": true}));
+        assert_eq!(
+            [
+                &context["a"],
+                &context["csi.storage.k8s.io/pod.namespace"],
+                &context["csi.storage.k8s.io/serviceAccount.tokens"]
+            ],
+            ["b", "n", "T"]
+        );
+        assert!(secrets.is_empty());
+        let [context, secrets] = arguments(json!({"serviceAccountTokenInSecrets": true}));
+        assert_eq!((context.len(), secrets.len()), (1, 1));
+    }
+
+    #[test]
+    fn the_fs_group_policy_decides_who_owns_the_files() {
+        let mut driver = disks::driver(disks::Store(PathBuf::new()));
+        let group = |driver: &Driver, policy: &str, source: Value| {
+            inline(source).owning_group(driver, &Grant { driver: json!({"fsGroupPolicy": policy}), ..Grant::default() })
+        };
+        let (typed, untyped) = (json!({"driver": "d", "fsType": "ext4"}), json!({"driver": "d"}));
+        assert_eq!([group(&driver, "", typed.clone()), group(&driver, "File", untyped.clone())], [Some(7); 2]);
+        assert_eq!([group(&driver, "", untyped), group(&driver, "None", typed.clone())], [None; 2]);
+        driver.capabilities.push(Type::VolumeMountGroup);
+        assert_eq!(group(&driver, "File", typed), None);
+    }
+}

@@ -1,0 +1,160 @@
+//! Runs the volume jobs that the masters list for this node, each until they have recorded its result.
+
+use super::calls::call;
+use super::{backup, drivers};
+use crate::Shared;
+use anyhow::{Result, anyhow};
+use disks::restic::Data;
+use disks::{Store, images};
+use objects::volumes::SIZED_DRIVER;
+use objects::volumes::protocol::{Call, Job, Outcome, Source, WITHDRAWN, Work};
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+use stdx::Backoff;
+use tokio::sync::watch;
+use tokio_util::task::AbortOnDropHandle;
+
+const RETRY: Backoff = Backoff::new(1_000, 30_000);
+/// While a pod still has the volume that is to be released.
+const RELEASE_AGAIN: Duration = Duration::from_millis(200);
+/// Also how soon a job notices that it was withdrawn while the worker had no session.
+const REPORT_EVERY: Duration = Duration::from_secs(5);
+
+async fn fill(shared: &Shared, job: &Job, scratch: &Path, progress: &watch::Sender<u8>) -> Result<Outcome> {
+    let (store, is_image) = (Store::in_data_dir(&shared.options.dir), job.driver == SIZED_DRIVER);
+    let copy = async |source: &str| {
+        let _locked = shared.mounts.lock(&(job.driver.clone(), source.into())).await;
+        store.clone_to(source, &job.handle, scratch).await
+    };
+    match &job.work {
+        Work::Snapshot { of } => Ok(Outcome { bytes: copy(of).await?, ..Outcome::default() }),
+        Work::Create { bytes, source: Source::Image(source), .. } => {
+            copy(source).await?;
+            store.enlarge(&job.handle, scratch, *bytes).await.map(|()| Outcome::default())
+        }
+        Work::Create { bytes, fs_type, is_block, source } => {
+            if is_image {
+                store.format(scratch, *bytes, if *is_block { None } else { Some(fs_type) }).await?;
+            } else {
+                tokio::fs::create_dir(scratch).await?;
+                tokio::fs::set_permissions(scratch, std::fs::Permissions::from_mode(0o777)).await?;
+            }
+            let Source::Backup { claim, id } = source else { return Ok(Outcome::default()) };
+            let data = if is_image { Data::Image(scratch) } else { Data::Directory(scratch) };
+            let report = |percent| progress.send_modify(|known| *known = percent);
+            backup::repository(shared, job).await?.restore(claim, id.as_deref(), data, &report).await
+        }
+        _ => Err(anyhow!("this job creates nothing")),
+    }
+}
+
+/// Creates a volume or a snapshot, which appears completely or not at all.
+async fn create(shared: &Shared, job: &Job, progress: &watch::Sender<u8>) -> Result<Outcome> {
+    let store = Store::in_data_dir(&shared.options.dir);
+    let path = store.path(&job.handle, if job.driver == SIZED_DRIVER { images::SUFFIX } else { "" })?;
+    if let Ok(existing) = path.metadata() {
+        return Ok(Outcome { bytes: existing.len(), ..Outcome::default() });
+    }
+    let scratch = store.scratch(&job.handle).await?;
+    match fill(shared, job, &scratch, progress).await {
+        Ok(outcome) => store.commit(&scratch, &path).await.map(|()| outcome),
+        Err(error) => store.remove_scratch(&job.handle).await.and(Err(error)),
+    }
+}
+
+async fn perform(shared: &Shared, job: &Job, progress: &watch::Sender<u8>) -> Result<Outcome> {
+    let volume = (job.driver.clone(), job.handle.clone());
+    match job.work {
+        Work::Release { .. } => loop {
+            let locked = shared.mounts.lock(&volume).await;
+            if drivers::unstage_if_unused(shared, &volume).await.map_err(anyhow::Error::msg)? {
+                return Ok(Outcome::default());
+            }
+            drop(locked);
+            tokio::time::sleep(RELEASE_AGAIN).await;
+        },
+        Work::Create { .. } | Work::Snapshot { .. } => create(shared, job, progress).await,
+        Work::Delete => {
+            // A list from an earlier session may be out of date.
+            call::<()>(shared, Call::Progress(job.clone(), 0)).await.map_err(anyhow::Error::msg)?;
+            let _locked = shared.mounts.lock(&volume).await;
+            Store::in_data_dir(&shared.options.dir).delete(&job.handle).await.map(|()| Outcome::default())
+        }
+        Work::Backup { keep, .. } => backup::run(shared, job, keep, progress).await,
+    }
+}
+
+async fn is_withdrawn(shared: &Shared, job: &Job, percent: u8) -> bool {
+    call::<()>(shared, Call::Progress(job.clone(), percent)).await.is_err_and(|why| why == WITHDRAWN)
+}
+
+/// Returns when the masters no longer ask for the job.
+async fn report(shared: &Shared, job: &Job, progress: &watch::Sender<u8>) {
+    loop {
+        tokio::time::sleep(REPORT_EVERY).await;
+        let percent = *progress.borrow();
+        if is_withdrawn(shared, job, percent).await {
+            return;
+        }
+    }
+}
+
+async fn attend(shared: Arc<Shared>, job: Job) {
+    for n_failures in 1.. {
+        let progress = watch::Sender::new(0);
+        let result = tokio::select! {
+            biased;
+            result = perform(&shared, &job, &progress) => result.map_err(|error| format!("{error:#}")),
+            () = report(&shared, &job, &progress) => Err(WITHDRAWN.into()),
+        };
+        if let Work::Backup { .. } = job.work {
+            backup::clean_up(&shared, &job).await;
+        }
+        while call::<()>(&shared, Call::Finished(job.clone(), result.clone())).await.is_err() {
+            tokio::time::sleep(Duration::from_millis(RETRY.delay_ms(1))).await;
+        }
+        if result.is_ok() || result.is_err_and(|why| why == WITHDRAWN) || matches!(job.work, Work::Backup { .. }) {
+            // A new session sends no list if it is empty.
+            shared.volume_jobs.send_modify(|jobs| jobs.retain(|listed| *listed != job));
+            return;
+        }
+        tokio::time::sleep(Duration::from_millis(RETRY.delay_ms(n_failures))).await;
+        // A job that fails at once never gets to report its progress.
+        if is_withdrawn(&shared, &job, 0).await {
+            shared.volume_jobs.send_modify(|jobs| jobs.retain(|listed| *listed != job));
+            return;
+        }
+    }
+}
+
+pub(crate) async fn keep(shared: &Arc<Shared>) {
+    let store = Store::in_data_dir(&shared.options.dir);
+    for (_, handle) in shared.mounts.staged().iter().filter(|(driver, _)| driver == SIZED_DRIVER) {
+        if let Err(error) = store.thaw(handle).await {
+            tracing::warn!(%error, handle, "cannot check whether a volume is frozen");
+        }
+    }
+    backup::run_owed_hooks(shared).await;
+    let (mut listed, mut running) = (shared.volume_jobs.subscribe(), Vec::<(Job, AbortOnDropHandle<()>)>::new());
+    loop {
+        let jobs = listed.borrow_and_update().clone();
+        // A job ends by itself, so that it can clean up. A finished one is remembered while it is listed.
+        running.retain(|(job, task)| !task.is_finished() || jobs.contains(job));
+        for job in jobs.iter().cloned() {
+            let conflicts = |(known, task): &(Job, AbortOnDropHandle<()>)| {
+                *known == job || (known.subject == job.subject && !task.is_finished())
+            };
+            if !running.iter().any(conflicts) {
+                running.push((job.clone(), AbortOnDropHandle::new(tokio::spawn(attend(shared.clone(), job)))));
+            }
+        }
+        let is_blocked = jobs.iter().any(|job| !running.iter().any(|(known, _)| known == job));
+        tokio::select! {
+            biased;
+            _ = listed.changed() => {}
+            () = tokio::time::sleep(RELEASE_AGAIN), if is_blocked => {}
+        }
+    }
+}

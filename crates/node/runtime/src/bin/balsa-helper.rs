@@ -1,0 +1,101 @@
+//! The programs that containerd starts for each pod. The name of the file selects one.
+//!
+//! - `balsa` is a CNI plugin that passes each request to the worker.
+//! - `loopback` is a CNI plugin that does nothing, because the worker also sets up `lo`.
+//! - `crun` runs crun where that is needed, and without the cgroup v2 mount, which crun rejects beside cgroup v1.
+//!
+//! `build.rs` compiles this file on its own and the library embeds the result, so it cannot use other crates.
+#![allow(unsafe_code)]
+
+use std::ffi::{OsString, c_char, c_int, c_ulong, c_void};
+use std::io::{self, Read, Write};
+use std::os::unix::net::UnixStream;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Command, ExitCode};
+use std::ptr::null;
+
+const CLONE_NEWNS: c_int = 0x2_0000;
+const MS_REC: c_ulong = 0x4000;
+const MS_SLAVE: c_ulong = 0x8_0000;
+const MNT_DETACH: c_int = 2;
+const VERSIONS: &str = r#"{"cniVersion":"0.4.0","supportedVersions":["0.3.1","0.4.0"]}"#;
+
+unsafe extern "C" {
+    safe fn unshare(flags: c_int) -> c_int;
+    fn mount(from: *const c_char, to: *const c_char, kind: *const c_char, flags: c_ulong, data: *const c_void)
+    -> c_int;
+    fn umount2(target: *const c_char, flags: c_int) -> c_int;
+}
+
+fn variable(name: &str) -> String {
+    std::env::var(name).unwrap_or_default()
+}
+
+/// Beside a program, the link `NAME.target` names what it passes its work to.
+fn target(program: &Path) -> io::Result<PathBuf> {
+    std::fs::read_link(program.with_extension("target"))
+}
+
+/// The request is three lines and the network's configuration. The response is the exit code as one byte, and the output.
+fn ask_worker(program: &Path) -> io::Result<ExitCode> {
+    let mut request =
+        ["CNI_COMMAND", "CNI_CONTAINERID", "CNI_NETNS"].map(|name| variable(name) + "\n").concat().into_bytes();
+    io::stdin().read_to_end(&mut request)?;
+    let mut worker = UnixStream::connect(target(program)?)?;
+    worker.write_all(&request)?;
+    worker.shutdown(std::net::Shutdown::Write)?;
+    let mut code = [0];
+    worker.read_exact(&mut code)?;
+    io::copy(&mut worker, &mut io::stdout())?;
+    Ok(code[0].into())
+}
+
+/// Other mounts stay shared with the host, so that mount propagation keeps working.
+fn hide_cgroup_v2() -> io::Result<()> {
+    let controllers = std::fs::read_to_string("/sys/fs/cgroup/unified/cgroup.controllers").unwrap_or_default();
+    // SAFETY: each pointer is null or a C string literal.
+    let is_usable = controllers.trim().is_empty()
+        || unsafe {
+            unshare(CLONE_NEWNS) == 0
+                && mount(null(), c"/sys/fs/cgroup".as_ptr(), null(), MS_REC | MS_SLAVE, null()) == 0
+                && umount2(c"/sys/fs/cgroup/unified".as_ptr(), MNT_DETACH) == 0
+        };
+    if is_usable { Ok(()) } else { Err(io::Error::last_os_error()) }
+}
+
+fn run_crun(program: &Path, arguments: Vec<OsString>) -> io::Result<ExitCode> {
+    let words: Vec<&str> = arguments.iter().map(|word| word.to_str().unwrap_or("")).collect();
+    match words[..] {
+        // containerd repeats each deletion.
+        ["--root", root, "--log", _, "--log-format", _, "delete", "--force", id]
+            if !Path::new(root).join(id).try_exists()? =>
+        {
+            return Ok(ExitCode::SUCCESS);
+        }
+        // These enter no cgroup, and a mount namespace costs more with every pod.
+        ["--root", _, "--log", _, "--log-format", _, "start" | "kill" | "delete" | "state", ..] => {}
+        _ => hide_cgroup_v2()?,
+    }
+    Err(Command::new(target(program)?).args(&arguments).exec())
+}
+
+fn answer(text: &str) -> io::Result<ExitCode> {
+    io::copy(&mut io::stdin(), &mut io::sink())?;
+    io::stdout().write_all(text.as_bytes()).map(|()| ExitCode::SUCCESS)
+}
+
+fn main() -> ExitCode {
+    let mut arguments = std::env::args_os();
+    let program = PathBuf::from(arguments.next().unwrap_or_default());
+    let result = match program.file_name().and_then(|name| name.to_str()) {
+        Some("crun") => run_crun(&program, arguments.collect()),
+        _ if variable("CNI_COMMAND") == "VERSION" => answer(VERSIONS),
+        Some("loopback") => answer(r#"{"cniVersion":"0.3.1"}"#),
+        _ => ask_worker(&program),
+    };
+    result.unwrap_or_else(|error| {
+        eprintln!("{}: {error}", program.display());
+        ExitCode::FAILURE
+    })
+}

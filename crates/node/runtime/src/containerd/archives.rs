@@ -1,0 +1,118 @@
+//! Imports a directory of image archives into containerd, for sites without a registry.
+
+use super::daemon::image_names;
+use crate::Error;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::process::Stdio;
+use std::time::Duration;
+use tokio::process::Command;
+
+/// Enough for several gigabytes on an SD card.
+const IMPORT_MAX: Duration = Duration::from_secs(1_800);
+/// File name endings, and the program that decompresses each.
+const FORMATS: [(&str, Option<&str>); 6] = [
+    (".tar", None),
+    (".tar.gz", Some("gzip")),
+    (".tgz", Some("gzip")),
+    (".tar.zst", Some("zstd")),
+    (".tar.xz", Some("xz")),
+    (".tar.bz2", Some("bzip2")),
+];
+
+/// An archive that was imported. It is skipped while it is unchanged and its images exist.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Imported {
+    bytes: u64,
+    modified: (i64, i64),
+    images: Vec<String>,
+}
+
+/// The images in the output of `ctr images import`. containerd 1 prints `unpacking NAME (DIGEST)`, and containerd 2 prints
+/// only abbreviated names, so a name that is new after the import counts as well.
+fn imported_names(output: &str, before: &[String], after: Vec<String>) -> Vec<String> {
+    let printed: BTreeSet<&str> = output.split_whitespace().collect();
+    let is_imported = |name: &String| printed.contains(name.as_str()) || !before.contains(name);
+    after.into_iter().filter(|name| !name.starts_with("sha256:")).filter(is_imported).collect()
+}
+
+async fn import(socket: &Path, file: &Path, decompressor: Option<&str>) -> Result<Vec<String>, Error> {
+    let before = image_names(socket).await?;
+    let mut input = Stdio::from(std::fs::File::open(file).map_err(Error::io("opening", file))?);
+    let mut _decompressing = None;
+    if let Some(program) = decompressor {
+        let spawned = Command::new(program).arg("-dc").stdin(input).stdout(Stdio::piped()).kill_on_drop(true).spawn();
+        let mut child = spawned.map_err(|error| Error::Failed(format!("cannot run {program}: {error}; install it")))?;
+        let output = child.stdout.take().and_then(|output| output.try_into().ok());
+        input = output.ok_or_else(|| Error::Failed(format!("cannot read from {program}")))?;
+        _decompressing = Some(child);
+    }
+    let mut ctr = Command::new("ctr");
+    ctr.arg("--address").arg(socket).args(["--namespace", "k8s.io", "images", "import", "-"]);
+    let output = tokio::time::timeout(IMPORT_MAX, ctr.stdin(input).kill_on_drop(true).output()).await;
+    let output = output.map_err(|_| Error::Failed(format!("the import took longer than {IMPORT_MAX:?}")))?;
+    let output = output.map_err(Error::io("starting", Path::new("ctr")))?;
+    if !output.status.success() {
+        return Err(Error::Failed(String::from_utf8_lossy(&output.stderr).trim().into()));
+    }
+    Ok(imported_names(&String::from_utf8_lossy(&output.stdout), &before, image_names(socket).await?))
+}
+
+/// Returns the names of all images of the archives. A file that fails is logged and does not affect the others.
+/// `record` is the file in which the imports are remembered.
+pub async fn import_all(socket: &Path, directory: &Path, record: &Path) -> BTreeSet<String> {
+    let mut files: Vec<_> = std::fs::read_dir(directory).into_iter().flatten().flatten().collect();
+    if files.is_empty() {
+        return BTreeSet::new();
+    }
+    files.sort_by_key(std::fs::DirEntry::file_name);
+    let stored = std::fs::read(record).unwrap_or_default();
+    let earlier: BTreeMap<String, Imported> = serde_json::from_slice(&stored).unwrap_or_default();
+    let present = image_names(socket).await.unwrap_or_default();
+    let mut current = BTreeMap::new();
+    for file in files {
+        let (path, name) = (file.path(), file.file_name().to_string_lossy().into_owned());
+        let format = FORMATS.iter().find(|(ending, _)| name.ends_with(ending));
+        let (Some((_, decompressor)), Ok(metadata)) = (format, path.metadata()) else {
+            tracing::warn!(file = %path.display(), "ignoring a file that is not a readable image archive");
+            continue;
+        };
+        let (bytes, modified) = (metadata.len(), (metadata.mtime(), metadata.mtime_nsec()));
+        let mut images = earlier.get(&name).map(|one| one.images.clone()).unwrap_or_default();
+        let is_unchanged = earlier.get(&name).is_some_and(|one| (one.bytes, one.modified) == (bytes, modified));
+        let n_recorded = images.len();
+        images.retain(|image| present.contains(image));
+        if !is_unchanged || images.len() < n_recorded {
+            match import(socket, &path, *decompressor).await {
+                Ok(imported) => {
+                    tracing::info!(file = %path.display(), images = imported.join(" "), "imported an image archive");
+                    images = BTreeSet::from_iter(images.into_iter().chain(imported)).into_iter().collect();
+                }
+                Err(error) => {
+                    tracing::error!(file = %path.display(), %error, "cannot import an image archive");
+                    continue;
+                }
+            }
+        }
+        current.insert(name, Imported { bytes, modified, images });
+    }
+    if let Err(error) = std::fs::write(record, serde_json::to_vec(&current).unwrap_or_default()) {
+        tracing::warn!(file = %record.display(), %error, "cannot record the imported archives");
+    }
+    current.into_values().flat_map(|one| one.images).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_image_is_imported_if_it_is_printed_or_new() {
+        let names = |text: &str| text.split(' ').map(String::from).collect::<Vec<_>>();
+        let output = "unpacking r/old:1 (sha256:aa)...done";
+        let found = imported_names(output, &names("r/old:1 r/other:1"), names("r/new:1 r/old:1 r/other:1 sha256:bb"));
+        assert_eq!(found, names("r/new:1 r/old:1"));
+    }
+}

@@ -1,0 +1,145 @@
+//! The programs that a private containerd runs: its CNI plugins and its runtime handlers.
+
+use crate::Error;
+use std::os::unix::fs::{PermissionsExt, symlink};
+use std::path::{Path, PathBuf};
+
+const HELPER: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/balsa-helper"));
+/// containerd's shim for runc serves all containers that have the same value in this annotation.
+pub(super) const SHIM_GROUP: &str = "io.containerd.runc.v2.group";
+/// The runtime handlers that are configured if the host has their program.
+const HANDLERS: [(&str, Engine); 5] = [
+    ("crun", Engine::Oci("crun")),
+    ("youki", Engine::Oci("youki")),
+    ("nvidia", Engine::Oci("nvidia-container-runtime")),
+    ("runsc", Engine::Shim("runsc", "v1")),
+    ("kata", Engine::Shim("kata", "v2")),
+];
+
+#[derive(Clone, Copy)]
+enum Engine {
+    /// A program that takes runc's command line.
+    Oci(&'static str),
+    /// A shim of its own, by name and version.
+    Shim(&'static str, &'static str),
+}
+
+pub(super) fn find(name: &str) -> Option<PathBuf> {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let folders = std::env::split_paths(&path).chain(["/usr/sbin", "/sbin", "/usr/local/bin"].map(PathBuf::from));
+    folders.map(|folder| folder.join(name)).find(|program| program.is_file())
+}
+
+pub(super) fn quoted(path: &Path) -> String {
+    serde_json::Value::from(path.display().to_string()).to_string()
+}
+
+/// The directory of `balsa-helper` under its several names.
+pub(super) struct Helpers(pub(super) PathBuf);
+
+impl Helpers {
+    /// Replaces a file, which a running containerd may be executing.
+    fn replace(&self, name: &str, write: impl FnOnce(&Path) -> std::io::Result<()>) -> Result<(), Error> {
+        let (path, new) = (self.0.join(name), self.0.join(".new"));
+        drop(std::fs::remove_file(&new));
+        write(&new).and_then(|()| std::fs::rename(&new, &path)).map_err(Error::io("writing", &path))
+    }
+
+    pub(super) fn install(&self, cni_socket: &Path) -> Result<(), Error> {
+        std::fs::create_dir_all(&self.0).map_err(Error::io("creating", &self.0))?;
+        self.replace("balsa", |path| {
+            std::fs::write(path, HELPER)?;
+            std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o700))
+        })?;
+        for name in ["loopback", "crun"] {
+            self.replace(name, |path| symlink("balsa", path))?;
+        }
+        if let Some(crun) = find("crun") {
+            self.replace("crun.target", |path| symlink(crun, path))?;
+        }
+        self.replace("balsa.target", |path| symlink(cni_socket, path))
+    }
+
+    /// What containerd should run for a program of the host.
+    pub(super) fn usable(&self, name: &str) -> Option<PathBuf> {
+        let program = find(name)?;
+        Some(if name == "crun" { self.0.join(name) } else { program })
+    }
+}
+
+/// The handler of pods without a RuntimeClass. crun starts a container in a fraction of the time that runc takes.
+pub(super) fn default_handler(wanted: Option<&str>, find: impl Fn(&str) -> Option<PathBuf>) -> Result<&str, Error> {
+    match wanted {
+        None => Ok(if find("crun").is_some() { "crun" } else { "runc" }),
+        Some(name @ ("runc" | "crun")) if find(name).is_some() => Ok(name),
+        Some(name) => Err(Error::Failed(format!("ociRuntime: {name:?} must be runc or crun, and be installed"))),
+    }
+}
+
+/// The configuration of the handlers whose programs `find` returns.
+pub(super) fn handlers(state: &Path, find: impl Fn(&str) -> Option<PathBuf>) -> String {
+    let section = |(name, engine): (&str, Engine)| {
+        let table = format!("plugins.\"io.containerd.grpc.v1.cri\".containerd.runtimes.{name}");
+        Some(match engine {
+            Engine::Oci(program) => format!(
+                "[{table}]\nruntime_type = \"io.containerd.runc.v2\"\npod_annotations = [\"{SHIM_GROUP}\"]\n\
+                 [{table}.options]\nBinaryName = {}\nRoot = {}\n",
+                quoted(&find(program)?),
+                quoted(&state.join(name))
+            ),
+            Engine::Shim(shim, version) => {
+                find(&format!("containerd-shim-{shim}-{version}"))?;
+                format!("[{table}]\nruntime_type = \"io.containerd.{shim}.{version}\"\n")
+            }
+        })
+    };
+    HANDLERS.into_iter().filter_map(section).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::io::{Read, Write};
+    use std::process::{Command, Stdio};
+
+    fn among(installed: &[&str]) -> impl Fn(&str) -> Option<PathBuf> {
+        move |name| installed.contains(&name).then(|| Path::new("/bin").join(name))
+    }
+
+    #[test]
+    fn only_installed_handlers_are_configured() {
+        let text = handlers(Path::new("/s"), among(&["crun", "containerd-shim-runsc-v1"]));
+        assert!(text.contains("BinaryName = \"/bin/crun\"\nRoot = \"/s/crun\""), "{text}");
+        assert!(text.contains("\"io.containerd.runsc.v1\"") && !text.contains("nvidia"), "{text}");
+    }
+
+    #[test]
+    fn crun_is_the_default_if_it_is_installed() {
+        assert_eq!(default_handler(None, among(&["runc", "crun"])).unwrap(), "crun");
+        assert_eq!(default_handler(None, among(&["runc"])).unwrap(), "runc");
+        assert_eq!(default_handler(Some("runc"), among(&["runc", "crun"])).unwrap(), "runc");
+        assert!(default_handler(Some("crun"), among(&["runc"])).unwrap_err().to_string().contains("ociRuntime"));
+    }
+
+    #[test]
+    fn the_plugin_passes_a_request_and_its_failure_on() {
+        let dir = tempfile::tempdir().unwrap();
+        let (helpers, socket) = (Helpers(dir.path().join("bin")), dir.path().join("cni.sock"));
+        helpers.install(&socket).unwrap();
+        helpers.install(&socket).unwrap();
+        let worker = std::os::unix::net::UnixListener::bind(&socket).unwrap();
+        let mut plugin = Command::new(helpers.0.join("balsa"));
+        plugin.envs([("CNI_COMMAND", "ADD"), ("CNI_CONTAINERID", "c1"), ("CNI_NETNS", "/ns")]);
+        let mut plugin = plugin.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        plugin.stdin.take().unwrap().write_all(b"{}").unwrap();
+        let (mut stream, mut request) = (worker.accept().unwrap().0, String::new());
+        stream.read_to_string(&mut request).unwrap();
+        stream.write_all(b"\x01full").unwrap();
+        drop(stream);
+        let output = plugin.wait_with_output().unwrap();
+        assert_eq!(
+            (request.as_str(), output.status.code(), &output.stdout[..]),
+            ("ADD\nc1\n/ns\n{}", Some(1), &b"full"[..])
+        );
+    }
+}

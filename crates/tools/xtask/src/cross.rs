@@ -1,0 +1,72 @@
+//! Cross-compiles the binary for arm64 with Debian's toolchain.
+
+use crate::dev::{output, wait};
+use crate::package::Target;
+use crate::setup;
+use crate::{step, target_dir};
+use anyhow::{Context, Result, ensure};
+use serde_json::{Value, json};
+use std::net::TcpListener;
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+const TRIPLE: &str = "aarch64-unknown-linux-gnu";
+const SYSROOT: &str = "/usr/aarch64-linux-gnu";
+
+pub(crate) fn build(architecture: &str) -> Result<Target> {
+    ensure!(architecture == "arm64", "--arch: {architecture} cannot be cross-built; use arm64");
+    setup::prepare_cross(&[("aarch64-linux-gnu-g++", "g++-aarch64-linux-gnu"), ("qemu-aarch64", "qemu-user")])?;
+    let libraries = output(Command::new("rustc").args(["--print", "target-libdir", "--target", TRIPLE]), "")?;
+    if !Path::new(libraries.trim()).exists() {
+        step("installing Rust's arm64 library", "seconds", Command::new("rustup").args(["target", "add", TRIPLE]))?;
+    }
+    let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+    command.args(["build", "--release", "--locked", "-p", "balsa", "--target", TRIPLE]);
+    command.env("CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER", "aarch64-linux-gnu-gcc");
+    command.env("BINDGEN_EXTRA_CLANG_ARGS", format!("-I{SYSROOT}/include"));
+    // jemalloc runs on pages up to the size that it was built for. Some arm64 kernels use 16 or 64 KiB.
+    command.env("JEMALLOC_SYS_WITH_LG_PAGE", "16").env_remove("ROCKSDB_LIB_DIR").env_remove("ROCKSDB_STATIC");
+    step("building for arm64", "about 50 min the first time on 2 cores", &mut command)?;
+    let binary = target_dir().join(TRIPLE).join("release/balsa");
+    let target = Target {
+        binary,
+        architecture: "aarch64".into(),
+        debian: architecture.into(),
+        emulator: &["qemu-aarch64", "-L", SYSROOT],
+    };
+    let dir = setup::new_temp_dir("arm64")?;
+    let checked = check_master(&target, &dir).context("running the arm64 master under qemu-user");
+    checked.and(std::fs::remove_dir_all(&dir).map_err(Into::into))?;
+    eprintln!("== the arm64 master served a write under qemu-user");
+    Ok(target)
+}
+
+/// Starts a single master on loopback, with its files in `dir`, and checks that it serves.
+fn check_master(target: &Target, dir: &Path) -> Result<()> {
+    let listeners = [TcpListener::bind("127.0.0.1:0")?, TcpListener::bind("127.0.0.1:0")?];
+    let (api_port, peer_port) = (listeners[0].local_addr()?.port(), listeners[1].local_addr()?.port());
+    drop(listeners);
+    let (data, file, log) = (dir.join("data"), dir.join("master.yaml"), dir.join("master.log"));
+    let config =
+        json!({"name": "arm64", "dataDir": data, "address": "127.0.0.1", "apiPort": api_port, "peerPort": peer_port});
+    std::fs::write(&file, config.to_string())?;
+    target.run(&[&"init", &"--config", &file])?;
+    let mut command = target.command();
+    command.args(["master", "--config"]).arg(&file).stdin(Stdio::null()).stderr(std::fs::File::create(&log)?);
+    let mut master = command.spawn()?;
+    let served = write_and_read(target, &data.join("admin.kubeconfig"));
+    master.kill()?;
+    master.wait()?;
+    served.with_context(|| format!("its log is:\n{}", std::fs::read_to_string(&log).unwrap_or_default()))
+}
+
+fn write_and_read(target: &Target, kubeconfig: &Path) -> Result<()> {
+    let written = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "check"}, "data": {"a": "b"}});
+    wait("a write", || {
+        let mut apply = target.command();
+        output(apply.args(["apply", "-f", "-", "--kubeconfig"]).arg(kubeconfig), &written.to_string()).map(Some)
+    })?;
+    let printed = target.run(&[&"get", &"configmap", &"check", &"-o", &"json", &"--kubeconfig", &kubeconfig])?;
+    ensure!(serde_json::from_str::<Value>(&printed)?["data"] == written["data"], "the master returned {printed}");
+    Ok(())
+}

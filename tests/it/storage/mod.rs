@@ -1,0 +1,118 @@
+//! CSI drivers, `sized` volumes and backups, with real containers.
+
+mod backups;
+mod csi;
+mod driver;
+mod s3;
+mod sized;
+
+use crate::cluster::{Cluster, IMAGE, wanted};
+use serde_json::{Value, json};
+use std::time::{Duration, Instant};
+
+const PATIENCE: Duration = Duration::from_secs(90);
+
+#[test]
+fn data_is_kept_limited_copied_and_restored() {
+    const TEST: &str = "storage::data_is_kept_limited_copied_and_restored";
+    if !wanted(TEST) {
+        return;
+    }
+    let cluster = Cluster::up_with(&["--masters", "1", "--workers", "2"]);
+    if cluster.runtime() != "containerd" {
+        return testkit::skip(TEST, "needs root and the containerd runtime");
+    }
+    let store = s3::Server::start(&cluster);
+    std::thread::scope(|scope| {
+        scope.spawn(|| sized::volumes_are_copied_and_deleted(&cluster));
+        scope.spawn(|| backups::a_database_fills_grows_and_is_restored(&cluster, &store));
+    });
+    backups::claims_share_a_new_repository(&cluster, &store);
+    csi::a_volume_survives_faults_and_moves(&cluster);
+    backups::cluster_backups_are_uploaded(&cluster, &store);
+}
+
+/// A cluster, as these tests use it.
+trait Lab {
+    fn cluster(&self) -> &Cluster;
+
+    fn store(&self, api_version: &str, kind: &str, name: &str, mut object: Value) {
+        (object["apiVersion"], object["kind"], object["metadata"]["name"]) =
+            (api_version.into(), kind.into(), name.into());
+        self.cluster().kubectl(&["apply", "-f", "-"], &object.to_string());
+    }
+
+    fn claim(&self, name: &str, (class, size): (&str, &str), more: Value) {
+        let spec = json!({"storageClassName": class, "accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": size}}});
+        let mut claim = json!({"spec": spec});
+        objects::patch::merge_patch(&mut claim, &more).unwrap();
+        self.store("v1", "PersistentVolumeClaim", name, claim);
+    }
+
+    /// Creates a pod that sleeps, with the claim at /data.
+    fn user(&self, name: &str, claim: &str, more: Value) {
+        let mounts = json!([{"name": "data", "mountPath": "/data"}]);
+        let container = json!({"name": "c", "image": IMAGE, "command": ["sleep", "9999"], "volumeMounts": mounts});
+        let volume = json!({"name": "data", "persistentVolumeClaim": {"claimName": claim}});
+        let mut pod =
+            json!({"spec": {"terminationGracePeriodSeconds": 1, "containers": [container], "volumes": [volume]}});
+        objects::patch::merge_patch(&mut pod, &more).unwrap();
+        self.store("v1", "Pod", name, pod);
+    }
+
+    fn patch(&self, object: &str, change: Value) {
+        self.cluster().kubectl(&["patch", object, "--type=merge", "-p", &change.to_string()], "");
+    }
+
+    fn events(&self) -> String {
+        self.cluster()
+            .kubectl(&["get", "events", "-o", "custom-columns=O:.involvedObject.name,R:.reason,M:.message"], "")
+    }
+
+    fn until_true(&self, what: &str, is_done: impl Fn() -> bool) {
+        let started = Instant::now();
+        while !is_done() {
+            assert!(started.elapsed() < PATIENCE, "waited in vain for {what}:\n{}", self.events());
+            std::thread::sleep(Duration::from_millis(200));
+        }
+    }
+
+    /// Waits until the field at a JSON pointer has this value, and returns the object.
+    fn until_field(&self, (kind, name): (&str, &str), pointer: &str, value: &str) -> Value {
+        let get = || self.cluster().json(&["get", kind, name]);
+        self.until_true(&format!("{kind} {name} to have {pointer} {value}"), || {
+            get().pointer(pointer).is_some_and(|found| found == value)
+        });
+        get()
+    }
+
+    fn until_running(&self, pod: &str) -> Value {
+        self.until_field(("pod", pod), "/status/phase", "Running")
+    }
+
+    fn until_event(&self, name: &str, part: &str) {
+        let is_it = |line: &str| line.split(' ').next() == Some(name) && line.contains(part);
+        self.until_true(&format!("an event about {name} with {part}"), || self.events().lines().any(is_it));
+    }
+
+    fn shell(&self, pod: &str, script: &str) -> String {
+        self.cluster().ok(&["exec", pod, "--", "sh", "-c", script]).trim().into()
+    }
+
+    fn remove(&self, objects: &[&str]) {
+        self.cluster().kubectl(&[&["delete", "--timeout=90s"], objects].concat(), "");
+    }
+
+    fn config(&self, member: &str) -> Value {
+        std::fs::read_to_string(self.cluster().dir.join(format!("nodes/{member}/config.yaml")))
+            .unwrap()
+            .parse()
+            .unwrap()
+    }
+}
+
+impl Lab for Cluster {
+    fn cluster(&self) -> &Cluster {
+        self
+    }
+}
