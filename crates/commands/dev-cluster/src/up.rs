@@ -83,7 +83,8 @@ fn worker_config(
         kubelet_dir: cluster.data(name).run_dir().ok().map(|dir| dir.join("kubelet")),
         selinux: false,
         image_archives: None,
-        images: Default::default(),
+        // No registry has the images of `balsa dev image`, so a pod could not pull a removed one again.
+        images: member::config::Images { high_percent: 100, ..Default::default() },
         logs: Default::default(),
         encryption: None,
         // A development machine often has little disk space free.
