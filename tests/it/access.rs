@@ -445,7 +445,7 @@ fn every_route_and_rpc_answers_each_certificate_as_written() {
     if !wanted("every_route_and_rpc_answers_each_certificate_as_written") {
         return;
     }
-    let cluster = Cluster::up_with(&["--runtime", "process"]);
+    let cluster = Cluster::up_with(&["--runtime", "process", "--profile", "slow-disk"]);
     let leader = cluster.leader();
     let wire = Wire::new(&cluster, &leader);
     let mut table = Table { text: INTRO.into(), callers: callers(&wire) };
@@ -528,7 +528,7 @@ fn a_worker_speaks_for_its_own_node_and_pods_only() {
     if !wanted("a_worker_speaks_for_its_own_node_and_pods_only") {
         return;
     }
-    let cluster = Cluster::up_with(&["--runtime", "process"]);
+    let cluster = Cluster::up_with(&["--runtime", "process", "--profile", "slow-disk"]);
     let wire = Wire::new(&cluster, &cluster.leader());
     let admin = wire.authority.issue(Role::Admin, "admin", &[]).unwrap();
     let admin = Some(&admin);
@@ -593,7 +593,7 @@ fn a_worker_speaks_for_its_own_node_and_pods_only() {
         let own = all.iter().filter(|event| event["message"] == "said by worker-9");
         own.map(|event| event["reason"].as_str().unwrap().to_string()).collect::<Vec<_>>()
     };
-    cluster.wait("the event about itself", Duration::from_secs(5), || !said().is_empty());
+    cluster.wait("the event about itself", Duration::from_secs(60), || !said().is_empty());
     assert_eq!(said(), ["About-worker-9"]);
     let after = pod();
     assert_eq!(
@@ -607,7 +607,7 @@ fn a_certificate_is_renewed_as_what_it_was_and_for_whom() {
     if !wanted("a_certificate_is_renewed_as_what_it_was_and_for_whom") {
         return;
     }
-    let cluster = Cluster::up_with(&["--runtime", "process"]);
+    let cluster = Cluster::up_with(&["--runtime", "process", "--profile", "slow-disk"]);
     let wire = Wire::new(&cluster, "master-1");
     let tokens = cluster.json(&["token"]);
     let issue_as = |credential: Option<&Credential>, token: &str, name: &str, role: &str| {

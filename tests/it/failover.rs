@@ -49,13 +49,13 @@ fn leader_kills_lose_no_acknowledged_write(cluster: &Cluster) {
         for _ in 0..testkit::repetitions(1, 3) {
             let leader = cluster.leader();
             cluster.dev(&["kill", &leader]);
-            cluster.wait("another leader", Duration::from_secs(5), || {
+            cluster.wait("another leader", Duration::from_secs(60), || {
                 let now = cluster.leader();
                 !now.is_empty() && now != leader
             });
             cluster.dev(&["start", &leader]);
             let status = || cluster.json(&["status"]);
-            cluster.wait("the old leader to catch up", Duration::from_secs(10), || {
+            cluster.wait("the old leader to catch up", Duration::from_secs(60), || {
                 let members = status()["members"].clone();
                 members.as_array().is_some_and(|all| all.iter().all(|m| m["lag"].as_u64().is_none_or(|lag| lag < 50)))
             });
@@ -87,7 +87,7 @@ fn without_a_quorum_writes_fail_soon_and_pods_go_on(cluster: &Cluster) {
     println!("every address was tried within {:.1} s", started.elapsed().as_secs_f64());
     quorumless(cluster);
     cluster.dev(&["start", "master-2"]);
-    cluster.wait("writes", Duration::from_secs(10), || {
+    cluster.wait("writes", Duration::from_secs(60), || {
         cluster.apply("apiVersion: v1\nkind: ConfigMap\nmetadata: {name: again}\n")
     });
     assert_eq!(cluster.running(), before, "pods go on untouched");

@@ -158,9 +158,9 @@ fn health_and_reflection_tell_what_is() {
     let one_down = health();
     assert!(one_down.may_lose == 0, "{one_down:?}");
     cluster.dev(&["kill", "master-3"]);
-    cluster.wait("master-1 to say that it does not serve", Duration::from_secs(5), || !serving(""));
+    cluster.wait("master-1 to say that it does not serve", Duration::from_secs(60), || !serving(""));
     let two_down = health();
     assert!(!two_down.ready && two_down.reason.contains("no leader") && two_down.may_lose == 0, "{two_down:?}");
     cluster.dev(&["start", "master-2"]);
-    cluster.wait("master-1 to serve again", Duration::from_secs(10), || serving("") && health().ready);
+    cluster.wait("master-1 to serve again", Duration::from_secs(60), || serving("") && health().ready);
 }

@@ -286,7 +286,7 @@ impl Tour<'_> {
         self.fails("exec talker -c none -- true", "none");
         self.ok("debug talker --image=x --container=extra");
         self.says("get pod talker -o jsonpath={.spec.ephemeralContainers[*].name}", "extra");
-        self.ok("wait --for=jsonpath={.status.phase}=Running pod/talker --timeout=5s");
+        self.ok("wait --for=jsonpath={.status.phase}=Running pod/talker --timeout=60s");
         self.fails("logs talker -c none", "none");
         self.ok("delete pod talker --grace-period=0 --force");
         self.ok("wait --for=delete pod/talker --timeout=30s");

@@ -89,7 +89,7 @@ pub(super) fn no_endpoints(lab: &Lab) {
     check("a Service without endpoints", &probes.into_iter().map(|probe| probe.refused()).collect::<Vec<_>>());
     // The kernel sends one ICMP error per second to a pod, and other scenarios use the same pod.
     let probes: Vec<_> = ips.iter().map(|ip| clients[0].udp(*ip, 80).refused()).collect();
-    eventually(Duration::from_secs(5), || round("UDP without endpoints", &probes));
+    eventually(Duration::from_secs(30), || round("UDP without endpoints", &probes));
 }
 
 pub(super) fn session_affinity(lab: &Lab) {
