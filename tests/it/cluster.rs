@@ -16,12 +16,7 @@ pub(crate) struct Cluster {
     environment: Mutex<Vec<(String, String)>>,
 }
 
-pub(crate) fn binary() -> PathBuf {
-    let built = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../target/release/balsa");
-    std::env::var_os("BALSA_BINARY").map_or(built, PathBuf::from)
-}
-
-pub(crate) use testkit::wanted;
+pub(crate) use testkit::{binary, wanted};
 
 /// The image of the tests' pods: a shell and its tools, made here. With the process runtime a name is
 /// all an image is.
@@ -266,6 +261,7 @@ impl Cluster {
 impl Drop for Cluster {
     /// A test that held must leave nothing that runs; one that failed says enough already.
     fn drop(&mut self) {
+        testkit::keep_logs_on_failure(&self.dir);
         let panics = self.contained_panics();
         let down = self.run(&["dev", "down"]);
         if !std::thread::panicking() {

@@ -295,6 +295,7 @@ impl Group {
 
 impl Drop for Group {
     fn drop(&mut self) {
+        testkit::keep_logs_on_failure(self.dir.path());
         for child in self.processes.lock().unwrap().values_mut() {
             // It may have ended by itself.
             drop(child.kill());

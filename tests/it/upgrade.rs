@@ -1,15 +1,28 @@
-//! Upgrades a cluster of feature level 1 to this build under load, one member at a time. Part of the soak.
+//! Upgrades a cluster of feature level 1 to this build under load, one member at a time.
 
 use crate::cluster::{Cluster, IMAGE, binary, deployment, wanted};
 use crate::encryption::{PLANTED, balsa, files_with_secret};
 use crate::monitoring::Running;
 use crate::workloads::PATIENCE;
 use serde_json::{Value, json};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 const MEMBERS: [&str; 5] = ["master-1", "master-2", "master-3", "worker-1", "worker-2"];
+
+/// The released build of a feature level. If there is none, the test is reported as skipped.
+pub(crate) fn older_binary(test: &str, level: u32) -> Option<PathBuf> {
+    if !wanted(test) {
+        return None;
+    }
+    let variable = format!("BALSA_LEVEL_{level}_BINARY");
+    let path = std::env::var_os(&variable);
+    if path.is_none() {
+        testkit::skip(test, &format!("needs {variable}, which `cargo xtask test --long` builds and sets"));
+    }
+    path.map(PathBuf::from)
+}
 
 fn run_old(old: &Path, cluster: &Cluster, arguments: &[&str]) -> bool {
     let mut command = Command::new(old);
@@ -75,13 +88,8 @@ pub(crate) fn restore(cluster: &Cluster, backup: &str) {
 
 #[test]
 fn a_level_1_cluster_upgrades_under_load() {
-    // `cargo xtask soak` builds it.
-    let Some(old) =
-        std::env::var_os("BALSA_LEVEL_1_BINARY").filter(|_| wanted("a_level_1_cluster_upgrades_under_load"))
-    else {
-        return assert!(!testkit::is_soak(), "the soak needs BALSA_LEVEL_1_BINARY");
-    };
-    let old = Path::new(&old);
+    let Some(old) = older_binary("a_level_1_cluster_upgrades_under_load", 1) else { return };
+    let old = old.as_path();
     let cluster = Cluster::up_by(old, &["--masters", "3", "--workers", "2"]);
     assert!(cluster.apply(&deployment("steady", 4, "")));
     cluster.put("Secret", "planted", json!({"stringData": {"value": PLANTED}}));

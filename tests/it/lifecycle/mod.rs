@@ -5,14 +5,23 @@ mod login;
 mod site;
 mod upgrade;
 
-use crate::cluster::{Cluster, wanted};
-use std::path::PathBuf;
+use crate::cluster::Cluster;
+use crate::upgrade::older_binary;
 
 /// The standard error of a command that must fail.
 fn failure(cluster: &Cluster, arguments: &[&str]) -> String {
     let output = cluster.run(arguments);
     assert!(!output.status.success(), "{arguments:?}: {}", String::from_utf8_lossy(&output.stdout));
     String::from_utf8(output.stderr).unwrap()
+}
+
+#[test]
+fn applications_are_imported() {
+    let Some(cluster) = crate::workloads::cluster("applications_are_imported", 1, 1) else { return };
+    std::thread::scope(|scope| {
+        scope.spawn(|| import::a_compose_file_runs(&cluster));
+        scope.spawn(|| import::a_cluster_is_copied_with_its_owners(&cluster));
+    });
 }
 
 #[test]
@@ -27,16 +36,9 @@ fn a_cluster_is_filled_and_upgraded() {
     upgrade::replaces_every_member_under_load(&cluster, &crate::cluster::binary(), 3);
 }
 
-/// The build of feature level 2, if this test is to run. `cargo xtask soak` builds it.
-fn level_2(test: &str) -> Option<PathBuf> {
-    let old = std::env::var_os("BALSA_LEVEL_2_BINARY");
-    assert!(old.is_some() || !testkit::is_soak(), "the soak needs BALSA_LEVEL_2_BINARY");
-    old.filter(|_| wanted(test)).map(PathBuf::from)
-}
-
 #[test]
 fn a_level_2_cluster_is_upgraded_in_one_command() {
-    let Some(old) = level_2("a_level_2_cluster_is_upgraded_in_one_command") else { return };
+    let Some(old) = older_binary("a_level_2_cluster_is_upgraded_in_one_command", 2) else { return };
     let cluster = Cluster::up_by(&old, &["--masters", "3", "--workers", "2"]);
     upgrade::replaces_every_member_under_load(&cluster, &old, 2);
     crate::upgrade::restore(&cluster, cluster.dir.join(upgrade::BACKUP).to_str().unwrap());
@@ -44,7 +46,7 @@ fn a_level_2_cluster_is_upgraded_in_one_command() {
 
 #[test]
 fn a_level_2_worker_is_rolled_back() {
-    let Some(old) = level_2("a_level_2_worker_is_rolled_back") else { return };
+    let Some(old) = older_binary("a_level_2_worker_is_rolled_back", 2) else { return };
     let cluster = Cluster::up_by(&old, &["--masters", "1", "--workers", "1"]);
     upgrade::a_worker_is_rolled_back_and_resolves_new_names(&cluster, &old);
 }

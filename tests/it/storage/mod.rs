@@ -13,6 +13,12 @@ use std::time::{Duration, Instant};
 const PATIENCE: Duration = Duration::from_secs(90);
 
 #[test]
+fn sized_volumes_are_limited_copied_and_deleted() {
+    let Some(cluster) = crate::workloads::cluster("sized_volumes_are_limited_copied_and_deleted", 1, 2) else { return };
+    sized::volumes_are_copied_and_deleted(&cluster);
+}
+
+#[test]
 fn data_is_kept_limited_copied_and_restored() {
     const TEST: &str = "storage::data_is_kept_limited_copied_and_restored";
     if !wanted(TEST) {
@@ -23,10 +29,7 @@ fn data_is_kept_limited_copied_and_restored() {
         return testkit::skip(TEST, "needs root and the containerd runtime");
     }
     let store = s3::Server::start(&cluster);
-    std::thread::scope(|scope| {
-        scope.spawn(|| sized::volumes_are_copied_and_deleted(&cluster));
-        scope.spawn(|| backups::a_database_fills_grows_and_is_restored(&cluster, &store));
-    });
+    backups::a_database_fills_grows_and_is_restored(&cluster, &store);
     backups::claims_share_a_new_repository(&cluster, &store);
     csi::a_volume_survives_faults_and_moves(&cluster);
     backups::cluster_backups_are_uploaded(&cluster, &store);

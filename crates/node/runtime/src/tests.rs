@@ -151,16 +151,11 @@ fn shell_image(dir: &Path) -> PathBuf {
     path
 }
 
-fn binary() -> PathBuf {
-    let built = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../../target/release/balsa");
-    std::env::var_os("BALSA_BINARY").map_or(built, PathBuf::from)
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn process_keeps_the_contract() {
-    let binary = binary();
+    let binary = testkit::binary();
     if !binary.exists() {
-        return testkit::skip("process_keeps_the_contract", "build the binary first: cargo xtask build");
+        return testkit::skip("process_keeps_the_contract", "needs the balsa binary; run cargo xtask test");
     }
     let dir = tempfile::tempdir().unwrap();
     let runtime = ProcessRuntime::new(dir.path().join("process"), binary, "127.0.0.1".into());

@@ -2,6 +2,7 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Once;
 use std::time::{Duration, Instant, SystemTime};
 use stdx::contain::{self, Unit};
@@ -31,7 +32,7 @@ pub(crate) fn attempt<T>(describe: impl Fn() -> String, step: impl FnOnce() -> T
     result
 }
 
-fn run(name: &str, n_seeds: u64, generate: fn(u64)) {
+fn run(name: &str, fixed: Range<u64>, generate: fn(u64)) {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
         contain::enable(|_, _| {}, String::new());
@@ -53,7 +54,7 @@ fn run(name: &str, n_seeds: u64, generate: fn(u64)) {
     let (seeds, time) = match (variable("BALSA_FUZZ_SEED"), variable("BALSA_FUZZ_SECONDS")) {
         (Some(seed), _) => (seed..seed + 1, Duration::MAX),
         (None, Some(seconds)) => (fresh..u64::MAX, Duration::from_secs(seconds)),
-        (None, None) => (0..n_seeds, Duration::MAX),
+        (None, None) => (fixed, Duration::MAX),
     };
     let (started, mut n_run) = (Instant::now(), 0);
     for seed in seeds {
@@ -71,10 +72,16 @@ fn run(name: &str, n_seeds: u64, generate: fn(u64)) {
 
 #[test]
 fn odd_objects_cause_no_panic() {
-    run("objects", 12, crate::world::run);
+    run("objects", 0..1, crate::world::run);
+}
+
+/// Part of the long tier, because a seed takes many seconds without optimization.
+#[test]
+fn more_odd_objects_cause_no_panic() {
+    run("objects", 1..12, crate::world::run);
 }
 
 #[test]
 fn odd_expressions_cause_no_panic() {
-    run("expressions", 300, crate::expressions::run);
+    run("expressions", 0..300, crate::expressions::run);
 }

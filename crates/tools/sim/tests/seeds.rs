@@ -2,11 +2,12 @@
 
 use sim::{Batch, Twin, catch, noticed, points};
 use std::io::Write;
-use std::path::Path;
+use std::path::PathBuf;
 use std::process::Command;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-const PROGRAM: &str = env!("CARGO_BIN_EXE_sim");
+/// The seeds of the gate, whose simulator is not optimized.
+const GATE_SEEDS: [u64; 4] = [1, 2, 3, 4];
 /// Of one test run; some 20 s of two processors, and so long again for the other tests.
 const N_FIXED: u64 = 60;
 const N_FRESH: u64 = 100;
@@ -22,13 +23,25 @@ fn is_soak() -> bool {
     std::env::var_os("BALSA_SOAK").is_some_and(|value| value == "1")
 }
 
+/// The long tier names an optimized simulator in BALSA_SIM.
+fn program() -> PathBuf {
+    std::env::var_os("BALSA_SIM").map_or_else(|| env!("CARGO_BIN_EXE_sim").into(), PathBuf::from)
+}
+
 fn batch(seeds: impl IntoIterator<Item = u64>, twin: Option<Twin>) -> Batch {
-    sim::batch(Path::new(PROGRAM), seeds, twin, false)
+    sim::batch(&program(), seeds, twin, false)
 }
 
 /// Tells on standard error, past the test harness, which keeps what a test that passes prints to itself.
 fn say(what: impl std::fmt::Display) {
     writeln!(std::io::stderr(), "{what}").expect("standard error can be written");
+}
+
+#[test]
+fn a_few_fixed_seeds_pass() {
+    let batch = batch(GATE_SEEDS, None);
+    assert!(batch.failed.is_empty(), "{batch}");
+    assert_eq!(batch.traces.len(), GATE_SEEDS.len(), "{batch}");
 }
 
 #[test]
@@ -58,7 +71,7 @@ fn fresh_seeds_pass() {
 
 /// The story of a run, which tells how many workers it had, and the lines of its trace before that.
 fn told(seed: u64) -> (bool, Vec<String>) {
-    let output = Command::new(PROGRAM).args([&seed.to_string(), "--trace"]).output().expect("it can be run");
+    let output = Command::new(program()).args([&seed.to_string(), "--trace"]).output().expect("it can be run");
     let lines: Vec<String> = String::from_utf8_lossy(&output.stdout).lines().map(Into::into).collect();
     let story = lines.iter().find(|line| line.starts_with("seed ")).expect("a run ends with its story");
     (!story.contains("; 0 workers,"), lines)
@@ -114,7 +127,7 @@ fn assert_noticed(twins: impl Iterator<Item = Twin>) {
             say(format_args!("{name} of {room}: seed {seed} says {said}"));
             continue;
         }
-        let other = catch(Path::new(PROGRAM), twin, 1..N_OTHERS + 1);
+        let other = catch(&program(), twin, 1..N_OTHERS + 1);
         let other = other.unwrap_or_else(|| {
             panic!("by {:?} neither {seed} nor any of {N_OTHERS} seeds notices {name}", twin.noticed_by())
         });

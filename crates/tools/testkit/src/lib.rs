@@ -1,8 +1,21 @@
 //! What tests of several crates share: saying that they are skipped, so that a skip is never silent.
 
 pub mod faults;
+mod logs;
 
+pub use logs::{copy_logs, keep_logs_on_failure};
 use std::io::Write;
+use std::path::PathBuf;
+
+/// The `balsa` binary under test: BALSA_BINARY, or else the one in the same build as the running test.
+pub fn binary() -> PathBuf {
+    if let Some(path) = std::env::var_os("BALSA_BINARY") {
+        return path.into();
+    }
+    // A test binary is PROFILE/deps/NAME.
+    let test = std::env::current_exe().expect("the test has a path");
+    test.parent().expect("the test is in a directory").with_file_name("balsa")
+}
 
 /// Says that a test does not run here, and why. `cargo xtask test` names a file in BALSA_SKIPS, lists
 /// what is in it at the end, and with `--no-skips` fails on any.

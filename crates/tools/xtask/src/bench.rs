@@ -51,7 +51,7 @@ pub(crate) fn beside_kubernetes(what: &str, flags: &[&str]) -> Result<()> {
         build(&setup::prepare(if what == "pods" { Purpose::Run } else { Purpose::Build })?)?;
         if !flags.contains(&"--no-kubernetes") {
             let etcd = crate::etcd::for_kubernetes()?;
-            let programs = setup::kubernetes_programs(
+            let programs = setup::conda_programs(
                 &["kube-apiserver", "kube-controller-manager", "kube-scheduler", "kubelet"],
                 &["kubernetes-server", "kubernetes-node"],
             )?;

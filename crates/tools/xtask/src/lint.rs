@@ -1,11 +1,12 @@
 //! `cargo xtask lint`: runs clippy and fails on every warning in a file that `.ci/older-files` does not list.
 
 use crate::setup::{self, Purpose};
-use crate::{cargo, root};
+use crate::{build_cache, cargo, root, target_dir};
 use anyhow::{Context, Result, bail};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::process::Stdio;
+use std::time::Instant;
 
 const OLDER_FILES: &str = ".ci/older-files";
 
@@ -16,12 +17,15 @@ pub(crate) fn run() -> Result<()> {
     if let Some(missing) = older.iter().find(|path| !root().join(path).exists()) {
         bail!("{OLDER_FILES} lists {missing}, which does not exist: update the entry if the file moved, or remove it");
     }
-    eprintln!("== clippy");
+    eprintln!("== clippy (about 8 min the first time on 2 cores, a minute after a change)");
     let mut command = cargo(&setup);
     command.args(["clippy", "--workspace", "--all-targets", "--locked", "--message-format=json"]);
     // A lint that denies by default would stop the build in an exempt file.
     command.args(["--", "--cap-lints=warn"]);
-    let output = command.current_dir(root()).stderr(Stdio::inherit()).output().context("running cargo clippy")?;
+    command.current_dir(root()).stderr(Stdio::inherit());
+    let started = Instant::now();
+    let output =
+        build_cache::guarded(&target_dir().join("debug"), || command.output().context("running cargo clippy"))?;
     let findings = findings(&String::from_utf8_lossy(&output.stdout), &older);
     findings.iter().for_each(|finding| eprintln!("{finding}"));
     if !output.status.success() {
@@ -30,6 +34,7 @@ pub(crate) fn run() -> Result<()> {
     if !findings.is_empty() {
         bail!("clippy reported {} warnings in files that {OLDER_FILES} does not list", findings.len());
     }
+    eprintln!("== clippy: done in {} s", started.elapsed().as_secs());
     Ok(())
 }
 

@@ -3,6 +3,7 @@
 
 mod baseline;
 mod bench;
+mod build_cache;
 mod check;
 mod cross;
 mod demo;
@@ -16,10 +17,13 @@ mod idle;
 mod kills;
 mod lint;
 mod network;
+mod older_versions;
 mod package;
+mod scratch;
 mod setup;
 mod storage;
 mod test;
+mod tiers;
 mod vm;
 
 use anyhow::{Result, bail};
@@ -29,14 +33,21 @@ use std::process::Command;
 use std::time::Instant;
 
 const HELP: &str = "\
-cargo xtask test [--quick] [--no-skips] [-- FILTER]
-                            every test; --quick leaves out those that start
-                            clusters; --no-skips fails if any was left out
+cargo xtask test [--quick] [--no-skips]
+                            the gate: formatting, clippy, generated files, logic
+                            tests and the main cluster tests, which --quick
+                            omits; --no-skips fails if a test could not run
+cargo xtask test --long [--no-skips]
+                            all other tests, with the release binary
+cargo xtask test [--long] -- FILTER
+                            the tests of either tier whose names contain FILTER,
+                            on the test build, or the release build with --long
+cargo xtask generate        rewrites every generated file
 cargo xtask fuzz [SECONDS]  fuzz the parsers of protobuf, selectors, patches and
                             field sets, and generate odd objects and CEL
                             expressions, side by side (600 s for each crate)
 cargo xtask soak [-- FILTER]
-                            the same tests with all their repetitions, and `vm`
+                            both tiers with all their repetitions, and `vm`
 cargo xtask vm [CHECK...]   checks the packaged worker in an emulated Debian 13
                             machine: cgroup v2, crun, NFS, a reboot (as root)
 cargo xtask lint            clippy; fails on a warning in any file that
@@ -108,6 +119,7 @@ fn main() -> Result<()> {
     match words.as_slice() {
         ["test", flags @ ..] => test::run(flags, false),
         ["soak", flags @ ..] => test::run(flags, true),
+        ["generate"] => test::generate(),
         ["vm", names @ ..] => {
             build_binaries(&setup::prepare(Purpose::Build)?, &["balsa"]).and_then(|()| vm::run(names))
         }
@@ -147,9 +159,14 @@ pub(crate) fn target_dir() -> PathBuf {
     std::env::var_os("CARGO_TARGET_DIR").map_or_else(|| root().join("target"), PathBuf::from)
 }
 
+/// Packages, benchmarks and the demo use only the release build.
+#[cfg(not(test))]
 pub(crate) fn binary() -> PathBuf {
     target_dir().join("release/balsa")
 }
+
+#[cfg(test)]
+pub(crate) use testkit::binary;
 
 /// Says what is done and about how long it takes, does it, and says how long it took.
 pub(crate) fn step(what: &str, about: &str, command: &mut Command) -> Result<()> {
@@ -166,9 +183,7 @@ pub(crate) fn step(what: &str, about: &str, command: &mut Command) -> Result<()>
 /// cargo, told where the prebuilt RocksDB is.
 pub(crate) fn cargo(setup: &setup::Setup) -> Command {
     let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    if let Some(rocksdb) = &setup.rocksdb {
-        command.env("ROCKSDB_LIB_DIR", rocksdb).env("ROCKSDB_STATIC", "1");
-    }
+    setup.link_rocksdb(&mut command);
     command
 }
 
@@ -181,5 +196,6 @@ pub(crate) fn build_binaries(setup: &setup::Setup, names: &[&str]) -> Result<()>
     let mut command = cargo(setup);
     command.args(["build", "--release", "--workspace", "--locked"]);
     command.args(names.iter().flat_map(|name| ["--bin", name]));
-    step("building", "about 8 min the first time on 2 cores, seconds after", &mut command)
+    let takes = "about 30 min the first time on 2 cores, seconds after";
+    build_cache::guarded(&target_dir().join("release"), || step("the release build", takes, &mut command))
 }

@@ -3,6 +3,7 @@
 
 use crate::{root, step};
 use anyhow::{Context, Result, bail};
+use std::ffi::OsString;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -23,6 +24,15 @@ pub(crate) enum Purpose {
 pub(crate) struct Setup {
     /// The directory that contains `librocksdb.a`; `None` if the environment sets `ROCKSDB_LIB_DIR`.
     pub(crate) rocksdb: Option<PathBuf>,
+}
+
+impl Setup {
+    /// Passes the location of the prebuilt RocksDB to a command that runs Cargo.
+    pub(crate) fn link_rocksdb(&self, command: &mut Command) {
+        if let Some(rocksdb) = &self.rocksdb {
+            command.env("ROCKSDB_LIB_DIR", rocksdb).env("ROCKSDB_STATIC", "1");
+        }
+    }
 }
 
 pub(crate) fn prepare(purpose: Purpose) -> Result<Setup> {
@@ -155,7 +165,7 @@ fn missing(purpose: Purpose) -> Vec<(Purpose, &'static str)> {
 }
 
 /// A directory with all of `programs`: one of PATH, or else conda-forge's `packages`, installed into the cache.
-pub(crate) fn kubernetes_programs(programs: &[&str], packages: &[&str]) -> Result<PathBuf> {
+pub(crate) fn conda_programs(programs: &[&str], packages: &[&str]) -> Result<PathBuf> {
     let prefix = cache()?.join(format!("conda-{}", packages.join("-")));
     let path = std::env::var_os("PATH").unwrap_or_default();
     let has_all = |directory: &PathBuf| programs.iter().all(|name| directory.join(name).exists());
@@ -164,15 +174,35 @@ pub(crate) fn kubernetes_programs(programs: &[&str], packages: &[&str]) -> Resul
     }
     if !exists("micromamba") {
         bail!(
-            "no directory of PATH contains {}; install conda-forge's {}",
+            "no directory of PATH contains {}; install micromamba, or run `conda install -c conda-forge {}`",
             programs.join(" and "),
-            packages.join(" and ")
+            packages.join(" ")
         );
     }
     let mut install = Command::new("micromamba");
     install.args(["create", "-q", "-y", "-c", "conda-forge"]).args(packages).arg("-p").arg(&prefix);
     step(&packages.join(" and "), "a minute", &mut install)?;
     Ok(prefix.join("bin"))
+}
+
+/// The path of cargo-nextest, which is installed into the cache if it is missing.
+pub(crate) fn nextest() -> Result<PathBuf> {
+    const NAME: &str = "cargo-nextest";
+    let directory = conda_programs(&[NAME], &[NAME]).context("run `cargo install --locked cargo-nextest`")?;
+    Ok(directory.join(NAME))
+}
+
+/// PATH with kubectl, and with Go if it is needed. Missing programs are installed into the cache.
+pub(crate) fn path_for_tests(needs_go: bool) -> Result<OsString> {
+    let mut directories: Vec<PathBuf> = std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default()).collect();
+    if std::env::var_os("KUBECTL").is_none() && !exists("kubectl") {
+        let installed = conda_programs(&["kubectl"], &["kubernetes-client"]);
+        directories.push(installed.context("the tests need kubectl 1.30 or newer, in PATH or named by KUBECTL")?);
+    }
+    if needs_go && !exists("go") {
+        directories.push(conda_programs(&["go"], &["go-nocgo"]).context("the long tier needs Go")?);
+    }
+    Ok(std::env::join_paths(directories)?)
 }
 
 /// The etcd server that is installed, if one is.

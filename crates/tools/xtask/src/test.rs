@@ -1,140 +1,82 @@
-//! `cargo xtask test`: every test, and a list of what was left out.
+//! `cargo xtask test`, `soak` and `generate`: run the steps of a tier in order, and stop at the first failure.
 
-use crate::setup::{self, Purpose};
-use crate::{HELP, binary, build_binaries, cargo, root, step, target_dir};
+use crate::scratch::Scratch;
+use crate::setup::{self, Purpose, Setup};
+use crate::tiers::{self, Stage};
+use crate::{HELP, build_binaries, build_cache, cargo, lint, older_versions, step, target_dir};
 use anyhow::{Result, bail};
+use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::Command;
 
-/// Test targets that run with the same settings.
-struct Group {
-    step: &'static str,
-    takes: &'static str,
-    targets: &'static [&'static str],
-    starts_clusters: bool,
+/// Every Cargo invocation of the test build selects the same targets, so that dependencies get the same features.
+const TARGETS: [&str; 3] = ["--workspace", "--all-targets", "--locked"];
+/// The programs that the long tier and the soak take from the release build.
+const RELEASE_PROGRAMS: [&str; 4] = ["balsa", "sim", "example-rust", "example-operator"];
+
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+enum Tier {
+    #[default]
+    Gate,
+    /// The gate without its cluster tests.
+    Quick,
+    Long,
+    /// Every test, with its full repetitions.
+    Soak,
 }
 
-const GROUPS: [Group; 3] = [
-    Group { step: "running unit tests", takes: "about 5 min", targets: &["--lib"], starts_clusters: false },
-    Group { step: "running documentation tests", takes: "a minute", targets: &["--doc"], starts_clusters: false },
-    Group {
-        step: "running end-to-end tests",
-        takes: "about 20 min; a soak, 40",
-        targets: &["--bins", "--test", "*"],
-        starts_clusters: true,
-    },
-];
-
-#[derive(Default)]
+#[derive(Debug, Default, PartialEq)]
 struct Flags {
-    quick: bool,
+    tier: Tier,
     no_skips: bool,
-    /// Passed to the tests: a part of their names.
+    /// Passed to nextest: parts of test names, and its own flags.
     filter: Vec<String>,
 }
 
-fn parse(words: &[&str]) -> Result<Flags> {
-    let mut flags = Flags::default();
-    let mut rest = words.iter();
-    while let Some(word) = rest.next() {
-        match *word {
-            "--quick" => flags.quick = true,
-            "--no-skips" => flags.no_skips = true,
-            "--" => flags.filter = rest.by_ref().map(ToString::to_string).collect(),
-            other => bail!("test: {other} is not known\n\n{HELP}"),
-        }
-    }
-    Ok(flags)
+/// The programs and directories that tests run with.
+struct Runner {
+    setup: Setup,
+    nextest: PathBuf,
+    scratch: Scratch,
+    variables: Vec<(String, OsString)>,
 }
 
 pub(crate) fn run(words: &[&str], soak: bool) -> Result<()> {
-    let flags = parse(words)?;
-    let setup = setup::prepare(if flags.quick { Purpose::Build } else { Purpose::Test })?;
-    let older = if soak { older_binaries(&setup)? } else { Vec::new() };
-    // `cargo test` does not build the binary of a package without integration tests, and two tests run the examples.
-    build_binaries(&setup, &["balsa", "balsa-bench", "example-rust", "example-operator"])?;
-    let skips = root().join("target/skipped-tests.txt");
-    std::fs::create_dir_all(root().join("target"))?;
-    std::fs::write(&skips, "")?;
-    let mut tested = Ok(());
-    for group in GROUPS {
-        let mut command = cargo(&setup);
-        command.args(["test", "--release", "--workspace", "--locked", "--no-fail-fast"]).args(group.targets);
-        command.arg("--").args(&flags.filter);
-        if !flags.quick {
-            command.env("RUN_SLOW_TESTS", "1");
-        }
-        if !flags.quick && group.starts_clusters {
-            // Clusters share the machine's two cores: one at a time, or they time each other out.
-            command.arg("--test-threads=1");
-        }
-        if soak {
-            command.env("BALSA_SOAK", "1").envs(older.iter().cloned());
-        }
-        command.env("BALSA_BINARY", binary()).env("BALSA_SKIPS", &skips);
-        tested = tested.and(step(group.step, if flags.quick { "a minute" } else { group.takes }, &mut command));
+    let flags = parse(words, if soak { Tier::Soak } else { Tier::Gate })?;
+    let is_gate = matches!(flags.tier, Tier::Gate | Tier::Quick) && flags.filter.is_empty();
+    if is_gate {
+        step("formatting", "seconds", Command::new("cargo").args(["fmt", "--all", "--check"]))?;
     }
-    let text = std::fs::read_to_string(&skips)?;
-    let skipped: Vec<&str> = text.lines().collect();
-    if !skipped.is_empty() {
-        eprintln!("== skipped: {}", skipped.len());
-        skipped.iter().for_each(|line| eprintln!("   {line}"));
+    let mut runner = Runner::prepare(flags.tier)?;
+    if is_gate {
+        lint::run()?;
     }
-    tested?;
+    runner.build(flags.tier)?;
+    let tested = runner.test(&flags);
+    let swept = runner.scratch.sweep();
+    let skipped = std::fs::read_to_string(skips_file())?;
+    for line in skipped.lines() {
+        eprintln!("== skipped: {line}");
+    }
+    if tested.is_err() && logs_dir().exists() {
+        eprintln!("== the members' logs are in {}", logs_dir().display());
+    }
+    tested.and(swept)?;
     if flags.no_skips && !skipped.is_empty() {
-        bail!("{} tests were skipped, and --no-skips allows none", skipped.len());
+        bail!("{} tests were skipped, and --no-skips allows none", skipped.lines().count());
     }
-    if soak && flags.filter.is_empty() {
+    if flags.tier == Tier::Soak && flags.filter.is_empty() {
         crate::vm::run(&[])?;
     }
     Ok(())
 }
 
-/// The variables that name the builds from which the soak upgrades a cluster, except those that are already set.
-fn older_binaries(setup: &setup::Setup) -> Result<Vec<(String, PathBuf)>> {
-    let mut variables = Vec::new();
-    for (level, commit) in [(1, "f7885a5"), (2, "08535f5")] {
-        let name = format!("BALSA_LEVEL_{level}_BINARY");
-        if std::env::var_os(&name).is_none() {
-            variables.push((name, older_binary(setup, level, commit)?));
-        }
-    }
-    Ok(variables)
-}
-
-/// Builds in this version's target directory, to reuse its dependencies. That removes this version's binary.
-fn older_binary(setup: &setup::Setup, level: u32, commit: &str) -> Result<PathBuf> {
-    let cache = setup::cache()?;
-    let (kept, source) = (cache.join(format!("balsa-level-{level}")), cache.join("older-source"));
-    if kept.exists() {
-        return Ok(kept);
-    }
-    if source.exists() {
-        std::fs::remove_dir_all(&source)?;
-    }
-    std::fs::create_dir_all(&source)?;
-    // Both levels have the same paths. Only with new modification times does Cargo rebuild their crates.
-    let mut export = Command::new("bash");
-    export.args(["-o", "pipefail", "-c", r#"git archive "$0" | tar -x -m -C "$1""#, commit]).arg(&source);
-    step(&format!("exporting feature level {level}"), "seconds", &mut export)?;
-    // The build script of level 1 does not link a shared RocksDB.
-    std::fs::copy(root().join("crates/commands/balsa/build.rs"), source.join("crates/balsa/build.rs"))?;
-
-    let mut build = cargo(setup);
-    build.args(["build", "--release", "--workspace", "--locked", "--bin", "balsa"]);
-    build.arg("--manifest-path").arg(source.join("Cargo.toml")).arg("--target-dir").arg(target_dir());
-    build.args(["--config", "profile.release.incremental=false", "--config", "profile.release.debug=false"]);
-    // The speed of these binaries is not measured, so their own crates get only quick optimizations.
-    for entry in std::fs::read_dir(source.join("crates"))? {
-        build.arg("--config").arg(format!("profile.release.package.{}.opt-level=1", entry?.file_name().display()));
-    }
-    step(&format!("building feature level {level}, once"), "about 10 min", &mut build)?;
-    let partial = kept.with_extension("partial");
-    std::fs::copy(binary(), &partial)?;
-    std::fs::rename(partial, &kept)?;
-    std::fs::remove_file(binary())?;
-    std::fs::remove_dir_all(&source)?;
-    Ok(kept)
+/// Rewrites every generated file, by running the tests that check them.
+pub(crate) fn generate() -> Result<()> {
+    let mut runner = Runner::prepare(Tier::Gate)?;
+    runner.build(Tier::Gate)?;
+    runner.set("UPDATE_EXPECT", "1");
+    runner.run(&tiers::generated(), &[])
 }
 
 pub(crate) fn fuzz(seconds: &str) -> Result<()> {
@@ -147,8 +89,134 @@ pub(crate) fn fuzz(seconds: &str) -> Result<()> {
         "--lib",
         "--",
         "fuzz::",
+        "--skip=fuzz::more_",
         "--nocapture",
         "--test-threads=4",
     ]);
     step("fuzzing", &format!("{seconds} s"), command.env("BALSA_FUZZ_SECONDS", seconds))
+}
+
+fn parse(words: &[&str], tier: Tier) -> Result<Flags> {
+    let mut flags = Flags { tier, ..Flags::default() };
+    let mut rest = words.iter();
+    while let Some(word) = rest.next() {
+        match *word {
+            "--quick" | "--long" if flags.tier != Tier::Gate => {
+                bail!("test: pass only one of --quick, --long and soak")
+            }
+            "--quick" => flags.tier = Tier::Quick,
+            "--long" => flags.tier = Tier::Long,
+            "--no-skips" => flags.no_skips = true,
+            "--" => flags.filter = rest.by_ref().map(ToString::to_string).collect(),
+            other => bail!("test: {other} is not known; put a filter after `--`\n\n{HELP}"),
+        }
+    }
+    Ok(flags)
+}
+
+fn skips_file() -> PathBuf {
+    target_dir().join("skipped-tests.txt")
+}
+
+fn logs_dir() -> PathBuf {
+    target_dir().join("test-logs")
+}
+
+impl Runner {
+    /// Checks the disk, and installs what the tests of `tier` need.
+    fn prepare(tier: Tier) -> Result<Runner> {
+        let scratch = Scratch::take(target_dir().join("debug/balsa"), logs_dir())?;
+        build_cache::make_room(&target_dir())?;
+        let setup = setup::prepare(if tier == Tier::Quick { Purpose::Build } else { Purpose::Test })?;
+        let nextest = setup::nextest()?;
+        let mut runner = Runner { setup, nextest, scratch, variables: Vec::new() };
+        if tier != Tier::Quick {
+            runner.set("RUN_SLOW_TESTS", "1");
+            runner.set("PATH", setup::path_for_tests(tier != Tier::Gate)?);
+        }
+        if tier == Tier::Soak {
+            runner.set("BALSA_SOAK", "1");
+        }
+        runner.set("TMPDIR", runner.scratch.path().to_owned());
+        runner.set("BALSA_SKIPS", skips_file());
+        runner.set("BALSA_TEST_LOGS", logs_dir());
+        Ok(runner)
+    }
+
+    fn set(&mut self, name: &str, value: impl Into<OsString>) {
+        self.variables.push((name.into(), value.into()));
+    }
+
+    /// Builds the tests and the programs that they run, and then removes what an earlier run left.
+    fn build(&mut self, tier: Tier) -> Result<()> {
+        let mut build = cargo(&self.setup);
+        build.arg("build").args(TARGETS);
+        let takes = "20 to 40 min the first time on 2 cores, up to 4 min after a change";
+        build_cache::guarded(&target_dir().join("debug"), || step("the test build", takes, &mut build))?;
+        let mut programs = target_dir().join("debug");
+        if matches!(tier, Tier::Long | Tier::Soak) {
+            for (name, path) in older_versions::binaries(&self.setup)? {
+                self.set(&name, path);
+            }
+            build_binaries(&self.setup, &RELEASE_PROGRAMS)?;
+            programs = target_dir().join("release");
+        }
+        self.set("BALSA_BINARY", programs.join("balsa"));
+        self.set("BALSA_SIM", programs.join("sim"));
+
+        self.scratch.sweep()?;
+        if logs_dir().exists() {
+            std::fs::remove_dir_all(logs_dir())?;
+        }
+        Ok(std::fs::write(skips_file(), "")?)
+    }
+
+    fn test(&self, flags: &Flags) -> Result<()> {
+        if !flags.filter.is_empty() {
+            return self.run(&tiers::any(), &flags.filter);
+        }
+        match flags.tier {
+            Tier::Long => self.run(&tiers::long(), &[]),
+            Tier::Soak => self.run(&tiers::any(), &[]),
+            Tier::Quick | Tier::Gate => {
+                let has_clusters = flags.tier == Tier::Gate;
+                self.run(&tiers::checks(has_clusters), &[])?;
+                self.run(&tiers::logic(), &[])?;
+                // nextest does not run documentation tests.
+                let mut documentation = cargo(&self.setup);
+                documentation.args(["test", "--doc", "--workspace", "--locked", "--quiet"]);
+                step("documentation tests", "a minute", &mut documentation)?;
+                if has_clusters {
+                    self.run(&tiers::clusters(), &[])?;
+                }
+                Ok(())
+            }
+        }
+    }
+
+    fn run(&self, stage: &Stage, filter: &[String]) -> Result<()> {
+        let mut command = Command::new(&self.nextest);
+        self.setup.link_rocksdb(&mut command);
+        command.args(["nextest", "run", "--profile", stage.profile]).args(TARGETS);
+        if let Some(filterset) = &stage.filterset {
+            command.args(["--filterset", filterset]);
+        }
+        command.args(filter).envs(self.variables.iter().cloned());
+        step(stage.name, stage.takes, &mut command)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn flags_select_one_tier_and_pass_the_filter_on() {
+        let flags = parse(&["--no-skips", "--long", "--", "ops::", "--quick"], Tier::Gate).unwrap();
+        assert_eq!(flags, Flags { tier: Tier::Long, no_skips: true, filter: vec!["ops::".into(), "--quick".into()] });
+        let error = |words: &[&str], tier| parse(words, tier).unwrap_err().to_string();
+        assert!(error(&["--quick", "--long"], Tier::Gate).contains("only one of"));
+        assert!(error(&["--long"], Tier::Soak).contains("only one of"));
+        assert!(error(&["ops::"], Tier::Gate).contains("after `--`"));
+    }
 }

@@ -13,7 +13,7 @@ const ORDER: [&str; 6] =
 const HEAD: &str = "\
 # The gRPC API
 
-Generated from the comments in [proto/](../../proto) by a test: `UPDATE_EXPECT=1 cargo test -p protos` renews it.
+Generated from the comments in [proto/](../../proto) by a test: `cargo xtask generate` renews it.
 [examples/](../../examples) has a client in Python, Rust and Go; a Rust program takes the crate `client`, which
 tries one master after the other and repeats calls. The contract every client may rely on stands in
 [proto/contract.txt](../../proto/contract.txt): a change that breaks it fails the build and needs a new package.

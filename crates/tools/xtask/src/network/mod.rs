@@ -115,7 +115,7 @@ pub(crate) fn bench(flags: &[&str]) -> Result<()> {
         _ => bail!("bench network accepts only --only with a list of {}\n\n{HELP}", PARTS.join(",")),
     };
     let setup = setup::prepare(Purpose::BenchNetwork)?;
-    let kubernetes = setup::kubernetes_programs(&["kube-proxy", "kubectl"], &["kubernetes-node", "kubernetes-client"])?;
+    let kubernetes = setup::conda_programs(&["kube-proxy", "kubectl"], &["kubernetes-node", "kubernetes-client"])?;
     build_binaries(&setup, &["balsa"])?;
     let rows = Dev::temporary("network", |dev| measure(dev, &parts, &kubernetes))?;
     let linked = if setup.rocksdb.is_some() { "" } else { ", RocksDB from ROCKSDB_LIB_DIR" };

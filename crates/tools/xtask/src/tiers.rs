@@ -1,0 +1,105 @@
+//! Assigns every test to one stage of the gate, or to the long tier.
+//!
+//! The sets are nextest filtersets. The last stage of the gate takes whatever no other set names, so no test is left out.
+//! Time limits and retries are in `.config/nextest.toml`.
+
+/// The tests that compare a generated file with its source, and need no cluster.
+const GENERATED: &str = "binary_id(protos::it) | (package(balsa) & test(/^reference::/)) \
+    | (package(member) & test(/^reference::/)) | test(=house::the_crate_graph_is_as_written)";
+const ACCESS_MATRIX: &str = "test(=access::every_route_and_rpc_answers_each_certificate_as_written)";
+const LINKS_AND_LAYERS: &str = "binary_id(tests::it) & test(/^(house|links)::/)";
+
+/// The tests that start daemons. They share the machine's cores, so they run one at a time.
+const DAEMONS: &str = "binary_id(tests::it) | (package(runtime) & test(/_keeps_the_contract$/)) \
+    | (package(xtask) & test(/^(demo|guide)::/))";
+
+/// The long tier: a Cargo package, and the start of the names of its tests.
+const LONG: &[(&str, &str)] = &[
+    ("oddity", "fuzz::more_"),
+    ("sim", "a_seed_is_replayed"),
+    ("sim", "fresh_seeds"),
+    ("sim", "planted_faults"),
+    ("sim", "statuses_reach_masters"),
+    ("sim", "the_fixed_seeds"),
+    ("xtask", "demo::"),
+    ("xtask", "guide::"),
+    ("tests", "chaos::a_hostile_tenant"),
+    ("tests", "chaos::a_run_that_is_interrupted"),
+    ("tests", "chaos::an_interrupted_run"),
+    ("tests", "chaos::disks_that_are_slow"),
+    ("tests", "chaos::masters_survive"),
+    ("tests", "chaos::two_of_five"),
+    ("tests", "chaos::workers_die"),
+    ("tests", "containment::"),
+    ("tests", "dev::"),
+    ("tests", "failover::a_master_with_a_lost_disk"),
+    ("tests", "grpc::the_go_example"),
+    ("tests", "grpc::the_python_example"),
+    ("tests", "hosts::"),
+    ("tests", "kills::"),
+    ("tests", "lifecycle::a_cluster_is_filled"),
+    ("tests", "lifecycle::a_level_"),
+    ("tests", "monitoring::"),
+    ("tests", "network::single_stack"),
+    ("tests", "ops::a_cluster_outlives"),
+    ("tests", "ops::a_lost_majority"),
+    ("tests", "ops::a_single_master"),
+    ("tests", "ops::two_survivors"),
+    ("tests", "refusals::"),
+    ("tests", "storage::data_is_kept"),
+    ("tests", "upgrade::"),
+    ("tests", "vip6::"),
+    ("tests", "workers::pods_survive"),
+    ("tests", "workloads::"),
+];
+
+/// One run of nextest.
+pub(crate) struct Stage {
+    pub(crate) name: &'static str,
+    pub(crate) takes: &'static str,
+    /// A profile of `.config/nextest.toml`.
+    pub(crate) profile: &'static str,
+    /// `None` selects every test.
+    pub(crate) filterset: Option<String>,
+}
+
+pub(crate) fn generated() -> Stage {
+    let filterset = Some(format!("{GENERATED} | {ACCESS_MATRIX}"));
+    Stage { name: "generating files", takes: "a minute", profile: "default", filterset }
+}
+
+/// The first stage of the gate. Only the access matrix needs a cluster.
+pub(crate) fn checks(has_clusters: bool) -> Stage {
+    let filterset = Some(if has_clusters { all_checks() } else { format!("({}) - {ACCESS_MATRIX}", all_checks()) });
+    let name = "generated files (`cargo xtask generate` rewrites them), links and layers";
+    Stage { name, takes: "a minute", profile: "default", filterset }
+}
+
+pub(crate) fn logic() -> Stage {
+    let filterset = Some(format!("not ({DAEMONS} | {} | {})", all_checks(), all_long()));
+    Stage { name: "logic tests", takes: "2 min", profile: "logic", filterset }
+}
+
+pub(crate) fn clusters() -> Stage {
+    let filterset = Some(format!("({DAEMONS}) - ({} | {})", all_checks(), all_long()));
+    Stage { name: "cluster tests", takes: "about 8 min", profile: "default", filterset }
+}
+
+pub(crate) fn long() -> Stage {
+    Stage { name: "the long tier", takes: "about 35 min", profile: "long", filterset: Some(all_long()) }
+}
+
+/// Both tiers, for a filter or a soak.
+pub(crate) fn any() -> Stage {
+    Stage { name: "tests", takes: "one at a time", profile: "long", filterset: None }
+}
+
+fn all_checks() -> String {
+    format!("{GENERATED} | {ACCESS_MATRIX} | ({LINKS_AND_LAYERS})")
+}
+
+fn all_long() -> String {
+    let sets: Vec<String> =
+        LONG.iter().map(|(package, start)| format!("(package({package}) & test(/^{start}/))")).collect();
+    sets.join(" | ")
+}
