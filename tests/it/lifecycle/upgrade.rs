@@ -150,7 +150,7 @@ pub(super) fn replaces_every_member_under_load(cluster: &Cluster, old: &Path, le
             assert!(cluster.ok(&["upgrade", &good]).contains("Members to upgrade: 0"));
             assert_eq!(cluster.json(&["status"])["featureLevel"], level);
             cluster.ok(&["upgrade", "finish"]);
-            assert_eq!(cluster.json(&["status"])["featureLevel"], 3);
+            assert_eq!(cluster.json(&["status"])["featureLevel"], 4);
         });
         let upgraded = upgraded.join();
         stop.store(true, Ordering::Relaxed);

@@ -6,6 +6,7 @@ mod costs;
 mod creators;
 mod guards;
 mod hooks;
+mod levels;
 mod lists;
 mod pod_security;
 mod refusals;
@@ -336,7 +337,7 @@ fn a_kind_that_older_masters_do_not_know_waits_for_their_upgrade() {
     request.served.kind = Box::leak(Box::new(newer));
     let refused = Cluster::new().run(&request).unwrap_err();
     assert_eq!(refused.code, 503);
-    assert!(refused.message.contains("feature level 4, but the cluster is at level 3"), "{}", refused.message);
+    assert!(refused.message.contains("feature level 5, but the cluster is at level 4"), "{}", refused.message);
 }
 
 #[test]

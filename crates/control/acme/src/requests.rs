@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The limit of Let's Encrypt.
 const HOSTS_MAX: usize = 100;
-const FEATURE_LEVEL: u32 = 3;
+const FEATURE_LEVEL: u32 = 4;
 
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Request {
@@ -193,6 +193,10 @@ mod tests {
     struct Stored(Vec<Arc<Record>>);
 
     impl Objects for Stored {
+        fn feature_level(&self) -> u32 {
+            4
+        }
+
         fn get(&self, key: &Key) -> Option<&Arc<Record>> {
             self.0.iter().find(|record| record.key == *key)
         }
@@ -231,20 +235,20 @@ mod tests {
     #[test]
     fn ingresses_that_share_a_secret_share_a_certificate() {
         let stored = Stored::new().ingress("a", "one", &["x.test"]).ingress("a", "two", &["y.test", "x.test"]);
-        assert_eq!(stored.found(3), (vec![r#"a ["x.test", "y.test"]"#.into()], String::new()));
-        assert_eq!(stored.found(2), (vec![], "balsa.dev/acme needs feature level 3".repeat(2)));
+        assert_eq!(stored.found(4), (vec![r#"a ["x.test", "y.test"]"#.into()], String::new()));
+        assert_eq!(stored.found(3), (vec![], "balsa.dev/acme needs feature level 4".repeat(2)));
     }
 
     #[test]
     fn a_namespace_gets_no_certificate_for_the_host_of_another() {
-        let (requests, problems) = Stored::new().ingress("a", "i", &["x.test"]).ingress("b", "i", &["x.test"]).found(3);
+        let (requests, problems) = Stored::new().ingress("a", "i", &["x.test"]).ingress("b", "i", &["x.test"]).found(4);
         assert_eq!(requests, [r#"a ["x.test"]"#]);
         assert!(problems.contains("belongs to another namespace"), "{problems}");
     }
 
     #[test]
     fn a_wildcard_is_reported_and_the_other_hosts_are_ordered() {
-        let (requests, problems) = Stored::new().ingress("a", "i", &["*.test", "x.test"]).found(3);
+        let (requests, problems) = Stored::new().ingress("a", "i", &["*.test", "x.test"]).found(4);
         assert_eq!(requests, [r#"a ["x.test"]"#]);
         assert!(problems.contains("HTTP-01 cannot validate"), "{problems}");
     }
@@ -259,7 +263,7 @@ mod tests {
             let secret = json!({"metadata": {"annotations": annotations}});
             let stored =
                 Stored::new().ingress("a", "i", &["x.test"]).with(Key::new(registry::SECRET, "a", "tls"), secret);
-            let (requests, problems) = stored.found(3);
+            let (requests, problems) = stored.found(4);
             assert!(problems.contains(problem) && requests.len() == usize::from(problem.is_empty()), "{problems}");
         }
     }

@@ -17,7 +17,7 @@ pub const NAME: &str = api::admission::NETWORK;
 pub const CLUSTER_CIDRS: &str = "podCIDRs";
 /// `node.NAME`: the pieces of a node.
 const NODE_PREFIX: &str = "node.";
-/// A node's piece before feature level 3, which has a setting for it.
+/// A node's piece before feature level 4, which has a setting for it.
 const NODE_BITS_V4: u8 = 24;
 const NODE_BITS_V6: u8 = 64;
 /// Two nodes that come at once race for the same piece; each race is won by one.
@@ -186,7 +186,7 @@ pub(crate) async fn ensure(front: &Front, allocating: &tokio::sync::Mutex<()>, n
         let mut given: BTreeMap<String, Vec<String>> = given.collect();
         let setting = objects::network::node_mask_size(stored.at("data").text(objects::network::NODE_CIDR_MASK_SIZE));
         // A master of an earlier level would allocate overlapping subnets.
-        let bits = if view.state().feature_level() >= 3 { setting.unwrap_or(NODE_BITS_V4) } else { NODE_BITS_V4 };
+        let bits = if view.state().feature_level() >= 4 { setting.unwrap_or(NODE_BITS_V4) } else { NODE_BITS_V4 };
         let divide = |text: &String| {
             let claimed = view.list(registry::SUBNET_CLAIM, "", None).map(|claim| claim.key.name.as_str());
             Some(Network::new(parse(text)?, bits, given.values().flatten().map(String::as_str).chain(claimed)))

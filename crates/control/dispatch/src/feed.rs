@@ -117,6 +117,8 @@ impl Feed {
 
     /// Brings the feed up to `view`, and returns the entries that changed. `changed` is `None` if it is unknown.
     pub(crate) fn update(&mut self, view: &View, changed: Option<BTreeSet<Key>>) -> Vec<pb::FeedEntry> {
+        // The level decides which annotations and Gateway API kinds are in effect.
+        let changed = if self.level == view.state().feature_level() { changed } else { None };
         let denied_before = self.update_hosts(view, changed.as_ref());
         let mut changes = self.update_gateways(view, if denied_before.is_some() { None } else { changed.as_ref() });
         let trust_step = Trust::of(view).map_or(0, |trust| trust.extras.step);

@@ -1,6 +1,5 @@
 //! Gateways with their own address. Each has a LoadBalancer Service, whose node ports the proxy listens on.
 
-use crate::hosts::{RECORD, RECORD_NAMESPACE};
 use crate::world::World;
 use objects::network::Settings;
 use objects::strategy::Objects;
@@ -33,9 +32,8 @@ pub(crate) fn is_own(gateway: &Value, objects: &dyn Objects) -> bool {
         return true;
     }
     let is_open = gateway.items("status.listeners").is_empty() || !gateway.items("spec.addresses").is_empty();
-    // This record exists from feature level 3, at which every master knows about such Gateways.
-    let is_supported = || objects.get(&Key::new(registry::CONFIG_MAP, RECORD_NAMESPACE, RECORD)).is_some();
-    is_open && is_supported() && !Settings::of(objects).load_balancer_pool.is_empty()
+    // An older master would serve the Gateway on the workers' addresses.
+    is_open && objects.feature_level() >= 4 && !Settings::of(objects).load_balancer_pool.is_empty()
 }
 
 fn requested(gateway: &Value, objects: &dyn Objects) -> Result<Option<IpAddr>, String> {

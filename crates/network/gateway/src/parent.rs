@@ -56,7 +56,7 @@ fn spec_problem(gateway: &Value, has_own_address: bool) -> Option<Problem> {
     if !has_own_address && !addresses.is_empty() {
         return Some((
             "UnsupportedAddress",
-            "spec.addresses needs a loadBalancerPool; set one, or remove the field".into(),
+            "spec.addresses needs a loadBalancerPool and feature level 4; set a pool, or remove the field".into(),
         ));
     }
     let has_parameters = gateway.at("spec.infrastructure.parametersRef").is_object();

@@ -153,7 +153,7 @@ impl Reader<'_> {
     }
 }
 
-/// Whether workers of feature level 2 would serve a rule wrongly.
+/// Whether workers before feature level 4 would serve a rule wrongly.
 pub(crate) fn is_newer(rule: &Rule) -> bool {
     let has_pattern =
         |one: &Match| one.pattern.is_some() || one.headers.iter().chain(&one.query).any(|pair| pair.pattern.is_some());

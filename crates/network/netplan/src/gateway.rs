@@ -21,7 +21,7 @@ use std::sync::Arc;
 pub struct Gateway {
     pub created: i64,
     pub listeners: Vec<Listener>,
-    /// The listeners that workers of feature level 2 would serve wrongly.
+    /// The listeners that workers before feature level 4 would serve wrongly.
     pub newer_listeners: Vec<Listener>,
 }
 
@@ -45,7 +45,7 @@ pub struct Listener {
     /// Present for HTTPS.
     pub certificate: Option<Certificate>,
     pub rules: Vec<Rule>,
-    /// The rules that workers of feature level 2 would serve wrongly.
+    /// The rules that workers before feature level 4 would serve wrongly.
     pub newer_rules: Vec<Rule>,
     pub protocol: Protocol,
     pub client_auth: Option<ClientAuth>,

@@ -150,7 +150,7 @@ pub struct Slice {
 #[serde(default)]
 pub struct Backend {
     pub service: CompactString,
-    /// Replaces an empty `service`. Workers of feature level 2 ignore it, as they ignore restrictions.
+    /// Replaces an empty `service`. Workers before feature level 4 ignore it, as they ignore restrictions.
     #[serde(skip_serializing_if = "is_default")]
     pub newer_service: CompactString,
     pub port_name: CompactString,

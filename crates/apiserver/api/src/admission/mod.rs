@@ -1,6 +1,7 @@
 //! What the API adds to objects on their way in, besides plain defaults.
 
 pub mod hooks;
+mod level_4;
 pub(crate) mod pod_security;
 pub mod quota;
 
@@ -105,14 +106,15 @@ pub(crate) fn validate(
         custom::check_definition(object, old, errors);
     }
     crate::hooks::check_expressions(kind, object, errors);
-    Ok(())
+    level_4::require(kind, object, old, view)
 }
 
 /// Fails while the cluster may have a master that would mishandle `what`.
-pub(crate) fn require_level_3(view: &View, what: &str) -> Result<(), Status> {
+pub(crate) fn require_level(view: &View, needed: u32, what: &str) -> Result<(), Status> {
     let level = view.state().feature_level();
-    if level < 3 {
-        let why = format!("{what} needs feature level 3, but the cluster is at level {level}; upgrade all masters");
+    if level < needed {
+        let why =
+            format!("{what} needs feature level {needed}, but the cluster is at level {level}; upgrade all masters");
         return Err(Status::unavailable(why));
     }
     Ok(())
@@ -420,14 +422,17 @@ fn admit_runtime_class(pod: &mut Value, view: &View) -> Result<(), Status> {
     objects::kinds::runtime_class::apply(&class, pod).map_err(rejected)
 }
 
-/// Older masters keep a pod with a user namespace or an image volume from its worker, but not one with the other features.
+/// Older masters keep a pod with a user namespace, an image volume or a CSI volume from its worker, but not one with the
+/// other features.
 fn admit_features(pod: &Value, view: &View) -> Result<(), Status> {
     use objects::features::{Feature, of_spec};
-    match of_spec(pod)
-        .iter()
-        .find(|feature| !matches!(feature, Feature::UserNamespaces | Feature::ImageVolumes | Feature::ImageSubPaths))
-    {
-        Some(feature) => require_level_3(view, &format!("a pod with the feature {}", feature.capability())),
+    match of_spec(pod).iter().find(|feature| {
+        !matches!(
+            feature,
+            Feature::UserNamespaces | Feature::ImageVolumes | Feature::ImageSubPaths | Feature::VolumeDrivers
+        )
+    }) {
+        Some(feature) => require_level(view, 3, &format!("a pod with the feature {}", feature.capability())),
         None => Ok(()),
     }
 }

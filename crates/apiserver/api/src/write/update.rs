@@ -162,7 +162,7 @@ fn validate_change(request: &Request, view: &View, object: &mut Value, old: &Val
     } else {
         errors.extend(new_faults(kind.validate, object, old));
         if request.subresource == "resize" {
-            admission::require_level_3(view, "resizing a pod")?;
+            admission::require_level(view, 3, "resizing a pod")?;
             objects::kinds::pod_resources::validate_resize(object, old, &mut errors);
         } else {
             (kind.validate_update)(object, old, &mut errors);

@@ -98,9 +98,9 @@ fn the_claim_of_an_ephemeral_volume_lives_as_long_as_its_pod() {
     assert_eq!(cluster.settle().n(registry::PERSISTENT_VOLUME_CLAIM), 0);
 }
 
-fn at_level_3() -> Cluster {
+fn at_level_4() -> Cluster {
     let mut cluster = Cluster::at_level_2();
-    cluster.state.raise(3);
+    cluster.state.raise(4);
     cluster.poll();
     cluster
 }
@@ -108,7 +108,7 @@ fn at_level_3() -> Cluster {
 #[test]
 fn a_single_node_volume_moves_only_after_its_release_or_when_its_node_is_out_of_service() {
     use objects::volumes::holders::{self, Hold};
-    let mut cluster = at_level_3();
+    let mut cluster = at_level_4();
     let volume = cluster.volume("v", "2Gi", json!({"hostPath": null, "csi": {"driver": "d", "volumeHandle": "h"}}));
     cluster.claim(json!({"storageClassName": ""}));
     let first = cluster.consumer(claimed());
@@ -134,7 +134,7 @@ fn a_single_node_volume_moves_only_after_its_release_or_when_its_node_is_out_of_
 
 #[test]
 fn the_built_in_volume_of_a_deleted_node_goes_with_its_claim() {
-    let mut cluster = at_level_3();
+    let mut cluster = at_level_4();
     let claim = cluster.claim(json!({}));
     let pod = cluster.consumer(claimed());
     assert_eq!(cluster.n(registry::PERSISTENT_VOLUME), 1);

@@ -107,7 +107,7 @@ async fn perform(front: &Front, node: &str, call: Call) -> Result<Value, String>
 
 pub(crate) async fn respond(front: &Front, node: &str, call: pb::VolumeCall) -> pb::VolumeCall {
     let result = match serde_json::from_slice(&call.body) {
-        _ if front.store.view().state().feature_level() < 3 => Err("volume drivers need feature level 3".into()),
+        _ if front.store.view().state().feature_level() < 4 => Err("volume drivers need feature level 4".into()),
         Ok(parsed) => {
             let performed = contain::future(Unit::Request, Box::pin(perform(front, node, parsed))).await;
             performed.unwrap_or_else(|panic| Err(panic.to_string()))

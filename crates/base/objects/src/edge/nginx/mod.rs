@@ -142,6 +142,9 @@ fn nginx_annotations(object: &Value) -> impl Iterator<Item = (String, String)> {
 
 /// Reads the annotations of an Ingress. Those of its IngressClass are defaults.
 pub fn read(ingress: &Value, objects: &dyn Objects) -> Reading {
+    if objects.feature_level() < 4 {
+        return unapplied(ingress);
+    }
     let class = ingress_class::class_of(ingress).map(String::from).or_else(|| ingress_class::default_class(objects));
     let class = class.and_then(|name| objects.get(&Key::new(registry::INGRESS_CLASS, "", &name)));
     let class = class.map(|record| record.value()).unwrap_or_default();
@@ -162,6 +165,15 @@ pub fn read(ingress: &Value, objects: &dyn Objects) -> Reading {
     reading.is_closed |= ingress_annotations::is_closed(&rest);
     reading.problems.extend(ingress_annotations::problems(&rest));
     reading
+}
+
+/// The reading of older masters, which apply none of the annotations. Every master must send its workers the same routes.
+fn unapplied(ingress: &Value) -> Reading {
+    let mut problems = ingress_annotations::problems(ingress);
+    if nginx_annotations(ingress).next().is_some() {
+        problems.push(format!("the annotations {PREFIX}* need feature level 4; upgrade all masters"));
+    }
+    Reading { is_closed: ingress_annotations::is_closed(ingress), problems, ..Reading::default() }
 }
 
 fn check_paths(reader: &mut Reader, options: &Options) {

@@ -25,7 +25,7 @@ pub(crate) const CONTROLLER: Definition = Definition {
         (registry::NODE, volumes_of_node),
         (registry::CSI_DRIVER, |event, view| mentioning(view, &event.key.name).map(|one| one.key.clone()).collect()),
     ],
-    since: 3,
+    since: 4,
     reconcile,
     ..Definition::BASE
 };

@@ -13,7 +13,7 @@ use state::View;
 pub(crate) const CONTROLLER: Definition = Definition {
     name: "volume-backups",
     primary: Some(registry::PERSISTENT_VOLUME_CLAIM),
-    since: 3,
+    since: 4,
     reconcile,
     ..Definition::BASE
 };

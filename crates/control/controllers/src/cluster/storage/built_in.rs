@@ -112,9 +112,9 @@ pub(super) fn new_volume(
         set_label(&mut volume, TASK, "create");
         return Ok(volume);
     }
-    if view.state().feature_level() < 3 || !has_capability(&node.value(), CAPABILITY_VOLUME_DRIVERS) {
+    if view.state().feature_level() < 4 || !has_capability(&node.value(), CAPABILITY_VOLUME_DRIVERS) {
         return Err(format!(
-            "this claim needs feature level 3, and a current worker with containerd on node {}",
+            "this claim needs feature level 4, and a current worker with containerd on node {}",
             node.key.name
         ));
     }

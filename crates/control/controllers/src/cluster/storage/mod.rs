@@ -48,7 +48,7 @@ pub(crate) const SIZED_CLASS_CONTROLLER: Definition = Definition {
     name: "sized-storage-class",
     watches: &[(registry::STORAGE_CLASS, |_, _| vec![sized_class()])],
     other_keys: |_| vec![sized_class()],
-    since: 3,
+    since: 4,
     reconcile: ensure_sized_class,
     ..Definition::BASE
 };

@@ -18,7 +18,7 @@ pub(crate) const CONTROLLER: Definition = Definition {
         (registry::NODE, |event, view| if event.new.is_none() { all(view) } else { Vec::new() }),
     ],
     other_keys: all,
-    since: 3,
+    since: 4,
     reconcile,
     ..Definition::BASE
 };

@@ -84,7 +84,8 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
         },
     }
     let is_deleting_data = [TASK, JOB].iter().any(|label| volume.label(label) == Some("delete"));
-    if is_deleting_data && !has_worker && record.header.deletion.is_none() {
+    if is_deleting_data && !has_worker && record.header.deletion.is_none() && context.view.state().feature_level() >= 4
+    {
         let message = "the volume's node was deleted; any data on its disk is left there";
         plan.tell(record, COMPONENT, ("Warning", "NodeDeleted", message), context);
         plan.delete(record, None);
