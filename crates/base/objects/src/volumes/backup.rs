@@ -79,7 +79,7 @@ impl Policy {
             invalid(used, "requires volumeMode Filesystem");
             return None;
         }
-        let parsed = claim.annotation(SCHEDULE).map(|text| Schedule::parse(text, Some("UTC")));
+        let parsed = claim.annotation(SCHEDULE).map(parse_schedule);
         let schedule = parsed.and_then(|parsed| parsed.map_err(|why| invalid(SCHEDULE, &why)).ok());
         let keep = claim.annotation(KEEP).map_or(Some(KEEP_DEFAULT), |text| text.parse().ok().filter(|keep| *keep > 0));
         if keep.is_none() {
@@ -101,6 +101,15 @@ impl Policy {
         let due = self.due_at(claim)?;
         Some(self.schedule.as_ref()?.next(due)?.min(due.plus_ms(GRACE_MAX_MS)))
     }
+}
+
+/// Without a next time, a claim would get neither a backup nor an alert that one is overdue.
+fn parse_schedule(text: &str) -> Result<Schedule, String> {
+    let schedule = Schedule::parse(text, Some("UTC"))?;
+    if schedule.next(Timestamp(0)).is_none() {
+        return Err("matches no date; correct the day or the month".into());
+    }
+    Ok(schedule)
 }
 
 pub fn restore_source(claim: &Value) -> Option<Source> {
@@ -151,6 +160,7 @@ mod tests {
         for (annotations, named) in [
             (json!({SCHEDULE: "@daily"}), SECRET),
             (json!({SECRET: "s", SCHEDULE: "often"}), SCHEDULE),
+            (json!({SECRET: "s", SCHEDULE: "0 0 30 2 *"}), SCHEDULE),
             (json!({SECRET: "s", NOW: "1", KEEP: "0"}), KEEP),
             (json!({SECRET: "s", RESTORE_FROM: "a/b@--help"}), RESTORE_FROM),
         ] {
