@@ -1,5 +1,6 @@
 //! The pipeline, by requests against a small state.
 
+mod claims;
 mod clients;
 mod conformance;
 mod costs;

@@ -8,11 +8,14 @@ use crate::registry::{self, BASE, Kind, TEXT, column, wide};
 use crate::selector::validate_label_selector;
 use crate::storage::{self, bytes};
 use crate::strategy::{Objects, Strategy, Tier};
+use crate::volumes::backup::RESTORE_FROM;
 use crate::{FieldErrors, Key, Status, Timestamp, Value, ValueExt, schema, validate};
 
 const MODES: [(&str, &str); 4] =
     [("ReadWriteOnce", "RWO"), ("ReadOnlyMany", "ROX"), ("ReadWriteMany", "RWX"), ("ReadWriteOncePod", "RWOP")];
 const REQUEST: &str = "spec.resources.requests.storage";
+
+const ATTRIBUTES_CLASS: &str = "spec.volumeAttributesClassName";
 
 pub const KIND: Kind = Kind {
     id: registry::PERSISTENT_VOLUME_CLAIM,
@@ -95,7 +98,7 @@ fn mirror_data_source(claim: &mut Value) {
     }
 }
 
-/// Gives a new claim the default class, and lets a claim grow only if its class allows that.
+/// Gives a new claim the default class, and lets a claim grow or change attributes only if its class allows that.
 fn admit(claim: &mut Value, old: Option<&Value>, objects: &dyn Objects) -> Result<(), Status> {
     let Some(old) = old else {
         storage::assign_default_class(claim, objects);
@@ -106,6 +109,11 @@ fn admit(claim: &mut Value, old: Option<&Value>, objects: &dyn Objects) -> Resul
     if grows && class.is_none_or(|class| class.value().at("allowVolumeExpansion") != true) {
         let why = "only dynamically provisioned pvc can be resized and the storageclass that provisions the pvc must support resize";
         return Err(Status::forbidden(registry::must(KIND.id), claim.text("metadata.name"), why).at(REQUEST));
+    }
+    let is_built_in = class.is_some_and(|class| crate::volumes::is_built_in(class.value().text("provisioner")));
+    if is_built_in && ![old.text(ATTRIBUTES_CLASS), ""].contains(&claim.text(ATTRIBUTES_CLASS)) {
+        let why = "built-in volumes have no attributes; remove spec.volumeAttributesClassName, or use a CSI driver";
+        return Err(Status::forbidden(registry::must(KIND.id), claim.text("metadata.name"), why).at(ATTRIBUTES_CLASS));
     }
     Ok(())
 }
@@ -180,6 +188,11 @@ fn validate_update(new: &Value, old: &Value, errors: &mut FieldErrors) {
             "spec",
             &format!("spec is immutable after creation except resources.requests and volumeAttributesClassName for bound claims; changed: {changed}"),
         );
+    }
+    let source = new.annotation(RESTORE_FROM);
+    if is_bound && source.is_some() && source != old.annotation(RESTORE_FROM) {
+        let why = "a bound claim cannot be restored; create a new claim with this annotation";
+        errors.forbidden(format!("metadata.annotations[{RESTORE_FROM}]"), why);
     }
     let size = bytes(new.at(REQUEST));
     if is_bound && size < bytes(old.at(REQUEST)) && size <= bytes(old.at("status.capacity.storage")) {
