@@ -86,7 +86,8 @@ cargo xtask bench pods [--no-kubernetes]
                             pod starts and removals on one node, compared with
                             a kubelet (as root); fails when a target is missed
 cargo xtask bench hollow    5,000 hollow workers on the feed, with 50,000 pods,
-                            and a leader kill
+                            and a leader kill; on two cores it finishes only
+                            with --nodes 2500 --pods 25000
 cargo xtask bench kills [N] N leaders killed with -9 (30) idle, in a rollout,
                             and while 200 pods are created: what each costs;
                             fails when writes pause for longer than design asks
@@ -107,7 +108,8 @@ cargo xtask bench failover [--kills N] [--others N] [--report DIR] [-o json]
                             writes/s: ms until writes and binds go on; fails
                             when a target is missed
 cargo xtask package [--arch arm64]
-                            a .deb, a tarball and SHA256SUMS, in target/package
+                            a .deb, a tarball and SHA256SUMS, in target/package;
+                            the cross-build for arm64 is untested
 cargo xtask build           the release binary, with RocksDB from the cache
 
 If ROCKSDB_LIB_DIR is set, the RocksDB library in that directory is linked
