@@ -168,12 +168,12 @@ mod tests {
         assert!(shell("true", long).is_ok());
         let failed = shell("echo no such host >&2; exit 3", long).unwrap_err().to_string();
         assert!(failed.contains("exit status: 3") && failed.ends_with("no such host"), "{failed}");
-        let begun = Instant::now();
         assert!(
             shell("sleep 1000 & sleep 1000", Duration::from_millis(50)).unwrap_err().to_string().contains("timed out")
         );
-        shell("sleep 5 &", long).unwrap();
-        assert!(begun.elapsed() < Duration::from_secs(4), "what it leaves behind is not waited for");
+        // The background process runs until the directory is removed, so waiting for it would never end.
+        let dir = tempfile::tempdir().unwrap();
+        shell(&format!("while [ -d '{}' ]; do sleep 0.1; done &", dir.path().display()), long).unwrap();
     }
 
     #[test]
