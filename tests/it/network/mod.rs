@@ -74,15 +74,20 @@ const DUAL_STACK: &[&[Scenario]] = &[
         kubectl::port_forward,
         kubectl::proxy_subresources,
     ],
-    scenarios![hosts::pod_to_pod, hosts::host_ports, replacement::steady_udp_sender, replacement::detach_before_stop],
+    scenarios![hosts::pod_to_pod, hosts::host_ports, replacement::steady_udp_sender],
     scenarios![hosts::forward_policy_drop],
     scenarios![acme::issued_and_renewed_across_a_leader_kill],
     scenarios![outages::api_service_follows_the_masters],
-    scenarios![outages::a_worker_restarts_without_a_failed_request],
     scenarios![outages::masters_down],
-    scenarios![outages::pool_address_moves],
     // Last, because it does not restore the workers' addresses.
     scenarios![hosts::vxlan_without_a_shared_link],
+];
+
+/// These allow no failed request under load, or only seconds for a recovery, so they need the long tier's release binary.
+const DISRUPTIONS: &[&[Scenario]] = &[
+    scenarios![replacement::detach_before_stop],
+    scenarios![outages::a_worker_restarts_without_a_failed_request],
+    scenarios![outages::pool_address_moves],
 ];
 
 const IPV4: &[&[Scenario]] = &[
@@ -97,6 +102,11 @@ const IPV6: &[&[Scenario]] = &[scenarios![single_stack::services_and_dns], scena
 #[test]
 fn dual_stack_cluster() {
     run("network::dual_stack_cluster", DUAL_STACK, || Lab::up("dual", 3, 3));
+}
+
+#[test]
+fn disruptions_under_load() {
+    run("network::disruptions_under_load", DISRUPTIONS, || Lab::up("dual", 3, 3));
 }
 
 /// The dual-stack cluster covers IPv6 in every run, so the IPv6-only cluster starts only in a soak run.
