@@ -146,6 +146,26 @@ fn masters_die_freeze_and_lose_their_disks() {
 }
 
 #[test]
+fn overload_is_not_a_violation() {
+    if !wanted("overload_is_not_a_violation") {
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let cluster = Cluster::up_with(&["--workers", "0", "--runtime", "process"]);
+    let (scenario, report) = (dir.path().join("overload.yaml"), dir.path().join("report"));
+    let overload = json!({
+        "name": "overload", "cluster": {"masters": 3, "workers": 0}, "duration": "10s",
+        "faults": [{"fault": "kill", "target": "leader", "every": "20s", "for": "2s", "first": "3s"}],
+        "workload": {"writes": 1000, "keys": 16, "reads": 2, "watchers": 2, "size": 131072},
+    });
+    std::fs::write(&scenario, overload.to_string()).unwrap();
+    let output = chaos(&cluster, &scenario, &report);
+    assert_eq!(output.status.code(), Some(0), "{}{}", text(&output.stdout), text(&output.stderr));
+    let run: Value = serde_json::from_slice(&std::fs::read(report.join("run.json")).unwrap()).unwrap();
+    assert!(run["unsent"].as_u64() > Some(0), "the cluster was not overloaded: {run}");
+}
+
+#[test]
 fn disks_that_are_slow_cost_no_leader() {
     if !wanted("disks_that_are_slow_cost_no_leader") {
         return;

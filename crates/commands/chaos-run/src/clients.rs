@@ -21,6 +21,8 @@ const TRY_MAX: Duration = Duration::from_millis(2_500);
 /// All tries of one request.
 const PATIENCE: Duration = Duration::from_secs(15);
 const BETWEEN_TRIES: Duration = Duration::from_millis(5);
+/// Bytes of the writes in flight. A cluster stores this much in a few seconds, so more would only wait in its memory.
+const WRITE_BYTES_IN_FLIGHT_MAX: usize = 32 << 20;
 /// The label of everything that is a run's, with its mark.
 pub(super) const LABEL: &str = "balsa.dev/chaos";
 /// On pods: when each was asked for, in microseconds of the run.
@@ -49,6 +51,15 @@ fn meaning(code: Code, by_a_master: bool, assumes: bool) -> Meaning {
         Code::ResourceExhausted | Code::Internal if !by_a_master => Meaning::Unknown,
         _ => Meaning::Refused(WriteEnd::Refused),
     }
+}
+
+/// The part of a run that sends a request.
+#[derive(Clone, Copy)]
+pub(super) enum Sender<'a> {
+    /// Setup, checks and cleanup.
+    Run,
+    /// The workload, which stops retrying when the run is over.
+    Load { is_over: &'a watch::Receiver<bool> },
 }
 
 /// How a write went, over all its tries.
@@ -88,11 +99,18 @@ impl Request {
 
 /// Tries at one master after the other until the outcome is known or patience is over.
 async fn until_told(world: &World, request: Request) -> Told {
+    send_until_known(world, Sender::Run, request).await
+}
+
+async fn send_until_known(world: &World, sender: Sender<'_>, request: Request) -> Told {
     let deadline = Instant::now() + PATIENCE;
     let mut told = Told { tried_us: 0, doubtful: false, end: WriteEnd::Never, revision: None, why: None };
     loop {
         told.tried_us = world.recorder.now_us();
-        let channel = world.any_master().channel.clone();
+        let channel = match sender {
+            Sender::Run => world.any_master().channel.clone(),
+            Sender::Load { .. } => world.any_master().load.clone(),
+        };
         let meaning = match timeout(TRY_MAX, request.send(channel)).await {
             Ok(Ok(answer)) => {
                 told.end = WriteEnd::Applied;
@@ -120,6 +138,9 @@ async fn until_told(world: &World, request: Request) -> Told {
             return told;
         }
         sleep(BETWEEN_TRIES).await;
+        if matches!(sender, Sender::Load { is_over } if *is_over.borrow()) {
+            return told;
+        }
     }
 }
 
@@ -127,17 +148,19 @@ async fn until_told(world: &World, request: Request) -> Told {
 pub(super) async fn at_rate<F: Future<Output = ()> + Send + 'static>(
     world: &Arc<World>,
     per_second: u32,
+    in_flight_max: usize,
     mut stop: watch::Receiver<bool>,
     mut one: impl FnMut(u64) -> F,
 ) {
     if per_second == 0 {
         return;
     }
-    let under_way = Arc::new(Semaphore::new(UNDER_WAY_MAX));
+    let under_way = Arc::new(Semaphore::new(in_flight_max));
     let mut ticks = interval(Duration::from_secs(1) / per_second);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Burst);
     for n in 1.. {
         tokio::select! {
+            biased;
             _ = stop.wait_for(|stop| *stop) => break,
             _ = ticks.tick() => {}
         }
@@ -152,7 +175,7 @@ pub(super) async fn at_rate<F: Future<Output = ()> + Send + 'static>(
         });
     }
     // Closed by nobody, so that this waits for the last of them.
-    if let Ok(all) = under_way.acquire_many(UNDER_WAY_MAX as u32).await {
+    if let Ok(all) = under_way.acquire_many(in_flight_max as u32).await {
         drop(all);
     }
 }
@@ -196,7 +219,7 @@ impl Maps {
             if *stop.borrow() {
                 bail!("stopped after creating {i} ConfigMaps");
             }
-            if self.write(i, true, None).await != WriteEnd::Applied {
+            if self.write(Sender::Run, i, true, None).await != WriteEnd::Applied {
                 bail!("cannot create ConfigMap {} in namespace {}", name(i), NAMESPACE);
             }
         }
@@ -204,7 +227,7 @@ impl Maps {
     }
 
     /// One write, taken down whatever comes of it.
-    async fn write(&self, i: usize, creates: bool, assumed: Option<u64>) -> WriteEnd {
+    async fn write(&self, sender: Sender<'_>, i: usize, creates: bool, assumed: Option<u64>) -> WriteEnd {
         let (world, n) = (&self.world, self.n_written.fetch_add(1, Ordering::Relaxed) + 1);
         let value = format!("{}-{n}", world.nonce);
         let request_id = format!("chaos-{value}");
@@ -227,7 +250,7 @@ impl Maps {
                 ..Default::default()
             }),
         };
-        let told = until_told(world, request).await;
+        let told = send_until_known(world, sender, request).await;
         if let Some(revision) = told.revision {
             let mut known = self.known.lock();
             known[i] = known[i].max(revision);
@@ -258,16 +281,16 @@ impl Maps {
     }
 
     /// A write of any of them, which now and then names the revision it assumes.
-    pub(super) async fn write_any(&self) -> WriteEnd {
+    pub(super) async fn write_any(&self, sender: Sender<'_>) -> WriteEnd {
         let i = self.world.below(u64::from(self.world.scenario.workload.keys.max(1))) as usize;
         let assumes = self.world.below(100) < u64::from(self.world.scenario.workload.assuming);
         let known = Some(self.known.lock()[i]).filter(|known| assumes && *known > 0);
-        self.write(i, false, known).await
+        self.write(sender, i, false, known).await
     }
 
     /// A write after all others, of the first ConfigMap; its revision.
     pub(super) async fn write_last(&self) -> Option<u64> {
-        match self.write(0, false, None).await {
+        match self.write(Sender::Run, 0, false, None).await {
             WriteEnd::Applied => Some(self.known.lock()[0]),
             _ => None,
         }
@@ -276,12 +299,17 @@ impl Maps {
 
 pub(super) async fn writers(world: Arc<World>, maps: Arc<Maps>, stop: watch::Receiver<bool>) {
     let one = |_| {
-        let maps = maps.clone();
+        let (maps, is_over) = (maps.clone(), stop.clone());
         async move {
-            maps.write_any().await;
+            maps.write_any(Sender::Load { is_over: &is_over }).await;
         }
     };
-    at_rate(&world, world.scenario.workload.writes, stop, one).await;
+    let workload = &world.scenario.workload;
+    at_rate(&world, workload.writes, writes_in_flight_max(workload.size as usize), stop.clone(), one).await;
+}
+
+fn writes_in_flight_max(n_bytes_each: usize) -> usize {
+    (WRITE_BYTES_IN_FLIGHT_MAX / n_bytes_each.max(1)).clamp(1, UNDER_WAY_MAX)
 }
 
 /// What a list of the ConfigMaps shows.
@@ -312,7 +340,7 @@ pub(super) async fn readers(world: Arc<World>, stop: watch::Receiver<bool>) {
         let world = world.clone();
         async move {
             let invoked_us = world.recorder.now_us();
-            let mut client = objects_client(world.any_master().channel.clone());
+            let mut client = objects_client(world.any_master().load.clone());
             // A read that fails shows nothing, and so nothing can be wrong with it; it is counted.
             match timeout(TRY_MAX, client.list(list_request(&world, false))).await {
                 Ok(Ok(list)) => {
@@ -326,7 +354,7 @@ pub(super) async fn readers(world: Arc<World>, stop: watch::Receiver<bool>) {
             }
         }
     };
-    at_rate(&world, world.scenario.workload.reads, stop, one).await;
+    at_rate(&world, world.scenario.workload.reads, UNDER_WAY_MAX, stop, one).await;
 }
 
 /// What all pods of a run are: placed and bound, and never run, as they lack a ConfigMap. A container would
@@ -363,7 +391,7 @@ pub(super) async fn end_pod(world: &World, name: &str) {
 
 pub(super) async fn pods(world: Arc<World>, stop: watch::Receiver<bool>) {
     let one = |n| {
-        let world = world.clone();
+        let (world, is_over) = (world.clone(), stop.clone());
         async move {
             let name = format!("p{n}");
             let invoked_us = world.recorder.now_us();
@@ -375,7 +403,7 @@ pub(super) async fn pods(world: Arc<World>, stop: watch::Receiver<bool>) {
                 request_id: format!("chaos-{}-{name}", world.nonce),
                 ..Default::default()
             };
-            let told = until_told(&world, Request::Create(request)).await;
+            let told = send_until_known(&world, Sender::Load { is_over: &is_over }, Request::Create(request)).await;
             let (answered_us, made) = (world.recorder.now_us(), told.end == WriteEnd::Applied);
             if made {
                 world.unbound.made(&name);
@@ -383,7 +411,7 @@ pub(super) async fn pods(world: Arc<World>, stop: watch::Receiver<bool>) {
             world.recorder.line(&Line::Pod { name, invoked_us, answered_us, made });
         }
     };
-    at_rate(&world, world.scenario.workload.pods, stop, one).await;
+    at_rate(&world, world.scenario.workload.pods, UNDER_WAY_MAX, stop.clone(), one).await;
 }
 
 /// A pod after all others: whoever is shown it has been shown what became of them. Its revision, once it is made.
@@ -459,7 +487,7 @@ pub(super) async fn deploy(world: &World) -> Result<()> {
 
 /// What the workload still misses of being whole: a write that is taken, and the Deployment's replicas.
 pub(super) async fn missing(world: &World, maps: &Maps) -> Option<String> {
-    match maps.write_any().await {
+    match maps.write_any(Sender::Run).await {
         end @ (WriteEnd::Unknown | WriteEnd::Never | WriteEnd::Refused) => {
             return Some(format!("the cluster does not accept writes (outcome of the last attempt: {end:?})"));
         }
@@ -499,6 +527,11 @@ pub(super) async fn clean_up(world: &World) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn writes_in_flight_are_bounded_by_their_size() {
+        assert_eq!([0, 100, 128 << 10, 1 << 20].map(writes_in_flight_max), [UNDER_WAY_MAX, UNDER_WAY_MAX, 256, 32]);
+    }
 
     #[test]
     fn only_a_masters_word_makes_an_outcome_certain() {

@@ -327,10 +327,10 @@ impl Plan {
         }
         let folder = Folder::create(report)?;
         let recorder = folder.begin(&self.text, &self.planned, self.stop.clone())?;
-        let connected = members
-            .masters
-            .iter()
-            .map(|(name, address)| Ok(Master { name: name.clone(), channel: world::connect(&access, address)? }));
+        let connected = members.masters.iter().map(|(name, address)| {
+            let (channel, load) = (world::connect(&access, address)?, world::connect(&access, address)?);
+            Ok(Master { name: name.clone(), channel, load })
+        });
         let entered = self.runtime.enter();
         let masters = connected.collect::<Result<Vec<Master>>>()?;
         drop(entered);
@@ -451,9 +451,10 @@ impl Plan {
         run.begun_us = world.recorder.begin();
         let (end, ended) = watch::channel(false);
         let mut asking = JoinSet::new();
-        asking.spawn(clients::writers(world.clone(), maps.clone(), ended.clone()));
-        asking.spawn(clients::readers(world.clone(), ended.clone()));
-        asking.spawn(clients::pods(world.clone(), ended.clone()));
+        let (end_load, load_ended) = watch::channel(false);
+        asking.spawn(clients::writers(world.clone(), maps.clone(), load_ended.clone()));
+        asking.spawn(clients::readers(world.clone(), load_ended.clone()));
+        asking.spawn(clients::pods(world.clone(), load_ended));
         asking.spawn(probes::leaders(world.clone(), ended.clone()));
         for prober in &self.probers {
             asking.spawn(prober.clone().run(world.clone(), ended.clone()));
@@ -469,6 +470,7 @@ impl Plan {
         if !self.is_paced_by_recovery() && !*self.stop.borrow() {
             self.rest_of_the_time(world).await;
         }
+        end_load.send_replace(true);
         run.over_us = world.recorder.now_us();
         // What is down then does not converge; and it is told why.
         run.interrupted = faults.start_ended().await.err();

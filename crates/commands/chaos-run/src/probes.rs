@@ -1,6 +1,6 @@
 //! Sends the requests of the application's probes, and records the leader.
 
-use crate::world::World;
+use crate::world::{UNDER_WAY_MAX, World};
 use crate::{api, application, clients};
 use chaos::application::{Event, Probe};
 use objects::ValueExt;
@@ -93,7 +93,7 @@ impl Prober {
                 world.recorder.event(&Event::Request { probe, at_us, took_us, error });
             }
         };
-        clients::at_rate(&world, self.probe.rate, stop, one).await;
+        clients::at_rate(&world, self.probe.rate, UNDER_WAY_MAX, stop, one).await;
     }
 }
 

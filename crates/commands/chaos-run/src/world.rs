@@ -49,7 +49,10 @@ pub(super) async fn until_nothing(patience: Duration, missing: impl AsyncFn() ->
 
 pub(super) struct Master {
     pub(super) name: String,
+    /// For checks, watches and setup.
     pub(super) channel: Channel,
+    /// For the workload. It has its own connection, so that no check waits behind it.
+    pub(super) load: Channel,
 }
 
 pub(super) struct World {

@@ -28,6 +28,7 @@ const LONG: &[(&str, &str)] = &[
     ("tests", "chaos::an_interrupted_run"),
     ("tests", "chaos::disks_that_are_slow"),
     ("tests", "chaos::masters_survive"),
+    ("tests", "chaos::overload"),
     ("tests", "chaos::two_of_five"),
     ("tests", "chaos::workers_die"),
     ("tests", "containment::"),
