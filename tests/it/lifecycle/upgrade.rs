@@ -122,6 +122,14 @@ fn a_bad_package_is_rolled_back(cluster: &Cluster, old: &Path) {
     }
 }
 
+fn create_a_level_4_class(cluster: &Cluster) -> Result<String, String> {
+    let class = json!({
+        "apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "metadata": {"name": "limited"},
+        "provisioner": "sized.balsa.dev", "volumeBindingMode": "WaitForFirstConsumer",
+    });
+    cluster.try_kubectl(&["create", "-f", "-"], &class.to_string())
+}
+
 /// `old` is the program that the members run, and `level` its feature level.
 pub(super) fn replaces_every_member_under_load(cluster: &Cluster, old: &Path, level: u32) {
     deploy(cluster);
@@ -149,8 +157,13 @@ pub(super) fn replaces_every_member_under_load(cluster: &Cluster, old: &Path, le
             assert_eq!(order[2..], [&leader, "worker-1", "worker-2"], "{output}");
             assert!(cluster.ok(&["upgrade", &good]).contains("Members to upgrade: 0"));
             assert_eq!(cluster.json(&["status"])["featureLevel"], level);
+            if level < 4 {
+                let error = create_a_level_4_class(cluster).unwrap_err();
+                assert!(error.contains("provisioner") && error.contains("feature level 4"), "{error}");
+            }
             cluster.ok(&["upgrade", "finish"]);
             assert_eq!(cluster.json(&["status"])["featureLevel"], 4);
+            create_a_level_4_class(cluster).unwrap();
         });
         let upgraded = upgraded.join();
         stop.store(true, Ordering::Relaxed);

@@ -2,13 +2,13 @@
 
 use crate::{binary, cargo, root, setup, step, target_dir};
 use anyhow::Result;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// The variables that name the builds from which the long tier upgrades a cluster, except those that are already set.
 pub(crate) fn binaries(setup: &setup::Setup) -> Result<Vec<(String, PathBuf)>> {
     let mut variables = Vec::new();
-    for (level, commit) in [(1, "f7885a5"), (2, "08535f5")] {
+    for (level, commit) in [(1, "f7885a5"), (2, "08535f5"), (3, "a82c89f")] {
         let name = format!("BALSA_LEVEL_{level}_BINARY");
         if std::env::var_os(&name).is_none() {
             variables.push((name, build(setup, level, commit)?));
@@ -28,26 +28,42 @@ fn build(setup: &setup::Setup, level: u32, commit: &str) -> Result<PathBuf> {
         std::fs::remove_dir_all(&source)?;
     }
     std::fs::create_dir_all(&source)?;
-    // Both levels have the same paths. Only with new modification times does Cargo rebuild their crates.
+    // The levels share paths. Only with new modification times does Cargo rebuild their crates.
     let mut export = Command::new("bash");
     export.args(["-o", "pipefail", "-c", r#"git archive "$0" | tar -x -m -C "$1""#, commit]).arg(&source);
     step(&format!("exporting feature level {level}"), "seconds", &mut export)?;
-    // The build script of level 1 does not link a shared RocksDB.
-    std::fs::copy(root().join("crates/commands/balsa/build.rs"), source.join("crates/balsa/build.rs"))?;
+    if level < 3 {
+        // These build scripts do not link a shared RocksDB.
+        std::fs::copy(root().join("crates/commands/balsa/build.rs"), source.join("crates/balsa/build.rs"))?;
+    }
 
     let mut build = cargo(setup);
     build.args(["build", "--release", "--workspace", "--locked", "--bin", "balsa"]);
     build.arg("--manifest-path").arg(source.join("Cargo.toml")).arg("--target-dir").arg(target_dir());
     build.args(["--config", "profile.release.incremental=false", "--config", "profile.release.debug=false"]);
-    // The speed of these binaries is not measured, so their own crates get only quick optimizations.
-    for entry in std::fs::read_dir(source.join("crates"))? {
-        build.arg("--config").arg(format!("profile.release.package.{}.opt-level=1", entry?.file_name().display()));
+    // The speed of these binaries is not measured, so their own crates are not optimized.
+    for name in crates_in(&source.join("crates"))? {
+        build.arg("--config").arg(format!("profile.release.package.{name}.opt-level=0"));
     }
-    step(&format!("building feature level {level}, once"), "about 10 min", &mut build)?;
+    step(&format!("building feature level {level}, once"), "5 to 10 min", &mut build)?;
     let partial = kept.with_extension("partial");
     std::fs::copy(binary(), &partial)?;
     std::fs::rename(partial, &kept)?;
     std::fs::remove_file(binary())?;
     std::fs::remove_dir_all(&source)?;
     Ok(kept)
+}
+
+/// The names of the crates in `directory`, or in its groups.
+fn crates_in(directory: &Path) -> Result<Vec<String>> {
+    let mut names = Vec::new();
+    for entry in std::fs::read_dir(directory)? {
+        let entry = entry?;
+        if entry.path().join("Cargo.toml").exists() {
+            names.push(entry.file_name().display().to_string());
+        } else if entry.path().is_dir() {
+            names.extend(crates_in(&entry.path())?);
+        }
+    }
+    Ok(names)
 }
