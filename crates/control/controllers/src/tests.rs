@@ -108,7 +108,7 @@ impl Cluster {
 
     fn hear(&mut self) {
         let silent_ms = self.silent_ms.clone();
-        self.facts.silence = Silence::new(move |node| silent_ms.get(node).copied().unwrap_or(0));
+        self.facts.silence.replace(move |node| silent_ms.get(node).copied().unwrap_or(0));
     }
 
     fn look(&mut self, (controller, key): &Item) -> Plan {

@@ -64,6 +64,7 @@ pub struct Summary {
     pub boot_id: String,
     capabilities: String,
     pub no_execute: Vec<Value>,
+    pub is_cordoned: bool,
     /// The node is ready, and has none of the conditions and taints that the node controller acts on.
     pub is_untroubled: bool,
 }
@@ -89,6 +90,7 @@ impl Summary {
                 boot_id: annotation(BOOT_ID),
                 capabilities: annotation(CAPABILITIES),
                 no_execute,
+                is_cordoned: node.at("spec.unschedulable") == true,
                 is_untroubled,
             }
         })

@@ -3,7 +3,6 @@
 //! Rules: kubernetes.io/docs/concepts/architecture/nodes and …/taint-and-toleration,
 //! …/cluster-administration/node-shutdown (out-of-service); the times are ours.
 
-use crate::cluster::silence::Census;
 use crate::workloads::replicaset::is_active;
 use crate::{Context, Definition, Plan};
 use objects::kinds::node::{Summary, condition};
@@ -235,12 +234,13 @@ fn evict(node: &Record, (ready, taints): (&str, &[Value]), pods: &[&Arc<Record>]
     let (mut taints, active) = (Vec::from_iter(taints), || pods.iter().filter(|pod| is_active(pod)));
     let is_health = |taint: &Value| [UNREACHABLE, NOT_READY].contains(&taint.text("key"));
     if active().next().is_some() && taints.iter().any(|taint| is_health(taint)) {
-        let Census { n_nodes, n_silent, .. } = context.facts.silence.census(node, context.view, context.now);
+        let census = context.facts.silence.census(node, context.view, context.now);
         // A node's health is unknown if a previous leader marked it, or if it has reconnected but not yet sent a status.
         let is_unsure = ready == "Unknown" && !is_silent(node, context);
         let restart_end = node.value().annotation(RESTARTING_UNTIL).and_then(Timestamp::parse);
         let is_restarting = restart_end.is_some_and(|end| end > context.now);
-        if is_unsure || is_restarting || (n_silent > 2 && n_silent * 100 > n_nodes * SILENT_MAX_PERCENT) {
+        let are_most_silent = census.n_silent > 2 && census.n_silent * 100 > census.n_nodes * SILENT_MAX_PERCENT;
+        if is_unsure || is_restarting || are_most_silent || census.is_outage() {
             // What a person asked for is still done.
             taints.retain(|taint| !is_health(taint));
         }

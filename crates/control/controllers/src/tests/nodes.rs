@@ -5,9 +5,12 @@ use expect_test::expect;
 use objects::kinds::node::condition;
 
 impl Cluster {
-    /// Nodes with this many ready pods each, all bound.
+    /// Nodes with one ready pod each. A single node gets an empty neighbour, to which its pod could move.
     fn with_pods(nodes: &[&str], tolerations: Value) -> Cluster {
         let mut cluster = Cluster::new();
+        if nodes.len() == 1 {
+            cluster.node("spare");
+        }
         for node in nodes {
             cluster.node(node);
             cluster.pod(
@@ -235,6 +238,28 @@ fn when_most_nodes_fall_silent_nothing_is_evicted() {
 }
 
 #[test]
+fn nothing_is_evicted_while_no_node_could_take_it() {
+    let mut cluster = Cluster::with_pods(&["a", "b"], json!(null));
+    cluster.silence("a");
+    cluster.silence("b");
+    cluster.later(60_000);
+    assert!(!cluster.is_leaving("on-a") && !cluster.is_leaving("on-b"));
+    cluster.heard_again("a");
+    cluster.later(10_000);
+    assert!(!cluster.is_leaving("on-b"), "b may still be reconnecting");
+    cluster.later(10_000);
+    assert!(!cluster.is_leaving("on-a") && cluster.is_leaving("on-b"));
+}
+
+#[test]
+fn a_cordoned_node_cannot_take_evicted_pods() {
+    let mut cluster = Cluster::with_pods(&["a", "b"], json!(null));
+    cluster.patch(&Key::new(registry::NODE, "", "b"), json!({"spec": {"unschedulable": true}}));
+    cluster.silence("a");
+    assert!(!cluster.later(60_000).is_leaving("on-a"));
+}
+
+#[test]
 fn two_silent_nodes_of_three_are_evicted_all_the_same() {
     let mut cluster = Cluster::with_pods(&["a", "b", "c"], json!(null));
     cluster.silence("a");
@@ -345,6 +370,7 @@ fn wrong_clocks_of_masters_keep_no_dead_node() {
 fn a_pod_on_a_local_volume_waits_for_its_node_unless_an_operator_controls_it() {
     let mut cluster = Cluster::at_level_2();
     cluster.node("a");
+    cluster.node("spare");
     let version =
         json!({"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": {"type": "object"}}});
     let names = json!({"plural": "databases", "kind": "Database"});
