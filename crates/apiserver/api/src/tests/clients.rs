@@ -87,3 +87,19 @@ fn an_ip_address_can_be_reserved_but_not_taken_from_its_service() {
     assert_eq!(write(Verb::Delete, "ipaddresses", "10.96.0.51", Value::Null), Some(405));
     assert_eq!(write(Verb::Delete, "ipaddresses", "10.96.0.50", Value::Null), None);
 }
+
+#[test]
+fn a_change_to_a_schedule_is_recorded_and_survives_a_replacement() {
+    let mut cluster = Cluster::new();
+    let mut spec = pod("")["spec"].take();
+    spec.set("restartPolicy", "Never");
+    let mut write = |verb, name, schedule: &str| {
+        let job = json!({"spec": {"template": {"spec": spec}}});
+        let body = json!({"metadata": {"name": "c"}, "spec": {"schedule": schedule, "jobTemplate": job}});
+        let stored = cluster.object(&request(verb, "cronjobs", name, body));
+        stored.annotation(objects::kinds::cron_job::SCHEDULE_CHANGED_AT).map(String::from)
+    };
+    assert_eq!([write(Verb::Create, "", "@daily"), write(Verb::Update, "c", "@daily")], [None, None]);
+    assert_eq!(write(Verb::Update, "c", "@hourly"), Some(NOW.rfc3339()));
+    assert_eq!(write(Verb::Update, "c", "@hourly"), Some(NOW.rfc3339()));
+}

@@ -249,6 +249,9 @@ pub(crate) fn update(request: &Request, view: &View, context: &mut Context) -> R
         (kind.default)(&mut object);
         (kind.strategy.admit)(&mut object, Some(&old_object), view, context.rng)?;
     }
+    if kind.id == registry::CRON_JOB {
+        objects::kinds::cron_job::note_schedule_change(&mut object, &old_object, context.now);
+    }
     // A form that differs from the stored one only in zero values and defaults is not a change.
     for field in ["spec", "data", "binaryData", "metadata.labels", "metadata.annotations"] {
         if object.at(field) != old_object.at(field) && object.at(field) == current.at(field) {

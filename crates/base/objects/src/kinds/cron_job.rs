@@ -12,6 +12,9 @@ const TEMPLATE: &str = "spec.jobTemplate.spec.template";
 /// The name of a Job has 11 more characters, and must be a label value.
 const NAME_BYTES_MAX: usize = 52;
 
+/// The time of the last change to the schedule or its time zone. Only the API server writes it.
+pub const SCHEDULE_CHANGED_AT: &str = "balsa.dev/schedule-changed-at";
+
 pub const KIND: Kind = Kind {
     id: registry::CRON_JOB,
     group: "batch",
@@ -44,6 +47,16 @@ pub const KIND: Kind = Kind {
     since: 2,
     ..BASE
 };
+
+/// Records a change to the schedule, so that the new schedule does not apply to the past.
+pub fn note_schedule_change(new: &mut Value, old: &Value, now: Timestamp) {
+    let is_changed = ["spec.schedule", "spec.timeZone"].iter().any(|path| new.at(path) != old.at(path));
+    let changed_at =
+        if is_changed { Some(now.rfc3339()) } else { old.annotation(SCHEDULE_CHANGED_AT).map(String::from) };
+    if let Some(changed_at) = changed_at {
+        new.object("metadata.annotations").insert(SCHEDULE_CHANGED_AT.into(), changed_at.into());
+    }
+}
 
 fn row(object: &Value, now: Timestamp) -> Vec<Value> {
     let last = object.at("status.lastScheduleTime").as_str().map(|last| time::age(Some(last), now));

@@ -133,6 +133,29 @@ fn only_the_latest_missed_tick_starts_and_none_starts_twice() {
 }
 
 #[test]
+fn an_edited_schedule_does_not_apply_to_the_past() {
+    // The cluster starts at 22:13 UTC.
+    for edit in [json!({"schedule": "0 23 * * *"}), json!({"timeZone": "Asia/Dhaka"})] {
+        let (mut cluster, cron) = cron(json!({"schedule": "0 5 * * *"}));
+        let now = cluster.jump(120 * MINUTE).now;
+        cluster.change(&cron, |object| {
+            let old = object.clone();
+            objects::patch::merge_patch(object, &json!({"spec": edit})).unwrap();
+            objects::kinds::cron_job::note_schedule_change(object, &old, now);
+        });
+        assert_eq!(cluster.later(MINUTE).n(registry::JOB), 0);
+        assert_eq!(cluster.jump(24 * 60 * MINUTE).field(&cron, "status.lastScheduleTime"), "2023-11-15T23:00:00Z");
+    }
+}
+
+#[test]
+fn a_last_run_in_the_future_is_reported_once() {
+    let (mut cluster, cron) = cron(json!({}));
+    cluster.patch(&cron, json!({"status": {"lastScheduleTime": "2030-01-01T00:00:00Z"}}));
+    assert_eq!(cluster.later(2 * MINUTE).reasons(), "LastScheduleInFuture x1");
+}
+
+#[test]
 fn a_schedule_follows_its_time_zone() {
     let (mut cluster, cron) = cron(json!({"schedule": "0 9 * * *", "timeZone": "Asia/Kolkata"}));
     assert_eq!(cluster.jump(24 * 60 * MINUTE).field(&cron, "status.lastScheduleTime"), "2023-11-15T03:30:00Z");

@@ -7,7 +7,8 @@
 
 use crate::workloads::claim::is_controlled_by;
 use crate::workloads::workload::{self, number, set_annotation};
-use crate::{Context, Definition, Plan};
+use crate::{Action, Context, Definition, Plan};
+use objects::kinds::cron_job::SCHEDULE_CHANGED_AT;
 use objects::kinds::job::outcome;
 use objects::schedule::Schedule;
 use objects::{Key, Record, Timestamp, Value, ValueExt, json, registry};
@@ -26,6 +27,8 @@ const COMPONENT: &str = "cronjob-controller";
 const SCHEDULED_AT: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
 /// Timers are monotonic, so the wall clock is read at least this often.
 const CHECK_EVERY_MS: i64 = 10_000;
+/// The masters' clocks may differ by this much without a warning.
+const SKEW_MAX_MS: i64 = 60_000;
 
 fn reconcile(key: &Key, context: &mut Context) -> Plan {
     let (view, mut plan) = (context.view, Plan::default());
@@ -75,6 +78,26 @@ fn write_status(cron: &mut Value, jobs: &[(&Arc<Record>, Value)], active: &[&Arc
     }
 }
 
+/// Only ticks after this time are started.
+fn counted_from(record: &Record, cron: &Value) -> Option<Timestamp> {
+    let last_tick = Timestamp::parse(cron.text("status.lastScheduleTime")).or(record.header.created);
+    last_tick.max(cron.annotation(SCHEDULE_CHANGED_AT).and_then(Timestamp::parse))
+}
+
+fn report_future(record: &Record, last: Timestamp, context: &Context, plan: &mut Plan) {
+    let message = format!(
+        "No job starts until {}, because the last run or the last change to the schedule has that time. Check the \
+         masters' clocks, or create the CronJob again",
+        last.rfc3339()
+    );
+    let event =
+        crate::event(context.view, record, COMPONENT, ("Warning", "LastScheduleInFuture", &message), context.now);
+    // The check repeats every few seconds, and one event is enough.
+    if matches!(event, Action::Create { .. }) {
+        plan.actions.push(event);
+    }
+}
+
 /// The tick to start now, with its Job. Of several missed ticks only the latest is started.
 fn due(
     record: &Record,
@@ -86,7 +109,10 @@ fn due(
     let schedule = Schedule::parse(cron.text("spec.schedule"), cron.at("spec.timeZone").as_str())
         .ok()
         .filter(|_| cron.at("spec.suspend") != true)?;
-    let (last, now) = (Timestamp::parse(cron.text("status.lastScheduleTime")).or(record.header.created)?, context.now);
+    let (last, now) = (counted_from(record, cron)?, context.now);
+    if last.since_ms(now) > SKEW_MAX_MS {
+        report_future(record, last, context, plan);
+    }
     let tick = schedule.latest(last, now);
     plan.wake_after(
         schedule.next(tick.unwrap_or(last)).map_or(CHECK_EVERY_MS, |next| next.since_ms(now).min(CHECK_EVERY_MS)),
