@@ -33,10 +33,13 @@ pub(crate) fn reconcile(key: &Key, context: &mut Context) -> Plan {
     let mut more = false;
     let has_pods = context.view.list(registry::POD, &key.name, None).next().is_some();
     for kind in custom::kinds(context.view).filter(|kind| kind.namespaced) {
-        // Terminating pods stay isolated (CVE-2024-7598).
-        let is_held = has_pods && kind.id == registry::NETWORK_POLICY;
+        // Terminating pods keep their credentials, configuration and isolation (KEP-5080). Workloads are deleted with
+        // their pods, because they would try to replace them.
+        if has_pods && kind.id != registry::POD && kind.template.is_empty() {
+            continue;
+        }
         for object in context.view.list(kind.id, &key.name, None) {
-            if object.header.deletion.is_none() && !is_held {
+            if object.header.deletion.is_none() {
                 match plan.actions.len() < BURST_MAX {
                     true => plan.delete(object, None),
                     false => more = true,

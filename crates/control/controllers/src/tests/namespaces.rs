@@ -63,20 +63,20 @@ fn what_holds_a_namespace_is_told_in_its_conditions() {
         NamespaceDeletionDiscoveryFailure=False ResourcesDiscovered: All resources successfully discovered
         NamespaceDeletionGroupVersionParsingFailure=False ParsedGroupVersions: All legacy kube types successfully parsed
         NamespaceDeletionContentFailure=False ContentDeleted: All content successfully deleted, may be waiting on finalization
-        NamespaceContentRemaining=True SomeResourcesRemain: Some resources are remaining: configmaps has 1 resource instances, pods has 1 resource instances
-        NamespaceFinalizersRemaining=True SomeFinalizersRemain: Some content in the namespace has finalizers remaining: example.com/hold in 1 resource instances
+        NamespaceContentRemaining=True SomeResourcesRemain: Some resources are remaining: pods has 1 resource instances
+        NamespaceFinalizersRemaining=False ContentHasNoFinalizers: All content-preserving finalizers finished
     "#]].assert_eq(&conditions(&namespace));
-    let held = Key::new(registry::CONFIG_MAP, "default", "held");
-    cluster.change(&held, |map| drop(map.remove_at("metadata.finalizers")));
+    cluster.remove(&pod);
     cluster.settle();
     expect![[r#"
         NamespaceDeletionDiscoveryFailure=False ResourcesDiscovered: All resources successfully discovered
         NamespaceDeletionGroupVersionParsingFailure=False ParsedGroupVersions: All legacy kube types successfully parsed
         NamespaceDeletionContentFailure=False ContentDeleted: All content successfully deleted, may be waiting on finalization
-        NamespaceContentRemaining=True SomeResourcesRemain: Some resources are remaining: pods has 1 resource instances
-        NamespaceFinalizersRemaining=False ContentHasNoFinalizers: All content-preserving finalizers finished
+        NamespaceContentRemaining=True SomeResourcesRemain: Some resources are remaining: configmaps has 1 resource instances
+        NamespaceFinalizersRemaining=True SomeFinalizersRemain: Some content in the namespace has finalizers remaining: example.com/hold in 1 resource instances
     "#]].assert_eq(&conditions(&cluster.get(&default_namespace()).unwrap()));
-    cluster.remove(&pod);
+    let held = Key::new(registry::CONFIG_MAP, "default", "held");
+    cluster.change(&held, |map| drop(map.remove_at("metadata.finalizers")));
     cluster.settle();
     assert!(cluster.get(&default_namespace()).is_none());
 }
@@ -95,7 +95,7 @@ fn finalizers_of_others_hold_the_namespace_itself() {
 }
 
 #[test]
-fn network_policies_are_deleted_after_the_last_pod() {
+fn other_objects_are_deleted_after_the_last_pod() {
     let mut cluster = Cluster::new();
     cluster.node("n");
     let pod = cluster.pod("slow", json!({"spec": {"nodeName": "n"}}));
@@ -104,7 +104,9 @@ fn network_policies_are_deleted_after_the_last_pod() {
     let policy = json!({"metadata": {"name": "deny", "namespace": "default"}, "spec": {"podSelector": {}}});
     cluster.create(registry::NETWORK_POLICY, policy);
     cluster.run_pods().settle().delete(&default_namespace(), "");
-    assert_eq!(cluster.settle().n(registry::NETWORK_POLICY), 1);
+    cluster.settle();
+    let kinds = [registry::NETWORK_POLICY, registry::SERVICE_ACCOUNT, registry::CONFIG_MAP];
+    assert_eq!(kinds.map(|kind| cluster.n(kind)), [1, 1, 1]);
     cluster.remove(&pod);
     assert_eq!((cluster.settle().n(registry::NETWORK_POLICY), cluster.get(&default_namespace())), (0, None));
 }
