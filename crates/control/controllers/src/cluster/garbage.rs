@@ -7,6 +7,7 @@
 use crate::{Action, Context, Definition, Plan};
 use objects::{Key, OwnerRef, Record, ValueExt, registry};
 use state::View;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 pub(crate) const CONTROLLER: Definition = Definition {
@@ -21,6 +22,8 @@ const FOREGROUND: &str = "foregroundDeletion";
 const ORPHAN: &str = "orphan";
 /// A pod bound by hand to a node that has not come yet waits for it this long.
 const NODE_PATIENCE_MS: i64 = 40_000;
+/// Owners that are searched for a cycle. An object with more waiting owners above it is treated as part of one.
+const WAITING_OWNERS_MAX: usize = 1_000;
 
 /// The object, its owners (one deleted in the foreground may be waiting for it), and what may have to go with it.
 fn related(event: &state::Event, view: &View) -> Vec<Key> {
@@ -163,7 +166,8 @@ fn as_owner(record: &Arc<Record>, view: &View, plan: &mut Plan) {
             dependent.header.owners.iter().any(|owner| owner.uid == *uid && owner.block_owner_deletion)
         };
         // They go by their own look at this owner; only those that block it are waited for.
-        release = dependents.iter().find(blocks).is_none().then_some(FOREGROUND);
+        let blocking: Vec<&Record> = dependents.iter().filter(blocks).map(|dependent| &***dependent).collect();
+        release = are_all_waiting_for(record, &blocking, view).then_some(FOREGROUND);
     }
     if let Some(finalizer) = release {
         let mut object = record.value();
@@ -175,6 +179,30 @@ fn as_owner(record: &Arc<Record>, view: &View, plan: &mut Plan) {
         }
         plan.update(record, object);
     }
+}
+
+/// Whether each of `dependents` is also an owner of `record`, directly or not, and waits for its deletion. Such a cycle
+/// would never end. This is true if there are no dependents.
+fn are_all_waiting_for(record: &Record, dependents: &[&Record], view: &View) -> bool {
+    let waits = |one: &Record| one.header.deletion.is_some() && has(one, FOREGROUND);
+    if !dependents.iter().all(|dependent| waits(dependent)) {
+        return false;
+    }
+    let mut missing: BTreeSet<&Key> = dependents.iter().map(|dependent| &dependent.key).collect();
+    let (mut seen, mut next) = (BTreeSet::new(), vec![record]);
+    while !missing.is_empty() && seen.len() < WAITING_OWNERS_MAX {
+        let Some(below) = next.pop() else { return false };
+        for key in crate::wakes::owners(below, view) {
+            let Some(owner) = view.get(&key) else { continue };
+            let is_blocked =
+                below.header.owners.iter().any(|named| named.uid == owner.header.uid && named.block_owner_deletion);
+            if is_blocked && waits(owner) && seen.insert(key) {
+                missing.remove(&owner.key);
+                next.push(&**owner);
+            }
+        }
+    }
+    true
 }
 
 /// A pod bound to a node that does not exist has nobody to stop it: it goes at once.

@@ -236,3 +236,21 @@ fn finished_pods_beyond_the_threshold_go_oldest_first() {
     assert_eq!((gone(3), gone(2), gone(0)), (String::new(), "c".into(), "c b a".into()));
     assert_eq!(pods::FINISHED_MAX, 12_500);
 }
+
+#[test]
+fn a_cycle_of_owners_does_not_block_a_foreground_deletion() {
+    for names in [&["a"][..], &["a", "b"], &["a", "b", "c"]] {
+        let mut cluster = Cluster::new();
+        let first = map(&mut cluster, "a", &[]);
+        let mut last = first.clone();
+        for name in &names[1..] {
+            last = map(&mut cluster, name, &[&format!("!{}", last.name)]);
+        }
+        let uid = cluster.field(&last, "metadata.uid");
+        let owner =
+            json!({"apiVersion": "v1", "kind": "ConfigMap", "name": last.name, "uid": uid, "blockOwnerDeletion": true});
+        cluster.patch(&first, json!({"metadata": {"ownerReferences": [owner]}}));
+        cluster.delete(&first, "Foreground");
+        assert_eq!(left(cluster.settle()), "", "{names:?}");
+    }
+}
