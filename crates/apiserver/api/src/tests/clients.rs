@@ -103,3 +103,13 @@ fn a_change_to_a_schedule_is_recorded_and_survives_a_replacement() {
     assert_eq!(write(Verb::Update, "c", "@hourly"), Some(NOW.rfc3339()));
     assert_eq!(write(Verb::Update, "c", "@hourly"), Some(NOW.rfc3339()));
 }
+
+#[test]
+fn a_strategic_patch_of_a_scale_may_name_the_parent_s_type() {
+    let mut cluster = Cluster::new();
+    cluster.object(&request(Verb::Create, "deployments", "", deployment("d")));
+    let body = json!({"apiVersion": "apps/v1", "kind": "Deployment", "spec": {"replicas": 2}});
+    let patch = Request { patch: Some(Patch::Strategic), ..request(Verb::Patch, "deployments", "d", body) };
+    let scale = cluster.object(&Request { subresource: "scale".into(), ..patch });
+    assert_eq!((scale.text("kind"), scale.at("spec.replicas")), ("Scale", &json!(2)));
+}

@@ -46,6 +46,11 @@ fn desired(request: &Request, view: &View, old: &Value, context: &Context) -> Re
                 patch::Error::Refused(why) => Status::new(422, "Invalid", why),
                 other => Status::bad_request(other.to_string()),
             })?;
+            if is_scale && kind == Patch::Strategic {
+                // Ansible and the Python client send the parent's type, which Kubernetes ignores.
+                object.remove_at("apiVersion");
+                object.remove_at("kind");
+            }
             object
         }
         _ => request.body.value.clone(),
