@@ -32,7 +32,8 @@ fn scale(cluster: &mut Cluster, replicas: i64) {
 #[test]
 fn a_set_makes_its_pods_and_counts_them() {
     let mut cluster = with_set(3);
-    expect![[r#"{"fullyLabeledReplicas":3,"observedGeneration":1,"replicas":3}"#]].assert_eq(&counts(&cluster));
+    expect![[r#"{"fullyLabeledReplicas":3,"observedGeneration":1,"replicas":3,"terminatingReplicas":0}"#]]
+        .assert_eq(&counts(&cluster));
     let pod = cluster.keys(registry::POD).remove(0);
     let owner = cluster.get(&pod).unwrap().items("metadata.ownerReferences")[0].clone();
     expect!["apps/v1 ReplicaSet web controller=true blocks=true"].assert_eq(&format!(
@@ -47,7 +48,7 @@ fn a_set_makes_its_pods_and_counts_them() {
     cluster.run_pod(&pod);
     cluster.settle();
     expect![[
-        r#"{"availableReplicas":1,"fullyLabeledReplicas":3,"observedGeneration":1,"readyReplicas":1,"replicas":3}"#
+        r#"{"availableReplicas":1,"fullyLabeledReplicas":3,"observedGeneration":1,"readyReplicas":1,"replicas":3,"terminatingReplicas":0}"#
     ]]
     .assert_eq(&counts(&cluster));
     expect!["SuccessfulCreate x3"].assert_eq(&cluster.reasons());
@@ -210,13 +211,15 @@ fn min_ready_seconds_delay_availability() {
     let mut cluster = with_set(1);
     cluster.change(&web(), |set| set.set("spec.minReadySeconds", 10));
     cluster.run_pods().settle();
-    expect![[r#"{"fullyLabeledReplicas":1,"observedGeneration":2,"readyReplicas":1,"replicas":1}"#]]
-        .assert_eq(&counts(&cluster));
+    expect![[
+        r#"{"fullyLabeledReplicas":1,"observedGeneration":2,"readyReplicas":1,"replicas":1,"terminatingReplicas":0}"#
+    ]]
+    .assert_eq(&counts(&cluster));
     cluster.later(9_000);
     assert!(cluster.get(&web()).unwrap().at("status.availableReplicas").is_null());
     cluster.later(1_000);
     expect![[
-        r#"{"availableReplicas":1,"fullyLabeledReplicas":1,"observedGeneration":2,"readyReplicas":1,"replicas":1}"#
+        r#"{"availableReplicas":1,"fullyLabeledReplicas":1,"observedGeneration":2,"readyReplicas":1,"replicas":1,"terminatingReplicas":0}"#
     ]]
     .assert_eq(&counts(&cluster));
 }
@@ -226,7 +229,8 @@ fn fully_labeled_counts_pods_with_all_labels_of_the_template() {
     let mut cluster = with_set(1);
     cluster.change(&web(), |set| set.set("spec.template.metadata.labels.tier", "front"));
     scale(&mut cluster, 2);
-    expect![[r#"{"fullyLabeledReplicas":1,"observedGeneration":3,"replicas":2}"#]].assert_eq(&counts(&cluster));
+    expect![[r#"{"fullyLabeledReplicas":1,"observedGeneration":3,"replicas":2,"terminatingReplicas":0}"#]]
+        .assert_eq(&counts(&cluster));
 }
 
 #[test]

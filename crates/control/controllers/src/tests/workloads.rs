@@ -106,3 +106,15 @@ fn a_budget_counts_the_healthy_pods_against_the_scale_of_their_owner() {
     cluster.remove(&pod);
     assert_eq!(counts(cluster.settle()), [5, 3, 4, 1]);
 }
+
+#[test]
+fn terminating_pods_are_counted_in_the_status_of_a_deployment() {
+    let mut cluster = Cluster::at_level_2();
+    cluster.node("n");
+    let deployment = cluster.workload(registry::DEPLOYMENT, json!({"spec": {"template": {"spec": {"nodeName": "n"}}}}));
+    assert_eq!(cluster.run_pods().settle().field(&deployment, "status.terminatingReplicas"), 0);
+    cluster.patch(&deployment, json!({"spec": {"replicas": 0}}));
+    assert_eq!(cluster.field(&deployment, "status.terminatingReplicas"), 1);
+    cluster.remove(&cluster.keys(registry::POD)[0]);
+    assert_eq!(cluster.settle().field(&deployment, "status.terminatingReplicas"), 0);
+}

@@ -215,6 +215,11 @@ fn write_status(
             count => next.set(&format!("status.{field}"), count),
         }
     }
+    if record.key.kind == registry::REPLICA_SET {
+        let is_terminating =
+            |pod: &&Arc<Record>| pod.header.deletion.is_some() && !crate::workloads::workload::is_finished(pod);
+        next.set("status.terminatingReplicas", pods_of(context.view, record).filter(is_terminating).count());
+    }
     next.set("status.observedGeneration", record.header.generation);
     write_failure(&mut next, failure, context.now);
     if next.at("status") != set.at("status") {

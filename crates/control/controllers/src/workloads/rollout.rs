@@ -182,6 +182,7 @@ pub(crate) fn write_status(
             count => next.set(&format!("status.{field}"), count),
         }
     }
+    next.set("status.terminatingReplicas", rollout.sum("terminatingReplicas"));
     next.set("status.observedGeneration", rollout.record.header.generation);
     let find = |ty: &str| old.items("status.conditions").iter().find(|c| c.text("type") == ty);
     let enough = match available >= rollout.replicas - rollout.unavailable {
