@@ -81,10 +81,10 @@ fn count_containers(request: &Request, object: &Value) -> Result<(), Status> {
     Ok(())
 }
 
-/// What a webhook has patched. Its unknown fields are dropped without a warning.
-pub(crate) fn mutated(served: &Served, view: &View, object: Value) -> Result<Value, Status> {
+/// What a webhook or policy has patched, and the paths of the unknown fields that were dropped from it.
+pub(crate) fn mutated(served: &Served, view: &View, object: Value) -> Result<(Value, Vec<String>), Status> {
     shaped(&Expected::of(served), conversion::definition(served.kind, view)?.as_deref(), object)
-        .map(|(object, _)| object)
+        .map(|(object, findings)| (object, findings.unknown))
 }
 
 /// Only the metadata of a custom resource has fixed types. The rest is validated later, by its schema.

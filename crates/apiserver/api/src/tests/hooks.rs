@@ -135,3 +135,35 @@ fn a_mutating_policy_patches_and_applies() {
     cluster.add("mutatingadmissionpolicybindings", "b", json!({"spec": {"policyName": "b"}})).unwrap();
     assert!(cluster.reviewed(|_, _| unreachable!()).1.unwrap_err().contains("policy 'b' with binding 'b' denied"));
 }
+
+impl Cluster {
+    /// Adds a policy that applies each of these configurations to new pods.
+    fn add_mutations(&mut self, failure_policy: &str, configurations: &[&str]) {
+        let mutation =
+            |source: &&str| json!({"patchType": "ApplyConfiguration", "applyConfiguration": {"expression": source}});
+        let spec = json!({
+            "matchConstraints": {"resourceRules": pod_rules()}, "failurePolicy": failure_policy,
+            "mutations": configurations.iter().map(mutation).collect::<Value>(),
+        });
+        self.add("mutatingadmissionpolicies", "m", json!({"spec": spec})).unwrap();
+        self.add("mutatingadmissionpolicybindings", "m", json!({"spec": {"policyName": "m"}})).unwrap();
+    }
+}
+
+#[test]
+fn a_misspelled_field_fails_its_own_mutation() {
+    let outcome = |failure_policy: &str| {
+        let mut cluster = Cluster::new();
+        let configurations = [
+            "Object{spec: Object.spec{hostname: 'first'}}",
+            "Object{spec: Object.spec{automountServiceAcountToken: false, hostname: 'second'}}",
+            "Object{spec: Object.spec{subdomain: 'third'}}",
+        ];
+        cluster.add_mutations(failure_policy, &configurations);
+        cluster.reviewed(|_, _| unreachable!()).1
+    };
+    let error = outcome("Fail").unwrap_err();
+    assert!(error.contains("unknown field \"spec.automountServiceAcountToken\""), "{error}");
+    let pod = outcome("Ignore").unwrap();
+    assert_eq!([pod.text("spec.hostname"), pod.text("spec.subdomain")], ["first", "third"]);
+}

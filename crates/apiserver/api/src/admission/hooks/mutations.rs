@@ -67,12 +67,33 @@ fn patch(
     Ok(())
 }
 
+/// The object after one mutation, whose expression returned `result`.
+fn mutated(
+    attempt: &Attempt,
+    served: &Served,
+    mutation: &Value,
+    result: &Value,
+    object: &Value,
+) -> Result<Value, Failure> {
+    let mut changed = object.clone();
+    let change = |object: &mut Value| patch(attempt, served, mutation, result, object);
+    let unknown = webhooks::apply_change(attempt, served, &mut changed, change)?.map_err(Failure::Policy)?;
+    match unknown.first() {
+        Some(path) => Err(Failure::Policy(format!("the mutation sets the unknown field {path:?}"))),
+        None => Ok(changed),
+    }
+}
+
 impl Bound {
     fn policy(&self) -> &Value {
         self.compiled.object.at("spec")
     }
 
-    /// Each mutation sees the result of the one before.
+    fn ignores_failures(&self) -> bool {
+        self.policy().text("failurePolicy") == "Ignore"
+    }
+
+    /// Each mutation sees the result of the one before. A failure that is ignored skips only its own mutation.
     fn mutate_with(
         &self,
         attempt: &Attempt,
@@ -91,11 +112,16 @@ impl Bound {
             let result = (applies == Ok(true)).then(|| scope.evaluate(mutation.text(expression_field(mutation))));
             budget.0 = scope.budget.0;
             let Some(result) = result else { return applies.map(drop).map_err(Failure::Policy) };
-            let result = result.map_err(|error| Failure::Policy(error.to_string()))?;
-            let result =
-                expression::to_json(&result).ok_or_else(|| Failure::Policy("the result is not JSON".into()))?;
-            let change = |object: &mut Value| patch(attempt, served, mutation, &result, object);
-            webhooks::apply_change(attempt, served, object, change)?.map_err(Failure::Policy)?;
+            let result = result
+                .map_err(|error| error.to_string())
+                .and_then(|result| expression::to_json(&result).ok_or_else(|| "the result is not JSON".into()));
+            let changed =
+                result.map_err(Failure::Policy).and_then(|result| mutated(attempt, served, mutation, &result, object));
+            match changed {
+                Ok(changed) => *object = changed,
+                Err(Failure::Policy(_)) if self.ignores_failures() => {}
+                Err(failure) => return Err(failure),
+            }
         }
         Ok(())
     }
@@ -107,16 +133,15 @@ impl Bound {
         let (true, Some(served)) = (is_bound, attempt.matched(constraints, "resourceRules", object)) else {
             return Ok(());
         };
-        let mut changed = object.clone();
         let parameters =
             policies::parameters(attempt, self.policy(), binding.at("spec.paramRef")).map_err(Failure::Policy);
         let outcome = parameters.and_then(|all| {
-            all.iter().try_for_each(|parameters| self.mutate_with(attempt, &served, parameters, &mut changed, budget))
+            all.iter().try_for_each(|parameters| self.mutate_with(attempt, &served, parameters, object, budget))
         });
         match outcome {
-            Ok(()) => *object = changed,
+            Ok(()) => {}
             Err(Failure::Stop(stop)) => return Err(stop),
-            Err(Failure::Policy(_)) if self.policy().text("failurePolicy") == "Ignore" => {}
+            Err(Failure::Policy(_)) if self.ignores_failures() => {}
             Err(Failure::Policy(why)) => {
                 let (policy, binding) = (binding.text("spec.policyName"), &self.binding.key.name);
                 let why = format!("policy '{policy}' with binding '{binding}' denied request: {why}");

@@ -115,16 +115,19 @@ fn invoke(
         return Ok(());
     }
     let change = |object: &mut Value| objects::patch::json_patch(object, &patch).map_err(|error| error.to_string());
-    Ok(apply_change(attempt, &served, object, change)?.map_err(invalid)?)
+    // As in Kubernetes, a webhook's unknown fields are dropped without a warning.
+    apply_change(attempt, &served, object, change)?.map_err(invalid)?;
+    Ok(())
 }
 
-/// Changes an object in the form `served`, and defaults the result. The inner error says why the change is invalid.
+/// Changes an object in the form `served`, and defaults the result. Returns the unknown fields that it
+/// dropped. The inner error says why the change is invalid.
 pub(super) fn apply_change(
     attempt: &Attempt,
     served: &Served,
     object: &mut Value,
     change: impl FnOnce(&mut Value) -> Result<(), String>,
-) -> Result<Result<(), String>, Stop> {
+) -> Result<Result<Vec<String>, String>, Stop> {
     attempt.translate(object, served, true)?;
     let identity = |object: &Value| ["apiVersion", "kind", "metadata.namespace"].map(|path| object.at(path).clone());
     let before = identity(object);
@@ -134,9 +137,10 @@ pub(super) fn apply_change(
     if identity(object) != before {
         return Ok(Err("it changes the kind or the namespace".into()));
     }
+    let mut unknown = Vec::new();
     if object.text("kind") == served.kind.kind {
         match crate::accept::mutated(served, attempt.view, object.take()) {
-            Ok(accepted) => *object = accepted,
+            Ok(accepted) => (*object, unknown) = accepted,
             Err(status) => return Ok(Err(status.message)),
         }
     }
@@ -144,7 +148,7 @@ pub(super) fn apply_change(
     if object.text("kind") == served.kind.kind && attempt.request.subresource != "status" {
         (served.kind.default)(object);
     }
-    Ok(Ok(()))
+    Ok(Ok(unknown))
 }
 
 pub(super) fn mutate(attempt: &Attempt, object: &mut Value, warnings: &mut Vec<String>) -> Result<(), Stop> {
