@@ -49,6 +49,17 @@ fn rules_of(served: Served, rank: Rank) -> Vec<Value> {
     rules
 }
 
+/// Routes belong to applications, like Ingresses. A Gateway opens ports on every node, so no default role writes one.
+fn gateway_rules(rank: Rank) -> [Value; 2] {
+    const GROUP: &str = "gateway.networking.k8s.io";
+    let routes = ["httproutes", "grpcroutes", "tlsroutes", "tcproutes", "udproutes", "backendtlspolicies"];
+    let verbs = if rank >= Rank::Edit { [READ, WRITE].concat() } else { READ.to_vec() };
+    [
+        json!({"apiGroups": [GROUP], "resources": routes, "verbs": verbs}),
+        json!({"apiGroups": [GROUP], "resources": ["gateways", "listenersets", "referencegrants"], "verbs": READ}),
+    ]
+}
+
 /// `cluster-admin`, and `view`, `edit` and `admin`, each after the role that holds its built-in rules.
 pub fn defaults() -> Vec<Value> {
     let everything = json!([
@@ -82,6 +93,7 @@ pub fn defaults() -> Vec<Value> {
                 rules.push(json!({"apiGroups": [group], "resources": [resource], "verbs": verbs}));
             }
         }
+        rules.extend(gateway_rules(rank));
         roles.push(json!({"metadata": {"name": format!("{BUILT_IN}{name}"), "labels": label(name)}, "rules": rules}));
         let rule = json!({"clusterRoleSelectors": [{"matchLabels": label(name)}]});
         let mut role = json!({"metadata": {"name": name}, "aggregationRule": rule});
@@ -174,6 +186,13 @@ mod tests {
         assert_eq!(verbs(&edit, "pods/portforward"), "create get");
         assert_eq!(verbs(&edit, "pods/binding"), "");
         assert!(verbs(&edit, "leases").contains("create") && !verbs(&view, "leases").contains("create"));
+    }
+
+    #[test]
+    fn edit_writes_routes_but_not_gateways() {
+        assert!(verbs(&built_in("edit"), "httproutes").contains("create"));
+        assert_eq!(verbs(&built_in("view"), "httproutes"), "get list watch");
+        assert_eq!(verbs(&built_in("admin"), "gateways"), "get list watch");
     }
 
     #[test]
