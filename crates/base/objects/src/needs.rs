@@ -5,6 +5,7 @@
 //! …/workloads/pods/init-containers, …/workloads/pods/sidecar-containers, …/scheduling-eviction/pod-overhead,
 //! …/scheduling-eviction/assign-pod-node.
 
+use crate::resources::PodResources;
 use crate::selector::{Labels, Requirement, from_expression};
 use crate::{Quantity, Value, ValueExt};
 use compact_str::CompactString;
@@ -65,95 +66,14 @@ pub fn subtract(total: &mut Resources, less: &Resources) {
     }
 }
 
-fn raise(total: &mut Resources, to: &Resources) {
-    for (name, amount) in to {
-        let entry = total.entry(name.clone()).or_default();
-        *entry = (*entry).max(*amount);
-    }
-}
-
-/// The most that a pod's containers use at one time, given what `of` returns for each: all containers and sidecars
-/// together, or an init container with the sidecars that start before it.
-pub fn of_containers(pod: &Value, of: impl Fn(&Value) -> Resources) -> Resources {
-    let (mut together, mut sidecars, mut starting) = (Resources::new(), Resources::new(), Resources::new());
-    for container in pod.items("spec.containers") {
-        add(&mut together, &of(container));
-    }
-    for container in pod.items("spec.initContainers") {
-        let mut now = of(container);
-        if container.text("restartPolicy") == "Always" {
-            add(&mut together, &now);
-            add(&mut sidecars, &now);
-            now = sidecars.clone();
-        } else {
-            add(&mut now, &sidecars);
-        }
-        raise(&mut starting, &now);
-    }
-    raise(&mut together, &starting);
-    together
-}
-
-/// Replaces the containers' sum by the amounts that are stated for the whole pod, and adds the overhead.
-fn complete(pod: &Value, side: Side, mut total: Resources, pod_level: Resources) -> Resources {
-    total.extend(pod_level);
-    let mut overhead = amounts(pod.at("spec.overhead"));
-    if side == Side::Limits {
-        overhead.retain(|name, _| total.get(name).is_some_and(|limit| *limit > 0));
-    }
-    add(&mut total, &overhead);
-    total.values_mut().for_each(|amount| *amount = (*amount).min(AMOUNT_MAX));
-    total
-}
-
-/// The requests of a pod, given what `of` returns for each container.
-pub fn total(pod: &Value, of: impl Fn(&Value) -> Resources) -> Resources {
-    complete(pod, Side::Requests, of_containers(pod, of), amounts(Side::Requests.of(pod.at("spec"))))
-}
-
 /// The requests or limits in the spec of a pod.
 pub fn stated(pod: &Value, side: Side) -> Resources {
-    let of_containers = of_containers(pod, |container| amounts(side.of(container)));
-    complete(pod, side, of_containers, amounts(side.of(pod.at("spec"))))
-}
-
-/// The requests or limits that a pod holds. During a resize, that is the larger of its old and its new size. A size
-/// that its node can never provide does not count.
-pub fn held(pod: &Value, side: Side) -> Resources {
-    let is_infeasible = pod.items("status.conditions").iter().any(|condition| {
-        condition.text("type") == crate::resources::RESIZE_PENDING
-            && condition.text("reason") == crate::resources::INFEASIBLE
-            && condition.at("observedGeneration") == pod.at("metadata.generation")
-    });
-    let larger = |spec: &Value, status: &Value| {
-        if !status.at("resources").is_object() {
-            return amounts(side.of(spec));
-        }
-        let mut held = amounts(side.of(status));
-        if side == Side::Requests {
-            raise(&mut held, &amounts(status.at("allocatedResources")));
-        }
-        if !is_infeasible {
-            raise(&mut held, &amounts(side.of(spec)));
-        }
-        held
-    };
-    let statuses = pod.items("status.containerStatuses").iter().chain(pod.items("status.initContainerStatuses"));
-    let statuses: BTreeMap<&str, &Value> = statuses.map(|status| (status.text("name"), status)).collect();
-    let of_container = |container: &Value| match statuses.get(container.text("name")) {
-        Some(status) => larger(container, status),
-        None => amounts(side.of(container)),
-    };
-    let mut pod_level = larger(pod.at("spec"), pod.at("status"));
-    pod_level.retain(|name, _| side.of(pod.at("spec")).get(name.as_str()).is_some());
-    complete(pod, side, of_containers(pod, of_container), pod_level)
+    PodResources::of(pod).desired(side)
 }
 
 /// What a pod takes from its node; itself counts as one of the node's pods.
 pub fn requests(pod: &Value) -> Resources {
-    let mut requests = held(pod, Side::Requests);
-    requests.insert("pods".into(), 1);
-    requests
+    PodResources::of(pod).node_requests()
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -239,24 +159,5 @@ impl NodeChoice {
     pub fn allows(&self, node: &str, labels: &Labels) -> bool {
         self.selector.iter().all(|requirement| requirement.matches(labels))
             && self.terms.as_ref().is_none_or(|terms| terms.iter().any(|term| term.matches(node, labels)))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_pod_holds_the_larger_size_during_a_resize() {
-        let cpu = |wanted: &str, actual: &str, conditions: Value| {
-            let size = |cpu: &str| crate::json!([{"name": "c", "resources": {"requests": {"cpu": cpu}}}]);
-            let status = crate::json!({"containerStatuses": size(actual), "conditions": conditions});
-            let pod =
-                crate::json!({"metadata": {"generation": 2}, "spec": {"containers": size(wanted)}, "status": status});
-            requests(&pod)["cpu"]
-        };
-        let infeasible = |generation: i64| crate::json!([{"type": "PodResizePending", "reason": "Infeasible", "observedGeneration": generation}]);
-        assert_eq!([cpu("2", "1", Value::Null), cpu("1", "2", Value::Null)], [2_000, 2_000]);
-        assert_eq!([cpu("99", "1", infeasible(2)), cpu("3", "1", infeasible(1))], [1_000, 3_000]);
     }
 }

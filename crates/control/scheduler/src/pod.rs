@@ -4,7 +4,8 @@ use crate::node::Taint;
 use crate::resources;
 use compact_str::CompactString;
 use objects::features::{self, Feature};
-use objects::needs::{self, HostPort, NodeChoice, NodeTerm, Resources, host_ports};
+use objects::needs::{HostPort, NodeChoice, NodeTerm, Resources, host_ports};
+use objects::resources::PodResources;
 use objects::scheduling::{Gang, REBALANCE};
 use objects::selector::{Labels, Requirement, Selector};
 use objects::{Key, Record, Value, ValueExt, registry};
@@ -189,10 +190,11 @@ impl PodInfo {
         };
         let images = spec.items("containers").iter().chain(spec.items("initContainers"));
         let set = record.header.controller().and_then(|owner| Some((registry::by_kind_name(&owner.kind)?.id, owner)));
+        let sizes = PodResources::of(&pod);
         let demand = Demand {
             priority: spec.at("priority").as_i64().unwrap_or(0),
-            requests: needs::requests(&pod),
-            scored: resources::scored(&pod),
+            requests: sizes.node_requests(),
+            scored: resources::scored(&sizes),
             host_ports: host_ports(spec),
             tolerations: spec.items("tolerations").iter().map(toleration).collect(),
             node_choice: NodeChoice::of(spec),

@@ -5,23 +5,16 @@
 
 use crate::verdict::Reason;
 use crate::{Case, NodeInfo};
-use objects::needs::{amounts, total};
-use objects::{Value, ValueExt};
+use objects::needs::Side;
+use objects::resources::PodResources;
 
 /// Scores look at these two; a container that asks for none of one is taken to use this much, so
 /// that pods without requests do not all land on one node.
 pub(crate) const SCORED: [(&str, i64); 2] = [("cpu", 100), ("memory", 200 << 20)];
 
 /// What a pod counts for in scores, in the order of `SCORED`.
-pub(crate) fn scored(pod: &Value) -> [i64; 2] {
-    let with_defaults = |container: &Value| {
-        let mut requests = amounts(container.at("resources.requests"));
-        for (name, default) in SCORED {
-            requests.entry(name.into()).or_insert(default);
-        }
-        requests
-    };
-    let total = total(pod, with_defaults);
+pub(crate) fn scored(pod: &PodResources) -> [i64; 2] {
+    let total = pod.held_with_defaults(Side::Requests, &SCORED);
     SCORED.map(|(name, _)| total.get(name).copied().unwrap_or(0))
 }
 

@@ -5,8 +5,8 @@
 
 use super::pod::{is_sidecar, qos_class};
 use super::quota::text;
-use crate::needs::{self, Side, amounts};
-use crate::resources::{COMPUTE, LISTS, has_pod_level};
+use crate::needs::{Side, amounts};
+use crate::resources::{COMPUTE, LISTS, PodResources, has_pod_level};
 use crate::strategy::restore;
 use crate::validate::one_of;
 use crate::{FieldErrors, Value, ValueExt, json};
@@ -18,7 +18,7 @@ pub(super) fn default(pod: &mut Value) {
     if limits.as_object().is_none_or(|limits| limits.is_empty()) {
         return;
     }
-    let requested = needs::of_containers(pod, |container| amounts(Side::Requests.of(container)));
+    let requested = PodResources::of(pod).desired_by_containers(Side::Requests);
     for resource in COMPUTE {
         let summed = requested.get(resource).map(|amount| Value::from(text(resource, *amount)));
         if let Some(request) = summed.or_else(|| limits.get(resource).cloned()) {
@@ -44,7 +44,7 @@ pub(super) fn validate(spec: &Value, base: &str, errors: &mut FieldErrors) {
             }
         }
     }
-    let requested = needs::of_containers(&json!({"spec": spec}), |container| amounts(Side::Requests.of(container)));
+    let requested = PodResources::of(&json!({"spec": spec})).desired_by_containers(Side::Requests);
     let (requests, limits) = (amounts(Side::Requests.of(spec)), amounts(Side::Limits.of(spec)));
     for resource in COMPUTE {
         if let (Some(request), Some(sum)) = (requests.get(resource), requested.get(resource))

@@ -5,6 +5,7 @@
 use super::age;
 use crate::needs::{self, Resources, amounts};
 use crate::registry::{self, BASE, Kind, TEXT, column};
+use crate::resources::PodResources;
 use crate::selector::from_expression;
 use crate::strategy::Tier;
 use crate::{FieldErrors, Quantity, Timestamp, Value, ValueExt, quantity, schema, validate};
@@ -108,8 +109,9 @@ pub fn usage(kind: &Kind, object: &Value) -> Resources {
     }
     match kind.id {
         registry::POD => {
+            let resources = PodResources::of(object);
             for side in needs::Side::BOTH {
-                for (name, amount) in needs::held(object, side) {
+                for (name, amount) in resources.held(side) {
                     count(format!("{}.{name}", side.name()), amount);
                     if side == needs::Side::Requests && !name.contains('/') {
                         count(name.into(), amount);

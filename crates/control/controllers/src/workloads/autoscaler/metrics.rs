@@ -7,6 +7,7 @@ use metering::{Adapted, History};
 use objects::kinds::autoscaler::{amount, source_field, target_field, unsupported};
 use objects::kinds::node::{CAPABILITY_INGRESS, condition, has_capability};
 use objects::kinds::pod::is_sidecar;
+use objects::resources::PodResources;
 use objects::{Key, Record, Timestamp, Value, ValueExt, json, registry};
 use std::sync::Arc;
 
@@ -41,7 +42,7 @@ pub(super) fn describe(metric: &Value) -> String {
     }
 }
 
-/// A pod's reading in cores or bytes, and its request if all of its containers have one.
+/// A pod's reading in cores or bytes, and the request against which it is measured.
 fn read(record: &Record, source: &Value, history: &History, now: Timestamp) -> (Reading, Option<f64>) {
     let (pod, is_cpu) = (record.value(), source.text("name") == "cpu");
     let all = pod
@@ -50,7 +51,8 @@ fn read(record: &Record, source: &Value, history: &History, now: Timestamp) -> (
         .chain(pod.items("spec.initContainers").iter().filter(|init| is_sidecar(init)));
     let containers: Vec<&Value> =
         all.filter(|one| ["", one.text("name")].contains(&source.text("container"))).collect();
-    let request = containers.iter().map(|one| amount(one.at("resources.requests").at(source.text("name")))).sum();
+    let request = PodResources::of(&pod).request_for_utilization(source.text("name"), source.at("container").as_str());
+    let request = request.map(|amount| if is_cpu { amount as f64 / 1000.0 } else { amount as f64 });
     let measured =
         record.header.node_name.as_deref().and_then(|node| history.latest(node, now)).and_then(|(report, at)| {
             let usage = report.pods.get(record.header.uid.as_str()).filter(|_| !containers.is_empty())?;

@@ -3,6 +3,10 @@
 //! Rules: kubernetes.io/docs/concepts/configuration/manage-resources-containers, and
 //! kubernetes.io/docs/tasks/configure-pod-container/assign-pod-level-resources.
 
+mod view;
+
+pub use view::{ContainerResources, PodResources, Role, Size, Sizes};
+
 use crate::needs::{self, Side, amounts};
 use crate::{Value, ValueExt};
 
