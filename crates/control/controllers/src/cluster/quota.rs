@@ -2,7 +2,9 @@
 
 use crate::wakes::keys_of;
 use crate::{ANY_KIND, Context, Definition, Plan};
-use objects::{Key, registry};
+use objects::needs::Side;
+use objects::resources::PodResources;
+use objects::{Key, Record, registry};
 use state::{Event, View};
 
 pub(crate) const CONTROLLER: Definition = Definition {
@@ -15,18 +17,29 @@ pub(crate) const CONTROLLER: Definition = Definition {
 };
 
 fn quotas_of(event: &Event, view: &View) -> Vec<Key> {
+    if !api::quota::applies(view, &event.key) {
+        return Vec::new();
+    }
     let may_change_usage = match (&event.old, &event.new) {
         (Some(old), Some(new)) if event.key.kind == registry::POD => {
-            old.header.phase != new.header.phase || old.header.generation != new.header.generation
+            old.header.phase != new.header.phase
+                || old.header.generation != new.header.generation
+                || has_finished_a_resize(old, new)
         }
         (Some(_), Some(_)) => [registry::SERVICE, registry::PERSISTENT_VOLUME_CLAIM].contains(&event.key.kind),
         _ => true,
     };
-    if may_change_usage && api::quota::applies(view, &event.key) {
-        keys_of(view, registry::RESOURCE_QUOTA, &event.key.namespace)
-    } else {
-        Vec::new()
-    }
+    if may_change_usage { keys_of(view, registry::RESOURCE_QUOTA, &event.key.namespace) } else { Vec::new() }
+}
+
+/// The pod holds its old size until its status reports the new one. A pod of the first generation was never resized.
+fn has_finished_a_resize(old: &Record, new: &Record) -> bool {
+    let held = |record: &Record| {
+        let pod = record.value();
+        let resources = PodResources::of(&pod);
+        Side::BOTH.map(|side| resources.held(side))
+    };
+    new.header.generation > 1 && held(old) != held(new)
 }
 
 fn reconcile(key: &Key, context: &mut Context) -> Plan {

@@ -118,3 +118,15 @@ fn terminating_pods_are_counted_in_the_status_of_a_deployment() {
     cluster.remove(&cluster.keys(registry::POD)[0]);
     assert_eq!(cluster.settle().field(&deployment, "status.terminatingReplicas"), 0);
 }
+
+#[test]
+fn a_quota_releases_the_old_size_when_a_resize_is_in_effect() {
+    let mut cluster = Cluster::at_level_2();
+    let quota = cluster.add(registry::RESOURCE_QUOTA, "q", json!({"spec": {"hard": {"cpu": "4"}}}), json!({}));
+    let sized = |cpu: &str| json!([{"name": "c", "image": "i:1", "resources": {"requests": {"cpu": cpu}}}]);
+    let pod = cluster.pod("p", json!({"spec": {"containers": sized("2")}}));
+    cluster.patch(&pod, json!({"status": {"containerStatuses": sized("2")}}));
+    assert_eq!(cluster.patch(&pod, json!({"spec": {"containers": sized("1")}})).field(&quota, "status.used.cpu"), "2");
+    cluster.patch(&pod, json!({"status": {"containerStatuses": sized("1")}}));
+    assert_eq!(cluster.field(&quota, "status.used.cpu"), "1");
+}
