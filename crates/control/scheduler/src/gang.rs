@@ -6,7 +6,7 @@ use crate::queue::Cure;
 use crate::{Decision, Model, PodInfo};
 use compact_str::CompactString;
 use objects::scheduling::{GANG, GANG_SIZE_MAX, Gang};
-use objects::{Key, Record, Timestamp};
+use objects::{Key, Record, Timestamp, ValueExt};
 use std::cmp::Reverse;
 use std::sync::Arc;
 
@@ -17,6 +17,24 @@ const ATTEMPTS_MAX: usize = 3;
 pub(crate) fn succeeded_in(pod: &Record) -> Option<(String, CompactString)> {
     let owner = pod.header.controller().filter(|_| pod.header.phase.as_deref() == Some("Succeeded"))?;
     Some((pod.header.labels.get(GANG)?.to_string(), owner.uid.clone()))
+}
+
+/// How many members of its gang a Job has counted as succeeded.
+#[derive(Debug, PartialEq)]
+pub(crate) struct Progress {
+    uid: CompactString,
+    n_succeeded: usize,
+}
+
+impl Progress {
+    /// `None` if the Job runs no gang, or no member has succeeded. Most Jobs are not parsed.
+    pub(crate) fn of(job: &Record) -> Option<Progress> {
+        if !str::from_utf8(&job.json).is_ok_and(|json| json.contains(GANG)) {
+            return None;
+        }
+        let n_succeeded = job.value().at("status.succeeded").as_u64()? as usize;
+        Some(Progress { uid: job.header.uid.clone(), n_succeeded })
+    }
 }
 
 /// The outcome of placing members in one order.
@@ -54,7 +72,9 @@ impl Model {
     fn n_succeeded(&self, pod: &PodInfo, gang: &Gang) -> usize {
         let is_sibling =
             |(name, owner): &&(String, CompactString)| *name == gang.name && Some(owner) == pod.owner.as_ref();
-        self.succeeded.values().filter(is_sibling).count() % gang.size.max(1)
+        let n_present = self.succeeded.values().filter(is_sibling).count();
+        let job = self.gang_jobs.values().find(|job| Some(&job.uid) == pod.owner.as_ref());
+        n_present.max(job.map_or(0, |job| job.n_succeeded)) % gang.size.max(1)
     }
 
     pub(crate) fn place_gang(&mut self, first: &PodInfo, gang: &Gang) -> Vec<Decision> {

@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// The kinds that the model follows. Its settings are read at each `sync` too.
-pub const KINDS: [KindId; 14] = [
+pub const KINDS: [KindId; 15] = [
     registry::NAMESPACE,
     registry::NODE,
     registry::REPLICA_SET,
@@ -31,6 +31,7 @@ pub const KINDS: [KindId; 14] = [
     registry::CSI_CAPACITY,
     registry::POD_DISRUPTION_BUDGET,
     registry::RUNTIME_CLASS,
+    registry::JOB,
     registry::POD,
 ];
 
@@ -62,6 +63,8 @@ pub struct Model {
     pub(crate) gangs: BTreeMap<(CompactString, String), BTreeSet<Key>>,
     /// The members of gangs that have succeeded, with the gang's name and their controller's UID.
     pub(crate) succeeded: BTreeMap<Key, (String, CompactString)>,
+    /// The Jobs that run a gang. They also count the members that were deleted after they succeeded.
+    pub(crate) gang_jobs: BTreeMap<Key, crate::gang::Progress>,
     /// The pods that opted in to rebalancing, and the last one that was examined.
     pub(crate) movable: BTreeSet<Key>,
     pub(crate) examined: Option<Key>,
@@ -179,6 +182,7 @@ impl Model {
             registry::NODE => self.columns.slots.keys().map(named).collect(),
             registry::NAMESPACE => self.namespaces.keys().map(named).collect(),
             registry::POD => self.pods.keys().chain(self.succeeded.keys()).cloned().collect(),
+            registry::JOB => self.gang_jobs.keys().cloned().collect(),
             _ => self
                 .sets
                 .keys()
@@ -223,6 +227,10 @@ impl Model {
                     self.remove(&pod);
                     self.read(&pod, None, view);
                 }
+            }
+            registry::JOB => {
+                let progress = record.and_then(crate::gang::Progress::of);
+                self.note(Cure::Cluster, |model| set(&mut model.gang_jobs, key.clone(), progress));
             }
             registry::POD_DISRUPTION_BUDGET => {
                 if set(&mut self.budgets, key.clone(), record.map(Budget::of)) {

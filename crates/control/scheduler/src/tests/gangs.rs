@@ -1,7 +1,7 @@
 //! All or nothing.
 
 use super::World;
-use objects::{Timestamp, ValueExt};
+use objects::{Timestamp, ValueExt, json, registry};
 
 #[test]
 fn a_gang_waits_for_its_members_and_holds_no_room() {
@@ -63,4 +63,17 @@ fn a_member_that_has_succeeded_counts_for_its_own_job() {
         world.change_pod("g2", |pod| pod.set("metadata.ownerReferences", owners(job)));
         assert_eq!(world.round(&mut world.model()), expected);
     }
+}
+
+#[test]
+fn a_deleted_member_that_had_succeeded_still_counts() {
+    let mut world = World::of("node a\n pod g2 gang=g:2");
+    let owner = json!({"apiVersion": "batch/v1", "kind": "Job", "name": "j", "uid": "j", "controller": true});
+    world.change_pod("g2", |pod| pod.set("metadata.ownerReferences", json!([owner])));
+    let mut model = world.model();
+    assert_eq!(world.round(&mut model), "g2: gang g needs 2 pods, but only 1 exist\n");
+    let template = json!({"metadata": {"labels": {objects::scheduling::GANG: "g"}}});
+    let metadata = json!({"name": "j", "namespace": "default", "uid": "j"});
+    world.put(registry::JOB, json!({"metadata": metadata, "spec": {"template": template}, "status": {"succeeded": 1}}));
+    assert_eq!(world.round(&mut model), "g2 -> a\n");
 }
