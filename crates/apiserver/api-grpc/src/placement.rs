@@ -96,6 +96,8 @@ struct Rehearsal<'a> {
     state: State,
     context: api::Context<'a>,
     pods: Vec<Key>,
+    /// Whether a mutating webhook would be called for one of the pods.
+    has_webhooks: bool,
 }
 
 impl Rehearsal<'_> {
@@ -120,7 +122,7 @@ impl Rehearsal<'_> {
         if kind.namespaced && self.view().get(&namespace).is_none() {
             return Err(Status::not_found(registry::must(namespace.kind), &namespace.name));
         }
-        let (op, _) = api::creation(object, kind, &self.view(), &mut self.context)?;
+        let op = api::predict::creation_after_policies(object, kind, &self.view(), &mut self.context)?;
         let key = op.key().clone();
         self.apply(op);
         Ok((key.clone(), self.view().get(&key).map(|record| record.value()).unwrap_or_default()))
@@ -130,7 +132,9 @@ impl Rehearsal<'_> {
         if self.pods.len() == PODS_MAX {
             return Err(Status::bad_request(format!("a plan can have at most {PODS_MAX} pods")).at("objects"));
         }
-        let (key, _) = self.put(registry::must(registry::POD), pod)?;
+        let kind = registry::must(registry::POD);
+        self.has_webhooks = self.has_webhooks || api::predict::has_mutating_webhook(&pod, kind, &self.view());
+        let (key, _) = self.put(kind, pod)?;
         self.pods.push(key);
         Ok(())
     }
@@ -222,7 +226,7 @@ fn on_named_node(model: &mut Model, key: &Key, node: &str) -> pb::Placement {
 
 fn rehearse(view: &View, request: &pb::PlanRequest, context: api::Context) -> Result<pb::PlanResponse, Status> {
     let (mut rehearsal, mut warnings) =
-        (Rehearsal { state: view.state().clone(), context, pods: Vec::new() }, Vec::new());
+        (Rehearsal { state: view.state().clone(), context, pods: Vec::new(), has_webhooks: false }, Vec::new());
     let mut objects: Vec<_> = request
         .objects
         .iter()
@@ -244,6 +248,9 @@ fn rehearse(view: &View, request: &pb::PlanRequest, context: api::Context) -> Re
             }
             _ => {}
         }
+    }
+    if rehearsal.has_webhooks {
+        warnings.push("a mutating webhook matches these pods, and its changes are not predicted".into());
     }
     let (view, mut model, mut outcomes) = (rehearsal.view(), Model::default(), BTreeMap::new());
     model.sync(&view);

@@ -42,7 +42,9 @@ pub use replay::replay;
 pub use request::{Body, Context, Options, Origin, Patch, Request, Verb};
 pub use review::user_info;
 pub use step::{concluded, step};
-pub use write::{bind_object, change, creation, deletion, reviewed_creation, set_condition, success, with_claims};
+pub use write::{
+    bind_object, change, creation, deletion, predict, reviewed_creation, set_condition, success, with_claims,
+};
 
 /// The largest object stored, as in Kubernetes (etcd's request limit): 1.5 MiB.
 pub const OBJECT_BYTES_MAX: usize = 3 << 19;

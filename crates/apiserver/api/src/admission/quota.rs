@@ -45,6 +45,12 @@ fn unspecified(hard: &Resources, pod: &Value) -> Option<String> {
     })
 }
 
+/// Whether a quota of the pod's namespace needs a request or limit that the pod does not state.
+pub(crate) fn lacks_sizes(pod: &Value, view: &View) -> bool {
+    let mut quotas = view.list(registry::RESOURCE_QUOTA, pod.text("metadata.namespace"), None);
+    quotas.any(|quota| unspecified(&amounts_of(quota.parsed().at("spec.hard")), pod).is_some())
+}
+
 fn add(quota: &mut Value, kind: &Kind, (old, new): (Option<&Value>, &Value), view: &View) -> Result<bool, String> {
     let (hard, name) = (amounts_of(quota.at("spec.hard")), quota.text("metadata.name"));
     if !covers(quota, kind, new) {

@@ -167,3 +167,27 @@ fn a_misspelled_field_fails_its_own_mutation() {
     let pod = outcome("Ignore").unwrap();
     assert_eq!([pod.text("spec.hostname"), pod.text("spec.subdomain")], ["first", "third"]);
 }
+
+#[test]
+fn a_prediction_allows_for_what_policies_and_webhooks_add() {
+    let with_quota = |hard: Value| {
+        let mut cluster = Cluster::new();
+        cluster.add("resourcequotas", "q", json!({"spec": {"hard": hard}})).unwrap();
+        cluster
+    };
+    let is_rejected = |cluster: &Cluster| {
+        let (mut pod, context) = (pod("p"), &mut Context { now: NOW, rng: &mut Rng::new(1) });
+        pod.set("metadata.namespace", "default");
+        predict::rejection(pod, registry::must(registry::POD), &cluster.view(), context).is_some()
+    };
+    let mut cluster = with_quota(json!({"requests.cpu": "1"}));
+    assert!(is_rejected(&cluster));
+    cluster.add_mutations("Fail", &["Object{spec: Object.spec{resources: {'requests': {'cpu': '1'}}}}"]);
+    assert!(!is_rejected(&cluster));
+    for (hard, expected) in [(json!({"requests.cpu": "1"}), false), (json!({"pods": "0"}), true)] {
+        let mut cluster = with_quota(hard);
+        let webhooks = json!({"webhooks": [webhook("a", "failurePolicy", "Fail")]});
+        cluster.add("mutatingwebhookconfigurations", "m", webhooks).unwrap();
+        assert_eq!(is_rejected(&cluster), expected);
+    }
+}

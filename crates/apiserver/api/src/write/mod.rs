@@ -7,6 +7,7 @@ mod apply;
 mod bind;
 mod claims;
 mod delete;
+pub mod predict;
 mod update;
 
 pub(crate) use bind::bind;
@@ -335,14 +336,7 @@ pub fn reviewed_creation(
     if kind.id == registry::EVENT || !crate::hooks::are_configured(view) {
         return created(object, kind, view, context, None);
     }
-    let identity = authz::Identity { user: crate::hooks::CONTROLLER_USER.into(), groups: Vec::new() };
-    let (namespace, name) = (object.text("metadata.namespace").into(), object.text("metadata.name").into());
-    let request = Request {
-        namespace,
-        name,
-        responses: responses.clone(),
-        ..Request::new(identity, Verb::Create, Served::stored(kind))
-    };
+    let request = controller_request(Verb::Create, kind, &object, responses);
     created(
         object,
         kind,
@@ -350,6 +344,13 @@ pub fn reviewed_creation(
         context,
         Some(Attempt { request: &request, view, operation: "CREATE", old: &Value::Null }),
     )
+}
+
+/// A controller's write of an object, as webhooks and policies see it.
+fn controller_request(verb: Verb, kind: &'static Kind, object: &Value, responses: &Responses) -> Request {
+    let identity = authz::Identity { user: crate::hooks::CONTROLLER_USER.into(), groups: Vec::new() };
+    let (namespace, name) = (object.text("metadata.namespace").into(), object.text("metadata.name").into());
+    Request { namespace, name, responses: responses.clone(), ..Request::new(identity, verb, Served::stored(kind)) }
 }
 
 fn created(

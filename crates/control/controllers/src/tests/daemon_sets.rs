@@ -50,3 +50,21 @@ fn an_update_replaces_one_pod_at_a_time_and_a_surge_starts_the_new_pod_first() {
         );
     }
 }
+
+#[test]
+fn pods_follow_the_scheduling_of_their_runtime_class() {
+    let mut cluster = Cluster::at_level_2();
+    cluster.state.raise(3);
+    cluster.poll().node("plain");
+    let sandboxed = cluster.node("sandboxed");
+    let taints = json!([{"key": "sandbox", "effect": "NoSchedule"}]);
+    cluster.patch(&sandboxed, json!({"metadata": {"labels": {"sandbox": "yes"}}, "spec": {"taints": taints}}));
+    let scheduling =
+        json!({"nodeSelector": {"sandbox": "yes"}, "tolerations": [{"key": "sandbox", "operator": "Exists"}]});
+    cluster.add(registry::RUNTIME_CLASS, "s", json!({"handler": "runsc", "scheduling": scheduling}), json!({}));
+    let set =
+        cluster.workload(registry::DAEMON_SET, json!({"spec": {"template": {"spec": {"runtimeClassName": "s"}}}}));
+    assert_eq!(cluster.field(&set, "status.desiredNumberScheduled"), 1);
+    let pods = cluster.all_pods();
+    assert!(pods.len() == 1 && pods[0].1.at("spec.affinity").to_string().contains("sandboxed"), "{pods:?}");
+}

@@ -22,7 +22,12 @@ pub(crate) const CONTROLLER: Definition = Definition {
     primary: Some(registry::DAEMON_SET),
     owns: &[registry::POD, registry::CONTROLLER_REVISION],
     adopts: &[registry::POD, registry::CONTROLLER_REVISION],
-    watches: &[(registry::NODE, all_if_placement_changes)],
+    watches: &[
+        (registry::NODE, all_if_placement_changes),
+        (registry::RUNTIME_CLASS, all),
+        (registry::MUTATING_POLICY, all),
+        (registry::MUTATING_POLICY_BINDING, all),
+    ],
     since: 2,
     reconcile,
     ..Definition::BASE
@@ -54,6 +59,17 @@ struct Taints {
 
 fn taints(node: &Record) -> Vec<Value> {
     node.decode::<Tainted>().unwrap_or_default().spec.taints
+}
+
+fn all(_: &Event, view: &View) -> Vec<Key> {
+    keys_of(view, registry::DAEMON_SET, "")
+}
+
+/// A pod of the template, with what admission will add to it. If admission rejects it, its creation reports why.
+fn predicted_pod(template: &Value, set: &Record, context: &mut Context) -> Value {
+    let mut admission = api::Context { now: context.now, rng: context.rng };
+    let pod = api::predict::completed_pod(workload::from_template(template, set), context.view, &mut admission);
+    pod.unwrap_or_else(|_| template.clone())
 }
 
 fn all_if_placement_changes(event: &Event, view: &View) -> Vec<Key> {
@@ -123,10 +139,12 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
     let mut by_node: BTreeMap<String, Vec<Arc<Record>>> = BTreeMap::new();
     pods.into_iter().for_each(|pod| by_node.entry(node_of(&pod)).or_default().push(pod));
     let (choice, mut slots, mut surplus) = (NodeChoice::of(template.at("spec")), Vec::new(), Vec::new());
+    let predicted = predicted_pod(&template, record, context);
+    let predicted_choice = NodeChoice::of(predicted.at("spec"));
     for node in view.list(registry::NODE, "", None) {
         let repelled = taints(node)
             .into_iter()
-            .filter(|taint| !tolerates(&template, taint))
+            .filter(|taint| !tolerates(&predicted, taint))
             .map(|taint| taint.text("effect").to_string())
             .collect::<Vec<_>>();
         let name = node.key.name.as_str();
@@ -136,9 +154,15 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
         {
             continue;
         }
+        // A change to a RuntimeClass or a policy does not remove a pod that is already bound.
+        let is_admitted = predicted_choice.allows(name, &node.header.labels);
+        let has_bound_pod = by_node.get(name).is_some_and(|pods| pods.iter().any(|pod| pod.header.node_name.is_some()));
+        if !is_admitted && !has_bound_pod {
+            continue;
+        }
         let mut slot = Slot {
             node: name,
-            may_create: !repelled.iter().any(|effect| effect == "NoSchedule"),
+            may_create: is_admitted && !repelled.iter().any(|effect| effect == "NoSchedule"),
             new: None,
             old: None,
             is_draining: false,

@@ -87,7 +87,9 @@ fn scale(
         let trial = new_pod(record, set, context);
         let (drawn, asked) = (trial.text("metadata.name").to_string(), trial.text("metadata.generateName").to_string());
         let mut admission = api::Context { now: context.now, rng: context.rng };
-        if let Err(status) = api::creation(trial, registry::must(registry::POD), context.view, &mut admission) {
+        if let Some(status) =
+            api::predict::rejection(trial, registry::must(registry::POD), context.view, &mut admission)
+        {
             // The name was drawn for this try: with it, every try would be news.
             let why = status.to_string().replace(&drawn, &asked);
             let message = format!("Error creating: {why}");

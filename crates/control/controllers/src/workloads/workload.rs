@@ -113,7 +113,8 @@ pub(crate) fn is_admitted(
     plan: &mut Plan,
 ) -> bool {
     let mut admission = api::Context { now: context.now, rng: context.rng };
-    let Err(status) = api::creation(object.clone(), registry::must(kind), context.view, &mut admission) else {
+    let Some(status) = api::predict::rejection(object.clone(), registry::must(kind), context.view, &mut admission)
+    else {
         return true;
     };
     // With the drawn name in it, every attempt would be a new event.

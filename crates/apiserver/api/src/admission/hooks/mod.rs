@@ -73,6 +73,20 @@ impl Attempt<'_> {
         reinvoke(object)
     }
 
+    /// Applies only the mutating policies.
+    pub(crate) fn apply_policies(&self, object: &mut Value) -> Result<(), Stop> {
+        let reinvoke = mutations::mutate(self, object)?;
+        reinvoke(object)
+    }
+
+    /// Match conditions are not evaluated.
+    pub(crate) fn matches_mutating_webhook(&self, object: &Value) -> bool {
+        self.view.list(registry::MUTATING_WEBHOOKS, "", None).any(|configuration| {
+            let configuration = configuration.parsed();
+            configuration.items("webhooks").iter().any(|webhook| self.matched(webhook, "rules", object).is_some())
+        })
+    }
+
     pub(crate) fn validate(&self, object: &Value, warnings: &mut Vec<String>) -> Result<(), Stop> {
         if self.is_exempt() {
             return Ok(());

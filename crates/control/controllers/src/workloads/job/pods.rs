@@ -88,7 +88,11 @@ fn within_quota(record: &Record, job: &Value, wanted: usize, context: &mut Conte
     }
     let pod = new_pod(record, job, None, None, context);
     let mut admission = api::Context { now: context.now, rng: context.rng };
-    let Ok((op, _)) = api::creation(pod, registry::must(registry::POD), context.view, &mut admission) else { return 1 };
+    let Ok(op) =
+        api::predict::creation_after_policies(pod, registry::must(registry::POD), context.view, &mut admission)
+    else {
+        return 1;
+    };
     let mut n_pods = wanted;
     while n_pods > 1 {
         let mut txn = state::Txn { ops: vec![op.clone(); n_pods], ..state::Txn::default() };
