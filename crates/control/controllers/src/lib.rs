@@ -18,7 +18,7 @@ mod tests;
 
 pub use cluster::silence::Silence;
 pub use events::event;
-pub use transaction::{failed_creation, transaction};
+pub use transaction::{rejection_event, transaction};
 pub use wakes::{all_keys, wakes};
 pub use workloads::autoscaler;
 pub use workloads::autoscaler::{AdapterRequest, adapter_request};
@@ -84,17 +84,20 @@ impl Action {
         }
     }
 
-    /// The object for which quotas are charged: one that it creates, or a pod that it resizes.
+    /// The pod that it resizes: as it is stored, and with its new size.
+    fn resized(&self) -> Option<(&Record, &Value)> {
+        let Action::Update { record, object } = self else { return None };
+        let is_resize = record.key.kind == objects::registry::POD
+            && workloads::auto_resize::may_have_policy(record)
+            && sizes(&record.parsed()) != sizes(object);
+        if is_resize { Some((record, object)) } else { None }
+    }
+
+    /// The object that admission reviews and charges to quotas: one that it creates, or a pod that it resizes.
     pub fn charged(&self) -> Option<(KindId, &Value)> {
-        match self {
-            Action::Update { record, object }
-                if record.key.kind == objects::registry::POD
-                    && workloads::auto_resize::may_have_policy(record)
-                    && sizes(&record.parsed()) != sizes(object) =>
-            {
-                Some((record.key.kind, object))
-            }
-            _ => self.created(),
+        match self.resized() {
+            Some((record, object)) => Some((record.key.kind, object)),
+            None => self.created(),
         }
     }
 

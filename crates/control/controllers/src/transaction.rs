@@ -1,6 +1,7 @@
 //! Turns an action into a transaction, through the same defaulting, validation and claims as a user's request.
 
 use crate::Action;
+use crate::workloads::auto_resize;
 use api::{Responses, Stop};
 use objects::{Key, Timestamp, Value, ValueExt, registry};
 use state::{Check, Txn, View};
@@ -13,6 +14,9 @@ pub fn transaction(
     responses: &Responses,
 ) -> Result<Option<Txn>, Stop> {
     let (mut txn, is_charged) = (Txn::default(), action.charged().is_some());
+    if let Some((old, resized)) = action.resized() {
+        api::review_resize(resized, &old.value(), view, responses)?;
+    }
     add(action, view, context, responses, &mut txn)?;
     if is_charged {
         api::quota::charge(&mut txn, view)?;
@@ -50,8 +54,18 @@ fn add(
     Ok(())
 }
 
+/// The event that reports why admission rejected an action.
+pub fn rejection_event(action: &Action, why: &str, view: &View, now: Timestamp) -> Option<Action> {
+    match action.resized() {
+        Some((pod, _)) => {
+            Some(crate::event(view, pod, auto_resize::COMPONENT, ("Warning", auto_resize::FAILED, why), now))
+        }
+        None => failed_creation(action.created()?.1, why, view, now),
+    }
+}
+
 /// The event that tells an object's owner why the object was rejected.
-pub fn failed_creation(object: &Value, why: &str, view: &View, now: Timestamp) -> Option<Action> {
+fn failed_creation(object: &Value, why: &str, view: &View, now: Timestamp) -> Option<Action> {
     let owner = object.items("metadata.ownerReferences").first()?;
     let kind = custom::kind_named(view, owner.text("apiVersion"), owner.text("kind"))?;
     let owner = view.get(&Key::new(kind.id, object.text("metadata.namespace"), owner.text("name")))?;

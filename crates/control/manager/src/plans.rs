@@ -5,7 +5,7 @@ use crate::proposals::{Failure, decide, propose, propose_all, transaction};
 use api::{Responses, Stop};
 use controllers::Action;
 use front::Front;
-use objects::{Key, Value, ValueExt, registry};
+use objects::{Key, ValueExt, registry};
 use state::{LeaderId, Txn};
 
 /// Creations of one plan that wait for webhooks at once. The first goes alone, because the others would fail like it.
@@ -48,9 +48,9 @@ async fn create(front: &Front, leader: LeaderId, action: &Action) -> Result<(), 
     }
 }
 
-fn rejection_event(front: &Front, object: &Value, failure: &Failure) -> Option<Txn> {
+fn rejection_event(front: &Front, action: &Action, failure: &Failure) -> Option<Txn> {
     let Failure::Admission(status) = failure else { return None };
-    let event = controllers::failed_creation(object, &status.message, &front.store.view(), front.now())?;
+    let event = controllers::rejection_event(action, &status.message, &front.store.view(), front.now())?;
     transaction(front, event).ok().flatten()
 }
 
@@ -100,10 +100,7 @@ impl Prepared {
         let confirmed = reports.into_iter().filter(|(at, _)| done.get(*at).is_some_and(Result::is_ok));
         batched.extend(confirmed.filter_map(|(_, event)| Some((transaction(front, event).ok()??, false))));
         for (action, failure) in single.iter().zip(done).filter_map(|(action, done)| Some((action, done.err()?))) {
-            let event = action
-                .created()
-                .filter(|_| result.is_ok())
-                .and_then(|(_, object)| rejection_event(front, object, &failure));
+            let event = if result.is_ok() { rejection_event(front, action, &failure) } else { None };
             batched.extend(event.map(|txn| (txn, false)));
             note(&mut result, failure);
         }

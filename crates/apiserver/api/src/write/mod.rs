@@ -8,6 +8,7 @@ mod bind;
 mod claims;
 mod delete;
 pub mod predict;
+mod resize;
 mod update;
 
 pub(crate) use bind::bind;
@@ -15,6 +16,7 @@ pub use bind::{bind_object, set_condition};
 pub use claims::with_claims;
 pub use delete::deletion;
 pub(crate) use delete::{delete, deleted_status, evict};
+pub use resize::review_resize;
 pub use update::change;
 pub(crate) use update::update;
 

@@ -130,3 +130,25 @@ fn a_quota_releases_the_old_size_when_a_resize_is_in_effect() {
     cluster.patch(&pod, json!({"status": {"containerStatuses": sized("1")}}));
     assert_eq!(cluster.field(&quota, "status.used.cpu"), "1");
 }
+
+#[test]
+fn an_automatic_resize_must_pass_the_policies_for_resizes_and_for_new_pods() {
+    for (operation, resource) in [("UPDATE", "pods/resize"), ("CREATE", "pods")] {
+        let mut cluster = Cluster::at_level_2();
+        let rule =
+            json!({"apiGroups": [""], "apiVersions": ["v1"], "operations": [operation], "resources": [resource]});
+        let validation = json!({"expression": "object.spec.containers[0].resources.requests.cpu != '9'"});
+        let policy = json!({"matchConstraints": {"resourceRules": [rule]}, "validations": [validation]});
+        cluster.add(registry::ADMISSION_POLICY, "p", json!({"spec": policy}), json!({}));
+        let binding = json!({"policyName": "p", "validationActions": ["Deny"]});
+        cluster.add(registry::ADMISSION_POLICY_BINDING, "b", json!({"spec": binding}), json!({}));
+        let pod = cluster.pod("p", json!({"metadata": {"annotations": {objects::sizing::AUTO_RESIZE: "cpu=1..9"}}}));
+        let mut is_resized_to = |cpu: &str| {
+            let record = cluster.view().get(&pod).unwrap().clone();
+            let mut object = record.value();
+            object["spec"]["containers"][0].set("resources.requests.cpu", cpu);
+            cluster.perform(Action::Update { record, object })
+        };
+        assert_eq!([is_resized_to("9"), is_resized_to("2")], [false, true], "{resource}");
+    }
+}

@@ -1,6 +1,7 @@
 //! Resizes the pods with `balsa.dev/auto-resize` to the requests that their workers recommend.
 //!
-//! The result must pass the checks of a user's resize: validation, limit ranges and quotas.
+//! The result must pass the checks of a user's resize: validation, limit ranges and quotas. Webhooks and policies
+//! review it when the plan is carried out.
 
 use crate::wakes::keys_of;
 use crate::{Context, Definition, Plan};
@@ -27,7 +28,8 @@ pub(crate) const CONTROLLER: Definition = Definition {
     ..Definition::BASE
 };
 
-const COMPONENT: &str = "auto-resize-controller";
+pub(crate) const COMPONENT: &str = "auto-resize-controller";
+pub(crate) const FAILED: &str = "AutoResizeFailed";
 const PERIOD_MS: i64 = 15_000;
 /// A request that is within a tenth of the recommendation stays.
 const TOLERANCE: i64 = 10;
@@ -120,7 +122,7 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
                 context,
             );
         }
-        Err(why) => plan.tell(record, COMPONENT, ("Warning", "AutoResizeFailed", &why), context),
+        Err(why) => plan.tell(record, COMPONENT, ("Warning", FAILED, &why), context),
     }
     plan
 }

@@ -1,0 +1,33 @@
+//! Submits a controller's resize of a pod to the webhooks and policies.
+
+use super::controller_request;
+use crate::hooks::Attempt;
+use crate::{Request, Responses, Stop, Verb};
+use objects::resources::sizes;
+use objects::{Status, Value, ValueExt, registry};
+use state::View;
+
+/// The resize must be allowed both as an update of `pods/resize` and as a new pod. Creating a pod is enough to opt in to
+/// resizing, so a rule that checks only creations must hold too.
+pub fn review_resize(resized: &Value, old: &Value, view: &View, responses: &Responses) -> Result<(), Stop> {
+    if !crate::hooks::are_configured(view) {
+        return Ok(());
+    }
+    let kind = registry::must(registry::POD);
+    let update = Request { subresource: "resize".into(), ..controller_request(Verb::Update, kind, resized, responses) };
+    let attempt = Attempt { request: &update, view, operation: "UPDATE", old };
+    let mut mutated = resized.clone();
+    attempt.mutate(&mut mutated, &mut Vec::new())?;
+    if sizes(&mutated) != sizes(resized) {
+        let why = "a mutating policy or webhook changes the new size";
+        return Err(Status::forbidden(kind, &update.name, why).into());
+    }
+    attempt.validate(resized, &mut Vec::new())?;
+
+    let mut creation = controller_request(Verb::Create, kind, resized, responses);
+    creation.options.dry_run = true;
+    let mut as_new = resized.clone();
+    as_new.remove_at("spec.nodeName");
+    as_new.remove_at("spec.ephemeralContainers");
+    Attempt { request: &creation, view, operation: "CREATE", old: &Value::Null }.validate(&as_new, &mut Vec::new())
+}
