@@ -1,5 +1,6 @@
 //! What the API adds to objects on their way in, besides plain defaults.
 
+pub(crate) mod delegation;
 pub mod hooks;
 mod level_4;
 pub(crate) mod pod_security;

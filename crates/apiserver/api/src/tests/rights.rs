@@ -181,3 +181,35 @@ fn a_creator_who_may_not_read_is_not_shown_what_was_there() {
     };
     assert!(!told.contains("\"data\""), "{told}");
 }
+
+#[test]
+fn an_annotation_cannot_make_a_controller_do_what_its_writer_may_not() {
+    let mut cluster = with_bob();
+    let mut grant = |resources: &[&str]| {
+        let rule = json!({"apiGroups": ["", "apps"], "resources": resources, "verbs": ["create", "patch"]});
+        let role = json!({"metadata": {"name": "writer"}, "rules": [rule]});
+        cluster.object(&request(Verb::Update, "roles", "writer", role));
+        Cluster { state: cluster.state.clone(), rng: Rng::new(2) }
+    };
+    let plain = ["pods", "deployments"];
+    for (plural, annotation, value, needed) in [
+        ("pods", "balsa.dev/auto-resize", "cpu=1..2", "pods/resize"),
+        ("pods", "balsa.dev/backup-before", "sync", "pods/exec"),
+        ("deployments", "balsa.dev/blue-green", "web", "services"),
+    ] {
+        let annotate = |mut cluster: Cluster| {
+            cluster.object(&request(
+                Verb::Create,
+                plural,
+                "",
+                if plural == "pods" { pod("x") } else { deployment("x") },
+            ));
+            let body = json!({"metadata": {"annotations": {annotation: value}}});
+            let patch = Request { patch: Some(Patch::Merge), ..request(Verb::Patch, plural, "x", body) };
+            cluster.run(&as_user(patch, "bob", &[])).map(drop).map_err(|status| status.message)
+        };
+        let error = annotate(grant(&plain)).unwrap_err();
+        assert!(error.contains(annotation) && error.contains(needed), "{error}");
+        annotate(grant(&[&plain[..], &[needed]].concat())).unwrap();
+    }
+}

@@ -283,6 +283,7 @@ pub(crate) fn update(request: &Request, view: &View, context: &mut Context) -> R
         (kind.strategy.allocate)(&mut object, Some(&old_object), view, context.rng)?;
     }
     admission::no_escalation(&request.identity, &object, Some(&old_object), kind, view)?;
+    admission::delegation::check(&request.identity, kind, &object, Some(&old_object), view)?;
     let is_new_generation = !writes_status(request) && is_new_generation(kind, &object, &old_object);
     if is_new_generation {
         object.set("metadata.generation", old.header.generation + 1);
