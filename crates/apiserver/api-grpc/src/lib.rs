@@ -216,7 +216,10 @@ impl Objects for ObjectsService {
         request.options.resource_version = (raw.after_revision > 0).then_some(raw.after_revision);
         request.options.allow_bookmarks = true;
         match self.front.call(&request).await.map_err(|status| to_tonic(&status))? {
-            Answer::Watch(watch) => Ok(Response::new(streams::watch(self.front.clone(), watch))),
+            Answer::Watch(watch) => {
+                let events = streams::watch(self.front.clone(), watch);
+                Ok(Response::new(streams::until(self.front.withdrawal(&request), events)))
+            }
             Answer::Reply(_) | Answer::Worker(_) => Err(Status::internal("unexpected result for a watch request")),
         }
     }

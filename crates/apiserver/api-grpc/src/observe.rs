@@ -88,7 +88,8 @@ impl Observe for ObserveService {
             containers: Vec::new(),
         };
         let step = |watch: &mut Watch, view: &View| watch.changes(view);
-        Ok(Response::new(streams::follow(self.front.clone(), watch, step, |_| None, tell, synced)))
+        let events = streams::follow(self.front.clone(), watch, step, |_| None, tell, synced);
+        Ok(Response::new(streams::until(self.front.withdrawal(&request), events)))
     }
 }
 

@@ -141,17 +141,23 @@ async fn run(
     }
 }
 
+fn permissions(namespace: &str) -> [Attributes<'_>; 2] {
+    [("list", "pods"), ("get", "pods/log")].map(|(verb, resource)| Attributes {
+        verb,
+        resource: resource.into(),
+        namespace,
+        ..Attributes::default()
+    })
+}
+
 pub(crate) fn search(
     front: &Front,
     (identity, origin): &crate::Sender,
     request: SearchLogsRequest,
 ) -> Result<Outgoing<LogBatch>, tonic::Status> {
     let check = || {
-        for (verb, resource) in [("list", "pods"), ("get", "pods/log")] {
-            front.authorize_read(
-                (identity, origin),
-                &Attributes { verb, resource: resource.into(), namespace: &request.namespace, ..Attributes::default() },
-            )?;
+        for needed in permissions(&request.namespace) {
+            front.authorize_read((identity, origin), &needed)?;
         }
         let invalid = |field: &str, why: String| Status::bad_request(format!("{field}: {why}")).at(field);
         if request.pattern.len() > PATTERN_BYTES_MAX {
@@ -165,6 +171,10 @@ pub(crate) fn search(
         }
     };
     let selector = check().map_err(|status| to_tonic(&status))?;
+    let namespace = request.namespace.clone();
+    let withdrawal = front.withdrawal_of((identity, origin), move |front, identity| {
+        permissions(&namespace).iter().try_for_each(|needed| front.authorize(identity, needed))
+    });
     let (front, (out, batches)) = (front.clone(), mpsc::channel(4));
     front::spawn(async move {
         tokio::select! {
@@ -172,5 +182,5 @@ pub(crate) fn search(
             () = out.closed() => {}
         }
     });
-    Ok(Box::pin(tokio_stream::wrappers::ReceiverStream::new(batches)))
+    Ok(crate::streams::until(withdrawal, Box::pin(tokio_stream::wrappers::ReceiverStream::new(batches))))
 }

@@ -6,6 +6,7 @@ use api::Verb;
 use api::watch::{Shown, Watch};
 use bytes::Bytes;
 use front::turns::{READER_MAX, Turn, Turns, left_behind};
+use front::withdrawal::Withdrawal;
 use front::workers::{CLOSE, ERROR, Frame, STDOUT};
 use front::{Answer, Front};
 use futures::{Stream, StreamExt};
@@ -35,6 +36,20 @@ fn event(shown: &Shown) -> pb::WatchEvent {
         Shown::Bookmark(_) => Type::Bookmark,
     };
     pb::WatchEvent { r#type: ty.into(), object: Some(object(shown.json().clone())) }
+}
+
+/// Ends a stream at a withdrawal. The code asks for a retry, which succeeds if the client has renewed its token.
+pub(crate) fn until<T: Send + 'static>(withdrawal: Withdrawal, stream: Outgoing<T>) -> Outgoing<T> {
+    Box::pin(futures::stream::unfold(Some((stream, withdrawal)), |state| async move {
+        let (mut stream, mut withdrawal) = state?;
+        tokio::select! {
+            biased;
+            status = &mut withdrawal => {
+                Some((Err(Status::unavailable(format!("the stream must be opened again: {}", status.message))), None))
+            }
+            item = stream.next() => Some((item?, Some((stream, withdrawal)))),
+        }
+    }))
 }
 
 pub(crate) fn watch(front: Front, watch: Watch) -> Outgoing<pb::WatchEvent> {
@@ -127,7 +142,7 @@ pub(crate) async fn logs(
     let Answer::Worker(call) = front.call(&request).await.map_err(|status| to_tonic(&status))? else {
         return Err(Status::internal("unexpected result for a stream request"));
     };
-    let worker = front.workers.open(&call).await.map_err(|status| to_tonic(&status))?;
+    let worker = front.open_stream(&call).await.map_err(|status| to_tonic(&status))?;
     let chunks = futures::stream::unfold(Some(worker), |worker| async move {
         let mut worker = worker?;
         match worker.from_worker.recv().await {
@@ -159,7 +174,7 @@ pub(crate) async fn exec(
     let Answer::Worker(call) = front.call(&request).await.map_err(|status| to_tonic(&status))? else {
         return Err(Status::internal("unexpected result for a stream request"));
     };
-    let worker = front.workers.open(&call).await.map_err(|status| to_tonic(&status))?;
+    let worker = front.open_stream(&call).await.map_err(|status| to_tonic(&status))?;
     let to_worker = worker.to_worker;
     // Dropped with the answer's stream: the client has all of it, or is gone.
     let (answering, answered) = tokio::sync::oneshot::channel::<()>();

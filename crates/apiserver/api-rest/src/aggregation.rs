@@ -6,12 +6,14 @@ use crate::{RawRequest, parameters, path, proxy};
 use authz::{Attributes, Identity};
 use axum::response::Response;
 use front::Front;
+use front::withdrawal::Withdrawal;
 use http::{HeaderValue, Method};
 use objects::{Key, Status, Value, ValueExt, json, registry};
 use state::View;
 use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite, DuplexStream};
 
 /// Until the response begins. A watch can then go on for any time.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -67,7 +69,25 @@ fn attributes<'a>(method: &Method, path: &'a str, is_watch: bool) -> Result<Attr
     Ok(Attributes { verb, group: parts[1], resource, namespace, name, path: "" })
 }
 
-async fn send(front: &Front, identity: &Identity, spec: &Value, mut raw: RawRequest) -> io::Result<Response> {
+/// A connection that is closed at a withdrawal, which ends a watch or an upgraded stream on it.
+fn until(withdrawal: Withdrawal, mut server: impl AsyncRead + AsyncWrite + Unpin + Send + 'static) -> DuplexStream {
+    let (near, mut far) = tokio::io::duplex(32 << 10);
+    front::spawn(async move {
+        tokio::select! {
+            _ = withdrawal => {}
+            _ = tokio::io::copy_bidirectional(&mut far, &mut server) => {}
+        }
+    });
+    near
+}
+
+async fn send(
+    front: &Front,
+    identity: &Identity,
+    spec: &Value,
+    mut raw: RawRequest,
+    withdrawal: Withdrawal,
+) -> io::Result<Response> {
     let (host, port, trust) = front.extension_server(spec)?;
     let headers = raw.headers_mut();
     while let Some(name) = headers.keys().find(|name| name.as_str().starts_with("x-remote-")).cloned() {
@@ -83,6 +103,7 @@ async fn send(front: &Front, identity: &Identity, spec: &Value, mut raw: RawRequ
         headers.append(name, HeaderValue::from_str(value).map_err(io::Error::other)?);
     }
     let stream = front.connect_service(spec.text("service.namespace"), spec.text("service.name"), port).await?;
+    let stream = until(withdrawal, stream);
     let stream =
         tokio_rustls::TlsConnector::from(trust.0).connect(host.try_into().map_err(io::Error::other)?, stream).await?;
     let path = raw.uri().path().to_string();
@@ -97,14 +118,20 @@ pub(crate) async fn forward(
 ) -> Result<Response, Status> {
     let (path, query) =
         (raw.uri().path().to_string(), parameters::with_plain_booleans(path::query(raw.uri().query().unwrap_or(""))));
-    let attributes =
-        attributes(raw.method(), &path, query.iter().any(|(name, value)| name == "watch" && value == "true"))?;
+    let is_watch = query.iter().any(|(name, value)| name == "watch" && value == "true");
+    let (method, own_path) = (raw.method().clone(), path.clone());
+    let withdrawal = front.withdrawal_of((identity, origin), move |front, identity| {
+        front.authorize(identity, &attributes(&method, &own_path, is_watch)?)
+    });
+    let attributes = attributes(raw.method(), &path, is_watch)?;
     let forwarded = async {
         front.authorize(identity, &attributes)?;
         let mut seat = front.admit(identity).await?;
         seat.step_aside();
-        let sent =
-            tokio::time::timeout(TIMEOUT, send(front, identity, spec, raw)).await.map_err(io::Error::from).flatten();
+        let sent = tokio::time::timeout(TIMEOUT, send(front, identity, spec, raw, withdrawal))
+            .await
+            .map_err(io::Error::from)
+            .flatten();
         sent.map_err(|error| {
             Status::unavailable(format!(
                 "the server of the APIService {}.{} is unavailable: {error}",

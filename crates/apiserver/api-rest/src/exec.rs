@@ -71,7 +71,7 @@ async fn open(
     call: &WorkerCall,
     version: u8,
 ) -> (Option<mpsc::Sender<Frame>>, impl Stream<Item = Frame> + use<>) {
-    let (to_worker, from_worker, failure) = match front.workers.open(call).await {
+    let (to_worker, from_worker, failure) = match front.open_stream(call).await {
         Ok(WorkerStream { to_worker, from_worker }) => {
             (Some(to_worker), Some(from_worker), Status::internal("the stream from the worker was interrupted"))
         }

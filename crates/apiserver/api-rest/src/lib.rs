@@ -281,7 +281,8 @@ impl Rest {
                     (_, true) => Form::Metadata,
                     _ => Form::Whole,
                 };
-                Ok(stream::deliver(stream::watch(self.front.clone(), watch, form), socket, Content::Events))
+                let events = stream::watch(self.front.clone(), watch, form, self.front.withdrawal(&request));
+                Ok(stream::deliver(events, socket, Content::Events))
             }
             Answer::Worker(call) => Ok(stream::deliver(stream::log(&self.front, &call).await?, socket, Content::Bytes)),
         }

@@ -10,6 +10,7 @@ use axum::response::Response;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use front::Front;
 use front::turns::{POSITION_EVERY, READER_MAX, Turn, Turns, left_behind};
+use front::withdrawal::Withdrawal;
 use front::workers::{CLOSE, ERROR, STDOUT};
 use futures::{TryStreamExt, stream};
 use http::header;
@@ -49,7 +50,7 @@ struct Watching {
 }
 
 /// Streams a watch as JSON lines.
-pub(crate) fn watch(front: Front, watch: Watch, form: Form) -> Response {
+pub(crate) fn watch(front: Front, watch: Watch, form: Form, mut withdrawal: Withdrawal) -> Response {
     let seconds =
         watch.timeout_seconds.filter(|seconds| *seconds > 0).unwrap_or(WATCH_SECONDS_MAX).min(WATCH_SECONDS_MAX);
     let mut watching = Watching {
@@ -71,6 +72,13 @@ pub(crate) fn watch(front: Front, watch: Watch, form: Form) -> Response {
             let line = tokio::select! {
                 line = watching.line() => line,
                 () = sender.closed() => return,
+                status = &mut withdrawal => {
+                    // After a plain end, a client with a renewed token resumes without listing again.
+                    if watching.is_initial {
+                        last_word.send(Ok(error_line(&status)));
+                    }
+                    return;
+                }
             };
             let Some(line) = line else { return };
             if sender.send_timeout(Ok::<_, std::convert::Infallible>(line), READER_MAX).await.is_err() {
@@ -158,7 +166,7 @@ fn error_line(status: &Status) -> Bytes {
 
 /// Streams a container's log as text.
 pub(crate) async fn log(front: &Front, call: &WorkerCall) -> Result<Response, Status> {
-    let mut worker = front.workers.open(call).await?;
+    let mut worker = front.open_stream(call).await?;
     // The first frame decides between an error status and a stream.
     let first = worker.from_worker.recv().await;
     if let Some(frame) = first.as_ref().filter(|frame| frame.channel == ERROR) {

@@ -19,6 +19,7 @@ fn call(request: &Request, pod: &Record, port: Option<i64>) -> Result<Step, Stat
         container: String::new(),
         what: request.subresource.clone(),
         params: port.map(|port| ("port".to_string(), port.to_string())).into_iter().collect(),
+        request: Some(request.clone().into()),
     }))
 }
 

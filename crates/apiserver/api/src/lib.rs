@@ -39,7 +39,7 @@ pub use calls::{Call, Responses, Stop};
 pub use list::{ListReply, Listing, continues_at};
 pub use outcome::{Pending, Reply, Step, WorkerCall};
 pub use replay::replay;
-pub use request::{Body, Context, Options, Origin, Patch, Request, Verb};
+pub use request::{BearerToken, Body, Context, Options, Origin, Patch, Request, Verb};
 pub use review::user_info;
 pub use step::{concluded, step};
 pub use write::{

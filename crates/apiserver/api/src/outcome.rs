@@ -65,7 +65,7 @@ impl Pending {
 }
 
 /// A call that only the worker of a pod can answer.
-#[derive(Debug, Clone, Default, PartialEq)]
+#[derive(Debug, Clone, Default)]
 pub struct WorkerCall {
     pub node: String,
     pub namespace: String,
@@ -75,6 +75,8 @@ pub struct WorkerCall {
     /// `log`, `search`, `exec`, `attach`, `portforward`, `proxy` or `metrics`.
     pub what: String,
     pub params: Vec<(String, String)>,
+    /// The request that asked for the stream, whose authorization must last. `None` for the masters' own streams.
+    pub request: Option<std::sync::Arc<crate::Request>>,
 }
 
 impl From<Status> for Step {

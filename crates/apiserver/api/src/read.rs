@@ -142,5 +142,6 @@ pub(crate) fn worker_call(request: &Request, view: &View) -> Result<Step, Status
         container: container.into(),
         what: request.subresource.clone(),
         params: request.params.clone(),
+        request: Some(request.clone().into()),
     }))
 }

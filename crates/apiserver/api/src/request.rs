@@ -71,6 +71,18 @@ pub struct Origin {
     pub address: Option<std::net::IpAddr>,
     /// The caller, if the request's identity is one that it impersonates.
     pub impersonator: Option<Identity>,
+    /// The token with which the caller authenticated. A stream ends when it is no longer valid.
+    pub token: Option<BearerToken>,
+}
+
+/// Its `Debug` form hides the token.
+#[derive(Clone)]
+pub struct BearerToken(pub std::sync::Arc<str>);
+
+impl std::fmt::Debug for BearerToken {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("BearerToken")
+    }
 }
 
 /// The parsed body: the value, and the keys that stood twice in it.

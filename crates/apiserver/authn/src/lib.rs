@@ -33,6 +33,19 @@ pub struct Rejection {
     pub may_be_stale: bool,
 }
 
+/// A token that was accepted, and that a stream checks again from time to time.
+pub struct Accepted {
+    token: Arc<str>,
+    /// The claims of one of our own tokens, with the keys that verified it.
+    verified: Option<(Arc<Keys>, Arc<Value>)>,
+}
+
+impl Accepted {
+    pub fn new(token: Arc<str>) -> Accepted {
+        Accepted { token, verified: None }
+    }
+}
+
 impl From<String> for Rejection {
     fn from(why: String) -> Rejection {
         Rejection { why, may_be_stale: false }
@@ -81,6 +94,23 @@ impl Authenticator {
                 Ok(json!({"authenticated": true, "user": user, "audiences": [own]}))
             }
             (Err(why), _) => Err(why.into()),
+        }
+    }
+
+    /// Whether a token is still valid. Its signature is verified again only after the keys have changed.
+    pub fn recheck(&self, view: &View, accepted: &mut Accepted, now: Timestamp) -> Result<(), String> {
+        let keys = self.keys(view).ok();
+        accepted.verified.take_if(|(used, _)| keys.as_ref().is_none_or(|keys| keys.revision != used.revision));
+        if accepted.verified.is_none()
+            && let Some(keys) = keys
+            && let Ok(claims) = keys.verify(&accepted.token)
+        {
+            accepted.verified = Some((keys, claims));
+        }
+        match (&accepted.verified, &self.provider) {
+            (Some((_, claims)), _) => api::tokens::review(view, claims, &[], now).map(drop),
+            (None, Some(provider)) => provider.recheck(&accepted.token, now),
+            (None, None) => Err("the key that signed the token was removed".into()),
         }
     }
 

@@ -77,6 +77,12 @@ impl Provider {
             .is_ok_and(|data| data.claims.text("iss") == self.settings.issuer)
     }
 
+    /// Checks the claims of a token whose signature was verified earlier.
+    pub(crate) fn recheck(&self, token: &str, now: Timestamp) -> Result<(), String> {
+        let data = jsonwebtoken::dangerous::insecure_decode::<Value>(token).map_err(|error| error.to_string())?;
+        self.settings.identity(&data.claims, now).map(drop)
+    }
+
     async fn get(&self, url: &str) -> std::io::Result<Value> {
         let mut request = http::Request::new(bytes::Bytes::new());
         *request.uri_mut() = outbound::parse_url(url)?;

@@ -30,11 +30,15 @@ async fn a_token_ends_with_its_time_its_key_or_its_account() {
     };
     assert_eq!(user(&view, &token, NOW).await, Some(Identity::service_account("n", "a")));
     assert_eq!(user(&view, &token, NOW.plus_secs(600)).await, None);
+    let mut accepted = Accepted::new(token.as_str().into());
+    let mut is_still_valid = |view: &View, now| authenticator.recheck(view, &mut accepted, now).is_ok();
+    assert_eq!([is_still_valid(&view, NOW), is_still_valid(&view, NOW.plus_secs(600))], [true, false]);
     assert_eq!(user(&view, &token[..token.rfind('.').unwrap() + 1], NOW).await, None);
     assert!(authenticator.review(&view, &token, &["vault".into()], NOW).await.is_err());
 
     let assumed = view.get(&account).unwrap().header.revision;
-    assert_eq!(user(&apply(&mut state.clone(), Op::Delete { key: account, assumed }), &token, NOW).await, None);
+    let deleted = apply(&mut state.clone(), Op::Delete { key: account, assumed });
+    assert_eq!((user(&deleted, &token, NOW).await, is_still_valid(&deleted, NOW)), (None, false));
 
     for (from, to, is_valid) in [("signing.key", "old.key", true), ("old.key", "retired", false)] {
         let stored = View::new(state.clone()).get(&objects::token::signing_secret()).unwrap().clone();
@@ -43,6 +47,7 @@ async fn a_token_ends_with_its_time_its_key_or_its_account() {
         let view = apply(&mut state, api::change(&stored, secret).unwrap());
         let view = if is_valid { renew_key(&mut state) } else { view };
         assert_eq!(user(&view, &token, NOW).await.is_some(), is_valid);
+        assert_eq!(is_still_valid(&view, NOW), is_valid);
     }
 }
 

@@ -34,6 +34,7 @@ pub fn origin(headers: &http::HeaderMap, extensions: &http::Extensions) -> api::
         user_agent: user_agent.chars().take(256).collect(),
         address: extensions.get::<Peer>().map(|peer| peer.0),
         impersonator: extensions.get::<Impersonator>().map(|caller| caller.0.clone()),
+        token: extensions.get::<api::BearerToken>().cloned(),
         path: String::new(),
     }
 }
@@ -48,7 +49,10 @@ pub async fn authenticate(State(front): State<Front>, mut request: Request, next
         .map(|(_, token)| token.trim().to_string());
     if let Some(token) = token {
         match front.review_token(&token, &[]).await {
-            Ok(status) => drop(request.extensions_mut().insert(Caller(Some(authn::identity_in(&status))))),
+            Ok(status) => {
+                request.extensions_mut().insert(Caller(Some(authn::identity_in(&status))));
+                request.extensions_mut().insert(api::BearerToken(token.into()));
+            }
             Err(why) => {
                 tracing::debug!(why, "a bearer token was rejected");
                 let origin = origin(request.headers(), request.extensions());

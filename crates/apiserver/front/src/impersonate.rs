@@ -12,7 +12,7 @@ pub fn identity(view: &View, caller: Identity, headers: &HeaderMap) -> Result<Id
     let all = |name: &str| -> Vec<String> {
         headers.get_all(name).iter().map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned()).collect()
     };
-    let (users, mut groups) = (all("impersonate-user"), all("impersonate-group"));
+    let (users, groups) = (all("impersonate-user"), all("impersonate-group"));
     // What is not understood must not be ignored: the request would have the caller's own rights.
     let other = |name: &&http::HeaderName| {
         name.as_str() == "impersonate-uid" || name.as_str().starts_with("impersonate-extra-")
@@ -29,24 +29,41 @@ pub fn identity(view: &View, caller: Identity, headers: &HeaderMap) -> Result<Id
             return Err(Status::bad_request("requested impersonation without a user; set the Impersonate-User header"));
         }
     };
-    let account = match user.strip_prefix("system:serviceaccount:").and_then(|rest| rest.split_once(':')) {
+    let mut identity = Identity { user, groups };
+    // A service account is in its groups, whether they are named or not.
+    identity.groups.extend(implied_groups(&identity.user));
+    authorize(view, &caller, &identity)?;
+    Ok(identity)
+}
+
+/// The namespace and the name of a service account's user.
+fn service_account(user: &str) -> Option<(&str, &str)> {
+    user.strip_prefix("system:serviceaccount:")?.split_once(':')
+}
+
+fn implied_groups(user: &str) -> Vec<String> {
+    match service_account(user) {
+        Some((namespace, _)) => vec!["system:serviceaccounts".into(), format!("system:serviceaccounts:{namespace}")],
+        None => Vec::new(),
+    }
+}
+
+/// Whether `caller` may impersonate `other`.
+pub(crate) fn authorize(view: &View, caller: &Identity, other: &Identity) -> Result<(), Status> {
+    let user = match service_account(&other.user) {
         Some((namespace, name)) => ("serviceaccounts", namespace, name),
-        None => ("users", "", user.as_str()),
+        None => ("users", "", other.user.as_str()),
     };
-    let mut wanted = vec![account];
-    wanted.extend(groups.iter().map(|group| ("groups", "", group.as_str())));
-    for (resource, namespace, name) in wanted {
+    let implied = implied_groups(&other.user);
+    let groups = other.groups.iter().filter(|group| !implied.contains(group));
+    for (resource, namespace, name) in std::iter::once(user).chain(groups.map(|group| ("groups", "", group.as_str()))) {
         let attributes =
             Attributes { verb: "impersonate", group: "", resource: resource.into(), namespace, name, path: "" };
-        if let Verdict::No(why) = authz::authorize(view, &caller, &attributes) {
+        if let Verdict::No(why) = authz::authorize(view, caller, &attributes) {
             return Err(Status::new(403, "Forbidden", format!("{resource} {name:?} is forbidden: {why}")));
         }
     }
-    // Whoever is a service account is in its groups, whether named or not.
-    if let ("serviceaccounts", namespace, _) = account {
-        groups.extend(["system:serviceaccounts".to_string(), format!("system:serviceaccounts:{namespace}")]);
-    }
-    Ok(Identity { user, groups })
+    Ok(())
 }
 
 #[cfg(test)]

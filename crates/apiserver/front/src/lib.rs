@@ -14,6 +14,7 @@ mod pool;
 pub mod protection;
 mod revocable;
 pub mod turns;
+pub mod withdrawal;
 pub mod workers;
 
 pub use pool::Weight;

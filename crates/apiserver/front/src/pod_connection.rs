@@ -35,7 +35,7 @@ pub fn input(data: Option<Bytes>) -> Frame {
 
 /// Opens a stream, and waits until the worker has connected to the pod.
 pub async fn open(front: &Front, call: &WorkerCall) -> Result<WorkerStream, Status> {
-    let mut stream = front.workers.open(call).await?;
+    let mut stream = front.open_stream(call).await?;
     match tokio::time::timeout(CONNECT_TIMEOUT, receive(&mut stream.from_worker)).await {
         Ok(connected) => connected.map(|_| stream).map_err(Status::unavailable),
         Err(_) => Err(Status::unavailable(format!("node {} did not connect to the pod in time", call.node))),
