@@ -5,7 +5,13 @@ use crate::listen::{Caller, Peer};
 use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::Response;
+use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
+use http::header::{AUTHORIZATION, SEC_WEBSOCKET_PROTOCOL};
+use http::{HeaderMap, HeaderValue};
 use objects::Value;
+
+/// A browser cannot set a header on a WebSocket, so it offers its token as a protocol with this prefix.
+const TOKEN_PROTOCOL: &str = "base64url.bearer.authorization.k8s.io.";
 
 impl Front {
     /// The `status` of a TokenReview.
@@ -28,7 +34,7 @@ impl Front {
 pub struct Impersonator(pub authz::Identity);
 
 /// Where a request came from.
-pub fn origin(headers: &http::HeaderMap, extensions: &http::Extensions) -> api::Origin {
+pub fn origin(headers: &HeaderMap, extensions: &http::Extensions) -> api::Origin {
     let user_agent = headers.get(http::header::USER_AGENT).and_then(|agent| agent.to_str().ok()).unwrap_or("");
     api::Origin {
         user_agent: user_agent.chars().take(256).collect(),
@@ -39,14 +45,30 @@ pub fn origin(headers: &http::HeaderMap, extensions: &http::Extensions) -> api::
     }
 }
 
+fn token_in_header(headers: &HeaderMap) -> Option<String> {
+    let (scheme, token) = headers.get(AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
+    scheme.eq_ignore_ascii_case("bearer").then(|| token.trim().to_string())
+}
+
+/// Takes the token out of the offered WebSocket protocols, so that it never reaches a proxied server.
+fn take_token_from_protocols(headers: &mut HeaderMap) -> Option<String> {
+    let lists: Vec<&str> =
+        headers.get_all(SEC_WEBSOCKET_PROTOCOL).iter().filter_map(|list| list.to_str().ok()).collect();
+    let offered = lists.iter().flat_map(|list| list.split(',')).map(str::trim);
+    let (tokens, others): (Vec<&str>, Vec<&str>) = offered.partition(|name| name.starts_with(TOKEN_PROTOCOL));
+    let token = BASE64_URL_SAFE_NO_PAD.decode(tokens.first()?.strip_prefix(TOKEN_PROTOCOL)?);
+    match HeaderValue::from_str(&others.join(", ")) {
+        Ok(others) if !others.is_empty() => headers.insert(SEC_WEBSOCKET_PROTOCOL, others),
+        _ => headers.remove(SEC_WEBSOCKET_PROTOCOL),
+    };
+    String::from_utf8(token.ok()?).ok()
+}
+
 /// A certificate takes precedence. With an invalid token the caller stays anonymous.
 pub async fn authenticate(State(front): State<Front>, mut request: Request, next: Next) -> Response {
     let is_known = request.extensions().get::<Caller>().is_some_and(|caller| caller.0.is_some());
-    let header =
-        request.headers().get(http::header::AUTHORIZATION).and_then(|value| value.to_str().ok()?.split_once(' '));
-    let token = header
-        .filter(|(scheme, _)| !is_known && scheme.eq_ignore_ascii_case("bearer"))
-        .map(|(_, token)| token.trim().to_string());
+    let in_protocols = take_token_from_protocols(request.headers_mut());
+    let token = if is_known { None } else { token_in_header(request.headers()).or(in_protocols) };
     if let Some(token) = token {
         match front.review_token(&token, &[]).await {
             Ok(status) => {
@@ -66,4 +88,22 @@ pub async fn authenticate(State(front): State<Front>, mut request: Request, next
         }
     }
     next.run(request).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_token_is_taken_out_of_the_websocket_protocols() {
+        let take = |offered: &str| {
+            let mut headers = HeaderMap::from_iter([(SEC_WEBSOCKET_PROTOCOL, offered.parse().unwrap())]);
+            let token = take_token_from_protocols(&mut headers);
+            (token, headers.get(SEC_WEBSOCKET_PROTOCOL).map(|left| left.to_str().unwrap().to_string()))
+        };
+        let v4 = || Some("v4.channel.k8s.io".to_string());
+        assert_eq!(take(&format!("{TOKEN_PROTOCOL}YS5i, v4.channel.k8s.io")), (Some("a.b".into()), v4()));
+        assert_eq!(take(&format!("{TOKEN_PROTOCOL}!")), (None, None));
+        assert_eq!(take("v4.channel.k8s.io"), (None, v4()));
+    }
 }
