@@ -216,7 +216,8 @@ async fn serve_spdy(
         let mut frames = pin!(frames);
         while let Some(frame) = frames.next().await {
             if let Some(stream) = ids.get(&frame.channel).filter(|_| !frame.data.is_empty()) {
-                send(&output, spdy::data(*stream, &frame.data, false)).await?;
+                // If the client has left, what it sent before is still passed on.
+                send(&output, spdy::data(*stream, &frame.data, false)).await.ok();
             }
         }
         for stream in ids.values() {

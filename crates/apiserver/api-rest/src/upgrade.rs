@@ -130,11 +130,18 @@ pub(crate) async fn exchange<F: Future<Output = ()>>(
         }
         Ok::<_, axum::Error>(axum::extract::ws::close_code::NORMAL)
     };
-    let code = tokio::select! {
-        () = upstream => None,
-        sent = downstream => sent.ok(),
+    let code = {
+        let mut upstream = pin!(upstream);
+        let sent = tokio::select! {
+            () = &mut upstream => return,
+            sent = downstream => sent,
+        };
+        match sent {
+            Ok(code) => code,
+            // The client has left, but what it sent before may still be unread.
+            Err(_) => return drop(tokio::time::timeout(CLOSING_MAX, upstream).await),
+        }
     };
-    let Some(code) = code else { return };
     // A connection that is dropped with unread input is reset, and the client loses what was sent last.
     if to_client.send(Message::Close(Some(CloseFrame { code, reason: "".into() }))).await.is_ok() {
         let last = async { while let Some(Ok(_)) = from_client.next().await {} };

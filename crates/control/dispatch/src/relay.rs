@@ -17,6 +17,9 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Streaming};
 
+/// How long the input of a client that has left may take to reach its command.
+const INPUT_DELIVERY_MAX: Duration = Duration::from_secs(600);
+
 pub struct RelayService {
     hub: Arc<Hub>,
     store: store::Store,
@@ -104,13 +107,16 @@ pub async fn ask(channel: Channel, node: &str, open: pb::OpenStream) -> Option<R
         loop {
             let frame = tokio::select! {
                 frame = incoming.next() => frame,
-                () = to_client.closed() => return,
+                () = to_client.closed() => break,
             };
             let Some(Ok(frame)) = frame else { return };
             if to_client.send(Frame { channel: frame.channel, data: frame.data }).await.is_err() {
-                return;
+                break;
             }
         }
+        // Dropping the response would cancel the call, and with it the input that is still on its way.
+        let discard = async { while let Some(Ok(_)) = incoming.next().await {} };
+        drop(tokio::time::timeout(INPUT_DELIVERY_MAX, discard).await);
     });
     Some(Ok(WorkerStream { to_worker, from_worker }))
 }

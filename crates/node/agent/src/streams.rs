@@ -217,7 +217,7 @@ async fn exec(
     };
     let runtime::ExecStream { input, mut output, exit } = started.map_err(|error| (500, error.to_string()))?;
     let detaches = open.what == "attach" && (yes("tty") || !has_stdin_once(shared, open));
-    // Both return whether the client is still there.
+    // This returns whether the client is still there.
     let upstream = async {
         for frame in early {
             drop(input.send((frame.channel, frame.data)).await);
@@ -235,19 +235,16 @@ async fn exec(
     };
     let downstream = async {
         while let Some((channel, data)) = output.recv().await {
-            if sender.send(pb::Frame { channel, data }).await.is_err() {
-                return false;
-            }
+            // If the client has left, its queued input must still be delivered.
+            sender.send(pb::Frame { channel, data }).await.ok();
         }
-        true
     };
     let (is_over, is_detached) = tokio::select! {
         is_detached = upstream => (is_detached, is_detached),
-        is_over = downstream => (is_over, false),
+        () = downstream => (true, false),
     };
     if !is_over {
-        // Whoever asked is gone (the end of its input alone is a frame): dropping the streams ends the
-        // command.
+        // The client has left; the end of its input alone would be a frame. The runtime lets the command finish.
         return Ok(());
     }
     let code = match if is_detached { Ok(Ok(0)) } else { exit.await } {

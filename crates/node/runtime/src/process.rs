@@ -342,7 +342,6 @@ impl Runtime for ProcessRuntime {
         let (to_client, output) = mpsc::channel(16);
         let (done, exit) = oneshot::channel();
         let mut pipe_in = child.stdin.take();
-        let (abandon, abandoned) = oneshot::channel::<()>();
         let feeder = tokio::spawn(async move {
             while let Some((channel, data)) = from_client.recv().await {
                 match channel {
@@ -356,24 +355,12 @@ impl Runtime for ProcessRuntime {
                     _ => {}
                 }
             }
-            // Whoever asked is gone.
-            drop(abandon);
         });
         let out = child.stdout.take().map(|pipe| forward(pipe, 1, to_client.clone()));
         let err = child.stderr.take().map(|pipe| forward(pipe, 2, to_client));
         tokio::spawn(async move {
-            let ended = async {
-                for pump in [out, err].into_iter().flatten() {
-                    drop(pump.await);
-                }
-            };
-            tokio::select! {
-                () = ended => {}
-                _ = abandoned => {
-                    if let Err(error) = child.start_kill() {
-                        tracing::debug!(%error, "abandoned command has already exited");
-                    }
-                }
+            for pump in [out, err].into_iter().flatten() {
+                drop(pump.await);
             }
             let code = child.wait().await.map(|status| status.code().unwrap_or(137));
             drop(done.send(code.map_err(|error| Error::Failed(error.to_string()))));
@@ -396,9 +383,11 @@ fn forward(
     tokio::spawn(async move {
         let mut buffer = vec![0; 16 * 1024];
         while let Ok(n) = pipe.read(&mut buffer).await {
-            if n == 0 || to_client.send((channel, Bytes::copy_from_slice(&buffer[..n]))).await.is_err() {
+            if n == 0 {
                 return;
             }
+            // Without a client the pipe is still emptied, so that the command does not block on it.
+            to_client.send((channel, Bytes::copy_from_slice(&buffer[..n]))).await.ok();
         }
     })
 }

@@ -110,6 +110,15 @@ async fn keeps_the_contract(runtime: &dyn Runtime, dir: &Path) {
     assert_eq!((out.as_slice(), err.as_slice()), (&b"from outside"[..], &b"done\n"[..]));
     assert_eq!(stream.exit.await.unwrap().unwrap(), 4);
 
+    // A command outlives its client. It gets its input, and is not blocked by output that is not read.
+    let file = format!("/dev/shm/balsa-exec-{}", std::process::id());
+    let script = format!("sleep 0.3; cat >{file}.new && seq 100000 && mv {file}.new {file}");
+    let stream = runtime.exec(&started, &words(&script), None, true).await.unwrap();
+    stream.input.send((0, "queued".into())).await.unwrap();
+    drop(stream);
+    let script = format!("until cat {file} 2>/dev/null; do sleep 0.1; done; rm {file}");
+    assert_eq!(runtime.exec_sync(&started, &words(&script), PATIENCE).await.unwrap().output, b"queued");
+
     // TERM is given its chance; what ignores it is killed once the grace is over.
     runtime.stop_container(&started, PATIENCE).await.unwrap();
     assert_eq!(see("its own exit code", runtime, |list| exit_code(list, "server")).await, 7);

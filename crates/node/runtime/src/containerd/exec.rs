@@ -48,6 +48,8 @@ const STDOUT: u32 = 1;
 const STDERR: u32 = 2;
 const RESIZE: u32 = 4;
 const CLOSE: u32 = 255;
+/// Ctrl-D.
+const END_OF_TRANSMISSION: u8 = 4;
 
 pub(super) fn scoped<T>(message: T) -> Request<T> {
     let mut request = Request::new(message);
@@ -120,12 +122,13 @@ async fn process(channel: Channel, id: &str, command: &[String], terminal: Optio
     Ok(process.to_string().into_bytes())
 }
 
-/// The processes to kill when the client disconnects or times out.
+/// What happens to a command when its client disconnects or times out.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Abandon {
-    Command,
-    /// Also its children. runc makes the command the leader of a process group.
-    ProcessGroup,
+    /// It receives the queued input and then the end of its input. Its further output is discarded.
+    Finish,
+    /// It is killed with its children. runc makes the command the leader of a process group.
+    Kill,
 }
 
 pub(super) async fn start(
@@ -166,13 +169,13 @@ pub(super) async fn start(
         exec_id: exec_id.clone(),
     };
     client.exec(scoped(call)).await.map_err(failed)?;
-    let mut command = Command { client, container: id.into(), exec: exec_id, pipes, group: None };
+    let mut command = Command { client, container: id.into(), exec: exec_id, pipes, group: None, has_terminal: tty };
     let mut waiting = command.client.clone();
     let call = scoped(tasks::WaitRequest { container_id: id.into(), exec_id: command.exec.clone() });
     let end = tokio::spawn(async move { waiting.wait(call).await });
     let call = scoped(tasks::StartRequest { container_id: id.into(), exec_id: command.exec.clone() });
     match command.client.start(call).await {
-        Ok(started) => command.group = (abandon == Abandon::ProcessGroup).then(|| started.into_inner().pid),
+        Ok(started) => command.group = (abandon == Abandon::Kill).then(|| started.into_inner().pid),
         Err(status) => {
             command.pipes.release();
             command.forget().await;
@@ -241,8 +244,9 @@ struct Command {
     container: String,
     exec: String,
     pipes: Pipes,
-    /// The process group to kill with the command.
+    /// The process group to kill if the client leaves. Without one, the command is left to finish.
     group: Option<u32>,
+    has_terminal: bool,
 }
 
 type End = tokio::task::JoinHandle<Result<tonic::Response<tasks::WaitResponse>, tonic::Status>>;
@@ -253,16 +257,16 @@ impl Command {
         let (input, from_client) = mpsc::channel::<(u32, Bytes)>(FRAMES_MAX);
         let (to_client, output) = mpsc::channel(FRAMES_MAX);
         let (done, exit) = oneshot::channel();
+        let (container, exec) = (self.container.clone(), self.exec.clone());
         let feeder =
-            tokio::spawn(feed(self.client.clone(), self.container.clone(), self.exec.clone(), input_end, from_client));
+            tokio::spawn(feed(self.client.clone(), container, exec, input_end, self.has_terminal, from_client));
         tokio::spawn(async move {
             let (exited, has_exited) = watch::channel(false);
             let mut pumps = vec![tokio::spawn(pump(out, STDOUT, to_client.clone(), has_exited.clone()))];
             pumps.extend(err.map(|err| tokio::spawn(pump(err, STDERR, to_client.clone(), has_exited))));
             let ended = tokio::select! {
                 ended = end => ended,
-                // Nobody listens any more: the command is ended, not left to fill its pipe.
-                () = to_client.closed() => {
+                () = to_client.closed(), if self.group.is_some() => {
                     self.kill().await;
                     pumps.iter().for_each(tokio::task::JoinHandle::abort);
                     self.forget().await;
@@ -334,9 +338,11 @@ async fn pump(file: File, channel: u32, to_client: mpsc::Sender<(u32, Bytes)>, m
         if is_draining {
             (time_left, bytes_left) = (time_left.saturating_sub(began.elapsed()), bytes_left.saturating_sub(n));
         }
-        if n == 0 || to_client.send((channel, Bytes::copy_from_slice(&buffer[..n]))).await.is_err() {
+        if n == 0 {
             return;
         }
+        // Without a client the pipe is still emptied, so that the command does not block on it.
+        to_client.send((channel, Bytes::copy_from_slice(&buffer[..n]))).await.ok();
     }
 }
 
@@ -346,6 +352,7 @@ async fn feed(
     container_id: String,
     exec_id: String,
     input_end: Option<File>,
+    has_terminal: bool,
     mut from_client: mpsc::Receiver<(u32, Bytes)>,
 ) {
     let mut stdin = input_end.and_then(|file| pipe::Sender::from_file(file).ok());
@@ -372,11 +379,21 @@ async fn feed(
             other => tracing::debug!(channel = other, "dropping a frame on an unknown channel"),
         }
         if close && stdin.take().is_some() {
-            let call =
-                tasks::CloseIoRequest { container_id: container_id.clone(), exec_id: exec_id.clone(), stdin: true };
-            if let Err(status) = client.close_io(scoped(call)).await {
-                tracing::debug!(%status, "failed to close stdin");
-            }
+            close_stdin(&mut client, &container_id, &exec_id).await;
         }
+    }
+    let Some(mut pipe) = stdin else { return };
+    if has_terminal {
+        // A terminal has no end of input. These make an idle shell exit, and leave a running command alone.
+        pipe.write_all(&[END_OF_TRANSMISSION; 2]).await.ok();
+    }
+    drop(pipe);
+    close_stdin(&mut client, &container_id, &exec_id).await;
+}
+
+async fn close_stdin(client: &mut TasksClient<Channel>, container_id: &str, exec_id: &str) {
+    let call = tasks::CloseIoRequest { container_id: container_id.into(), exec_id: exec_id.into(), stdin: true };
+    if let Err(status) = client.close_io(scoped(call)).await {
+        tracing::debug!(%status, "failed to close stdin");
     }
 }

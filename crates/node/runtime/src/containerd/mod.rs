@@ -626,9 +626,10 @@ impl Runtime for ContainerdRuntime {
         let (channel, pipes, id, words) =
             (self.channel.clone(), self.options.pipes.clone(), bare(id).to_string(), command.to_vec());
         // In a task of its own: a command that starts after the timeout is then killed, and not left behind.
-        let starting = tokio::spawn(async move {
-            exec::start(channel, &pipes, &id, &words, None, false, exec::Abandon::ProcessGroup).await
-        });
+        let starting =
+            tokio::spawn(
+                async move { exec::start(channel, &pipes, &id, &words, None, false, exec::Abandon::Kill).await },
+            );
         let timed_out = |_| Error::Failed(format!("command timed out after {} s", timeout.as_secs()));
         // A command that was never started says nothing about the container's health.
         let stalled = |_| Error::Unreachable("the container runtime did not start the command in time".into());
@@ -660,7 +661,7 @@ impl Runtime for ContainerdRuntime {
             command,
             terminal,
             stdin,
-            exec::Abandon::Command,
+            exec::Abandon::Finish,
         )
         .await
     }
