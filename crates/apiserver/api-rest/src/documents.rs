@@ -57,7 +57,7 @@ pub(crate) fn serve(view: &View, address: &str, parts: &[&str], headers: &Header
         }
         ["apis", group, version] => document(discovery::resources(group, version, view)),
         ["openapi", "v2"] => {
-            let (body, content_type) = crate::swagger::negotiate(accept(headers));
+            let (body, content_type) = crate::swagger::negotiate(accept(headers), view);
             typed(Response::new(Body::from(body)), content_type)
         }
         ["openapi", "v3"] => document(Some(openapi::index(view))),

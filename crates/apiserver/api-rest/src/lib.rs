@@ -177,7 +177,10 @@ impl Rest {
                 if request.method() != Method::GET {
                     return Err(Status::method_not_allowed());
                 }
-                documents::serve(&self.front.store.view(), &self.address, &parts, request.headers())
+                let weight = if parts.first() == Some(&"openapi") { Weight::Slow } else { Weight::Light };
+                let headers = request.into_parts().0.headers;
+                let serve = || documents::serve(&self.front.store.view(), &self.address, &parts, &headers);
+                self.front.compute(weight, &identity, serve).await?
             }
             Target::Unknown => Err(Status::new(404, "NotFound", path::not_found(&path))),
         }

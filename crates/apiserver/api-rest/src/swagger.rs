@@ -3,22 +3,33 @@
 //! The field numbers are those of `openapiv2/OpenAPIv2.proto` in google/gnostic-models.
 
 use bytes::Bytes;
-use objects::{Value, ValueExt};
+use objects::{KindId, Revision, Value, ValueExt};
 use prost::encoding::{WireType, encode_key, encode_varint};
-use std::sync::LazyLock;
+use state::View;
+use std::sync::{Mutex, PoisonError};
 
 const PROTOBUF_TYPE: &str = "application/com.github.proto-openapi.spec.v2.v1.0+protobuf";
 
-static JSON: LazyLock<Bytes> = LazyLock::new(|| api::openapi_v2::document().to_string().into());
-static PROTOBUF: LazyLock<Bytes> = LazyLock::new(|| document(&api::openapi_v2::document()).into());
+/// One form of the document, with the definitions that it was made from.
+type Cached = Mutex<Option<(Vec<(KindId, Revision)>, Bytes)>>;
 
-/// The document and its media type, for an `Accept` header.
-pub(crate) fn negotiate(accept: &str) -> (Bytes, &'static str) {
+static JSON: Cached = Mutex::new(None);
+static PROTOBUF: Cached = Mutex::new(None);
+
+/// The document and its media type, for an `Accept` header. Building it can take seconds.
+pub(crate) fn negotiate(accept: &str, view: &View) -> (Bytes, &'static str) {
     if accept.contains("proto-openapi") {
-        (PROTOBUF.clone(), PROTOBUF_TYPE)
+        (cached(&PROTOBUF, view, document), PROTOBUF_TYPE)
     } else {
-        (JSON.clone(), "application/json")
+        (cached(&JSON, view, |source| source.to_string().into_bytes()), "application/json")
     }
+}
+
+fn cached(cache: &Cached, view: &View, encode: fn(&Value) -> Vec<u8>) -> Bytes {
+    let definitions: Vec<_> = custom::definitions(view).map(|one| (one.id, one.revision)).collect();
+    let mut cache = cache.lock().unwrap_or_else(PoisonError::into_inner);
+    cache.take_if(|(made_from, _)| *made_from != definitions);
+    cache.get_or_insert_with(|| (definitions, encode(&api::openapi_v2::document(view)).into())).1.clone()
 }
 
 /// An encoded field that holds a string or a message.

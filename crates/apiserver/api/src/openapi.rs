@@ -57,7 +57,7 @@ pub fn document(path: &str, view: &View) -> Option<bytes::Bytes> {
 }
 
 /// The name and the schema of a custom kind, with the fields that every object has.
-fn custom_schema(served: &Served, view: &View) -> Option<(String, Value)> {
+pub(crate) fn custom_schema(served: &Served, view: &View) -> Option<(String, Value)> {
     let mut schema = custom::definition_of(view, served.kind)?.version(served.version)?.document();
     schema.set("properties.metadata", json!({"allOf": [{"$ref": format!("#/components/schemas/{}", schema::OBJECT_META)}], "description": "Standard object's metadata."}));
     ["properties.apiVersion", "properties.kind"]

@@ -1,10 +1,15 @@
-//! The OpenAPI v2 document of the built-in kinds, which Terraform, Helm and Argo CD read.
+//! The OpenAPI v2 document, which Terraform, Helm and Argo CD read.
 
-use crate::openapi::{let_metadata_be_absent, mark_merge_facts};
-use objects::{Map, Value, ValueExt, json, registry, schema};
+use crate::openapi::{custom_schema, let_metadata_be_absent, mark_merge_facts};
+use objects::{Map, Value, ValueExt, json, schema};
+use state::View;
 
-/// Builds the document. It is large and constant, so callers keep it.
-pub fn document() -> Value {
+const PRESERVE_UNKNOWN: &str = "x-kubernetes-preserve-unknown-fields";
+/// Marks an object with `apiVersion`, `kind` and `metadata`.
+const EMBEDDED: &str = "x-kubernetes-embedded-resource";
+
+/// Builds the document. It is large and changes only with the CustomResourceDefinitions, so callers keep it.
+pub fn document(view: &View) -> Value {
     let mut definitions = schema::definitions();
     for (name, definition) in &mut definitions {
         mark_merge_facts(name, definition);
@@ -12,8 +17,20 @@ pub fn document() -> Value {
         *definition = scalar(name, definition).unwrap_or_else(|| converted(definition));
     }
     let mut paths = Map::new();
-    for served in registry::served() {
-        let Some(definition) = definitions.get_mut(served.schema) else { continue };
+    for served in custom::served(view) {
+        let mut name = served.schema.to_string();
+        if let Some((own_name, mut own)) = custom_schema(&served, view) {
+            // A group can be chosen so that the name is that of a built-in type.
+            if definitions.contains_key(&own_name) {
+                continue;
+            }
+            own[EMBEDDED] = true.into();
+            let mut definition = custom_definition(&own);
+            definition.remove_at(EMBEDDED);
+            definitions.insert(own_name.clone(), definition);
+            name = own_name;
+        }
+        let Some(definition) = definitions.get_mut(&name) else { continue };
         let kind = json!({"group": served.group, "version": served.version, "kind": served.kind.kind});
         definition["x-kubernetes-group-version-kind"] = json!([kind]);
         if served.kind.create_only {
@@ -54,6 +71,43 @@ fn scalar(name: &str, definition: &Value) -> Option<Value> {
     }
 }
 
+/// A structural schema in version 2. What that version cannot express is left open, so that no client rejects a valid
+/// object.
+fn custom_definition(schema: &Value) -> Value {
+    let is_open = schema.at(PRESERVE_UNKNOWN) == true;
+    let has_no_type = schema.at("nullable") == true || (is_open && schema.text("type") == "array");
+    let mut result = Map::new();
+    for (key, value) in schema.as_object().into_iter().flatten() {
+        let value = match key.as_str() {
+            "type" if has_no_type => continue,
+            "properties" | "items" | "additionalProperties" | "required" if is_open || has_no_type => continue,
+            "description" | "format" | "type" => value.clone(),
+            "items" | "additionalProperties" if value.is_object() => custom_definition(value),
+            "properties" => {
+                let members = value.as_object().into_iter().flatten();
+                members.map(|(name, inner)| (name.clone(), custom_definition(inner))).collect()
+            }
+            "required" => {
+                let is_nullable =
+                    |name: &str| schema.at("properties").get(name).is_some_and(|one| one["nullable"] == true);
+                schema.items(key).iter().filter_map(Value::as_str).filter(|name| !is_nullable(name)).collect()
+            }
+            "x-kubernetes-validations" => continue,
+            extension if extension.starts_with("x-kubernetes-") => value.clone(),
+            _ => continue,
+        };
+        result.insert(key.clone(), value);
+    }
+    let mut result = Value::from(result);
+    let is_resource = schema.at(EMBEDDED) == true;
+    if is_resource && result.at("properties").is_object() {
+        result.default_to("properties.apiVersion", json!({"type": "string"}));
+        result.default_to("properties.kind", json!({"type": "string"}));
+        result.set("properties.metadata", json!({"$ref": format!("#/definitions/{}", schema::OBJECT_META)}));
+    }
+    result
+}
+
 fn converted(schema: &Value) -> Value {
     let mut result = Map::new();
     for (key, value) in schema.as_object().into_iter().flatten() {
@@ -63,7 +117,7 @@ fn converted(schema: &Value) -> Value {
             "properties" => {
                 value.as_object().into_iter().flatten().map(|(name, inner)| (name.clone(), converted(inner))).collect()
             }
-            "x-kubernetes-preserve-unknown-fields" => continue,
+            PRESERVE_UNKNOWN => continue,
             extension if extension.starts_with("x-kubernetes-") => value.clone(),
             _ => continue,
         };
@@ -82,8 +136,27 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_custom_schema_is_left_open_where_version_2_cannot_express_it() {
+        let text = json!({"type": "string"});
+        let properties = json!({
+            "size": {"type": "integer", "default": 1, "anyOf": [{"minimum": 1}]},
+            "note": {"type": "string", "nullable": true},
+            "extra": {"type": "object", PRESERVE_UNKNOWN: true, "properties": {"a": text}},
+            "tags": {"type": "array", "items": text, "x-kubernetes-list-type": "set"},
+        });
+        let expected = json!({
+            "size": {"type": "integer"}, "note": {}, "extra": {"type": "object", PRESERVE_UNKNOWN: true},
+            "tags": properties["tags"],
+        });
+        assert_eq!(
+            custom_definition(&json!({"type": "object", "required": ["size", "note"], "properties": properties})),
+            json!({"type": "object", "required": ["size"], "properties": expected})
+        );
+    }
+
+    #[test]
     fn kinds_are_marked_and_every_reference_resolves() {
-        let document = document();
+        let document = document(&View::new(state::State::new()));
         let definitions = &document["definitions"];
         let pod = &definitions["io.k8s.api.core.v1.Pod"];
         assert_eq!(pod["x-kubernetes-group-version-kind"], json!([{"group": "", "version": "v1", "kind": "Pod"}]));
