@@ -47,7 +47,7 @@ pub(super) fn down(dir: &Path) -> Result<()> {
     runtime::cgroup::remove_if_empty("/balsa");
     // Other clusters may still have theirs in it.
     drop(std::fs::remove_dir("/run/balsa"));
-    match std::fs::remove_dir_all(&cluster.dir) {
+    match runtime::tree::remove(&cluster.dir) {
         // Something is mounted there: all in it is gone.
         Err(error) if error.kind() == std::io::ErrorKind::ResourceBusy => {}
         removed => removed.with_context(|| format!("removing {}", cluster.dir.display()))?,

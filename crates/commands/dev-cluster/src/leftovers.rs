@@ -113,7 +113,7 @@ pub(super) fn remove(dir: &Path) -> Result<Vec<String>> {
 
 /// Removes a folder and all in it, if it is there.
 pub(super) fn remove_dir(dir: &Path) -> Result<()> {
-    match std::fs::remove_dir_all(dir) {
+    match runtime::tree::remove(dir) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
             Err(error).with_context(|| format!("removing {}", dir.display()))
         }

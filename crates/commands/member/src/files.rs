@@ -218,7 +218,7 @@ impl DataDir {
     /// Removes a folder, if there is one.
     pub fn remove_all(&self, name: &str) -> Result<()> {
         let path = self.path(name);
-        match std::fs::remove_dir_all(&path) {
+        match runtime::tree::remove(&path) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
                 Err(error).with_context(|| format!("removing {}", path.display()))
             }

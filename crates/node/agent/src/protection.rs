@@ -101,7 +101,7 @@ async fn measure(shared: &Shared, is_wanted: fn(&Value) -> bool, resource: Resou
             usage::measure(&logs.join(uid), &names)
                 .into_iter()
                 .for_each(|(name, bytes)| *used.containers.entry(name).or_default() += bytes);
-            used.volumes = usage::measure(&volumes.join(uid), &on_disk).values().sum();
+            used.volumes = usage::total(&volumes.join(uid), &on_disk);
         } else if resource == Resource::Inodes {
             used.inodes += usage::count_files(&volumes.join(uid), &on_disk);
         }

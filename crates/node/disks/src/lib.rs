@@ -74,8 +74,8 @@ async fn remove(path: &Path) -> Result<()> {
     if runtime::containerd::has_mounts_below(path) {
         bail!("{} is still mounted", path.display());
     }
-    let removed =
-        if path.is_dir() { tokio::fs::remove_dir_all(path).await } else { tokio::fs::remove_file(path).await };
+    let own = path.to_path_buf();
+    let removed = tokio::task::spawn_blocking(move || runtime::tree::remove(&own)).await?;
     match removed {
         Err(error) if error.kind() != ErrorKind::NotFound => {
             Err(error).with_context(|| format!("removing {}", path.display()))

@@ -74,7 +74,7 @@ impl Usage {
             Resource::Memory => self.memory,
             Resource::Inodes => self.inodes,
             Resource::Pids => self.pids,
-            Resource::Disk => self.volumes + self.containers.values().sum::<i64>(),
+            Resource::Disk => self.containers.values().copied().fold(self.volumes, i64::saturating_add),
         }
     }
 }

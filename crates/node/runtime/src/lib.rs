@@ -19,6 +19,7 @@ pub mod shim;
 pub mod statistics;
 #[cfg(test)]
 mod tests;
+pub mod tree;
 
 pub use process::ProcessRuntime;
 

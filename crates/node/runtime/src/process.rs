@@ -214,7 +214,7 @@ impl Runtime for ProcessRuntime {
     async fn remove_sandbox(&self, id: &str) -> Result<(), Error> {
         self.stop_sandbox(id).await?;
         let dir = self.sandbox_dir(id);
-        match std::fs::remove_dir_all(&dir) {
+        match crate::tree::remove(&dir) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(Error::io("removing", &dir)(error)),
             _ => Ok(()),
         }
@@ -314,7 +314,7 @@ impl Runtime for ProcessRuntime {
 
     async fn remove_container(&self, id: &str) -> Result<(), Error> {
         let dir = self.container_dir(id);
-        match std::fs::remove_dir_all(&dir) {
+        match crate::tree::remove(&dir) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(Error::io("removing", &dir)(error)),
             _ => Ok(()),
         }

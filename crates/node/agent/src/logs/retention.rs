@@ -83,7 +83,7 @@ fn remove_expired(shared: &Shared, age_max: Duration) -> bool {
     let (mut total, mut has_removed) = (0, false);
     for (i, (age, uid)) in retained.into_iter().enumerate() {
         // The final dot follows the link to the host's log directory.
-        total += crate::volumes::usage::measure(&logs, &[format!("{uid}/.")]).values().sum::<i64>();
+        total += crate::volumes::usage::total(&logs, &[format!("{uid}/.")]);
         if age >= age_max || i >= PODS_MAX || total > BYTES_MAX {
             has_removed |= runtime::host_logs::remove(&logs.join(uid)).is_ok();
         }

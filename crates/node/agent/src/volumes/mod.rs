@@ -396,7 +396,7 @@ pub(crate) fn remove(dir: &Path) -> io::Result<()> {
     if runtime::containerd::has_mounts_below(dir) {
         return Err(io::Error::other("a volume is still mounted, and its data must not be deleted"));
     }
-    std::fs::remove_dir_all(dir)
+    runtime::tree::remove(dir)
 }
 
 #[cfg(test)]

@@ -11,35 +11,26 @@ use std::path::{Path, PathBuf};
 
 const FILE_BITS: u32 = 0o660;
 const DIRECTORY_BITS: u32 = 0o2770;
-/// Each level keeps two files open.
-const DEPTH_MAX: usize = 256;
 
 pub(crate) fn give_to_group(root: &Path, group: u32, only_on_mismatch: bool) -> io::Result<()> {
     let meta = root.metadata()?;
     if only_on_mismatch && meta.gid() == group && meta.mode() & DIRECTORY_BITS == DIRECTORY_BITS {
         return Ok(());
     }
-    change(&root.canonicalize()?, group, 0)
+    let root = root.canonicalize()?;
+    if meta.is_dir() {
+        runtime::tree::walk(&root, |path, _| change(path, group))?;
+    }
+    // The root comes last, so that an interrupted change is repeated under OnRootMismatch.
+    change(&root, group)
 }
 
-fn change(path: &Path, group: u32, depth: usize) -> io::Result<()> {
-    if depth > DEPTH_MAX {
-        return Err(io::Error::other(format!(
-            "cannot apply fsGroup: directories are nested deeper than {DEPTH_MAX} levels"
-        )));
-    }
+fn change(path: &Path, group: u32) -> io::Result<()> {
     // Another pod may be changing the volume. Each file is changed through a handle, so no link leads out of the volume.
     let handle = File::options().read(true).custom_flags((OFlag::O_PATH | OFlag::O_NOFOLLOW).bits()).open(path)?;
     let (own, meta) = (PathBuf::from(format!("/proc/self/fd/{}", handle.as_raw_fd())), handle.metadata()?);
     if meta.is_symlink() {
         return Ok(());
-    }
-    // The root comes last, so that an interrupted change is repeated under OnRootMismatch.
-    for entry in meta.is_dir().then(|| std::fs::read_dir(&own)).transpose()?.into_iter().flatten() {
-        match change(&entry?.path(), group, depth + 1) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            changed => changed?,
-        }
     }
     let mode = meta.mode() | if meta.is_dir() { DIRECTORY_BITS } else { FILE_BITS };
     if (meta.gid(), meta.mode()) != (group, mode) {

@@ -2,14 +2,13 @@
 
 use objects::{Quantity, Value, ValueExt};
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{File, Metadata};
+use std::fs::Metadata;
 use std::io;
-use std::os::fd::AsRawFd;
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
-use std::path::{Path, PathBuf};
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
 
-/// Folders deeper in each other than this are not looked into: each keeps a file open meanwhile.
-const DEPTH_MAX: usize = 256;
+/// The usage of what cannot be measured, and the most that is reported: 1 PiB. It exceeds limits, and sums of it fit.
+const UNMEASURABLE: u64 = 1 << 50;
 
 /// The limited `emptyDir`s of a pod: their names.
 pub(crate) fn limited(pod: &Value) -> Vec<String> {
@@ -20,57 +19,47 @@ pub(crate) fn limited(pod: &Value) -> Vec<String> {
 
 /// Bytes that each of these volumes takes; one that is not there takes none.
 pub(crate) fn measure(dir: &Path, names: &[String]) -> BTreeMap<String, i64> {
-    let bytes = |name: &String| match below(&dir.join(name)) {
-        Ok(bytes) => bytes,
-        Err(error) => {
-            tracing::debug!(%error, name, "failed to measure volume usage");
-            0
-        }
-    };
-    names.iter().map(|name| (name.clone(), i64::try_from(bytes(name)).unwrap_or(i64::MAX))).collect()
+    names.iter().map(|name| (name.clone(), below(&dir.join(name)))).collect()
+}
+
+/// The bytes of these volumes together.
+pub(crate) fn total(dir: &Path, names: &[String]) -> i64 {
+    measure(dir, names).into_values().fold(0, i64::saturating_add).min(UNMEASURABLE as i64)
 }
 
 /// The number of files in these volumes.
 pub(crate) fn count_files(dir: &Path, names: &[String]) -> i64 {
-    let count = |name: &String| add_up(&dir.join(name), 0, &mut BTreeSet::new(), |_| 1).unwrap_or(0);
-    i64::try_from(names.iter().map(count).sum::<u64>()).unwrap_or(i64::MAX)
+    let counts = names.iter().map(|name| add_up(&dir.join(name), |_| 1));
+    counts.fold(0, i64::saturating_add).min(UNMEASURABLE as i64)
 }
 
-/// Bytes on disk at and below a folder, a file with several names counted once.
-fn below(dir: &Path) -> io::Result<u64> {
-    match dir.symlink_metadata() {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(0),
-        // The kernel counts in blocks of 512 bytes, whatever the file system's.
-        _ => add_up(dir, 0, &mut BTreeSet::new(), |meta| meta.blocks() * 512),
-    }
+/// Bytes on disk below a directory.
+fn below(dir: &Path) -> i64 {
+    // The kernel counts in blocks of 512 bytes, whatever the file system's.
+    add_up(dir, |meta| meta.blocks().saturating_mul(512))
 }
 
-fn add_up(dir: &Path, depth: usize, seen: &mut BTreeSet<(u64, u64)>, size: fn(&Metadata) -> u64) -> io::Result<u64> {
-    // A container changes the folder meanwhile: what is opened is looked at by its handle, and no link
-    // that has taken its place is followed out of the volume.
-    let flags = nix::fcntl::OFlag::O_DIRECTORY | nix::fcntl::OFlag::O_NOFOLLOW;
-    let handle = File::options().read(true).custom_flags(flags.bits()).open(dir)?;
-    let own = PathBuf::from(format!("/proc/self/fd/{}", handle.as_raw_fd()));
-    let mut total = 0;
-    for entry in std::fs::read_dir(&own)? {
-        let path = own.join(entry?.file_name());
-        let meta = match path.symlink_metadata() {
-            // It was removed since it was listed.
-            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-            meta => meta?,
-        };
-        if meta.nlink() > 1 && !meta.is_dir() && !seen.insert((meta.dev(), meta.ino())) {
-            continue;
+/// A file with several names counts once.
+fn add_up(dir: &Path, size: fn(&Metadata) -> u64) -> i64 {
+    let (mut sum, mut seen) = (0_u64, BTreeSet::new());
+    let walked = runtime::tree::walk(dir, |_, meta| {
+        if meta.nlink() <= 1 || meta.is_dir() || seen.insert((meta.dev(), meta.ino())) {
+            sum = sum.saturating_add(size(meta));
         }
-        total += size(&meta);
-        if meta.is_dir() && depth < DEPTH_MAX {
-            total += match add_up(&path, depth + 1, seen, size) {
-                Err(error) if [io::ErrorKind::NotFound, io::ErrorKind::NotADirectory].contains(&error.kind()) => 0,
-                bytes => bytes?,
-            };
-        }
+        Ok(())
+    });
+    // A worker that has run out of file descriptors or memory must not blame its pods.
+    let is_own_fault = |error: &io::Error| {
+        matches!(error.raw_os_error(), Some(nix::libc::EMFILE | nix::libc::ENFILE | nix::libc::ENOMEM))
+    };
+    if let Err(error) = walked
+        && error.kind() != io::ErrorKind::NotFound
+        && !is_own_fault(&error)
+    {
+        tracing::warn!(%error, dir = %dir.display(), "cannot measure a directory, so it counts as over its limit");
+        sum = UNMEASURABLE;
     }
-    Ok(total)
+    sum.min(UNMEASURABLE) as i64
 }
 
 #[cfg(test)]
@@ -84,15 +73,27 @@ mod tests {
         let (volume, outside) = (dir.path().join("v"), dir.path().join("outside"));
         std::fs::create_dir_all(volume.join("a/b")).unwrap();
         std::fs::create_dir(&outside).unwrap();
-        let empty = below(&volume).unwrap();
+        let empty = below(&volume);
         std::fs::write(outside.join("big"), vec![1; 1 << 20]).unwrap();
         std::os::unix::fs::symlink(&outside, volume.join("link")).unwrap();
         std::fs::write(volume.join("a/b/file"), vec![1; 200_000]).unwrap();
         std::fs::hard_link(volume.join("a/b/file"), volume.join("again")).unwrap();
-        let grown = below(&volume).unwrap() - empty;
+        let grown = below(&volume) - empty;
         assert!((200_000..300_000).contains(&grown), "{grown}");
         let all = measure(dir.path(), &["v".into(), "absent".into()]);
         assert_eq!((all["v"] > 200_000, all["absent"]), (true, 0));
+    }
+
+    #[test]
+    fn depth_hides_nothing_and_what_cannot_be_measured_exceeds_limits() {
+        let dir = tempfile::tempdir().unwrap();
+        let deep = dir.path().join("v").join("d/".repeat(400));
+        std::fs::create_dir_all(&deep).unwrap();
+        std::fs::write(deep.join("file"), vec![1; 8 << 20]).unwrap();
+        assert!((8 << 20..12 << 20).contains(&total(dir.path(), &["v".into()])));
+        assert_eq!(count_files(dir.path(), &["v".into()]), 401);
+        std::fs::write(dir.path().join("file"), "").unwrap();
+        assert_eq!(total(dir.path(), &["v".into(), "file".into()]), 1 << 50);
     }
 
     #[test]
