@@ -15,8 +15,14 @@ use std::path::{Path, PathBuf};
 const LOG_LINES: usize = 80;
 const LOG_BYTES: usize = 2048;
 
-/// The file beside an attempt's log, which is kept as long: a finished pod has no volumes any more.
+/// The file of an attempt, which is kept as long as its log: a finished pod has no volumes any more. The container can
+/// give it any mode, so it is in a directory that only the worker can enter.
 pub(crate) fn beside(log: &Path) -> PathBuf {
+    log.with_file_name("termination").join(log.file_stem().unwrap_or_default())
+}
+
+/// The file of an attempt that a worker of feature level 3 or lower started.
+pub(crate) fn older(log: &Path) -> PathBuf {
     log.with_extension("last-words")
 }
 
@@ -31,6 +37,7 @@ pub(crate) fn mount(container: &Value, log: &Path) -> io::Result<Option<Mount>> 
     let host = beside(log);
     if let Some(dir) = host.parent() {
         std::fs::create_dir_all(dir)?;
+        std::fs::set_permissions(dir, std::fs::Permissions::from_mode(0o700))?;
     }
     std::fs::File::create(&host)?;
     // Whoever it runs as.
@@ -40,7 +47,7 @@ pub(crate) fn mount(container: &Value, log: &Path) -> io::Result<Option<Mount>> 
 
 /// The last words of an attempt that ended with `code`; `log` is its log.
 pub(crate) async fn read(container: &Value, log: &Path, code: i32) -> String {
-    let said = match end_of(&beside(log), MESSAGE_MAX) {
+    let said = match end_of(&if older(log).exists() { older(log) } else { beside(log) }, MESSAGE_MAX) {
         Ok(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
         // It was given none, or ended while this was not yet done here.
         Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
@@ -81,6 +88,7 @@ mod tests {
         let mount = mount(&container, &dir.path().join("c/0.log")).unwrap().unwrap();
         assert_eq!((mount.container.as_str(), mount.read_only), ("/words", false));
         assert_eq!(mount.host.metadata().unwrap().permissions().mode() & 0o777, 0o666);
+        assert_eq!(mount.host.parent().unwrap().metadata().unwrap().permissions().mode() & 0o777, 0o700);
         let at = "2026-01-01T00:00:00.000000Z";
         std::fs::write(&log, (0..100).map(|i| format!("{at} stderr F line {i}\n")).collect::<String>()).unwrap();
         assert_eq!(read(&container, &log, 1).await, "");
@@ -92,6 +100,8 @@ mod tests {
         let told = read(&container, &log, 1).await;
         assert!(told.len() == MESSAGE_MAX && told.ends_with("xend"), "{told}");
         assert_eq!(read(&container, &dir.path().join("none"), 1).await, "");
+        std::fs::write(dir.path().join("c/7.last-words"), "older").unwrap();
+        assert_eq!(read(&container, &dir.path().join("c/7.log"), 1).await, "older");
     }
 
     #[test]

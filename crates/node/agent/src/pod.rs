@@ -496,7 +496,8 @@ impl Task<'_> {
     fn forget_attempt(&self, name: &str, attempt: u32) {
         let log = log_dir(self.shared, &self.uid).join(log_file(name, attempt));
         let rotated = logs::rotation::rotated(&log).into_iter().map(|(_, path)| path);
-        for path in rotated.chain([log.clone(), logs::shipping::position_file(&log), last_words::beside(&log)]) {
+        let words = [last_words::beside(&log), last_words::older(&log)];
+        for path in rotated.chain([log.clone(), logs::shipping::position_file(&log)]).chain(words) {
             if let Err(error) = std::fs::remove_file(&path)
                 && error.kind() != std::io::ErrorKind::NotFound
             {
