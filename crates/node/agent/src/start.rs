@@ -162,6 +162,8 @@ impl Task<'_> {
             let attached = claims::attach(&sources, &self.volumes(), &self.shared.options.dir).await;
             attached.inspect_err(|why| self.note("Warning", "FailedMount", why.clone(), "")).map_err(config)?;
         }
+        let pod_name = self.assignment.pod.text("metadata.name");
+        crate::logs::host::prepare(self.shared, runtime::host_logs::Pod { namespace, name: pod_name, uid: &self.uid });
         let mounts = crate::tasks::blocking(|| self.mounts(&sources, &container, attempt)).map_err(config)?;
         let profiles = self.shared.options.dir.join("seccomp");
         let host = specs::Host { seccomp_profiles: &profiles, memory_bytes: node.machine.memory_bytes };

@@ -25,10 +25,11 @@ pub fn create(host: &Path, pod: Pod, own: &Path) -> io::Result<()> {
         return Ok(());
     }
     let dir = host.join("pods").join(format!("{}_{}_{}", pod.namespace, pod.name, pod.uid));
-    std::fs::DirBuilder::new().recursive(true).mode(0o755).create(&dir)?;
+    // Its target was removed. If that cannot be created again, the logs go on in `own`.
     if own.is_symlink() {
         std::fs::remove_file(own)?;
     }
+    std::fs::DirBuilder::new().recursive(true).mode(0o755).create(&dir)?;
     std::fs::create_dir_all(own.parent().unwrap_or(own))?;
     symlink(dir, own)
 }
@@ -85,6 +86,8 @@ mod tests {
         let temporary = tempfile::tempdir().unwrap();
         let (host, logs) = (temporary.path().join("log"), temporary.path().join("logs"));
         let pod = Pod { namespace: "shop", name: "web", uid: "u1" };
+        create(&host, pod, &logs.join("u1")).unwrap();
+        std::fs::remove_dir_all(&host).unwrap();
         create(&host, pod, &logs.join("u1")).unwrap();
         std::fs::write(logs.join("u1/0.log"), "line").unwrap();
         link(&host, [(link_name(pod, "main", "c1"), host.join("pods/shop_web_u1/0.log"))].into()).unwrap();

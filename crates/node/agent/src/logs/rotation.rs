@@ -2,8 +2,10 @@
 
 use super::Options;
 use crate::{Shared, paths};
-use runtime::ContainerState;
+use runtime::{ContainerState, SandboxInfo};
+use std::collections::BTreeMap;
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -52,8 +54,30 @@ async fn rotate(shared: &Shared, id: &str, path: &Path) -> io::Result<()> {
     files[..files.len() - n].iter().try_for_each(|(_, path)| std::fs::remove_file(path))
 }
 
+/// Whether the runtime writes to a file that no longer has this name. `before` is the inode at the last check.
+fn is_lost(path: &Path, before: Option<u64>) -> bool {
+    match path.metadata() {
+        Ok(meta) => before.is_some_and(|inode| inode != meta.ino()),
+        Err(error) => error.kind() == io::ErrorKind::NotFound,
+    }
+}
+
+/// Continues a log whose file or directory was removed, as by a clean-up of /var/log.
+async fn reopen(shared: &Shared, sandbox: &SandboxInfo, id: &str, path: &Path) -> io::Result<()> {
+    // The list of containers can be older than the removal of their pod.
+    if shared.pods.lock().get(&sandbox.uid).is_none_or(|pod| pod.borrow().stopped) {
+        return Ok(());
+    }
+    let pod = runtime::host_logs::Pod { namespace: &sandbox.namespace, name: &sandbox.name, uid: &sandbox.uid };
+    super::host::prepare(shared, pod);
+    std::fs::create_dir_all(path.parent().unwrap_or(path))?;
+    shared.options.runtime.reopen_log(id).await.map_err(io::Error::other)
+}
+
 pub(crate) async fn keep(shared: &Shared) {
     let mut rotated_at: Option<Instant> = None;
+    // By container ID.
+    let mut inodes: BTreeMap<String, u64> = BTreeMap::new();
     loop {
         tokio::time::sleep(if rotated_at.is_some_and(|at| at.elapsed() < BUSY_FOR) {
             CHECK_BUSY_EVERY
@@ -61,13 +85,17 @@ pub(crate) async fn keep(shared: &Shared) {
             CHECK_EVERY
         })
         .await;
-        let sandboxes = shared.worlds.borrow().clone();
+        let (sandboxes, before) = (shared.worlds.borrow().clone(), std::mem::take(&mut inodes));
         for sandbox in sandboxes.iter() {
             for container in sandbox.containers.iter().filter(|one| matches!(one.state, ContainerState::Running { .. }))
             {
                 let path =
                     paths::log_dir(shared, &sandbox.uid).join(paths::log_file(&container.name, container.attempt));
-                if path.metadata().is_ok_and(|meta| meta.len() > shared.options.logs.file_bytes) {
+                if shared.options.logs.host_dir.is_some() && is_lost(&path, before.get(&container.id).copied()) {
+                    if let Err(error) = reopen(shared, sandbox, &container.id, &path).await {
+                        tracing::debug!(path = %path.display(), %error, "failed to reopen a container log");
+                    }
+                } else if path.metadata().is_ok_and(|meta| meta.len() > shared.options.logs.file_bytes) {
                     match rotate(shared, &container.id, &path).await {
                         Ok(()) => rotated_at = Some(Instant::now()),
                         Err(error) => {
@@ -75,6 +103,7 @@ pub(crate) async fn keep(shared: &Shared) {
                         }
                     }
                 }
+                inodes.extend(path.metadata().ok().map(|meta| (container.id.clone(), meta.ino())));
             }
         }
     }
@@ -88,5 +117,18 @@ mod tests {
     fn rotated_files_are_bounded_by_count_and_by_their_total() {
         let options = Options { file_bytes: 10, n_files: 5, ..Options::default() };
         assert_eq!([11, 20, 90].map(|size| n_kept([size; 9].into_iter(), &options)), [4, 2, 1]);
+    }
+
+    #[test]
+    fn a_removed_or_replaced_log_is_lost() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("0.log");
+        let open = std::fs::File::create(&path).unwrap();
+        let inode = Some(open.metadata().unwrap().ino());
+        assert!(!is_lost(&path, None) && !is_lost(&path, inode));
+        std::fs::remove_file(&path).unwrap();
+        assert!(is_lost(&path, None));
+        std::fs::write(&path, "").unwrap();
+        assert!(is_lost(&path, inode));
     }
 }
