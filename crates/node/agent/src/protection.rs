@@ -38,7 +38,8 @@ fn amounts(shared: &Shared, resource: Resource) -> Option<(i64, i64)> {
                 .next()?
                 .parse()
                 .ok()?;
-            Some((kib * 1024, machine.memory_bytes))
+            let (limit, used) = (shared.options.node.memory_for_pods(), shared.options.runtime.memory_of_pods());
+            Some((pressure::available_memory(kib * 1024, limit, used), machine.memory_bytes))
         }
         Resource::Disk => {
             let stat = nix::sys::statvfs::statvfs(&shared.options.dir).ok()?;

@@ -54,13 +54,18 @@ impl Threshold {
     }
 }
 
+/// The memory that pods can still take: they can reach their common `limit` while the host has memory left.
+pub fn available_memory(on_host: i64, limit: i64, used_by_pods: Option<i64>) -> i64 {
+    used_by_pods.filter(|_| limit > 0).map_or(on_host, |used| (limit - used).clamp(0, on_host.max(0)))
+}
+
 /// What a pod uses. Memory and disk space are in bytes.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Usage {
     pub memory: i64,
     /// The writable layer and the logs of each container, by name.
     pub containers: BTreeMap<String, i64>,
-    /// All `emptyDir` volumes on disk.
+    /// All volumes of its own on disk: `emptyDir`, `configMap` and `downwardAPI`.
     pub volumes: i64,
     /// The number of files in those volumes and in the writable layers.
     pub inodes: i64,
@@ -121,6 +126,12 @@ pub fn victim(resource: Resource, pods: &[(Value, Usage)]) -> Option<&Value> {
 mod tests {
     use super::*;
     use objects::json;
+
+    #[test]
+    fn memory_is_short_when_the_host_or_the_pods_reach_their_limit() {
+        let cases = [(500, Some(450)), (500, Some(600)), (5_000, Some(100)), (500, None), (0, Some(100))];
+        assert_eq!(cases.map(|(limit, used)| available_memory(900, limit, used)), [50, 0, 900, 900, 900]);
+    }
 
     #[test]
     fn pods_are_ranked_by_request_then_priority_then_excess() {

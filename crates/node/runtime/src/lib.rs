@@ -416,6 +416,10 @@ pub trait Runtime: Send + Sync + 'static {
     fn cgroup(&self, _uid: &str, _id: &str) -> Option<String> {
         None
     }
+    /// The working set of all pods together, in bytes; `None` if pods have no cgroups.
+    fn memory_of_pods(&self) -> Option<i64> {
+        None
+    }
     /// The result is up to date after `healthy`.
     fn features(&self) -> Features {
         Features::default()

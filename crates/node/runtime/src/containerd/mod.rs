@@ -545,6 +545,11 @@ impl Runtime for ContainerdRuntime {
         Some(cgroup_tree::container(&self.pod_cgroup(uid)?, bare(id)))
     }
 
+    fn memory_of_pods(&self) -> Option<i64> {
+        let root = crate::cgroup::root();
+        Some(crate::counters::of_cgroup(root, crate::cgroup::layout(root), &self.options.cgroup_parent)?.working_set)
+    }
+
     async fn attach(&self, id: &str, tty: bool, stdin: bool) -> Result<ExecStream, Error> {
         let url = async |is_input: bool| {
             let call = cri::AttachRequest {
