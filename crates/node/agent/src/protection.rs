@@ -92,10 +92,11 @@ async fn measure(shared: &Shared, is_wanted: fn(&Value) -> bool, resource: Resou
             let largest = used.containers.entry(container.name.clone()).or_default();
             *largest = own.writable_layer.max(*largest);
         }
-        let on_disk = pod
-            .items("spec.volumes")
-            .iter()
-            .filter(|volume| !volume.at("emptyDir").is_null() && volume.text("emptyDir.medium").is_empty());
+        let is_on_disk = |volume: &&Value| {
+            let is_scratch = !volume.at("emptyDir").is_null() && volume.text("emptyDir.medium").is_empty();
+            is_scratch || !volume.at("configMap").is_null() || !volume.at("downwardAPI").is_null()
+        };
+        let on_disk = pod.items("spec.volumes").iter().filter(is_on_disk);
         let on_disk: Vec<String> = on_disk.map(|volume| volume.text("name").into()).collect();
         if resource == Resource::Disk {
             let names: Vec<String> = used.containers.keys().cloned().collect();
@@ -105,6 +106,8 @@ async fn measure(shared: &Shared, is_wanted: fn(&Value) -> bool, resource: Resou
             used.volumes = usage::total(&volumes.join(uid), &on_disk);
         } else if resource == Resource::Inodes {
             used.inodes += usage::count_files(&volumes.join(uid), &on_disk);
+        } else if resource == Resource::Memory {
+            used.memory += crate::volumes::memory::total(&pod, &volumes.join(uid));
         }
         (pod, used)
     };

@@ -8,6 +8,7 @@ pub(crate) mod calls;
 pub(crate) mod claims;
 pub(crate) mod drivers;
 pub(crate) mod jobs;
+pub(crate) mod memory;
 pub(crate) mod ownership;
 pub(crate) mod provision;
 pub(crate) mod published;
@@ -15,6 +16,7 @@ mod sub_path;
 pub(crate) mod usage;
 
 use crate::sources::{Missing, Sources, entries};
+use crate::volumes::memory::Budget;
 use crate::volumes::published::{File, give, give_to_readers, newest, publish};
 use objects::{Quantity, Timestamp, Value, ValueExt};
 use plugins::KUBELET_DIR;
@@ -200,13 +202,21 @@ fn empty_dir(pod: &Value, spec: &Value, path: &Path, place: &Place) -> io::Resul
 }
 
 /// Makes a volume out of objects. What may hold secrets touches no disk.
-fn made(sources: &Sources, source: &str, spec: &Value, path: &Path, place: &Place) -> Result<(), Missing> {
+fn made(
+    sources: &Sources,
+    name: &str,
+    (source, spec): (&str, &Value),
+    place: &Place,
+    budget: &mut Budget,
+) -> Result<(), Missing> {
+    let path = &place.dir.join(name);
     let failed = |error: io::Error| format!("failed to create a volume: {error}");
     let files = files(sources, source, spec, mode_of(spec, "defaultMode").unwrap_or(0o644))?;
     let group = fs_group(&sources.assignment.pod);
     create_dir(path, 0o755).map_err(failed)?;
-    if ["secret", "projected"].contains(&source) && place.can_mount_memory {
+    if memory::SOURCES.contains(&source) && place.can_mount_memory {
         use nix::mount::MsFlags;
+        budget.spend(name, &files)?;
         let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
         mount_memory(path, "mode=755", flags).map_err(failed)?;
     }
@@ -264,13 +274,13 @@ fn is_from_objects(source: &str) -> bool {
 /// Brings the volumes that are made from objects, and are there, up to date; returns why some stay as they
 /// are.
 pub(crate) fn refresh(sources: &Sources, place: &Place) -> Vec<Missing> {
-    let mut left = Vec::new();
+    let (mut left, mut budget) = (Vec::new(), Budget::of(&sources.assignment.pod, place.dir, place.node_memory));
     for volume in sources.assignment.pod.items("spec.volumes") {
         let path = place.dir.join(volume.text("name"));
         if let Some((source, spec)) = source(volume).filter(|(source, _)| is_from_objects(source))
             && path.is_dir()
         {
-            let made = made(sources, source, spec, &path, place);
+            let made = made(sources, volume.text("name"), (source, spec), place, &mut budget);
             left.extend(made.err().map(|why| format!("volume {:?}: {why}", volume.text("name"))));
         }
     }
@@ -281,6 +291,7 @@ pub(crate) fn refresh(sources: &Sources, place: &Place) -> Vec<Missing> {
 pub(crate) fn mounts(sources: &Sources, container: &Value, place: &Place) -> Result<Vec<Mount>, Missing> {
     let pod = &sources.assignment.pod;
     let (mut mounts, mut closed) = (Vec::new(), Vec::new());
+    let mut budget = Budget::of(pod, place.dir, place.node_memory);
     // Containers come in by their mounts; nobody else has business here.
     create_dir(place.dir, 0o700).map_err(|error| format!("failed to create the volumes directory: {error}"))?;
     for (position, mount) in container.items("volumeMounts").iter().enumerate() {
@@ -312,7 +323,7 @@ pub(crate) fn mounts(sources: &Sources, container: &Value, place: &Place) -> Res
                 .canonicalize()
                 .map_err(|error| format!("the data of volume {name:?} is not on this node: {error}"))?,
             source => {
-                made(sources, source, spec, &own, place)?;
+                made(sources, name, (source, spec), place, &mut budget)?;
                 own
             }
         };

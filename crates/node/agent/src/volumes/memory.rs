@@ -1,0 +1,86 @@
+//! The volumes that the worker fills in memory, and the limit on their size.
+//!
+//! The kernel charges such files to the worker that wrote them, so the pod's memory limit is applied here.
+
+use super::published::File;
+use crate::sources::Missing;
+use objects::resources::Limits;
+use objects::{Value, ValueExt};
+use std::collections::BTreeMap;
+use std::path::Path;
+
+/// The volume types that can hold secrets, and so never touch a disk.
+pub(crate) const SOURCES: [&str; 2] = ["secret", "projected"];
+const PAGE_BYTES: usize = 4096;
+
+/// The bytes that a volume of this kind takes now.
+fn used(volume: &Path) -> i64 {
+    if !super::is_mounted(volume).unwrap_or(false) {
+        return 0;
+    }
+    let bytes =
+        nix::sys::statvfs::statvfs(volume).map(|stat| (stat.blocks() - stat.blocks_free()) * stat.fragment_size());
+    i64::try_from(bytes.unwrap_or(0)).unwrap_or(i64::MAX)
+}
+
+/// The bytes in each of these volumes of a pod, by name. `dir` holds the pod's volumes.
+fn sizes(pod: &Value, dir: &Path) -> BTreeMap<String, i64> {
+    let volumes = pod.items("spec.volumes").iter();
+    let in_memory = volumes.filter(|volume| SOURCES.iter().any(|source| !volume.at(source).is_null()));
+    in_memory.map(|volume| (volume.text("name").to_string(), used(&dir.join(volume.text("name"))))).collect()
+}
+
+/// The bytes in all these volumes of a pod.
+pub(crate) fn total(pod: &Value, dir: &Path) -> i64 {
+    sizes(pod, dir).values().sum()
+}
+
+/// What the volumes of one pod may take together.
+pub(super) struct Budget {
+    limit: i64,
+    sizes: BTreeMap<String, i64>,
+    total: i64,
+}
+
+impl Budget {
+    pub(super) fn of(pod: &Value, dir: &Path, node_memory: i64) -> Budget {
+        let sizes = sizes(pod, dir);
+        let limit = Limits::of_pod(pod).memory_limit.or((node_memory > 0).then_some(node_memory));
+        Budget { limit: limit.unwrap_or(i64::MAX), total: sizes.values().sum(), sizes }
+    }
+
+    /// Counts `files` as the new contents of a volume. A volume that does not grow always fits.
+    pub(super) fn spend(&mut self, volume: &str, files: &[File]) -> Result<(), Missing> {
+        let size = files.iter().map(|file| file.bytes.len().next_multiple_of(PAGE_BYTES) as i64).sum::<i64>();
+        let growth = size - self.sizes.get(volume).copied().unwrap_or(0);
+        if growth > 0 && self.total + growth > self.limit {
+            return Err(format!(
+                "the pod's secret and projected volumes need more than its memory limit of {} bytes; raise \
+                 resources.limits.memory, or mount fewer items",
+                self.limit
+            ));
+        }
+        self.total += growth;
+        self.sizes.insert(volume.into(), size);
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use objects::json;
+
+    #[test]
+    fn volumes_in_memory_share_the_memory_limit_of_their_pod() {
+        let pod = json!({"spec": {"containers": [{"resources": {"limits": {"memory": "16Ki"}}}]}});
+        let files = |n: usize| vec![File { path: "f".into(), bytes: vec![0], mode: 0, owner: None }; n];
+        let mut budget = Budget::of(&pod, Path::new("/nonexistent"), 1 << 30);
+        let results = [("a", 3), ("b", 2), ("b", 1), ("a", 3), ("a", 1), ("b", 3)]
+            .map(|(volume, n_pages)| budget.spend(volume, &files(n_pages)).is_ok());
+        assert_eq!(results, [true, false, true, true, true, true]);
+        assert!(budget.spend("c", &files(1)).unwrap_err().contains("resources.limits.memory"));
+        let unlimited = json!({"spec": {"containers": [{}]}});
+        assert!(Budget::of(&unlimited, Path::new("/nonexistent"), 4096).spend("a", &files(2)).is_err());
+    }
+}
