@@ -276,6 +276,9 @@ pub struct WorkerConfig {
     /// Maximum number of processes and threads in one pod. Default: none; all pods share what `reserved.pids` leaves.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pod_pids_limit: Option<u32>,
+    /// Whether pods can use the host's swap space. Default: false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub pod_swap: bool,
     /// Time, in seconds, in which all pods are stopped when systemd shuts the host down, at most 600. 0 leaves them
     /// running. Default: 90.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -711,6 +714,7 @@ impl WorkerConfig {
             kubelet_dir: Some(kubelet_dir),
             drivers: Default::default(),
             pod_pids: self.pod_pids_limit.map(i64::from),
+            pods_may_swap: self.pod_swap,
             reserved_pids: self.reserved.pids.unwrap_or(1_000).into(),
             shutdown_seconds,
         })

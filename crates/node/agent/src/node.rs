@@ -33,6 +33,8 @@ pub struct HostOptions {
     pub drivers: plugins::csi::Drivers,
     /// The most processes and threads of one pod.
     pub pod_pids: Option<i64>,
+    /// Pods can use the host's swap space.
+    pub pods_may_swap: bool,
     /// Process IDs that pods cannot use.
     pub reserved_pids: i64,
     /// The time in which all pods are stopped when the host shuts down.

@@ -77,6 +77,7 @@ fn node_limits(shared: &Shared) -> NodeLimits {
     NodeLimits {
         all: Settings { limits, pids: Some(node.machine.pids - host.reserved_pids).filter(|pids| *pids > 0) },
         burstable_cpu_milli: burstable.map(|one| request(&one.pod)).sum(),
+        may_swap: host.pods_may_swap,
     }
 }
 

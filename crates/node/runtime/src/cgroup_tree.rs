@@ -189,6 +189,26 @@ pub(crate) fn apply(group: &str, settings: Settings) -> Result<(), Error> {
     results.into_iter().collect()
 }
 
+/// With cgroup v1, the host can still swap a pod out when nothing else can be reclaimed.
+fn swap_control(layout: Layout, may_swap: bool, host_swappiness: &str) -> Control {
+    let (file, allowed) =
+        if layout == Layout::V2 { ("memory.swap.max", "max") } else { ("memory.swappiness", host_swappiness.trim()) };
+    Control { controller: "memory", file, value: if may_swap { allowed } else { "0" }.into(), is_limit: false }
+}
+
+/// Allows or forbids swap for a cgroup and for those that are created below it. This blocks.
+pub(crate) fn set_swap(group: &str, may_swap: bool) -> Result<(), Error> {
+    let layout = cgroup::layout(cgroup::root());
+    if let Some(unit) = slice(group).filter(|_| layout == Layout::V2) {
+        let property = if may_swap { "MemorySwapMax=infinity" } else { "MemorySwapMax=0" };
+        return systemctl(&["set-property", "--runtime", unit, property]);
+    }
+    let swappiness = std::fs::read_to_string("/proc/sys/vm/swappiness").unwrap_or_else(|_| "60".into());
+    let control = swap_control(layout, may_swap, &swappiness);
+    write(cgroup::root(), layout, group, &control)
+        .map_err(|error| Error::Failed(format!("cannot set {} of cgroup {group}: {error}", control.file)))
+}
+
 /// Removes a pod's cgroup, in which nothing runs any more. This blocks.
 pub(crate) fn remove(group: &str) -> Result<(), Error> {
     let Some(unit) = slice(group) else {
@@ -214,6 +234,18 @@ mod tests {
             "/b.slice/b-1.slice/b-1-burstable.slice/b-1-burstable-poda_b.slice/cri-containerd-c.scope"
         );
         assert_eq!(Tree { node: "/b.slice/b-1.slice".into() }.top(), "/b.slice");
+    }
+
+    #[test]
+    fn swap_is_switched_by_the_file_of_each_interface() {
+        let shown = |(layout, may_swap)| {
+            let control = swap_control(layout, may_swap, "60\n");
+            format!("{}={}", control.file, control.value)
+        };
+        assert_eq!(
+            [(Layout::V2, false), (Layout::V2, true), (Layout::Hybrid, false), (Layout::V1, true)].map(shown),
+            ["memory.swap.max=0", "memory.swap.max=max", "memory.swappiness=0", "memory.swappiness=60"]
+        );
     }
 
     #[test]

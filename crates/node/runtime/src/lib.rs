@@ -139,6 +139,7 @@ pub struct NodeLimits {
     pub all: Settings,
     /// The sum of the CPU requests of the Burstable pods.
     pub burstable_cpu_milli: i64,
+    pub may_swap: bool,
 }
 
 /// A device node of the host that a container gets.

@@ -39,6 +39,7 @@ pub(super) fn all(config: &Config) -> Vec<Finding> {
             if worker.runtime != "process" {
                 findings.push(cgroups());
                 findings.push(kernel());
+                findings.extend(swap(&read("/proc/swaps"), &read("/proc/sys/kernel/osrelease"), worker.pod_swap));
             }
             findings.push(firewall::check(
                 &own()
@@ -296,6 +297,25 @@ fn runtime(worker: &WorkerConfig) -> Finding {
     }
 }
 
+/// `swaps` is the text of /proc/swaps, and `release` is the kernel's version.
+fn swap(swaps: &str, release: &str, pods_may_swap: bool) -> Option<Finding> {
+    swaps.lines().nth(1)?;
+    let version: Vec<u32> = release.split(['.', '-']).map_while(|part| part.parse().ok()).take(2).collect();
+    Some(if version < vec![6, 4] {
+        let message = "the host has swap, and a kernel before 6.4 can write Secret volumes to it";
+        Finding::new(
+            Level::Warning,
+            "swap",
+            message,
+            "Encrypt the swap space, run `swapoff -a`, or upgrade the kernel.",
+        )
+    } else if pods_may_swap {
+        Finding::ok("swap", "pods can use it; volumes in memory do not")
+    } else {
+        Finding::ok("swap", "pods do not use it")
+    })
+}
+
 fn cgroups() -> Finding {
     let (root, unified) = (Path::new("/sys/fs/cgroup"), read("/sys/fs/cgroup/cgroup.controllers"));
     let is_v2 = root.join("cgroup.controllers").exists();
@@ -351,6 +371,14 @@ mod tests {
             [Level::Ok, Level::Warning, Level::Ok, Level::Error]
         );
         assert_eq!([1, -5, 60].map(|seconds| skew("m", seconds).level), [Level::Ok, Level::Warning, Level::Error]);
+    }
+
+    #[test]
+    fn swap_is_a_warning_where_secrets_can_reach_it() {
+        let level = |swaps, release| swap(swaps, release, false).map(|finding| finding.level);
+        assert_eq!(level("Filename\n", "6.1.0-9-amd64"), None);
+        assert_eq!(level("Filename\n/swap file\n", "6.1.0-9-amd64"), Some(Level::Warning));
+        assert_eq!(level("Filename\n/swap file\n", "6.12.4"), Some(Level::Ok));
     }
 
     #[test]

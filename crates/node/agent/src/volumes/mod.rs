@@ -168,7 +168,13 @@ fn mount_memory(path: &Path, options: &str, flags: nix::mount::MsFlags) -> io::R
     if is_mounted(path)? {
         return Ok(());
     }
-    nix::mount::mount(Some("tmpfs"), path, Some("tmpfs"), flags, Some(options)).map_err(io::Error::from)
+    let mount = |options: &str| nix::mount::mount(Some("tmpfs"), path, Some("tmpfs"), flags, Some(options));
+    match mount(&format!("{options},noswap")) {
+        // The option needs Linux 6.4 and the initial user namespace. `balsa doctor` reports a host with swap.
+        Err(nix::errno::Errno::EINVAL) => mount(options),
+        mounted => mounted,
+    }
+    .map_err(io::Error::from)
 }
 
 pub(crate) fn create_dir(path: &Path, mode: u32) -> io::Result<()> {

@@ -67,8 +67,14 @@ impl ContainerdRuntime {
             (tree.class(Qos::Burstable), weighted(node.burstable_cpu_milli)),
             (tree.class(Qos::BestEffort), weighted(0)),
         ];
-        off_thread(move || groups.map(|(group, settings)| cgroup_tree::apply(&group, settings)).into_iter().collect())
-            .await
+        off_thread(move || {
+            let applied = groups.map(|(group, settings)| cgroup_tree::apply(&group, settings));
+            // With cgroup v1, a cgroup copies the setting of its parent when it is created.
+            let classes = [Qos::Guaranteed, Qos::Burstable, Qos::BestEffort];
+            let swapped = classes.map(|qos| cgroup_tree::set_swap(&tree.class(qos), node.may_swap));
+            applied.into_iter().chain(swapped).collect()
+        })
+        .await
     }
 
     pub(super) async fn resize_pod(
