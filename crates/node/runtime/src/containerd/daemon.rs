@@ -46,7 +46,7 @@ pub struct DaemonOptions {
     pub cni_conf: PathBuf,
     /// The socket on which the worker serves CNI requests.
     pub cni_socket: PathBuf,
-    /// `runc` or `crun`. `None`: crun if it is installed.
+    /// `runc`, `crun` or `nvidia`. `None`: crun if it is installed.
     pub oci_runtime: Option<String>,
     /// Mirrors and credentials of registries, in containerd's `certs.d` layout.
     pub registries: Option<PathBuf>,
@@ -380,6 +380,7 @@ fn config(options: &DaemonOptions) -> Result<String, Error> {
     // oom_score and restrict_oom_score_adj: a machine that withholds CAP_SYS_RESOURCE refuses scores
     // below our own, and would start no sandbox at all.
     // netns_mounts_under_state_dir and runc's Root: their defaults are shared with other containerds.
+    // nri: containerd 2 enables it, and would replace the NRI socket of the host's own containerd.
     // stream_server: CRI's own streams are not used, so they listen where nobody else reaches them.
     Ok(format!(
         r#"version = 2
@@ -390,6 +391,9 @@ disabled_plugins = ["io.containerd.internal.v1.opt", "io.containerd.snapshotter.
 
 [grpc]
   address = {socket}
+
+[plugins."io.containerd.nri.v1.nri"]
+  disable = true
 
 [plugins."io.containerd.grpc.v1.cri"]
   restrict_oom_score_adj = {restrict}

@@ -72,7 +72,10 @@ pub(super) fn default_handler(wanted: Option<&str>, find: impl Fn(&str) -> Optio
     match wanted {
         None => Ok(if find("crun").is_some() { "crun" } else { "runc" }),
         Some(name @ ("runc" | "crun")) if find(name).is_some() => Ok(name),
-        Some(name) => Err(Error::Failed(format!("ociRuntime: {name:?} must be runc or crun, and be installed"))),
+        Some(name @ "nvidia") if find("nvidia-container-runtime").is_some() => Ok(name),
+        Some(name) => {
+            Err(Error::Failed(format!("ociRuntime: {name:?} must be runc, crun or nvidia, and be installed")))
+        }
     }
 }
 
@@ -89,7 +92,10 @@ pub(super) fn handlers(state: &Path, find: impl Fn(&str) -> Option<PathBuf>) -> 
             ),
             Engine::Shim(shim, version) => {
                 find(&format!("containerd-shim-{shim}-{version}"))?;
-                format!("[{table}]\nruntime_type = \"io.containerd.{shim}.{version}\"\n")
+                // These runtimes have a kernel of their own. Given the host's disks, a privileged pod could escape it.
+                format!(
+                    "[{table}]\nruntime_type = \"io.containerd.{shim}.{version}\"\nprivileged_without_host_devices = true\n"
+                )
             }
         })
     };
@@ -111,6 +117,8 @@ mod tests {
         let text = handlers(Path::new("/s"), among(&["crun", "containerd-shim-runsc-v1"]));
         assert!(text.contains("BinaryName = \"/bin/crun\"\nRoot = \"/s/crun\""), "{text}");
         assert!(text.contains("\"io.containerd.runsc.v1\"") && !text.contains("nvidia"), "{text}");
+        let kata = handlers(Path::new("/s"), among(&["containerd-shim-kata-v2"]));
+        assert!(kata.contains("privileged_without_host_devices = true"), "{kata}");
     }
 
     #[test]
@@ -118,6 +126,7 @@ mod tests {
         assert_eq!(default_handler(None, among(&["runc", "crun"])).unwrap(), "crun");
         assert_eq!(default_handler(None, among(&["runc"])).unwrap(), "runc");
         assert_eq!(default_handler(Some("runc"), among(&["runc", "crun"])).unwrap(), "runc");
+        assert_eq!(default_handler(Some("nvidia"), among(&["nvidia-container-runtime"])).unwrap(), "nvidia");
         assert!(default_handler(Some("crun"), among(&["runc"])).unwrap_err().to_string().contains("ociRuntime"));
     }
 
