@@ -79,6 +79,14 @@ pub(crate) fn add_to(spec: &mut ContainerSpec, grant: Grant) {
     spec.cdi_devices.extend(grant.cdi);
 }
 
+/// A plugin can describe its devices twice, as nodes and by CDI name. A runtime without CDI uses the nodes.
+fn usable(grant: Grant, has_cdi: bool) -> Option<Grant> {
+    if has_cdi || grant.cdi.is_empty() {
+        return Some(grant);
+    }
+    (!grant.nodes.is_empty()).then_some(Grant { cdi: Vec::new(), ..grant })
+}
+
 impl Task<'_> {
     async fn grant(&mut self, container: &str, resource: &str, count: usize) -> Result<Grant, plugins::Error> {
         let (shared, is_it) = (self.shared, |one: &Allocated| one.container == container && one.resource == resource);
@@ -120,9 +128,9 @@ impl Task<'_> {
             }
             let failed = |error: plugins::Error| format!("cannot allocate {resource}: {error}");
             let grant = self.grant(container.text("name"), &resource, count).await.map_err(failed)?;
-            if !grant.cdi.is_empty() && !self.shared.features.borrow().cdi {
-                return Err(format!("the plugin for {resource} uses CDI, which needs containerd 1.7 with enable_cdi"));
-            }
+            let grant = usable(grant, self.shared.features.borrow().cdi).ok_or_else(|| {
+                format!("the plugin for {resource} uses CDI, which needs containerd 1.7 with enable_cdi")
+            })?;
             self.shared.devices.plugins.pre_start(&resource, &grant).await.map_err(failed)?;
             grants.push(grant);
         }
@@ -219,5 +227,13 @@ mod tests {
         assert_eq!(taken("b"), ["a", "other", "side"]);
         assert_eq!(taken("a"), ["other", "side"]);
         assert_eq!(taken("init"), ["other", "side"]);
+    }
+
+    #[test]
+    fn cdi_names_are_needed_only_without_device_nodes() {
+        let grant =
+            |n_nodes| Grant { cdi: vec!["a/b=c".into()], nodes: vec![Default::default(); n_nodes], ..Grant::default() };
+        let n_names = |n_nodes, has_cdi| usable(grant(n_nodes), has_cdi).map(|grant| grant.cdi.len());
+        assert_eq!([n_names(1, true), n_names(1, false), n_names(0, false)], [Some(1), Some(0), None]);
     }
 }
