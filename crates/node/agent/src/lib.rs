@@ -155,6 +155,8 @@ pub(crate) struct Shared {
     pub(crate) usage: Mutex<Vec<u8>>,
     pub(crate) probe_counts: Arc<monitor::probes::Counts>,
     pub(crate) last_report: Mutex<metering::Report>,
+    /// The usage of containers that only the runtime can measure, by ID.
+    pub(crate) told_counters: Mutex<BTreeMap<String, runtime::counters::Counters>>,
     /// The port on which the kubelet's monitoring pages are served, once it is open.
     pub(crate) metrics_port: std::sync::OnceLock<u16>,
     pub(crate) ingress_counts: std::sync::OnceLock<Arc<netd::IngressCounts>>,
@@ -283,6 +285,7 @@ pub async fn run(options: Options, mut stop: watch::Receiver<bool>) {
         usage: Mutex::default(),
         probe_counts: Arc::default(),
         last_report: Mutex::default(),
+        told_counters: Mutex::default(),
         metrics_port: std::sync::OnceLock::new(),
         ingress_counts: std::sync::OnceLock::new(),
         resumed: watch::Sender::new(false),

@@ -343,6 +343,8 @@ impl Terminal {
 /// What one container uses, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct ContainerUsage {
+    /// CPU time in nanoseconds.
+    pub cpu_ns: i64,
     /// The working set.
     pub memory: i64,
     pub writable_layer: i64,

@@ -82,7 +82,8 @@ fn container(shared: &Shared, uid: &str, info: &ContainerInfo, report: &Report) 
     let ContainerState::Running { started } = info.state else { return None };
     let (root, layout) = (cgroup::root(), cgroup::layout(cgroup::root()));
     let measure = |path: String| {
-        let counters = counters::of_cgroup(root, layout, &path)?;
+        let told = shared.told_counters.lock().get(&info.id).copied();
+        let counters = told.or_else(|| counters::of_cgroup(root, layout, &path))?;
         Some(Cgroup { counters, statistics: statistics::of_cgroup(root, layout, &path), path })
     };
     let reported = report.pods.get(uid).and_then(|pod| pod.get(&info.name));

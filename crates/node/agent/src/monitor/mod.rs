@@ -14,7 +14,7 @@ use crate::Shared;
 use metering::{Amount, CanaryTraffic, Page, REPORT_EVERY_MS, Report, Responses, Traffic};
 use netplan::routes::Origin;
 use runtime::counters::{self, Counters};
-use runtime::{ContainerInfo, ContainerState, SandboxInfo, cgroup};
+use runtime::{ContainerInfo, ContainerState, ContainerUsage, SandboxInfo, cgroup};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -35,6 +35,25 @@ struct Sample {
 fn running(sandboxes: &[SandboxInfo]) -> impl Iterator<Item = (&SandboxInfo, &ContainerInfo)> {
     let all = sandboxes.iter().flat_map(|sandbox| sandbox.containers.iter().map(move |container| (sandbox, container)));
     all.filter(|(_, container)| matches!(container.state, ContainerState::Running { .. }))
+}
+
+/// Whether a container's cgroup on the host says nothing about it, as with gVisor and Kata.
+fn is_hidden(counters: Option<&Counters>) -> bool {
+    counters.is_none_or(|counters| counters.cpu_ns == 0)
+}
+
+/// Replaces the counters of such containers with the runtime's statistics. Returns those that it replaced.
+fn complete(
+    containers: &mut BTreeMap<String, Counters>,
+    usage: BTreeMap<String, ContainerUsage>,
+) -> BTreeMap<String, Counters> {
+    let hidden = usage.into_iter().filter(|(id, usage)| usage.cpu_ns > 0 && is_hidden(containers.get(id)));
+    let told: BTreeMap<String, Counters> =
+        hidden.map(|(id, usage)| (id, Counters { cpu_ns: usage.cpu_ns, working_set: usage.memory })).collect();
+    // No figure is better than a figure of zero, on which an autoscaler would act.
+    containers.retain(|_, counters| !is_hidden(Some(counters)));
+    containers.extend(told.clone());
+    told
 }
 
 fn sample(shared: &Shared, sandboxes: &[SandboxInfo]) -> Sample {
@@ -104,7 +123,12 @@ pub(crate) async fn keep(shared: &Arc<Shared>) {
         let (sandboxes, own) = (shared.worlds.borrow().clone(), shared.clone());
         shared.probe_counts.retain(|uid| sandboxes.iter().any(|sandbox| sandbox.uid == uid));
         let seen = sandboxes.clone();
-        let Some(now) = crate::tasks::off_thread(move || sample(&own, &seen)).await else { continue };
+        let Some(mut now) = crate::tasks::off_thread(move || sample(&own, &seen)).await else { continue };
+        let mut usage = BTreeMap::new();
+        if running(&sandboxes).any(|(_, container)| is_hidden(now.containers.get(&container.id))) {
+            usage = shared.options.runtime.usage().await.unwrap_or_default();
+        }
+        *shared.told_counters.lock() = complete(&mut now.containers, usage);
         if let Some((oldest, previous)) = samples.front().zip(samples.back()) {
             let mut report = Report { sequence: shared.now().0 as u64, ..report(&sandboxes, [oldest, previous, &now]) };
             estimates.update(shared, &mut report);
@@ -126,5 +150,24 @@ pub(crate) fn render(shared: &Shared, page: Page) -> String {
         Page::Probes => shared.probe_counts.scrape(&measured),
         Page::Health => telemetry::health_checks(&[("ping", true), ("runtime", shared.health.borrow().is_none())]),
         Page::Summary => summary::document(&measured).to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_runtime_measures_containers_with_empty_cgroups() {
+        let own = Counters { cpu_ns: 5, working_set: 6 };
+        let mut containers = BTreeMap::from([
+            ("plain".into(), own),
+            ("empty".into(), Counters::default()),
+            ("silent".into(), Counters::default()),
+        ]);
+        let usage = ContainerUsage { cpu_ns: 1, memory: 2, ..ContainerUsage::default() };
+        complete(&mut containers, ["plain", "empty", "absent"].map(|id| (id.to_string(), usage)).into());
+        let told = Counters { cpu_ns: 1, working_set: 2 };
+        assert_eq!(containers, [("absent".into(), told), ("empty".into(), told), ("plain".into(), own)].into());
     }
 }

@@ -531,11 +531,12 @@ impl Runtime for ContainerdRuntime {
             |value: Option<cri::UInt64Value>| value.map_or(0, |bytes| i64::try_from(bytes.value).unwrap_or(i64::MAX));
         let usage = |one: cri::ContainerStats| {
             let memory = bytes(one.memory.and_then(|memory| memory.working_set_bytes));
+            let cpu_ns = bytes(one.cpu.and_then(|cpu| cpu.usage_core_nano_seconds));
             let layer = one.writable_layer.unwrap_or_default();
             let (writable_layer, inodes) = (bytes(layer.used_bytes), bytes(layer.inodes_used));
             Some((
                 format!("containerd://{}", one.attributes?.id),
-                crate::ContainerUsage { memory, writable_layer, inodes },
+                crate::ContainerUsage { cpu_ns, memory, writable_layer, inodes },
             ))
         };
         Ok(stats.into_iter().filter_map(usage).collect())
