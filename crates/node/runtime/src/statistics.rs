@@ -3,11 +3,12 @@
 //! Sources: the kernel's admin-guide/cgroup-v2, cgroup-v1/memory, scheduler/sched-bwc and proc_pid_net(5).
 
 use crate::cgroup::Layout;
+use std::collections::BTreeMap;
 use std::fs::read_to_string;
 use std::path::Path;
 
 /// Memory is in bytes. A counter that the kernel does not provide is 0.
-#[derive(Clone, Copy, Debug, Default, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct Statistics {
     pub memory_usage: i64,
     pub rss: i64,
@@ -22,11 +23,18 @@ pub struct Statistics {
     pub cpu_quota_us: Option<i64>,
     pub cpu_period_us: i64,
     pub threads: i64,
+    /// By the path of the block device, or by its numbers if it has no name.
+    pub disks: BTreeMap<String, DiskIo>,
+}
+
+/// The I/O of a cgroup on one block device.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct DiskIo {
     pub read: Transfers,
     pub written: Transfers,
 }
 
-/// Block I/O in one direction, summed over all devices.
+/// Block I/O in one direction.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Transfers {
     pub bytes: i64,
@@ -62,7 +70,13 @@ fn field(text: &str, name: &str) -> i64 {
 fn of_v2(read: impl Fn(&str) -> String) -> Statistics {
     let (memory, cpu, limit, io) = (read("memory.stat"), read("cpu.stat"), read("cpu.max"), read("io.stat"));
     let (quota, period) = limit.split_once(' ').unwrap_or_default();
-    let io_total = |key: &str| io.split_whitespace().filter_map(|word| number(word.strip_prefix(key)?)).sum();
+    let disk = |line: &str| {
+        let (device, counters) = line.split_once(' ')?;
+        let value = |key: &str| counters.split(' ').find_map(|word| number(word.strip_prefix(key)?)).unwrap_or(0);
+        let read = Transfers { bytes: value("rbytes="), operations: value("rios=") };
+        let written = Transfers { bytes: value("wbytes="), operations: value("wios=") };
+        Some((device.to_string(), DiskIo { read, written }))
+    };
     Statistics {
         memory_usage: number(&read("memory.current")).unwrap_or(0),
         rss: field(&memory, "anon"),
@@ -76,16 +90,19 @@ fn of_v2(read: impl Fn(&str) -> String) -> Statistics {
         cpu_quota_us: number(quota),
         cpu_period_us: number(period).unwrap_or(0),
         threads: number(&read("pids.current")).unwrap_or(0),
-        read: Transfers { bytes: io_total("rbytes="), operations: io_total("rios=") },
-        written: Transfers { bytes: io_total("wbytes="), operations: io_total("wios=") },
+        disks: io.lines().filter_map(disk).collect(),
     }
 }
 
 fn of_v1(read: impl Fn(&str) -> String) -> Statistics {
     let (memory, cpu) = (read("memory.stat"), read("cpu.stat"));
     let (bytes, operations) = (read("blkio.throttle.io_service_bytes"), read("blkio.throttle.io_serviced"));
-    let total = |text: &str, kind: &str| text.lines().filter_map(|line| number(line.split_once(kind)?.1)).sum();
-    let transfers = |kind: &str| Transfers { bytes: total(&bytes, kind), operations: total(&operations, kind) };
+    let transfers = |key: String| Transfers { bytes: field(&bytes, &key), operations: field(&operations, &key) };
+    let disk = |line: &str| {
+        let (device, _) = line.split_once(" Read ")?;
+        let (read, written) = (transfers(format!("{device} Read")), transfers(format!("{device} Write")));
+        Some((device.to_string(), DiskIo { read, written }))
+    };
     Statistics {
         memory_usage: number(&read("memory.usage_in_bytes")).unwrap_or(0),
         rss: field(&memory, "total_rss"),
@@ -99,8 +116,7 @@ fn of_v1(read: impl Fn(&str) -> String) -> Statistics {
         cpu_quota_us: number(&read("cpu.cfs_quota_us")).filter(|quota| *quota > 0),
         cpu_period_us: number(&read("cpu.cfs_period_us")).unwrap_or(0),
         threads: number(&read("pids.current")).unwrap_or(0),
-        read: transfers(" Read "),
-        written: transfers(" Write "),
+        disks: bytes.lines().filter_map(disk).collect(),
     }
 }
 
@@ -109,11 +125,19 @@ pub fn of_cgroup(root: &Path, layout: Layout, group: &str) -> Statistics {
     let read = |tree: &str, file: &str| {
         read_to_string(root.join(tree).join(group.trim_start_matches('/')).join(file)).unwrap_or_default()
     };
-    if layout == Layout::V2 {
-        return of_v2(|file| read("", file));
-    }
-    // Each file is in the tree of the controller that its name starts with.
-    of_v1(|file| read(file.split('.').next().unwrap_or(""), file))
+    let mut statistics = if layout == Layout::V2 {
+        of_v2(|file| read("", file))
+    } else {
+        // Each file is in the tree of the controller that its name starts with.
+        of_v1(|file| read(file.split('.').next().unwrap_or(""), file))
+    };
+    let path = |numbers: &str| {
+        let target = std::fs::read_link(Path::new("/sys/dev/block").join(numbers)).ok()?;
+        Some(format!("/dev/{}", target.file_name()?.display()))
+    };
+    statistics.disks =
+        statistics.disks.into_iter().map(|(numbers, io)| (path(&numbers).unwrap_or(numbers), io)).collect();
+    statistics
 }
 
 fn parse_interface(table: &str) -> Option<Interface> {
@@ -162,7 +186,8 @@ mod tests {
         ]));
         assert_eq!(v1, v2);
         assert_eq!((v2.rss, v2.cache, v2.memory_limit, v2.cpu_quota_us), (10, 20, None, Some(50_000)));
-        assert_eq!((v2.throttled_ns, v2.read), (3_000, Transfers { bytes: 2, operations: 3 }));
+        assert_eq!((v2.throttled_ns, v2.disks["8:0"].read), (3_000, Transfers { bytes: 1, operations: 3 }));
+        assert_eq!(v2.disks["8:16"].read, Transfers { bytes: 1, operations: 0 });
     }
 
     #[test]

@@ -62,12 +62,19 @@ fn add_details(group: &Cgroup, labels: &Labels, scrape: &mut Scrape) {
         ("container_threads", "Threads of a container.", own.threads),
         ("container_spec_memory_limit_bytes", "The memory limit, or 0.", own.memory_limit.unwrap_or(0)),
         ("container_spec_cpu_period", "The period of the CPU quota, in microseconds.", own.cpu_period_us),
-        ("container_fs_reads_bytes_total", "Bytes read from block devices.", own.read.bytes),
-        ("container_fs_reads_total", "Reads from block devices.", own.read.operations),
-        ("container_fs_writes_bytes_total", "Bytes written to block devices.", own.written.bytes),
-        ("container_fs_writes_total", "Writes to block devices.", own.written.operations),
     ] {
         scrape.add(name, help, labels, value as f64);
+    }
+    for (device, io) in &own.disks {
+        let labels = [labels, &[("device", device.as_str())]].concat();
+        for (name, help, value) in [
+            ("container_fs_reads_bytes_total", "Bytes read from a block device.", io.read.bytes),
+            ("container_fs_reads_total", "Reads from a block device.", io.read.operations),
+            ("container_fs_writes_bytes_total", "Bytes written to a block device.", io.written.bytes),
+            ("container_fs_writes_total", "Writes to a block device.", io.written.operations),
+        ] {
+            scrape.add(name, help, &labels, value as f64);
+        }
     }
     let Some(quota) = own.cpu_quota_us else { return };
     for (name, help, value) in [

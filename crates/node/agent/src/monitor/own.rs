@@ -97,6 +97,22 @@ fn add_pod(pod: &Pod, page: Page, scrape: &mut Scrape) {
         if let Some(group) = &container.cgroup {
             super::cadvisor::add_usage(group.counters, &labels, scrape);
         }
+        if page == Page::Resource {
+            let started = container.started.0 as f64 / 1e3;
+            scrape.add("container_start_time_seconds", "When a container started.", &labels, started);
+        }
+    }
+    if page == Page::Resource {
+        let all = || pod.containers.iter().filter_map(|container| Some(container.cgroup.as_ref()?.counters));
+        let cpu_ns: i64 = all().map(|counters| counters.cpu_ns).sum();
+        let working_set: i64 = all().map(|counters| counters.working_set).sum();
+        scrape.add(
+            "pod_cpu_usage_seconds_total",
+            "CPU time of a pod's running containers.",
+            &of_pod,
+            cpu_ns as f64 / 1e9,
+        );
+        scrape.add("pod_memory_working_set_bytes", "Working set of a pod.", &of_pod, working_set as f64);
     }
     if let Some(interface) = &pod.interface
         && page != Page::Kubelet
@@ -104,5 +120,48 @@ fn add_pod(pod: &Pod, page: Page, scrape: &mut Scrape) {
         let (received, sent) = (interface.received.bytes as f64, interface.sent.bytes as f64);
         scrape.add("container_network_receive_bytes_total", "Bytes that a pod received.", &of_pod, received);
         scrape.add("container_network_transmit_bytes_total", "Bytes that a pod sent.", &of_pod, sent);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::monitor::measured::{Cgroup, Container};
+    use runtime::counters::Counters;
+
+    #[test]
+    fn the_pages_have_the_series_of_a_kubelet() {
+        let container = |name: &str| {
+            let mut cgroup =
+                Cgroup { counters: Counters { cpu_ns: 1_000_000_000, working_set: 4 }, ..Cgroup::default() };
+            cgroup.statistics.disks.insert("/dev/sda".into(), Default::default());
+            Container {
+                name: name.into(),
+                started: objects::Timestamp(7_000),
+                cgroup: Some(cgroup),
+                ..Container::default()
+            }
+        };
+        let pod = Pod {
+            namespace: "n".into(),
+            name: "p".into(),
+            containers: vec![container("a"), container("b")],
+            ..Pod::default()
+        };
+        let mut scrape = Scrape::default();
+        add_pod(&pod, Page::Resource, &mut scrape);
+        let text = scrape.text();
+        for line in [
+            r#"container_start_time_seconds{namespace="n",pod="p",container="a"} 7"#,
+            r#"pod_cpu_usage_seconds_total{namespace="n",pod="p"} 2"#,
+            r#"pod_memory_working_set_bytes{namespace="n",pod="p"} 8"#,
+        ] {
+            assert!(text.lines().any(|one| one == line), "{line} is not in {text}");
+        }
+        let text = crate::monitor::cadvisor::scrape(&Node { pods: vec![pod], ..Node::default() });
+        assert!(
+            text.lines()
+                .any(|line| line.starts_with("container_fs_reads_total{") && line.contains(r#"device="/dev/sda""#))
+        );
     }
 }
