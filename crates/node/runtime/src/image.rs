@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeSet;
 use std::io::Write;
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
 
 /// One thing in an image's file system.
 #[derive(Clone, Debug)]
@@ -156,14 +156,41 @@ pub fn write(recipe: &Recipe, path: &Path) -> Result<(), Error> {
 
 /// A program as entries: itself at `/NAME`, its loader and its libraries where it looks for them.
 pub fn program(path: &Path, name: &str) -> Result<Vec<Entry>, Error> {
+    // The loader takes `$ORIGIN` from the file itself, not from a link to it.
+    let path = &path.canonicalize().map_err(Error::io("reading", path))?;
     let output = std::process::Command::new("ldd").arg(path).output();
     let output =
         output.map_err(|source| Error::Io { action: "running ldd on", path: path.display().to_string(), source })?;
     let listed = String::from_utf8_lossy(&output.stdout).into_owned();
     let mut entries = vec![Entry::File { from: path.into(), to: format!("/{name}") }];
-    entries
-        .extend(libraries(&listed).into_iter().map(|library| Entry::File { from: library.into(), to: library.into() }));
+    for library in libraries(&listed) {
+        let places = places(Path::new(library), path, &Path::new("/").join(name));
+        entries.extend(places.iter().map(|to| Entry::File { from: library.into(), to: to.display().to_string() }));
+    }
     Ok(entries)
+}
+
+/// A path without `.` and `..`.
+fn normalized(path: &Path) -> PathBuf {
+    let mut plain = PathBuf::new();
+    for part in path.components() {
+        if part == Component::ParentDir {
+            plain.pop();
+        } else {
+            plain.push(part);
+        }
+    }
+    plain
+}
+
+/// Where the image needs a library, if its program is moved from `from` to `to`. `ldd` prints a library that it found
+/// through `$ORIGIN` below the program's directory, and such a library moves with the program. Without `..` in its
+/// path, it may also have been found by an absolute path.
+fn places(library: &Path, from: &Path, to: &Path) -> BTreeSet<PathBuf> {
+    let relative = from.parent().and_then(|origin| library.strip_prefix(origin).ok());
+    let moved = relative.zip(to.parent()).map(|(relative, origin)| normalized(&origin.join(relative)));
+    let has_moved = relative.is_some_and(|relative| relative.starts_with(".."));
+    moved.into_iter().chain((!has_moved).then(|| normalized(library))).collect()
 }
 
 /// The files in what `ldd` prints: `NAME => PATH (ADDRESS)`, or the loader's `PATH (ADDRESS)`. A
@@ -203,6 +230,15 @@ mod tests {
         }
         assert_eq!((names.len(), names[0].as_str(), names[4].as_str()), (5, "oci-layout", "index.json"));
         assert!(index.contains("registry.local/hello:1"), "{index}");
+    }
+
+    #[test]
+    fn a_library_next_to_its_program_moves_with_it() {
+        let of =
+            |library: &str| Vec::from_iter(places(library.as_ref(), "/opt/e/bin/app".as_ref(), "/bin/app".as_ref()));
+        assert_eq!(of("/opt/e/bin/../lib/./libz.so"), [Path::new("/lib/libz.so")]);
+        assert_eq!(of("/opt/e/bin/libz.so"), [Path::new("/bin/libz.so"), Path::new("/opt/e/bin/libz.so")]);
+        assert_eq!(of("/usr/lib/x/../libc.so"), [Path::new("/usr/lib/libc.so")]);
     }
 
     #[test]

@@ -333,13 +333,18 @@ pub fn unmount_below(dir: &Path) {
     }
 }
 
-async fn ctr(socket: &Path, words: &[&str]) -> Result<String, Error> {
+/// The time limit of a `ctr` command that reads so many bytes: two minutes, and a second for each MiB.
+fn time_limit(n_bytes: u64) -> Duration {
+    Duration::from_secs(120 + (n_bytes >> 20))
+}
+
+async fn ctr(socket: &Path, words: &[&str], limit: Duration) -> Result<String, Error> {
     let mut command = tokio::process::Command::new("ctr");
     command.arg("--address").arg(socket).args(["--namespace", "k8s.io"]).args(words).stdin(Stdio::null());
     let output = command.kill_on_drop(true).output();
-    let output = match tokio::time::timeout(Duration::from_secs(120), output).await {
+    let output = match tokio::time::timeout(limit, output).await {
         Ok(output) => output.map_err(Error::io("starting", Path::new("ctr")))?,
-        Err(_) => return Err(Error::Failed(format!("ctr {} took longer than 120 s", words.join(" ")))),
+        Err(_) => return Err(Error::Failed(format!("ctr {} took longer than {} s", words.join(" "), limit.as_secs()))),
     };
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_string();
     match output.status.success() {
@@ -350,12 +355,13 @@ async fn ctr(socket: &Path, words: &[&str]) -> Result<String, Error> {
 
 /// The names of the images that a containerd has.
 pub async fn image_names(socket: &Path) -> Result<Vec<String>, Error> {
-    Ok(ctr(socket, &["images", "list", "--quiet"]).await?.lines().map(ToString::to_string).collect())
+    Ok(ctr(socket, &["images", "list", "--quiet"], time_limit(0)).await?.lines().map(ToString::to_string).collect())
 }
 
 /// Imports every image of a tar: an OCI layout, or what `docker save` writes.
 pub async fn import(socket: &Path, tar: &Path) -> Result<(), Error> {
-    ctr(socket, &["images", "import", &tar.display().to_string()]).await.map(drop)
+    let limit = time_limit(tar.metadata().map_or(0, |meta| meta.len()));
+    ctr(socket, &["images", "import", &tar.display().to_string()], limit).await.map(drop)
 }
 
 /// Lowering an OOM score needs CAP_SYS_RESOURCE in the initial user namespace.
@@ -433,6 +439,11 @@ disabled_plugins = ["io.containerd.internal.v1.opt", "io.containerd.snapshotter.
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_large_image_gets_more_time() {
+        assert_eq!([0, 2 << 30].map(|n_bytes| time_limit(n_bytes).as_secs()), [120, 2_168]);
+    }
 
     #[test]
     fn a_rotated_log_is_continued_by_its_open_writer() {
