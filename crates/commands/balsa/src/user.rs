@@ -112,12 +112,13 @@ fn difference(old: &Value, new: &Value) -> Value {
 
 pub(crate) fn apply(scope: &Scope, files: &[PathBuf]) -> Result<()> {
     let access = scope.at.access()?;
-    let objects: Vec<Value> = manifests::read(files)?;
+    let objects = manifests::read_located(files)?;
     if objects.is_empty() {
         bail!("no objects passed to apply");
     }
-    each(objects, |object| {
-        let done = apply_one(scope, &access, object)?;
+    each(objects, |located| {
+        located.check()?;
+        let done = apply_one(scope, &access, located.object).map_err(|error| error.context(located.place))?;
         println!("{done}");
         Ok(())
     })
@@ -360,8 +361,11 @@ pub(crate) fn describe(scope: &Scope, words: &[String]) -> Result<()> {
 pub(crate) fn delete(scope: &Scope, words: &[String], files: &[PathBuf], grace: Option<i64>) -> Result<()> {
     let access = scope.at.access()?;
     let mut targets = Vec::new();
-    for object in manifests::read(files)? {
-        let kind = kinds::of_object(&access, &object);
+    for located in manifests::read_located(files)? {
+        let object = &located.object;
+        let kind = located
+            .check()
+            .and_then(|()| kinds::of_object(&access, object).map_err(|error| error.context(located.place.clone())));
         let namespace = match object.text("metadata.namespace") {
             "" => scope.namespace(&access).to_string(),
             namespace => namespace.to_string(),

@@ -8,8 +8,41 @@ use std::path::{Path, PathBuf};
 
 const EXTENSIONS: [&str; 3] = ["json", "yaml", "yml"];
 
+/// An object of a manifest, and where it is written.
+#[derive(Debug)]
+pub struct Located {
+    /// As in `app.yaml, document 2`. Empty documents are not counted.
+    pub place: String,
+    pub object: Value,
+}
+
+impl Located {
+    /// Checks the fields by which an object is identified.
+    pub fn check(&self) -> Result<()> {
+        let Located { place, object } = self;
+        if !object.is_object() {
+            bail!("{place}: must be an object with apiVersion, kind and metadata");
+        }
+        let name =
+            if object.text("metadata.generateName").is_empty() { "metadata.name" } else { "metadata.generateName" };
+        for field in ["kind", name] {
+            match object.at(field) {
+                Value::String(text) if !text.is_empty() => {}
+                Value::Null | Value::String(_) => bail!("{place}: {field} is missing"),
+                other => bail!("{place}: {field} must be a string; put {other} in quotes"),
+            }
+        }
+        Ok(())
+    }
+}
+
 /// The objects of all paths, in order. `-` is standard input. Subdirectories are not read.
 pub fn read(paths: &[PathBuf]) -> Result<Vec<Value>> {
+    Ok(read_located(paths)?.into_iter().map(|located| located.object).collect())
+}
+
+/// As [`read`], with the place of each object.
+pub fn read_located(paths: &[PathBuf]) -> Result<Vec<Located>> {
     let mut objects = Vec::new();
     for path in paths {
         for file in files(path)? {
@@ -19,7 +52,15 @@ pub fn read(paths: &[PathBuf]) -> Result<Vec<Value>> {
                 false => std::fs::File::open(&file).and_then(|mut opened| opened.read_to_end(&mut bytes)),
             };
             read.with_context(|| format!("reading {}", file.display()))?;
-            objects.extend(parse(&bytes).with_context(|| format!("{} is not valid YAML", file.display()))?);
+            let name = if file.as_os_str() == "-" { "standard input".into() } else { file.display().to_string() };
+            let documents = documents(&bytes).with_context(|| format!("{} is not valid YAML", file.display()))?;
+            for (number, items) in (1..).zip(documents) {
+                let is_list = items.len() > 1;
+                for (item, object) in (1..).zip(items) {
+                    let item = if is_list { format!(", item {item}") } else { String::new() };
+                    objects.push(Located { place: format!("{name}, document {number}{item}"), object });
+                }
+            }
         }
     }
     Ok(objects)
@@ -79,6 +120,11 @@ pub fn decode(bytes: &[u8]) -> Result<String> {
 
 /// The objects of one file.
 pub fn parse(bytes: &[u8]) -> Result<Vec<Value>> {
+    Ok(documents(bytes)?.into_iter().flatten().collect())
+}
+
+/// The objects of each document that is not empty.
+fn documents(bytes: &[u8]) -> Result<Vec<Vec<Value>>> {
     let text = decode(bytes)?;
     // JSON documents follow one another without a separator.
     let json =
@@ -100,10 +146,13 @@ pub fn parse(bytes: &[u8]) -> Result<Vec<Value>> {
             serde_saphyr::from_multiple_with_options(&text, options).map_err(|error| anyhow!("{error}"))?
         }
     };
-    let mut objects = Vec::new();
-    documents.into_iter().for_each(|document| flatten(document, &mut objects));
-    objects.iter_mut().for_each(make_integers);
-    Ok(objects)
+    let objects_of = |document: Value| {
+        let mut objects = Vec::new();
+        flatten(document, &mut objects);
+        objects.iter_mut().for_each(make_integers);
+        objects
+    };
+    Ok(documents.into_iter().filter(|document| !document.is_null()).map(objects_of).collect())
 }
 
 /// kubectl sends `288.0` as `288`.
@@ -173,6 +222,25 @@ mod tests {
         let level = |n: usize| format!("a{n}: &a{n} [{}]\n", vec![format!("*a{}", n - 1); 9].join(","));
         let bomb = format!("a0: &a0 [x]\n{}", (1..12).map(level).collect::<String>());
         assert_eq!(parse(bomb.as_bytes()).unwrap_err().to_string().lines().count(), 1);
+    }
+
+    #[test]
+    fn an_incomplete_object_is_reported_with_its_place_and_field() {
+        let dir = tempfile::tempdir().unwrap();
+        let text = "{kind: Pod, metadata: {name: a}}\n---\nmetadata: {name: b}\n---\n\
+                    {kind: PodList, items: [{metadata: {name: 5}}, {}]}\n---\ntext";
+        std::fs::write(dir.path().join("a.yaml"), text).unwrap();
+        let errors = read_located(&[dir.path().into()]).unwrap().into_iter().filter_map(|one| one.check().err());
+        let errors = Vec::from_iter(errors.map(|error| error.to_string().rsplit('/').next().unwrap().to_string()));
+        assert_eq!(
+            errors,
+            [
+                "a.yaml, document 2: kind is missing",
+                "a.yaml, document 3, item 1: metadata.name must be a string; put 5 in quotes",
+                "a.yaml, document 3, item 2: metadata.name is missing",
+                "a.yaml, document 4: must be an object with apiVersion, kind and metadata",
+            ]
+        );
     }
 
     #[test]
