@@ -58,7 +58,7 @@ impl Lab {
         let resolv_conf = NamedTempFile::new().unwrap();
         let sizes = format!("--ip-family {family} --masters {masters} --workers {workers} --resolv-conf");
         let flags: Vec<&str> = sizes.split(' ').chain(resolv_conf.path().to_str()).collect();
-        let cluster = Cluster::up_with(&flags);
+        let cluster = Cluster::up_with_panics(super::outages::PLANTED, &flags);
         if cluster.runtime() != "containerd" {
             return None;
         }

@@ -87,6 +87,7 @@ const DUAL_STACK: &[&[Scenario]] = &[
 const DISRUPTIONS: &[&[Scenario]] = &[
     scenarios![replacement::detach_before_stop],
     scenarios![outages::a_worker_restarts_without_a_failed_request],
+    scenarios![outages::a_panic_ends_one_request_or_query],
     scenarios![outages::pool_address_moves],
 ];
 

@@ -13,6 +13,8 @@ use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+pub(super) const PLANTED: &str = "connection:/planted-panic,connection:planted-panic";
+
 pub(super) fn api_service_follows_the_masters(lab: &Lab) {
     let access = ::client::Access::read(&lab.cluster.dir.join("kubeconfig")).unwrap();
     let admin = access.identity.clone().unwrap();
@@ -164,4 +166,22 @@ pub(super) fn a_worker_restarts_without_a_failed_request(lab: &Lab) {
         2 => Ok(()),
         n => Err(format!("the DNS socket is open {n} times")),
     });
+}
+
+/// The process that has the DNS socket of `worker-1`.
+fn edge_process(lab: &Lab) -> Option<i32> {
+    lab.shell("worker-1", "ss -Hlunp sport = :10053").split_once("pid=")?.1.split(',').next()?.parse().ok()
+}
+
+pub(super) fn a_panic_ends_one_request_or_query(lab: &Lab) {
+    let (outside, client, server) = (lab.outside(), lab.in_pod("client-1"), dns::server(lab));
+    let (proxy, before) = ((lab.node_ip(1, Family::V4), 80).into(), edge_process(lab).unwrap());
+    for is_second in [false, true] {
+        let request = |path| Request { is_http2: is_second, ..Request::get("nobody.test", path) };
+        assert!(request("/planted-panic").send(&outside, proxy).is_err());
+        assert_eq!(request("/").send(&outside, proxy).unwrap().status, 404);
+        assert!(query(&client, server, is_second, "A", "planted-panic.default.svc.cluster.local").is_err());
+        assert_eq!(query(&client, server, is_second, "A", "kubernetes.default.svc.cluster.local").unwrap().len(), 1);
+    }
+    assert_eq!(edge_process(lab), Some(before));
 }

@@ -25,6 +25,8 @@ pub enum Unit {
     Pod,
     /// One Service, policy or route in a network plan.
     Network,
+    /// A connection to the ingress proxy, or a DNS query.
+    Connection,
     /// A background task.
     Task,
 }
@@ -39,6 +41,7 @@ impl Unit {
             Unit::Schedule => "schedule",
             Unit::Pod => "pod",
             Unit::Network => "network",
+            Unit::Connection => "connection",
             Unit::Task => "task",
         }
     }

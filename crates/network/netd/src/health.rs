@@ -47,7 +47,7 @@ async fn serve(listener: TcpListener, _offer: Offer, state: watch::Receiver<Heal
         match listener.accept().await {
             Ok((stream, _)) => {
                 let responding = tokio::time::timeout(REQUEST_TIMEOUT, respond(stream, state.borrow().clone()));
-                tokio::spawn(async move { (responding.await, slot).0 });
+                crate::boundary::spawn(async move { (responding.await, slot).0 });
             }
             Err(_) => tokio::time::sleep(REQUEST_TIMEOUT).await,
         }

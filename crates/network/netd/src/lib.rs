@@ -3,6 +3,7 @@
 //! Rules and routes stay in the kernel when the worker exits. The servers are in a process of their own, `edge`.
 
 mod announce;
+mod boundary;
 pub mod cni;
 mod command;
 mod conntrack;

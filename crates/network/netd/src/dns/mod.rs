@@ -170,7 +170,8 @@ fn serve_udp(state: &Arc<State>, socket: &Arc<UdpSocket>, stop: &AtomicBool, run
             drop(socket.send_to(response, client));
             continue;
         }
-        match respond::decide(state, &buffer[..size], Transport::Udp) {
+        let decide = || respond::decide(state, &buffer[..size], Transport::Udp);
+        match stdx::contain::run(stdx::contain::Unit::Connection, decide).unwrap_or(Decision::Ignore) {
             Decision::Ignore => {}
             Decision::Respond { bytes, is_reusable } => {
                 drop(socket.send_to(&bytes, client));
@@ -180,14 +181,14 @@ fn serve_udp(state: &Arc<State>, socket: &Arc<UdpSocket>, stop: &AtomicBool, run
             }
             Decision::Forward(pending) => {
                 let (state, socket) = (state.clone(), socket.clone());
-                runtime.spawn(async move {
+                runtime.spawn(crate::boundary::contained(async move {
                     let response = pending.resolve(&state).await;
                     drop(socket2::SockRef::from(&*socket).send_to_with_flags(
                         &response,
                         &client.into(),
                         nix::libc::MSG_DONTWAIT,
                     ));
-                });
+                }));
             }
         }
     }
@@ -199,7 +200,7 @@ async fn serve_tcp(state: Arc<State>, listener: TcpListener) {
         match listener.accept().await {
             Ok((stream, _)) => {
                 let serving = tcp_connection(state.clone(), stream);
-                tokio::spawn(async move { (serving.await, slot).0 });
+                crate::boundary::spawn(async move { (serving.await, slot).0 });
             }
             Err(_) => tokio::time::sleep(REUSE).await,
         }

@@ -103,6 +103,8 @@ pub(super) fn decide(state: &State, bytes: &[u8], transport: Transport) -> Decis
             response.metadata.response_code = ResponseCode::Refused;
         }
         [one] => {
+            let label = one.name.iter().next().and_then(|label| str::from_utf8(label).ok());
+            stdx::contain::panic_if_planted(stdx::contain::Unit::Connection, label.unwrap_or(""));
             let foreign = answer_locally(&state.zone.read(), one, &mut response);
             if let Some(name) = foreign {
                 let dnssec = query.edns.as_ref().is_some_and(|edns| edns.flags().dnssec_ok);

@@ -4,7 +4,7 @@ use super::pool::Pool;
 use super::{Door, Shared, forward, proxy_protocol, streams, targets, tls};
 use http::{HeaderValue, StatusCode};
 use hyper::server::conn::{http1, http2};
-use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::rt::TokioIo;
 use netplan::gateway::{Incoming, Protocol};
 use netplan::routes::Routes;
 use objects::edge::options::ClientAuth;
@@ -227,7 +227,7 @@ async fn serve_http(
     });
     let served = async {
         if is_http2 {
-            let mut builder = http2::Builder::new(TokioExecutor::new());
+            let mut builder = http2::Builder::new(crate::boundary::Executor);
             builder.max_concurrent_streams(STREAMS_MAX).max_header_list_size(HEAD_BYTES_MAX as u32);
             let mut connection = std::pin::pin!(builder.serve_connection(TokioIo::new(stream), service));
             tokio::select! {

@@ -84,7 +84,7 @@ fn open(port: u16, peer: Peer, listener: &Arc<UdpSocket>, shared: &Shared) -> Op
     let socket = Socket::new(Domain::for_address(target), Type::DGRAM.nonblocking(), None).ok()?;
     socket.connect(&target.into()).ok()?;
     let backend = Arc::new(UdpSocket::from_std(socket.into()).ok()?);
-    let responses = Task::spawn(relay_responses(backend.clone(), listener.clone(), peer));
+    let responses = Task::spawn(crate::boundary::contained(relay_responses(backend.clone(), listener.clone(), peer)));
     Some(Flow { backend, target, last_used: Instant::now(), _responses: responses })
 }
 
@@ -112,7 +112,9 @@ pub(super) fn listen(port: u16, shared: Arc<Shared>) -> io::Result<Task> {
             };
             let Ok((size, peer)) = received else { continue };
             let known = flows.remove(&peer.address).filter(|flow| is_routed(port, flow.target, &shared));
-            let Some(mut flow) = known.or_else(|| open(port, peer, &listener, &shared)) else { continue };
+            let opened =
+                || stdx::contain::run(stdx::contain::Unit::Connection, || open(port, peer, &listener, &shared));
+            let Some(mut flow) = known.or_else(|| opened().ok()?) else { continue };
             socket2::SockRef::from(&*flow.backend).send(&buffer[..size]).ok();
             flow.last_used = Instant::now();
             if flows.len() >= FLOWS_MAX {

@@ -38,6 +38,7 @@ const TIMED_OUT: Failure = (StatusCode::GATEWAY_TIMEOUT, "the backend did not re
 
 pub(super) async fn handle(request: Request<Incoming>, client: &Arc<Client>) -> Response<Body> {
     client.progress();
+    stdx::contain::panic_if_planted(stdx::contain::Unit::Connection, request.uri().path());
     let mut line = None;
     let mut response = route(request, client, &mut line).await.unwrap_or_else(|failure| *Stop::from(failure).0);
     response.headers_mut().entry(SERVER).or_insert(HeaderValue::from_static("balsa"));
@@ -282,7 +283,7 @@ async fn exchange(
 /// Sends a mirrored request, and ignores the result.
 fn send_copy(request: Request<Body>, upstream: Arc<Upstream>, client: Arc<Client>) {
     let Ok(permit) = MIRRORS.try_acquire() else { return };
-    tokio::spawn(tokio::time::timeout(MIRROR_TIMEOUT, async move {
+    crate::boundary::spawn(tokio::time::timeout(MIRROR_TIMEOUT, async move {
         let _permit = permit;
         if let Ok(sent) = send::send(request, &upstream, upstream.scheme, Preference::LeastLoad, &client).await {
             send::discard(sent.into_response(None).into_body());
@@ -343,7 +344,7 @@ impl Attempt<'_> {
 /// Joins the two connections of an upgrade. It has no idle limit, and counts as a client connection.
 fn tunnel(mut response: Response<Incoming>, downstream: OnUpgrade, client: Arc<Client>) -> Response<Body> {
     let upstream = hyper::upgrade::on(&mut response);
-    tokio::spawn(async move {
+    crate::boundary::spawn(async move {
         if let Ok((downstream, upstream)) = tokio::try_join!(downstream, upstream) {
             drop(tokio::io::copy_bidirectional(&mut TokioIo::new(downstream), &mut TokioIo::new(upstream)).await);
         }

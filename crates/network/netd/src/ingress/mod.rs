@@ -229,13 +229,10 @@ impl Proxy {
             for lane in lanes.iter().cycle() {
                 let Ok(slot) = slots.clone().acquire_owned().await else { return };
                 match listener.accept().await.and_then(|(stream, _)| stream.into_std()) {
-                    Ok(stream) => drop(lane.runtime.spawn(connection::serve(
-                        stream,
-                        port,
-                        shared.clone(),
-                        lane.pool.clone(),
-                        slot,
-                    ))),
+                    Ok(stream) => {
+                        let serving = connection::serve(stream, port, shared.clone(), lane.pool.clone(), slot);
+                        lane.runtime.spawn(crate::boundary::contained(Box::pin(serving)));
+                    }
                     Err(error) => {
                         tracing::warn!(%error, "the ingress proxy cannot accept a connection");
                         tokio::time::sleep(Duration::from_millis(100)).await;

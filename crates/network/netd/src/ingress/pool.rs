@@ -3,7 +3,7 @@
 use super::body::Body;
 use super::connection::{HEAD_BYTES_MAX, HEADERS_MAX};
 use hyper::client::conn::{http1, http2};
-use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::rt::TokioIo;
 use netplan::routes::{Scheme, Upstream};
 use parking_lot::Mutex;
 use rustls_pki_types::ServerName;
@@ -62,7 +62,7 @@ async fn handshake(
 ) -> io::Result<http1::SendRequest<Body>> {
     let shaken = http1::Builder::new().max_headers(HEADERS_MAX).handshake(TokioIo::new(stream)).await;
     let (sender, connection) = shaken.map_err(io::Error::other)?;
-    tokio::spawn(connection.with_upgrades());
+    crate::boundary::spawn(connection.with_upgrades());
     Ok(sender)
 }
 
@@ -96,10 +96,10 @@ impl Pool {
         if !target.1.is_http2() {
             return Ok(Sender::Http1(Lease { sender: handshake(stream).await?, target, pool: self.clone() }));
         }
-        let mut builder = http2::Builder::new(TokioExecutor::new());
+        let mut builder = http2::Builder::new(crate::boundary::Executor);
         let shaken = builder.max_header_list_size(HEAD_BYTES_MAX as u32).handshake(TokioIo::new(stream)).await;
         let (sender, connection) = shaken.map_err(io::Error::other)?;
-        tokio::spawn(connection);
+        crate::boundary::spawn(connection);
         self.multiplexed.lock().insert(target, (sender.clone(), true));
         Ok(Sender::Http2(sender))
     }

@@ -58,7 +58,9 @@ where
         return;
     }
     let mut body = Limited::new(body, DISCARD_BYTES_MAX);
-    tokio::spawn(tokio::time::timeout(DISCARD_TIMEOUT, async move { while let Some(Ok(_)) = body.frame().await {} }));
+    crate::boundary::spawn(tokio::time::timeout(DISCARD_TIMEOUT, async move {
+        while let Some(Ok(_)) = body.frame().await {}
+    }));
 }
 
 /// A user's DNS name must not lead to the worker's loopback address, a metadata service or past a NetworkPolicy.
