@@ -88,6 +88,7 @@ const DISRUPTIONS: &[&[Scenario]] = &[
     scenarios![replacement::detach_before_stop],
     scenarios![outages::a_worker_restarts_without_a_failed_request],
     scenarios![outages::a_panic_ends_one_request_or_query],
+    scenarios![outages::a_hung_edge_process_is_replaced],
     scenarios![outages::pool_address_moves],
 ];
 

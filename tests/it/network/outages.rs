@@ -185,3 +185,15 @@ pub(super) fn a_panic_ends_one_request_or_query(lab: &Lab) {
     }
     assert_eq!(edge_process(lab), Some(before));
 }
+
+pub(super) fn a_hung_edge_process_is_replaced(lab: &Lab) {
+    let hung = edge_process(lab).unwrap();
+    nix::sys::signal::kill(nix::unistd::Pid::from_raw(hung), nix::sys::signal::Signal::SIGSTOP).unwrap();
+    lab.expose("meanwhile", json!({}));
+    let (client, server) = (lab.in_pod("client-1"), dns::server(lab));
+    eventually(PATIENCE, || match query(&client, server, false, "A", "meanwhile.default.svc.cluster.local") {
+        Ok(answers) if matches!(&answers[..], [only] if only.starts_with("A ")) => Ok(()),
+        other => Err(format!("{other:?}")),
+    });
+    assert!(edge_process(lab).is_some_and(|now| now != hung));
+}

@@ -29,6 +29,9 @@ use std::mem::take;
 use std::path::PathBuf;
 use tokio::task::JoinHandle;
 
+/// The longest time for which the edge process can delay the next change of the rules.
+const EDGE_WAIT_MAX: std::time::Duration = std::time::Duration::from_secs(1);
+
 #[derive(Clone, Debug)]
 pub struct Options {
     /// The directory of the CNI configuration.
@@ -138,12 +141,22 @@ impl Daemon {
         self.host.mtu
     }
 
-    /// Returns when the edge process has exited. The next update starts a new one.
-    pub async fn edge_lost(&mut self) {
+    /// Returns when the edge process has applied an update late, has exited or hangs. In the last two cases, the next
+    /// update starts a new one.
+    pub async fn edge_changed(&mut self) {
         let Some(link) = &mut self.edge else { return std::future::pending().await };
-        link.closed().await;
-        self.edge = None;
-        self.problems.push(Error::Invalid("the process that serves DNS and Ingress has exited; restarting it".into()));
+        let Some(outcome) = link.next().await else {
+            self.edge = None;
+            let message = "the process that serves DNS and Ingress has exited or does not respond; replacing it";
+            return self.problems.push(Error::Invalid(message.into()));
+        };
+        self.problems.extend(outcome.problems.into_iter().map(Error::Invalid));
+        self.open_ports = outcome.open_ports;
+    }
+
+    /// Whether the edge process is due to be started again.
+    pub fn lacks_edge(&self) -> bool {
+        self.edge.is_none()
     }
 
     /// The failures since the last call that did not prevent the rules from being applied.
@@ -193,13 +206,19 @@ impl Daemon {
         self.announcers.update(take(&mut diff.announced));
         let for_kernel = Diff { rules: take(&mut diff.rules), udp: take(&mut diff.udp), ..Diff::default() };
         // The DNS server can listen only after the host has its address.
-        if self.host_is_stale {
+        let result = if self.host_is_stale {
             let result = self.program(for_kernel).await;
-            self.serve(diff).await;
-            return result;
+            self.serve(diff);
+            result
+        } else {
+            self.serve(diff);
+            self.program(for_kernel).await
+        };
+        // A process that is behind with an earlier update is not waited for.
+        if self.edge.as_ref().is_some_and(|link| link.n_pending == 1) {
+            tokio::time::timeout(EDGE_WAIT_MAX, self.edge_changed()).await.ok();
         }
-        self.serve(diff).await;
-        self.program(for_kernel).await
+        result
     }
 
     async fn program(&mut self, diff: Diff) -> Result<(), Error> {
@@ -220,28 +239,23 @@ impl Daemon {
         Ok(())
     }
 
-    /// Updates the edge process. A new one gets the complete state.
-    async fn serve(&mut self, diff: Diff) {
-        let sending = async {
-            let (mut link, Diff { records, health, routes, .. }) = match self.edge.take() {
-                Some(link) => (link, diff),
-                None => (edge::Link::start(&self.options.run_dir)?, self.planner.all_served()),
-            };
-            let routes = routes.map(|new| {
-                let known = std::mem::replace(&mut link.routes, new.clone());
-                new.without_known(&known)
-            });
-            let outcome = link.send(&edge::Update { settings: self.settings.clone(), records, health, routes }).await?;
-            self.edge = Some(link);
-            Ok(outcome)
+    /// Queues an update for the edge process. A new one gets the complete state.
+    fn serve(&mut self, diff: Diff) {
+        let (mut link, Diff { records, health, routes, .. }) = match self.edge.take() {
+            Some(link) => (link, diff),
+            None => match edge::Link::start(&self.options.run_dir) {
+                Ok(link) => (link, self.planner.all_served()),
+                Err(error) => {
+                    return self.problems.push(failed("start the process that serves DNS and Ingress")(error));
+                }
+            },
         };
-        match sending.await.map_err(failed("update the process that serves DNS and Ingress")) {
-            Ok(outcome) => {
-                self.problems.extend(outcome.problems.into_iter().map(Error::Invalid));
-                self.open_ports = outcome.open_ports;
-            }
-            Err(error) => self.problems.push(error),
-        }
+        let routes = routes.map(|new| {
+            let known = std::mem::replace(&mut link.routes, new.clone());
+            new.without_known(&known)
+        });
+        link.send(edge::Update { settings: self.settings.clone(), records, health, routes });
+        self.edge = Some(link);
     }
 
     async fn forget_flows(&mut self, changes: conntrack::Frontends) {

@@ -1,6 +1,7 @@
 //! The worker's side of its edge process.
 
 use super::{Outcome, SEND_COUNTS, Update, connect, read_message, write_message};
+use crate::Task;
 use crate::ingress::counts::Count;
 use netplan::routes::{Origin, Routes};
 use std::collections::BTreeMap;
@@ -13,15 +14,47 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::AsyncReadExt;
 use tokio::net::UnixStream;
+use tokio::sync::mpsc;
 
-/// The first update includes the wait for a previous process that does not respond.
-const UPDATE_MAX: Duration = Duration::from_secs(30);
+/// The first update has all certificates, and includes the wait for a previous process that does not respond.
+const FIRST_UPDATE_MAX: Duration = Duration::from_secs(30);
+/// A process that takes longer to respond is replaced.
+const RESPONSE_MAX: Duration = Duration::from_secs(5);
+const PING_EVERY: Duration = Duration::from_secs(2);
 const COUNTS_MAX: Duration = Duration::from_secs(2);
 
 pub(crate) struct Link {
-    stream: UnixStream,
+    updates: mpsc::UnboundedSender<Update>,
+    outcomes: mpsc::UnboundedReceiver<Outcome>,
+    /// The number of updates whose outcome has not been received.
+    pub(crate) n_pending: usize,
+    _exchanges: Task,
     /// What the process has.
     pub(crate) routes: Arc<Routes>,
+}
+
+/// Sends the updates in order, and pings between them. Returns when the process has exited or does not respond.
+async fn exchange(
+    mut stream: UnixStream,
+    mut updates: mpsc::UnboundedReceiver<Update>,
+    outcomes: mpsc::UnboundedSender<Outcome>,
+) {
+    let (mut message, mut limit) = (updates.recv().await, FIRST_UPDATE_MAX);
+    loop {
+        let response = async {
+            write_message(&mut stream, &message).await?;
+            read_message::<Option<Outcome>>(&mut stream).await
+        };
+        let Ok(Ok(outcome)) = tokio::time::timeout(limit, response).await else { return };
+        drop(outcome.map(|outcome| outcomes.send(outcome)));
+        let mut unexpected = [0];
+        message = tokio::select! {
+            update = updates.recv() => update,
+            () = tokio::time::sleep(PING_EVERY) => None,
+            _ = stream.read(&mut unexpected) => return,
+        };
+        limit = RESPONSE_MAX;
+    }
 }
 
 impl Link {
@@ -34,21 +67,27 @@ impl Link {
         let mut child = command.process_group(0).spawn()?;
         std::thread::Builder::new().spawn(move || child.wait())?;
         own.set_nonblocking(true)?;
-        Ok(Link { stream: UnixStream::from_std(own)?, routes: Arc::default() })
+        Ok(Link::over(UnixStream::from_std(own)?))
     }
 
-    /// Returns when the update is in effect.
-    pub(crate) async fn send(&mut self, update: &Update) -> io::Result<Outcome> {
-        let exchange = async {
-            write_message(&mut self.stream, update).await?;
-            read_message(&mut self.stream).await
-        };
-        tokio::time::timeout(UPDATE_MAX, exchange).await?
+    fn over(stream: UnixStream) -> Link {
+        let ((updates, queued), (received, outcomes)) = (mpsc::unbounded_channel(), mpsc::unbounded_channel());
+        let _exchanges = Task::spawn(exchange(stream, queued, received));
+        Link { updates, outcomes, n_pending: 0, _exchanges, routes: Arc::default() }
     }
 
-    /// Returns when the process has exited. It sends nothing between updates.
-    pub(crate) async fn closed(&mut self) {
-        drop(self.stream.read(&mut [0]).await);
+    /// Queues an update.
+    pub(crate) fn send(&mut self, update: Update) {
+        self.n_pending += 1;
+        // `next` reports a process that is gone.
+        drop(self.updates.send(update));
+    }
+
+    /// The outcome of the oldest pending update, once it is in effect. `None` if the process has exited or hangs.
+    pub(crate) async fn next(&mut self) -> Option<Outcome> {
+        let outcome = self.outcomes.recv().await?;
+        self.n_pending -= 1;
+        Some(outcome)
     }
 }
 
@@ -64,5 +103,28 @@ impl Counters {
             postcard::from_bytes(&bytes).ok()
         };
         read().unwrap_or_default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_process_that_stops_responding_is_given_up_without_an_update() {
+        let (own, mut other) = UnixStream::pair().unwrap();
+        let mut link = Link::over(own);
+        link.send(Update {
+            settings: Default::default(),
+            records: Default::default(),
+            health: Default::default(),
+            routes: None,
+        });
+        assert!(read_message::<Option<Update>>(&mut other).await.unwrap().is_some());
+        write_message(&mut other, &Some(Outcome { problems: Vec::new(), open_ports: [80].into() })).await.unwrap();
+        assert_eq!((link.next().await.unwrap().open_ports, link.n_pending), ([80].into(), 0));
+        tokio::time::pause();
+        assert!(link.next().await.is_none());
+        assert!(read_message::<Option<Update>>(&mut other).await.unwrap().is_none(), "a ping");
     }
 }

@@ -30,6 +30,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::Notify;
@@ -43,10 +44,14 @@ const SEND_COUNTS: u8 = b'C';
 
 /// For one exchange on `SOCKET`.
 const EXCHANGE_MAX: Duration = Duration::from_secs(10);
+/// A process that takes longer to pass on its sockets is killed.
+const HANDOVER_MAX: Duration = Duration::from_secs(3);
 /// A replaced process keeps a download or a WebSocket open for this long.
 const DRAIN_MAX: Duration = Duration::from_secs(3_600);
 /// Longer than a health check can take.
 const DRAIN_POLL: Duration = Duration::from_millis(2_100);
+
+static IS_DRAINING: AtomicBool = AtomicBool::new(false);
 
 /// The settings of the servers, which every update repeats.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -59,7 +64,8 @@ pub(crate) struct Settings {
     pub(crate) stub_domains: StubDomains,
 }
 
-/// A worker sends these to its own edge process only, so the encoding can change between versions.
+/// A worker sends these to its own edge process only, so the encoding can change between versions. `None` in
+/// the place of an update is a ping.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Update {
     pub(crate) settings: Settings,
@@ -127,6 +133,7 @@ impl Servers {
     }
 
     async fn drain(mut self) {
+        IS_DRAINING.store(true, Ordering::Relaxed);
         self.dns.drain();
         self.proxy.drain();
         drop(self.health);
@@ -141,11 +148,14 @@ impl Servers {
 
 /// Receives the sockets of the running edge process, if there is one. One that does not respond is killed.
 fn inherit(run_dir: &Path) -> Option<UnixStream> {
-    let previous = connect(run_dir, SEND_SOCKETS, EXCHANGE_MAX).ok()?;
+    let previous = connect(run_dir, SEND_SOCKETS, HANDOVER_MAX).ok()?;
     let Err(error) = sockets::receive(&previous) else { return Some(previous) };
     tracing::warn!(%error, "the previous edge process did not pass on its sockets; killing it");
     let pid = getsockopt(&previous, PeerCredentials).ok().map(|peer| peer.pid()).filter(|pid| *pid > 0)?;
     kill(nix::unistd::Pid::from_raw(pid), Signal::SIGKILL).ok();
+    // Its ports are free once it has closed all its files, of which this connection is one.
+    (&previous).read_exact(&mut [0]).ok();
+    std::thread::sleep(Duration::from_millis(100));
     None
 }
 
@@ -160,7 +170,14 @@ fn respond(mut client: UnixStream, counts: &Counts, replaced: &Notify) -> io::Re
                 // The successor may load many certificates. If it exits, the connection closes.
                 client.set_read_timeout(None)?;
             }
-            [DRAIN] => replaced.notify_one(),
+            [DRAIN] => {
+                replaced.notify_one();
+                std::thread::sleep(EXCHANGE_MAX);
+                // The main thread hangs, and the DNS thread would go on answering from a stale zone.
+                if !IS_DRAINING.load(Ordering::Relaxed) {
+                    kill(nix::unistd::Pid::this(), Signal::SIGKILL)?;
+                }
+            }
             [SEND_COUNTS] => return client.write_all(&postcard::to_stdvec(&counts.all()).map_err(io::Error::other)?),
             _ => break,
         }
@@ -197,22 +214,25 @@ pub async fn run(run_dir: &Path) -> io::Result<()> {
     let worker = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
     worker.set_nonblocking(true)?;
     let mut worker = tokio::net::UnixStream::from_std(worker)?;
-    let first: Update = read_message(&mut worker).await?;
+    let first = read_message::<Option<Update>>(&mut worker).await?.ok_or(io::ErrorKind::InvalidData)?;
     let (dns, proxy) = (dns::Server::new(first.settings.resolv_conf.clone()), Proxy::new(first.settings.ports));
     awaited::send_to(run_dir)?;
     proxy.log_to(first.settings.access_log.clone());
     let (mut servers, replaced) = (Servers { dns, proxy, health: health::Servers::default() }, Arc::new(Notify::new()));
     let previous = inherit(run_dir);
-    let mut outcome = servers.apply(first);
+    let mut outcome = Some(servers.apply(first));
     sockets::close_unused();
     listen(run_dir, servers.proxy.counts(), replaced.clone())?;
     // A process that has exited needs no draining.
     drop(previous.map(|mut previous| previous.write_all(&[DRAIN])));
     let following = async {
         while write_message(&mut worker, &outcome).await.is_ok()
-            && let Ok(update) = read_message(&mut worker).await
+            && let Ok(update) = read_message::<Option<Update>>(&mut worker).await
         {
-            outcome = servers.apply(update);
+            if update.is_none() {
+                servers.proxy.ping().await;
+            }
+            outcome = update.map(|update| servers.apply(update));
         }
         tracing::info!("the worker has exited; DNS and Ingress keep their last state");
         std::future::pending::<()>().await;

@@ -217,6 +217,13 @@ impl Proxy {
         self.listeners.keys().chain(self.udp_listeners.keys()).copied().collect()
     }
 
+    /// Returns when each of the proxy's threads has run a task.
+    pub(crate) async fn ping(&self) {
+        for lane in self.lanes.iter() {
+            drop(lane.runtime.spawn(async {}).await);
+        }
+    }
+
     fn serve(&mut self, listener: TcpListener, port: u16) -> io::Result<Task> {
         if self.lanes.is_empty() {
             let n_threads = std::thread::available_parallelism().map_or(1, usize::from).min(THREADS_MAX);

@@ -148,9 +148,6 @@ pub(crate) async fn keep(shared: &Arc<Shared>) {
                 requests.mark_changed();
             }
         }
-        if *shared.proxy_ports.borrow() != *daemon.open_ports() {
-            shared.proxy_ports.send_replace(daemon.open_ports().clone());
-        }
         if std::mem::replace(&mut mtu, daemon.mtu()) != mtu {
             (mtu_changed, is_inspecting) = (Instant::now(), true);
         }
@@ -160,12 +157,18 @@ pub(crate) async fn keep(shared: &Arc<Shared>) {
         {
             problems.report(shared, &error);
         }
-        daemon.take_problems().iter().for_each(|problem| problems.report(shared, problem));
-        tokio::select! {
-            _ = requests.changed() => {}
-            _ = worlds.changed() => {}
-            () = daemon.edge_lost() => {}
-            () = tokio::time::sleep_until(inspect_at) => {}
+        let due_at = if daemon.lacks_edge() { inspect_at.min(Instant::now() + RETRY) } else { inspect_at };
+        loop {
+            if *shared.proxy_ports.borrow() != *daemon.open_ports() {
+                shared.proxy_ports.send_replace(daemon.open_ports().clone());
+            }
+            daemon.take_problems().iter().for_each(|problem| problems.report(shared, problem));
+            tokio::select! {
+                _ = requests.changed() => break,
+                _ = worlds.changed() => break,
+                () = daemon.edge_changed() => if daemon.lacks_edge() { break },
+                () = tokio::time::sleep_until(due_at) => break,
+            }
         }
     }
 }
