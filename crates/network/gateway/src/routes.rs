@@ -153,11 +153,14 @@ pub(crate) fn attach(
     policies: &mut Policies,
     world: &World,
 ) -> Value {
-    let (object, mut reader) = (record.parsed(), Reader { kind, route: record, world, unresolved: None });
+    let (object, mut reader) =
+        (record.parsed(), Reader { kind, route: record, world, unresolved: None, unreadable: None });
     let rules = object.items("spec.rules").iter().map(|spec| reader.rule(spec)).collect();
-    let invalid = objects::edge::routes::unsupported(&object).map(|why| ("UnsupportedValue", why));
+    let invalid =
+        objects::edge::routes::unsupported(&object).or(reader.unreadable.clone()).map(|why| ("UnsupportedValue", why));
     let mut filters = object.items("spec.rules").iter().flat_map(objects::edge::routes::filters);
-    let is_closed = filters.any(|filter| ["ExtensionRef", "ExternalAuth"].contains(&filter.text("type")));
+    let is_closed = reader.unreadable.is_some()
+        || filters.any(|filter| ["ExtensionRef", "ExternalAuth"].contains(&filter.text("type")));
     let mut route = Route { kind, record, rules, is_closed };
     // Without its rules, a request would reach the backend through a broader route, past the filter.
     if is_closed {

@@ -22,6 +22,8 @@ pub(crate) struct Reader<'a> {
     pub(crate) world: &'a World<'a>,
     /// The first reference that cannot be resolved.
     pub(crate) unresolved: Option<Problem>,
+    /// Why some filters cannot be read.
+    pub(crate) unreadable: Option<String>,
 }
 
 fn is_regular(test: &Value) -> bool {
@@ -115,7 +117,11 @@ impl Reader<'_> {
         let fields = specs.iter().filter_map(Value::as_object).flatten();
         let merged: Map<String, Value> = fields.map(|(name, value)| (name.clone(), value.clone())).collect();
         let mirrors = specs.iter().filter_map(|spec| spec.get("requestMirror")).map(|spec| self.mirror(spec)).collect();
-        Filters { mirrors, ..Filters::deserialize(Value::Object(merged)).unwrap_or_default() }
+        let parsed = Filters::deserialize(Value::Object(merged)).unwrap_or_else(|error| {
+            self.unreadable.get_or_insert_with(|| format!("filters: {error}"));
+            Filters::default()
+        });
+        Filters { mirrors, ..parsed }
     }
 
     /// The rule without its host names.

@@ -128,10 +128,13 @@ fn weights_divide_the_range_and_another_namespace_needs_a_grant() {
 
 #[test]
 fn a_route_with_an_unknown_guard_keeps_its_paths_and_has_no_backend() {
-    let rule = json!({"filters": [{"type": "ExtensionRef"}], "backendRefs": [{"name": "a", "port": 80}]});
-    let (reasons, routes) = resolved("n", json!({"rules": [rule]}), &[]);
-    assert_eq!(reasons, "UnsupportedValue ResolvedRefs");
-    assert!(entry(&routes, "/", "").unwrap().backend(0).is_none());
+    let unreadable = json!({"type": "RequestRedirect", "requestRedirect": {"port": 70_000}});
+    for filter in [json!({"type": "ExtensionRef"}), unreadable] {
+        let rule = json!({"filters": [filter], "backendRefs": [{"name": "a", "port": 80}]});
+        let (reasons, routes) = resolved("n", json!({"rules": [rule]}), &[]);
+        assert_eq!(reasons, "UnsupportedValue ResolvedRefs");
+        assert!(entry(&routes, "/", "").unwrap().backend(0).is_none());
+    }
 }
 
 #[test]
