@@ -7,7 +7,7 @@ use authn::upkeep;
 use front::{Front, Services};
 use member::config::{Audit, MasterConfig, Oidc};
 use objects::{KindId, Record, Revision, Value, ValueExt, json, registry};
-use state::{Op, Outcome, Txn, View};
+use state::{LeaderId, Op, Outcome, Txn, View};
 use std::sync::Arc;
 use std::time::Duration;
 use stdx::contain::{self, Unit};
@@ -60,14 +60,18 @@ fn credentials_due(front: &Front, view: &View, since: Option<Revision>) -> Vec<O
     ops
 }
 
-async fn write(front: &Front, op: Op) -> bool {
-    matches!(front.store.propose(Txn { ops: vec![op], ..Txn::default() }).await, Ok(Outcome::Applied(_)))
+/// Whether the write was applied. It is not if `leader` has lost the leadership, or if the object has changed.
+async fn write(front: &Front, leader: LeaderId, op: Op) -> bool {
+    let outcome = front.store.propose_as(leader, Txn { ops: vec![op], ..Txn::default() }).await;
+    let outcome =
+        outcome.inspect_err(|error| tracing::warn!(%error, "failed to store a credential or an APIService's status"));
+    matches!(outcome, Ok(Outcome::Applied(_)))
 }
 
 async fn issue_credentials(front: Front) {
     let (mut leadership, mut kinds, mut since) =
         (front.store.leadership(), KINDS.map(|kind| front.store.watch(kind)), None);
-    while leadership.wait_for(|now| now.active.is_some()).await.is_ok() {
+    while let Ok(Some(leader)) = leadership.wait_for(|now| now.active.is_some()).await.map(|now| now.active) {
         kinds.iter_mut().for_each(|kind| kind.mark_unchanged());
         let view = front.store.view();
         let has_key = view.get(&objects::token::signing_secret()).is_some();
@@ -76,7 +80,7 @@ async fn issue_credentials(front: Front) {
         let (revision, mut is_done) = (view.revision(), has_key);
         drop(view);
         for op in ops {
-            is_done &= write(&front, op).await;
+            is_done &= write(&front, leader, op).await;
         }
         if !is_done {
             tokio::time::sleep(RETRY).await;
@@ -102,7 +106,7 @@ async fn probe(front: &Front, spec: &Value) -> Result<()> {
     Ok(())
 }
 
-async fn report_availability(front: &Front, record: Arc<Record>) {
+async fn report_availability(front: &Front, leader: LeaderId, record: Arc<Record>) {
     let mut object = record.value();
     let (status, reason, message) = match object.at("spec.service").is_null() {
         true => ("True", "Local", "Local APIServices are always available".into()),
@@ -115,17 +119,17 @@ async fn report_availability(front: &Front, record: Arc<Record>) {
     let since = old.map_or_else(|| front.now().rfc3339(), |old| old.text("lastTransitionTime").into());
     object.set("status.conditions", json!([{"type": "Available", "status": status, "reason": reason, "message": message, "lastTransitionTime": since}]));
     if let Some(op) = api::change(&record, object) {
-        write(front, op).await;
+        write(front, leader, op).await;
     }
 }
 
 async fn probe_servers(front: Front) {
     let (mut leadership, mut changes) = (front.store.leadership(), front.store.watch(registry::API_SERVICE));
-    while leadership.wait_for(|now| now.active.is_some()).await.is_ok() {
+    while let Ok(Some(leader)) = leadership.wait_for(|now| now.active.is_some()).await.map(|now| now.active) {
         changes.mark_unchanged();
         let records: Vec<Arc<Record>> = front.store.view().list(registry::API_SERVICE, "", None).cloned().collect();
         let pause = if records.is_empty() { Duration::MAX } else { PROBE_EVERY };
-        futures::future::join_all(records.into_iter().map(|record| report_availability(&front, record))).await;
+        futures::future::join_all(records.into_iter().map(|record| report_availability(&front, leader, record))).await;
         tokio::time::sleep(RETRY).await;
         drop(tokio::time::timeout(pause, changes.changed()).await);
     }
