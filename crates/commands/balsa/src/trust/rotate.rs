@@ -10,7 +10,7 @@ use cli_support::connection::{self, Where};
 use client::{Access, Identity};
 use objects::kinds::node::{self, CAPABILITY_CA_ROTATION, CAPABILITY_DETACHED, TRUST_STEP};
 use objects::trust::{Ca, Rotation, Trust};
-use objects::{Value, ValueExt};
+use objects::{Timestamp, Value, ValueExt, registry};
 use pki::{Authority, Credential, join_tokens};
 use runtime::files::{Owned, replace_as};
 use std::path::PathBuf;
@@ -40,8 +40,36 @@ pub(crate) struct Args {
     /// How long to wait for the members at each step.
     #[arg(long, default_value = "2m", value_parser = super::duration_ms)]
     timeout: i64,
+    /// How long running pods get to reload the CA bundle before the masters use the new CA. client-go takes up to 5 minutes.
+    #[arg(long, default_value = "6m", value_parser = wait_ms)]
+    pod_wait: i64,
     #[command(flatten)]
     at: Where,
+}
+
+fn wait_ms(text: &str) -> Result<i64, String> {
+    objects::time::parse_duration_ms(text)
+        .filter(|ms| *ms >= 0)
+        .ok_or_else(|| "must be a duration such as 0s or 6m".into())
+}
+
+/// The running pods that mount the CA, with a container that started before `time`, as `NAMESPACE/NAME`.
+fn pods_before(pods: &[Value], time: Timestamp) -> Vec<String> {
+    let has_ca = |volume: &Value| {
+        let mut sources = volume.items("projected.sources").iter().chain([volume]);
+        sources.any(|source| source.text("configMap.name") == "kube-root-ca.crt")
+    };
+    let is_older =
+        |status: &Value| Timestamp::parse(status.text("state.running.startedAt")).is_some_and(|at| at <= time);
+    let is_affected = |pod: &&Value| {
+        let mut statuses =
+            pod.items("status.containerStatuses").iter().chain(pod.items("status.initContainerStatuses"));
+        pod.items("spec.volumes").iter().any(has_ca) && statuses.any(is_older)
+    };
+    pods.iter()
+        .filter(is_affected)
+        .map(|pod| format!("{}/{}", pod.text("metadata.namespace"), pod.text("metadata.name")))
+        .collect()
 }
 
 /// The administrator's kubeconfig, which must stay usable through every step.
@@ -143,6 +171,24 @@ impl Args {
         }
     }
 
+    /// Lists the pods that can have read the bundle without the new CA, and gives them time to read it again.
+    fn wait_for_pods(&self, access: &Access) -> Result<()> {
+        let pods = crate::user::list(access, registry::must(registry::POD), "", "")?;
+        let names = pods_before(&pods, cli_support::now());
+        if names.is_empty() {
+            return Ok(());
+        }
+        eprintln!(
+            "These pods started before the new CA was trusted. Restart those that call the API and do not reload ca.crt:"
+        );
+        names.iter().for_each(|name| eprintln!("  {name}"));
+        if !self.pause && self.pod_wait > 0 {
+            eprintln!("Waiting {} s for them to reload it. --pod-wait changes this time.", self.pod_wait / 1_000);
+            std::thread::sleep(Duration::from_millis(self.pod_wait.unsigned_abs()));
+        }
+        Ok(())
+    }
+
     fn begin(&self, access: &Access, trust: &Trust) -> Result<()> {
         let workers = self.workers(access)?;
         let old: Vec<&str> = workers
@@ -203,6 +249,10 @@ pub(crate) fn run(Verb::Rotate(args): Verb) -> Result<()> {
         args.wait(what, || args.lagging(&kubeconfig.access, &probe, step))?;
         // The bundle names its step, so the kubeconfig shows whether an earlier run has completed this one.
         let was_completed = kubeconfig.access.ca == trust.bundle();
+        // After a pause, the administrator has chosen the time.
+        if matches!(trust.extras.rotation, Rotation::Trusting { .. }) && !was_completed {
+            args.wait_for_pods(&kubeconfig.access)?;
+        }
         kubeconfig.save(Access { ca: trust.bundle(), ..probe })?;
         if args.pause && !was_completed {
             println!("Paused: {what}. Both CAs are trusted. Run `balsa ca rotate` to continue.");
@@ -218,6 +268,29 @@ pub(crate) fn run(Verb::Rotate(args): Verb) -> Result<()> {
     println!(
         "All other kubeconfigs and all join tokens are invalid. Issue new ones with `balsa kubeconfig` and `balsa token`."
     );
-    println!("Restart the pods that call the API and do not reload its CA. Take a new backup.");
+    println!("Restart the pods that call the API and do not reload its CA.");
+    println!("Take a new backup: restoring an older one brings back the old CA, which no worker trusts any more.");
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use objects::json;
+
+    #[test]
+    fn only_running_pods_with_the_ca_are_listed() {
+        let pod = |name: &str, map: &str, state: Value| {
+            json!({"metadata": {"namespace": "n", "name": name}, "status": {"containerStatuses": [{"state": state}]},
+                "spec": {"volumes": [{"projected": {"sources": [{"configMap": {"name": map}}]}}]}})
+        };
+        let since = |year: u32| json!({"running": {"startedAt": format!("{year}-01-01T00:00:00Z")}});
+        let pods = [
+            pod("old", "kube-root-ca.crt", since(2020)),
+            pod("new", "kube-root-ca.crt", since(2030)),
+            pod("ended", "kube-root-ca.crt", json!({"terminated": {}})),
+            pod("plain", "other", since(2020)),
+        ];
+        assert_eq!(pods_before(&pods, Timestamp::parse("2025-01-01T00:00:00Z").unwrap()), ["n/old"]);
+    }
 }
