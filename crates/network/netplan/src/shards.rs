@@ -148,6 +148,7 @@ impl Shard {
         }
         let mut certificates = BTreeMap::new();
         for (host, secret) in &part.secured {
+            self.holders.add(host, namespace, false);
             let stored =
                 || resolver.cluster.certificates.get(&(namespace.clone(), (*secret).into())).cloned().map(Arc::new);
             if let Some(certificate) = certificates.entry(secret).or_insert_with(stored) {

@@ -103,7 +103,8 @@ fn a_dual_stack_service_gets_an_address_of_each_family() {
 
 #[test]
 fn an_external_ip_cannot_capture_a_load_balancer_or_a_reserved_port_of_a_node() {
-    let mut cluster = Cluster::with_network(json!({"loadBalancerPool": "192.0.2.200-192.0.2.209"}));
+    let mut cluster =
+        Cluster::with_network(json!({"loadBalancerPool": "192.0.2.200-192.0.2.209", "podCIDRs": "10.244.0.0/16"}));
     let node =
         json!({"metadata": {"name": "n"}, "status": {"addresses": [{"type": "InternalIP", "address": "192.0.2.1"}]}});
     cluster.object(&request(Verb::Create, "nodes", "", node.clone()));
@@ -120,6 +121,7 @@ fn an_external_ip_cannot_capture_a_load_balancer_or_a_reserved_port_of_a_node() 
     cluster.object(&service("b", spec("192.0.2.50", 80)));
     for request in [
         service("c", spec("192.0.2.200", 8_080)),
+        service("c", spec("10.244.1.5", 8_080)),
         service("c", spec("192.0.2.1", 443)),
         service("c", spec("192.0.2.2", 6_443)),
         patch("a", spec("192.0.2.1", 22)),

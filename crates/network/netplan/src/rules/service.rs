@@ -74,7 +74,7 @@ fn leads_to_a_master(context: Context, address: SocketAddr) -> bool {
 pub(crate) fn plan(context: Context, name: &Name, service: &Service, out: &mut Contribution) {
     let default = External::default();
     let external = service.external.as_deref().unwrap_or(&default);
-    let ranges = &context.cluster.settings.service_cidrs;
+    let ranges = || context.cluster.settings.service_cidrs.iter().chain(&context.cluster.settings.pod_cidrs);
     if cost(context, name, service, external) > COST_MAX {
         let (namespace, name) = name;
         out.problems.push(format!(
@@ -84,8 +84,8 @@ pub(crate) fn plan(context: Context, name: &Name, service: &Service, out: &mut C
     }
     for cluster_ip in service.cluster_ips.iter().filter(|address| context.has(Family::of(**address))) {
         let family = Family::of(*cluster_ip);
-        // An external address must not capture the traffic of another Service's cluster IP.
-        let is_usable = |ip: &&IpAddr| Family::of(**ip) == family && !ranges.iter().any(|range| range.contains(*ip));
+        // An external address must not capture the traffic of another Service's cluster IP, or of a pod.
+        let is_usable = |ip: &&IpAddr| Family::of(**ip) == family && !ranges().any(|range| range.contains(*ip));
         let strangers = strangers(external, family, out);
         for port in &service.ports {
             let balanced = Balanced::new(context, name, service, port, family);

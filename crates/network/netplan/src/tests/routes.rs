@@ -69,3 +69,19 @@ fn the_older_ingress_wins_a_conflict() {
     let ingress = |created: i64, n: u8| json!({"created": created, "paths": [rule("a.example", "/", false, n)]});
     assert_eq!(found(&routes(&[ingress(2, 1), ingress(1, 2)]), "a.example", "/"), Some(2));
 }
+
+#[test]
+fn a_host_that_is_named_only_for_tls_is_closed_to_other_namespaces() {
+    let mut worker = Worker::new();
+    worker.service(
+        "s1",
+        json!({"clusterIPs": ["10.96.1.1"], "ports": [{"port": 80}]}),
+        json!([{"addresses": ["10.244.2.1"]}]),
+    );
+    let tls = json!([{"hosts": ["a.example"], "secret_name": "s"}]);
+    worker.set("ingress/shop/own", json!({"tls": tls, "default_backend": {"service": "s1", "port": 80}}));
+    worker.set("ingress/other/any", json!({"paths": [rule("", "/", false, 2)]}));
+    let routes = Routes::of(&worker.cluster);
+    let namespace = |host| routes.find_ingress(&crate::entry::Incoming::get(host, "/")).unwrap().route.1.0.to_string();
+    assert_eq!([namespace("a.example"), namespace("b.example")], ["shop", "other"]);
+}

@@ -59,15 +59,16 @@ fn a_traffic_distribution_falls_back_and_a_local_policy_does_not() {
 }
 
 #[test]
-fn an_external_ip_cannot_capture_a_cluster_ip() {
+fn an_external_ip_cannot_capture_a_cluster_ip_or_a_pod() {
     let mut worker = Worker::new();
     worker.service(
         "web",
-        web(json!({"externalIPs": ["10.96.0.1", "192.0.2.9"]})),
+        web(json!({"externalIPs": ["10.96.0.1", "10.244.2.7", "192.0.2.9"]})),
         json!([{"addresses": ["10.244.2.1"]}]),
     );
     let script = nft::script(&worker.update().rules);
     assert!(script.contains("192.0.2.9 . tcp . 80") && !script.contains("10.96.0.1 . tcp"), "{script}");
+    assert!(!script.contains("10.244.2.7"), "{script}");
 }
 
 #[test]

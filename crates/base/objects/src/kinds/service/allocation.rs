@@ -108,7 +108,7 @@ pub(super) fn allocate(
 const PROTECTED_PORTS: [i64; 5] = [22, 80, 443, 6_443, 6_444];
 
 impl Allocator<'_> {
-    /// An external IP must not capture the traffic of a load balancer, or of the nodes' own servers (CVE-2020-8554).
+    /// An external IP must not capture the traffic of a load balancer, of a pod, or of the nodes' own servers (CVE-2020-8554).
     fn check_external_ips(&self, service: &Value) -> Result<(), Status> {
         let tcp = service.items("spec.ports").iter().filter(|port| port.text("protocol") == "TCP");
         let protected = tcp.filter_map(|port| port_at(port, "port")).find(|port| PROTECTED_PORTS.contains(port));
@@ -127,6 +127,9 @@ impl Allocator<'_> {
             let why = match protected {
                 _ if self.settings.load_balancer_pool.iter().any(|range| range.contains(address)) => {
                     "is in the load balancer pool; use type LoadBalancer with spec.loadBalancerIP".into()
+                }
+                _ if self.settings.pod_cidrs.iter().any(|range| range.contains(&address)) => {
+                    "is in the pod network; use an address outside the cluster that is routed to a worker".into()
                 }
                 Some(port) if node_addresses.contains(&address) => {
                     format!("is the address of a node, whose port {port} is reserved; use another port, or an Ingress")
