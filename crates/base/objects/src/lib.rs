@@ -30,6 +30,7 @@ pub mod schedule;
 pub mod schema;
 pub mod selector;
 mod settings;
+pub mod settling;
 pub mod signal;
 pub mod sizing;
 pub mod status;

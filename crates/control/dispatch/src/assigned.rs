@@ -3,7 +3,8 @@
 
 use crate::intake;
 use crate::tokens::Issuer;
-use objects::{Key, Record, Revision, Timestamp, Value, ValueExt, registry};
+use objects::settling::WAIT_KIND;
+use objects::{Key, Record, Revision, Timestamp, Value, ValueExt, json, registry};
 use protos::dispatch as pb;
 use state::View;
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,6 +13,7 @@ use stdx::contain::{self, Unit};
 
 pub(crate) struct Assigned {
     node: String,
+    epoch: u64,
     /// By uid.
     pods: BTreeMap<String, Known>,
     /// The objects that any of the pods refers to.
@@ -38,9 +40,14 @@ pub(crate) struct Due {
 }
 
 impl Assigned {
-    /// Of a worker that has been sent nothing.
+    #[cfg(test)]
     pub(crate) fn new(node: &str) -> Assigned {
-        Assigned { node: node.into(), pods: BTreeMap::new(), references: BTreeSet::new() }
+        Assigned::in_epoch(node, 1)
+    }
+
+    /// Of a worker that has been sent nothing by the masters of this epoch.
+    pub(crate) fn in_epoch(node: &str, epoch: u64) -> Assigned {
+        Assigned { node: node.into(), epoch, pods: BTreeMap::new(), references: BTreeSet::new() }
     }
 
     /// The objects that the pods referred to at the last call of `due`.
@@ -65,7 +72,9 @@ impl Assigned {
                 Some(known) if known.is_as_in(view, record) => known,
                 known => {
                     let was_sent = known.is_some();
-                    match contain::run(Unit::Pod, || Known::again(known, record, view, &issuer, &mut changed)) {
+                    match contain::run(Unit::Pod, || {
+                        Known::again(known, record, (view, self.epoch), &issuer, &mut changed)
+                    }) {
                         Ok(Some(now)) => now,
                         // The worker keeps the version of the pod that it has.
                         Err(_) if was_sent => Known { revision: record.header.revision, ..Known::default() },
@@ -85,7 +94,7 @@ impl Known {
     fn again(
         known: Option<Known>,
         record: &Arc<Record>,
-        view: &View,
+        (view, epoch): (&View, u64),
         issuer: &Issuer,
         changed: &mut Vec<pb::Assignment>,
     ) -> Option<Known> {
@@ -95,7 +104,9 @@ impl Known {
         }
         let objects: Vec<(Key, Option<&Arc<Record>>)> =
             references(&pod, view).into_iter().map(|key| (key.clone(), view.get(&key))).collect();
-        let inputs = issuer.inputs(&pod).into_iter().map(|key| (key.clone(), revision_of(view.get(&key))));
+        let awaited = crate::settling::awaited(&pod, view, epoch);
+        let inputs = issuer.inputs(&pod).into_iter().chain(awaited.map(|node| node.key.clone()));
+        let inputs = inputs.map(|key| (key.clone(), revision_of(view.get(&key))));
         let mut now = Known {
             revision: record.header.revision,
             references: objects.iter().map(|(key, object)| (key.clone(), revision_of(*object))).chain(inputs).collect(),
@@ -105,7 +116,9 @@ impl Known {
         if known.is_none_or(|known| !known.is_sent_as(&now)) {
             let objects = objects.iter().filter_map(|(_, object)| Some((*object)?.json.clone()));
             let (json, tokens) = issuer.assign(record, &pod, view);
-            changed.push(pb::Assignment { pod: json, objects: objects.chain(tokens).collect() });
+            let wait = awaited
+                .map(|node| json!({"kind": WAIT_KIND, "metadata": {"name": &*node.key.name}}).to_string().into());
+            changed.push(pb::Assignment { pod: json, objects: objects.chain(tokens).chain(wait).collect() });
             now.renewal = issuer.renewal(&pod);
         }
         Some(now)

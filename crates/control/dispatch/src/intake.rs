@@ -191,6 +191,10 @@ pub(crate) async fn node_status(
             return Ok(None);
         }
         merge_node_status(&mut node, &status);
+        if report.settled_epoch > Summary::of(record).settled_epoch {
+            let (key, epoch) = (objects::settling::SETTLED_EPOCH, report.settled_epoch.to_string());
+            node.object("metadata.annotations").insert(key.into(), epoch.into());
+        }
         Ok(api::change(record, node))
     });
     updated.await.map_err(|error| Status::unavailable(error.to_string()))
@@ -353,9 +357,14 @@ mod tests {
             said
         };
         let report = async |hello: &pb::Hello, reason: &str| {
-            node_status(&front, "w", hello, &pb::NodeStatus { status: status(reason).to_string().into() })
-                .await
-                .unwrap();
+            node_status(
+                &front,
+                "w",
+                hello,
+                &pb::NodeStatus { status: status(reason).to_string().into(), settled_epoch: 0 },
+            )
+            .await
+            .unwrap();
             stored()
         };
         let (first, third) = (open("a", 1).await, open("a", 3).await);

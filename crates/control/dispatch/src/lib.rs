@@ -13,6 +13,7 @@ mod networks;
 mod relay;
 mod router;
 mod session;
+mod settling;
 #[cfg(test)]
 mod tests;
 mod tokens;

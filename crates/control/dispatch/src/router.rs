@@ -148,13 +148,20 @@ impl Router {
                 .range((node.to_string(), 0)..=(node.to_string(), u64::MAX))
                 .for_each(|(_, route)| route.wake.own.notify_one());
         };
+        let wake_referrers = |key: &Key| {
+            let sessions = self.referrers.get(key).into_iter().flatten();
+            sessions.filter_map(|id| self.routes.get(id)).for_each(|route| route.wake.own.notify_one());
+        };
         let mut changed = BTreeSet::new();
         for kind in kinds(view) {
             for event in view.events_after(kind, position).ok()? {
                 let versions = [&event.old, &event.new].into_iter().flatten();
                 match kind {
                     registry::POD => versions.filter_map(|pod| pod.header.node_name.as_deref()).for_each(wake_node),
-                    registry::NODE => wake_node(&event.key.name),
+                    registry::NODE => {
+                        wake_node(&event.key.name);
+                        wake_referrers(&event.key);
+                    }
                     _ => {
                         if kind.is_custom()
                             || [registry::PERSISTENT_VOLUME, registry::PERSISTENT_VOLUME_CLAIM].contains(&kind)
@@ -167,8 +174,7 @@ impl Router {
                                 .filter_map(|volume| crate::volume_tasks::task_of(volume))
                                 .for_each(|(node, _)| wake_node(&node));
                         }
-                        let sessions = self.referrers.get(&event.key).into_iter().flatten();
-                        sessions.filter_map(|id| self.routes.get(id)).for_each(|route| route.wake.own.notify_one());
+                        wake_referrers(&event.key);
                     }
                 }
                 changed.extend((feed::KINDS.contains(&kind) || kind.is_custom()).then(|| event.key.clone()));

@@ -356,7 +356,7 @@ async fn send_assignments(
     let found = |view: &View| view.get(&own).map(|record| (record.header.uid.clone(), record.header.revision));
     let registered = found(&view).map(|(uid, _)| uid);
     let mut looked_at = None;
-    let mut assigned = Assigned::new(node);
+    let mut assigned = Assigned::in_epoch(node, epoch);
     let mut told: Option<Arc<Networks>> = None;
     let mut complete = true;
     let authenticator =

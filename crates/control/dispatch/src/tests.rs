@@ -117,6 +117,32 @@ fn a_worker_is_sent_its_pods_when_they_come_and_go() {
 }
 
 #[test]
+fn after_a_restore_a_unique_pod_waits_for_every_other_node() {
+    use objects::settling::{CAPABILITY, SETTLED_EPOCH};
+    let mut cluster = Cluster::default();
+    let worker = |settled: &str, taint: &str| {
+        let annotations = json!({objects::kinds::node::CAPABILITIES: CAPABILITY, SETTLED_EPOCH: settled});
+        json!({"metadata": {"annotations": annotations}, "spec": {"taints": [{"key": taint}]}})
+    };
+    ["w1", "w2", "w3"].into_iter().for_each(|name| cluster.put(node(name), worker("5", "t")));
+    cluster.put(node("w4-older"), json!({}));
+    let owner = json!([{"apiVersion": "apps/v1", "kind": "StatefulSet", "name": "db", "uid": "u"}]);
+    cluster.put(pod("db-0"), json!({"metadata": {"ownerReferences": owner}, "spec": {"nodeName": "w1"}}));
+    let claim = Key::new(registry::PERSISTENT_VOLUME_CLAIM, "default", "c");
+    cluster.put(claim, json!({"spec": {"accessModes": ["ReadWriteOncePod"]}}));
+    let volumes = json!([{"name": "v", "persistentVolumeClaim": {"claimName": "c"}}]);
+    cluster.put(pod("once"), json!({"spec": {"nodeName": "w1", "volumes": volumes}}));
+    cluster.pod("web", "w1");
+    assert_eq!(due(&mut Assigned::new("w1"), &cluster), "+db-0, +once c, +web", "the first epoch");
+    let mut assigned = Assigned::in_epoch("w1", 9);
+    assert_eq!(due(&mut assigned, &cluster), "+db-0 w2, +once c w2, +web");
+    cluster.put(node("w2"), worker("9", "t"));
+    assert_eq!(due(&mut assigned, &cluster), "+db-0 w3, +once c w3");
+    cluster.put(node("w3"), worker("5", "node.kubernetes.io/out-of-service"));
+    assert_eq!(due(&mut assigned, &cluster), "+db-0, +once c");
+}
+
+#[test]
 fn a_pod_is_sent_again_for_what_its_worker_depends_on() {
     let mut cluster = Cluster::default();
     let mut object = json!({"spec": {"nodeName": "w1"}});

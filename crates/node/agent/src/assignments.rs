@@ -232,6 +232,7 @@ pub(crate) async fn accept(shared: &Arc<Shared>, message: pb::Assignments) {
     }
     if whole {
         remove_strays(shared).await;
+        crate::twins::settle(shared, message.epoch);
         // A volume can have millions of files, and the session must not wait for them.
         let shared = shared.clone();
         drop(crate::tasks::off_thread(move || remove_leavings(&shared)));

@@ -35,6 +35,7 @@ mod start;
 mod stop;
 mod streams;
 mod tasks;
+mod twins;
 mod volumes;
 
 pub use images::logins::read_auth_file;
@@ -123,6 +124,8 @@ pub(crate) struct Shared {
     pub(crate) pods: Mutex<BTreeMap<String, watch::Sender<Assignment>>>,
     /// (epoch, revision) of the newest assignments acted on.
     pub(crate) newest: Mutex<(u64, u64)>,
+    /// See `objects::settling`.
+    pub(crate) settled_epoch: watch::Sender<u64>,
     /// The node's labels as the masters last told them.
     pub(crate) labels: Mutex<Option<Labels>>,
     pub(crate) n_events: AtomicU64,
@@ -269,6 +272,7 @@ pub async fn run(options: Options, mut stop: watch::Receiver<bool>) {
         up,
         pods: Mutex::default(),
         newest: Mutex::default(),
+        settled_epoch: watch::Sender::default(),
         labels: Mutex::default(),
         n_events: AtomicU64::default(),
         images: Mutex::default(),

@@ -5,8 +5,8 @@ use crate::paths::{log_dir, log_file, volumes_dir};
 use crate::sources::Sources;
 use crate::stop::Stop;
 use crate::{
-    Assignment, Shared, broken, events, fence, last_words, logs, node, probes::hook, probes::probe, tasks, volumes,
-    volumes::usage,
+    Assignment, Shared, broken, events, fence, last_words, logs, node, probes::hook, probes::probe, tasks, twins,
+    volumes, volumes::usage,
 };
 use objects::kinds::pod::OBSERVATION;
 use objects::resources::{Limits, sizes};
@@ -154,6 +154,7 @@ pub(crate) async fn live(shared: &Arc<Shared>, mut assigned: watch::Receiver<Ass
     let (mut worlds, mut renewed) = (shared.worlds.subscribe(), shared.renewed.subscribe());
     let mut shutdown = shared.shutdown.subscribe();
     let mut published = shared.mounts.published.subscribe();
+    let mut told_obstacle: Option<String> = None;
     loop {
         published.mark_unchanged();
         let seen: Vec<SandboxInfo> = own(&task.uid, &worlds.borrow_and_update()).cloned().collect();
@@ -197,10 +198,15 @@ pub(crate) async fn live(shared: &Arc<Shared>, mut assigned: watch::Receiver<Ass
         }
         let (mut acted, mut needs_lease) = (false, false);
         let is_starting = step.actions.iter().any(|action| matches!(action, Action::StartContainer { .. }));
-        for action in step.actions {
-            if matches!(action, Action::StartSandbox { .. } | Action::StartContainer { .. })
-                && !fence::may_start(shared, &task.assignment)
-            {
+        let is_start = |action: &Action| matches!(action, Action::StartSandbox { .. } | Action::StartContainer { .. });
+        let is_first_start = world.containers.is_empty() && step.actions.iter().any(is_start);
+        let obstacle = if is_first_start { twins::awaited(shared, &task.assignment) } else { None };
+        if let Some(why) = obstacle.as_ref().filter(|why| told_obstacle.as_ref() != Some(*why)) {
+            task.note("Warning", "WaitingForPredecessor", why.clone(), "");
+            told_obstacle = Some(why.clone());
+        }
+        for action in step.actions.into_iter().filter(|action| obstacle.is_none() || !is_start(action)) {
+            if is_start(&action) && !fence::may_start(shared, &task.assignment) {
                 needs_lease = true;
             } else if task.perform(action, &world).await {
                 acted = true;
@@ -212,7 +218,7 @@ pub(crate) async fn live(shared: &Arc<Shared>, mut assigned: watch::Receiver<Ass
         let wake_in = wake_at.map(|at| Duration::from_millis(at.since_ms(shared.now()).max(1) as u64));
         // What was done, or failed, is to be told: look again soon, even if the runtime shows no change.
         let soon = (std::mem::take(&mut task.is_step_due) || acted).then_some(AGAIN);
-        let wake_in = wake_in.into_iter().chain(soon).min();
+        let wake_in = wake_in.into_iter().chain(soon).chain(obstacle.map(|_| twins::CHECK_EVERY)).min();
         let timer = async {
             match wake_in {
                 Some(wake_in) => tokio::time::sleep(wake_in).await,

@@ -123,6 +123,11 @@ async fn hold(
     let mut health = shared.health.subscribe();
     let mut pressure = shared.pressure.subscribe();
     let mut proxy_ports = shared.proxy_ports.subscribe();
+    let mut settled = shared.settled_epoch.subscribe();
+    // An earlier session can have ended before its report was stored.
+    if *settled.borrow() > 0 {
+        settled.mark_changed();
+    }
     let (mut devices, mut shutdown) = (shared.devices.plugins.inventories.subscribe(), shared.shutdown.subscribe());
     shared.volume_tasks.send_replace(Vec::new());
     shared.volume_calls.start_session();
@@ -174,6 +179,9 @@ async fn hold(
             _ = proxy_ports.changed() => {
                 sender.send(from(node_status(shared))).await.map_err(closed)?;
             }
+            _ = settled.changed() => {
+                sender.send(from(node_status(shared))).await.map_err(closed)?;
+            }
             _ = pressure.changed() => {
                 sender.send(from(node_status(shared))).await.map_err(closed)?;
             }
@@ -203,7 +211,8 @@ async fn hold(
 }
 
 fn node_status(shared: &Shared) -> from_worker::Message {
-    from_worker::Message::NodeStatus(pb::NodeStatus { status: node::status(shared).to_string().into() })
+    let settled_epoch = *shared.settled_epoch.borrow();
+    from_worker::Message::NodeStatus(pb::NodeStatus { status: node::status(shared).to_string().into(), settled_epoch })
 }
 
 /// An error ends the session.

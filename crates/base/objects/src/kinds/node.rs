@@ -65,6 +65,9 @@ pub struct Summary {
     capabilities: String,
     pub no_execute: Vec<Value>,
     pub is_cordoned: bool,
+    pub is_out_of_service: bool,
+    /// See `settling::SETTLED_EPOCH`.
+    pub settled_epoch: u64,
     /// The node is ready, and has none of the conditions and taints that the node controller acts on.
     pub is_untroubled: bool,
 }
@@ -91,6 +94,8 @@ impl Summary {
                 capabilities: annotation(CAPABILITIES),
                 no_execute,
                 is_cordoned: node.at("spec.unschedulable") == true,
+                is_out_of_service: taints.iter().any(|taint| taint.text("key") == "node.kubernetes.io/out-of-service"),
+                settled_epoch: annotation(crate::settling::SETTLED_EPOCH).parse().unwrap_or(0),
                 is_untroubled,
             }
         })
