@@ -124,6 +124,14 @@ fn looks_around(
             names(old)
         );
     }
+    if let Some(newer) = other_ca_beside(&dir.0, &ca) {
+        eprintln!(
+            "warning: this backup is from before a CA rotation: {} has another CA of this cluster. Workers and \
+             kubeconfigs of the newer CA will be rejected. Restore a later backup if you have one, or see \"Restore a \
+             backup\" in docs/operations/runbooks.md to join the workers again.",
+            newer.display()
+        );
+    }
     if !later.is_empty() {
         eprintln!(
             "warning: the cluster was already restored or recovered after this backup, and is running on {}. Those \
@@ -132,6 +140,21 @@ fn looks_around(
         );
     }
     Ok(())
+}
+
+/// A `ca.crt` of the same cluster that has none of the certificates of `bundle`, in a directory next to `data_dir`. The
+/// old data directory is moved there before a restore.
+fn other_ca_beside(data_dir: &Path, bundle: &str) -> Option<std::path::PathBuf> {
+    let bodies = |text: &str| -> BTreeSet<String> {
+        let blocks = text.split("-----BEGIN CERTIFICATE-----").skip(1);
+        blocks.filter_map(|block| Some(block.split_once("-----END")?.0.split_whitespace().collect())).collect()
+    };
+    let (cluster, own) = (pki::cluster_of(bundle).ok()?, bodies(bundle));
+    let is_other = |file: &std::path::PathBuf| {
+        let text = std::fs::read_to_string(file).unwrap_or_default();
+        pki::cluster_of(&text).is_ok_and(|id| id == cluster) && bodies(&text).is_disjoint(&own)
+    };
+    std::fs::read_dir(data_dir.parent()?).ok()?.flatten().map(|entry| entry.path().join("ca.crt")).find(is_other)
 }
 
 /// Who leads the group of these masters without the one of them that will be reached where this one is.
@@ -224,6 +247,7 @@ fn tell(
     println!("  admin kubeconfig  {}", admin.display());
     println!("  add masters       join them with empty data directories and the existing token (`balsa token`);");
     println!("                    restoring the backup on a second host creates a second cluster");
+    println!("  workers           connect by themselves, unless the CA was rotated after the backup");
     Ok(())
 }
 
@@ -314,5 +338,18 @@ mod tests {
         assert_eq!(named().epoch, 7);
         let disk = RocksDisk::open(&dir.path(&named().raft_dir())).unwrap();
         assert!(disk.get(serve::JOINED).unwrap().is_some(), "an empty disk is refused");
+    }
+
+    #[test]
+    fn a_newer_ca_next_to_the_data_directory_is_found() {
+        let ca = |cluster: &str| pki::Authority::generate(cluster).unwrap().credential.certificate;
+        let (dir, own) = (tempfile::tempdir().unwrap(), ca("c"));
+        let find_with = |text: String| {
+            std::fs::create_dir_all(dir.path().join("old")).unwrap();
+            std::fs::write(dir.path().join("old/ca.crt"), text).unwrap();
+            other_ca_beside(&dir.path().join("data"), &own)
+        };
+        assert_eq!([own.clone(), ca("c") + &own, ca("another")].map(find_with), [None, None, None]);
+        assert_eq!(find_with(ca("c")), Some(dir.path().join("old/ca.crt")));
     }
 }
