@@ -1,4 +1,4 @@
-//! Generates docs/reference/commands.md from the help texts. `UPDATE_EXPECT=1` rewrites the page.
+//! Generates docs/reference/commands.md from the help texts, and kinds.md from the registry. `UPDATE_EXPECT=1` rewrites them.
 
 use clap::{Arg, Command, CommandFactory};
 use std::fmt::Write;
@@ -74,4 +74,30 @@ fn the_page_describes_every_command() {
         describe(command, &format!("balsa {}", command.get_name()), &mut page);
     }
     expect_test::expect_file!["../../../../docs/reference/commands.md"].assert_eq(&page);
+}
+
+#[test]
+fn the_page_of_kinds_lists_every_served_kind() {
+    let mut page = String::from(
+        "# Served kinds\n\nThis page is generated from the registry of kinds. CustomResourceDefinitions add further ones. \
+         An object can be\ncreated once the cluster has the feature level of its kind.\n\n\
+         | API version | Kind | Resource | Scope | Feature level | Notes |\n|---|---|---|---|---|---|\n",
+    );
+    let mut all = Vec::from_iter(objects::registry::served());
+    all.sort_by_key(|served| (served.group, served.version, served.kind.kind));
+    for objects::registry::Served { kind, group, version, .. } in all {
+        let version = objects::registry::api_version(group, version);
+        let scope = if kind.namespaced { "Namespace" } else { "Cluster" };
+        let notes = [(kind.read_only.is_some(), "Read-only"), (kind.create_only, "Not stored")];
+        let note = notes.into_iter().find(|(applies, _)| *applies).map_or("", |(_, note)| note);
+        writeln!(
+            page,
+            "| `{version}` | {} | `{}` | {scope} | {} | {note} |",
+            kind.kind,
+            kind.plural,
+            kind.since.max(1)
+        )
+        .unwrap();
+    }
+    expect_test::expect_file!["../../../../docs/reference/kinds.md"].assert_eq(&page);
 }
