@@ -113,3 +113,42 @@ fn a_strategic_patch_of_a_scale_may_name_the_parent_s_type() {
     let scale = cluster.object(&Request { subresource: "scale".into(), ..patch });
     assert_eq!((scale.text("kind"), scale.at("spec.replicas")), ("Scale", &json!(2)));
 }
+
+/// The message with which a kind's own rules reject a change, or nothing.
+fn faults(plural: &str, check: impl FnOnce(&objects::Kind, &mut objects::FieldErrors)) -> String {
+    let mut errors = objects::FieldErrors::default();
+    check(objects::registry::by_alias(plural).unwrap(), &mut errors);
+    errors.0.iter().map(ToString::to_string).collect()
+}
+
+#[test]
+fn settings_that_could_never_take_effect_are_rejected() {
+    let quota = |spec: Value| faults("resourcequotas", |kind, errors| (kind.validate)(&json!({"spec": spec}), errors));
+    assert_eq!(quota(json!({"hard": {"pods": "2", "cpu": "500m"}, "scopes": ["Terminating"]})), "");
+    assert!(quota(json!({"hard": {"pods": "500m"}})).contains("must be an integer"));
+    assert!(quota(json!({"hard": {"cpu": "1"}, "scopes": ["BestEffort"]})).contains("cannot be applied to cpu"));
+    assert!(
+        quota(json!({"hard": {"secrets": "1"}, "scopes": ["Terminating"]})).contains("cannot be applied to secrets")
+    );
+
+    let hook = |resources: Value| {
+        let object = json!({"webhooks": [{"rules": [{"resources": resources}]}]});
+        faults("validatingwebhookconfigurations", |kind, errors| (kind.validate)(&object, errors))
+            .contains("already includes")
+    };
+    assert_eq!([hook(json!(["*", "pods"])), hook(json!(["*", "pods/exec"]))], [true, false]);
+
+    let job = |conditions: Value| {
+        let new = json!({"status": {"completionTime": "2020-01-01T00:00:00Z", "conditions": conditions}});
+        faults("jobs", |kind, errors| (kind.validate_status)(&new, &json!({}), errors)).is_empty()
+    };
+    assert_eq!([job(json!([])), job(json!([{"type": "Complete", "status": "True"}]))], [false, true]);
+
+    let crd = |bundle: &str| {
+        json!({"spec": {"conversion": {"webhook": {"clientConfig": {"caBundle": bundle}}}},
+            "status": {"conditions": [{"type": "Established", "status": "True"}]}})
+    };
+    let may_replace =
+        |old| faults("crd", |kind, errors| (kind.validate_update)(&crd("Cg=="), &crd(old), errors)).is_empty();
+    assert_eq!([may_replace(""), may_replace("Cg==")], [false, true]);
+}

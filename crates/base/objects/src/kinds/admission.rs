@@ -164,6 +164,11 @@ pub(super) fn validate_match(criteria: &Value, path: &str, errors: &mut FieldErr
         let path = &format!("{path}.{list}[{i}]");
         require(rule, path, &["operations", "apiGroups", "apiVersions", "resources"], errors);
         one_of(rule, path, "scope", &["*", "Cluster", "Namespaced"], errors);
+        let resources = || rule.items("resources").iter().filter_map(Value::as_str);
+        if resources().any(|name| name == "*") && resources().any(|name| name != "*" && !name.contains('/')) {
+            let why = "'*' already includes every resource; list only subresources beside it";
+            errors.invalid(format!("{path}.resources"), rule.at("resources"), why);
+        }
         for (j, operation) in rule
             .items("operations")
             .iter()

@@ -36,6 +36,10 @@ pub const KIND: Kind = Kind {
             .iter()
             .filter(|_| is_established)
             .for_each(|path| validate::immutable(new, old, path, errors));
+        // Manifests are installed with a placeholder, which must not replace a bundle that works.
+        if is_established && has_usable_bundle(old) && !has_usable_bundle(new) {
+            errors.told(CA_BUNDLE, "Invalid value: must be PEM certificates, encoded in base64".into());
+        }
     },
     validate_status: |new, _, errors| validate_stored_versions(new, errors),
     needs_revision: true,
@@ -88,6 +92,15 @@ fn default(crd: &mut Value) {
     stored.extend(storage_versions(crd).next().filter(|name| !stored.contains(name)).cloned());
     crd.set("status.storedVersions", stored);
     crd.default_to("status.acceptedNames", json!({"kind": "", "plural": ""}));
+}
+
+const CA_BUNDLE: &str = "spec.conversion.webhook.clientConfig.caBundle";
+
+/// Without a bundle, the system's CAs are used.
+fn has_usable_bundle(crd: &Value) -> bool {
+    use base64::prelude::{BASE64_STANDARD, Engine};
+    let bundle = BASE64_STANDARD.decode(crd.text(CA_BUNDLE));
+    bundle.is_ok_and(|pem| pem.is_empty() || String::from_utf8_lossy(&pem).contains("-----BEGIN CERTIFICATE-----"))
 }
 
 fn validate_stored_versions(crd: &Value, errors: &mut FieldErrors) {

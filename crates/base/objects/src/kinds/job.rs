@@ -41,7 +41,14 @@ pub const KIND: Kind = Kind {
     validate,
     warn: workload::warn,
     validate_update,
-    validate_status: |new, _, errors| {
+    validate_status: |new, old, errors| {
+        let time = new.at("status.completionTime");
+        if !time.is_null()
+            && time != old.at("status.completionTime")
+            && super::node::condition(new, "Complete") != "True"
+        {
+            errors.invalid("status.completionTime", time, "can be set only with the condition Complete=True");
+        }
         ["active", "succeeded", "failed"]
             .iter()
             .for_each(|count| validate::non_negative(new.at("status"), "status", count, errors));

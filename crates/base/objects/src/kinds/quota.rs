@@ -150,7 +150,19 @@ fn validate(quota: &Value, errors: &mut FieldErrors) {
             errors.invalid(&path, &name.as_str().into(), "must be a standard resource for quota, or fully qualified");
         }
         if amount.as_str().and_then(Quantity::parse).is_none_or(Quantity::is_negative) {
-            errors.invalid(path, amount, "must be greater than or equal to 0");
+            errors.invalid(&path, amount, "must be greater than or equal to 0");
+        }
+        let is_count = COUNTED.contains(&name.as_str()) || name.starts_with("count/") || name.starts_with("services.");
+        if is_count && amount.as_str().and_then(Quantity::parse).is_some_and(|amount| amount.milli() % 1_000 != 0) {
+            errors.invalid(&path, amount, "must be an integer");
+        }
+        // Every scope selects pods, and BestEffort selects those without CPU or memory.
+        let is_tracked =
+            |scope: &Value| name == "pods" || (scope != "BestEffort" && ["cpu", "memory"].contains(&plain));
+        let is_of_pods = COMPUTE.contains(&plain) || plain.starts_with("hugepages-");
+        let is_outside = |scope: &&Value| is_standard && !is_tracked(scope) && (*scope == "BestEffort" || !is_of_pods);
+        if let Some(scope) = quota.items("spec.scopes").iter().find(is_outside) {
+            errors.invalid("spec.scopes", scope, &format!("cannot be applied to {name}; use another quota for it"));
         }
     }
     let terms = quota.items("spec.scopeSelector.matchExpressions");
