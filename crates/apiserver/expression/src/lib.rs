@@ -346,6 +346,7 @@ mod tests {
             "url('/?k=1&k=2').getQuery() == {'k': ['1', '2']} && url('https://a').getEscapedPath() == ''",
             "semver('1.0.0+a') == semver('1.0.0+b') && format.named('uuid').hasValue() && !format.named('x').hasValue()",
             "quantity('1e40').isGreaterThan(quantity('9Ei')) && !quantity('9Ei').isInteger() && quantity('1Ki') == quantity('1024')",
+            "quantity('1.5k').isInteger() && !quantity('1000m').isInteger() && !quantity('0.5').add(quantity('0.5')).isInteger()",
             "quantity('1k').sub(1).asInteger() == 999 && sign(quantity('-1n')) == -1 && !isQuantity('1K')",
             "{'a': 'b'}.transformMapEntry(k, v, {v: k}) == {'b': 'a'} && [optional.of(1), optional.none()].unwrapOpt() == [1]",
             r#"!!true && !!!false && --1 == 1 && 3--1 == 4 && -0x10 == -16 && {'a-b': 1}.`a-b` == 1 // it's true"#,

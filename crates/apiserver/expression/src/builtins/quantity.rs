@@ -15,6 +15,8 @@ const DECIMAL: [(&str, i32); 10] =
 struct Quantity {
     billionths: Option<i128>,
     approximate: f64,
+    /// It was written in units below one, such as `1000m`. Kubernetes then never takes it for an integer.
+    has_fraction: bool,
 }
 
 impl Opaque for Quantity {
@@ -58,6 +60,7 @@ impl Quantity {
         Some(Quantity {
             billionths: digits.and_then(|digits| scaled(digits, power + 9 - n_fractional)),
             approximate: approximate * factor as f64 * 10_f64.powi(power),
+            has_fraction: power < n_fractional && binary.is_none(),
         })
     }
 
@@ -73,7 +76,7 @@ impl Quantity {
     }
 
     fn integer(self) -> Option<i64> {
-        let whole = self.billionths.filter(|billionths| billionths % NANO == 0)?;
+        let whole = self.billionths.filter(|billionths| billionths % NANO == 0 && !self.has_fraction)?;
         (whole / NANO).try_into().ok()
     }
 
@@ -82,6 +85,7 @@ impl Quantity {
         Val::Opaque(Arc::new(Quantity {
             billionths: exact.and_then(|(own, other)| own.checked_add(other.checked_mul(sign.into())?)),
             approximate: self.approximate + other.approximate * f64::from(sign),
+            has_fraction: self.has_fraction || other.has_fraction,
         }))
     }
 }
@@ -96,7 +100,8 @@ pub(super) fn call(name: &str, values: &[Val]) -> Option<Outcome> {
         _ => {}
     }
     let own = Quantity::of(values.first()?)?;
-    let whole = |n: i64| Quantity { billionths: Some(i128::from(n) * NANO), approximate: n as f64 };
+    let whole =
+        |n: i64| Quantity { billionths: Some(i128::from(n) * NANO), approximate: n as f64, has_fraction: false };
     let other = match &values[1..] {
         [] => None,
         [Val::Int(n)] if ["add", "sub"].contains(&name) => Some(whole(*n)),
