@@ -50,6 +50,11 @@ pub(crate) fn accept(request: &Request, expected: &Expected, object: Value) -> R
 pub(crate) fn accept_own(request: &Request, view: &View, mut object: Value) -> Result<(Value, Vec<String>), Status> {
     let (expected, definition) = (Expected::of(&request.served), conversion::definition(request.served.kind, view)?);
     count_containers(request, &object)?;
+    if definition.is_some() && !["", expected.kind].contains(&object.text("kind")) {
+        let mut errors = FieldErrors::default();
+        errors.invalid("kind", object.at("kind"), &format!("must be {}", expected.kind));
+        return Err(Status::invalid(request.served.kind, object.text("metadata.name"), errors));
+    }
     let version = definition.as_ref().and_then(|definition| definition.version(expected.version));
     if let Some(version) = version.filter(|_| request.patch == Some(crate::Patch::Apply)) {
         version.schema().prune_undeclared(&mut object);

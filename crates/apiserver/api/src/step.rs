@@ -29,7 +29,9 @@ fn decide(request: &Request, view: &View, context: &mut Context) -> Result<Step,
     crate::accept::options(request)?;
     if !request.subresource.is_empty() && !crate::discovery::has_subresource(kind, &request.subresource) {
         let message = crate::discovery::absent_subresource(kind, &request.subresource);
-        return Err(Status::new(404, "NotFound", message).into());
+        let status =
+            if kind.id.is_custom() { Status::not_found(kind, &request.name) } else { Status::new(404, "NotFound", "") };
+        return Err(Status { message, ..status }.into());
     }
     // What is made or deleted by the dozen is so in one namespace.
     let in_bulk = matches!(request.verb, Verb::Create | Verb::DeleteCollection) && request.name.is_empty();

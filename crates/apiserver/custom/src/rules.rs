@@ -95,6 +95,13 @@ impl Rule {
     }
 }
 
+/// The values whose rules are evaluated. Transition rules belong to the changed ones.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Parts {
+    Changed,
+    Unchanged,
+}
+
 impl expression::Fields for Schema {
     fn type_of(&self, name: &str) -> Option<Type<'_>> {
         if self.is_resource && ["apiVersion", "kind", "metadata"].contains(&name) {
@@ -178,6 +185,17 @@ impl Schema {
         budget: &mut Budget,
         errors: &mut FieldErrors,
     ) {
+        self.check_rules_of(Parts::Changed, (value, old), path, budget, errors);
+    }
+
+    pub(crate) fn check_rules_of(
+        &self,
+        parts: Parts,
+        (value, old): (&Value, Option<&Value>),
+        path: &mut String,
+        budget: &mut Budget,
+        errors: &mut FieldErrors,
+    ) {
         if !self.has_rules || value.is_null() || budget.0 == 0 || errors.0.len() >= FINDINGS_MAX {
             return;
         }
@@ -186,7 +204,12 @@ impl Schema {
         for rule in &self.rules {
             let is_transition = rule.is_transition();
             let is_optional = rule.source.at("optionalOldSelf") == true;
-            if if is_transition { old.is_none() && !is_optional } else { old == Some(value) } {
+            let applies = if is_transition {
+                parts == Parts::Changed && (old.is_some() || is_optional)
+            } else {
+                (parts == Parts::Unchanged) == (old == Some(value))
+            };
+            if !applies {
                 continue;
             }
             let (new, before) = converted
@@ -222,7 +245,7 @@ impl Schema {
             }
         }
         self.each_part(value, old, path, |schema, inner, old, path| {
-            schema.check_rules(inner, old, path, budget, errors)
+            schema.check_rules_of(parts, (inner, old), path, budget, errors)
         });
     }
 }

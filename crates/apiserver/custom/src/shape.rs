@@ -1,6 +1,7 @@
 //! Pruning, defaulting and validation of a value by its schema.
 
 use crate::Schema;
+use crate::rules::Parts;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use objects::json::{FINDINGS_MAX, told};
 use objects::schema::{OBJECT_META, schemas, type_name};
@@ -110,12 +111,20 @@ impl Schema {
                 below(path, format_args!(".{name}"), |path| match (name.as_str(), self.field(name)) {
                     ("apiVersion" | "kind", _) if self.is_resource => true,
                     ("metadata", _) if self.is_resource => {
+                        // The caller reports those of the object's own metadata.
+                        if path != ".metadata" {
+                            for field in schemas().check(OBJECT_META, inner).unknown {
+                                unknown.extend(told(&format!("{}.{field}", shown(path)), unknown.len()));
+                            }
+                        }
                         schemas().prune(OBJECT_META, inner);
                         true
                     }
                     (_, Some(schema)) => {
                         schema.prune(inner, path, unknown);
-                        !inner.is_null() || schema.is_nullable
+                        // `fill` gives a null entry of a map its default.
+                        let is_filled = schema.default.is_some() && !self.properties.contains_key(name);
+                        !inner.is_null() || schema.is_nullable || is_filled
                     }
                     (_, None) => {
                         unknown.extend(told(shown(path), unknown.len()).filter(|_| !self.keeps_unknown));
@@ -151,6 +160,9 @@ impl Schema {
             (value @ Value::Null, _) if !self.is_nullable && *left > 0 => {
                 *value = self.default.clone().unwrap_or_default();
                 *left = left.saturating_sub(value.to_string().len());
+                if !value.is_null() {
+                    self.fill_within(value, left);
+                }
             }
             _ => {}
         }
@@ -171,6 +183,13 @@ impl Schema {
         }) {
             self.check_rules(object, old, &mut String::new(), &mut expression::Budget::default(), errors);
         }
+    }
+
+    /// The rules that the unchanged parts of an update break. `validate` accepts those.
+    pub fn tolerated(&self, object: &Value, old: &Value) -> Vec<String> {
+        let (mut found, mut budget) = (FieldErrors::default(), expression::Budget::default());
+        self.check_rules_of(Parts::Unchanged, (object, Some(old)), &mut String::new(), &mut budget, &mut found);
+        found.0.iter().map(ToString::to_string).collect()
     }
 
     /// Calls `visit` with each part of a value that has a schema, and with its earlier value where that can be identified.
@@ -261,7 +280,7 @@ impl Schema {
                     self.required.iter().map(String::as_str).chain(implied).filter(|name| !fields.contains_key(*name));
                 missing.for_each(|name| errors.required(shown(&format!("{path}.{name}")), ""));
                 if self.is_resource && !path.is_empty() {
-                    validate::labels(value.at("metadata.labels"), &format!("{at}.metadata.labels"), errors);
+                    check_embedded(value, at, errors);
                 }
             }
             _ => {}
@@ -299,6 +318,21 @@ impl Schema {
             errors.type_invalid(at, value, &format!("{at} in body must be of type {}", self.format));
         }
     }
+}
+
+fn check_embedded(object: &Value, at: &str, errors: &mut FieldErrors) {
+    if object.text("apiVersion").matches('/').count() > 1 {
+        errors.invalid(format!("{at}.apiVersion"), object.at("apiVersion"), "must be VERSION or GROUP/VERSION");
+    }
+    let name = object.text("metadata.name");
+    if name.contains(['/', '%']) || [".", ".."].contains(&name) {
+        errors.invalid(
+            format!("{at}.metadata.name"),
+            object.at("metadata.name"),
+            "may not be '.' or '..', or contain '/' or '%'",
+        );
+    }
+    validate::labels(object.at("metadata.labels"), &format!("{at}.metadata.labels"), errors);
 }
 
 fn check_bound((keyword, limit, is_excluded): (&str, f64, bool), value: &Value, at: &str, errors: &mut FieldErrors) {

@@ -70,6 +70,39 @@ fn a_transition_rule_follows_an_item_by_its_key() {
 }
 
 #[test]
+fn an_unchanged_value_that_breaks_a_rule_is_a_warning() {
+    let rules = json!([{"rule": "self < 9"}, {"rule": "self > oldSelf"}]);
+    let (schema, _) = compile(&json!({"type": "integer", "x-kubernetes-validations": rules}));
+    let tolerated = |new: i64, old: i64| schema.tolerated(&json!({"spec": new}), &json!({"spec": old}));
+    assert_eq!(tolerated(50, 50), ["spec: Invalid value: 50: failed rule: self < 9"]);
+    assert!(tolerated(5, 5).is_empty() && tolerated(51, 50).is_empty());
+}
+
+#[test]
+fn a_null_entry_of_a_map_gets_its_default() {
+    let entry = json!({"type": "object", "default": {}, "properties": {"n": {"type": "integer", "default": 7}}});
+    let (schema, _) = compile(&json!({"type": "object", "additionalProperties": entry}));
+    let mut object = json!({"spec": {"a": null}});
+    schema.prune(&mut object, &mut String::new(), &mut Vec::new());
+    schema.fill(&mut object);
+    assert_eq!(object, json!({"spec": {"a": {"n": 7}}}));
+}
+
+#[test]
+fn an_embedded_object_has_its_type_and_metadata_checked() {
+    let spec =
+        json!({"type": "object", "x-kubernetes-embedded-resource": true, "x-kubernetes-preserve-unknown-fields": true});
+    let of =
+        |version: &str, name: &str| json!({"apiVersion": version, "kind": "K", "metadata": {"name": name, "odd": 1}});
+    assert_eq!(findings(&spec, of("a/v1", "Any_Name"), None), "");
+    assert!(findings(&spec, of("a/b/c", "n"), None).starts_with("spec.apiVersion"));
+    assert!(findings(&spec, of("v1", "a/b"), None).starts_with("spec.metadata.name"));
+    let mut unknown = Vec::new();
+    compile(&spec).0.prune(&mut json!({"spec": of("v1", "n")}), &mut String::new(), &mut unknown);
+    assert_eq!(unknown, ["spec.metadata.odd"]);
+}
+
+#[test]
 fn a_schema_that_is_not_structural_is_rejected() {
     for (spec, expected) in [
         (json!({}), "type: Required"),

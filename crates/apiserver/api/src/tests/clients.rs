@@ -152,3 +152,11 @@ fn settings_that_could_never_take_effect_are_rejected() {
         |old| faults("crd", |kind, errors| (kind.validate_update)(&crd("Cg=="), &crd(old), errors)).is_empty();
     assert_eq!([may_replace(""), may_replace("Cg==")], [false, true]);
 }
+
+#[test]
+fn an_apply_with_the_uid_of_no_object_is_a_conflict() {
+    let body = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "c", "uid": "gone"}});
+    let mut apply = Request { patch: Some(crate::Patch::Apply), ..request(Verb::Patch, "configmaps", "c", body) };
+    apply.options.field_manager = "m".into();
+    assert_eq!(Cluster::new().run(&apply).unwrap_err().code, 409);
+}

@@ -209,7 +209,13 @@ fn mutate(attempt: &Attempt, object: &mut Value, warnings: &mut Vec<String>) -> 
 
 pub(crate) fn update(request: &Request, view: &View, context: &mut Context) -> Result<Step, Stop> {
     let kind = request.served.kind;
-    let old = find(request, view)?;
+    let old = find(request, view).map_err(|missing| match request.body.value.text("metadata.uid") {
+        uid if request.patch == Some(Patch::Apply) && request.subresource.is_empty() && !uid.is_empty() => {
+            let why = format!("the applied object has the UID {uid}, and no such object exists; remove metadata.uid");
+            Status::conflict(kind, &request.name, &why)
+        }
+        _ => missing,
+    })?;
     let old_object = conversion::working_form(request, view, old)?;
     let (mut object, mut warnings) = desired(request, view, &old_object, context)?;
     check_names(request, &mut object)?;
@@ -278,6 +284,11 @@ pub(crate) fn update(request: &Request, view: &View, context: &mut Context) -> R
     }
     admission::check(kind, &object, view)?;
     warnings.extend(super::contextual_warnings(request, &object, view));
+    if let Some(definition) = conversion::definition(kind, view)?.filter(|_| request.subresource.is_empty()) {
+        let tolerated =
+            definition.version(kind.version).map(|version| version.schema().tolerated(&object, &old_object));
+        warnings.extend(tolerated.unwrap_or_default());
+    }
     warnings.extend(crate::admission::pod_security::review(kind, &object, Some(&old_object), view)?);
     if request.subresource != "status" {
         (kind.strategy.allocate)(&mut object, Some(&old_object), view, context.rng)?;
