@@ -16,15 +16,45 @@ fn text(value: &Value) -> String {
     value.as_str().map_or_else(|| value.to_string(), String::from)
 }
 
+fn unquoted(text: &str) -> &str {
+    text.trim().trim_matches(['"', '\''])
+}
+
+/// `filter` is a path, and optionally a comparison with a literal.
+fn passes(item: &Value, filter: &str) -> bool {
+    let Some(at) = filter.find(['=', '!', '<', '>']) else { return find(item, filter).is_some() };
+    let (path, rest) = filter.split_at(at);
+    let literal = rest.trim_start_matches(['=', '!', '<', '>']);
+    let Some(found) = find(item, path.trim()) else { return false };
+    let order = match found.as_f64().zip(literal.trim().parse::<f64>().ok()) {
+        Some((number, other)) => number.total_cmp(&other),
+        None => text(found).as_str().cmp(unquoted(literal)),
+    };
+    match &rest[..rest.len() - literal.len()] {
+        "==" => order.is_eq(),
+        "!=" => order.is_ne(),
+        "<" => order.is_lt(),
+        "<=" => order.is_le(),
+        ">" => order.is_gt(),
+        ">=" => order.is_ge(),
+        _ => false,
+    }
+}
+
+/// A value and all below it, parents first.
+fn descendants(root: &Value) -> Vec<&Value> {
+    let (mut all, mut pending) = (Vec::new(), vec![root]);
+    while let Some(value) = pending.pop() {
+        all.push(value);
+        pending.extend(children(value).into_iter().rev());
+    }
+    all
+}
+
 /// `[*]`, `[2]`, `[-1:]`, `['name']` or `[?(@.path == "text")]`, without the brackets.
 fn subscript<'a>(value: &'a Value, inside: &str) -> Vec<&'a Value> {
-    let unquoted = |text: &str| text.trim().trim_matches(['"', '\'']).to_string();
     if let Some(filter) = inside.strip_prefix("?(@").and_then(|rest| rest.strip_suffix(')')) {
-        let passes = |item: &&Value| match (filter.split_once("=="), filter.split_once("!=")) {
-            (Some((path, wanted)), _) => find(item, path.trim()).is_some_and(|found| text(found) == unquoted(wanted)),
-            (_, Some((path, other))) => find(item, path.trim()).is_some_and(|found| text(found) != unquoted(other)),
-            _ => find(item, filter).is_some(),
-        };
+        let passes = |item: &&Value| passes(item, filter);
         return children(value).into_iter().filter(passes).collect();
     }
     match inside.split(':').next().and_then(|index| index.parse::<isize>().ok()) {
@@ -47,6 +77,10 @@ fn find<'a>(root: &'a Value, path: &str) -> Option<&'a Value> {
             continue;
         }
         let after = rest.strip_prefix('.')?;
+        // Only the first `..` descends, because each further one would multiply the matches.
+        if after.starts_with('.') && !path[..path.len() - rest.len()].contains("..") {
+            matches = matches.into_iter().flat_map(descendants).collect();
+        }
         let end = after
             .match_indices(['.', '['])
             .map(|(at, _)| at)
@@ -66,6 +100,7 @@ pub(crate) fn cell(column: &Column, object: &Value, now: Timestamp) -> Value {
     match (column.ty, find(object, column.path)) {
         ("string", Some(found)) => text(found).into(),
         ("date", Some(Value::String(found))) => time::age(Some(found), now).into(),
+        ("integer", Some(Value::Number(number))) if number.is_f64() => (number.as_f64().unwrap_or(0.0) as i64).into(),
         ("integer" | "number", Some(found @ Value::Number(_))) | ("boolean", Some(found @ Value::Bool(_))) => {
             found.clone()
         }
@@ -86,12 +121,14 @@ mod tests {
             ".list[*].n",
             ".list[-1:].n",
             r#".list[?(@.type == "B")].n"#,
+            ".list[?(@.n>2)].n",
+            "..n",
             ".list[2].n",
             ".list[",
         ];
         assert_eq!(
             paths.map(|path| find(&object, path).and_then(Value::as_i64)),
-            [Some(1), Some(1), Some(2), Some(3), Some(3), None, None]
+            [Some(1), Some(1), Some(2), Some(3), Some(3), Some(3), Some(2), None, None]
         );
     }
 }
