@@ -165,13 +165,28 @@ impl Rest {
         }
         let mut target = path::parse(&path, &self.front.store.view());
         // The definition of a custom resource may be newer than this master's state.
-        if matches!((&target, &parts[..]), (Target::Unknown | Target::Document(_), ["apis", ..]))
-            && let Ok(view) = self.front.store.read().await
+        if matches!(
+            (&target, &parts[..]),
+            (Target::Unknown | Target::UnservedVersion | Target::Document(_), ["apis", ..])
+        ) && let Ok(view) = self.front.store.read().await
         {
             target = path::parse(&path, &view);
         }
         match target {
-            Target::Resource(target) => self.resource((identity, origin), target, request).await,
+            Target::Resource(target) => {
+                let is_deprecated = target.served.kind.id == objects::registry::ENDPOINTS;
+                let mut response = self.resource((identity, origin), target, request).await?;
+                if is_deprecated {
+                    warn(&mut response, "v1 Endpoints is deprecated in v1.33+; use discovery.k8s.io/v1 EndpointSlice");
+                }
+                Ok(response)
+            }
+            // Kubernetes has no handler for such a version, so the response is that of Go's HTTP server.
+            Target::UnservedVersion => Ok(Response::builder()
+                .status(404)
+                .header(header::CONTENT_TYPE, "text/plain; charset=utf-8")
+                .body("404 page not found\n".into())
+                .expect("the status and the header are valid")),
             Target::Document(parts) => {
                 self.authorize_path(&identity, &origin, &path)?;
                 if request.method() != Method::GET {
@@ -241,6 +256,7 @@ impl Rest {
         let is_stream = ["log", "exec", "attach", "portforward"].contains(&request.subresource.as_str());
         let asked = if is_stream { "" } else { parameters::negotiate(accept(&headers))? };
         let (as_table, as_metadata) = (asked.contains("as=Table"), asked.contains("as=PartialObjectMetadata"));
+        let table_version = if asked.contains("v=v1beta1") { "meta.k8s.io/v1beta1" } else { "meta.k8s.io/v1" };
         let is_apply = headers
             .get(header::CONTENT_TYPE)
             .is_some_and(|media| media.as_bytes().starts_with(b"application/apply-patch"));
@@ -272,12 +288,12 @@ impl Rest {
                 let weight = weight_of(&reply);
                 let render = || match reply {
                     Reply::List(list) if as_metadata => Ok(json_response(200, table::metadata_of_list(&list))),
-                    reply if as_metadata => self.reply(&request, partial::metadata_only(reply), false, include),
-                    reply => self.reply(&request, reply, true, include),
+                    reply if as_metadata => self.reply(&request, partial::metadata_only(reply), None, include),
+                    reply => self.reply(&request, reply, Some(table_version), include),
                 };
                 self.front.compute(weight, &request.identity, render).await?
             }
-            Answer::Reply(reply) => self.reply(&request, reply, false, include),
+            Answer::Reply(reply) => self.reply(&request, reply, None, include),
             Answer::Watch(watch) => {
                 let form = match (as_table, as_metadata) {
                     (true, _) => Form::Table(include),
@@ -302,11 +318,25 @@ impl Rest {
         self.front.call_with_body(request, bytes.len(), |request| body::parse(request, headers, bytes)).await
     }
 
-    fn reply(&self, request: &Request, reply: Reply, as_table: bool, include: Include) -> Result<Response, Status> {
+    /// `table` is the API version of the Table that the client asks for.
+    fn reply(
+        &self,
+        request: &Request,
+        reply: Reply,
+        table: Option<&str>,
+        include: Include,
+    ) -> Result<Response, Status> {
+        let (as_table, version) = (table.is_some(), table.unwrap_or_default());
+        let versioned = |mut table: Value| {
+            table.set("apiVersion", version);
+            table.to_string()
+        };
         let now = self.front.now();
         let kind = request.served.kind;
         let (mut response, warnings) = match reply {
-            Reply::List(list) if as_table => (json_response(200, table::of_list(&list, include, now)), Vec::new()),
+            Reply::List(list) if as_table => {
+                (json_response(200, table::of_list(&list, version, include, now)), Vec::new())
+            }
             Reply::List(list) => {
                 let chunks = futures::stream::iter(list.chunks().enumerate()).then(async |(i, chunk)| {
                     if i > 0 {
@@ -322,7 +352,7 @@ impl Rest {
                 let body: Bytes = if tabled {
                     let object: Value = serde_json::from_slice(&json).expect("stored objects are JSON");
                     let metadata = json!({"resourceVersion": object.at("metadata.resourceVersion")});
-                    table::table(kind, &[object], metadata, include, true, now).to_string().into()
+                    versioned(table::table(kind, &[object], metadata, include, true, now)).into()
                 } else {
                     json
                 };
@@ -331,21 +361,23 @@ impl Rest {
             Reply::Value { value, warnings, .. }
                 if as_table && request.verb == Verb::Get && value.text("kind") == "Scale" =>
             {
-                (json_response(200, table::of_scale(&value, include, now).to_string()), warnings)
+                (json_response(200, versioned(table::of_scale(&value, include, now))), warnings)
             }
             Reply::Value { value, created, warnings } => {
                 (json_response(if created { 201 } else { 200 }, value.to_string()), warnings)
             }
         };
-        for warning in warnings {
-            // A quoted string of HTTP: only quotes and backslashes are escaped, and it stays on its line.
-            let plain: String = warning.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
-            let text = format!("299 - \"{}\"", plain.replace('\\', "\\\\").replace('"', "\\\""));
-            if let Ok(value) = header::HeaderValue::from_str(&text) {
-                response.headers_mut().append(header::WARNING, value);
-            }
-        }
+        warnings.iter().for_each(|warning| warn(&mut response, warning));
         Ok(response)
+    }
+}
+
+fn warn(response: &mut Response, warning: &str) {
+    // A quoted string of HTTP: only quotes and backslashes are escaped, and it stays on its line.
+    let plain: String = warning.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
+    let text = format!("299 - \"{}\"", plain.replace('\\', "\\\\").replace('"', "\\\""));
+    if let Ok(value) = header::HeaderValue::from_str(&text) {
+        response.headers_mut().append(header::WARNING, value);
     }
 }
 
@@ -364,6 +396,14 @@ fn options(verb: Verb, query: &[(String, String)]) -> Result<Options, Status> {
     if !get("orphanDependents").is_empty() && !get("propagationPolicy").is_empty() {
         return Err(verb
             .invalid_option("propagationPolicy", "orphanDependents and propagationPolicy cannot both be set".into()));
+    }
+    let (has_initial_events, matching) = (!get("sendInitialEvents").is_empty(), get("resourceVersionMatch"));
+    if verb == Verb::List && has_initial_events {
+        return Err(verb.invalid_option("sendInitialEvents", "Forbidden: only a watch can have it".into()));
+    }
+    if verb == Verb::Watch && matching != if has_initial_events { "NotOlderThan" } else { "" } {
+        let why = "Forbidden: on a watch, set it to NotOlderThan together with sendInitialEvents, or omit both";
+        return Err(verb.invalid_option("resourceVersionMatch", why.into()));
     }
     let dry_run = match get("dryRun") {
         "" => false,
@@ -428,6 +468,47 @@ mod tests {
         let ask = http::Request::get(format!("/api/v1/namespaces/default/configmaps?watch=true{query}"));
         let ask = ask.extension(Caller(Some(admin))).body(Body::empty()).unwrap();
         rest.answer(ask).await.unwrap().into_body().into_data_stream()
+    }
+
+    #[test]
+    fn initial_events_need_a_watch_and_a_matching_rule() {
+        let is_valid = |(verb, query)| options(verb, &path::query(query)).is_ok();
+        let cases = [
+            (Verb::Watch, "sendInitialEvents=true&resourceVersionMatch=NotOlderThan"),
+            (Verb::Watch, "sendInitialEvents=true"),
+            (Verb::Watch, "resourceVersionMatch=NotOlderThan"),
+            (Verb::List, "sendInitialEvents=true"),
+        ];
+        assert_eq!(cases.map(is_valid), [true, false, false, false]);
+    }
+
+    #[tokio::test]
+    async fn responses_follow_the_table_version_and_know_deprecated_and_custom_kinds() {
+        let front = Front::new(MemoryProposer::store(), Arc::new(NoWorkers), Arc::new(|| Timestamp(0)), 1);
+        let schema = json!({"openAPIV3Schema": {"type": "object"}});
+        let versions = [("v1", true), ("v2", false)]
+            .map(|(name, is_on)| json!({"name": name, "served": is_on, "storage": is_on, "schema": schema}));
+        let names = json!({"plural": "gadgets", "singular": "gadget", "kind": "Gadget", "listKind": "GadgetList"});
+        let crd = json!({"metadata": {"name": "gadgets.a.test", "uid": "u"},
+            "spec": {"group": "a.test", "scope": "Cluster", "names": names, "versions": versions},
+            "status": {"acceptedNames": names, "conditions": [{"type": "Established", "status": "True"}]}});
+        let create = state::Op::Create {
+            key: Key::new(registry::DEFINITION, "", "gadgets.a.test"),
+            object: record::encode(&crd),
+        };
+        front.store.propose(state::Txn { ops: vec![create], ..state::Txn::default() }).await.unwrap();
+        let rest = Rest { front, address: String::new(), ready: Arc::new(|| true), metrics: Arc::new(String::new) };
+        let get = async |path: &str, accept: &str| {
+            let admin = Identity { user: "ann".into(), groups: vec!["system:masters".into()] };
+            let ask = http::Request::get(path).header(header::ACCEPT, accept).extension(Caller(Some(admin)));
+            let (head, body) = rest.answer(ask.body(Body::empty()).unwrap()).await.unwrap().into_parts();
+            (head, String::from_utf8(axum::body::to_bytes(body, usize::MAX).await.unwrap().into()).unwrap())
+        };
+        let (head, table) = get("/api/v1/endpoints", "application/json;as=Table;v=v1beta1;g=meta.k8s.io").await;
+        assert!(table.contains("\"meta.k8s.io/v1beta1\"") && head.headers.contains_key(header::WARNING), "{table}");
+        let (head, text) = get("/apis/a.test/v2/gadgets", "*/*").await;
+        assert_eq!((head.status.as_u16(), text.as_str()), (404, "404 page not found\n"));
+        assert!(get("/openapi/v2", "application/json").await.1.contains("\"test.a.v1.Gadget\""));
     }
 
     /// How many lines are left, and the code of the last if it is an error.

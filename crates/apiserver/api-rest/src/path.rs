@@ -17,6 +17,8 @@ pub(crate) enum Target<'a> {
     Resource(ResourceTarget),
     /// Discovery, schemas, version.
     Document(Vec<&'a str>),
+    /// A custom resource whose definition does not serve this version, or is not established.
+    UnservedVersion,
     Unknown,
 }
 
@@ -45,7 +47,10 @@ pub(crate) fn parse<'a>(path: &'a str, view: &state::View) -> Target<'a> {
         [resource, name, sub] => ("", *resource, *name, *sub),
         _ => return Target::Unknown,
     };
-    let Some(served) = custom::find_served(view, group, version, resource) else { return Target::Unknown };
+    let Some(served) = custom::find_served(view, group, version, resource) else {
+        let definition = objects::Key::new(objects::registry::DEFINITION, "", &format!("{resource}.{group}"));
+        return if view.get(&definition).is_some() { Target::UnservedVersion } else { Target::Unknown };
+    };
     // One object of a namespaced kind needs its namespace; a cluster kind has none.
     if served.kind.namespaced == namespace.is_empty() && !(served.kind.namespaced && name.is_empty()) {
         return Target::Unknown;
@@ -105,7 +110,7 @@ mod tests {
                 format!("{} ns={} name={} sub={}", t.served.kind.plural, t.namespace, t.name, t.subresource)
             }
             Target::Document(parts) => format!("document {}", parts.join("/")),
-            Target::Unknown => "unknown".into(),
+            Target::Unknown | Target::UnservedVersion => "unknown".into(),
         }
     }
 

@@ -86,9 +86,10 @@ pub fn of_scale(scale: &Value, include: Include, now: Timestamp) -> Value {
 }
 
 /// The table of a list, as JSON. Only one object is parsed at a time.
-pub fn of_list(list: &ListReply, include: Include, now: Timestamp) -> String {
+pub fn of_list(list: &ListReply, api_version: &str, include: Include, now: Timestamp) -> String {
     let kind = list.served.kind;
-    let empty = table(kind, &[], list_metadata(list), include, true, now);
+    let mut empty = table(kind, &[], list_metadata(list), include, true, now);
+    empty.set("apiVersion", api_version);
     with_items(empty, "rows", list, |object| row(kind, object, include, now))
 }
 
