@@ -10,6 +10,7 @@ use api::{Request, WorkerCall};
 use axum::response::Response;
 use bytes::{Bytes, BytesMut};
 use front::pod_connection;
+use front::withdrawal::Withdrawal;
 use front::workers::WorkerStream;
 use front::{Answer, Front};
 use futures::{Stream, StreamExt};
@@ -41,9 +42,11 @@ pub(crate) async fn port_forward(
     let Answer::Worker(call) = front.call(&request).await? else {
         return Err(Status::internal("unexpected result for a portforward request"));
     };
-    let pod = Pod { front: front.clone(), call };
+    let (pod, withdrawal) = (Pod { front: front.clone(), call }, front.withdrawal(&request));
     if upgrade::asks_for(raw.headers(), SPDY) {
-        return Ok(upgrade::spdy(&mut raw, PROTOCOL, |input, output| serve_spdy(pod, input, output)));
+        return Ok(upgrade::spdy(&mut raw, PROTOCOL, |input, output| {
+            until(withdrawal, serve_spdy(pod, input, output))
+        }));
     }
     let upgrade = upgrade::websocket(raw).await?.protocols([TUNNEL_PROTOCOL, CHANNEL_PROTOCOL, BASE64_PROTOCOL]);
     // Without a subprotocol, the connection carries channels.
@@ -51,7 +54,7 @@ pub(crate) async fn port_forward(
     if selected.as_ref().is_some_and(|protocol| protocol == TUNNEL_PROTOCOL) {
         return Ok(upgrade.on_upgrade(|socket| {
             let (output, input) = upgrade::messages(socket, Encoding::Binary);
-            front::contained(session(output, |sender| serve_spdy(pod, input, sender)))
+            front::contained(session(output, |sender| until(withdrawal, serve_spdy(pod, input, sender))))
         }));
     }
     let listed = query.iter().filter(|(name, _)| name == "ports").flat_map(|(_, list)| list.split(','));
@@ -62,8 +65,16 @@ pub(crate) async fn port_forward(
     })?;
     Ok(upgrade.on_upgrade(move |socket| {
         let (output, input) = upgrade::messages(socket, Encoding::of(selected.as_ref()));
-        front::contained(session(output, |sender| serve_channels(pod, ports, input, sender)))
+        front::contained(session(output, |sender| until(withdrawal, serve_channels(pod, ports, input, sender))))
     }))
+}
+
+/// Ends a session at its withdrawal, also while it has no connection.
+async fn until(withdrawal: Withdrawal, serve: impl Future<Output = Result<(), String>>) -> Result<(), String> {
+    tokio::select! {
+        status = withdrawal => Err(status.message),
+        result = serve => result,
+    }
 }
 
 /// Carries one connection. `input` ends when the client closes its side; `frame` wraps data for the client.

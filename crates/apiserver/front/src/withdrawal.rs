@@ -26,15 +26,15 @@ impl Front {
         })
     }
 
-    /// The same for a stream that the pipeline does not authorize.
-    pub fn withdrawal_of(
+    /// Returns a check of whether a caller still has its credential, and what `authorize` asks for.
+    fn check_of<A: Fn(&Front, &Identity) -> Result<(), Status>>(
         &self,
         (identity, origin): (&Identity, &Origin),
-        authorize: impl Fn(&Front, &Identity) -> Result<(), Status> + Send + 'static,
-    ) -> Withdrawal {
+        authorize: A,
+    ) -> impl FnMut() -> Result<(), Status> + use<A> {
         let (front, identity, impersonator) = (self.clone(), identity.clone(), origin.impersonator.clone());
         let mut token = origin.token.as_ref().map(|token| authn::Accepted::new(token.0.clone()));
-        let mut check = move || {
+        move || {
             if let Some(token) = &mut token {
                 let checked = front.services.authenticator.recheck(&front.store.view(), token, front.now());
                 checked.map_err(|message| Status { message, ..Status::unauthorized() })?;
@@ -43,7 +43,16 @@ impl Front {
                 impersonate::authorize(&front.store.view(), caller, &identity)?;
             }
             authorize(&front, &identity)
-        };
+        }
+    }
+
+    /// The withdrawal for a stream that the pipeline does not authorize.
+    pub fn withdrawal_of(
+        &self,
+        caller: (&Identity, &Origin),
+        authorize: impl Fn(&Front, &Identity) -> Result<(), Status> + Send + 'static,
+    ) -> Withdrawal {
+        let mut check = self.check_of(caller, authorize);
         Box::pin(async move {
             loop {
                 tokio::time::sleep(CHECK_EVERY).await;
@@ -56,8 +65,10 @@ impl Front {
 
     /// Opens a stream to a worker. After a withdrawal, its input is closed and its last frame is an error.
     pub async fn open_stream(&self, call: &WorkerCall) -> Result<WorkerStream, Status> {
+        let Some(request) = &call.request else { return self.workers.open(call).await };
+        // A port-forward session opens streams long after its request was authorized.
+        self.check_of((&request.identity, &request.origin), |front, _| api::authorize(request, &front.store.view()))()?;
         let WorkerStream { to_worker, mut from_worker } = self.workers.open(call).await?;
-        let Some(request) = &call.request else { return Ok(WorkerStream { to_worker, from_worker }) };
         let withdrawal = self.withdrawal(request).shared();
         let (input, mut from_client) = mpsc::channel(FRAMES_MAX);
         let (to_client, output) = mpsc::channel(FRAMES_MAX);
@@ -143,5 +154,6 @@ mod tests {
         assert!(last.channel == ERROR && String::from_utf8_lossy(&last.data).contains("Forbidden"), "{last:?}");
         assert_eq!(stream.from_worker.recv().await, None);
         stream.to_worker.closed().await;
+        assert_eq!(front.open_stream(&call).await.err().map(|status| status.code), Some(403));
     }
 }
