@@ -258,7 +258,12 @@ async fn remove_strays(shared: &Arc<Shared>) {
 
 /// Volumes, logs and files of pods that nobody knows any more: of one whose clean-up was cut short, say.
 fn remove_leavings(shared: &Shared) {
-    for dir in [paths::volumes_dir(shared), paths::logs_dir(shared), kept::folder(&shared.options.dir)] {
+    for dir in [
+        paths::volumes_dir(shared),
+        paths::logs_dir(shared),
+        paths::messages_dir(shared),
+        kept::folder(&shared.options.dir),
+    ] {
         for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {
             let (name, path) = (entry.file_name().to_string_lossy().into_owned(), entry.path());
             // A uid has no dots; a file that is damaged, or half written, has more of them.

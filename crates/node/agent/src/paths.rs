@@ -11,6 +11,11 @@ pub(crate) fn logs_dir(shared: &Shared) -> PathBuf {
     shared.options.dir.join("logs")
 }
 
+/// Has a directory of termination messages for each pod.
+pub(crate) fn messages_dir(shared: &Shared) -> PathBuf {
+    shared.options.dir.join("termination")
+}
+
 pub(crate) fn log_dir(shared: &Shared, uid: &str) -> PathBuf {
     logs_dir(shared).join(uid)
 }

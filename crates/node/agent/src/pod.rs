@@ -1,7 +1,7 @@
 //! One pod's task: steps `podlife`, performs what it asks, reports what it sees.
 
 use crate::images::{PULLING, Pull};
-use crate::paths::{log_dir, log_file, volumes_dir};
+use crate::paths::{log_dir, log_file, messages_dir, volumes_dir};
 use crate::sources::Sources;
 use crate::stop::Stop;
 use crate::{
@@ -360,7 +360,9 @@ impl Task<'_> {
             return known.clone();
         }
         let log = log_dir(self.shared, &self.uid).join(log_file(&info.name, info.attempt));
-        let said = last_words::read(&self.container(&info.name), &log, code).await;
+        let said =
+            last_words::read(&self.container(&info.name), &self.message_file(&info.name, info.attempt), &log, code)
+                .await;
         self.last_words.insert(info.id.clone(), said.clone());
         said
     }
@@ -485,6 +487,8 @@ impl Task<'_> {
     /// Removes what the pod leaves on disk.
     fn clean(&self) {
         self.clean_volumes();
+        // What remains is removed with the other leftovers of pods.
+        drop(tasks::blocking(|| runtime::tree::remove(&messages_dir(self.shared).join(&self.uid))));
         let logs = log_dir(self.shared, &self.uid);
         if self.assignment.pod.text("status.reason") != "Evicted"
             && logs::retention::retain(self.shared, &self.assignment.pod)
@@ -502,7 +506,7 @@ impl Task<'_> {
     fn forget_attempt(&self, name: &str, attempt: u32) {
         let log = log_dir(self.shared, &self.uid).join(log_file(name, attempt));
         let rotated = logs::rotation::rotated(&log).into_iter().map(|(_, path)| path);
-        let words = [last_words::beside(&log), last_words::older(&log)];
+        let words = [self.message_file(name, attempt), last_words::older(&log)];
         for path in rotated.chain([log.clone(), logs::shipping::position_file(&log)]).chain(words) {
             if let Err(error) = std::fs::remove_file(&path)
                 && error.kind() != std::io::ErrorKind::NotFound
@@ -520,6 +524,10 @@ impl Task<'_> {
             tracing::warn!(%error, path = %dir.display(), "removing the volumes of a pod failed");
         }
         self.shared.mounts.wake();
+    }
+
+    pub(crate) fn message_file(&self, container: &str, attempt: u32) -> PathBuf {
+        last_words::file(&messages_dir(self.shared).join(&self.uid), container, attempt)
     }
 
     pub(crate) fn volumes(&self) -> PathBuf {

@@ -81,7 +81,7 @@ async fn measure(shared: &Shared, is_wanted: fn(&Value) -> bool, resource: Resou
         .unwrap_or_default();
     let (sandboxes, volumes, logs) =
         (shared.worlds.borrow().clone(), paths::volumes_dir(shared), paths::logs_dir(shared));
-    let runtime = shared.options.runtime.clone();
+    let (runtime, messages) = (shared.options.runtime.clone(), paths::messages_dir(shared));
     let of_pod = move |pod: Value| {
         let (uid, mut used) = (pod.text("metadata.uid"), Usage::default());
         for container in sandboxes.iter().filter(|sandbox| sandbox.uid == uid).flat_map(|sandbox| &sandbox.containers) {
@@ -102,6 +102,7 @@ async fn measure(shared: &Shared, is_wanted: fn(&Value) -> bool, resource: Resou
             let names: Vec<String> = used.containers.keys().cloned().collect();
             usage::measure(&logs.join(uid), &names)
                 .into_iter()
+                .chain(usage::measure(&messages.join(uid), &names))
                 .for_each(|(name, bytes)| *used.containers.entry(name).or_default() += bytes);
             used.volumes = usage::total(&volumes.join(uid), &on_disk);
         } else if resource == Resource::Inodes {

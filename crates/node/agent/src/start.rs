@@ -1,6 +1,6 @@
 //! What the runtime is asked to start: a pod's sandbox and its containers, with everything they are given.
 
-use crate::paths::{log_dir, log_file};
+use crate::paths::log_dir;
 use crate::pod::{Refused, Task};
 use crate::sources::{Missing, Sources};
 use crate::volumes::Place;
@@ -121,14 +121,13 @@ impl Task<'_> {
             return Ok(Vec::new());
         }
         let dir = self.volumes();
-        let log = log_dir(self.shared, &self.uid).join(log_file(name, attempt));
         let mut mounts = volumes::mounts(sources, container, &self.place(&dir))?;
         let support = self.support();
         for (mount, asked) in mounts.iter_mut().zip(container.items("volumeMounts")) {
             mount.is_recursive = support.is_recursive(asked);
         }
         mounts.extend(names::hosts(&self.assignment.pod, container, &dir, crate::sources::primary(sources.pod_ip))?);
-        let words = last_words::mount(container, &log);
+        let words = last_words::mount(container, self.message_file(name, attempt));
         mounts.extend(words.map_err(|error| format!("failed to create the termination message file: {error}"))?);
         Ok(mounts)
     }
