@@ -21,11 +21,11 @@ pub struct Pod<'a> {
 
 /// Creates a pod's directory under `host`, and the link `own` to it. A pod that already has logs keeps their place.
 pub fn create(host: &Path, pod: Pod, own: &Path) -> io::Result<()> {
-    if own.exists() {
+    if own.is_dir() {
         return Ok(());
     }
     let dir = host.join("pods").join(format!("{}_{}_{}", pod.namespace, pod.name, pod.uid));
-    // Its target was removed. If that cannot be created again, the logs go on in `own`.
+    // Its target was removed or replaced. If that cannot be created again, the logs go on in `own`.
     if own.is_symlink() {
         std::fs::remove_file(own)?;
     }

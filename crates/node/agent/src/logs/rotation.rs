@@ -57,9 +57,21 @@ async fn rotate(shared: &Shared, id: &str, path: &Path) -> io::Result<()> {
 /// Whether the runtime writes to a file that no longer has this name. `before` is the inode at the last check.
 fn is_lost(path: &Path, before: Option<u64>) -> bool {
     match path.metadata() {
-        Ok(meta) => before.is_some_and(|inode| inode != meta.ino()),
-        Err(error) => error.kind() == io::ErrorKind::NotFound,
+        Ok(meta) => !meta.is_file() || before.is_some_and(|inode| inode != meta.ino()),
+        Err(error) => [io::ErrorKind::NotFound, io::ErrorKind::NotADirectory].contains(&error.kind()),
     }
+}
+
+/// Creates the directory of a log, and removes whatever of another type has taken its place or the log's.
+fn make_room(path: &Path) -> io::Result<()> {
+    let dir = path.parent().unwrap_or(path);
+    if dir.exists() && !dir.is_dir() {
+        std::fs::remove_file(dir)?;
+    }
+    if path.exists() && !path.is_file() {
+        runtime::tree::remove(path)?;
+    }
+    std::fs::create_dir_all(dir)
 }
 
 /// Continues a log whose file or directory was removed, as by a clean-up of /var/log.
@@ -70,7 +82,7 @@ async fn reopen(shared: &Shared, sandbox: &SandboxInfo, id: &str, path: &Path) -
     }
     let pod = runtime::host_logs::Pod { namespace: &sandbox.namespace, name: &sandbox.name, uid: &sandbox.uid };
     super::host::prepare(shared, pod);
-    std::fs::create_dir_all(path.parent().unwrap_or(path))?;
+    crate::tasks::blocking(|| make_room(path))?;
     shared.options.runtime.reopen_log(id).await.map_err(io::Error::other)
 }
 
@@ -130,5 +142,12 @@ mod tests {
         assert!(is_lost(&path, None));
         std::fs::write(&path, "").unwrap();
         assert!(is_lost(&path, inode));
+        let below_a_file = path.join("0.log");
+        for log in [below_a_file, path] {
+            assert!(is_lost(&log, None));
+            make_room(&log).unwrap();
+            std::fs::write(&log, "").unwrap();
+            assert!(!is_lost(&log, None));
+        }
     }
 }
