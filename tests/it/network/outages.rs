@@ -177,7 +177,7 @@ pub(super) fn a_panic_ends_one_request_or_query(lab: &Lab) {
     let (outside, client, server) = (lab.outside(), lab.in_pod("client-1"), dns::server(lab));
     let (proxy, before) = ((lab.node_ip(1, Family::V4), 80).into(), edge_process(lab).unwrap());
     for is_second in [false, true] {
-        let request = |path| Request { is_http2: is_second, ..Request::get("nobody.test", path) };
+        let request = |path| Request { is_http2: is_second, ..Request::get("unrouted.test", path) };
         assert!(request("/planted-panic").send(&outside, proxy).is_err());
         assert_eq!(request("/").send(&outside, proxy).unwrap().status, 404);
         assert!(query(&client, server, is_second, "A", "planted-panic.default.svc.cluster.local").is_err());

@@ -56,7 +56,12 @@ impl Threshold {
 
 /// The memory that pods can still take: they can reach their common `limit` while the host has memory left.
 pub fn available_memory(on_host: i64, limit: i64, used_by_pods: Option<i64>) -> i64 {
-    used_by_pods.filter(|_| limit > 0).map_or(on_host, |used| (limit - used).clamp(0, on_host.max(0)))
+    if limit > 0
+        && let Some(used) = used_by_pods
+    {
+        return (limit - used).min(on_host).max(0);
+    }
+    on_host
 }
 
 /// What a pod uses. Memory and disk space are in bytes.

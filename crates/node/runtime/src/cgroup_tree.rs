@@ -199,7 +199,9 @@ fn swap_control(layout: Layout, may_swap: bool, host_swappiness: &str) -> Contro
 /// Allows or forbids swap for a cgroup and for those that are created below it. This blocks.
 pub(crate) fn set_swap(group: &str, may_swap: bool) -> Result<(), Error> {
     let layout = cgroup::layout(cgroup::root());
-    if let Some(unit) = slice(group).filter(|_| layout == Layout::V2) {
+    if layout == Layout::V2
+        && let Some(unit) = slice(group)
+    {
         let property = if may_swap { "MemorySwapMax=infinity" } else { "MemorySwapMax=0" };
         return systemctl(&["set-property", "--runtime", unit, property]);
     }

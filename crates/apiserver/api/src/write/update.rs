@@ -284,7 +284,9 @@ pub(crate) fn update(request: &Request, view: &View, context: &mut Context) -> R
     }
     admission::check(kind, &object, view)?;
     warnings.extend(super::contextual_warnings(request, &object, view));
-    if let Some(definition) = conversion::definition(kind, view)?.filter(|_| request.subresource.is_empty()) {
+    if request.subresource.is_empty()
+        && let Some(definition) = conversion::definition(kind, view)?
+    {
         let tolerated =
             definition.version(kind.version).map(|version| version.schema().tolerated(&object, &old_object));
         warnings.extend(tolerated.unwrap_or_default());
