@@ -31,6 +31,9 @@ fn build(setup: &setup::Setup, level: u32, commit: &str) -> Result<PathBuf> {
     // The levels share paths. Only with new modification times does Cargo rebuild their crates.
     let mut export = Command::new("bash");
     export.args(["-o", "pipefail", "-c", r#"git archive "$0" | tar -x -m -C "$1""#, commit]).arg(&source);
+    if let Some(history) = std::env::var_os("BALSA_GIT_DIR") {
+        export.env("GIT_DIR", history);
+    }
     step(&format!("exporting feature level {level}"), "seconds", &mut export)?;
     if level < 3 {
         // These build scripts do not link a shared RocksDB.
