@@ -19,13 +19,14 @@ pub use unordered::Unordered;
 
 use kube_cel::cel::common::ast::{EntryExpr, Expr, IdedExpr};
 use kube_cel::cel::objects::{Key, Map, OptionalValue};
-use kube_cel::cel::parser::Parser;
+use kube_cel::cel::parser::{ParseErrors, Parser};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 pub const SOURCE_BYTES_MAX: usize = 10_000;
 const DEPTH_MAX: usize = 128;
+const SYNTAX_ERRORS_MAX: usize = 3;
 /// One unit is one node of the syntax tree, one item of a list, or ten bytes of text.
 pub const EXPRESSION_COST_MAX: u64 = 1_000_000;
 pub const REQUEST_COST_MAX: u64 = 10_000_000;
@@ -113,6 +114,12 @@ fn free_variables(
     Ok(())
 }
 
+/// Each syntax error quotes its whole line, and one expression can have thousands.
+fn first_errors(mut found: ParseErrors) -> String {
+    found.errors.truncate(SYNTAX_ERRORS_MAX);
+    found.to_string()
+}
+
 impl Expression {
     /// Checks the syntax, and that only the `declared` variables and known functions are used. The type of a
     /// constructed object, such as `Object.spec`, must start with a declared name.
@@ -121,10 +128,8 @@ impl Expression {
             return Err(format!("the expression is longer than {SOURCE_BYTES_MAX} bytes"));
         }
         let compile = || {
-            let tree = Parser::new()
-                .enable_optional_syntax(true)
-                .parse(&source::normalized(source)?)
-                .map_err(|error| error.to_string())?;
+            let tree =
+                Parser::new().enable_optional_syntax(true).parse(&source::normalized(source)?).map_err(first_errors)?;
             let mut used = BTreeSet::new();
             free_variables(&tree, &mut Vec::new(), 0, &mut used)?;
             match used.iter().find(|name| !declared.contains(&name.as_str())) {
@@ -302,6 +307,15 @@ mod tests {
         ] {
             assert_eq!(run(source), Ok(true), "{source}");
         }
+    }
+
+    #[test]
+    fn brackets_past_the_limit_do_not_reach_the_parser() {
+        for opening in ["[", "(", "{1:", "f([{1:"] {
+            let source = opening.repeat(SOURCE_BYTES_MAX / opening.len());
+            assert_eq!(run(&source), Err("the expression is nested deeper than 128 levels".into()), "{opening}");
+        }
+        assert_eq!(run(&format!("'{0}' != '' // {0}", "[".repeat(200))), Ok(true));
     }
 
     #[test]

@@ -40,9 +40,27 @@ fn literal<'a>(prefix: &str, text: &'a str) -> Option<(String, &'a str)> {
     Some((out + "'", &rest[quote.len()..]))
 }
 
+/// Follows the brackets outside literals. The parser's error recovery takes memory for each pair of open brackets.
+#[derive(Default)]
+struct Brackets(usize);
+
+impl Brackets {
+    fn read(&mut self, character: char) -> Result<(), String> {
+        match character {
+            '(' | '[' | '{' => self.0 += 1,
+            ')' | ']' | '}' => self.0 = self.0.saturating_sub(1),
+            _ => {}
+        }
+        if self.0 > crate::DEPTH_MAX {
+            return Err(format!("the expression is nested deeper than {} levels", crate::DEPTH_MAX));
+        }
+        Ok(())
+    }
+}
+
 pub(crate) fn normalized(source: &str) -> Result<String, String> {
     let is_word = |c: char| c == '_' || c.is_ascii_alphanumeric();
-    let (mut out, mut rest) = (String::new(), source);
+    let (mut out, mut rest, mut brackets) = (String::new(), source, Brackets::default());
     while let Some(first) = rest.chars().next() {
         let (word, after) = rest.split_at(rest.find(|c| !is_word(c)).unwrap_or(rest.len()));
         let is_prefix = ["", "b", "r", "br"].iter().any(|prefix| word.eq_ignore_ascii_case(prefix));
@@ -59,6 +77,7 @@ pub(crate) fn normalized(source: &str) -> Result<String, String> {
             rest = &rest[rest.find('\n').unwrap_or(rest.len())..];
         } else {
             rest = &rest[first.len_utf8()..];
+            brackets.read(first)?;
             let before = out.trim_end().strip_suffix(first).filter(|_| ['!', '-'].contains(&first));
             let follows_operand = |text: &&str| text.trim_end().ends_with(|c| is_word(c) || ")]}'".contains(c));
             // Two unary operators cancel each other.
