@@ -21,6 +21,9 @@ const PATCH_TYPES: [&str; 4] =
 const DISCARDED_MAX: usize = 32 << 20;
 const DISCARDING_MAX: Duration = Duration::from_secs(2);
 
+/// The text of a YAML body after its aliases are expanded.
+const YAML_TEXT_BYTES_MAX: usize = 2 * api::BODY_BYTES_MAX;
+
 /// The whole body, up to `api::BODY_BYTES_MAX`.
 pub(crate) async fn collect(mut body: Body, reservation: &mut Reservation) -> Result<Bytes, Status> {
     let mut bytes = Vec::new();
@@ -107,7 +110,8 @@ pub(crate) fn parse(request: &mut Request, headers: &HeaderMap, bytes: Bytes) ->
 /// The last value of a repeated key counts. Also returns the place of the first such key.
 fn parse_yaml(bytes: &[u8]) -> Result<(Value, Option<String>), Status> {
     let parse = |policy: DuplicateKeyPolicy| {
-        let options = serde_saphyr::options! { legacy_octal_numbers: true, duplicate_keys: policy };
+        let budget = serde_saphyr::budget! { max_total_scalar_bytes: YAML_TEXT_BYTES_MAX };
+        let options = serde_saphyr::options! { legacy_octal_numbers: true, duplicate_keys: policy, budget: budget };
         serde_saphyr::from_slice_with_options::<Value>(bytes, options).map_err(Box::new)
     };
     let line = match parse(DuplicateKeyPolicy::Error) {
@@ -129,6 +133,13 @@ fn delete_options(request: &mut Request) -> Result<(), Status> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn aliases_cannot_multiply_a_long_text() {
+        let body = |n: usize| format!("a: &a {}\nb: [{}]", "x".repeat(1 << 20), vec!["*a"; n].join(","));
+        assert!(parse_yaml(body(2).as_bytes()).is_ok());
+        assert_eq!(parse_yaml(body(10).as_bytes()).unwrap_err().code, 400);
+    }
 
     #[test]
     fn a_repeated_yaml_key_is_reported_and_its_last_value_counts() {

@@ -5,6 +5,7 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use objects::budget::Budget;
 use objects::{Map, Value, ValueExt, json};
 use std::collections::BTreeMap;
 
@@ -12,6 +13,8 @@ use std::collections::BTreeMap;
 const MAGIC: &[u8] = b"k8s\0";
 /// Messages nest at most this deep in the API; more is an attack on the stack.
 const DEPTH_MAX: usize = 64;
+/// The messages that `parts` reads have no field with a higher number.
+const PART_NUMBER_MAX: u64 = 4;
 
 enum Wire<'a> {
     Number(u64),
@@ -67,7 +70,9 @@ fn parts(bytes: &[u8]) -> Result<BTreeMap<u64, Wire<'_>>, String> {
     let mut rest = bytes;
     let mut parts = BTreeMap::new();
     while let Some((number, wire)) = next(&mut rest)? {
-        parts.insert(number, wire);
+        if number <= PART_NUMBER_MAX {
+            parts.insert(number, wire);
+        }
     }
     Ok(parts)
 }
@@ -86,7 +91,7 @@ fn string(parts: &BTreeMap<u64, Wire>, field: u64) -> Result<Value, String> {
     }
 }
 
-fn value(ty: &str, wire: &Wire, depth: usize) -> Result<Value, String> {
+fn value(ty: &str, wire: &Wire, depth: usize, budget: &mut Budget) -> Result<Value, String> {
     Ok(match (ty, wire) {
         ("i", Wire::Number(number)) => (*number as i64).into(),
         ("t", Wire::Number(number)) => (*number != 0).into(),
@@ -107,20 +112,20 @@ fn value(ty: &str, wire: &Wire, depth: usize) -> Result<Value, String> {
             if number(&parts, 1) == 0 { number(&parts, 2).into() } else { string(&parts, 3)? }
         }
         ("F", Wire::Bytes(bytes)) => match parts(bytes)?.get(&1) {
-            Some(Wire::Bytes(raw)) => serde_json::from_slice(raw).map_err(|error| error.to_string())?,
+            Some(Wire::Bytes(raw)) => objects::json::parse_within(raw, budget).map_err(|error| error.to_string())?.0,
             _ => Value::Null,
         },
         // In JSON such a message is one of its alternatives.
         (name, Wire::Bytes(bytes)) if name.starts_with("apiextensions.JSONSchemaPropsOr") => {
-            let mut alternatives = message(name, bytes, depth + 1)?;
+            let mut alternatives = message(name, bytes, depth + 1, budget)?;
             alternatives.remove("schema").or_else(|| alternatives.into_values().next()).unwrap_or_default()
         }
-        (name, Wire::Bytes(bytes)) => Value::Object(message(name, bytes, depth + 1)?),
+        (name, Wire::Bytes(bytes)) => Value::Object(message(name, bytes, depth + 1, budget)?),
         (ty, Wire::Number(_)) => return Err(format!("found a number where {ty} is expected")),
     })
 }
 
-fn message(name: &str, bytes: &[u8], depth: usize) -> Result<Map<String, Value>, String> {
+fn message(name: &str, bytes: &[u8], depth: usize, budget: &mut Budget) -> Result<Map<String, Value>, String> {
     if depth > DEPTH_MAX {
         return Err("the message is nested too deeply".into());
     }
@@ -130,35 +135,59 @@ fn message(name: &str, bytes: &[u8], depth: usize) -> Result<Map<String, Value>,
     let mut rest = bytes;
     while let Some((number, wire)) = next(&mut rest)? {
         // A field this version does not know is dropped, as the API's own decoder does.
-        let Some(known @ objects::fields::Field { name: field, ty, .. }) = fields.by_number(number) else { continue };
-        if let Some(item) = ty.strip_prefix('*') {
-            let list = object.entry(*field).or_insert_with(|| json!([]));
-            let item = value(item, &wire, depth)?;
-            list.as_array_mut().into_iter().for_each(|list| list.push(item.clone()));
-        } else if let Some(item) = ty.strip_prefix('%') {
-            let Wire::Bytes(entry) = wire else { return Err(format!("{field} is not a map")) };
-            let entry = parts(entry)?;
-            let Value::String(key) = string(&entry, 1)? else {
-                return Err(format!("{field} has an entry without a key"));
-            };
-            let inner = match entry.get(&2) {
-                Some(wire) => value(item, wire, depth)?,
-                None => "".into(),
-            };
-            let map = object.entry(*field).or_insert_with(|| json!({}));
-            map.as_object_mut().into_iter().for_each(|map| drop(map.insert(key.clone(), inner.clone())));
-        } else {
-            let inner = value(ty, &wire, depth)?;
-            match (*field, inner) {
-                ("^", Value::Object(inner)) => object.extend(inner),
-                (_, Value::Null) => {}
-                // Protobuf has every field that is not a pointer, also those that Go leaves out of JSON.
-                (_, zero) if known.omits_zero() && (zero == "" || zero == 0 || zero == false) => {}
-                (field, inner) => drop(object.insert(field.into(), inner)),
-            }
+        let Some(known) = fields.by_number(number) else { continue };
+        if let Err(why) = add_field(&mut object, known, &wire, depth, budget) {
+            return Err(if budget.is_exhausted() { format!("{}: {why}", known.name) } else { why });
         }
     }
     Ok(object)
+}
+
+fn add_field(
+    object: &mut Map<String, Value>,
+    known: &objects::fields::Field,
+    wire: &Wire,
+    depth: usize,
+    budget: &mut Budget,
+) -> Result<(), String> {
+    let (field, ty, n_members) = (known.name, known.ty, object.len());
+    if let Some(item) = ty.strip_prefix('*') {
+        let item = value(item, wire, depth, budget)?;
+        budget.spend_on_item(&item).map_err(|error| error.to_string())?;
+        if let Value::Array(list) = object.entry(field).or_insert_with(|| json!([])) {
+            list.push(item);
+        }
+    } else if let Some(item) = ty.strip_prefix('%') {
+        let Wire::Bytes(entry) = wire else { return Err(format!("{field} is not a map")) };
+        let entry = parts(entry)?;
+        let Value::String(key) = string(&entry, 1)? else {
+            return Err(format!("{field} has an entry without a key"));
+        };
+        let inner = match entry.get(&2) {
+            Some(wire) => value(item, wire, depth, budget)?,
+            None => "".into(),
+        };
+        if let Value::Object(map) = object.entry(field).or_insert_with(|| json!({})) {
+            budget.spend_on_member(map.len()).map_err(|error| error.to_string())?;
+            map.insert(key, inner);
+        }
+    } else {
+        match (field, value(ty, wire, depth, budget)?) {
+            // The members of an embedded message are paid for.
+            ("^", Value::Object(inner)) => {
+                object.extend(inner);
+                return Ok(());
+            }
+            (_, Value::Null) => {}
+            // Protobuf has every field that is not a pointer, also those that Go leaves out of JSON.
+            (_, zero) if known.omits_zero() && (zero == "" || zero == 0 || zero == false) => {}
+            (field, inner) => drop(object.insert(field.into(), inner)),
+        }
+    }
+    if object.len() > n_members {
+        budget.spend_on_member(n_members).map_err(|error| error.to_string())?;
+    }
+    Ok(())
 }
 
 /// The name of a kind's message: its group's first word and its kind.
@@ -182,7 +211,7 @@ pub(crate) fn decode(body: &[u8]) -> Result<Value, String> {
         Some(Wire::Bytes(raw)) => *raw,
         _ => &[],
     };
-    let mut object = Value::Object(message(&message_name(api_version, kind), raw, 0)?);
+    let mut object = Value::Object(message(&message_name(api_version, kind), raw, 0, &mut Budget::default())?);
     object.set("apiVersion", api_version);
     object.set("kind", kind);
     Ok(object)
@@ -215,7 +244,8 @@ mod tests {
 
     #[test]
     fn a_zero_is_kept_where_json_has_it() {
-        let decoded = |name: &str, bytes: &[u8]| Value::Object(message(name, bytes, 0).unwrap());
+        let decoded =
+            |name: &str, bytes: &[u8]| Value::Object(message(name, bytes, 0, &mut Budget::default()).unwrap());
         let (volume_name, class_name) = (field(3, b""), field(5, b""));
         assert_eq!(
             decoded("core.PersistentVolumeClaimSpec", &[volume_name, class_name].concat()),
@@ -226,6 +256,13 @@ mod tests {
         // One second and 1,000 nanoseconds.
         let renew_time = field(4, &[1 << 3, 1, 2 << 3, 0xE8, 0x07]);
         assert_eq!(decoded("coordination.LeaseSpec", &renew_time), json!({"renewTime": "1970-01-01T00:00:01.000001Z"}));
+    }
+
+    #[test]
+    fn decoding_stops_when_the_budget_is_exhausted() {
+        let container = field(2, &field(7, &field(3, &field(1, b""))));
+        let error = message("core.PodSpec", &container.repeat(300_000), 0, &mut Budget::default()).unwrap_err();
+        assert!(error.starts_with("containers") && error.ends_with("about 50000 objects; split it"), "{error}");
     }
 
     #[test]

@@ -1,7 +1,8 @@
 //! A request, independent of the face it came through.
 
 use authz::Identity;
-use objects::json::{OBJECTS_MAX, ParseError};
+use objects::budget::Exhausted;
+use objects::json::ParseError;
 use objects::schema::schemas;
 use objects::{Served, Status, Timestamp, Value, ValueExt};
 use stdx::Rng;
@@ -104,12 +105,14 @@ impl Body {
             Err(ParseError::Syntax(error)) => {
                 Err(Status::bad_request(format!("the object provided is not valid JSON: {error}")))
             }
-            Err(ParseError::TooMany { path }) => {
-                let why = format!("{path}: Too many: a request can contain about {OBJECTS_MAX} objects; split it");
-                Err(Status::new(422, "Invalid", why).at(path))
-            }
+            Err(ParseError::TooMany { path }) => Err(too_many(path)),
         }
     }
+}
+
+/// The error for a field at which the budget of a request was exhausted.
+pub(crate) fn too_many(path: String) -> Status {
+    Status::new(422, "Invalid", format!("{path}: {Exhausted}")).at(path)
 }
 
 /// Query parameters and `DeleteOptions`, typed.

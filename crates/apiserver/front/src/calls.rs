@@ -43,7 +43,12 @@ impl Front {
         if !response.status().is_success() {
             return Err(std::io::Error::other(format!("the server responded with {}", response.status())));
         }
-        let mut body: Value = serde_json::from_slice(response.body())?;
+        // A conversion returns many objects, each of which has been stored.
+        let mut body: Value = if review.text("kind") == "ConversionReview" {
+            serde_json::from_slice(response.body())?
+        } else {
+            objects::json::parse_noting_duplicates(response.body()).map_err(std::io::Error::other)?.0
+        };
         match body.text("response.uid") == uid {
             true => Ok(body["response"].take()),
             false => Err(std::io::Error::other("response.uid does not match request.uid")),

@@ -1,6 +1,7 @@
 //! Reading and changing JSON by dotted path, and a parser that notices duplicate keys.
 
-use serde::de::{DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visitor};
+use crate::budget::Budget;
+use serde::de::{DeserializeSeed, Deserializer, Error as _, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Value};
 use std::fmt;
 
@@ -136,12 +137,17 @@ fn differ(old: &Value, new: &Value, path: String, found: &mut Vec<String>) {
 
 /// Parses JSON and lists the dotted paths of keys that appear twice in one object (the last wins).
 pub fn parse_noting_duplicates(bytes: &[u8]) -> Result<(Value, Vec<String>), ParseError> {
+    parse_within(bytes, &mut Budget::default())
+}
+
+/// The same for JSON that is a part of a larger input.
+pub fn parse_within(bytes: &[u8], room: &mut Budget) -> Result<(Value, Vec<String>), ParseError> {
     let mut duplicates = Vec::new();
     let mut deserializer = serde_json::Deserializer::from_slice(bytes);
-    let (mut path, mut room) = (String::new(), PARSED_BYTES_MAX);
-    let seed = NotingSeed { path: &mut path, duplicates: &mut duplicates, room: &mut room };
+    let mut path = String::new();
+    let seed = NotingSeed { path: &mut path, duplicates: &mut duplicates, room: &mut *room };
     let value = match seed.deserialize(&mut deserializer) {
-        Err(_) if room == 0 => return Err(ParseError::TooMany { path: told(&path, 0).unwrap_or_default() }),
+        Err(_) if room.is_exhausted() => return Err(ParseError::TooMany { path: told(&path, 0).unwrap_or_default() }),
         parsed => parsed?,
     };
     deserializer.end()?;
@@ -157,22 +163,12 @@ pub enum ParseError {
     TooMany { path: String },
 }
 
-/// The memory of a parsed body, apart from its text. Without a limit, it can be a hundred times the body's size.
-const PARSED_BYTES_MAX: usize = 40 << 20;
-/// The first node of a map: eleven keys and values.
-const MAP_BYTES: usize = 640;
-const VALUE_BYTES: usize = size_of::<Value>();
-/// About how many objects fit in `PARSED_BYTES_MAX`, for error messages.
+/// About how many objects fit in a `Budget`, for error messages.
 pub const OBJECTS_MAX: usize = 50_000;
 
 /// The objects with at least one member in compact JSON.
 pub fn count_objects(compact: &[u8]) -> usize {
     compact.windows(2).filter(|pair| pair == b"{\"").count()
-}
-
-fn spend<E: serde::de::Error>(room: &mut usize, n_bytes: usize) -> Result<(), E> {
-    *room = room.saturating_sub(n_bytes);
-    if *room == 0 { Err(E::custom("too many values")) } else { Ok(()) }
 }
 
 /// So many things that are wrong with a body are told, each with the beginning of its path: both may be as long as the body.
@@ -187,8 +183,7 @@ pub fn told(path: &str, n_told: usize) -> Option<String> {
 struct NotingSeed<'a> {
     path: &'a mut String,
     duplicates: &'a mut Vec<String>,
-    /// What is left of `PARSED_BYTES_MAX`.
-    room: &'a mut usize,
+    room: &'a mut Budget,
 }
 
 impl<'de> DeserializeSeed<'de> for NotingSeed<'_> {
@@ -232,9 +227,7 @@ impl<'de> Visitor<'de> for NotingSeed<'_> {
                 seq.next_element_seed(NotingSeed { path: &mut *path, duplicates: &mut *duplicates, room: &mut *room })?;
             path.truncate(len);
             let Some(item) = next else { return Ok(Value::Array(items)) };
-            // An empty item of a list takes as much once it has its defaults.
-            let is_empty_object = item.as_object().is_some_and(Map::is_empty);
-            spend::<A::Error>(room, if is_empty_object { MAP_BYTES } else { VALUE_BYTES })?;
+            room.spend_on_item(&item).map_err(A::Error::custom)?;
             items.push(item);
         }
     }
@@ -253,7 +246,7 @@ impl<'de> Visitor<'de> for NotingSeed<'_> {
             let value =
                 map.next_value_seed(NotingSeed { path: &mut *path, duplicates: &mut *duplicates, room: &mut *room })?;
             path.truncate(len);
-            spend::<A::Error>(room, if object.is_empty() { MAP_BYTES } else { VALUE_BYTES })?;
+            room.spend_on_member(object.len()).map_err(A::Error::custom)?;
             object.insert(key, value);
         }
         Ok(Value::Object(object))

@@ -5,6 +5,7 @@
 //! `objects::k8s`. User objects never round-trip through those structs: they would lose unknown
 //! fields. The record of truth is JSON.
 
+pub mod budget;
 pub mod edge;
 pub mod features;
 pub mod fence;

@@ -146,7 +146,7 @@ pub fn validate_secret(object: &Value, errors: &mut FieldErrors) {
     for key in required.iter().filter(|key| key.starts_with(".docker")) {
         let Some(text) = data.get(key).and_then(Value::as_str) else { continue };
         let bytes = base64::engine::general_purpose::STANDARD.decode(text).unwrap_or_default();
-        if serde_json::from_slice::<serde_json::Map<String, Value>>(&bytes).is_err() {
+        if serde_json::from_slice::<std::collections::BTreeMap<String, serde::de::IgnoredAny>>(&bytes).is_err() {
             errors.invalid(format!("data[{key}]"), &json!("<secret contents redacted>"), "must contain a JSON object");
         }
     }

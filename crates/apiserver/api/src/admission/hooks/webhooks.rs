@@ -4,6 +4,8 @@ use super::Attempt;
 use super::expressions::{Compiled, Scope};
 use crate::{Call, Stop};
 use base64::prelude::{BASE64_STANDARD, Engine};
+use objects::budget::Exhausted;
+use objects::json::ParseError;
 use objects::{KindId, Served, Status, Value, ValueExt, json, registry};
 use std::sync::Arc;
 
@@ -106,11 +108,12 @@ fn invoke(
     let invalid = |why: String| {
         Status::internal(format!("admission webhook {:?} returned an invalid patch: {why}", webhook.text("name")))
     };
-    let patch: Value = BASE64_STANDARD
-        .decode(patch)
-        .ok()
-        .and_then(|json| serde_json::from_slice(&json).ok())
-        .ok_or_else(|| invalid("it is not JSON in base64".into()))?;
+    let json = BASE64_STANDARD.decode(patch).unwrap_or_default();
+    let patch = match objects::json::parse_noting_duplicates(&json) {
+        Ok((patch, _)) => patch,
+        Err(ParseError::Syntax(_)) => return Err(invalid("it is not JSON in base64".into()).into()),
+        Err(ParseError::TooMany { path }) => return Err(invalid(format!("{path}: {Exhausted}")).into()),
+    };
     if patch.is_null() {
         return Ok(());
     }
