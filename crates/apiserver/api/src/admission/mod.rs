@@ -2,6 +2,7 @@
 
 pub(crate) mod delegation;
 pub mod hooks;
+mod label_keys;
 mod level_4;
 pub(crate) mod pod_security;
 pub mod quota;
@@ -50,8 +51,7 @@ pub(crate) fn admit(kind: &Kind, object: &mut Value, view: &View, rng: &mut stdx
             crate::admission::pod_security::enforce(object, view)?;
             admit_exclusive_claims(object, view)?;
             admit_features(object, view)?;
-            merge_label_keys(object);
-            Ok(())
+            label_keys::merge(object)
         }
         registry::DEFINITION => draw_kind_id(object, view, rng),
         _ => Ok(()),
@@ -325,8 +325,13 @@ fn complete_pod(pod: &mut Value, view: &View, rng: &mut stdx::Rng) -> Result<(),
         .map(|record| record.parsed())
         .unwrap_or_default();
     let namespace = namespace.to_string();
+    let mut budget = objects::budget::Budget::default();
     for range in view.list(registry::LIMIT_RANGE, &namespace, None) {
-        objects::kinds::limit_range::give_defaults(&range.parsed(), pod);
+        objects::kinds::limit_range::give_defaults(&range.parsed(), pod, &mut budget).map_err(|_| {
+            let why =
+                format!("the defaults of LimitRange {} add more than 40 MiB; use fewer containers", range.key.name);
+            Status::forbidden(registry::must(registry::POD), pod.text("metadata.name"), &why).at("spec.containers")
+        })?;
         pod["status"]["qosClass"] = objects::kinds::pod::qos_class(pod.at("spec")).into();
     }
     if pod.items("spec.imagePullSecrets").is_empty() && !account.items("imagePullSecrets").is_empty() {
@@ -373,39 +378,6 @@ fn admit_exclusive_claims(pod: &Value, view: &View) -> Result<(), Status> {
         }
     }
     Ok(())
-}
-
-/// Writes the values of `matchLabelKeys` and `mismatchLabelKeys` into the selectors beside them, so that
-/// the scheduler needs to know selectors only.
-fn merge_label_keys(pod: &mut Value) {
-    let labels = pod.at("metadata.labels").clone();
-    let merge = |term: &mut Value| {
-        for (list, operator) in [("matchLabelKeys", "In"), ("mismatchLabelKeys", "NotIn")] {
-            for key in term.items(list).to_vec() {
-                let Some(value) = key.as_str().and_then(|key| labels.get(key)) else { continue };
-                let mut expressions = term.items("labelSelector.matchExpressions").to_vec();
-                expressions.push(json!({"key": key, "operator": operator, "values": [value]}));
-                term.set("labelSelector.matchExpressions", expressions);
-            }
-        }
-    };
-    let items = |value: &mut Value, path: &str, merge: &dyn Fn(&mut Value)| {
-        if value.at(path).is_array() {
-            let mut list = value.items(path).to_vec();
-            list.iter_mut().for_each(merge);
-            value.set(path, list);
-        }
-    };
-    items(pod, "spec.topologySpreadConstraints", &merge);
-    for family in ["podAffinity", "podAntiAffinity"] {
-        let base = format!("spec.affinity.{family}");
-        items(pod, &format!("{base}.requiredDuringSchedulingIgnoredDuringExecution"), &merge);
-        items(pod, &format!("{base}.preferredDuringSchedulingIgnoredDuringExecution"), &|weighted| {
-            if let Some(term) = weighted.get_mut("podAffinityTerm") {
-                merge(term);
-            }
-        });
-    }
 }
 
 fn admit_runtime_class(pod: &mut Value, view: &View) -> Result<(), Status> {

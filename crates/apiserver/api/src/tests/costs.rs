@@ -42,3 +42,15 @@ fn a_pod_with_20_000_tolerations_can_be_updated_and_keeps_them() {
     let removal = cluster.run(&patch(json!([{"op": "remove", "path": "/spec/tolerations/19999"}]))).unwrap_err();
     assert!(removal.message.contains("existing toleration can not be modified"), "{removal}");
 }
+
+#[test]
+fn defaults_of_a_limit_range_cannot_multiply_past_the_budget() {
+    let defaults: Value = (0..1_000).map(|i| (format!("example.com/r{i}"), "1")).collect();
+    let range = json!({"metadata": {"name": "r"}, "spec": {"limits": [{"type": "Container", "default": defaults}]}});
+    let (mut cluster, mut object) = (Cluster::new(), pod("p"));
+    cluster.object(&request(Verb::Create, "limitranges", "", range));
+    let containers = (0..2_000).map(|i| json!({"name": format!("c{i}"), "image": "i"}));
+    object.set("spec.containers", Vec::from_iter(containers));
+    let status = cluster.run(&request(Verb::Create, "pods", "", object)).unwrap_err();
+    assert!(status.message.contains("the defaults of LimitRange r add more than 40 MiB"), "{status}");
+}

@@ -3,6 +3,8 @@
 //! Rules: kubernetes.io/docs/concepts/policy/limit-range.
 
 use super::{items_mut, quota};
+use crate::budget::{Budget, Exhausted};
+use crate::json::FINDINGS_MAX;
 use crate::needs::{self, Resources, amounts};
 use crate::registry::{self, BASE, Kind, column};
 use crate::strategy::{Strategy, Tier};
@@ -54,10 +56,10 @@ fn validate(range: &Value, errors: &mut FieldErrors) {
             if limit.text("type") != "Container" && lower.starts_with("default") && !limit.at(lower).is_null() {
                 errors.forbidden(format!("{path}.{lower}"), "may be specified only when `type` is 'Container'");
             }
+            let uppers: Vec<_> = ASCENDING[at + 1..].iter().map(|upper| (upper, amounts(limit.at(upper)))).collect();
             for (name, amount) in amounts(limit.at(lower)) {
-                if let Some(upper) = ASCENDING[at + 1..]
-                    .iter()
-                    .find(|upper| amounts(limit.at(upper)).get(&name).is_some_and(|most| amount > *most))
+                if let Some((upper, _)) =
+                    uppers.iter().find(|(_, bounds)| bounds.get(&name).is_some_and(|most| amount > *most))
                 {
                     errors.invalid(
                         format!("{path}.{lower}[{name}]"),
@@ -71,15 +73,18 @@ fn validate(range: &Value, errors: &mut FieldErrors) {
 }
 
 /// Gives the containers of a new pod the default requests and limits.
-pub fn give_defaults(range: &Value, pod: &mut Value) {
+pub fn give_defaults(range: &Value, pod: &mut Value, budget: &mut Budget) -> Result<(), Exhausted> {
     for limit in range.items("spec.limits") {
         for list in LISTS {
             for container in items_mut(pod, list) {
+                budget.spend_on_copy(limit.at("default"))?;
+                budget.spend_on_copy(limit.at("defaultRequest"))?;
                 fill(container, "resources.limits", limit.at("default"));
                 fill(container, "resources.requests", limit.at("defaultRequest"));
             }
         }
     }
+    Ok(())
 }
 
 fn check(limit: &Value, [requests, limits]: &[Resources; 2], found: &mut Vec<String>) {
@@ -129,10 +134,13 @@ pub fn violations(range: &Value, kind: &Kind, object: &Value) -> Vec<String> {
     let (mut found, sides) = (Vec::new(), ["resources.requests", "resources.limits"]);
     for limit in range.items("spec.limits") {
         match (limit.text("type"), kind.id) {
-            ("Container", registry::POD) => LISTS
-                .iter()
-                .flat_map(|list| object.items(list))
-                .for_each(|container| check(limit, &sides.map(|side| amounts(container.at(side))), &mut found)),
+            ("Container", registry::POD) => {
+                for container in LISTS.iter().flat_map(|list| object.items(list)) {
+                    if found.len() < FINDINGS_MAX {
+                        check(limit, &sides.map(|side| amounts(container.at(side))), &mut found);
+                    }
+                }
+            }
             ("Pod", registry::POD) => {
                 check(limit, &needs::Side::BOTH.map(|side| needs::stated(object, side)), &mut found)
             }
@@ -141,6 +149,10 @@ pub fn violations(range: &Value, kind: &Kind, object: &Value) -> Vec<String> {
             }
             _ => {}
         }
+        if found.len() >= FINDINGS_MAX {
+            break;
+        }
     }
+    found.truncate(FINDINGS_MAX);
     found
 }
