@@ -4,6 +4,7 @@
 mod aggregation;
 mod autoscalers;
 mod batch;
+mod bursts;
 mod daemon_sets;
 mod deployments;
 mod events;

@@ -86,6 +86,16 @@ pub fn applies(view: &View, key: &Key) -> bool {
         && view.list(registry::RESOURCE_QUOTA, &key.namespace, None).next().is_some()
 }
 
+/// How many copies of a new object the quotas of its namespace allow, up to `wanted`.
+pub fn room(kind: &Kind, object: &Value, wanted: usize, view: &View) -> usize {
+    let mut room = wanted;
+    for record in view.list(registry::RESOURCE_QUOTA, object.text("metadata.namespace"), None) {
+        let mut quota = record.value();
+        room = (0..room).take_while(|_| add(&mut quota, kind, (None, object), view).is_ok()).count();
+    }
+    room
+}
+
 /// Adds the updates of the quotas that a transaction draws on.
 pub fn charge(txn: &mut Txn, view: &View) -> Result<(), Status> {
     let mut charged = BTreeMap::new();

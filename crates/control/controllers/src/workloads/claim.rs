@@ -3,10 +3,14 @@
 //! Rules: kubernetes.io/docs/concepts/workloads/controllers/replicaset (acquiring and releasing pods).
 
 use crate::Plan;
+use objects::budget::parsed_bytes;
 use objects::selector::Selector;
 use objects::{KindId, Record, Value, ValueExt, json, registry};
 use state::View;
 use std::sync::Arc;
+
+/// The objects that one plan adopts or releases, as parsed.
+const UPDATED_BYTES_MAX: usize = 16 << 20;
 
 pub(crate) fn owner_reference(owner: &Record) -> Value {
     let kind = registry::must(owner.key.kind);
@@ -38,7 +42,13 @@ pub(crate) fn claim(
         return owned.filter(|record| selects(record)).cloned().collect();
     }
     let (mut kept, released): (Vec<_>, Vec<_>) = owned.cloned().partition(|record| selects(record));
+    // The updates wake the owner again, and the next plan continues with the other objects.
+    let mut room = UPDATED_BYTES_MAX;
     for record in released.iter().filter(|record| record.header.deletion.is_none()) {
+        if room == 0 {
+            break;
+        }
+        room = room.saturating_sub(parsed_bytes(&record.json));
         let mut object = record.value();
         let mut owners = object.items("metadata.ownerReferences").to_vec();
         owners.retain(|reference| reference.text("uid") != owner.header.uid);
@@ -49,12 +59,16 @@ pub(crate) fn claim(
         record.header.controller().is_none() && record.header.deletion.is_none() && selects(record) && may_adopt(record)
     };
     for orphan in view.orphans(kind, &owner.key.namespace).filter(is_orphan) {
+        kept.push(orphan.clone());
+        if room == 0 {
+            continue;
+        }
+        room = room.saturating_sub(parsed_bytes(&orphan.json));
         let mut object = orphan.value();
         let mut owners = object.items("metadata.ownerReferences").to_vec();
         owners.push(owner_reference(owner));
         object.set("metadata.ownerReferences", owners);
         plan.update(orphan, object);
-        kept.push(orphan.clone());
     }
     kept.sort_by(|a, b| a.key.cmp(&b.key));
     kept

@@ -3,6 +3,7 @@
 //! Rules: kubernetes.io/docs/concepts/workloads/controllers/daemonset.
 
 use crate::wakes::keys_of;
+use crate::workloads::burst;
 use crate::workloads::claim::claim;
 use crate::workloads::history::{HASH_LABEL, History};
 use crate::workloads::workload::{self, BURST_MAX, is_available, is_finished, set_counts, set_label};
@@ -187,12 +188,19 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
     surplus.extend(by_node.into_values().flatten().filter(|pod| pod.header.deletion.is_none()));
     let create = update(&set, &slots, &mut surplus);
     surplus.iter().take(BURST_MAX).for_each(|pod| workload::delete_pod(pod, (record, COMPONENT), context, &mut plan));
-    for (i, node) in create.into_iter().take(BURST_MAX).enumerate() {
+    let mut n_new = create.len().min(BURST_MAX);
+    for (i, node) in create.into_iter().enumerate() {
+        if i == n_new {
+            break;
+        }
         let mut pod = workload::from_template(&template, record);
         workload::generate_name(&mut pod, &key.name, context);
         pod.set(TERMS, json!([{"matchFields": [{"key": "metadata.name", "operator": "In", "values": [node]}]}]));
         if i == 0 && !workload::is_admitted(registry::POD, &pod, (record, COMPONENT), context, &mut plan) {
             break;
+        }
+        if i == 0 {
+            n_new = burst::size(&pod, n_new, context);
         }
         workload::create_pod(pod, (record, COMPONENT), context, &mut plan);
     }

@@ -2,6 +2,7 @@
 
 pub(crate) mod auto_resize;
 pub mod autoscaler;
+pub(crate) mod burst;
 pub(crate) mod claim;
 pub(crate) mod cron_job;
 pub(crate) mod daemon_set;

@@ -2,6 +2,7 @@
 //!
 //! Rules: kubernetes.io/docs/concepts/workloads/controllers/replicaset.
 
+use crate::workloads::burst;
 use crate::workloads::claim::{claim, is_controlled_by};
 use crate::{Context, Definition, Plan};
 use objects::selector::Selector;
@@ -30,8 +31,6 @@ pub(crate) const REPLICATION_CONTROLLER: Definition = Definition {
 
 /// Pods created or deleted in one plan; the next plan follows at once.
 const BURST_MAX: usize = 500;
-/// And the bytes of all of them: what a plan makes is in memory until it is carried out.
-const BURST_BYTES_MAX: usize = 4 << 20;
 /// A template that is refused is tried again this often: what it needs may have come.
 const REFUSED_RETRY_MS: i64 = 5_000;
 const COMPONENT: &str = "replicaset-controller";
@@ -82,9 +81,11 @@ fn scale(
         plan.wake_after(wait_ms);
         return None;
     }
+    let mut n_new = 0;
     if missing > 0 {
         // One pod is admitted on trial, so that a template that is refused costs one try, not hundreds.
         let trial = new_pod(record, set, context);
+        n_new = burst::size(&trial, (missing as usize).min(BURST_MAX), context);
         let (drawn, asked) = (trial.text("metadata.name").to_string(), trial.text("metadata.generateName").to_string());
         let mut admission = api::Context { now: context.now, rng: context.rng };
         if let Some(status) =
@@ -98,9 +99,7 @@ fn scale(
             return Some(why);
         }
     }
-    // Each pod is as large as the set's template.
-    let burst = (BURST_BYTES_MAX / record.json.len().max(1)).clamp(1, BURST_MAX);
-    for _ in 0..missing.clamp(0, burst as i64) {
+    for _ in 0..n_new {
         let pod = new_pod(record, set, context);
         let message = format!("Created pod: {}", pod.text("metadata.name"));
         plan.create(registry::POD, pod);

@@ -3,6 +3,7 @@
 use super::policy::{Verdict, statuses};
 use super::tally::{INDEX, INDEX_FAILURES, Tally, index_of, is_indexed};
 use super::{COMPONENT, TRACKING};
+use crate::workloads::burst;
 use crate::workloads::workload::{self, BURST_MAX, amended, number, set_annotation, set_label, without_finalizer};
 use crate::{Context, Plan};
 use objects::{Record, Timestamp, Value, ValueExt, json, registry};
@@ -67,7 +68,8 @@ pub(super) fn scale(
         return;
     }
     let n_new = ((wanted - n_kept) as usize).min(BURST_MAX).min((CREATED_BYTES_MAX / record.json.len()).max(1));
-    let n_new = within_quota(record, job, n_new, context);
+    let mut sampling = Context { rng: &mut stdx::Rng::new(0), ..*context };
+    let n_new = burst::size(&new_pod(record, job, None, None, &mut sampling), n_new, context);
     let indexes =
         if is_indexed(job) { next_indexes(job, tally, &taken, n_new, context.now, plan) } else { vec![None; n_new] };
     for (i, index) in indexes.into_iter().enumerate() {
@@ -79,29 +81,6 @@ pub(super) fn scale(
         workload::create_pod(pod, (record, COMPONENT), context, together);
         index.into_iter().for_each(|index| tally.count_held(index));
     }
-}
-
-/// New pods are created in one transaction, so their number is halved until the quotas allow all. At least one is tried.
-fn within_quota(record: &Record, job: &Value, wanted: usize, context: &mut Context) -> usize {
-    if !api::quota::applies(context.view, &record.key) {
-        return wanted;
-    }
-    let pod = new_pod(record, job, None, None, context);
-    let mut admission = api::Context { now: context.now, rng: context.rng };
-    let Ok(op) =
-        api::predict::creation_after_policies(pod, registry::must(registry::POD), context.view, &mut admission)
-    else {
-        return 1;
-    };
-    let mut n_pods = wanted;
-    while n_pods > 1 {
-        let mut txn = state::Txn { ops: vec![op.clone(); n_pods], ..state::Txn::default() };
-        if api::quota::charge(&mut txn, context.view).is_ok() {
-            break;
-        }
-        n_pods /= 2;
-    }
-    n_pods
 }
 
 /// The lowest `n` indexes that need a pod and are not backed off.

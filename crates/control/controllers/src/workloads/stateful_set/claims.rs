@@ -24,17 +24,22 @@ fn deletes(set: &Set, when: &str) -> bool {
     set.value.at("spec.persistentVolumeClaimRetentionPolicy").text(when) == "Delete"
 }
 
-/// Creates the missing claims of an ordinal. Returns whether a pod can use all of them.
-pub(super) fn ensure(set: &Set, ordinal: i64, context: &mut Context, plan: &mut Plan) -> bool {
+/// Whether a claim of an ordinal without a pod is being deleted, or will be with an earlier pod.
+pub(super) fn are_leaving(set: &Set, ordinal: i64, view: &View) -> bool {
     let pod = format!("{}-{ordinal}", set.record.key.name);
-    let belongs_to_earlier_pod = |claim: &Record| {
-        !set.pods.contains_key(&ordinal)
-            && claim.header.controller().is_some_and(|owner| owner.kind == "Pod" && owner.name == pod)
+    let is_leaving = |claim: &Arc<Record>| {
+        claim.header.deletion.is_some()
+            || claim.header.controller().is_some_and(|owner| owner.kind == "Pod" && owner.name == pod)
     };
+    templates(set, ordinal).filter_map(|(_, key)| view.get(&key)).any(is_leaving)
+}
+
+/// Creates the missing claims of an ordinal. Returns whether admission accepts all of them.
+pub(super) fn ensure(set: &Set, ordinal: i64, context: &mut Context, plan: &mut Plan) -> bool {
     let mut usable = true;
     for (template, key) in templates(set, ordinal) {
         match context.view.get(&key) {
-            Some(claim) => usable &= claim.header.deletion.is_none() && !belongs_to_earlier_pod(claim),
+            Some(_) => {}
             None => {
                 let mut claim = json!({"metadata": template.at("metadata"), "spec": template.at("spec")});
                 claim.set("metadata.name", key.name.as_str());

@@ -7,6 +7,7 @@
 
 mod claims;
 
+use crate::workloads::burst;
 use crate::workloads::claim::claim;
 use crate::workloads::history::{HASH_LABEL, History, Revision};
 use crate::workloads::workload::{self, BURST_MAX, is_available, is_finished, number, set_counts, set_label};
@@ -124,10 +125,12 @@ impl Set<'_> {
 
     /// Creates missing pods and replaces finished ones. Returns whether the later steps may run.
     fn scale_up(&self, context: &mut Context, plan: &mut Plan) -> bool {
-        for ordinal in self.ordinals.clone() {
+        // The pods that this plan may still create. It is known once the first has been built.
+        let (mut room, mut ordinal) = (None, self.ordinals.start);
+        while ordinal < self.ordinals.end {
+            let is_available = self.available.contains(&ordinal);
             match self.pods.get(&ordinal) {
-                Some(_) if self.available.contains(&ordinal) => continue,
-                Some(pod) if pod.header.deletion.is_some() => {}
+                Some(pod) if is_available || pod.header.deletion.is_some() => {}
                 Some(pod) if is_finished(pod) => workload::replace_finished(pod, context.now, plan),
                 // A pod of an abandoned revision that never became ready would block the rollback.
                 Some(pod) if self.is_stuck(ordinal, pod) => {
@@ -135,10 +138,14 @@ impl Set<'_> {
                 }
                 Some(pod) if pod.header.node_name.is_none() => drop(claims::ensure(self, ordinal, context, plan)),
                 Some(_) => {}
-                None => self.create(ordinal, context, plan),
+                None => self.create(ordinal, &mut room, context, plan),
             }
-            if self.is_ordered || plan.actions.len() >= BURST_MAX {
+            if !is_available && (self.is_ordered || plan.actions.len() >= BURST_MAX) {
                 return false;
+            }
+            ordinal += 1;
+            if room == Some(0) {
+                ordinal = self.pods.range(ordinal..).next().map_or(self.ordinals.end, |(next, _)| *next);
             }
         }
         true
@@ -153,11 +160,14 @@ impl Set<'_> {
             && (is_first_rollout || !is_at(pod, self.current))
     }
 
-    fn create(&self, ordinal: i64, context: &mut Context, plan: &mut Plan) {
+    fn create(&self, ordinal: i64, room: &mut Option<usize>, context: &mut Context, plan: &mut Plan) {
         let name = format!("{}-{ordinal}", self.record.key.name);
         if context.view.get(&Key::new(registry::POD, &self.record.key.namespace, &name)).is_some() {
             let message = format!("Pod {name} exists and does not belong to this StatefulSet; delete it");
             return plan.tell(self.record, COMPONENT, ("Warning", "FailedCreate", &message), context);
+        }
+        if claims::are_leaving(self, ordinal, context.view) {
+            return;
         }
         let revision = if self.rolls() && ordinal < self.partition() { self.current } else { self.update };
         let mut pod = workload::from_template(&revision.template, self.record);
@@ -174,6 +184,10 @@ impl Set<'_> {
         if !volumes.is_empty() {
             pod.set("spec.volumes", volumes);
         }
+        // The set's size also covers the templates of the claims.
+        let wanted = if self.is_ordered { 1 } else { BURST_MAX };
+        let left = room.unwrap_or_else(|| burst::size(&pod, wanted.min(burst::copies_max(&self.record.json)), context));
+        *room = Some(left.saturating_sub(1));
         if workload::is_admitted(registry::POD, &pod, (self.record, COMPONENT), context, plan)
             && claims::ensure(self, ordinal, context, plan)
         {
