@@ -56,6 +56,14 @@ impl Observe for ObserveService {
             .map_err(|status| to_tonic(&status))
     }
 
+    async fn namespaces(
+        &self,
+        raw: tonic::Request<pb::NamespacesRequest>,
+    ) -> Result<Response<pb::NamespacesResponse>, Status> {
+        let usage = crate::usage::namespaces(&self.front, &sender_to("Namespaces", &raw)?).await;
+        usage.map(Response::new).map_err(|status| to_tonic(&status))
+    }
+
     async fn search_logs(
         &self,
         raw: tonic::Request<pb::SearchLogsRequest>,

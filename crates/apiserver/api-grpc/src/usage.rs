@@ -1,8 +1,9 @@
-//! The `Usage` RPC: what containers use, request, and should request.
+//! The RPCs `Usage` and `Namespaces`: what containers use and request, and what namespaces cost the control plane.
 
 use crate::Sender;
 use authz::Attributes;
 use front::Front;
+use front::accounting::NamespaceUsage;
 use metering::History;
 use objects::needs::{Side, amounts};
 use objects::selector::Selector;
@@ -51,6 +52,32 @@ pub(crate) async fn usage(
         Ok(pb::UsageResponse {
             containers: pods.filter_map(|pod| of_pod(pod, &history.read(), now)).flatten().collect(),
         })
+    })
+    .await
+}
+
+fn of_namespace((name, usage): (String, NamespaceUsage)) -> pb::NamespaceUsage {
+    let [api_cores, controller_cores, scheduler_cores] = usage.cpu.map(|cpu| cpu.recent_cores);
+    pb::NamespaceUsage {
+        name,
+        api_cores,
+        controller_cores,
+        scheduler_cores,
+        cpu_seconds: usage.cpu.iter().map(|cpu| cpu.total.as_secs_f64()).sum(),
+        objects: usage.n_objects,
+        stored_bytes: usage.stored_bytes,
+    }
+}
+
+pub(crate) async fn namespaces(front: &Front, sender: &Sender) -> Result<pb::NamespacesResponse, Status> {
+    let needed = [
+        Attributes { verb: "list", resource: "namespaces".into(), ..Attributes::default() },
+        Attributes { verb: "get", path: "/metrics", ..Attributes::default() },
+    ];
+    needed.iter().try_for_each(|attributes| front.authorize_read((&sender.0, &sender.1), attributes))?;
+    let own = front.clone();
+    crate::placement::compute(front, move |view| {
+        Ok(pb::NamespacesResponse { namespaces: own.namespace_usage(&view).into_iter().map(of_namespace).collect() })
     })
     .await
 }

@@ -1,6 +1,7 @@
 //! Carries the API brain's steps out: reads, proposals, retries. Both faces and the dispatcher stand
 //! on it, so that a request means the same through each.
 
+pub mod accounting;
 pub mod audit;
 pub mod bearer;
 mod calls;
@@ -81,6 +82,7 @@ pub struct Services {
     pub limits: Limits,
     audit: Option<audit::Log>,
     fairness: Fairness,
+    ledger: accounting::Ledger,
     pool: pool::Pool,
     webhooks: Gates,
     /// Writes in a namespace with a quota all update the quota, so they take turns instead of conflicting.
@@ -96,6 +98,7 @@ impl Services {
         Arc::new(Services {
             authenticator: authn::Authenticator::new(provider),
             fairness: Fairness::new(&limits),
+            ledger: accounting::Ledger::default(),
             pool: pool::Pool::new(),
             webhooks: Gates::new(WEBHOOK_CALLS_MAX),
             quotas: Gates::new(1),
@@ -169,7 +172,14 @@ impl Front {
     }
 
     fn step(&self, request: &Request, view: &View, (now, seed): (Timestamp, u64)) -> Step {
-        api::step(request, view, &mut Context { now, rng: &mut Rng::new(seed) })
+        let started = accounting::thread_time();
+        let step = api::step(request, view, &mut Context { now, rng: &mut Rng::new(seed) });
+        // A caller without rights must not make a namespace look expensive.
+        if !matches!(step, Step::Fail(_)) || api::authorize(request, view).is_ok() {
+            let cost = accounting::thread_time().saturating_sub(started);
+            self.charge(&request.namespace, accounting::Component::Api, cost);
+        }
+        step
     }
 
     /// Runs CPU-heavy work for a user on the bounded pool.
@@ -265,7 +275,7 @@ impl Front {
                 }
                 Step::List(listing) => {
                     give_way().await;
-                    listing.go_on()
+                    self.charged(&request.namespace, || listing.go_on())
                 }
                 Step::Answer(reply) => return Ok(Answer::Reply(reply)),
                 Step::Watch(watch) => return Ok(Answer::Watch(watch)),
@@ -312,7 +322,8 @@ impl Front {
             let identity = request.identity.clone();
             let mut seat = self.admit(&identity).await?;
             let _turn = if weight == Weight::Large { self.services.fairness.large_turn(&identity).await } else { None };
-            self.compute(weight, &identity, || parse(request)).await??;
+            let namespace = request.namespace.clone();
+            self.compute(weight, &identity, || self.charged(&namespace, || parse(request))).await??;
             self.run_admitted(request, &mut seat).await
         };
         let answer = traced(labels, admitted).await;

@@ -127,7 +127,7 @@ pub(crate) enum Verb {
     )]
     Logs(crate::logs::Args),
     /// Show the CPU and memory usage of containers, and recommend requests.
-    #[command(after_help = "Examples:\n  balsa top\n  balsa top -l app=web --recommend")]
+    #[command(after_help = "Examples:\n  balsa top\n  balsa top -l app=web --recommend\n  balsa top namespaces")]
     Top(crate::top::Args),
     /// Show each node's filter result and scores for a pod.
     #[command(after_help = "Examples:\n  balsa explain pod web-1\n  balsa explain pod/web-1 -o json")]

@@ -2,6 +2,8 @@
 
 use crate::backup;
 use dispatch::Hub;
+use front::Front;
+use front::accounting::{Component, NamespaceUsage};
 use member::files::DataDir;
 use objects::kinds::node::condition;
 use objects::registry;
@@ -9,6 +11,8 @@ use raft_node::Node;
 use state::View;
 use std::collections::BTreeMap;
 use telemetry::Scrape;
+
+const NAMESPACES_MAX: usize = 50;
 
 fn add_raft(node: &Node, scrape: &mut Scrape) {
     let (status, leadership) = (node.status(), node.store().leadership());
@@ -90,10 +94,49 @@ fn add_cluster(view: &View, scrape: &mut Scrape) {
     }
 }
 
-pub(crate) fn scrape(node: &Node, hub: &Hub, dir: &DataDir) -> String {
+/// The namespaces with the highest values. The others have no series, so that tenants cannot multiply the series.
+fn highest<T: Ord>(
+    all: &BTreeMap<String, NamespaceUsage>,
+    value: impl Fn(&NamespaceUsage) -> T,
+) -> Vec<(&String, &NamespaceUsage)> {
+    let mut sorted = Vec::from_iter(all);
+    sorted.sort_by_key(|(_, usage)| std::cmp::Reverse(value(usage)));
+    sorted.truncate(NAMESPACES_MAX);
+    sorted
+}
+
+fn add_namespaces(all: &BTreeMap<String, NamespaceUsage>, is_leader: bool, scrape: &mut Scrape) {
+    let recent_microcores =
+        |usage: &NamespaceUsage| usage.cpu.iter().map(|cpu| (cpu.recent_cores * 1e6) as u64).sum::<u64>();
+    for (namespace, usage) in highest(all, recent_microcores) {
+        for (component, cpu) in Component::ALL.iter().zip(usage.cpu) {
+            scrape.add(
+                "balsa_namespace_cpu_seconds_total",
+                "CPU time that this master has spent on each of the 50 recently most expensive namespaces.",
+                &[("namespace", namespace), ("component", component.name())],
+                cpu.total.as_secs_f64(),
+            );
+        }
+    }
+    if !is_leader {
+        return;
+    }
+    for (namespace, usage) in highest(all, |usage| usage.stored_bytes) {
+        scrape.add(
+            "balsa_namespace_stored_bytes",
+            "The size of the objects in each of the 50 largest namespaces.",
+            &[("namespace", namespace)],
+            usage.stored_bytes as f64,
+        );
+    }
+}
+
+pub(crate) fn scrape(node: &Node, hub: &Hub, dir: &DataDir, front: &Front) -> String {
     let mut scrape = Scrape::default();
     add_raft(node, &mut scrape);
-    if node.store().leadership().borrow().active.is_some() {
+    let is_leader = node.store().leadership().borrow().active.is_some();
+    add_namespaces(&front.namespace_usage(&node.store().view()), is_leader, &mut scrape);
+    if is_leader {
         add_cluster(&node.store().view(), &mut scrape);
     }
     scrape.add("balsa_worker_sessions", "Workers that are connected to this master.", &[], hub.n_sessions() as f64);
@@ -118,4 +161,19 @@ pub(crate) fn scrape(node: &Node, hub: &Hub, dir: &DataDir) -> String {
         }
     }
     scrape.text()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_largest_namespaces_have_series() {
+        let usage = |i: u64| (format!("n{i}"), NamespaceUsage { stored_bytes: i, ..Default::default() });
+        let mut scrape = Scrape::default();
+        add_namespaces(&(0..1_000).map(usage).collect(), true, &mut scrape);
+        let text = scrape.text();
+        assert_eq!(text.lines().filter(|line| line.starts_with("balsa_namespace_")).count(), 4 * NAMESPACES_MAX);
+        assert!(text.contains("balsa_namespace_stored_bytes{namespace=\"n999\"} 999\n"));
+    }
 }

@@ -370,8 +370,8 @@ impl Api {
             .into_axum_router();
         let leadership = store.leadership();
         let ready = Arc::new(move || leadership.borrow().leader.is_some());
-        let scraped = (node.clone(), hub.clone(), dir.clone());
-        let metrics = Arc::new(move || crate::metrics::scrape(&scraped.0, &scraped.1, &scraped.2));
+        let scraped = (node.clone(), hub.clone(), dir.clone(), front.clone());
+        let metrics = Arc::new(move || crate::metrics::scrape(&scraped.0, &scraped.1, &scraped.2, &scraped.3));
         let router = faces(&front, grpc, api_rest::router(front.clone(), config.api_addr(), ready, metrics));
         let listener = bind(config, config.api_port).await?.into_std()?;
         let served = listen::Served {

@@ -1,5 +1,7 @@
 //! `balsa top`: the usage of containers, and the requests that it suggests.
 
+mod namespaces;
+
 use crate::user::{Scope, print_table};
 use anyhow::Result;
 use cli_support::connection::call;
@@ -8,8 +10,21 @@ use objects::{Value, json};
 use protos::observe::observe_client::ObserveClient;
 use protos::observe::{Compute, ContainerUsage, UsageRequest};
 
+#[derive(clap::Subcommand)]
+enum Subject {
+    /// Show what each namespace costs the control plane.
+    ///
+    /// CPU is in thousandths of a core, averaged over about a minute and summed over the masters. The most expensive
+    /// namespace comes first.
+    #[command(visible_alias = "ns", after_help = "Examples:\n  balsa top namespaces\n  balsa top namespaces -o json")]
+    Namespaces(namespaces::Args),
+}
+
 #[derive(clap::Args)]
+#[command(args_conflicts_with_subcommands = true)]
 pub(crate) struct Args {
+    #[command(subcommand)]
+    subject: Option<Subject>,
     #[command(flatten)]
     scope: Scope,
     /// List containers in all namespaces.
@@ -47,6 +62,9 @@ fn document(one: &ContainerUsage) -> Value {
 }
 
 pub(crate) fn run(args: &Args) -> Result<()> {
+    if let Some(Subject::Namespaces(args)) = &args.subject {
+        return namespaces::run(args);
+    }
     let access = args.scope.at.access()?;
     let namespace = if args.all_namespaces { "" } else { args.scope.namespace(&access) };
     let request = UsageRequest { namespace: namespace.into(), label_selector: args.selector.clone() };
