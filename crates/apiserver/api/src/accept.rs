@@ -244,7 +244,7 @@ pub(crate) fn encoded(object: &Value) -> Result<Bytes, Status> {
 }
 
 /// The smallest part that still holds more than half of the object.
-fn heaviest(object: &Value) -> String {
+pub fn heaviest(object: &Value) -> String {
     let size = |value: &Value| value.to_string().len();
     let half = size(object) / 2;
     let (mut here, mut path) = (object, String::new());

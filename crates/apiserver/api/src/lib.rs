@@ -32,6 +32,7 @@ mod write;
 #[cfg(test)]
 mod tests;
 
+pub use accept::heaviest;
 pub use access::authorize;
 pub use admission::hooks;
 pub use admission::quota;

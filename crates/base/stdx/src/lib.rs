@@ -1,9 +1,10 @@
-//! What std lacks and the domain does not know: seeded randomness, back-off, percentiles and panic boundaries.
+//! What std lacks and the domain does not know: seeded randomness, back-off, fair queues, percentiles and panic boundaries.
 //!
 //! Pure ground: nothing here reads a clock or an operating-system random source.
 
 pub mod backoff;
 pub mod contain;
+pub mod fair;
 pub mod rng;
 
 pub use backoff::Backoff;

@@ -12,7 +12,7 @@ use crate::vip;
 use anyhow::{Context, Result, anyhow, bail};
 use authz::Role;
 use cli_support::{allow_open_files, stop_signal};
-use control_plane::ControlPlane;
+use control_plane::{ControlPlane, ManagerOptions, Meter};
 use dispatch::{DispatchService, Hub, RelayService};
 use front::Front;
 use front::listen::{self, Ends, Intake};
@@ -484,6 +484,7 @@ fn begin_work(
     let plane = ControlPlane {
         autoscalers: Default::default(),
         silence: control_plane::silence_of(hub),
+        manager: ManagerOptions { meter: Meter::ThreadClock, reserved: threads.reserved.clone() },
         node: node.clone(),
         front: front.clone(),
         hub: hub.clone(),

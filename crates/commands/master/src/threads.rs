@@ -17,6 +17,8 @@ pub(crate) struct Threads {
     pub(crate) sessions: Handle,
     /// The controllers and the scheduler.
     pub(crate) control: Handle,
+    /// The controllers of the reserved lane.
+    pub(crate) reserved: Handle,
 }
 
 /// Whatever comes to an idle thread from elsewhere wakes a second one, to look for more. On two processors that one has only
@@ -27,16 +29,18 @@ fn raft_threads() -> usize {
 
 impl Threads {
     /// The caller shuts the runtimes down.
-    pub(crate) fn start() -> Result<(Threads, [Runtime; 3])> {
+    pub(crate) fn start() -> Result<(Threads, [Runtime; 4])> {
         let raft = cli_support::multi_thread("raft", raft_threads())?;
         let sessions = cli_support::multi_thread("sessions", raft_threads())?;
         let control = cli_support::multi_thread("control", 2)?;
+        let reserved = cli_support::multi_thread("reserved", 1)?;
         let threads = Threads {
+            reserved: reserved.handle().clone(),
             raft: raft.handle().clone(),
             sessions: sessions.handle().clone(),
             control: control.handle().clone(),
         };
-        Ok((threads, [raft, sessions, control]))
+        Ok((threads, [raft, sessions, control, reserved]))
     }
 }
 

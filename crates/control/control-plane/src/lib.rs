@@ -7,6 +7,7 @@ use front::Front;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use manager::FactSource;
+pub use manager::{Meter, Options as ManagerOptions};
 use objects::{Served, Value, json, network, registry};
 use raft_node::Node;
 use std::net::SocketAddr;
@@ -28,6 +29,7 @@ pub struct ControlPlane {
     pub autoscalers: controllers::autoscaler::Memories,
     /// From `silence_of`.
     pub silence: controllers::Silence,
+    pub manager: manager::Options,
 }
 
 pub fn silence_of(hub: &Hub) -> controllers::Silence {
@@ -50,10 +52,13 @@ pub struct Tasks {
 impl ControlPlane {
     /// The caller decides where each task runs.
     pub fn tasks_by_role(self) -> Tasks {
-        let ControlPlane { node, front, hub, api_address, .. } = self.clone();
+        let ControlPlane { node, front, hub, api_address, manager: options, .. } = self.clone();
         let liveness = hub.liveness.clone();
         Tasks {
-            control: [manager::run(front.clone(), Arc::new(self)).boxed(), manager::schedule(front.clone()).boxed()],
+            control: [
+                manager::run(front.clone(), Arc::new(self), options).boxed(),
+                manager::schedule(front.clone()).boxed(),
+            ],
             routing: hub.route_changes(front.store).boxed(),
             heartbeats: [
                 send_heartbeats(node.clone(), liveness.clone(), api_address).boxed(),

@@ -19,7 +19,7 @@ mod tests;
 pub use cluster::silence::Silence;
 pub use events::event;
 pub use transaction::{rejection_event, transaction};
-pub use wakes::{all_keys, wakes};
+pub use wakes::{all_keys, keys_in, kinds_of, wakes, wakes_in};
 pub use workloads::autoscaler;
 pub use workloads::autoscaler::{AdapterRequest, adapter_request};
 
@@ -223,8 +223,17 @@ const ANY_KIND: KindId = KindId(0);
 /// Maps an event to the keys to reconcile.
 type Related = fn(&Event, &View) -> Vec<Key>;
 
+/// Controllers in different lanes run on different threads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Lane {
+    /// The handling of failed nodes and pods, which must not wait behind workloads.
+    Reserved,
+    General,
+}
+
 struct Definition {
     name: &'static str,
+    lane: Lane,
     /// Every object of this kind is a key, and is reconciled when it changes.
     primary: Option<KindId>,
     /// A change to an object of these kinds wakes its owner.
@@ -242,6 +251,7 @@ struct Definition {
 impl Definition {
     const BASE: Definition = Definition {
         name: "",
+        lane: Lane::General,
         primary: None,
         owns: &[],
         adopts: &[],

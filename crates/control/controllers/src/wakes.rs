@@ -1,8 +1,9 @@
 //! Which keys to reconcile: after an event, and all of them when a master becomes leader.
 
-use crate::{ANY_KIND, Controller};
-use objects::{Key, Record, registry};
+use crate::{ANY_KIND, CONTROLLERS, Controller, Lane};
+use objects::{Key, KindId, Record, registry};
 use state::{Event, View};
+use std::collections::BTreeSet;
 use stdx::contain::{self, Unit};
 
 type Item = (Controller, Key);
@@ -38,8 +39,27 @@ fn is_new_orphan(event: &Event) -> bool {
 
 /// The keys that an event may have given work to. `view` is at or after the event.
 pub fn wakes(event: &Event, view: &View) -> Vec<Item> {
+    [wakes_in(Lane::Reserved, event, view), wakes_in(Lane::General, event, view)].concat()
+}
+
+fn active_in(lane: Lane, view: &View) -> impl Iterator<Item = Controller> + use<> {
+    Controller::active(view).filter(move |controller| controller.definition().lane == lane)
+}
+
+/// The kinds whose events can wake the controllers of a lane; `None` if all can.
+pub fn kinds_of(lane: Lane) -> Option<BTreeSet<KindId>> {
+    let mut kinds = BTreeSet::new();
+    for definition in CONTROLLERS.iter().filter(|definition| definition.lane == lane) {
+        kinds.extend(definition.primary.iter().chain(definition.owns).chain(definition.adopts));
+        kinds.extend(definition.watches.iter().map(|(kind, _)| *kind));
+    }
+    if kinds.contains(&ANY_KIND) { None } else { Some(kinds) }
+}
+
+/// `wakes` for the controllers of one lane.
+pub fn wakes_in(lane: Lane, event: &Event, view: &View) -> Vec<Item> {
     let (kind, mut items) = (event.key.kind, Vec::new());
-    for controller in Controller::active(view) {
+    for controller in active_in(lane, view) {
         let (definition, mut keys) = (controller.definition(), Vec::new());
         if definition.primary == Some(kind) {
             keys.push(event.key.clone());
@@ -65,11 +85,16 @@ pub fn wakes(event: &Event, view: &View) -> Vec<Item> {
 
 /// Every key that a new leader reconciles once.
 pub fn all_keys(view: &View) -> Vec<Item> {
+    [keys_in(Lane::Reserved, view), keys_in(Lane::General, view)].concat()
+}
+
+/// `all_keys` for the controllers of one lane.
+pub fn keys_in(lane: Lane, view: &View) -> Vec<Item> {
     let keys = |controller: Controller| {
         let definition = controller.definition();
         let primary = definition.primary.map(|kind| keys_of(view, kind, "")).unwrap_or_default();
         let others = contain::run(Unit::Reconcile, || (definition.other_keys)(view)).unwrap_or_default();
         primary.into_iter().chain(others).map(move |key| (controller, key))
     };
-    Controller::active(view).flat_map(keys).collect()
+    active_in(lane, view).flat_map(keys).collect()
 }

@@ -104,7 +104,10 @@ async fn follow_or_lead(front: &Front, placing: &mut Placing) {
 }
 
 /// Returns `false` once the store is gone.
-async fn changed(watched: &mut [tokio::sync::watch::Receiver<objects::Revision>]) -> bool {
+pub(crate) async fn changed(watched: &mut [tokio::sync::watch::Receiver<objects::Revision>]) -> bool {
+    if let [only] = watched {
+        return only.changed().await.is_ok();
+    }
     futures::future::select_all(watched.iter_mut().map(|changes| Box::pin(changes.changed()))).await.0.is_ok()
 }
 

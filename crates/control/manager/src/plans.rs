@@ -1,17 +1,24 @@
 //! Carries out a controller's plan. Most actions are proposed in batches. A creation that a webhook reviews, or that
 //! draws on a quota, is proposed by itself.
 
-use crate::proposals::{Failure, decide, propose, propose_all, transaction};
+use crate::proposals::{Failure, decide, n_bytes, propose, propose_all, transaction};
+use crate::slow::SlowThread;
 use api::{Responses, Stop};
 use controllers::Action;
 use front::Front;
-use objects::{Key, ValueExt, registry};
+use objects::{Key, ValueExt, record, registry};
 use state::{LeaderId, Txn};
 
 /// Creations of one plan that wait for webhooks at once. The first goes alone, because the others would fail like it.
 const REVIEWS_MAX: usize = 16;
 
+/// The size of the writes of one plan. Further actions are left to the next plan.
+const PLAN_BYTES_MAX: usize = 4 << 20;
+
 pub(crate) struct Prepared {
+    pub(crate) n_bytes: usize,
+    /// Some actions were left out.
+    pub(crate) is_partial: bool,
     /// With whether the plan fails without it. Events are not worth failing for.
     batched: Vec<(Txn, bool)>,
     single: Vec<Action>,
@@ -31,12 +38,19 @@ fn note(result: &mut Result<(), Failure>, error: Failure) {
     }
 }
 
-async fn create(front: &Front, leader: LeaderId, action: &Action) -> Result<(), Failure> {
+async fn create(front: &Front, leader: LeaderId, action: &Action, thread: Option<&SlowThread>) -> Result<(), Failure> {
     let (drawn, mut responses) = (front.draw(), Responses::default());
     let Some(place) = place_of(action) else { return Ok(()) };
     loop {
         let turn = front.quota_turn(&place).await;
-        match decide(front, action.clone(), drawn, &responses) {
+        let decided = match thread {
+            Some(thread) => {
+                let (front, action, responses) = (front.clone(), action.clone(), responses.clone());
+                thread.run(move || decide(&front, action, drawn, &responses)).await
+            }
+            None => decide(front, action.clone(), drawn, &responses),
+        };
+        match decided {
             Ok(Some(txn)) => return propose(front, leader, txn).await,
             Ok(None) => return Ok(()),
             Err(Stop::Fail(status)) => return Err(status.into()),
@@ -56,7 +70,11 @@ fn rejection_event(front: &Front, action: &Action, failure: &Failure) -> Option<
 
 impl Prepared {
     pub(crate) fn of(front: &Front, actions: Vec<Action>) -> Prepared {
-        let mut prepared = Prepared { batched: Vec::new(), single: Vec::new(), reports: Vec::new(), result: Ok(()) };
+        let (batched, single, reports) = Default::default();
+        let mut prepared = Prepared { n_bytes: 0, is_partial: false, batched, single, reports, result: Ok(()) };
+        if actions.is_empty() {
+            return prepared;
+        }
         let (view, mut follows_single) = (front.store.view(), false);
         let has_hooks = api::hooks::are_configured(&view);
         for action in actions {
@@ -65,14 +83,22 @@ impl Prepared {
                 prepared.reports.push((prepared.single.len() - 1, action));
                 continue;
             }
+            if prepared.n_bytes >= PLAN_BYTES_MAX && !is_event {
+                prepared.is_partial = true;
+                break;
+            }
             let has_quota = place.as_ref().is_some_and(|place| api::quota::applies(&view, place));
             let kept = (place.is_some() && (has_hooks || has_quota)).then(|| action.clone());
             match (decide(front, action, front.draw(), &Responses::default()), kept) {
                 (decided, Some(kept)) if has_quota || decided.is_err() => {
+                    prepared.n_bytes += kept.charged().map_or(0, |(_, object)| record::encode(object).len());
                     prepared.single.push(kept);
                     follows_single = true;
                 }
-                (Ok(txn), _) => prepared.batched.extend(txn.map(|txn| (txn, !is_event))),
+                (Ok(txn), _) => {
+                    prepared.n_bytes += txn.as_ref().map_or(0, n_bytes);
+                    prepared.batched.extend(txn.map(|txn| (txn, !is_event)));
+                }
                 (Err(Stop::Fail(status)), _) if !is_event => note(&mut prepared.result, status.into()),
                 // A webhook was configured a moment ago.
                 (Err(Stop::Call(_)), _) => {
@@ -84,18 +110,31 @@ impl Prepared {
         prepared
     }
 
+    pub(crate) fn add_event(&mut self, front: &Front, event: Action) {
+        self.batched.extend(transaction(front, event).ok().flatten().map(|txn| (txn, false)));
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.batched.is_empty() && self.single.is_empty() && self.result.is_ok()
+    }
+
     /// Whether it may wait for a webhook.
     pub(crate) fn is_slow(&self) -> bool {
         !self.single.is_empty()
     }
 
-    /// Returns the first failure, if any.
-    pub(crate) async fn carry_out(self, front: &Front, leader: LeaderId) -> Result<(), Failure> {
-        let Prepared { mut batched, single, reports, mut result } = self;
+    /// Returns the first failure, if any. With a `thread`, the single creations are admitted there.
+    pub(crate) async fn carry_out(
+        self,
+        front: &Front,
+        leader: LeaderId,
+        thread: Option<&SlowThread>,
+    ) -> Result<(), Failure> {
+        let Prepared { mut batched, single, reports, mut result, .. } = self;
         let mut done: Vec<Result<(), Failure>> = Vec::new();
         while done.len() < single.len() && done.iter().all(Result::is_ok) {
             let next = single[done.len()..].iter().take(done.len().clamp(1, REVIEWS_MAX));
-            done.extend(futures::future::join_all(next.map(|action| create(front, leader, action))).await);
+            done.extend(futures::future::join_all(next.map(|action| create(front, leader, action, thread))).await);
         }
         let confirmed = reports.into_iter().filter(|(at, _)| done.get(*at).is_some_and(Result::is_ok));
         batched.extend(confirmed.filter_map(|(_, event)| Some((transaction(front, event).ok()??, false))));

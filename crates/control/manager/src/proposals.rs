@@ -60,7 +60,7 @@ pub(crate) async fn propose(front: &Front, leader: LeaderId, txn: Txn) -> Result
     }
 }
 
-fn n_bytes(txn: &Txn) -> usize {
+pub(crate) fn n_bytes(txn: &Txn) -> usize {
     let bytes = |op: &Op| match op {
         Op::Create { object, .. } | Op::Update { object, .. } => object.len(),
         Op::Delete { .. } => 0,

@@ -1,11 +1,12 @@
-//! The work queue: each key at most once and in the order of asking, delayed ones at their time,
-//! failed ones backed off, and none while it is being worked on.
+//! The work queue: each key at most once, delayed ones at their time, failed ones backed off, and none while it is
+//! being worked on. Namespaces take turns by their cost, and the keys of one namespace keep their order.
 
 use controllers::Controller;
 use objects::Key;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use stdx::Backoff;
+use stdx::fair::FairQueue;
 use tokio::time::Instant;
 
 pub(crate) type Item = (Controller, Key);
@@ -15,7 +16,7 @@ const BACKOFF: Backoff = Backoff::new(5, 10_000);
 
 #[derive(Default)]
 pub(crate) struct Queue {
-    ready: VecDeque<Item>,
+    pub(crate) ready: FairQueue<Item>,
     /// What is in `ready`.
     queued: BTreeSet<Item>,
     /// Being worked on, and whether it was asked for again meanwhile.
@@ -37,7 +38,7 @@ impl Queue {
         } else if let Some(again) = self.busy.get_mut(&item) {
             *again = true;
         } else if self.queued.insert(item.clone()) {
-            self.ready.push_back(item);
+            self.ready.push(&item.1.namespace.clone(), item);
         }
     }
 
@@ -66,7 +67,7 @@ impl Queue {
             self.due.remove(&item);
             self.push(item);
         }
-        let item = self.ready.pop_front()?;
+        let item = self.ready.pop()?;
         self.queued.remove(&item);
         self.forget_time(&item);
         self.busy.insert(item.clone(), false);
@@ -103,7 +104,7 @@ impl Queue {
     }
 
     pub(crate) fn has_ready(&self, now: Instant) -> bool {
-        !self.ready.is_empty() || self.times.first().is_some_and(|(at, _)| *at <= now)
+        self.ready.has_ready() || self.times.first().is_some_and(|(at, _)| *at <= now)
     }
 
     /// Waits until the next delayed item is due; for ever when there is none.

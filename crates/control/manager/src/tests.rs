@@ -1,16 +1,20 @@
 //! The manager over a store in memory: what is proposed, how often, and when it stops.
 
+mod fairness;
+
 use super::*;
-use crate::proposals::propose_all;
+use crate::proposals::{Failure, propose_all};
+use crate::queue::{Item, Queue};
 use async_trait::async_trait;
 use controllers::Controller;
 use front::workers::NoWorkers;
-use objects::{Key, KindId, Timestamp, Value, ValueExt, json, record, registry};
+use objects::{Key, KindId, Revision, Timestamp, Value, ValueExt, json, record, registry};
 use parking_lot::Mutex;
-use state::{Op, Outcome, Refusal, State, Txn};
+use state::{Op, Outcome, Refusal, State, Txn, View};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use store::{Leadership, Proposer, Published, Route, Store};
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 const LEADER: LeaderId = LeaderId { term: 1, node: 1 };
 /// What a commit takes here.
@@ -82,7 +86,11 @@ struct House {
 
 impl House {
     fn new() -> House {
-        let published = Published::new(State::new());
+        House::with(State::new())
+    }
+
+    fn with(state: State) -> House {
+        let published = Published::new(state);
         let leadership = watch::Sender::new(Leadership::default());
         let fake = Arc::new(Fake {
             published: published.clone(),
@@ -100,12 +108,22 @@ impl House {
     /// Runs `story` beside the manager of a leader.
     fn run<F: Future<Output = ()>>(self, story: impl FnOnce(Arc<House>) -> F) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
+        self.run_on(&runtime, Meter::Modelled(|_| Duration::ZERO), story);
+    }
+
+    fn run_on<F: Future<Output = ()>>(
+        self,
+        runtime: &tokio::runtime::Runtime,
+        meter: Meter,
+        story: impl FnOnce(Arc<House>) -> F,
+    ) {
+        let options = Options { meter, reserved: runtime.handle().clone() };
         let house = Arc::new(self);
         house.fake.leads(Some(LEADER));
         let facts = Arc::new(AllHeard);
         runtime.block_on(async {
             tokio::select! {
-                () = run(house.front.clone(), facts) => panic!("the manager has ended"),
+                () = run(house.front.clone(), facts, options) => panic!("the manager has ended"),
                 () = crate::schedule(house.front.clone()) => panic!("the scheduler has ended"),
                 () = story(house.clone()) => {}
             }

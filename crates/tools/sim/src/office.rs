@@ -4,13 +4,15 @@
 use crate::cluster::Cluster;
 use crate::desk::Desk;
 use crate::network::Host;
-use control_plane::ControlPlane;
+use control_plane::{ControlPlane, ManagerOptions, Meter};
 use dispatch::{DispatchService, Hub};
 use front::Front;
 use front::workers::NoWorkers;
 use objects::{Key, Timestamp, json, network, registry};
 use raft_node::Node;
 use std::sync::Arc;
+use std::time::Duration;
+use tokio::runtime::Handle;
 
 /// The cluster was not restored from a backup.
 const EPOCH: u64 = 1;
@@ -46,6 +48,7 @@ impl Office {
             node,
             front,
             silence: control_plane::silence_of(&self.hub),
+            manager: ManagerOptions { meter: Meter::Modelled(|_| Duration::ZERO), reserved: Handle::current() },
             hub: self.hub,
             ca: "CA".into(),
             api_address: None,

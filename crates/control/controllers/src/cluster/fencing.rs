@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 pub(crate) const CONTROLLER: Definition = Definition {
     name: "fencing",
+    lane: crate::Lane::Reserved,
     watches: &[
         (registry::POD, |event, _| terminating(event.new.iter())),
         (registry::NODE, |event, view| terminating(view.pods_of_node(&event.key.name))),

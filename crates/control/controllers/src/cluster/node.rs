@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 pub(crate) const CONTROLLER: Definition = Definition {
     name: "node-lifecycle",
+    lane: crate::Lane::Reserved,
     primary: Some(registry::NODE),
     watches: &[(registry::POD, pod_if_affected)],
     reconcile,

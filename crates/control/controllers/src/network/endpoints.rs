@@ -17,6 +17,7 @@ use std::sync::Arc;
 
 pub(crate) const CONTROLLER: Definition = Definition {
     name: "endpoints",
+    lane: crate::Lane::Reserved,
     primary: Some(registry::SERVICE),
     watches: &[
         (registry::POD, services_of_pod),

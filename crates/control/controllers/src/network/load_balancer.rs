@@ -16,6 +16,7 @@ use std::net::IpAddr;
 
 pub(crate) const CONTROLLER: Definition = Definition {
     name: "load-balancer",
+    lane: crate::Lane::Reserved,
     primary: Some(registry::SERVICE),
     watches: &[
         (registry::NODE, |event, view| all_if(exposure::changes_entry(event), view)),

@@ -11,6 +11,7 @@ use std::net::IpAddr;
 
 pub(crate) const CONTROLLER: Definition = Definition {
     name: "system-services",
+    lane: crate::Lane::Reserved,
     watches: &[
         (registry::SERVICE, if_concerned),
         (registry::ENDPOINTS, if_concerned),
