@@ -9,6 +9,7 @@ use objects::resources::PodResources;
 use objects::scheduling::{Gang, REBALANCE};
 use objects::selector::{Labels, Requirement, Selector};
 use objects::{Key, Record, Value, ValueExt, registry};
+use std::collections::BTreeSet;
 use std::ops::Deref;
 use std::sync::Arc;
 
@@ -129,9 +130,9 @@ const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
 /// labels: as they were when it was made, where the selector says so already.
 fn selector(constraint: &Value, labels: &Labels) -> Option<Selector> {
     let mut selector = Selector::from_object(constraint.at("labelSelector"))?;
-    let said: Vec<String> = selector.0.iter().map(|requirement| requirement.key().to_string()).collect();
+    let said: BTreeSet<String> = selector.0.iter().map(|requirement| requirement.key().to_string()).collect();
     let own = |list: &str| -> Vec<(String, Vec<String>)> {
-        let keys = constraint.items(list).iter().filter_map(Value::as_str).filter(|key| !said.iter().any(|s| s == key));
+        let keys = constraint.items(list).iter().filter_map(Value::as_str).filter(|key| !said.contains(*key));
         keys.filter_map(|key| Some((key.to_string(), vec![labels.get(key)?.to_string()]))).collect()
     };
     selector.0.extend(own("matchLabelKeys").into_iter().map(|(key, value)| Requirement::In(key, value)));

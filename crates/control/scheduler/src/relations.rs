@@ -9,6 +9,7 @@ use crate::pod::{PodTerm, Spread, Template};
 use crate::tallies::{Counts, Opinion, Selection, Stance};
 use crate::verdict::Reason;
 use crate::{Model, PodInfo};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// The terms of one pod, and those of placed pods about it.
@@ -171,8 +172,10 @@ impl<'a> Rules<'a> {
             });
         }
         if let Some(selection) = &terms.wanted {
-            let all: Vec<Sums> =
-                pod.affinity.iter().map(|term| summed(&term.topology_key, model.tallies.selected(selection))).collect();
+            // All terms select the same pods, so terms with the same topology key make the same rule.
+            let keys: BTreeSet<&str> = pod.affinity.iter().map(|term| term.topology_key.as_str()).collect();
+            let counts = model.tallies.selected(selection);
+            let all: Vec<Sums> = keys.into_iter().map(|key| summed(key, counts)).collect();
             let (total, may_start) =
                 (all.iter().flat_map(|sums| &sums.sums).sum(), selection.matches(pod, &model.namespaces));
             let rule = |sums| Rule {
@@ -185,11 +188,14 @@ impl<'a> Rules<'a> {
         }
         let apart = |sums, subject, reason| Rule { sums, subject, bound: Bound::AtMost(0), reasons: (reason, None) };
         for (term, selection) in pod.anti_affinity.iter().zip(&terms.unwanted) {
-            rules.push(apart(
-                summed(&term.topology_key, model.tallies.selected(selection)),
-                Subject::Selected(selection),
-                Reason::AntiAffinity,
-            ));
+            let counts = model.tallies.selected(selection);
+            if !counts.0.is_empty() {
+                rules.push(apart(
+                    summed(&term.topology_key, counts),
+                    Subject::Selected(selection),
+                    Reason::AntiAffinity,
+                ));
+            }
         }
         for opinion in terms.opinions.iter().filter(|opinion| opinion.0 == Stance::Repels) {
             rules.push(apart(
@@ -199,6 +205,11 @@ impl<'a> Rules<'a> {
             ));
         }
         Rules { model, rules }
+    }
+
+    #[cfg(test)]
+    pub(crate) fn len(&self) -> usize {
+        self.rules.len()
     }
 
     pub(crate) fn is_empty(&self) -> bool {

@@ -11,6 +11,8 @@ use std::sync::Arc;
 
 pub(crate) type Namespaces = BTreeMap<CompactString, Labels>;
 type Label = (CompactString, CompactString);
+/// The namespace and the label of the pods that a key can be about. An empty namespace or `None` stands for any.
+type Anchor = (CompactString, Option<Label>);
 
 /// Past this number the counts of selections are dropped, and made again on demand.
 const SELECTIONS_MAX: usize = 4_096;
@@ -36,6 +38,14 @@ impl PodTerm {
             |selector: &Selector| namespaces.get(&pod.namespace).is_some_and(|labels| selector.matches(labels));
         (self.namespaces.contains(&pod.namespace) || self.namespace_selector.as_ref().is_some_and(selected))
             && self.selector.as_ref().is_some_and(|selector| selector.matches(&pod.labels))
+    }
+
+    /// The only namespace that the term is about, or an empty name.
+    fn scope(&self) -> &str {
+        match (&self.namespaces[..], &self.namespace_selector) {
+            ([only], None) => only,
+            _ => "",
+        }
     }
 
     /// Labels of which every matching pod has one. Of several such sets, the one for which `n_pods` is least.
@@ -89,9 +99,8 @@ pub(crate) type Opinion = (Stance, PodTerm);
 /// Counts by key, with the keys that could be about a pod indexed by its labels.
 #[derive(Debug)]
 struct Indexed<K> {
-    counts: BTreeMap<Arc<K>, (Counts, Vec<Option<Label>>)>,
-    /// `None` has the keys that could match any pod.
-    by_label: BTreeMap<Option<Label>, BTreeSet<Arc<K>>>,
+    counts: BTreeMap<Arc<K>, (Counts, Vec<Anchor>)>,
+    by_label: BTreeMap<Anchor, BTreeSet<Arc<K>>>,
 }
 
 impl<K> Default for Indexed<K> {
@@ -101,8 +110,9 @@ impl<K> Default for Indexed<K> {
 }
 
 impl<K: Ord> Indexed<K> {
-    fn insert(&mut self, key: Arc<K>, anchors: Option<Vec<Label>>, counts: Counts) {
-        let anchors = anchors.map_or(vec![None], |labels| labels.into_iter().map(Some).collect());
+    fn insert(&mut self, key: Arc<K>, scope: &str, labels: Option<Vec<Label>>, counts: Counts) {
+        let labels = labels.map_or(vec![None], |labels| labels.into_iter().map(Some).collect());
+        let anchors: Vec<Anchor> = labels.into_iter().map(|label| (scope.into(), label)).collect();
         anchors.iter().for_each(|anchor| _ = self.by_label.entry(anchor.clone()).or_default().insert(key.clone()));
         self.counts.insert(key, (counts, anchors));
     }
@@ -123,12 +133,15 @@ impl<K: Ord> Indexed<K> {
         }
     }
 
-    fn near(&self, labels: &Labels) -> impl Iterator<Item = &Arc<K>> {
-        let anchors = labels
+    fn near<'a>(&'a self, pod: &'a Template) -> impl Iterator<Item = &'a Arc<K>> {
+        let labels = pod
+            .labels
             .iter()
             .take_while(|_| !self.counts.is_empty())
             .map(|(key, value)| Some((key.clone(), value.clone())));
-        anchors.chain([None]).filter_map(|anchor| self.by_label.get(&anchor)).flatten()
+        let anchors =
+            labels.chain([None]).flat_map(|label| [(pod.namespace.clone(), label.clone()), ("".into(), label)]);
+        anchors.filter_map(|anchor| self.by_label.get(&anchor)).flatten()
     }
 }
 
@@ -147,19 +160,19 @@ impl Tallies {
     }
 
     fn anchors(&self, term: &PodTerm) -> Option<Vec<Label>> {
-        term.anchors(|label| self.templates.by_label.get(&Some(label.clone())).map_or(0, BTreeSet::len))
+        term.anchors(|label| self.templates.by_label.get(&("".into(), Some(label.clone()))).map_or(0, BTreeSet::len))
     }
 
     /// Adds a pod with `n` 1, and removes it with -1.
     pub(crate) fn count(&mut self, pod: &Arc<Template>, slot: Slot, n: i32, namespaces: &Namespaces) {
         if !self.templates.counts.contains_key(pod) {
-            self.templates.insert(pod.clone(), Some(pod.labels.clone().into_iter().collect()), Counts::default());
+            self.templates.insert(pod.clone(), "", Some(pod.labels.clone().into_iter().collect()), Counts::default());
         }
         if self.templates.add(pod, slot, n) {
             self.templates.remove(pod);
         }
         let matching: Vec<Arc<Selection>> =
-            self.selections.near(&pod.labels).filter(|one| one.matches(pod, namespaces)).cloned().collect();
+            self.selections.near(pod).filter(|one| one.matches(pod, namespaces)).cloned().collect();
         matching.iter().for_each(|selection| _ = self.selections.add(selection, slot, n));
         let required = pod
             .affinity
@@ -171,7 +184,7 @@ impl Tallies {
         {
             let opinion = (stance, term.clone());
             if !self.opinions.counts.contains_key(&opinion) {
-                self.opinions.insert(opinion.clone().into(), self.anchors(term), Counts::default());
+                self.opinions.insert(opinion.clone().into(), term.scope(), self.anchors(term), Counts::default());
             }
             if self.opinions.add(&opinion, slot, n) {
                 self.opinions.remove(&opinion);
@@ -197,7 +210,7 @@ impl Tallies {
             let candidates: Vec<&Arc<Template>> = match &anchors {
                 Some(labels) => labels
                     .iter()
-                    .filter_map(|label| self.templates.by_label.get(&Some(label.clone())))
+                    .filter_map(|label| self.templates.by_label.get(&("".into(), Some(label.clone()))))
                     .flatten()
                     .collect(),
                 None => self.templates.counts.keys().collect(),
@@ -206,7 +219,12 @@ impl Tallies {
             for template in candidates.into_iter().filter(|template| selection.matches(template, namespaces)) {
                 self.templates.counts[template].0.0.iter().for_each(|(slot, n)| *sums.entry(*slot).or_default() += n);
             }
-            self.selections.insert(selection.clone().into(), anchors, Counts(sums.into_iter().collect()));
+            self.selections.insert(
+                selection.clone().into(),
+                selection.terms[0].scope(),
+                anchors,
+                Counts(sums.into_iter().collect()),
+            );
         }
     }
 
@@ -217,7 +235,7 @@ impl Tallies {
 
     /// The terms of placed pods that are about a pod.
     pub(crate) fn opinions_of(&self, pod: &Template, namespaces: &Namespaces) -> Vec<Arc<Opinion>> {
-        self.opinions.near(&pod.labels).filter(|opinion| opinion.1.matches(pod, namespaces)).cloned().collect()
+        self.opinions.near(pod).filter(|opinion| opinion.1.matches(pod, namespaces)).cloned().collect()
     }
 
     pub(crate) fn holders(&self, opinion: &Opinion) -> &Counts {

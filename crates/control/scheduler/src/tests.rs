@@ -10,6 +10,7 @@
 //! The answer lists the decisions.
 
 mod equivalence;
+mod fairness;
 mod filters;
 mod gangs;
 mod order;
