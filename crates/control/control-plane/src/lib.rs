@@ -53,11 +53,11 @@ impl ControlPlane {
     /// The caller decides where each task runs.
     pub fn tasks_by_role(self) -> Tasks {
         let ControlPlane { node, front, hub, api_address, manager: options, .. } = self.clone();
-        let liveness = hub.liveness.clone();
+        let (liveness, meter) = (hub.liveness.clone(), options.meter);
         Tasks {
             control: [
                 manager::run(front.clone(), Arc::new(self), options).boxed(),
-                manager::schedule(front.clone()).boxed(),
+                manager::schedule(front.clone(), meter).boxed(),
             ],
             routing: hub.route_changes(front.store).boxed(),
             heartbeats: [

@@ -94,6 +94,16 @@ pub(crate) fn preemption(front: &Front, view: &View, pod: &Key, why: &Verdict, v
     all
 }
 
+/// The event for a pod whose placement took more than a round may.
+pub(crate) fn throttled(front: &Front, view: &View, pod: &Key) -> Option<Txn> {
+    let message = format!(
+        "Scheduling this pod took more than {} ms of CPU time, so the pods of its namespace wait for those of others. Use \
+         fewer affinity terms and spread constraints, or a smaller gang",
+        scheduler::ROUND_BUDGET.as_millis()
+    );
+    Some(txn(told(front, view, view.get(pod)?, None, ("Warning", "Throttled", &message))))
+}
+
 pub(crate) fn gang_timeout(front: &Front, view: &View, pod: &Key) -> Option<Txn> {
     let (record, message) = (view.get(pod)?, "The pod's gang could not be placed within its time-out");
     let mut object = record.value();

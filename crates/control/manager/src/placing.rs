@@ -1,8 +1,10 @@
 //! Runs the scheduler. Every master keeps its model current; the leader decides the next round while the last one commits.
 
+use crate::meter::Meter;
 use crate::placements::{self, Verdict};
 use crate::proposals::{End, Failure, propose_all};
 use front::Front;
+use front::accounting::Component;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
@@ -55,9 +57,9 @@ struct Suspect {
 }
 
 /// Runs for ever. After a panic, it builds a new model without the object that caused it.
-pub async fn schedule(front: Front) {
+pub async fn schedule(front: Front, meter: Meter) {
     let mut placing = Placing::default();
-    while let Err(panic) = contain::future(Unit::Schedule, follow_or_lead(&front, &mut placing)).await {
+    while let Err(panic) = contain::future(Unit::Schedule, follow_or_lead(&front, meter, &mut placing)).await {
         let mut suspects = std::mem::take(&mut placing.suspects);
         match placing.model.suspect() {
             Some(key) => {
@@ -71,7 +73,7 @@ pub async fn schedule(front: Front) {
     }
 }
 
-async fn follow_or_lead(front: &Front, placing: &mut Placing) {
+async fn follow_or_lead(front: &Front, meter: Meter, placing: &mut Placing) {
     let mut leadership = front.store.leadership();
     let mut watched = scheduler::KINDS.map(|kind| front.store.watch(kind));
     loop {
@@ -92,7 +94,9 @@ async fn follow_or_lead(front: &Front, placing: &mut Placing) {
         };
         let Some(leader) = active else { return };
         let work = async {
-            while crate::settle(front, leader).await.is_ok() && placing.lead(front, leader).await == End::Unsure {}
+            while crate::settle(front, leader).await.is_ok() && placing.lead(front, leader, meter).await == End::Unsure
+            {
+            }
             std::future::pending().await
         };
         tokio::select! {
@@ -113,7 +117,7 @@ pub(crate) async fn changed(watched: &mut [tokio::sync::watch::Receiver<objects:
 
 impl Placing {
     /// Everything that this master proposed before is applied or void by now.
-    async fn lead(&mut self, front: &Front, leader: LeaderId) -> End {
+    async fn lead(&mut self, front: &Front, leader: LeaderId, meter: Meter) -> End {
         let mut watched = scheduler::KINDS.map(|kind| front.store.watch(kind));
         self.model.sync(&front.store.view());
         std::mem::take(&mut self.in_flight)
@@ -145,12 +149,14 @@ impl Placing {
                     }));
                 }
             }
+            let mut cost = Duration::ZERO;
             if self.model.has_work() {
-                writes.extend(self.decide(front, &view));
+                writes.extend(self.decide(front, &view, meter, &mut cost));
             }
             let wake_at = self.due_verdicts(front, &view, &mut writes).map_or(next_tick, |at| at.min(next_tick));
             // Whatever is replaced while a view is held is kept in memory, and copied.
             drop(view);
+            meter.elapse(cost).await;
             if !writes.is_empty() {
                 let ((sent, txns), number): ((Vec<Sent>, Vec<Txn>), _) = (writes.into_iter().unzip(), self.n_rounds);
                 self.in_flight.insert(number, sent);
@@ -192,10 +198,22 @@ impl Placing {
         events
     }
 
-    fn decide(&mut self, front: &Front, view: &View) -> Vec<(Sent, Txn)> {
+    /// Decides a round, and adds its cost to `total`.
+    fn decide(&mut self, front: &Front, view: &View, meter: Meter, total: &mut Duration) -> Vec<(Sent, Txn)> {
         let timer = SCHEDULER_DURATION.start_timer();
-        let (decisions, mut writes) = (scheduler::place(&mut self.model, ROUND_MAX), Vec::new());
+        let (mut stopwatch, mut expensive) = (meter.start(), None);
+        let decisions = scheduler::place_metered(&mut self.model, ROUND_MAX, |pod| {
+            let cost = stopwatch.lap(pod);
+            front.charge(&pod.namespace, Component::Scheduler, cost);
+            *total += cost;
+            if cost > scheduler::ROUND_BUDGET {
+                expensive = Some(pod.clone());
+            }
+            cost
+        });
         timer.observe_duration();
+        let event = expensive.and_then(|pod| placements::throttled(front, view, &pod));
+        let mut writes = Vec::from_iter(event.map(|txn| (Sent::Other, txn)));
         for decision in decisions {
             let (result, n) = match &decision {
                 Decision::Bind { .. } => ("scheduled", 1),

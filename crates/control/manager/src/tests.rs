@@ -124,7 +124,7 @@ impl House {
         runtime.block_on(async {
             tokio::select! {
                 () = run(house.front.clone(), facts, options) => panic!("the manager has ended"),
-                () = crate::schedule(house.front.clone()) => panic!("the scheduler has ended"),
+                () = crate::schedule(house.front.clone(), meter) => panic!("the scheduler has ended"),
                 () = story(house.clone()) => {}
             }
         });

@@ -42,6 +42,10 @@ pub use verdict::{News, Verdicts};
 use model::Standing;
 use objects::Key;
 use queue::Cure;
+use std::time::Duration;
+
+/// The CPU time after which a round starts no further pod.
+pub const ROUND_BUDGET: Duration = Duration::from_millis(100);
 
 /// The name of the scheduler that pods ask for by default; others are left to their own.
 pub const NAME: &str = objects::scheduling::DEFAULT_SCHEDULER;
@@ -98,17 +102,36 @@ impl<'a> Case<'a> {
 /// Places the waiting pods, most important first and about `n_max` of them; each placement counts for those after it.
 /// A pod that fits nowhere is tried again only after a change that could help it.
 pub fn place(model: &mut Model, n_max: usize) -> Vec<Decision> {
+    place_metered(model, n_max, |_| Duration::ZERO)
+}
+
+/// The same within `ROUND_BUDGET`. `cost_of` is called after each pod or gang, and returns the time that it took.
+///
+/// A namespace that has used `ROUND_BUDGET` more than another one in the round waits for it, whatever its priorities.
+pub fn place_metered(model: &mut Model, n_max: usize, mut cost_of: impl FnMut(&Key) -> Duration) -> Vec<Decision> {
     model.wake();
-    let mut decisions = Vec::new();
-    for key in model.queue.round(n_max) {
+    let round = model.queue.round(n_max);
+    let positions: Vec<Duration> = round.iter().map(|key| model.queue.shares.position(&key.namespace)).collect();
+    let least = positions.iter().min().copied().unwrap_or_default();
+    model.queue.shares.advance(least);
+    model.queue.deferred.clear();
+    let (mut decisions, mut spent) = (Vec::new(), Duration::ZERO);
+    for (key, position) in round.into_iter().zip(positions) {
         // An earlier member of its gang may have decided it.
         let Some(pod) = model.pod(&key).filter(|_| model.queue.is_active(&key)) else { continue };
+        if spent >= ROUND_BUDGET || position >= least + ROUND_BUDGET {
+            model.queue.deferred.push(key);
+            continue;
+        }
         model.working_on = Some(key);
         stdx::contain::panic_if_planted(stdx::contain::Unit::Schedule, &pod.key.name);
         match &pod.gang {
             Some(gang) => decisions.extend(model.place_gang(&pod, gang)),
             None => decisions.push(place_one(model, &pod)),
         }
+        let cost = cost_of(&pod.key);
+        model.queue.shares.charge(&pod.key.namespace, cost);
+        spent += cost;
     }
     model.working_on = None;
     decisions.extend(std::mem::take(&mut model.gated).into_iter().map(|pod| Decision::Gated { pod }));
