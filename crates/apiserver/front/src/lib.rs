@@ -192,11 +192,14 @@ impl Front {
         self.services.pool.run(weight, &user.user, work).await
     }
 
-    /// The weight of a write, from the sizes of its body and its object, and from whether it can evaluate CEL.
-    fn weigh(request: &Request, view: &View) -> Weight {
-        let kind = request.served.kind;
-        let stored = view.get(&objects::Key::new(kind.id, &request.namespace, &request.name));
-        let weight = Weight::of_bytes(request.body.n_bytes + stored.map_or(0, |record| record.json.len()));
+    /// The sizes of a write's body and of its stored object.
+    fn n_bytes(request: &Request, key: &objects::Key, view: &View) -> usize {
+        request.body.n_bytes + view.get(key).map_or(0, |record| record.json.len())
+    }
+
+    /// The weight of a write, from its size and from whether it can evaluate CEL.
+    fn weigh(request: &Request, n_bytes: usize, view: &View) -> Weight {
+        let (kind, weight) = (request.served.kind, Weight::of_bytes(n_bytes));
         let has_expressions =
             kind.id.is_custom() || kind.id == objects::registry::DEFINITION || api::hooks::are_configured(view);
         if has_expressions { weight.max(Weight::Slow) } else { weight }
@@ -321,7 +324,9 @@ impl Front {
         let admitted = async {
             let identity = request.identity.clone();
             let mut seat = self.admit(&identity).await?;
-            let _turn = if weight == Weight::Large { self.services.fairness.large_turn(&identity).await } else { None };
+            if weight == Weight::Large {
+                self.services.fairness.admit_large(&identity, &mut seat).await?;
+            }
             let namespace = request.namespace.clone();
             self.compute(weight, &identity, || self.charged(&namespace, || parse(request))).await??;
             self.run_admitted(request, &mut seat).await
@@ -371,11 +376,20 @@ impl Front {
         // the rest. Whatever does not end in a commit is decided again on a linearizable read. No view
         // is held while a proposal is on its way: all that is applied meanwhile would be copied for it.
         let (mut request, mut drawn, mut fresh) = (Cow::Borrowed(request), self.draw(), false);
-        let (key, mut n_races, mut n_calls) = (objects::Key::new(request.served.kind.id, &request.namespace, ""), 0, 0);
+        let key = objects::Key::new(request.served.kind.id, &request.namespace, &request.name);
+        let (n_bytes, mut n_races, mut n_calls) = (Front::n_bytes(&request, &key, &self.store.view()), 0, 0);
+        let mut write_turn = None;
         while n_races <= RACES_MAX && n_calls <= CALLS_MAX {
-            let turn = self.quota_turn(&key).await;
+            // The first repetition only confirms a result on a linearizable read.
+            if n_races > 1 {
+                finish::check_client()?;
+            }
+            if write_turn.is_none() {
+                write_turn = Some(self.services.fairness.write_turn(&request.identity, &key, n_bytes).await?);
+            }
+            let turn = finish::unless_abandoned(self.quota_turn(&key)).await?;
             let view = if fresh { self.store.read().await.map_err(unavailable)? } else { self.store.view() };
-            let weight = Front::weigh(&request, &view);
+            let weight = Front::weigh(&request, n_bytes, &view);
             let step = match self.compute(weight, &request.identity, || self.step(&request, &view, drawn)).await? {
                 Step::Propose(txn, pending) if protection::may_grow(&request) => {
                     protection::check_size(&txn, &view, self.services.limits.state_bytes, protection::Writer::User)
@@ -386,7 +400,7 @@ impl Front {
             drop(view);
             match step {
                 Step::Call(calls) => {
-                    drop(turn);
+                    drop((turn, write_turn.take()));
                     seat.step_aside();
                     self.make_calls(calls, &mut request.to_mut().responses).await;
                     n_calls += 1;

@@ -61,7 +61,7 @@ impl Pool {
         if weight == Weight::Light || Handle::current().runtime_flavor() != RuntimeFlavor::MultiThread {
             return Ok(work());
         }
-        let _turn = self.users.wait(user).await;
+        let _turn = crate::finish::unless_abandoned(self.users.wait(user)).await?;
         if weight == Weight::Slow {
             let _slot = self.slow.acquire().await;
             return Ok(tokio::task::block_in_place(work));

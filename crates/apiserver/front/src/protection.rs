@@ -1,8 +1,9 @@
 //! Keeps one client from taking a master for itself, and the state from outgrowing memory.
 
+use crate::finish::unless_abandoned;
 use api::Verb;
 use authz::{Identity, Role};
-use objects::{Status, registry};
+use objects::{Key, Status, registry};
 use parking_lot::Mutex;
 use state::{Op, Txn, View};
 use std::collections::{BTreeMap, BTreeSet};
@@ -56,23 +57,36 @@ impl Gates {
     }
 }
 
-pub(crate) struct Fairness {
+/// The limits of one class of callers. Each user has gates of its own.
+struct Share {
     running: Gates,
     admitted: Gates,
     /// One permit for each `BODY_UNIT_BYTES` of the bodies that are buffered.
     bodies: Gates,
-    /// A parsed body takes up to 40 MB, so each user has one large one at a time.
+    /// A parsed body takes up to 40 MB, so only a few large ones are parsed at a time.
     large: Gates,
+    /// One permit for each `WRITE_UNIT_BYTES` of the large writes that are being decided or replicated.
+    writes: Gates,
+}
+
+pub(crate) struct Fairness {
+    users: Share,
+    /// Larger, so that an overload can be repaired.
+    administrators: Share,
+    /// The large bodies of all users other than administrators.
+    large: Arc<Semaphore>,
+    /// Large writes to one object take turns, because each that loses a race has been replicated in vain.
+    objects: Gates,
 }
 
 const BODY_UNIT_BYTES: usize = 64 << 10;
 /// 32 MiB for each user.
 const BODY_UNITS_MAX: usize = 512;
-
-/// Administrators and masters are exempt from fairness, so that an overload can be repaired.
-fn is_exempt(identity: &Identity) -> bool {
-    [Role::Admin, Role::Master].iter().any(|role| authz::roles::has(identity, *role))
-}
+/// A smaller write is limited only by the number of requests.
+const WRITE_UNIT_BYTES: usize = 32 << 10;
+/// 2 MiB for each user. Three masters then stay within the backlog that the leader accepts.
+const WRITE_UNITS_MAX: usize = 64;
+const LARGE_BODIES_MAX: usize = 2;
 
 /// The share of a user's buffer space that one body takes.
 pub struct Reservation {
@@ -105,49 +119,97 @@ impl Reservation {
 pub struct Seat {
     running: Option<OwnedSemaphorePermit>,
     _admitted: Option<OwnedSemaphorePermit>,
+    own_large: Option<OwnedSemaphorePermit>,
+    common_large: Option<OwnedSemaphorePermit>,
 }
 
 impl Seat {
     /// A request that waits for another server lets the user's next request run.
     pub fn step_aside(&mut self) {
-        self.running = None;
+        (self.running, self.common_large) = (None, None);
     }
+}
+
+/// Held while a write is decided and replicated.
+#[derive(Default)]
+pub(crate) struct WriteTurn {
+    _object: Option<OwnedSemaphorePermit>,
+    _bytes: Option<OwnedSemaphorePermit>,
+}
+
+fn rejection(identity: &Identity) -> Status {
+    Status::too_many_requests(format!("user {:?} has too many requests in progress; try again later", identity.user), 1)
+}
+
+/// Waits for a turn, until `WAIT_MAX` has passed or the client has disconnected.
+async fn queued<T>(identity: &Identity, turn: impl Future<Output = T>) -> Result<T, Status> {
+    unless_abandoned(tokio::time::timeout(WAIT_MAX, turn)).await?.map_err(|_| rejection(identity))
 }
 
 impl Fairness {
     pub(crate) fn new(limits: &Limits) -> Fairness {
+        let share = |running: usize, queued: usize, factor: usize| Share {
+            running: Gates::new(running),
+            admitted: Gates::new(running + queued),
+            bodies: Gates::new(factor * BODY_UNITS_MAX),
+            large: Gates::new(factor),
+            writes: Gates::new(WRITE_UNITS_MAX),
+        };
         Fairness {
-            running: Gates::new(limits.concurrent_requests),
-            admitted: Gates::new(limits.concurrent_requests + limits.queued_requests),
-            bodies: Gates::new(BODY_UNITS_MAX),
-            large: Gates::new(1),
+            users: share(limits.concurrent_requests, limits.queued_requests, 1),
+            administrators: share(64 * limits.concurrent_requests, 16 * limits.queued_requests, 4),
+            large: Arc::new(Semaphore::new(LARGE_BODIES_MAX)),
+            objects: Gates::new(1),
         }
+    }
+
+    /// `None` for the cluster's own requests, which have no limit.
+    fn share_of(&self, identity: &Identity) -> Option<&Share> {
+        if identity.user == authz::SYSTEM_USER || authz::roles::has(identity, Role::Master) {
+            return None;
+        }
+        Some(if authz::roles::has(identity, Role::Admin) { &self.administrators } else { &self.users })
     }
 
     pub(crate) fn reserve(&self, identity: &Identity) -> Reservation {
-        let space = if is_exempt(identity) { None } else { Some(self.bodies.get(&identity.user)) };
+        let space = self.share_of(identity).map(|share| share.bodies.get(&identity.user));
         Reservation { space, n_bytes: 0, units: Vec::new() }
     }
 
-    /// Waits until the user's earlier large request is complete.
-    pub(crate) async fn large_turn(&self, identity: &Identity) -> Option<OwnedSemaphorePermit> {
-        if is_exempt(identity) { None } else { self.large.wait(&identity.user).await }
+    /// Waits until there is memory for parsing a large body.
+    pub(crate) async fn admit_large(&self, identity: &Identity, seat: &mut Seat) -> Result<(), Status> {
+        let Some(share) = self.share_of(identity) else { return Ok(()) };
+        seat.own_large = unless_abandoned(share.large.wait(&identity.user)).await?;
+        if !authz::roles::has(identity, Role::Admin) {
+            seat.common_large = unless_abandoned(self.large.clone().acquire_owned()).await?.ok();
+        }
+        Ok(())
     }
 
     pub(crate) async fn admit(&self, identity: &Identity) -> Result<Seat, Status> {
-        if is_exempt(identity) {
-            return Ok(Seat::default());
+        let Some(share) = self.share_of(identity) else { return Ok(Seat::default()) };
+        let admitted = share.admitted.get(&identity.user).try_acquire_owned().map_err(|_| rejection(identity))?;
+        let running = queued(identity, share.running.wait(&identity.user)).await?;
+        Ok(Seat { running, _admitted: Some(admitted), ..Seat::default() })
+    }
+
+    /// Waits until a write of about `n_bytes` may be proposed. The name in `key` is empty for a creation.
+    pub(crate) async fn write_turn(&self, identity: &Identity, key: &Key, n_bytes: usize) -> Result<WriteTurn, Status> {
+        let n_units = (n_bytes / WRITE_UNIT_BYTES).min(WRITE_UNITS_MAX) as u32;
+        if n_units == 0 {
+            return Ok(WriteTurn::default());
         }
-        let rejected = || {
-            Status::too_many_requests(
-                format!("user {:?} has too many requests in progress; try again later", identity.user),
-                1,
-            )
+        let Some(share) = self.share_of(identity) else { return Ok(WriteTurn::default()) };
+        let turn = async {
+            let object = if key.name.is_empty() {
+                None
+            } else {
+                self.objects.wait(&format!("{}/{}/{}", key.kind.0, key.namespace, key.name)).await
+            };
+            let bytes = share.writes.get(&identity.user).acquire_many_owned(n_units).await.ok();
+            WriteTurn { _object: object, _bytes: bytes }
         };
-        let admitted = self.admitted.get(&identity.user).try_acquire_owned().map_err(|_| rejected())?;
-        let running =
-            tokio::time::timeout(WAIT_MAX, self.running.wait(&identity.user)).await.map_err(|_| rejected())?;
-        Ok(Seat { running, _admitted: Some(admitted) })
+        queued(identity, turn).await
     }
 }
 
@@ -228,6 +290,41 @@ mod tests {
         assert!(fairness.admit(&other).now_or_never().unwrap().is_ok());
         first.step_aside();
         assert!(second.await.is_ok());
+    }
+
+    fn administrator(name: &str) -> Identity {
+        Identity { user: name.into(), groups: vec![Role::Admin.group().into()] }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_administrator_has_a_large_share_and_the_cluster_has_no_limit() {
+        let fairness = Fairness::new(&Limits { concurrent_requests: 1, queued_requests: 0, ..Limits::default() });
+        let mut seats = Vec::new();
+        for _ in 0..64 {
+            seats.push(fairness.admit(&administrator("ann")).await.unwrap());
+            seats.push(fairness.admit(&Identity::system()).await.unwrap());
+        }
+        assert_eq!(fairness.admit(&administrator("ann")).await.err().unwrap().code, 429);
+        assert!(
+            fairness.admit(&administrator("bob")).await.is_ok() && fairness.admit(&Identity::system()).await.is_ok()
+        );
+        assert!(fairness.reserve(&administrator("ann")).grow(128 << 20).is_ok());
+        assert_eq!(fairness.reserve(&administrator("ann")).grow(129 << 20).unwrap_err().code, 429);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn large_writes_wait_for_their_object_and_their_users_bytes() {
+        let fairness = Fairness::new(&Limits::default());
+        let turn = async |user: &str, name: &str, kib: usize| {
+            fairness.write_turn(&administrator(user), &Key::new(registry::CONFIG_MAP, "n", name), kib << 10).await
+        };
+        let _first = turn("ann", "a", 1_500).await.unwrap();
+        let cases =
+            [("ann", "b", 700, false), ("ann", "b", 500, true), ("bob", "a", 32, false), ("bob", "b", 3_000, true)];
+        for (user, name, kib, expected) in cases {
+            assert_eq!(turn(user, name, kib).await.is_ok(), expected, "{user} writes {kib} KiB to {name}");
+        }
+        assert!(turn("ann", "a", 31).await.is_ok());
     }
 
     #[test]

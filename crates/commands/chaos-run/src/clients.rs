@@ -117,6 +117,10 @@ async fn send_until_known(world: &World, sender: Sender<'_>, request: Request) -
                 told.revision = Some(answer.revision);
                 return told;
             }
+            // An overloaded master rejects a request before it does any of its work.
+            Ok(Err(status)) if status.get_details_error_info().is_some_and(|info| info.reason == "TooManyRequests") => {
+                Meaning::Not
+            }
             Ok(Err(status)) => {
                 let meaning = meaning(status.code(), status.get_details_error_info().is_some(), request.assumes());
                 if meaning == Meaning::Refused(WriteEnd::Refused) {
