@@ -18,7 +18,16 @@ pub(crate) struct Assigned {
     pods: BTreeMap<String, Known>,
     /// The objects that any of the pods refers to.
     references: BTreeSet<Key>,
+    /// The worker accepts shared objects, and messages in parts.
+    pub(crate) can_share: bool,
+    /// The revisions of the shared objects that the worker holds.
+    shared: BTreeSet<u64>,
 }
+
+/// A part ends with the item that takes it past this size.
+const PART_BYTES_MAX: usize = 1 << 20;
+/// A worker stores shared objects in files that belong to this feature level.
+const SHARED_SINCE: u32 = 4;
 
 /// A pod when it was last looked at. The worker has been sent what the last two tell of.
 #[derive(Default)]
@@ -37,6 +46,41 @@ pub(crate) struct Due {
     pub(crate) changed: Vec<pb::Assignment>,
     /// Uids of pods that are not the node's any more.
     pub(crate) removed: Vec<String>,
+    /// The shared objects that the worker lacks, by revision.
+    objects: BTreeMap<u64, bytes::Bytes>,
+    released: Vec<u64>,
+    is_shared: bool,
+}
+
+impl Due {
+    /// The messages that carry this. `header` has the other fields.
+    pub(crate) fn into_parts(self, header: pb::Assignments) -> Vec<pb::Assignments> {
+        let last = pb::Assignments { removed: self.removed, released: self.released, ..header };
+        if !self.is_shared {
+            return vec![pb::Assignments { changed: self.changed, ..last }];
+        }
+        let (mut parts, mut part, mut n_bytes) = (Vec::new(), pb::Assignments::default(), 0);
+        let mut make_room = |part: &mut pb::Assignments, size: usize| {
+            if n_bytes >= PART_BYTES_MAX {
+                parts.push(pb::Assignments { epoch: last.epoch, more: true, ..std::mem::take(part) });
+                n_bytes = 0;
+            }
+            n_bytes += size;
+        };
+        for (revision, json) in self.objects {
+            make_room(&mut part, json.len());
+            part.objects.push(pb::SharedObject { revision, json });
+        }
+        for assignment in self.changed {
+            make_room(
+                &mut part,
+                assignment.pod.len() + assignment.objects.iter().map(bytes::Bytes::len).sum::<usize>(),
+            );
+            part.changed.push(assignment);
+        }
+        parts.push(pb::Assignments { objects: part.objects, changed: part.changed, ..last });
+        parts
+    }
 }
 
 impl Assigned {
@@ -47,7 +91,8 @@ impl Assigned {
 
     /// Of a worker that has been sent nothing by the masters of this epoch.
     pub(crate) fn in_epoch(node: &str, epoch: u64) -> Assigned {
-        Assigned { node: node.into(), epoch, pods: BTreeMap::new(), references: BTreeSet::new() }
+        let (pods, references, shared) = Default::default();
+        Assigned { node: node.into(), epoch, pods, references, can_share: false, shared }
     }
 
     /// The objects that the pods referred to at the last call of `due`.
@@ -63,7 +108,8 @@ impl Assigned {
     /// What has changed for the worker since the last call, which counts as sent.
     pub(crate) fn due(&mut self, view: &View, issuer: Issuer) -> Due {
         let mut before = std::mem::take(&mut self.pods);
-        let mut changed = Vec::new();
+        let is_shared = self.can_share && view.state().feature_level() >= SHARED_SINCE;
+        let mut due = Due { is_shared, ..Due::default() };
         for record in view.pods_of_node(&self.node) {
             let known = match before
                 .remove(record.header.uid.as_str())
@@ -72,9 +118,8 @@ impl Assigned {
                 Some(known) if known.is_as_in(view, record) => known,
                 known => {
                     let was_sent = known.is_some();
-                    match contain::run(Unit::Pod, || {
-                        Known::again(known, record, (view, self.epoch), &issuer, &mut changed)
-                    }) {
+                    match contain::run(Unit::Pod, || Known::again(known, record, (view, self.epoch), &issuer, &mut due))
+                    {
                         Ok(Some(now)) => now,
                         // The worker keeps the version of the pod that it has.
                         Err(_) if was_sent => Known { revision: record.header.revision, ..Known::default() },
@@ -85,18 +130,25 @@ impl Assigned {
             self.pods.insert(record.header.uid.to_string(), known);
         }
         self.references = self.pods.values().flat_map(|known| &known.references).map(|(key, _)| key.clone()).collect();
-        Due { changed, removed: before.into_keys().collect() }
+        due.removed = before.into_keys().collect();
+        due.objects.retain(|revision, _| self.shared.insert(*revision));
+        if !due.changed.is_empty() || !due.removed.is_empty() {
+            let references = self.pods.values().flat_map(|known| &known.references);
+            let needed: BTreeSet<u64> = references.filter_map(|(_, revision)| Some((*revision)?.0)).collect();
+            due.released = self.shared.extract_if(.., |revision| !needed.contains(revision)).collect();
+        }
+        due
     }
 }
 
 impl Known {
-    /// Reads a pod that is new or may have changed, and adds it to `changed` if the worker needs it. `None`: it is withheld.
+    /// Reads a pod that is new or may have changed, and adds it to `due` if the worker needs it. `None`: it is withheld.
     fn again(
         known: Option<Known>,
         record: &Arc<Record>,
         (view, epoch): (&View, u64),
         issuer: &Issuer,
-        changed: &mut Vec<pb::Assignment>,
+        due: &mut Due,
     ) -> Option<Known> {
         let pod = record.value();
         if known.is_none() && !objects::kinds::unrunnable::withheld(&pod, view).is_empty() {
@@ -114,11 +166,21 @@ impl Known {
             renewal: known.as_ref().and_then(|known| known.renewal),
         };
         if known.is_none_or(|known| !known.is_sent_as(&now)) {
-            let objects = objects.iter().filter_map(|(_, object)| Some((*object)?.json.clone()));
+            let is_shared = |object: &&Arc<Record>| {
+                due.is_shared && [registry::CONFIG_MAP, registry::SECRET].contains(&object.key.kind)
+            };
+            let (shared, own): (Vec<_>, Vec<_>) = objects.iter().filter_map(|(_, object)| *object).partition(is_shared);
+            due.objects.extend(shared.iter().map(|object| (object.header.revision.0, object.json.clone())));
+            let shared = shared.iter().map(|object| object.header.revision.0).collect();
+            let objects = own.iter().map(|object| object.json.clone());
             let (json, tokens) = issuer.assign(record, &pod, view);
             let wait = awaited
                 .map(|node| json!({"kind": WAIT_KIND, "metadata": {"name": &*node.key.name}}).to_string().into());
-            changed.push(pb::Assignment { pod: json, objects: objects.chain(tokens).chain(wait).collect() });
+            due.changed.push(pb::Assignment {
+                pod: json,
+                objects: objects.chain(tokens).chain(wait).collect(),
+                shared,
+            });
             now.renewal = issuer.renewal(&pod);
         }
         Some(now)

@@ -1,6 +1,6 @@
 //! A worker's session: assignments down, reports up.
 
-use crate::assigned::{Assigned, Due};
+use crate::assigned::Assigned;
 use crate::networks::Networks;
 use crate::router::{SessionId, Wake};
 use crate::tokens::Issuer;
@@ -9,7 +9,7 @@ use front::Front;
 use front::listen::Caller;
 use front::workers::Frame;
 use futures::{Stream, StreamExt};
-use objects::kinds::node::{CAPABILITY_FEED, CAPABILITY_TOKENS};
+use objects::kinds::node::{CAPABILITY_FEED, CAPABILITY_SHARING, CAPABILITY_TOKENS};
 use objects::{Key, Revision, registry};
 use protos::dispatch as pb;
 use protos::dispatch::dispatch_server::{Dispatch, DispatchServer};
@@ -357,6 +357,7 @@ async fn send_assignments(
     let registered = found(&view).map(|(uid, _)| uid);
     let mut looked_at = None;
     let mut assigned = Assigned::in_epoch(node, epoch);
+    assigned.can_share = hello.capabilities.iter().any(|name| name == CAPABILITY_SHARING);
     let mut told: Option<Arc<Networks>> = None;
     let mut complete = true;
     let authenticator =
@@ -380,14 +381,15 @@ async fn send_assignments(
             );
         }
         looked_at = revision;
-        let Due { changed, removed } = assigned.due(&view, Issuer { authenticator, now: front.now() });
+        let due = assigned.due(&view, Issuer { authenticator, now: front.now() });
+        let have_pods_changed = !due.changed.is_empty() || !due.removed.is_empty();
         let (mut feed, pause) = {
             let mut router = hub.router.lock();
             router.advance(&view);
             if router.refer(id, assigned.references()) {
                 wake.own.notify_one();
             }
-            if !changed.is_empty() || !removed.is_empty() {
+            if have_pods_changed {
                 router.pods_changed(id);
             }
             (router.take_feed(id, epoch, &view), router.pause())
@@ -404,13 +406,14 @@ async fn send_assignments(
             }
             next_feed = tokio::time::Instant::now() + pause;
         }
-        if complete || !changed.is_empty() || !removed.is_empty() {
+        if complete || have_pods_changed {
             let revision = view.revision().0;
             let node_labels = labels(&view, node);
-            let message = pb::Assignments { epoch, revision, complete, changed, removed, node_labels };
-            let message = pb::ToWorker { message: Some(to_worker::Message::Assignments(message)) };
-            if down.send(Ok(message)).await.is_err() {
-                return;
+            for part in due.into_parts(pb::Assignments { epoch, revision, complete, node_labels, ..Default::default() })
+            {
+                if down.send(Ok(pb::ToWorker { message: Some(to_worker::Message::Assignments(part)) })).await.is_err() {
+                    return;
+                }
             }
             complete = false;
         }

@@ -86,6 +86,39 @@ fn due(assigned: &mut Assigned, cluster: &Cluster) -> String {
 }
 
 #[test]
+fn an_object_of_many_pods_is_sent_once_in_bounded_parts() {
+    let mut cluster = Cluster::default();
+    cluster.0.raise(4);
+    let map = |name: &str| Key::new(registry::CONFIG_MAP, "default", name);
+    let volumes = ["a", "b", "c"].map(|name| json!({"name": name, "configMap": {"name": name}}));
+    for name in ["a", "b", "c"] {
+        cluster.put(map(name), json!({"data": {"k": "x".repeat(1_000_000)}}));
+    }
+    for name in ["p", "q"] {
+        cluster.put(pod(name), json!({"spec": {"nodeName": "w1", "volumes": volumes}}));
+    }
+    // Of each part: its shared objects, its pods, the objects within those, and the released objects.
+    let parts = |assigned: &mut Assigned, cluster: &Cluster| -> Vec<[usize; 4]> {
+        let issuer = crate::tokens::Issuer { authenticator: None, now: objects::Timestamp(0) };
+        let counts = |part: pb::Assignments| {
+            let n_copies = part.changed.iter().map(|one| one.objects.len()).sum();
+            [part.objects.len(), part.changed.len(), n_copies, part.released.len()]
+        };
+        assigned.due(&cluster.view(), issuer).into_parts(Default::default()).into_iter().map(counts).collect()
+    };
+    assert_eq!(parts(&mut Assigned::new("w1"), &cluster), [[0, 2, 6, 0]], "an older worker");
+    let mut assigned = Assigned::new("w1");
+    assigned.can_share = true;
+    assert_eq!(parts(&mut assigned, &cluster), [[2, 0, 0, 0], [1, 2, 0, 0]]);
+    cluster.put(map("a"), json!({}));
+    assert_eq!(parts(&mut assigned, &cluster), [[1, 2, 0, 1]]);
+    cluster.delete(pod("p"));
+    assert_eq!(parts(&mut assigned, &cluster), [[0, 0, 0, 0]]);
+    cluster.delete(pod("q"));
+    assert_eq!(parts(&mut assigned, &cluster), [[0, 0, 0, 3]]);
+}
+
+#[test]
 fn a_worker_is_sent_its_pods_when_they_come_and_go() {
     let mut cluster = Cluster::default();
     cluster.pod("a", "w1");

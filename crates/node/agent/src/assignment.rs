@@ -2,6 +2,7 @@
 
 use objects::{Value, ValueExt};
 use serde::{Deserialize, Serialize};
+use std::sync::Arc;
 
 /// What a pod is to be, and what it refers to. Kept on disk under these names.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -9,6 +10,8 @@ use serde::{Deserialize, Serialize};
 pub(crate) struct Assignment {
     pub(crate) pod: Value,
     pub(crate) objects: Vec<Value>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) shared: Vec<SharedObject>,
     /// The cluster no longer knows the pod.
     pub(crate) removed: bool,
     /// It was deleted and nothing of it is left here: its place is free.
@@ -23,6 +26,15 @@ pub(crate) struct Assignment {
     pub(crate) resize_pending: Option<podlife::resize::Pending>,
     #[serde(skip_serializing_if = "Allocations::is_empty")]
     pub(crate) allocations: Allocations,
+}
+
+/// A version of a ConfigMap or Secret. All pods that refer to it have one copy, in memory and on disk.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct SharedObject {
+    /// `EPOCH-REVISION`.
+    pub(crate) id: String,
+    #[serde(skip)]
+    pub(crate) value: Arc<Value>,
 }
 
 /// The parts of the node that this worker has given to a pod.
@@ -61,6 +73,12 @@ pub(crate) struct Evicted {
 impl Assignment {
     pub(crate) fn uid(&self) -> String {
         self.pod.text("metadata.uid").to_string()
+    }
+
+    /// An object that the pod refers to.
+    pub(crate) fn find(&self, kind: &str, name: &str) -> Option<&Value> {
+        let mut all = self.objects.iter().chain(self.shared.iter().map(|object| &*object.value));
+        all.find(|object| object.text("kind") == kind && object.text("metadata.name") == name)
     }
 
     /// Whether it takes a place that another pod cannot have.

@@ -1,11 +1,13 @@
 //! What this worker is told to run: heard from the masters, admitted, and kept (`kept`) for a restart without them.
 
 use crate::assignment::{Allocations, Assignment};
+use crate::inbox::Inbox;
 use crate::kept::{self, Kept};
 use crate::{Shared, broken, epoch, events, node, paths, sizes, volumes};
 use objects::{Value, ValueExt};
 use protos::dispatch as pb;
 use serde_json::json;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use stdx::contain::{self, Unit};
 use tokio::sync::watch;
@@ -30,6 +32,21 @@ impl Shared {
         }
         self.save(uid);
         own
+    }
+
+    /// The shared objects of all pods, by ID.
+    pub(crate) fn shared_objects(&self) -> BTreeMap<String, Arc<Value>> {
+        let pods = self.pods.lock();
+        pods.values().flat_map(|pod| pod.borrow().shared.clone()).map(|object| (object.id, object.value)).collect()
+    }
+
+    /// Deletes the files of the shared objects that no pod refers to.
+    fn remove_unused_objects(&self) {
+        let _saving = self.saving.lock();
+        let used = self.shared_objects();
+        if let Err(error) = kept::retain_objects(&self.options.dir, |id| used.contains_key(id)) {
+            tracing::warn!(%error, "failed to remove a cached ConfigMap or Secret");
+        }
     }
 
     /// Keeps what is known of a pod, or that nothing is any more.
@@ -136,6 +153,7 @@ fn take(shared: &Arc<Shared>, mut assignment: Assignment) -> bool {
         broken::live(&shared, receiver).await;
         shared.pods.lock().remove(&uid);
         shared.save(&uid);
+        shared.remove_unused_objects();
     });
     true
 }
@@ -150,7 +168,7 @@ struct Heard {
     damaged: Vec<String>,
 }
 
-fn hear(changed: &[pb::Assignment]) -> Heard {
+fn hear(changed: &[pb::Assignment], inbox: &Inbox) -> Heard {
     let mut heard = Heard::default();
     for item in changed {
         let pod = match serde_json::from_slice::<Value>(&item.pod) {
@@ -165,8 +183,12 @@ fn hear(changed: &[pb::Assignment]) -> Heard {
             }
         };
         heard.present.push(pod.text("metadata.uid").into());
+        let Some(shared) = inbox.resolve(&item.shared) else {
+            heard.damaged.push(format!("missing object referenced by pod {}", pod.text("metadata.name")));
+            continue;
+        };
         match item.objects.iter().map(|bytes| serde_json::from_slice(bytes)).collect() {
-            Ok(objects) => heard.assignments.push(Assignment { pod, objects, ..Assignment::default() }),
+            Ok(objects) => heard.assignments.push(Assignment { pod, objects, shared, ..Assignment::default() }),
             Err(error) => {
                 heard.damaged.push(format!("invalid object referenced by pod {}: {error}", pod.text("metadata.name")))
             }
@@ -179,7 +201,7 @@ fn hear(changed: &[pb::Assignment]) -> Heard {
 }
 
 /// Acts on assignments from a session; older ones than those acted on are ignored.
-pub(crate) async fn accept(shared: &Arc<Shared>, message: pb::Assignments) {
+pub(crate) async fn accept(shared: &Arc<Shared>, message: pb::Assignments, inbox: &Inbox) {
     let is_new_epoch = message.epoch > shared.newest.lock().0;
     {
         let mut newest = shared.newest.lock();
@@ -203,7 +225,7 @@ pub(crate) async fn accept(shared: &Arc<Shared>, message: pb::Assignments) {
         let labels = message.node_labels.into_iter().map(|(key, value)| (key.into(), value.into()));
         *shared.labels.lock() = Some(labels.collect());
     }
-    let Heard { assignments, present, damaged } = hear(&message.changed);
+    let Heard { assignments, present, damaged } = hear(&message.changed, inbox);
     for what in &damaged {
         tracing::error!(what, "cannot decode an assignment; its running containers are left unchanged");
         events::about_node(
@@ -226,6 +248,9 @@ pub(crate) async fn accept(shared: &Arc<Shared>, message: pb::Assignments) {
         shared.save(&uid);
     }
     assignments.into_iter().for_each(|assignment| assign(shared, assignment));
+    if whole || !message.released.is_empty() {
+        shared.remove_unused_objects();
+    }
     if is_new_epoch {
         // Each tells these masters how it is, also what the old ones have acknowledged.
         shared.pods.lock().values().for_each(|sender| sender.send_modify(|_| ()));
@@ -291,18 +316,21 @@ mod tests {
 
     fn told(pod: &str, objects: &[&str]) -> pb::Assignment {
         let objects = objects.iter().map(|text| text.as_bytes().to_vec().into()).collect();
-        pb::Assignment { pod: pod.as_bytes().to_vec().into(), objects }
+        pb::Assignment { pod: pod.as_bytes().to_vec().into(), objects, shared: Vec::new() }
     }
 
     #[test]
     fn what_cannot_be_read_is_told_and_counts_as_there_where_it_has_a_name() {
-        let heard = hear(&[
-            told(r#"{"metadata": {"uid": "young", "creationTimestamp": "2026-01-02T00:00:00Z"}}"#, &[]),
-            told(r#"{"metadata": {"uid": "old", "creationTimestamp": "2026-01-01T00:00:00Z"}}"#, &["{}"]),
-            told(r#"{"metadata": {"uid": "half"}}"#, &["{"]),
-            told("{", &[]),
-            told("{}", &[]),
-        ]);
+        let heard = hear(
+            &[
+                told(r#"{"metadata": {"uid": "young", "creationTimestamp": "2026-01-02T00:00:00Z"}}"#, &[]),
+                told(r#"{"metadata": {"uid": "old", "creationTimestamp": "2026-01-01T00:00:00Z"}}"#, &["{}"]),
+                told(r#"{"metadata": {"uid": "half"}}"#, &["{"]),
+                told("{", &[]),
+                told("{}", &[]),
+            ],
+            &Inbox::default(),
+        );
         assert_eq!(heard.present, ["young", "old", "half"]);
         assert_eq!(heard.assignments.iter().map(Assignment::uid).collect::<Vec<_>>(), ["old", "young"]);
         assert_eq!(heard.damaged.len(), 3, "{:?}", heard.damaged);

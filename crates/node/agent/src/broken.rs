@@ -36,7 +36,7 @@ pub(crate) fn reduced(assignment: Assignment, boot_id: &str, message: &str) -> A
         pod.set("status", whole.at("status").clone());
     }
     let evicted = Some(Evicted { message: message.into(), is_disruption: false });
-    Assignment { pod, objects: Vec::new(), evicted, ..assignment }
+    Assignment { pod, objects: Vec::new(), shared: Vec::new(), evicted, ..assignment }
 }
 
 /// Runs a pod's task inside a panic boundary, until the pod is gone.

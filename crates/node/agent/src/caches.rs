@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 
 /// The cache files. Those that cannot be read are reported when the worker loads them.
 fn files(dir: &Path) -> impl Iterator<Item = (PathBuf, Vec<u8>)> {
-    let pods: Vec<PathBuf> =
-        std::fs::read_dir(kept::folder(dir)).into_iter().flatten().flatten().map(|entry| entry.path()).collect();
+    let entries = [kept::folder(dir), kept::objects_dir(dir)].into_iter().flat_map(std::fs::read_dir).flatten();
+    let pods: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).collect();
     let paths = pods.into_iter().chain([dir.join(feed::FILE)]);
     paths.filter_map(|path| std::fs::read(&path).ok().filter(|bytes| !bytes.is_empty()).map(|bytes| (path, bytes)))
 }

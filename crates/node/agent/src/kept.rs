@@ -3,9 +3,12 @@
 
 use crate::assignment::Assignment;
 use at_rest::{Keyring, frames};
+use objects::Value;
 use runtime::files::{Owned, replace_as};
+use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 /// All that an earlier worker here kept.
 #[derive(Debug, Default, PartialEq)]
@@ -21,6 +24,45 @@ pub(crate) fn folder(dir: &Path) -> PathBuf {
     dir.join("assignments")
 }
 
+/// Where the shared objects are, each named by its ID.
+pub(crate) fn objects_dir(dir: &Path) -> PathBuf {
+    dir.join("objects")
+}
+
+fn object_file(dir: &Path, id: &str) -> PathBuf {
+    objects_dir(dir).join(format!("{id}.json"))
+}
+
+pub(crate) fn retain_objects(dir: &Path, is_used: impl Fn(&str) -> bool) -> io::Result<()> {
+    for entry in std::fs::read_dir(objects_dir(dir)).into_iter().flatten() {
+        let entry = entry?;
+        if !entry.file_name().to_string_lossy().strip_suffix(".json").is_some_and(&is_used) {
+            std::fs::remove_file(entry.path())?;
+        }
+    }
+    Ok(())
+}
+
+/// Reads the shared objects. An unreadable file is removed, so that it is written again.
+fn read_objects(dir: &Path, keys: &Keyring) -> BTreeMap<String, Arc<Value>> {
+    let read = |path: &Path| {
+        let id = path.file_name()?.to_str()?.strip_suffix(".json")?;
+        let (plain, is_complete) = frames::decode(keys, std::fs::read(path).ok()?);
+        if !is_complete {
+            return None;
+        }
+        Some((id.to_string(), Arc::new(serde_json::from_slice(&plain).ok()?)))
+    };
+    let mut objects = BTreeMap::new();
+    for entry in std::fs::read_dir(objects_dir(dir)).into_iter().flatten().flatten() {
+        match read(&entry.path()) {
+            Some((id, value)) => drop(objects.insert(id, value)),
+            None => drop(std::fs::remove_file(entry.path())),
+        }
+    }
+    objects
+}
+
 pub(crate) fn has_any(dir: &Path) -> bool {
     std::fs::read_dir(folder(dir)).is_ok_and(|mut files| files.next().is_some())
 }
@@ -32,6 +74,10 @@ fn file_of(dir: &Path, uid: &str) -> PathBuf {
 /// Keeps an assignment in place of what was kept of that pod.
 pub(crate) fn put(dir: &Path, assignment: &Assignment, keys: &Keyring) -> io::Result<()> {
     let own = Owned { mode: 0o600, group: None }; // It may hold a Secret.
+    for object in assignment.shared.iter().filter(|object| !object_file(dir, &object.id).exists()) {
+        std::fs::create_dir_all(objects_dir(dir))?;
+        replace_as(&object_file(dir, &object.id), frames::encode(keys, serde_json::to_vec(&object.value)?), own)?;
+    }
     std::fs::create_dir_all(folder(dir))?;
     replace_as(&file_of(dir, &assignment.uid()), frames::encode(keys, serde_json::to_vec(assignment)?), own)
 }
@@ -55,10 +101,11 @@ pub(crate) fn read(dir: &Path, keys: &Keyring) -> Kept {
             Vec::new()
         }
     };
+    let objects = read_objects(dir, keys);
     for name in &names {
         // Beside these there may be damaged ones, and what a worker was writing when it ended.
         let Some(uid) = name.strip_suffix(".json") else { continue };
-        match read_file(&file_of(dir, uid), uid, keys) {
+        match read_file(&file_of(dir, uid), uid, keys, &objects) {
             Ok(assignment) => kept.assignments.extend(assignment),
             Err(why) => kept.damaged.push(why),
         }
@@ -68,13 +115,18 @@ pub(crate) fn read(dir: &Path, keys: &Keyring) -> Kept {
 }
 
 /// Reads a file, or puts it aside.
-fn read_file(path: &Path, uid: &str, keys: &Keyring) -> Result<Option<Assignment>, String> {
+fn read_file(
+    path: &Path,
+    uid: &str,
+    keys: &Keyring,
+    objects: &BTreeMap<String, Arc<Value>>,
+) -> Result<Option<Assignment>, String> {
     let read = match std::fs::read(path) {
         Err(error) => Err(error.to_string()),
         // A power loss came before the disk had any of it.
         Ok(bytes) if bytes.is_empty() => return Ok(None),
         Ok(bytes) => match frames::decode(keys, bytes) {
-            (plain, true) => parse(&plain, uid),
+            (plain, true) => parse(&plain, uid, objects),
             (_, false) => Err("the file cannot be decrypted".into()),
         },
     };
@@ -87,8 +139,12 @@ fn read_file(path: &Path, uid: &str, keys: &Keyring) -> Result<Option<Assignment
     })
 }
 
-fn parse(bytes: &[u8], uid: &str) -> Result<Assignment, String> {
-    let assignment: Assignment = serde_json::from_slice(bytes).map_err(|error| error.to_string())?;
+fn parse(bytes: &[u8], uid: &str, objects: &BTreeMap<String, Arc<Value>>) -> Result<Assignment, String> {
+    let mut assignment: Assignment = serde_json::from_slice(bytes).map_err(|error| error.to_string())?;
+    for object in &mut assignment.shared {
+        let missing = || format!("the cached object {} is missing or unreadable", object.id);
+        object.value = objects.get(&object.id).ok_or_else(missing)?.clone();
+    }
     if assignment.uid() == uid { Ok(assignment) } else { Err(format!("the file does not contain pod {uid}")) }
 }
 
@@ -138,6 +194,21 @@ mod tests {
             assert!(kept.damaged.len() == 1 && kept.damaged[0].ends_with("b.json.damaged"), "{:?}", kept.damaged);
             assert_eq!(read(dir.path()).damaged, Vec::<String>::new(), "only once");
         }
+    }
+
+    #[test]
+    fn a_shared_object_is_stored_and_read_once() {
+        let dir = tempfile::tempdir().unwrap();
+        let shared = vec![crate::assignment::SharedObject { id: "1-7".into(), value: Arc::new(json!("content")) }];
+        let pods = ["a", "b"].map(|uid| Assignment { shared: shared.clone(), ..of(uid) });
+        pods.iter().for_each(|pod| put(dir.path(), pod).unwrap());
+        assert!(!std::fs::read_to_string(file_of(dir.path(), "a")).unwrap().contains("content"));
+        retain_objects(dir.path(), |id| id == "1-7").unwrap();
+        let read_back = read(dir.path()).assignments;
+        assert_eq!(read_back, pods);
+        assert!(Arc::ptr_eq(&read_back[0].shared[0].value, &read_back[1].shared[0].value));
+        retain_objects(dir.path(), |_| false).unwrap();
+        assert_eq!(read(dir.path()).damaged.len(), 2);
     }
 
     #[test]

@@ -15,6 +15,7 @@ mod fence;
 mod frames;
 mod health;
 mod images;
+mod inbox;
 mod kept;
 mod last_words;
 mod logs;

@@ -198,6 +198,7 @@ pub(crate) fn capabilities(options: &crate::Options, runtime: &runtime::Features
         (known::CAPABILITY_VOLUMES, options.can_mount),
         (known::CAPABILITY_VOLUME_DRIVERS, options.host.kubelet_dir.is_some()),
         (known::CAPABILITY_TOKENS, true),
+        (known::CAPABILITY_SHARING, true),
         (objects::settling::CAPABILITY, true),
         (known::CAPABILITY_CA_ROTATION, options.rotation.is_some()),
         (known::CAPABILITY_FENCING, options.guard.is_some()),

@@ -311,7 +311,9 @@ impl Task<'_> {
         };
         // A downward API volume can show the size of a container.
         let is_resized = sizes(&news.pod) != sizes(&self.assignment.pod);
-        let referred = news.objects != self.assignment.objects || told(&news) != told(&self.assignment) || is_resized;
+        let referred = (&news.objects, &news.shared) != (&self.assignment.objects, &self.assignment.shared)
+            || told(&news) != told(&self.assignment)
+            || is_resized;
         self.forget_failures_of_other_images(&news);
         self.assignment = news;
         if referred {

@@ -1,6 +1,7 @@
 //! The one session with a master: any of them; the next one when it ends.
 
 use crate::assignments::accept;
+use crate::inbox::Inbox;
 use crate::{Shared, fence, node, streams};
 use futures::StreamExt;
 use protos::dispatch as pb;
@@ -133,7 +134,7 @@ async fn hold(
     shared.volume_calls.start_session();
     let mut resumed = shared.resumed.subscribe();
     let (mut applied, mut has_feed) = (shared.network_applied.subscribe(), false);
-    let mut reported = 0;
+    let (mut reported, mut inbox) = (0, None);
     // What earlier sessions did not get acknowledged goes first.
     unacked.mark_changed();
     // One report of a pod at a time, the next once that one is stored: reports never overtake each other.
@@ -155,7 +156,8 @@ async fn hold(
                         unacked.mark_changed();
                     }
                     has_feed |= matches!(&message.message, Some(to_worker::Message::Feed(feed)) if !feed.more);
-                    handle(shared, master, message).await?;
+                    let inbox = inbox.get_or_insert_with(|| Inbox::new(shared.shared_objects()));
+                    handle(shared, master, message, inbox).await?;
                 }
             },
             _ = applied.changed(), if has_feed => {
@@ -216,7 +218,12 @@ fn node_status(shared: &Shared) -> from_worker::Message {
 }
 
 /// An error ends the session.
-async fn handle(shared: &Arc<Shared>, master: &str, message: pb::ToWorker) -> Result<(), tonic::Status> {
+async fn handle(
+    shared: &Arc<Shared>,
+    master: &str,
+    message: pb::ToWorker,
+    inbox: &mut Inbox,
+) -> Result<(), tonic::Status> {
     match message.message {
         Some(to_worker::Message::Assignments(assignments)) => {
             let (told, newest) = (assignments.epoch, shared.newest.lock().0);
@@ -225,7 +232,8 @@ async fn handle(shared: &Arc<Shared>, master: &str, message: pb::ToWorker) -> Re
                 tracing::warn!("{why}; trying another master");
                 return Err(tonic::Status::failed_precondition(why));
             }
-            accept(shared, assignments).await;
+            let Some(assignments) = inbox.join(assignments) else { return Ok(()) };
+            accept(shared, assignments, inbox).await;
             // The labels of a pod decide which policies apply to it.
             shared.update_network();
         }

@@ -21,7 +21,7 @@ pub(crate) struct Sources<'a> {
 
 impl Sources<'_> {
     pub(crate) fn find(&self, kind: &str, name: &str) -> Option<&Value> {
-        self.assignment.objects.iter().find(|o| o.text("kind") == kind && o.text("metadata.name") == name)
+        self.assignment.find(kind, name)
     }
 
     /// The value of a key of a ConfigMap or Secret; `Ok(None)` when it is optional and absent.
@@ -32,8 +32,8 @@ impl Sources<'_> {
         let Some(object) = self.find(kind, name) else {
             return if optional { Ok(None) } else { Err(format!("{word} {name:?} not found")) };
         };
-        match texts(object).remove(key) {
-            Some(value) => Ok(Some(value)),
+        match object.at("data").get(key) {
+            Some(value) => Ok(Some(content(object, value))),
             None if optional => Ok(None),
             None => {
                 let namespace = self.assignment.pod.text("metadata.namespace");
@@ -107,13 +107,14 @@ pub(crate) fn entries(object: &Value) -> BTreeMap<String, Vec<u8>> {
 
 /// Those that can become variables: a ConfigMap's `binaryData` cannot.
 pub(crate) fn texts(object: &Value) -> BTreeMap<String, Vec<u8>> {
-    let secret = object.text("kind") == "Secret";
-    let bytes = |text: &str| match secret {
-        true => STANDARD.decode(text).unwrap_or_default(),
-        false => text.as_bytes().to_vec(),
-    };
     let data = object.at("data").as_object().into_iter().flatten();
-    data.map(|(key, value)| (key.clone(), bytes(value.as_str().unwrap_or("")))).collect()
+    data.map(|(key, value)| (key.clone(), content(object, value))).collect()
+}
+
+/// The bytes of a value in the `data` of an object.
+fn content(object: &Value, value: &Value) -> Vec<u8> {
+    let text = value.as_str().unwrap_or("");
+    if object.text("kind") == "Secret" { STANDARD.decode(text).unwrap_or_default() } else { text.into() }
 }
 
 #[cfg(test)]

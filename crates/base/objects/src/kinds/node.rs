@@ -40,6 +40,8 @@ pub const CAPABILITY_VOLUMES: &str = "volumes";
 pub const CAPABILITY_VOLUME_DRIVERS: &str = "volume-drivers";
 /// The worker has a guard that kills a pod whose lease has expired.
 pub const CAPABILITY_FENCING: &str = "fencing";
+/// The worker accepts ConfigMaps, Secrets and certificates by reference.
+pub const CAPABILITY_SHARING: &str = "shared-objects";
 
 pub const STRATEGY: Strategy = Strategy {
     // The node controller removes this taint when the node is ready.

@@ -20,8 +20,7 @@ pub(crate) fn for_image(assignment: &Assignment, node_file: Option<&Path>, image
         .map(|secret| secret.text("name"))
         .filter(|name| !name.is_empty())
     {
-        let is_it = |object: &&Value| object.text("kind") == "Secret" && object.text("metadata.name") == name;
-        match assignment.objects.iter().find(is_it).map(registries) {
+        match assignment.find("Secret", name).map(registries) {
             None => problems.push(format!("the image pull Secret {name:?} does not exist")),
             Some(None) => problems.push(format!(
                 "the image pull Secret {name:?} has no valid .dockerconfigjson; create it with kubectl create secret docker-registry"
