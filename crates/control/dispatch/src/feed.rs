@@ -3,6 +3,7 @@
 //! Pods and Namespaces are in it only while a NetworkPolicy exists, and a Secret only while a served Ingress
 //! refers to it.
 
+use crate::blobs::Blobs;
 use crate::canaries::Canaries;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
@@ -49,6 +50,7 @@ pub(crate) struct Feed {
     gateway_references: BTreeSet<Key>,
     hosts: gateway::hosts::Hosts,
     canaries: Canaries,
+    blobs: Blobs,
     /// The step of the CA rotation. It has an entry unless it is 0.
     trust_step: u64,
 }
@@ -99,11 +101,13 @@ impl Feed {
         }
         // After a panic, workers keep the routes that they have.
         let Ok(resolution) = contain::run(Unit::Network, || gateway::resolve(view)) else { return Vec::new() };
-        let encoded = resolution
-            .gateways
-            .iter()
-            .filter_map(|((namespace, name), one)| Some((format!("gateway/{namespace}/{name}"), encode(one)?)));
-        let before = std::mem::replace(&mut self.gateways, encoded.collect());
+        let before = std::mem::take(&mut self.gateways);
+        before.keys().for_each(|key| self.blobs.hold(key.clone(), BTreeSet::new()));
+        for ((namespace, name), gateway) in &resolution.gateways {
+            let (key, (value, blobs)) = (format!("gateway/{namespace}/{name}"), self.blobs.collect(|| encode(gateway)));
+            self.blobs.hold(key.clone(), blobs);
+            self.gateways.extend(value.map(|value| (key, value)));
+        }
         self.gateway_references = resolution.references;
         let keys: BTreeSet<&String> = before
             .keys()
@@ -118,7 +122,8 @@ impl Feed {
     /// Brings the feed up to `view`, and returns the entries that changed. `changed` is `None` if it is unknown.
     pub(crate) fn update(&mut self, view: &View, changed: Option<BTreeSet<Key>>) -> Vec<pb::FeedEntry> {
         // The level decides which annotations and Gateway API kinds are in effect.
-        let changed = if self.level == view.state().feature_level() { changed } else { None };
+        let has_new_encoding = self.blobs.update(view, changed.as_ref());
+        let changed = if self.level == view.state().feature_level() && !has_new_encoding { changed } else { None };
         let denied_before = self.update_hosts(view, changed.as_ref());
         let mut changes = self.update_gateways(view, if denied_before.is_some() { None } else { changed.as_ref() });
         let trust_step = Trust::of(view).map_or(0, |trust| trust.extras.step);
@@ -165,8 +170,12 @@ impl Feed {
         let ingresses: Vec<Key> = keys.iter().filter(|key| key.kind == registry::INGRESS).cloned().collect();
         ingresses.iter().for_each(|ingress| self.track_secrets(ingress, view, &mut keys));
         for key in keys {
-            let projected =
-                contain::run(Unit::Network, || view.get(&key).and_then(|record| self.project(record, view)));
+            let project =
+                || contain::run(Unit::Network, || view.get(&key).and_then(|record| self.project(record, view)));
+            let (projected, blobs) = self.blobs.collect(project);
+            if [registry::INGRESS, registry::SECRET].contains(&key.kind) {
+                self.blobs.hold(key.to_string(), blobs);
+            }
             let value = match projected {
                 Ok(value) => value,
                 // A policy that cannot be read isolates its namespace.
@@ -181,6 +190,7 @@ impl Feed {
                 }
             }
         }
+        self.blobs.add_entries(&mut changes);
         changes
     }
 

@@ -4,6 +4,7 @@
 pub mod addresses;
 mod assigned;
 mod barrier;
+mod blobs;
 mod canaries;
 mod feed;
 mod intake;

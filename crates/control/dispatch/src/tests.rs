@@ -119,6 +119,31 @@ fn an_object_of_many_pods_is_sent_once_in_bounded_parts() {
 }
 
 #[test]
+fn a_password_file_of_many_ingresses_has_one_entry_unless_a_worker_is_older() {
+    use base64::Engine;
+    let (mut cluster, mut feed) = (Cluster::default(), crate::feed::Feed::default());
+    cluster.0.raise(4);
+    let file: String = (0..100).map(|i| format!("u{i}:{{PLAIN}}planted\n")).collect();
+    let data = json!({"auth": base64::engine::general_purpose::STANDARD.encode(file)});
+    cluster.put(Key::new(registry::SECRET, "default", "s"), json!({"data": data}));
+    let annotations =
+        json!({"nginx.ingress.kubernetes.io/auth-type": "basic", "nginx.ingress.kubernetes.io/auth-secret": "s"});
+    for name in ["a", "b", "c"] {
+        let ingress = json!({"metadata": {"annotations": annotations}, "spec": {"rules": [{"host": name}]}});
+        cluster.put(Key::new(registry::INGRESS, "default", name), ingress);
+    }
+    let n_copies = |entries: &[pb::FeedEntry]| {
+        entries.iter().filter(|entry| String::from_utf8_lossy(&entry.value).contains("planted")).count()
+    };
+    let entries = feed.update(&cluster.view(), None);
+    assert!(n_copies(&entries) == 1 && entries[0].key.starts_with("blob/"), "{entries:?}");
+    cluster.put(node("old"), json!({"metadata": {"annotations": {"balsa.dev/capabilities": "feed"}}}));
+    let entries = feed.update(&cluster.view(), Some([node("old")].into()));
+    assert_eq!(n_copies(&entries), 3);
+    assert!(entries.last().is_some_and(|entry| entry.key.starts_with("blob/") && entry.value.is_empty()));
+}
+
+#[test]
 fn a_worker_is_sent_its_pods_when_they_come_and_go() {
     let mut cluster = Cluster::default();
     cluster.pod("a", "w1");

@@ -1,16 +1,13 @@
 //! One listener of a Gateway or a ListenerSet: whether it is valid, and which routes it admits.
 
 use crate::routes::RouteKind;
-use crate::world::{Referrer, World, decode};
+use crate::world::{Referrer, World};
 use crate::{GROUP, Problem, condition, raised};
 use netplan::gateway::{Listener, Protocol};
-use netplan::model::Certificate;
 use objects::edge::options::{ClientAuth, Verification};
 use objects::selector::Selector;
 use objects::strategy::Objects;
 use objects::{Key, Record, Value, ValueExt, json, registry};
-use rustls_pki_types::pem::PemObject;
-use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -52,12 +49,6 @@ pub(crate) struct Slot<'a> {
     lacks_certificate: bool,
     /// The certificate is unusable. Workers still receive the listener, and keep its previous certificate.
     pub(crate) is_malformed: bool,
-}
-
-/// Only a worker finds out whether the key belongs to the certificate.
-pub(crate) fn is_pem(certificate: &Certificate) -> bool {
-    CertificateDer::from_pem_slice(&decode(&certificate.chain)).is_ok()
-        && PrivateKeyDer::from_pem_slice(&decode(&certificate.key)).is_ok()
 }
 
 /// Whether the `namespaces` field of `allowedRoutes` or `allowedListeners` includes a namespace.
@@ -123,11 +114,11 @@ impl<'a> Slot<'a> {
         let reference = self.spec.items("tls.certificateRefs").first().unwrap_or(&Value::Null);
         match world.certificate(owner, reference, "InvalidCertificateRef") {
             Ok(certificate) => {
-                self.is_malformed = !is_pem(&certificate);
+                self.is_malformed = certificate.pem.is_none();
                 if self.is_malformed {
                     self.unresolved = Some(("InvalidCertificateRef", "tls.crt or tls.key is not in PEM format".into()));
                 }
-                self.served.certificate = Some(certificate);
+                self.served.certificate = Some(certificate.stored);
             }
             Err(problem) => (self.unresolved, self.lacks_certificate) = (Some(problem), true),
         }

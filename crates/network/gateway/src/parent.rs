@@ -1,9 +1,9 @@
 //! A Gateway together with its ListenerSets.
 
 use crate::address::{self, OwnAddress};
-use crate::listeners::{Claims, Slot, includes, is_pem};
+use crate::listeners::{Claims, Slot, includes};
 use crate::routes::RouteKind;
-use crate::world::{World, decode};
+use crate::world::World;
 use crate::{GROUP, Problem, condition, raised};
 use netplan::gateway::{Gateway, Protocol};
 use objects::edge::options::{Private, Verification};
@@ -41,11 +41,7 @@ pub(crate) fn admits_set(gateway: &Record, set: &Record, objects: &dyn Objects) 
 
 fn identity(gateway: &Record, reference: &Value, world: &World) -> Result<Private, Problem> {
     let certificate = world.certificate((gateway, "Gateway"), reference, "InvalidClientCertificateRef")?;
-    if !is_pem(&certificate) {
-        return Err(("InvalidClientCertificateRef", "tls.crt or tls.key is not in PEM format".into()));
-    }
-    let pem = [decode(&certificate.chain), decode(&certificate.key)].join(&b'\n');
-    Ok(Private(String::from_utf8_lossy(&pem).into_owned()))
+    certificate.pem.ok_or(("InvalidClientCertificateRef", "tls.crt or tls.key is not in PEM format".into()))
 }
 
 fn spec_problem(gateway: &Value, has_own_address: bool) -> Option<Problem> {

@@ -4,12 +4,14 @@ use crate::hosts::Hosts;
 use crate::{GROUP, Problem};
 use base64::Engine;
 use netplan::model::Certificate;
+use objects::edge::blob::Blob;
+use objects::edge::options::Private;
 use objects::strategy::Objects;
 use objects::{Key, KindId, Record, Value, ValueExt, registry};
-use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
+use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use std::cell::RefCell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// An object that holds a reference, and its kind.
@@ -21,9 +23,44 @@ pub(crate) struct World<'a> {
     pub(crate) hosts: Hosts,
     /// The keys that `get` was asked for.
     pub(crate) references: RefCell<BTreeSet<Key>>,
+    pub(crate) cache: RefCell<Cache>,
 }
 
-pub(crate) fn decode(text: &str) -> Vec<u8> {
+/// The certificate of a Secret.
+#[derive(Clone)]
+pub(crate) struct KeyPair {
+    pub(crate) stored: Certificate,
+    /// The decoded chain and key; `None` unless both are PEM. Only a worker finds out whether they belong together.
+    pub(crate) pem: Option<Private>,
+}
+
+/// Each Secret and ConfigMap is read once, however many listeners and policies refer to it.
+#[derive(Default)]
+pub(crate) struct Cache {
+    key_pairs: BTreeMap<Key, Option<KeyPair>>,
+    /// `None` for a ConfigMap without a certificate.
+    bundles: BTreeMap<Key, Option<Blob>>,
+    joined: BTreeMap<Vec<Blob>, Blob>,
+}
+
+fn key_pair(secret: &Record) -> Option<KeyPair> {
+    let stored = netplan::project::certificate(&secret.value())?;
+    let (chain, key) = (decode(&stored.chain), decode(&stored.key));
+    if CertificateDer::from_pem_slice(&chain).is_err() || PrivateKeyDer::from_pem_slice(&key).is_err() {
+        return Some(KeyPair { stored, pem: None });
+    }
+    let pem = Blob::from(&*String::from_utf8_lossy(&[chain, key].join(&b'\n')));
+    Some(KeyPair { stored, pem: Some(Private(pem)) })
+}
+
+fn bundle(config_map: &Record) -> Option<Blob> {
+    let object = config_map.value();
+    let pem = object.at("data").get("ca.crt")?.as_str()?;
+    CertificateDer::from_pem_slice(pem.as_bytes()).ok()?;
+    Some(format!("{pem}\n").into())
+}
+
+fn decode(text: &str) -> Vec<u8> {
     base64::engine::general_purpose::STANDARD.decode(text).unwrap_or_default()
 }
 
@@ -68,26 +105,26 @@ impl World<'_> {
         from: Referrer,
         reference: &Value,
         invalid: &'static str,
-    ) -> Result<Certificate, Problem> {
+    ) -> Result<KeyPair, Problem> {
         let key = self.referent(from, reference, registry::SECRET);
         let key = key.map_err(|(reason, why)| (if reason == "InvalidKind" { invalid } else { reason }, why))?;
-        let found = self.get(&key).and_then(|secret| netplan::project::certificate(&secret.value()));
+        let read = || key_pair(self.get(&key)?);
+        let found = self.cache.borrow_mut().key_pairs.entry(key.clone()).or_insert_with(read).clone();
         found.ok_or((invalid, format!("Secret {:?} does not exist, or lacks tls.crt or tls.key", key.name)))
     }
 
     /// The valid bundles among references to ConfigMaps as one PEM text, and the first problem.
-    pub(crate) fn authorities(&self, from: Referrer, references: &[Value]) -> (String, Option<Problem>) {
-        let bundle = |reference: &Value| {
+    pub(crate) fn authorities(&self, from: Referrer, references: &[Value]) -> (Blob, Option<Problem>) {
+        let cache = &mut *self.cache.borrow_mut();
+        let resolve = |reference: &Value| {
             let key = self.referent(from, reference, registry::CONFIG_MAP)?;
-            let object = self.get(&key).map(|record| record.value()).unwrap_or_default();
-            let pem = object.at("data").get("ca.crt").and_then(Value::as_str).unwrap_or("");
-            if CertificateDer::from_pem_slice(pem.as_bytes()).is_err() {
-                let why = format!("ConfigMap {:?} does not exist, or has no PEM certificate in ca.crt", key.name);
-                return Err(("InvalidCACertificateRef", why));
-            }
-            Ok(format!("{pem}\n"))
+            let found = cache.bundles.entry(key.clone()).or_insert_with(|| bundle(self.get(&key)?)).clone();
+            let why = || format!("ConfigMap {:?} does not exist, or has no PEM certificate in ca.crt", key.name);
+            found.ok_or_else(|| ("InvalidCACertificateRef", why()))
         };
-        let bundles: Vec<Result<String, Problem>> = references.iter().map(bundle).collect();
-        (bundles.iter().flatten().map(String::as_str).collect(), bundles.into_iter().find_map(Result::err))
+        let bundles: Vec<Result<Blob, Problem>> = references.iter().map(resolve).collect();
+        let join = |valid: &Vec<Blob>| Blob::from(valid.iter().map(|pem| &**pem).collect::<String>());
+        let joined = cache.joined.entry(bundles.iter().flatten().cloned().collect()).or_insert_with_key(join);
+        (joined.clone(), bundles.into_iter().find_map(Result::err))
     }
 }

@@ -19,6 +19,8 @@ pub struct Cluster {
     pub ingresses: BTreeMap<Name, Ingress>,
     pub gateways: BTreeMap<Name, crate::gateway::Gateway>,
     pub certificates: BTreeMap<Name, Certificate>,
+    /// By ID. An entry that refers to a blob can be read only while the blob is here.
+    blobs: BTreeMap<CompactString, objects::edge::blob::Blob>,
     /// By the name of their order.
     pub challenges: BTreeMap<CompactString, Vec<objects::edge::acme::Challenge>>,
     pub policies: BTreeMap<Name, Policy>,
@@ -65,6 +67,9 @@ impl Cluster {
         Some(hash.to_le_bytes()[0])
     }
 
+    /// The start of the key of a blob. Such entries must be applied before the others.
+    pub const BLOB_PREFIX: &str = "blob/";
+
     /// Applies one entry of the feed; `None` removes it. Entries of unknown kinds are ignored.
     pub fn set(&mut self, key: &str, json: Option<&[u8]>, dirty: &mut Dirty) -> serde_json::Result<()> {
         let mut parts = key.splitn(3, '/');
@@ -76,6 +81,7 @@ impl Cluster {
                 dirty.everything |= self.settings != settings;
                 self.settings = settings;
             }
+            "blob" => drop(put(&mut self.blobs, name.0, json)?),
             "node" => dirty.nodes |= put(&mut self.nodes, name.0, json)?,
             "service" if put(&mut self.services, name.clone(), json)? => drop(dirty.services.insert(name)),
             "endpointslice" => self.set_slice(name, json.map(serde_json::from_slice).transpose()?, dirty),

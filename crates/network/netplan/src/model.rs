@@ -5,6 +5,7 @@
 use compact_str::CompactString;
 use ipnet::IpNet;
 use objects::Value;
+use objects::edge::blob::Blob;
 use objects::selector::Labels;
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -216,8 +217,8 @@ impl Ingress {
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Certificate {
-    pub chain: String,
-    pub key: String,
+    pub chain: Blob,
+    pub key: Blob,
 }
 
 impl fmt::Debug for Certificate {

@@ -162,7 +162,7 @@ pub fn ingress(record: &Record, object: &Value, objects: &dyn objects::strategy:
 
 /// `None` unless the Secret has both a certificate and a key. No other data of the Secret is sent to workers.
 pub fn certificate(secret: &Value) -> Option<Certificate> {
-    let field = |name: &str| Some(secret.at("data").get(name)?.as_str()?.to_string());
+    let field = |name: &str| Some(secret.at("data").get(name)?.as_str()?.into());
     Some(Certificate { chain: field("tls.crt")?, key: field("tls.key")? })
 }
 

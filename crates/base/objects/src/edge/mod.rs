@@ -3,6 +3,7 @@
 //! These types are part of the feed and are also encoded with postcard, so no field may be skipped conditionally.
 
 pub mod acme;
+pub mod blob;
 pub mod nginx;
 pub mod options;
 mod pattern;

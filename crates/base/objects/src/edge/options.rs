@@ -1,14 +1,14 @@
 //! The parsed behaviour of a route, shared by Ingresses and Gateway API routes.
 
+use super::blob::Blob;
 use super::{Pattern, Template};
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
 use std::fmt;
 
 /// Key material, which is never printed.
 #[derive(Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Private(pub String);
+pub struct Private(pub Blob);
 
 impl fmt::Debug for Private {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -45,8 +45,19 @@ pub struct Persistence {
 #[serde(default)]
 pub struct BasicAuth {
     pub realm: String,
-    /// The password hash of each user.
-    pub users: BTreeMap<String, Private>,
+    /// A line `USER:HASH` for each user.
+    pub users: Private,
+}
+
+impl BasicAuth {
+    pub fn hash_of(&self, user: &str) -> Option<&str> {
+        self.users
+            .0
+            .lines()
+            .filter_map(|line| line.split_once(':'))
+            .find(|(name, _)| *name == user)
+            .map(|(_, hash)| hash)
+    }
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -105,7 +116,7 @@ pub enum Verification {
 #[serde(default)]
 pub struct ClientAuth {
     /// PEM.
-    pub authorities: String,
+    pub authorities: Blob,
     pub verification: Verification,
     /// The backend receives the certificate in a header.
     pub passes_certificate: bool,
@@ -117,7 +128,7 @@ pub enum Roots {
     #[default]
     Unverified,
     System,
-    Pem(String),
+    Pem(Blob),
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]

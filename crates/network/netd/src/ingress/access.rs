@@ -61,8 +61,8 @@ fn credentials(header: &HeaderValue) -> Option<(String, Vec<u8>)> {
 
 async fn basic(auth: &BasicAuth, call: &mut Call<'_>) -> Result<(), Stop> {
     if let Some((user, password)) = call.head.headers.get(AUTHORIZATION).and_then(credentials)
-        && let Some(hash) = auth.users.get(&user)
-        && call.client.shared.passwords.is_correct(&password, &hash.0).await
+        && let Some(hash) = auth.hash_of(&user)
+        && call.client.shared.passwords.is_correct(&password, hash).await
     {
         return Ok(());
     }

@@ -244,7 +244,8 @@ mod tests {
         let chain =
             encode(format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", encode(&der)).as_bytes());
         let parses = |key: &rcgen::KeyPair| {
-            parse(&Certificate { chain: chain.clone(), key: encode(key.serialize_pem().as_bytes()) }).is_ok()
+            parse(&Certificate { chain: chain.as_str().into(), key: encode(key.serialize_pem().as_bytes()).into() })
+                .is_ok()
         };
         assert_eq!([parses(&key), parses(&other)], [true, false]);
     }

@@ -138,7 +138,9 @@ impl Feed {
 
     fn merge(&mut self, message: &pb::Feed) {
         let mut before = if message.complete { std::mem::take(&mut self.entries) } else { BTreeMap::new() };
-        for pb::FeedEntry { key, value } in &message.entries {
+        let (blobs, others): (Vec<_>, Vec<_>) =
+            message.entries.iter().partition(|entry| entry.key.starts_with(Cluster::BLOB_PREFIX));
+        for pb::FeedEntry { key, value } in blobs.into_iter().chain(others) {
             let value = Some(value).filter(|value| !value.is_empty());
             if before.remove(key).is_none_or(|known| Some(&known) != value) {
                 self.set(key, value.map(|value| &value[..]));
@@ -160,7 +162,10 @@ impl Feed {
 
     fn store(&mut self, message: &pb::Feed) -> io::Result<()> {
         // A private key that was replaced or removed must not stay in the file.
-        let has_secret = message.entries.iter().any(|entry| entry.key.starts_with("secret/"));
+        let has_secret = message
+            .entries
+            .iter()
+            .any(|entry| ["secret/", Cluster::BLOB_PREFIX].iter().any(|kind| entry.key.starts_with(kind)));
         if let Some(room) = self.room.checked_sub(message.encoded_len()).filter(|_| !message.complete && !has_secret) {
             self.room = room;
             return std::fs::File::options()

@@ -1,13 +1,12 @@
 //! The annotations that restrict access. A value that cannot be applied closes the Ingress.
 
+use super::credentials::Credentials;
 use super::{Reader, header_value, list, number, routing, token};
 use crate::ValueExt;
 use crate::edge::Template;
-use crate::edge::options::{
-    Access, BasicAuth, ClientAuth, ExternalAuth, Limits, Options, Private, Roots, Verification,
-};
+use crate::edge::blob::Blob;
+use crate::edge::options::{Access, BasicAuth, ClientAuth, ExternalAuth, Limits, Options, Roots, Verification};
 use crate::edge::settings::{flag, networks};
-use std::collections::BTreeMap;
 
 const BURST_MULTIPLIER: u32 = 5;
 /// A check takes about 0.3 s at this cost, and twice as long with each step.
@@ -48,7 +47,7 @@ fn choice<T: Copy>(text: &str, choices: &[(&str, T)]) -> Result<T, String> {
 }
 
 /// Whether checking a password against this hash takes bounded time.
-fn is_affordable(hash: &str) -> bool {
+pub(super) fn is_affordable(hash: &str) -> bool {
     let fields: Vec<&str> = hash.splitn(4, '$').collect();
     let is_at_most = |text: &str, limit: u32| text.parse::<u32>().is_ok_and(|value| value <= limit);
     match fields[..] {
@@ -61,31 +60,20 @@ fn is_affordable(hash: &str) -> bool {
     }
 }
 
-fn htpasswd(file: &str) -> BTreeMap<String, String> {
-    let lines = file.trim_start_matches('\u{feff}').lines().map(str::trim).filter(|line| !line.starts_with('#'));
-    let entry = |line: &str| {
-        let mut fields = line.split(':');
-        Some((fields.next()?.to_string(), fields.next()?.to_string()))
-    };
-    lines.filter_map(entry).collect()
-}
-
 fn basic(reader: &mut Reader) -> Option<BasicAuth> {
     reader.guard("auth-type", |text| choice(text, &[("basic", ())]))?;
     let realm = reader.optional("auth-realm", header_value).unwrap_or_default();
     let is_map = reader.guard("auth-secret-type", |text| choice(text, &[("auth-file", false), ("auth-map", true)]));
     let data = reader.secret("auth-secret")?;
-    let hashes = if is_map == Some(true) { data } else { htpasswd(data.get("auth").map_or("", String::as_str)) };
-    let (usable, unusable): (Vec<_>, Vec<_>) = hashes.into_iter().partition(|(_, hash)| is_affordable(hash.trim()));
-    if let Some((user, _)) = unusable.first() {
+    let users = data.users(is_map == Some(true));
+    if let Some(user) = &users.unusable {
         let why = format!("use bcrypt with a cost of at most {BCRYPT_COST_MAX}");
         reader.reading.unresolved.push(format!("the password hash of the user {user:?} is not supported; {why}"));
     }
-    if usable.is_empty() {
+    if users.usable.0.is_empty() {
         reader.unresolved("auth-secret", "has no usable htpasswd line");
     }
-    let users = usable.into_iter().map(|(user, hash)| (user, Private(hash.trim().into()))).collect();
-    Some(BasicAuth { realm, users })
+    Some(BasicAuth { realm, users: users.usable.clone() })
 }
 
 fn auth_url(text: &str) -> Result<ExternalAuth, String> {
@@ -133,15 +121,15 @@ fn limits(reader: &mut Reader) -> Option<Limits> {
     (limits.per_second > 0 || limits.per_minute > 0 || limits.in_progress > 0).then_some(limits)
 }
 
-fn authorities(reader: &mut Reader, name: &str, data: &BTreeMap<String, String>) -> String {
-    let pem = data.get("ca.crt").cloned().unwrap_or_default();
-    if !pem.contains("-----BEGIN CERTIFICATE-----") {
+fn authorities(reader: &mut Reader, name: &str, data: &Credentials) -> Blob {
+    let pem = data.authorities();
+    if pem.is_none() {
         reader.unresolved(name, "has no PEM certificate in ca.crt");
     }
-    if data.contains_key("ca.crl") {
+    if data.has("ca.crl") {
         reader.unresolved(name, "has ca.crl, and revocation lists are not supported");
     }
-    pem
+    pem.unwrap_or_default()
 }
 
 fn client_auth(reader: &mut Reader) -> Option<ClientAuth> {
@@ -172,9 +160,7 @@ fn backend_tls(reader: &mut Reader, options: &mut Options) {
         return;
     }
     let Some(data) = reader.secret("proxy-ssl-secret") else { return };
-    if let Some((chain, key)) = data.get("tls.crt").zip(data.get("tls.key")) {
-        tls.identity = Some(Private(format!("{chain}\n{key}")));
-    }
+    tls.identity = data.identity();
     if verifies {
         tls.roots = Roots::Pem(authorities(reader, "proxy-ssl-secret", &data));
     }

@@ -4,6 +4,7 @@
 //! effect, unless its annotation restricts access. Then the Ingress is closed.
 
 mod access;
+mod credentials;
 mod routing;
 
 use super::options::Options;
@@ -11,8 +12,9 @@ use super::{Pattern, settings};
 use crate::kinds::{ingress, ingress_annotations, ingress_class};
 use crate::strategy::Objects;
 use crate::{Key, Map, Value, ValueExt, json, registry};
-use base64::Engine;
+use credentials::Credentials;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 pub const PREFIX: &str = "nginx.ingress.kubernetes.io/";
 /// Each path carries a copy of the options to the proxy.
@@ -81,7 +83,7 @@ impl Reader<'_> {
     }
 
     /// The decoded data of the Secret that a required annotation names. Without it, the Ingress is closed.
-    fn secret(&mut self, name: &str) -> Option<BTreeMap<String, String>> {
+    fn secret(&mut self, name: &str) -> Option<Arc<Credentials>> {
         let Some(reference) = self.text(name) else {
             self.close(name, "is required");
             return None;
@@ -98,11 +100,7 @@ impl Reader<'_> {
             self.unresolved(name, "does not exist");
             return None;
         };
-        let decode = |(key, value): (&String, &Value)| {
-            let bytes = base64::engine::general_purpose::STANDARD.decode(value.as_str()?).ok()?;
-            Some((key.clone(), String::from_utf8_lossy(&bytes).into_owned()))
-        };
-        Some(record.value().at("data").as_object().into_iter().flatten().filter_map(decode).collect())
+        Some(Credentials::of(record))
     }
 }
 
@@ -177,10 +175,10 @@ fn unapplied(ingress: &Value) -> Reading {
 }
 
 fn check_paths(reader: &mut Reader, options: &Options) {
-    let size = serde_json::to_vec(options).map_or(0, |json| json.len());
+    let (size, _) = super::blob::by_reference(|| serde_json::to_vec(options).map_or(0, |json| json.len()));
     if size.saturating_mul(ingress::backends(reader.ingress).count()) > EXPANDED_BYTES_MAX {
         reader.reading.is_closed = true;
-        let why = "the annotations and their Secrets are too large for this many paths, so all routes return 503";
+        let why = "the annotations are too large for this many paths, so all routes return 503";
         return reader.reading.problems.push(format!("{why}; split the Ingress"));
     }
     if !options.uses_regex {
