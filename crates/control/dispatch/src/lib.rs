@@ -11,6 +11,7 @@ mod intake;
 mod leases;
 mod liveness;
 mod networks;
+pub mod rehearsal;
 mod relay;
 mod router;
 mod session;

@@ -8,6 +8,7 @@
 mod consumers;
 mod expressions;
 mod fuzz;
+mod growth;
 mod mutate;
 mod values;
 mod world;

@@ -15,7 +15,7 @@ pub(crate) fn schema(name: &str) -> &'static Value {
 }
 
 /// The name of the type that a field refers to, and its schema.
-fn resolved(field: &'static Value) -> (&'static str, &'static Value) {
+pub(crate) fn resolved(field: &'static Value) -> (&'static str, &'static Value) {
     let reference = field.items("allOf").first().unwrap_or(field).get("$ref").and_then(Value::as_str);
     match reference.and_then(|path| path.rsplit('/').next()) {
         Some(name) => (name.rsplit('.').next().unwrap_or(name), schema(name)),

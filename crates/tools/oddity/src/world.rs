@@ -40,7 +40,7 @@ const ACTIVE: [&str; 18] = [
 ];
 
 /// A valid object of each stored kind, from the API's tests.
-static SEEDS: LazyLock<Vec<(Served, Value)>> = LazyLock::new(|| {
+pub(crate) static SEEDS: LazyLock<Vec<(Served, Value)>> = LazyLock::new(|| {
     let directory = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../apiserver/api/test_data/refusals");
     let seed = |served: Served| {
         let name = testkit::faults::file_name(served.kind.kind, served.convert.map(|_| served.group));
@@ -87,7 +87,7 @@ impl World {
         true
     }
 
-    fn request(served: Served, verb: Verb, name: &str, object: Value) -> Request {
+    pub(crate) fn request(served: Served, verb: Verb, name: &str, object: Value) -> Request {
         let mut request = Request::new(authz::Identity::system(), verb, served);
         request.namespace = if served.kind.namespaced { "default".into() } else { String::new() };
         (request.name, request.body) = (name.into(), Body { value: object, ..Body::default() });

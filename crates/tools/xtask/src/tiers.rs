@@ -16,6 +16,7 @@ const DAEMONS: &str = "binary_id(tests::it) | (package(runtime) & test(/_keeps_t
 /// The long tier: a Cargo package, and the start of the names of its tests.
 const LONG: &[(&str, &str)] = &[
     ("oddity", "fuzz::more_"),
+    ("oddity", "growth::all_"),
     ("sim", "a_seed_is_replayed"),
     ("sim", "fresh_seeds"),
     ("sim", "planted_faults"),
