@@ -1,8 +1,9 @@
 # A user with the role `edit` in one namespace sends costly and malformed objects while the demo application serves in
-# another. Needs root, containerd, and the packages that `cargo xtask demo` installs. It takes several minutes.
+# another. Five more tenants then send expensive workloads at once. Needs root, containerd, and the packages that
+# `cargo xtask demo` installs. It takes several minutes.
 name: hostile-tenant
 description: One tenant cannot disturb another's application, the leader, or the masters' memory.
-cluster: {masters: 3, workers: 3}
+cluster: {masters: 3, workers: 5}
 duration: 10s
 application:
   namespace: default
@@ -15,6 +16,10 @@ application:
   - {name: "registry.local/busybox:1", program: /bin/busybox}
   probes:
   - {name: visits, url: "http://visits.example/", ingress: visits, rate: 40, contains: "visit "}
-tenant: {sizes: [1, 10], image: "registry.local/busybox:1", masterGrowthMegabytes: 200}
+tenant:
+  sizes: [1, 10]
+  image: "registry.local/busybox:1"
+  masterGrowthMegabytes: 200
+  crowd: {namespaces: 5, boundWithin: 1s, taintedWithin: 5s, growthMegabytes: 200}
 workload: {writes: 20, reads: 2}
 limits: {failedRequests: 0%, leaderChanges: 0}

@@ -464,7 +464,7 @@ impl Plan {
         let hostile = async {
             let mut stopped = self.stop.subscribe();
             let stop = async { drop(stopped.wait_for(|stop| *stop).await) };
-            Some(tenant::run(world, self.scenario.tenant.as_ref()?, reach, stop).await)
+            Some(tenant::run(world, self.scenario.tenant.as_ref()?, (&faults.target, reach), stop).await)
         };
         (_, run.tenant) = tokio::join!(faults.clone().carry_out(self.planned.clone()), hostile);
         if !self.is_paced_by_recovery() && !*self.stop.borrow() {

@@ -1,7 +1,10 @@
 //! Sends a hostile tenant's inputs over REST with a service account token, and observes what they do to others.
 
+mod crowd;
 mod inputs;
+mod workloads;
 
+use crate::target::Target;
 use crate::world::{World, until_nothing};
 use crate::{api, application};
 use anyhow::{Context, Result, anyhow, bail};
@@ -140,8 +143,8 @@ impl Client<'_> {
     }
 }
 
-async fn token(world: &World, account: &str) -> Result<String> {
-    let key = api::key("", "serviceaccounts", NAMESPACE, account);
+async fn token(world: &World, namespace: &str, account: &str) -> Result<String> {
+    let key = api::key("", "serviceaccounts", namespace, account);
     let request =
         pb::WriteRequest { key, subresource: "token".into(), json: r#"{"spec": {}}"#.into(), ..Default::default() };
     let issued = objects_client(world.any_master().channel.clone())
@@ -180,7 +183,7 @@ fn memory(process_id: i32, field: &str) -> Option<u64> {
 async fn attack(
     world: &World,
     tenant: &Tenant,
-    reach: &Reach,
+    (target, reach): (&Target, &Reach),
     created: &mut Vec<pb::Key>,
     observed: &mut Observed,
 ) -> Result<()> {
@@ -191,7 +194,7 @@ async fn attack(
         trust: Some(outbound::Trust::bundle(reach.ca.as_bytes())?),
         ..outbound::Call::within(REQUEST_MAX)
     };
-    let tokens = futures::future::try_join_all(ACCOUNTS.map(|account| token(world, account))).await?;
+    let tokens = futures::future::try_join_all(ACCOUNTS.map(|account| token(world, NAMESPACE, account))).await?;
     let client = Client { world, reach, call, tokens, n_sent: AtomicUsize::new(0), results: Mutex::default() };
     let sending = async {
         for size in &tenant.sizes {
@@ -208,6 +211,9 @@ async fn attack(
         eprintln!("tenant: {master} grew by at most {growth} MB");
         observed.growth_megabytes.insert(master.clone(), growth);
     }
+    if let (Some(settings), Ok(())) = (&tenant.crowd, &sent) {
+        observed.crowd = Some(crowd::run(world, settings, (target, reach), &client.call, created).await?);
+    }
     let pods_after = others(world).await?;
     observed.disturbed = pods_before
         .into_iter()
@@ -218,7 +224,7 @@ async fn attack(
 }
 
 /// Runs the tenant until it is done or `stop` resolves, and removes what it created.
-pub(crate) async fn run(world: &World, tenant: &Tenant, reach: &Reach, stop: impl Future) -> Observed {
+pub(crate) async fn run(world: &World, tenant: &Tenant, reach: (&Target, &Reach), stop: impl Future) -> Observed {
     let (mut observed, mut created) = (Observed::default(), Vec::new());
     let attacked = tokio::select! {
         attacked = attack(world, tenant, reach, &mut created, &mut observed) => attacked,
