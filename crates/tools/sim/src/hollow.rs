@@ -170,6 +170,19 @@ impl Runtime for Hollow {
         if self.is_over() { self.frozen().await } else { Ok(()) }
     }
 
+    fn features(&self) -> runtime::Features {
+        runtime::Features { resizing: true, ..Default::default() }
+    }
+
+    async fn resize(
+        &self,
+        _: &str,
+        _: runtime::cgroup_tree::Settings,
+        _: &[(String, objects::resources::Limits)],
+    ) -> Result<(), Error> {
+        self.call(Subject::Container).await.map(drop)
+    }
+
     async fn list(&self) -> Result<Vec<SandboxInfo>, Error> {
         let Some(cluster) = self.cluster.upgrade().filter(|_| !self.is_over()) else { return self.frozen().await };
         let (fails, _) = cluster.runtime_luck();

@@ -28,6 +28,7 @@ mod history;
 mod hollow;
 mod invariants;
 mod mix;
+mod neighbours;
 mod network;
 mod office;
 mod onlookers;

@@ -131,6 +131,8 @@ pub(crate) struct Mix {
     pub(crate) has_workloads: bool,
     /// The same for `volumes`.
     pub(crate) has_volumes: bool,
+    /// The same for `neighbours`.
+    pub(crate) has_neighbours: bool,
 }
 
 pub(crate) fn pick<T: Copy>(rng: &mut Rng, from: &[T]) -> T {
@@ -189,6 +191,7 @@ impl Mix {
             has_places: n_workers > 0 && rng.chance(1, 2),
             has_workloads: false,
             has_volumes: false,
+            has_neighbours: false,
         }
     }
 

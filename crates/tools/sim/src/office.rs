@@ -11,7 +11,6 @@ use front::workers::NoWorkers;
 use objects::{Key, Timestamp, json, network, registry};
 use raft_node::Node;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::runtime::Handle;
 
 /// The cluster was not restored from a backup.
@@ -48,7 +47,7 @@ impl Office {
             node,
             front,
             silence: control_plane::silence_of(&self.hub),
-            manager: ManagerOptions { meter: Meter::Modelled(|_| Duration::ZERO), reserved: Handle::current() },
+            manager: ManagerOptions { meter: Meter::Modelled(crate::neighbours::cost_of), reserved: Handle::current() },
             hub: self.hub,
             ca: "CA".into(),
             api_address: None,

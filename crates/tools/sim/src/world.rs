@@ -52,6 +52,7 @@ pub(crate) async fn play(options: Options) -> Report {
     mix.has_workloads = mix.n_workers > 0 && wants_workloads;
     let wants_volumes = options.twin.map_or(options.seed % 4 == 1, |twin| twin == crate::Twin::Seizing);
     mix.has_volumes = mix.n_workers > 0 && wants_volumes;
+    mix.has_neighbours = mix.n_workers > 0 && options.twin.is_none() && options.seed % 4 == 3;
     let cluster = Cluster::new(mix, Rng::new(rng.next_u64()), options.twin, options.printed);
     drop(std::fs::remove_dir_all(workers::folder()));
     cluster.trace.note(format_args!("{:?}", cluster.mix));
@@ -153,6 +154,9 @@ async fn run(cluster: &Arc<Cluster>, rng: &mut Rng, counts: &mut Counts) {
         users.spawn(crate::volumes::run(cluster.clone(), until));
         tokio::spawn(crate::volumes::attach(cluster.clone()));
     }
+    if cluster.mix.has_neighbours {
+        users.spawn(crate::neighbours::run(cluster.clone(), until));
+    }
     cluster.network.points.arm(true);
     let repairs = torment(cluster, rng, until, counts).await;
     heal(cluster, repairs).await;
@@ -162,6 +166,9 @@ async fn run(cluster: &Arc<Cluster>, rng: &mut Rng, counts: &mut Counts) {
     }
     if cluster.mix.n_workers > 0 {
         counts.converged = converge(cluster).await;
+    }
+    if cluster.mix.has_neighbours {
+        crate::neighbours::expect_progress(cluster).await;
     }
     if cluster.mix.has_workloads {
         crate::workloads::expect_move(cluster).await;

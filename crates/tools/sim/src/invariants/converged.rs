@@ -80,6 +80,11 @@ pub(crate) fn missing(view: &View, n_workers: usize) -> Vec<String> {
         if matches!(pod.text("status.phase"), "Failed" | "Succeeded") && record.header.deletion.is_none() {
             continue;
         }
+        let requests = |list: &str| pod.items(list).first().map(|container| container.at("resources.requests"));
+        let (wanted, in_effect) = (requests("spec.containers"), requests("status.containerStatuses"));
+        if record.key.namespace == crate::neighbours::QUIET && wanted != in_effect {
+            missing.push(format!("{} has the requests {in_effect:?}, and not {wanted:?}", record.key));
+        }
         let running = pod.text("status.phase") == "Running" && condition(&pod, "Ready") == "True";
         if !running || record.header.deletion.is_some() {
             let (phase, leaves) = (pod.text("status.phase"), record.header.deletion.is_some());
