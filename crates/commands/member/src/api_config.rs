@@ -45,7 +45,7 @@ pub struct Audit {
 pub struct Limits {
     /// Total size of all objects, past which creations are rejected. Default: `4Gi`.
     pub state_size: Option<String>,
-    /// Requests of one user that a master runs at once. Administrators are exempt. Default: 16.
+    /// Requests of one user that a master runs at once. An administrator has 64 times as many. Default: 16.
     pub concurrent_requests: Option<u16>,
     /// Further requests of that user that wait for up to 5 s. The rest get status 429. Default: 256.
     pub queued_requests: Option<u16>,
