@@ -3,58 +3,34 @@
 //! Nothing here needs a master to keep alive what already runs: assignments are kept on disk and
 //! acted on whether or not a session is open.
 
-mod assignment;
-mod assignments;
-mod broken;
-pub mod caches;
-mod devices;
-mod environment;
-mod epoch;
-mod events;
-mod fence;
-mod frames;
-mod health;
+mod connection;
 mod images;
-mod inbox;
-mod kept;
-mod last_words;
 mod logs;
-mod masters;
 mod monitor;
 mod network;
 mod node;
-mod paths;
 mod pod;
 mod probes;
-mod protection;
-mod session;
-mod shutdown;
-mod sizes;
-mod sources;
-pub mod specs;
-mod start;
-mod stop;
-mod streams;
 mod tasks;
-mod twins;
 mod volumes;
 
+pub use connection::masters::{Incoming, Masters, TonicMasters};
 pub use images::logins::read_auth_file;
 pub use logs::Options as LogOptions;
 pub use logs::shipping::Collector;
-pub use masters::{Incoming, Masters, TonicMasters};
 pub use monitor::port::MetricsPort;
 pub use netd::Options as NetworkOptions;
+pub use node::protection::Protection;
 pub use node::{HostOptions, Machine, NodeOptions};
 pub use plugins::KUBELET_DIR;
+pub use pod::{caches, specs};
 pub use podlife::Thresholds as ImageThresholds;
 pub use podlife::pressure::Threshold;
-pub use protection::Protection;
 
-use assignment::Assignment;
 use objects::Timestamp;
 use objects::selector::Labels;
 use parking_lot::Mutex;
+use pod::assignment::Assignment;
 use protos::dispatch as pb;
 use runtime::{Runtime, SandboxInfo};
 use std::collections::BTreeMap;
@@ -139,11 +115,11 @@ pub(crate) struct Shared {
     pub(crate) proxy_ports: watch::Sender<std::collections::BTreeSet<u16>>,
     /// The highest revision of the feed that every Ready worker is known to have applied.
     pub(crate) barrier_passed: watch::Sender<u64>,
-    pub(crate) health: watch::Sender<Option<health::Outage>>,
+    pub(crate) health: watch::Sender<Option<node::health::Outage>>,
     pub(crate) features: watch::Sender<runtime::Features>,
-    pub(crate) devices: devices::Manager,
+    pub(crate) devices: node::devices::Manager,
     /// `Some` once the host is shutting down.
-    pub(crate) shutdown: watch::Sender<Option<shutdown::Progress>>,
+    pub(crate) shutdown: watch::Sender<Option<node::shutdown::Progress>>,
     /// The resources that the node is short of.
     pub(crate) pressure: watch::Sender<Vec<podlife::pressure::Resource>>,
     pub(crate) volume_tasks: watch::Sender<Vec<pb::VolumeTask>>,
@@ -223,7 +199,7 @@ impl Shared {
         if self.health.borrow().is_some() {
             self.check_health().await;
         }
-        assignments::resume(self);
+        pod::assignments::resume(self);
         self.resumed.send_replace(true);
     }
 
@@ -244,9 +220,9 @@ impl Shared {
             return;
         }
         tracing::warn!(%why, "the container runtime is not ready");
-        let has_pods = kept::has_any(&self.options.dir);
+        let has_pods = pod::kept::has_any(&self.options.dir);
         let since = known.map_or_else(|| self.now(), |known| known.since);
-        self.health.send_replace(Some(health::Outage { why, since, has_pods }));
+        self.health.send_replace(Some(node::health::Outage { why, since, has_pods }));
     }
 
     pub(crate) fn report(&self, status: pb::PodStatus) {
@@ -260,7 +236,7 @@ pub async fn run(options: Options, mut stop: watch::Receiver<bool>) {
     let (up, up_receiver) = mpsc::channel(UP_MAX);
     let shared = Arc::new(Shared {
         feed: Mutex::new(network::feed::Feed::load(&options.dir, options.keys.clone())),
-        devices: devices::Manager::load(&options),
+        devices: node::devices::Manager::load(&options),
         mounts: volumes::drivers::Mounts::load(&options),
         volume_jobs: watch::Sender::default(),
         volume_calls: Default::default(),
@@ -300,7 +276,7 @@ pub async fn run(options: Options, mut stop: watch::Receiver<bool>) {
     let started_ms = shared.options.guard.as_ref().map_or(0, |guard| guard.now_ms());
     let metrics_port = monitor::port::open(&shared).await;
     shared.check_health().await;
-    assignments::remember_epoch(&shared);
+    pod::assignments::remember_epoch(&shared);
     let poll = {
         let shared = shared.clone();
         async move {
@@ -332,23 +308,23 @@ pub async fn run(options: Options, mut stop: watch::Receiver<bool>) {
             () = tasks::supervised(|| monitor::port::keep(&shared, metrics_port.as_ref())) => {}
             () = tasks::supervised(|| images::keep_few(&shared)) => {}
             () = tasks::supervised(|| images::report(&shared)) => {}
-            () = tasks::supervised(|| fence::keep(&shared, started_ms)) => {}
+            () = tasks::supervised(|| pod::fence::keep(&shared, started_ms)) => {}
             () = tasks::supervised(|| volumes::provision::keep(&shared)) => {}
             () = tasks::supervised(|| volumes::drivers::keep(&shared)) => {}
             () = tasks::supervised(|| volumes::drivers::registration::keep(&shared)) => {}
             () = tasks::supervised(|| volumes::jobs::keep(&shared)) => {}
-            () = tasks::supervised(|| protection::keep(&shared)) => {}
-            () = tasks::supervised(|| sizes::keep(&shared)) => {}
-            () = tasks::supervised(|| devices::keep(&shared)) => {}
+            () = tasks::supervised(|| node::protection::keep(&shared)) => {}
+            () = tasks::supervised(|| pod::sizes::keep(&shared)) => {}
+            () = tasks::supervised(|| node::devices::keep(&shared)) => {}
         }
     };
     let stopped = async {
         drop(stop.wait_for(|stop| *stop).await);
-        shutdown::stop_pods_if_host_stops(&shared).await;
+        node::shutdown::stop_pods_if_host_stops(&shared).await;
     };
     tokio::select! {
         () = work => {}
-        () = session::keep(&shared, up_receiver) => {}
+        () = connection::session::keep(&shared, up_receiver) => {}
         () = stopped => {}
     }
 }

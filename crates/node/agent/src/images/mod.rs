@@ -4,7 +4,7 @@ pub(crate) mod logins;
 pub(crate) mod pull;
 
 use crate::pod::{Refused, Task};
-use crate::{Shared, events};
+use crate::{Shared, connection::events};
 use objects::{Timestamp, Value, ValueExt};
 use podlife::{Collection, ImageMemory};
 use runtime::{Image, reference};

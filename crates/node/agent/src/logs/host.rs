@@ -1,6 +1,6 @@
 //! Keeps the logs of this node's pods visible to log agents.
 
-use crate::{Shared, paths, tasks};
+use crate::{Shared, pod::paths, tasks};
 use runtime::SandboxInfo;
 use runtime::host_logs::{self, Pod};
 use std::collections::BTreeMap;

@@ -8,7 +8,7 @@ pub(crate) mod rotation;
 pub(crate) mod search;
 pub(crate) mod shipping;
 
-use crate::frames::STDOUT;
+use crate::connection::frames::STDOUT;
 use cursor::Cursor;
 use objects::Timestamp;
 use protos::dispatch as pb;

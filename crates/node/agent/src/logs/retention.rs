@@ -1,6 +1,6 @@
 //! Keeps the logs of deleted pods for a while, and lists all logs of this node with the pods that wrote them.
 
-use crate::{Shared, paths};
+use crate::{Shared, pod::paths};
 use objects::{Value, ValueExt, json};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! Bounds the logs of running containers by size and count. `N.log` is rotated to `N.log.1`, `N.log.2` and so on.
 
 use super::Options;
-use crate::{Shared, paths};
+use crate::{Shared, pod::paths};
 use runtime::{ContainerState, SandboxInfo};
 use std::collections::BTreeMap;
 use std::io;

@@ -3,7 +3,7 @@
 use super::lines::Lines;
 use super::retention::{self, Log};
 use crate::Shared;
-use crate::frames::STDOUT;
+use crate::connection::frames::STDOUT;
 use metering::merge::{END, Merge};
 use objects::selector::Selector;
 use objects::{Value, ValueExt};

@@ -1,7 +1,7 @@
 //! One measurement of the node and its pods, from which each page is rendered.
 
 use super::filesystems::{self, Space};
-use crate::{Shared, paths};
+use crate::{Shared, pod::paths};
 use metering::Report;
 use objects::Timestamp;
 use runtime::counters::{self, Counters};

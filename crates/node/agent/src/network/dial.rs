@@ -3,8 +3,8 @@
 //! An empty frame on the output channel reports that the connection is open. `CLOSE` ends one direction.
 
 use crate::Shared;
-use crate::frames::{CLOSE, Failed, STDOUT, param};
-use crate::masters::Incoming;
+use crate::connection::frames::{CLOSE, Failed, STDOUT, param};
+use crate::connection::masters::Incoming;
 use bytes::{Bytes, BytesMut};
 use futures::StreamExt;
 use protos::dispatch as pb;

@@ -8,7 +8,7 @@ pub(crate) mod feed;
 pub(crate) mod names;
 pub(crate) mod resolver;
 
-use crate::{Shared, events};
+use crate::{Shared, connection::events};
 use netd::Daemon;
 use netplan::model::{Name, Pod};
 use netplan::{HostPort, LocalPod, project};

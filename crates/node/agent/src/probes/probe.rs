@@ -54,7 +54,8 @@ pub(crate) async fn ask(runtime: &dyn Runtime, container: &Value, id: &str, kind
 /// As with the kubelet, `$(NAME)` in a probe stands for the `value` in the container's `env`.
 fn expanded(container: &Value, command: &[Value]) -> Result<Vec<Value>, String> {
     let variable = |variable: &Value| (variable.text("name").into(), variable.text("value").into());
-    let mut scope = crate::environment::Scope::of(&container.items("env").iter().map(variable).collect::<Vec<_>>());
+    let mut scope =
+        crate::pod::environment::Scope::of(&container.items("env").iter().map(variable).collect::<Vec<_>>());
     command.iter().map(|word| scope.expand(word.as_str().unwrap_or("")).map(Value::from)).collect()
 }
 

@@ -1,7 +1,7 @@
 //! Backs up the contents of a claim, between the hooks of the pods that use it.
 
 use super::calls::call;
-use crate::{Shared, events, paths};
+use crate::{Shared, connection::events, pod::paths};
 use anyhow::{Context, Result, bail};
 use disks::Store;
 use disks::restic::{Data, Repository};

@@ -3,7 +3,7 @@
 //! The kernel charges such files to the worker that wrote them, so the pod's memory limit is applied here.
 
 use super::published::File;
-use crate::sources::Missing;
+use crate::pod::sources::Missing;
 use objects::resources::Limits;
 use objects::{Value, ValueExt};
 use std::collections::BTreeMap;

@@ -15,7 +15,7 @@ pub(crate) mod published;
 mod sub_path;
 pub(crate) mod usage;
 
-use crate::sources::{Missing, Sources, entries};
+use crate::pod::sources::{Missing, Sources, entries};
 use crate::volumes::memory::Budget;
 use crate::volumes::published::{File, give, give_to_readers, newest, publish};
 use objects::{Quantity, Timestamp, Value, ValueExt};

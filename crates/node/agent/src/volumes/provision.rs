@@ -1,6 +1,6 @@
 //! Creates and deletes the directories of built-in volumes, as the masters request.
 
-use crate::{Shared, events};
+use crate::{Shared, connection::events};
 use protos::dispatch as pb;
 use std::fs::{DirBuilder, File, Permissions};
 use std::io;

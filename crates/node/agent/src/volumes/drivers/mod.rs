@@ -12,9 +12,9 @@ mod wanted;
 pub(crate) use ledger::VolumeId;
 pub(crate) use steps::unstage_if_unused;
 
-use crate::sources::{Missing, Sources};
+use crate::pod::sources::{Missing, Sources};
 use crate::tasks::blocking;
-use crate::{Options, Shared, events, paths};
+use crate::{Options, Shared, connection::events, pod::paths};
 use ledger::Ledger;
 use objects::{Value, ValueExt};
 use parking_lot::Mutex;

@@ -1,7 +1,7 @@
 //! Prepares the kubelet's directory for drivers, and tells the masters which drivers run here.
 
 use crate::volumes::calls::call;
-use crate::{Options, Shared, events};
+use crate::{Options, Shared, connection::events};
 use nix::mount::{MsFlags, mount};
 use objects::volumes::protocol::{Call, NodeInfo};
 use std::collections::BTreeMap;

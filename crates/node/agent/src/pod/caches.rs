@@ -1,6 +1,6 @@
 //! Converts the files in which a worker caches Secrets to the current encryption key, before the worker starts.
 
-use crate::{kept, network::feed};
+use crate::{network::feed, pod::kept};
 use at_rest::{Keyring, frames};
 use runtime::files::{Owned, replace_as};
 use std::collections::BTreeSet;
@@ -36,7 +36,7 @@ pub fn convert(dir: &Path, keys: &Keyring) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::assignment::Assignment;
+    use crate::pod::assignment::Assignment;
     use serde_json::json;
 
     #[test]

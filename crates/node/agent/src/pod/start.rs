@@ -1,10 +1,10 @@
 //! What the runtime is asked to start: a pod's sandbox and its containers, with everything they are given.
 
-use crate::paths::log_dir;
+use crate::pod::paths::log_dir;
+use crate::pod::sources::{Missing, Sources};
 use crate::pod::{Refused, Task};
-use crate::sources::{Missing, Sources};
 use crate::volumes::Place;
-use crate::{environment, last_words, network::names, node, specs, volumes, volumes::claims};
+use crate::{network::names, node, pod::environment, pod::last_words, pod::specs, volumes, volumes::claims};
 use objects::features::Feature;
 use objects::resources::Limits;
 use objects::{Value, ValueExt};
@@ -126,7 +126,12 @@ impl Task<'_> {
         for (mount, asked) in mounts.iter_mut().zip(container.items("volumeMounts")) {
             mount.is_recursive = support.is_recursive(asked);
         }
-        mounts.extend(names::hosts(&self.assignment.pod, container, &dir, crate::sources::primary(sources.pod_ip))?);
+        mounts.extend(names::hosts(
+            &self.assignment.pod,
+            container,
+            &dir,
+            crate::pod::sources::primary(sources.pod_ip),
+        )?);
         let words = last_words::mount(container, self.message_file(name, attempt));
         mounts.extend(words.map_err(|error| format!("failed to create the termination message file: {error}"))?);
         Ok(mounts)
@@ -186,10 +191,10 @@ impl Task<'_> {
         (spec.mounts, spec.process_namespace_of) = (mounts, running.map(|target| target.id.clone()));
         spec.devices.extend(block_devices);
         for grant in self.devices(&container).await.map_err(config)? {
-            crate::devices::add_to(&mut spec, grant);
+            crate::node::devices::add_to(&mut spec, grant);
         }
         let pod = self.sandbox_spec(sandbox.attempt).map_err(config)?;
-        if !crate::fence::may_start(self.shared, &self.assignment) {
+        if !crate::pod::fence::may_start(self.shared, &self.assignment) {
             return Err(config("the pod's lease has expired".into()));
         }
         let started = runtime.start_container(&sandbox.id, &pod, &spec).await;

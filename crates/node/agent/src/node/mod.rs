@@ -1,5 +1,10 @@
 //! The Node object this worker reports: labels, capacity, addresses, conditions.
 
+pub(crate) mod devices;
+pub(crate) mod health;
+pub(crate) mod protection;
+pub(crate) mod shutdown;
+
 use crate::Shared;
 use objects::features::Feature;
 use objects::needs::amounts;
@@ -322,7 +327,7 @@ pub(crate) fn status(shared: &Shared) -> Value {
     if let Some(port) = shared.metrics_port.get() {
         status["daemonEndpoints"] = json!({"kubeletEndpoint": {"Port": port}});
     }
-    crate::devices::describe(shared, &mut status);
+    crate::node::devices::describe(shared, &mut status);
     let features = shared.features.borrow();
     if !features.handlers.is_empty() {
         let describe = |(name, handler): (&String, &runtime::Handler)| {

@@ -1,9 +1,9 @@
 //! What this worker is told to run: heard from the masters, admitted, and kept (`kept`) for a restart without them.
 
-use crate::assignment::{Allocations, Assignment};
-use crate::inbox::Inbox;
-use crate::kept::{self, Kept};
-use crate::{Shared, broken, epoch, events, node, paths, sizes, volumes};
+use crate::connection::inbox::Inbox;
+use crate::pod::assignment::{Allocations, Assignment};
+use crate::pod::kept::{self, Kept};
+use crate::{Shared, connection::epoch, connection::events, node, pod::broken, pod::paths, pod::sizes, volumes};
 use objects::{Value, ValueExt};
 use protos::dispatch as pb;
 use serde_json::json;
@@ -257,7 +257,7 @@ pub(crate) async fn accept(shared: &Arc<Shared>, message: pb::Assignments, inbox
     }
     if whole {
         remove_strays(shared).await;
-        crate::twins::settle(shared, message.epoch);
+        crate::pod::twins::settle(shared, message.epoch);
         // A volume can have millions of files, and the session must not wait for them.
         let shared = shared.clone();
         drop(crate::tasks::off_thread(move || remove_leavings(&shared)));

@@ -1,7 +1,7 @@
 //! Keeps the leases of pods with `balsa.dev/fence-after`. `objects::fence` describes the protocol.
 
 use crate::Shared;
-use crate::assignment::Assignment;
+use crate::pod::assignment::Assignment;
 use objects::{Key, ValueExt, fence, registry, storage};
 use protos::dispatch as pb;
 use std::collections::BTreeMap;

@@ -1,6 +1,6 @@
 //! Joins the parts of the assignments that one session receives, and holds its shared objects.
 
-use crate::assignment::SharedObject;
+use crate::pod::assignment::SharedObject;
 use objects::Value;
 use protos::dispatch as pb;
 use std::collections::BTreeMap;

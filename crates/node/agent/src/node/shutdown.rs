@@ -2,7 +2,7 @@
 //!
 //! systemd stops the worker before the network, the mounts and a local master, and waits for it to exit.
 
-use crate::{Shared, events};
+use crate::{Shared, connection::events};
 use objects::{Timestamp, Value};
 use podlife::shutdown::{Halt, next_turn, priority};
 use runtime::ContainerState;

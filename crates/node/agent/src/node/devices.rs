@@ -1,8 +1,8 @@
 //! Gives the devices of plugins to containers, and reports them in the status of the node.
 
-use crate::assignment::{Allocated, Allocations};
 use crate::pod::Task;
-use crate::{Options, Shared, events};
+use crate::pod::assignment::{Allocated, Allocations};
+use crate::{Options, Shared, connection::events};
 use objects::kinds::pod::is_sidecar;
 use objects::needs::{Side, amounts};
 use objects::{Value, ValueExt};

@@ -1,7 +1,7 @@
 //! Fails a pod whose task has panicked, and stops its containers.
 
-use crate::assignment::{Assignment, Evicted};
-use crate::{Shared, events, pod};
+use crate::pod::assignment::{Assignment, Evicted};
+use crate::{Shared, connection::events, pod};
 use objects::kinds::pod::OBSERVATION;
 use objects::{Value, ValueExt, json};
 use std::sync::Arc;

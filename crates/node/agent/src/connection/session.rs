@@ -1,8 +1,8 @@
 //! The one session with a master: any of them; the next one when it ends.
 
-use crate::assignments::accept;
-use crate::inbox::Inbox;
-use crate::{Shared, fence, node, streams};
+use crate::connection::inbox::Inbox;
+use crate::pod::assignments::accept;
+use crate::{Shared, connection::streams, node, pod::fence};
 use futures::StreamExt;
 use protos::dispatch as pb;
 use protos::dispatch::{from_worker, to_worker};

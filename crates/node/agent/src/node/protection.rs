@@ -1,7 +1,7 @@
 //! Measures the node and its pods, reports pressure, and evicts the pods that `podlife::pressure` selects.
 
-use crate::assignment::Evicted;
-use crate::{Shared, events, paths, volumes::usage};
+use crate::pod::assignment::Evicted;
+use crate::{Shared, connection::events, pod::paths, volumes::usage};
 use objects::{Value, ValueExt};
 use podlife::pressure::{self, Resource, Threshold, Usage};
 use runtime::cgroup;

@@ -1,7 +1,7 @@
 //! Accepts or defers the resizes of pods, and limits the cgroups of all pods together.
 
-use crate::assignment::Assignment;
-use crate::{Shared, events, node};
+use crate::pod::assignment::Assignment;
+use crate::{Shared, connection::events, node};
 use objects::needs::{self, Side};
 use objects::resources::{Limits, set_sizes, sizes};
 use objects::{Value, ValueExt};
