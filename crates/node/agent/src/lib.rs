@@ -28,7 +28,6 @@ pub use podlife::Thresholds as ImageThresholds;
 pub use podlife::pressure::Threshold;
 
 use objects::Timestamp;
-use objects::selector::Labels;
 use parking_lot::Mutex;
 use pod::assignment::Assignment;
 use protos::dispatch as pb;
@@ -93,55 +92,14 @@ pub struct Rotation {
 
 pub(crate) struct Shared {
     pub(crate) options: Options,
+    pub(crate) connection: connection::State,
+    pub(crate) node: node::State,
+    pub(crate) network: network::State,
+    pub(crate) volumes: volumes::State,
+    pub(crate) fence: pod::fence::State,
+    pub(crate) monitor: monitor::State,
     pub(crate) worlds: watch::Sender<Arc<Vec<SandboxInfo>>>,
-    /// The newest observation of each pod that no master has acknowledged.
-    pub(crate) unacked: Mutex<BTreeMap<String, pb::PodStatus>>,
-    pub(crate) unacked_changed: watch::Sender<u64>,
-    pub(crate) up: mpsc::Sender<pb::from_worker::Message>,
     pub(crate) pods: Mutex<BTreeMap<String, watch::Sender<Assignment>>>,
-    /// (epoch, revision) of the newest assignments acted on.
-    pub(crate) newest: Mutex<(u64, u64)>,
-    /// See `objects::settling`.
-    pub(crate) settled_epoch: watch::Sender<u64>,
-    /// The node's labels as the masters last told them.
-    pub(crate) labels: Mutex<Option<Labels>>,
-    pub(crate) n_events: AtomicU64,
-    /// `status.images` of the node.
-    pub(crate) images: Mutex<Vec<objects::Value>>,
-    pub(crate) feed: Mutex<network::feed::Feed>,
-    /// Counts the requests to update the network.
-    pub(crate) network_requests: watch::Sender<u64>,
-    pub(crate) network_applied: watch::Sender<network::Applied>,
-    pub(crate) proxy_ports: watch::Sender<std::collections::BTreeSet<u16>>,
-    /// The highest revision of the feed that every Ready worker is known to have applied.
-    pub(crate) barrier_passed: watch::Sender<u64>,
-    pub(crate) health: watch::Sender<Option<node::health::Outage>>,
-    pub(crate) features: watch::Sender<runtime::Features>,
-    pub(crate) devices: node::devices::Manager,
-    /// `Some` once the host is shutting down.
-    pub(crate) shutdown: watch::Sender<Option<node::shutdown::Progress>>,
-    /// The resources that the node is short of.
-    pub(crate) pressure: watch::Sender<Vec<podlife::pressure::Resource>>,
-    pub(crate) volume_tasks: watch::Sender<Vec<pb::VolumeTask>>,
-    pub(crate) volume_jobs: watch::Sender<Vec<objects::volumes::protocol::Job>>,
-    pub(crate) volume_calls: volumes::calls::Calls,
-    pub(crate) mounts: volumes::drivers::Mounts,
-    /// The expiry time of each lease that the guard is known to enforce, by pod UID.
-    pub(crate) leases: Mutex<BTreeMap<String, i64>>,
-    /// Held while leases are read and written back.
-    pub(crate) renewing: Mutex<()>,
-    pub(crate) renewed: watch::Sender<()>,
-    /// The usage report that waits for the next heartbeat, or nothing.
-    pub(crate) usage: Mutex<Vec<u8>>,
-    pub(crate) probe_counts: Arc<monitor::probes::Counts>,
-    pub(crate) last_report: Mutex<metering::Report>,
-    /// The usage of containers that only the runtime can measure, by ID.
-    pub(crate) told_counters: Mutex<BTreeMap<String, runtime::counters::Counters>>,
-    /// The port on which the kubelet's monitoring pages are served, once it is open.
-    pub(crate) metrics_port: std::sync::OnceLock<u16>,
-    pub(crate) ingress_counts: std::sync::OnceLock<Arc<netd::IngressCounts>>,
-    /// Whether what runs here is known. Nothing that a master says is taken before.
-    pub(crate) resumed: watch::Sender<bool>,
     /// Held while an assignment is written, so that an older one never lands on a newer one.
     saving: Mutex<()>,
     /// Held from asking the runtime to publishing its answer: an answer from before an action must not
@@ -196,38 +154,38 @@ impl Shared {
     async fn resume(self: &Arc<Self>) {
         self.refreshed().await;
         // The runtime may have been down at the first check, so its features may be unknown.
-        if self.health.borrow().is_some() {
+        if self.node.health.borrow().is_some() {
             self.check_health().await;
         }
         pod::assignments::resume(self);
-        self.resumed.send_replace(true);
+        self.connection.resumed.send_replace(true);
     }
 
     /// Asks the runtime how it is; the node's readiness follows.
     async fn check_health(&self) {
         self.set_health(self.options.runtime.healthy().await);
         let features = self.options.runtime.features();
-        self.features.send_if_modified(|known| std::mem::replace(known, features.clone()) != features);
+        self.node.features.send_if_modified(|known| std::mem::replace(known, features.clone()) != features);
     }
 
     fn set_health(&self, told: Result<(), runtime::Error>) {
         let Err(error) = told else {
-            self.health.send_if_modified(|health| health.take().is_some());
+            self.node.health.send_if_modified(|health| health.take().is_some());
             return;
         };
-        let (why, known) = (error.to_string(), self.health.borrow().clone());
+        let (why, known) = (error.to_string(), self.node.health.borrow().clone());
         if known.as_ref().is_some_and(|known| known.why == why) {
             return;
         }
         tracing::warn!(%why, "the container runtime is not ready");
         let has_pods = pod::kept::has_any(&self.options.dir);
         let since = known.map_or_else(|| self.now(), |known| known.since);
-        self.health.send_replace(Some(node::health::Outage { why, since, has_pods }));
+        self.node.health.send_replace(Some(node::health::Outage { why, since, has_pods }));
     }
 
     pub(crate) fn report(&self, status: pb::PodStatus) {
-        self.unacked.lock().insert(status.uid.clone(), status);
-        self.unacked_changed.send_modify(|n| *n += 1);
+        self.connection.unacked.lock().insert(status.uid.clone(), status);
+        self.connection.unacked_changed.send_modify(|n| *n += 1);
     }
 }
 
@@ -235,41 +193,53 @@ impl Shared {
 pub async fn run(options: Options, mut stop: watch::Receiver<bool>) {
     let (up, up_receiver) = mpsc::channel(UP_MAX);
     let shared = Arc::new(Shared {
-        feed: Mutex::new(network::feed::Feed::load(&options.dir, options.keys.clone())),
-        devices: node::devices::Manager::load(&options),
-        mounts: volumes::drivers::Mounts::load(&options),
-        volume_jobs: watch::Sender::default(),
-        volume_calls: Default::default(),
+        connection: connection::State {
+            unacked: Mutex::default(),
+            unacked_changed: watch::Sender::new(0),
+            up,
+            newest: Mutex::default(),
+            settled_epoch: watch::Sender::default(),
+            labels: Mutex::default(),
+            n_events: AtomicU64::default(),
+            resumed: watch::Sender::new(false),
+        },
+        node: node::State {
+            images: Mutex::default(),
+            health: watch::Sender::new(None),
+            features: watch::Sender::default(),
+            devices: node::devices::Manager::load(&options),
+            shutdown: watch::Sender::default(),
+            pressure: watch::Sender::default(),
+        },
+        network: network::State {
+            feed: Mutex::new(network::feed::Feed::load(&options.dir, options.keys.clone())),
+            network_requests: watch::Sender::new(0),
+            network_applied: watch::Sender::default(),
+            proxy_ports: watch::Sender::default(),
+            barrier_passed: watch::Sender::new(0),
+            ingress_counts: std::sync::OnceLock::new(),
+        },
+        volumes: volumes::State {
+            volume_tasks: watch::Sender::default(),
+            volume_jobs: watch::Sender::default(),
+            volume_calls: Default::default(),
+            mounts: volumes::drivers::Mounts::load(&options),
+        },
+        fence: pod::fence::State {
+            leases: Mutex::default(),
+            renewing: Mutex::default(),
+            renewed: watch::Sender::default(),
+        },
+        monitor: monitor::State {
+            usage: Mutex::default(),
+            probe_counts: Arc::default(),
+            last_report: Mutex::default(),
+            told_counters: Mutex::default(),
+            metrics_port: std::sync::OnceLock::new(),
+        },
         options,
-        features: watch::Sender::default(),
-        shutdown: watch::Sender::default(),
         worlds: watch::Sender::new(Arc::default()),
-        unacked: Mutex::default(),
-        unacked_changed: watch::Sender::new(0),
-        up,
         pods: Mutex::default(),
-        newest: Mutex::default(),
-        settled_epoch: watch::Sender::default(),
-        labels: Mutex::default(),
-        n_events: AtomicU64::default(),
-        images: Mutex::default(),
-        network_requests: watch::Sender::new(0),
-        network_applied: watch::Sender::default(),
-        proxy_ports: watch::Sender::default(),
-        barrier_passed: watch::Sender::new(0),
-        health: watch::Sender::new(None),
-        pressure: watch::Sender::default(),
-        volume_tasks: watch::Sender::default(),
-        leases: Mutex::default(),
-        renewing: Mutex::default(),
-        renewed: watch::Sender::default(),
-        usage: Mutex::default(),
-        probe_counts: Arc::default(),
-        last_report: Mutex::default(),
-        told_counters: Mutex::default(),
-        metrics_port: std::sync::OnceLock::new(),
-        ingress_counts: std::sync::OnceLock::new(),
-        resumed: watch::Sender::new(false),
         saving: Mutex::default(),
         refreshing: tokio::sync::Mutex::default(),
     });
@@ -286,7 +256,7 @@ pub async fn run(options: Options, mut stop: watch::Receiver<bool>) {
             loop {
                 ticks.tick().await;
                 // A runtime that was not ready is asked at every look, so that the node is back soon.
-                if n_ticks.is_multiple_of(HEALTH_EVERY) || shared.health.borrow().is_some() {
+                if n_ticks.is_multiple_of(HEALTH_EVERY) || shared.node.health.borrow().is_some() {
                     shared.check_health().await;
                 }
                 n_ticks = n_ticks.wrapping_add(1);

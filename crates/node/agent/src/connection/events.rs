@@ -46,7 +46,7 @@ fn send(shared: &Shared, about: Value, (ty, reason, message): (&str, &str, &str)
     let now = shared.now();
     let node = &shared.options.node.name;
     // Names that sort in the order of what happened.
-    let n = shared.n_events.fetch_add(1, Ordering::Relaxed);
+    let n = shared.connection.n_events.fetch_add(1, Ordering::Relaxed);
     let base: String = about.text("name").chars().take(200).collect();
     let namespace = if about.text("namespace").is_empty() { "default" } else { about.text("namespace") };
     let event = json!({
@@ -56,7 +56,12 @@ fn send(shared: &Shared, about: Value, (ty, reason, message): (&str, &str, &str)
         "firstTimestamp": now.rfc3339(), "lastTimestamp": now.rfc3339(),
     });
     // Events are for people: with no session for long they are dropped, never waited for.
-    if shared.up.try_send(from_worker::Message::Event(pb::Event { event: event.to_string().into() })).is_err() {
+    if shared
+        .connection
+        .up
+        .try_send(from_worker::Message::Event(pb::Event { event: event.to_string().into() }))
+        .is_err()
+    {
         tracing::debug!(reason, "an event was dropped");
     }
 }

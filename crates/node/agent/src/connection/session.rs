@@ -73,7 +73,7 @@ async fn send_heartbeats(
         if progress.borrow().elapsed() > STUCK_AFTER {
             continue;
         }
-        let usage = std::mem::take(&mut *shared.usage.lock()).into();
+        let usage = std::mem::take(&mut *shared.monitor.usage.lock()).into();
         if sender
             .send(from(from_worker::Message::Heartbeat(pb::Heartbeat { usage, awaited: Vec::new() })))
             .await
@@ -92,14 +92,14 @@ async fn hold(
 ) -> Result<(), tonic::Status> {
     let (sender, receiver) = mpsc::channel(64);
     let mut held = shared.options.rotation.as_ref().map(|rotation| rotation.held.clone());
-    let mut features = shared.features.subscribe();
-    let digests = shared.feed.lock().digests();
+    let mut features = shared.node.features.subscribe();
+    let digests = shared.network.feed.lock().digests();
     let hello = pb::Hello {
         feed: Some(digests),
         trust_step: held.as_mut().map_or(0, |held| *held.borrow_and_update()),
         boot_id: shared.options.boot_id.clone(),
         node: node::node(shared).to_string().into(),
-        epoch: shared.newest.lock().0,
+        epoch: shared.connection.newest.lock().0,
         session,
         capabilities: node::capabilities(&shared.options, &features.borrow_and_update()),
         links: node::links(&shared.options),
@@ -120,20 +120,21 @@ async fn hold(
     let _heartbeats =
         AbortOnDropHandle::new(thread.spawn(send_heartbeats(shared.clone(), sender.clone(), progress.subscribe())));
     let mut statuses = tokio::time::interval_at(tokio::time::Instant::now() + NODE_STATUS_FIRST, NODE_STATUS_EVERY);
-    let mut unacked = shared.unacked_changed.subscribe();
-    let mut health = shared.health.subscribe();
-    let mut pressure = shared.pressure.subscribe();
-    let mut proxy_ports = shared.proxy_ports.subscribe();
-    let mut settled = shared.settled_epoch.subscribe();
+    let mut unacked = shared.connection.unacked_changed.subscribe();
+    let mut health = shared.node.health.subscribe();
+    let mut pressure = shared.node.pressure.subscribe();
+    let mut proxy_ports = shared.network.proxy_ports.subscribe();
+    let mut settled = shared.connection.settled_epoch.subscribe();
     // An earlier session can have ended before its report was stored.
     if *settled.borrow() > 0 {
         settled.mark_changed();
     }
-    let (mut devices, mut shutdown) = (shared.devices.plugins.inventories.subscribe(), shared.shutdown.subscribe());
-    shared.volume_tasks.send_replace(Vec::new());
-    shared.volume_calls.start_session();
-    let mut resumed = shared.resumed.subscribe();
-    let (mut applied, mut has_feed) = (shared.network_applied.subscribe(), false);
+    let (mut devices, mut shutdown) =
+        (shared.node.devices.plugins.inventories.subscribe(), shared.node.shutdown.subscribe());
+    shared.volumes.volume_tasks.send_replace(Vec::new());
+    shared.volumes.volume_calls.start_session();
+    let mut resumed = shared.connection.resumed.subscribe();
+    let (mut applied, mut has_feed) = (shared.network.network_applied.subscribe(), false);
     let (mut reported, mut inbox) = (0, None);
     // What earlier sessions did not get acknowledged goes first.
     unacked.mark_changed();
@@ -196,7 +197,7 @@ async fn hold(
             _ = unacked.changed() => {
                 unacked.borrow_and_update();
                 let fresh: Vec<pb::PodStatus> = {
-                    let unacked = shared.unacked.lock();
+                    let unacked = shared.connection.unacked.lock();
                     unacked.values().filter(|s| !in_flight.contains_key(&s.uid)).cloned().collect()
                 };
                 for status in fresh {
@@ -213,7 +214,7 @@ async fn hold(
 }
 
 fn node_status(shared: &Shared) -> from_worker::Message {
-    let settled_epoch = *shared.settled_epoch.borrow();
+    let settled_epoch = *shared.connection.settled_epoch.borrow();
     from_worker::Message::NodeStatus(pb::NodeStatus { status: node::status(shared).to_string().into(), settled_epoch })
 }
 
@@ -226,7 +227,7 @@ async fn handle(
 ) -> Result<(), tonic::Status> {
     match message.message {
         Some(to_worker::Message::Assignments(assignments)) => {
-            let (told, newest) = (assignments.epoch, shared.newest.lock().0);
+            let (told, newest) = (assignments.epoch, shared.connection.newest.lock().0);
             if told < newest {
                 let why = format!("{master} is at epoch {told}, which was superseded by epoch {newest}");
                 tracing::warn!("{why}; trying another master");
@@ -238,42 +239,43 @@ async fn handle(
             shared.update_network();
         }
         // The assignments that follow end a session with a replaced master.
-        Some(to_worker::Message::Feed(feed)) if feed.epoch < shared.newest.lock().0 => {}
+        Some(to_worker::Message::Feed(feed)) if feed.epoch < shared.connection.newest.lock().0 => {}
         Some(to_worker::Message::Feed(part)) => {
-            let Some(feed) = shared.feed.lock().join(part) else { return Ok(()) };
+            let Some(feed) = shared.network.feed.lock().join(part) else { return Ok(()) };
             if feed.complete {
                 // Revisions start again after a restore.
-                shared.barrier_passed.send_replace(0);
+                shared.network.barrier_passed.send_replace(0);
             }
             let step = feed.entries.iter().rfind(|entry| entry.key == objects::trust::FEED_KEY);
             let step = step.and_then(|entry| serde_json::from_slice(&entry.value).ok());
             if let Some((rotation, step)) = shared.options.rotation.as_ref().zip(step) {
                 rotation.announced.send_replace(step);
             }
-            shared.feed.lock().accept(feed);
+            shared.network.feed.lock().accept(feed);
             shared.update_network();
         }
         Some(to_worker::Message::BarrierPassed(barrier)) => {
-            shared.barrier_passed.send_modify(|passed| *passed = barrier.revision.max(*passed));
+            shared.network.barrier_passed.send_modify(|passed| *passed = barrier.revision.max(*passed));
         }
         Some(to_worker::Message::Ack(ack)) => {
-            let mut unacked = shared.unacked.lock();
+            let mut unacked = shared.connection.unacked.lock();
             if unacked.get(&ack.uid).is_some_and(|status| status.sequence <= ack.sequence) {
                 unacked.remove(&ack.uid);
             }
         }
         Some(to_worker::Message::Peers(peers)) => {
-            shared.feed.lock().accept_peers(&peers, &shared.options.node.name, &shared.options.node.address);
+            shared.network.feed.lock().accept_peers(&peers, &shared.options.node.name, &shared.options.node.address);
             shared.update_network();
         }
         Some(to_worker::Message::Renewal(renewal)) => fence::renew(shared, &renewal),
         Some(to_worker::Message::VolumeTasks(pending)) => {
-            shared.volume_tasks.send_replace(pending.tasks);
+            shared.volumes.volume_tasks.send_replace(pending.tasks);
             shared
+                .volumes
                 .volume_jobs
                 .send_replace(pending.jobs.iter().filter_map(|job| serde_json::from_slice(job).ok()).collect());
         }
-        Some(to_worker::Message::VolumeResponse(response)) => shared.volume_calls.receive(response),
+        Some(to_worker::Message::VolumeResponse(response)) => shared.volumes.volume_calls.receive(response),
         Some(to_worker::Message::OpenStream(open)) => {
             let (shared, master) = (shared.clone(), master.to_string());
             tokio::spawn(crate::tasks::of_pod(async move {

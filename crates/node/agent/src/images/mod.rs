@@ -149,7 +149,7 @@ pub(crate) async fn report(shared: &Shared) {
                 image.names.truncate(NAMES_MAX);
                 objects::json!({"names": image.names, "sizeBytes": image.bytes})
             };
-            *shared.images.lock() = images.into_iter().take(REPORTED_MAX).map(entry).collect();
+            *shared.node.images.lock() = images.into_iter().take(REPORTED_MAX).map(entry).collect();
         }
         tokio::time::sleep(REPORT_EVERY).await;
     }

@@ -21,7 +21,7 @@ pub(crate) async fn keep(shared: &Shared) {
         let awaited =
             origins.map(|one| pb::Backend { namespace: one.namespace, ingress: one.ingress, service: one.service });
         let heartbeat = pb::Heartbeat { awaited: awaited.collect(), ..pb::Heartbeat::default() };
-        drop(shared.up.try_send(from_worker::Message::Heartbeat(heartbeat)));
+        drop(shared.connection.up.try_send(from_worker::Message::Heartbeat(heartbeat)));
         tokio::time::sleep(PAUSE).await;
     }
 }

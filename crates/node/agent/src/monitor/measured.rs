@@ -63,7 +63,7 @@ pub(super) struct Claim {
 
 impl Node {
     pub(super) fn now(shared: &Shared) -> Node {
-        let (sandboxes, report) = (shared.worlds.borrow().clone(), shared.last_report.lock().clone());
+        let (sandboxes, report) = (shared.worlds.borrow().clone(), shared.monitor.last_report.lock().clone());
         let node = &shared.options.node;
         Node {
             name: node.name.clone(),
@@ -82,7 +82,7 @@ fn container(shared: &Shared, uid: &str, info: &ContainerInfo, report: &Report) 
     let ContainerState::Running { started } = info.state else { return None };
     let (root, layout) = (cgroup::root(), cgroup::layout(cgroup::root()));
     let measure = |path: String| {
-        let told = shared.told_counters.lock().get(&info.id).copied();
+        let told = shared.monitor.told_counters.lock().get(&info.id).copied();
         let counters = told.or_else(|| counters::of_cgroup(root, layout, &path))?;
         Some(Cgroup { counters, statistics: statistics::of_cgroup(root, layout, &path), path })
     };
@@ -119,8 +119,8 @@ fn pod(shared: &Shared, sandbox: &SandboxInfo, report: &Report) -> Option<Pod> {
     let measure = |(name, volume): (String, String)| {
         let user = (sandbox.uid.clone(), volume.clone());
         // Only the driver is asked, because its file system can hang.
-        let space = if shared.mounts.is_from_driver(&user) {
-            filesystems::reported(shared.mounts.usage.lock().get(&user)?)?
+        let space = if shared.volumes.mounts.is_from_driver(&user) {
+            filesystems::reported(shared.volumes.mounts.usage.lock().get(&user)?)?
         } else {
             filesystems::measure(&volumes.join(&volume))?
         };

@@ -13,11 +13,24 @@ mod summary;
 use crate::Shared;
 use metering::{Amount, CanaryTraffic, Page, REPORT_EVERY_MS, Report, Responses, Traffic};
 use netplan::routes::Origin;
+use parking_lot::Mutex;
 use runtime::counters::{self, Counters};
 use runtime::{ContainerInfo, ContainerState, ContainerUsage, SandboxInfo, cgroup};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+
+/// The latest measurements.
+pub(crate) struct State {
+    /// The usage report that waits for the next heartbeat, or nothing.
+    pub(crate) usage: Mutex<Vec<u8>>,
+    pub(crate) probe_counts: Arc<probes::Counts>,
+    pub(crate) last_report: Mutex<metering::Report>,
+    /// The usage of containers that only the runtime can measure, by ID.
+    pub(crate) told_counters: Mutex<BTreeMap<String, runtime::counters::Counters>>,
+    /// The port on which the kubelet's monitoring pages are served, once it is open.
+    pub(crate) metrics_port: std::sync::OnceLock<u16>,
+}
 
 /// Request rates are averaged over this many reports.
 const RATE_REPORTS: usize = 3;
@@ -62,7 +75,7 @@ fn sample(shared: &Shared, sandboxes: &[SandboxInfo]) -> Sample {
         let group = shared.options.runtime.cgroup(&sandbox.uid, &container.id)?;
         Some((container.id.clone(), counters::of_cgroup(cgroup::root(), layout, &group)?))
     };
-    let counts = shared.ingress_counts.get().map(|counts| counts.all()).unwrap_or_default();
+    let counts = shared.network.ingress_counts.get().map(|counts| counts.all()).unwrap_or_default();
     let of_canaries = counts.iter().filter(|(origin, _)| !origin.canary.is_empty());
     let responses = |by_class: [u64; 5]| Responses { total: by_class.iter().sum(), errors: by_class[4] };
     Sample {
@@ -121,19 +134,19 @@ pub(crate) async fn keep(shared: &Arc<Shared>) {
     let (mut samples, mut estimates) = (VecDeque::new(), estimates::Estimates::load(shared));
     loop {
         let (sandboxes, own) = (shared.worlds.borrow().clone(), shared.clone());
-        shared.probe_counts.retain(|uid| sandboxes.iter().any(|sandbox| sandbox.uid == uid));
+        shared.monitor.probe_counts.retain(|uid| sandboxes.iter().any(|sandbox| sandbox.uid == uid));
         let seen = sandboxes.clone();
         let Some(mut now) = crate::tasks::off_thread(move || sample(&own, &seen)).await else { continue };
         let mut usage = BTreeMap::new();
         if running(&sandboxes).any(|(_, container)| is_hidden(now.containers.get(&container.id))) {
             usage = shared.options.runtime.usage().await.unwrap_or_default();
         }
-        *shared.told_counters.lock() = complete(&mut now.containers, usage);
+        *shared.monitor.told_counters.lock() = complete(&mut now.containers, usage);
         if let Some((oldest, previous)) = samples.front().zip(samples.back()) {
             let mut report = Report { sequence: shared.now().0 as u64, ..report(&sandboxes, [oldest, previous, &now]) };
             estimates.update(shared, &mut report);
-            *shared.usage.lock() = serde_json::to_vec(&report).unwrap_or_default();
-            *shared.last_report.lock() = report;
+            *shared.monitor.usage.lock() = serde_json::to_vec(&report).unwrap_or_default();
+            *shared.monitor.last_report.lock() = report;
         }
         samples.push_back(now);
         samples.drain(..samples.len().saturating_sub(RATE_REPORTS));
@@ -147,8 +160,8 @@ pub(crate) fn render(shared: &Shared, page: Page) -> String {
     match page {
         Page::Worker | Page::Resource | Page::Kubelet => own::scrape(shared, &measured, page),
         Page::Cadvisor => cadvisor::scrape(&measured),
-        Page::Probes => shared.probe_counts.scrape(&measured),
-        Page::Health => telemetry::health_checks(&[("ping", true), ("runtime", shared.health.borrow().is_none())]),
+        Page::Probes => shared.monitor.probe_counts.scrape(&measured),
+        Page::Health => telemetry::health_checks(&[("ping", true), ("runtime", shared.node.health.borrow().is_none())]),
         Page::Summary => summary::document(&measured).to_string(),
     }
 }

@@ -16,7 +16,7 @@ pub(super) fn scrape(shared: &Shared, now: &Node, page: Page) -> String {
         "balsa_worker_runtime_up",
         "Whether the container runtime is ready.",
         &[],
-        shared.health.borrow().is_none().into(),
+        shared.node.health.borrow().is_none().into(),
     );
     for phase in ["Pending", "Running", "Succeeded", "Failed"] {
         let n = shared.pods.lock().values().filter(|pod| pod.borrow().pod.text("status.phase") == phase).count();
@@ -35,7 +35,7 @@ pub(super) fn scrape(shared: &Shared, now: &Node, page: Page) -> String {
     for pod in &now.pods {
         add_pod(pod, page, &mut scrape);
     }
-    for (origin, count) in shared.ingress_counts.get().map(|counts| counts.all()).unwrap_or_default() {
+    for (origin, count) in shared.network.ingress_counts.get().map(|counts| counts.all()).unwrap_or_default() {
         for (class, n) in ["1xx", "2xx", "3xx", "4xx", "5xx"].into_iter().zip(count.responses).filter(|(_, n)| *n > 0) {
             let mut labels = vec![
                 ("namespace", origin.namespace.as_str()),

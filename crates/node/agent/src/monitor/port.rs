@@ -43,7 +43,7 @@ pub(crate) async fn open(shared: &Shared) -> Option<TcpListener> {
     let address = shared.options.metrics_port.as_ref()?.address;
     match TcpListener::bind(address).await {
         Ok(listener) => {
-            shared.metrics_port.get_or_init(|| address.port());
+            shared.monitor.metrics_port.get_or_init(|| address.port());
             Some(listener)
         }
         Err(error) => {

@@ -13,19 +13,19 @@ const REQUEST_AGAIN: Duration = Duration::from_millis(500);
 
 /// Returns once every Ready worker has removed these addresses. The caller bounds the wait.
 pub(crate) async fn wait(shared: &Shared, namespace: &str, addresses: &[IpAddr]) {
-    let mut updates = shared.network_requests.subscribe();
+    let mut updates = shared.network.network_requests.subscribe();
     let revision = loop {
         {
-            let feed = shared.feed.lock();
+            let feed = shared.network.feed.lock();
             if !feed.cluster.routes_to(namespace, addresses) {
                 break feed.revision;
             }
         }
         drop(updates.changed().await);
     };
-    let mut passed = shared.barrier_passed.subscribe();
+    let mut passed = shared.network.barrier_passed.subscribe();
     loop {
-        drop(shared.up.try_send(from_worker::Message::Barrier(pb::Barrier { revision })));
+        drop(shared.connection.up.try_send(from_worker::Message::Barrier(pb::Barrier { revision })));
         let waited = tokio::time::timeout(REQUEST_AGAIN, passed.wait_for(|passed| *passed >= revision));
         if waited.await.is_ok() {
             break;

@@ -14,11 +14,25 @@ use netplan::model::{Name, Pod};
 use netplan::{HostPort, LocalPod, project};
 use objects::selector::Labels;
 use objects::{Value, ValueExt};
+use parking_lot::Mutex;
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::watch;
 use tokio::time::Instant;
+
+/// The feed, and how far it has been applied.
+pub(crate) struct State {
+    pub(crate) feed: Mutex<feed::Feed>,
+    /// Counts the requests to update the network.
+    pub(crate) network_requests: watch::Sender<u64>,
+    pub(crate) network_applied: watch::Sender<Applied>,
+    pub(crate) proxy_ports: watch::Sender<std::collections::BTreeSet<u16>>,
+    /// The highest revision of the feed that every Ready worker is known to have applied.
+    pub(crate) barrier_passed: watch::Sender<u64>,
+    pub(crate) ingress_counts: std::sync::OnceLock<Arc<netd::IngressCounts>>,
+}
 
 /// How often the kernel's state is compared with the plan.
 const INSPECT_EVERY: Duration = Duration::from_secs(10);
@@ -74,7 +88,7 @@ impl Shared {
     /// Asks for an update of the network, and returns the request's number.
     pub(crate) fn update_network(&self) -> u64 {
         let mut number = 0;
-        self.network_requests.send_modify(|last| {
+        self.network.network_requests.send_modify(|last| {
             *last += 1;
             number = *last;
         });
@@ -84,10 +98,12 @@ impl Shared {
     /// Waits until the rules cover the current local pods, if a policy may apply to a pod of this namespace. A container
     /// must not start before its pod is isolated.
     pub(crate) async fn isolate(&self, namespace: &str) -> Result<(), String> {
-        if self.options.network.is_none() || !self.feed.lock().cluster.policies.keys().any(|name| name.0 == namespace) {
+        if self.options.network.is_none()
+            || !self.network.feed.lock().cluster.policies.keys().any(|name| name.0 == namespace)
+        {
             return Ok(());
         }
-        let (request, mut applied) = (self.update_network(), self.network_applied.subscribe());
+        let (request, mut applied) = (self.update_network(), self.network.network_applied.subscribe());
         match tokio::time::timeout(SYNC_TIMEOUT, applied.wait_for(|applied| applied.request >= request)).await {
             Ok(Ok(_)) => Ok(()),
             _ => Err("the pod's NetworkPolicies are not in effect yet; see the events of the node".into()),
@@ -113,12 +129,13 @@ pub(crate) async fn keep(shared: &Arc<Shared>) {
     let Some(options) = shared.options.network.clone() else { return std::future::pending().await };
     let node = shared.options.node.name.as_str();
     let mut daemon = Daemon::new(node.into(), options);
-    shared.ingress_counts.get_or_init(|| daemon.ingress_counts());
-    let (mut requests, mut worlds) = (shared.network_requests.subscribe(), shared.worlds.subscribe());
+    shared.network.ingress_counts.get_or_init(|| daemon.ingress_counts());
+    let (mut requests, mut worlds) = (shared.network.network_requests.subscribe(), shared.worlds.subscribe());
     let (mut inspect_at, mut problems) = (Instant::now(), Problems::default());
     let (mut mtu, mut mtu_changed) = (0, Instant::now());
     loop {
-        let has_range = || shared.feed.lock().cluster.nodes.get(node).is_some_and(|own| !own.pod_cidrs.is_empty());
+        let has_range =
+            || shared.network.feed.lock().cluster.nodes.get(node).is_some_and(|own| !own.pod_cidrs.is_empty());
         if !has_range() {
             drop(requests.changed().await);
             continue;
@@ -133,7 +150,7 @@ pub(crate) async fn keep(shared: &Arc<Shared>) {
         worlds.borrow_and_update();
         let pods = local_pods(shared);
         let (update, revision) = {
-            let mut feed = shared.feed.lock();
+            let mut feed = shared.network.feed.lock();
             let dirty = std::mem::take(&mut feed.dirty);
             (daemon.plan(&feed.cluster, dirty, pods), feed.revision)
         };
@@ -141,7 +158,7 @@ pub(crate) async fn keep(shared: &Arc<Shared>) {
         let result = if applied.is_ok() { "success" } else { "failure" };
         telemetry::metrics::NETWORK_UPDATES.with_label_values(&[result]).observe(started.elapsed().as_secs_f64());
         match applied {
-            Ok(()) => drop(shared.network_applied.send_replace(Applied { request, revision })),
+            Ok(()) => drop(shared.network.network_applied.send_replace(Applied { request, revision })),
             Err(error) => {
                 problems.report(shared, &error);
                 tokio::time::sleep(RETRY).await;
@@ -159,8 +176,8 @@ pub(crate) async fn keep(shared: &Arc<Shared>) {
         }
         let due_at = if daemon.lacks_edge() { inspect_at.min(Instant::now() + RETRY) } else { inspect_at };
         loop {
-            if *shared.proxy_ports.borrow() != *daemon.open_ports() {
-                shared.proxy_ports.send_replace(daemon.open_ports().clone());
+            if *shared.network.proxy_ports.borrow() != *daemon.open_ports() {
+                shared.network.proxy_ports.send_replace(daemon.open_ports().clone());
             }
             daemon.take_problems().iter().for_each(|problem| problems.report(shared, problem));
             tokio::select! {

@@ -38,7 +38,7 @@ impl Manager {
 
 /// Adds the devices to the status of the node.
 pub(crate) fn describe(shared: &Shared, status: &mut Value) {
-    for (resource, inventory) in shared.devices.plugins.inventories.borrow().iter() {
+    for (resource, inventory) in shared.node.devices.plugins.inventories.borrow().iter() {
         status.object("capacity").insert(resource.clone(), inventory.all.len().to_string().into());
         status.object("allocatable").insert(resource.clone(), inventory.healthy.len().to_string().into());
     }
@@ -96,13 +96,13 @@ impl Task<'_> {
         {
             return Ok(known.grant.clone());
         }
-        let turn = shared.devices.turns.lock().entry(resource.into()).or_default().clone();
+        let turn = shared.node.devices.turns.lock().entry(resource.into()).or_default().clone();
         let _turn = turn.lock().await;
         let mut wanted = Wish::default();
         shared.allocate(&self.uid, |own, others| {
             wanted = Wish { count, ..wish(&self.assignment.pod, (container, resource), own, others) };
         });
-        let grant = shared.devices.plugins.allocate(&wanted).await?;
+        let grant = shared.node.devices.plugins.allocate(&wanted).await?;
         let allocated = Allocated {
             container: container.into(),
             resource: resource.into(),
@@ -121,17 +121,17 @@ impl Task<'_> {
         let mut grants = Vec::new();
         for (resource, count) in amounts(Side::Limits.of(container)) {
             // An extended resource without a plugin is only counted.
-            let has_plugin = self.shared.devices.plugins.inventories.borrow().contains_key(resource.as_str());
+            let has_plugin = self.shared.node.devices.plugins.inventories.borrow().contains_key(resource.as_str());
             let Ok(count @ 1..) = usize::try_from(count) else { continue };
             if !has_plugin {
                 continue;
             }
             let failed = |error: plugins::Error| format!("cannot allocate {resource}: {error}");
             let grant = self.grant(container.text("name"), &resource, count).await.map_err(failed)?;
-            let grant = usable(grant, self.shared.features.borrow().cdi).ok_or_else(|| {
+            let grant = usable(grant, self.shared.node.features.borrow().cdi).ok_or_else(|| {
                 format!("the plugin for {resource} uses CDI, which needs containerd 1.7 with enable_cdi")
             })?;
-            self.shared.devices.plugins.pre_start(&resource, &grant).await.map_err(failed)?;
+            self.shared.node.devices.plugins.pre_start(&resource, &grant).await.map_err(failed)?;
             grants.push(grant);
         }
         Ok(grants)
@@ -167,7 +167,7 @@ fn report(shared: &Shared, notice: &Notice) {
 
 async fn record(shared: &Shared) {
     let (mut inventories, mut notices) =
-        (shared.devices.plugins.inventories.subscribe(), shared.devices.notices.lock().await);
+        (shared.node.devices.plugins.inventories.subscribe(), shared.node.devices.notices.lock().await);
     loop {
         tokio::select! {
             Some(notice) = notices.recv() => report(shared, &notice),
@@ -189,7 +189,7 @@ pub(crate) async fn keep(shared: &Shared) {
     let serving = async {
         let mut reported = String::new();
         loop {
-            let error = plugins::serve(shared.devices.plugins.clone(), shared.options.host.drivers.clone(), dir)
+            let error = plugins::serve(shared.node.devices.plugins.clone(), shared.options.host.drivers.clone(), dir)
                 .await
                 .to_string();
             if error != reported {

@@ -9,10 +9,25 @@ use crate::Shared;
 use objects::features::Feature;
 use objects::needs::amounts;
 use objects::{Timestamp, Value};
+use parking_lot::Mutex;
 use podlife::pressure::Resource;
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::path::Path;
+use tokio::sync::watch;
+
+/// What the status of the Node reports.
+pub(crate) struct State {
+    /// `status.images` of the node.
+    pub(crate) images: Mutex<Vec<objects::Value>>,
+    pub(crate) health: watch::Sender<Option<health::Outage>>,
+    pub(crate) features: watch::Sender<runtime::Features>,
+    pub(crate) devices: devices::Manager,
+    /// `Some` once the host is shutting down.
+    pub(crate) shutdown: watch::Sender<Option<shutdown::Progress>>,
+    /// The resources that the node is short of.
+    pub(crate) pressure: watch::Sender<Vec<podlife::pressure::Resource>>,
+}
 
 #[derive(Clone, Debug, Default)]
 pub struct NodeOptions {
@@ -237,10 +252,10 @@ pub(crate) fn for_admission(shared: &Shared) -> podlife::Node {
     let options = &shared.options.node;
     let mut allocatable = amounts(&allocatable(options));
     // A pod waits for a device that is unhealthy.
-    for (resource, inventory) in shared.devices.plugins.inventories.borrow().iter() {
+    for (resource, inventory) in shared.node.devices.plugins.inventories.borrow().iter() {
         allocatable.insert(resource.into(), inventory.all.len() as i64);
     }
-    podlife::Node { name: options.name.clone(), allocatable, labels: shared.labels.lock().clone() }
+    podlife::Node { name: options.name.clone(), allocatable, labels: shared.connection.labels.lock().clone() }
 }
 
 /// The status with its conditions as of now.
@@ -248,13 +263,13 @@ pub(crate) fn status(shared: &Shared) -> Value {
     let options = &shared.options.node;
     let now: Timestamp = shared.now();
     let machine = &options.machine;
-    let unhealthy = shared.health.borrow().clone();
+    let unhealthy = shared.node.health.borrow().clone();
     let condition = |ty: &str, status: bool, reason: &str, message: &str| {
         json!({"type": ty, "status": if status { "True" } else { "False" }, "reason": reason, "message": message,
             "lastHeartbeatTime": now.rfc3339(), "lastTransitionTime": now.rfc3339()})
     };
     let ready = match &unhealthy {
-        _ if shared.shutdown.borrow().is_some() => {
+        _ if shared.node.shutdown.borrow().is_some() => {
             condition("Ready", false, "KubeletNotReady", "node is shutting down")
         }
         Some(outage) if !outage.is_tolerated(now) => {
@@ -262,7 +277,7 @@ pub(crate) fn status(shared: &Shared) -> Value {
         }
         _ => condition("Ready", true, "KubeletReady", "balsa worker is posting ready status"),
     };
-    let memory = match shared.pressure.borrow().contains(&Resource::Memory) {
+    let memory = match shared.node.pressure.borrow().contains(&Resource::Memory) {
         true => condition(
             "MemoryPressure",
             true,
@@ -273,11 +288,12 @@ pub(crate) fn status(shared: &Shared) -> Value {
             condition("MemoryPressure", false, "KubeletHasSufficientMemory", "worker has sufficient memory available")
         }
     };
-    let disk = match shared.pressure.borrow().iter().any(|short| matches!(short, Resource::Disk | Resource::Inodes)) {
-        true => condition("DiskPressure", true, "KubeletHasDiskPressure", "worker has disk pressure"),
-        false => condition("DiskPressure", false, "KubeletHasNoDiskPressure", "worker has no disk pressure"),
-    };
-    let pids = match shared.pressure.borrow().contains(&Resource::Pids) {
+    let disk =
+        match shared.node.pressure.borrow().iter().any(|short| matches!(short, Resource::Disk | Resource::Inodes)) {
+            true => condition("DiskPressure", true, "KubeletHasDiskPressure", "worker has disk pressure"),
+            false => condition("DiskPressure", false, "KubeletHasNoDiskPressure", "worker has no disk pressure"),
+        };
+    let pids = match shared.node.pressure.borrow().contains(&Resource::Pids) {
         true => condition("PIDPressure", true, "KubeletHasInsufficientPID", "worker has insufficient PID available"),
         false => condition("PIDPressure", false, "KubeletHasSufficientPID", "worker has sufficient PID available"),
     };
@@ -313,7 +329,7 @@ pub(crate) fn status(shared: &Shared) -> Value {
         conditions
             .insert(0, condition(objects::kinds::node::RUNTIME_UNAVAILABLE, true, "RuntimeNotResponding", &message));
     }
-    let ports = shared.proxy_ports.borrow().clone();
+    let ports = shared.network.proxy_ports.borrow().clone();
     if !ports.is_empty()
         && let Some(conditions) = status["conditions"].as_array_mut()
     {
@@ -324,11 +340,11 @@ pub(crate) fn status(shared: &Shared) -> Value {
         let bytes = disks::Store::in_data_dir(&shared.options.dir).capacity();
         status["capacity"][objects::volumes::SIZED_RESOURCE] = format!("{}Mi", bytes >> 20).into();
     }
-    if let Some(port) = shared.metrics_port.get() {
+    if let Some(port) = shared.monitor.metrics_port.get() {
         status["daemonEndpoints"] = json!({"kubeletEndpoint": {"Port": port}});
     }
     crate::node::devices::describe(shared, &mut status);
-    let features = shared.features.borrow();
+    let features = shared.node.features.borrow();
     if !features.handlers.is_empty() {
         let describe = |(name, handler): (&String, &runtime::Handler)| {
             json!({"name": name, "features": {
@@ -338,7 +354,7 @@ pub(crate) fn status(shared: &Shared) -> Value {
         status["runtimeHandlers"] = features.handlers.iter().map(describe).collect();
         status["features"] = json!({"supplementalGroupsPolicy": features.strict_groups});
     }
-    let images = shared.images.lock();
+    let images = shared.node.images.lock();
     if !images.is_empty() {
         status["images"] = images.clone().into();
     }

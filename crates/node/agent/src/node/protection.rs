@@ -162,7 +162,7 @@ async fn relieve(shared: &Arc<Shared>, protection: Protection) {
             }
         }
         let now: Vec<Resource> = last_short.keys().copied().collect();
-        shared.pressure.send_if_modified(|pressure| std::mem::replace(pressure, now.clone()) != now);
+        shared.node.pressure.send_if_modified(|pressure| std::mem::replace(pressure, now.clone()) != now);
         let Some(&(resource, threshold, available)) = short.first() else { continue };
         if matches!(resource, Resource::Disk | Resource::Inodes)
             && (crate::logs::retention::expire(shared, Duration::ZERO).await || crate::images::reclaim(shared).await)

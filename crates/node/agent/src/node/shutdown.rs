@@ -68,6 +68,7 @@ pub(crate) async fn stop_pods_if_host_stops(shared: &Shared) {
         let pods = running(shared);
         let Some(turn) = next_turn(pods.iter().filter(|pod| Some(priority(pod)) > done), left_s) else { break };
         shared
+            .node
             .shutdown
             .send_replace(Some(Progress { priority: turn.priority, until: shared.now().plus_secs(turn.seconds) }));
         // A turn that cannot end, as on a dead NFS mount, must not delay the others beyond the total.
@@ -75,9 +76,9 @@ pub(crate) async fn stop_pods_if_host_stops(shared: &Shared) {
         wait(limit, || running(shared).iter().all(|pod| priority(pod) > turn.priority)).await;
         done = Some(turn.priority);
     }
-    shared.shutdown.send_replace(Some(Progress { priority: i64::MAX, until: shared.now() }));
+    shared.node.shutdown.send_replace(Some(Progress { priority: i64::MAX, until: shared.now() }));
     wait(KILL_MAX, || shared.worlds.borrow().iter().all(|sandbox| !sandbox.ready)).await;
     sleep(POLL).await;
-    wait(REPORT_MAX, || shared.unacked.lock().is_empty()).await;
+    wait(REPORT_MAX, || shared.connection.unacked.lock().is_empty()).await;
     tracing::info!(n_running = running(shared).len(), "finished stopping pods");
 }

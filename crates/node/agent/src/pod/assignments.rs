@@ -70,7 +70,7 @@ pub(crate) fn remember_epoch(shared: &Shared) {
         tracing::error!(%why, "the stored epoch is corrupt; accepting the epoch of the first master that responds");
         None
     });
-    shared.newest.lock().0 = epoch.unwrap_or(0);
+    shared.connection.newest.lock().0 = epoch.unwrap_or(0);
 }
 
 /// Goes on with what an earlier worker here was told. Where that cannot be read, what runs is left alone
@@ -202,9 +202,9 @@ fn hear(changed: &[pb::Assignment], inbox: &Inbox) -> Heard {
 
 /// Acts on assignments from a session; older ones than those acted on are ignored.
 pub(crate) async fn accept(shared: &Arc<Shared>, message: pb::Assignments, inbox: &Inbox) {
-    let is_new_epoch = message.epoch > shared.newest.lock().0;
+    let is_new_epoch = message.epoch > shared.connection.newest.lock().0;
     {
-        let mut newest = shared.newest.lock();
+        let mut newest = shared.connection.newest.lock();
         let order = (message.epoch, message.revision);
         if order < *newest {
             tracing::warn!(?order, newest = ?*newest, "ignoring stale assignments");
@@ -223,7 +223,7 @@ pub(crate) async fn accept(shared: &Arc<Shared>, message: pb::Assignments, inbox
     }
     if !message.node_labels.is_empty() {
         let labels = message.node_labels.into_iter().map(|(key, value)| (key.into(), value.into()));
-        *shared.labels.lock() = Some(labels.collect());
+        *shared.connection.labels.lock() = Some(labels.collect());
     }
     let Heard { assignments, present, damaged } = hear(&message.changed, inbox);
     for what in &damaged {

@@ -3,9 +3,20 @@
 use crate::Shared;
 use crate::pod::assignment::Assignment;
 use objects::{Key, ValueExt, fence, registry, storage};
+use parking_lot::Mutex;
 use protos::dispatch as pb;
 use std::collections::BTreeMap;
 use std::time::Duration;
+use tokio::sync::watch;
+
+/// The leases of the pods on this worker.
+pub(crate) struct State {
+    /// The expiry time of each lease that the guard is known to enforce, by pod UID.
+    pub(crate) leases: Mutex<BTreeMap<String, i64>>,
+    /// Held while leases are read and written back.
+    pub(crate) renewing: Mutex<()>,
+    pub(crate) renewed: watch::Sender<()>,
+}
 
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 
@@ -30,9 +41,9 @@ fn periods(shared: &Shared) -> BTreeMap<String, i64> {
 fn set(shared: &Shared, uid: &str, until_ms: i64) {
     let Some(guard) = &shared.options.guard else { return };
     match guard.set(uid, until_ms) {
-        Ok(()) => drop(shared.leases.lock().insert(uid.into(), until_ms)),
+        Ok(()) => drop(shared.fence.leases.lock().insert(uid.into(), until_ms)),
         Err(error) => {
-            shared.leases.lock().remove(uid);
+            shared.fence.leases.lock().remove(uid);
             tracing::warn!(%error, pod = uid, "failed to update the lease of a pod");
         }
     }
@@ -41,7 +52,7 @@ fn set(shared: &Shared, uid: &str, until_ms: i64) {
 /// Whether the pod needs no lease, or has one that is valid.
 pub(crate) fn may_start(shared: &Shared, assignment: &Assignment) -> bool {
     let Some(guard) = shared.options.guard.as_ref().filter(|_| period_ms(assignment).is_some()) else { return true };
-    shared.leases.lock().get(&assignment.uid()).is_some_and(|until_ms| guard.now_ms() < *until_ms)
+    shared.fence.leases.lock().get(&assignment.uid()).is_some_and(|until_ms| guard.now_ms() < *until_ms)
 }
 
 /// The request to send with a heartbeat, if any pod is guarded.
@@ -52,11 +63,11 @@ pub(crate) fn request(shared: &Shared) -> Option<pb::Renew> {
 
 pub(crate) fn renew(shared: &Shared, renewal: &pb::Renewal) {
     let Some(guard) = &shared.options.guard else { return };
-    let (_writing, leases) = (shared.renewing.lock(), guard.leases());
+    let (_writing, leases) = (shared.fence.renewing.lock(), guard.leases());
     for (uid, period_ms) in periods(shared).iter().filter(|(uid, _)| renewal.uids.contains(uid)) {
         set(shared, uid, leases.get(uid).copied().unwrap_or(0).max(renewal.sent_ms + period_ms));
     }
-    shared.renewed.send_replace(());
+    shared.fence.renewed.send_replace(());
 }
 
 /// Keeps the guard running, and removes the leases that are no longer needed. `started_ms` is when this worker started.
@@ -66,7 +77,7 @@ pub(crate) async fn keep(shared: &Shared, started_ms: i64) {
         let periods = periods(shared);
         let runs = |uid: &str| shared.worlds.borrow().iter().any(|sandbox| sandbox.uid == uid);
         {
-            let (_writing, leases) = (shared.renewing.lock(), guard.leases());
+            let (_writing, leases) = (shared.fence.renewing.lock(), guard.leases());
             for (uid, period_ms) in &periods {
                 match leases.get(uid) {
                     Some(until_ms) => set(shared, uid, *until_ms),
@@ -80,7 +91,7 @@ pub(crate) async fn keep(shared: &Shared, started_ms: i64) {
             };
             for uid in leases.keys().filter(|uid| !periods.contains_key(*uid) && (is_pinned(uid) || !runs(uid))) {
                 guard.clear(uid);
-                shared.leases.lock().remove(uid);
+                shared.fence.leases.lock().remove(uid);
             }
         }
         tokio::time::sleep(CHECK_EVERY).await;

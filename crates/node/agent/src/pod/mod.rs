@@ -166,9 +166,9 @@ pub(crate) async fn live(shared: &Arc<Shared>, mut assigned: watch::Receiver<Ass
         asked: JoinSet::new(),
         detaching: JoinSet::new(),
     };
-    let (mut worlds, mut renewed) = (shared.worlds.subscribe(), shared.renewed.subscribe());
-    let mut shutdown = shared.shutdown.subscribe();
-    let mut published = shared.mounts.published.subscribe();
+    let (mut worlds, mut renewed) = (shared.worlds.subscribe(), shared.fence.renewed.subscribe());
+    let mut shutdown = shared.node.shutdown.subscribe();
+    let mut published = shared.volumes.mounts.published.subscribe();
     let mut told_obstacle: Option<String> = None;
     loop {
         published.mark_unchanged();
@@ -394,7 +394,13 @@ impl Task<'_> {
         let pod = &self.assignment.pod;
         self.shared.options.network.is_some()
             && self.is_alive()
-            && self.shared.feed.lock().cluster.selects(pod.text("metadata.namespace"), &crate::network::labels(pod))
+            && self
+                .shared
+                .network
+                .feed
+                .lock()
+                .cluster
+                .selects(pod.text("metadata.namespace"), &crate::network::labels(pod))
     }
 
     fn detach(&mut self, world: &World) {
@@ -441,7 +447,7 @@ impl Task<'_> {
             return;
         }
         let status = observed_at(&step.status, self.assignment.pod.at("metadata.generation"));
-        let news = (self.shared.newest.lock().0, status, step.stopped);
+        let news = (self.shared.connection.newest.lock().0, status, step.stopped);
         if self.reported.as_ref() == Some(&news) {
             return;
         }
@@ -540,7 +546,7 @@ impl Task<'_> {
         {
             tracing::warn!(%error, path = %dir.display(), "removing the volumes of a pod failed");
         }
-        self.shared.mounts.wake();
+        self.shared.volumes.mounts.wake();
     }
 
     pub(crate) fn message_file(&self, container: &str, attempt: u32) -> PathBuf {
@@ -622,7 +628,7 @@ impl Task<'_> {
             Action::Probe { container, id, kind } => {
                 let (spec, answers, ip) = (self.container(&container), self.answers.clone(), self.ip(world));
                 let (counts, uid) =
-                    (self.shared.options.measures.then(|| self.shared.probe_counts.clone()), self.uid.clone());
+                    (self.shared.options.measures.then(|| self.shared.monitor.probe_counts.clone()), self.uid.clone());
                 self.ask(async move {
                     let answer = probe::ask(&*runtime, &spec, &id, kind, &ip).await;
                     if let Some(counts) = counts {

@@ -82,7 +82,7 @@ fn node_limits(shared: &Shared) -> NodeLimits {
 }
 
 pub(crate) async fn keep(shared: &Shared) {
-    drop(shared.features.subscribe().wait_for(|features| features.resizing).await);
+    drop(shared.node.features.subscribe().wait_for(|features| features.resizing).await);
     let (mut applied, mut reported) = (None, String::new());
     loop {
         reconsider(shared);

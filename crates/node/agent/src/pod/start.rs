@@ -28,14 +28,14 @@ impl Task<'_> {
     }
 
     pub(crate) fn support(&self) -> podlife::Support {
-        let features = self.shared.features.borrow();
+        let features = self.shared.node.features.borrow();
         let recursive_read_only = features.handler(self.handler().unwrap_or("")).recursive_read_only;
         podlife::Support { resizing: features.resizing, recursive_read_only }
     }
 
     /// A runtime ignores a field that it does not know, so a pod must not reach a runtime that lacks one of its features.
     fn check_features(&self, handler: &str) -> Result<(), String> {
-        let supported = node::features(&self.shared.features.borrow(), handler);
+        let supported = node::features(&self.shared.node.features.borrow(), handler);
         let mut needed = objects::features::of_spec(&self.assignment.pod);
         // The worker provides this one, and not the runtime.
         needed.retain(|feature| *feature != Feature::VolumeDrivers);
@@ -90,7 +90,7 @@ impl Task<'_> {
         let network = self.shared.options.network.as_ref();
         let node =
             netd::resolv::Resolver::read(network.map_or(Path::new("/etc/resolv.conf"), |network| &network.resolv_conf));
-        let cluster = network.and_then(|_| self.shared.feed.lock().cluster.settings.dns);
+        let cluster = network.and_then(|_| self.shared.network.feed.lock().cluster.settings.dns);
         crate::network::resolver::dns(&self.assignment.pod, &node, cluster)
     }
 
@@ -155,7 +155,8 @@ impl Task<'_> {
         let (namespace, links) =
             (self.assignment.pod.text("metadata.namespace"), self.assignment.pod.at("spec.enableServiceLinks"));
         self.shared.isolate(namespace).await.map_err(config)?;
-        let services = netplan::environment::variables(&self.shared.feed.lock().cluster, namespace, links != false);
+        let services =
+            netplan::environment::variables(&self.shared.network.feed.lock().cluster, namespace, links != false);
         let env = environment::variables_after(services, &sources, &container).map_err(config)?;
         environment::expand_sub_paths(&mut container, &env).map_err(config)?;
         if !crate::tasks::blocking(|| volumes::drivers::link(self.shared, &sources, &self.volumes())).map_err(config)? {

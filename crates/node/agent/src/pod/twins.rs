@@ -51,7 +51,7 @@ pub(crate) fn awaited(shared: &Shared, own: &Assignment) -> Option<String> {
 
 /// Reports `epoch` once the pods that its masters do not know have stopped. They are marked as removed by now.
 pub(crate) fn settle(shared: &Arc<Shared>, epoch: u64) {
-    if epoch <= 1 || *shared.settled_epoch.borrow() >= epoch {
+    if epoch <= 1 || *shared.connection.settled_epoch.borrow() >= epoch {
         return;
     }
     let mut unknown: Vec<String> =
@@ -62,7 +62,7 @@ pub(crate) fn settle(shared: &Arc<Shared>, epoch: u64) {
             tokio::time::sleep(CHECK_EVERY).await;
             unknown.retain(|uid| shared.pods.lock().get(uid).is_some_and(|pod| pod.borrow().removed));
         }
-        shared.settled_epoch.send_modify(|settled| *settled = epoch.max(*settled));
+        shared.connection.settled_epoch.send_modify(|settled| *settled = epoch.max(*settled));
     });
 }
 

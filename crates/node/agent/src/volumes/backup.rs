@@ -134,7 +134,7 @@ pub(super) async fn run(shared: &Shared, job: &Job, keep: u32, progress: &watch:
     let path = match job.driver.as_str() {
         SIZED_DRIVER => {
             let copy = store.scratch(&scratch_name(job)).await?;
-            let locked = shared.mounts.lock(&(job.driver.clone(), job.handle.clone())).await;
+            let locked = shared.volumes.mounts.lock(&(job.driver.clone(), job.handle.clone())).await;
             store.copy(&job.handle, &copy).await?;
             drop(locked);
             run_owed(shared, uid).await;

@@ -37,13 +37,13 @@ impl Calls {
 }
 
 pub(crate) async fn call<T: DeserializeOwned>(shared: &Shared, call: Call) -> Result<T, String> {
-    let (calls, (sender, response)) = (&shared.volume_calls, oneshot::channel());
+    let (calls, (sender, response)) = (&shared.volumes.volume_calls, oneshot::channel());
     let id = calls.last_id.fetch_add(1, Ordering::Relaxed);
     calls.waiting.lock().insert(id, sender);
     let message =
         pb::from_worker::Message::VolumeCall(pb::VolumeCall { id, body: objects::json!(call).to_string().into() });
     let exchange = async {
-        shared.up.send(message).await.ok()?;
+        shared.connection.up.send(message).await.ok()?;
         response.await.ok()
     };
     let body = tokio::time::timeout(RESPONSE_MAX, exchange).await;

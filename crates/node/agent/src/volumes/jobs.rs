@@ -25,7 +25,7 @@ const REPORT_EVERY: Duration = Duration::from_secs(5);
 async fn fill(shared: &Shared, job: &Job, scratch: &Path, progress: &watch::Sender<u8>) -> Result<Outcome> {
     let (store, is_image) = (Store::in_data_dir(&shared.options.dir), job.driver == SIZED_DRIVER);
     let copy = async |source: &str| {
-        let _locked = shared.mounts.lock(&(job.driver.clone(), source.into())).await;
+        let _locked = shared.volumes.mounts.lock(&(job.driver.clone(), source.into())).await;
         store.clone_to(source, &job.handle, scratch).await
     };
     match &job.work {
@@ -68,7 +68,7 @@ async fn perform(shared: &Shared, job: &Job, progress: &watch::Sender<u8>) -> Re
     let volume = (job.driver.clone(), job.handle.clone());
     match job.work {
         Work::Release { .. } => loop {
-            let locked = shared.mounts.lock(&volume).await;
+            let locked = shared.volumes.mounts.lock(&volume).await;
             if drivers::unstage_if_unused(shared, &volume).await.map_err(anyhow::Error::msg)? {
                 return Ok(Outcome::default());
             }
@@ -79,7 +79,7 @@ async fn perform(shared: &Shared, job: &Job, progress: &watch::Sender<u8>) -> Re
         Work::Delete => {
             // A list from an earlier session may be out of date.
             call::<()>(shared, Call::Progress(job.clone(), 0)).await.map_err(anyhow::Error::msg)?;
-            let _locked = shared.mounts.lock(&volume).await;
+            let _locked = shared.volumes.mounts.lock(&volume).await;
             Store::in_data_dir(&shared.options.dir).delete(&job.handle).await.map(|()| Outcome::default())
         }
         Work::Backup { keep, .. } => backup::run(shared, job, keep, progress).await,
@@ -117,13 +117,13 @@ async fn attend(shared: Arc<Shared>, job: Job) {
         }
         if result.is_ok() || result.is_err_and(|why| why == WITHDRAWN) || matches!(job.work, Work::Backup { .. }) {
             // A new session sends no list if it is empty.
-            shared.volume_jobs.send_modify(|jobs| jobs.retain(|listed| *listed != job));
+            shared.volumes.volume_jobs.send_modify(|jobs| jobs.retain(|listed| *listed != job));
             return;
         }
         tokio::time::sleep(Duration::from_millis(RETRY.delay_ms(n_failures))).await;
         // A job that fails at once never gets to report its progress.
         if is_withdrawn(&shared, &job, 0).await {
-            shared.volume_jobs.send_modify(|jobs| jobs.retain(|listed| *listed != job));
+            shared.volumes.volume_jobs.send_modify(|jobs| jobs.retain(|listed| *listed != job));
             return;
         }
     }
@@ -131,13 +131,14 @@ async fn attend(shared: Arc<Shared>, job: Job) {
 
 pub(crate) async fn keep(shared: &Arc<Shared>) {
     let store = Store::in_data_dir(&shared.options.dir);
-    for (_, handle) in shared.mounts.staged().iter().filter(|(driver, _)| driver == SIZED_DRIVER) {
+    for (_, handle) in shared.volumes.mounts.staged().iter().filter(|(driver, _)| driver == SIZED_DRIVER) {
         if let Err(error) = store.thaw(handle).await {
             tracing::warn!(%error, handle, "cannot check whether a volume is frozen");
         }
     }
     backup::run_owed_hooks(shared).await;
-    let (mut listed, mut running) = (shared.volume_jobs.subscribe(), Vec::<(Job, AbortOnDropHandle<()>)>::new());
+    let (mut listed, mut running) =
+        (shared.volumes.volume_jobs.subscribe(), Vec::<(Job, AbortOnDropHandle<()>)>::new());
     loop {
         let jobs = listed.borrow_and_update().clone();
         // A job ends by itself, so that it can clean up. A finished one is remembered while it is listed.

@@ -20,11 +20,21 @@ use crate::volumes::memory::Budget;
 use crate::volumes::published::{File, give, give_to_readers, newest, publish};
 use objects::{Quantity, Timestamp, Value, ValueExt};
 use plugins::KUBELET_DIR;
+use protos::dispatch as pb;
 use runtime::{Mount, Propagation};
 use std::collections::BTreeMap;
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
+use tokio::sync::watch;
+
+/// The work that the masters have assigned, and the mounts of drivers.
+pub(crate) struct State {
+    pub(crate) volume_tasks: watch::Sender<Vec<pb::VolumeTask>>,
+    pub(crate) volume_jobs: watch::Sender<Vec<objects::volumes::protocol::Job>>,
+    pub(crate) volume_calls: calls::Calls,
+    pub(crate) mounts: drivers::Mounts,
+}
 
 /// Where a pod's volumes are made.
 pub(crate) struct Place<'a> {

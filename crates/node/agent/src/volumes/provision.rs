@@ -34,7 +34,7 @@ fn perform(data: &Path, task: &pb::VolumeTask) -> io::Result<()> {
 }
 
 pub(crate) async fn keep(shared: &Shared) {
-    let mut pending = shared.volume_tasks.subscribe();
+    let mut pending = shared.volumes.volume_tasks.subscribe();
     // Repeating the creation of a volume that is in use would reset its permissions.
     let mut done: Vec<pb::VolumeTask> = Vec::new();
     loop {
@@ -62,7 +62,7 @@ pub(crate) async fn keep(shared: &Shared) {
                 }
             }
             if done.contains(task) {
-                drop(shared.up.try_send(pb::from_worker::Message::VolumeDone(task.clone())));
+                drop(shared.connection.up.try_send(pb::from_worker::Message::VolumeDone(task.clone())));
             }
         }
         tokio::select! {

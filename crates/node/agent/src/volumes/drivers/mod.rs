@@ -119,12 +119,15 @@ impl Mounts {
 
 fn is_complete(shared: &Shared, user: &User) -> Result<bool, String> {
     let boot_id = &shared.options.node.machine.boot_id;
-    shared.mounts.read(|ledger| ledger.publication(user).is_some_and(|one| one.completed_in.as_ref() == Some(boot_id)))
+    shared
+        .volumes
+        .mounts
+        .read(|ledger| ledger.publication(user).is_some_and(|one| one.completed_in.as_ref() == Some(boot_id)))
 }
 
 /// Links the published volumes of a pod into its directory `dir`. Returns `false` while one is not published.
 pub(crate) fn link(shared: &Shared, sources: &Sources, dir: &Path) -> Result<bool, Missing> {
-    let (mounts, mut are_all_published) = (&shared.mounts, true);
+    let (mounts, mut are_all_published) = (&shared.volumes.mounts, true);
     for wanted in wanted::of(sources) {
         let failed = |error: std::io::Error| format!("failed to attach volume {:?}: {error}", wanted.user.volume);
         // First, so that the volume is not unpublished after the check below.
@@ -170,14 +173,14 @@ impl Attendant {
     async fn maintain(&mut self, wanted: &Wanted) -> Result<(), (&'static str, String)> {
         let (shared, not_mounted) = (&*self.shared, |why| ("FailedMount", why));
         if !is_complete(shared, &self.user).map_err(not_mounted)? {
-            let _locked = shared.mounts.lock(&wanted.id).await;
+            let _locked = shared.volumes.mounts.lock(&wanted.id).await;
             steps::publish(shared, wanted).await.map_err(not_mounted)?;
             self.republished = Instant::now();
         }
         let is_repeated =
-            shared.mounts.read(|ledger| ledger.publication(&self.user).is_some_and(|one| one.is_repeated));
+            shared.volumes.mounts.read(|ledger| ledger.publication(&self.user).is_some_and(|one| one.is_repeated));
         if is_repeated == Ok(true) && self.republished.elapsed() >= REPUBLISH_EVERY {
-            let _locked = shared.mounts.lock(&wanted.id).await;
+            let _locked = shared.volumes.mounts.lock(&wanted.id).await;
             steps::republish(shared, wanted).await.map_err(not_mounted)?;
             self.republished = Instant::now();
         }
@@ -189,7 +192,7 @@ impl Attendant {
         if let Some(size) =
             wanted.grows_to.as_ref().filter(|size| self.grown_to.as_ref() != Some(size) && !wanted.is_read_only)
         {
-            let _locked = shared.mounts.lock(&wanted.id).await;
+            let _locked = shared.volumes.mounts.lock(&wanted.id).await;
             steps::expand(shared, wanted, size).await.map_err(|why| ("FileSystemResizeFailed", why))?;
             self.grown_to = Some(size.clone());
         }
@@ -200,7 +203,7 @@ impl Attendant {
     async fn release(&self) -> Result<bool, String> {
         let (shared, mut withdrawn) = (&*self.shared, None);
         // Under the ledger's lock, so that `link` either prevents this or sees it.
-        shared.mounts.record(|ledger| {
+        shared.volumes.mounts.record(|ledger| {
             if let Some(publication) = ledger.publications.iter_mut().find(|one| one.user == self.user)
                 && !is_held(shared, &self.user.0)
             {
@@ -208,15 +211,15 @@ impl Attendant {
                 withdrawn = Some(publication.clone());
             }
         })?;
-        let Some(publication) = withdrawn else { return Ok(!shared.mounts.is_from_driver(&self.user)) };
-        let _locked = shared.mounts.lock(&publication.volume).await;
+        let Some(publication) = withdrawn else { return Ok(!shared.volumes.mounts.is_from_driver(&self.user)) };
+        let _locked = shared.volumes.mounts.lock(&publication.volume).await;
         steps::unpublish(shared, &publication).await.map(|()| true)
     }
 
     async fn run(mut self) -> User {
         let (shared, mut n_failures) = (self.shared.clone(), 0);
         let (mut released, mut drivers) =
-            (shared.mounts.released.subscribe(), shared.options.host.drivers.0.subscribe());
+            (shared.volumes.mounts.released.subscribe(), shared.options.host.drivers.0.subscribe());
         let mut ended = released.clone();
         loop {
             let was_held = is_held(&shared, &self.user.0);
@@ -255,7 +258,7 @@ impl Attendant {
 /// Unstages a volume after its last pod, unless another has come.
 async fn unstage(shared: Arc<Shared>, volume: VolumeId) -> VolumeId {
     for n_failures in 1.. {
-        let locked = shared.mounts.lock(&volume).await;
+        let locked = shared.volumes.mounts.lock(&volume).await;
         let Err(why) = unstage_if_unused(&shared, &volume).await else { break };
         drop(locked);
         events::about_node(
@@ -271,8 +274,8 @@ pub(crate) async fn keep(shared: &Arc<Shared>) {
     let (mut attended, mut attendants) = (BTreeSet::new(), JoinSet::new());
     let (mut unstaging, mut unstagers) = (BTreeSet::new(), JoinSet::new());
     loop {
-        let mut asked = std::mem::take(&mut *shared.mounts.asked.lock());
-        let ledger = shared.mounts.read(Ledger::clone).unwrap_or_default();
+        let mut asked = std::mem::take(&mut *shared.volumes.mounts.asked.lock());
+        let ledger = shared.volumes.mounts.read(Ledger::clone).unwrap_or_default();
         asked.extend(ledger.publications.iter().map(|publication| publication.user.clone()));
         for user in asked.into_iter().filter(|user| attended.insert(user.clone())) {
             let attendant =
@@ -295,11 +298,11 @@ pub(crate) async fn keep(shared: &Arc<Shared>) {
                 };
                 attended.remove(&user);
                 if is_held(shared, &user.0) {
-                    shared.mounts.asked.lock().insert(user);
+                    shared.volumes.mounts.asked.lock().insert(user);
                 }
             }
             Some(Ok(volume)) = unstagers.join_next() => drop(unstaging.remove(&volume)),
-            () = shared.mounts.asking.notified() => {}
+            () = shared.volumes.mounts.asking.notified() => {}
         }
     }
 }

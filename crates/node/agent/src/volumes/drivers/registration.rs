@@ -38,7 +38,7 @@ fn node_info(info: &plugins::api::csi::Info) -> NodeInfo {
 
 pub(crate) async fn keep(shared: &Shared) {
     let (mut drivers, mut sessions) =
-        (shared.options.host.drivers.0.subscribe(), shared.volume_calls.sessions.subscribe());
+        (shared.options.host.drivers.0.subscribe(), shared.volumes.volume_calls.sessions.subscribe());
     // What this session has told the masters about each driver that has ever registered.
     let mut told: BTreeMap<String, Option<Option<NodeInfo>>> = BTreeMap::new();
     let mut reported = String::new();

@@ -22,7 +22,7 @@ fn driver(shared: &Shared, name: &str) -> Result<Arc<Driver>, String> {
 
 /// A path below the kubelet's directory, as a driver sees it.
 fn seen(shared: &Shared, driver: &Driver, path: &Path) -> String {
-    driver.sees_root_at.as_ref().unwrap_or(&shared.mounts.root).join(path).display().to_string()
+    driver.sees_root_at.as_ref().unwrap_or(&shared.volumes.mounts.root).join(path).display().to_string()
 }
 
 fn is_staged(wanted: &Wanted, driver: &Driver) -> bool {
@@ -38,7 +38,7 @@ fn failed(method: &str) -> impl Fn(Status) -> String {
 }
 
 fn make_directory(shared: &Shared, path: &Path) -> Result<(), String> {
-    let path = shared.mounts.root.join(path);
+    let path = shared.volumes.mounts.root.join(path);
     match blocking(|| create_dir(&path, 0o750)) {
         // A mount whose server has died cannot be examined. Its driver repairs it.
         Err(error) if error.kind() != std::io::ErrorKind::AlreadyExists => {
@@ -50,7 +50,7 @@ fn make_directory(shared: &Shared, path: &Path) -> Result<(), String> {
 
 /// Removes a mount point and the empty directories above it. It never deletes the contents of a directory.
 fn remove_mount_point(shared: &Shared, path: &Path) -> Result<(), String> {
-    let root = &shared.mounts.root;
+    let root = &shared.volumes.mounts.root;
     blocking(|| {
         if runtime::containerd::mount_points().iter().any(|point| Path::new(point).starts_with(root.join(path))) {
             return Err(format!("the driver has left {} mounted", root.join(path).display()));
@@ -91,7 +91,7 @@ pub(super) async fn publish(shared: &Shared, wanted: &Wanted) -> Result<(), Stri
     let driver = driver(shared, &wanted.id.0)?;
     let grant = grant(shared, &driver, wanted, Call::Acquire(wanted.user.clone())).await?;
     let (target, stage) = (wanted.target_path(), Stage { volume: wanted.id.clone(), path: wanted.staging_path() });
-    shared.mounts.record(|ledger| {
+    shared.volumes.mounts.record(|ledger| {
         if is_staged(wanted, &driver) && !ledger.stages.contains(&stage) {
             ledger.stages.push(stage.clone());
         }
@@ -115,16 +115,16 @@ pub(super) async fn publish(shared: &Shared, wanted: &Wanted) -> Result<(), Stri
     make_directory(shared, target.parent().unwrap_or(&target))?;
     call_publish(shared, &driver, wanted, &grant).await?;
     if let Some(group) = wanted.owning_group(&driver, &grant) {
-        let (path, only_on_mismatch) = (shared.mounts.root.join(&target), wanted.owns_only_on_mismatch);
+        let (path, only_on_mismatch) = (shared.volumes.mounts.root.join(&target), wanted.owns_only_on_mismatch);
         let given = off_thread(move || ownership::give_to_group(&path, group, only_on_mismatch)).await;
         given.ok_or("cannot apply fsGroup")?.map_err(|error| format!("cannot apply fsGroup: {error}"))?;
     }
-    shared.mounts.record(|ledger| {
+    shared.volumes.mounts.record(|ledger| {
         for publication in ledger.publications.iter_mut().filter(|publication| publication.user == wanted.key()) {
             publication.completed_in = Some(shared.options.node.machine.boot_id.clone());
         }
     })?;
-    shared.mounts.published.send_replace(());
+    shared.volumes.mounts.published.send_replace(());
     Ok(())
 }
 
@@ -162,7 +162,7 @@ pub(super) async fn measure(shared: &Shared, wanted: &Wanted) {
         staging_target_path: seen_stage(shared, &driver, wanted),
     };
     let stats = driver.node.stats(request).await.unwrap_or_default();
-    shared.mounts.usage.lock().insert(wanted.key(), stats);
+    shared.volumes.mounts.usage.lock().insert(wanted.key(), stats);
 }
 
 /// A driver does not know a volume that was deleted, or that it has never published.
@@ -178,13 +178,13 @@ pub(super) async fn unpublish(shared: &Shared, publication: &Publication) -> Res
     };
     unless_unknown(driver.node.unpublish(request).await).map_err(failed("NodeUnpublishVolume"))?;
     remove_mount_point(shared, &publication.path)?;
-    shared.mounts.usage.lock().remove(&publication.user);
-    shared.mounts.record(|ledger| ledger.publications.retain(|other| other.user != publication.user))
+    shared.volumes.mounts.usage.lock().remove(&publication.user);
+    shared.volumes.mounts.record(|ledger| ledger.publications.retain(|other| other.user != publication.user))
 }
 
 /// Returns whether nothing of the volume is left on this node.
 pub(crate) async fn unstage_if_unused(shared: &Shared, volume: &VolumeId) -> Result<bool, String> {
-    let (is_published, stages) = shared.mounts.read(|ledger| {
+    let (is_published, stages) = shared.volumes.mounts.read(|ledger| {
         (
             ledger.is_published(volume),
             Vec::from_iter(ledger.stages.iter().filter(|stage| stage.volume == *volume).cloned()),
@@ -199,7 +199,7 @@ pub(crate) async fn unstage_if_unused(shared: &Shared, volume: &VolumeId) -> Res
             UnstageRequest { volume_id: volume.1.clone(), staging_target_path: seen(shared, &driver, &stage.path) };
         unless_unknown(driver.node.unstage(request).await).map_err(failed("NodeUnstageVolume"))?;
         remove_mount_point(shared, &stage.path)?;
-        shared.mounts.record(|ledger| ledger.stages.retain(|other| *other != stage))?;
+        shared.volumes.mounts.record(|ledger| ledger.stages.retain(|other| *other != stage))?;
     }
     Ok(true)
 }
