@@ -4,13 +4,10 @@
 #[macro_use]
 extern crate cli_support;
 
-mod adapters;
 mod authority_service;
 pub mod backup;
 mod cluster_service;
 mod credentials;
-mod extensions;
-mod faces;
 mod level_hold;
 mod manifests;
 mod metrics;
@@ -20,6 +17,7 @@ pub mod recover;
 pub mod rejoin;
 mod scrub;
 mod serve;
+mod services;
 mod storage;
 mod threads;
 mod vip;

@@ -3,7 +3,6 @@
 use crate::backup;
 use crate::cluster_service::{self, ClusterService};
 use crate::credentials;
-use crate::faces::{faces, guard};
 use crate::peer_masters::PeerMasters;
 use crate::recover;
 use crate::scrub;
@@ -14,6 +13,7 @@ use authz::Role;
 use cli_support::{allow_open_files, stop_signal};
 use control_plane::{ControlPlane, ManagerOptions, Meter};
 use dispatch::{DispatchService, Hub, RelayService};
+use faces::{faces, guard};
 use front::Front;
 use front::listen::{self, Ends, Intake};
 use member::config::{Join, MasterConfig};
@@ -332,7 +332,7 @@ impl Api {
         let Consensus { node, hub, tls, .. } = consensus;
         let store = node.store();
         let mut front = Front::new(store.clone(), hub.clone(), Arc::new(cli_support::now), cli_support::seed());
-        front.services = crate::extensions::services(config)?;
+        front.services = crate::services::services(config)?;
         let credential_dir = dir.clone();
         let own_credential = dir.credential("master")?;
         let cluster = Arc::new(ClusterService {
@@ -497,7 +497,7 @@ fn begin_work(
     match controllers {
         Controllers::Run => {
             let _entered = threads.control.enter();
-            crate::extensions::start(front, hub);
+            upkeep::start(front, hub);
             tasks.control.into_iter().for_each(|task| drop(tokio::spawn(task)));
         }
         Controllers::Paused => tracing::warn!("the scheduler and the controllers are paused by --pause-controllers"),

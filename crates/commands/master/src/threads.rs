@@ -1,12 +1,7 @@
 //! The thread pools of a master. Slow work on one of them cannot delay the others.
 
 use anyhow::Result;
-use std::time::Duration;
-use stdx::contain::{self, Unit};
 use tokio::runtime::{Handle, Runtime};
-
-/// The pause before a task that panicked starts again.
-const RESTART_AFTER: Duration = Duration::from_secs(1);
 
 /// The pools other than that of API requests, on which `serve` itself runs.
 #[derive(Clone)]
@@ -42,17 +37,4 @@ impl Threads {
         };
         Ok((threads, [raft, sessions, control, reserved]))
     }
-}
-
-/// Spawns a background task, and starts it again after a panic.
-pub(crate) fn supervise<F: Future<Output = ()> + Send>(start: impl Fn() -> F + Send + 'static) {
-    tokio::spawn(async move {
-        loop {
-            let task = start();
-            if contain::future(Unit::Task, task).await.is_ok() {
-                return;
-            }
-            tokio::time::sleep(RESTART_AFTER).await;
-        }
-    });
 }

@@ -1,11 +1,10 @@
 //! The leader's work that needs keys or the network, and so is no controller: issuing credentials, ordering
 //! certificates, and probing the servers of APIServices.
 
-use crate::threads::supervise;
-use anyhow::{Context, Result};
+use crate::supervise;
+use anyhow::Result;
 use authn::upkeep;
-use front::{Front, Services};
-use member::config::{Audit, MasterConfig, Oidc};
+use front::Front;
 use objects::{KindId, Record, Revision, Value, ValueExt, json, registry};
 use state::{LeaderId, Op, Outcome, Txn, View};
 use std::sync::Arc;
@@ -15,18 +14,6 @@ use stdx::contain::{self, Unit};
 const RETRY: Duration = Duration::from_millis(250);
 const PROBE_EVERY: Duration = Duration::from_secs(3);
 const KINDS: [KindId; 3] = [registry::SECRET, registry::SERVICE_ACCOUNT, registry::SIGNING_REQUEST];
-
-pub(crate) fn services(config: &MasterConfig) -> Result<Arc<Services>> {
-    let open = |audit: &Audit| {
-        front::audit::Log::open(audit.settings()?)
-            .with_context(|| format!("audit.path: cannot open {}", audit.path.display()))
-    };
-    Ok(Services::new(
-        config.oidc.as_ref().map(Oidc::provider).transpose()?,
-        config.limits()?,
-        config.audit.as_ref().map(open).transpose()?,
-    ))
-}
 
 /// The objects of a kind that changed after `since`, or all if that is unknown.
 fn changed(view: &View, kind: KindId, since: Option<Revision>) -> Vec<Arc<Record>> {

@@ -12,11 +12,12 @@ use futures::StreamExt;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use stdx::contain::{self, Unit};
+use telemetry::trace;
 use tokio::runtime::Handle;
 use tokio_util::task::AbortOnDropHandle;
 
 /// gRPC and REST on one port, told apart by content type. REST asks for each request itself.
-pub(crate) fn faces(front: &Front, grpc: Router, rest: Router) -> Router {
+pub fn faces(front: &Front, grpc: Router, rest: Router) -> Router {
     let grpc = grpc.layer(axum::middleware::from_fn(guard)).layer(from_fn_with_state(front.clone(), audited));
     let grpc =
         grpc.layer(from_fn_with_state(front.clone(), metered)).layer(from_fn_with_state(front.clone(), impersonated));
@@ -35,7 +36,7 @@ pub(crate) fn faces(front: &Front, grpc: Router, rest: Router) -> Router {
     Router::new()
         .fallback(choose)
         .layer(axum::middleware::from_fn(api_grpc::envelope))
-        .layer(axum::middleware::from_fn(crate::monitoring::traced))
+        .layer(axum::middleware::from_fn(traced))
         .layer(from_fn_with_state(front.clone(), front::bearer::authenticate))
         .layer(from_fn_with_state(Handle::current(), placed))
 }
@@ -108,7 +109,7 @@ async fn metered(State(front): State<Front>, request: Request, next: Next) -> Re
 
 /// The role table at the door of every gRPC service. It does not ask what a request says of its
 /// content: whatever reaches a service is guarded.
-pub(crate) async fn guard(request: Request, next: Next) -> Response {
+pub async fn guard(request: Request, next: Next) -> Response {
     use authz::roles::{Refusal, may_call};
     let path = request.uri().path().trim_start_matches('/').to_string();
     let (service, method) = path.split_once('/').unwrap_or((path.as_str(), ""));
@@ -144,4 +145,17 @@ async fn audited(State(front): State<Front>, request: Request, next: Next) -> Re
     let is_read = ["/Status", "/Health"].iter().any(|method| path.ends_with(method));
     front.audit_path(&identity, &origin, (if is_read { "get" } else { "post" }, &path), code);
     response
+}
+
+/// Gives a sampled REST or gRPC request its root span. Only authenticated callers are sampled.
+async fn traced(request: Request, next: Next) -> Response {
+    let is_known = request.extensions().get::<front::listen::Caller>().is_some_and(|caller| caller.0.is_some());
+    match trace::sample(request.headers().get("traceparent").and_then(|value| value.to_str().ok())).filter(|_| is_known)
+    {
+        Some(parent) => {
+            let name = format!("{} {:.200}", request.method(), request.uri().path());
+            trace::request(parent, name, next.run(request)).await
+        }
+        None => next.run(request).await,
+    }
 }
