@@ -4,12 +4,13 @@ use expect_test::expect_file;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-const BRAINS: [&str; 14] = [
+const BRAINS: [&str; 15] = [
     "gateway",
     "expression",
     "custom",
     "managed",
     "metering",
+    "trust",
     "netplan",
     "state",
     "authz",

@@ -10,11 +10,11 @@ pub mod upkeep;
 
 use authz::Identity;
 use keys::Keys;
-use objects::trust::Trust;
 use objects::{Timestamp, Value, ValueExt, json};
 use parking_lot::Mutex;
 use state::View;
 use std::sync::Arc;
+use trust::Trust;
 
 const TOKEN_BYTES_MAX: usize = 16 << 10;
 pub const DISCOVERY_PATH: &str = "/.well-known/openid-configuration";

@@ -40,11 +40,11 @@ pub fn token_secret(record: &Record, view: &View, authenticator: &Authenticator)
         let is_due = is_ours && record.header.finalizers.is_empty();
         return is_due.then(|| Op::Delete { key: record.key.clone(), assumed: record.header.revision });
     };
-    let ca = objects::trust::Trust::of(view)?.bundle();
+    let ca = trust::Trust::of(view)?.bundle();
     if !secret.text("data.token").is_empty() {
         // Only a CA rotation changes a Secret that has been filled.
         let held = secret.at("data").get("ca.crt").map(decoded)?;
-        if objects::trust::step_of(&held) >= objects::trust::step_of(&ca) {
+        if trust::step_of(&held) >= trust::step_of(&ca) {
             return None;
         }
         secret.object("data").insert("ca.crt".into(), BASE64_STANDARD.encode(ca).into());

@@ -5,10 +5,10 @@ use api::{Request, Step, Verb};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use objects::kinds::api_service::PROXY_USER;
-use objects::trust::Trust;
 use objects::{Served, Value, ValueExt, network, registry};
 use std::io;
 use std::time::Duration;
+use trust::Trust;
 
 /// (namespace, name) of the host `NAME.NAMESPACE.svc`.
 fn service_of(host: &str) -> Option<(&str, &str)> {

@@ -2,11 +2,13 @@
 //!
 //! None of this enters the Raft log. Each master keeps its own copy in memory.
 
+pub mod autoscalers;
 pub mod documents;
 mod estimate;
 mod history;
 pub mod merge;
 mod page;
+pub mod promql;
 
 pub use estimate::{Estimate, Recommendation};
 pub use history::{Adapted, FRESH_MS, History, Point};

@@ -20,7 +20,6 @@ pub mod kinds;
 pub mod meaning;
 pub mod needs;
 pub mod patch;
-pub mod promql;
 pub mod quantity;
 pub mod record;
 pub mod references;
@@ -39,7 +38,6 @@ pub mod storage;
 pub mod strategy;
 pub mod time;
 pub mod token;
-pub mod trust;
 pub mod validate;
 pub mod volumes;
 

@@ -4,7 +4,7 @@ use crate::Error;
 use crate::token::{Token, digest, fresh_secret};
 use authz::Role;
 use objects::Timestamp;
-use objects::trust::{JoinToken, Lifetime, Trust};
+use trust::{JoinToken, Lifetime, Trust};
 
 /// What a valid token allows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -104,7 +104,7 @@ pub fn revoke_worker(trust: &mut Trust, name: &str, now: Timestamp) -> Result<()
 #[cfg(test)]
 mod tests {
     use super::*;
-    use objects::trust::Ca;
+    use trust::Ca;
 
     fn trust() -> Trust {
         let crate::Credential { certificate, key } = crate::Authority::generate("c").unwrap().credential;

@@ -17,13 +17,13 @@ pub use standing::{Presented, Standing};
 pub use sec1::portable_key;
 
 use authz::{Identity, Role};
-use objects::trust::{Ca, Trust};
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName, DnType,
     ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
 };
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
+use trust::{Ca, Trust};
 
 /// Certificates last this long; machines have theirs issued anew at half of it.
 pub const VALIDITY: Duration = Duration::from_secs(90 * 24 * 3600);

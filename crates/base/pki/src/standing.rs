@@ -62,9 +62,9 @@ mod tests {
     use super::*;
     use crate::Authority;
     use objects::Timestamp;
-    use objects::trust::{Ca, Trust};
     use rustls::pki_types::CertificateDer;
     use rustls::pki_types::pem::PemObject;
+    use trust::{Ca, Trust};
 
     #[test]
     fn a_revocation_covers_the_earlier_certificates_of_one_name() {

@@ -5,7 +5,6 @@ use authz::{Identity, Role};
 use front::bearer::Impersonator;
 use front::listen::{Caller, Peer};
 use objects::kinds::node;
-use objects::trust::{NAME, NAMESPACE, Trust};
 use objects::{Key, Value, registry};
 use pki::token::Token;
 use pki::{Authority, Presented, join_tokens};
@@ -15,6 +14,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::SystemTime;
 use tonic::{Request, Response, Status};
+use trust::{NAME, NAMESPACE, Trust};
 
 fn known(caller: Option<Identity>) -> Result<Identity, Status> {
     caller.ok_or_else(|| Status::unauthenticated("a join token or a client certificate is required"))

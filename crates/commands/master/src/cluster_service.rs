@@ -6,7 +6,6 @@ use dispatch::addresses;
 use front::Front;
 use member::authority::{NAME, NAMESPACE, secret_key};
 use member::files::Bootstrap;
-use objects::trust::Trust;
 use objects::{Status as ApiStatus, Value, json, registry};
 use pki::Credential;
 use protos::cluster as pb;
@@ -17,6 +16,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tonic::{Request, Response, Status};
+use trust::Trust;
 
 pub(crate) struct ClusterService {
     pub(crate) node: Node,

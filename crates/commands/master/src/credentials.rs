@@ -4,7 +4,6 @@ use anyhow::{Context, Result};
 use member::config::MasterConfig;
 use member::files::{DataDir, JOIN_ANEW};
 use member::renewal::{self, Told};
-use objects::trust::{self, Trust};
 use pki::{Credential, Standing};
 use raft_node::TonicTransport;
 use std::sync::Arc;
@@ -13,6 +12,7 @@ use store::Store;
 use tokio::sync::watch;
 use tokio_rustls::rustls::ServerConfig;
 use tonic::transport::ClientTlsConfig;
+use trust::Trust;
 
 /// A certificate is renewed weeks before it expires. A change of the cluster's Secret is applied at once.
 const CHECK_EVERY: Duration = Duration::from_secs(30);

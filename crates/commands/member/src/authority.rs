@@ -1,10 +1,10 @@
 //! Reads the cluster's CA from the Secret that holds it.
 
 use objects::Value;
-use objects::trust::Trust;
 use pki::Authority;
+use trust::Trust;
 
-pub use objects::trust::{NAME, NAMESPACE, key as secret_key};
+pub use trust::{NAME, NAMESPACE, key as secret_key};
 
 /// The CA that signs.
 pub fn authority(secret: &Value) -> Authority {

@@ -10,12 +10,12 @@ use crate::files::DataDir;
 use crate::join;
 use anyhow::{Context, Result, bail};
 use authz::Role;
-use objects::trust::{Trust, step_of};
 use pki::Credential;
 use state::View;
 use std::net::IpAddr;
 use std::time::{Duration, SystemTime};
 use tokio::sync::watch;
+use trust::{Trust, step_of};
 
 /// Between two looks, of which one that finds nothing to do costs two reads and a signature's check. A certificate is
 /// issued anew when half of its 90 days are over.

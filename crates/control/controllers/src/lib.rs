@@ -168,7 +168,7 @@ pub struct Context<'a> {
 impl Context<'_> {
     /// The certificates of the cluster's CAs, as PEM.
     fn ca_bundle(&self) -> String {
-        objects::trust::Trust::of(self.view).map_or_else(|| self.facts.ca.clone(), |trust| trust.bundle())
+        trust::Trust::of(self.view).map_or_else(|| self.facts.ca.clone(), |trust| trust.bundle())
     }
 }
 

@@ -10,13 +10,13 @@ use bytes::Bytes;
 use netplan::{Cluster, project};
 use objects::edge::acme;
 use objects::kinds::ingress_class;
-use objects::trust::{self, Trust};
 use objects::{Key, KindId, Record, ValueExt, network, registry};
 use protos::dispatch as pb;
 use serde::Serialize;
 use state::View;
 use std::collections::{BTreeMap, BTreeSet};
 use stdx::contain::{self, Unit};
+use trust::Trust;
 
 /// The kinds whose changes can change the feed.
 pub(crate) const KINDS: [KindId; 14] = [

@@ -26,7 +26,7 @@ fn changed(view: &View, kind: KindId, since: Option<Revision>) -> Vec<Arc<Record
 fn credentials_due(front: &Front, view: &View, since: Option<Revision>) -> Vec<Op> {
     let mut context = api::Context { now: front.now(), rng: &mut front.rng() };
     let mut secrets = changed(view, registry::SECRET, since);
-    if secrets.iter().any(|secret| secret.key == objects::trust::key()) {
+    if secrets.iter().any(|secret| secret.key == trust::key()) {
         secrets = changed(view, registry::SECRET, None);
     }
     let accounts = since.and_then(|since| view.events_after(registry::SERVICE_ACCOUNT, since).ok()).unwrap_or_default();

@@ -55,7 +55,7 @@ pub(crate) async fn run_queries(front: Front) {
             .map(|record| record.value())
         {
             let external = autoscaler.items("spec.metrics").iter().filter(|metric| metric.text("type") == "External");
-            queries.extend(external.filter_map(|metric| settings.query(&autoscaler, metric).ok()));
+            queries.extend(external.filter_map(|metric| metering::promql::query(&settings, &autoscaler, metric).ok()));
         }
         usage.write().queries.retain(|query, _| queries.contains(query));
         let base = settings.prometheus_url;

@@ -22,7 +22,7 @@ pub const SYSTEM_NAMESPACES: [&str; 4] = ["default", "kube-system", "kube-public
 
 /// In `kube-system`, what no cluster goes on without: the Secret with its authority, without which nobody is given a
 /// certificate any more, and the ConfigMap with what each node has of the pod network.
-pub const AUTHORITY: &str = objects::trust::NAME;
+pub const AUTHORITY: &str = trust::NAME;
 pub const NETWORK: &str = objects::network::NAME;
 
 /// Whether an object must stay for as long as the cluster does.
@@ -102,6 +102,9 @@ pub(crate) fn validate(
                 "should be a non-negative integer",
             );
         }
+    }
+    if kind.id == registry::SECRET {
+        trust::validate(object, errors);
     }
     if kind.id == registry::DEFINITION {
         custom::check_definition(object, old, errors);

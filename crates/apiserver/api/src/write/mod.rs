@@ -79,7 +79,9 @@ fn warnings_of(kind: &Kind, object: &Value) -> Vec<String> {
                 "metadata.finalizers: {name:?}: prefer a name with a domain and a path, such as example.com/cleanup"
             )
         });
-    [(kind.warn)(object), objects::ignored::warnings(kind.id, object), bare.chain(unserved).collect()].concat()
+    let own =
+        if kind.id == registry::AUTOSCALER { metering::autoscalers::warnings(object) } else { (kind.warn)(object) };
+    [own, objects::ignored::warnings(kind.id, object), bare.chain(unserved).collect()].concat()
 }
 
 /// The warnings that depend on other objects: for a claim, and for an Ingress that the built-in proxy serves.

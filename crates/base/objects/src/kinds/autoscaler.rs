@@ -53,7 +53,6 @@ pub const KIND: Kind = Kind {
     row,
     default,
     validate,
-    warn,
     tier: Tier::Application,
     since: 2,
     ..BASE
@@ -135,29 +134,6 @@ pub fn has_query(autoscaler: &Value, metric: &Value) -> bool {
 pub fn is_request_rate(metric: &Value) -> bool {
     metric.text("object.metric.name") == REQUEST_RATE
         && ["Ingress", "Service"].contains(&metric.text("object.describedObject.kind"))
-}
-
-/// Why no value can ever be computed for this metric.
-pub fn unsupported(autoscaler: &Value, metric: &Value) -> Option<String> {
-    let source = metric.at(source_field(metric));
-    match metric.text("type") {
-        "Resource" | "ContainerResource" => {
-            (!["cpu", "memory"].contains(&source.text("name"))).then(|| "only cpu and memory are measured".into())
-        }
-        "External" if has_query(autoscaler, metric) => {
-            crate::monitoring::Settings::default().query(autoscaler, metric).err()
-        }
-        _ => None,
-    }
-}
-
-fn warn(autoscaler: &Value) -> Vec<String> {
-    let metrics = autoscaler.items("spec.metrics").iter().enumerate();
-    metrics
-        .filter_map(|(i, metric)| {
-            Some(format!("spec.metrics[{i}]: has no value: {}", unsupported(autoscaler, metric)?))
-        })
-        .collect()
 }
 
 fn require(object: &Value, base: &str, fields: &[&str], errors: &mut FieldErrors) {

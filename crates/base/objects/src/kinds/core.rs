@@ -127,7 +127,6 @@ pub fn warn_secret(secret: &Value) -> Vec<String> {
 
 pub fn validate_secret(object: &Value, errors: &mut FieldErrors) {
     data_keys(object, &[("data", true)], errors);
-    crate::trust::validate(object, errors);
     let data = object.at("data");
     let required: &[&str] = match object.text("type") {
         "kubernetes.io/tls" => &["tls.crt", "tls.key"],

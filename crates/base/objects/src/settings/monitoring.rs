@@ -50,16 +50,6 @@ impl Settings {
         settings
     }
 
-    /// The query that is sent for a metric of an autoscaler.
-    pub fn query(&self, autoscaler: &Value, metric: &Value) -> Result<String, String> {
-        let query = crate::kinds::autoscaler::query(autoscaler, metric)?;
-        let namespace = autoscaler.text("metadata.namespace");
-        if self.unrestricted.iter().any(|name| name == namespace) {
-            return Ok(query);
-        }
-        crate::promql::restrict(&query, namespace)
-    }
-
     pub fn of(objects: &dyn Objects) -> Settings {
         let stored = objects
             .get(&Key::new(registry::CONFIG_MAP, "kube-system", NAME))

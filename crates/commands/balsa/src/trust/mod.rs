@@ -4,11 +4,11 @@ pub(crate) mod revoke;
 pub(crate) mod rotate;
 pub(crate) mod tokens;
 
+use ::trust::{NAME, NAMESPACE, SINCE, Trust};
 use anyhow::{Context, Result, bail};
 use cli_support::connection::{self, objects_client};
 use client::Access;
 use objects::Value;
-use objects::trust::{NAME, NAMESPACE, SINCE, Trust};
 use protos::objects as pb;
 
 /// Attempts at a change that conflicts with other writers.

@@ -3,13 +3,13 @@
 //! The phase is stored in the cluster, so the command continues wherever it was interrupted. It moves to the next step
 //! only after every master and worker has reached the current one.
 
+use ::trust::{Ca, Rotation, Trust};
 use anyhow::{Context, Result, bail};
 use authz::Role;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use cli_support::connection::{self, Where};
 use client::{Access, Identity};
 use objects::kinds::node::{self, CAPABILITY_CA_ROTATION, CAPABILITY_DETACHED, TRUST_STEP};
-use objects::trust::{Ca, Rotation, Trust};
 use objects::{Timestamp, Value, ValueExt, registry};
 use pki::{Authority, Credential, join_tokens};
 use runtime::files::{Owned, replace_as};

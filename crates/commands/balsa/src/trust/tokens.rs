@@ -1,10 +1,10 @@
 //! `balsa token`: prints, creates, rotates and deletes join tokens.
 
+use ::trust::JoinToken;
 use anyhow::{Result, bail};
 use authz::Role;
 use cli_support::connection::{self, Where};
 use cli_support::output::Format;
-use objects::trust::JoinToken;
 use objects::{Value, json};
 use pki::join_tokens;
 

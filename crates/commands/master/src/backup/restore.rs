@@ -190,7 +190,7 @@ fn make(
     let own = config.member();
     founding.finish(identity.node_id, own, reader.head_at(begins)?).with_context(unchanged)?;
     settle(dir, disk, identity, || {
-        join::first_credentials(dir, config, &authority(&secret), &objects::trust::Trust::read(&secret).bundle())?;
+        join::first_credentials(dir, config, &authority(&secret), &trust::Trust::read(&secret).bundle())?;
         alone()
     })
 }

@@ -28,7 +28,7 @@ fn namespace_of(event: &state::Event, _: &state::View) -> Vec<Key> {
 }
 
 fn all_if_trust(event: &state::Event, view: &state::View) -> Vec<Key> {
-    if event.key == objects::trust::key() { crate::wakes::keys_of(view, registry::NAMESPACE, "") } else { Vec::new() }
+    if event.key == trust::key() { crate::wakes::keys_of(view, registry::NAMESPACE, "") } else { Vec::new() }
 }
 
 pub(crate) fn reconcile(key: &Key, context: &mut Context) -> Plan {

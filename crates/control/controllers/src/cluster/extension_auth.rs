@@ -31,8 +31,7 @@ fn key() -> Key {
 
 fn if_own(event: &Event, _: &state::View) -> Vec<Key> {
     Vec::from_iter(
-        (event.key.name.starts_with(NAME) || event.key.name == NAMESPACE || event.key == objects::trust::key())
-            .then(key),
+        (event.key.name.starts_with(NAME) || event.key.name == NAMESPACE || event.key == trust::key()).then(key),
     )
 }
 

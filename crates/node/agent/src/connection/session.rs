@@ -246,7 +246,7 @@ async fn handle(
                 // Revisions start again after a restore.
                 shared.network.barrier_passed.send_replace(0);
             }
-            let step = feed.entries.iter().rfind(|entry| entry.key == objects::trust::FEED_KEY);
+            let step = feed.entries.iter().rfind(|entry| entry.key == trust::FEED_KEY);
             let step = step.and_then(|entry| serde_json::from_slice(&entry.value).ok());
             if let Some((rotation, step)) = shared.options.rotation.as_ref().zip(step) {
                 rotation.announced.send_replace(step);

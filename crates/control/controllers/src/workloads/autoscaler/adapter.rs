@@ -58,7 +58,7 @@ fn target_selector(autoscaler: &Value, view: &View) -> Result<String, String> {
 fn is_query(autoscaler: &Value, metric: &Value, view: &View) -> bool {
     let settings = Settings::of(view);
     autoscaler::has_query(autoscaler, metric)
-        || (settings.prometheus_url.is_some() && settings.query(autoscaler, metric).is_ok())
+        || (settings.prometheus_url.is_some() && metering::promql::query(&settings, autoscaler, metric).is_ok())
 }
 
 /// `None` if the metric has a built-in source.

@@ -3,8 +3,9 @@
 use super::formula::{self, Pod, Reading, Tolerance};
 use crate::Context;
 use crate::workloads::replicaset::{is_active, ready_since};
+use metering::autoscalers::unsupported;
 use metering::{Adapted, History};
-use objects::kinds::autoscaler::{amount, source_field, target_field, unsupported};
+use objects::kinds::autoscaler::{amount, source_field, target_field};
 use objects::kinds::node::{CAPABILITY_INGRESS, condition, has_capability};
 use objects::kinds::pod::is_sidecar;
 use objects::resources::PodResources;
@@ -185,7 +186,11 @@ fn of_one_value(
         _ => {
             let result = history
                 .queries
-                .get(&objects::monitoring::Settings::of(context.view).query(subject.autoscaler, metric)?)
+                .get(&metering::promql::query(
+                    &objects::monitoring::Settings::of(context.view),
+                    subject.autoscaler,
+                    metric,
+                )?)
                 .filter(|(at, _)| context.now.since_ms(*at).abs() < metering::FRESH_MS);
             (result.ok_or("the query has no recent result")?.1.clone()?, None)
         }

@@ -3,9 +3,9 @@
 //! The keys `ca.crt`, `ca.key`, `master-token` and `worker-token` exist at every feature level. The rest is JSON under
 //! the key `trust.json`, from level 3 on.
 
-use crate::strategy::Objects;
-use crate::{FieldErrors, Key, Timestamp, Value, ValueExt, registry};
 use base64::prelude::{BASE64_STANDARD, Engine};
+use objects::strategy::Objects;
+use objects::{FieldErrors, Key, Timestamp, Value, ValueExt, registry};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -98,7 +98,7 @@ fn extras(secret: &Value) -> serde_json::Result<Extras> {
 }
 
 /// Keeps an edit from dropping the revocations by accident.
-pub(crate) fn validate(secret: &Value, errors: &mut FieldErrors) {
+pub fn validate(secret: &Value, errors: &mut FieldErrors) {
     if (secret.text("metadata.namespace"), secret.text("metadata.name")) == (NAMESPACE, NAME)
         && let Err(error) = extras(secret)
     {
@@ -185,7 +185,7 @@ impl Trust {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::json;
+    use objects::json;
 
     #[test]
     fn a_rotation_trusts_both_cas_between_its_first_and_last_step() {

@@ -5,10 +5,23 @@
 //!
 //! Rules: prometheus.io/docs/prometheus/latest/querying/basics.
 
+use objects::monitoring::Settings;
+use objects::{Value, ValueExt};
+
 /// A list of labels follows these.
 const GROUPINGS: [&str; 6] = ["by", "without", "on", "ignoring", "group_left", "group_right"];
 /// These follow an operand. Where an operand is expected, Prometheus reads some of them as a metric.
 const OPERATORS: [&str; 5] = ["and", "or", "unless", "atan2", "offset"];
+
+/// The query that is sent for a metric of an autoscaler.
+pub fn query(settings: &Settings, autoscaler: &Value, metric: &Value) -> Result<String, String> {
+    let query = objects::kinds::autoscaler::query(autoscaler, metric)?;
+    let namespace = autoscaler.text("metadata.namespace");
+    if settings.unrestricted.iter().any(|name| name == namespace) {
+        return Ok(query);
+    }
+    restrict(&query, namespace)
+}
 
 fn is_name_character(c: char) -> bool {
     c.is_ascii_alphanumeric() || c == '_' || c == ':'
