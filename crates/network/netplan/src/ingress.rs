@@ -28,6 +28,11 @@ impl<'a> Compiler<'a> {
         Compiler { name, ingress, options, tls_hosts: hosts.chain(all).collect(), upstreams: BTreeMap::new() }
     }
 
+    /// Each shard records the Services that it uses, so it resolves its own upstreams.
+    pub(crate) fn start_shard(&mut self) {
+        self.upstreams.clear();
+    }
+
     fn upstream(&mut self, backend: &Backend, resolver: &mut Resolver) -> Arc<Upstream> {
         if let Some(known) = self.upstreams.get(backend) {
             return known.clone();

@@ -117,9 +117,10 @@ impl Shard {
         }
     }
 
-    fn add(&mut self, part: &Part, siblings: &Siblings, resolver: &mut Resolver) {
-        let (name, ingress, namespace) = (part.name, part.ingress, &part.name.0);
-        let (mut compiler, mut canary_compilers) = (Compiler::new(name, ingress), BTreeMap::new());
+    fn add(&mut self, part: &Part, compiler: &mut Compiler, siblings: &Siblings, resolver: &mut Resolver) {
+        let (ingress, namespace) = (part.ingress, &part.name.0);
+        let mut canary_compilers = BTreeMap::new();
+        compiler.start_shard();
         let fallback = ingress.default_backend.clone().map(|backend| IngressPath { backend, ..IngressPath::default() });
         let fallback = fallback.map(|path| Arc::new(compiler.entry(&path, false, resolver)));
         for path in &part.paths {
@@ -189,13 +190,18 @@ pub(crate) fn compile(cluster: &Cluster, wanted: &BTreeSet<ShardId>) -> BTreeMap
             siblings.canaries.entry(((&name.0, &path.host), &path.path)).or_insert((name, ingress, path));
         }
     }
-    for (id, part) in ingresses.into_iter().flat_map(|(name, ingress)| parts(name, ingress)) {
-        let Some(shard) = shards.get_mut(&id) else { continue };
-        let mut resolver = Resolver { cluster, used: std::mem::take(&mut shard.used) };
-        if let Err(panic) = contain::run(Unit::Network, || shard.add(&part, &siblings, &mut resolver)) {
-            shard.problems.push(format!("Ingress {}/{} is not served: {panic}", part.name.0, part.name.1));
+    for (name, ingress) in ingresses {
+        let mut compiler = Compiler::new(name, ingress);
+        for (id, part) in parts(name, ingress) {
+            let Some(shard) = shards.get_mut(&id) else { continue };
+            let mut resolver = Resolver { cluster, used: std::mem::take(&mut shard.used) };
+            if let Err(panic) =
+                contain::run(Unit::Network, || shard.add(&part, &mut compiler, &siblings, &mut resolver))
+            {
+                shard.problems.push(format!("Ingress {}/{} is not served: {panic}", part.name.0, part.name.1));
+            }
+            shard.used = resolver.used;
         }
-        shard.used = resolver.used;
     }
     add_gateway_holders(cluster, &mut shards);
     shards

@@ -147,18 +147,20 @@ pub fn default_pod(pod: &mut Value) {
 
 /// `Guaranteed`, `Burstable` or `BestEffort`, from the pod's own requests and limits, or else those of all containers.
 pub fn qos_class(spec: &Value) -> &'static str {
-    let sized: Vec<&Value> = if crate::resources::has_pod_level(spec) {
-        vec![spec]
+    // A worker calls this for each container, so it allocates nothing.
+    let sized: [&[Value]; 2] = if crate::resources::has_pod_level(spec) {
+        [std::slice::from_ref(spec), &[]]
     } else {
-        spec.items("containers").iter().chain(spec.items("initContainers")).collect()
+        [spec.items("containers"), spec.items("initContainers")]
     };
-    let quantity = |container: &Value, path: &str| Quantity::parse(container.text(path)).map_or(0, Quantity::milli);
+    let quantity =
+        |list: &Value, resource: &str| list.at(resource).as_str().and_then(Quantity::parse).map_or(0, Quantity::milli);
     let mut any = false;
-    let mut guaranteed = !sized.is_empty();
-    for container in sized {
+    let mut guaranteed = sized.iter().any(|list| !list.is_empty());
+    for container in sized.into_iter().flatten() {
         for resource in ["cpu", "memory"] {
-            let request = quantity(container, &format!("resources.requests.{resource}"));
-            let limit = quantity(container, &format!("resources.limits.{resource}"));
+            let request = quantity(container.at("resources.requests"), resource);
+            let limit = quantity(container.at("resources.limits"), resource);
             any |= request > 0 || limit > 0;
             guaranteed &= limit > 0 && request == limit;
         }

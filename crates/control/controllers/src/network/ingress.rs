@@ -6,8 +6,9 @@ use crate::wakes::{keys_of, versions};
 use crate::{Context, Definition, Plan};
 use objects::kinds::node::{CAPABILITY_INGRESS, CAPABILITY_ROUTES};
 use objects::kinds::{ingress, ingress_class};
-use objects::{Key, Value, ValueExt, json, registry};
+use objects::{Key, Record, Value, ValueExt, json, registry};
 use state::View;
+use std::collections::BTreeMap;
 
 pub(crate) const CONTROLLER: Definition = Definition {
     name: "ingress",
@@ -79,18 +80,26 @@ fn belongs_to_another_controller(object: &Value, view: &View) -> bool {
     class.is_none() && object.items("metadata.managedFields").iter().any(|entry| entry.text("subresource") == "status")
 }
 
+/// Many Ingresses can name one Secret, so its values are not copied.
+fn has_key_pair(secret: &Record) -> bool {
+    #[derive(serde::Deserialize)]
+    struct Keys {
+        data: BTreeMap<String, serde::de::IgnoredAny>,
+    }
+    secret.decode::<Keys>().is_ok_and(|keys| ["tls.crt", "tls.key"].iter().all(|key| keys.data.contains_key(*key)))
+}
+
 fn problems(object: &Value, view: &View) -> Vec<String> {
-    let find = |kind, name: &str| {
-        view.get(&Key::new(kind, object.text("metadata.namespace"), name)).map(|found| found.value())
-    };
-    let mut problems = Vec::new();
+    let find = |kind, name: &str| view.get(&Key::new(kind, object.text("metadata.namespace"), name));
+    let (mut problems, mut services) = (Vec::new(), BTreeMap::new());
     for backend in ingress::backends(object) {
         let (name, port) = (backend.text("service.name"), backend.at("service.port"));
         let is_it = |one: &Value| match port.text("name") {
             "" => one.at("port") == port.at("number"),
             named => one.text("name") == named,
         };
-        problems.extend(match find(registry::SERVICE, name) {
+        let service = services.entry(name).or_insert_with(|| find(registry::SERVICE, name).map(|found| found.value()));
+        problems.extend(match service {
             _ if name.is_empty() => Some("resource backends are not supported".into()),
             None => Some(format!("Service {name:?} does not exist")),
             Some(service) if service.text("spec.type") == "ExternalName" && port.text("name").is_empty() => None,
@@ -101,7 +110,7 @@ fn problems(object: &Value, view: &View) -> Vec<String> {
         });
     }
     for name in object.items("spec.tls").iter().map(|tls| tls.text("secretName")).filter(|name| !name.is_empty()) {
-        if find(registry::SECRET, name).and_then(|secret| netplan::project::certificate(&secret)).is_none() {
+        if !find(registry::SECRET, name).is_some_and(|secret| has_key_pair(secret)) {
             problems.push(format!("Secret {name:?} does not exist, or lacks tls.crt or tls.key"));
         }
     }
