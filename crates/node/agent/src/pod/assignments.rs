@@ -158,6 +158,10 @@ fn take(shared: &Arc<Shared>, mut assignment: Assignment) -> bool {
     true
 }
 
+/// Only the scheduler reads these, and they can take most of a pod's memory.
+const SCHEDULER_FIELDS: [&str; 3] =
+    ["spec.affinity.podAffinity", "spec.affinity.podAntiAffinity", "spec.topologySpreadConstraints"];
+
 /// What a message says, as far as it can be read.
 #[derive(Debug, Default)]
 struct Heard {
@@ -171,7 +175,7 @@ struct Heard {
 fn hear(changed: &[pb::Assignment], inbox: &Inbox) -> Heard {
     let mut heard = Heard::default();
     for item in changed {
-        let pod = match serde_json::from_slice::<Value>(&item.pod) {
+        let mut pod = match serde_json::from_slice::<Value>(&item.pod) {
             Ok(pod) if !pod.text("metadata.uid").is_empty() => pod,
             Ok(_) => {
                 heard.damaged.push("pod has no uid".into());
@@ -182,6 +186,9 @@ fn hear(changed: &[pb::Assignment], inbox: &Inbox) -> Heard {
                 continue;
             }
         };
+        for field in SCHEDULER_FIELDS {
+            pod.remove_at(field);
+        }
         heard.present.push(pod.text("metadata.uid").into());
         let Some(shared) = inbox.resolve(&item.shared) else {
             heard.damaged.push(format!("missing object referenced by pod {}", pod.text("metadata.name")));
@@ -317,6 +324,13 @@ mod tests {
     fn told(pod: &str, objects: &[&str]) -> pb::Assignment {
         let objects = objects.iter().map(|text| text.as_bytes().to_vec().into()).collect();
         pb::Assignment { pod: pod.as_bytes().to_vec().into(), objects, shared: Vec::new() }
+    }
+
+    #[test]
+    fn only_the_node_affinity_of_a_pod_is_held() {
+        let pod = r#"{"metadata": {"uid": "u"}, "spec": {"affinity": {"podAffinity": {}, "nodeAffinity": {}}}}"#;
+        let heard = hear(&[told(pod, &[])], &Inbox::default());
+        assert_eq!(*heard.assignments[0].pod.at("spec.affinity"), json!({"nodeAffinity": {}}));
     }
 
     #[test]
