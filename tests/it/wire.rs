@@ -317,6 +317,8 @@ async fn response<S>(
 
 /// Who is refused by TLS may find the connection closed before it has read why: then it asks again.
 const TRIES_MAX: usize = 20;
+/// The errors of such a connection. hyper reports the last one if it closes before the request is queued.
+const CLOSED_EARLY: [&str; 4] = ["broken pipe", "reset", "closed", "connection was not ready"];
 
 async fn persistently<T, F: Future<Output = Result<T, Box<dyn std::error::Error>>>>(ask: impl Fn() -> F) -> Answer<T> {
     let mut last = String::new();
@@ -324,9 +326,7 @@ async fn persistently<T, F: Future<Output = Result<T, Box<dyn std::error::Error>
         match tokio::time::timeout(PATIENCE, ask()).await {
             Err(_) => return Answer::Broken(format!("no answer within {PATIENCE:?}")),
             Ok(answer) => match told(answer) {
-                Answer::Broken(why) if ["broken pipe", "reset", "closed"].iter().any(|word| why.contains(word)) => {
-                    last = why
-                }
+                Answer::Broken(why) if CLOSED_EARLY.iter().any(|word| why.contains(word)) => last = why,
                 answer => return answer,
             },
         }
