@@ -150,8 +150,10 @@ async fn audited(State(front): State<Front>, request: Request, next: Next) -> Re
 /// Gives a sampled REST or gRPC request its root span. Only authenticated callers are sampled.
 async fn traced(request: Request, next: Next) -> Response {
     let is_known = request.extensions().get::<front::listen::Caller>().is_some_and(|caller| caller.0.is_some());
-    match trace::sample(request.headers().get("traceparent").and_then(|value| value.to_str().ok())).filter(|_| is_known)
-    {
+    if !is_known {
+        return next.run(request).await;
+    }
+    match trace::sample(request.headers().get("traceparent").and_then(|value| value.to_str().ok())) {
         Some(parent) => {
             let name = format!("{} {:.200}", request.method(), request.uri().path());
             trace::request(parent, name, next.run(request)).await

@@ -47,15 +47,13 @@ pub(crate) async fn run_queries(front: Front) {
     loop {
         let (mut queries, is_leader) = (BTreeSet::new(), front.store.leadership().borrow().active.is_some());
         let settings = Settings::of(&front.store.view());
-        for autoscaler in front
-            .store
-            .view()
-            .list(registry::AUTOSCALER, "", None)
-            .take_while(|_| is_leader)
-            .map(|record| record.value())
-        {
-            let external = autoscaler.items("spec.metrics").iter().filter(|metric| metric.text("type") == "External");
-            queries.extend(external.filter_map(|metric| metering::promql::query(&settings, &autoscaler, metric).ok()));
+        if is_leader {
+            for autoscaler in front.store.view().list(registry::AUTOSCALER, "", None).map(|record| record.value()) {
+                let external =
+                    autoscaler.items("spec.metrics").iter().filter(|metric| metric.text("type") == "External");
+                queries
+                    .extend(external.filter_map(|metric| metering::promql::query(&settings, &autoscaler, metric).ok()));
+            }
         }
         usage.write().queries.retain(|query, _| queries.contains(query));
         let base = settings.prometheus_url;

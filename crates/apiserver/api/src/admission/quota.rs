@@ -91,7 +91,11 @@ pub fn room(kind: &Kind, object: &Value, wanted: usize, view: &View) -> usize {
     let mut room = wanted;
     for record in view.list(registry::RESOURCE_QUOTA, object.text("metadata.namespace"), None) {
         let mut quota = record.value();
-        room = (0..room).take_while(|_| add(&mut quota, kind, (None, object), view).is_ok()).count();
+        let mut admitted = 0;
+        while admitted < room && add(&mut quota, kind, (None, object), view).is_ok() {
+            admitted += 1;
+        }
+        room = admitted;
     }
     room
 }
