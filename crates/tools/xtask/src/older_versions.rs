@@ -48,7 +48,7 @@ fn build(setup: &setup::Setup, level: u32, commit: &str) -> Result<PathBuf> {
     for name in crates_in(&source.join("crates"))? {
         build.arg("--config").arg(format!("profile.release.package.{name}.opt-level=0"));
     }
-    step(&format!("building feature level {level}, once"), "5 to 10 min", &mut build)?;
+    step(&format!("building feature level {level}, once"), "2 to 15 min", &mut build)?;
     let partial = kept.with_extension("partial");
     std::fs::copy(binary(), &partial)?;
     std::fs::rename(partial, &kept)?;
