@@ -3,7 +3,8 @@
 use crate::api::Api;
 use crate::balsa::Balsa;
 use crate::kubernetes::{Kubernetes, Programs};
-use crate::process::Folder;
+use crate::namespaces::Namespaces;
+use crate::process::{Folder, until_quiet};
 use crate::{At, show};
 use anyhow::{Context, Result, bail};
 use objects::{Value, json};
@@ -27,6 +28,8 @@ pub(crate) struct Options {
     /// Number of Deployments.
     #[arg(long, default_value_t = 500)]
     deployments: usize,
+    #[command(flatten)]
+    namespaces: Namespaces,
 }
 
 fn deployment(name: String) -> Value {
@@ -36,11 +39,10 @@ fn deployment(name: String) -> Value {
     json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": name}, "spec": spec})
 }
 
-async fn create(api: &Api, group: &str, n: usize, existing: usize) -> Result<f64> {
-    let all_exist = api.count_added("/api/v1/namespaces/default/pods?watch=true", (existing + n) * REPLICAS).await?;
+async fn create(api: &Api, namespaces: Namespaces, group: &str, n: usize, existing: usize) -> Result<f64> {
+    let all_exist = api.count_added("/api/v1/pods?watch=true", (existing + n) * REPLICAS).await?;
     let started = Instant::now();
-    let created =
-        api.create_all("/apis/apps/v1/namespaces/default/deployments", n, |i| deployment(format!("{group}-{i}")));
+    let created = namespaces.fill(api, ("/apis/apps/v1", "deployments"), n, |i| deployment(format!("{group}-{i}")));
     tokio::time::timeout(RUN_MAX, futures::future::try_join(created, all_exist))
         .await
         .context("the pods were not created in time")??;
@@ -48,9 +50,9 @@ async fn create(api: &Api, group: &str, n: usize, existing: usize) -> Result<f64
 }
 
 /// One Deployment goes first, so that the controllers are known to run.
-async fn measure(api: &Api, n: usize) -> Result<f64> {
-    create(api, "first", 1, 0).await?;
-    create(api, "app", n, 1).await
+async fn measure(api: &Api, namespaces: Namespaces, n: usize) -> Result<f64> {
+    create(api, namespaces, "first", 1, 0).await?;
+    create(api, namespaces, "app", n, 1).await
 }
 
 pub(crate) async fn run(options: &Options) -> Result<()> {
@@ -60,14 +62,18 @@ pub(crate) async fn run(options: &Options) -> Result<()> {
     );
     let of_balsa = async |n: usize| {
         let balsa = Balsa::start(&options.at.balsa, &root.0.join(n.to_string())).await?;
-        measure(&Api::connect(balsa.access(), balsa.api()).await?, n).await
+        let api = Api::connect(balsa.access(), balsa.api()).await?;
+        options.namespaces.create(&api).await?;
+        until_quiet(&balsa.pids()).await?;
+        measure(&api, options.namespaces, n).await
     };
     let (base, tenfold) = (of_balsa(n).await?, of_balsa(10 * n).await?);
     let mut peer = None;
     if let Some(mut kubernetes) =
         Kubernetes::start(&options.peer, "kube-controller-manager", &root.0.join("peer")).await?
     {
-        let seconds = measure(&kubernetes.api, n).await;
+        options.namespaces.create(&kubernetes.api).await?;
+        let seconds = measure(&kubernetes.api, options.namespaces, n).await;
         kubernetes.check()?;
         peer = Some((kubernetes.version.clone(), seconds?));
     }

@@ -9,6 +9,7 @@ mod etcd;
 mod fleet;
 mod kubernetes;
 mod load;
+mod namespaces;
 mod placement;
 mod pods;
 mod process;

@@ -3,6 +3,7 @@
 use crate::api::Api;
 use crate::balsa::Balsa;
 use crate::kubernetes::{Kubernetes, Programs};
+use crate::namespaces::Namespaces;
 use crate::placement::{self, CASES, node, pod};
 use crate::process::{Folder, until_quiet};
 use crate::{At, show};
@@ -10,7 +11,7 @@ use anyhow::{Context, Result, bail};
 use objects::{Value, ValueExt, json};
 use std::time::{Duration, Instant};
 
-const PODS: &str = "/api/v1/namespaces/default/pods";
+const PODS: &str = "/api/v1/pods";
 const NODES: usize = 5_000;
 const FEW_NODES: usize = 200;
 const PLACED: usize = 100_000;
@@ -34,24 +35,27 @@ pub(crate) struct Options {
     /// Run only these parts.
     #[arg(long, value_delimiter = ',', default_value = "rates,placed,preemption,alone", value_parser = ["rates", "placed", "preemption", "alone"])]
     parts: Vec<String>,
+    #[command(flatten)]
+    namespaces: Namespaces,
 }
 
-async fn rate(api: &Api, app: &str, n: usize, pod: impl Fn(usize) -> Value) -> Result<f64> {
+async fn rate(api: &Api, namespaces: Namespaces, app: &str, n: usize, pod: impl Fn(usize) -> Value) -> Result<f64> {
     let bound = api
         .count_added(&format!("{PODS}?watch=true&labelSelector=app%3D{app}&fieldSelector=spec.nodeName%21%3D"), n)
         .await?;
     let started = Instant::now();
-    tokio::time::timeout(CASE_MAX, futures::future::try_join(api.create_all(PODS, n, pod), bound))
+    let created = namespaces.fill(api, ("/api/v1", "pods"), n, pod);
+    tokio::time::timeout(CASE_MAX, futures::future::try_join(created, bound))
         .await
         .with_context(|| format!("the pods {app} were not bound in time"))??;
     Ok(n as f64 / started.elapsed().as_secs_f64())
 }
 
-async fn rates(api: &Api, cases: &[&str], n: usize) -> Result<Vec<f64>> {
-    rate(api, "first", 100, |i| pod("plain", "first", i)).await?;
+async fn rates(api: &Api, namespaces: Namespaces, cases: &[&str], n: usize) -> Result<Vec<f64>> {
+    rate(api, namespaces, "first", 100, |i| pod("plain", "first", i)).await?;
     let mut rates = Vec::new();
     for (case, app) in cases.iter().map(|case| (case, case.replace(' ', "-"))) {
-        rates.push(rate(api, &app, n, |i| pod(case, &app, i)).await?);
+        rates.push(rate(api, namespaces, &app, n, |i| pod(case, &app, i)).await?);
     }
     Ok(rates)
 }
@@ -60,6 +64,7 @@ async fn cluster(options: &Options, root: &Folder, name: &str, n_nodes: usize, c
     let balsa = Balsa::start(&options.at.balsa, &root.0.join(name)).await?;
     let api = Api::connect(balsa.access(), balsa.api()).await?;
     api.create_all("/api/v1/nodes", n_nodes, |i| node(i, cpu)).await?;
+    options.namespaces.create(&api).await?;
     tokio::time::sleep(MARKED_AFTER).await;
     until_quiet(&balsa.pids()).await?;
     Ok((balsa, api))
@@ -72,7 +77,7 @@ async fn fill(balsa: &Balsa, api: &Api, n: usize, cpu: &str) -> Result<()> {
         pod["spec"]["containers"][0].set("resources.requests.cpu", cpu);
         pod
     };
-    api.create_all(PODS, n, placed).await?;
+    api.create_all("/api/v1/namespaces/default/pods", n, placed).await?;
     until_quiet(&balsa.pids()).await
 }
 
@@ -88,7 +93,7 @@ async fn preemption(options: &Options, root: &Folder) -> Result<(f64, usize)> {
         pod["spec"]["containers"][0].set("resources.requests.cpu", "2");
         pod
     };
-    let seconds = PREEMPTORS as f64 / rate(&api, "high", PREEMPTORS, preemptor).await?;
+    let seconds = PREEMPTORS as f64 / rate(&api, options.namespaces, "high", PREEMPTORS, preemptor).await?;
     let left: Value = serde_json::from_slice(&api.get(&format!("{PODS}?labelSelector=app%21%3Dhigh")).await?)?;
     Ok((seconds, 4 * NODES - left.items("items").len()))
 }
@@ -115,15 +120,19 @@ pub(crate) async fn run(options: &Options) -> Result<()> {
     let (root, mut report) =
         (Folder::create(options.at.dir.join(format!("bench-scheduler-{}", std::process::id())))?, Report::default());
     let wants = |part: &str| options.parts.iter().any(|wanted| wanted == part);
-    let mut plain = None;
+    let (namespaces, mut plain) = (options.namespaces, None);
     if wants("rates") {
-        let few = rates(&cluster(options, &root, "few", FEW_NODES, "64").await?.1, &CASES[..1], N_PODS[0]).await?[0];
-        let ours = rates(&cluster(options, &root, "many", NODES, "64").await?.1, &CASES, N_PODS[0]).await?;
+        let few = rates(&cluster(options, &root, "few", FEW_NODES, "64").await?.1, namespaces, &CASES[..1], N_PODS[0])
+            .await?[0];
+        let ours = rates(&cluster(options, &root, "many", NODES, "64").await?.1, namespaces, &CASES, N_PODS[0]).await?;
         let (mut theirs, mut peer) = (Vec::new(), String::new());
         if let Some(kubernetes) = Kubernetes::start(&options.peer, "kube-scheduler", &root.0.join("peer")).await? {
             kubernetes.api.create_all("/api/v1/nodes", NODES, |i| node(i, "64")).await?;
-            (theirs, peer) =
-                (rates(&kubernetes.api, &CASES, N_PODS[1]).await?, format!("Kubernetes {}", kubernetes.version));
+            namespaces.create(&kubernetes.api).await?;
+            (theirs, peer) = (
+                rates(&kubernetes.api, namespaces, &CASES, N_PODS[1]).await?,
+                format!("Kubernetes {}", kubernetes.version),
+            );
         }
         for (i, case) in CASES.iter().enumerate() {
             report.compare(
@@ -142,7 +151,7 @@ pub(crate) async fn run(options: &Options) -> Result<()> {
     if wants("placed") {
         let (balsa, api) = cluster(options, &root, "placed", NODES, "64").await?;
         fill(&balsa, &api, PLACED, "100m").await?;
-        let rate = rates(&api, &CASES[..1], N_PODS[0]).await?[0];
+        let rate = rates(&api, namespaces, &CASES[..1], N_PODS[0]).await?[0];
         report.compare(
             &format!("{NODES} nodes with {PLACED} pods, plain"),
             rate,
