@@ -1,6 +1,7 @@
 //! One client connection of the proxy, and the limits that a slow or silent client meets.
 
 use super::pool::Pool;
+use super::small_writes::Joining;
 use super::{Door, Shared, forward, proxy_protocol, streams, targets, tls};
 use http::{HeaderValue, StatusCode};
 use hyper::server::conn::{http1, http2};
@@ -152,7 +153,7 @@ pub(super) async fn serve(
     }
     let mut start = [0; 3];
     let size = tokio::time::timeout(HANDSHAKE_TIMEOUT, stream.peek(&mut start)).await??;
-    Box::pin(serve_http(stream, &start[..size] == b"PRI", Arc::new(client))).await
+    Box::pin(serve_http(Joining(stream), &start[..size] == b"PRI", Arc::new(client))).await
 }
 
 /// What a TLS connection is for, by its server name.

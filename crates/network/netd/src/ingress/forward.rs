@@ -98,8 +98,8 @@ fn find(routes: &Routes, client: &Client, host: &str, request: &Request<Incoming
     }
     let Some(entry) = routes.find_ingress(&incoming) else { return rule.cloned().ok_or(NO_ROUTE) };
     // A check of client certificates applies to all Ingresses of its host.
-    let is_unchecked = routes.client_auth(host).is_some_and(|auth| client.client_auth.as_ref() != Some(auth));
-    if door.is_tls && (is_unchecked || entry.is_passthrough) {
+    let is_unchecked = || routes.client_auth(host).is_some_and(|auth| client.client_auth.as_ref() != Some(auth));
+    if door.is_tls && (is_unchecked() || entry.is_passthrough) {
         return Err(filters::MISDIRECTED);
     }
     Ok(entry.clone())

@@ -22,6 +22,7 @@ mod passwords;
 mod pool;
 mod proxy_protocol;
 mod send;
+mod small_writes;
 mod streams;
 mod targets;
 #[cfg(test)]

@@ -2,6 +2,7 @@
 
 use super::body::Body;
 use super::connection::{HEAD_BYTES_MAX, HEADERS_MAX};
+use super::small_writes::Joining;
 use hyper::client::conn::{http1, http2};
 use hyper_util::rt::TokioIo;
 use netplan::routes::{Scheme, Upstream};
@@ -110,7 +111,7 @@ impl Pool {
             let stream = TcpStream::connect(address).await?;
             stream.set_nodelay(true)?;
             if !scheme.is_tls() {
-                return self.over(stream, target).await;
+                return self.over(Joining(stream), target).await;
             }
             let name = match upstream.tls.server_name.as_str() {
                 "" => ServerName::from(address.ip()),
