@@ -3,24 +3,40 @@
 
 use objects::kinds::quota::{amounts_of, concerns, covers, text, usage};
 use objects::needs::{self, Resources};
-use objects::{Key, Kind, Status, Value, ValueExt, record, registry};
+use objects::{Key, Kind, Record, Status, Value, ValueExt, record, registry};
 use state::{Op, Txn, View};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 /// What the objects of a quota's namespace use, for each resource that it limits.
 pub fn used(quota: &Value, view: &View) -> Resources {
     let mut used: Resources = amounts_of(quota.at("spec.hard")).into_keys().map(|name| (name, 0)).collect();
     for kind in custom::kinds(view).filter(|kind| kind.namespaced).collect::<Vec<_>>() {
         let is_counted = used.keys().any(|name| concerns(name, kind));
-        let is_read = [registry::POD, registry::SERVICE, registry::PERSISTENT_VOLUME_CLAIM].contains(&kind.id);
-        for record in view.list(kind.id, quota.text("metadata.namespace"), None).take_while(|_| is_counted) {
-            let object = if is_read { record.value() } else { Value::Null };
-            for (name, amount) in usage(kind, &object).into_iter().filter(|_| covers(quota, kind, &object)) {
-                used.entry(name).and_modify(|total| *total = total.saturating_add(amount));
+        if !is_counted {
+            continue;
+        }
+        for record in view.list(kind.id, quota.text("metadata.namespace"), None) {
+            for (name, amount) in counted(quota, kind, record).iter() {
+                if let Some(total) = used.get_mut(name) {
+                    *total = total.saturating_add(*amount);
+                }
             }
         }
     }
     used
+}
+
+/// What a stored object adds to a quota. Every new pod causes a recount, so a pod's usage is kept with its record.
+fn counted(quota: &Value, kind: &Kind, record: &Record) -> Arc<Resources> {
+    let has_scopes =
+        !quota.items("spec.scopes").is_empty() || !quota.items("spec.scopeSelector.matchExpressions").is_empty();
+    if kind.id == registry::POD && !has_scopes {
+        return record.derived(|| usage(kind, &record.value()));
+    }
+    let is_read = [registry::POD, registry::SERVICE, registry::PERSISTENT_VOLUME_CLAIM].contains(&kind.id);
+    let object = if is_read { record.value() } else { Value::Null };
+    Arc::new(if covers(quota, kind, &object) { usage(kind, &object) } else { Resources::new() })
 }
 
 pub fn set_used(quota: &mut Value, used: &Resources) {
@@ -125,4 +141,23 @@ pub fn charge(txn: &mut Txn, view: &View) -> Result<(), Status> {
         object: record::encode(&quota),
     }));
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use objects::{Revision, json};
+
+    #[test]
+    fn a_pod_is_parsed_once_and_still_judged_by_each_scope() {
+        let containers = json!([{"name": "c", "resources": {"requests": {"cpu": "1"}}}]);
+        let encoded = record::encode(&json!({"metadata": {"name": "p"}, "spec": {"containers": containers}}));
+        let pod = Record::seal(Key::new(registry::POD, "n", "p"), Revision(1), &encoded).unwrap();
+        let count =
+            |scopes: &[&str]| counted(&json!({"spec": {"scopes": scopes}}), registry::must(registry::POD), &pod);
+        assert!(Arc::ptr_eq(&count(&[]), &count(&[])));
+        assert_eq!(count(&[]).get("pods"), Some(&1));
+        assert_eq!(count(&["NotBestEffort"]), count(&[]));
+        assert!(count(&["BestEffort"]).is_empty());
+    }
 }
