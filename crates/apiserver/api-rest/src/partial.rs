@@ -3,6 +3,8 @@
 use api::Reply;
 use api::table::{self, Include};
 use objects::{Value, ValueExt};
+use serde_json::value::RawValue;
+use std::collections::BTreeMap;
 
 fn partial(json: &[u8]) -> Value {
     table::carried(&serde_json::from_slice(json).expect("stored objects are JSON"), Include::Metadata)
@@ -16,5 +18,28 @@ pub(crate) fn metadata_only(reply: Reply) -> Reply {
             Reply::Value { value: table::carried(&value, Include::Metadata), created, warnings }
         }
         other @ (Reply::List(_) | Reply::Value { .. }) => other,
+    }
+}
+
+/// A line of a watch. The metadata is copied as text, which is several times faster than building a `Value`.
+pub(crate) fn event_line(ty: &str, json: &[u8]) -> String {
+    let fields: BTreeMap<String, &RawValue> = serde_json::from_slice(json).expect("stored objects are JSON");
+    let metadata = fields.get("metadata").map_or("null", |raw| raw.get());
+    let object = format!(r#"{{"apiVersion":"meta.k8s.io/v1","kind":"PartialObjectMetadata","metadata":{metadata}}}"#);
+    format!("{{\"type\":\"{ty}\",\"object\":{object}}}\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use objects::json;
+
+    #[test]
+    fn an_event_has_the_same_object_as_a_get() {
+        let object =
+            json!({"a\"": {"metadata": 1}, "metadata": {"name": "n", "annotations": {"k": "}\"\n"}}}).to_string();
+        let line = event_line("ADDED", object.as_bytes());
+        assert_eq!(line.find('\n'), Some(line.len() - 1));
+        assert_eq!(line.parse::<Value>().unwrap(), json!({"type": "ADDED", "object": partial(object.as_bytes())}));
     }
 }

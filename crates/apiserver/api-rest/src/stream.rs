@@ -136,11 +136,7 @@ impl Watching {
     /// The line that tells a change.
     fn told(&mut self, shown: &Shown) -> Bytes {
         match self.form {
-            Form::Metadata => {
-                let object: Value = serde_json::from_slice(shown.json()).expect("stored objects are JSON");
-                let metadata = table::carried(&object, Include::Metadata);
-                format!("{}\n", json!({"type": shown.type_name(), "object": metadata})).into()
-            }
+            Form::Metadata => crate::partial::event_line(shown.type_name(), shown.json()).into(),
             Form::Whole => {
                 let mut line = format!("{{\"type\":\"{}\",\"object\":", shown.type_name()).into_bytes();
                 line.extend_from_slice(shown.json());

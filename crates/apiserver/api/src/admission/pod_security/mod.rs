@@ -27,9 +27,9 @@ fn problems(pod: &Value, namespace: &Value, mode: &str) -> Option<String> {
     (!found.is_empty()).then(|| format!("\"{name}:{version}\": {}", found.join(", ")))
 }
 
-fn namespace_of(object: &Value, view: &View) -> Value {
+fn namespace_of(object: &Value, view: &View) -> std::sync::Arc<Value> {
     let key = Key::new(registry::NAMESPACE, "", object.text("metadata.namespace"));
-    view.get(&key).map(|record| record.value()).unwrap_or_default()
+    view.get(&key).map(|record| record.parsed()).unwrap_or_default()
 }
 
 /// The annotations of a pod that select an AppArmor profile.
