@@ -10,8 +10,10 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 /// The CPU time for reconciling one key and admitting its plan.
-pub(crate) const KEY_BUDGET: Duration = Duration::from_millis(100);
-/// An object of this size is likely to overrun the budget, so it starts in the slow lane.
+pub(crate) const KEY_BUDGET: Duration = Duration::from_millis(25);
+/// A key that takes this long is held against its whole namespace.
+const OVERRUN: Duration = Duration::from_millis(100);
+/// An object of this size is likely to exceed the budget, so it starts in the slow lane.
 const LARGE_BYTES: usize = 128 << 10;
 /// A key's first overrun delays other namespaces. After this many, all keys of its namespace take the slow lane.
 const SURPRISES_MAX: u32 = 2;
@@ -47,12 +49,11 @@ impl Costs {
         if cost <= KEY_BUDGET / 2 {
             self.expensive.remove(item);
         }
-        if cost <= KEY_BUDGET {
-            return;
+        if cost > KEY_BUDGET {
+            self.expensive.insert(item.clone());
         }
-        self.expensive.insert(item.clone());
         // Objects without a namespace have no common owner.
-        if item.1.namespace.is_empty() {
+        if cost <= OVERRUN || item.1.namespace.is_empty() {
             return;
         }
         self.namespaces.retain(|_, known| now < known.last + PROBATION);
@@ -74,7 +75,7 @@ impl Costs {
 
 /// Why an object is in the slow lane. `cost` is that of its last reconciliation.
 pub(crate) fn explanation(record: &Record, cost: Duration) -> String {
-    let budget_ms = KEY_BUDGET.as_millis();
+    let (budget_ms, overrun_ms) = (KEY_BUDGET.as_millis(), OVERRUN.as_millis());
     let cause = if record.json.len() >= LARGE_BYTES {
         let field = api::heaviest(&record.value());
         let place = if field.is_empty() { String::new() } else { format!(", mostly in {field:.200}") };
@@ -84,7 +85,7 @@ pub(crate) fn explanation(record: &Record, cost: Duration) -> String {
             "it has needed more than {budget_ms} ms of CPU time at once. Give it fewer or smaller objects to manage"
         )
     } else {
-        format!("other objects in its namespace have needed more than {budget_ms} ms of CPU time at once")
+        format!("other objects in its namespace have needed more than {overrun_ms} ms of CPU time at once")
     };
     format!("This object is reconciled in the slow lane, because {cause}")
 }
@@ -129,7 +130,7 @@ mod tests {
     fn a_key_is_slow_while_it_is_expensive_or_large() {
         let (mut costs, now, key) = (Costs::default(), Instant::now(), item("n", "a"));
         assert!(!costs.is_slow(&key, 0, now) && costs.is_slow(&key, LARGE_BYTES, now));
-        for (cost_ms, is_slow) in [(100, false), (101, true), (60, true), (50, false)] {
+        for (cost_ms, is_slow) in [(25, false), (26, true), (13, true), (12, false)] {
             costs.record(&key, Duration::from_millis(cost_ms), false, now);
             assert_eq!(costs.is_slow(&key, 0, now), is_slow, "after {cost_ms} ms");
         }
@@ -140,7 +141,10 @@ mod tests {
         let (mut costs, now) = (Costs::default(), Instant::now());
         for key in [item("n", "a"), item("n", "b"), item("", "a"), item("", "b")] {
             assert!(!costs.is_slow(&key, 0, now));
-            costs.record(&key, 2 * KEY_BUDGET, false, now);
+            costs.record(&key, 2 * OVERRUN, false, now);
+        }
+        for key in [item("other", "a"), item("other", "b")] {
+            costs.record(&key, OVERRUN, false, now);
         }
         assert_eq!(
             ["n", "other", ""].map(|namespace| costs.is_slow(&item(namespace, "c"), 0, now)),

@@ -14,7 +14,7 @@ const NOISY: &str = "noisy";
 pub(crate) const QUIET: &str = "quiet";
 const N_SETS: usize = 40;
 /// Just within the budget of a key, so that the noisy sets share a queue with the quiet one.
-const SET_COST: Duration = Duration::from_millis(95);
+const SET_COST: Duration = Duration::from_millis(24);
 /// The first set takes the slow lane.
 const FIRST_SET_COST: Duration = Duration::from_millis(600);
 const WAVE_EVERY: Duration = Duration::from_secs(5);

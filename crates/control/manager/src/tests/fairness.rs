@@ -58,7 +58,7 @@ fn keys_that_overrun_move_to_the_slow_lane_with_an_event() {
         house.until("the slow keys", all_are_observed).await;
         let is_reported = |view: &View| {
             let mut events = view.list(registry::EVENT, "noisy", None).map(|event| event.value());
-            events.any(|event| event.text("reason") == "Throttled" && event.text("message").contains("100 ms of CPU"))
+            events.any(|event| event.text("reason") == "Throttled" && event.text("message").contains("25 ms of CPU"))
         };
         house.until("the event", is_reported).await;
     });
