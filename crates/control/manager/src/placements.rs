@@ -94,7 +94,7 @@ pub(crate) fn preemption(front: &Front, view: &View, pod: &Key, why: &Verdict, v
     all
 }
 
-/// The event for a pod whose placement took more than a round may.
+/// The event for a pod whose placement exceeded the budget of its namespace.
 pub(crate) fn throttled(front: &Front, view: &View, pod: &Key) -> Option<Txn> {
     let message = format!(
         "Scheduling this pod took more than {} ms of CPU time, so the pods of its namespace wait for those of others. Use \

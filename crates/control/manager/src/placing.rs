@@ -21,6 +21,8 @@ use tokio::time::Instant;
 const ROUND_MAX: usize = 128;
 /// Rounds that commit at once. While that many do, new pods gather for a larger round.
 const IN_FLIGHT_MAX: usize = 2;
+/// The time to parse a pod and encode its update. That follows the round, so the round counts this estimate.
+const WRITE_PER_KIB: Duration = Duration::from_micros(25);
 /// The pause after a proposal that could not be made.
 const RETRY_AFTER: Duration = Duration::from_millis(50);
 /// A follower applies events in batches, which spares it the states of a pod that last only a moment.
@@ -209,7 +211,7 @@ impl Placing {
             if cost > scheduler::ROUND_BUDGET {
                 expensive = Some(pod.clone());
             }
-            cost
+            cost + view.get(pod).map_or(Duration::ZERO, |record| WRITE_PER_KIB * (record.json.len() >> 10) as u32)
         });
         timer.observe_duration();
         let event = expensive.and_then(|pod| placements::throttled(front, view, &pod));

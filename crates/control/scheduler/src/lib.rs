@@ -44,7 +44,9 @@ use objects::Key;
 use queue::Cure;
 use std::time::Duration;
 
-/// The CPU time after which a round starts no further pod.
+/// The CPU time after which a round starts no further pod. A new pod waits for the round in progress.
+const ROUND_TIME: Duration = Duration::from_millis(25);
+/// The CPU time by which a namespace may be ahead of the others in a round.
 pub const ROUND_BUDGET: Duration = Duration::from_millis(100);
 
 /// The name of the scheduler that pods ask for by default; others are left to their own.
@@ -105,7 +107,7 @@ pub fn place(model: &mut Model, n_max: usize) -> Vec<Decision> {
     place_metered(model, n_max, |_| Duration::ZERO)
 }
 
-/// The same within `ROUND_BUDGET`. `cost_of` is called after each pod or gang, and returns the time that it took.
+/// The same within `ROUND_TIME`. `cost_of` is called after each pod or gang, and returns the time that it took.
 ///
 /// A namespace that has used `ROUND_BUDGET` more than another one in the round waits for it, whatever its priorities.
 pub fn place_metered(model: &mut Model, n_max: usize, mut cost_of: impl FnMut(&Key) -> Duration) -> Vec<Decision> {
@@ -119,7 +121,7 @@ pub fn place_metered(model: &mut Model, n_max: usize, mut cost_of: impl FnMut(&K
     for (key, position) in round.into_iter().zip(positions) {
         // An earlier member of its gang may have decided it.
         let Some(pod) = model.pod(&key).filter(|_| model.queue.is_active(&key)) else { continue };
-        if spent >= ROUND_BUDGET || position >= least + ROUND_BUDGET {
+        if spent >= ROUND_TIME || position >= least + ROUND_BUDGET {
             model.queue.deferred.push(key);
             continue;
         }

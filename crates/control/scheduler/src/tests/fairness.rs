@@ -53,3 +53,10 @@ fn expensive_pods_wait_for_other_namespaces_and_are_still_placed() {
         World::of("node n\n pod costly/a priority=1\n pod costly/b priority=1\n pod costly/c priority=1\n pod y/d");
     assert_eq!(rounds(&mut world.model(), 128), ["a", "d", "b", "c"]);
 }
+
+#[test]
+fn a_round_ends_when_its_time_is_spent() {
+    let mut model = World::of("node n\n pod x/a\n pod y/b\n pod z/c").model();
+    assert_eq!(place_metered(&mut model, 128, |_| crate::ROUND_TIME / 2).len(), 2);
+    assert_eq!(place(&mut model, 128).len(), 1);
+}
