@@ -44,6 +44,9 @@ struct Finished {
     item: Item,
     n_bytes: usize,
     result: Result<(), Failure>,
+    /// Of the admissions that followed the planning.
+    cost: Duration,
+    is_slow: bool,
 }
 
 enum Wake {
@@ -191,17 +194,21 @@ impl<'a> Runner<'a> {
         self.slow_planning.push(planning.boxed());
     }
 
+    fn charge(&mut self, namespace: &str, cost: Duration, is_slow: bool) {
+        self.front.charge(namespace, Component::Controllers, cost);
+        if is_slow {
+            self.slow_queue.charge(namespace, cost);
+        } else {
+            self.queue.ready.charge(namespace, cost);
+        }
+    }
+
     /// Charges the cost of a plan, and starts to carry it out.
     fn accept(&mut self, planned: Planned, is_slow: bool) {
         let Planned { item, prepared, wake_after_ms, has_panicked, reports_delay, cost } = planned;
         let (namespace, now) = (item.1.namespace.clone(), Instant::now());
-        self.front.charge(&namespace, Component::Controllers, cost);
+        self.charge(&namespace, cost, is_slow);
         self.costs.record(&item, cost, is_slow, now);
-        if is_slow {
-            self.slow_queue.charge(&namespace, cost);
-        } else {
-            self.queue.ready.charge(&namespace, cost);
-        }
         if reports_delay {
             self.costs.note_reported(&item, now);
         }
@@ -222,17 +229,21 @@ impl<'a> Runner<'a> {
         let (front, leader, n_bytes, in_flight) = (self.front, self.leader, prepared.n_bytes, InFlight::start());
         self.count_unfinished(&namespace, |total| total + n_bytes);
         let thread = if is_slow || cost > slow::KEY_BUDGET { Some(self.slow_thread.clone()) } else { None };
+        let meter = self.meter;
         let list = if prepared.is_slow() { &mut self.waiting_plans } else { &mut self.plans };
         let carrying_out = async move {
-            let result = prepared.carry_out(front, leader, thread.as_ref()).await;
+            let (result, cost) = prepared.carry_out(front, leader, (meter, thread.as_ref())).await;
             drop(in_flight);
-            Finished { item, n_bytes, result }
+            Finished { item, n_bytes, result, cost, is_slow }
         };
         list.push(carrying_out.boxed());
     }
 
-    fn conclude(&mut self, Finished { item, n_bytes, result }: Finished) {
+    fn conclude(&mut self, Finished { item, n_bytes, result, cost, is_slow }: Finished) {
         let (controller, key) = &item;
+        if !cost.is_zero() {
+            self.charge(&key.namespace, cost, is_slow);
+        }
         self.count_unfinished(&key.namespace, |total| total.saturating_sub(n_bytes));
         match result {
             Ok(()) => return self.queue.done(&item),

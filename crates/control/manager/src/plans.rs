@@ -1,6 +1,7 @@
 //! Carries out a controller's plan. Most actions are proposed in batches. A creation that a webhook reviews, or that
 //! draws on a quota, is proposed by itself.
 
+use crate::Meter;
 use crate::proposals::{Failure, decide, n_bytes, propose, propose_all, transaction};
 use crate::slow::SlowThread;
 use api::{Responses, Stop};
@@ -8,6 +9,7 @@ use controllers::Action;
 use front::Front;
 use objects::{Key, ValueExt, record, registry};
 use state::{LeaderId, Txn};
+use std::time::Duration;
 
 /// Creations of one plan that wait for webhooks at once. The first goes alone, because the others would fail like it.
 const REVIEWS_MAX: usize = 16;
@@ -38,18 +40,30 @@ fn note(result: &mut Result<(), Failure>, error: Failure) {
     }
 }
 
-async fn create(front: &Front, leader: LeaderId, action: &Action, thread: Option<&SlowThread>) -> Result<(), Failure> {
+/// Admits and proposes one creation. Adds the CPU time of its admission to `cost`.
+async fn create(
+    front: &Front,
+    leader: LeaderId,
+    action: &Action,
+    (meter, thread): (Meter, Option<&SlowThread>),
+    cost: &mut Duration,
+) -> Result<(), Failure> {
     let (drawn, mut responses) = (front.draw(), Responses::default());
     let Some(place) = place_of(action) else { return Ok(()) };
     loop {
         let turn = front.quota_turn(&place).await;
-        let decided = match thread {
-            Some(thread) => {
-                let (front, action, responses) = (front.clone(), action.clone(), responses.clone());
-                thread.run(move || decide(&front, action, drawn, &responses)).await
+        let admit = {
+            let (front, action, responses, place) = (front.clone(), action.clone(), responses.clone(), place.clone());
+            move || {
+                let mut stopwatch = meter.start();
+                (decide(&front, action, drawn, &responses), stopwatch.lap(&place))
             }
-            None => decide(front, action.clone(), drawn, &responses),
         };
+        let (decided, spent) = match thread {
+            Some(thread) => thread.run(admit).await,
+            None => admit(),
+        };
+        *cost += spent;
         match decided {
             Ok(Some(txn)) => return propose(front, leader, txn).await,
             Ok(None) => return Ok(()),
@@ -87,12 +101,16 @@ impl Prepared {
                 prepared.is_partial = true;
                 break;
             }
-            let has_quota = place.as_ref().is_some_and(|place| api::quota::applies(&view, place));
-            let kept = (place.is_some() && (has_hooks || has_quota)).then(|| action.clone());
+            // It is admitted when its quota has counted the previous one.
+            if place.as_ref().is_some_and(|place| api::quota::applies(&view, place)) {
+                prepared.add_single(action);
+                follows_single = true;
+                continue;
+            }
+            let kept = if place.is_some() && has_hooks { Some(action.clone()) } else { None };
             match (decide(front, action, front.draw(), &Responses::default()), kept) {
-                (decided, Some(kept)) if has_quota || decided.is_err() => {
-                    prepared.n_bytes += kept.charged().map_or(0, |(_, object)| record::encode(object).len());
-                    prepared.single.push(kept);
+                (Err(_), Some(kept)) => {
+                    prepared.add_single(kept);
                     follows_single = true;
                 }
                 (Ok(txn), _) => {
@@ -110,6 +128,11 @@ impl Prepared {
         prepared
     }
 
+    fn add_single(&mut self, action: Action) {
+        self.n_bytes += action.charged().map_or(0, |(_, object)| record::encode(object).len());
+        self.single.push(action);
+    }
+
     pub(crate) fn add_event(&mut self, front: &Front, event: Action) {
         self.batched.extend(transaction(front, event).ok().flatten().map(|txn| (txn, false)));
     }
@@ -123,18 +146,22 @@ impl Prepared {
         !self.single.is_empty()
     }
 
-    /// Returns the first failure, if any. With a `thread`, the single creations are admitted there.
+    /// Returns the first failure, if any, and the cost of admitting the single creations. With a `thread`, they are
+    /// admitted there.
     pub(crate) async fn carry_out(
         self,
         front: &Front,
         leader: LeaderId,
-        thread: Option<&SlowThread>,
-    ) -> Result<(), Failure> {
+        (meter, thread): (Meter, Option<&SlowThread>),
+    ) -> (Result<(), Failure>, Duration) {
         let Prepared { mut batched, single, reports, mut result, .. } = self;
         let mut done: Vec<Result<(), Failure>> = Vec::new();
+        let mut costs = vec![Duration::ZERO; single.len()];
         while done.len() < single.len() && done.iter().all(Result::is_ok) {
-            let next = single[done.len()..].iter().take(done.len().clamp(1, REVIEWS_MAX));
-            done.extend(futures::future::join_all(next.map(|action| create(front, leader, action, thread))).await);
+            let next = single.iter().zip(&mut costs).skip(done.len()).take(done.len().clamp(1, REVIEWS_MAX));
+            let creations =
+                Vec::from_iter(next.map(|(action, cost)| create(front, leader, action, (meter, thread), cost)));
+            done.extend(futures::future::join_all(creations).await);
         }
         let confirmed = reports.into_iter().filter(|(at, _)| done.get(*at).is_some_and(Result::is_ok));
         batched.extend(confirmed.filter_map(|(_, event)| Some((transaction(front, event).ok()??, false))));
@@ -151,6 +178,6 @@ impl Prepared {
                 Ok(()) => {}
             }
         }
-        result
+        (result, costs.into_iter().sum())
     }
 }

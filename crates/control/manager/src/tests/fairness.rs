@@ -88,3 +88,26 @@ fn a_plan_stops_at_its_byte_budget() {
         assert_eq!((prepared.is_partial, prepared.n_bytes / 1_000_000), (true, 5));
     });
 }
+
+#[test]
+fn a_creation_under_a_quota_is_admitted_when_it_is_carried_out_and_its_cost_is_reported() {
+    let mut state = State::new();
+    state.raise(state::FEATURE_LEVEL);
+    House::with(state).run(|house| async move {
+        started(&house).await;
+        let metadata = |name: &str| json!({"name": name, "namespace": "default"});
+        house.create(registry::RESOURCE_QUOTA, json!({"metadata": metadata("q"), "spec": {"hard": {"pods": "2"}}}));
+        let create = |name: &str| {
+            let object = json!({"metadata": metadata(name), "spec": {"containers": [{"name": "c", "image": "i"}]}});
+            controllers::Action::Create { kind: registry::POD, object }
+        };
+        house.quiet().await;
+        let prepared = crate::plans::Prepared::of(&house.front, ["a", "b", "c"].map(create).into());
+        let leader = house.front.store.leadership().borrow().active.unwrap();
+        let (result, cost) =
+            prepared.carry_out(&house.front, leader, (Meter::Modelled(|_| Duration::from_millis(1)), None)).await;
+        assert!(result.unwrap_err().to_string().contains("exceeded quota"));
+        assert_eq!(cost, Duration::from_millis(3));
+        assert_eq!(house.front.store.view().list(registry::POD, "default", None).count(), 2);
+    });
+}
