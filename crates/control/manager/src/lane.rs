@@ -23,6 +23,10 @@ use tokio::time::Instant;
 
 /// Plans being carried out at once, each of another key.
 const PLANS_MAX: usize = 32;
+/// The same while all unfinished plans together are this small. Many namespaces that take turns produce long runs of
+/// status updates, which need more plans in progress to fill a Raft batch.
+const SMALL_PLANS_MAX: usize = 256;
+const SMALL_PLANS_BYTES_MAX: usize = 512 << 10;
 /// A namespace whose unfinished plans have this size gets no further plan.
 const NAMESPACE_BYTES_MAX: usize = 2 << 20;
 /// A turn ends after this many keys or this much CPU time. New events are read between turns.
@@ -83,6 +87,11 @@ struct Runner<'a> {
     waiting_plans: FuturesUnordered<BoxFuture<'a, Finished>>,
     /// The size of the unfinished plans, by namespace.
     unfinished_bytes: BTreeMap<String, usize>,
+    unfinished_total: usize,
+}
+
+fn has_room(n_plans: usize, n_bytes: usize) -> bool {
+    n_plans < PLANS_MAX || (n_plans < SMALL_PLANS_MAX && n_bytes < SMALL_PLANS_BYTES_MAX)
 }
 
 /// Runs the controllers of a lane until the leader is deposed, or the outcome of a plan is unknown.
@@ -99,7 +108,7 @@ pub(crate) async fn run(front: &Front, facts: &dyn FactSource, leader: LeaderId,
         let cost = runner.take_turn(&known);
         runner.start_slow_key(&known);
         meter.elapse(cost).await;
-        let has_room = runner.plans.len() < PLANS_MAX;
+        let has_room = runner.has_room();
         let has_more = has_room && runner.queue.has_ready(Instant::now());
         let wake = tokio::select! {
             biased;
@@ -146,16 +155,21 @@ impl<'a> Runner<'a> {
             plans: FuturesUnordered::new(),
             waiting_plans: FuturesUnordered::new(),
             unfinished_bytes: BTreeMap::new(),
+            unfinished_total: 0,
         };
         runner.queue_all(&view);
         runner
+    }
+
+    fn has_room(&self) -> bool {
+        has_room(self.plans.len(), self.unfinished_total)
     }
 
     /// Plans the next keys on this thread, and returns their cost.
     fn take_turn(&mut self, facts: &Facts) -> Duration {
         let mut total = Duration::ZERO;
         for _ in 0..KEYS_PER_TURN {
-            if self.plans.len() >= PLANS_MAX || total >= TURN_BUDGET {
+            if !self.has_room() || total >= TURN_BUDGET {
                 break;
             }
             let now = Instant::now();
@@ -257,7 +271,9 @@ impl<'a> Runner<'a> {
     }
 
     fn count_unfinished(&mut self, namespace: &str, change: impl FnOnce(usize) -> usize) {
-        let total = change(self.unfinished_bytes.remove(namespace).unwrap_or(0));
+        let before = self.unfinished_bytes.remove(namespace).unwrap_or(0);
+        let total = change(before);
+        self.unfinished_total = self.unfinished_total - before + total;
         if total > 0 {
             self.unfinished_bytes.insert(namespace.into(), total);
         }
@@ -338,5 +354,16 @@ fn report_delay(front: &Front, planned: &mut Planned) {
     if let Ok(event) = event {
         planned.prepared.add_event(front, event);
         planned.reports_delay = true;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_small_plans_exceed_the_usual_number() {
+        assert!(has_room(31, 100 << 20) && has_room(255, SMALL_PLANS_BYTES_MAX - 1));
+        assert!(!has_room(32, SMALL_PLANS_BYTES_MAX) && !has_room(256, 0));
     }
 }
