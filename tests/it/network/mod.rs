@@ -75,6 +75,10 @@ const DUAL_STACK: &[&[Scenario]] = &[
         kubectl::proxy_subresources,
     ],
     scenarios![hosts::pod_to_pod, hosts::host_ports, replacement::steady_udp_sender],
+];
+
+/// These wait for a periodic repair, a renewal or a restart, each alone in the cluster, so they are in the long tier.
+const RECOVERIES: &[&[Scenario]] = &[
     scenarios![hosts::forward_policy_drop],
     scenarios![acme::issued_and_renewed_across_a_leader_kill],
     scenarios![outages::api_service_follows_the_masters],
@@ -104,6 +108,11 @@ const IPV6: &[&[Scenario]] = &[scenarios![single_stack::services_and_dns], scena
 #[test]
 fn dual_stack_cluster() {
     run("network::dual_stack_cluster", DUAL_STACK, || Lab::up("dual", 3, 3));
+}
+
+#[test]
+fn recoveries() {
+    run("network::recoveries", RECOVERIES, || Lab::up("dual", 3, 3));
 }
 
 #[test]

@@ -43,6 +43,7 @@ const LONG: &[(&str, &str)] = &[
     ("tests", "lifecycle::a_level_"),
     ("tests", "monitoring::"),
     ("tests", "network::disruptions"),
+    ("tests", "network::recoveries"),
     ("tests", "network::single_stack"),
     ("tests", "ops::a_cluster_outlives"),
     ("tests", "ops::a_lost_majority"),
@@ -85,7 +86,7 @@ pub(crate) fn logic() -> Stage {
 
 pub(crate) fn clusters() -> Stage {
     let filterset = Some(format!("({DAEMONS}) - ({} | {})", all_checks(), all_long()));
-    Stage { name: "cluster tests", takes: "about 10 min", profile: "default", filterset }
+    Stage { name: "cluster tests", takes: "about 8 min", profile: "default", filterset }
 }
 
 pub(crate) fn long() -> Stage {
