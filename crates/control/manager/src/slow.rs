@@ -1,7 +1,7 @@
 //! The slow lane: which keys it takes, the thread that runs them, and the event that explains the delay.
 
 use crate::queue::Item;
-use objects::Record;
+use objects::{Key, Record};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,7 +33,8 @@ struct Overruns {
 pub(crate) struct Costs {
     expensive: BTreeSet<Item>,
     namespaces: BTreeMap<String, Overruns>,
-    reported: BTreeMap<Item, Instant>,
+    /// By object, because several controllers can have the same key.
+    reported: BTreeMap<Key, Instant>,
 }
 
 impl Costs {
@@ -64,12 +65,12 @@ impl Costs {
     }
 
     pub(crate) fn may_report(&self, item: &Item, now: Instant) -> bool {
-        self.reported.get(item).is_none_or(|at| now >= *at + REPORT_EVERY)
+        self.reported.get(&item.1).is_none_or(|at| now >= *at + REPORT_EVERY)
     }
 
     pub(crate) fn note_reported(&mut self, item: &Item, now: Instant) {
         self.reported.retain(|_, at| now < *at + REPORT_EVERY);
-        self.reported.insert(item.clone(), now);
+        self.reported.insert(item.1.clone(), now);
     }
 }
 
@@ -120,7 +121,7 @@ impl SlowThread {
 mod tests {
     use super::*;
     use controllers::Controller;
-    use objects::{Key, Revision, json, record, registry};
+    use objects::{Revision, json, record, registry};
 
     fn item(namespace: &str, name: &str) -> Item {
         (Controller::named("replicaset").unwrap(), Key::new(registry::REPLICA_SET, namespace, name))
@@ -151,6 +152,15 @@ mod tests {
             [true, false, false]
         );
         assert!(!costs.is_slow(&item("n", "c"), 0, now + PROBATION));
+    }
+
+    #[test]
+    fn an_object_is_reported_once_by_all_controllers_together() {
+        let (mut costs, now, first) = (Costs::default(), Instant::now(), item("n", "a"));
+        let second = (Controller::named("garbage-collector").unwrap(), first.1.clone());
+        costs.note_reported(&first, now);
+        assert!(!costs.may_report(&second, now) && costs.may_report(&item("n", "b"), now));
+        assert!(costs.may_report(&second, now + REPORT_EVERY));
     }
 
     #[test]
