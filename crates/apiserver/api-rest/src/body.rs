@@ -116,7 +116,15 @@ fn parse_yaml(bytes: &[u8]) -> Result<(Value, Option<String>), Status> {
     };
     let line = match parse(DuplicateKeyPolicy::Error) {
         Ok(value) => return Ok((value, None)),
-        Err(error) => error.location().map_or(0, |location| location.line()),
+        Err(error) => {
+            let line = error.location().map_or(0, |location| location.line());
+            if let serde_saphyr::Error::Budget { breach, .. } = error.without_snippet() {
+                return Err(Status::bad_request(format!(
+                    "the YAML exceeds a limit at line {line} ({breach:?}); split the object, or send it as JSON"
+                )));
+            }
+            line
+        }
     };
     match parse(DuplicateKeyPolicy::LastWins) {
         Ok(value) => Ok((value, Some(format!("at line {line}")))),
@@ -139,6 +147,13 @@ mod tests {
         let body = |n: usize| format!("a: &a {}\nb: [{}]", "x".repeat(1 << 20), vec!["*a"; n].join(","));
         assert!(parse_yaml(body(2).as_bytes()).is_ok());
         assert_eq!(parse_yaml(body(10).as_bytes()).unwrap_err().code, 400);
+    }
+
+    #[test]
+    fn valid_yaml_past_a_limit_is_not_called_invalid() {
+        let body: String = (0..70).map(|depth| format!("{}a:\n", " ".repeat(depth))).collect();
+        let message = parse_yaml(body.as_bytes()).unwrap_err().message;
+        assert!(message.starts_with("the YAML exceeds a limit at line 65 (Depth"), "{message}");
     }
 
     #[test]
