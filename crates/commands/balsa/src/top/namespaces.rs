@@ -40,8 +40,11 @@ fn ask_masters(access: &Access) -> Result<Vec<Vec<NamespaceUsage>>> {
     for member in members {
         match ask(&access.at(&member.api_addr)) {
             Ok(response) => responses.push(response),
-            Err(error) => {
-                eprintln!("warning: {} is not reachable, so its CPU time may be missing: {error}", member.name)
+            Err(_) => {
+                eprintln!(
+                    "warning: {} did not respond at {}, so its CPU time may be missing",
+                    member.name, member.api_addr
+                )
             }
         }
     }
