@@ -81,12 +81,12 @@ pub(crate) fn checks(has_clusters: bool) -> Stage {
 
 pub(crate) fn logic() -> Stage {
     let filterset = Some(format!("not ({DAEMONS} | {} | {})", all_checks(), all_long()));
-    Stage { name: "logic tests", takes: "2 min", profile: "logic", filterset }
+    Stage { name: "logic tests", takes: "3 min", profile: "logic", filterset }
 }
 
 pub(crate) fn clusters() -> Stage {
     let filterset = Some(format!("({DAEMONS}) - ({} | {})", all_checks(), all_long()));
-    Stage { name: "cluster tests", takes: "about 8 min", profile: "default", filterset }
+    Stage { name: "cluster tests", takes: "about 10 min", profile: "default", filterset }
 }
 
 pub(crate) fn long() -> Stage {
