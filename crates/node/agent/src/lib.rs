@@ -223,6 +223,7 @@ pub async fn run(options: Options, mut stop: watch::Receiver<bool>) {
             volume_tasks: watch::Sender::default(),
             volume_jobs: watch::Sender::default(),
             volume_calls: Default::default(),
+            paused: Arc::default(),
             mounts: volumes::drivers::Mounts::load(&options),
         },
         fence: pod::fence::State {

@@ -1,7 +1,8 @@
 //! The built-in driver of `sized` volumes. The worker calls it as it calls a CSI driver.
 
 use crate::images::{self, SUFFIX};
-use crate::{Store, run};
+use crate::quota::{self, Directory};
+use crate::{Store, Volume, off_thread, run};
 use anyhow::{Context, Result};
 use plugins::api::csi::capabilities::Type;
 use plugins::api::csi::stats_response::{Unit, Usage};
@@ -12,14 +13,15 @@ use plugins::api::csi::{
 };
 use plugins::csi::{Driver, Node};
 use runtime::containerd::has_mounts_below;
+use std::ffi::OsStr;
 use std::path::Path;
 use tonic::Status;
 
-struct Images(Store);
+struct Volumes(Store);
 
 pub fn driver(store: Store) -> Driver {
     Driver {
-        node: Box::new(Images(store)),
+        node: Box::new(Volumes(store)),
         capabilities: vec![Type::StageUnstageVolume, Type::ExpandVolume, Type::GetVolumeStats],
         info: None,
         sees_root_at: None,
@@ -46,11 +48,16 @@ async fn reported<T>(work: impl Future<Output = Result<T>>) -> Result<T, Status>
     work.await.map_err(|error| Status::internal(format!("{error:#}")))
 }
 
-impl Images {
+impl Volumes {
     /// Mounts a volume unless it is mounted, and grows its file system on the way.
     async fn mount(&self, handle: &str, at: &Path, flags: &[String]) -> Result<()> {
         if has_mounts_below(at) {
             return Ok(());
+        }
+        if let Volume::Quota(directory) = self.0.get(handle)? {
+            let (options, data) = (quota::mount_options(flags)?, directory.data());
+            off_thread(&directory, Directory::enforce).await?;
+            return run("mount", [OsStr::new("-o"), options.as_ref(), data.as_ref(), at.as_ref()]).await.map(drop);
         }
         let was_grown = self.0.path(handle, images::GROWN_SUFFIX)?.exists();
         self.0.fit(handle, None).await?;
@@ -64,7 +71,7 @@ impl Images {
 }
 
 #[tonic::async_trait]
-impl Node for Images {
+impl Node for Volumes {
     async fn stage(&self, request: StageRequest) -> Result<(), Status> {
         let (handle, at) = (request.volume_id.as_str(), Path::new(&request.staging_target_path));
         reported(async {
@@ -118,7 +125,7 @@ impl Node for Images {
         let (handle, bytes) =
             (request.volume_id.as_str(), request.capacity_range.map_or(0, |range| range.required_bytes));
         reported(async {
-            self.0.enlarge(handle, &self.0.path(handle, SUFFIX)?, bytes.unsigned_abs()).await?;
+            self.0.grow(handle, &self.0.get(handle)?, bytes.unsigned_abs()).await?;
             let is_block = mount_flags(request.volume_capability.as_ref()).is_none();
             if is_block {
                 return Ok(());

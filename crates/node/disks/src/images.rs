@@ -1,22 +1,18 @@
 //! Creates, copies, grows and mounts the images of `sized` volumes. An image has all its blocks allocated.
 
 use crate::{Store, run};
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, bail};
 use objects::volumes::image_bytes as rounded;
 use std::ffi::OsStr;
 use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-pub const SUFFIX: &str = "_image";
+pub(crate) const SUFFIX: &str = "_image";
 /// An empty file with this suffix says that the image is larger than its file system.
 pub(crate) const GROWN_SUFFIX: &str = "_grown";
 
 /// The smallest file system that mkfs.xfs creates.
 const XFS_BYTES_MIN: u64 = 300 << 20;
-/// This much of the disk stays free, which is twice the default threshold for disk pressure.
-const RESERVED_BYTES: u64 = 2 << 30;
-/// The node's capacity changes only in these steps.
-const CAPACITY_STEP: u64 = 256 << 20;
 
 /// The shell thaws the file system even if the worker is killed during the copy.
 const FROZEN_COPY: &str = r#"fsfreeze --freeze "$1" || exit; trap 'fsfreeze --unfreeze "$1"' EXIT; trap exit TERM INT HUP PIPE
@@ -85,30 +81,8 @@ async fn open_root(image: &Path) -> Result<()> {
 }
 
 impl Store {
-    fn free_bytes(&self) -> Result<u64> {
-        let disk = nix::sys::statvfs::statvfs(self.0.parent().unwrap_or(&self.0))?;
-        let disk = nix::sys::statvfs::statvfs(&self.0).unwrap_or(disk);
-        Ok((disk.blocks_available() * disk.fragment_size()).saturating_sub(RESERVED_BYTES))
-    }
-
-    fn check_space(&self, bytes: u64) -> Result<()> {
-        let free = self.free_bytes()?;
-        ensure!(bytes <= free, "{} MiB are needed, and the node's disk has {} MiB to spare", bytes >> 20, free >> 20);
-        Ok(())
-    }
-
-    /// The bytes that all volumes can have together.
-    pub fn capacity(&self) -> u64 {
-        let is_volume = |entry: &std::fs::DirEntry| {
-            entry.file_name().to_str().is_some_and(|name| name.starts_with("pvc-") && name.ends_with(SUFFIX))
-        };
-        let volumes = std::fs::read_dir(&self.0).into_iter().flatten().flatten().filter(is_volume);
-        let allocated: u64 = volumes.filter_map(|entry| entry.metadata().ok()).map(|meta| meta.len()).sum();
-        (allocated + self.free_bytes().unwrap_or(0)) / CAPACITY_STEP * CAPACITY_STEP
-    }
-
     async fn allocate(&self, image: &Path, bytes: u64) -> Result<()> {
-        self.check_space(rounded(bytes).saturating_sub(image.metadata().map_or(0, |meta| meta.len())))?;
+        self.check_space(rounded(bytes).saturating_sub(image.metadata().map_or(0, |meta| meta.len()))).await?;
         run(
             "fallocate",
             [OsStr::new("--posix"), "--length".as_ref(), rounded(bytes).to_string().as_ref(), image.as_ref()],
@@ -118,7 +92,7 @@ impl Store {
     }
 
     /// `fs_type` is `None` for a raw block volume, and empty for the default: XFS where that is possible.
-    pub async fn format(&self, image: &Path, bytes: u64, fs_type: Option<&str>) -> Result<()> {
+    pub(crate) async fn format(&self, image: &Path, bytes: u64, fs_type: Option<&str>) -> Result<()> {
         self.allocate(image, bytes).await?;
         let (program, flags): (&str, &[&str]) = match fs_type {
             None => return Ok(()),
@@ -137,14 +111,12 @@ impl Store {
         open_root(image).await
     }
 
-    /// Copies an image as it is at one moment. Writes to its file system wait meanwhile. Returns its size.
-    pub async fn copy(&self, handle: &str, to: &Path) -> Result<u64> {
-        let image = self.path(handle, SUFFIX)?;
-        let bytes = image.metadata().with_context(|| format!("the source {handle} is not on this node"))?.len();
-        self.check_space(bytes)?;
+    /// Copies an image as it is at one moment. Writes to its file system wait meanwhile.
+    pub(crate) async fn copy_image(&self, image: &Path, to: &Path) -> Result<()> {
+        self.check_space(image.metadata()?.len()).await?;
         let paths = [image.as_os_str(), to.as_os_str()];
-        let Some(device) = device_of(&image).await? else {
-            return run("cp", [OsStr::new("--reflink=auto")].into_iter().chain(paths)).await.map(|_| bytes);
+        let Some(device) = device_of(image).await? else {
+            return run("cp", [OsStr::new("--reflink=auto")].into_iter().chain(paths)).await.map(drop);
         };
         match mount_point(&device).await {
             Some(at) => run("sh", ["-c", FROZEN_COPY, "sh", &at].map(OsStr::new).into_iter().chain(paths)).await?,
@@ -153,14 +125,11 @@ impl Store {
                 copied.context("a raw block volume in use can be copied only on a disk with reflinks; stop its pod")?
             }
         };
-        Ok(bytes)
+        Ok(())
     }
 
-    /// Copies a volume or a snapshot to the image of the new volume or snapshot `handle`.
-    pub async fn clone_to(&self, source: &str, handle: &str, image: &Path) -> Result<u64> {
-        // The source's own file system may not have followed its image yet.
-        tokio::fs::File::create(self.path(handle, GROWN_SUFFIX)?).await?.sync_all().await?;
-        self.copy(source, image).await
+    pub(crate) async fn mark_grown(&self, handle: &str) -> Result<()> {
+        Ok(tokio::fs::File::create(self.path(handle, GROWN_SUFFIX)?).await?.sync_all().await?)
     }
 
     /// Ends a freeze that outlived its process.
@@ -175,10 +144,9 @@ impl Store {
     }
 
     /// Enlarges an image that is or will be the volume `handle`. Its file system follows in `fit`.
-    pub async fn enlarge(&self, handle: &str, image: &Path, bytes: u64) -> Result<()> {
-        let marker = self.path(handle, GROWN_SUFFIX)?;
+    pub(crate) async fn enlarge(&self, handle: &str, image: &Path, bytes: u64) -> Result<()> {
         if image.metadata()?.len() < rounded(bytes) {
-            tokio::fs::File::create(&marker).await?.sync_all().await?;
+            self.mark_grown(handle).await?;
         }
         self.allocate(image, bytes).await?;
         match device_of(image).await? {

@@ -1,10 +1,16 @@
-//! The data of built-in volumes: the images of `sized` volumes, and backups with restic.
+//! The data of built-in volumes: the images and quotas of `sized` volumes, and backups with restic.
 
 mod driver;
-pub mod images;
+mod frozen;
+mod images;
+mod project;
+mod quota;
 pub mod restic;
+mod sized;
 
 pub use driver::driver;
+pub use frozen::thaw;
+pub use sized::Volume;
 
 use anyhow::{Context, Result, bail};
 use std::ffi::OsStr;
@@ -63,7 +69,7 @@ impl Store {
             bail!("the volume is still mounted");
         }
         self.remove_scratch(handle).await?;
-        for suffix in [images::SUFFIX, images::GROWN_SUFFIX, ""] {
+        for suffix in [images::SUFFIX, images::GROWN_SUFFIX, quota::SUFFIX, ""] {
             remove(&self.path(handle, suffix)?).await?;
         }
         Ok(())
@@ -74,6 +80,9 @@ async fn remove(path: &Path) -> Result<()> {
     if runtime::containerd::has_mounts_below(path) {
         bail!("{} is still mounted", path.display());
     }
+    if path.to_string_lossy().ends_with(quota::SUFFIX) {
+        off_thread(&quota::Directory(path.into()), quota::Directory::release).await?;
+    }
     let own = path.to_path_buf();
     let removed = tokio::task::spawn_blocking(move || runtime::tree::remove(&own)).await?;
     match removed {
@@ -82,6 +91,15 @@ async fn remove(path: &Path) -> Result<()> {
         }
         _ => Ok(()),
     }
+}
+
+/// Runs blocking work on a clone of `subject`.
+async fn off_thread<S: Clone + Send + 'static, T: Send + 'static>(
+    subject: &S,
+    work: impl FnOnce(&S) -> Result<T> + Send + 'static,
+) -> Result<T> {
+    let subject = subject.clone();
+    tokio::task::spawn_blocking(move || work(&subject)).await?
 }
 
 /// Runs a program to its end, and returns its output.

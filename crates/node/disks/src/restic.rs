@@ -7,7 +7,7 @@ use anyhow::{Context, Result, anyhow, bail};
 use objects::volumes::protocol::{Outcome, Texts};
 use objects::{Value, ValueExt};
 use std::net::IpAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, BufReader};
@@ -21,6 +21,7 @@ const LINE_BYTES_MAX: u64 = 4 << 20;
 const INCOMPLETE: i32 = 3;
 
 /// `$1` is an existing directory to build the root on, and `$2` to `$4` are the type, options and source of `/data`.
+/// With `CAP_SYS_RESOURCE`, a restore would exceed a project quota on ext4.
 const CONFINED: &str = r#"
 restic=$(command -v restic) || { echo "restic is not installed on this node" >&2; exit 1; }
 source=$(realpath "$4")
@@ -34,21 +35,20 @@ touch restic dev/null; mount -o bind,ro "$restic" restic; mount -o bind /dev/nul
 cp -L /etc/resolv.conf /etc/hosts etc 2>/dev/null || true
 shift 4
 if [ -n "${CA_BUNDLE:-}" ]; then printf '%s\n' "$CA_BUNDLE" > etc/ca.pem; set -- --cacert /etc/ca.pem "$@"; fi
-exec chroot . /restic --no-cache "$@"
+exec setpriv --bounding-set=-sys_resource chroot . /restic --no-cache "$@"
 "#;
 
 /// The contents of a volume.
-#[derive(Clone, Copy)]
-pub enum Data<'a> {
-    Directory(&'a Path),
+pub enum Data {
+    Directory(PathBuf),
     /// An image that is not mounted.
-    Image(&'a Path),
+    Image(PathBuf),
 }
 
 pub struct Repository {
     environment: Texts,
     /// Where the confined root is mounted, in a mount namespace of its own.
-    root: std::path::PathBuf,
+    root: PathBuf,
 }
 
 struct Ran {
@@ -102,7 +102,7 @@ impl Repository {
         Ok(Repository { environment, root: std::path::absolute(root)? })
     }
 
-    async fn run(&self, data: Data<'_>, arguments: &[&str], progress: &(dyn Fn(u8) + Sync)) -> Result<Ran> {
+    async fn run(&self, data: &Data, arguments: &[&str], progress: &(dyn Fn(u8) + Sync)) -> Result<Ran> {
         let (source, ty, options) = match data {
             Data::Directory(path) if arguments.first() == Some(&"restore") => (path, "none", "bind".into()),
             Data::Directory(path) => (path, "none", "bind,ro".into()),
@@ -146,7 +146,7 @@ impl Repository {
     }
 
     /// Runs a command again while another process has locked the repository. restic before 0.16 cannot wait.
-    async fn run_unlocked(&self, data: Data<'_>, arguments: &[&str], progress: &(dyn Fn(u8) + Sync)) -> Result<Ran> {
+    async fn run_unlocked(&self, data: &Data, arguments: &[&str], progress: &(dyn Fn(u8) + Sync)) -> Result<Ran> {
         let started = std::time::Instant::now();
         loop {
             let ran = self.run(data, arguments, progress).await?;
@@ -161,7 +161,7 @@ impl Repository {
 
     /// Runs a command that needs no volume.
     async fn manage(&self, arguments: &[&str]) -> Result<String> {
-        self.run_unlocked(Data::Directory(&self.root), arguments, &|_| ()).await?.checked()
+        self.run_unlocked(&Data::Directory(self.root.clone()), arguments, &|_| ()).await?.checked()
     }
 
     async fn look(&self, arguments: &[&str]) -> Result<String> {
@@ -183,7 +183,7 @@ impl Repository {
     }
 
     /// `claim` is `NAMESPACE/NAME`, which restic records as the host.
-    pub async fn back_up(&self, claim: &str, data: Data<'_>, progress: &(dyn Fn(u8) + Sync)) -> Result<Outcome> {
+    pub async fn back_up(&self, claim: &str, data: &Data, progress: &(dyn Fn(u8) + Sync)) -> Result<Outcome> {
         // Removes the locks of processes that were killed.
         self.look(&["unlock"]).await?;
         let ran = self
@@ -210,7 +210,7 @@ impl Repository {
         &self,
         claim: &str,
         id: Option<&str>,
-        data: Data<'_>,
+        data: &Data,
         progress: &(dyn Fn(u8) + Sync),
     ) -> Result<Outcome> {
         let listed = self.look(&["snapshots", "--json", "--no-lock", "--host", claim, "--path", "/data"]).await?;

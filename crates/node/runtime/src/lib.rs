@@ -419,6 +419,10 @@ pub trait Runtime: Send + Sync + 'static {
     fn cgroup(&self, _uid: &str, _id: &str) -> Option<String> {
         None
     }
+    /// The cgroup that holds the pod `uid` and nothing else; `None` if it has none.
+    fn cgroup_of_pod(&self, _uid: &str) -> Option<String> {
+        None
+    }
     /// The working set of all pods together, in bytes; `None` if pods have no cgroups.
     fn memory_of_pods(&self) -> Option<i64> {
         None

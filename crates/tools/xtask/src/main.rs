@@ -49,7 +49,7 @@ cargo xtask fuzz [SECONDS]  fuzz the parsers of protobuf, selectors, patches and
 cargo xtask soak [-- FILTER]
                             both tiers with all their repetitions, and `vm`
 cargo xtask vm [CHECK...]   checks the packaged worker in an emulated Debian 13
-                            machine: cgroup v2, crun, NFS, a reboot (as root)
+                            machine: cgroup v2, crun, NFS, quotas, a reboot (as root)
 cargo xtask lint            clippy; fails on a warning in any file that
                             .ci/older-files does not list
 cargo xtask api-fields CHECKOUTS

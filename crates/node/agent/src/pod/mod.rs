@@ -629,8 +629,16 @@ impl Task<'_> {
                 let (spec, answers, ip) = (self.container(&container), self.answers.clone(), self.ip(world));
                 let (counts, uid) =
                     (self.shared.options.measures.then(|| self.shared.monitor.probe_counts.clone()), self.uid.clone());
+                let paused = self.shared.volumes.paused.clone();
                 self.ask(async move {
-                    let answer = probe::ask(&*runtime, &spec, &id, kind, &ip).await;
+                    // A pod cannot respond while it is paused for a copy of its volume.
+                    let mut answer = Answer::Unasked;
+                    if !paused.contains(&uid) {
+                        answer = probe::ask(&*runtime, &spec, &id, kind, &ip).await;
+                    }
+                    if paused.contains(&uid) {
+                        answer = Answer::Unasked;
+                    }
                     if let Some(counts) = counts {
                         counts.add(&uid, &container, kind, &answer);
                     }

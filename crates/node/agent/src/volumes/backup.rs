@@ -131,22 +131,18 @@ pub(super) async fn run(shared: &Shared, job: &Job, keep: u32, progress: &watch:
         tokio::fs::write(owed_dir(shared).join(format!("{uid}.{}", pod.text("metadata.uid"))), "").await?;
         hook(shared, pod, BEFORE).await?;
     }
-    let path = match job.driver.as_str() {
+    let data = match job.driver.as_str() {
         SIZED_DRIVER => {
-            let copy = store.scratch(&scratch_name(job)).await?;
-            let locked = shared.volumes.mounts.lock(&(job.driver.clone(), job.handle.clone())).await;
-            store.copy(&job.handle, &copy).await?;
-            drop(locked);
+            let copy = super::copies::take(shared, &job.handle, &store.scratch(&scratch_name(job)).await?).await?;
             run_owed(shared, uid).await;
-            copy
+            copy.data()
         }
-        LOCAL_DRIVER => store.path(&job.handle, "")?,
-        _ => users.first().map(|(_, path)| path.clone()).context("no running pod on this node uses the claim")?,
+        LOCAL_DRIVER => Data::Directory(store.path(&job.handle, "")?),
+        _ => Data::Directory(users.first().context("no running pod on this node uses the claim")?.1.clone()),
     };
-    let data = if job.driver == SIZED_DRIVER { Data::Image(&path) } else { Data::Directory(&path) };
     let name = format!("{namespace}/{claim}");
     let mut outcome =
-        repository.back_up(&name, data, &|percent| progress.send_modify(|known| *known = percent)).await?;
+        repository.back_up(&name, &data, &|percent| progress.send_modify(|known| *known = percent)).await?;
     clean_up(shared, job).await;
     if let Err(error) = repository.keep_last(&name, keep).await {
         outcome.warning += &format!("Older backups were not deleted: {error:#}");

@@ -1,15 +1,14 @@
 //! Runs the volume jobs that the masters list for this node, each until they have recorded its result.
 
 use super::calls::call;
-use super::{backup, drivers};
+use super::{backup, copies, drivers};
 use crate::Shared;
-use anyhow::{Result, anyhow};
+use anyhow::{Result, bail};
+use disks::Store;
 use disks::restic::Data;
-use disks::{Store, images};
 use objects::volumes::SIZED_DRIVER;
 use objects::volumes::protocol::{Call, Job, Outcome, Source, WITHDRAWN, Work};
 use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use stdx::Backoff;
@@ -22,46 +21,58 @@ const RELEASE_AGAIN: Duration = Duration::from_millis(200);
 /// Also how soon a job notices that it was withdrawn while the worker had no session.
 const REPORT_EVERY: Duration = Duration::from_secs(5);
 
-async fn fill(shared: &Shared, job: &Job, scratch: &Path, progress: &watch::Sender<u8>) -> Result<Outcome> {
-    let (store, is_image) = (Store::in_data_dir(&shared.options.dir), job.driver == SIZED_DRIVER);
-    let copy = async |source: &str| {
-        let _locked = shared.volumes.mounts.lock(&(job.driver.clone(), source.into())).await;
-        store.clone_to(source, &job.handle, scratch).await
-    };
-    match &job.work {
-        Work::Snapshot { of } => Ok(Outcome { bytes: copy(of).await?, ..Outcome::default() }),
-        Work::Create { bytes, source: Source::Image(source), .. } => {
-            copy(source).await?;
-            store.enlarge(&job.handle, scratch, *bytes).await.map(|()| Outcome::default())
-        }
-        Work::Create { bytes, fs_type, is_block, source } => {
-            if is_image {
-                store.format(scratch, *bytes, if *is_block { None } else { Some(fs_type) }).await?;
-            } else {
-                tokio::fs::create_dir(scratch).await?;
-                tokio::fs::set_permissions(scratch, std::fs::Permissions::from_mode(0o777)).await?;
-            }
-            let Source::Backup { claim, id } = source else { return Ok(Outcome::default()) };
-            let data = if is_image { Data::Image(scratch) } else { Data::Directory(scratch) };
-            let report = |percent| progress.send_modify(|known| *known = percent);
-            backup::repository(shared, job).await?.restore(claim, id.as_deref(), data, &report).await
-        }
-        _ => Err(anyhow!("this job creates nothing")),
+/// Restores the backup that a new volume names, if any.
+async fn restore(shared: &Shared, job: &Job, data: &Data, progress: &watch::Sender<u8>) -> Result<Outcome> {
+    let Work::Create { source: Source::Backup { claim, id }, .. } = &job.work else { return Ok(Outcome::default()) };
+    let report = |percent| progress.send_modify(|known| *known = percent);
+    backup::repository(shared, job).await?.restore(claim, id.as_deref(), data, &report).await
+}
+
+async fn create_local(shared: &Shared, job: &Job, store: &Store, progress: &watch::Sender<u8>) -> Result<Outcome> {
+    let path = store.path(&job.handle, "")?;
+    if path.exists() {
+        return Ok(Outcome::default());
     }
+    let scratch = store.scratch(&job.handle).await?;
+    tokio::fs::create_dir(&scratch).await?;
+    tokio::fs::set_permissions(&scratch, std::fs::Permissions::from_mode(0o777)).await?;
+    let outcome = restore(shared, job, &Data::Directory(scratch.clone()), progress).await?;
+    store.commit(&scratch, &path).await.map(|()| outcome)
+}
+
+async fn create_sized(shared: &Shared, job: &Job, store: &Store, progress: &watch::Sender<u8>) -> Result<Outcome> {
+    if let Some(existing) = store.find(&job.handle)? {
+        return Ok(Outcome { bytes: existing.bytes()?, ..Outcome::default() });
+    }
+    let scratch = store.scratch(&job.handle).await?;
+    let volume = match &job.work {
+        Work::Snapshot { of } => copies::take(shared, of, &scratch).await?,
+        Work::Create { bytes, source: Source::Image(source), .. } => {
+            let copy = copies::take(shared, source, &scratch).await?;
+            store.size_clone(&job.handle, &copy, *bytes).await?;
+            copy
+        }
+        Work::Create { bytes, fs_type, is_block, .. } => {
+            store.create(&scratch, *bytes, if *is_block { None } else { Some(fs_type) }).await?
+        }
+        _ => bail!("this job creates nothing"),
+    };
+    let outcome = Outcome { bytes: volume.bytes()?, ..restore(shared, job, &volume.data(), progress).await? };
+    store.finish(&job.handle, &volume).await.map(|()| outcome)
 }
 
 /// Creates a volume or a snapshot, which appears completely or not at all.
 async fn create(shared: &Shared, job: &Job, progress: &watch::Sender<u8>) -> Result<Outcome> {
     let store = Store::in_data_dir(&shared.options.dir);
-    let path = store.path(&job.handle, if job.driver == SIZED_DRIVER { images::SUFFIX } else { "" })?;
-    if let Ok(existing) = path.metadata() {
-        return Ok(Outcome { bytes: existing.len(), ..Outcome::default() });
+    let created = if job.driver == SIZED_DRIVER {
+        create_sized(shared, job, &store, progress).await
+    } else {
+        create_local(shared, job, &store, progress).await
+    };
+    if created.is_err() {
+        store.remove_scratch(&job.handle).await?;
     }
-    let scratch = store.scratch(&job.handle).await?;
-    match fill(shared, job, &scratch, progress).await {
-        Ok(outcome) => store.commit(&scratch, &path).await.map(|()| outcome),
-        Err(error) => store.remove_scratch(&job.handle).await.and(Err(error)),
-    }
+    created
 }
 
 async fn perform(shared: &Shared, job: &Job, progress: &watch::Sender<u8>) -> Result<Outcome> {
@@ -130,12 +141,7 @@ async fn attend(shared: Arc<Shared>, job: Job) {
 }
 
 pub(crate) async fn keep(shared: &Arc<Shared>) {
-    let store = Store::in_data_dir(&shared.options.dir);
-    for (_, handle) in shared.volumes.mounts.staged().iter().filter(|(driver, _)| driver == SIZED_DRIVER) {
-        if let Err(error) = store.thaw(handle).await {
-            tracing::warn!(%error, handle, "cannot check whether a volume is frozen");
-        }
-    }
+    copies::thaw_all(shared).await;
     backup::run_owed_hooks(shared).await;
     let (mut listed, mut running) =
         (shared.volumes.volume_jobs.subscribe(), Vec::<(Job, AbortOnDropHandle<()>)>::new());

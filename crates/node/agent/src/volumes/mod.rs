@@ -6,6 +6,7 @@
 mod backup;
 pub(crate) mod calls;
 pub(crate) mod claims;
+pub(crate) mod copies;
 pub(crate) mod drivers;
 pub(crate) mod jobs;
 pub(crate) mod memory;
@@ -26,6 +27,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use tokio::sync::watch;
 
 /// The work that the masters have assigned, and the mounts of drivers.
@@ -33,6 +35,7 @@ pub(crate) struct State {
     pub(crate) volume_tasks: watch::Sender<Vec<pb::VolumeTask>>,
     pub(crate) volume_jobs: watch::Sender<Vec<objects::volumes::protocol::Job>>,
     pub(crate) volume_calls: calls::Calls,
+    pub(crate) paused: Arc<copies::Paused>,
     pub(crate) mounts: drivers::Mounts,
 }
 

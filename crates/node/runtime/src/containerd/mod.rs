@@ -546,6 +546,10 @@ impl Runtime for ContainerdRuntime {
         Some(cgroup_tree::container(&self.pod_cgroup(uid)?, bare(id)))
     }
 
+    fn cgroup_of_pod(&self, uid: &str) -> Option<String> {
+        self.pod_cgroup(uid).filter(|group| *group != self.options.cgroup_parent)
+    }
+
     fn memory_of_pods(&self) -> Option<i64> {
         let root = crate::cgroup::root();
         Some(crate::counters::of_cgroup(root, crate::cgroup::layout(root), &self.options.cgroup_parent)?.working_set)

@@ -9,20 +9,22 @@ use std::time::Duration;
 
 type Check = fn(&Lab) -> Result<String>;
 
-pub(super) const ALL: [(&str, Check); 7] = [
+pub(super) const ALL: [(&str, Check); 9] = [
     ("CPU shares", cpu_follows_requests),
     ("memory hog", a_memory_hog_is_killed_alone),
     ("crun", a_pod_runs_under_crun),
     ("resize", a_pod_is_resized),
     ("NFS", a_dead_nfs_server_blocks_only_its_pods),
+    ("XFS quotas", super::quotas::on_xfs),
+    ("ext4 quotas", super::quotas::on_ext4),
     ("reboot", a_reboot_stops_and_restarts_pods),
     ("systemd driver", the_hosts_containerd_has_limits_metrics_and_fencing),
 ];
 
-const IDLE: &str = "trap 'echo terminated; exit 0' TERM; sleep 9999 & wait";
+pub(super) const IDLE: &str = "trap 'echo terminated; exit 0' TERM; sleep 9999 & wait";
 
 /// The pod tolerates everything, because an emulated node misses heartbeats.
-fn create(lab: &Lab, name: &str, script: &str, mut container: Value, mut spec: Value) -> Result<()> {
+pub(super) fn create(lab: &Lab, name: &str, script: &str, mut container: Value, mut spec: Value) -> Result<()> {
     (container["name"], container["image"]) = ("c".into(), IMAGE.into());
     container["command"] = json!(["sh", "-c", script]);
     (spec["containers"], spec["tolerations"]) = (json!([container]), json!([{"operator": "Exists"}]));

@@ -3,12 +3,13 @@
 use crate::dev::output;
 use crate::{binary, setup, step};
 use anyhow::Result;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 const PACKAGES: &str = "linux-image-cloud-amd64,tiny-initramfs,systemd,systemd-sysv,udev,dbus,kmod,iproute2,nftables,\
                         containerd,runc,crun,containernetworking-plugins,nfs-common,nfs-kernel-server,busybox-static,\
-                        procps,ca-certificates";
+                        procps,ca-certificates,xfsprogs,e2fsprogs";
 
 /// Runs each line from the second serial port, and ends its output with a line `END ID STATUS`.
 const CONSOLE: &str = r#"#!/bin/sh
@@ -35,7 +36,8 @@ WantedBy=multi-user.target
 
 /// Debian's files, which are cached. `DEBIAN_MIRROR` selects a mirror.
 fn base() -> Result<PathBuf> {
-    let path = setup::cache()?.join("debian-13-vm.tar");
+    let packages = BuildHasherDefault::<DefaultHasher>::default().hash_one(PACKAGES);
+    let path = setup::cache()?.join(format!("debian-13-vm-{packages:x}.tar"));
     if !path.exists() {
         std::fs::create_dir_all(setup::cache()?)?;
         let partial = path.with_extension("partial.tar");

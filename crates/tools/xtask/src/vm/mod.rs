@@ -3,6 +3,7 @@
 mod checks;
 mod image;
 mod machine;
+mod quotas;
 
 use crate::dev::Dev;
 use crate::setup::{self, Purpose};

@@ -111,6 +111,13 @@ impl Mounts {
         self.read(|ledger| ledger.publication(user).is_some()).unwrap_or(false)
     }
 
+    /// The UIDs of the pods for which a volume may be published.
+    pub(crate) fn pods_with(&self, volume: &VolumeId) -> Result<Vec<String>, String> {
+        self.read(|ledger| {
+            ledger.publications.iter().filter(|one| one.volume == *volume).map(|one| one.user.0.clone()).collect()
+        })
+    }
+
     /// The volumes that may be staged.
     pub(crate) fn staged(&self) -> Vec<VolumeId> {
         self.read(|ledger| ledger.stages.iter().map(|stage| stage.volume.clone()).collect()).unwrap_or_default()
