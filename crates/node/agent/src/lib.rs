@@ -27,15 +27,14 @@ pub use pod::{caches, specs};
 pub use podlife::Thresholds as ImageThresholds;
 pub use podlife::pressure::Threshold;
 
+use connection::events::Events;
 use objects::Timestamp;
-use parking_lot::Mutex;
+use pod::assigned::Pods;
 use pod::assignment::Assignment;
 use protos::dispatch as pb;
 use runtime::{Runtime, SandboxInfo};
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 
@@ -90,18 +89,38 @@ pub struct Rotation {
     pub held: watch::Receiver<u64>,
 }
 
+/// What the runtime runs, as of its latest answer.
+pub(crate) type Worlds = watch::Receiver<Arc<Vec<SandboxInfo>>>;
+
+/// What every subsystem reads.
+#[derive(Clone)]
+pub(crate) struct Base {
+    pub(crate) options: Arc<Options>,
+    pub(crate) pods: Arc<Pods>,
+    pub(crate) worlds: Worlds,
+}
+
+impl Options {
+    pub(crate) fn now(&self) -> Timestamp {
+        (self.clock)()
+    }
+}
+
+/// All subsystems, for the session and the tasks of pods, which coordinate them. A subsystem has only its own `State`.
 pub(crate) struct Shared {
-    pub(crate) options: Options,
+    pub(crate) options: Arc<Options>,
+    pub(crate) pods: Arc<Pods>,
+    pub(crate) worlds: watch::Sender<Arc<Vec<SandboxInfo>>>,
+    pub(crate) events: Events,
     pub(crate) connection: connection::State,
     pub(crate) node: node::State,
     pub(crate) network: network::State,
-    pub(crate) volumes: volumes::State,
+    pub(crate) volumes: Arc<volumes::State>,
     pub(crate) fence: pod::fence::State,
-    pub(crate) monitor: monitor::State,
-    pub(crate) worlds: watch::Sender<Arc<Vec<SandboxInfo>>>,
-    pub(crate) pods: Mutex<BTreeMap<String, watch::Sender<Assignment>>>,
-    /// Held while an assignment is written, so that an older one never lands on a newer one.
-    saving: Mutex<()>,
+    pub(crate) monitor: Arc<monitor::State>,
+    pub(crate) logs: Arc<logs::State>,
+    images: Arc<images::State>,
+    protection: node::protection::State,
     /// Held from asking the runtime to publishing its answer: an answer from before an action must not
     /// overwrite one from after it, or the action would be done twice.
     /// It holds the time at which the published answer was asked for.
@@ -109,8 +128,44 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
+    fn new(options: Arc<Options>, up: connection::Up) -> Shared {
+        let (pods, sandboxes) = (Arc::new(Pods::new(options.clone())), watch::Sender::default());
+        let events = Events::new(options.clone(), up.clone());
+        let base = Base { options: options.clone(), pods: pods.clone(), worlds: sandboxes.subscribe() };
+        let logs = Arc::new(logs::State::new(base.clone()));
+        let images = Arc::new(images::State::new(base.clone(), events.clone()));
+        let network = network::State::new(base.clone(), events.clone(), up.clone());
+        let volumes = Arc::new(volumes::State::new(base.clone(), events.clone(), up.clone()));
+        let node = node::State::new(base.clone(), events.clone(), images.clone(), network.proxy_ports.subscribe());
+        let (health, ingress_counts) = (node.health.subscribe(), network.ingress_counts.clone());
+        let monitor = Arc::new(monitor::State::new(base.clone(), up, health, ingress_counts, volumes.mounts.clone()));
+        let protection = node::protection::State::new(
+            base.clone(),
+            events.clone(),
+            images.clone(),
+            logs.clone(),
+            node.pressure.clone(),
+        );
+        Shared {
+            options,
+            pods,
+            worlds: sandboxes,
+            events,
+            connection: connection::State::default(),
+            node,
+            network,
+            volumes,
+            fence: pod::fence::State::new(base),
+            monitor,
+            logs,
+            images,
+            protection,
+            refreshing: tokio::sync::Mutex::default(),
+        }
+    }
+
     pub(crate) fn now(&self) -> Timestamp {
-        (self.options.clock)()
+        self.options.now()
     }
 
     /// Asks the runtime at once, after something was done; whether it answered.
@@ -192,60 +247,9 @@ impl Shared {
 /// Runs the worker until `stop` turns true. Pods keep running without it, unless the host is shutting down.
 pub async fn run(options: Options, mut stop: watch::Receiver<bool>) {
     let (up, up_receiver) = mpsc::channel(UP_MAX);
-    let shared = Arc::new(Shared {
-        connection: connection::State {
-            unacked: Mutex::default(),
-            unacked_changed: watch::Sender::new(0),
-            up,
-            newest: Mutex::default(),
-            settled_epoch: watch::Sender::default(),
-            labels: Mutex::default(),
-            n_events: AtomicU64::default(),
-            resumed: watch::Sender::new(false),
-        },
-        node: node::State {
-            images: Mutex::default(),
-            health: watch::Sender::new(None),
-            features: watch::Sender::default(),
-            devices: node::devices::Manager::load(&options),
-            shutdown: watch::Sender::default(),
-            pressure: watch::Sender::default(),
-        },
-        network: network::State {
-            feed: Mutex::new(network::feed::Feed::load(&options.dir, options.keys.clone())),
-            network_requests: watch::Sender::new(0),
-            network_applied: watch::Sender::default(),
-            proxy_ports: watch::Sender::default(),
-            barrier_passed: watch::Sender::new(0),
-            ingress_counts: std::sync::OnceLock::new(),
-        },
-        volumes: volumes::State {
-            volume_tasks: watch::Sender::default(),
-            volume_jobs: watch::Sender::default(),
-            volume_calls: Default::default(),
-            paused: Arc::default(),
-            mounts: volumes::drivers::Mounts::load(&options),
-        },
-        fence: pod::fence::State {
-            leases: Mutex::default(),
-            renewing: Mutex::default(),
-            renewed: watch::Sender::default(),
-        },
-        monitor: monitor::State {
-            usage: Mutex::default(),
-            probe_counts: Arc::default(),
-            last_report: Mutex::default(),
-            told_counters: Mutex::default(),
-            metrics_port: std::sync::OnceLock::new(),
-        },
-        options,
-        worlds: watch::Sender::new(Arc::default()),
-        pods: Mutex::default(),
-        saving: Mutex::default(),
-        refreshing: tokio::sync::Mutex::default(),
-    });
+    let shared = Arc::new(Shared::new(Arc::new(options), up));
     let started_ms = shared.options.guard.as_ref().map_or(0, |guard| guard.now_ms());
-    let metrics_port = monitor::port::open(&shared).await;
+    let metrics_port = monitor::port::open(&shared.monitor, &shared.node.metrics_port).await;
     shared.check_health().await;
     pod::assignments::remember_epoch(&shared);
     let poll = {
@@ -269,29 +273,29 @@ pub async fn run(options: Options, mut stop: watch::Receiver<bool>) {
         shared.resume().await;
         tokio::select! {
             () = poll => {}
-            () = tasks::supervised(|| network::keep(&shared)) => {}
-            () = tasks::supervised(|| logs::rotation::keep(&shared)) => {}
-            () = tasks::supervised(|| logs::host::keep(&shared)) => {}
-            () = tasks::supervised(|| logs::retention::keep(&shared)) => {}
-            () = tasks::supervised(|| logs::shipping::keep(&shared)) => {}
-            () = tasks::supervised(|| monitor::keep(&shared)) => {}
-            () = tasks::supervised(|| monitor::awaited::keep(&shared)) => {}
-            () = tasks::supervised(|| monitor::port::keep(&shared, metrics_port.as_ref())) => {}
-            () = tasks::supervised(|| images::keep_few(&shared)) => {}
-            () = tasks::supervised(|| images::report(&shared)) => {}
-            () = tasks::supervised(|| pod::fence::keep(&shared, started_ms)) => {}
-            () = tasks::supervised(|| volumes::provision::keep(&shared)) => {}
-            () = tasks::supervised(|| volumes::drivers::keep(&shared)) => {}
-            () = tasks::supervised(|| volumes::drivers::registration::keep(&shared)) => {}
-            () = tasks::supervised(|| volumes::jobs::keep(&shared)) => {}
-            () = tasks::supervised(|| node::protection::keep(&shared)) => {}
+            () = tasks::supervised(|| network::keep(&shared.network)) => {}
+            () = tasks::supervised(|| logs::rotation::keep(&shared.logs)) => {}
+            () = tasks::supervised(|| logs::host::keep(&shared.logs)) => {}
+            () = tasks::supervised(|| logs::retention::keep(&shared.logs)) => {}
+            () = tasks::supervised(|| logs::shipping::keep(&shared.logs)) => {}
+            () = tasks::supervised(|| monitor::keep(&shared.monitor)) => {}
+            () = tasks::supervised(|| monitor::awaited::keep(&shared.monitor)) => {}
+            () = tasks::supervised(|| monitor::port::keep(&shared.monitor, metrics_port.as_ref())) => {}
+            () = tasks::supervised(|| images::keep_few(&shared.images)) => {}
+            () = tasks::supervised(|| images::report(&shared.images)) => {}
+            () = tasks::supervised(|| pod::fence::keep(&shared.fence, started_ms)) => {}
+            () = tasks::supervised(|| volumes::provision::keep(&shared.volumes)) => {}
+            () = tasks::supervised(|| volumes::drivers::keep(&shared.volumes)) => {}
+            () = tasks::supervised(|| volumes::drivers::registration::keep(&shared.volumes)) => {}
+            () = tasks::supervised(|| volumes::jobs::keep(&shared.volumes)) => {}
+            () = tasks::supervised(|| node::protection::keep(&shared.protection)) => {}
             () = tasks::supervised(|| pod::sizes::keep(&shared)) => {}
-            () = tasks::supervised(|| node::devices::keep(&shared)) => {}
+            () = tasks::supervised(|| node::devices::keep(&shared.node)) => {}
         }
     };
     let stopped = async {
         drop(stop.wait_for(|stop| *stop).await);
-        node::shutdown::stop_pods_if_host_stops(&shared).await;
+        node::shutdown::stop_pods_if_host_stops(&shared.node, &shared.connection).await;
     };
     tokio::select! {
         () = work => {}

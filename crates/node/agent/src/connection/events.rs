@@ -1,12 +1,22 @@
 //! What people are told: Events about a pod, and about the node itself.
 
-use crate::Shared;
+use super::Up;
+use crate::Options;
 use objects::{Value, ValueExt};
 use podlife::Note;
 use protos::dispatch as pb;
 use protos::dispatch::from_worker;
 use serde_json::json;
-use std::sync::atomic::Ordering;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// Sends events to the masters.
+#[derive(Clone)]
+pub(crate) struct Events {
+    options: Arc<Options>,
+    up: Up,
+    n_events: Arc<AtomicU64>,
+}
 
 /// The part of a pod that an event is about: one of its containers, or all of it.
 fn field_path(pod: &Value, container: &str) -> Option<String> {
@@ -18,51 +28,52 @@ fn field_path(pod: &Value, container: &str) -> Option<String> {
     }
 }
 
-/// Tells something about a pod.
-pub(crate) fn tell(shared: &Shared, pod: &Value, note: &Note) {
-    about_pod(shared, pod, (note.ty, note.reason, &note.message), &note.container);
-}
-
-/// Tells (type, reason, message) about a pod, or one of its containers.
-pub(crate) fn about_pod(shared: &Shared, pod: &Value, told: (&str, &str, &str), container: &str) {
-    let mut about = json!({
-        "apiVersion": "v1", "kind": "Pod", "name": pod.at("metadata.name"),
-        "namespace": pod.at("metadata.namespace"), "uid": pod.at("metadata.uid"),
-    });
-    if let Some(path) = field_path(pod, container) {
-        about.set("fieldPath", path);
+impl Events {
+    pub(crate) fn new(options: Arc<Options>, up: Up) -> Events {
+        Events { options, up, n_events: Arc::default() }
     }
-    send(shared, about, told);
-}
 
-/// Tells (type, reason, message) about this node.
-pub(crate) fn about_node(shared: &Shared, told: (&str, &str, &str)) {
-    let name = shared.options.node.name.as_str();
-    // Kubernetes knows its nodes' events by their names.
-    send(shared, json!({"apiVersion": "v1", "kind": "Node", "name": name, "uid": name}), told);
-}
+    /// Tells something about a pod.
+    pub(crate) fn tell(&self, pod: &Value, note: &Note) {
+        self.about_pod(pod, (note.ty, note.reason, &note.message), &note.container);
+    }
 
-fn send(shared: &Shared, about: Value, (ty, reason, message): (&str, &str, &str)) {
-    let now = shared.now();
-    let node = &shared.options.node.name;
-    // Names that sort in the order of what happened.
-    let n = shared.connection.n_events.fetch_add(1, Ordering::Relaxed);
-    let base: String = about.text("name").chars().take(200).collect();
-    let namespace = if about.text("namespace").is_empty() { "default" } else { about.text("namespace") };
-    let event = json!({
-        "metadata": {"name": format!("{base}.{:012x}{:04x}", now.0, n & 0xffff), "namespace": namespace},
-        "involvedObject": about, "type": ty, "reason": reason, "message": message, "count": 1,
-        "source": {"component": "kubelet", "host": node}, "reportingComponent": "kubelet", "reportingInstance": node,
-        "firstTimestamp": now.rfc3339(), "lastTimestamp": now.rfc3339(),
-    });
-    // Events are for people: with no session for long they are dropped, never waited for.
-    if shared
-        .connection
-        .up
-        .try_send(from_worker::Message::Event(pb::Event { event: event.to_string().into() }))
-        .is_err()
-    {
-        tracing::debug!(reason, "an event was dropped");
+    /// Tells (type, reason, message) about a pod, or one of its containers.
+    pub(crate) fn about_pod(&self, pod: &Value, told: (&str, &str, &str), container: &str) {
+        let mut about = json!({
+            "apiVersion": "v1", "kind": "Pod", "name": pod.at("metadata.name"),
+            "namespace": pod.at("metadata.namespace"), "uid": pod.at("metadata.uid"),
+        });
+        if let Some(path) = field_path(pod, container) {
+            about.set("fieldPath", path);
+        }
+        self.send(about, told);
+    }
+
+    /// Tells (type, reason, message) about this node.
+    pub(crate) fn about_node(&self, told: (&str, &str, &str)) {
+        let name = self.options.node.name.as_str();
+        // Kubernetes knows its nodes' events by their names.
+        self.send(json!({"apiVersion": "v1", "kind": "Node", "name": name, "uid": name}), told);
+    }
+
+    fn send(&self, about: Value, (ty, reason, message): (&str, &str, &str)) {
+        let now = self.options.now();
+        let node = &self.options.node.name;
+        // Names that sort in the order of what happened.
+        let n = self.n_events.fetch_add(1, Ordering::Relaxed);
+        let base: String = about.text("name").chars().take(200).collect();
+        let namespace = if about.text("namespace").is_empty() { "default" } else { about.text("namespace") };
+        let event = json!({
+            "metadata": {"name": format!("{base}.{:012x}{:04x}", now.0, n & 0xffff), "namespace": namespace},
+            "involvedObject": about, "type": ty, "reason": reason, "message": message, "count": 1,
+            "source": {"component": "kubelet", "host": node}, "reportingComponent": "kubelet", "reportingInstance": node,
+            "firstTimestamp": now.rfc3339(), "lastTimestamp": now.rfc3339(),
+        });
+        // Events are for people: with no session for long they are dropped, never waited for.
+        if self.up.try_send(from_worker::Message::Event(pb::Event { event: event.to_string().into() })).is_err() {
+            tracing::debug!(reason, "an event was dropped");
+        }
     }
 }
 

@@ -98,7 +98,7 @@ async fn hold(
         feed: Some(digests),
         trust_step: held.as_mut().map_or(0, |held| *held.borrow_and_update()),
         boot_id: shared.options.boot_id.clone(),
-        node: node::node(shared).to_string().into(),
+        node: node::node(&shared.node).to_string().into(),
         epoch: shared.connection.newest.lock().0,
         session,
         capabilities: node::capabilities(&shared.options, &features.borrow_and_update()),
@@ -157,7 +157,7 @@ async fn hold(
                         unacked.mark_changed();
                     }
                     has_feed |= matches!(&message.message, Some(to_worker::Message::Feed(feed)) if !feed.more);
-                    let inbox = inbox.get_or_insert_with(|| Inbox::new(shared.shared_objects()));
+                    let inbox = inbox.get_or_insert_with(|| Inbox::new(shared.pods.shared_objects()));
                     handle(shared, master, message, inbox).await?;
                 }
             },
@@ -169,7 +169,7 @@ async fn hold(
             }
             _ = beats.tick() => {
                 progress.send_replace(Instant::now());
-                if let Some(renew) = fence::request(shared) {
+                if let Some(renew) = fence::request(&shared.fence) {
                     sender.send(from(from_worker::Message::Renew(renew))).await.map_err(closed)?;
                 }
             }
@@ -215,7 +215,10 @@ async fn hold(
 
 fn node_status(shared: &Shared) -> from_worker::Message {
     let settled_epoch = *shared.connection.settled_epoch.borrow();
-    from_worker::Message::NodeStatus(pb::NodeStatus { status: node::status(shared).to_string().into(), settled_epoch })
+    from_worker::Message::NodeStatus(pb::NodeStatus {
+        status: node::status(&shared.node).to_string().into(),
+        settled_epoch,
+    })
 }
 
 /// An error ends the session.
@@ -236,7 +239,7 @@ async fn handle(
             let Some(assignments) = inbox.join(assignments) else { return Ok(()) };
             accept(shared, assignments, inbox).await;
             // The labels of a pod decide which policies apply to it.
-            shared.update_network();
+            shared.network.update_network();
         }
         // The assignments that follow end a session with a replaced master.
         Some(to_worker::Message::Feed(feed)) if feed.epoch < shared.connection.newest.lock().0 => {}
@@ -252,7 +255,7 @@ async fn handle(
                 rotation.announced.send_replace(step);
             }
             shared.network.feed.lock().accept(feed);
-            shared.update_network();
+            shared.network.update_network();
         }
         Some(to_worker::Message::BarrierPassed(barrier)) => {
             shared.network.barrier_passed.send_modify(|passed| *passed = barrier.revision.max(*passed));
@@ -265,9 +268,9 @@ async fn handle(
         }
         Some(to_worker::Message::Peers(peers)) => {
             shared.network.feed.lock().accept_peers(&peers, &shared.options.node.name, &shared.options.node.address);
-            shared.update_network();
+            shared.network.update_network();
         }
-        Some(to_worker::Message::Renewal(renewal)) => fence::renew(shared, &renewal),
+        Some(to_worker::Message::Renewal(renewal)) => fence::renew(&shared.fence, &renewal),
         Some(to_worker::Message::VolumeTasks(pending)) => {
             shared.volumes.volume_tasks.send_replace(pending.tasks);
             shared

@@ -30,7 +30,7 @@ pub(crate) async fn serve(shared: &Arc<Shared>, master: &str, open: pb::OpenStre
         "exec" | "attach" => exec(shared, &open, &sender, &mut incoming).await,
         "search" => search(shared, &sender, &mut incoming).await,
         "metrics" => metrics(shared, &open, &sender).await,
-        "portforward" | "proxy" => crate::network::dial::carry(shared, &open, &sender, &mut incoming).await,
+        "portforward" | "proxy" => crate::network::dial::carry(&shared.network, &open, &sender, &mut incoming).await,
         other => Err((400, format!("this worker does not support stream type {other:?}"))),
     };
     if let Err((code, message)) = result {
@@ -87,7 +87,7 @@ async fn log(
     let attempts = sandbox.into_iter().flat_map(|s| &s.containers).filter(|c| c.name == open.container);
     let mut attempts: Vec<u32> = attempts.map(|container| container.attempt).collect();
     // The containers of an earlier sandbox are gone, as after a reboot, but their logs are not.
-    let files = std::fs::read_dir(crate::pod::paths::log_dir(shared, &open.pod_uid).join(&open.container));
+    let files = std::fs::read_dir(crate::pod::paths::log_dir(&shared.options.dir, &open.pod_uid).join(&open.container));
     let names = files.into_iter().flatten().flatten().filter_map(|file| file.file_name().into_string().ok());
     attempts.extend(names.filter_map(|name| name.strip_suffix(".log")?.parse::<u32>().ok()));
     attempts.sort_unstable();
@@ -105,8 +105,8 @@ async fn log(
         let pod = sandbox.map_or(open.pod_uid.as_str(), |sandbox| sandbox.name.as_str());
         return Err((400, format!("{which} {:?} in pod {pod:?} not found", open.container)));
     };
-    let path =
-        crate::pod::paths::log_dir(shared, &open.pod_uid).join(crate::pod::paths::log_file(&open.container, *attempt));
+    let path = crate::pod::paths::log_dir(&shared.options.dir, &open.pod_uid)
+        .join(crate::pod::paths::log_file(&open.container, *attempt));
     let (uid, name, attempt) = (open.pod_uid.clone(), open.container.clone(), *attempt);
     let worlds = shared.worlds.subscribe();
     let running = move || {
@@ -126,7 +126,7 @@ async fn metrics(shared: &Arc<Shared>, open: &pb::OpenStream, sender: &mpsc::Sen
     let name = param(open, "page").unwrap_or("worker");
     let page = metering::Page::named(name).ok_or_else(|| (404, format!("this worker has no page {name:?}")))?;
     let shared = shared.clone();
-    let text = tokio::task::spawn_blocking(move || crate::monitor::render(&shared, page))
+    let text = tokio::task::spawn_blocking(move || crate::monitor::render(&shared.monitor, page))
         .await
         .map_err(|error| (500, error.to_string()))?;
     for piece in text.as_bytes().chunks(256 << 10) {
@@ -148,7 +148,7 @@ async fn search(
     let Some(Ok(first)) = incoming.next().await else { return Ok(()) };
     let request = prost::Message::decode(first.data).map_err(|error| (400, error.to_string()))?;
     let (shared, (out, mut batches)) = (shared.clone(), mpsc::channel(1));
-    let searching = tokio::task::spawn_blocking(move || (logs::search::run(&shared, request, &out), slot).0);
+    let searching = tokio::task::spawn_blocking(move || (logs::search::run(&shared.logs, request, &out), slot).0);
     let forwarding = async {
         while let Some(batch) = batches.recv().await {
             drop(sender.send(batch).await);

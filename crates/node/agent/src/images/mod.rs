@@ -3,9 +3,12 @@
 pub(crate) mod logins;
 pub(crate) mod pull;
 
+use crate::connection::events::Events;
+use crate::pod::assigned::Pods;
 use crate::pod::{Refused, Task};
-use crate::{Shared, connection::events};
+use crate::{Base, Options, Worlds};
 use objects::{Timestamp, Value, ValueExt};
+use parking_lot::Mutex;
 use podlife::{Collection, ImageMemory};
 use runtime::{Image, reference};
 use std::collections::BTreeSet;
@@ -21,6 +24,22 @@ const NAMES_MAX: usize = 5;
 const LOOK_EVERY: Duration = Duration::from_secs(300);
 /// Why a container does not start yet: no failure, its image is on its way.
 pub(crate) const PULLING: &str = "Pulling";
+
+/// For listing and removing images.
+pub(crate) struct State {
+    options: Arc<Options>,
+    pods: Arc<Pods>,
+    worlds: Worlds,
+    events: Events,
+    /// `status.images` of the node.
+    pub(crate) reported: Mutex<Vec<Value>>,
+}
+
+impl State {
+    pub(crate) fn new(Base { options, pods, worlds }: Base, events: Events) -> State {
+        State { events, reported: Mutex::default(), options, pods, worlds }
+    }
+}
 
 /// A pull that was asked for: since when, and its result once it is over.
 pub(crate) struct Pull {
@@ -122,13 +141,13 @@ impl Task<'_> {
 
 /// Names and ids of images that are in use: those of the containers that are known, and those that pods
 /// of this node are going to need.
-fn in_use(shared: &Shared) -> BTreeSet<String> {
+fn in_use(state: &State) -> BTreeSet<String> {
     let mut used = BTreeSet::new();
-    for container in shared.worlds.borrow().iter().flat_map(|sandbox| &sandbox.containers) {
+    for container in state.worlds.borrow().iter().flat_map(|sandbox| &sandbox.containers) {
         used.insert(container.image_id.clone());
         used.extend(reference::asked_for(&container.image));
     }
-    for assignment in shared.pods.lock().values() {
+    for assignment in state.pods.lock().values() {
         let assignment = assignment.borrow();
         let containers = ["spec.containers", "spec.initContainers"].map(|list| assignment.pod.items(list));
         let names = containers.into_iter().flatten().map(|container: &Value| container.text("image"));
@@ -139,9 +158,9 @@ fn in_use(shared: &Shared) -> BTreeSet<String> {
 }
 
 /// Keeps `status.images` up to date, by which the scheduler prefers nodes that already have an image.
-pub(crate) async fn report(shared: &Shared) {
+pub(crate) async fn report(state: &State) {
     loop {
-        if let Ok(mut images) = shared.options.runtime.images().await {
+        if let Ok(mut images) = state.options.runtime.images().await {
             images.retain(|image| !image.names.is_empty());
             images.sort_by(|a, b| (b.bytes, &a.id).cmp(&(a.bytes, &b.id)));
             let entry = |mut image: runtime::StoredImage| {
@@ -149,7 +168,7 @@ pub(crate) async fn report(shared: &Shared) {
                 image.names.truncate(NAMES_MAX);
                 objects::json!({"names": image.names, "sizeBytes": image.bytes})
             };
-            *shared.node.images.lock() = images.into_iter().take(REPORTED_MAX).map(entry).collect();
+            *state.reported.lock() = images.into_iter().take(REPORTED_MAX).map(entry).collect();
         }
         tokio::time::sleep(REPORT_EVERY).await;
     }
@@ -157,9 +176,9 @@ pub(crate) async fn report(shared: &Shared) {
 
 /// Under disk pressure, removes the largest image that no pod uses and that was pulled from a registry, from which it can
 /// be pulled again. Returns whether there was one.
-pub(crate) async fn reclaim(shared: &Shared) -> bool {
-    let Ok(Some(store)) = shared.options.runtime.stored_images().await else { return false };
-    let used = in_use(shared);
+pub(crate) async fn reclaim(state: &State) -> bool {
+    let Ok(Some(store)) = state.options.runtime.stored_images().await else { return false };
+    let used = in_use(state);
     let is_unused = |image: &&runtime::StoredImage| {
         !image.pinned && !used.contains(&image.id) && !image.names.iter().any(|name| used.contains(name))
     };
@@ -167,26 +186,26 @@ pub(crate) async fn reclaim(shared: &Shared) -> bool {
     let Some(image) = store.images.iter().filter(is_unused).filter(was_pulled).max_by_key(|image| image.bytes) else {
         return false;
     };
-    shared.options.runtime.remove_image(&image.id).await.is_ok()
+    state.options.runtime.remove_image(&image.id).await.is_ok()
 }
 
 /// Keeps the disk from filling up with images that nobody uses, for as long as the worker runs.
-pub(crate) async fn keep_few(shared: &Arc<Shared>) {
-    let thresholds = &shared.options.images;
+pub(crate) async fn keep_few(state: &State) {
+    let thresholds = &state.options.images;
     let min_age = Duration::from_millis(u64::try_from(thresholds.min_age_ms).unwrap_or(0));
     let mut ticks = tokio::time::interval(LOOK_EVERY.min(min_age.max(Duration::from_secs(1))));
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut memory = ImageMemory::default();
     loop {
         ticks.tick().await;
-        if let Err(error) = look(shared, &mut memory).await {
+        if let Err(error) = look(state, &mut memory).await {
             tracing::warn!(%error, "failed to inspect the images on disk");
         }
     }
 }
 
-async fn look(shared: &Arc<Shared>, memory: &mut ImageMemory) -> Result<(), runtime::Error> {
-    let runtime = &shared.options.runtime;
+async fn look(state: &State, memory: &mut ImageMemory) -> Result<(), runtime::Error> {
+    let runtime = &state.options.runtime;
     let Some(runtime::ImageStore { images, disk }) = runtime.stored_images().await? else { return Ok(()) };
     let image = |image: runtime::StoredImage| podlife::StoredImage {
         id: image.id,
@@ -197,7 +216,7 @@ async fn look(shared: &Arc<Shared>, memory: &mut ImageMemory) -> Result<(), runt
     let images: Vec<podlife::StoredImage> = images.into_iter().map(image).collect();
     let disk = podlife::Disk { capacity: disk.capacity, available: disk.available };
     let Collection { remove, wanted, found } =
-        podlife::collect(&images, &in_use(shared), disk, &shared.options.images, memory, shared.now());
+        podlife::collect(&images, &in_use(state), disk, &state.options.images, memory, state.options.now());
     for id in &remove {
         let names = images.iter().find(|image| image.id == *id).map(|image| image.names.join(" "));
         // A container may have come since: the runtime keeps an image that one is made from.
@@ -212,7 +231,7 @@ async fn look(shared: &Arc<Shared>, memory: &mut ImageMemory) -> Result<(), runt
              {found} bytes eligible to free."
         );
         tracing::warn!(wanted, found, "disk usage is above the threshold and no unused images are left to remove");
-        events::about_node(shared, ("Warning", "FreeDiskSpaceFailed", &message));
+        state.events.about_node(("Warning", "FreeDiskSpaceFailed", &message));
     }
     Ok(())
 }

@@ -1,6 +1,7 @@
 //! Keeps the logs of this node's pods visible to log agents.
 
-use crate::{Shared, pod::paths, tasks};
+use super::State;
+use crate::{pod::paths, tasks};
 use runtime::SandboxInfo;
 use runtime::host_logs::{self, Pod};
 use std::collections::BTreeMap;
@@ -14,17 +15,17 @@ const CHECK_EVERY: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// If this fails, the pod's logs are stored in the data directory.
-pub(crate) fn prepare(shared: &Shared, pod: Pod) {
-    let Some(host) = &shared.options.logs.host_dir else { return };
-    if let Err(error) = tasks::blocking(|| host_logs::create(host, pod, &paths::log_dir(shared, pod.uid))) {
+pub(crate) fn prepare(state: &State, pod: Pod) {
+    let Some(host) = &state.options.logs.host_dir else { return };
+    if let Err(error) = tasks::blocking(|| host_logs::create(host, pod, &paths::log_dir(&state.options.dir, pod.uid))) {
         tracing::warn!(%error, pod = pod.name, dir = %host.display(), "log agents cannot read this pod's logs");
     }
 }
 
-fn wanted(shared: &Shared, sandboxes: &[SandboxInfo]) -> BTreeMap<String, PathBuf> {
+fn wanted(state: &State, sandboxes: &[SandboxInfo]) -> BTreeMap<String, PathBuf> {
     let mut links = BTreeMap::new();
     for sandbox in sandboxes {
-        let Ok(dir) = std::fs::read_link(paths::log_dir(shared, &sandbox.uid)) else { continue };
+        let Ok(dir) = std::fs::read_link(paths::log_dir(&state.options.dir, &sandbox.uid)) else { continue };
         let pod = Pod { namespace: &sandbox.namespace, name: &sandbox.name, uid: &sandbox.uid };
         for container in &sandbox.containers {
             let name = host_logs::link_name(pod, &container.name, paths::bare_id(&container.id));
@@ -34,11 +35,11 @@ fn wanted(shared: &Shared, sandboxes: &[SandboxInfo]) -> BTreeMap<String, PathBu
     links
 }
 
-pub(crate) async fn keep(shared: &Arc<Shared>) {
-    let Some(host) = &shared.options.logs.host_dir else { return std::future::pending().await };
-    let (mut worlds, mut has_failed) = (shared.worlds.subscribe(), false);
+pub(crate) async fn keep(state: &Arc<State>) {
+    let Some(host) = &state.options.logs.host_dir else { return std::future::pending().await };
+    let (mut worlds, mut has_failed) = (state.worlds.clone(), false);
     loop {
-        let (sandboxes, own, host) = (worlds.borrow_and_update().clone(), shared.clone(), host.clone());
+        let (sandboxes, own, host) = (worlds.borrow_and_update().clone(), state.clone(), host.clone());
         let linked = tasks::off_thread(move || host_logs::link(&host, wanted(&own, &sandboxes))).await;
         let error = linked.and_then(Result::err);
         if let (Some(error), false) = (&error, has_failed) {

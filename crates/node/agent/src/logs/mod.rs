@@ -9,13 +9,29 @@ pub(crate) mod search;
 pub(crate) mod shipping;
 
 use crate::connection::frames::STDOUT;
+use crate::pod::assigned::Pods;
+use crate::{Base, Worlds};
 use cursor::Cursor;
 use objects::Timestamp;
 use protos::dispatch as pb;
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
+
+/// For rotating, expiring, searching and shipping the logs of pods.
+pub(crate) struct State {
+    options: Arc<crate::Options>,
+    pods: Arc<Pods>,
+    worlds: Worlds,
+}
+
+impl State {
+    pub(crate) fn new(Base { options, pods, worlds }: Base) -> State {
+        State { options, pods, worlds }
+    }
+}
 
 /// How often a followed file is checked for more.
 const POLL: Duration = Duration::from_millis(100);

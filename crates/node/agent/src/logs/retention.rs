@@ -1,6 +1,7 @@
 //! Keeps the logs of deleted pods for a while, and lists all logs of this node with the pods that wrote them.
 
-use crate::{Shared, pod::paths};
+use super::State;
+use crate::pod::paths;
 use objects::{Value, ValueExt, json};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -22,9 +23,9 @@ pub(crate) fn is_retained(dir: &Path) -> bool {
 }
 
 /// Marks the logs of a deleted pod. Returns `false` if they must be removed now.
-pub(crate) fn retain(shared: &Shared, pod: &Value) -> bool {
-    let dir = paths::log_dir(shared, pod.text("metadata.uid"));
-    !shared.options.logs.retention.is_zero()
+pub(crate) fn retain(state: &State, pod: &Value) -> bool {
+    let dir = paths::log_dir(&state.options.dir, pod.text("metadata.uid"));
+    !state.options.logs.retention.is_zero()
         && (is_retained(&dir) || runtime::files::replace(&dir.join(MARKER), identity(pod).to_string()).is_ok())
 }
 
@@ -43,10 +44,10 @@ pub(super) struct Log {
     pub(super) path: PathBuf,
 }
 
-pub(super) fn all(shared: &Shared, is_wanted: impl Fn(&Value) -> bool) -> Vec<Log> {
+pub(super) fn all(state: &State, is_wanted: impl Fn(&Value) -> bool) -> Vec<Log> {
     let mut logs = Vec::new();
-    for (uid, dir) in children(&paths::logs_dir(shared)) {
-        let live = shared.pods.lock().get(&uid).map(|pod| identity(&pod.borrow().pod));
+    for (uid, dir) in children(&paths::logs_dir(&state.options.dir)) {
+        let live = state.pods.lock().get(&uid).map(|pod| identity(&pod.borrow().pod));
         let Some(pod) =
             live.or_else(|| serde_json::from_slice(&std::fs::read(dir.join(MARKER)).ok()?).ok()).filter(&is_wanted)
         else {
@@ -67,18 +68,18 @@ pub(super) fn all(shared: &Shared, is_wanted: impl Fn(&Value) -> bool) -> Vec<Lo
 }
 
 /// Removes retained logs that are older than `age_max` or beyond the bounds. Returns whether there were any.
-pub(crate) async fn expire(shared: &Arc<Shared>, age_max: Duration) -> bool {
-    let shared = shared.clone();
-    crate::tasks::off_thread(move || remove_expired(&shared, age_max)).await.unwrap_or(false)
+pub(crate) async fn expire(state: &Arc<State>, age_max: Duration) -> bool {
+    let state = state.clone();
+    crate::tasks::off_thread(move || remove_expired(&state, age_max)).await.unwrap_or(false)
 }
 
-fn remove_expired(shared: &Shared, age_max: Duration) -> bool {
-    let logs = paths::logs_dir(shared);
+fn remove_expired(state: &State, age_max: Duration) -> bool {
+    let logs = paths::logs_dir(&state.options.dir);
     let age = |dir: &Path| Some(dir.join(MARKER).metadata().ok()?.modified().ok()?.elapsed().unwrap_or_default());
     let mut retained: Vec<(Duration, String)> =
         children(&logs).filter_map(|(uid, dir)| Some((age(&dir)?, uid))).collect();
     // A pod can come back with a restored backup.
-    retained.retain(|(_, uid)| shared.pods.lock().get(uid).is_none_or(|pod| pod.borrow().stopped));
+    retained.retain(|(_, uid)| state.pods.lock().get(uid).is_none_or(|pod| pod.borrow().stopped));
     retained.sort();
     let (mut total, mut has_removed) = (0, false);
     for (i, (age, uid)) in retained.into_iter().enumerate() {
@@ -91,9 +92,9 @@ fn remove_expired(shared: &Shared, age_max: Duration) -> bool {
     has_removed
 }
 
-pub(crate) async fn keep(shared: &Arc<Shared>) {
+pub(crate) async fn keep(state: &Arc<State>) {
     loop {
         tokio::time::sleep(CHECK_EVERY).await;
-        expire(shared, shared.options.logs.retention).await;
+        expire(state, state.options.logs.retention).await;
     }
 }

@@ -1,7 +1,8 @@
 //! Bounds the logs of running containers by size and count. `N.log` is rotated to `N.log.1`, `N.log.2` and so on.
 
 use super::Options;
-use crate::{Shared, pod::paths};
+use super::State;
+use crate::pod::paths;
 use runtime::{ContainerState, SandboxInfo};
 use std::collections::BTreeMap;
 use std::io;
@@ -36,12 +37,12 @@ fn n_kept(sizes_newest_first: impl Iterator<Item = u64>, options: &Options) -> u
     sizes_newest_first.take(options.n_files as usize - 1).take_while(fits).count().max(1)
 }
 
-async fn rotate(shared: &Shared, id: &str, path: &Path) -> io::Result<()> {
+async fn rotate(state: &State, id: &str, path: &Path) -> io::Result<()> {
     let mut files = rotated(path);
     let number = files.last().map_or(1, |(number, _)| number + 1);
     let next = path.with_extension(format!("log.{number}"));
     std::fs::rename(path, &next)?;
-    if let Err(error) = shared.options.runtime.reopen_log(id).await {
+    if let Err(error) = state.options.runtime.reopen_log(id).await {
         // The runtime goes on writing to the same file, so it gets its name back.
         if !path.exists() {
             std::fs::rename(next, path)?;
@@ -50,7 +51,7 @@ async fn rotate(shared: &Shared, id: &str, path: &Path) -> io::Result<()> {
     }
     files.push((number, next));
     let n =
-        n_kept(files.iter().rev().map(|(_, path)| path.metadata().map_or(0, |meta| meta.len())), &shared.options.logs);
+        n_kept(files.iter().rev().map(|(_, path)| path.metadata().map_or(0, |meta| meta.len())), &state.options.logs);
     files[..files.len() - n].iter().try_for_each(|(_, path)| std::fs::remove_file(path))
 }
 
@@ -75,18 +76,18 @@ fn make_room(path: &Path) -> io::Result<()> {
 }
 
 /// Continues a log whose file or directory was removed, as by a clean-up of /var/log.
-async fn reopen(shared: &Shared, sandbox: &SandboxInfo, id: &str, path: &Path) -> io::Result<()> {
+async fn reopen(state: &State, sandbox: &SandboxInfo, id: &str, path: &Path) -> io::Result<()> {
     // The list of containers can be older than the removal of their pod.
-    if shared.pods.lock().get(&sandbox.uid).is_none_or(|pod| pod.borrow().stopped) {
+    if state.pods.lock().get(&sandbox.uid).is_none_or(|pod| pod.borrow().stopped) {
         return Ok(());
     }
     let pod = runtime::host_logs::Pod { namespace: &sandbox.namespace, name: &sandbox.name, uid: &sandbox.uid };
-    super::host::prepare(shared, pod);
+    super::host::prepare(state, pod);
     crate::tasks::blocking(|| make_room(path))?;
-    shared.options.runtime.reopen_log(id).await.map_err(io::Error::other)
+    state.options.runtime.reopen_log(id).await.map_err(io::Error::other)
 }
 
-pub(crate) async fn keep(shared: &Shared) {
+pub(crate) async fn keep(state: &State) {
     let mut rotated_at: Option<Instant> = None;
     // By container ID.
     let mut inodes: BTreeMap<String, u64> = BTreeMap::new();
@@ -97,18 +98,18 @@ pub(crate) async fn keep(shared: &Shared) {
             CHECK_EVERY
         })
         .await;
-        let (sandboxes, before) = (shared.worlds.borrow().clone(), std::mem::take(&mut inodes));
+        let (sandboxes, before) = (state.worlds.borrow().clone(), std::mem::take(&mut inodes));
         for sandbox in sandboxes.iter() {
             for container in sandbox.containers.iter().filter(|one| matches!(one.state, ContainerState::Running { .. }))
             {
-                let path =
-                    paths::log_dir(shared, &sandbox.uid).join(paths::log_file(&container.name, container.attempt));
-                if shared.options.logs.host_dir.is_some() && is_lost(&path, before.get(&container.id).copied()) {
-                    if let Err(error) = reopen(shared, sandbox, &container.id, &path).await {
+                let path = paths::log_dir(&state.options.dir, &sandbox.uid)
+                    .join(paths::log_file(&container.name, container.attempt));
+                if state.options.logs.host_dir.is_some() && is_lost(&path, before.get(&container.id).copied()) {
+                    if let Err(error) = reopen(state, sandbox, &container.id, &path).await {
                         tracing::debug!(path = %path.display(), %error, "failed to reopen a container log");
                     }
-                } else if path.metadata().is_ok_and(|meta| meta.len() > shared.options.logs.file_bytes) {
-                    match rotate(shared, &container.id, &path).await {
+                } else if path.metadata().is_ok_and(|meta| meta.len() > state.options.logs.file_bytes) {
+                    match rotate(state, &container.id, &path).await {
                         Ok(()) => rotated_at = Some(Instant::now()),
                         Err(error) => {
                             tracing::warn!(path = %path.display(), %error, "failed to rotate a container log")

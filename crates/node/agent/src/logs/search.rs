@@ -1,8 +1,8 @@
 //! This node's part of a log search: the matching lines of its pods, merged in time order.
 
+use super::State;
 use super::lines::Lines;
 use super::retention::{self, Log};
-use crate::Shared;
 use crate::connection::frames::STDOUT;
 use metering::merge::{END, Merge};
 use objects::selector::Selector;
@@ -22,7 +22,7 @@ const WRITE_DELAY_NS: i64 = 300_000_000;
 const BATCH_BYTES_MAX: usize = 512 << 10;
 
 struct Search<'a> {
-    shared: &'a Shared,
+    state: &'a State,
     request: SearchLogsRequest,
     selector: Selector,
     /// A source that has ended is `None`.
@@ -41,7 +41,7 @@ impl Search<'_> {
                 && is_any_or(&request.pod, pod.text("metadata.name"))
                 && self.selector.matches(&crate::network::labels(pod))
         };
-        let logs: Vec<Log> = retention::all(self.shared, is_selected)
+        let logs: Vec<Log> = retention::all(self.state, is_selected)
             .into_iter()
             .filter(|log| is_any_or(&request.container, &log.container))
             .collect();
@@ -102,13 +102,13 @@ fn send(mut lines: &[LogLine], watermark_ns: i64, out: &mpsc::Sender<Frame>) -> 
 }
 
 /// Runs on a thread of its own. A batch is sent at least every `POLL`, so the master can tell a slow search from a lost one.
-pub(crate) fn run(shared: &Shared, request: SearchLogsRequest, out: &mpsc::Sender<Frame>) -> io::Result<()> {
+pub(crate) fn run(state: &State, request: SearchLogsRequest, out: &mpsc::Sender<Frame>) -> io::Result<()> {
     let pattern = regex::bytes::Regex::new(&request.pattern).map_err(io::Error::other)?;
     let selector = Selector::parse(&request.label_selector).map_err(io::Error::other)?;
     let mut search =
-        Search { shared, request, selector, sources: Vec::new(), known: BTreeSet::new(), merge: Merge::default() };
+        Search { state, request, selector, sources: Vec::new(), known: BTreeSet::new(), merge: Merge::default() };
     loop {
-        let horizon = if search.request.follow { shared.now().0 * 1_000_000 - WRITE_DELAY_NS } else { END };
+        let horizon = if search.request.follow { state.options.now().0 * 1_000_000 - WRITE_DELAY_NS } else { END };
         search.discover()?;
         let mut sent_at = Instant::now();
         loop {

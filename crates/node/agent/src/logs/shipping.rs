@@ -2,9 +2,9 @@
 //!
 //! Delivery is at least once. Lines are lost only if rotation or retention removes them first.
 
+use super::State;
 use super::lines::Lines;
 use super::{blocking, retention};
-use crate::Shared;
 use objects::{Value, json};
 use protos::observe::LogLine;
 use std::collections::BTreeMap;
@@ -75,8 +75,8 @@ fn encode(collector: &Collector, node: &str, lines: &[LogLine]) -> (&'static str
 }
 
 /// Takes a block from each log in turn, so that a busy container does not hold up the others.
-fn collect(shared: &Shared, sources: &mut BTreeMap<PathBuf, Source>) -> Batch {
-    let logs = retention::all(shared, |_| true);
+fn collect(state: &State, sources: &mut BTreeMap<PathBuf, Source>) -> Batch {
+    let logs = retention::all(state, |_| true);
     sources.retain(|path, _| logs.iter().any(|log| log.path == *path));
     for log in &logs {
         if !sources.contains_key(&log.path)
@@ -130,15 +130,15 @@ async fn deliver(collector: &Collector, node: &str, lines: &[LogLine]) {
     }
 }
 
-pub(crate) async fn keep(shared: &Arc<Shared>) {
-    let Some(collector) = &shared.options.logs.collector else { return std::future::pending().await };
+pub(crate) async fn keep(state: &Arc<State>) {
+    let Some(collector) = &state.options.logs.collector else { return std::future::pending().await };
     let mut sources = BTreeMap::new();
     loop {
-        let own = shared.clone();
+        let own = state.clone();
         let batch;
         (batch, sources) = blocking(move || Ok((collect(&own, &mut sources), sources))).await.unwrap_or_default();
         for lines in batch.lines.chunks(REQUEST_LINES_MAX) {
-            deliver(collector, &shared.options.node.name, lines).await;
+            deliver(collector, &state.options.node.name, lines).await;
         }
         // Without its position, a log is sent again after a restart.
         batch

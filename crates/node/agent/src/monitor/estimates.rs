@@ -1,6 +1,6 @@
 //! Keeps the usage history from which requests are recommended, also across restarts of the worker.
 
-use crate::Shared;
+use super::State;
 use metering::{Estimate, Report};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -17,13 +17,13 @@ pub(super) struct Estimates {
 
 impl Estimates {
     /// Without a readable file, the observation starts again.
-    pub(super) fn load(shared: &Shared) -> Estimates {
-        let bytes = std::fs::read(shared.options.dir.join(FILE)).unwrap_or_default();
+    pub(super) fn load(state: &State) -> Estimates {
+        let bytes = std::fs::read(state.options.dir.join(FILE)).unwrap_or_default();
         Estimates { pods: serde_json::from_slice(&bytes).unwrap_or_default(), saved: Instant::now() }
     }
 
     /// Takes in the usage of a report, and adds the recommendations to it.
-    pub(super) fn update(&mut self, shared: &Shared, report: &mut Report) {
+    pub(super) fn update(&mut self, state: &State, report: &mut Report) {
         for (uid, containers) in &report.pods {
             let estimates = self.pods.entry(uid.clone()).or_default();
             for (name, usage) in containers {
@@ -32,14 +32,14 @@ impl Estimates {
             let recommended = estimates.iter().map(|(name, estimate)| (name.clone(), estimate.recommendation()));
             report.recommendations.insert(uid.clone(), recommended.collect());
         }
-        let assigned = shared.pods.lock();
+        let assigned = state.pods.lock();
         self.pods.retain(|uid, _| assigned.contains_key(uid));
         drop(assigned);
         if self.saved.elapsed() > SAVE_EVERY
             && let Ok(bytes) = serde_json::to_vec(&self.pods)
         {
             self.saved = Instant::now();
-            let path = shared.options.dir.join(FILE);
+            let path = state.options.dir.join(FILE);
             drop(crate::tasks::off_thread(move || {
                 if let Err(error) = runtime::files::replace(&path, bytes) {
                     tracing::warn!(%error, "failed to save the usage history");

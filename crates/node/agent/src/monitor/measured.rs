@@ -1,7 +1,8 @@
 //! One measurement of the node and its pods, from which each page is rendered.
 
+use super::State;
 use super::filesystems::{self, Space};
-use crate::{Shared, pod::paths};
+use crate::pod::paths;
 use metering::Report;
 use objects::Timestamp;
 use runtime::counters::{self, Counters};
@@ -62,27 +63,27 @@ pub(super) struct Claim {
 }
 
 impl Node {
-    pub(super) fn now(shared: &Shared) -> Node {
-        let (sandboxes, report) = (shared.worlds.borrow().clone(), shared.monitor.last_report.lock().clone());
-        let node = &shared.options.node;
+    pub(super) fn now(state: &State) -> Node {
+        let (sandboxes, report) = (state.worlds.borrow().clone(), state.last_report.lock().clone());
+        let node = &state.options.node;
         Node {
             name: node.name.clone(),
-            at: shared.now(),
+            at: state.options.now(),
             n_cpus: node.machine.n_cpus,
             memory_bytes: node.machine.memory_bytes,
             counters: counters::of_machine().unwrap_or_default(),
             cpu_nano: report.node.cpu_nano,
-            disk: filesystems::measure(&shared.options.dir),
-            pods: sandboxes.iter().filter_map(|sandbox| pod(shared, sandbox, &report)).collect(),
+            disk: filesystems::measure(&state.options.dir),
+            pods: sandboxes.iter().filter_map(|sandbox| pod(state, sandbox, &report)).collect(),
         }
     }
 }
 
-fn container(shared: &Shared, uid: &str, info: &ContainerInfo, report: &Report) -> Option<Container> {
+fn container(state: &State, uid: &str, info: &ContainerInfo, report: &Report) -> Option<Container> {
     let ContainerState::Running { started } = info.state else { return None };
     let (root, layout) = (cgroup::root(), cgroup::layout(cgroup::root()));
     let measure = |path: String| {
-        let told = shared.monitor.told_counters.lock().get(&info.id).copied();
+        let told = state.told_counters.lock().get(&info.id).copied();
         let counters = told.or_else(|| counters::of_cgroup(root, layout, &path))?;
         Some(Cgroup { counters, statistics: statistics::of_cgroup(root, layout, &path), path })
     };
@@ -94,33 +95,33 @@ fn container(shared: &Shared, uid: &str, info: &ContainerInfo, report: &Report) 
         attempt: info.attempt,
         started,
         cpu_nano: reported.map_or(0, |amount| amount.cpu_nano),
-        cgroup: shared.options.runtime.cgroup(uid, &info.id).and_then(measure),
+        cgroup: state.options.runtime.cgroup(uid, &info.id).and_then(measure),
     })
 }
 
-fn pod(shared: &Shared, sandbox: &SandboxInfo, report: &Report) -> Option<Pod> {
-    let assignment = shared.pods.lock().get(&sandbox.uid)?.subscribe();
+fn pod(state: &State, sandbox: &SandboxInfo, report: &Report) -> Option<Pod> {
+    let assignment = state.pods.lock().get(&sandbox.uid)?.subscribe();
     // A pod that was force-deleted can still run while its successor has the same name.
     if assignment.borrow().removed {
         return None;
     }
     let containers: Vec<Container> =
-        sandbox.containers.iter().filter_map(|info| container(shared, &sandbox.uid, info, report)).collect();
+        sandbox.containers.iter().filter_map(|info| container(state, &sandbox.uid, info, report)).collect();
     let first = containers.first()?;
     let mut interface = None;
-    if !sandbox.ips.contains(&shared.options.node.address) {
+    if !sandbox.ips.contains(&state.options.node.address) {
         interface = first.cgroup.as_ref().and_then(|group| statistics::interface(&group.path));
     }
     let used: Vec<(String, String)> = objects::storage::claims_of(&assignment.borrow().pod)
         .into_iter()
         .map(|used| (used.claim.name.to_string(), used.volume.to_string()))
         .collect();
-    let volumes = paths::volumes_dir(shared).join(&sandbox.uid);
+    let volumes = paths::volumes_dir(&state.options.dir).join(&sandbox.uid);
     let measure = |(name, volume): (String, String)| {
         let user = (sandbox.uid.clone(), volume.clone());
         // Only the driver is asked, because its file system can hang.
-        let space = if shared.volumes.mounts.is_from_driver(&user) {
-            filesystems::reported(shared.volumes.mounts.usage.lock().get(&user)?)?
+        let space = if state.mounts.is_from_driver(&user) {
+            filesystems::reported(state.mounts.usage.lock().get(&user)?)?
         } else {
             filesystems::measure(&volumes.join(&volume))?
         };

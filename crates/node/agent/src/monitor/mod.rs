@@ -10,7 +10,12 @@ pub(crate) mod port;
 pub(crate) mod probes;
 mod summary;
 
-use crate::Shared;
+use crate::connection::Up;
+use crate::network::IngressCounts;
+use crate::node::health::Outage;
+use crate::pod::assigned::Pods;
+use crate::volumes::drivers::Mounts;
+use crate::{Base, Options, Worlds};
 use metering::{Amount, CanaryTraffic, Page, REPORT_EVERY_MS, Report, Responses, Traffic};
 use netplan::routes::Origin;
 use parking_lot::Mutex;
@@ -19,17 +24,47 @@ use runtime::{ContainerInfo, ContainerState, ContainerUsage, SandboxInfo, cgroup
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use tokio::sync::watch;
 
 /// The latest measurements.
 pub(crate) struct State {
+    options: Arc<Options>,
+    pods: Arc<Pods>,
+    worlds: Worlds,
+    up: Up,
+    health: watch::Receiver<Option<Outage>>,
+    ingress_counts: IngressCounts,
+    mounts: Arc<Mounts>,
     /// The usage report that waits for the next heartbeat, or nothing.
     pub(crate) usage: Mutex<Vec<u8>>,
     pub(crate) probe_counts: Arc<probes::Counts>,
     pub(crate) last_report: Mutex<metering::Report>,
     /// The usage of containers that only the runtime can measure, by ID.
     pub(crate) told_counters: Mutex<BTreeMap<String, runtime::counters::Counters>>,
-    /// The port on which the kubelet's monitoring pages are served, once it is open.
-    pub(crate) metrics_port: std::sync::OnceLock<u16>,
+}
+
+impl State {
+    pub(crate) fn new(
+        Base { options, pods, worlds }: Base,
+        up: Up,
+        health: watch::Receiver<Option<Outage>>,
+        ingress_counts: IngressCounts,
+        mounts: Arc<Mounts>,
+    ) -> State {
+        State {
+            usage: Mutex::default(),
+            probe_counts: Arc::default(),
+            last_report: Mutex::default(),
+            told_counters: Mutex::default(),
+            up,
+            health,
+            ingress_counts,
+            mounts,
+            options,
+            pods,
+            worlds,
+        }
+    }
 }
 
 /// Request rates are averaged over this many reports.
@@ -69,13 +104,13 @@ fn complete(
     told
 }
 
-fn sample(shared: &Shared, sandboxes: &[SandboxInfo]) -> Sample {
+fn sample(state: &State, sandboxes: &[SandboxInfo]) -> Sample {
     let layout = cgroup::layout(cgroup::root());
     let read = |(sandbox, container): (&SandboxInfo, &ContainerInfo)| {
-        let group = shared.options.runtime.cgroup(&sandbox.uid, &container.id)?;
+        let group = state.options.runtime.cgroup(&sandbox.uid, &container.id)?;
         Some((container.id.clone(), counters::of_cgroup(cgroup::root(), layout, &group)?))
     };
-    let counts = shared.network.ingress_counts.get().map(|counts| counts.all()).unwrap_or_default();
+    let counts = state.ingress_counts.get().map(|counts| counts.all()).unwrap_or_default();
     let of_canaries = counts.iter().filter(|(origin, _)| !origin.canary.is_empty());
     let responses = |by_class: [u64; 5]| Responses { total: by_class.iter().sum(), errors: by_class[4] };
     Sample {
@@ -127,26 +162,27 @@ fn report(sandboxes: &[SandboxInfo], [oldest, previous, now]: [&Sample; 3]) -> R
 }
 
 /// Leaves each report for the next heartbeat.
-pub(crate) async fn keep(shared: &Arc<Shared>) {
-    if !shared.options.measures {
+pub(crate) async fn keep(state: &Arc<State>) {
+    if !state.options.measures {
         return std::future::pending().await;
     }
-    let (mut samples, mut estimates) = (VecDeque::new(), estimates::Estimates::load(shared));
+    let (mut samples, mut estimates) = (VecDeque::new(), estimates::Estimates::load(state));
     loop {
-        let (sandboxes, own) = (shared.worlds.borrow().clone(), shared.clone());
-        shared.monitor.probe_counts.retain(|uid| sandboxes.iter().any(|sandbox| sandbox.uid == uid));
+        let (sandboxes, own) = (state.worlds.borrow().clone(), state.clone());
+        state.probe_counts.retain(|uid| sandboxes.iter().any(|sandbox| sandbox.uid == uid));
         let seen = sandboxes.clone();
         let Some(mut now) = crate::tasks::off_thread(move || sample(&own, &seen)).await else { continue };
         let mut usage = BTreeMap::new();
         if running(&sandboxes).any(|(_, container)| is_hidden(now.containers.get(&container.id))) {
-            usage = shared.options.runtime.usage().await.unwrap_or_default();
+            usage = state.options.runtime.usage().await.unwrap_or_default();
         }
-        *shared.monitor.told_counters.lock() = complete(&mut now.containers, usage);
+        *state.told_counters.lock() = complete(&mut now.containers, usage);
         if let Some((oldest, previous)) = samples.front().zip(samples.back()) {
-            let mut report = Report { sequence: shared.now().0 as u64, ..report(&sandboxes, [oldest, previous, &now]) };
-            estimates.update(shared, &mut report);
-            *shared.monitor.usage.lock() = serde_json::to_vec(&report).unwrap_or_default();
-            *shared.monitor.last_report.lock() = report;
+            let mut report =
+                Report { sequence: state.options.now().0 as u64, ..report(&sandboxes, [oldest, previous, &now]) };
+            estimates.update(state, &mut report);
+            *state.usage.lock() = serde_json::to_vec(&report).unwrap_or_default();
+            *state.last_report.lock() = report;
         }
         samples.push_back(now);
         samples.drain(..samples.len().saturating_sub(RATE_REPORTS));
@@ -155,13 +191,13 @@ pub(crate) async fn keep(shared: &Arc<Shared>) {
 }
 
 /// Renders a page. This reads files.
-pub(crate) fn render(shared: &Shared, page: Page) -> String {
-    let measured = measured::Node::now(shared);
+pub(crate) fn render(state: &State, page: Page) -> String {
+    let measured = measured::Node::now(state);
     match page {
-        Page::Worker | Page::Resource | Page::Kubelet => own::scrape(shared, &measured, page),
+        Page::Worker | Page::Resource | Page::Kubelet => own::scrape(state, &measured, page),
         Page::Cadvisor => cadvisor::scrape(&measured),
-        Page::Probes => shared.monitor.probe_counts.scrape(&measured),
-        Page::Health => telemetry::health_checks(&[("ping", true), ("runtime", shared.node.health.borrow().is_none())]),
+        Page::Probes => state.probe_counts.scrape(&measured),
+        Page::Health => telemetry::health_checks(&[("ping", true), ("runtime", state.health.borrow().is_none())]),
         Page::Summary => summary::document(&measured).to_string(),
     }
 }

@@ -1,14 +1,14 @@
 //! The metrics of the worker itself, of its ingress proxy and of its pods' volumes.
 
+use super::State;
 use super::measured::{Node, Pod};
-use crate::Shared;
 use metering::Page;
 use objects::ValueExt;
 use std::collections::BTreeMap;
 use telemetry::Scrape;
 
 /// The page in the Prometheus text format.
-pub(super) fn scrape(shared: &Shared, now: &Node, page: Page) -> String {
+pub(super) fn scrape(state: &State, now: &Node, page: Page) -> String {
     let mut scrape = Scrape::default();
     scrape.add("node_cpu_usage_seconds_total", "CPU time of the node.", &[], now.counters.cpu_ns as f64 / 1e9);
     scrape.add("node_memory_working_set_bytes", "Memory in use on the node.", &[], now.counters.working_set as f64);
@@ -16,13 +16,13 @@ pub(super) fn scrape(shared: &Shared, now: &Node, page: Page) -> String {
         "balsa_worker_runtime_up",
         "Whether the container runtime is ready.",
         &[],
-        shared.node.health.borrow().is_none().into(),
+        state.health.borrow().is_none().into(),
     );
     for phase in ["Pending", "Running", "Succeeded", "Failed"] {
-        let n = shared.pods.lock().values().filter(|pod| pod.borrow().pod.text("status.phase") == phase).count();
+        let n = state.pods.lock().values().filter(|pod| pod.borrow().pod.text("status.phase") == phase).count();
         scrape.add("balsa_worker_pods", "Pods that are assigned to this worker.", &[("phase", phase)], n as f64);
     }
-    let certificate = std::fs::read_to_string(shared.options.dir.join("worker.crt")).unwrap_or_default();
+    let certificate = std::fs::read_to_string(state.options.dir.join("worker.crt")).unwrap_or_default();
     if let Some(at) = pki::expires_at(&certificate).ok().and_then(|at| at.duration_since(std::time::UNIX_EPOCH).ok()) {
         scrape.add(
             "balsa_certificate_expiration_timestamp_seconds",
@@ -35,7 +35,7 @@ pub(super) fn scrape(shared: &Shared, now: &Node, page: Page) -> String {
     for pod in &now.pods {
         add_pod(pod, page, &mut scrape);
     }
-    for (origin, count) in shared.network.ingress_counts.get().map(|counts| counts.all()).unwrap_or_default() {
+    for (origin, count) in state.ingress_counts.get().map(|counts| counts.all()).unwrap_or_default() {
         for (class, n) in ["1xx", "2xx", "3xx", "4xx", "5xx"].into_iter().zip(count.responses).filter(|(_, n)| *n > 0) {
             let mut labels = vec![
                 ("namespace", origin.namespace.as_str()),

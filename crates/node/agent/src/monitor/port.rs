@@ -2,7 +2,8 @@
 //!
 //! The worker presents the caller's bearer token to a master, and asks whether its holder may get the page.
 
-use crate::{Shared, tasks};
+use super::State;
+use crate::tasks;
 use bytes::Bytes;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body_util::Full;
@@ -12,7 +13,7 @@ use metering::Page;
 use objects::{Value, ValueExt, json};
 use std::io;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
@@ -39,11 +40,11 @@ pub struct MetricsPort {
 type Refusal = (StatusCode, String);
 
 /// Opens the port. The worker runs without it if that fails.
-pub(crate) async fn open(shared: &Shared) -> Option<TcpListener> {
-    let address = shared.options.metrics_port.as_ref()?.address;
+pub(crate) async fn open(state: &State, opened: &OnceLock<u16>) -> Option<TcpListener> {
+    let address = state.options.metrics_port.as_ref()?.address;
     match TcpListener::bind(address).await {
         Ok(listener) => {
-            shared.monitor.metrics_port.get_or_init(|| address.port());
+            opened.get_or_init(|| address.port());
             Some(listener)
         }
         Err(error) => {
@@ -53,8 +54,8 @@ pub(crate) async fn open(shared: &Shared) -> Option<TcpListener> {
     }
 }
 
-pub(crate) async fn keep(shared: &Arc<Shared>, listener: Option<&TcpListener>) {
-    let (Some(listener), Some(port)) = (listener, &shared.options.metrics_port) else {
+pub(crate) async fn keep(state: &Arc<State>, listener: Option<&TcpListener>) {
+    let (Some(listener), Some(port)) = (listener, &state.options.metrics_port) else {
         return std::future::pending().await;
     };
     let (mut connections, turns) = (JoinSet::new(), Arc::new(Semaphore::new(REQUESTS_MAX)));
@@ -67,20 +68,20 @@ pub(crate) async fn keep(shared: &Arc<Shared>, listener: Option<&TcpListener>) {
                     continue;
                 };
                 let tls = TlsAcceptor::from(port.tls.clone());
-                let served = serve(shared.clone(), turns.clone(), tls, stream);
+                let served = serve(state.clone(), turns.clone(), tls, stream);
                 connections.spawn(tasks::of_pod(async { drop(tokio::time::timeout(CONNECTION_MAX, served).await) }));
             }
         }
     }
 }
 
-async fn serve(shared: Arc<Shared>, turns: Arc<Semaphore>, tls: TlsAcceptor, stream: TcpStream) -> io::Result<()> {
+async fn serve(state: Arc<State>, turns: Arc<Semaphore>, tls: TlsAcceptor, stream: TcpStream) -> io::Result<()> {
     let stream = tokio::time::timeout(HEAD_MAX, tls.accept(stream)).await??;
     let service = hyper::service::service_fn(|request: Request<Incoming>| {
-        let (shared, turns) = (shared.clone(), turns.clone());
+        let (state, turns) = (state.clone(), turns.clone());
         async move {
             let _turn = turns.acquire().await;
-            let (status, content_type, body) = match respond(&shared, &request.into_parts().0).await {
+            let (status, content_type, body) = match respond(&state, &request.into_parts().0).await {
                 Ok((page, body)) => (StatusCode::OK, page.content_type(), body),
                 Err((status, why)) => (status, "text/plain", why),
             };
@@ -95,7 +96,7 @@ async fn serve(shared: Arc<Shared>, turns: Arc<Semaphore>, tls: TlsAcceptor, str
     builder.serve_connection(TokioIo::new(stream), service).await.map_err(io::Error::other)
 }
 
-async fn respond(shared: &Arc<Shared>, request: &http::request::Parts) -> Result<(Page, String), Refusal> {
+async fn respond(state: &Arc<State>, request: &http::request::Parts) -> Result<(Page, String), Refusal> {
     let Some(token) = request.headers.get(header::AUTHORIZATION) else {
         return Err((StatusCode::UNAUTHORIZED, "a bearer token is required".into()));
     };
@@ -103,16 +104,16 @@ async fn respond(shared: &Arc<Shared>, request: &http::request::Parts) -> Result
         let why = "this port serves only GET /metrics, /metrics/{cadvisor,probes,resource,slis} and /stats/summary";
         return Err((StatusCode::NOT_FOUND, why.into()));
     };
-    authorize(shared, token, page).await?;
-    let shared = shared.clone();
-    let body = tasks::off_thread(move || super::render(&shared, page)).await;
+    authorize(state, token, page).await?;
+    let state = state.clone();
+    let body = tasks::off_thread(move || super::render(&state, page)).await;
     Ok((page, body.ok_or((StatusCode::INTERNAL_SERVER_ERROR, "cannot render the page".into()))?))
 }
 
-async fn review(shared: &Shared, master: &str, token: &HeaderValue, page: Page) -> io::Result<Response<Bytes>> {
-    let trust = outbound::Trust::bundle(&tokio::fs::read(shared.options.dir.join("ca.crt")).await?)?;
+async fn review(state: &State, master: &str, token: &HeaderValue, page: Page) -> io::Result<Response<Bytes>> {
+    let trust = outbound::Trust::bundle(&tokio::fs::read(state.options.dir.join("ca.crt")).await?)?;
     let url = outbound::parse_url("https://localhost/apis/authorization.k8s.io/v1/selfsubjectaccessreviews")?;
-    let node = &shared.options.node.name;
+    let node = &state.options.node.name;
     let attributes = json!({"verb": "get", "resource": "nodes", "subresource": page.subresource(), "name": node});
     let body = json!({
         "apiVersion": "authorization.k8s.io/v1", "kind": "SelfSubjectAccessReview",
@@ -124,9 +125,9 @@ async fn review(shared: &Shared, master: &str, token: &HeaderValue, page: Page) 
     call.send_over(TcpStream::connect(master), request).await
 }
 
-async fn authorize(shared: &Shared, token: &HeaderValue, page: Page) -> Result<(), Refusal> {
-    for master in &shared.options.addresses {
-        let Ok(response) = review(shared, master, token, page).await else { continue };
+async fn authorize(state: &State, token: &HeaderValue, page: Page) -> Result<(), Refusal> {
+    for master in &state.options.addresses {
+        let Ok(response) = review(state, master, token, page).await else { continue };
         if response.status() == StatusCode::UNAUTHORIZED {
             return Err((StatusCode::UNAUTHORIZED, "the bearer token is not valid".into()));
         }

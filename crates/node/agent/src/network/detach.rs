@@ -1,6 +1,6 @@
 //! Waits until a pod that is about to be stopped receives no new connections through its Services.
 
-use crate::Shared;
+use super::State;
 use protos::dispatch as pb;
 use protos::dispatch::from_worker;
 use std::net::IpAddr;
@@ -12,20 +12,20 @@ const DRAIN: Duration = Duration::from_millis(300);
 const REQUEST_AGAIN: Duration = Duration::from_millis(500);
 
 /// Returns once every Ready worker has removed these addresses. The caller bounds the wait.
-pub(crate) async fn wait(shared: &Shared, namespace: &str, addresses: &[IpAddr]) {
-    let mut updates = shared.network.network_requests.subscribe();
+pub(crate) async fn wait(state: &State, namespace: &str, addresses: &[IpAddr]) {
+    let mut updates = state.network_requests.subscribe();
     let revision = loop {
         {
-            let feed = shared.network.feed.lock();
+            let feed = state.feed.lock();
             if !feed.cluster.routes_to(namespace, addresses) {
                 break feed.revision;
             }
         }
         drop(updates.changed().await);
     };
-    let mut passed = shared.network.barrier_passed.subscribe();
+    let mut passed = state.barrier_passed.subscribe();
     loop {
-        drop(shared.connection.up.try_send(from_worker::Message::Barrier(pb::Barrier { revision })));
+        drop(state.up.try_send(from_worker::Message::Barrier(pb::Barrier { revision })));
         let waited = tokio::time::timeout(REQUEST_AGAIN, passed.wait_for(|passed| *passed >= revision));
         if waited.await.is_ok() {
             break;

@@ -2,7 +2,7 @@
 //!
 //! An empty frame on the output channel reports that the connection is open. `CLOSE` ends one direction.
 
-use crate::Shared;
+use super::State;
 use crate::connection::frames::{CLOSE, Failed, STDOUT, param};
 use crate::connection::masters::Incoming;
 use bytes::{Bytes, BytesMut};
@@ -31,17 +31,17 @@ async fn socket_in(namespace: Option<PathBuf>, address: IpAddr) -> io::Result<Tc
     receiver.await.map_err(io::Error::other)?
 }
 
-async fn connect(shared: &Shared, open: &pb::OpenStream) -> Result<TcpStream, Failed> {
+async fn connect(state: &State, open: &pb::OpenStream) -> Result<TcpStream, Failed> {
     let port = param(open, "port").and_then(|port| port.parse::<u16>().ok()).filter(|port| *port > 0);
     let port = port.ok_or((400, "the port must be a number from 1 to 65535".to_string()))?;
-    let worlds = shared.worlds.borrow().clone();
+    let worlds = state.worlds.borrow().clone();
     let sandbox = worlds.iter().find(|sandbox| sandbox.uid == open.pod_uid && sandbox.ready);
     let sandbox = sandbox.ok_or((404, "the pod is not running".to_string()))?;
     let own = sandbox.ips.iter().filter_map(|ip| ip.parse::<IpAddr>().ok());
     // As in Kubernetes, a forwarded port is also reached if it listens only on the pod's loopback address.
     let (namespace, addresses): (_, Vec<IpAddr>) = match open.what.as_str() {
         "portforward" => {
-            let namespace = shared.options.runtime.network_namespace(&sandbox.id).await;
+            let namespace = state.options.runtime.network_namespace(&sandbox.id).await;
             let loopback = [Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()];
             (namespace.map_err(|error| (500, error.to_string()))?, loopback.into_iter().chain(own).collect())
         }
@@ -61,12 +61,12 @@ async fn connect(shared: &Shared, open: &pb::OpenStream) -> Result<TcpStream, Fa
 }
 
 pub(crate) async fn carry(
-    shared: &Shared,
+    state: &State,
     open: &pb::OpenStream,
     sender: &mpsc::Sender<pb::Frame>,
     incoming: &mut Incoming<pb::Frame>,
 ) -> Result<(), Failed> {
-    let mut stream = connect(shared, open).await?;
+    let mut stream = connect(state, open).await?;
     drop(stream.set_nodelay(true));
     let (mut reader, mut writer) = stream.split();
     let output = async {

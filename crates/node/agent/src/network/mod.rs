@@ -8,7 +8,10 @@ pub(crate) mod feed;
 pub(crate) mod names;
 pub(crate) mod resolver;
 
-use crate::{Shared, connection::events};
+use crate::connection::Up;
+use crate::connection::events::Events;
+use crate::pod::assigned::Pods;
+use crate::{Base, Options, Worlds};
 use netd::Daemon;
 use netplan::model::{Name, Pod};
 use netplan::{HostPort, LocalPod, project};
@@ -22,8 +25,16 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+/// The counters of the ingress proxy, once the network has started.
+pub(crate) type IngressCounts = Arc<std::sync::OnceLock<Arc<netd::IngressCounts>>>;
+
 /// The feed, and how far it has been applied.
 pub(crate) struct State {
+    options: Arc<Options>,
+    pods: Arc<Pods>,
+    worlds: Worlds,
+    events: Events,
+    up: Up,
     pub(crate) feed: Mutex<feed::Feed>,
     /// Counts the requests to update the network.
     pub(crate) network_requests: watch::Sender<u64>,
@@ -31,7 +42,25 @@ pub(crate) struct State {
     pub(crate) proxy_ports: watch::Sender<std::collections::BTreeSet<u16>>,
     /// The highest revision of the feed that every Ready worker is known to have applied.
     pub(crate) barrier_passed: watch::Sender<u64>,
-    pub(crate) ingress_counts: std::sync::OnceLock<Arc<netd::IngressCounts>>,
+    pub(crate) ingress_counts: IngressCounts,
+}
+
+impl State {
+    pub(crate) fn new(Base { options, pods, worlds }: Base, events: Events, up: Up) -> State {
+        State {
+            feed: Mutex::new(feed::Feed::load(&options.dir, options.keys.clone())),
+            network_requests: watch::Sender::new(0),
+            network_applied: watch::Sender::default(),
+            proxy_ports: watch::Sender::default(),
+            barrier_passed: watch::Sender::new(0),
+            ingress_counts: Arc::default(),
+            events,
+            up,
+            options,
+            pods,
+            worlds,
+        }
+    }
 }
 
 /// How often the kernel's state is compared with the plan.
@@ -69,8 +98,8 @@ fn host_ports(pod: &Value) -> Vec<HostPort> {
 }
 
 /// The pods that have a network of their own here.
-fn local_pods(shared: &Shared) -> BTreeMap<Name, LocalPod> {
-    let (worlds, pods) = (shared.worlds.borrow().clone(), shared.pods.lock());
+fn local_pods(state: &State) -> BTreeMap<Name, LocalPod> {
+    let (worlds, pods) = (state.worlds.borrow().clone(), state.pods.lock());
     let local = worlds.iter().filter(|sandbox| sandbox.ready).filter_map(|sandbox| {
         let assignment = pods.get(&sandbox.uid)?.borrow();
         let object = Some(&assignment.pod).filter(|pod| pod.at("spec.hostNetwork") != true)?;
@@ -84,11 +113,11 @@ fn local_pods(shared: &Shared) -> BTreeMap<Name, LocalPod> {
     local.collect()
 }
 
-impl Shared {
+impl State {
     /// Asks for an update of the network, and returns the request's number.
     pub(crate) fn update_network(&self) -> u64 {
         let mut number = 0;
-        self.network.network_requests.send_modify(|last| {
+        self.network_requests.send_modify(|last| {
             *last += 1;
             number = *last;
         });
@@ -98,12 +127,10 @@ impl Shared {
     /// Waits until the rules cover the current local pods, if a policy may apply to a pod of this namespace. A container
     /// must not start before its pod is isolated.
     pub(crate) async fn isolate(&self, namespace: &str) -> Result<(), String> {
-        if self.options.network.is_none()
-            || !self.network.feed.lock().cluster.policies.keys().any(|name| name.0 == namespace)
-        {
+        if self.options.network.is_none() || !self.feed.lock().cluster.policies.keys().any(|name| name.0 == namespace) {
             return Ok(());
         }
-        let (request, mut applied) = (self.update_network(), self.network.network_applied.subscribe());
+        let (request, mut applied) = (self.update_network(), self.network_applied.subscribe());
         match tokio::time::timeout(SYNC_TIMEOUT, applied.wait_for(|applied| applied.request >= request)).await {
             Ok(Ok(_)) => Ok(()),
             _ => Err("the pod's NetworkPolicies are not in effect yet; see the events of the node".into()),
@@ -111,31 +138,30 @@ impl Shared {
     }
 }
 
-async fn set_mtu(shared: &Shared, mtu: u32) -> Result<(), netd::Error> {
+async fn set_mtu(state: &State, mtu: u32) -> Result<(), netd::Error> {
     let ports = netd::mtu::stale_ports(mtu).await?;
     if ports.is_empty() {
         return Ok(());
     }
-    let (worlds, mut namespaces) = (shared.worlds.borrow().clone(), Vec::new());
+    let (worlds, mut namespaces) = (state.worlds.borrow().clone(), Vec::new());
     for sandbox in worlds.iter().filter(|sandbox| sandbox.ready) {
-        namespaces.extend(shared.options.runtime.network_namespace(&sandbox.id).await.ok().flatten());
+        namespaces.extend(state.options.runtime.network_namespace(&sandbox.id).await.ok().flatten());
     }
     tracing::info!(mtu, n_pods = ports.len(), "changing the MTU of running pods");
     netd::mtu::set(mtu, &namespaces, &ports).await
 }
 
 /// Runs as long as the worker does.
-pub(crate) async fn keep(shared: &Arc<Shared>) {
-    let Some(options) = shared.options.network.clone() else { return std::future::pending().await };
-    let node = shared.options.node.name.as_str();
+pub(crate) async fn keep(state: &State) {
+    let Some(options) = state.options.network.clone() else { return std::future::pending().await };
+    let node = state.options.node.name.as_str();
     let mut daemon = Daemon::new(node.into(), options);
-    shared.network.ingress_counts.get_or_init(|| daemon.ingress_counts());
-    let (mut requests, mut worlds) = (shared.network.network_requests.subscribe(), shared.worlds.subscribe());
+    state.ingress_counts.get_or_init(|| daemon.ingress_counts());
+    let (mut requests, mut worlds) = (state.network_requests.subscribe(), state.worlds.clone());
     let (mut inspect_at, mut problems) = (Instant::now(), Problems::default());
     let (mut mtu, mut mtu_changed) = (0, Instant::now());
     loop {
-        let has_range =
-            || shared.network.feed.lock().cluster.nodes.get(node).is_some_and(|own| !own.pod_cidrs.is_empty());
+        let has_range = || state.feed.lock().cluster.nodes.get(node).is_some_and(|own| !own.pod_cidrs.is_empty());
         if !has_range() {
             drop(requests.changed().await);
             continue;
@@ -148,9 +174,9 @@ pub(crate) async fn keep(shared: &Arc<Shared>) {
         }
         let request = *requests.borrow_and_update();
         worlds.borrow_and_update();
-        let pods = local_pods(shared);
+        let pods = local_pods(state);
         let (update, revision) = {
-            let mut feed = shared.network.feed.lock();
+            let mut feed = state.feed.lock();
             let dirty = std::mem::take(&mut feed.dirty);
             (daemon.plan(&feed.cluster, dirty, pods), feed.revision)
         };
@@ -158,9 +184,9 @@ pub(crate) async fn keep(shared: &Arc<Shared>) {
         let result = if applied.is_ok() { "success" } else { "failure" };
         telemetry::metrics::NETWORK_UPDATES.with_label_values(&[result]).observe(started.elapsed().as_secs_f64());
         match applied {
-            Ok(()) => drop(shared.network.network_applied.send_replace(Applied { request, revision })),
+            Ok(()) => drop(state.network_applied.send_replace(Applied { request, revision })),
             Err(error) => {
-                problems.report(shared, &error);
+                problems.report(state, &error);
                 tokio::time::sleep(RETRY).await;
                 requests.mark_changed();
             }
@@ -170,16 +196,16 @@ pub(crate) async fn keep(shared: &Arc<Shared>) {
         }
         if is_inspecting
             && mtu_changed.elapsed() < MTU_SETTLES
-            && let Err(error) = set_mtu(shared, mtu).await
+            && let Err(error) = set_mtu(state, mtu).await
         {
-            problems.report(shared, &error);
+            problems.report(state, &error);
         }
         let due_at = if daemon.lacks_edge() { inspect_at.min(Instant::now() + RETRY) } else { inspect_at };
         loop {
-            if *shared.network.proxy_ports.borrow() != *daemon.open_ports() {
-                shared.network.proxy_ports.send_replace(daemon.open_ports().clone());
+            if *state.proxy_ports.borrow() != *daemon.open_ports() {
+                state.proxy_ports.send_replace(daemon.open_ports().clone());
             }
-            daemon.take_problems().iter().for_each(|problem| problems.report(shared, problem));
+            daemon.take_problems().iter().for_each(|problem| problems.report(state, problem));
             tokio::select! {
                 _ = requests.changed() => break,
                 _ = worlds.changed() => break,
@@ -198,11 +224,11 @@ struct Problems {
 }
 
 impl Problems {
-    fn report(&mut self, shared: &Shared, problem: &netd::Error) {
+    fn report(&mut self, state: &State, problem: &netd::Error) {
         let message = problem.to_string();
         if self.current.insert(message.clone()) && !self.previous.contains(&message) {
             tracing::warn!(%problem, "the node's network is not fully set up");
-            events::about_node(shared, ("Warning", "NetworkSetupFailed", &message));
+            state.events.about_node(("Warning", "NetworkSetupFailed", &message));
         }
     }
 

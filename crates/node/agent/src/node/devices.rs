@@ -1,8 +1,9 @@
 //! Gives the devices of plugins to containers, and reports them in the status of the node.
 
+use super::State;
+use crate::Options;
 use crate::pod::Task;
 use crate::pod::assignment::{Allocated, Allocations};
-use crate::{Options, Shared, connection::events};
 use objects::kinds::pod::is_sidecar;
 use objects::needs::{Side, amounts};
 use objects::{Value, ValueExt};
@@ -37,8 +38,8 @@ impl Manager {
 }
 
 /// Adds the devices to the status of the node.
-pub(crate) fn describe(shared: &Shared, status: &mut Value) {
-    for (resource, inventory) in shared.node.devices.plugins.inventories.borrow().iter() {
+pub(crate) fn describe(state: &State, status: &mut Value) {
+    for (resource, inventory) in state.devices.plugins.inventories.borrow().iter() {
         status.object("capacity").insert(resource.clone(), inventory.all.len().to_string().into());
         status.object("allocatable").insert(resource.clone(), inventory.healthy.len().to_string().into());
     }
@@ -99,7 +100,7 @@ impl Task<'_> {
         let turn = shared.node.devices.turns.lock().entry(resource.into()).or_default().clone();
         let _turn = turn.lock().await;
         let mut wanted = Wish::default();
-        shared.allocate(&self.uid, |own, others| {
+        shared.pods.allocate(&self.uid, |own, others| {
             wanted = Wish { count, ..wish(&self.assignment.pod, (container, resource), own, others) };
         });
         let grant = shared.node.devices.plugins.allocate(&wanted).await?;
@@ -109,7 +110,7 @@ impl Task<'_> {
             boot_id: boot_id.clone(),
             grant: grant.clone(),
         };
-        self.assignment.allocations = shared.allocate(&self.uid, |own, _| {
+        self.assignment.allocations = shared.pods.allocate(&self.uid, |own, _| {
             own.devices.retain(|one| !is_it(one));
             own.devices.push(allocated);
         });
@@ -138,22 +139,21 @@ impl Task<'_> {
     }
 }
 
-fn report(shared: &Shared, notice: &Notice) {
+fn report(state: &State, notice: &Notice) {
     match notice {
         Notice::Registered { resource } => tracing::info!(resource, "a device plugin has registered"),
         Notice::Lost { resource } => {
             let message = format!("The device plugin for {resource} has stopped. Running pods keep their devices");
-            events::about_node(shared, ("Warning", "DevicePluginLost", &message));
+            state.events.about_node(("Warning", "DevicePluginLost", &message));
         }
         Notice::Unhealthy { resource, ids } => {
             let message = format!("{} devices of {resource} have become unhealthy or are gone", ids.len());
-            events::about_node(shared, ("Warning", "DeviceUnhealthy", &message));
-            for assignment in shared.pods.lock().values().map(|sender| sender.borrow()) {
+            state.events.about_node(("Warning", "DeviceUnhealthy", &message));
+            for assignment in state.pods.lock().values().map(|sender| sender.borrow()) {
                 for allocated in assignment.allocations.devices.iter().filter(|one| one.resource == *resource) {
                     if let Some(id) = allocated.grant.ids.iter().find(|id| ids.contains(*id)) {
                         let message = format!("Device {id} of {resource} is unhealthy");
-                        events::about_pod(
-                            shared,
+                        state.events.about_pod(
                             &assignment.pod,
                             ("Warning", "DeviceUnhealthy", &message),
                             &allocated.container,
@@ -165,16 +165,16 @@ fn report(shared: &Shared, notice: &Notice) {
     }
 }
 
-async fn record(shared: &Shared) {
+async fn record(state: &State) {
     let (mut inventories, mut notices) =
-        (shared.node.devices.plugins.inventories.subscribe(), shared.node.devices.notices.lock().await);
+        (state.devices.plugins.inventories.subscribe(), state.devices.notices.lock().await);
     loop {
         tokio::select! {
-            Some(notice) = notices.recv() => report(shared, &notice),
+            Some(notice) = notices.recv() => report(state, &notice),
             _ = inventories.changed() => {
                 let known: BTreeMap<String, BTreeSet<String>> =
                     inventories.borrow_and_update().iter().map(|(name, one)| (name.clone(), one.all.clone())).collect();
-                let path = shared.options.dir.join(FILE);
+                let path = state.options.dir.join(FILE);
                 let saving = move || runtime::files::replace_durably(&path, serde_json::to_vec(&known)?);
                 if let Some(Err(error)) = crate::tasks::off_thread(saving).await {
                     tracing::warn!(%error, "failed to save the list of devices");
@@ -184,23 +184,23 @@ async fn record(shared: &Shared) {
     }
 }
 
-pub(crate) async fn keep(shared: &Shared) {
-    let Some(dir) = &shared.options.host.kubelet_dir else { return std::future::pending().await };
+pub(crate) async fn keep(state: &State) {
+    let Some(dir) = &state.options.host.kubelet_dir else { return std::future::pending().await };
     let serving = async {
         let mut reported = String::new();
         loop {
-            let error = plugins::serve(shared.node.devices.plugins.clone(), shared.options.host.drivers.clone(), dir)
+            let error = plugins::serve(state.devices.plugins.clone(), state.options.host.drivers.clone(), dir)
                 .await
                 .to_string();
             if error != reported {
                 tracing::warn!(error, "device plugins cannot register");
-                events::about_node(shared, ("Warning", "DevicePluginsUnavailable", &error));
+                state.events.about_node(("Warning", "DevicePluginsUnavailable", &error));
             }
             reported = error;
             tokio::time::sleep(LISTEN_AGAIN).await;
         }
     };
-    tokio::join!(serving, record(shared));
+    tokio::join!(serving, record(state));
 }
 
 #[cfg(test)]

@@ -5,21 +5,36 @@ pub(crate) mod health;
 pub(crate) mod protection;
 pub(crate) mod shutdown;
 
-use crate::Shared;
+use crate::connection::events::Events;
+use crate::images;
+use crate::pod::assigned::Pods;
+use crate::{Base, Options, Worlds};
 use objects::features::Feature;
 use objects::needs::amounts;
+use objects::selector::Labels;
 use objects::{Timestamp, Value};
 use parking_lot::Mutex;
 use podlife::pressure::Resource;
 use serde_json::json;
 use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::path::Path;
+use std::sync::Arc;
+use std::sync::OnceLock;
 use tokio::sync::watch;
 
 /// What the status of the Node reports.
 pub(crate) struct State {
-    /// `status.images` of the node.
-    pub(crate) images: Mutex<Vec<objects::Value>>,
+    options: Arc<Options>,
+    pods: Arc<Pods>,
+    worlds: Worlds,
+    events: Events,
+    images: Arc<images::State>,
+    proxy_ports: watch::Receiver<BTreeSet<u16>>,
+    /// The port of the monitoring pages, once it is open.
+    pub(crate) metrics_port: OnceLock<u16>,
+    /// The node's labels as the masters last told them.
+    pub(crate) labels: Mutex<Option<Labels>>,
     pub(crate) health: watch::Sender<Option<health::Outage>>,
     pub(crate) features: watch::Sender<runtime::Features>,
     pub(crate) devices: devices::Manager,
@@ -27,6 +42,31 @@ pub(crate) struct State {
     pub(crate) shutdown: watch::Sender<Option<shutdown::Progress>>,
     /// The resources that the node is short of.
     pub(crate) pressure: watch::Sender<Vec<podlife::pressure::Resource>>,
+}
+
+impl State {
+    pub(crate) fn new(
+        Base { options, pods, worlds }: Base,
+        events: Events,
+        images: Arc<images::State>,
+        proxy_ports: watch::Receiver<BTreeSet<u16>>,
+    ) -> State {
+        State {
+            labels: Mutex::default(),
+            health: watch::Sender::new(None),
+            features: watch::Sender::default(),
+            devices: devices::Manager::load(&options),
+            shutdown: watch::Sender::default(),
+            pressure: watch::Sender::default(),
+            metrics_port: OnceLock::new(),
+            events,
+            images,
+            proxy_ports,
+            options,
+            pods,
+            worlds,
+        }
+    }
 }
 
 #[derive(Clone, Debug, Default)]
@@ -166,8 +206,8 @@ fn arch() -> &'static str {
     }
 }
 
-pub(crate) fn node(shared: &Shared) -> Value {
-    let options = &shared.options.node;
+pub(crate) fn node(state: &State) -> Value {
+    let options = &state.options.node;
     let mut labels: BTreeMap<String, String> = [
         ("kubernetes.io/hostname", options.name.as_str()),
         ("kubernetes.io/os", "linux"),
@@ -182,7 +222,7 @@ pub(crate) fn node(shared: &Shared) -> Value {
     json!({
         "metadata": {"name": options.name, "labels": labels},
         "spec": {"taints": options.taints.iter().map(taint).collect::<Vec<_>>()},
-        "status": status(shared),
+        "status": status(state),
     })
 }
 
@@ -248,36 +288,34 @@ pub(crate) fn allocatable(options: &NodeOptions) -> Value {
 }
 
 /// The node that pods are admitted to, with the labels that the masters told, if they did.
-pub(crate) fn for_admission(shared: &Shared) -> podlife::Node {
-    let options = &shared.options.node;
+pub(crate) fn for_admission(state: &State) -> podlife::Node {
+    let options = &state.options.node;
     let mut allocatable = amounts(&allocatable(options));
     // A pod waits for a device that is unhealthy.
-    for (resource, inventory) in shared.node.devices.plugins.inventories.borrow().iter() {
+    for (resource, inventory) in state.devices.plugins.inventories.borrow().iter() {
         allocatable.insert(resource.into(), inventory.all.len() as i64);
     }
-    podlife::Node { name: options.name.clone(), allocatable, labels: shared.connection.labels.lock().clone() }
+    podlife::Node { name: options.name.clone(), allocatable, labels: state.labels.lock().clone() }
 }
 
 /// The status with its conditions as of now.
-pub(crate) fn status(shared: &Shared) -> Value {
-    let options = &shared.options.node;
-    let now: Timestamp = shared.now();
+pub(crate) fn status(state: &State) -> Value {
+    let options = &state.options.node;
+    let now: Timestamp = state.options.now();
     let machine = &options.machine;
-    let unhealthy = shared.node.health.borrow().clone();
+    let unhealthy = state.health.borrow().clone();
     let condition = |ty: &str, status: bool, reason: &str, message: &str| {
         json!({"type": ty, "status": if status { "True" } else { "False" }, "reason": reason, "message": message,
             "lastHeartbeatTime": now.rfc3339(), "lastTransitionTime": now.rfc3339()})
     };
     let ready = match &unhealthy {
-        _ if shared.node.shutdown.borrow().is_some() => {
-            condition("Ready", false, "KubeletNotReady", "node is shutting down")
-        }
+        _ if state.shutdown.borrow().is_some() => condition("Ready", false, "KubeletNotReady", "node is shutting down"),
         Some(outage) if !outage.is_tolerated(now) => {
             condition("Ready", false, "KubeletNotReady", &format!("container runtime is down: {}", outage.why))
         }
         _ => condition("Ready", true, "KubeletReady", "balsa worker is posting ready status"),
     };
-    let memory = match shared.node.pressure.borrow().contains(&Resource::Memory) {
+    let memory = match state.pressure.borrow().contains(&Resource::Memory) {
         true => condition(
             "MemoryPressure",
             true,
@@ -288,12 +326,11 @@ pub(crate) fn status(shared: &Shared) -> Value {
             condition("MemoryPressure", false, "KubeletHasSufficientMemory", "worker has sufficient memory available")
         }
     };
-    let disk =
-        match shared.node.pressure.borrow().iter().any(|short| matches!(short, Resource::Disk | Resource::Inodes)) {
-            true => condition("DiskPressure", true, "KubeletHasDiskPressure", "worker has disk pressure"),
-            false => condition("DiskPressure", false, "KubeletHasNoDiskPressure", "worker has no disk pressure"),
-        };
-    let pids = match shared.node.pressure.borrow().contains(&Resource::Pids) {
+    let disk = match state.pressure.borrow().iter().any(|short| matches!(short, Resource::Disk | Resource::Inodes)) {
+        true => condition("DiskPressure", true, "KubeletHasDiskPressure", "worker has disk pressure"),
+        false => condition("DiskPressure", false, "KubeletHasNoDiskPressure", "worker has no disk pressure"),
+    };
+    let pids = match state.pressure.borrow().contains(&Resource::Pids) {
         true => condition("PIDPressure", true, "KubeletHasInsufficientPID", "worker has insufficient PID available"),
         false => condition("PIDPressure", false, "KubeletHasSufficientPID", "worker has sufficient PID available"),
     };
@@ -317,7 +354,7 @@ pub(crate) fn status(shared: &Shared) -> Value {
         "nodeInfo": {
             "architecture": arch(), "operatingSystem": "linux",
             "kernelVersion": machine.kernel_version,
-            "osImage": machine.os_image, "containerRuntimeVersion": shared.options.runtime.version(),
+            "osImage": machine.os_image, "containerRuntimeVersion": state.options.runtime.version(),
             "kubeletVersion": format!("v1.36.0+balsa-{}", env!("CARGO_PKG_VERSION")), "kubeProxyVersion": "",
             "machineID": machine.machine_id, "systemUUID": "",
             "bootID": machine.boot_id,
@@ -329,22 +366,22 @@ pub(crate) fn status(shared: &Shared) -> Value {
         conditions
             .insert(0, condition(objects::kinds::node::RUNTIME_UNAVAILABLE, true, "RuntimeNotResponding", &message));
     }
-    let ports = shared.network.proxy_ports.borrow().clone();
+    let ports = state.proxy_ports.borrow().clone();
     if !ports.is_empty()
         && let Some(conditions) = status["conditions"].as_array_mut()
     {
         let message = objects::edge::ports::message(&ports);
         conditions.insert(0, condition(objects::edge::ports::CONDITION, false, "ProxyListening", &message));
     }
-    if shared.options.host.kubelet_dir.is_some() {
-        let bytes = disks::Store::in_data_dir(&shared.options.dir).capacity();
+    if state.options.host.kubelet_dir.is_some() {
+        let bytes = disks::Store::in_data_dir(&state.options.dir).capacity();
         status["capacity"][objects::volumes::SIZED_RESOURCE] = format!("{}Mi", bytes >> 20).into();
     }
-    if let Some(port) = shared.monitor.metrics_port.get() {
+    if let Some(port) = state.metrics_port.get() {
         status["daemonEndpoints"] = json!({"kubeletEndpoint": {"Port": port}});
     }
-    crate::node::devices::describe(shared, &mut status);
-    let features = shared.node.features.borrow();
+    crate::node::devices::describe(state, &mut status);
+    let features = state.features.borrow();
     if !features.handlers.is_empty() {
         let describe = |(name, handler): (&String, &runtime::Handler)| {
             json!({"name": name, "features": {
@@ -354,7 +391,7 @@ pub(crate) fn status(shared: &Shared) -> Value {
         status["runtimeHandlers"] = features.handlers.iter().map(describe).collect();
         status["features"] = json!({"supplementalGroupsPolicy": features.strict_groups});
     }
-    let images = shared.node.images.lock();
+    let images = state.images.reported.lock();
     if !images.is_empty() {
         status["images"] = images.clone().into();
     }

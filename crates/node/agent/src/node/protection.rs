@@ -1,14 +1,42 @@
 //! Measures the node and its pods, reports pressure, and evicts the pods that `podlife::pressure` selects.
 
+use crate::connection::events::Events;
+use crate::pod::assigned::Pods;
 use crate::pod::assignment::Evicted;
-use crate::{Shared, connection::events, pod::paths, volumes::usage};
+use crate::{Base, Options, Worlds};
+use crate::{images, logs};
+use crate::{pod::paths, volumes::usage};
 use objects::{Value, ValueExt};
 use podlife::pressure::{self, Resource, Threshold, Usage};
 use runtime::cgroup;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::watch;
 use tokio::time::Instant;
+
+/// For freeing resources and evicting pods.
+pub(crate) struct State {
+    options: Arc<Options>,
+    pods: Arc<Pods>,
+    worlds: Worlds,
+    events: Events,
+    images: Arc<images::State>,
+    logs: Arc<logs::State>,
+    pressure: watch::Sender<Vec<Resource>>,
+}
+
+impl State {
+    pub(crate) fn new(
+        Base { options, pods, worlds }: Base,
+        events: Events,
+        images: Arc<images::State>,
+        logs: Arc<logs::State>,
+        pressure: watch::Sender<Vec<Resource>>,
+    ) -> State {
+        State { events, images, logs, pressure, options, pods, worlds }
+    }
+}
 
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 const LIMITS_EVERY: Duration = Duration::from_secs(10);
@@ -26,8 +54,8 @@ pub struct Protection {
 }
 
 /// (available, capacity).
-fn amounts(shared: &Shared, resource: Resource) -> Option<(i64, i64)> {
-    let machine = &shared.options.node.machine;
+fn amounts(state: &State, resource: Resource) -> Option<(i64, i64)> {
+    let machine = &state.options.node.machine;
     match resource {
         Resource::Memory => {
             let text = std::fs::read_to_string("/proc/meminfo").ok()?;
@@ -38,16 +66,16 @@ fn amounts(shared: &Shared, resource: Resource) -> Option<(i64, i64)> {
                 .next()?
                 .parse()
                 .ok()?;
-            let (limit, used) = (shared.options.node.memory_for_pods(), shared.options.runtime.memory_of_pods());
+            let (limit, used) = (state.options.node.memory_for_pods(), state.options.runtime.memory_of_pods());
             Some((pressure::available_memory(kib * 1024, limit, used), machine.memory_bytes))
         }
         Resource::Disk => {
-            let stat = nix::sys::statvfs::statvfs(&shared.options.dir).ok()?;
+            let stat = nix::sys::statvfs::statvfs(&state.options.dir).ok()?;
             Some((i64::try_from(stat.blocks_available() * stat.fragment_size()).ok()?, machine.disk_bytes))
         }
         Resource::Inodes => {
             // A file system that allocates inodes on demand reports none.
-            let stat = nix::sys::statvfs::statvfs(&shared.options.dir).ok().filter(|stat| stat.files() > 0)?;
+            let stat = nix::sys::statvfs::statvfs(&state.options.dir).ok().filter(|stat| stat.files() > 0)?;
             Some((i64::try_from(stat.files_available()).ok()?, i64::try_from(stat.files()).ok()?))
         }
         Resource::Pids => {
@@ -60,9 +88,9 @@ fn amounts(shared: &Shared, resource: Resource) -> Option<(i64, i64)> {
 }
 
 /// The usage of the active pods that `is_wanted` selects. Directories are read only if `resource` needs it.
-async fn measure(shared: &Shared, is_wanted: fn(&Value) -> bool, resource: Resource) -> Vec<(Value, Usage)> {
+async fn measure(state: &State, is_wanted: fn(&Value) -> bool, resource: Resource) -> Vec<(Value, Usage)> {
     let pods: Vec<Value> = {
-        let pods = shared.pods.lock();
+        let pods = state.pods.lock();
         let assignments = pods.values().map(|pod| pod.borrow());
         assignments
             .filter(|one| one.holds_its_place() && one.evicted.is_none() && is_wanted(&one.pod))
@@ -72,7 +100,7 @@ async fn measure(shared: &Shared, is_wanted: fn(&Value) -> bool, resource: Resou
     if pods.is_empty() {
         return Vec::new();
     }
-    let containers = shared
+    let containers = state
         .options
         .runtime
         .usage()
@@ -80,8 +108,8 @@ async fn measure(shared: &Shared, is_wanted: fn(&Value) -> bool, resource: Resou
         .inspect_err(|error| tracing::warn!(%error, "failed to read container usage"))
         .unwrap_or_default();
     let (sandboxes, volumes, logs) =
-        (shared.worlds.borrow().clone(), paths::volumes_dir(shared), paths::logs_dir(shared));
-    let (runtime, messages) = (shared.options.runtime.clone(), paths::messages_dir(shared));
+        (state.worlds.borrow().clone(), paths::volumes_dir(&state.options.dir), paths::logs_dir(&state.options.dir));
+    let (runtime, messages) = (state.options.runtime.clone(), paths::messages_dir(&state.options.dir));
     let of_pod = move |pod: Value| {
         let (uid, mut used) = (pod.text("metadata.uid"), Usage::default());
         for container in sandboxes.iter().filter(|sandbox| sandbox.uid == uid).flat_map(|sandbox| &sandbox.containers) {
@@ -115,32 +143,32 @@ async fn measure(shared: &Shared, is_wanted: fn(&Value) -> bool, resource: Resou
     crate::tasks::off_thread(move || pods.into_iter().map(of_pod).collect()).await.unwrap_or_default()
 }
 
-fn evict(shared: &Shared, pod: &Value, evicted: Evicted) {
+fn evict(state: &State, pod: &Value, evicted: Evicted) {
     tracing::warn!(pod = pod.text("metadata.name"), why = evicted.message, "evicting a pod");
-    events::about_pod(shared, pod, ("Warning", "Evicted", &evicted.message), "");
-    if let Some(sender) = shared.pods.lock().get(pod.text("metadata.uid")) {
+    state.events.about_pod(pod, ("Warning", "Evicted", &evicted.message), "");
+    if let Some(sender) = state.pods.lock().get(pod.text("metadata.uid")) {
         sender.send_modify(|assignment| assignment.evicted = Some(evicted));
     }
-    shared.save(pod.text("metadata.uid"));
+    state.pods.save(pod.text("metadata.uid"));
 }
 
-async fn enforce_limits(shared: &Shared) {
+async fn enforce_limits(state: &State) {
     loop {
         tokio::time::sleep(LIMITS_EVERY).await;
-        for (pod, usage) in measure(shared, pressure::has_storage_limit, Resource::Disk).await {
+        for (pod, usage) in measure(state, pressure::has_storage_limit, Resource::Disk).await {
             if let Some(message) = pressure::over_limit(&pod, &usage) {
-                evict(shared, &pod, Evicted { message, is_disruption: false });
+                evict(state, &pod, Evicted { message, is_disruption: false });
             }
         }
     }
 }
 
-async fn relieve(shared: &Arc<Shared>, protection: Protection) {
+async fn relieve(state: &State, protection: Protection) {
     let mut last_short: BTreeMap<Resource, Instant> = BTreeMap::new();
     loop {
         tokio::time::sleep(CHECK_EVERY).await;
         let shortage = |(resource, threshold): (Resource, Threshold)| {
-            let (available, capacity) = amounts(shared, resource)?;
+            let (available, capacity) = amounts(state, resource)?;
             (available < threshold.of(capacity)).then_some((resource, threshold.of(capacity), available))
         };
         let short: Vec<_> = [
@@ -155,21 +183,23 @@ async fn relieve(shared: &Arc<Shared>, protection: Protection) {
         last_short.retain(|_, at| at.elapsed() < protection.transition);
         for (resource, ..) in &short {
             if last_short.insert(*resource, Instant::now()).is_none() {
-                events::about_node(
-                    shared,
-                    ("Warning", "EvictionThresholdMet", &format!("Attempting to reclaim {}", resource.name())),
-                );
+                state.events.about_node((
+                    "Warning",
+                    "EvictionThresholdMet",
+                    &format!("Attempting to reclaim {}", resource.name()),
+                ));
             }
         }
         let now: Vec<Resource> = last_short.keys().copied().collect();
-        shared.node.pressure.send_if_modified(|pressure| std::mem::replace(pressure, now.clone()) != now);
+        state.pressure.send_if_modified(|pressure| std::mem::replace(pressure, now.clone()) != now);
         let Some(&(resource, threshold, available)) = short.first() else { continue };
         if matches!(resource, Resource::Disk | Resource::Inodes)
-            && (crate::logs::retention::expire(shared, Duration::ZERO).await || crate::images::reclaim(shared).await)
+            && (crate::logs::retention::expire(&state.logs, Duration::ZERO).await
+                || crate::images::reclaim(&state.images).await)
         {
             continue;
         }
-        let pods = measure(shared, |_| true, resource).await;
+        let pods = measure(state, |_| true, resource).await;
         let Some(pod) = pressure::victim(resource, &pods) else { continue };
         let shown = |amount: i64| match resource {
             Resource::Memory | Resource::Disk => format!("{}Ki", amount / 1024),
@@ -181,18 +211,18 @@ async fn relieve(shared: &Arc<Shared>, protection: Protection) {
             shown(threshold),
             shown(available)
         );
-        evict(shared, pod, Evicted { message, is_disruption: true });
+        evict(state, pod, Evicted { message, is_disruption: true });
         let (uid, deadline) = (pod.text("metadata.uid"), Instant::now() + RECLAIM_MAX);
         while Instant::now() < deadline
-            && (paths::volumes_dir(shared).join(uid).exists()
-                || shared.worlds.borrow().iter().any(|sandbox| sandbox.uid == uid))
+            && (paths::volumes_dir(&state.options.dir).join(uid).exists()
+                || state.worlds.borrow().iter().any(|sandbox| sandbox.uid == uid))
         {
             tokio::time::sleep(CHECK_EVERY / 4).await;
         }
     }
 }
 
-pub(crate) async fn keep(shared: &Arc<Shared>) {
-    let Some(protection) = shared.options.protection else { return std::future::pending().await };
-    tokio::join!(enforce_limits(shared), relieve(shared, protection));
+pub(crate) async fn keep(state: &State) {
+    let Some(protection) = state.options.protection else { return std::future::pending().await };
+    tokio::join!(enforce_limits(state), relieve(state, protection));
 }

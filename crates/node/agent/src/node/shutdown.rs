@@ -2,7 +2,7 @@
 //!
 //! systemd stops the worker before the network, the mounts and a local master, and waits for it to exit.
 
-use crate::{Shared, connection::events};
+use super::State;
 use objects::{Timestamp, Value};
 use podlife::shutdown::{Halt, next_turn, priority};
 use runtime::ContainerState;
@@ -39,11 +39,11 @@ async fn is_host_stopping() -> bool {
 }
 
 /// The pods that have a running container.
-fn running(shared: &Shared) -> Vec<Value> {
-    let worlds = shared.worlds.borrow().clone();
+fn running(state: &State) -> Vec<Value> {
+    let worlds = state.worlds.borrow().clone();
     let runs = |state: &ContainerState| matches!(state, ContainerState::Running { .. });
     let active = worlds.iter().filter(|sandbox| sandbox.containers.iter().any(|container| runs(&container.state)));
-    let (uids, pods): (BTreeSet<&String>, _) = (active.map(|sandbox| &sandbox.uid).collect(), shared.pods.lock());
+    let (uids, pods): (BTreeSet<&String>, _) = (active.map(|sandbox| &sandbox.uid).collect(), state.pods.lock());
     uids.into_iter().filter_map(|uid| Some(pods.get(uid)?.borrow().pod.clone())).collect()
 }
 
@@ -55,30 +55,30 @@ async fn wait(limit: Duration, is_done: impl Fn() -> bool) {
 }
 
 /// Returns at once if only the worker is stopping.
-pub(crate) async fn stop_pods_if_host_stops(shared: &Shared) {
-    let total_s = i64::from(shared.options.host.shutdown_seconds);
+pub(crate) async fn stop_pods_if_host_stops(state: &State, connection: &crate::connection::State) {
+    let total_s = i64::from(state.options.host.shutdown_seconds);
     if total_s == 0 || !is_host_stopping().await {
         return;
     }
     tracing::info!(seconds = total_s, "the host is shutting down; stopping all pods");
-    events::about_node(shared, ("Normal", "Shutdown", "The host is shutting down; stopping all pods"));
+    state.events.about_node(("Normal", "Shutdown", "The host is shutting down; stopping all pods"));
     let (started, mut done) = (Instant::now(), None);
     loop {
         let left_s = (total_s - started.elapsed().as_secs() as i64).max(0);
-        let pods = running(shared);
+        let pods = running(state);
         let Some(turn) = next_turn(pods.iter().filter(|pod| Some(priority(pod)) > done), left_s) else { break };
-        shared
-            .node
-            .shutdown
-            .send_replace(Some(Progress { priority: turn.priority, until: shared.now().plus_secs(turn.seconds) }));
+        state.shutdown.send_replace(Some(Progress {
+            priority: turn.priority,
+            until: state.options.now().plus_secs(turn.seconds),
+        }));
         // A turn that cannot end, as on a dead NFS mount, must not delay the others beyond the total.
         let limit = Duration::from_secs(turn.seconds.unsigned_abs()) + if left_s > 0 { KILL_MAX } else { POLL };
-        wait(limit, || running(shared).iter().all(|pod| priority(pod) > turn.priority)).await;
+        wait(limit, || running(state).iter().all(|pod| priority(pod) > turn.priority)).await;
         done = Some(turn.priority);
     }
-    shared.node.shutdown.send_replace(Some(Progress { priority: i64::MAX, until: shared.now() }));
-    wait(KILL_MAX, || shared.worlds.borrow().iter().all(|sandbox| !sandbox.ready)).await;
+    state.shutdown.send_replace(Some(Progress { priority: i64::MAX, until: state.options.now() }));
+    wait(KILL_MAX, || state.worlds.borrow().iter().all(|sandbox| !sandbox.ready)).await;
     sleep(POLL).await;
-    wait(REPORT_MAX, || shared.connection.unacked.lock().is_empty()).await;
-    tracing::info!(n_running = running(shared).len(), "finished stopping pods");
+    wait(REPORT_MAX, || connection.unacked.lock().is_empty()).await;
+    tracing::info!(n_running = running(state).len(), "finished stopping pods");
 }

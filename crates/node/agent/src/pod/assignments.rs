@@ -1,68 +1,15 @@
 //! What this worker is told to run: heard from the masters, admitted, and kept (`kept`) for a restart without them.
 
 use crate::connection::inbox::Inbox;
-use crate::pod::assignment::{Allocations, Assignment};
+use crate::pod::assignment::Assignment;
 use crate::pod::kept::{self, Kept};
-use crate::{Shared, connection::epoch, connection::events, node, pod::broken, pod::paths, pod::sizes, volumes};
+use crate::{Shared, connection::epoch, node, pod::broken, pod::paths, pod::sizes, volumes};
 use objects::{Value, ValueExt};
 use protos::dispatch as pb;
 use serde_json::json;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use stdx::contain::{self, Unit};
 use tokio::sync::watch;
-
-impl Shared {
-    /// Changes what a pod has of the node, given what the other active pods have, and keeps the result.
-    pub(crate) fn allocate(&self, uid: &str, change: impl FnOnce(&mut Allocations, &[Allocations])) -> Allocations {
-        let mut own = Allocations::default();
-        {
-            let pods = self.pods.lock();
-            let is_active = |one: &Assignment| !one.stopped && podlife::holds_its_place(&one.pod);
-            let others = pods.iter().filter(|(other, sender)| *other != uid && is_active(&sender.borrow()));
-            let others: Vec<Allocations> = others.map(|(_, sender)| sender.borrow().allocations.clone()).collect();
-            if let Some(sender) = pods.get(uid) {
-                // The caller is the pod's task, so no task needs to be woken.
-                sender.send_if_modified(|assignment| {
-                    change(&mut assignment.allocations, &others);
-                    own = assignment.allocations.clone();
-                    false
-                });
-            }
-        }
-        self.save(uid);
-        own
-    }
-
-    /// The shared objects of all pods, by ID.
-    pub(crate) fn shared_objects(&self) -> BTreeMap<String, Arc<Value>> {
-        let pods = self.pods.lock();
-        pods.values().flat_map(|pod| pod.borrow().shared.clone()).map(|object| (object.id, object.value)).collect()
-    }
-
-    /// Deletes the files of the shared objects that no pod refers to.
-    fn remove_unused_objects(&self) {
-        let _saving = self.saving.lock();
-        let used = self.shared_objects();
-        if let Err(error) = kept::retain_objects(&self.options.dir, |id| used.contains_key(id)) {
-            tracing::warn!(%error, "failed to remove a cached ConfigMap or Secret");
-        }
-    }
-
-    /// Keeps what is known of a pod, or that nothing is any more.
-    pub(crate) fn save(&self, uid: &str) {
-        let _saving = self.saving.lock();
-        let known = self.pods.lock().get(uid).map(|sender| sender.borrow().clone());
-        let dir = &self.options.dir;
-        let saved = match known {
-            Some(assignment) => kept::put(dir, &assignment, &self.options.keys),
-            None => kept::remove(dir, uid),
-        };
-        if let Err(error) = saved {
-            tracing::warn!(%error, pod = uid, "failed to save a pod assignment to disk");
-        }
-    }
-}
 
 /// Masters of an earlier epoch than the last heard are not obeyed.
 pub(crate) fn remember_epoch(shared: &Shared) {
@@ -84,7 +31,7 @@ pub(crate) fn resume(shared: &Arc<Shared>) {
             "Pod assignments stored on disk are corrupt: {why}. The affected pods are left untouched until a master \
              sends the assignments for this node"
         );
-        events::about_node(shared, ("Warning", "AssignmentsDamaged", &message));
+        shared.events.about_node(("Warning", "AssignmentsDamaged", &message));
     }
     for assignment in assignments {
         take(shared, assignment);
@@ -96,7 +43,7 @@ pub(crate) fn resume(shared: &Arc<Shared>) {
 fn assign(shared: &Arc<Shared>, assignment: Assignment) {
     let uid = assignment.uid();
     if take(shared, assignment) {
-        shared.save(&uid);
+        shared.pods.save(&uid);
     }
 }
 
@@ -131,7 +78,7 @@ fn take(shared: &Arc<Shared>, mut assignment: Assignment) -> bool {
                 other.holds_its_place().then(|| other.pod.clone())
             })
             .collect();
-        let here = node::for_admission(shared);
+        let here = node::for_admission(&shared.node);
         // What runs was admitted by an earlier worker, whose word of it is lost.
         let verdict = match shared.worlds.borrow().iter().any(|sandbox| sandbox.uid == uid) {
             true => Ok(()),
@@ -143,7 +90,7 @@ fn take(shared: &Arc<Shared>, mut assignment: Assignment) -> bool {
         podlife::seal(&mut assignment.pod, &verdict, shared.now());
         if let Err(rejection) = verdict {
             tracing::info!(pod = assignment.pod.text("metadata.name"), why = rejection.message, "pod admission denied");
-            events::about_pod(shared, &assignment.pod, ("Warning", &rejection.reason, &rejection.message), "");
+            shared.events.about_pod(&assignment.pod, ("Warning", &rejection.reason, &rejection.message), "");
         }
     }
     let (sender, receiver) = watch::channel(assignment);
@@ -152,8 +99,8 @@ fn take(shared: &Arc<Shared>, mut assignment: Assignment) -> bool {
     tokio::spawn(async move {
         broken::live(&shared, receiver).await;
         shared.pods.lock().remove(&uid);
-        shared.save(&uid);
-        shared.remove_unused_objects();
+        shared.pods.save(&uid);
+        shared.pods.remove_unused_objects();
     });
     true
 }
@@ -230,15 +177,12 @@ pub(crate) async fn accept(shared: &Arc<Shared>, message: pb::Assignments, inbox
     }
     if !message.node_labels.is_empty() {
         let labels = message.node_labels.into_iter().map(|(key, value)| (key.into(), value.into()));
-        *shared.connection.labels.lock() = Some(labels.collect());
+        *shared.node.labels.lock() = Some(labels.collect());
     }
     let Heard { assignments, present, damaged } = hear(&message.changed, inbox);
     for what in &damaged {
         tracing::error!(what, "cannot decode an assignment; its running containers are left unchanged");
-        events::about_node(
-            shared,
-            ("Warning", "AssignmentUnreadable", &format!("Cannot decode an assignment: {what}")),
-        );
+        shared.events.about_node(("Warning", "AssignmentUnreadable", &format!("Cannot decode an assignment: {what}")));
     }
     // A set with an unreadable pod does not say which pods are not in it: nobody is taken to be gone.
     let whole = message.complete && damaged.is_empty();
@@ -252,11 +196,11 @@ pub(crate) async fn accept(shared: &Arc<Shared>, message: pb::Assignments, inbox
         if let Some(sender) = shared.pods.lock().get(&uid) {
             sender.send_modify(|assignment| assignment.removed = true);
         }
-        shared.save(&uid);
+        shared.pods.save(&uid);
     }
     assignments.into_iter().for_each(|assignment| assign(shared, assignment));
     if whole || !message.released.is_empty() {
-        shared.remove_unused_objects();
+        shared.pods.remove_unused_objects();
     }
     if is_new_epoch {
         // Each tells these masters how it is, also what the old ones have acknowledged.
@@ -291,9 +235,9 @@ async fn remove_strays(shared: &Arc<Shared>) {
 /// Volumes, logs and files of pods that nobody knows any more: of one whose clean-up was cut short, say.
 fn remove_leavings(shared: &Shared) {
     for dir in [
-        paths::volumes_dir(shared),
-        paths::logs_dir(shared),
-        paths::messages_dir(shared),
+        paths::volumes_dir(&shared.options.dir),
+        paths::logs_dir(&shared.options.dir),
+        paths::messages_dir(&shared.options.dir),
         kept::folder(&shared.options.dir),
     ] {
         for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {
@@ -303,7 +247,7 @@ fn remove_leavings(shared: &Shared) {
             if shared.pods.lock().contains_key(uid) || crate::logs::retention::is_retained(&path) {
                 continue;
             }
-            let removed = if path.is_symlink() && path.starts_with(paths::logs_dir(shared)) {
+            let removed = if path.is_symlink() && path.starts_with(paths::logs_dir(&shared.options.dir)) {
                 runtime::host_logs::remove(&path)
             } else if path.is_dir() {
                 volumes::remove(&path)

@@ -1,7 +1,7 @@
 //! Fails a pod whose task has panicked, and stops its containers.
 
 use crate::pod::assignment::{Assignment, Evicted};
-use crate::{Shared, connection::events, pod};
+use crate::{Shared, pod};
 use objects::kinds::pod::OBSERVATION;
 use objects::{Value, ValueExt, json};
 use std::sync::Arc;
@@ -48,7 +48,7 @@ pub(crate) async fn live(shared: &Arc<Shared>, mut assigned: watch::Receiver<Ass
     let failing = async {
         let named = reduced(assigned.borrow().clone(), "", "");
         tracing::error!(pod = named.uid(), "a pod caused a panic and is being stopped");
-        events::about_pod(shared, &named.pod, ("Warning", REASON, &message), "");
+        shared.events.about_pod(&named.pod, ("Warning", REASON, &message), "");
         pod::live(shared, assigned.clone(), Some(&message)).await;
     };
     if contain::future(Unit::Pod, Box::pin(failing)).await.is_err() {

@@ -1,5 +1,6 @@
 //! One pod's task: steps `podlife`, performs what it asks, reports what it sees.
 
+pub(crate) mod assigned;
 pub(crate) mod assignment;
 pub(crate) mod assignments;
 pub(crate) mod broken;
@@ -20,9 +21,7 @@ use crate::images::{PULLING, Pull};
 use crate::pod::paths::{log_dir, log_file, messages_dir, volumes_dir};
 use crate::pod::sources::Sources;
 use crate::pod::stop::Stop;
-use crate::{
-    Assignment, Shared, connection::events, logs, node, probes::hook, probes::probe, tasks, volumes, volumes::usage,
-};
+use crate::{Assignment, Shared, logs, node, probes::hook, probes::probe, tasks, volumes, volumes::usage};
 use objects::kinds::pod::OBSERVATION;
 use objects::resources::{Limits, sizes};
 use objects::{Timestamp, Value, ValueExt};
@@ -221,7 +220,7 @@ pub(crate) async fn live(shared: &Arc<Shared>, mut assigned: watch::Receiver<Ass
             told_obstacle = Some(why.clone());
         }
         for action in step.actions.into_iter().filter(|action| obstacle.is_none() || !is_start(action)) {
-            if is_start(&action) && !fence::may_start(shared, &task.assignment) {
+            if is_start(&action) && !fence::may_start(&shared.fence, &task.assignment) {
                 needs_lease = true;
             } else if task.perform(action, &world).await {
                 acted = true;
@@ -376,7 +375,7 @@ impl Task<'_> {
         if let Some(known) = self.last_words.get(&info.id) {
             return known.clone();
         }
-        let log = log_dir(self.shared, &self.uid).join(log_file(&info.name, info.attempt));
+        let log = log_dir(&self.shared.options.dir, &self.uid).join(log_file(&info.name, info.attempt));
         let said =
             last_words::read(&self.container(&info.name), &self.message_file(&info.name, info.attempt), &log, code)
                 .await;
@@ -410,7 +409,10 @@ impl Task<'_> {
         self.detaching = JoinSet::new();
         self.detaching.spawn(async move {
             let limit = Duration::from_millis(podlife::DETACH_MAX_MS as u64);
-            drop(tokio::time::timeout(limit, crate::network::detach::wait(&shared, &namespace, &addresses)).await);
+            drop(
+                tokio::time::timeout(limit, crate::network::detach::wait(&shared.network, &namespace, &addresses))
+                    .await,
+            );
         });
     }
 
@@ -476,7 +478,7 @@ impl Task<'_> {
                 false
             });
         }
-        self.shared.save(&self.uid);
+        self.shared.pods.save(&self.uid);
     }
 
     /// Brings the files of ConfigMaps, Secrets and the pod's own metadata up to date under running
@@ -511,10 +513,10 @@ impl Task<'_> {
     fn clean(&self) {
         self.clean_volumes();
         // What remains is removed with the other leftovers of pods.
-        drop(tasks::blocking(|| runtime::tree::remove(&messages_dir(self.shared).join(&self.uid))));
-        let logs = log_dir(self.shared, &self.uid);
+        drop(tasks::blocking(|| runtime::tree::remove(&messages_dir(&self.shared.options.dir).join(&self.uid))));
+        let logs = log_dir(&self.shared.options.dir, &self.uid);
         if self.assignment.pod.text("status.reason") != "Evicted"
-            && logs::retention::retain(self.shared, &self.assignment.pod)
+            && logs::retention::retain(&self.shared.logs, &self.assignment.pod)
         {
             return;
         }
@@ -527,7 +529,7 @@ impl Task<'_> {
 
     /// Removes the logs and last words of an attempt that nobody can ask about any more.
     fn forget_attempt(&self, name: &str, attempt: u32) {
-        let log = log_dir(self.shared, &self.uid).join(log_file(name, attempt));
+        let log = log_dir(&self.shared.options.dir, &self.uid).join(log_file(name, attempt));
         let rotated = logs::rotation::rotated(&log).into_iter().map(|(_, path)| path);
         let words = [self.message_file(name, attempt), last_words::older(&log)];
         for path in rotated.chain([log.clone(), logs::shipping::position_file(&log)]).chain(words) {
@@ -550,15 +552,15 @@ impl Task<'_> {
     }
 
     pub(crate) fn message_file(&self, container: &str, attempt: u32) -> PathBuf {
-        last_words::file(&messages_dir(self.shared).join(&self.uid), container, attempt)
+        last_words::file(&messages_dir(&self.shared.options.dir).join(&self.uid), container, attempt)
     }
 
     pub(crate) fn volumes(&self) -> PathBuf {
-        volumes_dir(self.shared).join(&self.uid)
+        volumes_dir(&self.shared.options.dir).join(&self.uid)
     }
 
     fn tell(&self, note: &Note) {
-        events::tell(self.shared, &self.assignment.pod, note);
+        self.shared.events.tell(&self.assignment.pod, note);
     }
 
     pub(crate) fn note(&self, ty: &'static str, reason: &'static str, message: String, container: &str) {
@@ -580,7 +582,7 @@ impl Task<'_> {
                     Ok(spec) => {
                         let pod =
                             runtime::host_logs::Pod { namespace: &spec.namespace, name: &spec.name, uid: &spec.uid };
-                        logs::host::prepare(self.shared, pod);
+                        logs::host::prepare(&self.shared.logs, pod);
                         runtime.start_sandbox(&spec).await.map_err(|error| error.to_string())
                     }
                     Err(why) => Err(why),

@@ -1,23 +1,22 @@
 //! Where the volumes and logs of pods are stored in the worker's data directory.
 
-use crate::Shared;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-pub(crate) fn volumes_dir(shared: &Shared) -> PathBuf {
-    shared.options.dir.join("volumes")
+pub(crate) fn volumes_dir(data: &Path) -> PathBuf {
+    data.join("volumes")
 }
 
-pub(crate) fn logs_dir(shared: &Shared) -> PathBuf {
-    shared.options.dir.join("logs")
+pub(crate) fn logs_dir(data: &Path) -> PathBuf {
+    data.join("logs")
 }
 
 /// Has a directory of termination messages for each pod.
-pub(crate) fn messages_dir(shared: &Shared) -> PathBuf {
-    shared.options.dir.join("termination")
+pub(crate) fn messages_dir(data: &Path) -> PathBuf {
+    data.join("termination")
 }
 
-pub(crate) fn log_dir(shared: &Shared, uid: &str) -> PathBuf {
-    logs_dir(shared).join(uid)
+pub(crate) fn log_dir(data: &Path, uid: &str) -> PathBuf {
+    logs_dir(data).join(uid)
 }
 
 pub(crate) fn log_file(container: &str, attempt: u32) -> String {

@@ -1,7 +1,7 @@
 //! Accepts or defers the resizes of pods, and limits the cgroups of all pods together.
 
 use crate::pod::assignment::Assignment;
-use crate::{Shared, connection::events, node};
+use crate::{Shared, node};
 use objects::needs::{self, Side};
 use objects::resources::{Limits, set_sizes, sizes};
 use objects::{Value, ValueExt};
@@ -31,12 +31,12 @@ pub(crate) fn decide(shared: &Shared, pods: &Pods, assignment: &mut Assignment) 
     set_sizes(&mut resized, wanted);
     let others: Vec<_> = pods.iter().filter(|(other, _)| **other != uid).map(|(_, sender)| sender.borrow()).collect();
     let others = others.iter().filter(|other| other.holds_its_place()).map(|other| &other.pod);
-    match podlife::resize::fits((&assignment.pod, &resized), others, &node::for_admission(shared)) {
+    match podlife::resize::fits((&assignment.pod, &resized), others, &node::for_admission(&shared.node)) {
         Ok(()) => (assignment.pod, assignment.wanted_sizes, assignment.resize_pending) = (resized, None, None),
         Err(pending) => {
             if assignment.resize_pending.as_ref().is_none_or(|before| before.reason() != pending.reason()) {
                 let reason = format!("Resize{}", pending.reason());
-                events::about_pod(shared, &assignment.pod, ("Warning", &reason, &pending.message), "");
+                shared.events.about_pod(&assignment.pod, ("Warning", &reason, &pending.message), "");
             }
             assignment.resize_pending = Some(pending);
         }
@@ -60,7 +60,7 @@ pub(crate) fn reconsider(shared: &Shared) {
             }
         }
     }
-    changed.iter().for_each(|uid| shared.save(uid));
+    changed.iter().for_each(|uid| shared.pods.save(uid));
 }
 
 fn node_limits(shared: &Shared) -> NodeLimits {
@@ -94,7 +94,7 @@ pub(crate) async fn keep(shared: &Shared) {
                 Err(error) => {
                     reported = error.to_string();
                     tracing::warn!(%error, "failed to limit the cgroup of all pods");
-                    events::about_node(shared, ("Warning", "FailedNodeAllocatableEnforcement", &reported));
+                    shared.events.about_node(("Warning", "FailedNodeAllocatableEnforcement", &reported));
                 }
             }
         }

@@ -53,7 +53,7 @@ impl Task<'_> {
         if self.assignment.pod.at("spec.hostUsers") != false || self.assignment.allocations.first_host_id.is_some() {
             return Ok(());
         }
-        self.assignment.allocations = self.shared.allocate(&self.uid, |own, others| {
+        self.assignment.allocations = self.shared.pods.allocate(&self.uid, |own, others| {
             let taken: BTreeSet<u32> = others.iter().filter_map(|other| other.first_host_id).collect();
             own.first_host_id = HOST_IDS.step_by(runtime::USER_IDS as usize).find(|first| !taken.contains(first));
         });
@@ -70,7 +70,7 @@ impl Task<'_> {
             cgroup: self.cgroup(),
             handler: self.handler().unwrap_or("").into(),
             first_host_id: self.assignment.allocations.first_host_id,
-            ..specs::sandbox(&self.assignment.pod, attempt, log_dir(self.shared, &self.uid), self.dns())?
+            ..specs::sandbox(&self.assignment.pod, attempt, log_dir(&self.shared.options.dir, &self.uid), self.dns())?
         })
     }
 
@@ -154,12 +154,14 @@ impl Task<'_> {
             Sources { assignment: &self.assignment, host_ip: &address, pod_ip: &ip, allocatable: &allocatable };
         let (namespace, links) =
             (self.assignment.pod.text("metadata.namespace"), self.assignment.pod.at("spec.enableServiceLinks"));
-        self.shared.isolate(namespace).await.map_err(config)?;
+        self.shared.network.isolate(namespace).await.map_err(config)?;
         let services =
             netplan::environment::variables(&self.shared.network.feed.lock().cluster, namespace, links != false);
         let env = environment::variables_after(services, &sources, &container).map_err(config)?;
         environment::expand_sub_paths(&mut container, &env).map_err(config)?;
-        if !crate::tasks::blocking(|| volumes::drivers::link(self.shared, &sources, &self.volumes())).map_err(config)? {
+        if !crate::tasks::blocking(|| volumes::drivers::link(&self.shared.volumes, &sources, &self.volumes()))
+            .map_err(config)?
+        {
             return Err((crate::images::PULLING, String::new()));
         }
         let block_devices = claims::devices(&sources, &container, &self.volumes()).map_err(config)?;
@@ -168,7 +170,10 @@ impl Task<'_> {
             attached.inspect_err(|why| self.note("Warning", "FailedMount", why.clone(), "")).map_err(config)?;
         }
         let pod_name = self.assignment.pod.text("metadata.name");
-        crate::logs::host::prepare(self.shared, runtime::host_logs::Pod { namespace, name: pod_name, uid: &self.uid });
+        crate::logs::host::prepare(
+            &self.shared.logs,
+            runtime::host_logs::Pod { namespace, name: pod_name, uid: &self.uid },
+        );
         let mounts = crate::tasks::blocking(|| self.mounts(&sources, &container, attempt)).map_err(config)?;
         let profiles = self.shared.options.dir.join("seccomp");
         let host = specs::Host { seccomp_profiles: &profiles, memory_bytes: node.machine.memory_bytes };
@@ -195,7 +200,7 @@ impl Task<'_> {
             crate::node::devices::add_to(&mut spec, grant);
         }
         let pod = self.sandbox_spec(sandbox.attempt).map_err(config)?;
-        if !crate::pod::fence::may_start(self.shared, &self.assignment) {
+        if !crate::pod::fence::may_start(&self.shared.fence, &self.assignment) {
             return Err(config("the pod's lease has expired".into()));
         }
         let started = runtime.start_container(&sandbox.id, &pod, &spec).await;

@@ -1,7 +1,8 @@
 //! Backs up the contents of a claim, between the hooks of the pods that use it.
 
+use super::State;
 use super::calls::call;
-use crate::{Shared, connection::events, pod::paths};
+use crate::pod::paths;
 use anyhow::{Context, Result, bail};
 use disks::Store;
 use disks::restic::{Data, Repository};
@@ -33,13 +34,13 @@ fn turn_of(namespace: &str) -> Arc<Semaphore> {
 }
 
 /// Has a file `CLAIM_UID.POD_UID` from before a pod's first hook until after its second.
-fn owed_dir(shared: &Shared) -> PathBuf {
-    shared.options.dir.join("backup-hooks")
+fn owed_dir(state: &State) -> PathBuf {
+    state.options.dir.join("backup-hooks")
 }
 
-pub(super) async fn repository(shared: &Shared, job: &Job) -> Result<Repository> {
-    let credentials = call(shared, Call::Credentials(job.clone())).await.map_err(anyhow::Error::msg)?;
-    Repository::open(credentials, &shared.options.dir.join("restic")).await
+pub(super) async fn repository(state: &State, job: &Job) -> Result<Repository> {
+    let credentials = call(state, Call::Credentials(job.clone())).await.map_err(anyhow::Error::msg)?;
+    Repository::open(credentials, &state.options.dir.join("restic")).await
 }
 
 /// A JSON list is a command, and any other text is a shell script.
@@ -47,9 +48,9 @@ fn command(text: &str) -> Vec<String> {
     serde_json::from_str(text).unwrap_or_else(|_| vec!["sh".into(), "-c".into(), text.into()])
 }
 
-fn running_container(shared: &Shared, pod: &Value) -> Option<String> {
+fn running_container(state: &State, pod: &Value) -> Option<String> {
     let name = pod.annotation(CONTAINER).or(pod.items("spec.containers").first()?.at("name").as_str())?;
-    let worlds = shared.worlds.borrow();
+    let worlds = state.worlds.borrow();
     let mut containers =
         worlds.iter().filter(|one| one.uid == pod.text("metadata.uid")).flat_map(|one| &one.containers);
     containers
@@ -57,11 +58,11 @@ fn running_container(shared: &Shared, pod: &Value) -> Option<String> {
         .map(|one| one.id.clone())
 }
 
-async fn hook(shared: &Shared, pod: &Value, annotation: &str) -> Result<()> {
+async fn hook(state: &State, pod: &Value, annotation: &str) -> Result<()> {
     let Some(text) = pod.annotation(annotation) else { return Ok(()) };
     let what = format!("{annotation} of pod {}", pod.text("metadata.name"));
-    let id = running_container(shared, pod).with_context(|| format!("{what}: its container is not running"))?;
-    let ran = shared.options.runtime.exec_sync(&id, &command(text), HOOK_MAX).await.context(what.clone())?;
+    let id = running_container(state, pod).with_context(|| format!("{what}: its container is not running"))?;
+    let ran = state.options.runtime.exec_sync(&id, &command(text), HOOK_MAX).await.context(what.clone())?;
     if ran.code != 0 {
         bail!("{what} exited with {}: {}", ran.code, String::from_utf8_lossy(&ran.output).trim());
     }
@@ -69,72 +70,72 @@ async fn hook(shared: &Shared, pod: &Value, annotation: &str) -> Result<()> {
 }
 
 /// Runs the second hooks whose files start with `prefix`. A failure is an event on the pod.
-async fn run_owed(shared: &Shared, prefix: &str) {
-    for entry in Vec::from_iter(std::fs::read_dir(owed_dir(shared)).into_iter().flatten().flatten()) {
+async fn run_owed(state: &State, prefix: &str) {
+    for entry in Vec::from_iter(std::fs::read_dir(owed_dir(state)).into_iter().flatten().flatten()) {
         let name = entry.file_name().to_string_lossy().into_owned();
         let Some((_, uid)) = name.split_once('.').filter(|(claim, _)| claim.starts_with(prefix)) else { continue };
-        let pod = shared.pods.lock().get(uid).map(|assignment| assignment.borrow().pod.clone());
+        let pod = state.pods.lock().get(uid).map(|assignment| assignment.borrow().pod.clone());
         if let Some(pod) = pod
-            && let Err(error) = hook(shared, &pod, AFTER).await
+            && let Err(error) = hook(state, &pod, AFTER).await
         {
-            events::about_pod(shared, &pod, ("Warning", "BackupHookFailed", &format!("{error:#}")), "");
+            state.events.about_pod(&pod, ("Warning", "BackupHookFailed", &format!("{error:#}")), "");
         }
         drop(std::fs::remove_file(entry.path()));
     }
 }
 
 /// For the backups that an earlier worker process did not finish.
-pub(super) async fn run_owed_hooks(shared: &Shared) {
-    run_owed(shared, "").await;
+pub(super) async fn run_owed_hooks(state: &State) {
+    run_owed(state, "").await;
 }
 
 /// The running pods that use a claim, each with the path of its volume.
-fn users(shared: &Shared, namespace: &str, claim: &str) -> Vec<(Value, PathBuf)> {
+fn users(state: &State, namespace: &str, claim: &str) -> Vec<(Value, PathBuf)> {
     let user = |assignment: &watch::Sender<crate::Assignment>| {
         let pod = &assignment.borrow().pod;
         let used = storage::claims_of(pod)
             .into_iter()
             .find(|used| used.claim.namespace == namespace && used.claim.name == claim)?;
-        let path = paths::volumes_dir(shared).join(pod.text("metadata.uid")).join(used.volume);
+        let path = paths::volumes_dir(&state.options.dir).join(pod.text("metadata.uid")).join(used.volume);
         if pod.text("status.phase") == "Running" { Some((pod.clone(), path)) } else { None }
     };
-    shared.pods.lock().values().filter_map(user).collect()
+    state.pods.lock().values().filter_map(user).collect()
 }
 
 fn scratch_name(job: &Job) -> String {
     format!("backup-{}", job.subject.3)
 }
 
-pub(super) async fn clean_up(shared: &Shared, job: &Job) {
-    run_owed(shared, &job.subject.3).await;
-    if let Err(error) = Store::in_data_dir(&shared.options.dir).remove_scratch(&scratch_name(job)).await {
+pub(super) async fn clean_up(state: &State, job: &Job) {
+    run_owed(state, &job.subject.3).await;
+    if let Err(error) = Store::in_data_dir(&state.options.dir).remove_scratch(&scratch_name(job)).await {
         tracing::warn!(%error, "cannot remove the copy that a backup has read");
     }
 }
 
 /// The caller must call `clean_up`, however this ends.
-pub(super) async fn run(shared: &Shared, job: &Job, keep: u32, progress: &watch::Sender<u8>) -> Result<Outcome> {
-    let ((_, namespace, claim, uid), store) = (&job.subject, Store::in_data_dir(&shared.options.dir));
+pub(super) async fn run(state: &State, job: &Job, keep: u32, progress: &watch::Sender<u8>) -> Result<Outcome> {
+    let ((_, namespace, claim, uid), store) = (&job.subject, Store::in_data_dir(&state.options.dir));
     let _turn = turn_of(namespace).acquire_owned().await?;
-    let (_slot, repository) = (SLOTS.acquire().await?, repository(shared, job).await?);
+    let (_slot, repository) = (SLOTS.acquire().await?, repository(state, job).await?);
     while !repository.exists().await? {
-        if !call::<bool>(shared, Call::MayCreateRepository(job.clone())).await.map_err(anyhow::Error::msg)? {
+        if !call::<bool>(state, Call::MayCreateRepository(job.clone())).await.map_err(anyhow::Error::msg)? {
             tokio::time::sleep(Duration::from_secs(2)).await;
         } else if !repository.exists().await? {
             repository.create().await?;
             break;
         }
     }
-    let users = users(shared, namespace, claim);
+    let users = users(state, namespace, claim);
     for (pod, _) in &users {
-        tokio::fs::create_dir_all(owed_dir(shared)).await?;
-        tokio::fs::write(owed_dir(shared).join(format!("{uid}.{}", pod.text("metadata.uid"))), "").await?;
-        hook(shared, pod, BEFORE).await?;
+        tokio::fs::create_dir_all(owed_dir(state)).await?;
+        tokio::fs::write(owed_dir(state).join(format!("{uid}.{}", pod.text("metadata.uid"))), "").await?;
+        hook(state, pod, BEFORE).await?;
     }
     let data = match job.driver.as_str() {
         SIZED_DRIVER => {
-            let copy = super::copies::take(shared, &job.handle, &store.scratch(&scratch_name(job)).await?).await?;
-            run_owed(shared, uid).await;
+            let copy = super::copies::take(state, &job.handle, &store.scratch(&scratch_name(job)).await?).await?;
+            run_owed(state, uid).await;
             copy.data()
         }
         LOCAL_DRIVER => Data::Directory(store.path(&job.handle, "")?),
@@ -143,7 +144,7 @@ pub(super) async fn run(shared: &Shared, job: &Job, keep: u32, progress: &watch:
     let name = format!("{namespace}/{claim}");
     let mut outcome =
         repository.back_up(&name, &data, &|percent| progress.send_modify(|known| *known = percent)).await?;
-    clean_up(shared, job).await;
+    clean_up(state, job).await;
     if let Err(error) = repository.keep_last(&name, keep).await {
         outcome.warning += &format!("Older backups were not deleted: {error:#}");
     }

@@ -1,6 +1,6 @@
 //! Calls to the master about volumes, over the worker's session.
 
-use crate::Shared;
+use super::State;
 use objects::Value;
 use objects::volumes::protocol::Call;
 use parking_lot::Mutex;
@@ -36,14 +36,14 @@ impl Calls {
     }
 }
 
-pub(crate) async fn call<T: DeserializeOwned>(shared: &Shared, call: Call) -> Result<T, String> {
-    let (calls, (sender, response)) = (&shared.volumes.volume_calls, oneshot::channel());
+pub(crate) async fn call<T: DeserializeOwned>(state: &State, call: Call) -> Result<T, String> {
+    let (calls, (sender, response)) = (&state.volume_calls, oneshot::channel());
     let id = calls.last_id.fetch_add(1, Ordering::Relaxed);
     calls.waiting.lock().insert(id, sender);
     let message =
         pb::from_worker::Message::VolumeCall(pb::VolumeCall { id, body: objects::json!(call).to_string().into() });
     let exchange = async {
-        shared.connection.up.send(message).await.ok()?;
+        state.up.send(message).await.ok()?;
         response.await.ok()
     };
     let body = tokio::time::timeout(RESPONSE_MAX, exchange).await;

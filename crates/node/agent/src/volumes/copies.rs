@@ -2,8 +2,8 @@
 //!
 //! A volume with a quota shares the node's file system, which cannot be frozen. Its pods are paused instead.
 
+use super::State;
 use super::drivers::VolumeId;
-use crate::Shared;
 use crate::tasks::blocking;
 use anyhow::{Result, ensure};
 use disks::{Store, Volume};
@@ -55,10 +55,10 @@ impl Drop for Pause<'_> {
 }
 
 /// The cgroups of the pods that have the volume and a process, by UID.
-fn users(shared: &Shared, volume: &VolumeId) -> Result<BTreeMap<String, String>> {
+fn users(state: &State, volume: &VolumeId) -> Result<BTreeMap<String, String>> {
     let mut users = BTreeMap::new();
-    for uid in shared.volumes.mounts.pods_with(volume).map_err(anyhow::Error::msg)? {
-        if let Some(group) = shared.options.runtime.cgroup_of_pod(&uid)
+    for uid in state.mounts.pods_with(volume).map_err(anyhow::Error::msg)? {
+        if let Some(group) = state.options.runtime.cgroup_of_pod(&uid)
             && !blocking(|| runtime::cgroup::processes(&group)).is_empty()
         {
             users.insert(uid, group);
@@ -68,33 +68,33 @@ fn users(shared: &Shared, volume: &VolumeId) -> Result<BTreeMap<String, String>>
 }
 
 /// Copies the volume or snapshot `handle` to an unfinished volume.
-pub(super) async fn take(shared: &Shared, handle: &str, scratch: &Path) -> Result<Volume> {
-    let (store, id) = (Store::in_data_dir(&shared.options.dir), (SIZED_DRIVER.to_string(), handle.to_string()));
-    let _locked = shared.volumes.mounts.lock(&id).await;
+pub(super) async fn take(state: &State, handle: &str, scratch: &Path) -> Result<Volume> {
+    let (store, id) = (Store::in_data_dir(&state.options.dir), (SIZED_DRIVER.to_string(), handle.to_string()));
+    let _locked = state.mounts.lock(&id).await;
     let source = store.get(handle)?;
     if let Volume::Image(_) = source {
         return store.copy(&source, scratch, &[]).await;
     }
-    let before = users(shared, &id)?;
-    let _pause = shared.volumes.paused.add(before.keys().cloned().collect()).await;
+    let before = users(state, &id)?;
+    let _pause = state.paused.add(before.keys().cloned().collect()).await;
     let copy = store.copy(&source, scratch, &Vec::from_iter(before.values().cloned())).await?;
     ensure!(
-        users(shared, &id)?.keys().all(|uid| before.contains_key(uid)),
+        users(state, &id)?.keys().all(|uid| before.contains_key(uid)),
         "a pod that uses the volume started during the copy"
     );
     Ok(copy)
 }
 
 /// Ends the freezes that an earlier worker process has left.
-pub(super) async fn thaw_all(shared: &Shared) {
-    let store = Store::in_data_dir(&shared.options.dir);
-    for id in shared.volumes.mounts.staged().iter().filter(|(driver, _)| driver == SIZED_DRIVER) {
+pub(super) async fn thaw_all(state: &State) {
+    let store = Store::in_data_dir(&state.options.dir);
+    for id in state.mounts.staged().iter().filter(|(driver, _)| driver == SIZED_DRIVER) {
         let (_, handle) = id;
         let thaw = async {
             if let Volume::Image(_) = store.get(handle)? {
                 return store.thaw(handle).await;
             }
-            for group in users(shared, id)?.values() {
+            for group in users(state, id)?.values() {
                 disks::thaw(group).await?;
             }
             Ok(())

@@ -16,9 +16,13 @@ pub(crate) mod published;
 mod sub_path;
 pub(crate) mod usage;
 
+use crate::connection::Up;
+use crate::connection::events::Events;
+use crate::pod::assigned::Pods;
 use crate::pod::sources::{Missing, Sources, entries};
 use crate::volumes::memory::Budget;
 use crate::volumes::published::{File, give, give_to_readers, newest, publish};
+use crate::{Base, Options, Worlds};
 use objects::{Quantity, Timestamp, Value, ValueExt};
 use plugins::KUBELET_DIR;
 use protos::dispatch as pb;
@@ -32,11 +36,33 @@ use tokio::sync::watch;
 
 /// The work that the masters have assigned, and the mounts of drivers.
 pub(crate) struct State {
+    options: Arc<Options>,
+    pods: Arc<Pods>,
+    worlds: Worlds,
+    events: Events,
+    up: Up,
     pub(crate) volume_tasks: watch::Sender<Vec<pb::VolumeTask>>,
     pub(crate) volume_jobs: watch::Sender<Vec<objects::volumes::protocol::Job>>,
     pub(crate) volume_calls: calls::Calls,
     pub(crate) paused: Arc<copies::Paused>,
-    pub(crate) mounts: drivers::Mounts,
+    pub(crate) mounts: Arc<drivers::Mounts>,
+}
+
+impl State {
+    pub(crate) fn new(Base { options, pods, worlds }: Base, events: Events, up: Up) -> State {
+        State {
+            volume_tasks: watch::Sender::default(),
+            volume_jobs: watch::Sender::default(),
+            volume_calls: calls::Calls::default(),
+            paused: Arc::default(),
+            mounts: Arc::new(drivers::Mounts::load(&options)),
+            events,
+            up,
+            options,
+            pods,
+            worlds,
+        }
+    }
 }
 
 /// Where a pod's volumes are made.

@@ -1,6 +1,6 @@
 //! Creates and deletes the directories of built-in volumes, as the masters request.
 
-use crate::{Shared, connection::events};
+use super::State;
 use protos::dispatch as pb;
 use std::fs::{DirBuilder, File, Permissions};
 use std::io;
@@ -33,8 +33,8 @@ fn perform(data: &Path, task: &pb::VolumeTask) -> io::Result<()> {
     File::open(data)?.sync_all()
 }
 
-pub(crate) async fn keep(shared: &Shared) {
-    let mut pending = shared.volumes.volume_tasks.subscribe();
+pub(crate) async fn keep(state: &State) {
+    let mut pending = state.volume_tasks.subscribe();
     // Repeating the creation of a volume that is in use would reset its permissions.
     let mut done: Vec<pb::VolumeTask> = Vec::new();
     loop {
@@ -42,7 +42,7 @@ pub(crate) async fn keep(shared: &Shared) {
         done.retain(|task| tasks.contains(task));
         for task in &tasks {
             if !done.contains(task) && pending.borrow().contains(task) {
-                let (data, own) = (shared.options.dir.clone(), task.clone());
+                let (data, own) = (state.options.dir.clone(), task.clone());
                 match tokio::task::spawn_blocking(move || perform(&data, &own))
                     .await
                     .unwrap_or_else(|error| Err(error.into()))
@@ -54,15 +54,16 @@ pub(crate) async fn keep(shared: &Shared) {
                         } else {
                             ("ProvisioningFailed", "create")
                         };
-                        events::about_node(
-                            shared,
-                            ("Warning", reason, &format!("Failed to {verb} volume {}: {error}", task.name)),
-                        );
+                        state.events.about_node((
+                            "Warning",
+                            reason,
+                            &format!("Failed to {verb} volume {}: {error}", task.name),
+                        ));
                     }
                 }
             }
             if done.contains(task) {
-                drop(shared.connection.up.try_send(pb::from_worker::Message::VolumeDone(task.clone())));
+                drop(state.up.try_send(pb::from_worker::Message::VolumeDone(task.clone())));
             }
         }
         tokio::select! {

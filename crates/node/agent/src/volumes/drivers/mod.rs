@@ -14,7 +14,8 @@ pub(crate) use steps::unstage_if_unused;
 
 use crate::pod::sources::{Missing, Sources};
 use crate::tasks::blocking;
-use crate::{Options, Shared, connection::events, pod::paths};
+use crate::volumes::State;
+use crate::{Options, pod::paths};
 use ledger::Ledger;
 use objects::{Value, ValueExt};
 use parking_lot::Mutex;
@@ -124,17 +125,14 @@ impl Mounts {
     }
 }
 
-fn is_complete(shared: &Shared, user: &User) -> Result<bool, String> {
-    let boot_id = &shared.options.node.machine.boot_id;
-    shared
-        .volumes
-        .mounts
-        .read(|ledger| ledger.publication(user).is_some_and(|one| one.completed_in.as_ref() == Some(boot_id)))
+fn is_complete(state: &State, user: &User) -> Result<bool, String> {
+    let boot_id = &state.options.node.machine.boot_id;
+    state.mounts.read(|ledger| ledger.publication(user).is_some_and(|one| one.completed_in.as_ref() == Some(boot_id)))
 }
 
 /// Links the published volumes of a pod into its directory `dir`. Returns `false` while one is not published.
-pub(crate) fn link(shared: &Shared, sources: &Sources, dir: &Path) -> Result<bool, Missing> {
-    let (mounts, mut are_all_published) = (&shared.volumes.mounts, true);
+pub(crate) fn link(state: &State, sources: &Sources, dir: &Path) -> Result<bool, Missing> {
+    let (mounts, mut are_all_published) = (&state.mounts, true);
     for wanted in wanted::of(sources) {
         let failed = |error: std::io::Error| format!("failed to attach volume {:?}: {error}", wanted.user.volume);
         // First, so that the volume is not unpublished after the check below.
@@ -142,7 +140,7 @@ pub(crate) fn link(shared: &Shared, sources: &Sources, dir: &Path) -> Result<boo
         mounts.asked.lock().insert(wanted.key());
         mounts.asking.notify_one();
         let at = dir.join(&wanted.user.volume);
-        if !is_complete(shared, &wanted.key())? {
+        if !is_complete(state, &wanted.key())? {
             are_all_published = false;
         } else if !at.is_symlink() {
             std::os::unix::fs::symlink(mounts.root.join(wanted.target_path()), at).map_err(failed)?;
@@ -151,15 +149,15 @@ pub(crate) fn link(shared: &Shared, sources: &Sources, dir: &Path) -> Result<boo
     Ok(are_all_published)
 }
 
-fn is_held(shared: &Shared, uid: &str) -> bool {
+fn is_held(state: &State, uid: &str) -> bool {
     let is_running = |container: &runtime::ContainerInfo| matches!(container.state, ContainerState::Running { .. });
-    paths::volumes_dir(shared).join(uid).exists()
-        || shared.worlds.borrow().iter().any(|sandbox| sandbox.uid == uid && sandbox.containers.iter().any(is_running))
+    paths::volumes_dir(&state.options.dir).join(uid).exists()
+        || state.worlds.borrow().iter().any(|sandbox| sandbox.uid == uid && sandbox.containers.iter().any(is_running))
 }
 
 /// The volume as its pod wants it now, and the pod's metadata.
-fn wanted_by(shared: &Shared, (uid, name): &User) -> Option<(Wanted, Value)> {
-    let assignment = shared.pods.lock().get(uid)?.subscribe();
+fn wanted_by(state: &State, (uid, name): &User) -> Option<(Wanted, Value)> {
+    let assignment = state.pods.lock().get(uid)?.subscribe();
     let assignment = assignment.borrow();
     let sources = Sources { assignment: &assignment, host_ip: "", pod_ip: "", allocatable: &Value::Null };
     let wanted = wanted::of(&sources).into_iter().find(|wanted| wanted.user.volume == *name && !assignment.removed)?;
@@ -168,7 +166,7 @@ fn wanted_by(shared: &Shared, (uid, name): &User) -> Option<(Wanted, Value)> {
 
 /// The life of one volume of one pod.
 struct Attendant {
-    shared: Arc<Shared>,
+    state: Arc<State>,
     user: User,
     republished: Instant,
     measured: Option<Instant>,
@@ -178,29 +176,28 @@ struct Attendant {
 impl Attendant {
     /// An error has the reason of its event.
     async fn maintain(&mut self, wanted: &Wanted) -> Result<(), (&'static str, String)> {
-        let (shared, not_mounted) = (&*self.shared, |why| ("FailedMount", why));
-        if !is_complete(shared, &self.user).map_err(not_mounted)? {
-            let _locked = shared.volumes.mounts.lock(&wanted.id).await;
-            steps::publish(shared, wanted).await.map_err(not_mounted)?;
+        let (state, not_mounted) = (&*self.state, |why| ("FailedMount", why));
+        if !is_complete(state, &self.user).map_err(not_mounted)? {
+            let _locked = state.mounts.lock(&wanted.id).await;
+            steps::publish(state, wanted).await.map_err(not_mounted)?;
             self.republished = Instant::now();
         }
-        let is_repeated =
-            shared.volumes.mounts.read(|ledger| ledger.publication(&self.user).is_some_and(|one| one.is_repeated));
+        let is_repeated = state.mounts.read(|ledger| ledger.publication(&self.user).is_some_and(|one| one.is_repeated));
         if is_repeated == Ok(true) && self.republished.elapsed() >= REPUBLISH_EVERY {
-            let _locked = shared.volumes.mounts.lock(&wanted.id).await;
-            steps::republish(shared, wanted).await.map_err(not_mounted)?;
+            let _locked = state.mounts.lock(&wanted.id).await;
+            steps::republish(state, wanted).await.map_err(not_mounted)?;
             self.republished = Instant::now();
         }
-        if shared.options.measures && !wanted.is_block() && self.measured.is_none_or(|at| at.elapsed() >= MEASURE_EVERY)
+        if state.options.measures && !wanted.is_block() && self.measured.is_none_or(|at| at.elapsed() >= MEASURE_EVERY)
         {
-            steps::measure(shared, wanted).await;
+            steps::measure(state, wanted).await;
             self.measured = Some(Instant::now());
         }
         if let Some(size) =
             wanted.grows_to.as_ref().filter(|size| self.grown_to.as_ref() != Some(size) && !wanted.is_read_only)
         {
-            let _locked = shared.volumes.mounts.lock(&wanted.id).await;
-            steps::expand(shared, wanted, size).await.map_err(|why| ("FileSystemResizeFailed", why))?;
+            let _locked = state.mounts.lock(&wanted.id).await;
+            steps::expand(state, wanted, size).await.map_err(|why| ("FileSystemResizeFailed", why))?;
             self.grown_to = Some(size.clone());
         }
         Ok(())
@@ -208,42 +205,41 @@ impl Attendant {
 
     /// Returns whether the volume is gone.
     async fn release(&self) -> Result<bool, String> {
-        let (shared, mut withdrawn) = (&*self.shared, None);
+        let (state, mut withdrawn) = (&*self.state, None);
         // Under the ledger's lock, so that `link` either prevents this or sees it.
-        shared.volumes.mounts.record(|ledger| {
+        state.mounts.record(|ledger| {
             if let Some(publication) = ledger.publications.iter_mut().find(|one| one.user == self.user)
-                && !is_held(shared, &self.user.0)
+                && !is_held(state, &self.user.0)
             {
                 publication.completed_in = None;
                 withdrawn = Some(publication.clone());
             }
         })?;
-        let Some(publication) = withdrawn else { return Ok(!shared.volumes.mounts.is_from_driver(&self.user)) };
-        let _locked = shared.volumes.mounts.lock(&publication.volume).await;
-        steps::unpublish(shared, &publication).await.map(|()| true)
+        let Some(publication) = withdrawn else { return Ok(!state.mounts.is_from_driver(&self.user)) };
+        let _locked = state.mounts.lock(&publication.volume).await;
+        steps::unpublish(state, &publication).await.map(|()| true)
     }
 
     async fn run(mut self) -> User {
-        let (shared, mut n_failures) = (self.shared.clone(), 0);
-        let (mut released, mut drivers) =
-            (shared.volumes.mounts.released.subscribe(), shared.options.host.drivers.0.subscribe());
+        let (state, mut n_failures) = (self.state.clone(), 0);
+        let (mut released, mut drivers) = (state.mounts.released.subscribe(), state.options.host.drivers.0.subscribe());
         let mut ended = released.clone();
         loop {
-            let was_held = is_held(&shared, &self.user.0);
+            let was_held = is_held(&state, &self.user.0);
             let has_failed = if !was_held {
                 match self.release().await {
                     Ok(true) => return self.user,
                     Ok(false) => false,
                     Err(why) => {
                         let message = format!("Volume {:?} of the pod with UID {}: {why}", self.user.1, self.user.0);
-                        events::about_node(&shared, ("Warning", "FailedUnmount", &message));
+                        state.events.about_node(("Warning", "FailedUnmount", &message));
                         true
                     }
                 }
-            } else if let Some((wanted, pod)) = wanted_by(&shared, &self.user)
+            } else if let Some((wanted, pod)) = wanted_by(&state, &self.user)
                 && let Err((reason, why)) = self.maintain(&wanted).await
             {
-                events::about_pod(&shared, &pod, ("Warning", reason, &format!("Volume {:?}: {why}", self.user.1)), "");
+                state.events.about_pod(&pod, ("Warning", reason, &format!("Volume {:?}: {why}", self.user.1)), "");
                 true
             } else {
                 false
@@ -255,7 +251,7 @@ impl Attendant {
                 _ = drivers.changed() => {}
                 _ = released.changed(), if !has_failed => {}
                 // The pause after a failure must not keep the volume of a pod that has ended.
-                _ = ended.wait_for(|_| !is_held(&shared, &self.user.0)), if has_failed && was_held => {}
+                _ = ended.wait_for(|_| !is_held(&state, &self.user.0)), if has_failed && was_held => {}
                 () = tokio::time::sleep(pause) => {}
             }
         }
@@ -263,35 +259,32 @@ impl Attendant {
 }
 
 /// Unstages a volume after its last pod, unless another has come.
-async fn unstage(shared: Arc<Shared>, volume: VolumeId) -> VolumeId {
+async fn unstage(state: Arc<State>, volume: VolumeId) -> VolumeId {
     for n_failures in 1.. {
-        let locked = shared.volumes.mounts.lock(&volume).await;
-        let Err(why) = unstage_if_unused(&shared, &volume).await else { break };
+        let locked = state.mounts.lock(&volume).await;
+        let Err(why) = unstage_if_unused(&state, &volume).await else { break };
         drop(locked);
-        events::about_node(
-            &shared,
-            ("Warning", "FailedUnmount", &format!("Volume {} of {}: {why}", volume.1, volume.0)),
-        );
+        state.events.about_node(("Warning", "FailedUnmount", &format!("Volume {} of {}: {why}", volume.1, volume.0)));
         tokio::time::sleep(Duration::from_millis(RETRY.delay_ms(n_failures))).await;
     }
     volume
 }
 
-pub(crate) async fn keep(shared: &Arc<Shared>) {
+pub(crate) async fn keep(state: &Arc<State>) {
     let (mut attended, mut attendants) = (BTreeSet::new(), JoinSet::new());
     let (mut unstaging, mut unstagers) = (BTreeSet::new(), JoinSet::new());
     loop {
-        let mut asked = std::mem::take(&mut *shared.volumes.mounts.asked.lock());
-        let ledger = shared.volumes.mounts.read(Ledger::clone).unwrap_or_default();
+        let mut asked = std::mem::take(&mut *state.mounts.asked.lock());
+        let ledger = state.mounts.read(Ledger::clone).unwrap_or_default();
         asked.extend(ledger.publications.iter().map(|publication| publication.user.clone()));
         for user in asked.into_iter().filter(|user| attended.insert(user.clone())) {
             let attendant =
-                Attendant { shared: shared.clone(), user, republished: Instant::now(), measured: None, grown_to: None };
+                Attendant { state: state.clone(), user, republished: Instant::now(), measured: None, grown_to: None };
             attendants.spawn(attendant.run());
         }
         for stage in ledger.stages.iter().filter(|stage| !ledger.is_published(&stage.volume)) {
             if unstaging.insert(stage.volume.clone()) {
-                unstagers.spawn(unstage(shared.clone(), stage.volume.clone()));
+                unstagers.spawn(unstage(state.clone(), stage.volume.clone()));
             }
         }
         tokio::select! {
@@ -304,12 +297,12 @@ pub(crate) async fn keep(shared: &Arc<Shared>) {
                     Err(Err(_)) => return,
                 };
                 attended.remove(&user);
-                if is_held(shared, &user.0) {
-                    shared.volumes.mounts.asked.lock().insert(user);
+                if is_held(state, &user.0) {
+                    state.mounts.asked.lock().insert(user);
                 }
             }
             Some(Ok(volume)) = unstagers.join_next() => drop(unstaging.remove(&volume)),
-            () = shared.volumes.mounts.asking.notified() => {}
+            () = state.mounts.asking.notified() => {}
         }
     }
 }

@@ -1,7 +1,8 @@
 //! Prepares the kubelet's directory for drivers, and tells the masters which drivers run here.
 
+use crate::Options;
+use crate::volumes::State;
 use crate::volumes::calls::call;
-use crate::{Options, Shared, connection::events};
 use nix::mount::{MsFlags, mount};
 use objects::volumes::protocol::{Call, NodeInfo};
 use std::collections::BTreeMap;
@@ -36,9 +37,9 @@ fn node_info(info: &plugins::api::csi::Info) -> NodeInfo {
     NodeInfo { node_id: info.node_id.clone(), volumes_max: info.max_volumes_per_node, topology }
 }
 
-pub(crate) async fn keep(shared: &Shared) {
+pub(crate) async fn keep(state: &State) {
     let (mut drivers, mut sessions) =
-        (shared.options.host.drivers.0.subscribe(), shared.volumes.volume_calls.sessions.subscribe());
+        (state.options.host.drivers.0.subscribe(), state.volume_calls.sessions.subscribe());
     // What this session has told the masters about each driver that has ever registered.
     let mut told: BTreeMap<String, Option<Option<NodeInfo>>> = BTreeMap::new();
     let mut reported = String::new();
@@ -57,15 +58,16 @@ pub(crate) async fn keep(shared: &Shared) {
             if known.as_ref() == Some(&info) {
                 continue;
             }
-            match call(shared, Call::Register { driver: name.clone(), info: info.clone() }).await {
+            match call(state, Call::Register { driver: name.clone(), info: info.clone() }).await {
                 Ok(()) => *known = Some(info),
                 Err(why) => {
                     has_failed = true;
                     if std::mem::replace(&mut reported, why.clone()) != why {
-                        events::about_node(
-                            shared,
-                            ("Warning", "DriverNotRegistered", &format!("CSI driver {name}: {why}")),
-                        );
+                        state.events.about_node((
+                            "Warning",
+                            "DriverNotRegistered",
+                            &format!("CSI driver {name}: {why}"),
+                        ));
                     }
                 }
             }

@@ -2,8 +2,8 @@
 
 use super::ledger::{Publication, Stage, VolumeId};
 use super::wanted::Wanted;
-use crate::Shared;
 use crate::tasks::{blocking, off_thread};
+use crate::volumes::State;
 use crate::volumes::calls::call;
 use crate::volumes::{create_dir, ownership};
 use objects::volumes::protocol::{Call, Grant};
@@ -16,29 +16,29 @@ use std::path::Path;
 use std::sync::Arc;
 use tonic::{Code, Status};
 
-fn driver(shared: &Shared, name: &str) -> Result<Arc<Driver>, String> {
-    shared.options.host.drivers.get(name).ok_or_else(|| format!("the CSI driver {name} is not registered on this node"))
+fn driver(state: &State, name: &str) -> Result<Arc<Driver>, String> {
+    state.options.host.drivers.get(name).ok_or_else(|| format!("the CSI driver {name} is not registered on this node"))
 }
 
 /// A path below the kubelet's directory, as a driver sees it.
-fn seen(shared: &Shared, driver: &Driver, path: &Path) -> String {
-    driver.sees_root_at.as_ref().unwrap_or(&shared.volumes.mounts.root).join(path).display().to_string()
+fn seen(state: &State, driver: &Driver, path: &Path) -> String {
+    driver.sees_root_at.as_ref().unwrap_or(&state.mounts.root).join(path).display().to_string()
 }
 
 fn is_staged(wanted: &Wanted, driver: &Driver) -> bool {
     !wanted.is_inline && driver.has(Type::StageUnstageVolume)
 }
 
-fn seen_stage(shared: &Shared, driver: &Driver, wanted: &Wanted) -> String {
-    if is_staged(wanted, driver) { seen(shared, driver, &wanted.staging_path()) } else { String::new() }
+fn seen_stage(state: &State, driver: &Driver, wanted: &Wanted) -> String {
+    if is_staged(wanted, driver) { seen(state, driver, &wanted.staging_path()) } else { String::new() }
 }
 
 fn failed(method: &str) -> impl Fn(Status) -> String {
     move |status| format!("{method} failed: {:?}: {}", status.code(), status.message())
 }
 
-fn make_directory(shared: &Shared, path: &Path) -> Result<(), String> {
-    let path = shared.volumes.mounts.root.join(path);
+fn make_directory(state: &State, path: &Path) -> Result<(), String> {
+    let path = state.mounts.root.join(path);
     match blocking(|| create_dir(&path, 0o750)) {
         // A mount whose server has died cannot be examined. Its driver repairs it.
         Err(error) if error.kind() != std::io::ErrorKind::AlreadyExists => {
@@ -49,8 +49,8 @@ fn make_directory(shared: &Shared, path: &Path) -> Result<(), String> {
 }
 
 /// Removes a mount point and the empty directories above it. It never deletes the contents of a directory.
-fn remove_mount_point(shared: &Shared, path: &Path) -> Result<(), String> {
-    let root = &shared.volumes.mounts.root;
+fn remove_mount_point(state: &State, path: &Path) -> Result<(), String> {
+    let root = &state.mounts.root;
     blocking(|| {
         if runtime::containerd::mount_points().iter().any(|point| Path::new(point).starts_with(root.join(path))) {
             return Err(format!("the driver has left {} mounted", root.join(path).display()));
@@ -64,21 +64,21 @@ fn remove_mount_point(shared: &Shared, path: &Path) -> Result<(), String> {
 }
 
 /// A built-in volume is on this node alone, so it needs no master.
-async fn grant(shared: &Shared, driver: &Driver, wanted: &Wanted, request: Call) -> Result<Grant, String> {
+async fn grant(state: &State, driver: &Driver, wanted: &Wanted, request: Call) -> Result<Grant, String> {
     match (&driver.info, wanted.is_inline) {
         (None, true) => Err(format!("{} has no inline volumes; use an ephemeral volume", wanted.id.0)),
         (None, false) => Ok(Grant { driver: json!({"fsGroupPolicy": "File"}), ..Grant::default() }),
-        (Some(_), _) => call(shared, request).await,
+        (Some(_), _) => call(state, request).await,
     }
 }
 
-async fn call_publish(shared: &Shared, driver: &Driver, wanted: &Wanted, grant: &Grant) -> Result<(), String> {
+async fn call_publish(state: &State, driver: &Driver, wanted: &Wanted, grant: &Grant) -> Result<(), String> {
     let [volume_context, secrets] = wanted.publish_arguments(grant);
     let request = PublishRequest {
         volume_id: wanted.id.1.clone(),
         publish_context: grant.publish_context.clone().into_iter().collect(),
-        staging_target_path: seen_stage(shared, driver, wanted),
-        target_path: seen(shared, driver, &wanted.target_path()),
+        staging_target_path: seen_stage(state, driver, wanted),
+        target_path: seen(state, driver, &wanted.target_path()),
         volume_capability: Some(wanted.capability(driver)),
         readonly: wanted.is_read_only,
         secrets,
@@ -87,11 +87,11 @@ async fn call_publish(shared: &Shared, driver: &Driver, wanted: &Wanted, grant: 
     driver.node.publish(request).await.map_err(failed("NodePublishVolume"))
 }
 
-pub(super) async fn publish(shared: &Shared, wanted: &Wanted) -> Result<(), String> {
-    let driver = driver(shared, &wanted.id.0)?;
-    let grant = grant(shared, &driver, wanted, Call::Acquire(wanted.user.clone())).await?;
+pub(super) async fn publish(state: &State, wanted: &Wanted) -> Result<(), String> {
+    let driver = driver(state, &wanted.id.0)?;
+    let grant = grant(state, &driver, wanted, Call::Acquire(wanted.user.clone())).await?;
     let (target, stage) = (wanted.target_path(), Stage { volume: wanted.id.clone(), path: wanted.staging_path() });
-    shared.volumes.mounts.record(|ledger| {
+    state.mounts.record(|ledger| {
         if is_staged(wanted, &driver) && !ledger.stages.contains(&stage) {
             ledger.stages.push(stage.clone());
         }
@@ -101,68 +101,68 @@ pub(super) async fn publish(shared: &Shared, wanted: &Wanted) -> Result<(), Stri
         ledger.publications.push(Publication { volume, user, path: target.clone(), completed_in: None, is_repeated });
     })?;
     if is_staged(wanted, &driver) {
-        make_directory(shared, &stage.path)?;
+        make_directory(state, &stage.path)?;
         let request = StageRequest {
             volume_id: wanted.id.1.clone(),
             publish_context: grant.publish_context.clone().into_iter().collect(),
-            staging_target_path: seen(shared, &driver, &stage.path),
+            staging_target_path: seen(state, &driver, &stage.path),
             volume_capability: Some(wanted.capability(&driver)),
             secrets: grant.stage_secrets.clone().into_iter().collect(),
             volume_context: wanted.attributes(),
         };
         driver.node.stage(request).await.map_err(failed("NodeStageVolume"))?;
     }
-    make_directory(shared, target.parent().unwrap_or(&target))?;
-    call_publish(shared, &driver, wanted, &grant).await?;
+    make_directory(state, target.parent().unwrap_or(&target))?;
+    call_publish(state, &driver, wanted, &grant).await?;
     if let Some(group) = wanted.owning_group(&driver, &grant) {
-        let (path, only_on_mismatch) = (shared.volumes.mounts.root.join(&target), wanted.owns_only_on_mismatch);
+        let (path, only_on_mismatch) = (state.mounts.root.join(&target), wanted.owns_only_on_mismatch);
         let given = off_thread(move || ownership::give_to_group(&path, group, only_on_mismatch)).await;
         given.ok_or("cannot apply fsGroup")?.map_err(|error| format!("cannot apply fsGroup: {error}"))?;
     }
-    shared.volumes.mounts.record(|ledger| {
+    state.mounts.record(|ledger| {
         for publication in ledger.publications.iter_mut().filter(|publication| publication.user == wanted.key()) {
-            publication.completed_in = Some(shared.options.node.machine.boot_id.clone());
+            publication.completed_in = Some(state.options.node.machine.boot_id.clone());
         }
     })?;
-    shared.volumes.mounts.published.send_replace(());
+    state.mounts.published.send_replace(());
     Ok(())
 }
 
-pub(super) async fn republish(shared: &Shared, wanted: &Wanted) -> Result<(), String> {
-    let driver = driver(shared, &wanted.id.0)?;
-    let grant = grant(shared, &driver, wanted, Call::Refresh(wanted.user.clone())).await?;
-    call_publish(shared, &driver, wanted, &grant).await
+pub(super) async fn republish(state: &State, wanted: &Wanted) -> Result<(), String> {
+    let driver = driver(state, &wanted.id.0)?;
+    let grant = grant(state, &driver, wanted, Call::Refresh(wanted.user.clone())).await?;
+    call_publish(state, &driver, wanted, &grant).await
 }
 
-pub(super) async fn expand(shared: &Shared, wanted: &Wanted, size: &str) -> Result<(), String> {
-    let driver = driver(shared, &wanted.id.0)?;
+pub(super) async fn expand(state: &State, wanted: &Wanted, size: &str) -> Result<(), String> {
+    let driver = driver(state, &wanted.id.0)?;
     if driver.has(Type::ExpandVolume) {
-        let grant = grant(shared, &driver, wanted, Call::Refresh(wanted.user.clone())).await?;
+        let grant = grant(state, &driver, wanted, Call::Refresh(wanted.user.clone())).await?;
         let request = ExpandRequest {
             volume_id: wanted.id.1.clone(),
-            volume_path: seen(shared, &driver, &wanted.target_path()),
+            volume_path: seen(state, &driver, &wanted.target_path()),
             capacity_range: Some(CapacityRange { required_bytes: objects::storage::bytes(&size.into()) }),
-            staging_target_path: seen_stage(shared, &driver, wanted),
+            staging_target_path: seen_stage(state, &driver, wanted),
             volume_capability: Some(wanted.capability(&driver)),
             secrets: grant.expand_secrets.into_iter().collect(),
         };
         driver.node.expand(request).await.map_err(failed("NodeExpandVolume"))?;
     }
-    call(shared, Call::Expanded(wanted.user.clone(), size.into())).await
+    call(state, Call::Expanded(wanted.user.clone(), size.into())).await
 }
 
 /// A volume whose usage is not known has no metrics.
-pub(super) async fn measure(shared: &Shared, wanted: &Wanted) {
-    let Some(driver) = driver(shared, &wanted.id.0).ok().filter(|driver| driver.has(Type::GetVolumeStats)) else {
+pub(super) async fn measure(state: &State, wanted: &Wanted) {
+    let Some(driver) = driver(state, &wanted.id.0).ok().filter(|driver| driver.has(Type::GetVolumeStats)) else {
         return;
     };
     let request = StatsRequest {
         volume_id: wanted.id.1.clone(),
-        volume_path: seen(shared, &driver, &wanted.target_path()),
-        staging_target_path: seen_stage(shared, &driver, wanted),
+        volume_path: seen(state, &driver, &wanted.target_path()),
+        staging_target_path: seen_stage(state, &driver, wanted),
     };
     let stats = driver.node.stats(request).await.unwrap_or_default();
-    shared.volumes.mounts.usage.lock().insert(wanted.key(), stats);
+    state.mounts.usage.lock().insert(wanted.key(), stats);
 }
 
 /// A driver does not know a volume that was deleted, or that it has never published.
@@ -170,21 +170,21 @@ fn unless_unknown(result: Result<(), Status>) -> Result<(), Status> {
     result.or_else(|status| if status.code() == Code::NotFound { Ok(()) } else { Err(status) })
 }
 
-pub(super) async fn unpublish(shared: &Shared, publication: &Publication) -> Result<(), String> {
-    let driver = driver(shared, &publication.volume.0)?;
+pub(super) async fn unpublish(state: &State, publication: &Publication) -> Result<(), String> {
+    let driver = driver(state, &publication.volume.0)?;
     let request = UnpublishRequest {
         volume_id: publication.volume.1.clone(),
-        target_path: seen(shared, &driver, &publication.path),
+        target_path: seen(state, &driver, &publication.path),
     };
     unless_unknown(driver.node.unpublish(request).await).map_err(failed("NodeUnpublishVolume"))?;
-    remove_mount_point(shared, &publication.path)?;
-    shared.volumes.mounts.usage.lock().remove(&publication.user);
-    shared.volumes.mounts.record(|ledger| ledger.publications.retain(|other| other.user != publication.user))
+    remove_mount_point(state, &publication.path)?;
+    state.mounts.usage.lock().remove(&publication.user);
+    state.mounts.record(|ledger| ledger.publications.retain(|other| other.user != publication.user))
 }
 
 /// Returns whether nothing of the volume is left on this node.
-pub(crate) async fn unstage_if_unused(shared: &Shared, volume: &VolumeId) -> Result<bool, String> {
-    let (is_published, stages) = shared.volumes.mounts.read(|ledger| {
+pub(crate) async fn unstage_if_unused(state: &State, volume: &VolumeId) -> Result<bool, String> {
+    let (is_published, stages) = state.mounts.read(|ledger| {
         (
             ledger.is_published(volume),
             Vec::from_iter(ledger.stages.iter().filter(|stage| stage.volume == *volume).cloned()),
@@ -194,12 +194,12 @@ pub(crate) async fn unstage_if_unused(shared: &Shared, volume: &VolumeId) -> Res
         return Ok(false);
     }
     for stage in stages {
-        let driver = driver(shared, &volume.0)?;
+        let driver = driver(state, &volume.0)?;
         let request =
-            UnstageRequest { volume_id: volume.1.clone(), staging_target_path: seen(shared, &driver, &stage.path) };
+            UnstageRequest { volume_id: volume.1.clone(), staging_target_path: seen(state, &driver, &stage.path) };
         unless_unknown(driver.node.unstage(request).await).map_err(failed("NodeUnstageVolume"))?;
-        remove_mount_point(shared, &stage.path)?;
-        shared.volumes.mounts.record(|ledger| ledger.stages.retain(|other| *other != stage))?;
+        remove_mount_point(state, &stage.path)?;
+        state.mounts.record(|ledger| ledger.stages.retain(|other| *other != stage))?;
     }
     Ok(true)
 }
