@@ -7,11 +7,11 @@ use ::trust::{Ca, Rotation, Trust};
 use anyhow::{Context, Result, bail};
 use authz::Role;
 use base64::prelude::{BASE64_STANDARD, Engine};
+use ca_rotation::Worker;
 use cli_support::connection::{self, Where};
 use client::{Access, Identity};
-use objects::kinds::node::{self, CAPABILITY_CA_ROTATION, CAPABILITY_DETACHED, TRUST_STEP};
-use objects::{Timestamp, Value, ValueExt, registry};
-use pki::{Authority, Credential, join_tokens};
+use objects::registry;
+use pki::{Authority, Credential};
 use runtime::files::{Owned, replace_as};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -51,25 +51,6 @@ fn wait_ms(text: &str) -> Result<i64, String> {
     objects::time::parse_duration_ms(text)
         .filter(|ms| *ms >= 0)
         .ok_or_else(|| "must be a duration such as 0s or 6m".into())
-}
-
-/// The running pods that mount the CA, with a container that started before `time`, as `NAMESPACE/NAME`.
-fn pods_before(pods: &[Value], time: Timestamp) -> Vec<String> {
-    let has_ca = |volume: &Value| {
-        let mut sources = volume.items("projected.sources").iter().chain([volume]);
-        sources.any(|source| source.text("configMap.name") == "kube-root-ca.crt")
-    };
-    let is_older =
-        |status: &Value| Timestamp::parse(status.text("state.running.startedAt")).is_some_and(|at| at <= time);
-    let is_affected = |pod: &&Value| {
-        let mut statuses =
-            pod.items("status.containerStatuses").iter().chain(pod.items("status.initContainerStatuses"));
-        pod.items("spec.volumes").iter().any(has_ca) && statuses.any(is_older)
-    };
-    pods.iter()
-        .filter(is_affected)
-        .map(|pod| format!("{}/{}", pod.text("metadata.namespace"), pod.text("metadata.name")))
-        .collect()
 }
 
 /// The administrator's kubeconfig, which must stay usable through every step.
@@ -125,14 +106,11 @@ impl Kubeconfig {
 }
 
 impl Args {
-    /// The workers that must follow the rotation. Hollow workers get new certificates when they are restarted.
-    fn workers(&self, access: &Access) -> Result<Vec<(String, Value)>> {
-        let follows = |(name, node): &(String, Value)| {
-            node.annotation(node::BOOT_ID).is_some()
-                && !node::has_capability(node, CAPABILITY_DETACHED)
-                && !self.skip_worker.contains(name)
-        };
-        Ok(connection::nodes(access)?.into_iter().filter(follows).collect())
+    /// The workers that must follow the rotation.
+    fn workers(&self, access: &Access) -> Result<Vec<Worker>> {
+        let nodes = connection::nodes(access)?;
+        let workers = nodes.values().filter_map(Worker::of);
+        Ok(workers.filter(|worker| !self.skip_worker.contains(&worker.name)).collect())
     }
 
     /// The members that are not at `step`. A master is there if `probe` can call it.
@@ -143,12 +121,7 @@ impl Args {
                 names.push(master.name);
             }
         }
-        for (name, node) in self.workers(access)? {
-            let reached: u64 = node.annotation(TRUST_STEP).and_then(|text| text.parse().ok()).unwrap_or(0);
-            if reached < step {
-                names.push(name);
-            }
-        }
+        names.extend(self.workers(access)?.into_iter().filter(|worker| worker.step < step).map(|worker| worker.name));
         Ok(names)
     }
 
@@ -174,7 +147,7 @@ impl Args {
     /// Lists the pods that can have read the bundle without the new CA, and gives them time to read it again.
     fn wait_for_pods(&self, access: &Access) -> Result<()> {
         let pods = crate::user::list(access, registry::must(registry::POD), "", "")?;
-        let names = pods_before(&pods, cli_support::now());
+        let names = ca_rotation::pods_before(&pods, cli_support::now());
         if names.is_empty() {
             return Ok(());
         }
@@ -191,38 +164,13 @@ impl Args {
 
     fn begin(&self, access: &Access, trust: &Trust) -> Result<()> {
         let workers = self.workers(access)?;
-        let old: Vec<&str> = workers
-            .iter()
-            .filter(|(_, node)| !node::has_capability(node, CAPABILITY_CA_ROTATION))
-            .map(|(name, _)| name.as_str())
-            .collect();
+        let old: Vec<&str> =
+            workers.iter().filter(|worker| !worker.can_follow).map(|worker| worker.name.as_str()).collect();
         if !old.is_empty() {
             bail!("these workers cannot follow a rotation: {}; upgrade them, or pass --skip-worker", old.join(", "));
         }
-        let (cluster, step) = (pki::cluster_of(&trust.signer.certificate)?, trust.extras.step);
-        let Credential { certificate, key } =
-            Authority::generate_named(&cluster, Some(&format!("rotation step {}", step + 1)))?.credential;
-        let next = Ca { certificate, key };
-        at_step(access, step, |trust| {
-            trust.add_ca(next.clone());
-            Ok(())
-        })
+        super::update(access, |stored| Ok(ca_rotation::start(stored, trust.extras.step)?))
     }
-}
-
-/// Changes the stored value, unless another run of this command has moved it past `step`.
-fn at_step(access: &Access, step: u64, change: impl Fn(&mut Trust) -> Result<()>) -> Result<()> {
-    super::update(access, |trust| if trust.extras.step == step { change(trust) } else { Ok(()) })
-}
-
-/// Join tokens pin the CA, and a holder of the old key could read them.
-fn advance(trust: &mut Trust) -> Result<()> {
-    trust.advance();
-    trust.extras.tokens.clear();
-    for role in [Role::Master, Role::Worker] {
-        join_tokens::rotate(trust, role, None, cli_support::now())?;
-    }
-    Ok(())
 }
 
 pub(crate) fn run(Verb::Rotate(args): Verb) -> Result<()> {
@@ -258,7 +206,7 @@ pub(crate) fn run(Verb::Rotate(args): Verb) -> Result<()> {
             println!("Paused: {what}. Both CAs are trusted. Run `balsa ca rotate` to continue.");
             return Ok(());
         }
-        at_step(&kubeconfig.access, step, advance)?;
+        super::update(&kubeconfig.access, |stored| Ok(ca_rotation::advance(stored, step, cli_support::now())?))?;
     }
     let trust = super::read(&kubeconfig.access)?;
     let access = &Access { ca: trust.bundle(), ..kubeconfig.access.clone() };
@@ -271,26 +219,4 @@ pub(crate) fn run(Verb::Rotate(args): Verb) -> Result<()> {
     println!("Restart the pods that call the API and do not reload its CA.");
     println!("Take a new backup: restoring an older one brings back the old CA, which no worker trusts any more.");
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use objects::json;
-
-    #[test]
-    fn only_running_pods_with_the_ca_are_listed() {
-        let pod = |name: &str, map: &str, state: Value| {
-            json!({"metadata": {"namespace": "n", "name": name}, "status": {"containerStatuses": [{"state": state}]},
-                "spec": {"volumes": [{"projected": {"sources": [{"configMap": {"name": map}}]}}]}})
-        };
-        let since = |year: u32| json!({"running": {"startedAt": format!("{year}-01-01T00:00:00Z")}});
-        let pods = [
-            pod("old", "kube-root-ca.crt", since(2020)),
-            pod("new", "kube-root-ca.crt", since(2030)),
-            pod("ended", "kube-root-ca.crt", json!({"terminated": {}})),
-            pod("plain", "other", since(2020)),
-        ];
-        assert_eq!(pods_before(&pods, Timestamp::parse("2025-01-01T00:00:00Z").unwrap()), ["n/old"]);
-    }
 }

@@ -1,0 +1,131 @@
+//! The steps of a CA rotation: what each one stores, and which members and pods it must wait for.
+//!
+//! The caller does the I/O. A change names the step that the caller has verified, and does nothing at any other step,
+//! so an interrupted or concurrent rotation skips no phase. See docs/internals/trust.md.
+
+use authz::Role;
+use objects::kinds::node::{self, CAPABILITY_CA_ROTATION, CAPABILITY_DETACHED, TRUST_STEP};
+use objects::{Timestamp, Value, ValueExt};
+use pki::{Authority, Credential, join_tokens};
+use trust::{Ca, Trust};
+
+/// A worker that must follow the rotation.
+pub struct Worker {
+    pub name: String,
+    /// Older workers cannot replace their CA.
+    pub can_follow: bool,
+    /// The step that its certificate and CAs are at.
+    pub step: u64,
+}
+
+impl Worker {
+    /// `None` for a Node without a worker, and for a hollow worker, which gets a new certificate when it is restarted.
+    pub fn of(node: &Value) -> Option<Worker> {
+        if node.annotation(node::BOOT_ID).is_none() || node::has_capability(node, CAPABILITY_DETACHED) {
+            return None;
+        }
+        Some(Worker {
+            name: node.text("metadata.name").into(),
+            can_follow: node::has_capability(node, CAPABILITY_CA_ROTATION),
+            step: node.annotation(TRUST_STEP).and_then(|text| text.parse().ok()).unwrap_or(0),
+        })
+    }
+}
+
+/// Adds a new CA to the trusted ones, if the cluster is still at `step`.
+pub fn start(trust: &mut Trust, step: u64) -> Result<(), pki::Error> {
+    if trust.extras.step != step {
+        return Ok(());
+    }
+    let cluster = pki::cluster_of(&trust.signer.certificate)?;
+    let Credential { certificate, key } =
+        Authority::generate_named(&cluster, Some(&format!("rotation step {}", step + 1)))?.credential;
+    trust.add_ca(Ca { certificate, key });
+    Ok(())
+}
+
+/// Moves to the next phase, if the cluster is still at `step`.
+pub fn advance(trust: &mut Trust, step: u64, now: Timestamp) -> Result<(), pki::Error> {
+    if trust.extras.step != step {
+        return Ok(());
+    }
+    trust.advance();
+    // Join tokens pin the CA, and a holder of the old key could read them.
+    trust.extras.tokens.clear();
+    for role in [Role::Master, Role::Worker] {
+        join_tokens::rotate(trust, role, None, now)?;
+    }
+    Ok(())
+}
+
+/// The running pods that mount the CA, with a container that started before `time`, as `NAMESPACE/NAME`.
+pub fn pods_before(pods: &[Value], time: Timestamp) -> Vec<String> {
+    let has_ca = |volume: &Value| {
+        let mut sources = volume.items("projected.sources").iter().chain([volume]);
+        sources.any(|source| source.text("configMap.name") == "kube-root-ca.crt")
+    };
+    let is_older =
+        |status: &Value| Timestamp::parse(status.text("state.running.startedAt")).is_some_and(|at| at <= time);
+    let is_affected = |pod: &&Value| {
+        let mut statuses =
+            pod.items("status.containerStatuses").iter().chain(pod.items("status.initContainerStatuses"));
+        pod.items("spec.volumes").iter().any(has_ca) && statuses.any(is_older)
+    };
+    pods.iter()
+        .filter(is_affected)
+        .map(|pod| format!("{}/{}", pod.text("metadata.namespace"), pod.text("metadata.name")))
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use objects::json;
+
+    #[test]
+    fn a_step_that_is_repeated_changes_nothing() {
+        let Credential { certificate, key } = Authority::generate("cluster").unwrap().credential;
+        let mut trust = Trust { signer: Ca { certificate: certificate.clone(), key }, ..Trust::default() };
+        let mut phases = Vec::new();
+        for step in 0..3 {
+            let change =
+                |trust: &mut Trust| if step == 0 { start(trust, 0) } else { advance(trust, step, Timestamp(0)) };
+            let token = trust.worker_token.clone();
+            change(&mut trust).unwrap();
+            let once = trust.clone();
+            change(&mut trust).unwrap();
+            assert!(trust == once && trust.extras.step == step + 1);
+            assert_eq!(trust.worker_token == token, step == 0);
+            phases.push((trust.signer.certificate == certificate, trust.bundle().matches("BEGIN CERTIFICATE").count()));
+        }
+        assert_eq!(phases, [(true, 2), (false, 2), (false, 1)]);
+    }
+
+    #[test]
+    fn only_real_workers_are_awaited() {
+        let of = |annotations: Value| {
+            Worker::of(&json!({"metadata": {"annotations": annotations}})).map(|one| (one.can_follow, one.step))
+        };
+        assert_eq!(of(json!({})), None);
+        assert_eq!(of(json!({node::BOOT_ID: "b", node::CAPABILITIES: CAPABILITY_DETACHED})), None);
+        assert_eq!(of(json!({node::BOOT_ID: "b"})), Some((false, 0)));
+        let current = json!({node::BOOT_ID: "b", node::CAPABILITIES: CAPABILITY_CA_ROTATION, TRUST_STEP: "2"});
+        assert_eq!(of(current), Some((true, 2)));
+    }
+
+    #[test]
+    fn only_running_pods_with_the_ca_are_listed() {
+        let pod = |name: &str, map: &str, state: Value| {
+            json!({"metadata": {"namespace": "n", "name": name}, "status": {"containerStatuses": [{"state": state}]},
+                "spec": {"volumes": [{"projected": {"sources": [{"configMap": {"name": map}}]}}]}})
+        };
+        let since = |year: u32| json!({"running": {"startedAt": format!("{year}-01-01T00:00:00Z")}});
+        let pods = [
+            pod("old", "kube-root-ca.crt", since(2020)),
+            pod("new", "kube-root-ca.crt", since(2030)),
+            pod("ended", "kube-root-ca.crt", json!({"terminated": {}})),
+            pod("plain", "other", since(2020)),
+        ];
+        assert_eq!(pods_before(&pods, Timestamp::parse("2025-01-01T00:00:00Z").unwrap()), ["n/old"]);
+    }
+}
