@@ -56,7 +56,7 @@ impl Volumes {
         }
         if let Volume::Quota(directory) = self.0.get(handle)? {
             let (options, data) = (quota::mount_options(flags)?, directory.data());
-            off_thread(&directory, Directory::enforce).await?;
+            off_thread(&directory, Directory::prepare_mount).await?;
             return run("mount", [OsStr::new("-o"), options.as_ref(), data.as_ref(), at.as_ref()]).await.map(drop);
         }
         let was_grown = self.0.path(handle, images::GROWN_SUFFIX)?.exists();

@@ -113,11 +113,22 @@ impl Directory {
         Ok(())
     }
 
-    /// Applies the recorded size. A volume that was copied from another disk gets its project back.
+    /// Applies the recorded size.
     pub(crate) fn enforce(&self) -> Result<()> {
         self.check_enforced()?;
         let Record { project, bytes } = self.record()?;
+        let inodes = (bytes / BYTES_PER_INODE).max(INODES_MIN);
+        project::set_limits(&self.0, project, bytes, inodes).context("setting the project quota")
+    }
+
+    /// Applies the recorded size before a mount. A volume that was copied from another disk gets its project back.
+    ///
+    /// No pod may have the volume, because it could replace a file with a device just before that is opened.
+    pub(crate) fn prepare_mount(&self) -> Result<()> {
+        self.check_enforced()?;
+        let project = self.record()?.project;
         if project::inherited_in(&self.data())? != Some(project) {
+            self.check_unmounted()?;
             let assign = |path: &Path, meta: &std::fs::Metadata| {
                 if meta.is_dir() || meta.is_file() { project::assign(path, project) } else { Ok(()) }
             };
@@ -126,8 +137,14 @@ impl Directory {
                 .and_then(|()| project::assign(&self.data(), project))
                 .context("assigning the volume's files to its project")?;
         }
-        let inodes = (bytes / BYTES_PER_INODE).max(INODES_MIN);
-        project::set_limits(&self.0, project, bytes, inodes).context("setting the project quota")
+        self.enforce()
+    }
+
+    fn check_unmounted(&self) -> Result<()> {
+        let name = self.0.file_name().unwrap_or_default().to_string_lossy();
+        let mountinfo = std::fs::read("/proc/self/mountinfo")?;
+        ensure!(!is_mount_source(&String::from_utf8_lossy(&mountinfo), &name), "the volume is still mounted");
+        Ok(())
     }
 
     /// Raises the size to at least `bytes`.
@@ -139,9 +156,7 @@ impl Directory {
 
     /// Removes the limit, before the directory is deleted.
     pub(crate) fn release(&self) -> Result<()> {
-        let name = self.0.file_name().unwrap_or_default().to_string_lossy();
-        let mountinfo = std::fs::read("/proc/self/mountinfo")?;
-        ensure!(!is_mount_source(&String::from_utf8_lossy(&mountinfo), &name), "the volume is still mounted");
+        self.check_unmounted()?;
         // An interrupted creation or deletion leaves neither a record nor a limit.
         if let Ok(record) = self.record()
             && project::is_enforced(&self.0)
