@@ -109,7 +109,7 @@ cargo xtask bench failover [--kills N] [--others N] [--report DIR] [-o json]
                             when a target is missed
 cargo xtask package [--arch arm64]
                             a .deb, a tarball and SHA256SUMS, in target/package;
-                            the cross-build for arm64 is untested
+                            a cross-build must serve a write under qemu-user
 cargo xtask build           the release binary, with RocksDB from the cache
 
 If ROCKSDB_LIB_DIR is set, the RocksDB library in that directory is linked
