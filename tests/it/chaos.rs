@@ -142,7 +142,7 @@ fn masters_die_freeze_and_lose_their_disks() {
     assert_eq!(failing["counts"]["faults"]["failing-disk"], 2, "the leader's and a follower's: {failing}");
     clean(&cluster, dir.path(), "slow-disk.yaml", Length::of("2s", "14s"));
     clean(&cluster, dir.path(), "clock-skew.yaml", Length::of("2s", "14s"));
-    clean(&cluster, dir.path(), "bit-flip.yaml", Length::of("2s", "8s"));
+    clean(&cluster, dir.path(), "bit-flip.yaml", Length::of("2s", "15s"));
 }
 
 #[test]
