@@ -1,7 +1,13 @@
 //! The thread pools of a master. Slow work on one of them cannot delay the others.
 
 use anyhow::Result;
-use tokio::runtime::{Handle, Runtime};
+use rustix::process::{getpriority_process, setpriority_process};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use tokio::runtime::{Builder, Handle, Runtime};
+
+/// The highest priority. At that of the API and the controllers, a Raft thread can wait longer than an election timeout
+/// for a saturated CPU.
+const RAFT_NICENESS: i32 = -20;
 
 /// The pools other than that of API requests, on which `serve` itself runs.
 #[derive(Clone)]
@@ -22,10 +28,23 @@ fn raft_threads() -> usize {
     if std::thread::available_parallelism().is_ok_and(|n| n.get() > 2) { 2 } else { 1 }
 }
 
+/// Only the worker threads get `RAFT_NICENESS`. Blocking work, such as a checkpoint, keeps the priority of the caller.
+fn raft_runtime(n_workers: usize) -> Result<Runtime> {
+    let (ordinary, n_started) = (getpriority_process(None)?, AtomicUsize::new(0));
+    let set_priority = move || {
+        // The workers start with the runtime, before any blocking thread.
+        let is_worker = n_started.fetch_add(1, Ordering::Relaxed) < n_workers;
+        // On Linux this affects only the calling thread. It fails without `CAP_SYS_NICE`, which `serve` has reported.
+        let _ = setpriority_process(None, if is_worker { RAFT_NICENESS } else { ordinary });
+    };
+    let mut builder = Builder::new_multi_thread();
+    Ok(builder.worker_threads(n_workers).thread_name("raft").on_thread_start(set_priority).enable_all().build()?)
+}
+
 impl Threads {
     /// The caller shuts the runtimes down.
     pub(crate) fn start() -> Result<(Threads, [Runtime; 4])> {
-        let raft = cli_support::multi_thread("raft", raft_threads())?;
+        let raft = raft_runtime(raft_threads())?;
         let sessions = cli_support::multi_thread("sessions", raft_threads())?;
         let control = cli_support::multi_thread("control", 2)?;
         let reserved = cli_support::multi_thread("reserved", 1)?;
@@ -36,5 +55,20 @@ impl Threads {
             control: control.handle().clone(),
         };
         Ok((threads, [raft, sessions, control, reserved]))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn consensus_has_priority_over_checkpoints() {
+        if !rustix::process::geteuid().is_root() {
+            return testkit::skip("consensus_has_priority_over_checkpoints", "needs root");
+        }
+        let (runtime, niceness) = (raft_runtime(1).unwrap(), || getpriority_process(None).unwrap());
+        let both = runtime.spawn(async move { (niceness(), tokio::task::spawn_blocking(niceness).await.unwrap()) });
+        assert_eq!(runtime.block_on(both).unwrap(), (RAFT_NICENESS, niceness()));
     }
 }
