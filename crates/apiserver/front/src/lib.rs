@@ -18,7 +18,7 @@ pub mod turns;
 pub mod withdrawal;
 pub mod workers;
 
-pub use pool::Weight;
+pub use pool::{Weight, prepare_low_priority_threads};
 
 use api::{Context, Pending, Reply, Request, Step, Verb, WorkerCall, watch::Watch};
 use authz::Identity;

@@ -2,6 +2,7 @@
 
 use crate::protection::Gates;
 use objects::Status;
+use std::sync::OnceLock;
 use stdx::contain::{self, Unit};
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::Semaphore;
@@ -12,6 +13,13 @@ const LIGHT_BYTES_MAX: usize = 32 << 10;
 const SLOW_BYTES_MAX: usize = 256 << 10;
 /// A master raises its priority for the sake of heartbeats. Large requests must not starve the host's other programs.
 const LARGE_NICENESS: i32 = 5;
+
+static PREPARE_THREAD: OnceLock<fn()> = OnceLock::new();
+
+/// Sets the function that each low-priority thread calls first. Only the first call has an effect.
+pub fn prepare_low_priority_threads(prepare: fn()) {
+    PREPARE_THREAD.get_or_init(|| prepare);
+}
 
 /// How much a piece of work can cost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -75,6 +83,9 @@ impl Pool {
 fn at_low_priority<T: Send>(work: impl FnOnce() -> T + Send) -> Result<T, Status> {
     std::thread::scope(|scope| {
         let thread = std::thread::Builder::new().name("large-request".into()).spawn_scoped(scope, || {
+            if let Some(prepare) = PREPARE_THREAD.get() {
+                prepare();
+            }
             // On Linux this affects only the calling thread. It fails if the priority is lower already.
             let _ = rustix::process::setpriority_process(None, LARGE_NICENESS);
             contain::run(Unit::Request, work)

@@ -4,6 +4,7 @@
 #[macro_use]
 extern crate cli_support;
 
+mod arena;
 mod credentials;
 mod kinds;
 mod logs;
@@ -231,6 +232,7 @@ fn run() -> u8 {
     }
     pki::tls::install_provider();
     panics::install_hook();
+    front::prepare_low_priority_threads(arena::isolate_thread);
     let cli = Cli::parse();
     let daemon = matches!(
         cli.command,

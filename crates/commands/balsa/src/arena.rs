@@ -1,0 +1,50 @@
+//! Gives low-priority threads an arena of the allocator to themselves.
+//!
+//! Such a thread can wait long for a CPU while it holds a lock of its arena. Every other thread of that arena would wait
+//! too, and Raft's would miss heartbeats. See `thread.arena` in jemalloc(3).
+
+use std::ffi::{CStr, c_uint};
+use std::ptr::null_mut;
+use std::sync::LazyLock;
+
+/// jemalloc assigns no thread to an arena that was created explicitly.
+static ISOLATED: LazyLock<Option<c_uint>> = LazyLock::new(|| control(c"arenas.create", None));
+
+/// Reads a setting of type `unsigned`, and replaces it if `new` is given. `None` if jemalloc rejects that.
+fn control(name: &CStr, mut new: Option<c_uint>) -> Option<c_uint> {
+    let (mut old, mut size): (c_uint, usize) = (0, size_of::<c_uint>());
+    let (new, new_size) = new.as_mut().map_or((null_mut(), 0), |new| (std::ptr::from_mut(new), size));
+    #[expect(unsafe_code, reason = "jemalloc has no safe interface to arenas")]
+    // SAFETY: each pointer is null or valid for the size that is passed with it.
+    let status = unsafe {
+        tikv_jemalloc_sys::mallctl(name.as_ptr(), (&raw mut old).cast(), &raw mut size, new.cast(), new_size)
+    };
+    (status == 0).then_some(old)
+}
+
+/// Moves the calling thread to that arena. After a failure, the thread keeps the arena that it has.
+pub(crate) fn isolate_thread() {
+    if let Some(arena) = *ISOLATED {
+        control(c"thread.arena", Some(arena));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn arena_of_new_thread(prepare: fn()) -> c_uint {
+        let thread = std::thread::spawn(move || {
+            prepare();
+            control(c"thread.arena", None).unwrap()
+        });
+        thread.join().unwrap()
+    }
+
+    #[test]
+    fn only_isolated_threads_share_their_arena() {
+        let isolated = arena_of_new_thread(isolate_thread);
+        assert_eq!(arena_of_new_thread(isolate_thread), isolated);
+        assert!((0..8).all(|_| arena_of_new_thread(|| ()) != isolated));
+    }
+}
