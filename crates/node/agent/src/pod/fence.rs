@@ -48,7 +48,8 @@ fn period_ms(assignment: &Assignment) -> Option<i64> {
             .find(|object| object.text("kind") == kind && object.text("metadata.name") == key.name)
             .cloned()
     };
-    fence::period_ms(&assignment.pod).filter(|_| !storage::is_pinned(&assignment.pod, find))
+    let period_ms = fence::period_ms(&assignment.pod)?;
+    if storage::is_pinned(&assignment.pod, find) { None } else { Some(period_ms) }
 }
 
 /// The lease period of each guarded pod, by UID.
@@ -69,13 +70,19 @@ fn set(state: &State, uid: &str, until_ms: i64) {
 
 /// Whether the pod needs no lease, or has one that is valid.
 pub(crate) fn may_start(state: &State, assignment: &Assignment) -> bool {
-    let Some(guard) = state.options.guard.as_ref().filter(|_| period_ms(assignment).is_some()) else { return true };
+    let Some(guard) = &state.options.guard else { return true };
+    if period_ms(assignment).is_none() {
+        return true;
+    }
     state.leases.lock().get(&assignment.uid()).is_some_and(|until_ms| guard.now_ms() < *until_ms)
 }
 
 /// The request to send with a heartbeat, if any pod is guarded.
 pub(crate) fn request(state: &State) -> Option<pb::Renew> {
-    let guard = state.options.guard.as_ref().filter(|_| !periods(state).is_empty())?;
+    let guard = state.options.guard.as_ref()?;
+    if periods(state).is_empty() {
+        return None;
+    }
     Some(pb::Renew { sent_ms: guard.now_ms() })
 }
 
