@@ -4,6 +4,7 @@
 
 use super::published::File;
 use crate::pod::sources::Missing;
+use nix::unistd::{SysconfVar, sysconf};
 use objects::resources::Limits;
 use objects::{Value, ValueExt};
 use std::collections::BTreeMap;
@@ -11,7 +12,12 @@ use std::path::Path;
 
 /// The volume types that can hold secrets, and so never touch a disk.
 pub(crate) const SOURCES: [&str; 2] = ["secret", "projected"];
-const PAGE_BYTES: usize = 4096;
+
+/// Each file in a tmpfs takes whole pages. Some arm64 kernels have pages of 16 or 64 KiB.
+fn page_bytes() -> usize {
+    let bytes = sysconf(SysconfVar::PAGE_SIZE).ok().flatten();
+    bytes.and_then(|bytes| usize::try_from(bytes).ok()).unwrap_or(64 << 10)
+}
 
 /// The bytes that a volume of this kind takes now.
 fn used(volume: &Path) -> i64 {
@@ -38,6 +44,7 @@ pub(crate) fn total(pod: &Value, dir: &Path) -> i64 {
 /// What the volumes of one pod may take together.
 pub(super) struct Budget {
     limit: i64,
+    page_bytes: usize,
     sizes: BTreeMap<String, i64>,
     total: i64,
 }
@@ -46,12 +53,12 @@ impl Budget {
     pub(super) fn of(pod: &Value, dir: &Path, node_memory: i64) -> Budget {
         let sizes = sizes(pod, dir);
         let limit = Limits::of_pod(pod).memory_limit.or((node_memory > 0).then_some(node_memory));
-        Budget { limit: limit.unwrap_or(i64::MAX), total: sizes.values().sum(), sizes }
+        Budget { limit: limit.unwrap_or(i64::MAX), page_bytes: page_bytes(), total: sizes.values().sum(), sizes }
     }
 
     /// Counts `files` as the new contents of a volume. A volume that does not grow always fits.
     pub(super) fn spend(&mut self, volume: &str, files: &[File]) -> Result<(), Missing> {
-        let size = files.iter().map(|file| file.bytes.len().next_multiple_of(PAGE_BYTES) as i64).sum::<i64>();
+        let size = files.iter().map(|file| file.bytes.len().next_multiple_of(self.page_bytes) as i64).sum::<i64>();
         let growth = size - self.sizes.get(volume).copied().unwrap_or(0);
         if growth > 0 && self.total + growth > self.limit {
             return Err(format!(
@@ -71,10 +78,22 @@ mod tests {
     use super::*;
     use objects::json;
 
+    fn files(n: usize) -> Vec<File> {
+        vec![File { path: "f".into(), bytes: vec![0], mode: 0, owner: None }; n]
+    }
+
+    #[test]
+    fn small_files_count_as_whole_pages_of_any_size() {
+        let budget = |page_bytes| Budget { limit: 128 << 10, page_bytes, sizes: BTreeMap::new(), total: 0 };
+        assert!(budget(4 << 10).spend("a", &files(3)).is_ok());
+        assert!(budget(64 << 10).spend("a", &files(2)).is_ok());
+        assert!(budget(64 << 10).spend("a", &files(3)).is_err());
+    }
+
     #[test]
     fn volumes_in_memory_share_the_memory_limit_of_their_pod() {
-        let pod = json!({"spec": {"containers": [{"resources": {"limits": {"memory": "16Ki"}}}]}});
-        let files = |n: usize| vec![File { path: "f".into(), bytes: vec![0], mode: 0, owner: None }; n];
+        let limit = (4 * page_bytes()).to_string();
+        let pod = json!({"spec": {"containers": [{"resources": {"limits": {"memory": limit}}}]}});
         let mut budget = Budget::of(&pod, Path::new("/nonexistent"), 1 << 30);
         let results = [("a", 3), ("b", 2), ("b", 1), ("a", 3), ("a", 1), ("b", 3)]
             .map(|(volume, n_pages)| budget.spend(volume, &files(n_pages)).is_ok());
