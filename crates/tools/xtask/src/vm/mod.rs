@@ -69,6 +69,8 @@ impl Lab<'_> {
         // The master's certificate has its name, and not the address at which the guest reaches it.
         self.machine.run(&format!("echo '{MASTER} master-1' >> /etc/hosts"))?;
         self.machine.run(&format!("balsa join master-1:6443 --token {token} --name vm --address 10.0.2.15"))?;
+        // An eviction would sometimes stop the memory hog before it reaches the limit that its check is about.
+        self.machine.run(&format!("echo 'eviction: {{memoryAvailable: 0Mi}}' >> {CONFIG}"))?;
         self.machine
             .run(&format!("echo 'reserved: {{memory: 400Mi}}' >> {CONFIG}; systemctl enable --now balsa-worker"))?;
         self.import_image("/run/balsa/*/containerd.sock")?;
