@@ -26,7 +26,7 @@ pub(crate) fn build(architecture: &str) -> Result<Target> {
     command.env("BINDGEN_EXTRA_CLANG_ARGS", format!("-I{SYSROOT}/include"));
     // jemalloc runs on pages up to the size that it was built for. Some arm64 kernels use 16 or 64 KiB.
     command.env("JEMALLOC_SYS_WITH_LG_PAGE", "16").env_remove("ROCKSDB_LIB_DIR").env_remove("ROCKSDB_STATIC");
-    step("building for arm64", "about 50 min the first time on 2 cores", &mut command)?;
+    step("building for arm64", "over an hour the first time on 2 cores", &mut command)?;
     let binary = target_dir().join(TRIPLE).join("release/balsa");
     let target = Target {
         binary,
