@@ -2,6 +2,7 @@
 //!
 //! A session is woken only for its own node, its own pods and what they refer to, and for the feed.
 
+mod labelled;
 mod log;
 mod peers;
 mod reader;

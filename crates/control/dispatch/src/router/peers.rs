@@ -1,7 +1,7 @@
 //! The pods of the feed. A worker receives only the peers of the NetworkPolicies that select its own pods.
 
 use super::SessionId;
-use bytes::Bytes;
+use super::labelled::Pods;
 use netplan::model::{Pod, Policy};
 use netplan::peers::{self, Group, Namespaces, Needs};
 use objects::selector::{Labels, Selector};
@@ -17,7 +17,7 @@ pub(super) type Interest = BTreeSet<Arc<Group>>;
 #[derive(Default)]
 struct Namespace {
     labels: Labels,
-    pods: BTreeMap<PodKey, (Labels, Bytes)>,
+    pods: Pods,
     /// By the key of the entry: whom each selects, and the groups that it needs.
     policies: BTreeMap<String, (Selector, Vec<Arc<Group>>)>,
 }
@@ -56,20 +56,22 @@ impl Peers {
         let namespace = self.namespaces.entry(name.into()).or_default();
         if kind == "pod" {
             let key = PodKey::from(entry.key.as_str());
-            let old = namespace.pods.remove(&key).map(|(labels, _)| labels);
+            let old = namespace.pods.remove(&key);
             let new = serde_json::from_slice::<Pod>(&entry.value).ok().map(|pod| pod.labels);
             for (group, sessions) in covering(&self.subscribers, name, &namespace.labels) {
                 if old.iter().chain(&new).any(|labels| group.pods.matches(labels)) {
                     sessions.iter().for_each(|session| due(session, &key));
                 }
             }
-            namespace.pods.extend(new.map(|labels| (key, (labels, entry.value.clone()))));
+            if let Some(labels) = new {
+                namespace.pods.insert(key, labels, entry.value.clone());
+            }
         } else if kind == "namespace" {
             let old =
                 std::mem::replace(&mut namespace.labels, serde_json::from_slice(&entry.value).unwrap_or_default());
             for (group, sessions) in &self.subscribers {
                 if group.covers(name, &old) != group.covers(name, &namespace.labels) {
-                    for (key, _) in namespace.pods.iter().filter(|(_, (labels, _))| group.pods.matches(labels)) {
+                    for key in namespace.pods.selected(&group.pods) {
                         sessions.iter().for_each(|session| due(session, key));
                     }
                 }
@@ -117,8 +119,7 @@ impl Peers {
                 self.namespaces.values().filter(|namespace| selector.matches(&namespace.labels)).collect()
             }
         };
-        let pods = namespaces.into_iter().flat_map(|namespace| &namespace.pods);
-        pods.filter(|(_, (labels, _))| group.pods.matches(labels)).map(|(key, _)| key.clone()).collect()
+        namespaces.into_iter().flat_map(|namespace| namespace.pods.selected(&group.pods)).cloned().collect()
     }
 
     /// The entry of a pod for a session. It is a removal if the session does not need the pod.
