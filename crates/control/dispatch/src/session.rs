@@ -1,6 +1,6 @@
 //! A worker's session: assignments down, reports up.
 
-use crate::assigned::Assigned;
+use crate::assigned::{Assigned, Due};
 use crate::networks::Networks;
 use crate::router::{SessionId, Wake};
 use crate::tokens::Issuer;
@@ -364,6 +364,8 @@ async fn send_assignments(
         hello.capabilities.iter().any(|name| name == CAPABILITY_TOKENS).then_some(&front.services.authenticator);
     let mut volumes = volume_tasks::Sent::default();
     let mut next_feed = tokio::time::Instant::now();
+    // A change of the feed wakes every session, and must not cost a lookup of every pod.
+    let mut is_only_feed = false;
     loop {
         // The session's hello had stored the Node. Whoever deletes it while its worker lives sees it come
         // back, registered anew, with the worker's next session: it is not in a limbo of its own. One that is there again
@@ -381,7 +383,8 @@ async fn send_assignments(
             );
         }
         looked_at = revision;
-        let due = assigned.due(&view, Issuer { authenticator, now: front.now() });
+        let issuer = Issuer { authenticator, now: front.now() };
+        let due = if is_only_feed { Due::default() } else { assigned.due(&view, issuer) };
         let have_pods_changed = !due.changed.is_empty() || !due.removed.is_empty();
         let (mut feed, pause) = {
             let mut router = hub.router.lock();
@@ -442,14 +445,15 @@ async fn send_assignments(
         };
         let woken = async {
             tokio::select! {
-                () = wake.own.notified() => {}
-                () = feed_changed => {}
+                biased;
+                () = wake.own.notified() => false,
+                () = feed_changed => assigned.renewal().is_none_or(|at| at > front.now()),
             }
         };
-        match assigned.renewal().map(|at| at.since_ms(front.now()).clamp(1, 60_000).unsigned_abs()) {
-            Some(ms) => drop(tokio::time::timeout(std::time::Duration::from_millis(ms), woken).await),
+        is_only_feed = match assigned.renewal().map(|at| at.since_ms(front.now()).clamp(1, 60_000).unsigned_abs()) {
+            Some(ms) => tokio::time::timeout(Duration::from_millis(ms), woken).await.unwrap_or(false),
             None => woken.await,
-        }
+        };
         view = front.store.view();
     }
 }
