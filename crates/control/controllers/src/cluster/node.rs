@@ -19,7 +19,7 @@ pub(crate) const CONTROLLER: Definition = Definition {
     ..Definition::BASE
 };
 
-/// A node that has not been heard for this long is not ready. Workers beat every second.
+/// A node that has not been heard for this long is not ready, unless many are late at once. Workers beat every second.
 pub const NOT_READY_AFTER_MS: i64 = 4_000;
 /// When more than this part of the nodes (and more than two) fall silent together, the fault is
 /// likelier ours: nothing is evicted.
@@ -75,12 +75,13 @@ pub(crate) fn reconcile(key: &Key, context: &mut Context) -> Plan {
         }
         return plan;
     }
-    let (silent, pods) = (is_silent(record, context), Vec::from_iter(view.pods_of_node(&key.name)));
+    let silent_ms = context.facts.silence.of(record, context.now);
+    let is_overdue = silent_ms >= NOT_READY_AFTER_MS && Summary::of(record).ready != "Unknown";
+    let timeout_ms = if is_overdue { context.facts.silence.timeout_ms(view, context.now) } else { NOT_READY_AFTER_MS };
+    let (silent, pods) = (silent_ms >= timeout_ms, Vec::from_iter(view.pods_of_node(&key.name)));
     // Silence makes no event: look again when it would begin to count.
     if !silent {
-        plan.wake_after(
-            (NOT_READY_AFTER_MS - context.facts.silence.of(record, context.now)).clamp(100, NOT_READY_AFTER_MS),
-        );
+        plan.wake_after((timeout_ms - silent_ms).clamp(100, NOT_READY_AFTER_MS));
     }
     if !silent && Summary::of(record).is_untroubled {
         mark_pods(&pods, true, context, &mut plan);

@@ -11,6 +11,29 @@ use std::sync::Arc;
 const CENSUS_AGE_MAX_MS: i64 = 500;
 /// When the first node returns from an outage of all nodes, the others have this long to reconnect.
 const RECONNECT_MS: i64 = 15_000;
+/// A node is late once it has missed a heartbeat.
+const LATE_MS: i64 = 2_000;
+/// Each late node beyond this number extends the timeout. When a master fails or is overloaded, all its workers are late,
+/// and they reconnect one after another. Marking them would add the load of moving their pods.
+const LATE_UNCOUNTED: i64 = 10;
+const EXTENSION_PER_NODE_MS: i64 = 25;
+const TIMEOUT_MAX_MS: i64 = 40_000;
+
+/// Time that is added to `NOT_READY_AFTER_MS`.
+#[derive(Clone, Copy, Default)]
+struct Extension {
+    ms: i64,
+    since: Timestamp,
+}
+
+impl Extension {
+    /// An extension does not shrink as nodes return, because the last ones need all of it.
+    fn next(self, n_late: i64, now: Timestamp) -> Extension {
+        let ms = ((n_late - LATE_UNCOUNTED) * EXTENSION_PER_NODE_MS).clamp(0, TIMEOUT_MAX_MS - NOT_READY_AFTER_MS);
+        let is_running = (0..self.ms).contains(&now.since_ms(self.since));
+        if is_running && self.ms > ms { self } else { Extension { ms, since: now } }
+    }
+}
 
 #[derive(Clone, Copy)]
 pub(crate) struct Census {
@@ -19,6 +42,7 @@ pub(crate) struct Census {
     pub(crate) n_silent: usize,
     /// The latest census in which no node could take a pod.
     outage_at: Option<Timestamp>,
+    extension: Extension,
 }
 
 impl Census {
@@ -65,31 +89,42 @@ impl Silence {
     /// A count of the silent nodes that was taken after `node` fell silent, if it did.
     pub(crate) fn census(&self, node: &Record, view: &View, now: Timestamp) -> Census {
         let overdue_ms = Some(self.of(node, now) - NOT_READY_AFTER_MS).filter(|ms| *ms >= 0);
+        self.recent(overdue_ms.unwrap_or(i64::MAX).min(CENSUS_AGE_MAX_MS), view, now)
+    }
+
+    /// The silence after which a node is marked as unreachable.
+    pub(crate) fn timeout_ms(&self, view: &View, now: Timestamp) -> i64 {
+        NOT_READY_AFTER_MS + self.recent(CENSUS_AGE_MAX_MS, view, now).extension.ms
+    }
+
+    fn recent(&self, age_max_ms: i64, view: &View, now: Timestamp) -> Census {
         let mut census = self.census.lock();
-        let age_max_ms = overdue_ms.unwrap_or(i64::MAX).min(CENSUS_AGE_MAX_MS);
         if let Some(recent) = *census
             && (0..=age_max_ms).contains(&now.since_ms(recent.at))
         {
             return recent;
         }
-        let counted = self.count(view, now, census.and_then(|last| last.outage_at));
+        let counted = self.count(view, now, *census);
         *census.insert(counted)
     }
 
-    fn count(&self, view: &View, now: Timestamp, last_outage_at: Option<Timestamp>) -> Census {
-        let mut census = Census { at: now, n_nodes: 0, n_silent: 0, outage_at: Some(now) };
+    fn count(&self, view: &View, now: Timestamp, last: Option<Census>) -> Census {
+        let extension = last.map(|last| last.extension).unwrap_or_default();
+        let mut census = Census { at: now, n_nodes: 0, n_silent: 0, outage_at: Some(now), extension };
+        let mut n_late = 0;
         for node in view.list(registry::NODE, "", None) {
+            let (silent_ms, summary) = (self.of(node, now), Summary::of(node));
             census.n_nodes += 1;
-            if self.of(node, now) >= NOT_READY_AFTER_MS {
-                census.n_silent += 1;
-                continue;
+            if silent_ms >= LATE_MS && summary.ready != "Unknown" {
+                n_late += 1;
             }
-            let summary = Summary::of(node);
-            if summary.ready == "True" && !summary.is_cordoned {
-                census.outage_at = last_outage_at;
+            if silent_ms >= NOT_READY_AFTER_MS {
+                census.n_silent += 1;
+            } else if summary.ready == "True" && !summary.is_cordoned {
+                census.outage_at = last.and_then(|last| last.outage_at);
             }
         }
-        census
+        Census { extension: extension.next(n_late, now), ..census }
     }
 
     /// Replaces the source of the silences. The next census is taken again, and remembers the last outage.
@@ -99,5 +134,15 @@ impl Silence {
         if let Some(census) = &mut *self.census.lock() {
             census.at = Timestamp(0);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_timeout_is_at_most_40_s() {
+        assert_eq!(NOT_READY_AFTER_MS + Extension::default().next(5_000, Timestamp(0)).ms, 40_000);
     }
 }

@@ -81,6 +81,46 @@ fn a_silent_node_is_marked_tainted_and_its_pods_are_not_ready() {
     expect!["NodeNotReady x1"].assert_eq(&cluster.reasons());
 }
 
+/// Nodes without pods, which have all just sent their last heartbeat.
+fn fallen_silent(n: usize) -> (Cluster, Vec<String>) {
+    let (mut cluster, names) = (Cluster::new(), Vec::from_iter((0..n).map(|i| format!("n{i}"))));
+    names.iter().for_each(|name| drop(cluster.node(name)));
+    cluster.jump(100_000);
+    names.iter().for_each(|name| cluster.silence(name));
+    (cluster, names)
+}
+
+#[test]
+fn many_late_nodes_extend_the_timeout() {
+    for (n, timeout_ms) in [(10, 4_000), (50, 5_000)] {
+        let (mut cluster, names) = fallen_silent(n);
+        cluster.later(timeout_ms - 100);
+        assert!(names.iter().all(|name| cluster.taints(name).is_empty()), "{n} nodes");
+        cluster.later(200);
+        assert!(names.iter().all(|name| cluster.taints(name).contains("unreachable")), "{n} nodes");
+    }
+}
+
+#[test]
+fn the_last_node_to_reconnect_keeps_the_extended_timeout() {
+    let (mut cluster, names) = fallen_silent(50);
+    cluster.later(4_100);
+    cluster.silent_ms.extend(names[1..].iter().map(|name| (name.clone(), 0)));
+    cluster.poll().later(800);
+    assert_eq!(cluster.taints("n0"), "");
+    cluster.later(200);
+    expect!["NodeNotReady x1"].assert_eq(&cluster.reasons());
+}
+
+#[test]
+fn nodes_that_are_already_unreachable_do_not_extend_the_timeout() {
+    let (mut cluster, _) = fallen_silent(50);
+    cluster.node("other");
+    cluster.later(10_000).silence("other");
+    cluster.later(4_100);
+    assert!(cluster.taints("other").contains("unreachable"));
+}
+
 #[test]
 fn its_pods_leave_when_their_tolerations_end() {
     // Admission gave the pod 3 s for both taints.
