@@ -127,10 +127,11 @@ pub(crate) async fn run(options: &Options) -> Result<()> {
     let mut balsa = Balsa::start(&options.at.balsa, &root.0.join("masters")).await?;
     let (api, pids, started) = (Api::connect(balsa.access(), balsa.api()).await?, balsa.pids(), Instant::now());
     let registered = api.count_added("/api/v1/nodes?watch=true", options.nodes).await?;
-    // The same priority as the masters, so that they do not starve their workers.
+    // Real workers have their own CPUs. At the priority of the masters, which have many more threads, these would get too
+    // little time to send their heartbeats.
     let mut command = Command::new("nice");
     command
-        .arg("-n-10")
+        .arg("-n-20")
         .arg(&options.at.balsa)
         .args([
             "hollow",
