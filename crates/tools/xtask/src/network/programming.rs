@@ -23,6 +23,8 @@ const NODE: &str = "worker-3";
 const SLICES: &str = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices";
 /// Two addresses of this machine on the cluster's link, which serve as the endpoints of the probed Service.
 const BACKENDS: [u8; 2] = [254, 253];
+/// Marks the routes that a worker adds.
+const ROUTE_PROTOCOL: &str = "98";
 const PORT: u16 = 18_080;
 const PROBE_TIMEOUT: Duration = Duration::from_millis(5);
 const WAIT_MAX: Duration = Duration::from_secs(90);
@@ -119,6 +121,8 @@ fn start_backends(lab: &Lab) -> Result<()> {
 fn clear(lab: &Lab) -> Result<()> {
     std::thread::sleep(Duration::from_secs(1));
     output(lab.inside(NODE, "nft").args(["flush", "ruleset"]), "")?;
+    // The worker's route to the cluster IPs selects the pod bridge's address as the source, which kube-proxy does not masquerade.
+    output(lab.inside(NODE, "ip").args(["route", "flush", "proto", ROUTE_PROTOCOL]), "")?;
     drop(std::fs::remove_file(lab.dev.dir.join(format!("nodes/{NODE}/data/feed"))));
     Ok(())
 }
