@@ -67,12 +67,13 @@ pub(crate) fn bench(n: &str) -> Result<()> {
     build(&setup)?;
     eprintln!("== {n} kills of each kind (about {} min)", 1 + n / 5);
     let mut command = cargo(&setup);
+    // Only the masters are measured, so the tests come from the test build.
     command.args([
         "test",
-        "--release",
+        "--workspace",
         "--locked",
-        "--package",
-        "tests",
+        "--test",
+        "it",
         "--",
         "kills::",
         "--nocapture",
