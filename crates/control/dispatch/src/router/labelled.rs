@@ -1,5 +1,6 @@
 //! The feed's pods of one namespace, indexed by label. Each worker looks up the peers of its policies, so a scan would
-//! cost workers × pods for every policy.
+//! cost workers × pods for every policy. The state's own label index does not serve here: a session's view can be older
+//! than the feed, and would miss pods whose changes were already routed.
 
 use super::peers::PodKey;
 use bytes::Bytes;
