@@ -23,7 +23,7 @@ const NODE: &str = "worker-3";
 const SLICES: &str = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices";
 /// Two addresses of this machine on the cluster's link, which serve as the endpoints of the probed Service.
 const BACKENDS: [u8; 2] = [254, 253];
-/// Marks the routes that a worker adds.
+/// Marks the routes that a worker adds. It must equal `netplan::host::ROUTE_PROTOCOL`, on which xtask does not depend.
 const ROUTE_PROTOCOL: &str = "98";
 const PORT: u16 = 18_080;
 const PROBE_TIMEOUT: Duration = Duration::from_millis(5);
