@@ -119,3 +119,24 @@ fn every_file_says_what_it_is() {
         }
     }
 }
+
+#[test]
+fn the_product_has_one_reader_of_the_mount_table() {
+    let mut pending: Vec<_> =
+        GROUPS.iter().filter(|group| **group != "tools").map(|group| root().join("crates").join(group)).collect();
+    let mut readers = Vec::new();
+    while let Some(dir) = pending.pop() {
+        for path in std::fs::read_dir(dir).unwrap().flatten().map(|entry| entry.path()) {
+            if path.is_dir() {
+                pending.push(path);
+            } else if path.extension().is_some_and(|extension| extension == "rs") {
+                let text = std::fs::read_to_string(&path).unwrap();
+                let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap();
+                if ["/mountinfo\"", "/mounts\"", "/etc/mtab"].iter().any(|file| code.contains(file)) {
+                    readers.push(path);
+                }
+            }
+        }
+    }
+    assert_eq!(readers, [root().join("crates/node/runtime/src/mounts.rs")], "use `runtime::mounts::Table`");
+}

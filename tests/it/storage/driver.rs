@@ -79,6 +79,7 @@ impl Node for Driver {
 
     async fn node_unpublish_volume(&self, request: Request<UnpublishRequest>) -> Reply {
         let reply = self.receive("unpublish", "", format!("{:?}", request.get_ref())).await?;
+        #[expect(clippy::disallowed_methods, reason = "this driver stands for somebody else's program")]
         umount(request.get_ref().target_path.as_str()).ok();
         Ok(reply)
     }

@@ -5,10 +5,10 @@ use super::cluster::{Cluster, wait_for};
 use anyhow::{Context, Result, bail};
 use nix::errno::Errno;
 use nix::fcntl::FallocateFlags;
-use runtime::containerd::mount_points;
+use runtime::mounts::{self, Mount, Table};
 use std::fs::File;
 use std::os::fd::AsRawFd;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
@@ -36,8 +36,20 @@ fn run(program: &str, words: &[&str]) -> Result<()> {
     Ok(())
 }
 
-fn is_mounted(path: &Path) -> bool {
-    mount_points().iter().any(|mounted| Path::new(mounted) == path)
+/// Whether a member's image backs a mount. Only such a mount may be frozen, filled, shut down or unmounted.
+fn is_own(cluster: &Cluster, name: &str, mount: &Mount) -> Result<bool> {
+    Ok(mount.backing_file()? == Some(cluster.node_dir(name).join(IMAGE)))
+}
+
+/// Whether a member's disk is mounted. It is an error if something else is mounted in its place.
+fn is_mounted(cluster: &Cluster, name: &str) -> Result<bool> {
+    let data = cluster.data(name).0;
+    match Table::read()?.at(&data) {
+        Some(mount) if !is_own(cluster, name, mount)? => {
+            bail!("the file system at {} is not the disk of {name}; unmount it first", data.display())
+        }
+        found => Ok(found.is_some()),
+    }
 }
 
 /// Makes the disk of a member that has none yet, and mounts it where its data will be.
@@ -65,7 +77,7 @@ pub fn has(cluster: &Cluster, name: &str) -> bool {
 /// Mounts a member's disk if it has one that is not.
 pub(super) fn mount(cluster: &Cluster, name: &str) -> Result<()> {
     let data = cluster.data(name).0;
-    if !has(cluster, name) || is_mounted(&data) {
+    if !has(cluster, name) || is_mounted(cluster, name)? {
         return Ok(());
     }
     let image = cluster.node_dir(name).join(IMAGE);
@@ -83,7 +95,6 @@ pub(super) fn release(cluster: &Cluster) {
 
 /// A member's mounted disk.
 pub struct Disk {
-    mount: PathBuf,
     /// Opened before any harm: a frozen or dead file system opens nothing.
     root: File,
 }
@@ -95,7 +106,22 @@ impl Disk {
         }
         let mount = cluster.data(name).0;
         let root = File::open(&mount).with_context(|| format!("opening {}", mount.display()))?;
-        Ok(Disk { mount, root })
+        // The path alone can lead to the host's file system. The descriptor cannot change after the check.
+        let (id, table) = (mounts::id_of(&root)?, Table::read()?);
+        let found = table.0.iter().find(|found| found.id == id);
+        if !found.map_or(Ok(false), |found| is_own(cluster, name, found))? {
+            bail!(
+                "the disk of {name} is not mounted at {}, so nothing was done to the file system there; kill the \
+                 member and start it again",
+                mount.display()
+            );
+        }
+        Ok(Disk { root })
+    }
+
+    /// Through the descriptor, so that it is on this disk whatever is mounted by now.
+    fn filler(&self) -> PathBuf {
+        format!("/proc/self/fd/{}/{FILLER}", self.root.as_raw_fd()).into()
     }
 
     /// Every write waits from now on. Waits itself until what is under way has been written.
@@ -117,7 +143,7 @@ impl Disk {
 
     /// Takes every byte that is left.
     pub fn fill(&self) -> Result<()> {
-        let filler = File::create(self.mount.join(FILLER)).context("creating the filler file")?;
+        let filler = File::create(self.filler()).context("creating the filler file")?;
         let mut at = 0;
         for size in [1 << 20, 4096] {
             // Given out without being written, so that it is over before its victim has given up of slowness.
@@ -134,7 +160,7 @@ impl Disk {
 
     /// Gives the space back, for good: a removal that is not synced, a power cut would undo.
     pub fn free(&self) -> Result<()> {
-        std::fs::remove_file(self.mount.join(FILLER)).context("removing the filler file")?;
+        std::fs::remove_file(self.filler()).context("removing the filler file")?;
         self.root.sync_all().context("removing the filler file")
     }
 
@@ -151,8 +177,13 @@ impl Disk {
 
 /// Mounts a disk anew, which recovers its journal as a start after a power cut does. Its member has ended.
 pub fn remount(cluster: &Cluster, name: &str) -> Result<()> {
-    let data = cluster.data(name).0;
-    let unmounted = || Ok(!is_mounted(&data) || run("umount", &[&data.display().to_string()]).is_ok());
-    wait_for(&format!("the disk of {} to be unmounted", name), Duration::from_secs(10), unmounted)?;
+    unmount(cluster, name)?;
     mount(cluster, name)
+}
+
+/// Unmounts the disk of a member that has ended.
+pub fn unmount(cluster: &Cluster, name: &str) -> Result<()> {
+    let data = cluster.data(name).0;
+    let unmounted = || Ok(!is_mounted(cluster, name)? || run("umount", &[&data.display().to_string()]).is_ok());
+    wait_for(&format!("the disk of {name} to be unmounted"), Duration::from_secs(10), unmounted)
 }

@@ -9,7 +9,8 @@ use super::topology::Mode;
 use anyhow::{Context, Result};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use runtime::containerd::{clean_up, unmount_below};
+use runtime::containerd::clean_up;
+use runtime::mounts::unmount_below;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -39,7 +40,7 @@ pub(super) fn down(dir: &Path) -> Result<()> {
             runtime::host_logs::remove_all(&data.path("logs")).context("removing the logs of pods")?;
         }
     }
-    unmount_below(&cluster.dir.join("nodes"));
+    unmount_below(&cluster.dir.join("nodes"))?;
     leftovers::detach_images(&cluster.dir);
     if cluster.topology.mode == Mode::Namespaces {
         network::remove(&cluster.topology)?;

@@ -9,7 +9,8 @@ use member::files::DataDir;
 use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::Pid;
 use runtime::cgroup;
-use runtime::containerd::{clean_up, unmount_below};
+use runtime::containerd::clean_up;
+use runtime::mounts::unmount_below;
 use runtime::process_id::ProcessId;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -98,7 +99,7 @@ pub(super) fn remove(dir: &Path) -> Result<Vec<String>> {
         remove_dir(&state)?;
     }
     tell(workers.len(), "container runtime", "container runtimes");
-    unmount_below(&dir.join("nodes"));
+    unmount_below(&dir.join("nodes"))?;
     detach_images(dir);
     if network::supported().is_ok() {
         let topology = Topology::of(dir, Mode::Namespaces, "");

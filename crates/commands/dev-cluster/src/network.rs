@@ -58,10 +58,8 @@ pub fn namespace_path(namespace: &str) -> PathBuf {
 }
 
 /// Whether the namespace is there; the file without its mount is what a reboot leaves.
-fn exists(namespace: &str) -> bool {
-    let path = namespace_path(namespace).display().to_string();
-    let mounts = std::fs::read_to_string("/proc/self/mounts").unwrap_or_default();
-    mounts.lines().any(|line| line.split(' ').nth(1) == Some(&path))
+fn exists(namespace: &str) -> Result<bool> {
+    Ok(runtime::mounts::any_below(&namespace_path(namespace))?)
 }
 
 fn make_namespace(namespace: &str) -> Result<()> {
@@ -91,7 +89,7 @@ fn has_address(words: &[&str], address: &str) -> bool {
 /// Makes what is missing of the links for `names`.
 pub fn ensure(topology: &Topology, names: &[String]) -> Result<()> {
     let (switch, link) = (topology.switch(), topology.link());
-    if !(exists(&switch) && has_address(&["-o", "-4", "addr", "show", "dev", &link], &topology.machine())) {
+    if !(exists(&switch)? && has_address(&["-o", "-4", "addr", "show", "dev", &link], &topology.machine())) {
         // Of an `up` that was cut short nothing is worth keeping.
         remove(topology)?;
         make_namespace(&switch)?;
@@ -108,7 +106,7 @@ pub fn ensure(topology: &Topology, names: &[String]) -> Result<()> {
     }
     for name in names {
         let namespace = topology.namespace(name);
-        if exists(&namespace) {
+        if exists(&namespace)? {
             // The route comes last: with it the member is on the link.
             if has_address(&["-n", &namespace, "route", "show", "default"], &topology.machine()) {
                 continue;
@@ -143,7 +141,7 @@ pub fn namespaces(topology: &Topology) -> Vec<String> {
 pub fn remove(topology: &Topology) -> Result<()> {
     let started = Instant::now();
     for namespace in namespaces(topology) {
-        if exists(&namespace) {
+        if exists(&namespace)? {
             loop {
                 let pids = ip(&format!("netns pids {namespace}"))?;
                 let pids: Vec<i32> = pids.lines().filter_map(|line| line.trim().parse().ok()).collect();

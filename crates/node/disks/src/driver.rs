@@ -12,7 +12,7 @@ use plugins::api::csi::{
     VolumeCapability,
 };
 use plugins::csi::{Driver, Node};
-use runtime::containerd::has_mounts_below;
+use runtime::mounts;
 use std::ffi::OsStr;
 use std::path::Path;
 use tonic::Status;
@@ -38,7 +38,7 @@ fn mount_flags(capability: Option<&VolumeCapability>) -> Option<&[String]> {
 }
 
 async fn unmount(path: &str) -> Result<()> {
-    if has_mounts_below(Path::new(path)) {
+    if mounts::any_below(Path::new(path))? {
         run("umount", [path]).await?;
     }
     Ok(())
@@ -51,7 +51,7 @@ async fn reported<T>(work: impl Future<Output = Result<T>>) -> Result<T, Status>
 impl Volumes {
     /// Mounts a volume unless it is mounted, and grows its file system on the way.
     async fn mount(&self, handle: &str, at: &Path, flags: &[String]) -> Result<()> {
-        if has_mounts_below(at) {
+        if mounts::any_below(at)? {
             return Ok(());
         }
         if let Volume::Quota(directory) = self.0.get(handle)? {
@@ -95,7 +95,7 @@ impl Node for Volumes {
     async fn publish(&self, request: PublishRequest) -> Result<(), Status> {
         reported(async {
             let target = request.target_path.as_str();
-            if has_mounts_below(Path::new(target)) {
+            if mounts::any_below(Path::new(target))? {
                 return Ok(());
             }
             let source = if let Some(flags) = mount_flags(request.volume_capability.as_ref()) {

@@ -77,7 +77,7 @@ impl Store {
 }
 
 async fn remove(path: &Path) -> Result<()> {
-    if runtime::containerd::has_mounts_below(path) {
+    if runtime::mounts::any_below(path)? {
         bail!("{} is still mounted", path.display());
     }
     if path.to_string_lossy().ends_with(quota::SUFFIX) {

@@ -57,10 +57,9 @@ pub(crate) fn mount_options(flags: &[String]) -> Result<String> {
     Ok(options)
 }
 
-/// Whether a mount in `mountinfo` has its source below a directory with this name.
-fn is_mount_source(mountinfo: &str, name: &str) -> bool {
-    let mut roots = mountinfo.lines().filter_map(|line| line.split(' ').nth(3));
-    roots.any(|root| root.split('/').any(|part| part == name))
+/// Whether a mount has its source below a directory with this name.
+fn is_mount_source(mounts: &runtime::mounts::Table, name: &str) -> bool {
+    mounts.0.iter().any(|mount| mount.root.iter().any(|part| part == name))
 }
 
 impl Directory {
@@ -142,8 +141,7 @@ impl Directory {
 
     fn check_unmounted(&self) -> Result<()> {
         let name = self.0.file_name().unwrap_or_default().to_string_lossy();
-        let mountinfo = std::fs::read("/proc/self/mountinfo")?;
-        ensure!(!is_mount_source(&String::from_utf8_lossy(&mountinfo), &name), "the volume is still mounted");
+        ensure!(!is_mount_source(&runtime::mounts::Table::read()?, &name), "the volume is still mounted");
         Ok(())
     }
 
@@ -183,6 +181,7 @@ mod tests {
     fn a_bind_mount_of_any_part_keeps_a_volume_in_use() {
         let mountinfo =
             "20 1 8:1 / / rw - xfs /dev/sda1 rw\n31 20 8:1 /w/pvc-a_quota/data/sub /pods/x rw - xfs /dev/sda1 rw";
+        let mountinfo = &runtime::mounts::Table::parse(mountinfo.as_bytes()).unwrap();
         assert!(is_mount_source(mountinfo, "pvc-a_quota"));
         assert!(!is_mount_source(mountinfo, "a_quota") && !is_mount_source(mountinfo, "x"));
     }

@@ -12,6 +12,7 @@ pub mod guard;
 pub mod host_logs;
 pub mod image;
 pub mod inherited;
+pub mod mounts;
 mod process;
 pub mod process_id;
 pub mod reference;

@@ -448,10 +448,7 @@ pub(crate) fn remove(dir: &Path) -> io::Result<()> {
     if !dir.exists() {
         return Ok(());
     }
-    runtime::containerd::unmount_below(dir);
-    if runtime::containerd::has_mounts_below(dir) {
-        return Err(io::Error::other("a volume is still mounted, and its data must not be deleted"));
-    }
+    runtime::mounts::unmount_below(dir)?;
     runtime::tree::remove(dir)
 }
 

@@ -5,7 +5,7 @@
 
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat, openat2};
-use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use nix::mount::{MsFlags, mount};
 use nix::sys::stat::{Mode, mkdirat};
 use std::ffi::OsStr;
 use std::fs::File;
@@ -74,7 +74,7 @@ pub(super) fn current_path(opened: &File) -> io::Result<PathBuf> {
 
 /// Mounts an opened file or directory at `target`, in place of an earlier one.
 pub(super) fn bind(opened: &File, target: &Path, is_shared: bool) -> io::Result<()> {
-    while umount2(target, MntFlags::MNT_DETACH).is_ok() {}
+    runtime::mounts::unmount_below(target)?;
     match std::fs::remove_dir(target).or_else(|_| std::fs::remove_file(target)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}

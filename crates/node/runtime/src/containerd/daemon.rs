@@ -283,7 +283,9 @@ pub fn clean_up(state: &Path, cgroup_parent: &str) {
         }
         std::thread::sleep(Duration::from_millis(20));
     }
-    unmount_below(state);
+    if let Err(error) = crate::mounts::unmount_below(state) {
+        tracing::warn!(%error, "failed to unmount the runtime's state");
+    }
     cgroup::remove(cgroup_parent);
     forget_networks(state);
 }
@@ -305,32 +307,6 @@ fn forget_networks(state: &Path) {
 fn processes() -> Vec<i32> {
     let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
     entries.filter_map(|entry| entry.file_name().to_string_lossy().parse().ok()).collect()
-}
-
-/// Where something is mounted; none where that cannot be read.
-pub fn mount_points() -> Vec<String> {
-    let mounts = std::fs::read_to_string("/proc/self/mounts").unwrap_or_default();
-    // The kernel writes a blank in a path as \040.
-    mounts.lines().filter_map(|line| line.split(' ').nth(1)).map(|path| path.replace("\\040", " ")).collect()
-}
-
-/// Whether anything is mounted at or below `dir`.
-pub fn has_mounts_below(dir: &Path) -> bool {
-    let dir = dir.canonicalize().unwrap_or_else(|_| dir.into());
-    mount_points().iter().any(|path| Path::new(path).starts_with(&dir))
-}
-
-/// Unmounts everything mounted at or below `dir`, the innermost first.
-pub fn unmount_below(dir: &Path) {
-    // The kernel tells where links lead to.
-    let dir = dir.canonicalize().unwrap_or_else(|_| dir.into());
-    let mut below: Vec<String> = mount_points().into_iter().filter(|path| Path::new(path).starts_with(&dir)).collect();
-    below.sort_by_key(|path| std::cmp::Reverse(path.len()));
-    for path in below {
-        if let Err(error) = nix::mount::umount2(path.as_str(), nix::mount::MntFlags::MNT_DETACH) {
-            tracing::warn!(%error, path, "failed to unmount");
-        }
-    }
 }
 
 /// The time limit of a `ctr` command that reads so many bytes: two minutes, and a second for each MiB.

@@ -14,10 +14,7 @@ mod programs;
 mod spec;
 mod stops;
 
-pub use daemon::{
-    Daemon, DaemonOptions, clean_up, has_mounts_below, image_names, import, missing_programs, mount_points,
-    protect_from_oom_killer, unmount_below,
-};
+pub use daemon::{Daemon, DaemonOptions, clean_up, image_names, import, missing_programs, protect_from_oom_killer};
 pub use external::External;
 
 use crate::cgroup_tree::{self, Settings};

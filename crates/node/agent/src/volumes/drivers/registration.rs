@@ -12,20 +12,13 @@ use std::time::Duration;
 
 const RETRY: Duration = Duration::from_secs(2);
 
-/// Whether the mount that contains `path` propagates mounts, by the text of /proc/self/mountinfo.
-fn is_shared(path: &Path, mount_info: &str) -> bool {
-    let mounts = mount_info.lines().filter_map(|line| Some((line.split(' ').nth(4)?.replace("\\040", " "), line)));
-    let innermost = mounts.filter(|(point, _)| path.starts_with(point)).max_by_key(|(point, _)| point.len());
-    innermost.is_some_and(|(_, line)| line.split(" - ").next().is_some_and(|fields| fields.contains(" shared:")))
-}
-
 /// A driver mounts in its container, and the mount must appear on the host.
 pub(super) fn prepare(options: &Options, root: &Path) -> io::Result<()> {
     options.host.drivers.add(objects::volumes::SIZED_DRIVER, disks::driver(disks::Store::in_data_dir(&options.dir)));
     for name in [plugins::STAGES, plugins::PODS] {
         crate::volumes::create_dir(&root.join(name), 0o750)?;
     }
-    if !is_shared(&root.canonicalize()?, &std::fs::read_to_string("/proc/self/mountinfo")?) {
+    if !runtime::mounts::Table::read()?.containing(&root.canonicalize()?).is_some_and(|mount| mount.is_shared) {
         mount(Some(root), root, None::<&str>, MsFlags::MS_BIND | MsFlags::MS_REC, None::<&str>)?;
         mount(None::<&str>, root, None::<&str>, MsFlags::MS_SHARED | MsFlags::MS_REC, None::<&str>)?;
     }
@@ -79,16 +72,5 @@ pub(crate) async fn keep(state: &State) {
             _ = drivers.changed() => {}
             () = tokio::time::sleep(RETRY), if has_failed => {}
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_innermost_mount_decides_the_propagation() {
-        let info = "1 0 8:1 / / rw shared:1 - ext4 /dev/a rw\n2 1 8:2 / /var rw master:3 - ext4 shared:x rw\n";
-        assert!(is_shared(Path::new("/variant/kubelet"), info) && !is_shared(Path::new("/var/lib/kubelet"), info));
     }
 }

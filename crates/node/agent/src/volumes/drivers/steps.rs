@@ -52,7 +52,7 @@ fn make_directory(state: &State, path: &Path) -> Result<(), String> {
 fn remove_mount_point(state: &State, path: &Path) -> Result<(), String> {
     let root = &state.mounts.root;
     blocking(|| {
-        if runtime::containerd::mount_points().iter().any(|point| Path::new(point).starts_with(root.join(path))) {
+        if runtime::mounts::any_below(&root.join(path)).map_err(|error| error.to_string())? {
             return Err(format!("the driver has left {} mounted", root.join(path).display()));
         }
         drop(std::fs::remove_file(root.join(path)));
