@@ -61,12 +61,7 @@ pub(super) fn names_remedy(last_words: &str) -> bool {
 
 /// Empties a data folder. The folder itself stays, as a disk may be mounted there.
 pub(super) fn empty(data: &Path) -> Result<()> {
-    for entry in std::fs::read_dir(data).with_context(|| format!("reading {}", data.display()))? {
-        let path = entry?.path();
-        let removed = if path.is_dir() { std::fs::remove_dir_all(&path) } else { std::fs::remove_file(&path) };
-        removed.with_context(|| format!("removing {}", path.display()))?;
-    }
-    Ok(())
+    runtime::tree::empty(data).with_context(|| format!("emptying {}", data.display()))
 }
 
 #[cfg(test)]

@@ -218,7 +218,7 @@ pub(crate) fn remove(group: &str) -> Result<(), Error> {
         return Ok(());
     };
     // `systemctl revert` would reload all units.
-    drop(std::fs::remove_dir_all(Path::new(SYSTEMD_SETTINGS).join(format!("{unit}.d"))));
+    drop(crate::tree::remove(&Path::new(SYSTEMD_SETTINGS).join(format!("{unit}.d"))));
     systemctl(&["stop", "--no-block", unit])
 }
 

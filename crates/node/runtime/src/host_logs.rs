@@ -37,12 +37,12 @@ pub fn create(host: &Path, pod: Pod, own: &Path) -> io::Result<()> {
 /// Removes a pod's entry in the worker's log directory, and the files that it stands for.
 pub fn remove(own: &Path) -> io::Result<()> {
     if let Ok(dir) = std::fs::read_link(own)
-        && let Err(error) = std::fs::remove_dir_all(dir)
+        && let Err(error) = crate::tree::remove(&dir)
         && error.kind() != io::ErrorKind::NotFound
     {
         return Err(error);
     }
-    std::fs::remove_dir_all(own)
+    crate::tree::remove(own)
 }
 
 /// The name of a container's link. Agents parse the pod and the container from it.
@@ -87,7 +87,7 @@ mod tests {
         let (host, logs) = (temporary.path().join("log"), temporary.path().join("logs"));
         let pod = Pod { namespace: "shop", name: "web", uid: "u1" };
         create(&host, pod, &logs.join("u1")).unwrap();
-        std::fs::remove_dir_all(&host).unwrap();
+        crate::tree::remove(&host).unwrap();
         create(&host, pod, &logs.join("u1")).unwrap();
         std::fs::write(logs.join("u1/0.log"), "line").unwrap();
         link(&host, [(link_name(pod, "main", "c1"), host.join("pods/shop_web_u1/0.log"))].into()).unwrap();

@@ -1,8 +1,9 @@
 //! Walks and removes directory trees that a pod wrote.
 //!
 //! Such a tree can have any depth, and can change during the walk. The walk does not recurse, keeps a bounded number
-//! of files open, and follows no link.
+//! of files open, follows no link, and enters no other mount.
 
+use crate::mounts;
 use nix::errno::Errno;
 use nix::fcntl::OFlag;
 use std::ffi::{OsStr, OsString};
@@ -66,14 +67,19 @@ fn parent_of(directory: &File, expected: &Metadata) -> io::Result<File> {
 }
 
 /// Visits everything below `root`, a directory after its contents. The path is valid only during the call.
+///
+/// `root` may be a mount point. The directories that are mounted below it are left out.
 pub fn walk(root: &Path, mut visit: impl FnMut(&Path, &Metadata) -> io::Result<()>) -> io::Result<()> {
     let mut current = open(root)?;
-    let waiting = list(&current, &mut visit)?;
+    let (mount, waiting) = (mounts::id_of(&current)?, list(&current, &mut visit)?);
     let mut level = Level { name: OsString::new(), meta: current.metadata()?, parent: None, waiting };
     let mut above: Vec<Level> = Vec::new();
     loop {
         if let Some(name) = level.waiting.pop() {
             let Some(child) = unless_gone(open(&inside(&current, &name)))? else { continue };
+            if mounts::id_of(&child)? != mount {
+                continue;
+            }
             let (meta, waiting) = (child.metadata()?, list(&child, &mut visit)?);
             let parent = std::mem::replace(&mut current, child);
             let parent = (above.len() < HANDLES_MAX).then_some(parent);
@@ -94,13 +100,48 @@ fn remove_entry(path: &Path, meta: &Metadata) -> io::Result<()> {
     if meta.is_dir() { std::fs::remove_dir(path) } else { std::fs::remove_file(path) }
 }
 
-/// Removes a file, a link, or a directory with its contents. `std::fs::remove_dir_all` recurses, and overflows the stack.
+/// The error for a tree that holds a mount, if it does.
+fn mounted_in(root: &Path) -> io::Result<()> {
+    let Some(point) = mounts::points_below(root)?.into_iter().next() else { return Ok(()) };
+    let message = format!("{} is a mount point, so it was left as it is; unmount it first", point.display());
+    Err(io::Error::new(io::ErrorKind::ResourceBusy, message))
+}
+
+/// Removes the contents of a directory, which may be a mount point. What is mounted below it stays, and is an error of
+/// the kind `ResourceBusy` once everything else is removed.
+pub fn empty(root: &Path) -> io::Result<()> {
+    let is_in_use =
+        |error: &io::Error| matches!(error.kind(), io::ErrorKind::DirectoryNotEmpty | io::ErrorKind::ResourceBusy);
+    walk(root, |path, meta| match remove_entry(path, meta) {
+        Err(error) if is_in_use(&error) => Ok(()),
+        removed => removed,
+    })?;
+    let left = std::fs::read_dir(root)?.collect::<io::Result<Vec<_>>>()?;
+    left.iter().try_for_each(|entry| mounted_in(&entry.path()))?;
+    if left.is_empty() { Ok(()) } else { Err(Errno::ENOTEMPTY.into()) }
+}
+
+/// Removes a file, a link, or a directory with its contents. It deletes nothing in another mount, even one at `root`.
+/// `std::fs::remove_dir_all` does, and its recursion overflows the stack.
 pub fn remove(root: &Path) -> io::Result<()> {
     let meta = root.symlink_metadata()?;
     if meta.is_dir() {
-        walk(root, remove_entry)?;
+        let directory = open(root)?;
+        if mounts::id_of(&directory)? != mounts::id_of(open(&inside(&directory, "..".as_ref()))?)? {
+            mounted_in(root)?;
+            return Err(Errno::EBUSY.into());
+        }
+        empty(root)?;
     }
     remove_entry(root, &meta)
+}
+
+/// The same, and a tree that does not exist is no error.
+pub fn remove_if_present(root: &Path) -> io::Result<()> {
+    match remove(root) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed,
+    }
 }
 
 #[cfg(test)]
@@ -145,5 +186,23 @@ mod tests {
         std::fs::write(deep.join("file"), "").unwrap();
         let error = walk(&dir.path().join("root"), |_, _| std::fs::rename(&deep, dir.path().join("moved")));
         assert!(error.unwrap_err().to_string().contains("was moved"));
+    }
+
+    #[test]
+    fn a_bind_mount_of_the_same_file_system_is_not_entered() {
+        let Some(disk) = mounts::sandbox("a bind mount in a tree") else { return };
+        let (root, share) = (disk.join("root"), disk.join("share"));
+        mounts::bind(&share, &root.join("a/share"));
+        for file in [share.join("kept"), root.join("a/own"), root.join("own")] {
+            std::fs::write(file, "").unwrap();
+        }
+        for tree in [root.join("a/share"), root.clone()] {
+            let error = remove(&tree).unwrap_err();
+            assert_eq!(error.kind(), io::ErrorKind::ResourceBusy);
+            assert!(error.to_string().starts_with("/mnt/root/a/share is a mount point"), "{error}");
+        }
+        assert!(share.join("kept").exists() && !root.join("a/own").exists() && !root.join("own").exists());
+        empty(&root.join("a/share")).unwrap();
+        assert!(!share.join("kept").exists(), "the root of `empty` may be a mount");
     }
 }

@@ -1,6 +1,8 @@
 //! The project's automation: `cargo xtask test`, `demo`, `bench`. Nothing here is needed to use
 //! Balsa; everything needed to build and test it is.
 
+#![expect(clippy::disallowed_methods, reason = "it removes its own directories, and `runtime` would slow its build")]
+
 mod baseline;
 mod bench;
 mod build_cache;

@@ -179,7 +179,7 @@ mod tests {
         assert_eq!(stamped, format!("{at} one\n{at} two\n{at} three\n"));
         assert_eq!(all(Request { tail_lines: Some(0), ..Request::default() }).await, "");
         assert_eq!(all(Request { limit_bytes: Some(5), ..Request::default() }).await, "one\nt");
-        std::fs::remove_dir_all(dir).unwrap();
+        runtime::tree::remove(&dir).unwrap();
     }
 
     #[tokio::test]

@@ -18,18 +18,24 @@ pub(crate) fn give_to_group(root: &Path, group: u32, only_on_mismatch: bool) -> 
         return Ok(());
     }
     let root = root.canonicalize()?;
+    let mount = runtime::mounts::id_of(open(&root)?)?;
     if meta.is_dir() {
-        runtime::tree::walk(&root, |path, _| change(path, group))?;
+        runtime::tree::walk(&root, |path, _| change(path, group, mount))?;
     }
     // The root comes last, so that an interrupted change is repeated under OnRootMismatch.
-    change(&root, group)
+    change(&root, group, mount)
 }
 
-fn change(path: &Path, group: u32) -> io::Result<()> {
+fn open(path: &Path) -> io::Result<File> {
+    File::options().read(true).custom_flags((OFlag::O_PATH | OFlag::O_NOFOLLOW).bits()).open(path)
+}
+
+/// A file that is mounted into the volume is not part of it.
+fn change(path: &Path, group: u32, mount: u64) -> io::Result<()> {
     // Another pod may be changing the volume. Each file is changed through a handle, so no link leads out of the volume.
-    let handle = File::options().read(true).custom_flags((OFlag::O_PATH | OFlag::O_NOFOLLOW).bits()).open(path)?;
+    let handle = open(path)?;
     let (own, meta) = (PathBuf::from(format!("/proc/self/fd/{}", handle.as_raw_fd())), handle.metadata()?);
-    if meta.is_symlink() {
+    if meta.is_symlink() || runtime::mounts::id_of(&handle)? != mount {
         return Ok(());
     }
     let mode = meta.mode() | if meta.is_dir() { DIRECTORY_BITS } else { FILE_BITS };

@@ -24,7 +24,8 @@ fn perform(data: &Path, task: &pb::VolumeTask) -> io::Result<()> {
     let parent = path.parent().unwrap_or(data);
     DirBuilder::new().recursive(true).mode(0o700).create(parent)?;
     if task.delete {
-        crate::volumes::remove(&path)?;
+        // Balsa mounts nothing here, so a mount is an administrator's, and stays.
+        runtime::tree::remove_if_present(&path)?;
     } else {
         std::fs::create_dir_all(&path)?;
         std::fs::set_permissions(&path, Permissions::from_mode(0o777))?;

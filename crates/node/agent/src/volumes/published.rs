@@ -7,6 +7,7 @@
 
 use objects::Timestamp;
 use runtime::files::{Owned, replace_as};
+use runtime::tree::remove;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown, symlink};
@@ -132,10 +133,6 @@ fn begin(dir: &Path, current: Option<&Path>, now: Timestamp) -> io::Result<Strin
     Err(io::ErrorKind::AlreadyExists.into())
 }
 
-fn remove(path: &Path) -> io::Result<()> {
-    if path.symlink_metadata()?.is_dir() { std::fs::remove_dir_all(path) } else { std::fs::remove_file(path) }
-}
-
 /// Puts a link in its place, whatever was there.
 fn link(dir: &Path, name: &str, target: &Path) -> io::Result<()> {
     let (place, half) = (dir.join(name), dir.join("..link"));
@@ -164,7 +161,7 @@ pub(crate) fn publish(dir: &Path, files: &[File], group: Option<u32>, now: Times
         let name = begin(dir, current.as_deref(), now)?;
         let generation = dir.join(&name);
         if let Err(error) = write(&generation, &wanted, group) {
-            std::fs::remove_dir_all(&generation)?;
+            remove(&generation)?;
             return Err(error);
         }
         link(dir, DATA, Path::new(&name))?;

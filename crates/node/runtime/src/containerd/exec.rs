@@ -94,7 +94,7 @@ impl Pipes {
 impl Drop for Pipes {
     fn drop(&mut self) {
         self.release();
-        if let Err(error) = std::fs::remove_dir_all(&self.dir) {
+        if let Err(error) = crate::tree::remove(&self.dir) {
             tracing::debug!(%error, "failed to remove the exec pipes");
         }
     }
