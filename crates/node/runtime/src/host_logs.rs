@@ -34,13 +34,17 @@ pub fn create(host: &Path, pod: Pod, own: &Path) -> io::Result<()> {
     symlink(dir, own)
 }
 
+/// The directory that `create` made for an entry of the worker's log directory. Any other link leads to somebody's data.
+fn target_of(own: &Path) -> Option<PathBuf> {
+    let (dir, uid) = (std::fs::read_link(own).ok()?, own.file_name()?.to_str()?);
+    let parts: Vec<&str> = dir.file_name()?.to_str()?.split('_').collect();
+    (parts.len() == 3 && parts[2] == uid && dir.parent()?.ends_with("pods")).then_some(dir)
+}
+
 /// Removes a pod's entry in the worker's log directory, and the files that it stands for.
 pub fn remove(own: &Path) -> io::Result<()> {
-    if let Ok(dir) = std::fs::read_link(own)
-        && let Err(error) = crate::tree::remove(&dir)
-        && error.kind() != io::ErrorKind::NotFound
-    {
-        return Err(error);
+    if let Some(dir) = target_of(own) {
+        crate::tree::remove_if_present(&dir)?;
     }
     crate::tree::remove(own)
 }
@@ -50,14 +54,15 @@ pub fn link_name(pod: Pod, container: &str, id: &str) -> String {
     format!("{:.STEM_BYTES_MAX$}.log", format!("{}_{}_{container}-{id}", pod.name, pod.namespace))
 }
 
-/// Creates the `wanted` links in `containers/`, and removes other links whose log no longer exists.
+/// Creates the `wanted` links in `containers/`, and removes other links into `pods/` whose log no longer exists.
 pub fn link(host: &Path, mut wanted: BTreeMap<String, PathBuf>) -> io::Result<()> {
     let dir = host.join("containers");
     std::fs::create_dir_all(&dir)?;
     for entry in std::fs::read_dir(&dir)? {
         let entry = entry?;
         let is_wanted = wanted.remove(&*entry.file_name().to_string_lossy()).is_some();
-        if !is_wanted && entry.path().is_symlink() && !entry.path().exists() {
+        let is_of_pod = || std::fs::read_link(entry.path()).is_ok_and(|log| log.starts_with(host.join("pods")));
+        if !is_wanted && is_of_pod() && entry.path().try_exists().is_ok_and(|exists| !exists) {
             // Another worker of a development cluster can be faster.
             std::fs::remove_file(entry.path()).ok();
         }
@@ -70,7 +75,7 @@ pub fn remove_all(logs: &Path) -> io::Result<()> {
     let mut host = None;
     for entry in std::fs::read_dir(logs).into_iter().flatten() {
         let own = entry?.path();
-        let Ok(dir) = std::fs::read_link(&own) else { continue };
+        let Some(dir) = target_of(&own) else { continue };
         host = dir.ancestors().nth(2).map(Path::to_path_buf);
         remove(&own)?;
     }
@@ -96,5 +101,22 @@ mod tests {
         for dir in [host.join("pods"), host.join("containers"), logs] {
             assert_eq!(std::fs::read_dir(dir).unwrap().count(), 0);
         }
+    }
+
+    #[test]
+    fn links_that_balsa_did_not_make_lead_to_no_deletion() {
+        let temporary = tempfile::tempdir().unwrap();
+        let (host, logs) = (temporary.path().join("log"), temporary.path().join("logs"));
+        create(&host, Pod { namespace: "shop", name: "web", uid: "u1" }, &logs.join("u1")).unwrap();
+        std::fs::create_dir(host.join("containers")).unwrap();
+        symlink("/unmounted/0.log", host.join("containers/other.log")).unwrap();
+        let others = [("u2", host.join("pods/shop_web_u3")), ("u4", host.join("archive/shop_web_u4"))];
+        for (uid, dir) in &others {
+            std::fs::create_dir_all(dir).unwrap();
+            symlink(dir, logs.join(uid)).unwrap();
+        }
+        remove_all(&logs).unwrap();
+        remove(&logs.join("u2")).unwrap();
+        assert!(others.iter().all(|(_, dir)| dir.exists()) && host.join("containers/other.log").is_symlink());
     }
 }

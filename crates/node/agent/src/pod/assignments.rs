@@ -232,6 +232,11 @@ async fn remove_strays(shared: &Arc<Shared>) {
     }
 }
 
+/// Whether a name has the form of the UIDs that masters give to pods. The worker creates no other in these directories.
+fn is_uid(name: &str) -> bool {
+    name.split('-').map(str::len).eq([8, 4, 4, 4, 12]) && name.bytes().all(|c| c == b'-' || c.is_ascii_hexdigit())
+}
+
 /// Volumes, logs and files of pods that nobody knows any more: of one whose clean-up was cut short, say.
 fn remove_leavings(shared: &Shared) {
     for dir in [
@@ -244,7 +249,7 @@ fn remove_leavings(shared: &Shared) {
             let (name, path) = (entry.file_name().to_string_lossy().into_owned(), entry.path());
             // A uid has no dots; a file that is damaged, or half written, has more of them.
             let uid = name.trim_start_matches('.').split('.').next().unwrap_or_default();
-            if shared.pods.lock().contains_key(uid) || crate::logs::retention::is_retained(&path) {
+            if !is_uid(uid) || shared.pods.lock().contains_key(uid) || crate::logs::retention::is_retained(&path) {
                 continue;
             }
             let removed = if path.is_symlink() && path.starts_with(paths::logs_dir(&shared.options.dir)) {
@@ -292,5 +297,11 @@ mod tests {
         assert_eq!(heard.present, ["young", "old", "half"]);
         assert_eq!(heard.assignments.iter().map(Assignment::uid).collect::<Vec<_>>(), ["old", "young"]);
         assert_eq!(heard.damaged.len(), 3, "{:?}", heard.damaged);
+    }
+
+    #[test]
+    fn only_a_uid_names_the_leftovers_of_a_pod() {
+        assert!(is_uid(&stdx::Rng::new(1).uuid()));
+        assert!(!["database", "", "lost+found", "postgres-data-base-back-up2026123101"].into_iter().any(is_uid));
     }
 }
