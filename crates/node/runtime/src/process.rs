@@ -303,7 +303,9 @@ impl Runtime for ProcessRuntime {
             return Ok(());
         }
         // A shim that does not see its child's end is ended too.
-        if let Err(error) = kill(Pid::from_raw(shim.pid), Signal::SIGKILL) {
+        if shim.is_alive()
+            && let Err(error) = kill(Pid::from_raw(shim.pid), Signal::SIGKILL)
+        {
             tracing::debug!(%error, "the shim has already exited");
         }
         match self.wait_gone(id, Duration::from_secs(1)).await {

@@ -11,6 +11,15 @@ pub struct ProcessId {
     pub pid: i32,
     /// In clock ticks since boot, as /proc tells; empty when it had ended before it was looked at.
     started: String,
+    /// The kernel's boot ID, because a process of another boot can have the same ID and start time. The files of `write`
+    /// lack it, and so do records of feature level 4.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    boot: Option<String>,
+}
+
+fn this_boot() -> Option<&'static str> {
+    static ID: std::sync::OnceLock<Option<String>> = std::sync::OnceLock::new();
+    ID.get_or_init(|| std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()).as_deref().map(str::trim)
 }
 
 /// The fields of /proc/PID/stat after the name, which may hold spaces: state first.
@@ -36,13 +45,17 @@ impl ProcessId {
     /// A process just started.
     pub fn of(pid: u32) -> ProcessId {
         let pid = i32::try_from(pid).unwrap_or(0);
-        ProcessId { pid, started: stat(pid).and_then(|fields| fields.get(19).cloned()).unwrap_or_default() }
+        ProcessId {
+            pid,
+            started: stat(pid).and_then(|fields| fields.get(19).cloned()).unwrap_or_default(),
+            boot: this_boot().map(String::from),
+        }
     }
 
     pub fn read(path: &Path) -> Option<ProcessId> {
         let text = std::fs::read_to_string(path).ok()?;
         let (pid, started) = text.trim().split_once(' ')?;
-        Some(ProcessId { pid: pid.parse().ok()?, started: started.into() })
+        Some(ProcessId { pid: pid.parse().ok()?, started: started.into(), boot: None })
     }
 
     pub fn write(&self, path: &Path) -> std::io::Result<()> {
@@ -53,8 +66,22 @@ impl ProcessId {
     /// others is shown as a zombie, too, while they still hold its files: it is alive until they have ended.
     pub fn is_alive(&self) -> bool {
         let has_threads = |fields: &[String]| fields.get(17).is_some_and(|n| n.parse::<u32>().is_ok_and(|n| n > 1));
-        stat(self.pid)
-            .is_some_and(|fields| fields.get(19) == Some(&self.started) && (fields[0] != "Z" || has_threads(&fields)))
+        self.boot.as_deref().is_none_or(|boot| this_boot().is_none_or(|this| this == boot))
+            && stat(self.pid).is_some_and(|fields| {
+                fields.get(19) == Some(&self.started) && (fields[0] != "Z" || has_threads(&fields))
+            })
+    }
+
+    /// Its command line. Empty while it exits, and for a thread of the kernel.
+    pub fn command(&self) -> Vec<String> {
+        let line = std::fs::read(format!("/proc/{}/cmdline", self.pid)).unwrap_or_default();
+        String::from_utf8_lossy(&line).split_terminator('\0').map(String::from).collect()
+    }
+
+    /// The file name of its program, also if that file was replaced or deleted since.
+    pub fn program(&self) -> Option<String> {
+        let path = std::fs::read_link(format!("/proc/{}/exe", self.pid)).ok()?;
+        Some(path.file_name()?.to_string_lossy().trim_end_matches(" (deleted)").to_string())
     }
 
     /// Whether it listens itself at a TCP port, in the network that it is in.
@@ -85,7 +112,8 @@ mod tests {
         assert!(!other.is_alive());
         let dir = tempfile::tempdir().unwrap();
         own.write(&dir.path().join("pid")).unwrap();
-        assert_eq!(ProcessId::read(&dir.path().join("pid")), Some(own));
+        assert_eq!(ProcessId::read(&dir.path().join("pid")), Some(ProcessId { boot: None, ..own.clone() }));
+        assert!(!ProcessId { boot: Some("an earlier boot".into()), ..own }.is_alive());
     }
 
     #[test]

@@ -261,12 +261,8 @@ pub fn clean_up(state: &Path, cgroup_parent: &str) {
     if let Some(daemon) = ProcessId::read(&state.join("containerd.pid")).filter(ProcessId::is_alive) {
         end(daemon.pid);
     }
-    let socket = Daemon::socket(state).display().to_string();
     for pid in processes() {
-        let line = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-        let line = String::from_utf8_lossy(&line).replace('\0', " ");
-        let is_edge = line.trim_end().ends_with(&format!(" edge {}", state.display()));
-        if is_edge || (line.contains("containerd-shim") && line.contains(&socket)) {
+        if serves(&ProcessId::of(pid.unsigned_abs()).command(), state) {
             end(pid);
         }
     }
@@ -288,6 +284,19 @@ pub fn clean_up(state: &Path, cgroup_parent: &str) {
     }
     cgroup::remove(cgroup_parent);
     forget_networks(state);
+}
+
+/// Whether a command line is that of the edge process or of a shim with this run directory, and not one that mentions them.
+fn serves(command: &[String], state: &Path) -> bool {
+    let is_shim = |program: &str| program.rsplit('/').next().is_some_and(|name| name.starts_with("containerd-shim"));
+    match command {
+        [_, verb, dir] if verb == "edge" => Path::new(dir) == state,
+        [program, words @ ..] => {
+            is_shim(program)
+                && words.windows(2).any(|pair| pair[0] == "-address" && Path::new(&pair[1]) == Daemon::socket(state))
+        }
+        [] => false,
+    }
 }
 
 /// Removes what CNI remembers of sandboxes in network namespaces under `state`: nobody will ask it to
@@ -432,5 +441,13 @@ mod tests {
         log.write_all(b"new").unwrap();
         let read = |name: &str| std::fs::read_to_string(dir.path().join(name)).unwrap();
         assert_eq!([read("containerd.log.1"), read("containerd.log")], ["old", "new"]);
+    }
+
+    #[test]
+    fn a_process_that_mentions_the_runtime_is_not_part_of_it() {
+        let is = |line: &str| serves(&line.split(' ').map(String::from).collect::<Vec<_>>(), Path::new("/run/balsa/a"));
+        assert!(is("balsa edge /run/balsa/a") && !is("balsa edge /run/balsa/b") && !is("grep -r edge /run/balsa/a"));
+        assert!(is("/usr/bin/containerd-shim-runc-v2 -id 1 -address /run/balsa/a/containerd.sock"));
+        assert!(!is("pgrep -f containerd-shim -address /run/balsa/a/containerd.sock"));
     }
 }
