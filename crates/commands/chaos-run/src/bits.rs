@@ -34,7 +34,7 @@ pub(super) fn flip(data: &Path, n_bits: u32, draw: u64) -> Result<()> {
     let mut files = Vec::new();
     for folder in std::fs::read_dir(data).with_context(|| format!("reading {}", data.display()))? {
         let folder = folder?;
-        if folder.file_name().to_string_lossy().starts_with("raft") {
+        if folder.file_name().to_string_lossy().starts_with("raft") && folder.file_type()?.is_dir() {
             files.extend(raft_disk::extents(&folder.path())?);
         }
     }

@@ -222,7 +222,7 @@ impl Target {
             Fault::BitFlip => {
                 signal(Signal::SIGKILL)?;
                 for name in &names {
-                    bits::flip(&cluster.data(name).0, fault.bits.unwrap_or(0), fault.draw)?;
+                    bits::flip(&cluster.own_data(name)?, fault.bits.unwrap_or(0), fault.draw)?;
                     cluster.start(name)?;
                 }
             }
@@ -299,7 +299,7 @@ fn by_hand(fault: Fault, name: &str, dir: &Path, data: &Path) -> Vec<String> {
         Fault::FullDisk => vec![format!("rm -f {data}/{}", disk::FILLER)],
         Fault::PowerCut | Fault::FailingDisk => vec![kill, format!("umount {data}")],
         Fault::ClockSkew => vec![kill],
-        Fault::BitFlip => vec![kill, format!("find {data} -mindepth 1 -delete")],
+        Fault::BitFlip => vec![kill, format!("find {data} -xdev -mindepth 1 -delete")],
     };
     first.into_iter().chain([dev("start")]).collect()
 }
@@ -322,7 +322,7 @@ fn heal(cluster: &Cluster, fault: Fault, name: &str) -> Result<()> {
             // Nobody may have read the damage yet; an operator who knows of it does the same.
             kill_if_it_runs(cluster, name)?;
             cluster.reap();
-            bits::empty(&cluster.data(name).0)?;
+            bits::empty(&cluster.own_data(name)?)?;
         }
     }
     cluster.reap();

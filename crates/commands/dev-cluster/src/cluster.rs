@@ -149,7 +149,24 @@ impl Cluster {
         Ok(Cluster { dir, topology })
     }
 
+    /// Rejects a copy, whose process IDs, configurations and namespaces are those of the original.
     fn known(dir: &Path) -> Result<Option<Cluster>> {
+        let cluster = Cluster::read(dir)?;
+        if cluster.as_ref().is_some_and(|cluster| !cluster.was_created_in(dir)) {
+            bail!(
+                "{} is a copy of a cluster's directory, or was moved; use the original path, or remove it with `balsa \
+                 dev down --dir {0}`",
+                dir.display()
+            );
+        }
+        Ok(cluster)
+    }
+
+    pub(super) fn was_created_in(&self, dir: &Path) -> bool {
+        Topology::of(dir, self.topology.mode, "").tag == self.topology.tag
+    }
+
+    pub(super) fn read(dir: &Path) -> Result<Option<Cluster>> {
         let path = dir.join("topology.json");
         let Ok(text) = std::fs::read_to_string(&path) else { return Ok(None) };
         let topology = serde_json::from_str(&text).with_context(|| format!("{} is damaged", path.display()))?;
@@ -169,6 +186,20 @@ impl Cluster {
 
     pub fn data(&self, name: &str) -> DataDir {
         DataDir(self.node_dir(name).join("data"))
+    }
+
+    /// A member's data directory, for a fault that destroys data. It must be no link, and no mount of another disk.
+    pub fn own_data(&self, name: &str) -> Result<PathBuf> {
+        let data = self.data(name).0;
+        let is_foreign_mount = |mount: &runtime::mounts::Mount| {
+            mount.point.starts_with(self.dir.join("nodes")) && !disk::is_own(self, name, mount).unwrap_or(false)
+        };
+        if leftovers::absolute(&data)? != data
+            || runtime::mounts::Table::read()?.containing(&data).is_some_and(is_foreign_mount)
+        {
+            bail!("{} is a link, or a mount that the cluster did not make, so it was left as it is", data.display());
+        }
+        Ok(data)
     }
 
     /// The groups of members that are cut off.
@@ -219,6 +250,7 @@ impl Cluster {
     pub(super) fn names(&self) -> Vec<String> {
         let entries = std::fs::read_dir(self.dir.join("nodes")).into_iter().flatten().flatten();
         let mut names: Vec<String> = entries.map(|entry| entry.file_name().to_string_lossy().into_owned()).collect();
+        names.retain(|name| leftovers::is_member_name(name));
         names.sort();
         names
     }
@@ -233,7 +265,11 @@ impl Cluster {
 
     /// The member's process, if it runs.
     pub(super) fn process(&self, name: &str) -> Option<ProcessId> {
-        ProcessId::read(&self.node_dir(name).join("pid")).filter(ProcessId::is_alive)
+        let process = ProcessId::read(&self.node_dir(name).join("pid")).filter(ProcessId::is_alive)?;
+        // The file outlives a reboot. A member that is exiting has no command line.
+        let command = process.command();
+        let names_it = |word: &String| Path::new(word).starts_with(self.node_dir(name)) || word == name;
+        (command.is_empty() || command.iter().any(names_it)).then_some(process)
     }
 
     /// The process ID of a member that is running.

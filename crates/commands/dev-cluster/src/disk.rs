@@ -12,7 +12,7 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
-const IMAGE: &str = "disk.img";
+pub(super) const IMAGE: &str = "disk.img";
 /// What fills a disk; in its root, beside the member's files.
 pub const FILLER: &str = "filler";
 
@@ -37,7 +37,7 @@ fn run(program: &str, words: &[&str]) -> Result<()> {
 }
 
 /// Whether a member's image backs a mount. Only such a mount may be frozen, filled, shut down or unmounted.
-fn is_own(cluster: &Cluster, name: &str, mount: &Mount) -> Result<bool> {
+pub(super) fn is_own(cluster: &Cluster, name: &str, mount: &Mount) -> Result<bool> {
     Ok(mount.backing_file()? == Some(cluster.node_dir(name).join(IMAGE)))
 }
 

@@ -10,19 +10,52 @@ use anyhow::{Context, Result};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use runtime::containerd::clean_up;
-use runtime::mounts::unmount_below;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+const PLAN: &str = "topology.json";
+
 pub(super) fn down(dir: &Path) -> Result<()> {
-    let cluster = match Cluster::open(dir) {
-        Ok(cluster) => cluster,
-        Err(error) if dir.join("topology.json").exists() => return Err(error),
-        Err(error) => return without_a_plan(dir, &error),
-    };
+    let Some(cluster) = Cluster::read(&leftovers::absolute(dir)?)? else { return without_a_plan(dir) };
     let _lock = Lock::take(&cluster.dir, Duration::ZERO)?;
+    if cluster.was_created_in(&cluster.dir) {
+        stop(&cluster)?;
+    } else if let Some(origin) = origin(&cluster).filter(|origin| !origin.join(PLAN).exists()) {
+        // It was moved. If the original is still there, this is a copy, and only its files are removed.
+        leftovers::remove(&origin)?;
+    }
+    leftovers::unmount(&cluster.dir)?;
+    remove_files(&cluster.dir).with_context(|| format!("removing {}", cluster.dir.display()))?;
+    println!("removed the cluster in {}", cluster.dir.display());
+    Ok(())
+}
+
+/// The directory in which a cluster was created, by the configuration of its first master.
+fn origin(cluster: &Cluster) -> Option<PathBuf> {
+    let text = std::fs::read(cluster.node_dir("master-1").join("config.yaml")).ok()?;
+    let config: serde_json::Value = serde_json::from_slice(&text).ok()?;
+    let origin = Path::new(config["dataDir"].as_str()?).ancestors().nth(3)?;
+    cluster.was_created_in(origin).then(|| origin.to_path_buf())
+}
+
+/// The plan goes last, so that the command can be repeated after it has met a mount.
+fn remove_files(dir: &Path) -> std::io::Result<()> {
+    let entries = std::fs::read_dir(dir)?.collect::<std::io::Result<Vec<_>>>()?;
+    let others = entries.iter().filter(|entry| entry.file_name() != PLAN);
+    let results: Vec<_> = others.map(|entry| runtime::tree::remove_if_present(&entry.path())).collect();
+    results.into_iter().collect::<std::io::Result<()>>()?;
+    std::fs::remove_file(dir.join(PLAN))?;
+    match std::fs::remove_dir(dir) {
+        // The directory itself is a mount point.
+        Err(error) if error.kind() == std::io::ErrorKind::ResourceBusy => Ok(()),
+        removed => removed,
+    }
+}
+
+/// Ends the members and their containers, and removes their network.
+fn stop(cluster: &Cluster) -> Result<()> {
     // Who writes to a stalled disk cannot end.
-    disk::release(&cluster);
+    disk::release(cluster);
     for name in cluster.names() {
         if let Some(process) = cluster.process(&name) {
             kill(Pid::from_raw(process.pid), Signal::SIGKILL)?;
@@ -32,6 +65,10 @@ pub(super) fn down(dir: &Path) -> Result<()> {
     // Workers' containers outlive them on purpose; here they go too.
     for name in cluster.workers().iter().filter(|name| cluster.data(name).0.exists()) {
         let data = cluster.data(name);
+        if leftovers::absolute(&data.0)? != data.0 && !is_of_cluster(cluster, name) {
+            eprintln!("warning: {} leads to the data of another member, whose containers stay", data.0.display());
+            continue;
+        }
         end_containers(&data.path("process/pods"))?;
         if cluster.topology.runtime == "containerd" {
             let state = data.run_dir()?;
@@ -40,26 +77,29 @@ pub(super) fn down(dir: &Path) -> Result<()> {
             runtime::host_logs::remove_all(&data.path("logs")).context("removing the logs of pods")?;
         }
     }
-    unmount_below(&cluster.dir.join("nodes"))?;
-    leftovers::detach_images(&cluster.dir);
+    // A worker whose data directory became a link has had a runtime under the old name.
+    leftovers::remove_runtimes(&cluster.dir)?;
     if cluster.topology.mode == Mode::Namespaces {
         network::remove(&cluster.topology)?;
     }
     runtime::cgroup::remove_if_empty("/balsa");
     // Other clusters may still have theirs in it.
     drop(std::fs::remove_dir("/run/balsa"));
-    match runtime::tree::remove(&cluster.dir) {
-        // Something is mounted there: all in it is gone.
-        Err(error) if error.kind() == std::io::ErrorKind::ResourceBusy => {}
-        removed => removed.with_context(|| format!("removing {}", cluster.dir.display()))?,
-    }
-    println!("removed the cluster in {}", cluster.dir.display());
     Ok(())
+}
+
+/// Whether a member's data directory holds that member's identity in this cluster.
+fn is_of_cluster(cluster: &Cluster, name: &str) -> bool {
+    let identity = |name: &str| cluster.data(name).identity().ok().flatten();
+    let Some(own) = identity(name).filter(|own| own.name == name) else { return false };
+    let masters = cluster.names().into_iter().filter(|other| other.starts_with("master-"));
+    masters.filter_map(|master| identity(&master)).any(|master| master.cluster_id == own.cluster_id)
 }
 
 /// There is no plan in the folder: it was removed by hand, or there never was one. What runs under its name
 /// goes; files that may be anybody's stay.
-fn without_a_plan(dir: &Path, error: &anyhow::Error) -> Result<()> {
+fn without_a_plan(dir: &Path) -> Result<()> {
+    let error = format!("there is no cluster in {}; run `balsa dev up --dir {0}` to create one", dir.display());
     let dir = leftovers::absolute(dir)?;
     let left = leftovers::remove(&dir)?;
     if left.is_empty() {

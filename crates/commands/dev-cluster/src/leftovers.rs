@@ -1,22 +1,23 @@
 //! What a cluster leaves on this machine when its folder is removed by hand: found again by the names that
 //! are made from the folder.
 
-use super::cluster::wait_for;
+use super::cluster::{BALANCER, wait_for};
+use super::disk;
 use super::network;
 use super::topology::{Mode, Topology, WORKERS_MAX};
 use anyhow::{Context, Result};
-use member::files::DataDir;
+use member::files::RuntimeNames;
 use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::Pid;
 use runtime::cgroup;
 use runtime::containerd::clean_up;
-use runtime::mounts::unmount_below;
+use runtime::mounts::{Table, unmount_below};
 use runtime::process_id::ProcessId;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// The verbs of our own processes; the others that name a cluster's folder are somebody's.
-const OURS: [&str; 4] = ["master", "worker", "process-shim", "balancer"];
+/// Where a worker keeps the images of `sized` volumes.
+const VOLUME_IMAGES: &str = "data/persistent";
 
 /// `dir` as it was named while it was there: links resolved as far as it exists.
 pub(super) fn absolute(dir: &Path) -> Result<PathBuf> {
@@ -30,24 +31,40 @@ pub(super) fn absolute(dir: &Path) -> Result<PathBuf> {
     Ok(whole)
 }
 
+/// Whether `dev up` gives this name to a directory in `nodes`.
+pub(super) fn is_member_name(name: &str) -> bool {
+    let number = name.strip_prefix("master-").or_else(|| name.strip_prefix("worker-"));
+    name == BALANCER || number.is_some_and(|number| number.parse::<u8>().is_ok())
+}
+
+/// The part of a path inside the directory of a member of the cluster in `dir`.
+fn in_member<'a>(path: &'a Path, dir: &Path) -> Option<&'a Path> {
+    let mut parts = path.strip_prefix(dir.join("nodes")).ok()?.iter();
+    parts.next()?.to_str().filter(|name| is_member_name(name))?;
+    Some(parts.as_path())
+}
+
 /// Whether a process with this command line and standard output is a member of the cluster in `dir`, or
 /// holds a container of one.
 fn belongs(command: &[String], stdout: &Path, dir: &Path) -> bool {
-    let nodes = dir.join("nodes");
-    command.get(1).is_some_and(|verb| OURS.contains(&verb.as_str()))
-        && (stdout.starts_with(&nodes) || command.iter().any(|word| Path::new(word).starts_with(&nodes)))
+    let is_in = |path: &Path, start: &str| in_member(path, dir).is_some_and(|rest| rest.starts_with(start));
+    let words: Vec<&str> = command.iter().skip(1).map(String::as_str).collect();
+    match words[..] {
+        ["master" | "worker", "--config", path, ..] => is_in(path.as_ref(), "config.yaml"),
+        ["process-shim", path] => is_in(path.as_ref(), "data/process/pods"),
+        ["balancer", "--listen", ..] => stdout.starts_with(dir.join("nodes").join(BALANCER)),
+        _ => false,
+    }
 }
 
 fn members(dir: &Path) -> Vec<ProcessId> {
     let pids = std::fs::read_dir("/proc").into_iter().flatten().flatten();
     let pids = pids.filter_map(|entry| entry.file_name().to_string_lossy().parse::<u32>().ok());
-    let ours = |pid: &u32| {
-        let line = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-        let command: Vec<String> = String::from_utf8_lossy(&line).split('\0').map(ToString::to_string).collect();
-        let stdout = std::fs::read_link(format!("/proc/{pid}/fd/1")).unwrap_or_default();
-        belongs(&command, &stdout, dir)
+    let ours = |process: &ProcessId| {
+        let stdout = std::fs::read_link(format!("/proc/{}/fd/1", process.pid)).unwrap_or_default();
+        belongs(&process.command(), &stdout, dir)
     };
-    pids.filter(ours).map(ProcessId::of).collect()
+    pids.map(ProcessId::of).filter(ours).collect()
 }
 
 /// The process groups of what a shim carries: each of its children leads one.
@@ -69,16 +86,19 @@ fn end(process: &ProcessId) -> Result<()> {
     wait_for(&format!("process {} to exit", process.pid), Duration::from_secs(15), || Ok(!process.is_alive()))
 }
 
-/// The workers that have a runtime's state or control group on this machine: their folders.
-fn workers(dir: &Path) -> Result<Vec<DataDir>> {
-    let mut found = Vec::new();
+/// Ends the runtimes that are named after the paths of the workers' data directories, and returns their number. A link
+/// in such a path is not followed, because it can lead to another worker's data.
+pub(super) fn remove_runtimes(dir: &Path) -> Result<usize> {
+    let mut n_found = 0;
     for number in 1..=WORKERS_MAX {
-        let data = DataDir(dir.join(format!("nodes/worker-{number}/data")));
-        if data.run_dir()?.exists() || !cgroup::processes(&data.cgroup()?).is_empty() {
-            found.push(data);
+        let names = RuntimeNames::of(&dir.join(format!("nodes/worker-{number}/data")));
+        if names.run_dir.exists() || !cgroup::processes(&names.cgroup).is_empty() {
+            clean_up(&names.run_dir, &names.cgroup);
+            remove_dir(&names.run_dir)?;
+            n_found += 1;
         }
     }
-    Ok(found)
+    Ok(n_found)
 }
 
 /// Ends and removes what is left of the cluster that was in `dir` (absolute); says what there was.
@@ -92,15 +112,8 @@ pub(super) fn remove(dir: &Path) -> Result<Vec<String>> {
     let members = members(dir);
     members.iter().try_for_each(end)?;
     tell(members.len(), "process", "processes");
-    let workers = workers(dir)?;
-    for data in &workers {
-        let state = data.run_dir()?;
-        clean_up(&state, &data.cgroup()?);
-        remove_dir(&state)?;
-    }
-    tell(workers.len(), "container runtime", "container runtimes");
-    unmount_below(&dir.join("nodes"))?;
-    detach_images(dir);
+    tell(remove_runtimes(dir)?, "container runtime", "container runtimes");
+    unmount(dir)?;
     if network::supported().is_ok() {
         let topology = Topology::of(dir, Mode::Namespaces, "");
         tell(network::namespaces(&topology).len(), "network namespace", "network namespaces");
@@ -122,19 +135,30 @@ pub(super) fn remove_dir(dir: &Path) -> Result<()> {
     }
 }
 
-/// Detaches the loop devices of the raw block volumes of a cluster.
-pub(super) fn detach_images(dir: &Path) {
-    for device in std::fs::read_dir("/sys/block").into_iter().flatten().flatten() {
-        let backing = std::fs::read_to_string(device.path().join("loop/backing_file")).unwrap_or_default();
-        if Path::new(&backing).starts_with(dir.join("nodes")) {
-            drop(
-                std::process::Command::new("losetup")
-                    .arg("--detach")
-                    .arg(Path::new("/dev").join(device.file_name()))
-                    .output(),
-            );
+/// Whether a file is the disk of a master or the image of a volume. The kernel appends " (deleted)" to some.
+fn is_image(file: &Path, dir: &Path) -> bool {
+    let is_disk = |rest: &Path| rest.to_string_lossy().trim_end_matches(" (deleted)") == disk::IMAGE;
+    in_member(file, dir).is_some_and(|rest| is_disk(rest) || rest.starts_with(VOLUME_IMAGES))
+}
+
+/// Unmounts what the members have mounted, and detaches their loop devices. Other mounts stay.
+pub(super) fn unmount(dir: &Path) -> Result<()> {
+    for mount in Table::read()?.0.iter().rev() {
+        let Some(rest) = in_member(&mount.point, dir) else { continue };
+        let is_reserved =
+            ["data/volumes", "data/containerd"].iter().any(|start| rest.starts_with(start) && rest != *start);
+        if is_reserved || mount.backing_file()?.is_some_and(|file| is_image(&file, dir)) {
+            unmount_below(&mount.point)?;
         }
     }
+    for device in std::fs::read_dir("/sys/block").into_iter().flatten().flatten() {
+        let backing = std::fs::read_to_string(device.path().join("loop/backing_file")).unwrap_or_default();
+        if is_image(Path::new(backing.trim_end()), dir) {
+            let device = Path::new("/dev").join(device.file_name());
+            drop(std::process::Command::new("losetup").arg("--detach").arg(device).output());
+        }
+    }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -153,6 +177,8 @@ mod tests {
         assert!(is("/b/balsa balancer --listen 127.0.0.1:1", "/c/.balsa/nodes/balancer/log (deleted)"));
         assert!(!is("/b/balsa master --config /c/.balsa-2/nodes/master-1/config.yaml", "/dev/null"));
         assert!(!is("/b/balsa balancer --listen 127.0.0.1:1", "/dev/null"));
+        assert!(!is("celery worker --logfile /c/.balsa/nodes/worker-1/log", "/dev/null"));
+        assert!(!is("/b/other worker --config /c/.balsa/nodes/web/config.yaml", "/dev/null"));
         assert!(!is("tail -f /c/.balsa/nodes/master-1/log", "/dev/null"));
     }
 

@@ -78,7 +78,20 @@ pub fn is_taken(topology: &Topology) -> Result<bool> {
     let shown = ip("-o -4 addr show")?;
     let in_subnet =
         |line: &&str| line.contains(&format!(" {subnet}.")) && !line.contains(&format!("{} ", topology.link()));
-    Ok(shown.lines().any(|line| in_subnet(&line)))
+    Ok(shown.lines().any(|line| in_subnet(&line)) || is_routed(&ip("-o -4 route show")?, &machine, &topology.link()))
+}
+
+/// Whether the cluster's link would take addresses from a route of the host, such as a VPN's. A route of more than a
+/// /16 counts like the default route, because it covers every slot.
+fn is_routed(routes: &str, machine: &str, link: &str) -> bool {
+    let Ok(machine) = machine.parse::<std::net::Ipv4Addr>() else { return false };
+    let overlaps = |line: &str| {
+        let destination = line.split(' ').next()?;
+        let (network, length) = destination.split_once('/').unwrap_or((destination, "32"));
+        let (network, length) = (network.parse::<std::net::Ipv4Addr>().ok()?, length.parse::<u32>().ok()?);
+        Some(length > 16 && (network.to_bits() ^ machine.to_bits()).leading_zeros() >= length.min(24))
+    };
+    routes.lines().filter(|line| !line.contains(&format!(" dev {link} "))).any(|line| overlaps(line) == Some(true))
 }
 
 /// Whether what `ip` shows names an address.
@@ -176,4 +189,16 @@ pub fn remove(topology: &Topology) -> Result<()> {
 pub fn apply_cuts(topology: &Topology, groups: &[Vec<String>]) -> Result<()> {
     let inside = format!("--net={}", namespace_path(&topology.switch()).display());
     run("nsenter", &[&inside, "nft", "-f", "-"], &cut_rules(groups)).map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_route_of_the_host_takes_a_slot() {
+        let is = |route: &str| is_routed(route, "10.128.7.254", "balsa-1");
+        assert!(is("10.128.7.0/24 via 10.8.0.1 dev tun0 ") && is("10.128.7.9 dev tun0 ") && is("10.128.4.0/22 dev a "));
+        assert!(!is("10.128.7.0/24 dev balsa-1 ") && !is("10.128.8.0/24 dev tun0 ") && !is("default via 10.0.0.1 "));
+    }
 }

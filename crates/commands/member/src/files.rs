@@ -130,6 +130,22 @@ pub struct Bootstrap {
 #[derive(Clone, Debug)]
 pub struct DataDir(pub PathBuf);
 
+/// The names that Balsa reserves for the runtime of a worker.
+#[derive(Debug, PartialEq)]
+pub struct RuntimeNames {
+    pub run_dir: PathBuf,
+    pub cgroup: String,
+}
+
+impl RuntimeNames {
+    /// For the data directory at this path, which is taken as it is.
+    pub fn of(data_dir: &Path) -> RuntimeNames {
+        let digest = Sha256::digest(data_dir.to_string_lossy().as_bytes());
+        let tag: String = digest[..6].iter().map(|byte| format!("{byte:02x}")).collect();
+        RuntimeNames { run_dir: Path::new("/run/balsa").join(&tag), cgroup: format!("/balsa/{tag}") }
+    }
+}
+
 /// Held while a process works with a data folder; the kernel lets go of it when that ends, however it does.
 #[derive(Debug)]
 pub struct Held {
@@ -263,26 +279,24 @@ impl DataDir {
         rename().with_context(|| format!("renaming {} to {to}", self.path(from).display()))
     }
 
-    /// A short name for this folder, the same at each start, and after it is gone.
-    fn tag(&self) -> Result<String> {
+    /// Its path without links, the same at each start, and after it is gone.
+    pub fn resolved(&self) -> Result<PathBuf> {
         let path = match self.0.canonicalize() {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => std::path::absolute(&self.0),
             found => found,
         };
-        let path = path.with_context(|| format!("resolving {}", self.0.display()))?;
-        let digest = Sha256::digest(path.to_string_lossy().as_bytes());
-        Ok(digest[..6].iter().map(|byte| format!("{byte:02x}")).collect())
+        path.with_context(|| format!("resolving {}", self.0.display()))
     }
 
     /// Where what must not survive a reboot lies: sockets and mounts. Short, as a socket's path is
     /// limited to 107 bytes.
     pub fn run_dir(&self) -> Result<PathBuf> {
-        Ok(Path::new("/run/balsa").join(self.tag()?))
+        Ok(RuntimeNames::of(&self.resolved()?).run_dir)
     }
 
     /// The control group under which this worker's pods are.
     pub fn cgroup(&self) -> Result<String> {
-        Ok(format!("/balsa/{}", self.tag()?))
+        Ok(RuntimeNames::of(&self.resolved()?).cgroup)
     }
 
     /// None where there is none. One that cannot be read is not one that is missing.
