@@ -174,7 +174,7 @@ impl Daemon {
         match firewall::chains().await {
             Ok(chains) => {
                 self.rules_are_stale |= !firewall::has_all(&chains, self.planner.chains());
-                self.problems.extend(firewall::open_forwarding(&chains).await);
+                self.problems.extend(firewall::open_forwarding(&chains, !self.rules_are_stale).await);
             }
             Err(error) => self.problems.push(error),
         }

@@ -27,6 +27,7 @@ mod upstream;
 pub use cluster::{Cluster, Dirty};
 pub use derived::{Change, Changes};
 pub use planner::{Diff, Frontend, HealthCheck, HostPort, Local, LocalPod, Planner};
+pub use rules::SERVICE_MARK;
 
 /// The bridge that the pods of a node are attached to.
 pub const BRIDGE: &str = "balsa0";

@@ -1,6 +1,6 @@
 //! The base chains, and the maps and sets that the other owners fill.
 
-use super::{Context, MASQUERADE, of_family, outside};
+use super::{Context, MASQUERADE, SERVICE_MARK, mark_connection, of_family, outside};
 use crate::nft::{Family, Items};
 use crate::planner::Contribution;
 use crate::{BRIDGE, DNS_PORT, Frontend, TUNNEL_PORT};
@@ -95,8 +95,13 @@ fn filter(context: Context, family: Family, items: &mut Items) {
     unserved.push(format!("{f} daddr . meta l4proto . th dport @closed goto refuse"));
     items.chain(family, "unserved", &unserved);
 
-    let mut forward =
-        vec!["type filter hook forward priority -10".into(), "ct state established,related accept".into()];
+    let mut forward = vec!["type filter hook forward priority -10".into()];
+    // A connection that a worker of feature level 4 translated has no mark.
+    for pods in of_family(&context.cluster.settings.pod_cidrs, family) {
+        let unmarked = format!("ct status dnat ct mark & {SERVICE_MARK} == 0 ct state established");
+        forward.push(format!("{unmarked} ct reply {f} saddr {pods} {}", mark_connection()));
+    }
+    forward.push("ct state established,related accept".into());
     // An invalid reply is not translated back, and would make the client reset the connection.
     let own = of_family(&context.node.pod_cidrs, family);
     forward.extend(own.iter().map(|own| format!("{f} saddr {own} ct state invalid drop")));

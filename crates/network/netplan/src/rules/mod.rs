@@ -13,6 +13,10 @@ use ipnet::IpNet;
 /// The packet mark that asks `postrouting` to masquerade a connection. kube-proxy uses the same bit.
 const MASQUERADE: &str = "0x4000";
 
+/// The bit of the connection mark that means "translated for a Service". The host's forward chains accept only those
+/// translated connections. It is not a bit of 51820, which wg-quick stores in that mark.
+pub const SERVICE_MARK: &str = "0x2000";
+
 /// What every rule may depend on.
 #[derive(Clone, Copy)]
 pub(crate) struct Context<'a> {
@@ -20,6 +24,10 @@ pub(crate) struct Context<'a> {
     pub(crate) local: &'a Local,
     /// This worker's node.
     pub(crate) node: &'a Node,
+}
+
+fn mark_connection() -> String {
+    format!("ct mark set ct mark | {SERVICE_MARK}")
 }
 
 fn of_family(networks: &[IpNet], family: Family) -> Vec<IpNet> {

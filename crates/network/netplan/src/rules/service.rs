@@ -5,7 +5,7 @@
 //!
 //! Rules: kubernetes.io/docs/reference/networking/virtual-ips.
 
-use super::{Context, MASQUERADE, of_family, outside, ranges};
+use super::{Context, MASQUERADE, mark_connection, of_family, outside, ranges};
 use crate::model::{Endpoint, External, Name, Port, Preference, Protocol, Service};
 use crate::nft::{Family, digest_name};
 use crate::planner::Contribution;
@@ -217,7 +217,8 @@ impl<'a> Balanced<'a> {
         // Each chain has its own map, because nft 1.0.6 cannot add a rule that uses an existing `typeof` map.
         let lookup = format!("{address}meta l4proto . th dport . numgen random mod {}", targets.len());
         out.items.set(f, &name, format!("typeof {lookup} : {f} daddr . th dport"));
-        out.items.chain(f, &name, &[format!("meta l4proto {{ tcp, udp, sctp }} dnat {f} to {lookup} map @{name}")]);
+        let translate = format!("meta l4proto {{ tcp, udp, sctp }} dnat {f} to {lookup} map @{name}");
+        out.items.chain(f, &name, &[mark_connection(), translate]);
         let key = self.key(frontend);
         for (slot, target) in targets.iter().enumerate() {
             out.items.element(
@@ -238,7 +239,11 @@ impl<'a> Balanced<'a> {
             let name = digest_name("clients", &format!("{:?} {} {target}", self.name, self.port.name));
             out.items.set(f, &name, format!("type {}; flags dynamic,timeout", f.address_type()));
             let remember = format!("update @{name} {{ {f} saddr timeout {seconds}s }}");
-            out.items.chain(f, &name, &[remember, format!("meta l4proto {protocol} dnat to {target}")]);
+            out.items.chain(
+                f,
+                &name,
+                &[remember, mark_connection(), format!("meta l4proto {protocol} dnat to {target}")],
+            );
             lines.push(format!("{f} saddr @{name} goto {name}"));
             slots.push(format!("{slot} : goto {name}"));
         }
