@@ -40,10 +40,14 @@ pub(crate) async fn chains() -> Result<Vec<Chain>, Error> {
     Ok(listing.nftables.into_iter().filter_map(|listed| listed.chain).collect())
 }
 
-/// Whether the kernel still has the planned chains. `nft flush ruleset` removes them.
-pub(crate) fn has_all<'a>(chains: &[Chain], mut planned: impl Iterator<Item = &'a Item>) -> bool {
+/// The family and the name of each chain in the worker's own tables.
+pub(crate) fn own(chains: &[Chain]) -> BTreeSet<(&str, &str)> {
     let ours = chains.iter().filter(|chain| chain.table == TABLE);
-    let present: BTreeSet<(&str, &str)> = ours.map(|chain| (chain.family.as_str(), chain.name.as_str())).collect();
+    ours.map(|chain| (chain.family.as_str(), chain.name.as_str())).collect()
+}
+
+/// Whether the kernel still has the planned chains. `nft flush ruleset` removes them.
+pub(crate) fn has_all<'a>(present: &BTreeSet<(&str, &str)>, mut planned: impl Iterator<Item = &'a Item>) -> bool {
     planned.all(|item| matches!(item, Item::Chain(family, name) if present.contains(&(&family.to_string(), name))))
 }
 

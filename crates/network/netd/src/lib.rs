@@ -16,6 +16,7 @@ mod ingress;
 pub mod mtu;
 pub mod neighbour;
 pub mod resolv;
+mod stamps;
 
 pub use edge::Counters as IngressCounts;
 pub use host::{filter_bridges, network_of};
@@ -25,6 +26,7 @@ use netplan::host::{Host, Link};
 use netplan::model::Name;
 use netplan::{Changes, Cluster, Diff, Dirty, Local, LocalPod, Planner, nft};
 use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{BuildHasher, RandomState};
 use std::mem::take;
 use std::path::PathBuf;
 use tokio::task::JoinHandle;
@@ -96,6 +98,7 @@ pub struct Daemon {
     host_is_stale: bool,
     /// The kernel's rules are not known to equal the plan, so the tables must be replaced.
     rules_are_stale: bool,
+    stamps: stamps::Stamps,
     settings: edge::Settings,
     /// `None` before the first update, and after the edge process has failed.
     edge: Option<edge::Link>,
@@ -121,6 +124,7 @@ impl Daemon {
             host: Host::default(),
             host_is_stale: true,
             rules_are_stale: true,
+            stamps: stamps::Stamps::new(RandomState::new().hash_one(())),
             announcers: announce::Announcers::default(),
             problems: Vec::new(),
             open_ports: BTreeSet::new(),
@@ -173,7 +177,14 @@ impl Daemon {
         self.host_is_stale = true;
         match firewall::chains().await {
             Ok(chains) => {
-                self.rules_are_stale |= !firewall::has_all(&chains, self.planner.chains());
+                let own = firewall::own(&chains);
+                let is_intact = firewall::has_all(&own, self.planner.chains()) && self.stamps.check(&own).await;
+                if !is_intact && !self.rules_are_stale {
+                    tracing::warn!(
+                        "another program has flushed or replaced the worker's nftables rules; restoring them"
+                    );
+                    self.rules_are_stale = true;
+                }
                 self.problems.extend(firewall::open_forwarding(&chains, !self.rules_are_stale).await);
             }
             Err(error) => self.problems.push(error),
@@ -228,7 +239,7 @@ impl Daemon {
             false => (nft::script(&diff.rules), diff.udp),
         };
         if !script.is_empty() {
-            command::run("nft", &["-f", "-"], &script).await?;
+            command::run("nft", &["-f", "-"], &(script + &self.stamps.next(is_whole))).await?;
         }
         self.rules_are_stale = false;
         self.forget_flows(udp).await;
