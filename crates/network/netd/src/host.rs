@@ -193,7 +193,18 @@ async fn routes(host: &Host) -> Result<(), Error> {
     for family in ["-4", "-6"] {
         shown += &run("ip", &[family, "route", "show", "proto", ROUTE_PROTOCOL], "").await?;
     }
-    batch("ip", &host.route_commands(&shown)).await
+    let commands = host.route_commands(&shown);
+    batch("ip", &commands).await.map_err(|error| route_conflict(&commands, &error.to_string()).unwrap_or(error))
+}
+
+/// Names the first route that `ip -batch` could not add because the host has one.
+fn route_conflict(commands: &[String], error: &str) -> Option<Error> {
+    let line: usize = error.split_once("File exists\nCommand failed -:")?.1.lines().next()?.parse().ok()?;
+    let network = commands.get(line.checked_sub(1)?)?.split(' ').nth(2)?;
+    Some(Error::Invalid(format!(
+        "the host has its own route to {network}, which was left as it is; delete that route, or the cluster's addresses \
+         there stay unreachable from this node"
+    )))
 }
 
 fn write_cni(host: &Host, options: &Options) -> std::io::Result<()> {
@@ -239,5 +250,13 @@ mod tests {
             gateway_commands(&host, &links),
             [format!("address flush dev {BRIDGE} to 10.0.9.1"), format!("address replace 10.0.4.1/22 dev {BRIDGE}")]
         );
+    }
+
+    #[test]
+    fn a_route_of_the_host_is_named() {
+        let commands = ["route add 10.0.1.0/24 dev a".to_string(), "route add 10.0.2.0/24 dev a".to_string()];
+        let conflict = route_conflict(&commands, "RTNETLINK answers: File exists\nCommand failed -:2").unwrap();
+        assert!(conflict.to_string().starts_with("the host has its own route to 10.0.2.0/24,"));
+        assert!(route_conflict(&commands, "Network is unreachable\nCommand failed -:2").is_none());
     }
 }

@@ -116,7 +116,9 @@ impl Host {
                 Route::Tunnel => format!("via {} dev {TUNNEL} onlink", cidr.network()),
                 Route::Bridge => format!("dev {BRIDGE}"),
             };
-            commands.push(format!("route replace {cidr} {way} proto {ROUTE_PROTOCOL}"));
+            // Adding fails, and is reported, if another program has a route to the same network.
+            let verb = if present.contains_key(cidr) { "replace" } else { "add" };
+            commands.push(format!("route {verb} {cidr} {way} proto {ROUTE_PROTOCOL}"));
         }
         commands
     }

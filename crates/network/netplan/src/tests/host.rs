@@ -24,12 +24,12 @@ fn only_a_node_on_another_link_needs_the_tunnel() {
     let mixed = planned(&[2, 3]);
     assert_eq!(mixed.mtu, 8_950);
     expect![[r#"
-        route replace 10.96.0.0/16 dev balsa0 proto 98
-        route replace 10.244.2.0/24 via 192.0.2.2 proto 98
-        route replace 10.244.3.0/24 via 10.244.3.0 dev balsa-vxlan onlink proto 98
-        route replace fd00:96::/112 dev balsa0 proto 98
-        route replace fd00:244:0:2::/64 via 2001:db8::2 proto 98
-        route replace fd00:244:0:3::/64 via fd00:244:0:3:: dev balsa-vxlan onlink proto 98"#]]
+        route add 10.96.0.0/16 dev balsa0 proto 98
+        route add 10.244.2.0/24 via 192.0.2.2 proto 98
+        route add 10.244.3.0/24 via 10.244.3.0 dev balsa-vxlan onlink proto 98
+        route add fd00:96::/112 dev balsa0 proto 98
+        route add fd00:244:0:2::/64 via 2001:db8::2 proto 98
+        route add fd00:244:0:3::/64 via fd00:244:0:3:: dev balsa-vxlan onlink proto 98"#]]
     .assert_eq(&mixed.route_commands("").join("\n"));
 }
 
