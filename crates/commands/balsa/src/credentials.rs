@@ -53,6 +53,11 @@ pub(crate) fn run(args: &Args) -> Result<()> {
     match &args.out {
         None => cli_support::output::print(format_args!("{document}")),
         Some(path) => {
+            cli_support::out_file::check(
+                path,
+                "a kubeconfig of only Balsa clusters",
+                cli_support::out_file::is_kubeconfig,
+            )?;
             replace_as(path, document, Owned { mode: 0o600, group: None })
                 .with_context(|| format!("writing {}", path.display()))?;
             let days = pki::VALIDITY.as_secs() / (24 * 3600);

@@ -28,6 +28,9 @@ impl Folder {
         if path.join("scenario.yaml").exists() {
             bail!("--report: {} already contains a report; specify another directory", path.display());
         }
+        if let Some(name) = REPORT_FILES.iter().find(|name| path.join(name).symlink_metadata().is_ok()) {
+            bail!("--report: {} already contains {name}; specify another directory", path.display());
+        }
         Ok(())
     }
 
@@ -195,6 +198,18 @@ const TOGETHER_BYTES: usize = 64 << 10;
 
 /// The file of what stands, on the disk before it does, for whoever finds the run itself dead.
 const STANDING: &str = "standing.json";
+/// What a run writes after `scenario.yaml`.
+const REPORT_FILES: [&str; 9] = [
+    "schedule.jsonl",
+    "history.jsonl",
+    "faults.jsonl",
+    TIMELINE,
+    "run.json",
+    "report.json",
+    "report.txt",
+    "report.html",
+    "junit.xml",
+];
 
 /// What a run has made or harmed, each with the commands that remove or heal it by hand.
 type Standing = BTreeMap<String, Vec<String>>;

@@ -7,6 +7,7 @@ pub mod connection;
 pub mod discovery;
 pub mod kubeconfig;
 pub mod manifests;
+pub mod out_file;
 mod process;
 pub mod progress;
 pub mod rest;

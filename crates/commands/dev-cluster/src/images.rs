@@ -108,6 +108,10 @@ pub(super) fn make(
     }
     recipe.entries.extend(["etc", "tmp", "var"].map(|to| Entry::Dir { to: to.into() }));
     if let Some(out) = out {
+        // A pipe, such as /dev/stdout, holds nothing to lose.
+        if out.metadata().is_ok_and(|meta| !std::os::unix::fs::FileTypeExt::is_fifo(&meta.file_type())) {
+            cli_support::out_file::check(out, "an image archive", is_image_archive)?;
+        }
         image::write(&recipe, out)?;
         println!("wrote {name} to {}", out.display());
         return Ok(());
@@ -120,4 +124,9 @@ pub(super) fn make(
     loaded?;
     println!("loaded {name} on {}", cluster.workers().join(", "));
     Ok(())
+}
+
+/// Whether a tar archive starts with a file of an OCI layout.
+fn is_image_archive(head: &[u8]) -> bool {
+    ["oci-layout", "index.json", "manifest.json", "blobs/"].iter().any(|name| head.starts_with(name.as_bytes()))
 }

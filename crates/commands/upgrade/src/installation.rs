@@ -94,6 +94,11 @@ impl Installation {
 
     /// After a failure, call `undo`.
     pub(crate) fn start_trial(&mut self, member: &str, digest: &str, files: &[File]) -> Result<()> {
+        // The record proves that the directory is an agent's, so it is stored before the first copy.
+        if !self.state.path(RECORD).exists() && self.state.path(PREVIOUS).exists() {
+            anyhow::bail!("{} holds other data; give the agent an empty state directory", self.state.0.display());
+        }
+        self.store()?;
         self.state.remove_all(PREVIOUS)?;
         let differs = |file: &&File| std::fs::read(self.root.join(&file.path)).ok().as_ref() != Some(&file.content);
         let changed: Vec<&File> = files.iter().filter(differs).collect();

@@ -59,6 +59,8 @@ pub(crate) fn files(package: &[u8]) -> Result<Vec<File>> {
         }
         let is_inside = path.starts_with("usr") && path.components().all(|part| matches!(part, Component::Normal(_)));
         ensure!(is_inside && entry.header().entry_type().is_file(), "{} is not a regular file in usr/", path.display());
+        let is_own = path.iter().any(|part| part.to_string_lossy().trim_start_matches('_').starts_with("balsa"));
+        ensure!(is_own, "{} is not a file of Balsa, and an upgrade replaces no other", path.display());
         let (is_executable, mut content) = (entry.header().mode()? & 0o100 != 0, Vec::new());
         entry.read_to_end(&mut content)?;
         ensure!(content.len() as u64 == entry.size(), "{} is truncated", path.display());
