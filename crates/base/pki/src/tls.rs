@@ -64,9 +64,10 @@ pub(crate) fn verify(leaf: &CertificateDer, ca: &str, now: SystemTime) -> Result
     let verifier = verifier.build().map_err(|error| Error::Verifier(error.to_string()))?;
     let since = now.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     match verifier.verify_client_cert(leaf, &[], UnixTime::since_unix_epoch(since)) {
-        Err(rustls::Error::InvalidCertificate(
-            CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. },
-        )) => Ok(()),
+        // The dates are checked before the signature, so the check is repeated for a time at which they pass.
+        Err(rustls::Error::InvalidCertificate(CertificateError::NotValidYetContext { not_before, .. })) => {
+            Ok(verifier.verify_client_cert(leaf, &[], not_before).map(drop)?)
+        }
         verified => Ok(verified.map(drop)?),
     }
 }
@@ -207,4 +208,19 @@ fn to_pem(der: &[u8]) -> String {
     let text = base64::engine::general_purpose::STANDARD.encode(der);
     let lines: Vec<&str> = text.as_bytes().chunks(64).map(|line| std::str::from_utf8(line).unwrap_or("")).collect();
     format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", lines.join("\n"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_clock_that_is_behind_does_not_skip_the_signature() {
+        let (own, other) = (crate::Authority::generate("c1").unwrap(), crate::Authority::generate("c1").unwrap());
+        let is_accepted = |signer: &crate::Authority| {
+            let credential = signer.issue(authz::Role::Master, "m", &[]).unwrap();
+            check(&credential, &own.credential.certificate, SystemTime::UNIX_EPOCH).is_ok()
+        };
+        assert!(is_accepted(&own) && !is_accepted(&other));
+    }
 }
