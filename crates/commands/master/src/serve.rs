@@ -552,7 +552,8 @@ async fn cannot_go_on(
                 "{failure}. Restart this master. If {} is damaged, see \"Damaged disks\" in docs/operations/runbooks.md",
                 dir.0.display()
             )),
-            Failure::Outvoted { .. } => Cause::Diverged.error(failure),
+            Failure::Outvoted { .. } | Failure::GroupReverted { .. } => Cause::Diverged.error(failure),
+            Failure::Reverted { .. } => Cause::Storage.error(failure),
             Failure::Other(_) => anyhow!("{failure}; restart this master"),
         },
         epoch = later_epoch(superseded) => anyhow!(

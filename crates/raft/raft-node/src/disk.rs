@@ -177,6 +177,8 @@ pub(crate) const PURGED: &[u8] = b"Mpurged";
 pub(crate) const COMMITTED: &[u8] = b"Mcommitted";
 /// Why this master must not start any more.
 pub(crate) const OUTVOTED: &[u8] = b"Moutvoted";
+/// The same, for a master whose state is sound but whose log does not fit the group's. A recovery can use it.
+pub(crate) const REVERTED: &[u8] = b"Mreverted";
 /// Keys from here on are what the log's part has one of.
 pub const SINGLES_START: &[u8] = b"M";
 /// Keys from here on are rows.

@@ -113,7 +113,7 @@ impl Machine {
     /// Loads the last checkpoint; the log since then is re-applied by openraft. An error when other masters have found
     /// that this one applied something else than they.
     pub(crate) fn open(disk: Arc<dyn Disk>, knows: u32) -> io::Result<Machine> {
-        if let Some(why) = disk.get(disk::OUTVOTED)? {
+        if let Some(why) = disk.get(disk::OUTVOTED)?.or(disk.get(disk::REVERTED)?) {
             return Err(io::Error::new(io::ErrorKind::InvalidData, String::from_utf8_lossy(&why)));
         }
         let (last_applied, membership, state) = Machine::checkpoint_of(&*disk, knows)?;

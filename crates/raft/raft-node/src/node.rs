@@ -9,6 +9,7 @@ mod members;
 mod peers;
 mod proposals;
 mod read_index;
+mod reversion;
 mod stall;
 
 pub(crate) use attempt::Attempt;
@@ -97,6 +98,19 @@ pub enum Failure {
          {upto}. Its memory may be faulty, or it may run a different build. Fix the cause, then {REMEDY}"
     )]
     Outvoted { upto: u64 },
+    /// It must not start again: it has also forgotten its votes.
+    #[error(
+        "this master no longer has log entry {index}, which it had acknowledged. Its disk was reverted to an older \
+         copy, such as a snapshot. Put the newer data back, or {REMEDY}"
+    )]
+    Reverted { index: u64 },
+    /// It must not start again: following the leader would overwrite the last copy of some writes.
+    #[error(
+        "the leader no longer has committed log entries up to {index}, so a majority of the masters was reverted to \
+         older copies. This master has the lost writes. To keep them, stop all masters and run `balsa recover` here. \
+         To abandon them, run `balsa rejoin --config FILE`"
+    )]
+    GroupReverted { index: u64 },
     #[error("consensus stopped: {0}")]
     Other(String),
 }

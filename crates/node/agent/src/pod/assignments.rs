@@ -156,11 +156,23 @@ fn hear(changed: &[pb::Assignment], inbox: &Inbox) -> Heard {
 
 /// Acts on assignments from a session; older ones than those acted on are ignored.
 pub(crate) async fn accept(shared: &Arc<Shared>, message: pb::Assignments, inbox: &Inbox) {
-    let is_new_epoch = message.epoch > shared.connection.newest.lock().0;
+    let (epoch, revision) = *shared.connection.newest.lock();
+    // A session opens with a linearizable read, which can be older only if the masters have lost writes.
+    let is_reverted = message.complete && message.epoch == epoch && message.revision < revision;
+    if is_reverted {
+        let why = format!(
+            "The masters have gone back from revision {revision} to {}, so their disks were reverted to older copies, \
+             and writes were lost",
+            message.revision
+        );
+        tracing::error!(why, "following masters that have lost writes");
+        shared.events.about_node(("Warning", "MastersReverted", &why));
+    }
+    let is_new_epoch = message.epoch > epoch || is_reverted;
     {
         let mut newest = shared.connection.newest.lock();
         let order = (message.epoch, message.revision);
-        if order < *newest {
+        if order < *newest && !is_reverted {
             tracing::warn!(?order, newest = ?*newest, "ignoring stale assignments");
             return;
         }

@@ -82,15 +82,15 @@ impl Inner {
         if let Some(upto) = own.outvoted(&others, voters.len())
             && !self.outvoted.swap(true, Ordering::Relaxed)
         {
-            tokio::spawn(end_for_good(self.clone(), Failure::Outvoted { upto }));
+            tokio::spawn(end_for_good(self.clone(), OUTVOTED, Failure::Outvoted { upto }));
         }
     }
 }
 
 /// Writes down that this master must not start again, if its disk takes that in time, and ends it.
-async fn end_for_good(inner: Arc<Inner>, why: Failure) {
+pub(super) async fn end_for_good(inner: Arc<Inner>, marker: &'static [u8], why: Failure) {
     let (disk, mut batch) = (inner.disk.clone(), Batch::default());
-    batch.put(OUTVOTED, why.to_string());
+    batch.put(marker, why.to_string());
     match tokio::time::timeout(MARK_MAX, aside(move || disk.write(batch, true))).await {
         Ok(Ok(Ok(()))) => {}
         Ok(Ok(Err(error))) => {

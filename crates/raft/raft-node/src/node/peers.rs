@@ -190,9 +190,9 @@ impl Inner {
     /// all that the leader's lease and its read indexes build on. (Raft, 6.4: a majority heard of after the read
     /// came has elected nobody else before.) What only openraft knows, that the log here has lost its end, it says
     /// on a calmer day, or to the next append.
-    async fn heartbeat(&self, request: pb::AppendRequest) -> Result<pb::AppendResponse, Error> {
+    async fn heartbeat(self: &Arc<Self>, request: pb::AppendRequest) -> Result<pb::AppendResponse, Error> {
         let request = self.append_request(request)?;
-        let vote = request.vote;
+        let (vote, acknowledged) = (request.vote, request.prev_log_id);
         let answer = self.raft.append_entries(request);
         tokio::pin!(answer);
         // A quarter of what the leader waits for leaves the rest for the way.
@@ -201,12 +201,15 @@ impl Inner {
             Err(_) if self.log.promised() == Some(vote) => Ok(AppendEntriesResponse::Success),
             Err(_) => answer.await,
         };
+        if matches!(reply, Ok(AppendEntriesResponse::Conflict)) {
+            self.heartbeat_conflicted(acknowledged);
+        }
         let response = reply.map(append_response).map_err(|error| Error::Fatal(error.to_string()))?;
         Ok(pb::AppendResponse { feature_level: self.told_level().unwrap_or_default(), ..response })
     }
 
     /// A leader's append, which is also a sign of life.
-    fn append_request(&self, request: pb::AppendRequest) -> Result<AppendEntriesRequest<TypeConfig>, Error> {
+    fn append_request(self: &Arc<Self>, request: pb::AppendRequest) -> Result<AppendEntriesRequest<TypeConfig>, Error> {
         let vote = codec::vote_from_pb(request.vote);
         // Of a leader that this one does not follow yet, as its disk takes no vote, it hears nothing.
         if self.log.vote() == Some(vote) {
@@ -227,12 +230,12 @@ impl Inner {
         if !entries.iter().zip(first..).all(|(entry, index)| entry.log_id.index == index) {
             return Err(Error::Refused(format!("the received entries are not consecutive from index {first}")));
         }
-        Ok(AppendEntriesRequest {
-            vote,
-            prev_log_id,
-            entries,
-            leader_commit: request.leader_commit.map(codec::log_id_from_pb),
-        })
+        let leader_commit = request.leader_commit.map(codec::log_id_from_pb);
+        let request = AppendEntriesRequest { vote, prev_log_id, entries, leader_commit };
+        if self.is_leader_reverted(&request) {
+            return Err(Error::Refused("the leader's log lacks committed entries".into()));
+        }
+        Ok(request)
     }
 }
 
