@@ -16,6 +16,20 @@ groups:
         annotations:
           summary: Master {{ $labels.instance }} is unreachable.
           description: The cluster tolerates one failure fewer. Start or replace the master.
+      - alert: BalsaNoMargin
+        expr: max(balsa_raft_failures_tolerated) < 1 and max(count by (instance) (balsa_raft_voter_caught_up)) > 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: The next master that fails stops all writes.
+          description: Run `balsa status`, and repair the masters that are not reachable or not caught up.
+      - alert: BalsaClockSkew
+        expr: abs(balsa_clock_timestamp_seconds - timestamp(balsa_clock_timestamp_seconds)) > 60
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: The clock of master {{ $labels.instance }} differs from that of Prometheus by {{ $value }} s.
+          description: Correct the clock, and enable time synchronization.
       - alert: BalsaFollowerLag
         expr: max by (member) (balsa_raft_follower_lag_entries) > 1000
         for: 2m

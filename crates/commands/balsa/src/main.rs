@@ -8,6 +8,7 @@ mod arena;
 mod credentials;
 mod kinds;
 mod logs;
+mod margin;
 mod members;
 mod panics;
 mod pause;

@@ -182,6 +182,7 @@ pub(crate) fn run(verb: Verb) -> Result<()> {
                 status.term, status.revision, status.answered_by
             );
             print_members(&status, None);
+            crate::margin::lines(&status, cli_support::now()).iter().for_each(|line| println!("{line}"));
             println!("feature level {}{}", status.feature_level, waiting(&status));
             if let Some(backup) = &status.backup {
                 println!("{}", backup_line(backup, cli_support::now()));
@@ -250,8 +251,8 @@ fn waiting(status: &pb::StatusResponse) -> String {
 
 /// `answering`: the ids of who answers, where that was asked.
 pub(crate) fn print_members(status: &pb::StatusResponse, answering: Option<&BTreeSet<u64>>) {
-    let answers = |text: &str| answering.map(|_| format!("{text:<10}")).unwrap_or_default();
-    println!("{:<12} {:<8} {}{:>6}  {:<22} {}", "NAME", "ROLE", answers("REACHABLE"), "LAG", "API", "ID");
+    println!("{:<12} {:<8} {:<10}{:>6}  {:<22} {:<14} CAUGHT-UP", "NAME", "ROLE", "REACHABLE", "LAG", "API", "ID");
+    let word = |is: Option<bool>| is.map_or("-", |is| if is { "yes" } else { "no" });
     for member in &status.members {
         let role = match (member.leader, member.voter) {
             (true, _) => "leader",
@@ -259,9 +260,9 @@ pub(crate) fn print_members(status: &pb::StatusResponse, answering: Option<&BTre
             (false, false) => "learner",
         };
         let lag = member.lag.map_or("-".to_string(), |lag| lag.to_string());
-        let is_heard = answering.is_some_and(|ids| ids.contains(&member.id));
-        let answers = answers(if is_heard { "yes" } else { "no" });
-        println!("{:<12} {role:<8} {answers}{lag:>6}  {:<22} {:x}", member.name, member.api_addr, member.id);
+        let reachable = word(answering.map(|ids| ids.contains(&member.id)).or(member.reachable));
+        let (name, api, id, caught_up) = (&member.name, &member.api_addr, member.id, word(member.caught_up));
+        println!("{name:<12} {role:<8} {reachable:<10}{lag:>6}  {api:<22} {id:<14x} {caught_up}");
     }
 }
 

@@ -55,21 +55,27 @@ fn first_of(listed: &OsStr) -> Result<Option<PathBuf>> {
 /// Whether the last one is older than twice what lies between two: then whoever leads writes none.
 pub fn is_overdue(backup: &pb::BackupStatus, now: Timestamp) -> bool {
     let age_ms = now.since_ms(Timestamp(backup.last_at_ms));
-    backup.last_at_ms > 0 && backup.interval_ms > 0 && age_ms > backup.interval_ms.saturating_mul(2)
+    backup.last_at_ms > 0 && backup.interval_ms > 0 && age_ms.saturating_abs() > backup.interval_ms.saturating_mul(2)
+}
+
+/// How far a member's clock is ahead of this host's.
+pub fn clock_offset_ms(member: &pb::Member, now: Timestamp) -> Option<i64> {
+    member.clock_ms.map(|theirs| theirs.saturating_sub(now.0))
 }
 
 pub fn status_json(status: &pb::StatusResponse) -> Value {
     let member = |m: &pb::Member| {
         // The id as verbs take it.
         json!({"name": m.name, "id": format!("{:x}", m.id), "apiAddress": m.api_addr, "peerAddress": m.peer_addr, "voter": m.voter,
-            "leader": m.leader, "lag": m.lag, "featureLevel": m.feature_level})
+            "leader": m.leader, "lag": m.lag, "featureLevel": m.feature_level,
+            "reachable": m.reachable, "caughtUp": m.caught_up, "clockOffsetMs": clock_offset_ms(m, crate::now())})
     };
     let backup = status.backup.as_ref().map(|b| {
         json!({"by": b.by, "lastAtMs": b.last_at_ms, "lastFile": b.last_file, "failure": b.failure,
                 "intervalMs": b.interval_ms, "overdue": is_overdue(b, crate::now())})
     });
     json!({
-        "epoch": status.epoch, "featureLevel": status.feature_level, "backup": backup,
+        "epoch": status.epoch, "featureLevel": status.feature_level, "backup": backup, "margin": status.margin,
         "clusterId": status.cluster_id, "leader": status.leader, "term": status.term, "revision": status.revision,
         "lastIndex": status.last_index, "appliedIndex": status.applied_index, "answeredBy": status.answered_by,
         "members": status.members.iter().map(member).collect::<Vec<_>>(),

@@ -52,7 +52,12 @@ async function problems(filter) {
 const masters = (status) => ("error" in status ? muted(status.error.message) : table(/** @type {Item[]} */ (status.members), {
   Master: (member) => member.name,
   Role: (member) => (member.leader ? "Leader" : member.voter ? "Follower" : "Learner"),
-  Status: (member) => (status.responding.includes(member.name) ? state("good", "Reachable") : status.asked.includes(member.apiAddress) ? state("bad", "Unreachable") : muted("Not in the kubeconfig")),
+  Status: (member) => {
+    // An older master does not report which of its peers it reaches.
+    const isReachable = member.reachable ?? (status.responding.includes(member.name) || (status.asked.includes(member.apiAddress) ? false : undefined));
+    return isReachable === undefined ? muted("Not in the kubeconfig") : isReachable ? state("good", "Reachable") : state("bad", "Unreachable");
+  },
+  "Caught up": (member) => (member.caughtUp === null ? muted("Unknown") : member.caughtUp ? state("good", "Yes") : state("bad", "No")),
   "Lag (entries)": (member) => member.lag ?? "Unknown",
   Address: (member) => member.apiAddress,
 }));
@@ -64,7 +69,7 @@ async function cluster(filter) {
   /** @param {string} resource */
   const ready = (resource) => rows(resource, { namespace: filter.namespace, limit: "0" }).then(({ good, total }) => link(`${good}/${total}`, resource), () => "Unknown");
   const [found, nodes, pods, nodeList] = await Promise.all([problems(filter), ready("nodes"), ready("pods"), listing("nodes", { search: filter.search }, true)]);
-  const raft = "error" in status ? undefined : { Leader: status.leader, Term: status.term, Revision: status.revision };
+  const raft = "error" in status ? undefined : { Leader: status.leader, Term: status.term, Revision: status.revision, "Masters that may fail": status.margin === null ? "Unknown" : Math.max(status.margin, 0) };
   return [tiles({ ...raft, "Nodes ready": nodes, "Pods ready": pods }), found, section("Masters", masters(status)), ...nodeList];
 }
 

@@ -107,6 +107,11 @@ impl ClusterService {
             // A master that has lost its leadership still holds the last figures.
             lag: m.lag.filter(|_| status.leader.is_some()),
             feature_level: m.member.feature_level,
+            reachable: m.standing.map(|standing| standing.is_reachable),
+            caught_up: m.standing.and_then(|standing| standing.is_caught_up),
+            clock_ms: m
+                .standing
+                .and_then(|standing| Some(self.front.now().0.saturating_add(standing.clock_offset_ms?))),
         };
         let mut members: Vec<pb::Member> = status.members.iter().map(member).collect();
         members.sort_by(|a, b| a.name.cmp(&b.name));
@@ -195,6 +200,7 @@ impl Cluster for ClusterService {
             members: self.members(),
             epoch: self.epoch,
             backup: backup::schedule::told(&view),
+            margin: Some(raft_node::margin(&status.members)),
         }))
     }
 

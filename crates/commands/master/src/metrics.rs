@@ -27,6 +27,21 @@ fn add_raft(node: &Node, scrape: &mut Scrape) {
     scrape.add("balsa_raft_term", "The current term.", &[], status.term as f64);
     scrape.add("balsa_raft_last_index", "The index of the last log entry.", &[], status.last_index as f64);
     scrape.add("balsa_raft_applied_index", "The index of the last applied entry.", &[], status.applied_index as f64);
+    scrape.add(
+        "balsa_raft_failures_tolerated",
+        "How many more voters may fail: those that are reachable and caught up, less a quorum.",
+        &[],
+        raft_node::margin(&status.members).into(),
+    );
+    for member in status.members.iter().filter(|member| member.voter) {
+        let is_sound = member.standing.is_some_and(|known| known.is_reachable && known.is_caught_up != Some(false));
+        scrape.add(
+            "balsa_raft_voter_caught_up",
+            "Whether a voter is reachable from this master, and caught up.",
+            &[("member", member.member.name.as_str()), ("id", &format!("{:x}", member.id))],
+            is_sound.into(),
+        );
+    }
     for member in status.members.iter().filter(|member| is_leader && member.id != node.id()) {
         let labels = [("member", member.member.name.as_str()), ("id", &format!("{:x}", member.id))];
         scrape.add(
@@ -134,6 +149,7 @@ fn add_namespaces(all: &BTreeMap<String, NamespaceUsage>, is_leader: bool, scrap
 pub(crate) fn scrape(node: &Node, hub: &Hub, dir: &DataDir, front: &Front) -> String {
     let mut scrape = Scrape::default();
     add_raft(node, &mut scrape);
+    scrape.add("balsa_clock_timestamp_seconds", "This master's clock.", &[], front.now().0 as f64 / 1e3);
     let is_leader = node.store().leadership().borrow().active.is_some();
     add_namespaces(&front.namespace_usage(&node.store().view()), is_leader, &mut scrape);
     if is_leader {

@@ -36,7 +36,7 @@ pub use changes::{Changes, Joiner, Refusal, end_changes};
 pub use codec::{outcome_from_bytes, txn_to_bytes};
 pub use disk::{Batch, Disk, DiskError, MemoryDisk, Origin, REMEDY, ROWS_START, Row, SINGLES_START};
 pub use found::Founding;
-pub use node::{Error, Failure, MemberStatus, NO_LEADER, Node, Status};
+pub use node::{Error, Failure, MemberStatus, NO_LEADER, Node, Standing, Status, margin};
 pub use options::{Checkpoints, Options, Profile};
 pub use remains::{Reach, Remains, read_remains};
 pub use server::{GROUP, RaftService};

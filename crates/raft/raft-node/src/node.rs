@@ -5,6 +5,7 @@ mod beats;
 mod greetings;
 mod leadership;
 mod levels;
+mod margin;
 mod members;
 mod peers;
 mod proposals;
@@ -14,6 +15,7 @@ mod stall;
 
 pub(crate) use attempt::Attempt;
 pub(crate) use levels::Heard;
+pub use margin::{Standing, margin};
 pub(crate) use proposals::TRY;
 
 use crate::disk::{Disk, REMEDY};
@@ -123,6 +125,8 @@ pub struct MemberStatus {
     pub voter: bool,
     /// Entries behind the leader; only the leader knows, and of one that has acknowledged any.
     pub lag: Option<u64>,
+    /// As of the last greeting, at most two seconds ago.
+    pub standing: Option<Standing>,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -166,6 +170,7 @@ struct Inner {
     refused: watch::Sender<Option<Failure>>,
     /// What other members have told of what they applied, by their ids, and when.
     told: Mutex<BTreeMap<u64, (tokio::time::Instant, Hashes)>>,
+    progress: Mutex<margin::Progress>,
     /// It ends for that, and has no say any more.
     outvoted: AtomicBool,
     /// Held by who takes a snapshot in: each has a whole state, and a disk that hangs holds them up.
@@ -276,6 +281,7 @@ impl Node {
             heard_levels,
             refused: watch::Sender::new(None),
             told: Mutex::default(),
+            progress: Mutex::default(),
             outvoted: AtomicBool::new(false),
             installing: Arc::default(),
             is_stalled: AtomicBool::new(false),
@@ -383,6 +389,7 @@ impl Node {
             member: member.clone(),
             voter: voters.contains(id),
             lag: matched(id),
+            standing: self.0.progress.lock().of(*id),
         });
         Status {
             leader: metrics.current_leader.filter(|_| self.0.leadership.borrow().leader.is_some()),

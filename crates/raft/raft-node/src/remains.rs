@@ -110,6 +110,7 @@ pub fn read_remains(disk: Arc<dyn Disk>) -> io::Result<Remains> {
         member: member.clone(),
         voter: voters.contains(id),
         lag: None,
+        standing: None,
     };
     Ok(Remains {
         vote: LeaderId { term: vote.leader_id.term, node: vote.leader_id.node_id },

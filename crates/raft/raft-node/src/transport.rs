@@ -243,7 +243,7 @@ impl Transport for TonicTransport {
                 PeerRequest::Greet(request) => PeerReply::Greet(match client.greet(request).await {
                     Ok(response) => response.into_inner(),
                     // A peer of a version without this call has the connection all the same.
-                    Err(status) if status.code() == tonic::Code::Unimplemented => pb::GreetResponse {},
+                    Err(status) if status.code() == tonic::Code::Unimplemented => pb::GreetResponse::default(),
                     Err(status) => return Err(status),
                 }),
             })

@@ -5,7 +5,7 @@ use super::{Failure, Inner};
 use crate::aside::aside;
 use crate::disk::{Batch, Disk, OUTVOTED};
 use crate::hashes::Hashes;
-use crate::transport::{Lane, PeerRequest};
+use crate::transport::{Lane, PeerReply, PeerRequest};
 use crate::types::Member;
 use openraft::async_runtime::WatchReceiver;
 use protos::raft as pb;
@@ -38,6 +38,9 @@ impl Inner {
     /// A snapshot may wait for its own.
     async fn greet_members(&self) {
         let mut others = self.members();
+        let own = self.own_progress();
+        self.progress.lock().next_round(|id| others.contains_key(id));
+        self.progress.lock().note(self.id, Some(own), own.now_ms.unwrap_or(0));
         others.remove(&self.id);
         self.transport.keep_only(&others.values().map(|member| member.peer_addr.clone()).collect());
         let has_say = !self.outvoted.load(Ordering::Relaxed);
@@ -49,8 +52,17 @@ impl Inner {
 
     async fn greet(&self, lane: Lane, id: &u64, member: &Member, applied: Option<pb::Applied>) {
         let request = PeerRequest::Greet(pb::GreetRequest { to: Some(self.to(*id)), applied });
-        if let Err(error) = self.transport.call(lane, &member.peer_addr, request, EVERY).await {
-            tracing::debug!(master = %member.name, ?lane, %error, "keepalive to peer failed");
+        let response = match self.transport.call(lane, &member.peer_addr, request, EVERY).await {
+            Ok(PeerReply::Greet(response)) => Some(response),
+            Ok(_) => None,
+            Err(error) => {
+                tracing::debug!(master = %member.name, ?lane, %error, "keepalive to peer failed");
+                None
+            }
+        };
+        // The other lanes can be busy.
+        if lane == Lane::Heartbeat {
+            self.progress.lock().note(*id, response, (self.clock)().0);
         }
     }
 

@@ -133,7 +133,7 @@ impl Node {
                 if let Some(applied) = request.applied {
                     inner.compare(applied);
                 }
-                PeerReply::Greet(pb::GreetResponse {})
+                PeerReply::Greet(inner.own_progress())
             }
         })
     }
