@@ -2,7 +2,7 @@
 
 use api::WorkerCall;
 use async_trait::async_trait;
-use dispatch::Peers;
+use dispatch::{Holder, Peers};
 use front::workers::WorkerStream;
 use member::files::DataDir;
 use member::join;
@@ -17,6 +17,7 @@ use tonic::transport::Channel;
 /// The deadline of `Settled`, as `proto/relay.proto` states it.
 const SETTLED_DEADLINE: Duration = Duration::from_millis(250);
 const USAGE_DEADLINE: Duration = Duration::from_secs(1);
+const PROBE_DEADLINE: Duration = Duration::from_millis(1_500);
 
 pub(crate) struct PeerMasters {
     node: Node,
@@ -80,6 +81,15 @@ impl Peers for PeerMasters {
             }
         }
         None
+    }
+
+    async fn probe(&self, node: &str, boot_id: &str) -> Holder {
+        // A worker's restart does not wait for a master that is known to be down.
+        let members = self.node.status().members.into_iter().filter(|member| member.id != self.node.id());
+        let calls = members.filter(|member| member.standing.is_none_or(|known| known.is_reachable)).map(|member| {
+            self.call(member.member.peer_addr, PROBE_DEADLINE, |channel| dispatch::ask_probe(channel, node, boot_id))
+        });
+        futures::future::join_all(calls).await.into_iter().flatten().max().unwrap_or(Holder::Gone)
     }
 
     async fn settled(&self, revision: Revision) -> Vec<String> {

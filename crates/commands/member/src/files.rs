@@ -17,6 +17,9 @@ pub const BOOTSTRAP: &str = "bootstrap.json";
 pub const JOINING: &str = "joining";
 /// A worker's file with the id of its present start (`Hello.boot_id`).
 pub const BOOT_ID: &str = "boot-id";
+/// A worker's file that keeps it stopped after another host was found running under its name. Without it, a clone would
+/// take the name, with its old copy of the volumes, the next time that the original restarts.
+pub const DUPLICATE: &str = "duplicate";
 /// Holds the highest feature level that a master reports, from `balsa upgrade` until `balsa upgrade finish`.
 pub const LEVEL_HOLD: &str = "level-hold";
 

@@ -3,7 +3,7 @@
 use crate::auto_runtime;
 use crate::config::{Join, WorkerConfig};
 use crate::encryption::Stored;
-use crate::files::{BOOT_ID, DataDir, Identity};
+use crate::files::{BOOT_ID, DUPLICATE, DataDir, Identity};
 use crate::join;
 use crate::renewal;
 use agent::{Machine, NetworkOptions, NodeOptions, TonicMasters};
@@ -25,11 +25,43 @@ pub fn run(path: &Path) -> Result<()> {
     cli_support::allow_open_files();
     let dir = DataDir::create(&config.data_dir)?;
     let _held = dir.hold_as_worker()?;
-    let (session, worker) = (cli_support::multi_thread("session", 1)?, cli_support::multi_thread("worker", 2)?);
-    let result = worker.block_on(serve(config, dir, session.handle().clone()));
-    // A call on a dead NFS mount never returns.
-    worker.shutdown_timeout(ENDING_MAX);
-    result
+    let is_enrolled = dir.identity_of(Role::Worker, &config.name)?.is_some();
+    if !is_enrolled || dir.read(DUPLICATE)?.is_none() {
+        let (session, worker) = (cli_support::multi_thread("session", 1)?, cli_support::multi_thread("worker", 2)?);
+        let ended = worker.block_on(serve(config.clone(), dir.clone(), session.handle().clone()));
+        // A call on a dead NFS mount never returns.
+        worker.shutdown_timeout(ENDING_MAX);
+        if ended? == agent::Ended::Stopped {
+            return Ok(());
+        }
+    }
+    let stopped = cli_support::multi_thread("worker", 1)?.block_on(stop_pods(&config, &dir));
+    bail!(
+        "another host is running as node {}, so this worker has {} and stays stopped. Its volumes are unchanged. If \
+         this host is a clone, empty {} and give it another `name`. If it is the original, stop the other host, and \
+         delete {}",
+        config.name,
+        stopped.map_or_else(|error| format!("failed to stop its pods ({error:#})"), |()| "stopped its pods".into()),
+        dir.0.display(),
+        dir.path(DUPLICATE).display()
+    )
+}
+
+/// Stops every pod at once, and deletes nothing of their data.
+async fn stop_pods(config: &WorkerConfig, dir: &DataDir) -> Result<()> {
+    let (state, cgroup) = (dir.run_dir()?, dir.cgroup()?);
+    if config.runtime_socket.is_none() && state.exists() {
+        // The edge process ends too, which could otherwise attract traffic.
+        tokio::task::block_in_place(|| runtime::containerd::clean_up(&state, &cgroup));
+    }
+    let runtime: Arc<dyn Runtime> = match config.runtime_socket {
+        Some(_) => containers(config, dir).await?.runtime,
+        None => Arc::new(ProcessRuntime::new(dir.path("process"), std::env::current_exe()?, config.address.clone())),
+    };
+    for sandbox in runtime.list().await? {
+        runtime.stop_sandbox(&sandbox.id).await?;
+    }
+    Ok(())
 }
 
 /// `balsa edge`.
@@ -51,6 +83,7 @@ async fn enroll(config: &WorkerConfig, dir: &DataDir) -> Result<()> {
             match join::join(dir, &via, Role::Worker, &config.name, &[]).await {
                 Ok(issued) => {
                     let (cluster_id, name, epoch) = (issued.cluster_id, config.name.clone(), issued.epoch);
+                    dir.remove(DUPLICATE)?;
                     return dir.save_identity(&Identity { cluster_id, node_id: 0, name, epoch });
                 }
                 Err(error) => {
@@ -216,7 +249,7 @@ fn keys(config: &WorkerConfig, dir: &DataDir, is_new: bool) -> Result<at_rest::K
     Ok(keys)
 }
 
-async fn serve(config: WorkerConfig, dir: DataDir, session_thread: tokio::runtime::Handle) -> Result<()> {
+async fn serve(config: WorkerConfig, dir: DataDir, session_thread: tokio::runtime::Handle) -> Result<agent::Ended> {
     let is_new = dir.identity_of(Role::Worker, &config.name)?.is_none();
     let keys = keys(&config, &dir, is_new)?;
     if is_new {
@@ -268,7 +301,7 @@ async fn serve(config: WorkerConfig, dir: DataDir, session_thread: tokio::runtim
         node,
         addresses: config.masters,
         masters: Arc::new(TonicMasters::new(tls)),
-        dir: dir.0,
+        dir: dir.0.clone(),
         keys,
         runtime: containers.runtime,
         images: agent::ImageThresholds {
@@ -289,12 +322,19 @@ async fn serve(config: WorkerConfig, dir: DataDir, session_thread: tokio::runtim
         rotation: Some(rotation),
         session_thread: Some(session_thread),
     };
-    let agent = tokio::spawn(agent::run(options, stop));
+    let mut agent = tokio::spawn(agent::run(options, stop));
     tokio::select! {
         signal = cli_support::stop_signal() => signal?,
         () = supervise(containers.daemon) => {}
+        ended = &mut agent => {
+            let ended = ended?;
+            if ended == agent::Ended::Duplicate && let Err(error) = dir.write(DUPLICATE, "") {
+                tracing::warn!(error = %format!("{error:#}"), "cannot record that this worker is a duplicate");
+            }
+            return Ok(ended);
+        }
     }
     stop_sender.send_replace(true);
     agent.await?;
-    Ok(())
+    Ok(agent::Ended::Stopped)
 }

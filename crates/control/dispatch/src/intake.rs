@@ -62,8 +62,8 @@ pub(crate) async fn update(
     Err(store::Error::Unavailable(format!("too many concurrent changes to {key}")))
 }
 
-/// Creates or refreshes the Node of a worker that opens a session.
-pub(crate) async fn hello(front: &Front, name: &str, hello: &pb::Hello) -> Result<(), Status> {
+/// Creates or refreshes the Node of a worker that opens a session. `view` must come from a linearizable read.
+pub(crate) async fn hello(front: &Front, view: View, name: &str, hello: &pb::Hello) -> Result<(), Status> {
     let mut reported = parse("node", "io.k8s.api.core.v1.Node", &hello.node)?;
     if reported.text("metadata.name") != name {
         let asked = reported.text("metadata.name");
@@ -75,7 +75,6 @@ pub(crate) async fn hello(front: &Front, name: &str, hello: &pb::Hello) -> Resul
     }
     keep_what_a_worker_may_set(&mut reported);
     let unavailable = |error: store::Error| Status::unavailable(error.to_string());
-    let view = front.store.read().await.map_err(unavailable)?;
     let key = Key::new(registry::NODE, "", name);
     if view.get(&key).is_none() {
         let mut rng = front.rng();
@@ -353,7 +352,7 @@ mod tests {
         let open = async |boot_id: &str, session| {
             let node = json!({"metadata": {"name": "w"}, "status": status("Opened")}).to_string().into();
             let said = pb::Hello { boot_id: boot_id.into(), session, node, ..pb::Hello::default() };
-            hello(&front, "w", &said).await.unwrap();
+            hello(&front, front.store.view(), "w", &said).await.unwrap();
             said
         };
         let report = async |hello: &pb::Hello, reason: &str| {

@@ -16,6 +16,7 @@ mod relay;
 mod router;
 mod session;
 mod settling;
+mod succession;
 #[cfg(test)]
 mod tests;
 mod tokens;
@@ -25,8 +26,9 @@ mod volumes;
 
 pub use intake::BOOT_ID;
 pub use liveness::Liveness;
-pub use relay::{RelayService, ask, ask_settled, ask_usage};
+pub use relay::{RelayService, ask, ask_probe, ask_settled, ask_usage};
 pub use session::DispatchService;
+pub use succession::Holder;
 
 use crate::networks::Networks;
 use api::WorkerCall;
@@ -60,11 +62,20 @@ pub trait Peers: Send + Sync + 'static {
     async fn relay(&self, call: &WorkerCall, open: pb::OpenStream) -> Option<Result<WorkerStream, Status>>;
     /// The nodes with a session on another master that have applied the feed up to `revision`.
     async fn settled(&self, revision: Revision) -> Vec<String>;
+    /// The highest result of `Hub::probe_here` on the other masters that respond.
+    async fn probe(&self, node: &str, boot_id: &str) -> Holder;
+}
+
+#[derive(Clone)]
+struct Session {
+    number: u64,
+    down: Down,
+    probes: succession::Probes,
 }
 
 /// The sessions this master holds.
 pub struct Hub {
-    sessions: Mutex<BTreeMap<String, (u64, Down)>>,
+    sessions: Mutex<BTreeMap<String, Session>>,
     /// Streams asked for and not yet opened, by id, with the node that is to open each.
     waiting: Mutex<BTreeMap<String, (String, oneshot::Sender<WorkerStream>)>>,
     next: AtomicU64,
@@ -132,22 +143,33 @@ impl Hub {
     }
 
     /// Registers a session, replacing an older one of the same node.
-    pub(crate) fn register(&self, node: &str, down: Down) -> u64 {
-        let number = self.next.fetch_add(1, Ordering::Relaxed);
-        self.sessions.lock().insert(node.into(), (number, down));
+    pub(crate) fn register(&self, node: &str, down: Down, probes: succession::Probes) -> u64 {
+        let number = self.next_number();
+        self.sessions.lock().insert(node.into(), Session { number, down, probes });
         number
+    }
+
+    fn next_number(&self) -> u64 {
+        self.next.fetch_add(1, Ordering::Relaxed)
+    }
+
+    /// The worker of a session has returned a probe.
+    pub(crate) fn probe_returned(&self, (node, number): &router::SessionId, id: u64) {
+        if let Some(session) = self.sessions.lock().get(node).filter(|session| session.number == *number) {
+            session.probes.returned.send_replace(id);
+        }
     }
 
     pub(crate) fn unregister(&self, node: &str, number: u64) {
         let mut sessions = self.sessions.lock();
-        if sessions.get(node).is_some_and(|(current, _)| *current == number) {
+        if sessions.get(node).is_some_and(|session| session.number == number) {
             sessions.remove(node);
         }
     }
 
     /// Opens a stream through a session held here; `None` when there is none.
     pub async fn open_here(&self, node: &str, mut open: pb::OpenStream) -> Option<Result<WorkerStream, Status>> {
-        let down = self.sessions.lock().get(node).map(|(_, down)| down.clone())?;
+        let down = self.sessions.lock().get(node).map(|session| session.down.clone())?;
         open.id = format!("{:x}-{:x}", std::process::id(), self.next.fetch_add(1, Ordering::Relaxed));
         let id = open.id.clone();
         let (sender, opened) = oneshot::channel();

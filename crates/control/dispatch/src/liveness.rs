@@ -59,6 +59,10 @@ impl Liveness {
         self.heard.lock().insert(node.into(), now);
     }
 
+    pub(crate) fn is_heard_here_since(&self, node: &str, since: Instant) -> bool {
+        self.own.lock().get(node).is_some_and(|at| *at >= since)
+    }
+
     pub(crate) fn session_ended(&self, node: &str) {
         self.own.lock().remove(node);
     }

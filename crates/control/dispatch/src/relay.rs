@@ -1,6 +1,6 @@
 //! Log and exec streams for workers whose session another master holds.
 
-use crate::Hub;
+use crate::{Holder, Hub};
 use front::workers::{FRAMES_MAX, Frame, WorkerStream};
 use futures::{Stream, StreamExt};
 use objects::{Revision, Status};
@@ -8,7 +8,7 @@ use prost::Message;
 use protos::dispatch as pb;
 use protos::relay::relay_client::RelayClient;
 use protos::relay::relay_server::{Relay, RelayServer};
-use protos::relay::{Call, SettledRequest, SettledResponse, UsageRequest, UsageResponse};
+use protos::relay::{Call, ProbeRequest, ProbeResponse, SettledRequest, SettledResponse, UsageRequest, UsageResponse};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,6 +38,11 @@ impl Relay for RelayService {
     async fn settled(&self, request: Request<SettledRequest>) -> Result<Response<SettledResponse>, tonic::Status> {
         let nodes = self.hub.settled_here(&self.store.view(), Revision(request.into_inner().revision));
         Ok(Response::new(SettledResponse { nodes }))
+    }
+
+    async fn probe(&self, request: Request<ProbeRequest>) -> Result<Response<ProbeResponse>, tonic::Status> {
+        let ProbeRequest { node, boot_id } = request.into_inner();
+        Ok(Response::new(ProbeResponse { holder: self.hub.probe_here(&node, &boot_id).await.into() }))
     }
 
     async fn usage(&self, request: Request<UsageRequest>) -> Result<Response<UsageResponse>, tonic::Status> {
@@ -74,6 +79,12 @@ impl Relay for RelayService {
 pub async fn ask_settled(channel: Channel, revision: Revision) -> Option<Vec<String>> {
     let response = RelayClient::new(channel).settled(SettledRequest { revision: revision.0 }).await;
     Some(response.ok()?.into_inner().nodes)
+}
+
+/// Asks one peer to probe the worker of a node; `None` when it does not respond.
+pub async fn ask_probe(channel: Channel, node: &str, boot_id: &str) -> Option<Holder> {
+    let request = ProbeRequest { node: node.into(), boot_id: boot_id.into() };
+    Some(RelayClient::new(channel).probe(request).await.ok()?.into_inner().holder())
 }
 
 /// Asks one peer for the recent usage reports of its workers; `None` when it does not respond.

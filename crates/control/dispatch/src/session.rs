@@ -4,7 +4,7 @@ use crate::assigned::{Assigned, Due};
 use crate::networks::Networks;
 use crate::router::{SessionId, Wake};
 use crate::tokens::Issuer;
-use crate::{DOWN_MAX, Down, Hub, intake, leases, volume_tasks};
+use crate::{DOWN_MAX, Down, Hub, intake, leases, succession, volume_tasks};
 use front::Front;
 use front::listen::Caller;
 use front::workers::Frame;
@@ -91,7 +91,9 @@ impl DispatchService {
         }
         // After a failover thousands of workers wait for this write, and they are alive meanwhile.
         self.hub.liveness.reported([(node.clone(), tokio::time::Instant::now())].into());
-        intake::hello(&self.front, &node, &hello).await.map_err(|status| match status.code {
+        let view = self.front.store.read().await.map_err(|error| Status::unavailable(error.to_string()))?;
+        succession::admit(&self.front, &self.hub, &view, &node, &hello).await?;
+        intake::hello(&self.front, view, &node, &hello).await.map_err(|status| match status.code {
             403 => Status::permission_denied(status.message),
             500.. => Status::unavailable(status.message),
             _ => Status::invalid_argument(status.message),
@@ -102,7 +104,8 @@ impl DispatchService {
             return Err(Status::unavailable(status.message));
         }
         let (down, receiver) = mpsc::channel(DOWN_MAX);
-        let number = self.hub.register(&node, down.clone());
+        let probes = succession::Probes { boot_id: hello.boot_id.clone(), ..Default::default() };
+        let number = self.hub.register(&node, down.clone(), probes);
         self.hub.liveness.beat(&node);
         let id: SessionId = (node.clone(), number);
         let wake = self.hub.router.lock().add(id.clone(), reads_feed(&hello), hello.feed.take());
@@ -205,7 +208,8 @@ async fn note_heartbeats(
             () = session.closed() => None,
         };
         let Some(message) = message else { return };
-        if message.is_ok() {
+        // A hello can be that of a clone.
+        if matches!(&message, Ok(sent) if !matches!(sent.message, Some(from_worker::Message::Hello(_)))) {
             hub.liveness.beat_in_session(&node);
         }
         if matches!(&message, Ok(pb::FromWorker { message: Some(from_worker::Message::Heartbeat(_)) })) {
@@ -247,6 +251,7 @@ async fn take_in(
                 }
             }
             Some(from_worker::Message::Hello(_)) => {}
+            Some(from_worker::Message::ProbeResponse(probe)) => hub.probe_returned(id, probe.id),
             Some(from_worker::Message::PodStatus(report)) => {
                 // The worker sends a pod's next report once this one is acknowledged; different pods
                 // need not wait for each other.

@@ -346,7 +346,7 @@ fn a_change_is_found_when_the_history_does_not_reach_back() {
 async fn a_stream_is_opened_by_the_worker_that_was_asked() {
     let hub = Hub::new(Arc::default());
     let (down, mut asked) = mpsc::channel(DOWN_MAX);
-    hub.register("w1", down);
+    hub.register("w1", down, Default::default());
     let opening = tokio::spawn({
         let hub = hub.clone();
         async move { hub.open_here("w1", pb::OpenStream::default()).await }
@@ -372,7 +372,7 @@ async fn a_request_waits_for_a_worker_that_is_reconnecting() {
     let reconnect = async {
         tokio::time::sleep(Duration::from_secs(1)).await;
         let (down, mut asked) = mpsc::channel(DOWN_MAX);
-        hub.register("w1", down);
+        hub.register("w1", down, Default::default());
         let message = asked.recv().await.unwrap().unwrap().message;
         let Some(to_worker::Message::OpenStream(open)) = message else { panic!("{message:?}") };
         hub.opened("w1", &open.id)

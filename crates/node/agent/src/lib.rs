@@ -244,8 +244,16 @@ impl Shared {
     }
 }
 
+/// Why `run` has returned.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Ended {
+    Stopped,
+    /// Another host is running as this node. The caller must stop the pods, once their tasks have ended.
+    Duplicate,
+}
+
 /// Runs the worker until `stop` turns true. Pods keep running without it, unless the host is shutting down.
-pub async fn run(options: Options, mut stop: watch::Receiver<bool>) {
+pub async fn run(options: Options, mut stop: watch::Receiver<bool>) -> Ended {
     let (up, up_receiver) = mpsc::channel(UP_MAX);
     let shared = Arc::new(Shared::new(Arc::new(options), up));
     let started_ms = shared.options.guard.as_ref().map_or(0, |guard| guard.now_ms());
@@ -298,8 +306,8 @@ pub async fn run(options: Options, mut stop: watch::Receiver<bool>) {
         node::shutdown::stop_pods_if_host_stops(&shared.node, &shared.connection).await;
     };
     tokio::select! {
-        () = work => {}
-        () = connection::session::keep(&shared, up_receiver) => {}
-        () = stopped => {}
+        () = work => Ended::Stopped,
+        () = connection::session::keep(&shared, up_receiver) => Ended::Duplicate,
+        () = stopped => Ended::Stopped,
     }
 }

@@ -241,7 +241,9 @@ impl Workers {
             tokio::select! {
                 biased;
                 _ = async { drop(ended.wait_for(|over| *over).await) } => {}
-                () = agent::run(options, life) => {}
+                ended = agent::run(options, life) => if ended == agent::Ended::Duplicate {
+                    cluster.problem("duplicate", format!("{} was taken for a clone of itself", label(worker)));
+                },
             }
         });
     }
@@ -546,6 +548,7 @@ fn up_name(message: &pb::FromWorker) -> (&'static str, Option<Subject>) {
         Some(from_worker::Message::Renew(_)) => ("renew", None),
         Some(from_worker::Message::VolumeDone(_)) => ("volume done", None),
         Some(from_worker::Message::VolumeCall(_)) => ("volume call", None),
+        Some(from_worker::Message::ProbeResponse(_)) => ("probe response", None),
         None => ("nothing", None),
     }
 }
@@ -561,6 +564,7 @@ fn down_name(message: &Result<pb::ToWorker, Status>) -> (&'static str, Option<Su
         Ok(Some(to_worker::Message::Renewal(_))) => ("renewal", None),
         Ok(Some(to_worker::Message::VolumeTasks(_))) => ("volume tasks", None),
         Ok(Some(to_worker::Message::VolumeResponse(_))) => ("volume response", None),
+        Ok(Some(to_worker::Message::Probe(_))) => ("probe", None),
         Ok(None) | Err(_) => ("nothing", None),
     }
 }

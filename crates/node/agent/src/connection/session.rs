@@ -29,7 +29,7 @@ const PAUSE: Duration = Duration::from_millis(200);
 /// After so many tries of the whole list somebody should know.
 const ROUNDS_MAX: usize = 10;
 
-/// Keeps a session open, for ever.
+/// Keeps a session open. Returns only if a master finds that another host is running as this node.
 pub(crate) async fn keep(shared: &Arc<Shared>, mut up: mpsc::Receiver<from_worker::Message>) {
     // Start at a different master on each worker, so that sessions spread.
     let n_masters = shared.options.addresses.len().max(1);
@@ -43,12 +43,13 @@ pub(crate) async fn keep(shared: &Arc<Shared>, mut up: mpsc::Receiver<from_worke
                 n_failures = 0;
                 tracing::info!(%master, "session closed");
             }
+            Err(error) if error.code() == tonic::Code::AlreadyExists => return,
             Err(error) => {
                 n_failures += 1;
                 tracing::debug!(%master, %error, "failed to open a session");
                 // Some seconds of an election are no news.
                 if n_failures == ROUNDS_MAX * n_masters {
-                    tracing::warn!(%error, "cannot open a session with any master; check `masters` in the worker configuration, or see docs/operations/credentials.md if this worker missed a CA rotation or was revoked");
+                    tracing::warn!(%error, "cannot open a session with any master; check `masters` in the worker configuration and the clock, or see docs/operations/credentials.md if this worker missed a CA rotation or was revoked");
                 }
             }
         }
@@ -155,6 +156,10 @@ async fn hold(
                     if let Some(to_worker::Message::Ack(ack)) = &message.message {
                         in_flight.remove(&ack.uid);
                         unacked.mark_changed();
+                    }
+                    if let Some(to_worker::Message::Probe(probe)) = message.message {
+                        sender.send(from(from_worker::Message::ProbeResponse(probe))).await.map_err(closed)?;
+                        continue;
                     }
                     has_feed |= matches!(&message.message, Some(to_worker::Message::Feed(feed)) if !feed.more);
                     let inbox = inbox.get_or_insert_with(|| Inbox::new(shared.pods.shared_objects()));
@@ -270,6 +275,8 @@ async fn handle(
             shared.network.feed.lock().accept_peers(&peers, &shared.options.node.name, &shared.options.node.address);
             shared.network.update_network();
         }
+        // `hold` returns it.
+        Some(to_worker::Message::Probe(_)) => {}
         Some(to_worker::Message::Renewal(renewal)) => fence::renew(&shared.fence, &renewal),
         Some(to_worker::Message::VolumeTasks(pending)) => {
             shared.volumes.volume_tasks.send_replace(pending.tasks);
