@@ -366,7 +366,10 @@ impl Cluster {
         }
         // Of an earlier start nothing may be taken for this one's.
         match std::fs::remove_file(self.data(name).path(BOOT_ID)) {
-            Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+            // The member reports a read-only disk itself.
+            Err(error)
+                if !matches!(error.kind(), std::io::ErrorKind::NotFound | std::io::ErrorKind::ReadOnlyFilesystem) =>
+            {
                 return Err(error).with_context(|| format!("starting {name}"));
             }
             _ => {}

@@ -67,15 +67,9 @@ fn members(dir: &Path) -> Vec<ProcessId> {
     pids.map(ProcessId::of).filter(ours).collect()
 }
 
-/// The process groups of what a shim carries: each of its children leads one.
-fn carried(shim: &ProcessId) -> Vec<Pid> {
-    let path = format!("/proc/{0}/task/{0}/children", shim.pid);
-    let told = std::fs::read_to_string(path).unwrap_or_default();
-    told.split_whitespace().filter_map(|pid| pid.parse().ok()).map(Pid::from_raw).collect()
-}
-
 fn end(process: &ProcessId) -> Result<()> {
-    for group in carried(process) {
+    // Each child of a shim leads the process group of a container.
+    for group in process.children().iter().map(|child| Pid::from_raw(child.pid)) {
         if let Err(error) = killpg(group, Signal::SIGKILL) {
             tracing::debug!(%error, %group, "container already exited");
         }

@@ -7,6 +7,7 @@ use cli_support::progress::Progress;
 use member::config::{Join, bare_address, check_name, host_of, host_port};
 use member::encryption::Stored;
 use member::files::DataDir;
+use member::startup::Site;
 use pki::token::Token;
 use serde_json::{Value, json};
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
@@ -130,9 +131,15 @@ impl Draft {
         written
             .and_then(|()| directory.write(&format!("{}.yaml", self.role.name()), &text))
             .with_context(|| format!("cannot write {}; run as root, or use --config-dir", self.path.display()))?;
-        Config::load(&self.path)
-            .and_then(|config| finish(&config))
-            .inspect_err(|_| _ = std::fs::remove_file(&self.path))
+        let set_up = |config: Config| {
+            let site = match &config {
+                Config::Master(config) => Site::of_master(&self.path, config)?,
+                Config::Worker(config) => Site::of_worker(&self.path, config)?,
+            };
+            site.check_has_no_other_data()?;
+            finish(&config).inspect(|_| site.reset())
+        };
+        Config::load(&self.path).and_then(set_up).inspect_err(|_| _ = std::fs::remove_file(&self.path))
     }
 
     fn print_start(&self) {

@@ -8,6 +8,7 @@ mod authority_service;
 pub mod backup;
 mod cluster_service;
 mod credentials;
+mod fitness;
 mod level_hold;
 mod manifests;
 mod metrics;

@@ -20,6 +20,7 @@ use member::config::{Join, MasterConfig};
 use member::exit::Cause;
 use member::files::{BOOTSTRAP, Bootstrap, DataDir, Identity, JOINING};
 use member::join;
+use member::startup::Site;
 use nix::sys::socket::{setsockopt, sockopt};
 use protos::cluster::certificate_authority_server::CertificateAuthorityServer;
 use protos::cluster::cluster_client::ClusterClient;
@@ -63,12 +64,14 @@ pub fn run(path: &Path, controllers: Controllers) -> Result<()> {
         tracing::info!(%error, "running at normal CPU priority; raising it requires root or CAP_SYS_NICE");
     }
     allow_open_files();
+    let site = Site::of_master(path, &config)?;
+    site.check()?;
     let dir = DataDir::create(&config.data_dir)?;
     let _held = dir.hold()?;
     let seat = vip::Seat::take()?;
     let (threads, runtimes) = Threads::start()?;
     let api_runtime = cli_support::multi_thread("api", 2)?;
-    let ended = api_runtime.block_on(serve(config, dir, seat, threads, controllers));
+    let ended = api_runtime.block_on(serve(config, (dir, site), seat, threads, controllers));
     for runtime in runtimes.into_iter().chain([api_runtime]) {
         runtime.shutdown_timeout(ENDING_MAX);
     }
@@ -89,6 +92,10 @@ async fn identity(config: &MasterConfig, dir: &DataDir) -> Result<Identity> {
             dir.0.display()
         );
     };
+    tracing::info!(
+        "the data directory is empty, so this master joins, which needs a quorum. If a majority has lost its data, put \
+         it back, run `balsa recover` on a survivor, or restore a backup"
+    );
     let mut retries = join::Retries::default();
     let issued = loop {
         match join::join(dir, join, Role::Master, &config.name, &config.alt_names()).await {
@@ -151,7 +158,7 @@ fn bind_both_families(port: u16) -> Result<TcpListener> {
 
 async fn serve(
     config: MasterConfig,
-    dir: DataDir,
+    (dir, site): (DataDir, Site),
     seat: vip::Seat,
     threads: Threads,
     controllers: Controllers,
@@ -170,6 +177,8 @@ async fn serve(
     );
     belong(&config, &dir, &start, &mut consensus, &api).await?;
     begin_work(&config, &start, &consensus, &api, seat, (&threads, controllers))?;
+    let identity = start.identity.clone();
+    tokio::task::spawn_blocking(move || site.record(&identity));
     crate::level_hold::serve(&consensus.node, &dir)?;
     let manifests = config.manifests.clone().unwrap_or_else(|| dir.path("manifests"));
     if config.manifests.is_some() && !manifests.is_dir() {
@@ -183,6 +192,8 @@ async fn serve(
         }
         why = cannot_go_on(&consensus.node, &mut consensus.superseded, &start.identity, &dir) => Some(why),
         why = scrub::run(start.disk.clone(), start.raft_dir.clone()) => Some(Cause::Storage.error(why)),
+        why = crate::fitness::lost(&config.address) => Some(why.into()),
+        why = crate::fitness::cloned(&consensus.node, &config, &dir) => Some(why),
         leader = api.cluster.left_out() => Some(anyhow!(
             "this master was removed from the cluster (leader: {leader}). Delete {}. To add the master again, start \
              it with a join token (`balsa token`)",
@@ -423,18 +434,20 @@ async fn belong(
         dir.remove(JOINING)?;
         tracing::info!("joined the cluster");
     } else {
-        readdress(node, &api.front, own).await?;
+        readdress(node, &api.front, config, dir).await?;
     }
     Ok(())
 }
 
 /// A machine may have another address than at its last start, or its configuration another one.
-async fn readdress(node: &Node, front: &Front, own: Member) -> Result<()> {
+async fn readdress(node: &Node, front: &Front, config: &MasterConfig, dir: &DataDir) -> Result<()> {
+    let own = config.member();
     let members = node.status().members;
     let Some(known) = members.iter().find(|m| m.id == node.id()).map(|m| &m.member) else { return Ok(()) };
     if (&known.peer_addr, &known.api_addr) == (&own.peer_addr, &own.api_addr) {
         return Ok(());
     }
+    crate::fitness::check_original(node, config, dir).await?;
     if members.len() > 1 {
         tracing::warn!(
             known = %known.peer_addr, configured = %own.peer_addr,

@@ -717,6 +717,7 @@ impl WorkerConfig {
             pods_may_swap: self.pod_swap,
             reserved_pids: self.reserved.pids.unwrap_or(1_000).into(),
             shutdown_seconds,
+            ..agent::HostOptions::default()
         })
     }
 

@@ -99,7 +99,7 @@ impl Identity {
 }
 
 /// Of a folder that `Identity::raft_dir` names.
-fn epoch_of(raft_folder: &str) -> Option<u64> {
+pub(crate) fn epoch_of(raft_folder: &str) -> Option<u64> {
     match raft_folder.strip_prefix("raft-") {
         Some(epoch) => epoch.parse().ok(),
         None => (raft_folder == "raft").then_some(FIRST_EPOCH),
@@ -111,9 +111,9 @@ pub const JOIN_ANEW: &str = "Alternatively, on a worker or while the other maste
                                     data directory and join again with a token. On the last surviving master, run \
                                     `balsa recover`";
 /// Of an identity.
-const OR_ANEW: &str = "from a copy. Alternatively, on a worker or while the other masters have a quorum, move the \
-                       data directory aside and join again with a token. On the last surviving master, run `balsa \
-                       recover`";
+const OR_ANEW: &str = "from a copy. Alternatively, on a worker, delete identity.json and start it with a token, which \
+                       keeps its volumes. While the other masters have a quorum, move a master's data directory aside \
+                       and join again with a token. On the last surviving master, run `balsa recover`";
 /// The Raft folder in the making.
 pub const UNBORN: &str = "raft-new";
 
@@ -185,9 +185,23 @@ impl DataDir {
         self.hold_as("worker.lock")
     }
 
+    pub fn is_read_only(&self) -> bool {
+        nix::unistd::access(&self.0, nix::unistd::AccessFlags::W_OK) == Err(nix::errno::Errno::EROFS)
+    }
+
+    /// Whether a worker is running in the directory. It creates nothing there.
+    pub fn is_held_by_worker(&self) -> bool {
+        let file = std::fs::File::open(self.path("worker.lock"));
+        file.is_ok_and(|file| matches!(file.try_lock_shared(), Err(std::fs::TryLockError::WouldBlock)))
+    }
+
     fn hold_as(&self, name: &str) -> Result<Held> {
         let path = self.path(name);
         let open = std::fs::OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(&path);
+        let open = open.or_else(|error| match error.kind() {
+            std::io::ErrorKind::ReadOnlyFilesystem => std::fs::File::open(&path).or(Err(error)),
+            _ => Err(error),
+        });
         let file = open.with_context(|| format!("opening {}", path.display()))?;
         match file.try_lock() {
             Ok(()) => Ok(Held { _file: file }),

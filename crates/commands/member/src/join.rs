@@ -18,6 +18,9 @@ use tonic::transport::{Channel, Endpoint};
 /// `balsa init`: makes the cluster's authority, the first master's identity, the join tokens and an
 /// administrator's kubeconfig. Explicit and once: an empty master never initializes by itself.
 pub fn create_cluster(config: &MasterConfig) -> Result<Bootstrap> {
+    if !crate::fitness::is_plausible(cli_support::now()) {
+        return Err(crate::startup::Rejection::Clock.into());
+    }
     let dir = DataDir::create(&config.data_dir)?;
     let _held = dir.hold()?;
     if dir.identity_as(Role::Master)?.is_some() || dir.raft_folders()?.iter().any(|name| name != UNBORN) {
@@ -50,8 +53,11 @@ pub fn create_cluster(config: &MasterConfig) -> Result<Bootstrap> {
 
 /// `balsa init --config FILE`.
 pub fn init(config: &Path) -> Result<()> {
-    let config = MasterConfig::load(config)?;
+    let (path, config) = (config, MasterConfig::load(config)?);
+    let site = crate::startup::Site::of_master(path, &config)?;
+    site.check_has_no_other_data()?;
     create_cluster(&config)?;
+    site.reset();
     let dir = DataDir(config.data_dir.clone());
     println!("Created a new cluster on {}.", config.name);
     println!("  start the master  balsa master --config FILE");

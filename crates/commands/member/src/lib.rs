@@ -15,6 +15,8 @@ pub mod join;
 #[cfg(test)]
 mod reference;
 pub mod renewal;
+pub mod startup;
 pub mod worker;
 
+pub use agent::fitness;
 pub use host::{auto_runtime, feature_level};

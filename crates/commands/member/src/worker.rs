@@ -6,6 +6,7 @@ use crate::encryption::Stored;
 use crate::files::{BOOT_ID, DUPLICATE, DataDir, Identity};
 use crate::join;
 use crate::renewal;
+use crate::startup::{Found, Rejection, Site};
 use agent::{Machine, NetworkOptions, NodeOptions, TonicMasters};
 use anyhow::{Context, Result, bail};
 use authz::Role;
@@ -23,12 +24,14 @@ pub fn run(path: &Path) -> Result<()> {
     let config = WorkerConfig::load(path)?;
     // The ingress proxy has two sockets for each client.
     cli_support::allow_open_files();
+    let site = Site::of_worker(path, &config)?;
+    let found = site.check()?;
     let dir = DataDir::create(&config.data_dir)?;
     let _held = dir.hold_as_worker()?;
-    let is_enrolled = dir.identity_of(Role::Worker, &config.name)?.is_some();
-    if !is_enrolled || dir.read(DUPLICATE)?.is_none() {
+    site.end_earlier_runtime()?;
+    if found == Found::Nothing || dir.read(DUPLICATE)?.is_none() {
         let (session, worker) = (cli_support::multi_thread("session", 1)?, cli_support::multi_thread("worker", 2)?);
-        let ended = worker.block_on(serve(config.clone(), dir.clone(), session.handle().clone()));
+        let ended = worker.block_on(serve(config.clone(), dir.clone(), (site, found), session.handle().clone()));
         // A call on a dead NFS mount never returns.
         worker.shutdown_timeout(ENDING_MAX);
         if ended? == agent::Ended::Stopped {
@@ -56,12 +59,12 @@ async fn stop_pods(config: &WorkerConfig, dir: &DataDir) -> Result<()> {
     }
     let runtime: Arc<dyn Runtime> = match config.runtime_socket {
         Some(_) => containers(config, dir).await?.runtime,
-        None => Arc::new(ProcessRuntime::new(dir.path("process"), std::env::current_exe()?, config.address.clone())),
+        None => Arc::new(process_runtime(config, dir)?),
     };
     for sandbox in runtime.list().await? {
         runtime.stop_sandbox(&sandbox.id).await?;
     }
-    Ok(())
+    agent::caches::forget_pods(&dir.0).context("removing the stored pods")
 }
 
 /// `balsa edge`.
@@ -70,7 +73,7 @@ pub fn run_edge(run_dir: &Path) -> Result<()> {
 }
 
 /// Gets a certificate from the first master that gives one; tries until one does.
-async fn enroll(config: &WorkerConfig, dir: &DataDir) -> Result<()> {
+async fn enroll(config: &WorkerConfig, dir: &DataDir) -> Result<Identity> {
     let token = config.token.clone().context(
         "this worker has no certificate yet; set `token` in its configuration (run `balsa token` against the cluster \
          to print it)",
@@ -83,8 +86,7 @@ async fn enroll(config: &WorkerConfig, dir: &DataDir) -> Result<()> {
             match join::join(dir, &via, Role::Worker, &config.name, &[]).await {
                 Ok(issued) => {
                     let (cluster_id, name, epoch) = (issued.cluster_id, config.name.clone(), issued.epoch);
-                    dir.remove(DUPLICATE)?;
-                    return dir.save_identity(&Identity { cluster_id, node_id: 0, name, epoch });
+                    return Ok(Identity { cluster_id, node_id: 0, name, epoch });
                 }
                 Err(error) => {
                     retries.tell(server, &error);
@@ -109,6 +111,8 @@ struct Containers {
     /// The containerd of our own, to be kept alive.
     daemon: Option<(Daemon, netd::cni::Server)>,
     guard: Option<Arc<dyn Guard>>,
+    /// What was repaired.
+    notice: Option<(&'static str, String)>,
 }
 
 async fn supervise(daemon: Option<(Daemon, netd::cni::Server)>) {
@@ -133,7 +137,6 @@ async fn resolve_masters(config: &WorkerConfig) -> Vec<SocketAddr> {
 }
 
 async fn containers(config: &WorkerConfig, dir: &DataDir) -> Result<Containers> {
-    let program = std::env::current_exe().context("locating the balsa executable")?;
     let wanted = match config.runtime.as_str() {
         "auto" => {
             let (runtime, why) = auto_runtime();
@@ -155,10 +158,10 @@ async fn containers(config: &WorkerConfig, dir: &DataDir) -> Result<Containers> 
         other => other,
     };
     if wanted == "process" {
-        let runtime = ProcessRuntime::new(dir.path("process"), program, config.address.clone());
+        let runtime = process_runtime(config, dir)?;
         tracing::warn!("the process runtime provides no isolation: containers run as ordinary host processes");
         runtime.healthy().await?;
-        return Ok(Containers { runtime: Arc::new(runtime), network: None, daemon: None, guard: None });
+        return Ok(Containers { runtime: Arc::new(runtime), network: None, daemon: None, guard: None, notice: None });
     }
     if !nix::unistd::geteuid().is_root() {
         bail!("runtime: containerd requires root; run the worker as root, or set `runtime: process`");
@@ -182,6 +185,7 @@ async fn containers(config: &WorkerConfig, dir: &DataDir) -> Result<Containers> 
         bridge_is_filtered: netd::filter_bridges().await,
         masters: resolve_masters(config).await,
     };
+    let notice = None;
     let daemon = match &config.runtime_socket {
         Some(_) => None,
         None => {
@@ -224,7 +228,7 @@ async fn containers(config: &WorkerConfig, dir: &DataDir) -> Result<Containers> 
         );
     }
     let guard = can_fence.then(|| Arc::new(guard) as Arc<dyn Guard>);
-    Ok(Containers { runtime: Arc::new(runtime), network: Some(network), daemon, guard })
+    Ok(Containers { runtime: Arc::new(runtime), network: Some(network), daemon, guard, notice })
 }
 
 /// `None` if the port is disabled, or the worker's address is a host name.
@@ -234,6 +238,25 @@ fn metrics_port(config: &WorkerConfig) -> Result<Option<agent::MetricsPort>> {
         return Ok(None);
     };
     Ok(Some(agent::MetricsPort { address: SocketAddr::new(ip, port), tls: Arc::new(pki::serving::self_signed(ip)?) }))
+}
+
+/// Keeps a directory that was emptied or reverted from starting a pod that already runs. Returns a notice of it.
+fn forget_outdated(config: &WorkerConfig, dir: &DataDir, found: Found) -> Result<Option<(&'static str, String)>> {
+    if found != Found::Current {
+        process_runtime(config, dir)?.end_unrecorded();
+    }
+    if found != Found::OlderCopy {
+        return Ok(None);
+    }
+    tracing::warn!("the data directory is an older copy; waiting for the pod list from a master");
+    agent::caches::forget_pods(&dir.0).context("removing the stored pods")?;
+    let message = "The data directory is a copy from before the worker's last start. Its volumes lack later writes";
+    Ok(Some(("DataDirectoryReverted", message.into())))
+}
+
+fn process_runtime(config: &WorkerConfig, dir: &DataDir) -> Result<ProcessRuntime> {
+    let program = std::env::current_exe().context("locating the balsa executable")?;
+    Ok(ProcessRuntime::new(dir.path("process"), program, config.address.clone()))
 }
 
 /// Checks the keys, and converts the caches to the current one.
@@ -249,17 +272,41 @@ fn keys(config: &WorkerConfig, dir: &DataDir, is_new: bool) -> Result<at_rest::K
     Ok(keys)
 }
 
-async fn serve(config: WorkerConfig, dir: DataDir, session_thread: tokio::runtime::Handle) -> Result<agent::Ended> {
-    let is_new = dir.identity_of(Role::Worker, &config.name)?.is_none();
-    let keys = keys(&config, &dir, is_new)?;
-    if is_new {
-        enroll(&config, &dir).await?;
+async fn serve(
+    config: WorkerConfig,
+    dir: DataDir,
+    (site, found): (Site, Found),
+    session_thread: tokio::runtime::Handle,
+) -> Result<agent::Ended> {
+    if !agent::fitness::is_plausible(cli_support::now()) {
+        tracing::error!("the clock is before the year 2020, so no master can be reached; set the clock");
     }
+    let mut notices = Vec::from_iter(forget_outdated(&config, &dir, found)?);
+    let keys = keys(&config, &dir, found == Found::Nothing)?;
+    let identity = match dir.identity()? {
+        Some(identity) => identity,
+        None => {
+            let identity = enroll(&config, &dir).await?;
+            if site.last_cluster().as_ref() != Some(&identity.cluster_id) {
+                agent::caches::forget_epoch(&dir.0).context("removing the epoch of an earlier cluster")?;
+            }
+            // First, so that the identity is never taken for that of another cluster.
+            site.reset();
+            dir.remove(DUPLICATE)?;
+            dir.save_identity(&identity)?;
+            identity
+        }
+    };
+    let recording = tokio::task::spawn_blocking(move || site.record(&identity));
     let ca = dir.ca()?;
     let (announced, held) = (tokio::sync::watch::Sender::new(0), tokio::sync::watch::Sender::new(0));
     let rotation = agent::Rotation { announced: announced.clone(), held: held.subscribe() };
     tokio::spawn(renewal::keep_worker(dir.clone(), config.clone(), announced.subscribe(), held));
-    let containers = containers(&config, &dir).await?;
+    let containers = containers(&config, &dir).await.map_err(|error| {
+        if dir.is_read_only() { error.context(Rejection::ReadOnly { dir: dir.0.clone() }) } else { error }
+    })?;
+    notices.extend(containers.notice);
+    recording.await?;
     let quantity = |text: &str| Quantity::parse(text).unwrap_or_default();
     if config.address.parse::<std::net::IpAddr>().is_err() {
         tracing::warn!(
@@ -296,8 +343,9 @@ async fn serve(config: WorkerConfig, dir: DataDir, session_thread: tokio::runtim
     if !has_containers {
         logs.host_dir = None;
     }
+    let host = if has_containers { config.host()? } else { agent::HostOptions::default() };
     let options = agent::Options {
-        host: if has_containers { config.host()? } else { agent::HostOptions::default() },
+        host: agent::HostOptions { checks_fitness: true, notices, ..host },
         node,
         addresses: config.masters,
         masters: Arc::new(TonicMasters::new(tls)),

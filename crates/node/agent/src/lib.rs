@@ -20,6 +20,7 @@ pub use logs::Options as LogOptions;
 pub use logs::shipping::Collector;
 pub use monitor::port::MetricsPort;
 pub use netd::Options as NetworkOptions;
+pub use node::fitness;
 pub use node::protection::Protection;
 pub use node::{HostOptions, Machine, NodeOptions};
 pub use plugins::KUBELET_DIR;
@@ -259,6 +260,10 @@ pub async fn run(options: Options, mut stop: watch::Receiver<bool>) -> Ended {
     let started_ms = shared.options.guard.as_ref().map_or(0, |guard| guard.now_ms());
     let metrics_port = monitor::port::open(&shared.monitor, &shared.node.metrics_port).await;
     shared.check_health().await;
+    fitness::check(&shared.node).await;
+    for (reason, message) in &shared.options.host.notices {
+        shared.events.about_node(("Warning", reason, message));
+    }
     pod::assignments::remember_epoch(&shared);
     let poll = {
         let shared = shared.clone();
@@ -297,6 +302,7 @@ pub async fn run(options: Options, mut stop: watch::Receiver<bool>) -> Ended {
             () = tasks::supervised(|| volumes::drivers::registration::keep(&shared.volumes)) => {}
             () = tasks::supervised(|| volumes::jobs::keep(&shared.volumes)) => {}
             () = tasks::supervised(|| node::protection::keep(&shared.protection)) => {}
+            () = tasks::supervised(|| fitness::keep(&shared.node)) => {}
             () = tasks::supervised(|| pod::sizes::keep(&shared)) => {}
             () = tasks::supervised(|| node::devices::keep(&shared.node)) => {}
         }

@@ -73,6 +73,22 @@ impl ProcessRuntime {
         ProcessRuntime { dir, shim, host_ip }
     }
 
+    /// Kills the containers whose records have gone, because the directory was emptied or replaced. They would otherwise
+    /// run a second time, with nothing to end them.
+    pub fn end_unrecorded(&self) {
+        let pids = std::fs::read_dir("/proc").into_iter().flatten().flatten();
+        for shim in pids.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).map(ProcessId::of) {
+            let [_, verb, dir] = &shim.command()[..] else { continue };
+            let is_recorded = || matches!(read_state(dir.as_ref()), Some(ShimState::Running { shim: own, .. }) if own.pid == shim.pid);
+            if verb == "process-shim" && Path::new(dir).starts_with(self.dir.join("pods")) && !is_recorded() {
+                // The shim first, so that it writes no state into the new directory.
+                let children = shim.children();
+                signal_group(&shim, Signal::SIGKILL);
+                children.iter().for_each(|child| signal_group(child, Signal::SIGKILL));
+            }
+        }
+    }
+
     fn sandbox_dir(&self, id: &str) -> PathBuf {
         self.dir.join("pods").join(id)
     }

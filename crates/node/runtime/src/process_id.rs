@@ -78,10 +78,10 @@ impl ProcessId {
         String::from_utf8_lossy(&line).split_terminator('\0').map(String::from).collect()
     }
 
-    /// The file name of its program, also if that file was replaced or deleted since.
-    pub fn program(&self) -> Option<String> {
-        let path = std::fs::read_link(format!("/proc/{}/exe", self.pid)).ok()?;
-        Some(path.file_name()?.to_string_lossy().trim_end_matches(" (deleted)").to_string())
+    /// The processes that its first thread has started.
+    pub fn children(&self) -> Vec<ProcessId> {
+        let listed = std::fs::read_to_string(format!("/proc/{0}/task/{0}/children", self.pid)).unwrap_or_default();
+        listed.split_whitespace().filter_map(|pid| pid.parse().ok()).map(ProcessId::of).collect()
     }
 
     /// Whether it listens itself at a TCP port, in the network that it is in.

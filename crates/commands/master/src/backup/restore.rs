@@ -42,7 +42,9 @@ pub(super) fn run(
     knows: Knows,
     output: Format,
 ) -> Result<()> {
-    let config = MasterConfig::load(config)?;
+    let (path, config) = (config, MasterConfig::load(config)?);
+    let site = member::startup::Site::of_master(path, &config)?;
+    site.check_has_no_other_data()?;
     let dir = DataDir::create(&config.data_dir)?;
     let _held = dir.hold()?;
     clear(&dir, &config.key_file())?;
@@ -83,6 +85,7 @@ pub(super) fn run(
             eprintln!("warning: {error:#}");
         }
     })?;
+    site.reset();
     tell(&config.name, &identity, begins, &dir.path("admin.kubeconfig"), &manifest, output)
 }
 

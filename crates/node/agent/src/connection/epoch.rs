@@ -4,7 +4,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-fn path(dir: &Path) -> PathBuf {
+pub(crate) fn path(dir: &Path) -> PathBuf {
     dir.join("epoch")
 }
 

@@ -123,6 +123,7 @@ async fn hold(
     let mut statuses = tokio::time::interval_at(tokio::time::Instant::now() + NODE_STATUS_FIRST, NODE_STATUS_EVERY);
     let mut unacked = shared.connection.unacked_changed.subscribe();
     let mut health = shared.node.health.subscribe();
+    let mut fitness = shared.node.fitness.subscribe();
     let mut pressure = shared.node.pressure.subscribe();
     let mut proxy_ports = shared.network.proxy_ports.subscribe();
     let mut settled = shared.connection.settled_epoch.subscribe();
@@ -182,6 +183,9 @@ async fn hold(
                 sender.send(from(node_status(shared))).await.map_err(closed)?;
             }
             _ = health.changed() => {
+                sender.send(from(node_status(shared))).await.map_err(closed)?;
+            }
+            _ = fitness.changed() => {
                 sender.send(from(node_status(shared))).await.map_err(closed)?;
             }
             _ = proxy_ports.changed() => {

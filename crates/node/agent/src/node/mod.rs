@@ -1,6 +1,7 @@
 //! The Node object this worker reports: labels, capacity, addresses, conditions.
 
 pub(crate) mod devices;
+pub mod fitness;
 pub(crate) mod health;
 pub(crate) mod protection;
 pub(crate) mod shutdown;
@@ -36,6 +37,7 @@ pub(crate) struct State {
     /// The node's labels as the masters last told them.
     pub(crate) labels: Mutex<Option<Labels>>,
     pub(crate) health: watch::Sender<Option<health::Outage>>,
+    pub(crate) fitness: watch::Sender<fitness::Fitness>,
     pub(crate) features: watch::Sender<runtime::Features>,
     pub(crate) devices: devices::Manager,
     /// `Some` once the host is shutting down.
@@ -54,6 +56,7 @@ impl State {
         State {
             labels: Mutex::default(),
             health: watch::Sender::new(None),
+            fitness: watch::Sender::default(),
             features: watch::Sender::default(),
             devices: devices::Manager::load(&options),
             shutdown: watch::Sender::default(),
@@ -99,6 +102,10 @@ pub struct HostOptions {
     pub reserved_pids: i64,
     /// The time in which all pods are stopped when the host shuts down.
     pub shutdown_seconds: u32,
+    /// The node is ready only while its disk takes writes and the host has its addresses.
+    pub checks_fitness: bool,
+    /// What the start has repaired, as the reasons and messages of warning events.
+    pub notices: Vec<(&'static str, String)>,
 }
 
 /// What a worker tells of the machine it runs on.
@@ -308,8 +315,10 @@ pub(crate) fn status(state: &State) -> Value {
         json!({"type": ty, "status": if status { "True" } else { "False" }, "reason": reason, "message": message,
             "lastHeartbeatTime": now.rfc3339(), "lastTransitionTime": now.rfc3339()})
     };
+    let fitness = state.fitness.borrow().clone();
     let ready = match &unhealthy {
         _ if state.shutdown.borrow().is_some() => condition("Ready", false, "KubeletNotReady", "node is shutting down"),
+        _ if let Some(fault) = &fitness.fault => condition("Ready", false, "KubeletNotReady", fault),
         Some(outage) if !outage.is_tolerated(now) => {
             condition("Ready", false, "KubeletNotReady", &format!("container runtime is down: {}", outage.why))
         }
@@ -326,7 +335,9 @@ pub(crate) fn status(state: &State) -> Value {
             condition("MemoryPressure", false, "KubeletHasSufficientMemory", "worker has sufficient memory available")
         }
     };
-    let disk = match state.pressure.borrow().iter().any(|short| matches!(short, Resource::Disk | Resource::Inodes)) {
+    let disk = match fitness.is_full
+        || state.pressure.borrow().iter().any(|short| matches!(short, Resource::Disk | Resource::Inodes))
+    {
         true => condition("DiskPressure", true, "KubeletHasDiskPressure", "worker has disk pressure"),
         false => condition("DiskPressure", false, "KubeletHasNoDiskPressure", "worker has no disk pressure"),
     };

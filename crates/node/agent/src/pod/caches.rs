@@ -22,6 +22,16 @@ pub fn key_ids(dir: &Path) -> Vec<String> {
     ids.into_iter().collect()
 }
 
+/// Deletes the stored pods, which are outdated. What runs is then left alone until a master has listed the node's pods.
+pub fn forget_pods(dir: &Path) -> io::Result<()> {
+    runtime::tree::remove_if_present(&kept::folder(dir))
+}
+
+/// Forgets the epoch of an earlier cluster, for which the masters of a new one would be rejected.
+pub fn forget_epoch(dir: &Path) -> io::Result<()> {
+    runtime::tree::remove_if_present(&crate::connection::epoch::path(dir))
+}
+
 pub fn convert(dir: &Path, keys: &Keyring) -> io::Result<()> {
     for (path, stored) in files(dir) {
         let id = frames::key_id(&stored);
