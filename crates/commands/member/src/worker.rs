@@ -185,7 +185,7 @@ async fn containers(config: &WorkerConfig, dir: &DataDir) -> Result<Containers> 
         bridge_is_filtered: netd::filter_bridges().await,
         masters: resolve_masters(config).await,
     };
-    let notice = None;
+    let mut notice = None;
     let daemon = match &config.runtime_socket {
         Some(_) => None,
         None => {
@@ -200,7 +200,9 @@ async fn containers(config: &WorkerConfig, dir: &DataDir) -> Result<Containers> 
                 selinux: config.selinux,
             };
             let cni = netd::cni::Server::start(&options.cni_socket, &network.ipam).context("serving CNI requests")?;
-            Some((Daemon::start(options).await?, cni))
+            let (daemon, repaired) = runtime::containerd::store::start(options, &cgroup).await?;
+            notice = repaired.map(|why| ("RuntimeRebuilt", why.to_string()));
+            Some((daemon, cni))
         }
     };
     let cgroup_parent = external.map_or(cgroup.clone(), |external| external.cgroup_parent(&cgroup));

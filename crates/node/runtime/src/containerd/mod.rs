@@ -13,6 +13,7 @@ mod limits;
 mod programs;
 mod spec;
 mod stops;
+pub mod store;
 
 pub use daemon::{Daemon, DaemonOptions, clean_up, image_names, import, missing_programs, protect_from_oom_killer};
 pub use external::External;
