@@ -15,6 +15,7 @@ pub mod join;
 #[cfg(test)]
 mod reference;
 pub mod renewal;
+mod reserve;
 pub mod startup;
 pub mod worker;
 

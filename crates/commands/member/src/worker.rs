@@ -28,6 +28,7 @@ pub fn run(path: &Path) -> Result<()> {
     let found = site.check()?;
     let dir = DataDir::create(&config.data_dir)?;
     let _held = dir.hold_as_worker()?;
+    crate::reserve::adjust(&dir);
     site.end_earlier_runtime()?;
     if found == Found::Nothing || dir.read(DUPLICATE)?.is_none() {
         let (session, worker) = (cli_support::multi_thread("session", 1)?, cli_support::multi_thread("worker", 2)?);
@@ -332,7 +333,9 @@ async fn serve(
     };
     let boot_id = stdx::Rng::new(cli_support::seed()).uuid();
     // Whoever started this worker can tell its reports from those of an earlier start.
-    dir.write(BOOT_ID, &boot_id)?;
+    if let Err(error) = dir.write(BOOT_ID, &boot_id) {
+        tracing::warn!(error = %format!("{error:#}"), "cannot record the ID of this start");
+    }
     let (stop_sender, stop) = tokio::sync::watch::channel(false);
     let tls_dir = dir.clone();
     let tls = move || {

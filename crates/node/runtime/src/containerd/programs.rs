@@ -47,17 +47,27 @@ impl Helpers {
 
     pub(super) fn install(&self, cni_socket: &Path) -> Result<(), Error> {
         std::fs::create_dir_all(&self.0).map_err(Error::io("creating", &self.0))?;
-        self.replace("balsa", |path| {
-            std::fs::write(path, HELPER)?;
-            std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o700))
-        })?;
+        // What is current is not written again, so that a worker can start on a full disk.
+        if std::fs::read(self.0.join("balsa")).ok().as_deref() != Some(HELPER) {
+            self.replace("balsa", |path| {
+                std::fs::write(path, HELPER)?;
+                std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o700))
+            })?;
+        }
         for name in ["loopback", "crun"] {
-            self.replace(name, |path| symlink("balsa", path))?;
+            self.link(name, Path::new("balsa"))?;
         }
         if let Some(crun) = find("crun") {
-            self.replace("crun.target", |path| symlink(crun, path))?;
+            self.link("crun.target", &crun)?;
         }
-        self.replace("balsa.target", |path| symlink(cni_socket, path))
+        self.link("balsa.target", cni_socket)
+    }
+
+    fn link(&self, name: &str, target: &Path) -> Result<(), Error> {
+        if std::fs::read_link(self.0.join(name)).is_ok_and(|current| current == target) {
+            return Ok(());
+        }
+        self.replace(name, |path| symlink(target, path))
     }
 
     /// What containerd should run for a program of the host.
