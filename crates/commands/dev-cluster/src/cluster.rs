@@ -324,6 +324,20 @@ impl Cluster {
         }
     }
 
+    /// A command that runs this program on a member's host.
+    pub(super) fn command_on(&self, name: &str) -> Result<Command> {
+        let program = std::env::current_exe()?;
+        if self.topology.mode == Mode::Loopback {
+            return Ok(Command::new(program));
+        }
+        // Only the network is the member's own: control groups and mounts stay this machine's.
+        let mut command = Command::new("nsenter");
+        command
+            .arg(format!("--net={}", network::namespace_path(&self.topology.namespace(name)).display()))
+            .arg(program);
+        Ok(command)
+    }
+
     /// Makes a member run, whatever it does now.
     pub fn start(&self, name: &str) -> Result<Started> {
         self.start_with(name, &[])
@@ -344,17 +358,7 @@ impl Cluster {
         let dir = self.node_dir(name);
         let log = std::fs::OpenOptions::new().create(true).append(true).open(self.log_path(name))?;
         std::fs::write(self.log_start_path(name), log.metadata()?.len().to_string())?;
-        let program = std::env::current_exe()?;
-        let mut command = match self.topology.mode {
-            Mode::Loopback => Command::new(program),
-            // Only the network is the member's own: control groups and mounts stay this machine's.
-            Mode::Namespaces => {
-                let path = network::namespace_path(&self.topology.namespace(name));
-                let mut command = Command::new("nsenter");
-                command.arg(format!("--net={}", path.display())).arg(program);
-                command
-            }
-        };
+        let mut command = self.command_on(name)?;
         if name == BALANCER {
             command.arg("balancer").arg("--listen").arg(self.topology.common());
             for name in self.names().iter().filter(|name| name.starts_with("master-")) {

@@ -12,7 +12,6 @@ use member::config::{Join, MasterConfig, Vip, WorkerConfig};
 use member::files::{BOOT_ID, DataDir};
 use pki::Credential;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 /// How long `up` waits for any one thing before it says what is wrong.
@@ -167,11 +166,8 @@ pub(super) fn up(asked: &Asked, runtime: &str, dir: &Path) -> Result<()> {
     if !first.join("data/identity.json").exists() {
         std::fs::create_dir_all(&first)?;
         write_config(first.clone(), &master_config(&cluster, "master-1", None))?;
-        let output = Command::new(std::env::current_exe()?)
-            .arg("init")
-            .arg("--config")
-            .arg(first.join("config.yaml"))
-            .output()?;
+        let output =
+            cluster.command_on("master-1")?.arg("init").arg("--config").arg(first.join("config.yaml")).output()?;
         // An `init` that outlived an interrupted `up` may have been first.
         if !output.status.success() && !first.join("data/identity.json").exists() {
             bail!(

@@ -29,6 +29,7 @@ pub fn create_cluster(config: &MasterConfig) -> Result<Bootstrap> {
             config.data_dir.display()
         );
     }
+    check_vip_is_free(config)?;
     dir.remove_unborn()?;
     config.key_file().keys_for(&crate::encryption::Stored::Nothing)?;
     let mut rng = stdx::Rng::new(cli_support::seed());
@@ -49,6 +50,21 @@ pub fn create_cluster(config: &MasterConfig) -> Result<Bootstrap> {
     // Last: its presence means that the folder is complete.
     dir.save_identity(&Identity { cluster_id, node_id: fresh_id(), name: config.name.clone(), epoch: FIRST_EPOCH })?;
     Ok(bootstrap)
+}
+
+/// Two clusters at one address would each receive some of the other's requests.
+fn check_vip_is_free(config: &MasterConfig) -> Result<()> {
+    /// The holder is on the same link.
+    const PROBE_MAX: Duration = Duration::from_millis(150);
+    let Some(vip) = &config.vip else { return Ok(()) };
+    if std::net::TcpStream::connect_timeout(&(vip.address, config.api_port).into(), PROBE_MAX).is_ok() {
+        bail!(
+            "cannot create a cluster: a server already responds at the VIP {}. To add this host to that cluster, run \
+             `balsa join`. Otherwise, specify another address",
+            vip.address
+        );
+    }
+    Ok(())
 }
 
 /// `balsa init --config FILE`.

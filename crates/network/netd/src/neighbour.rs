@@ -3,7 +3,7 @@
 //! Pure: bytes in, bytes out. All are whole Ethernet frames.
 
 use nix::libc::sock_filter;
-use std::net::{Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 pub type Mac = [u8; 6];
 
@@ -137,14 +137,14 @@ struct Check {
     value: u32,
 }
 
-/// What sets a solicitation for `address` apart from the link's other traffic.
-fn marks(address: Ipv6Addr) -> Vec<Check> {
+/// What sets a solicitation or an advertisement (`kind`) for `address` apart from the link's other traffic.
+fn marks(address: Ipv6Addr, kind: u8) -> Vec<Check> {
     let byte = |at: usize, value: u8| Check { at: at as u32, n_bytes: 1, value: value.into() };
     let word = |(i, bytes): (usize, &[u8])| {
         let value = bytes.iter().fold(0, |value, byte| value << 8 | u32::from(*byte));
         Check { at: (ICMP_AT + 8 + 4 * i) as u32, n_bytes: 4, value }
     };
-    let mut checks = vec![byte(IPV6_AT + 6, ICMPV6), byte(ICMP_AT, NEIGHBOUR_SOLICITATION)];
+    let mut checks = vec![byte(IPV6_AT + 6, ICMPV6), byte(ICMP_AT, kind)];
     checks.extend(address.octets().chunks(4).enumerate().map(word));
     checks
 }
@@ -152,11 +152,23 @@ fn marks(address: Ipv6Addr) -> Vec<Check> {
 /// A program for the kernel (classic BPF) that passes only solicitations for `address`, so that nothing
 /// else of the link's traffic wakes us.
 pub fn solicitations_only(address: Ipv6Addr) -> Vec<sock_filter> {
+    filter(&marks(address, NEIGHBOUR_SOLICITATION))
+}
+
+/// The same for the frames in which a host announces `address` as its own. The socket selects ARP or IPv6.
+pub fn announcements_only(address: IpAddr) -> Vec<sock_filter> {
+    match address {
+        // The sender's address, and the target's.
+        IpAddr::V4(address) => filter(&[28, 38].map(|at| Check { at, n_bytes: 4, value: address.to_bits() })),
+        IpAddr::V6(address) => filter(&marks(address, NEIGHBOUR_ADVERTISEMENT)),
+    }
+}
+
+fn filter(checks: &[Check]) -> Vec<sock_filter> {
     const LOAD_BYTE: u16 = 0x30;
     const LOAD_WORD: u16 = 0x20;
     const JUMP_IF_EQUAL: u16 = 0x15;
     const RETURN: u16 = 0x06;
-    let checks = marks(address);
     let mut program = Vec::new();
     for (i, check) in checks.iter().enumerate() {
         let load = if check.n_bytes == 1 { LOAD_BYTE } else { LOAD_WORD };
@@ -200,7 +212,7 @@ mod tests {
     }
 
     fn passes(frame: &[u8], address: &str) -> bool {
-        marks(ip(address)).iter().all(|check| {
+        marks(ip(address), NEIGHBOUR_SOLICITATION).iter().all(|check| {
             let at = check.at as usize;
             let bytes = &frame[at..at + usize::from(check.n_bytes)];
             bytes.iter().fold(0, |value, byte| value << 8 | u32::from(*byte)) == check.value

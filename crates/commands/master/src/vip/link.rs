@@ -34,11 +34,7 @@ struct Asked {
 impl Announcer {
     /// Call it within a runtime.
     pub(super) fn open(vip: &Vip) -> Result<Announcer> {
-        let entries = entries_of(&vip.interface)?;
-        let link = |entry: &InterfaceAddress| entry.address?.as_link_addr().and_then(LinkAddr::addr);
-        let mac = entries.iter().find_map(link);
-        let mac = mac.with_context(|| format!("vip.interface: Ethernet interface {:?} not found", vip.interface))?;
-        let index = nix::net::if_::if_nametoindex(vip.interface.as_str()).context("looking up the interface index")?;
+        let (mac, index) = interface_of(vip)?;
         let (announcement, filter, asked) = match vip.address {
             IpAddr::V4(address) => (packets::gratuitous_arp(mac, address), None, None),
             IpAddr::V6(address) => {
@@ -51,7 +47,7 @@ impl Announcer {
                 (announcement, Some(filter), Some(Asked { mac, address, _group: group }))
             }
         };
-        let socket = packet_socket(index, filter.as_deref())?;
+        let socket = packet_socket(index, filter.as_deref().map(|filter| (libc::ETH_P_IPV6, filter)))?;
         Ok(Announcer { socket, announcement, asked })
     }
 
@@ -87,6 +83,43 @@ impl Announcer {
     }
 }
 
+/// Hears other hosts announce the address. A holder cannot probe for them, because it would respond itself.
+pub(super) struct Rivals {
+    socket: AsyncFd<OwnedFd>,
+    own: Mac,
+}
+
+impl Rivals {
+    /// Call it within a runtime.
+    pub(super) fn open(vip: &Vip) -> Result<Rivals> {
+        let (own, index) = interface_of(vip)?;
+        let protocol = if vip.address.is_ipv4() { libc::ETH_P_ARP } else { libc::ETH_P_IPV6 };
+        Ok(Rivals { socket: packet_socket(index, Some((protocol, &packets::announcements_only(vip.address))))?, own })
+    }
+
+    /// Waits for the next announcement of another host. It may be dropped and called again at any time.
+    pub(super) async fn heard(&self) {
+        let mut frame = [0; FRAME_MAX];
+        loop {
+            let read = |socket: &OwnedFd| Ok(nix::unistd::read(socket, &mut frame)?);
+            match self.socket.async_io(Interest::READABLE, read).await {
+                // The source of an Ethernet frame.
+                Ok(_) if frame[6..12] != self.own => return,
+                Ok(_) => {}
+                Err(_) => return std::future::pending().await,
+            }
+        }
+    }
+}
+
+/// The MAC address and the index of the masters' interface.
+fn interface_of(vip: &Vip) -> Result<(Mac, u32)> {
+    let link = |entry: &InterfaceAddress| entry.address?.as_link_addr().and_then(LinkAddr::addr);
+    let mac = entries_of(&vip.interface)?.iter().find_map(link);
+    let mac = mac.with_context(|| format!("vip.interface: Ethernet interface {:?} not found", vip.interface))?;
+    Ok((mac, nix::net::if_::if_nametoindex(vip.interface.as_str()).context("looking up the interface index")?))
+}
+
 /// What the kernel knows of an interface: /sys shows those of the namespace it was mounted in, the
 /// kernel's calls show ours.
 fn entries_of(interface: &str) -> Result<Vec<InterfaceAddress>> {
@@ -113,10 +146,10 @@ fn same_network(a: IpAddr, b: IpAddr, prefix: u8) -> bool {
     differing.leading_zeros() >= u32::from(prefix)
 }
 
-/// A packet socket at an interface: it sends whole frames, and hears the IPv6 ones that `filter` passes,
+/// A packet socket at an interface: it sends whole frames, and hears those of a protocol that a filter passes,
 /// or none.
 #[expect(unsafe_code, reason = "packet sockets have no safe interface")]
-fn packet_socket(index: u32, filter: Option<&[libc::sock_filter]>) -> Result<AsyncFd<OwnedFd>> {
+fn packet_socket(index: u32, filter: Option<(i32, &[libc::sock_filter])>) -> Result<AsyncFd<OwnedFd>> {
     let failed = |what: &'static str| Err(std::io::Error::last_os_error()).context(what);
     // SAFETY: plain system calls on a socket that is owned from its making; `program` and `link` are
     // complete and outlive the calls that read them, and the kernel does not write to the filter. An
@@ -127,7 +160,7 @@ fn packet_socket(index: u32, filter: Option<&[libc::sock_filter]>) -> Result<Asy
             return failed("opening a packet socket");
         }
         let socket = OwnedFd::from_raw_fd(raw);
-        if let Some(filter) = filter {
+        if let Some((_, filter)) = filter {
             let program = libc::sock_fprog { len: filter.len() as u16, filter: filter.as_ptr().cast_mut() };
             let size = std::mem::size_of::<libc::sock_fprog>() as u32;
             let option = (&raw const program).cast();
@@ -138,8 +171,8 @@ fn packet_socket(index: u32, filter: Option<&[libc::sock_filter]>) -> Result<Asy
         let mut link: libc::sockaddr_ll = std::mem::zeroed();
         link.sll_family = libc::AF_PACKET as u16;
         link.sll_ifindex = index as i32;
-        if filter.is_some() {
-            link.sll_protocol = (libc::ETH_P_IPV6 as u16).to_be();
+        if let Some((protocol, _)) = filter {
+            link.sll_protocol = (protocol as u16).to_be();
         }
         let size = std::mem::size_of::<libc::sockaddr_ll>() as u32;
         if libc::bind(socket.as_raw_fd(), (&raw const link).cast(), size) < 0 {

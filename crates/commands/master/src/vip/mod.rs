@@ -10,12 +10,14 @@
 mod interface;
 mod link;
 mod refusal;
+mod rivalry;
 
 pub(crate) use interface::Seat;
 
 use anyhow::Result;
-use link::Announcer;
+use link::{Announcer, Rivals};
 use member::config::Vip;
+use rivalry::Rivalry;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 use store::{Leadership, Store};
@@ -106,21 +108,19 @@ pub(crate) async fn keep(
             tracing::warn!(error = %format!("{error:#}"), "cannot check whether vip.interface is on the VIP's network")
         }
     }
-    if let Err(error) = refusal::refuse_while_absent(address, port, &vip.interface).await {
-        let why = format!("{error:#}");
-        tracing::warn!(
-            why,
-            "cannot install the VIP's TCP reset rule; clients will take a second longer to reconnect when the VIP \
-             moves"
-        );
-    }
+    let _refusing = refusal::keep(address, port, vip.interface.clone()).await;
     let mut leadership = store.leadership();
     // And since when.
     let mut held: Option<(Announcer, Instant)> = None;
     let mut leaderless_since: Option<Instant> = None;
     let mut said = String::new();
+    // From taking the address until another master is known to lead.
+    let mut rivals: Option<(Rivals, Rivalry)> = None;
     loop {
         let now = leadership.borrow_and_update().clone();
+        if now.leader.as_ref().is_some_and(|leader| *leader != own) {
+            rivals = None;
+        }
         leaderless_since = match now.leader {
             Some(_) => None,
             None => leaderless_since.or(Some(Instant::now())),
@@ -130,6 +130,11 @@ pub(crate) async fn keep(
         let is_held_since = |since: Instant| held.as_ref().is_some_and(|(_, taken)| *taken >= since);
         let is_doubted = leaderless >= DOUBTED_AFTER && !leaderless_since.is_some_and(is_held_since);
         let wanted = match claim(&now, &own, held.is_some() && !is_doubted, leaderless, turn) {
+            _ if now.active.is_none()
+                && rivals.as_ref().is_some_and(|(_, heard)| heard.must_yield(Instant::now(), turn)) =>
+            {
+                false
+            }
             Claim::Hold => true,
             // It would answer itself.
             Claim::HoldIfFree if held.is_some() => false,
@@ -142,6 +147,10 @@ pub(crate) async fn keep(
                     tracing::info!(%address, "acquired the VIP");
                     held = Some((new, Instant::now()));
                     said.clear();
+                    let opened = Rivals::open(&vip).inspect_err(|error| {
+                        tracing::warn!(error = %format!("{error:#}"), "cannot listen for other holders of the VIP");
+                    });
+                    rivals = opened.ok().map(|rivals| (rivals, Rivalry::default()));
                 }
                 Err(error) => {
                     let why = format!("{error:#}");
@@ -174,7 +183,21 @@ pub(crate) async fn keep(
                 None => std::future::pending().await,
             }
         };
+        let contested = async {
+            let Some((rivals, rivalry)) = &mut rivals else { return std::future::pending().await };
+            loop {
+                rivals.heard().await;
+                if rivalry.hear(Instant::now()) && held.is_some() {
+                    tracing::error!(%address, "another host also holds the VIP; stop it, or give one of them another address");
+                }
+                // A leader keeps its pace: two that responded to each other's announcements would flood the link.
+                if now.active.is_none() {
+                    return;
+                }
+            }
+        };
         tokio::select! {
+            () = contested => {}
             changed = leadership.changed() => if changed.is_err() { return },
             () = tick => {}
             () = answer => {}

@@ -17,8 +17,32 @@ fn rules(address: IpAddr, port: u16, interface: &str) -> String {
     )
 }
 
+/// Installs the rule, and again at intervals until the result is dropped, because a firewall's reload removes it.
+pub(super) async fn keep(address: IpAddr, port: u16, interface: String) -> tokio::task::JoinSet<()> {
+    const AGAIN_AFTER: std::time::Duration = std::time::Duration::from_secs(30);
+    let mut task = tokio::task::JoinSet::new();
+    if let Err(error) = refuse_while_absent(address, port, &interface).await {
+        let why = format!("{error:#}");
+        tracing::warn!(
+            why,
+            "cannot install the VIP's TCP reset rule; clients will take a second longer to reconnect when the VIP \
+             moves"
+        );
+        return task;
+    }
+    task.spawn(async move {
+        loop {
+            tokio::time::sleep(AGAIN_AFTER).await;
+            if let Err(error) = refuse_while_absent(address, port, &interface).await {
+                tracing::debug!(error = %format!("{error:#}"), "cannot restore the VIP's TCP reset rule");
+            }
+        }
+    });
+    task
+}
+
 /// Tells the kernel to refuse; it goes on doing so when this process is gone, which is the point.
-pub(super) async fn refuse_while_absent(address: IpAddr, port: u16, interface: &str) -> Result<()> {
+async fn refuse_while_absent(address: IpAddr, port: u16, interface: &str) -> Result<()> {
     use tokio::io::AsyncWriteExt;
     let mut command = tokio::process::Command::new("nft");
     command.args(["-f", "-"]).stdin(std::process::Stdio::piped()).stderr(std::process::Stdio::piped());
