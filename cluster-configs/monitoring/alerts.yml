@@ -52,7 +52,7 @@ groups:
           summary: The {{ $labels.certificate }} certificate on {{ $labels.instance }} expires in less than 7 days.
           description: Masters and workers renew their certificates earlier than this. Check the log of this member.
       - alert: BalsaBackupOverdue
-        expr: time() - max(balsa_backup_last_success_timestamp_seconds) > 2 * max(balsa_backup_interval_seconds)
+        expr: abs(time() - max(balsa_backup_last_success_timestamp_seconds)) > 2 * max(balsa_backup_interval_seconds)
         for: 10m
         labels: {severity: warning}
         annotations:

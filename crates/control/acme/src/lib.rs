@@ -58,7 +58,7 @@ impl Leader {
         for request in requests {
             let progress = Progress::read(&view, request, issuer);
             let stored = view.get(&request.secret).map(|secret| secret.value());
-            let due = certificate::due_at(stored.as_ref(), request, issuer).max(Timestamp(progress.retry_at_ms));
+            let due = certificate::due_at(stored.as_ref(), request, issuer).max(progress.retry_at(now));
             if due > now {
                 next.push(due);
             } else if self.running.len() < ORDERS_AT_ONCE && !self.running.contains_key(&request.secret) {

@@ -23,6 +23,7 @@ pub(crate) struct Progress {
     pub(crate) key: String,
     pub(crate) failures: u32,
     pub(crate) retry_at_ms: i64,
+    pub(crate) failed_at_ms: i64,
 }
 
 pub(crate) fn digest(text: &str) -> String {
@@ -60,6 +61,12 @@ impl Progress {
         let backoff_ms = (BACKOFF_FIRST_MS << self.failures.min(16)).min(BACKOFF_MAX_MS);
         self.failures = self.failures.saturating_add(1);
         self.retry_at_ms = now.plus_ms(backoff_ms).max(retry_after.unwrap_or(now)).0;
+        self.failed_at_ms = now.0;
+    }
+
+    /// A CA can ask for a wait of weeks, so only the time of the failure shows that the clock was ahead.
+    pub(crate) fn retry_at(&self, now: Timestamp) -> Timestamp {
+        if controllers::clock::is_future(Timestamp(self.failed_at_ms), now) { now } else { Timestamp(self.retry_at_ms) }
     }
 }
 
@@ -76,5 +83,15 @@ mod tests {
         };
         assert_eq!([wait_s(None), wait_s(Some(5)), wait_s(Some(86_400)), wait_s(None)], [60, 120, 86_400, 480]);
         assert_eq!((0..100).map(|_| wait_s(None)).max(), Some(21_600));
+    }
+
+    #[test]
+    fn a_failure_in_the_future_is_retried_now() {
+        let (now, mut progress) = (Timestamp(1_700_000_000_000), Progress::default());
+        let later = now.plus_secs(30 * 86_400);
+        progress.fail(now, Some(later));
+        assert_eq!(progress.retry_at(now), later);
+        progress.fail(later, None);
+        assert_eq!(progress.retry_at(now), now);
     }
 }

@@ -60,7 +60,7 @@ pub(crate) fn reconcile(key: &Key, context: &mut Context) -> Plan {
         let young = AGE_MAX_MS - context.now.since_ms(created);
         let left_ms =
             if young > 0 { young } else { AGE_MAX_MS - context.now.since_ms(last_seen(&record.value(), created)) };
-        if left_ms > 0 {
+        if left_ms > 0 && !crate::clock::is_future(created, context.now) {
             next_ms = next_ms.min(left_ms);
         } else if plan.actions.len() < BURST_MAX {
             plan.delete(record, None);

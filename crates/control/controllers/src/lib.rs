@@ -8,6 +8,7 @@ mod cluster;
 mod network;
 mod workloads;
 
+pub mod clock;
 pub mod events;
 mod rejections;
 mod transaction;

@@ -113,7 +113,7 @@ impl Assigned {
         for record in view.pods_of_node(&self.node) {
             let known = match before
                 .remove(record.header.uid.as_str())
-                .filter(|known| known.renewal.is_none_or(|at| at > issuer.now))
+                .filter(|known| known.renewal.is_none_or(|at| crate::tokens::is_pending(at, issuer.now)))
             {
                 Some(known) if known.is_as_in(view, record) => known,
                 known => {

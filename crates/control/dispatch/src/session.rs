@@ -452,7 +452,7 @@ async fn send_assignments(
             tokio::select! {
                 biased;
                 () = wake.own.notified() => false,
-                () = feed_changed => assigned.renewal().is_none_or(|at| at > front.now()),
+                () = feed_changed => assigned.renewal().is_none_or(|at| crate::tokens::is_pending(at, front.now())),
             }
         };
         is_only_feed = match assigned.renewal().map(|at| at.since_ms(front.now()).clamp(1, 60_000).unsigned_abs()) {

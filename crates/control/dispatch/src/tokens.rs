@@ -31,6 +31,12 @@ fn account_of(pod: &Value) -> Key {
     Key::new(registry::SERVICE_ACCOUNT, pod.text("metadata.namespace"), pod.text("spec.serviceAccountName"))
 }
 
+/// Whether a renewal is still to come. One that is further away than any is planned, a clock that was ahead has planned,
+/// and its tokens are not valid yet.
+pub(crate) fn is_pending(renewal: Timestamp, now: Timestamp) -> bool {
+    (1..=RENEW_AFTER_MAX_S * 1_000).contains(&renewal.since_ms(now))
+}
+
 impl Issuer<'_> {
     /// The objects whose change makes new tokens necessary. They are not sent.
     pub(crate) fn inputs(&self, pod: &Value) -> Vec<Key> {
@@ -76,4 +82,16 @@ fn without_tokens(mut pod: Value) -> Bytes {
         sources.retain(|source| source.get(SOURCE).is_none());
     }
     pod.to_string().into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tokens_from_the_future_are_renewed() {
+        let pending =
+            [0, 1_800, 86_400, 30 * 86_400].map(|seconds| is_pending(Timestamp(0).plus_secs(seconds), Timestamp(0)));
+        assert_eq!(pending, [false, true, true, false]);
+    }
 }

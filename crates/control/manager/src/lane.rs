@@ -21,6 +21,9 @@ use stdx::fair::FairQueue;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+/// A controller computes its wait from the wall clock, which can be corrected meanwhile.
+const WAKE_MAX: Duration = Duration::from_secs(600);
+
 /// Plans being carried out at once, each of another key.
 const PLANS_MAX: usize = 32;
 /// The same while all unfinished plans together are this small. Many namespaces that take turns produce long runs of
@@ -232,7 +235,7 @@ impl<'a> Runner<'a> {
             self.queue.acquit(&item);
         }
         if let Some(ms) = wake_after_ms {
-            self.queue.push_at(item.clone(), now + Duration::from_millis(ms as u64));
+            self.queue.push_at(item.clone(), now + Duration::from_millis(ms as u64).min(WAKE_MAX));
         }
         if prepared.is_partial {
             self.queue.push(item.clone());

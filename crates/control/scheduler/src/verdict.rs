@@ -148,7 +148,7 @@ impl Verdicts {
         }
         let Some(told) = self.told.get(pod) else { return News::Tell };
         let due = told.at.plus_ms(BACKOFF.delay_ms(told.n_times) as i64);
-        if now >= due { News::Tell } else { News::After { ms: due.since_ms(now) } }
+        if now >= due || now < told.at { News::Tell } else { News::After { ms: due.since_ms(now) } }
     }
 
     pub fn told(&mut self, pod: &Key, now: Timestamp) {

@@ -199,7 +199,15 @@ impl Repository {
         Ok(Outcome { id, bytes: bytes.unwrap_or(0), warning })
     }
 
+    async fn snapshots(&self, claim: &str) -> Result<Vec<Value>> {
+        let listed = self.look(&["snapshots", "--json", "--no-lock", "--host", claim, "--path", "/data"]).await?;
+        Ok(serde_json::from_str::<Option<_>>(&listed).context("restic printed no list")?.unwrap_or_default())
+    }
+
     pub async fn keep_last(&self, claim: &str, keep: u32) -> Result<()> {
+        // restic would keep a backup from the future in place of the newest one.
+        let now = now();
+        let keep = keep as usize + self.snapshots(claim).await?.iter().filter(|one| is_future(one, now)).count();
         self.manage(&["forget", "--host", claim, "--path", "/data", "--keep-last", &keep.to_string(), "--prune"])
             .await
             .map(drop)
@@ -213,11 +221,9 @@ impl Repository {
         data: &Data,
         progress: &(dyn Fn(u8) + Sync),
     ) -> Result<Outcome> {
-        let listed = self.look(&["snapshots", "--json", "--no-lock", "--host", claim, "--path", "/data"]).await?;
-        let listed: Vec<Value> =
-            serde_json::from_str::<Option<_>>(&listed).context("restic printed no list")?.unwrap_or_default();
+        let listed = self.snapshots(claim).await?;
         let matching = listed.iter().filter(|one| one.text("id").starts_with(id.unwrap_or("")));
-        let Some(newest) = matching.max_by_key(|one| objects::Timestamp::parse(one.text("time"))) else {
+        let Some(newest) = newest(matching, now()) else {
             bail!("the repository has no backup {} of {claim}", id.unwrap_or("at all"));
         };
         self.run_unlocked(data, &["restore", "--json", "--target", "/", "--", newest.text("id")], progress)
@@ -225,6 +231,20 @@ impl Repository {
             .checked()?;
         Ok(Outcome { id: newest.text("short_id").into(), ..Outcome::default() })
     }
+}
+
+fn now() -> objects::Timestamp {
+    objects::Timestamp(std::time::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_millis() as i64))
+}
+
+/// Whether a backup was taken while its worker's clock was far ahead.
+fn is_future(snapshot: &Value, now: objects::Timestamp) -> bool {
+    const AHEAD_MAX_MS: i64 = 6 * 3_600_000;
+    objects::Timestamp::parse(snapshot.text("time")).is_some_and(|at| at.since_ms(now) > AHEAD_MAX_MS)
+}
+
+fn newest<'a>(snapshots: impl Iterator<Item = &'a Value>, now: objects::Timestamp) -> Option<&'a Value> {
+    snapshots.max_by_key(|one| (!is_future(one, now), objects::Timestamp::parse(one.text("time"))))
 }
 
 #[cfg(test)]
@@ -240,5 +260,13 @@ mod tests {
                 .all(|one| !reachable(one))
         );
         assert!(reachable("192.0.2.1"));
+    }
+
+    #[test]
+    fn a_backup_from_the_future_is_not_the_newest() {
+        let listed =
+            ["2026-01-01", "2026-02-09", "2026-01-09"].map(|day| objects::json!({"time": format!("{day}T00:00:00Z")}));
+        let now = objects::Timestamp::parse("2026-01-10T00:00:00Z").unwrap();
+        assert_eq!(newest(listed.iter(), now), Some(&listed[2]));
     }
 }

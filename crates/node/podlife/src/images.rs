@@ -75,6 +75,8 @@ pub fn collect(
     let mut idle = Vec::new();
     for image in images {
         let times = memory.0.entry(image.id.clone()).or_insert(Times { seen: now, used: None });
+        // The clock may have been set back.
+        times.seen = times.seen.min(now);
         if image.pinned || in_use.contains(&image.id) || image.names.iter().any(|name| in_use.contains(name)) {
             times.used = Some(now);
         } else if now.since_ms(times.seen) >= thresholds.min_age_ms {

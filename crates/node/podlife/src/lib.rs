@@ -230,13 +230,21 @@ fn containers(pod: &Value) -> impl Iterator<Item = (&Value, bool)> {
     inits.chain(pod.items("spec.containers").iter().map(|container| (container, false)))
 }
 
+/// Whether a start time was stored by a clock that was far ahead, or before 2020, and that has been corrected since.
+fn is_of_wrong_clock(started: Timestamp, now: Timestamp) -> bool {
+    const EARLIEST: Timestamp = Timestamp(1_577_836_800_000);
+    const AHEAD_MAX_MS: i64 = 6 * 3_600_000;
+    now >= EARLIEST && (started < EARLIEST || started.since_ms(now) > AHEAD_MAX_MS)
+}
+
 /// Decides. `pod` is as assigned; `removed` when the cluster no longer knows it.
 pub fn step(pod: &Value, removed: bool, world: &World, memory: &mut Memory, now: Timestamp, host_ip: &str) -> Step {
     let mut step = Step::default();
     if memory.started.is_none() {
         probes::resume(pod, world, memory);
     }
-    memory.started.get_or_insert_with(|| Timestamp::parse(pod.text("status.startTime")).unwrap_or(now));
+    let started = memory.started.or_else(|| Timestamp::parse(pod.text("status.startTime"))).unwrap_or(now);
+    memory.started = Some(if is_of_wrong_clock(started, now) { now } else { started });
     // Of attempts that are gone nothing is remembered.
     let known = |id: &String| world.containers.iter().any(|container| container.id == *id);
     memory.probes.retain(|(id, _), _| known(id));

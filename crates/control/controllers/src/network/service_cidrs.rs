@@ -72,7 +72,10 @@ fn set_ready(range: &mut Value, (status, reason, message): (&str, &str, &str), c
 fn retire(record: &Record, settings: &Settings, context: &Context, plan: &mut Plan) -> Value {
     let mut range = record.value();
     let was_used = readiness(&range).text("status") == "True" || readiness(&range).text("reason") == TERMINATING;
-    let is_recent = record.header.deletion.is_some_and(|at| context.now.since_ms(at) < PAUSE_MS);
+    let is_recent = record
+        .header
+        .deletion
+        .is_some_and(|at| context.now.since_ms(at) < PAUSE_MS && !crate::clock::is_future(at, context.now));
     if !was_used || !(is_recent || is_needed(&cidrs(&range), settings, context.view)) {
         return without_finalizer(range, FINALIZER);
     }

@@ -11,6 +11,8 @@ fn job_spec() -> Value {
     json!({"spec": {"template": template}})
 }
 
+const MONTH: i64 = 30 * 24 * 60 * MINUTE;
+
 fn job(spec: Value) -> (Cluster, Key) {
     let mut cluster = Cluster::at_level_2();
     let job = cluster.add(registry::JOB, "j", job_spec(), json!({"spec": spec}));
@@ -151,8 +153,35 @@ fn an_edited_schedule_does_not_apply_to_the_past() {
 #[test]
 fn a_last_run_in_the_future_is_reported_once() {
     let (mut cluster, cron) = cron(json!({}));
-    cluster.patch(&cron, json!({"status": {"lastScheduleTime": "2030-01-01T00:00:00Z"}}));
+    cluster.patch(&cron, json!({"status": {"lastScheduleTime": "2023-11-15T03:00:00Z"}}));
     assert_eq!(cluster.later(2 * MINUTE).reasons(), "LastScheduleInFuture x1");
+}
+
+#[test]
+fn a_schedule_continues_after_a_clock_that_was_a_month_ahead_is_corrected() {
+    let (mut cluster, _) = cron(json!({}));
+    assert_eq!(cluster.jump(MONTH).n(registry::JOB), 1);
+    assert!(cluster.jump(-MONTH).reasons().contains("ScheduleReset"));
+    assert_eq!(cluster.later(2 * MINUTE).n(registry::JOB), 3);
+}
+
+#[test]
+fn a_job_that_was_started_in_the_future_still_meets_its_deadline_and_expires() {
+    let mut cluster = Cluster::at_level_2();
+    cluster.jump(MONTH);
+    let spec = json!({"spec": {"activeDeadlineSeconds": 60, "ttlSecondsAfterFinished": 60}});
+    let job = cluster.add(registry::JOB, "j", job_spec(), spec);
+    assert!(cluster.jump(-MONTH).later(2 * MINUTE).reasons().contains("DeadlineExceeded"));
+    let finished = json!([{"type": "Complete", "status": "True", "lastTransitionTime": "2030-01-01T00:00:00Z"}]);
+    let done = cluster.add(registry::JOB, "done", job_spec(), json!({"spec": {"ttlSecondsAfterFinished": 60}}));
+    cluster.patch(&done, json!({"status": {"conditions": finished}}));
+    assert!(cluster.get(&done).is_some_and(|job| job.at("metadata.deletionTimestamp").is_null()));
+    cluster.later(2 * MINUTE);
+    assert!(
+        [job, done]
+            .iter()
+            .all(|key| cluster.get(key).is_none_or(|job| !job.at("metadata.deletionTimestamp").is_null()))
+    );
 }
 
 #[test]

@@ -225,6 +225,14 @@ fn min_ready_seconds_delay_availability() {
 }
 
 #[test]
+fn a_pod_that_became_ready_in_the_future_is_available() {
+    let (mut cluster, month) = (with_set(1), 30 * 86_400_000);
+    cluster.change(&web(), |set| set.set("spec.minReadySeconds", 10));
+    cluster.jump(month).run_pods().settle();
+    assert_eq!(*cluster.jump(-month).get(&web()).unwrap().at("status.availableReplicas"), 1);
+}
+
+#[test]
 fn fully_labeled_counts_pods_with_all_labels_of_the_template() {
     let mut cluster = with_set(1);
     cluster.change(&web(), |set| set.set("spec.template.metadata.labels.tier", "front"));

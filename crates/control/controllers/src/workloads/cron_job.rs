@@ -1,13 +1,14 @@
 //! CronJob: creates a Job for each tick of a schedule.
 //!
 //! A Job is created in the transaction that advances `status.lastScheduleTime` to its tick, and only later ticks are
-//! considered. So no tick runs twice, even if its Job was deleted or a clock was set back.
+//! considered. So no tick runs twice, even if its Job was deleted or a clock was set back by up to 6 hours.
+//! After a larger correction, the schedule starts again from the present.
 //!
 //! Rules: kubernetes.io/docs/concepts/workloads/controllers/cron-jobs.
 
 use crate::workloads::claim::is_controlled_by;
 use crate::workloads::workload::{self, number, set_annotation};
-use crate::{Action, Context, Definition, Plan};
+use crate::{Action, Context, Definition, Plan, clock};
 use objects::kinds::cron_job::SCHEDULE_CHANGED_AT;
 use objects::kinds::job::outcome;
 use objects::schedule::Schedule;
@@ -38,11 +39,18 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
         view.owned_by(&record.header.uid).filter(|job| job.key.kind == registry::JOB && is_controlled_by(job, record));
     let mut jobs: Vec<(&Arc<Record>, Value)> =
         owned.filter(|job| job.header.deletion.is_none()).map(|job| (job, job.value())).collect();
-    jobs.sort_by_key(|(job, _)| job.header.created);
+    jobs.sort_by_key(|(job, _)| job.header.created.filter(|at| !clock::is_future(*at, context.now)));
     // A Job from `kubectl create job --from` is owned too, but the concurrency policy does not apply to it.
     let is_active = |job: &Value| outcome(job).is_none() && job.annotation(SCHEDULED_AT).is_some();
     let active: Vec<&Arc<Record>> = jobs.iter().filter(|(_, job)| is_active(job)).map(|(job, _)| *job).collect();
-    write_status(&mut cron, &jobs, &active);
+    write_status(&mut cron, &jobs, &active, context.now);
+    if counted_from(record, &cron).is_some_and(|last| clock::is_future(last, context.now)) {
+        cron.set("status.lastScheduleTime", context.now.rfc3339());
+        set_annotation(&mut cron, SCHEDULE_CHANGED_AT, context.now.rfc3339());
+        let message =
+            "The last run has a time far in the future, so a clock was wrong. The schedule continues from now";
+        plan.tell(record, COMPONENT, ("Warning", "ScheduleReset", message), context);
+    }
     for (ty, limit) in [("Complete", "spec.successfulJobsHistoryLimit"), ("Failed", "spec.failedJobsHistoryLimit")] {
         let finished =
             jobs.iter().rev().filter(|(_, job)| outcome(job).is_some_and(|outcome| outcome.text("type") == ty));
@@ -66,13 +74,17 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
     plan
 }
 
-fn write_status(cron: &mut Value, jobs: &[(&Arc<Record>, Value)], active: &[&Arc<Record>]) {
+fn write_status(cron: &mut Value, jobs: &[(&Arc<Record>, Value)], active: &[&Arc<Record>], now: Timestamp) {
     let reference = |job: &&Arc<Record>| json!({"apiVersion": "batch/v1", "kind": "Job", "namespace": job.key.namespace, "name": job.key.name, "uid": job.header.uid});
     match active.is_empty() {
         true => drop(cron.remove_at("status.active")),
         false => cron.set("status.active", active.iter().map(reference).collect::<Vec<_>>()),
     }
-    let completed = jobs.iter().map(|(_, job)| job.text("status.completionTime")).max().unwrap_or("");
+    if clock::names_future(cron.text("status.lastSuccessfulTime"), now) {
+        cron.remove_at("status.lastSuccessfulTime");
+    }
+    let times = jobs.iter().map(|(_, job)| job.text("status.completionTime"));
+    let completed = times.filter(|at| !clock::names_future(at, now)).max().unwrap_or("");
     if completed > cron.text("status.lastSuccessfulTime") {
         cron.set("status.lastSuccessfulTime", completed);
     }

@@ -197,7 +197,7 @@ fn write_status(
         let Some(since) = ready_since(&pod.value()) else { continue };
         ready += 1;
         let age = context.now.since_ms(since);
-        if min_ready_ms == 0 || age >= min_ready_ms {
+        if min_ready_ms == 0 || age >= min_ready_ms || crate::clock::is_future(since, context.now) {
             available += 1;
         } else {
             plan.wake_after(min_ready_ms - age);

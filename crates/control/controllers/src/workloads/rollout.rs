@@ -298,6 +298,12 @@ fn progressing(
         return Some(was.clone());
     }
     let last = Timestamp::parse(was.text("lastUpdateTime")).unwrap_or(now);
+    if crate::clock::is_future(last, now) {
+        plan.wake_after(deadline_s * 1000 + 1000);
+        let mut current = was.clone();
+        current.set("lastUpdateTime", now.rfc3339());
+        return Some(current);
+    }
     let left_ms = deadline_s * 1000 - now.since_ms(last);
     if left_ms < 0 {
         let message = format!("ReplicaSet {name:?} has timed out progressing.");

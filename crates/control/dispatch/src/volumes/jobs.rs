@@ -132,8 +132,8 @@ pub(super) fn take_turn(changes: &mut Changes, node: &str, job: &Job) -> Result<
         return changes.create(registry::LEASE, lease).map(|()| true);
     };
     let mut lease = record.value();
-    let has_expired =
-        objects::Timestamp::parse(lease.text("spec.renewTime")).is_none_or(|at| at.plus_ms(TURN_MS) < now);
+    let has_expired = objects::Timestamp::parse(lease.text("spec.renewTime"))
+        .is_none_or(|at| at.plus_ms(TURN_MS) < now || controllers::clock::is_future(at, now));
     let is_granted = has_expired || lease.text("spec.holderIdentity") == holder;
     if is_granted {
         lease["spec"] = spec;

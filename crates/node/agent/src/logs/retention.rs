@@ -75,7 +75,9 @@ pub(crate) async fn expire(state: &Arc<State>, age_max: Duration) -> bool {
 
 fn remove_expired(state: &State, age_max: Duration) -> bool {
     let logs = paths::logs_dir(&state.options.dir);
-    let age = |dir: &Path| Some(dir.join(MARKER).metadata().ok()?.modified().ok()?.elapsed().unwrap_or_default());
+    let age = |dir: &Path| {
+        Some(dir.join(MARKER).metadata().ok()?.modified().ok()?.elapsed().unwrap_or_else(|early| early.duration()))
+    };
     let mut retained: Vec<(Duration, String)> =
         children(&logs).filter_map(|(uid, dir)| Some((age(&dir)?, uid))).collect();
     // A pod can come back with a restored backup.

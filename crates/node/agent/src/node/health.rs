@@ -18,7 +18,7 @@ pub(crate) struct Outage {
 
 impl Outage {
     pub(crate) fn is_tolerated(&self, now: Timestamp) -> bool {
-        self.has_pods && now.since_ms(self.since) < TOLERATED_MS
+        self.has_pods && now.since_ms(self.since).abs() < TOLERATED_MS
     }
 }
 
@@ -31,6 +31,7 @@ mod tests {
         let outage = |has_pods| Outage { why: String::new(), since: Timestamp(1_000), has_pods };
         assert!(outage(true).is_tolerated(Timestamp(300_999)));
         assert!(!outage(true).is_tolerated(Timestamp(301_000)));
+        assert!(!outage(true).is_tolerated(Timestamp(-3_600_000)), "the clock was set back");
         assert!(!outage(false).is_tolerated(Timestamp(1_000)));
     }
 }

@@ -35,6 +35,8 @@ use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
+/// A wait is computed from the wall clock, which can be corrected meanwhile.
+const WAKE_MAX_MS: i64 = 300_000;
 /// Volumes that could not be brought up to date are tried again this soon.
 const REFRESH_AGAIN_MS: i64 = 10_000;
 /// How often volumes with a limit are measured.
@@ -207,7 +209,7 @@ pub(crate) async fn live(shared: &Arc<Shared>, mut assigned: watch::Receiver<Ass
             // Of a finished pod the logs stay.
             task.clean_volumes();
         }
-        if task.refresh_at.is_some_and(|at| at <= shared.now()) {
+        if task.refresh_at.is_some_and(|at| !(1..=WAKE_MAX_MS).contains(&at.since_ms(shared.now()))) {
             task.refresh_volumes(&world);
         }
         let (mut acted, mut needs_lease) = (false, false);
@@ -229,7 +231,7 @@ pub(crate) async fn live(shared: &Arc<Shared>, mut assigned: watch::Receiver<Ass
             }
         }
         let wake_at = step.wake.into_iter().chain(task.refresh_at).min();
-        let wake_in = wake_at.map(|at| Duration::from_millis(at.since_ms(shared.now()).max(1) as u64));
+        let wake_in = wake_at.map(|at| Duration::from_millis(at.since_ms(shared.now()).clamp(1, WAKE_MAX_MS) as u64));
         // What was done, or failed, is to be told: look again soon, even if the runtime shows no change.
         let soon = (std::mem::take(&mut task.is_step_due) || acted).then_some(AGAIN);
         let wake_in = wake_in.into_iter().chain(soon).chain(obstacle.map(|_| twins::CHECK_EVERY)).min();

@@ -50,6 +50,15 @@ fn report_overdue(record: &Record, overdue_at: Timestamp, context: &Context, pla
     plan.tell(record, COMPONENT, ("Warning", "BackupOverdue", &message), context);
 }
 
+/// When the next scheduled backup, or the next attempt at a failed one, starts. A time in the future counts as never.
+fn due_at(policy: &Policy, status: &Status, created: Option<Timestamp>, now: Timestamp) -> Option<Timestamp> {
+    let past = |at: Timestamp| if crate::clock::is_future(at, now) { Timestamp(0) } else { at };
+    if !status.error.is_empty() {
+        return Some(past(Timestamp(status.started_ms)).plus_ms(RETRY_MS));
+    }
+    policy.schedule.as_ref()?.next(past(Timestamp(status.succeeded_ms)).max(past(created.unwrap_or_default())))
+}
+
 fn reconcile(key: &Key, context: &mut Context) -> Plan {
     let (view, mut plan, now) = (context.view, Plan::default(), context.now);
     let may_opt_in =
@@ -81,13 +90,8 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
         return plan;
     }
     let trigger = object.annotation(NOW).unwrap_or("").to_string();
-    let due = if !trigger.is_empty() && trigger != status.trigger {
-        Some(now)
-    } else if status.error.is_empty() {
-        policy.due_at(&object)
-    } else {
-        Some(Timestamp(status.started_ms).plus_ms(RETRY_MS))
-    };
+    let is_triggered = !trigger.is_empty() && trigger != status.trigger;
+    let due = if is_triggered { Some(now) } else { due_at(&policy, &status, record.header.created, now) };
     let Some(due) = due else { return plan };
     if due > now {
         plan.wake_after(due.since_ms(now));
@@ -107,4 +111,24 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
         }
     }
     plan
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_backup_in_the_future_does_not_delay_the_next() {
+        let (now, month) = (Timestamp(1_700_000_000_000), 30 * 86_400_000);
+        let policy = Policy { schedule: objects::schedule::Schedule::parse("@daily", Some("UTC")).ok(), keep: 1 };
+        let is_due = |ms: i64, error: &str| {
+            let status =
+                Status { succeeded_ms: now.0 + ms, started_ms: now.0 + ms, error: error.into(), ..Status::default() };
+            due_at(&policy, &status, Some(now.plus_ms(ms)), now).unwrap() <= now
+        };
+        assert_eq!(
+            [is_due(0, ""), is_due(0, "failed"), is_due(month, ""), is_due(month, "failed")],
+            [false, false, true, true]
+        );
+    }
 }

@@ -68,8 +68,8 @@ fn read(record: &Record, source: &Value, history: &History, now: Timestamp) -> (
                 at.plus_ms(-report.window_ms),
             ))
         });
-    let is_new =
-        Timestamp::parse(pod.text("status.startTime")).is_none_or(|start| now.since_ms(start) < INITIALIZATION_MS);
+    let is_new = Timestamp::parse(pod.text("status.startTime"))
+        .is_none_or(|start| now.since_ms(start).abs() < INITIALIZATION_MS);
     let reading = match measured {
         _ if pod.text("status.phase") == "Pending" => Reading::Unready,
         None if is_between_restarts(&pod) => Reading::Unready,

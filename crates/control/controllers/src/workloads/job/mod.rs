@@ -102,6 +102,9 @@ fn suspend_or_start(record: &Record, job: &mut Value, context: &Context, plan: &
         }
         return;
     }
+    if crate::clock::names_future(job.text("status.startTime"), context.now) {
+        job.remove_at("status.startTime");
+    }
     job.default_to("status.startTime", context.now.rfc3339());
     if condition(job, "Suspended") == "True" {
         set_condition(job, ("Suspended", "False"), ("JobResumed", "Job resumed"), context.now);
@@ -132,6 +135,13 @@ fn expire(record: &Arc<Record>, job: &Value, outcome: &Value, now: Timestamp, pl
         return;
     }
     let finished = Timestamp::parse(outcome.text("lastTransitionTime")).unwrap_or(now);
+    if crate::clock::is_future(finished, now) {
+        let mut job = job.clone();
+        for condition in job["status"]["conditions"].as_array_mut().into_iter().flatten() {
+            condition.set("lastTransitionTime", now.rfc3339());
+        }
+        return plan.update(record, job);
+    }
     match finished.plus_secs(number(job, "spec.ttlSecondsAfterFinished")).since_ms(now) {
         left_ms @ 1.. => plan.wake_after(left_ms),
         _ => plan.actions.push(Action::Delete { record: record.clone(), grace: None, propagation: "Foreground" }),

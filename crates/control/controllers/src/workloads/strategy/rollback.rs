@@ -74,7 +74,8 @@ pub(super) fn reason(
     {
         return Some(("RolledBack", message(&why)));
     }
-    let is_proven = own.is_some_and(|(_, first)| is_complete && context.now.since_ms(first) >= PROBATION_MS);
+    let has_lasted = |first| context.now.since_ms(first) >= PROBATION_MS || crate::clock::is_future(first, context.now);
+    let is_proven = own.is_some_and(|(_, first)| is_complete && has_lasted(first));
     if !policy.auto_rollback || rollout.paused || is_proven {
         return None;
     }
