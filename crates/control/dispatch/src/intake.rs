@@ -175,6 +175,25 @@ fn n_pod_addresses(node: &Value) -> Option<u64> {
     Some((1_u64 << (32 - subnet.prefix_len())).saturating_sub(3))
 }
 
+/// Adds a condition if a report's time is far from this master's. The node stays ready, because either clock can be the
+/// wrong one.
+fn note_clock_skew(status: &mut Value, now: objects::Timestamp) {
+    const SKEW_MAX_MS: i64 = 600_000;
+    let Some(conditions) = status.get_mut("conditions").and_then(Value::as_array_mut) else { return };
+    let sent = conditions.iter().find_map(|condition| objects::Timestamp::parse(condition.text("lastHeartbeatTime")));
+    if sent.is_some_and(|sent| sent.since_ms(now).abs() > SKEW_MAX_MS) {
+        let message = "the clocks of this node and of its master differ by more than 10 minutes; correct the wrong one";
+        // kubectl users expect Ready to be the last condition.
+        conditions.insert(
+            0,
+            json!({
+                "type": "ClockSkew", "status": "True", "reason": "ClocksDiffer", "message": message,
+                "lastHeartbeatTime": now.rfc3339(), "lastTransitionTime": now.rfc3339(),
+            }),
+        );
+    }
+}
+
 /// Stores what the session that began with `hello` says of its node, unless the worker has opened another since.
 pub(crate) async fn node_status(
     front: &Front,
@@ -182,7 +201,8 @@ pub(crate) async fn node_status(
     hello: &pb::Hello,
     report: &pb::NodeStatus,
 ) -> Result<(), Status> {
-    let status = parse("node status", "io.k8s.api.core.v1.NodeStatus", &report.status)?;
+    let mut status = parse("node status", "io.k8s.api.core.v1.NodeStatus", &report.status)?;
+    note_clock_skew(&mut status, front.now());
     let key = Key::new(registry::NODE, "", name);
     let updated = update(front, &key, |_, record| {
         let mut node = record.value();
@@ -402,5 +422,17 @@ mod tests {
             json!({"metadata": {"name": "n", "labels": labels, "finalizers": ["f"]}, "spec": {"podCIDR": "0.0.0.0/0"}});
         keep_what_a_worker_may_set(&mut node);
         assert_eq!(node, json!({"metadata": {"name": "n", "labels": {"a": "1"}}, "spec": {}}));
+    }
+
+    #[test]
+    fn a_report_from_another_time_gets_a_condition() {
+        let now = objects::Timestamp(1_700_000_000_000);
+        let first_condition = |seconds: i64| {
+            let mut status =
+                json!({"conditions": [{"type": "Ready", "lastHeartbeatTime": now.plus_secs(seconds).rfc3339()}]});
+            note_clock_skew(&mut status, now);
+            status.items("conditions")[0].text("type").to_string()
+        };
+        assert_eq!([600, 601, -601].map(first_condition), ["Ready", "ClockSkew", "ClockSkew"]);
     }
 }
