@@ -56,6 +56,7 @@ impl Commands {
         let restore = ("restore", self.restore.as_ref());
         Some(match fault {
             Fault::Transfer | Fault::KillPod | Fault::Drain => return None,
+            Fault::MissingDisk | Fault::RevertedSnapshot | Fault::Clone | Fault::ChangedAddress => return None,
             Fault::Kill => [("kill", self.kill.as_ref()), start],
             Fault::Stop => [("stop", self.stop.as_ref()), start],
             Fault::Pause => [("pause", self.pause.as_ref()), ("resume", self.resume.as_ref())],

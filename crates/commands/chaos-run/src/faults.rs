@@ -40,7 +40,7 @@ impl Faults {
             if !self.its_time_comes(&fault, emptied).await {
                 break;
             }
-            emptied = fault.fault == Fault::BitFlip;
+            emptied = fault.fault.empties();
             let faults = self.clone();
             under_way.spawn(async move {
                 faults.one(fault).await;
@@ -182,7 +182,7 @@ impl Faults {
     /// end. Whoever is emptied joins anew with what the others hold: for that all of them must be whole.
     async fn choose(&self, fault: &Planned) -> Result<Option<(Option<String>, Vec<String>)>, String> {
         let world = &self.world;
-        let empties = fault.fault == Fault::BitFlip;
+        let empties = fault.fault.empties() || fault.fault == Fault::Clone;
         let patience = match empties {
             true => ELECTION_MAX.max(Duration::from_millis(world.scenario.limits.converges.0)),
             false => ELECTION_MAX,

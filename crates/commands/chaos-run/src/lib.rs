@@ -5,6 +5,7 @@
 #[macro_use]
 extern crate cli_support;
 
+mod accidents;
 mod api;
 mod application;
 mod bits;
@@ -263,9 +264,12 @@ impl Plan {
         target::check_disks(&self.scenario)?;
         dev_cluster::check_new(spec.masters, spec.workers)
             .map_err(|(role, why)| anyhow::anyhow!("cluster.{role}: {why}"))?;
-        if let Some(i) = self.scenario.faults.iter().position(|rule| rule.fault == Fault::Cut) {
+        if let Some(i) =
+            self.scenario.faults.iter().position(|rule| matches!(rule.fault, Fault::Cut | Fault::ChangedAddress))
+        {
             dev_cluster::can_have_hosts().with_context(|| {
-                format!("faults[{i}]: a cut fault requires a separate network namespace for each member")
+                let name = self.scenario.faults[i].fault.name();
+                format!("faults[{i}]: a {name} fault requires a separate network namespace for each member")
             })?;
         }
         let folder = Folder::create(report)?;

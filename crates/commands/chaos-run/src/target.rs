@@ -1,8 +1,8 @@
 //! Whom faults are done to, and how: the members of a `balsa dev` cluster, or machines that an operator's
 //! own commands kill, start and cut.
 
-use super::bits;
 use super::commands::Commands;
+use super::{accidents, bits};
 use anyhow::{Context, Result, bail};
 use chaos::scenario::STAYS_UP;
 use chaos::{Fault, Planned, Scenario};
@@ -85,6 +85,9 @@ impl Target {
         for (i, rule) in scenario.faults.iter().enumerate() {
             let (fault, name) = (rule.fault, rule.fault.name());
             match self {
+                Target::Machines(..) if fault.is_accident() => {
+                    bail!("faults[{i}]: {name} requires a development cluster; remove it, or omit --commands")
+                }
                 Target::Machines(commands, _) => {
                     for (field, command) in commands.of(fault).into_iter().flatten() {
                         if command.is_none() {
@@ -99,6 +102,9 @@ impl Target {
                              interface; create the cluster with `balsa dev up` as root to give each member its own \
                              network namespace"
                         );
+                    }
+                    if fault == Fault::ChangedAddress && !cluster.has_hosts() {
+                        bail!("faults[{i}]: {name} requires network namespaces; create the cluster as root");
                     }
                     let without = masters.iter().find(|name| !disk::has(cluster, name));
                     if let (true, Some(without)) = (fault.needs_disk(), without) {
@@ -192,6 +198,11 @@ impl Target {
             }
         }
         match fault.fault {
+            Fault::MissingDisk | Fault::RevertedSnapshot | Fault::Clone | Fault::ChangedAddress => {
+                // Their descriptors would keep the file systems busy.
+                harm.disks.clear();
+                names.iter().try_for_each(|name| accidents::begin(cluster, fault.fault, name))?;
+            }
             // Nobody is harmed: the leader does it.
             Fault::Transfer => {}
             Fault::KillPod | Fault::Drain => {}
@@ -276,6 +287,7 @@ impl Target {
             }
             Fault::Kill | Fault::Stop | Fault::Pause | Fault::ClockSkew | Fault::BitFlip | Fault::Transfer => Ok(()),
             Fault::KillPod | Fault::Drain => Ok(()),
+            Fault::MissingDisk | Fault::RevertedSnapshot | Fault::Clone | Fault::ChangedAddress => Ok(()),
         };
         let healed = each(&names, |name| heal(cluster, fault, name).with_context(|| format!("restoring {name}")));
         match (let_go, healed) {
@@ -299,7 +311,9 @@ fn by_hand(fault: Fault, name: &str, dir: &Path, data: &Path) -> Vec<String> {
         Fault::FullDisk => vec![format!("rm -f {data}/{}", disk::FILLER)],
         Fault::PowerCut | Fault::FailingDisk => vec![kill, format!("umount {data}")],
         Fault::ClockSkew => vec![kill],
-        Fault::BitFlip => vec![kill, format!("find {data} -xdev -mindepth 1 -delete")],
+        Fault::MissingDisk | Fault::ChangedAddress => vec![kill, dev("heal")],
+        Fault::Clone => vec![dev("heal")],
+        Fault::BitFlip | Fault::RevertedSnapshot => vec![kill, format!("find {data} -xdev -mindepth 1 -delete")],
     };
     first.into_iter().chain([dev("start")]).collect()
 }
@@ -309,6 +323,9 @@ fn heal(cluster: &Cluster, fault: Fault, name: &str) -> Result<()> {
     match fault {
         Fault::Kill | Fault::Stop | Fault::Cut | Fault::SlowDisk | Fault::FullDisk | Fault::Transfer => {}
         Fault::KillPod | Fault::Drain => {}
+        Fault::MissingDisk | Fault::RevertedSnapshot | Fault::Clone | Fault::ChangedAddress => {
+            accidents::revert(cluster, fault, name)?
+        }
         // It may have ended itself.
         Fault::Pause if !cluster.runs(name) => {}
         Fault::Pause => drop(cluster.signal(name, Signal::SIGCONT)?),
@@ -330,7 +347,7 @@ fn heal(cluster: &Cluster, fault: Fault, name: &str) -> Result<()> {
 }
 
 /// A member whose disk fails ends by itself, perhaps just before it is killed.
-fn kill_if_it_runs(cluster: &Cluster, name: &str) -> Result<()> {
+pub(super) fn kill_if_it_runs(cluster: &Cluster, name: &str) -> Result<()> {
     match cluster.runs(name).then(|| cluster.signal(name, Signal::SIGKILL)) {
         Some(Err(error)) if cluster.runs(name) => Err(error),
         Some(Ok(_) | Err(_)) | None => Ok(()),

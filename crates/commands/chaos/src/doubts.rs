@@ -167,6 +167,7 @@ fn unmet(faults: &[FaultLine]) -> Vec<String> {
             let remedy = match kind {
                 Fault::FullDisk => "increase `workload.writes`, `workload.size` or `for` to fill a log file",
                 Fault::BitFlip => "increase `bits` or the number of faults to corrupt data that is read",
+                Fault::RevertedSnapshot => "increase `workload.writes`, so that the snapshot lacks entries",
                 _ => "increase `for` to give the master time to exit",
             };
             format!("no {} fault caused a master to exit; {remedy}", kind.name())

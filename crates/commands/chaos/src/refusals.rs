@@ -219,7 +219,21 @@ fn check_rule(scenario: &Scenario, i: usize, rule: &Rule) -> Result<(), String> 
     if rule.bits.is_some_and(|bits| bits > BITS_MAX) {
         return Err(format!("faults[{i}].bits: exceeds the maximum of {BITS_MAX}"));
     }
-    if rule.fault == Fault::BitFlip { check_bit_flip(scenario, i, &rule.target) } else { Ok(()) }
+    if rule.fault == Fault::Clone {
+        check_clone(scenario, i, &rule.target)?;
+    }
+    if rule.fault.empties() { check_emptying(scenario, i, rule) } else { Ok(()) }
+}
+
+/// A clone is rejected only while the original has a session.
+fn check_clone(scenario: &Scenario, i: usize, target: &Target) -> Result<(), String> {
+    if !matches!(target, Target::Word(word) if word == "worker" || word.starts_with("worker-")) {
+        return Err(format!("faults[{i}].target: clone must target a single worker"));
+    }
+    if scenario.together > 1 {
+        return Err(format!("faults[{i}]: clone cannot run concurrently with other faults; set `together` to 1"));
+    }
+    Ok(())
 }
 
 /// Only who leads can hand leadership over, and once another leads it is over.
@@ -243,22 +257,23 @@ fn check_transfer(scenario: &Scenario, i: usize, rule: &Rule) -> Result<(), Stri
 }
 
 /// A master that is damaged joins anew, with what the others hold: a majority of them must be whole.
-fn check_bit_flip(scenario: &Scenario, i: usize, target: &Target) -> Result<(), String> {
+fn check_emptying(scenario: &Scenario, i: usize, rule: &Rule) -> Result<(), String> {
+    let (name, target) = (rule.fault.name(), &rule.target);
     let is_one_master =
         matches!(target, Target::Word(word) if !["masters", "worker", "workers"].contains(&word.as_str()));
     if !is_one_master {
         return Err(format!(
-            "faults[{i}].target: bit-flip must target a single master, because corrupting several at once can lose data"
+            "faults[{i}].target: {name} must target a single master, because corrupting several at once can lose data"
         ));
     }
     if scenario.cluster.masters < 3 {
         return Err(format!(
-            "faults[{i}]: bit-flip requires at least 3 masters, because the corrupted master must rejoin; increase \
+            "faults[{i}]: {name} requires at least 3 masters, because the corrupted master must rejoin; increase \
              cluster.masters"
         ));
     }
     if scenario.together > 1 {
-        return Err(format!("faults[{i}]: bit-flip cannot run concurrently with other faults; set `together` to 1"));
+        return Err(format!("faults[{i}]: {name} cannot run concurrently with other faults; set `together` to 1"));
     }
     Ok(())
 }

@@ -133,11 +133,19 @@ pub enum Fault {
     KillPod,
     /// A worker is cordoned and its pods are evicted; reverted by uncordoning it.
     Drain,
+    /// A master restarts without its disk, and must exit; reverted by mounting the disk and a start.
+    MissingDisk,
+    /// A master's machine returns from a snapshot. It must catch up, or exit and name the remedy, which is then applied.
+    RevertedSnapshot,
+    /// A second host starts with a worker's name and certificate, and must be rejected.
+    Clone,
+    /// A member restarts on a host that has lost its address; reverted by giving it back and a restart.
+    ChangedAddress,
 }
 
 impl Fault {
     /// The faults of members.
-    pub const ALL: [Fault; 11] = [
+    pub const ALL: [Fault; 15] = [
         Fault::Kill,
         Fault::Stop,
         Fault::Pause,
@@ -149,6 +157,10 @@ impl Fault {
         Fault::BitFlip,
         Fault::FailingDisk,
         Fault::Transfer,
+        Fault::MissingDisk,
+        Fault::RevertedSnapshot,
+        Fault::Clone,
+        Fault::ChangedAddress,
     ];
 
     pub fn name(self) -> &'static str {
@@ -166,7 +178,21 @@ impl Fault {
             Fault::Transfer => "transfer",
             Fault::KillPod => "kill-pod",
             Fault::Drain => "drain",
+            Fault::MissingDisk => "missing-disk",
+            Fault::RevertedSnapshot => "reverted-snapshot",
+            Fault::Clone => "clone",
+            Fault::ChangedAddress => "changed-address",
         }
+    }
+
+    /// Whether it is an operator's accident, which only a development cluster can have.
+    pub fn is_accident(self) -> bool {
+        matches!(self, Fault::MissingDisk | Fault::RevertedSnapshot | Fault::Clone | Fault::ChangedAddress)
+    }
+
+    /// Whether the master may have to join again, with what the others hold.
+    pub fn empties(self) -> bool {
+        matches!(self, Fault::BitFlip | Fault::RevertedSnapshot)
     }
 
     /// Whether it is injected through the API, and leaves every process of Balsa alone.
@@ -181,7 +207,7 @@ impl Fault {
 
     /// Whether the member's data must lie on a disk of its own.
     pub fn needs_disk(self) -> bool {
-        matches!(self, Fault::SlowDisk | Fault::FullDisk | Fault::PowerCut | Fault::FailingDisk)
+        matches!(self, Fault::SlowDisk | Fault::FullDisk | Fault::PowerCut | Fault::FailingDisk | Fault::MissingDisk)
     }
 
     /// Whether a member may end of it by itself, also once it is over.
@@ -196,12 +222,12 @@ impl Fault {
 
     /// Whether a master that meets the harm ends of it. One that does not has not met it.
     pub fn is_met_by_ending(self) -> bool {
-        matches!(self, Fault::FullDisk | Fault::FailingDisk | Fault::BitFlip)
+        matches!(self, Fault::FullDisk | Fault::FailingDisk | Fault::BitFlip | Fault::RevertedSnapshot)
     }
 
     /// Whether a leader under it leads no longer. (A full disk may go unnoticed: logs reuse their files.)
     pub fn unseats(self) -> bool {
-        !matches!(self, Fault::SlowDisk | Fault::FullDisk) && !self.is_of_pods()
+        !matches!(self, Fault::SlowDisk | Fault::FullDisk | Fault::Clone) && !self.is_of_pods()
     }
 }
 

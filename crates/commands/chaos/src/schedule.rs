@@ -178,9 +178,9 @@ pub fn check_names(scenario: &Scenario, masters: &[String], workers: &[String]) 
                 words.join(", ")
             ));
         }
-        if rule.fault == Fault::BitFlip {
-            let masters = masters.join(", ");
-            return Err(format!("faults[{i}].target: {name} is a worker, but bit-flip requires a master: {masters}"));
+        if rule.fault.empties() {
+            let (masters, fault) = (masters.join(", "), rule.fault.name());
+            return Err(format!("faults[{i}].target: {name} is a worker, but {fault} requires a master: {masters}"));
         }
     }
     Ok(())

@@ -387,7 +387,7 @@ impl Cluster {
     }
 
     /// Whether a member has come as far as its work: a server as far as its port, a worker as far as its runtime.
-    pub(super) fn is_at_work(&self, name: &str) -> bool {
+    pub fn is_at_work(&self, name: &str) -> bool {
         let listens = |port| self.process(name).is_some_and(|process| process.listens_at(port));
         match name {
             BALANCER => listens(self.topology.common_port()),

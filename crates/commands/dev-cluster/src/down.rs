@@ -56,27 +56,7 @@ fn remove_files(dir: &Path) -> std::io::Result<()> {
 fn stop(cluster: &Cluster) -> Result<()> {
     // Who writes to a stalled disk cannot end.
     disk::release(cluster);
-    for name in cluster.names() {
-        if let Some(process) = cluster.process(&name) {
-            kill(Pid::from_raw(process.pid), Signal::SIGKILL)?;
-            wait_for(&format!("{name} to exit"), Duration::from_secs(15), || Ok(!process.is_alive()))?;
-        }
-    }
-    // Workers' containers outlive them on purpose; here they go too.
-    for name in cluster.workers().iter().filter(|name| cluster.data(name).0.exists()) {
-        let data = cluster.data(name);
-        if leftovers::absolute(&data.0)? != data.0 && !is_of_cluster(cluster, name) {
-            eprintln!("warning: {} leads to the data of another member, whose containers stay", data.0.display());
-            continue;
-        }
-        end_containers(&data.path("process/pods"))?;
-        if cluster.topology.runtime == "containerd" {
-            let state = data.run_dir()?;
-            clean_up(&state, &data.cgroup()?);
-            leftovers::remove_dir(&state)?;
-            runtime::host_logs::remove_all(&data.path("logs")).context("removing the logs of pods")?;
-        }
-    }
+    cluster.names().iter().try_for_each(|name| end_member(cluster, name))?;
     // A worker whose data directory became a link has had a runtime under the old name.
     leftovers::remove_runtimes(&cluster.dir)?;
     if cluster.topology.mode == Mode::Namespaces {
@@ -85,6 +65,30 @@ fn stop(cluster: &Cluster) -> Result<()> {
     runtime::cgroup::remove_if_empty("/balsa");
     // Other clusters may still have theirs in it.
     drop(std::fs::remove_dir("/run/balsa"));
+    Ok(())
+}
+
+/// Ends a member, and the containers that would otherwise outlive a worker.
+pub(super) fn end_member(cluster: &Cluster, name: &str) -> Result<()> {
+    if let Some(process) = cluster.process(name) {
+        kill(Pid::from_raw(process.pid), Signal::SIGKILL)?;
+        wait_for(&format!("{name} to exit"), Duration::from_secs(15), || Ok(!process.is_alive()))?;
+    }
+    let data = cluster.data(name);
+    if !name.starts_with("worker-") || !data.0.exists() {
+        return Ok(());
+    }
+    if leftovers::absolute(&data.0)? != data.0 && !is_of_cluster(cluster, name) {
+        eprintln!("warning: {} leads to the data of another member, whose containers stay", data.0.display());
+        return Ok(());
+    }
+    end_containers(&data.path("process/pods"))?;
+    if cluster.topology.runtime == "containerd" {
+        let state = data.run_dir()?;
+        clean_up(&state, &data.cgroup()?);
+        leftovers::remove_dir(&state)?;
+        runtime::host_logs::remove_all(&data.path("logs")).context("removing the logs of pods")?;
+    }
     Ok(())
 }
 

@@ -7,6 +7,7 @@
 #[macro_use]
 extern crate cli_support;
 
+pub mod accidents;
 pub mod balancer;
 mod cluster;
 pub mod disk;
@@ -132,6 +133,8 @@ pub enum Verb {
         dir: PathBuf,
     },
     /// Remove network partitions.
+    ///
+    /// Also undoes the changed addresses, missing disks and clones that an interrupted `balsa chaos` has left.
     #[command(after_help = "Examples:\n  balsa dev heal\n  balsa dev heal master-1")]
     Heal {
         /// Members to reconnect. Defaults to all members.
@@ -201,7 +204,8 @@ pub fn run(verb: Verb) -> Result<()> {
         Verb::Heal { names, dir } => {
             let cluster = Cluster::open(&dir)?;
             let _lock = Lock::take(&cluster.dir, lock::BRIEF)?;
-            tell_cuts(&cluster.heal(&names)?);
+            cluster.undo_accidents(&names)?;
+            tell_cuts(&if cluster.has_hosts() { cluster.heal(&names)? } else { Vec::new() });
             Ok(())
         }
         Verb::Load { image, dir } => {

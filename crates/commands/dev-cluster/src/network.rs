@@ -142,6 +142,17 @@ pub fn ensure(topology: &Topology, names: &[String]) -> Result<()> {
     Ok(())
 }
 
+/// Replaces an address of a member's host, if the host has it.
+pub fn readdress(topology: &Topology, name: &str, from: &str, to: &str) -> Result<()> {
+    let namespace = topology.namespace(name);
+    if has_address(&["-n", &namespace, "-o", "-4", "addr", "show", "dev", "eth0"], from) {
+        ip(&format!("-n {namespace} addr del {from}/24 dev eth0"))?;
+        ip(&format!("-n {namespace} addr add {to}/24 dev eth0"))?;
+        ip(&format!("-n {namespace} route replace default via {}", topology.machine()))?;
+    }
+    Ok(())
+}
+
 /// Every namespace of the cluster that is there.
 pub fn namespaces(topology: &Topology) -> Vec<String> {
     let prefix = topology.namespace("");

@@ -117,6 +117,11 @@ impl Topology {
         }
     }
 
+    /// The address that a member's host gets by accident: hosts 111 to 184.
+    pub fn other_address(&self, name: &str) -> String {
+        self.host(if name.starts_with("master-") { 110 } else { 120 } + Topology::number(name))
+    }
+
     fn port_base(&self) -> u16 {
         PORT_BASE + self.slot * PORTS_PER_CLUSTER
     }
