@@ -63,6 +63,8 @@ struct Master {
     n_boots: u64,
     /// Taken in as a member; a wiped master is not, until it has joined again.
     member: bool,
+    /// Its disk was reverted to a snapshot, so it may end of that.
+    is_reverted: bool,
     state: State,
 }
 
@@ -153,6 +155,7 @@ impl Cluster {
             feature_level: mix.feature_level,
             n_boots: 0,
             member: false,
+            is_reverted: false,
             state: State::Down,
         };
         let masters = (0..mix.n_masters).map(master).map(Mutex::new).collect();
@@ -344,8 +347,22 @@ impl Cluster {
         let mut master = self.masters[i].lock();
         master.disk = Arc::default();
         master.id += 100;
-        master.member = false;
+        (master.member, master.is_reverted) = (false, false);
         self.trace.note(format_args!("{} has lost its disk", label(i)));
+    }
+
+    /// The ID of each master, and a snapshot of its disk.
+    pub(crate) fn snapshots(&self) -> Vec<(u64, Arc<MemoryDisk>)> {
+        let of = |master: &Master| (master.id, crate::accidents::snapshot(&master.disk));
+        self.masters.iter().map(|master| of(&master.lock())).collect()
+    }
+
+    /// Ends a master, and gives it an older disk.
+    pub(crate) fn revert(&self, i: usize, disk: Arc<MemoryDisk>) {
+        self.crash(i);
+        let mut master = self.masters[i].lock();
+        (master.disk, master.is_reverted) = (disk, true);
+        self.trace.note(format_args!("{} is reverted to a snapshot", label(i)));
     }
 
     /// Installs the newest build, which runs from the next start on.
@@ -455,6 +472,11 @@ impl Cluster {
             () = host.ended() => return,
             why = host.node.failed() => why,
         };
+        if matches!(why, raft_node::Failure::Reverted { .. }) && self.masters[i].lock().is_reverted {
+            self.trace.note(format_args!("{} stopped: {why}", label(i)));
+            self.crash(i);
+            return;
+        }
         let expected = {
             let master = self.masters[i].lock();
             // Of who is taken out, those that stay do not ask what its build knows.

@@ -15,6 +15,7 @@
 //! RocksDB (raft-disk's tests), threads that race, bytes that rot. A stalled master is cut off from
 //! network and disk, but its timers go on.
 
+mod accidents;
 mod batch;
 mod catch;
 mod chronicle;

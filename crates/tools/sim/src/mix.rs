@@ -133,6 +133,8 @@ pub(crate) struct Mix {
     pub(crate) has_volumes: bool,
     /// The same for `neighbours`.
     pub(crate) has_neighbours: bool,
+    /// The run ends with `accidents`.
+    pub(crate) has_accidents: bool,
 }
 
 pub(crate) fn pick<T: Copy>(rng: &mut Rng, from: &[T]) -> T {
@@ -192,6 +194,7 @@ impl Mix {
             has_workloads: false,
             has_volumes: false,
             has_neighbours: false,
+            has_accidents: false,
         }
     }
 

@@ -5,7 +5,7 @@ use crate::cluster::Cluster;
 use crate::desk::Desk;
 use crate::network::Host;
 use control_plane::{ControlPlane, ManagerOptions, Meter};
-use dispatch::{DispatchService, Hub};
+use dispatch::{DispatchService, Holder, Hub};
 use front::Front;
 use front::workers::NoWorkers;
 use objects::{Key, Timestamp, json, network, registry};
@@ -23,6 +23,39 @@ pub(crate) struct Office {
     hub: Arc<Hub>,
 }
 
+/// Carries the probes of workers. The simulator has no streams and no barriers.
+struct OtherMasters {
+    cluster: std::sync::Weak<Cluster>,
+    master: usize,
+}
+
+#[async_trait::async_trait]
+impl dispatch::Peers for OtherMasters {
+    async fn relay(
+        &self,
+        _: &api::WorkerCall,
+        _: protos::dispatch::OpenStream,
+    ) -> Option<Result<front::workers::WorkerStream, objects::Status>> {
+        None
+    }
+
+    async fn settled(&self, _: objects::Revision) -> Vec<String> {
+        Vec::new()
+    }
+
+    async fn probe(&self, node: &str, boot_id: &str) -> Holder {
+        let Some(cluster) = self.cluster.upgrade() else { return Holder::Gone };
+        let reached = cluster
+            .network
+            .up()
+            .into_iter()
+            .filter(|(i, _)| *i != self.master && !cluster.network.is_cut(self.master, *i));
+        let hubs: Vec<Arc<Hub>> = reached.filter_map(|(_, host)| Some(host.office?.hub)).collect();
+        let holders = futures::future::join_all(hubs.iter().map(|hub| hub.probe_here(node, boot_id))).await;
+        holders.into_iter().max().unwrap_or(Holder::Gone)
+    }
+}
+
 impl Office {
     pub(crate) fn open(
         cluster: &Arc<Cluster>,
@@ -35,6 +68,7 @@ impl Office {
         let store = store.through(Arc::new(desk));
         let front = Front::new(store, Arc::new(NoWorkers), clock, cluster.fork_rng().next_u64());
         let hub = Hub::new(Arc::default());
+        hub.set_peers(Arc::new(OtherMasters { cluster: Arc::downgrade(cluster), master }));
         let dispatch = Arc::new(DispatchService::new(front.clone(), hub.clone(), EPOCH));
         Office { front, dispatch, hub }
     }

@@ -184,6 +184,36 @@ impl Workers {
             return cluster.problem("folder", format!("{} has no folder: {error}", label(worker)));
         }
         cluster.trace.note(format_args!("{} starts, boot {boot}", label(worker)));
+        let (options, mut ended) = (self.options(&cluster, worker, (machine, dir(boot)), &life, rng), life.clone());
+        tokio::spawn(async move {
+            tokio::select! {
+                biased;
+                _ = async { drop(ended.wait_for(|over| *over).await) } => {}
+                ended = agent::run(options, life) => if ended == agent::Ended::Duplicate {
+                    cluster.problem("clone", format!("{} was taken for a clone of itself", label(worker)));
+                },
+            }
+        });
+    }
+
+    /// Runs a worker's name on a second machine, until that worker ends.
+    pub(crate) async fn run_clone(&self, worker: usize) -> Option<agent::Ended> {
+        let (cluster, life) = (self.cluster.upgrade()?, watch::Sender::new(false));
+        let dir = folder().join(label(worker)).join("clone");
+        std::fs::create_dir_all(&dir).ok()?;
+        let options = self.options(&cluster, worker, (Arc::default(), dir), &life.subscribe(), cluster.fork_rng());
+        // It has no drivers, which would act on the original's mounts.
+        Some(agent::run(agent::Options { host: Default::default(), ..options }, life.subscribe()).await)
+    }
+
+    fn options(
+        &self,
+        cluster: &Arc<Cluster>,
+        worker: usize,
+        (machine, dir): (Arc<Machine>, PathBuf),
+        life: &watch::Receiver<bool>,
+        mut rng: Rng,
+    ) -> agent::Options {
         let guard = crate::guard::Guard {
             machine: machine.clone(),
             cluster: self.cluster.clone(),
@@ -214,14 +244,14 @@ impl Workers {
         };
         let wires = Wires { cluster: self.cluster.clone(), worker, life: life.clone() };
         let weak = self.cluster.clone();
-        let options = agent::Options {
-            host: agent::HostOptions { drivers: crate::volumes::drivers(&cluster, worker), ..Default::default() },
+        agent::Options {
+            host: agent::HostOptions { drivers: crate::volumes::drivers(cluster, worker), ..Default::default() },
             rotation: None,
             session_thread: None,
             node,
             addresses: (0..cluster.n_masters()).map(|i| i.to_string()).collect(),
             masters: Arc::new(wires),
-            dir: dir(boot),
+            dir,
             runtime: Arc::new(hollow),
             images: podlife::Thresholds::default(),
             registry_auth: None,
@@ -235,17 +265,7 @@ impl Workers {
             keys: Default::default(),
             clock: Arc::new(move || weak.upgrade().map(|cluster| cluster.workers.now(worker)).unwrap_or_default()),
             boot_id: rng.uuid(),
-        };
-        let mut ended = life.clone();
-        tokio::spawn(async move {
-            tokio::select! {
-                biased;
-                _ = async { drop(ended.wait_for(|over| *over).await) } => {}
-                ended = agent::run(options, life) => if ended == agent::Ended::Duplicate {
-                    cluster.problem("duplicate", format!("{} was taken for a clone of itself", label(worker)));
-                },
-            }
-        });
+        }
     }
 }
 

@@ -53,6 +53,7 @@ pub(crate) async fn play(options: Options) -> Report {
     let wants_volumes = options.twin.map_or(options.seed % 4 == 1, |twin| twin == crate::Twin::Seizing);
     mix.has_volumes = mix.n_workers > 0 && wants_volumes;
     mix.has_neighbours = mix.n_workers > 0 && options.twin.is_none() && options.seed % 4 == 3;
+    mix.has_accidents = options.twin.is_none() && !options.seed.is_multiple_of(3);
     let cluster = Cluster::new(mix, Rng::new(rng.next_u64()), options.twin, options.printed);
     drop(std::fs::remove_dir_all(workers::folder()));
     cluster.trace.note(format_args!("{:?}", cluster.mix));
@@ -157,6 +158,7 @@ async fn run(cluster: &Arc<Cluster>, rng: &mut Rng, counts: &mut Counts) {
     if cluster.mix.has_neighbours {
         users.spawn(crate::neighbours::run(cluster.clone(), until));
     }
+    let snapshots = cluster.mix.has_accidents.then(|| cluster.snapshots());
     cluster.network.points.arm(true);
     let repairs = torment(cluster, rng, until, counts).await;
     heal(cluster, repairs).await;
@@ -180,7 +182,19 @@ async fn run(cluster: &Arc<Cluster>, rng: &mut Rng, counts: &mut Counts) {
         cluster.trace.note(format_args!("worker-{worker}: {ended:?} ends by itself"));
         converge(cluster).await;
     }
-    agree(cluster).await;
+    agree(cluster, "last client").await;
+    if let Some(snapshots) = snapshots {
+        if cluster.mix.n_workers > 0 {
+            converge(cluster).await;
+            crate::accidents::clone(cluster, any_worker(cluster, rng)).await;
+        }
+        if let Some(i) = crate::accidents::revert(cluster, snapshots, rng).await {
+            let mut repairs = JoinSet::new();
+            repairs.spawn(rejoin(cluster.clone(), i, Duration::ZERO));
+            heal(cluster, repairs).await;
+        }
+        agree(cluster, "client after the accidents").await;
+    }
     if cluster.mix.n_workers > 0 {
         // The last words of broken connections have come up since: it must be so still.
         converge(cluster).await;
@@ -451,10 +465,11 @@ async fn rest(cluster: &Arc<Cluster>) {
 }
 
 /// Every master answers, and they all hold the same, to the byte; and nothing moves after that.
-async fn agree(cluster: &Arc<Cluster>) {
+/// `client` is a new name, because it makes the written values unique.
+async fn agree(cluster: &Arc<Cluster>, client: &str) {
     let heal_max = cluster.mix.patience(HEAL_MAX);
     let deadline = Instant::now() + heal_max;
-    let mut client = Client::new(cluster, "last client".into());
+    let mut client = Client::new(cluster, client.into());
     loop {
         let mut n_answered = 0;
         for i in 0..cluster.n_masters() {
