@@ -175,6 +175,18 @@ fn disks_that_are_slow_cost_no_leader() {
     clean(&Cluster::up_with(&group), dir.path(), "slow-disks.yaml", Length::of("5s", "14s"));
 }
 
+#[test]
+fn accidents_are_noticed_and_survived() {
+    if !wanted("accidents_are_noticed_and_survived") {
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let cluster = Cluster::up_with(&["--workers", "2", "--runtime", "process", "--master-disk", "512"]);
+    let report = clean(&cluster, dir.path(), "accidents.yaml", Length::of("1s", "2m"));
+    let faults = report["counts"]["faults"].as_object().unwrap();
+    assert!(faults.keys().eq(["changed-address", "clone", "kill", "missing-disk", "reverted-snapshot"]), "{faults:?}");
+}
+
 fn masters_are_harmed_by_commands_that_do_it() {
     let dir = tempfile::tempdir().unwrap();
     let cluster = Cluster::up_with(&["--workers", "0", "--runtime", "process"]);

@@ -8,7 +8,7 @@ use std::process::Command;
 /// The variables that name the builds from which the long tier upgrades a cluster, except those that are already set.
 pub(crate) fn binaries(setup: &setup::Setup) -> Result<Vec<(String, PathBuf)>> {
     let mut variables = Vec::new();
-    for (level, commit) in [(1, "f7885a5"), (2, "08535f5"), (3, "a82c89f")] {
+    for (level, commit) in [(1, "f7885a5"), (2, "08535f5"), (3, "a82c89f"), (4, "23cc3a5")] {
         let name = format!("BALSA_LEVEL_{level}_BINARY");
         if std::env::var_os(&name).is_none() {
             variables.push((name, build(setup, level, commit)?));
