@@ -84,6 +84,11 @@ fn of_data() -> Vec<Accident> {
             "mv data aside; mv older data; mv config.yaml.last-start aside-record; mv older-record config.yaml.last-start",
             "rm -r data; mv aside data; mv aside-record config.yaml.last-start",
         ]),
+        accident("a copy from after the last start", (RecoversOrExits("balsa rejoin"), None), [
+            "cp -a data older",
+            "cp data/last-start.json older/; mv data aside; mv older data",
+            back,
+        ]),
         accident("moved behind a link", (Recovers, Exits("was moved or copied")), [
             "",
             "mv data moved; ln -s moved data",

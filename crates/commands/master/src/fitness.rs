@@ -60,3 +60,13 @@ pub(crate) async fn cloned(node: &Node, config: &MasterConfig, dir: &DataDir) ->
         }
     }
 }
+
+/// Counts this start only once the master has caught up. Until then, the leader can find that its data is a copy.
+pub(crate) async fn record_start(site: member::startup::Site, identity: member::files::Identity, store: store::Store) {
+    let first = (site.clone(), identity.clone());
+    drop(tokio::task::spawn_blocking(move || first.0.record_unproven(&first.1)).await);
+    while store.read().await.is_err() {
+        tokio::time::sleep(std::time::Duration::from_millis(200)).await;
+    }
+    drop(tokio::task::spawn_blocking(move || site.record(&identity)).await);
+}

@@ -177,8 +177,7 @@ async fn serve(
     );
     belong(&config, &dir, &start, &mut consensus, &api).await?;
     begin_work(&config, &start, &consensus, &api, seat, (&threads, controllers))?;
-    let identity = start.identity.clone();
-    tokio::task::spawn_blocking(move || site.record(&identity));
+    tokio::spawn(crate::fitness::record_start(site, start.identity.clone(), consensus.node.store()));
     crate::level_hold::serve(&consensus.node, &dir)?;
     let manifests = config.manifests.clone().unwrap_or_else(|| dir.path("manifests"));
     if config.manifests.is_some() && !manifests.is_dir() {

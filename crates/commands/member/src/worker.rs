@@ -300,7 +300,9 @@ async fn serve(
             identity
         }
     };
-    let recording = tokio::task::spawn_blocking(move || site.record(&identity));
+    let recording = tokio::task::spawn_blocking(move || {
+        if found == Found::OlderCopy { site.record_unproven(&identity) } else { site.record(&identity) }
+    });
     let ca = dir.ca()?;
     let (announced, held) = (tokio::sync::watch::Sender::new(0), tokio::sync::watch::Sender::new(0));
     let rotation = agent::Rotation { announced: announced.clone(), held: held.subscribe() };

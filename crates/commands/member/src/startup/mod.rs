@@ -163,9 +163,19 @@ impl Site {
         Ok(())
     }
 
-    /// Records a successful start. A failure only weakens the next check.
+    /// Records a start, after which every copy of the data is an older one.
     pub fn record(&self, identity: &Identity) {
-        if let Err(error) = self.write_record(identity) {
+        self.record_starts(identity, 1);
+    }
+
+    /// Records a start on data that may be a copy, so that the original is still accepted when it is put back.
+    pub fn record_unproven(&self, identity: &Identity) {
+        self.record_starts(identity, 0);
+    }
+
+    /// A failure only weakens the next check.
+    fn record_starts(&self, identity: &Identity, n_more: u64) {
+        if let Err(error) = self.write_record(identity, n_more) {
             tracing::warn!(
                 error = %format!("{error:#}"),
                 "cannot record this start, so the next one may not notice a missing or reverted disk"
@@ -173,11 +183,11 @@ impl Site {
         }
     }
 
-    fn write_record(&self, identity: &Identity) -> Result<()> {
+    fn write_record(&self, identity: &Identity, n_more: u64) -> Result<()> {
         let counts =
             [self.last_start().map(|last| last.n_starts), self.read_record().ok().flatten().map(|old| old.n_starts)];
         let (resolved, n_starts) =
-            (self.dir.resolved()?, counts.into_iter().flatten().max().unwrap_or(0).saturating_add(1));
+            (self.dir.resolved()?, counts.into_iter().flatten().max().unwrap_or(0).saturating_add(n_more));
         let written =
             self.dir.write(LAST_START, &serde_json::to_string(&LastStart { resolved: resolved.clone(), n_starts })?);
         let record = Record {
@@ -246,5 +256,15 @@ mod tests {
         assert!(matches!(rejection(&site), Rejection::NotMounted { .. }));
         site.reset();
         assert_eq!(site.check().unwrap(), Found::Nothing);
+    }
+
+    #[test]
+    fn the_original_is_accepted_after_an_unproven_start_on_a_copy() {
+        let home = tempfile::tempdir().unwrap();
+        let (site, identity) = master(home.path());
+        let original = site.dir.read(LAST_START).unwrap().unwrap();
+        site.record_unproven(&identity);
+        site.dir.write(LAST_START, &original).unwrap();
+        assert_eq!(site.check().unwrap(), Found::Current);
     }
 }
