@@ -58,6 +58,8 @@ pub struct Remains {
     pub state: State,
     /// A majority of the masters had another state than this one.
     pub outvoted: bool,
+    /// This master has stopped because its log, or the leader's, was reverted.
+    pub reverted: bool,
 }
 
 impl Remains {
@@ -121,5 +123,6 @@ pub fn read_remains(disk: Arc<dyn Disk>) -> io::Result<Remains> {
         voters: group.get_joint_config().clone(),
         state,
         outvoted: disk.get(disk::OUTVOTED)?.is_some(),
+        reverted: disk.get(disk::REVERTED)?.is_some(),
     })
 }

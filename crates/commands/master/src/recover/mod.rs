@@ -75,7 +75,8 @@ pub fn run(args: &Args) -> Result<()> {
             config.data_dir.display()
         );
     }
-    member::startup::Site::of_master(&args.config, &config)?.check_has_no_other_data()?;
+    let site = member::startup::Site::of_master(&args.config, &config)?;
+    site.check_has_no_other_data()?;
     let dir = DataDir::create(&config.data_dir)?;
     let _held = dir.hold()?;
     let (identity, remains, is_rebuilt) = survivor(&dir, &config)?;
@@ -89,6 +90,7 @@ pub fn run(args: &Args) -> Result<()> {
         leader: remains.last.leader,
         index: remains.last.index,
         outvoted: remains.outvoted,
+        reverted: remains.reverted || site.is_older_copy(),
     };
     if args.report {
         println!("{}", json!({"cluster": identity.group(), "survivor": own}));

@@ -17,6 +17,9 @@ pub(crate) struct Survivor {
     /// A majority of the masters had another state than this one.
     #[serde(default)]
     pub(crate) outvoted: bool,
+    /// It does not start, because its log or the leader's was reverted to an older copy.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) reverted: bool,
 }
 
 impl Survivor {
@@ -68,9 +71,15 @@ pub(crate) fn verdict(facts: &Facts) -> Verdict {
     }
     let stopped: BTreeSet<u64> = others.iter().map(|other| other.id).chain([own.id]).collect();
     let alive: BTreeSet<u64> = answering.iter().map(|(id, _)| *id).collect();
-    let reachable: BTreeSet<u64> = stopped.union(&alive).copied().collect();
     let n_in = |set: &BTreeSet<u64>, ids: &BTreeSet<u64>| set.intersection(ids).count();
     if voters.iter().all(|set| n_in(set, &alive) >= majority(set)) {
+        if own.reverted {
+            return Verdict::Refused(format!(
+                "cannot recover: the other masters are running and have a quorum. To keep the data of {}, stop them \
+                 first. To keep theirs, run `balsa rejoin --config FILE`",
+                own.name
+            ));
+        }
         let told = |next| format!("no recovery is needed: the other masters are reachable and have a quorum. {next}");
         return match own.outvoted {
             true => Verdict::Refused(told(
@@ -101,15 +110,20 @@ pub(crate) fn verdict(facts: &Facts) -> Verdict {
         ));
     }
     let calls_in_vain = *moved && answering.is_empty();
-    if !own.outvoted && !calls_in_vain && voters.iter().all(|set| n_in(set, &reachable) >= majority(set)) {
-        let names: Vec<&str> = others.iter().map(|o| o.name.as_str()).chain([own.name.as_str()]).collect();
+    let starting: Vec<&Survivor> = others.iter().copied().filter(|other| !other.reverted).chain([own]).collect();
+    let reachable: BTreeSet<u64> = starting.iter().map(|survivor| survivor.id).chain(alive).collect();
+    let can_start = !own.outvoted && !own.reverted && !calls_in_vain;
+    if can_start && voters.iter().all(|set| n_in(set, &reachable) >= majority(set)) {
+        let names: Vec<&str> = starting.iter().map(|survivor| survivor.name.as_str()).collect();
         return Verdict::Start(format!(
             "no recovery is needed: starting {} restores a quorum without data loss; start {}",
             names.join(" and "),
             if names.len() > 1 { "them" } else { "it" }
         ));
     }
-    if let Some(ahead) = others.iter().filter(|other| other.reach() > own.reach()).max_by_key(|other| other.reach()) {
+    let ahead = others.iter().filter(|other| other.reach() > own.reach()).max_by_key(|other| other.reach());
+    // Reverted masters that have elected a leader have a later term, but not the lost writes.
+    if let Some(ahead) = ahead.filter(|_| !own.reverted) {
         return Verdict::Refused(format!(
             "cannot recover: {} has a more recent log ({}). Run `balsa recover` there, and pass this master's \
              --report output with --other",
@@ -136,6 +150,14 @@ pub(crate) fn verdict(facts: &Facts) -> Verdict {
             "the state of {} diverged from a majority of the masters. Some of its data is wrong, and the affected \
              data cannot be identified",
             own.name
+        ));
+    }
+    if let Some(reverted) = others.iter().copied().chain([own]).find(|survivor| survivor.reverted) {
+        let later =
+            ahead.map_or_else(String::new, |other| format!(". The log of {} ends at {}", other.name, other.reach()));
+        return Verdict::MayLose(format!(
+            "{} has found a reverted disk, so the logs prove nothing. Any writes that {} lacks will be lost{later}",
+            reverted.name, own.name
         ));
     }
     // Whatever was acknowledged lies on a majority of the voters of its time: when no majority is without a survivor,
@@ -167,7 +189,7 @@ mod tests {
     use super::*;
 
     fn survivor(id: u64, term: u64, index: u64) -> Survivor {
-        Survivor { id, name: format!("m{id}"), term, leader: 1, index, outvoted: false }
+        Survivor { id, name: format!("m{id}"), term, leader: 1, index, outvoted: false, reverted: false }
     }
 
     /// Master 1, at term 5, entry 100.
@@ -289,5 +311,21 @@ mod tests {
         assert_eq!(verdict(&facts(&[&[1]], &[], &[])), Verdict::Alone);
         // A learner whose one voter is gone.
         assert!(matches!(verdict(&facts(&[&[2]], &[], &[])), Verdict::MayLose(_)));
+    }
+
+    #[test]
+    fn a_master_that_found_a_reversion_is_not_told_to_start() {
+        let with = |others, answering| {
+            let mut facts = facts(&[&[1, 2, 3]], others, answering);
+            facts.own.reverted = true;
+            facts
+        };
+        let Verdict::MayLose(why) = verdict(&with(&[(2, 6, 90), (3, 6, 91)], &[])) else { panic!() };
+        assert!(why.contains("The log of m3 ends at term 6"), "{why}");
+        assert!(refused(with(&[], &[2, 3])).contains("stop them first"));
+
+        let mut beside = facts(&[&[1, 2, 3]], &[(2, 5, 90)], &[]);
+        beside.others[0].reverted = true;
+        assert!(matches!(verdict(&beside), Verdict::MayLose(why) if why.starts_with("m2 has found")));
     }
 }

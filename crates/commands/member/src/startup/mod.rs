@@ -149,6 +149,10 @@ impl Site {
         Ok(decision::decide(&self.facts()?)?)
     }
 
+    pub fn is_older_copy(&self) -> bool {
+        self.check().is_err_and(|error| matches!(error.downcast_ref(), Some(Rejection::OlderCopy { .. })))
+    }
+
     /// Ends the idle runtime of the path from which a worker's data was moved. Its edge process holds ports.
     pub fn end_earlier_runtime(&self) -> Result<()> {
         let resolved = self.dir.resolved()?;
@@ -232,7 +236,7 @@ mod tests {
         site.record(&identity);
         let newer = site.dir.read(LAST_START).unwrap().unwrap();
         site.dir.write(LAST_START, &older).unwrap();
-        assert!(matches!(rejection(&site), Rejection::OlderCopy { .. }));
+        assert!(site.is_older_copy());
         site.dir.write(LAST_START, &newer).unwrap();
         assert_eq!(site.check().unwrap(), Found::Current);
     }
