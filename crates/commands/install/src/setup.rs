@@ -136,7 +136,7 @@ impl Draft {
                 Config::Master(config) => Site::of_master(&self.path, config)?,
                 Config::Worker(config) => Site::of_worker(&self.path, config)?,
             };
-            site.check_has_no_other_data()?;
+            site.check_place()?;
             finish(&config).inspect(|_| site.reset())
         };
         Config::load(&self.path).and_then(set_up).inspect_err(|_| _ = std::fs::remove_file(&self.path))

@@ -39,7 +39,7 @@ pub fn run(args: &Args) -> Result<()> {
             config.data_dir.display()
         );
     }
-    member::startup::Site::of_master(&args.config, &config)?.check_has_no_other_data()?;
+    member::startup::Site::of_master(&args.config, &config)?.check_place()?;
     let dir = DataDir::create(&config.data_dir)?;
     let _held = dir.hold()?;
     let Some(identity) = dir.identity_of(Role::Master, &config.name)? else {

@@ -71,7 +71,7 @@ fn check_vip_is_free(config: &MasterConfig) -> Result<()> {
 pub fn init(config: &Path) -> Result<()> {
     let (path, config) = (config, MasterConfig::load(config)?);
     let site = crate::startup::Site::of_master(path, &config)?;
-    site.check_has_no_other_data()?;
+    site.check_place()?;
     create_cluster(&config)?;
     site.reset();
     let dir = DataDir(config.data_dir.clone());

@@ -44,7 +44,7 @@ pub(super) fn run(
 ) -> Result<()> {
     let (path, config) = (config, MasterConfig::load(config)?);
     let site = member::startup::Site::of_master(path, &config)?;
-    site.check_has_no_other_data()?;
+    site.check_place()?;
     let dir = DataDir::create(&config.data_dir)?;
     let _held = dir.hold()?;
     clear(&dir, &config.key_file())?;

@@ -76,7 +76,7 @@ pub fn run(args: &Args) -> Result<()> {
         );
     }
     let site = member::startup::Site::of_master(&args.config, &config)?;
-    site.check_has_no_other_data()?;
+    site.check_place()?;
     let dir = DataDir::create(&config.data_dir)?;
     let _held = dir.hold()?;
     let (identity, remains, is_rebuilt) = survivor(&dir, &config)?;

@@ -95,7 +95,7 @@ pub enum Found {
     OlderCopy,
 }
 
-pub(super) fn other_data(dir: &std::path::Path, foreign: &[String]) -> Result<(), Rejection> {
+fn other_data(dir: &std::path::Path, foreign: &[String]) -> Result<(), Rejection> {
     const NAMES_MAX: usize = 3;
     if foreign.is_empty() {
         return Ok(());
@@ -105,7 +105,8 @@ pub(super) fn other_data(dir: &std::path::Path, foreign: &[String]) -> Result<()
     Err(Rejection::OtherData { dir: dir.into(), names: names.join(", ") + more })
 }
 
-fn check_disk(facts: &Facts) -> Result<(), Rejection> {
+/// Whether the directory is the one that was meant.
+pub(super) fn check_place(facts: &Facts) -> Result<(), Rejection> {
     let (dir, record_path) = (facts.dir.clone(), facts.record_path.clone());
     match &facts.record {
         Recorded::Start { record, is_mounted: false } => {
@@ -123,10 +124,14 @@ fn check_disk(facts: &Facts) -> Result<(), Rejection> {
     if facts.is_dangling_link {
         return Err(Rejection::DanglingLink { dir });
     }
-    other_data(&dir, &facts.foreign)?;
+    other_data(&dir, &facts.foreign)
+}
+
+fn check_disk(facts: &Facts) -> Result<(), Rejection> {
+    check_place(facts)?;
     // A worker can still stop its pods, and report why it is not ready.
     let needs_writes = facts.role == Role::Master || facts.identity.is_none();
-    if facts.is_read_only && needs_writes { Err(Rejection::ReadOnly { dir }) } else { Ok(()) }
+    if facts.is_read_only && needs_writes { Err(Rejection::ReadOnly { dir: facts.dir.clone() }) } else { Ok(()) }
 }
 
 fn check_history(facts: &Facts) -> Result<Found, Rejection> {

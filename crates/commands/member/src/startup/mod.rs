@@ -69,9 +69,9 @@ impl Site {
         contents::foreign(&self.dir.0, &self.configured).with_context(|| format!("reading {}", self.dir.0.display()))
     }
 
-    /// For a command that sets the member up.
-    pub fn check_has_no_other_data(&self) -> Result<()> {
-        Ok(decision::other_data(&self.dir.0, &self.foreign()?)?)
+    /// For a command that sets the member up or repairs it: the disk is mounted, and holds no other data.
+    pub fn check_place(&self) -> Result<()> {
+        Ok(decision::check_place(&self.facts(self.dir.identity().ok().flatten())?)?)
     }
 
     /// Forgets the earlier starts, after a command has set the member up again.
@@ -108,9 +108,8 @@ impl Site {
         paths.filter(|path| self.role == Role::Worker && path != resolved).collect()
     }
 
-    fn facts(&self) -> Result<Facts> {
-        // First, so that an automounter has mounted the disk.
-        let identity = self.dir.identity_of(self.role, &self.name)?;
+    /// Reading the identity first has made an automounter mount the disk.
+    fn facts(&self, identity: Option<Identity>) -> Result<Facts> {
         let (table, resolved) = (Table::read()?, self.dir.resolved()?);
         let record = match self.read_record() {
             Ok(None) => Recorded::Nothing,
@@ -146,7 +145,7 @@ impl Site {
 
     /// Changes nothing.
     pub fn check(&self) -> Result<Found> {
-        Ok(decision::decide(&self.facts()?)?)
+        Ok(decision::decide(&self.facts(self.dir.identity_of(self.role, &self.name)?)?)?)
     }
 
     pub fn is_older_copy(&self) -> bool {
@@ -258,6 +257,7 @@ mod tests {
         std::fs::write(&site.record_path, serde_json::to_string(&record).unwrap()).unwrap();
         runtime::tree::empty(&site.dir.0).unwrap();
         assert!(matches!(rejection(&site), Rejection::NotMounted { .. }));
+        assert!(site.check_place().unwrap_err().to_string().contains("which is not mounted"));
         site.reset();
         assert_eq!(site.check().unwrap(), Found::Nothing);
     }
