@@ -168,6 +168,11 @@ fn live() -> Vec<Accident> {
         kubectl expose $(kubectl get pods -l a=b -o name | head -n 1) --name later-$NAME --port 80; sleep 2
         at $NAME nft -f saved.nft";
     let all = [
+        accident(
+            "emptied while it runs",
+            (None, Shows("grep 'was emptied' log")),
+            ["", "find data -mindepth 1 -maxdepth 1 ! -name persistent -exec rm -rf {} + || true", "dev kill $NAME"],
+        ),
         accident("turns read-only", (None, Shows(NOT_READY_FOR_DISK)), ["", READ_ONLY, "umount --lazy data"]),
         Accident { runtime: "process", ..accident("cloned", both(Recovers), ["", clone, ""]) },
         accident(

@@ -65,7 +65,9 @@ async fn stop_pods(config: &WorkerConfig, dir: &DataDir) -> Result<()> {
     for sandbox in runtime.list().await? {
         runtime.stop_sandbox(&sandbox.id).await?;
     }
-    agent::caches::forget_pods(&dir.0).context("removing the stored pods")
+    agent::caches::forget_pods(&dir.0).context("removing the stored pods")?;
+    // The operator is told to empty the directory, and `rm` crosses mounts.
+    agent::caches::unmount_pods(&dir.0).context("unmounting the pods' volumes")
 }
 
 /// `balsa edge`.

@@ -21,6 +21,33 @@ const OF_SETUP: [&str; 10] = [
     UNBORN,
 ];
 
+/// What a worker or its pods hold open or create again while their directory is emptied, also with `.new`.
+const OF_RUNNING_WORKER: [&str; 13] = [
+    "assignments",
+    "containerd",
+    "devices.json",
+    "epoch",
+    "feed",
+    "image-archives.json",
+    "ipam",
+    "kubelet",
+    "mounts.json",
+    "objects",
+    "process",
+    "usage.json",
+    "write-test",
+];
+
+/// Whether an entry can be left over from a worker that is known to have run in `dir`.
+pub(super) fn is_left_by_worker(dir: &Path, name: &str) -> bool {
+    let is_of_pod = |entry: io::Result<std::fs::DirEntry>| {
+        entry.is_ok_and(|entry| entry.file_name().to_str().is_some_and(agent::caches::is_uid))
+    };
+    OF_RUNNING_WORKER.contains(&name.trim_end_matches(".new"))
+        || ["volumes", "logs", "pods"].contains(&name)
+            && std::fs::read_dir(dir.join(name)).is_ok_and(|mut entries| entries.all(is_of_pod))
+}
+
 /// Whether a member has run in a directory, although its identity may have been deleted since. Other programs also
 /// name a file `lock`.
 fn was_a_members(dir: &Path) -> bool {

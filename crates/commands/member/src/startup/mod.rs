@@ -66,7 +66,13 @@ impl Site {
     }
 
     fn foreign(&self) -> Result<Vec<String>> {
-        contents::foreign(&self.dir.0, &self.configured).with_context(|| format!("reading {}", self.dir.0.display()))
+        let dir = &self.dir.0;
+        let mut names =
+            contents::foreign(dir, &self.configured).with_context(|| format!("reading {}", dir.display()))?;
+        if self.role == Role::Worker && self.last_cluster().is_some() {
+            names.retain(|name| !contents::is_left_by_worker(dir, name));
+        }
+        Ok(names)
     }
 
     /// For a command that sets the member up or repairs it: the disk is mounted, and holds no other data.
@@ -270,5 +276,19 @@ mod tests {
         site.record_unproven(&identity);
         site.dir.write(LAST_START, &original).unwrap();
         assert_eq!(site.check().unwrap(), Found::Current);
+    }
+
+    #[test]
+    fn what_an_emptied_worker_leaves_is_its_own() {
+        let home = tempfile::tempdir().unwrap();
+        let site = Site { role: Role::Worker, ..master(home.path()).0 };
+        runtime::tree::empty(&site.dir.0).unwrap();
+        std::fs::create_dir_all(site.dir.path("volumes/00000000-0000-4000-8000-000000000001/token")).unwrap();
+        std::fs::write(site.dir.path("write-test"), "").unwrap();
+        assert_eq!(site.check().unwrap(), Found::Nothing);
+        std::fs::create_dir(site.dir.path("volumes/database")).unwrap();
+        assert_eq!(site.foreign().unwrap(), ["volumes"]);
+        site.reset();
+        assert_eq!(site.foreign().unwrap(), ["volumes", "write-test"]);
     }
 }

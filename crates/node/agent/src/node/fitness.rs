@@ -40,9 +40,11 @@ pub fn lacks_address(address: &str) -> bool {
 
 /// A file system that has met an error can still be listed as writable, so only a write tells.
 fn disk_fault(dir: &Path) -> Option<String> {
+    if dir.join("identity.json").try_exists().is_ok_and(|exists| !exists) {
+        return Some(format!("{} was emptied or unmounted; put its data back, or restart the worker", dir.display()));
+    }
     let error = std::fs::File::create(dir.join("write-test")).err()?;
-    let is_broken =
-        [Errno::EROFS, Errno::EIO, Errno::ENOENT].map(|errno| Some(errno as i32)).contains(&error.raw_os_error());
+    let is_broken = [Errno::EROFS, Errno::EIO].map(|errno| Some(errno as i32)).contains(&error.raw_os_error());
     is_broken.then(|| format!("cannot write to {}: {error}; repair the disk, and restart the worker", dir.display()))
 }
 
@@ -100,9 +102,10 @@ mod tests {
     #[test]
     fn a_missing_address_or_directory_is_a_fault() {
         let dir = tempfile::tempdir().unwrap();
+        std::fs::write(dir.path().join("identity.json"), "").unwrap();
         let fault = |dir: &Path, address: &str| inspect(dir, &[address.into()]).fault.unwrap_or_default();
         assert_eq!([fault(dir.path(), "127.0.0.1"), fault(dir.path(), "worker.example")], ["", ""]);
         assert!(fault(dir.path(), "198.51.100.77").starts_with("the host does not have the address 198.51.100.77"));
-        assert!(fault(&dir.path().join("gone"), "127.0.0.1").starts_with("cannot write to"));
+        assert!(fault(&dir.path().join("gone"), "127.0.0.1").contains("was emptied or unmounted"));
     }
 }

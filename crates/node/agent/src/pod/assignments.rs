@@ -1,5 +1,6 @@
 //! What this worker is told to run: heard from the masters, admitted, and kept (`kept`) for a restart without them.
 
+use super::caches::is_uid;
 use crate::connection::inbox::Inbox;
 use crate::pod::assignment::Assignment;
 use crate::pod::kept::{self, Kept};
@@ -242,11 +243,6 @@ async fn remove_strays(shared: &Arc<Shared>) {
         });
         assign(shared, Assignment { pod, removed: true, ..Assignment::default() });
     }
-}
-
-/// Whether a name has the form of the UIDs that masters give to pods. The worker creates no other in these directories.
-fn is_uid(name: &str) -> bool {
-    name.split('-').map(str::len).eq([8, 4, 4, 4, 12]) && name.bytes().all(|c| c == b'-' || c.is_ascii_hexdigit())
 }
 
 /// Volumes, logs and files of pods that nobody knows any more: of one whose clean-up was cut short, say.

@@ -43,6 +43,18 @@ pub fn convert(dir: &Path, keys: &Keyring) -> io::Result<()> {
     Ok(())
 }
 
+/// Whether a name has the form of the UIDs that masters give to pods. The worker creates no other in `volumes` and `logs`.
+pub fn is_uid(name: &str) -> bool {
+    name.split('-').map(str::len).eq([8, 4, 4, 4, 12]) && name.bytes().all(|c| c == b'-' || c.is_ascii_hexdigit())
+}
+
+/// Unmounts the volumes of all pods, which must have stopped.
+pub fn unmount_pods(dir: &Path) -> std::io::Result<()> {
+    let pods = std::fs::read_dir(super::paths::volumes_dir(dir)).into_iter().flatten().flatten();
+    pods.filter(|pod| pod.file_name().to_str().is_some_and(is_uid))
+        .try_for_each(|pod| runtime::mounts::unmount_below(&pod.path()))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
