@@ -87,7 +87,7 @@ fn of_data() -> Vec<Accident> {
         accident("a copy from after the last start", (RecoversOrExits("balsa rejoin"), None), [
             "cp -a data older",
             "cp data/last-start.json older/; mv data aside; mv older data",
-            back,
+            "if tail -n 3 log | grep -q 'Put the newer data back'; then rm -r data; mv aside data; fi",
         ]),
         accident("moved behind a link", (Recovers, Exits("was moved or copied")), [
             "",

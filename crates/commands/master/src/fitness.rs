@@ -1,4 +1,5 @@
 //! Ends a running master whose host is no longer what it was: its clock, its address, or its being the only one.
+//! Records its start for the next check.
 
 use anyhow::{Result, bail};
 use member::config::{MasterConfig, host_of};

@@ -44,7 +44,7 @@ pub(super) fn is_left_by_worker(dir: &Path, name: &str) -> bool {
         entry.is_ok_and(|entry| entry.file_name().to_str().is_some_and(agent::caches::is_uid))
     };
     OF_RUNNING_WORKER.contains(&name.trim_end_matches(".new"))
-        || ["volumes", "logs", "pods"].contains(&name)
+        || ["volumes", "logs", "termination"].contains(&name)
             && std::fs::read_dir(dir.join(name)).is_ok_and(|mut entries| entries.all(is_of_pod))
 }
 
