@@ -22,7 +22,7 @@ const OF_SETUP: [&str; 10] = [
 ];
 
 /// What a worker or its pods hold open or create again while their directory is emptied, also with `.new`.
-const OF_RUNNING_WORKER: [&str; 13] = [
+const OF_RUNNING_WORKER: [&str; 14] = [
     "assignments",
     "containerd",
     "devices.json",
@@ -33,6 +33,7 @@ const OF_RUNNING_WORKER: [&str; 13] = [
     "kubelet",
     "mounts.json",
     "objects",
+    "persistent",
     "process",
     "usage.json",
     "write-test",
