@@ -62,9 +62,9 @@ pub(crate) async fn update(
     Err(store::Error::Unavailable(format!("too many concurrent changes to {key}")))
 }
 
-/// Creates or refreshes the Node of a worker that opens a session. `view` must come from a linearizable read.
-pub(crate) async fn hello(front: &Front, view: View, name: &str, hello: &pb::Hello) -> Result<(), Status> {
-    let mut reported = parse("node", "io.k8s.api.core.v1.Node", &hello.node)?;
+/// The Node in a hello, which must be the one that the certificate names.
+pub(crate) fn own_node(name: &str, hello: &pb::Hello) -> Result<Value, Status> {
+    let reported = parse("node", "io.k8s.api.core.v1.Node", &hello.node)?;
     if reported.text("metadata.name") != name {
         let asked = reported.text("metadata.name");
         return Err(Status::forbidden(
@@ -73,6 +73,17 @@ pub(crate) async fn hello(front: &Front, view: View, name: &str, hello: &pb::Hel
             &format!("this certificate is for node {name}"),
         ));
     }
+    Ok(reported)
+}
+
+/// Creates or refreshes the Node of a worker that opens a session. `view` must come from a linearizable read.
+pub(crate) async fn hello(
+    front: &Front,
+    view: View,
+    name: &str,
+    hello: &pb::Hello,
+    mut reported: Value,
+) -> Result<(), Status> {
     keep_what_a_worker_may_set(&mut reported);
     let unavailable = |error: store::Error| Status::unavailable(error.to_string());
     let key = Key::new(registry::NODE, "", name);
@@ -372,7 +383,7 @@ mod tests {
         let open = async |boot_id: &str, session| {
             let node = json!({"metadata": {"name": "w"}, "status": status("Opened")}).to_string().into();
             let said = pb::Hello { boot_id: boot_id.into(), session, node, ..pb::Hello::default() };
-            hello(&front, front.store.view(), "w", &said).await.unwrap();
+            hello(&front, front.store.view(), "w", &said, own_node("w", &said).unwrap()).await.unwrap();
             said
         };
         let report = async |hello: &pb::Hello, reason: &str| {

@@ -92,12 +92,14 @@ impl DispatchService {
         // After a failover thousands of workers wait for this write, and they are alive meanwhile.
         self.hub.liveness.reported([(node.clone(), tokio::time::Instant::now())].into());
         let view = self.front.store.read().await.map_err(|error| Status::unavailable(error.to_string()))?;
-        succession::admit(&self.front, &self.hub, &view, &node, &hello).await?;
-        intake::hello(&self.front, view, &node, &hello).await.map_err(|status| match status.code {
+        let rejection = |status: objects::Status| match status.code {
             403 => Status::permission_denied(status.message),
             500.. => Status::unavailable(status.message),
             _ => Status::invalid_argument(status.message),
-        })?;
+        };
+        let reported = intake::own_node(&node, &hello).map_err(rejection)?;
+        succession::admit(&self.front, &self.hub, &view, &node, &hello).await?;
+        intake::hello(&self.front, view, &node, &hello, reported).await.map_err(rejection)?;
         let subnet = crate::addresses::ensure(&self.front, &self.hub.allocating, &node).await;
         // A hollow worker routes no packets, so it also runs when the pod network is full.
         if let Some(status) = subnet.err().filter(|_| !is_detached(&hello)) {
