@@ -59,7 +59,11 @@ fn a_secret_is_on_no_disk_and_keys_rotate() {
         let newest = keys.lines().next().unwrap();
         cluster.dev(&["kill", member]);
         std::fs::write(&key_file, newest).unwrap();
-        assert!(balsa(&[role, "--config", &config]).unwrap_err().contains("Nothing was changed"));
+        // A master starts only on the host that has its address.
+        let mut start = Command::new("nsenter");
+        start.arg(format!("--net={}", cluster.namespace(member))).arg(binary()).args([role, "--config", &config]);
+        let ended = start.output().unwrap();
+        assert!(!ended.status.success() && String::from_utf8_lossy(&ended.stderr).contains("Nothing was changed"));
         std::fs::write(&key_file, &keys).unwrap();
         cluster.dev(&["up"]);
         cluster.dev(&["kill", member]);
