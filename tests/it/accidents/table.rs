@@ -86,8 +86,10 @@ fn of_data() -> Vec<Accident> {
         ]),
         accident("a copy from after the last start", (RecoversOrExits("balsa rejoin"), None), [
             "cp -a data older",
-            "cp data/last-start.json older/; mv data aside; mv older data",
-            "if tail -n 3 log | grep -q 'Put the newer data back'; then rm -r data; mv aside data; fi",
+            "cp data/last-start.json older/; cp config.yaml.last-start aside-record; mv data aside; mv older data",
+            // A master that has caught up has counted its start.
+                "tail -n 3 log | grep -q 'Put the newer data back' || mv aside-record config.yaml.last-start
+                 rm -r data; mv aside data",
         ]),
         accident("moved behind a link", (Recovers, Exits("was moved or copied")), [
             "",
