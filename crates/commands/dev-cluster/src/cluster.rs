@@ -269,9 +269,8 @@ impl Cluster {
         // The file outlives a reboot. A member that is exiting has no command line.
         let command = process.command();
         let names_it = |word: &String| Path::new(word).starts_with(self.node_dir(name)) || word == name;
-        // The kernel resumes the parent of a `vfork` just before it replaces the child's command line.
-        let is_starting = || command == ProcessId::of(std::process::id()).command();
-        (command.is_empty() || command.iter().any(names_it) || is_starting()).then_some(process)
+        // A child may still be in an `exec`, during which its command line is the earlier one, or a mixture of both.
+        (process.is_own_child() || command.is_empty() || command.iter().any(names_it)).then_some(process)
     }
 
     /// The process ID of a member that is running.

@@ -72,6 +72,11 @@ impl ProcessId {
             })
     }
 
+    /// Whether this process has started it.
+    pub fn is_own_child(&self) -> bool {
+        stat(self.pid).is_some_and(|fields| fields.get(1) == Some(&std::process::id().to_string()))
+    }
+
     /// Its command line. Empty while it exits, and for a thread of the kernel.
     pub fn command(&self) -> Vec<String> {
         let line = std::fs::read(format!("/proc/{}/cmdline", self.pid)).unwrap_or_default();
@@ -129,5 +134,13 @@ mod tests {
         assert!(!own.listens_at(from), "a connection");
         drop(listener);
         assert!(!own.listens_at(port));
+    }
+
+    #[test]
+    fn only_a_process_that_this_one_started_is_its_child() {
+        let mut child = std::process::Command::new("true").spawn().unwrap();
+        assert!(ProcessId::of(child.id()).is_own_child());
+        assert!(!ProcessId::of(std::process::id()).is_own_child());
+        child.wait().unwrap();
     }
 }
