@@ -61,7 +61,9 @@ fn inspect(dir: &Path, addresses: &[String]) -> Fitness {
 
 async fn look(state: &State) -> Fitness {
     let (dir, addresses) = (state.options.dir.clone(), state.options.node.addresses());
-    crate::tasks::off_thread(move || inspect(&dir, &addresses)).await.unwrap_or_default()
+    let unknown =
+        Fitness { fault: Some("the check of the disk and the addresses did not finish".into()), is_full: false };
+    crate::tasks::off_thread(move || inspect(&dir, &addresses)).await.unwrap_or(unknown)
 }
 
 fn publish(state: &State, found: Fitness) {
