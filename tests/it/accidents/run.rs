@@ -244,7 +244,10 @@ fn members_recover_or_name_the_remedy() {
         cases.sort_by_cached_key(|_| rng.next_u64());
     }
     let (started, mut failed) = (Instant::now(), Vec::new());
-    for case in cases.iter().take_while(|_| !is_sample || started.elapsed() < SAMPLE_FOR) {
+    for case in &cases {
+        if is_sample && started.elapsed() >= SAMPLE_FOR {
+            break;
+        }
         let began = Instant::now();
         let is_passed = std::panic::catch_unwind(|| Run::start(case).play()).is_ok();
         println!("{} {} ({} s)", if is_passed { "ok" } else { "FAILED" }, case.name(), began.elapsed().as_secs());

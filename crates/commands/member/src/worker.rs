@@ -66,7 +66,7 @@ async fn stop_pods(config: &WorkerConfig, dir: &DataDir) -> Result<()> {
         runtime.stop_sandbox(&sandbox.id).await?;
     }
     agent::caches::forget_pods(&dir.0).context("removing the stored pods")?;
-    // The operator is told to empty the directory, and `rm` crosses mounts.
+    // The remedy is to empty the directory, and `rm` crosses mounts.
     agent::caches::unmount_pods(&dir.0).context("unmounting the pods' volumes")
 }
 

@@ -123,7 +123,9 @@ pub(crate) fn verdict(facts: &Facts) -> Verdict {
     }
     let ahead = others.iter().filter(|other| other.reach() > own.reach()).max_by_key(|other| other.reach());
     // Reverted masters that have elected a leader have a later term, but not the lost writes.
-    if let Some(ahead) = ahead.filter(|_| !own.reverted) {
+    if !own.reverted
+        && let Some(ahead) = ahead
+    {
         return Verdict::Refused(format!(
             "cannot recover: {} has a more recent log ({}). Run `balsa recover` there, and pass this master's \
              --report output with --other",

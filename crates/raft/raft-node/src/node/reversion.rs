@@ -23,7 +23,9 @@ impl Inner {
     /// A heartbeat names the last entry that this master has acknowledged, so a conflict proves that it was lost. A
     /// master that is still joining has promised nothing, and may start again with an empty disk.
     pub(super) fn heartbeat_conflicted(self: &Arc<Self>, acknowledged: Option<LogId>) {
-        if let Some(entry) = acknowledged.filter(|_| self.told_level().is_some()) {
+        if let Some(entry) = acknowledged
+            && self.told_level().is_some()
+        {
             self.end_reverted(Failure::Reverted { index: entry.index });
         }
     }
