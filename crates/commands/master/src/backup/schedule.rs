@@ -189,7 +189,7 @@ pub(crate) async fn keep(config: Backup, data: PathBuf, front: Front, node: Node
         let mut tidied_remotely = Ok(());
         if let (Some(s3), Ok(path)) = (&config.s3, &outcome) {
             match super::s3::upload(s3, path).await {
-                Ok(bucket) => tidied_remotely = bucket.delete_from(|names| surplus(&series, names, config.keep)).await,
+                Ok(()) => tidied_remotely = super::s3::delete(s3, |names| surplus(&series, names, config.keep)).await,
                 Err(error) => outcome = Err(error.context(format!("{} was written, but not uploaded", path.display()))),
             }
         }
