@@ -94,6 +94,28 @@ fn wait(newest: Option<Timestamp>, interval: Duration, now: Timestamp) -> Durati
     age.map_or(Duration::ZERO, |age| interval.saturating_sub(Duration::from_millis(age)))
 }
 
+/// The newest local backup, if it is newer than the last one that was recorded as uploaded.
+fn not_uploaded(series: &str, newest: Option<Taken>, last_file: &Path) -> Option<Taken> {
+    let uploaded = last_file.file_name().and_then(|name| parse(series, name.to_str()?));
+    if newest > uploaded { newest } else { None }
+}
+
+#[derive(Debug, PartialEq)]
+struct Attempt {
+    after: Duration,
+    /// No new backup is due yet, and this one still lacks its copy.
+    upload_only: Option<Taken>,
+}
+
+/// `retry` is the pause after a failure. A new backup is never taken before it is due.
+fn next_attempt(due_in: Duration, unsent: Option<Taken>, retry: Option<Duration>) -> Attempt {
+    let pause = retry.unwrap_or_default();
+    if unsent.is_some() && pause < due_in {
+        return Attempt { after: pause, upload_only: unsent };
+    }
+    Attempt { after: due_in.max(pause), upload_only: None }
+}
+
 /// Of the names in the folder, those to be removed so that the `keep` newest backups of the series are left.
 fn surplus(series: &str, mut names: Vec<String>, keep: usize) -> Vec<String> {
     names.retain(|name| parse(series, name).is_some());
@@ -180,16 +202,22 @@ pub(crate) async fn keep(config: Backup, data: PathBuf, front: Front, node: Node
         // What cannot be read now is told by the try that follows.
         let known = aside(HANGS_AFTER, move || names(&folder.directory)).await.unwrap_or_default();
         let newest = known.iter().filter_map(|name| parse(&series, name)).max();
-        let pause = retry.take().unwrap_or_else(|| wait(newest.map(|newest| newest.at), interval, front.now()));
+        let due_in = wait(newest.map(|newest| newest.at), interval, front.now());
+        let last_file = told(&front.store.view()).map(|status| status.last_file).unwrap_or_default();
+        let unsent = if config.s3.is_some() { not_uploaded(&series, newest, Path::new(&last_file)) } else { None };
+        let attempt = next_attempt(due_in, unsent, retry.take());
         tokio::select! {
-            () = tokio::time::sleep(pause) => {}
+            () = tokio::time::sleep(attempt.after) => {}
             _ = async { drop(leadership.wait_for(|now| now.active.is_none()).await) } => continue,
         }
-        let mut outcome = take(&config, &data, &series, &front, &node, &identity).await;
-        let mut tidied_remotely = Ok(());
+        let mut outcome = match attempt.upload_only {
+            Some(taken) => Ok(config.directory.join(file_name(&series, taken))),
+            None => take(&config, &data, &series, &front, &node, &identity).await,
+        };
+        let mut tidied = Ok(());
         if let (Some(s3), Ok(path)) = (&config.s3, &outcome) {
             match super::s3::upload(s3, path).await {
-                Ok(()) => tidied_remotely = super::s3::delete(s3, |names| surplus(&series, names, config.keep)).await,
+                Ok(()) => tidied = super::s3::delete(s3, |names| surplus(&series, names, config.keep)).await,
                 Err(error) => outcome = Err(error.context(format!("{} was written, but not uploaded", path.display()))),
             }
         }
@@ -200,13 +228,17 @@ pub(crate) async fn keep(config: Backup, data: PathBuf, front: Front, node: Node
                 tracing::error!("scheduled backup failed: {error:#}");
             }
         }
-        // Whatever came of it: a folder that fills up takes no more of them.
-        let (folder, of) = (config.clone(), series.clone());
-        let tidied = aside(HANGS_AFTER, move || tidy(&folder, &of)).await.and(tidied_remotely);
+        // While uploads fail, the local files may be the only copies. `write_with_room` still frees a full disk.
+        if outcome.is_ok() || config.s3.is_none() {
+            let (folder, of) = (config.clone(), series.clone());
+            tidied = aside(HANGS_AFTER, move || tidy(&folder, &of)).await.and(tidied);
+        }
         if let Err(error) = &tidied {
             tracing::warn!("{error:#}");
         }
         if let Err(error) = tell(&front, &identity.name, interval, &outcome, &tidied).await {
+            // An unrecorded upload is repeated.
+            retry = Some(RETRY.min(interval));
             tracing::warn!("cannot record the result of the scheduled backup: {error:#}");
         }
     }
@@ -439,5 +471,20 @@ mod tests {
         let mut left = names(folder.path()).unwrap();
         left.sort();
         assert_eq!(left, [name(1), name(3)]);
+    }
+
+    #[test]
+    fn a_failed_upload_is_repeated_with_the_same_file() {
+        let (old, new) = (taken(10, 0), taken(20, 60));
+        let unsent = |last: Taken| not_uploaded("c", Some(new), &Path::new("/b").join(file_name("c", last)));
+        assert_eq!((unsent(old), unsent(new)), (Some(new), None));
+        assert_eq!(not_uploaded("c", Some(new), Path::new("")), Some(new));
+
+        let attempt = |after, upload_only| Attempt { after, upload_only };
+        assert_eq!(next_attempt(HOUR, Some(new), Some(RETRY)), attempt(RETRY, Some(new)));
+        assert_eq!(next_attempt(HOUR, Some(new), None), attempt(Duration::ZERO, Some(new)), "a new leader");
+        assert_eq!(next_attempt(RETRY / 2, Some(new), Some(RETRY)), attempt(RETRY, None));
+        assert_eq!(next_attempt(Duration::ZERO, None, Some(RETRY)), attempt(RETRY, None), "a failed write");
+        assert_eq!(next_attempt(HOUR, None, Some(RETRY)), attempt(HOUR, None));
     }
 }
