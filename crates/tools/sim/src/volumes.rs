@@ -58,7 +58,7 @@ impl Storage {
 
 /// What `Twin::Seizing` makes of a PersistentVolume.
 pub(crate) fn seized(mut volume: Value) -> Value {
-    let mut holders = holding::of(&volume);
+    let mut holders = holding::of(&volume).expect("the masters write valid holders");
     holders.values_mut().filter(|hold| matches!(hold, Hold::Unwanted(_))).for_each(|hold| *hold = Hold::Leaving);
     holding::store(&mut volume, &holders);
     volume

@@ -28,8 +28,22 @@ pub enum Hold {
 /// By node.
 pub type Holders = BTreeMap<String, Hold>;
 
-pub fn of(volume: &Value) -> Holders {
-    volume.annotation(ANNOTATION).and_then(|json| serde_json::from_str(json).ok()).unwrap_or_default()
+/// The annotation cannot be parsed, for example because a newer master wrote it. Any node may hold the volume.
+#[derive(Debug, PartialEq)]
+pub struct Unreadable;
+
+impl std::fmt::Display for Unreadable {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(
+            f,
+            "cannot parse the volume's annotation {ANNOTATION}; correct it, or remove it once no node has the volume mounted"
+        )
+    }
+}
+
+pub fn of(volume: &Value) -> Result<Holders, Unreadable> {
+    let Some(json) = volume.annotation(ANNOTATION) else { return Ok(Holders::new()) };
+    serde_json::from_str(json).map_err(|_| Unreadable)
 }
 
 pub fn store(volume: &mut Value, holders: &Holders) {

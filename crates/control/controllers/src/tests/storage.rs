@@ -143,3 +143,22 @@ fn the_built_in_volume_of_a_deleted_node_goes_with_its_claim() {
     cluster.delete(&claim, "Background");
     assert_eq!(cluster.settle().n(registry::PERSISTENT_VOLUME), 0);
 }
+
+#[test]
+fn a_volume_with_unreadable_holders_is_neither_moved_nor_released() {
+    use objects::volumes::holders::ANNOTATION;
+    const UNKNOWN: &str = r#"{"a":{"draining":7}}"#;
+    let mut cluster = at_level_4();
+    let volume = cluster.volume("v", "2Gi", json!({"hostPath": null, "csi": {"driver": "d", "volumeHandle": "h"}}));
+    let claim = cluster.claim(json!({"storageClassName": ""}));
+    let first = cluster.consumer(claimed());
+    cluster.patch(&volume, json!({"metadata": {"annotations": {ANNOTATION: UNKNOWN}}}));
+    cluster.remove(&first);
+    cluster.node("b");
+    let second = cluster.pod("q", json!({"spec": {"nodeName": "b", "volumes": [claimed()]}}));
+    assert_eq!(cluster.settle().n(registry::VOLUME_ATTACHMENT), 1);
+    assert_eq!(cluster.get(&volume).unwrap().annotation(ANNOTATION), Some(UNKNOWN));
+    cluster.remove(&second);
+    cluster.delete(&claim, "Background");
+    assert_eq!(cluster.settle().field(&volume, "status.phase"), "Bound");
+}

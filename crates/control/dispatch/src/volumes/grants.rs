@@ -3,7 +3,7 @@
 use super::{Changes, secret, transact};
 use front::Front;
 use objects::storage::{self, bytes};
-use objects::volumes::holders::{self, Hold};
+use objects::volumes::holders::{self, Hold, Holders};
 use objects::volumes::protocol::{Grant, PodVolume, Texts};
 use objects::{Key, Record, Value, ValueExt, json, registry, token, volumes};
 use state::View;
@@ -93,8 +93,7 @@ pub(super) fn refresh(changes: &mut Changes, node: &str, wanted: &PodVolume) -> 
 }
 
 /// What a node must still wait for before it can publish a volume.
-fn obstacle(view: &View, volume: &Value, node: &str) -> Option<String> {
-    let holders = holders::of(volume);
+fn obstacle(view: &View, volume: &Value, holders: &Holders, node: &str) -> Option<String> {
     if holders.get(node).is_none_or(|hold| *hold == Hold::Leaving) {
         let other = holders.keys().find(|other| *other != node && !volumes::is_multi_node(volume));
         return Some(other.map_or("waiting for the volume to be attached".into(), |other| {
@@ -119,10 +118,10 @@ fn try_acquire(changes: &mut Changes, node: &str, wanted: &PodVolume) -> Result<
     if inline_source(&pod, &wanted.volume).is_none() {
         let (_, record) = bound(view, &pod, &wanted.volume)?;
         let mut volume = record.value();
-        if let Some(why) = obstacle(view, &volume, node) {
+        let mut holders = holders::of(&volume).map_err(|error| error.to_string())?;
+        if let Some(why) = obstacle(view, &volume, &holders, node) {
             return Ok(Err(why));
         }
-        let mut holders = holders::of(&volume);
         holders.insert(node.into(), Hold::InUse(record.header.revision.0));
         holders::store(&mut volume, &holders);
         changes.update(record, volume);

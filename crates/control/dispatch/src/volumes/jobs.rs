@@ -30,8 +30,10 @@ pub(crate) fn nodes_of(record: &Record) -> Vec<String> {
     {
         return Vec::new();
     }
+    // A node is not asked to release a volume whose holders are unknown.
     holders::of(&record.value())
         .into_iter()
+        .flatten()
         .filter(|(_, hold)| matches!(hold, Hold::Unwanted(_)))
         .map(|(node, _)| node)
         .collect()
@@ -39,7 +41,7 @@ pub(crate) fn nodes_of(record: &Record) -> Vec<String> {
 
 fn work_of_volume(volume: &Value, node: &str) -> Option<Work> {
     if !volumes::is_built_in(volume.text("spec.csi.driver")) {
-        let Hold::Unwanted(token) = *holders::of(volume).get(node)? else { return None };
+        let Hold::Unwanted(token) = *holders::of(volume).ok()?.get(node)? else { return None };
         return Some(Work::Release { token });
     }
     // The label alone is not enough: it can be left over from before a change of the policy, or be set by hand.
@@ -195,7 +197,7 @@ pub(super) fn finish(
     match (&job.work, result) {
         (Work::Backup { .. }, _) => finish_backup(changes, record, result),
         (Work::Release { .. }, Ok(_)) => {
-            let mut holders = holders::of(&object);
+            let mut holders = holders::of(&object).map_err(|error| error.to_string())?;
             holders.insert(node.into(), Hold::Reserved);
             holders::store(&mut object, &holders);
             changes.update(record, object);

@@ -93,8 +93,8 @@ pub(crate) fn revoke(pod: &Record, view: &View, plan: &mut Plan) {
     let keys = std::collections::BTreeSet::from_iter(volumes_of(pod, view));
     for record in keys.iter().filter_map(|key| view.get(key)) {
         let mut volume = record.value();
-        let (mut holders, is_alone) =
-            (holders::of(&volume), needs(record, view).get(node).is_none_or(|pods| pods.len() == 1));
+        let Ok(mut holders) = holders::of(&volume) else { continue };
+        let is_alone = needs(record, view).get(node).is_none_or(|pods| pods.len() == 1);
         if is_alone && let Some(hold) = holders.get_mut(node) {
             *hold = Hold::Leaving;
             holders::store(&mut volume, &holders);
@@ -108,8 +108,9 @@ fn is_shared(volume: &Value, node: &str, view: &View) -> bool {
     let others = mentioning(view, volume.text("spec.csi.volumeHandle"))
         .filter(|one| one.key.name != volume.text("metadata.name"));
     others.map(|other| other.value()).any(|other| {
+        let is_unused = |holders: Holders| holders.get(node).is_none_or(|hold| *hold == Hold::Leaving);
         volumes::attachment_key(&other, node) == volumes::attachment_key(volume, node)
-            && holders::of(&other).get(node).is_some_and(|hold| *hold != Hold::Leaving)
+            && !holders::of(&other).is_ok_and(is_unused)
     })
 }
 
@@ -149,7 +150,14 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
     let Some(record) = view.get(key) else { return plan };
     let mut volume = record.value();
     let Some(driver) = volumes::csi_driver(&volume).map(String::from) else { return plan };
-    let (mut holders, needs, reachable) = (holders::of(&volume), needs(record, view), Volume::of(record));
+    let mut holders = match holders::of(&volume) {
+        Ok(holders) => holders,
+        Err(error) => {
+            plan.tell(record, COMPONENT, ("Warning", "FailedAttachVolume", &error.to_string()), context);
+            return plan;
+        }
+    };
+    let (needs, reachable) = (needs(record, view), Volume::of(record));
     let node_of = |name: &str| view.get(&Key::new(registry::NODE, "", name)).map(Arc::as_ref);
     for (node, hold) in &mut holders {
         *hold = next(*hold, needs.contains_key(node), is_abandoned(node_of(node)));

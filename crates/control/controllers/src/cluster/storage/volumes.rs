@@ -62,7 +62,7 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
     }
     let has_worker =
         volume.annotation(SELECTED_NODE).is_some_and(|node| view.get(&Key::new(registry::NODE, "", node)).is_some());
-    let is_held = !holders::of(&volume).is_empty();
+    let is_held = !holders::of(&volume).is_ok_and(|holders| holders.is_empty());
     match Volume::of(record).claim.filter(|(_, uid)| !uid.is_empty()) {
         None => set_phase(&mut volume, "Available", context.now),
         Some((claim, uid)) => match view.get(&claim).map(|claim| Claim::of(claim)).filter(|claim| claim.uid == uid) {
