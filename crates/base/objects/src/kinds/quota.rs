@@ -127,8 +127,9 @@ pub fn usage(kind: &Kind, object: &Value) -> Resources {
             );
         }
         registry::PERSISTENT_VOLUME_CLAIM => {
-            let bytes = amounts(object.at("spec.resources.requests")).get("storage").copied().unwrap_or(0);
-            let class = format!("{}.storageclass.storage.k8s.io", object.text("spec.storageClassName"));
+            let request = amounts(object.at("spec.resources.requests")).get("storage").copied().unwrap_or(0);
+            let bytes = crate::volumes::charged_bytes(object, request);
+            let class = format!("{}.storageclass.storage.k8s.io", crate::storage::class_name(object));
             count("requests.storage".into(), bytes);
             count(format!("{class}/requests.storage"), bytes);
             count(format!("{class}/persistentvolumeclaims"), 1);

@@ -9,6 +9,7 @@ use crate::selector::validate_label_selector;
 use crate::storage::{self, bytes};
 use crate::strategy::{Objects, Strategy, Tier};
 use crate::volumes::backup::RESTORE_FROM;
+use crate::volumes::{PROVISIONER, SIZED_DRIVER};
 use crate::{FieldErrors, Key, Status, Timestamp, Value, ValueExt, schema, validate};
 
 const MODES: [(&str, &str); 4] =
@@ -98,12 +99,24 @@ fn mirror_data_source(claim: &mut Value) {
     }
 }
 
+/// A quota sees only the claim, so a `sized` claim names its provisioner from the start, and cannot drop it.
+fn mark_sized(claim: &mut Value, old: Option<&Value>, objects: &dyn Objects) {
+    let class = objects.get(&Key::new(registry::STORAGE_CLASS, "", storage::class_name(claim)));
+    if old.is_some_and(|old| old.annotation(PROVISIONER) == Some(SIZED_DRIVER))
+        || class.is_some_and(|class| class.value().text("provisioner") == SIZED_DRIVER)
+    {
+        claim.object("metadata.annotations").insert(PROVISIONER.into(), SIZED_DRIVER.into());
+    }
+}
+
 /// Gives a new claim the default class, and lets a claim grow or change attributes only if its class allows that.
 fn admit(claim: &mut Value, old: Option<&Value>, objects: &dyn Objects) -> Result<(), Status> {
     let Some(old) = old else {
         storage::assign_default_class(claim, objects);
+        mark_sized(claim, None, objects);
         return Ok(());
     };
+    mark_sized(claim, Some(old), objects);
     let class = objects.get(&Key::new(registry::STORAGE_CLASS, "", storage::class_name(old)));
     let grows = old.text("status.phase") == "Bound" && bytes(claim.at(REQUEST)) > bytes(old.at(REQUEST));
     if grows && class.is_none_or(|class| class.value().at("allowVolumeExpansion") != true) {

@@ -25,9 +25,22 @@ pub const SNAPSHOT_PROTECTION: &str = "snapshot.storage.kubernetes.io/volumesnap
 /// The condition of a claim whose volume has grown, and whose file system has not.
 pub const RESIZE_PENDING: &str = "FileSystemResizePending";
 
+/// The size of the smallest `sized` volume.
+pub const SIZED_BYTES_MIN: u64 = 16 << 20;
+/// On a claim: the provisioner of its class.
+pub const PROVISIONER: &str = "volume.kubernetes.io/storage-provisioner";
+
+/// The bytes that a claim with this request takes, and that a quota therefore charges.
+pub fn charged_bytes(claim: &Value, request: i64) -> i64 {
+    if claim.annotation(PROVISIONER) == Some(SIZED_DRIVER) {
+        return request.max(SIZED_BYTES_MIN.cast_signed());
+    }
+    request
+}
+
 /// The size of the image of a `sized` volume with this capacity.
 pub fn image_bytes(capacity: u64) -> u64 {
-    capacity.max(16 << 20).saturating_add(4_095) / 4_096 * 4_096
+    capacity.max(SIZED_BYTES_MIN).saturating_add(4_095) / 4_096 * 4_096
 }
 
 pub fn is_built_in(driver: &str) -> bool {

@@ -162,3 +162,19 @@ fn a_volume_with_unreadable_holders_is_neither_moved_nor_released() {
     cluster.delete(&claim, "Background");
     assert_eq!(cluster.settle().field(&volume, "status.phase"), "Bound");
 }
+
+#[test]
+fn a_quota_charges_a_sized_claim_its_real_size_under_its_real_class() {
+    let mut cluster = at_level_4();
+    cluster.settle();
+    let charged = |cluster: &mut Cluster, name: &str, more: Value| {
+        let claim = json!({"spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1"}}}});
+        let key = cluster.add(registry::PERSISTENT_VOLUME_CLAIM, name, claim, more);
+        let usage = objects::kinds::quota::usage(registry::must(key.kind), &cluster.get(&key).unwrap());
+        ["requests.storage", "sized.storageclass.storage.k8s.io/requests.storage"].map(|name| usage.get(name).copied())
+    };
+    let by_annotation = json!({"metadata": {"annotations": {"volume.beta.kubernetes.io/storage-class": "sized"}}});
+    assert_eq!(charged(&mut cluster, "a", json!({"spec": {"storageClassName": "sized"}})), [Some(16 << 20); 2]);
+    assert_eq!(charged(&mut cluster, "b", by_annotation), [Some(16 << 20); 2]);
+    assert_eq!(charged(&mut cluster, "c", json!({})), [Some(1), None]);
+}

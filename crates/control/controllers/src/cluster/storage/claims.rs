@@ -192,7 +192,7 @@ fn find_volume(record: &Arc<Record>, claim: &Claim, context: &Context, plan: &mu
 /// Sets the annotations that provisioners watch for.
 fn request_provisioning(record: &Arc<Record>, provisioner: &str, node: Option<&Arc<Record>>, plan: &mut Plan) {
     let mut claim = record.value();
-    set_annotation(&mut claim, "volume.kubernetes.io/storage-provisioner", provisioner);
+    set_annotation(&mut claim, volumes::PROVISIONER, provisioner);
     set_annotation(&mut claim, "volume.beta.kubernetes.io/storage-provisioner", provisioner);
     node.into_iter().for_each(|node| set_annotation(&mut claim, SELECTED_NODE, &node.key.name));
     plan.put(record.key.kind, Some(record), claim);
