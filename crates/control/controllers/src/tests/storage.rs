@@ -178,3 +178,32 @@ fn a_quota_charges_a_sized_claim_its_real_size_under_its_real_class() {
     assert_eq!(charged(&mut cluster, "b", by_annotation), [Some(16 << 20); 2]);
     assert_eq!(charged(&mut cluster, "c", json!({})), [Some(1), None]);
 }
+
+#[test]
+fn a_provisioner_can_ask_for_another_node() {
+    for is_replaced in [false, true] {
+        let mut cluster = at_level_4();
+        let class = json!({"provisioner": "example.com/full", "volumeBindingMode": "WaitForFirstConsumer"});
+        cluster.add(registry::STORAGE_CLASS, "full", class, json!({}));
+        let claim = cluster.claim(json!({"storageClassName": "full"}));
+        let pod = if is_replaced {
+            cluster.node("a");
+            let spec = json!({"nodeName": "a", "volumes": [claimed()]});
+            cluster.workload(registry::REPLICA_SET, json!({"spec": {"replicas": 1, "template": {"spec": spec}}}));
+            cluster.keys(registry::POD).remove(0)
+        } else {
+            cluster.consumer(claimed())
+        };
+        let selected = |cluster: &Cluster| cluster.get(&claim).unwrap().annotation(SELECTED_NODE).map(String::from);
+        assert_eq!(selected(&cluster).as_deref(), Some("a"));
+        cluster.patch(&claim, json!({"metadata": {"annotations": {SELECTED_NODE: null}}}));
+        assert_eq!(selected(cluster.later(9_000)), None);
+        assert!(cluster.reasons().contains("NodeRejected"), "{}", cluster.reasons());
+        let is_deleted =
+            cluster.later(2_000).get(&pod).is_none_or(|pod| !pod.at("metadata.deletionTimestamp").is_null());
+        assert_eq!(is_deleted, is_replaced);
+        if !is_replaced {
+            assert_eq!(selected(cluster.later(50_000)).as_deref(), Some("a"));
+        }
+    }
+}

@@ -2,6 +2,7 @@
 //!
 //! The claim and the volume are written in one transaction, so they never disagree.
 
+use super::placement::{self, Next};
 use super::{BOUND_BY_CONTROLLER, COMPONENT, built_in};
 use crate::wakes::versions;
 use crate::workloads::workload::{is_finished, set_annotation, without_finalizer};
@@ -108,10 +109,10 @@ fn find_volume(record: &Arc<Record>, claim: &Claim, context: &Context, plan: &mu
     let view = context.view;
     let class = view.get(&Key::new(registry::STORAGE_CLASS, "", &claim.class));
     let waits = class.is_some_and(|class| Class::of(class).waits);
-    let consumer =
-        waits.then(|| users(&claim.key, view).find(|pod| !is_finished(pod))?.header.node_name.as_deref()).flatten();
-    let node =
-        consumer.or(claim.selected_node.as_deref()).and_then(|name| view.get(&Key::new(registry::NODE, "", name)));
+    let consumers = users(&claim.key, view).filter(|pod| !is_finished(pod));
+    let consumer = if waits { consumers.min_by_key(|pod| pod.header.deletion.is_some()) } else { None };
+    let node = consumer.and_then(|pod| pod.header.node_name.as_deref()).or(claim.selected_node.as_deref());
+    let node = node.and_then(|name| view.get(&Key::new(registry::NODE, "", name)));
     // Only volumes that name this claim or no claim are parsed.
     let may_match = |volume: &&Arc<Record>| {
         str::from_utf8(&volume.json)
@@ -165,7 +166,7 @@ fn find_volume(record: &Arc<Record>, claim: &Claim, context: &Context, plan: &mu
                     Ok(volume) => {
                         let mut together = Plan::default();
                         together.create(registry::PERSISTENT_VOLUME, volume);
-                        request_provisioning(record, &provisioner, Some(node), &mut together);
+                        request_provisioning(record, record.value(), &provisioner, Some(node), &mut together);
                         plan.together(together, Vec::new());
                         creating
                     }
@@ -177,21 +178,55 @@ fn find_volume(record: &Arc<Record>, claim: &Claim, context: &Context, plan: &mu
             }
         }
         (Some(_), _) if provisioner != NO_PROVISIONER => {
-            request_provisioning(record, &provisioner, node, plan);
-            (
-                "Normal",
-                "ExternalProvisioning",
-                format!("Waiting for the external provisioner '{provisioner}' to create a volume"),
-            )
+            ask_provisioner(record, &provisioner, (consumer, node), context, plan)
         }
         _ => ("Normal", "FailedBinding", "no persistent volume is available for this claim".into()),
     };
     plan.tell(record, COMPONENT, (ty, reason, &message), context);
 }
 
-/// Sets the annotations that provisioners watch for.
-fn request_provisioning(record: &Arc<Record>, provisioner: &str, node: Option<&Arc<Record>>, plan: &mut Plan) {
+/// Returns the type, reason and message of the claim's event.
+fn ask_provisioner(
+    record: &Arc<Record>,
+    provisioner: &str,
+    (consumer, node): (Option<&Arc<Record>>, Option<&Arc<Record>>),
+    context: &Context,
+    plan: &mut Plan,
+) -> (&'static str, &'static str, String) {
     let mut claim = record.value();
+    if let Some(pod) = consumer {
+        let rejected = |remedy: &str| {
+            let (node, name) = (pod.header.node_name.as_deref().unwrap_or(""), &pod.key.name);
+            let message = format!("Pod {name} cannot get a volume of {provisioner} on node {node}; {remedy}");
+            ("Warning", "NodeRejected", message)
+        };
+        match placement::next(&claim, pod, context.now) {
+            Next::Select => placement::record(&mut claim, pod, context.now),
+            Next::Wait { ms } => {
+                plan.wake_after(ms);
+                return rejected("a new pod can get another node");
+            }
+            Next::ReplacePod => {
+                let mut deletion = Plan::default();
+                deletion.delete(pod, None);
+                plan.together(deletion, vec![record.clone()]);
+                return rejected("deleting the pod, so that its replacement is scheduled");
+            }
+        }
+    }
+    request_provisioning(record, claim, provisioner, node, plan);
+    let message = format!("Waiting for the external provisioner '{provisioner}' to create a volume");
+    ("Normal", "ExternalProvisioning", message)
+}
+
+/// Sets the annotations that provisioners watch for.
+fn request_provisioning(
+    record: &Arc<Record>,
+    mut claim: Value,
+    provisioner: &str,
+    node: Option<&Arc<Record>>,
+    plan: &mut Plan,
+) {
     set_annotation(&mut claim, volumes::PROVISIONER, provisioner);
     set_annotation(&mut claim, "volume.beta.kubernetes.io/storage-provisioner", provisioner);
     node.into_iter().for_each(|node| set_annotation(&mut claim, SELECTED_NODE, &node.key.name));

@@ -8,6 +8,7 @@ pub(crate) mod backups;
 mod built_in;
 pub(crate) mod claims;
 pub(crate) mod ephemeral;
+mod placement;
 pub(crate) mod snapshots;
 pub(crate) mod volumes;
 
