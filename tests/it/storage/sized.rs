@@ -3,7 +3,7 @@
 use super::Lab;
 use crate::cluster::{Cluster, IMAGE};
 use objects::volumes::{SIZED_DRIVER, SNAPSHOT_GROUP, SNAPSHOT_PROTECTION};
-use serde_json::json;
+use serde_json::{Value, json};
 
 const SNAPSHOTS: &str = "snapshot.storage.k8s.io/v1";
 
@@ -23,21 +23,29 @@ fn define(cluster: &Cluster, kind: &str, scope: &str) {
     cluster.kubectl(&["wait", "--for=condition=Established", "crd", &name], "");
 }
 
+/// The snapshot `then` is one that was retained and imported again.
 fn snapshot(cluster: &Cluster, claim: &str) {
     define(cluster, "VolumeSnapshot", "Namespaced");
     define(cluster, "VolumeSnapshotContent", "Cluster");
-    cluster.store(SNAPSHOTS, "VolumeSnapshot", "then", json!({"status": {"boundVolumeSnapshotContentName": "then"}}));
+    let source = json!({"volumeHandle": cluster.json(&["get", "pvc", claim])["spec"]["volumeName"]});
+    let retained = content(cluster, "retained", "Retain", source);
+    cluster.remove(&["volumesnapshotcontent/retained", "volumesnapshot/retained"]);
+    content(cluster, "then", "Delete", json!({"snapshotHandle": retained["status"]["snapshotHandle"]}));
+}
+
+/// Creates a VolumeSnapshot and its content, and returns the content when it is ready.
+fn content(cluster: &Cluster, name: &str, policy: &str, source: Value) -> Value {
+    cluster.store(SNAPSHOTS, "VolumeSnapshot", name, json!({"status": {"boundVolumeSnapshotContentName": name}}));
     let spec = json!({
-        "driver": SIZED_DRIVER, "deletionPolicy": "Delete", "sourceVolumeMode": "Filesystem",
-        "source": {"volumeHandle": cluster.json(&["get", "pvc", claim])["spec"]["volumeName"]},
-        "volumeSnapshotRef": {"uid": cluster.json(&["get", "volumesnapshot", "then"])["metadata"]["uid"]},
+        "driver": SIZED_DRIVER, "deletionPolicy": policy, "sourceVolumeMode": "Filesystem", "source": source,
+        "volumeSnapshotRef": {"uid": cluster.json(&["get", "volumesnapshot", name])["metadata"]["uid"]},
     });
     let annotations = json!({"snapshot.storage.kubernetes.io/volumesnapshot-being-deleted": "yes"});
     let metadata = json!({"finalizers": [SNAPSHOT_PROTECTION], "annotations": annotations});
-    cluster.store(SNAPSHOTS, "VolumeSnapshotContent", "then", json!({"metadata": metadata, "spec": spec}));
-    cluster.until_true("the snapshot", || {
-        cluster.json(&["get", "volumesnapshotcontent", "then"])["status"]["readyToUse"] == true
-    });
+    cluster.store(SNAPSHOTS, "VolumeSnapshotContent", name, json!({"metadata": metadata, "spec": spec}));
+    let get = || cluster.json(&["get", "volumesnapshotcontent", name]);
+    cluster.until_true("the snapshot", || get()["status"]["readyToUse"] == true);
+    get()
 }
 
 fn a_block_device_has_its_size(cluster: &Cluster) {

@@ -43,6 +43,17 @@ pub fn image_bytes(capacity: u64) -> u64 {
     capacity.max(SIZED_BYTES_MIN).saturating_add(4_095) / 4_096 * 4_096
 }
 
+/// The node and the handle of the existing `sized` snapshot that a VolumeSnapshotContent names.
+pub fn imported_snapshot(content: &Value) -> Option<(&str, &str)> {
+    let (node, handle) = content.text("spec.source.snapshotHandle").split_once('/')?;
+    // The deletion of the content deletes this handle, so it must not be a volume's.
+    if handle.starts_with("snapshot-") && crate::validate::is_dns_subdomain(handle) {
+        Some((node, handle))
+    } else {
+        None
+    }
+}
+
 pub fn is_built_in(driver: &str) -> bool {
     [LOCAL_DRIVER, SIZED_DRIVER].contains(&driver)
 }
@@ -92,5 +103,19 @@ pub fn remove_conditions(claim: &mut Value, types: &[&str]) {
         claim.remove_at("status.conditions");
     } else {
         claim.set("status.conditions", conditions);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_snapshot_can_be_imported() {
+        let content = |handle: &str| crate::json!({"spec": {"source": {"snapshotHandle": handle}}});
+        assert_eq!(imported_snapshot(&content("a/snapshot-1")), Some(("a", "snapshot-1")));
+        for handle in ["", "snapshot-1", "a/pvc-1", "a/snapshot-1/../pvc-1"] {
+            assert_eq!(imported_snapshot(&content(handle)), None, "{handle}");
+        }
     }
 }

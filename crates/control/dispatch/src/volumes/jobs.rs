@@ -88,7 +88,9 @@ fn job_of(view: &View, record: &Record, node: &str) -> Option<Job> {
                 }
                 _ => return None,
             };
-            Some(job(SIZED_DRIVER, &format!("snapshot-{}", record.header.uid), work))
+            // An imported snapshot has no source, so its job only finds it.
+            let own = format!("snapshot-{}", record.header.uid);
+            Some(job(SIZED_DRIVER, volumes::imported_snapshot(&object).map_or(&own, |(_, handle)| handle), work))
         }
         _ => None,
     }

@@ -4,7 +4,7 @@
 use crate::workloads::workload::{set_annotation, set_label, without_finalizer};
 use crate::{ANY_KIND, Context, Definition, Plan};
 use objects::storage::SELECTED_NODE;
-use objects::volumes::{JOB, JOB_NODE, SIZED_DRIVER, SNAPSHOT_GROUP, SNAPSHOT_PROTECTION};
+use objects::volumes::{JOB, JOB_NODE, SIZED_DRIVER, SNAPSHOT_GROUP, SNAPSHOT_PROTECTION, imported_snapshot};
 use objects::{Key, KindId, Value, ValueExt, json, registry};
 use state::View;
 
@@ -15,7 +15,7 @@ pub(crate) const CONTROLLER: Definition = Definition {
             let is_content = event.key.kind.is_custom() && kind(view, CONTENTS) == Some(event.key.kind);
             if is_content { vec![event.key.clone()] } else { Vec::new() }
         }),
-        (registry::NODE, |event, view| if event.new.is_none() { all(view) } else { Vec::new() }),
+        (registry::NODE, |event, view| if event.new.is_none() || event.old.is_none() { all(view) } else { Vec::new() }),
     ],
     other_keys: all,
     since: 4,
@@ -36,10 +36,19 @@ fn all(view: &View) -> Vec<Key> {
     kind(view, CONTENTS).into_iter().flat_map(|kind| view.list(kind, "", None)).map(|one| one.key.clone()).collect()
 }
 
-/// A built-in volume has its handle as its name.
-fn node_of_source(content: &Value, view: &View) -> Option<String> {
-    let volume = view.get(&Key::new(registry::PERSISTENT_VOLUME, "", content.text("spec.source.volumeHandle")))?;
-    volume.value().annotation(SELECTED_NODE).map(String::from)
+/// The node that has the data to copy, or the retained snapshot to import.
+fn node_of_source(content: &Value, view: &View) -> Result<String, String> {
+    if !content.text("spec.source.snapshotHandle").is_empty() {
+        let malformed = "spec.source.snapshotHandle must be the status.snapshotHandle of a snapshot: NODE/snapshot-UID";
+        let (node, _) = imported_snapshot(content).ok_or(malformed)?;
+        view.get(&Key::new(registry::NODE, "", node))
+            .ok_or_else(|| format!("spec.source.snapshotHandle names node {node}, which does not exist"))?;
+        return Ok(node.into());
+    }
+    // A built-in volume has its handle as its name.
+    let volume = view.get(&Key::new(registry::PERSISTENT_VOLUME, "", content.text("spec.source.volumeHandle")));
+    let node = volume.and_then(|volume| volume.value().annotation(SELECTED_NODE).map(String::from));
+    node.ok_or_else(|| format!("spec.source.volumeHandle must name a volume of {SIZED_DRIVER}"))
 }
 
 fn reconcile(key: &Key, context: &mut Context) -> Plan {
@@ -62,12 +71,11 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
         }
     } else if content.at("status.readyToUse") != true && content.label(JOB).is_none() {
         match node_of_source(&content, view) {
-            Some(node) => {
+            Ok(node) => {
                 set_annotation(&mut content, JOB_NODE, node);
                 set_label(&mut content, JOB, "create");
             }
-            None => {
-                let message = format!("spec.source.volumeHandle must name a volume of {SIZED_DRIVER}");
+            Err(message) => {
                 content.set("status", json!({"readyToUse": false, "error": {"message": message}}));
             }
         }
