@@ -3,6 +3,7 @@
 //! Nothing here needs a master to keep alive what already runs: assignments are kept on disk and
 //! acted on whether or not a session is open.
 
+mod assigned;
 mod connection;
 mod images;
 mod logs;
@@ -28,10 +29,10 @@ pub use pod::{caches, specs};
 pub use podlife::Thresholds as ImageThresholds;
 pub use podlife::pressure::Threshold;
 
+use assigned::Pods;
+use assigned::assignment::Assignment;
 use connection::events::Events;
 use objects::Timestamp;
-use pod::assigned::Pods;
-use pod::assignment::Assignment;
 use protos::dispatch as pb;
 use runtime::{Runtime, SandboxInfo};
 use std::path::PathBuf;
@@ -234,7 +235,7 @@ impl Shared {
             return;
         }
         tracing::warn!(%why, "the container runtime is not ready");
-        let has_pods = pod::kept::has_any(&self.options.dir);
+        let has_pods = assigned::kept::has_any(&self.options.dir);
         let since = known.map_or_else(|| self.now(), |known| known.since);
         self.node.health.send_replace(Some(node::health::Outage { why, since, has_pods }));
     }

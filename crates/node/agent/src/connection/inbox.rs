@@ -1,6 +1,6 @@
 //! Joins the parts of the assignments that one session receives, and holds its shared objects.
 
-use crate::pod::assignment::SharedObject;
+use crate::assigned::assignment::SharedObject;
 use objects::Value;
 use protos::dispatch as pb;
 use std::collections::BTreeMap;

@@ -87,7 +87,8 @@ async fn log(
     let attempts = sandbox.into_iter().flat_map(|s| &s.containers).filter(|c| c.name == open.container);
     let mut attempts: Vec<u32> = attempts.map(|container| container.attempt).collect();
     // The containers of an earlier sandbox are gone, as after a reboot, but their logs are not.
-    let files = std::fs::read_dir(crate::pod::paths::log_dir(&shared.options.dir, &open.pod_uid).join(&open.container));
+    let files =
+        std::fs::read_dir(crate::assigned::paths::log_dir(&shared.options.dir, &open.pod_uid).join(&open.container));
     let names = files.into_iter().flatten().flatten().filter_map(|file| file.file_name().into_string().ok());
     attempts.extend(names.filter_map(|name| name.strip_suffix(".log")?.parse::<u32>().ok()));
     attempts.sort_unstable();
@@ -105,8 +106,8 @@ async fn log(
         let pod = sandbox.map_or(open.pod_uid.as_str(), |sandbox| sandbox.name.as_str());
         return Err((400, format!("{which} {:?} in pod {pod:?} not found", open.container)));
     };
-    let path = crate::pod::paths::log_dir(&shared.options.dir, &open.pod_uid)
-        .join(crate::pod::paths::log_file(&open.container, *attempt));
+    let path = crate::assigned::paths::log_dir(&shared.options.dir, &open.pod_uid)
+        .join(crate::assigned::paths::log_file(&open.container, *attempt));
     let (uid, name, attempt) = (open.pod_uid.clone(), open.container.clone(), *attempt);
     let worlds = shared.worlds.subscribe();
     let running = move || {

@@ -3,7 +3,7 @@
 //! Rules: kubernetes.io/docs/concepts/containers/images#config-json.
 
 use crate::Assignment;
-use crate::pod::sources::entries;
+use crate::assigned::sources::entries;
 use base64::Engine;
 use objects::{Value, ValueExt};
 use runtime::{Login, reference};

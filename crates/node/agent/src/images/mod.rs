@@ -3,8 +3,8 @@
 pub(crate) mod logins;
 pub(crate) mod pull;
 
+use crate::assigned::Pods;
 use crate::connection::events::Events;
-use crate::pod::assigned::Pods;
 use crate::pod::{Refused, Task};
 use crate::{Base, Options, Worlds};
 use objects::{Timestamp, Value, ValueExt};

@@ -1,7 +1,7 @@
 //! Keeps the logs of this node's pods visible to log agents.
 
 use super::State;
-use crate::{pod::paths, tasks};
+use crate::{assigned::paths, tasks};
 use runtime::SandboxInfo;
 use runtime::host_logs::{self, Pod};
 use std::collections::BTreeMap;

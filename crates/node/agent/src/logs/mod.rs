@@ -8,8 +8,8 @@ pub(crate) mod rotation;
 pub(crate) mod search;
 pub(crate) mod shipping;
 
+use crate::assigned::Pods;
 use crate::connection::frames::STDOUT;
-use crate::pod::assigned::Pods;
 use crate::{Base, Worlds};
 use cursor::Cursor;
 use objects::Timestamp;

@@ -1,7 +1,7 @@
 //! Keeps the logs of deleted pods for a while, and lists all logs of this node with the pods that wrote them.
 
 use super::State;
-use crate::pod::paths;
+use crate::assigned::paths;
 use objects::{Value, ValueExt, json};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

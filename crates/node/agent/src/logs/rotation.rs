@@ -2,7 +2,7 @@
 
 use super::Options;
 use super::State;
-use crate::pod::paths;
+use crate::assigned::paths;
 use runtime::{ContainerState, SandboxInfo};
 use std::collections::BTreeMap;
 use std::io;

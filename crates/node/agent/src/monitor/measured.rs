@@ -2,7 +2,7 @@
 
 use super::State;
 use super::filesystems::{self, Space};
-use crate::pod::paths;
+use crate::assigned::paths;
 use metering::Report;
 use objects::Timestamp;
 use runtime::counters::{self, Counters};

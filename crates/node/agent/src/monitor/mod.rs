@@ -10,10 +10,10 @@ pub(crate) mod port;
 pub(crate) mod probes;
 mod summary;
 
+use crate::assigned::Pods;
 use crate::connection::Up;
 use crate::network::IngressCounts;
 use crate::node::health::Outage;
-use crate::pod::assigned::Pods;
 use crate::volumes::drivers::Mounts;
 use crate::{Base, Options, Worlds};
 use metering::{Amount, CanaryTraffic, Page, REPORT_EVERY_MS, Report, Responses, Traffic};

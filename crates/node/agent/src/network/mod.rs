@@ -8,9 +8,9 @@ pub(crate) mod feed;
 pub(crate) mod names;
 pub(crate) mod resolver;
 
+use crate::assigned::Pods;
 use crate::connection::Up;
 use crate::connection::events::Events;
-use crate::pod::assigned::Pods;
 use crate::{Base, Options, Worlds};
 use netd::Daemon;
 use netplan::model::{Name, Pod};

@@ -3,7 +3,7 @@
 //! Rules: kubernetes.io/docs/concepts/services-networking/dns-pod-service, "Pod's hostname and subdomain
 //! fields".
 
-use crate::pod::sources::Missing;
+use crate::assigned::sources::Missing;
 use objects::network::CLUSTER_DOMAIN;
 use objects::{Value, ValueExt};
 use runtime::Mount;

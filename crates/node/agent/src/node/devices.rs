@@ -2,8 +2,8 @@
 
 use super::State;
 use crate::Options;
+use crate::assigned::assignment::{Allocated, Allocations};
 use crate::pod::Task;
-use crate::pod::assignment::{Allocated, Allocations};
 use objects::kinds::pod::is_sidecar;
 use objects::needs::{Side, amounts};
 use objects::{Value, ValueExt};

@@ -6,9 +6,9 @@ pub(crate) mod health;
 pub(crate) mod protection;
 pub(crate) mod shutdown;
 
+use crate::assigned::Pods;
 use crate::connection::events::Events;
 use crate::images;
-use crate::pod::assigned::Pods;
 use crate::{Base, Options, Worlds};
 use objects::features::Feature;
 use objects::needs::amounts;

@@ -1,11 +1,11 @@
 //! Measures the node and its pods, reports pressure, and evicts the pods that `podlife::pressure` selects.
 
+use crate::assigned::Pods;
+use crate::assigned::assignment::Evicted;
 use crate::connection::events::Events;
-use crate::pod::assigned::Pods;
-use crate::pod::assignment::Evicted;
 use crate::{Base, Options, Worlds};
+use crate::{assigned::paths, volumes::usage};
 use crate::{images, logs};
-use crate::{pod::paths, volumes::usage};
 use objects::{Value, ValueExt};
 use podlife::pressure::{self, Resource, Threshold, Usage};
 use runtime::cgroup;

@@ -1,10 +1,10 @@
 //! What this worker is told to run: heard from the masters, admitted, and kept (`kept`) for a restart without them.
 
 use super::caches::is_uid;
+use crate::assigned::assignment::Assignment;
+use crate::assigned::kept::{self, Kept};
 use crate::connection::inbox::Inbox;
-use crate::pod::assignment::Assignment;
-use crate::pod::kept::{self, Kept};
-use crate::{Shared, connection::epoch, node, pod::broken, pod::paths, pod::sizes, volumes};
+use crate::{Shared, assigned::paths, connection::epoch, node, pod::broken, pod::sizes, volumes};
 use objects::{Value, ValueExt};
 use protos::dispatch as pb;
 use serde_json::json;

@@ -1,6 +1,6 @@
 //! Fails a pod whose task has panicked, and stops its containers.
 
-use crate::pod::assignment::{Assignment, Evicted};
+use crate::assigned::assignment::{Assignment, Evicted};
 use crate::{Shared, pod};
 use objects::kinds::pod::OBSERVATION;
 use objects::{Value, ValueExt, json};

@@ -1,6 +1,6 @@
 //! Converts the files in which a worker caches Secrets to the current encryption key, before the worker starts.
 
-use crate::{network::feed, pod::kept};
+use crate::{assigned::kept, network::feed};
 use at_rest::{Keyring, frames};
 use runtime::files::{Owned, replace_as};
 use std::collections::BTreeSet;
@@ -50,7 +50,7 @@ pub fn is_uid(name: &str) -> bool {
 
 /// Unmounts the volumes of all pods, which must have stopped.
 pub fn unmount_pods(dir: &Path) -> std::io::Result<()> {
-    let pods = std::fs::read_dir(super::paths::volumes_dir(dir)).into_iter().flatten().flatten();
+    let pods = std::fs::read_dir(crate::assigned::paths::volumes_dir(dir)).into_iter().flatten().flatten();
     pods.filter(|pod| pod.file_name().to_str().is_some_and(is_uid))
         .try_for_each(|pod| runtime::mounts::unmount_below(&pod.path()))
 }
@@ -58,7 +58,7 @@ pub fn unmount_pods(dir: &Path) -> std::io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::pod::assignment::Assignment;
+    use crate::assigned::assignment::Assignment;
     use serde_json::json;
 
     #[test]

@@ -1,7 +1,7 @@
 //! What a container is given besides volumes and names: environment variables and identity, from the pod
 //! and what it refers to.
 
-use crate::pod::sources::{Missing, Sources, texts};
+use crate::assigned::sources::{Missing, Sources, texts};
 use objects::{Quantity, Value, ValueExt};
 use runtime::{AppArmor, ContainerSpec};
 use std::collections::BTreeMap;

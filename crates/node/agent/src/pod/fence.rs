@@ -1,7 +1,7 @@
 //! Keeps the leases of pods with `balsa.dev/fence-after`. `objects::fence` describes the protocol.
 
-use crate::pod::assigned::Pods;
-use crate::pod::assignment::Assignment;
+use crate::assigned::Pods;
+use crate::assigned::assignment::Assignment;
 use crate::{Base, Options, Worlds};
 use objects::{Key, ValueExt, fence, registry, storage};
 use parking_lot::Mutex;

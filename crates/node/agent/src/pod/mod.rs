@@ -1,25 +1,20 @@
 //! One pod's task: steps `podlife`, performs what it asks, reports what it sees.
 
-pub(crate) mod assigned;
-pub(crate) mod assignment;
 pub(crate) mod assignments;
 pub(crate) mod broken;
 pub mod caches;
 pub(crate) mod environment;
 pub(crate) mod fence;
-pub(crate) mod kept;
 pub(crate) mod last_words;
-pub(crate) mod paths;
 pub(crate) mod sizes;
-pub(crate) mod sources;
 pub mod specs;
 pub(crate) mod start;
 pub(crate) mod stop;
 pub(crate) mod twins;
 
+use crate::assigned::paths::{log_dir, log_file, messages_dir, volumes_dir};
+use crate::assigned::sources::Sources;
 use crate::images::{PULLING, Pull};
-use crate::pod::paths::{log_dir, log_file, messages_dir, volumes_dir};
-use crate::pod::sources::Sources;
 use crate::pod::stop::Stop;
 use crate::{Assignment, Shared, logs, node, probes::hook, probes::probe, tasks, volumes, volumes::usage};
 use objects::kinds::pod::OBSERVATION;

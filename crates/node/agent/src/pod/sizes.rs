@@ -1,6 +1,6 @@
 //! Accepts or defers the resizes of pods, and limits the cgroups of all pods together.
 
-use crate::pod::assignment::Assignment;
+use crate::assigned::assignment::Assignment;
 use crate::{Shared, node};
 use objects::needs::{self, Side};
 use objects::resources::{Limits, set_sizes, sizes};

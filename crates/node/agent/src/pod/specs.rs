@@ -1,10 +1,10 @@
 //! Translates a pod into the specifications that the runtime is given. It does no I/O.
 
+use crate::assigned::assignment::Assignment;
+use crate::assigned::paths::log_file;
+use crate::assigned::sources::{Missing, Sources};
 use crate::network::{names, resolver};
-use crate::pod::assignment::Assignment;
 use crate::pod::environment;
-use crate::pod::paths::log_file;
-use crate::pod::sources::{Missing, Sources};
 use objects::resources::Limits;
 use objects::{Value, ValueExt};
 use runtime::cgroup_tree::{Qos, Settings};

@@ -1,7 +1,7 @@
 //! What the runtime is asked to start: a pod's sandbox and its containers, with everything they are given.
 
-use crate::pod::paths::log_dir;
-use crate::pod::sources::{Missing, Sources};
+use crate::assigned::paths::log_dir;
+use crate::assigned::sources::{Missing, Sources};
 use crate::pod::{Refused, Task};
 use crate::volumes::Place;
 use crate::{network::names, node, pod::environment, pod::last_words, pod::specs, volumes, volumes::claims};
@@ -130,7 +130,7 @@ impl Task<'_> {
             &self.assignment.pod,
             container,
             &dir,
-            crate::pod::sources::primary(sources.pod_ip),
+            crate::assigned::sources::primary(sources.pod_ip),
         )?);
         let words = last_words::mount(container, self.message_file(name, attempt));
         mounts.extend(words.map_err(|error| format!("failed to create the termination message file: {error}"))?);

@@ -3,7 +3,7 @@
 //! Such twins exist after a restore or a forced deletion. `objects::settling` covers those on other workers.
 
 use crate::Shared;
-use crate::pod::assignment::Assignment;
+use crate::assigned::assignment::Assignment;
 use objects::{Value, ValueExt, settling, storage};
 use runtime::{ContainerState, SandboxInfo};
 use std::sync::Arc;

@@ -2,7 +2,7 @@
 
 use super::State;
 use super::calls::call;
-use crate::pod::paths;
+use crate::assigned::paths;
 use anyhow::{Context, Result, bail};
 use disks::Store;
 use disks::restic::{Data, Repository};

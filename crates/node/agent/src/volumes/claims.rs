@@ -2,7 +2,7 @@
 //!
 //! An attached volume appears in the pod's volume directory, as a symbolic link to its data or as a mount.
 
-use crate::pod::sources::{Missing, Sources};
+use crate::assigned::sources::{Missing, Sources};
 use crate::tasks::blocking;
 use crate::{volumes, volumes::ownership, volumes::provision};
 use objects::kinds::net::texts;
@@ -191,7 +191,7 @@ pub(crate) async fn attach(sources: &Sources<'_>, dir: &Path, data: &Path) -> Re
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::pod::assignment::Assignment;
+    use crate::assigned::assignment::Assignment;
     use objects::json;
 
     fn resolve(volume: &Value, change: impl Fn(&mut Value, &mut Value)) -> Result<Backing, Missing> {

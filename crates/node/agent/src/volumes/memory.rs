@@ -3,7 +3,7 @@
 //! The kernel charges such files to the worker that wrote them, so the pod's memory limit is applied here.
 
 use super::published::File;
-use crate::pod::sources::Missing;
+use crate::assigned::sources::Missing;
 use nix::unistd::{SysconfVar, sysconf};
 use objects::resources::Limits;
 use objects::{Value, ValueExt};

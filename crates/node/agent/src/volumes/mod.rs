@@ -16,10 +16,10 @@ pub(crate) mod published;
 mod sub_path;
 pub(crate) mod usage;
 
+use crate::assigned::Pods;
+use crate::assigned::sources::{Missing, Sources, entries};
 use crate::connection::Up;
 use crate::connection::events::Events;
-use crate::pod::assigned::Pods;
-use crate::pod::sources::{Missing, Sources, entries};
 use crate::volumes::memory::Budget;
 use crate::volumes::published::{File, give, give_to_readers, newest, publish};
 use crate::{Base, Options, Worlds};

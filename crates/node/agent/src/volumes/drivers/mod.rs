@@ -12,10 +12,10 @@ mod wanted;
 pub(crate) use ledger::VolumeId;
 pub(crate) use steps::unstage_if_unused;
 
-use crate::pod::sources::{Missing, Sources};
+use crate::assigned::sources::{Missing, Sources};
 use crate::tasks::blocking;
 use crate::volumes::State;
-use crate::{Options, pod::paths};
+use crate::{Options, assigned::paths};
 use ledger::Ledger;
 use objects::{Value, ValueExt};
 use parking_lot::Mutex;

@@ -1,7 +1,7 @@
 //! The volumes of a pod that drivers mount, and the arguments of the calls for them.
 
 use super::ledger::VolumeId;
-use crate::pod::sources::Sources;
+use crate::assigned::sources::Sources;
 use crate::volumes::{claims, fs_group};
 use objects::kinds::net::texts;
 use objects::storage::LOCAL_DRIVER;
@@ -172,7 +172,7 @@ impl Wanted {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::pod::assignment::Assignment;
+    use crate::assigned::assignment::Assignment;
 
     fn inline(source: Value) -> Wanted {
         let spec = json!({"serviceAccountName": "own", "securityContext": {"fsGroup": 7}, "volumes": [{"name": "v", "csi": source}]});

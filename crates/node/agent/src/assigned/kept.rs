@@ -1,7 +1,7 @@
 //! What a worker keeps on disk of its assignments, for a restart without masters: a file for each pod, so that news
 //! of one pod costs no more where there are many. Not synced: what a power loss takes, the masters tell again.
 
-use crate::pod::assignment::Assignment;
+use crate::assigned::assignment::Assignment;
 use at_rest::{Keyring, frames};
 use objects::Value;
 use runtime::files::{Owned, replace_as};
@@ -199,7 +199,8 @@ mod tests {
     #[test]
     fn a_shared_object_is_stored_and_read_once() {
         let dir = tempfile::tempdir().unwrap();
-        let shared = vec![crate::pod::assignment::SharedObject { id: "1-7".into(), value: Arc::new(json!("content")) }];
+        let shared =
+            vec![crate::assigned::assignment::SharedObject { id: "1-7".into(), value: Arc::new(json!("content")) }];
         let pods = ["a", "b"].map(|uid| Assignment { shared: shared.clone(), ..of(uid) });
         pods.iter().for_each(|pod| put(dir.path(), pod).unwrap());
         assert!(!std::fs::read_to_string(file_of(dir.path(), "a")).unwrap().contains("content"));

@@ -1,8 +1,12 @@
 //! The pods that are assigned to this worker, in memory and on disk.
 
+pub(crate) mod assignment;
+pub(crate) mod kept;
+pub(crate) mod paths;
+pub(crate) mod sources;
+
 use crate::Options;
-use crate::pod::assignment::{Allocations, Assignment};
-use crate::pod::kept;
+use assignment::{Allocations, Assignment};
 use objects::Value;
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
