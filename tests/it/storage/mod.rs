@@ -3,6 +3,7 @@
 mod backups;
 mod csi;
 mod driver;
+mod repositories;
 mod s3;
 mod sized;
 
@@ -33,6 +34,13 @@ fn data_is_kept_limited_copied_and_restored() {
     backups::claims_share_a_new_repository(&cluster, &store);
     csi::a_volume_survives_faults_and_moves(&cluster);
     backups::cluster_backups_are_uploaded(&cluster, &store);
+}
+
+#[test]
+fn data_is_kept_with_a_faulty_repository() {
+    let Some(cluster) = crate::workloads::cluster("data_is_kept_with_a_faulty_repository", 1, 1) else { return };
+    let store = s3::Server::start(&cluster);
+    repositories::an_unreadable_repository_is_never_replaced(&cluster, &store);
 }
 
 /// A cluster, as these tests use it.

@@ -13,10 +13,21 @@ pub(super) const KEY: &str = "goodkey";
 
 type Objects = Arc<Mutex<BTreeMap<String, Vec<u8>>>>;
 
+/// Requests whose `METHOD KEY` starts with one of these get the fault.
+type Faults = Arc<Mutex<Vec<(String, Fault)>>>;
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Fault {
+    Status(u16),
+    /// No response until the fault is removed.
+    Stall,
+}
+
 pub(super) struct Server {
     pub(super) address: SocketAddr,
     /// By their path in the only bucket.
     pub(super) objects: Objects,
+    faults: Faults,
     _runtime: tokio::runtime::Runtime,
 }
 
@@ -43,7 +54,11 @@ fn list(objects: &BTreeMap<String, Vec<u8>>, prefix: &str) -> String {
     objects.iter().filter(|(key, _)| key.starts_with(prefix)).map(entry).collect()
 }
 
-async fn respond(request: Request<Incoming>, objects: Objects) -> Result<Response<Full<Bytes>>, hyper::Error> {
+async fn respond(
+    request: Request<Incoming>,
+    objects: Objects,
+    faults: Faults,
+) -> Result<Response<Full<Bytes>>, hyper::Error> {
     let (head, body) = request.into_parts();
     let (body, query) = (body.collect().await?.to_bytes(), head.uri.query().unwrap_or("").replace("%2F", "/"));
     let header = |name: &str| head.headers.get(name).map_or("", |value| value.to_str().unwrap());
@@ -56,8 +71,16 @@ async fn respond(request: Request<Incoming>, objects: Objects) -> Result<Respons
     let error = |status: u16, code: &str| {
         (status, format!("<Error><Code>{code}</Code><Message>{code}</Message></Error>").into_bytes())
     };
+    let line = format!("{} {key}", head.method);
+    let fault = || faults.lock().unwrap().iter().find(|(start, _)| line.starts_with(start)).map(|(_, fault)| *fault);
+    while fault() == Some(Fault::Stall) {
+        tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+    }
     let mut objects = objects.lock().unwrap();
     let (status, data) = match (head.method.as_str(), key.as_str()) {
+        _ if let Some(Fault::Status(status)) = fault() => {
+            error(status, if status == 403 { "AccessDenied" } else { "InternalError" })
+        }
         _ if !header("authorization").contains(KEY) && !query.contains(KEY) => error(403, "InvalidAccessKeyId"),
         ("GET", "") if parameter("location").is_some() => (200, xml("LocationConstraint", "")),
         ("GET", "") => (200, xml("ListBucketResult", &list(&objects, parameter("prefix").unwrap_or("")))),
@@ -99,17 +122,25 @@ impl Server {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         let (listener, shared) = (runtime.block_on(tokio::net::TcpListener::bind(machine)).unwrap(), objects.clone());
         let address = listener.local_addr().unwrap();
+        let faults = Faults::default();
+        let shared_faults = faults.clone();
         runtime.spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                let objects = shared.clone();
-                let service = hyper::service::service_fn(move |request| respond(request, objects.clone()));
+                let (objects, faults) = (shared.clone(), shared_faults.clone());
+                let service =
+                    hyper::service::service_fn(move |request| respond(request, objects.clone(), faults.clone()));
                 tokio::spawn(
                     hyper::server::conn::http1::Builder::new()
                         .serve_connection(hyper_util::rt::TokioIo::new(stream), service),
                 );
             }
         });
-        Server { address, objects, _runtime: runtime }
+        Server { address, objects, faults, _runtime: runtime }
+    }
+
+    /// Replaces the faults.
+    pub(super) fn inject(&self, faults: &[(&str, Fault)]) {
+        *self.faults.lock().unwrap() = faults.iter().map(|(start, fault)| (start.to_string(), *fault)).collect();
     }
 
     pub(super) fn keys(&self, prefix: &str) -> Vec<String> {

@@ -44,9 +44,23 @@ pub struct Status {
     pub id: String,
     /// Why the last backup failed.
     pub error: String,
+    /// The `repository_id` of the last successful backup. Empty after one by an older master.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub repository: String,
+}
+
+/// Identifies a repository without revealing its URL.
+pub fn repository_id(credentials: &Texts) -> String {
+    let url = credentials.get("RESTIC_REPOSITORY").map_or("", String::as_str);
+    format!("{:.16}", super::digest(url.trim_end_matches('/')))
 }
 
 impl Status {
+    /// Whether the claim has, or may have, a backup in this repository.
+    pub fn has_backup_in(&self, repository_id: &str) -> bool {
+        !self.id.is_empty() && (self.repository.is_empty() || self.repository == repository_id)
+    }
+
     pub fn of(claim: &Value) -> Status {
         claim.annotation(STATUS).and_then(|json| serde_json::from_str(json).ok()).unwrap_or_default()
     }
@@ -183,5 +197,13 @@ mod tests {
         let accepted = secret("s3:https://s3.test/b").unwrap();
         assert_eq!((accepted.len(), accepted["RESTIC_PASSWORD"].as_str()), (4, "x"));
         assert!(["/etc", "rclone:x", "sftp:host:/x"].iter().all(|repository| secret(repository).is_err()));
+    }
+
+    #[test]
+    fn a_backup_in_an_unknown_repository_may_be_in_any() {
+        let has = |id: &str, repository: &str| {
+            Status { id: id.into(), repository: repository.into(), ..Status::default() }.has_backup_in("this")
+        };
+        assert_eq!([has("", ""), has("1", "other"), has("1", "this"), has("1", "")], [false, false, true, true]);
     }
 }

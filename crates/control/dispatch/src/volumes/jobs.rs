@@ -126,8 +126,15 @@ pub(super) fn credentials(view: &View, node: &str, job: &Job) -> Result<Texts, S
 pub(super) fn take_turn(changes: &mut Changes, node: &str, job: &Job) -> Result<bool, String> {
     /// The worker looks for the repository again and creates it, within 60 s each.
     const TURN_MS: i64 = 150_000;
-    let url = credentials(changes.view, node, job)?.remove("RESTIC_REPOSITORY").unwrap_or_default();
-    let name = format!("balsa-backup-{:.2}", volumes::digest(url.trim_end_matches('/')));
+    let repository = backup::repository_id(&credentials(changes.view, node, job)?);
+    if Status::of(&subject(changes.view, node, job)?.value()).has_backup_in(&repository) {
+        return Err(format!(
+            "the repository is missing, but this claim has had a backup; correct the Secret or restore the repository, \
+             or remove the annotation {} to start a new one",
+            backup::STATUS
+        ));
+    }
+    let name = format!("balsa-backup-{repository:.2}");
     let (holder, now) = (job.subject.3.as_str(), changes.front.now());
     let spec =
         json!({"holderIdentity": holder, "leaseDurationSeconds": TURN_MS / 1_000, "renewTime": now.rfc3339_micro()});
@@ -162,7 +169,7 @@ pub(super) fn progress(changes: &mut Changes, node: &str, job: &Job, percent: u8
     Ok(())
 }
 
-fn finish_backup(changes: &mut Changes, claim: &Record, result: &Result<Outcome, String>) {
+fn finish_backup(changes: &mut Changes, claim: &Record, repository: String, result: &Result<Outcome, String>) {
     let mut object = claim.value();
     let status = Status::of(&object);
     let status = match result {
@@ -172,7 +179,14 @@ fn finish_backup(changes: &mut Changes, claim: &Record, result: &Result<Outcome,
                 claim,
                 (if warning.is_empty() { "Normal" } else { "Warning" }, "BackupCompleted", message.trim_end()),
             );
-            Status { percent: 100, succeeded_ms: status.started_ms, id: id.clone(), error: String::new(), ..status }
+            Status {
+                percent: 100,
+                succeeded_ms: status.started_ms,
+                id: id.clone(),
+                error: String::new(),
+                repository,
+                ..status
+            }
         }
         Err(why) => {
             changes.tell(claim, ("Warning", "BackupFailed", why));
@@ -197,7 +211,10 @@ pub(super) fn finish(
     let Ok(record) = subject(view, node, job) else { return Ok(()) };
     let (mut object, shown_on) = (record.value(), claim_of(view, record).unwrap_or(record));
     match (&job.work, result) {
-        (Work::Backup { .. }, _) => finish_backup(changes, record, result),
+        (Work::Backup { .. }, _) => {
+            let repository = credentials(view, node, job).map(|found| backup::repository_id(&found));
+            finish_backup(changes, record, repository.unwrap_or_default(), result);
+        }
         (Work::Release { .. }, Ok(_)) => {
             let mut holders = holders::of(&object).map_err(|error| error.to_string())?;
             holders.insert(node.into(), Hold::Reserved);

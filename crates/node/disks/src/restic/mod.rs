@@ -2,6 +2,8 @@
 //!
 //! The repository belongs to a user, so restic sees only that volume, as `/data`, and read-only system directories.
 
+mod probe;
+
 use crate::images;
 use anyhow::{Context, Result, anyhow, bail};
 use objects::volumes::protocol::{Outcome, Texts};
@@ -47,6 +49,7 @@ pub enum Data {
 
 pub struct Repository {
     environment: Texts,
+    probe: probe::Probe,
     /// Where the confined root is mounted, in a mount namespace of its own.
     root: PathBuf,
 }
@@ -95,11 +98,12 @@ impl Repository {
         if !addresses.all(|address| is_reachable(address.ip())) {
             bail!("RESTIC_REPOSITORY must not name a loopback or link-local address");
         }
+        let probe = probe::Probe::new(&environment, s3_client::direct())?;
         if let Some(bundle) = environment.remove("ca.crt") {
             environment.insert("CA_BUNDLE".into(), bundle);
         }
         tokio::fs::create_dir_all(root).await?;
-        Ok(Repository { environment, root: std::path::absolute(root)? })
+        Ok(Repository { environment, probe, root: std::path::absolute(root)? })
     }
 
     async fn run(&self, data: &Data, arguments: &[&str], progress: &(dyn Fn(u8) + Sync)) -> Result<Ran> {
@@ -171,14 +175,17 @@ impl Repository {
 
     /// Also checks the credentials.
     pub async fn exists(&self) -> Result<bool> {
-        match self.look(&["cat", "config", "--no-lock"]).await {
-            Err(error) if error.to_string().contains("Is there a repository") => Ok(false),
-            opened => opened.map(|_| true),
+        let has_config = self.probe.has_config().await;
+        if let Ok(false) = has_config {
+            return Ok(false);
         }
+        let opened = self.look(&["cat", "config", "--no-lock"]).await;
+        opened.map(|_| true).map_err(|error| has_config.err().unwrap_or(error))
     }
 
     /// No other process may create it at the same time.
     pub async fn create(&self) -> Result<()> {
+        self.probe.prepare_creation().await?;
         self.look(&["init"]).await.map(drop)
     }
 
