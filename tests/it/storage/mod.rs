@@ -41,6 +41,7 @@ fn data_is_kept_with_a_faulty_repository() {
     let Some(cluster) = crate::workloads::cluster("data_is_kept_with_a_faulty_repository", 1, 1) else { return };
     let store = s3::Server::start(&cluster);
     repositories::an_unreadable_repository_is_never_replaced(&cluster, &store);
+    repositories::a_restore_writes_only_into_its_volume(&cluster, &store);
 }
 
 /// A cluster, as these tests use it.

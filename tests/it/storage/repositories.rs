@@ -4,7 +4,9 @@ use super::Lab;
 use super::s3::{Fault, KEY, Server};
 use crate::cluster::Cluster;
 use objects::volumes::backup::Status;
-use serde_json::json;
+use serde_json::{Value, json};
+use std::os::unix::fs::MetadataExt;
+use std::process::Command;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 /// Creates the Secret `name` for a repository with that path.
@@ -68,4 +70,32 @@ pub(super) fn an_unreadable_repository_is_never_replaced(cluster: &Cluster, stor
     assert!(error.contains("no file `config`"), "{error}");
     assert!(store.keys("kept/config").is_empty() && store.keys("kept/keys/").len() == 1);
     cluster.remove(&["pod,pvc", "kept"]);
+}
+
+pub(super) fn restoring(secret: &str, source: &str) -> Value {
+    json!({"metadata": {"annotations": {"balsa.dev/backup-secret": secret, "balsa.dev/restore-from": source}}})
+}
+
+/// The backup also has files outside `/data`. They have the owner and mode that the node's own files already have, so
+/// a restore that reached those would change only their times.
+pub(super) fn a_restore_writes_only_into_its_volume(cluster: &Cluster, store: &Server) {
+    const SCRIPT: &str = r#"mkdir data dev usr lib lib64 tmp; echo x > data/file; echo x > dev/null; chmod 666 dev/null
+        touch -d 2001-01-01 dev/null; cp "$(command -v restic)" .
+        for d in usr lib lib64; do [ ! -d /$d ] || mount -o bind,ro /$d $d; done
+        for words in init 'backup --host a/b /data /dev'; do TMPDIR=/tmp chroot . /restic --no-cache -q $words; done"#;
+    let root = tempfile::tempdir().unwrap();
+    let mut command = Command::new("unshare");
+    command.args(["--mount", "sh", "-ec", SCRIPT]).current_dir(&root);
+    command.env("RESTIC_REPOSITORY", format!("s3:http://{}/bucket/hostile", store.address));
+    command.envs([("RESTIC_PASSWORD", "p"), ("AWS_ACCESS_KEY_ID", KEY), ("AWS_SECRET_ACCESS_KEY", "s")]);
+    assert!(command.status().unwrap().success());
+
+    let before = std::fs::metadata("/dev/null").unwrap().mtime();
+    secret(cluster, store, "hostile");
+    cluster.claim("hostile", ("local", "16Mi"), restoring("hostile", "a/b"));
+    cluster.user("hostile", "hostile", json!({}));
+    cluster.until_running("hostile");
+    assert_eq!(cluster.shell("hostile", "ls -A /data"), "file");
+    assert_eq!(std::fs::metadata("/dev/null").unwrap().mtime(), before);
+    cluster.remove(&["pod,pvc", "hostile"]);
 }

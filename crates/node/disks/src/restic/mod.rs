@@ -28,12 +28,12 @@ const CONFINED: &str = r#"
 restic=$(command -v restic) || { echo "restic is not installed on this node" >&2; exit 1; }
 source=$(realpath "$4")
 mount -t tmpfs -o size=512m,mode=755 tmpfs "$1"; cd "$1"
-mkdir data dev etc tmp
+mkdir data etc tmp
 mount -t "$2" -o "$3" "$source" data
 for directory in usr lib lib64 etc/ssl etc/pki; do
     if [ -d "/$directory" ]; then mkdir "$directory"; mount -o bind,ro "/$directory" "$directory"; fi
 done
-touch restic dev/null; mount -o bind,ro "$restic" restic; mount -o bind /dev/null dev/null
+touch restic; mount -o bind,ro "$restic" restic
 cp -L /etc/resolv.conf /etc/hosts etc 2>/dev/null || true
 shift 4
 if [ -n "${CA_BUNDLE:-}" ]; then printf '%s\n' "$CA_BUNDLE" > etc/ca.pem; set -- --cacert /etc/ca.pem "$@"; fi
@@ -108,7 +108,7 @@ impl Repository {
 
     async fn run(&self, data: &Data, arguments: &[&str], progress: &(dyn Fn(u8) + Sync)) -> Result<Ran> {
         let (source, ty, options) = match data {
-            Data::Directory(path) if arguments.first() == Some(&"restore") => (path, "none", "bind".into()),
+            Data::Directory(path) if arguments.first() == Some(&"restore") => (path, "none", "bind,nodev".into()),
             Data::Directory(path) => (path, "none", "bind,ro".into()),
             Data::Image(path) => {
                 let [ty, options] = images::mount_options(path)?;
@@ -233,9 +233,13 @@ impl Repository {
         let Some(newest) = newest(matching, now()) else {
             bail!("the repository has no backup {} of {claim}", id.unwrap_or("at all"));
         };
-        self.run_unlocked(data, &["restore", "--json", "--target", "/", "--", newest.text("id")], progress)
-            .await?
-            .checked()?;
+        self.run_unlocked(
+            data,
+            &["restore", "--json", "--target", "/", "--include", "/data", "--", newest.text("id")],
+            progress,
+        )
+        .await?
+        .checked()?;
         Ok(Outcome { id: newest.text("short_id").into(), ..Outcome::default() })
     }
 }
