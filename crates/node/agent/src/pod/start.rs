@@ -166,7 +166,8 @@ impl Task<'_> {
         }
         let block_devices = claims::devices(&sources, &container, &self.volumes()).map_err(config)?;
         if self.shared.options.can_mount {
-            let attached = claims::attach(&sources, &self.volumes(), &self.shared.options.dir).await;
+            let attached =
+                claims::attach(&sources, &self.volumes(), &self.shared.options.dir, &self.shared.events).await;
             attached.inspect_err(|why| self.note("Warning", "FailedMount", why.clone(), "")).map_err(config)?;
         }
         let pod_name = self.assignment.pod.text("metadata.name");

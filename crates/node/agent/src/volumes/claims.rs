@@ -3,6 +3,7 @@
 //! An attached volume appears in the pod's volume directory, as a symbolic link to its data or as a mount.
 
 use crate::assigned::sources::{Missing, Sources};
+use crate::connection::events::Events;
 use crate::tasks::blocking;
 use crate::{volumes, volumes::ownership, volumes::provision};
 use objects::kinds::net::texts;
@@ -144,7 +145,7 @@ async fn mount_nfs(share: &str, options: &[String], at: &Path) -> io::Result<()>
 }
 
 /// Attaches the pod's volumes that are not attached yet. `dir` is the pod's volume directory, and `data` the worker's.
-pub(crate) async fn attach(sources: &Sources<'_>, dir: &Path, data: &Path) -> Result<(), Missing> {
+pub(crate) async fn attach(sources: &Sources<'_>, dir: &Path, data: &Path, events: &Events) -> Result<(), Missing> {
     let pod = &sources.assignment.pod;
     for volume in
         pod.items("spec.volumes").iter().filter(|volume| SOURCES.iter().any(|source| !volume.at(source).is_null()))
@@ -178,7 +179,9 @@ pub(crate) async fn attach(sources: &Sources<'_>, dir: &Path, data: &Path) -> Re
             Backing::Directory(path) => {
                 if let Some(group) = volumes::fs_group(pod).filter(|_| !is_read_only(sources, volume)) {
                     let only_on_mismatch = pod.text("spec.securityContext.fsGroupChangePolicy") == "OnRootMismatch";
-                    blocking(|| ownership::give_to_group(&path, group, only_on_mismatch)).map_err(failed)?;
+                    if let Err(error) = blocking(|| ownership::give_to_group(&path, group, only_on_mismatch)) {
+                        events.about_pod(pod, ("Warning", ownership::REASON, &ownership::warning(name, &error)), "");
+                    }
                 }
                 path
             }

@@ -9,9 +9,12 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
+pub(crate) const REASON: &str = "VolumePermissionChangeFailed";
 const FILE_BITS: u32 = 0o660;
 const DIRECTORY_BITS: u32 = 0o2770;
 
+/// Changes every file that it can, and returns the first error. Like the kubelet, callers start the pod all the same:
+/// a server with `root_squash` rejects every change.
 pub(crate) fn give_to_group(root: &Path, group: u32, only_on_mismatch: bool) -> io::Result<()> {
     let meta = root.metadata()?;
     if only_on_mismatch && meta.gid() == group && meta.mode() & DIRECTORY_BITS == DIRECTORY_BITS {
@@ -19,11 +22,24 @@ pub(crate) fn give_to_group(root: &Path, group: u32, only_on_mismatch: bool) -> 
     }
     let root = root.canonicalize()?;
     let mount = runtime::mounts::id_of(open(&root)?)?;
+    let mut first_error = None;
     if meta.is_dir() {
-        runtime::tree::walk(&root, |path, _| change(path, group, mount))?;
+        runtime::tree::walk(&root, |path, _| {
+            if let Err(error) = change(path, group, mount)
+                && error.kind() != io::ErrorKind::NotFound
+            {
+                first_error.get_or_insert(error);
+            }
+            Ok(())
+        })?;
     }
     // The root comes last, so that an interrupted change is repeated under OnRootMismatch.
-    change(&root, group, mount)
+    change(&root, group, mount)?;
+    first_error.map_or(Ok(()), Err)
+}
+
+pub(crate) fn warning(volume: &str, error: &io::Error) -> String {
+    format!("Volume {volume:?}: fsGroup was not applied to all files: {error}")
 }
 
 fn open(path: &Path) -> io::Result<File> {
@@ -68,5 +84,20 @@ mod tests {
         restrict("volume/sub/file");
         give_to_group(&path("volume"), group, true).unwrap();
         assert_eq!(mode("volume/sub/file"), 0o600);
+    }
+
+    #[test]
+    fn a_file_that_cannot_be_changed_does_not_stop_the_others() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = |name: &str| dir.path().join(name);
+        let chattr = |flag: &str| std::process::Command::new("chattr").arg(flag).arg(path("b")).status();
+        ["a", "b", "c"].iter().for_each(|name| std::fs::write(path(name), "").unwrap());
+        if !chattr("+i").is_ok_and(|status| status.success()) {
+            return testkit::skip("a_file_that_cannot_be_changed_does_not_stop_the_others", "needs immutable files");
+        }
+        let given = give_to_group(dir.path(), 4321, false);
+        chattr("-i").unwrap();
+        assert_eq!(given.unwrap_err().kind(), io::ErrorKind::PermissionDenied);
+        assert_eq!(["a", "b", "c", ""].map(|name| path(name).metadata().unwrap().gid()), [4321, 0, 4321, 4321]);
     }
 }

@@ -6,7 +6,7 @@ use crate::tasks::{blocking, off_thread};
 use crate::volumes::State;
 use crate::volumes::calls::call;
 use crate::volumes::{create_dir, ownership};
-use objects::volumes::protocol::{Call, Grant};
+use objects::volumes::protocol::{Call, Grant, PodVolume};
 use objects::{ValueExt, json};
 use plugins::api::csi::capabilities::Type;
 use plugins::api::csi::expand_request::CapacityRange;
@@ -117,7 +117,11 @@ pub(super) async fn publish(state: &State, wanted: &Wanted) -> Result<(), String
     if let Some(group) = wanted.owning_group(&driver, &grant) {
         let (path, only_on_mismatch) = (state.mounts.root.join(&target), wanted.owns_only_on_mismatch);
         let given = off_thread(move || ownership::give_to_group(&path, group, only_on_mismatch)).await;
-        given.ok_or("cannot apply fsGroup")?.map_err(|error| format!("cannot apply fsGroup: {error}"))?;
+        if let Err(error) = given.ok_or("cannot apply fsGroup")? {
+            let PodVolume { namespace, pod, uid, volume } = &wanted.user;
+            let pod = json!({"metadata": {"namespace": namespace, "name": pod, "uid": uid}});
+            state.events.about_pod(&pod, ("Warning", ownership::REASON, &ownership::warning(volume, &error)), "");
+        }
     }
     state.mounts.record(|ledger| {
         for publication in ledger.publications.iter_mut().filter(|publication| publication.user == wanted.key()) {
