@@ -164,6 +164,9 @@ impl Task<'_> {
         {
             return Err((crate::images::PULLING, String::new()));
         }
+        if self.shared.options.can_mount && claims::is_any_pending(&sources) {
+            return Err((crate::images::PULLING, String::new()));
+        }
         let block_devices = claims::devices(&sources, &container, &self.volumes()).map_err(config)?;
         if self.shared.options.can_mount {
             let attached =

@@ -65,6 +65,17 @@ pub(super) fn bound<'a>(sources: &'a Sources, name: &str) -> Result<(&'a Value, 
     ))
 }
 
+/// Whether one of the pod's claims is still being created or provisioned.
+pub(crate) fn is_any_pending(sources: &Sources) -> bool {
+    storage::claims_of(&sources.assignment.pod).iter().any(|used| {
+        match sources.find("PersistentVolumeClaim", used.claim.name.as_str()) {
+            Some(claim) => claim.text("status.phase") == "Pending",
+            // The claim of an ephemeral volume is created after its pod.
+            None => used.owner.is_some(),
+        }
+    })
+}
+
 pub(crate) fn is_read_only(sources: &Sources, volume: &Value) -> bool {
     let is_restricted = |(claim, stored): (&Value, &Value)| {
         texts(claim, "spec.accessModes") == ["ReadOnlyMany"]
@@ -242,5 +253,19 @@ mod tests {
             resolve(&claimed, |_, volume| volume.set("spec", share.clone())),
             Ok(Backing::Nfs { share: "[fd00::1]:/e".into(), options: vec!["vers=4".into()] })
         );
+    }
+
+    #[test]
+    fn a_pod_waits_for_a_claim_that_is_being_provisioned() {
+        let waits = |volume: &Value, phase: Option<&str>| {
+            let claim = |phase| json!({"kind": "PersistentVolumeClaim", "metadata": {"name": "p-v"}, "status": {"phase": phase}});
+            let pod = json!({"metadata": {"name": "p", "uid": "p1"}, "spec": {"volumes": [volume]}});
+            let assignment = Assignment { pod, objects: Vec::from_iter(phase.map(claim)), ..Assignment::default() };
+            is_any_pending(&Sources { assignment: &assignment, host_ip: "", pod_ip: "", allocatable: &Value::Null })
+        };
+        let claimed = json!({"name": "v", "persistentVolumeClaim": {"claimName": "p-v"}});
+        let phases = [Some("Pending"), Some("Bound"), Some("Lost"), None];
+        assert_eq!(phases.map(|phase| waits(&claimed, phase)), [true, false, false, false]);
+        assert!(waits(&json!({"name": "v", "ephemeral": {}}), None));
     }
 }
