@@ -108,6 +108,12 @@ impl Mounts {
         lock.lock_owned().await
     }
 
+    /// A pod keeps the target path of its first publication, which an older worker named after the pod's volume.
+    fn target_of(&self, wanted: &Wanted) -> Result<PathBuf, String> {
+        let recorded = self.read(|ledger| ledger.publication(&wanted.key()).map(|one| one.path.clone()))?;
+        Ok(recorded.unwrap_or_else(|| wanted.target_path()))
+    }
+
     pub(crate) fn is_from_driver(&self, user: &User) -> bool {
         self.read(|ledger| ledger.publication(user).is_some()).unwrap_or(false)
     }
@@ -143,7 +149,7 @@ pub(crate) fn link(state: &State, sources: &Sources, dir: &Path) -> Result<bool,
         if !is_complete(state, &wanted.key())? {
             are_all_published = false;
         } else if !at.is_symlink() {
-            std::os::unix::fs::symlink(mounts.root.join(wanted.target_path()), at).map_err(failed)?;
+            std::os::unix::fs::symlink(mounts.root.join(mounts.target_of(&wanted)?), at).map_err(failed)?;
         }
     }
     Ok(are_all_published)
@@ -151,7 +157,7 @@ pub(crate) fn link(state: &State, sources: &Sources, dir: &Path) -> Result<bool,
 
 fn is_held(state: &State, uid: &str) -> bool {
     let is_running = |container: &runtime::ContainerInfo| matches!(container.state, ContainerState::Running { .. });
-    paths::volumes_dir(&state.options.dir).join(uid).exists()
+    paths::volumes_dir(&state.options.dir).join(uid).try_exists().unwrap_or(true)
         || state.worlds.borrow().iter().any(|sandbox| sandbox.uid == uid && sandbox.containers.iter().any(is_running))
 }
 

@@ -78,7 +78,7 @@ async fn call_publish(state: &State, driver: &Driver, wanted: &Wanted, grant: &G
         volume_id: wanted.id.1.clone(),
         publish_context: grant.publish_context.clone().into_iter().collect(),
         staging_target_path: seen_stage(state, driver, wanted),
-        target_path: seen(state, driver, &wanted.target_path()),
+        target_path: seen(state, driver, &state.mounts.target_of(wanted)?),
         volume_capability: Some(wanted.capability(driver)),
         readonly: wanted.is_read_only,
         secrets,
@@ -90,7 +90,8 @@ async fn call_publish(state: &State, driver: &Driver, wanted: &Wanted, grant: &G
 pub(super) async fn publish(state: &State, wanted: &Wanted) -> Result<(), String> {
     let driver = driver(state, &wanted.id.0)?;
     let grant = grant(state, &driver, wanted, Call::Acquire(wanted.user.clone())).await?;
-    let (target, stage) = (wanted.target_path(), Stage { volume: wanted.id.clone(), path: wanted.staging_path() });
+    let (target, stage) =
+        (state.mounts.target_of(wanted)?, Stage { volume: wanted.id.clone(), path: wanted.staging_path() });
     state.mounts.record(|ledger| {
         if is_staged(wanted, &driver) && !ledger.stages.contains(&stage) {
             ledger.stages.push(stage.clone());
@@ -144,7 +145,7 @@ pub(super) async fn expand(state: &State, wanted: &Wanted, size: &str) -> Result
         let grant = grant(state, &driver, wanted, Call::Refresh(wanted.user.clone())).await?;
         let request = ExpandRequest {
             volume_id: wanted.id.1.clone(),
-            volume_path: seen(state, &driver, &wanted.target_path()),
+            volume_path: seen(state, &driver, &state.mounts.target_of(wanted)?),
             capacity_range: Some(CapacityRange { required_bytes: objects::storage::bytes(&size.into()) }),
             staging_target_path: seen_stage(state, &driver, wanted),
             volume_capability: Some(wanted.capability(&driver)),
@@ -160,9 +161,10 @@ pub(super) async fn measure(state: &State, wanted: &Wanted) {
     let Some(driver) = driver(state, &wanted.id.0).ok().filter(|driver| driver.has(Type::GetVolumeStats)) else {
         return;
     };
+    let Ok(target) = state.mounts.target_of(wanted) else { return };
     let request = StatsRequest {
         volume_id: wanted.id.1.clone(),
-        volume_path: seen(state, &driver, &wanted.target_path()),
+        volume_path: seen(state, &driver, &target),
         staging_target_path: seen_stage(state, &driver, wanted),
     };
     let stats = driver.node.stats(request).await.unwrap_or_default();

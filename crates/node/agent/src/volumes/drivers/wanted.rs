@@ -11,7 +11,7 @@ use plugins::api::csi::capabilities::Type;
 use plugins::api::csi::volume_capability::{AccessMode, AccessType, Mode, Mount};
 use plugins::api::csi::{Empty, VolumeCapability};
 use plugins::csi::Driver;
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
 
 const PREFIX: &str = "csi.storage.k8s.io";
@@ -22,6 +22,8 @@ pub(super) struct Wanted {
     pub(super) user: PodVolume,
     /// The PersistentVolume, or one with only `spec.csi` for an inline volume.
     volume: Value,
+    /// Names the volume in its target path.
+    directory: String,
     pub(super) is_inline: bool,
     pub(super) is_read_only: bool,
     /// The quantity to which this node must grow it.
@@ -64,6 +66,7 @@ pub(super) fn of(sources: &Sources) -> Vec<Wanted> {
                 uid: uid.into(),
                 volume: name.into(),
             },
+            directory: volume.text("metadata.name").into(),
             is_inline: entry.get("csi").is_some(),
             is_read_only: claims::is_read_only(sources, entry),
             grows_to,
@@ -73,7 +76,15 @@ pub(super) fn of(sources: &Sources) -> Vec<Wanted> {
             volume,
         })
     };
-    pod.items("spec.volumes").iter().filter_map(one).collect()
+    let mut all: Vec<Wanted> = pod.items("spec.volumes").iter().filter_map(one).collect();
+    // A pod can name one claim in several volumes, or give an inline volume the name of a PersistentVolume.
+    let mut taken = BTreeSet::from_iter(all.iter().filter(|one| one.is_inline).map(|one| one.directory.clone()));
+    for wanted in all.iter_mut().filter(|one| !one.is_inline) {
+        if !taken.insert(wanted.directory.clone()) {
+            wanted.directory = format!("~{}", wanted.user.volume);
+        }
+    }
+    all
 }
 
 impl Wanted {
@@ -94,13 +105,13 @@ impl Wanted {
         base.join(&self.id.0).join(volumes::digest(&self.id.1)).join("globalmount")
     }
 
-    /// A pod can name one claim in several volumes, so the path has the name of the pod's volume.
     pub(super) fn target_path(&self) -> PathBuf {
-        let PodVolume { uid, volume, .. } = &self.user;
         if self.is_block() {
-            return Path::new(plugins::STAGES).join("kubernetes.io/csi/volumeDevices/publish").join(uid).join(volume);
+            let base = Path::new(plugins::STAGES).join("kubernetes.io/csi/volumeDevices/publish");
+            return base.join(&self.directory).join(&self.user.uid);
         }
-        Path::new(plugins::PODS).join(uid).join("volumes/kubernetes.io~csi").join(volume).join("mount")
+        let base = Path::new(plugins::PODS).join(&self.user.uid).join("volumes/kubernetes.io~csi");
+        base.join(&self.directory).join("mount")
     }
 
     pub(super) fn capability(&self, driver: &Driver) -> VolumeCapability {
@@ -212,5 +223,22 @@ mod tests {
         assert_eq!([group(&driver, "", untyped), group(&driver, "None", typed.clone())], [None; 2]);
         driver.capabilities.push(Type::VolumeMountGroup);
         assert_eq!(group(&driver, "File", typed), None);
+    }
+
+    #[test]
+    fn a_target_path_names_the_persistent_volume_and_is_unique() {
+        let claimed = |name: &str| json!({"name": name, "persistentVolumeClaim": {"claimName": "c"}});
+        let volumes = json!([claimed("a"), claimed("b"), {"name": "inline", "csi": {"driver": "d"}}]);
+        let objects = vec![
+            json!({"kind": "PersistentVolumeClaim", "metadata": {"name": "c", "uid": "c1"}, "spec": {"volumeName": "pv"}}),
+            json!({"kind": "PersistentVolume", "metadata": {"name": "pv"}, "spec": {"claimRef": {"uid": "c1"}, "csi": {"driver": "d"}}}),
+        ];
+        let pod = json!({"metadata": {"uid": "u"}, "spec": {"volumes": volumes}});
+        let assignment = Assignment { pod, objects, ..Assignment::default() };
+        let wanted = of(&Sources { assignment: &assignment, host_ip: "", pod_ip: "", allocatable: &Value::Null });
+        assert_eq!(
+            Vec::from_iter(wanted.iter().map(Wanted::target_path)),
+            ["pv", "~b", "inline"].map(|name| PathBuf::from(format!("pods/u/volumes/kubernetes.io~csi/{name}/mount")))
+        );
     }
 }
