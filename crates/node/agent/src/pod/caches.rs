@@ -50,9 +50,18 @@ pub fn is_uid(name: &str) -> bool {
 
 /// Unmounts the volumes of all pods, which must have stopped.
 pub fn unmount_pods(dir: &Path) -> std::io::Result<()> {
-    let pods = std::fs::read_dir(crate::assigned::paths::volumes_dir(dir)).into_iter().flatten().flatten();
-    pods.filter(|pod| pod.file_name().to_str().is_some_and(is_uid))
-        .try_for_each(|pod| runtime::mounts::unmount_below(&pod.path()))
+    let pods = match std::fs::read_dir(crate::assigned::paths::volumes_dir(dir)) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
+        listed => listed?,
+    };
+    for pod in pods {
+        let pod = pod?;
+        if pod.file_name().to_str().is_some_and(is_uid) {
+            crate::volumes::kubelet_layout::remove(&pod.path())?;
+            runtime::mounts::unmount_below(&pod.path())?;
+        }
+    }
+    Ok(())
 }
 
 #[cfg(test)]

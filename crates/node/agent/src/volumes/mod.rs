@@ -9,6 +9,7 @@ pub(crate) mod claims;
 pub(crate) mod copies;
 pub(crate) mod drivers;
 pub(crate) mod jobs;
+pub(crate) mod kubelet_layout;
 pub(crate) mod memory;
 pub(crate) mod ownership;
 pub(crate) mod provision;
@@ -20,6 +21,7 @@ use crate::assigned::Pods;
 use crate::assigned::sources::{Missing, Sources, entries};
 use crate::connection::Up;
 use crate::connection::events::Events;
+use crate::volumes::kubelet_layout::Layout;
 use crate::volumes::memory::Budget;
 use crate::volumes::published::{File, give, give_to_readers, newest, publish};
 use crate::{Base, Options, Worlds};
@@ -329,7 +331,22 @@ pub(crate) fn refresh(sources: &Sources, place: &Place) -> Vec<Missing> {
             left.extend(made.err().map(|why| format!("volume {:?}: {why}", volume.text("name"))));
         }
     }
+    if place.dir.is_dir() {
+        let shown =
+            layout(sources, place).and_then(|layout| layout.map_or(Ok(()), |mut layout| layout.show_existing(sources)));
+        left.extend(shown.err().map(|error| format!("cannot show the volumes in kubeletDir: {error}")));
+    }
     left
+}
+
+/// `None` on a worker that cannot mount.
+fn layout<'a>(sources: &Sources, place: &Place<'a>) -> io::Result<Option<Layout<'a>>> {
+    match &place.kubelet_dir {
+        Some(root) if place.can_mount_memory => {
+            Layout::open(place.dir, root, sources.assignment.pod.text("metadata.uid")).map(Some)
+        }
+        _ => Ok(None),
+    }
 }
 
 /// Makes the volumes that one container mounts, and the mounts into them.
@@ -339,6 +356,8 @@ pub(crate) fn mounts(sources: &Sources, container: &Value, place: &Place) -> Res
     let mut budget = Budget::of(pod, place.dir, place.node_memory);
     // Containers come in by their mounts; nobody else has business here.
     create_dir(place.dir, 0o700).map_err(|error| format!("failed to create the volumes directory: {error}"))?;
+    let not_shown = |error: io::Error| format!("cannot show the volumes in kubeletDir: {error}");
+    let mut layout = layout(sources, place).map_err(not_shown)?;
     for (position, mount) in container.items("volumeMounts").iter().enumerate() {
         let name = mount.text("name");
         let volume = pod.items("spec.volumes").iter().find(|volume| volume.text("name") == name);
@@ -373,6 +392,10 @@ pub(crate) fn mounts(sources: &Sources, container: &Value, place: &Place) -> Res
             }
         };
         let is_own = host.starts_with(place.dir);
+        let host = match &mut layout {
+            Some(layout) => layout.show(sources, volume, host).map_err(not_shown)?,
+            None => host,
+        };
         let host = match mount.text("subPath") {
             "" => host,
             sub => {
@@ -448,6 +471,7 @@ pub(crate) fn remove(dir: &Path) -> io::Result<()> {
     if !dir.exists() {
         return Ok(());
     }
+    kubelet_layout::remove(dir)?;
     runtime::mounts::unmount_below(dir)?;
     runtime::tree::remove(dir)
 }
