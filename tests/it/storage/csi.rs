@@ -90,7 +90,7 @@ pub(super) fn a_volume_survives_faults_and_moves(cluster: &Cluster) {
     // The restarted worker and driver know the volume, and go on with it.
     drop(running);
     cluster.dev(&["kill", "worker-1"]);
-    let _running = first.serve(&kubelet_dir("worker-1"));
+    let running = first.serve(&kubelet_dir("worker-1"));
     cluster.dev(&["start", "worker-1"]);
     cluster.patch("pvc/disk", json!({"spec": {"resources": {"requests": {"storage": "2Gi"}}}}));
     cluster.patch("pv/disk", json!({"spec": {"capacity": {"storage": "2Gi"}}}));
@@ -121,4 +121,12 @@ pub(super) fn a_volume_survives_faults_and_moves(cluster: &Cluster) {
     cluster.remove(&["pod/moved"]);
     cluster.until_true("the last detach", || attachments(cluster, "disk").is_empty());
     assert_eq!(std::fs::read_dir(kubelet_dir("worker-2").join("pods")).unwrap().count(), 0);
+
+    // A driver goes away while its worker is down.
+    cluster.dev(&["kill", "worker-1"]);
+    drop(running);
+    cluster.dev(&["start", "worker-1"]);
+    cluster.until_true("the driver's withdrawal", || {
+        !cluster.json(&["get", "csinode", "worker-1"]).to_string().contains(NAME)
+    });
 }

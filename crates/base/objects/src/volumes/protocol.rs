@@ -38,6 +38,8 @@ pub enum Call {
         driver: String,
         info: Option<NodeInfo>,
     },
+    /// Withdraws every driver except these. Masters before this call reject it.
+    RetainDrivers(Vec<String>),
     /// Asks for a `Grant` to publish a volume. It waits some seconds for the attachment.
     Acquire(PodVolume),
     /// Asks for a `Grant` with current Secrets and tokens, for a volume that is published.

@@ -31,6 +31,12 @@ fn update_node(node: &Record, driver: &str, info: Option<&NodeInfo>) -> Result<V
     Ok(object)
 }
 
+/// The drivers that the node's CSINode lists.
+pub(super) fn registered(view: &state::View, node: &str) -> Vec<String> {
+    let Some(stored) = view.get(&Key::new(registry::CSI_NODE, "", node)) else { return Vec::new() };
+    stored.value().items("spec.drivers").iter().map(|driver| driver.text("name").into()).collect()
+}
+
 pub(super) fn register(changes: &mut Changes, name: &str, driver: &str, info: Option<&NodeInfo>) -> Result<(), String> {
     let view = changes.view;
     let node = view.get(&Key::new(registry::NODE, "", name)).ok_or("the Node does not exist")?;

@@ -83,6 +83,12 @@ async fn perform(front: &Front, node: &str, call: Call) -> Result<Value, String>
         Call::Register { driver, info } => {
             transact(front, |changes| drivers::register(changes, node, &driver, info.as_ref())).await.map(Value::from)
         }
+        Call::RetainDrivers(present) => {
+            for driver in drivers::registered(&front.store.view(), node).iter().filter(|name| !present.contains(name)) {
+                transact(front, |changes| drivers::register(changes, node, driver, None)).await?;
+            }
+            Ok(Value::Null)
+        }
         Call::Acquire(volume) => grants::acquire(front, node, &volume).await.map(|grant| json!(grant)),
         Call::Refresh(volume) => {
             transact(front, |changes| grants::refresh(changes, node, &volume)).await.map(|grant| json!(grant))

@@ -11,6 +11,8 @@ use std::path::Path;
 use std::time::Duration;
 
 const RETRY: Duration = Duration::from_secs(2);
+/// A driver that has not registered this long after the start of the worker has gone away.
+const REGISTRATION_MAX: Duration = Duration::from_secs(30);
 
 /// A driver mounts in its container, and the mount must appear on the host.
 pub(super) fn prepare(options: &Options, root: &Path) -> io::Result<()> {
@@ -36,6 +38,8 @@ pub(crate) async fn keep(state: &State) {
     // What this session has told the masters about each driver that has ever registered.
     let mut told: BTreeMap<String, Option<Option<NodeInfo>>> = BTreeMap::new();
     let mut reported = String::new();
+    let withdraw_at = tokio::time::Instant::now() + REGISTRATION_MAX;
+    let mut must_withdraw = state.options.host.kubelet_dir.is_some();
     loop {
         let current: BTreeMap<String, NodeInfo> = drivers
             .borrow_and_update()
@@ -68,8 +72,17 @@ pub(crate) async fn keep(state: &State) {
         tokio::select! {
             biased;
             // The Node may have been created again.
-            _ = sessions.changed() => told.values_mut().for_each(|known| *known = None),
+            _ = sessions.changed() => {
+                told.values_mut().for_each(|known| *known = None);
+                must_withdraw = state.options.host.kubelet_dir.is_some();
+            }
             _ = drivers.changed() => {}
+            () = tokio::time::sleep_until(withdraw_at), if must_withdraw => {
+                must_withdraw = false;
+                if let Err(why) = call::<()>(state, Call::RetainDrivers(current.into_keys().collect())).await {
+                    tracing::debug!(why, "cannot withdraw the drivers that have gone away");
+                }
+            }
             () = tokio::time::sleep(RETRY), if has_failed => {}
         }
     }
