@@ -220,6 +220,8 @@ pub struct ContainerSpec {
     pub no_new_privileges: bool,
     /// Empty for the runtime's default profile, `unconfined`, or the path of a profile.
     pub seccomp: String,
+    /// The pod has a volume with a project quota, so the container may not move files to another project.
+    pub keeps_projects: bool,
     pub app_armor: AppArmor,
     pub read_only_root: bool,
     pub tty: bool,

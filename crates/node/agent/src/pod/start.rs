@@ -200,6 +200,7 @@ impl Task<'_> {
         let running = target.filter(|target| matches!(target.state, podlife::State::Running { .. }));
         (spec.mounts, spec.process_namespace_of) = (mounts, running.map(|target| target.id.clone()));
         spec.devices.extend(block_devices);
+        spec.keeps_projects = volumes::drivers::has_project_quota(&self.shared.volumes, &self.uid).map_err(config)?;
         for grant in self.devices(&container).await.map_err(config)? {
             crate::node::devices::add_to(&mut spec, grant);
         }

@@ -11,6 +11,7 @@ mod external;
 mod features;
 mod limits;
 mod programs;
+mod project_quota;
 mod spec;
 mod stops;
 pub mod store;
@@ -266,7 +267,8 @@ impl ContainerdRuntime {
             return Ok(Some(known.clone()));
         }
         let ask = async || {
-            let call = request(cri::ContainerStatusRequest { container_id: container.id.clone() }, QUICK);
+            let call =
+                request(cri::ContainerStatusRequest { container_id: container.id.clone(), verbose: false }, QUICK);
             match within(QUICK, self.client().container_status(call)).await {
                 Ok(response) => Ok(Some(response.status.unwrap_or_default())),
                 Err(status) if status.code() == Code::NotFound => Ok(None),
@@ -583,22 +585,19 @@ impl Runtime for ContainerdRuntime {
         let filter = cri::ContainerFilter { pod_sandbox_id: sandbox.into() };
         let made = self.containers_where(Some(filter)).await?.into_iter().find(same);
         let id = match made {
-            // Made by an earlier try that was cut short; anything further along is this very attempt.
-            Some(container) if container.state() == cri::ContainerState::ContainerCreated => container.id,
-            Some(container) => return Ok(format!("containerd://{}", container.id)),
-            None => {
-                if let Some(dir) = pod.log_dir.join(&spec.log_file).parent() {
-                    let failed = |source| Error::Io { action: "creating", path: dir.display().to_string(), source };
-                    std::fs::create_dir_all(dir).map_err(failed)?;
-                }
-                let call = cri::CreateContainerRequest {
-                    pod_sandbox_id: sandbox.into(),
-                    config: Some(self.container_config(pod, spec)),
-                    sandbox_config: Some(self.sandbox_config(pod)),
-                };
-                let made = within(SLOW, self.client().create_container(request(call, SLOW))).await;
-                made.map_err(failed)?.container_id
+            // One that is only created was made by an earlier try; anything further along is this very attempt.
+            Some(container) if container.state() != cri::ContainerState::ContainerCreated => {
+                return Ok(format!("containerd://{}", container.id));
             }
+            made if spec.keeps_projects && !spec.privileged => {
+                // It may be the first of the two that are created.
+                if let Some(container) = made {
+                    self.remove_container(&container.id).await?;
+                }
+                self.create_within_quota(sandbox, pod, spec).await?
+            }
+            Some(container) => container.id,
+            None => self.create_container(sandbox, pod, spec).await?,
         };
         let call = request(cri::StartContainerRequest { container_id: id.clone() }, SLOW);
         within(SLOW, self.client().start_container(call)).await.map_err(failed)?;
@@ -686,6 +685,23 @@ impl Runtime for ContainerdRuntime {
     async fn reopen_log(&self, id: &str) -> Result<(), Error> {
         let call = request(cri::ReopenContainerLogRequest { container_id: bare(id).into() }, QUICK);
         within(QUICK, self.client().reopen_container_log(call)).await.map(drop).map_err(failed)
+    }
+}
+
+impl ContainerdRuntime {
+    /// Returns the ID of a container that has not started.
+    async fn create_container(&self, sandbox: &str, pod: &SandboxSpec, spec: &ContainerSpec) -> Result<String, Error> {
+        if let Some(dir) = pod.log_dir.join(&spec.log_file).parent() {
+            let failed = |source| Error::Io { action: "creating", path: dir.display().to_string(), source };
+            std::fs::create_dir_all(dir).map_err(failed)?;
+        }
+        let call = cri::CreateContainerRequest {
+            pod_sandbox_id: sandbox.into(),
+            config: Some(self.container_config(pod, spec)),
+            sandbox_config: Some(self.sandbox_config(pod)),
+        };
+        let made = within(SLOW, self.client().create_container(request(call, SLOW))).await;
+        Ok(made.map_err(failed)?.container_id)
     }
 }
 

@@ -17,6 +17,7 @@ use crate::tasks::blocking;
 use crate::volumes::State;
 use crate::{Options, assigned::paths};
 use ledger::Ledger;
+use objects::volumes::SIZED_DRIVER;
 use objects::{Value, ValueExt};
 use parking_lot::Mutex;
 use plugins::api::csi::StatsResponse;
@@ -153,6 +154,22 @@ pub(crate) fn link(state: &State, sources: &Sources, dir: &Path) -> Result<bool,
         }
     }
     Ok(are_all_published)
+}
+
+/// Whether one of a pod's published volumes is a directory with a project quota.
+pub(crate) fn has_project_quota(state: &State, uid: &str) -> Result<bool, String> {
+    // With an unreadable ledger, `link` has failed for every pod with a driver's volume.
+    let handles = state.mounts.read(|ledger| {
+        let own = ledger.publications.iter().filter(|one| one.user.0 == uid && one.volume.0 == SIZED_DRIVER);
+        Vec::from_iter(own.map(|one| one.volume.1.clone()))
+    });
+    for handle in handles.unwrap_or_default() {
+        let found = blocking(|| disks::Store::in_data_dir(&state.options.dir).get(&handle));
+        if let disks::Volume::Quota(_) = found.map_err(|error| format!("{error:#}"))? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 fn is_held(state: &State, uid: &str) -> bool {
