@@ -21,8 +21,6 @@ mod succession;
 mod tests;
 mod tokens;
 mod usage;
-mod volume_tasks;
-mod volumes;
 
 pub use intake::BOOT_ID;
 pub use liveness::Liveness;

@@ -4,7 +4,7 @@ use crate::assigned::{Assigned, Due};
 use crate::networks::Networks;
 use crate::router::{SessionId, Wake};
 use crate::tokens::Issuer;
-use crate::{DOWN_MAX, Down, Hub, intake, leases, succession, volume_tasks};
+use crate::{DOWN_MAX, Down, Hub, intake, leases, succession};
 use front::Front;
 use front::listen::Caller;
 use front::workers::Frame;
@@ -328,7 +328,7 @@ async fn take_in(
             Some(from_worker::Message::VolumeDone(task)) => {
                 let (front, node) = (front.clone(), node.to_string());
                 storing.spawn(async move {
-                    if let Err(error) = volume_tasks::done(&front, &node, &task).await {
+                    if let Err(error) = volume_service::tasks::done(&front, &node, &task).await {
                         tracing::debug!(%node, %error, "failed to store a finished volume task; the worker will resend it");
                     }
                 });
@@ -338,7 +338,7 @@ async fn take_in(
                 let (front, node, down) = (front.clone(), node.to_string(), down.clone());
                 calls.spawn(async move {
                     let response =
-                        to_worker::Message::VolumeResponse(crate::volumes::respond(&front, &node, call).await);
+                        to_worker::Message::VolumeResponse(volume_service::respond(&front, &node, call).await);
                     drop(down.send(Ok(pb::ToWorker { message: Some(response) })).await);
                 });
             }
@@ -369,7 +369,7 @@ async fn send_assignments(
     let mut complete = true;
     let authenticator =
         hello.capabilities.iter().any(|name| name == CAPABILITY_TOKENS).then_some(&front.services.authenticator);
-    let mut volumes = volume_tasks::Sent::default();
+    let mut volumes = volume_service::tasks::Sent::default();
     let mut next_feed = tokio::time::Instant::now();
     // A change of the feed wakes every session, and must not cost a lookup of every pod.
     let mut is_only_feed = false;

@@ -10,18 +10,18 @@ use objects::{Key, KindId, Record, Value, ValueExt, json, registry};
 use state::{Op, View};
 use std::sync::Arc;
 
-pub(crate) fn snapshot_kind(view: &View) -> Option<KindId> {
+pub fn snapshot_kind(view: &View) -> Option<KindId> {
     let definition =
         view.get(&Key::new(registry::DEFINITION, "", &format!("volumesnapshotcontents.{SNAPSHOT_GROUP}")))?;
     Some(custom::definition_in(definition)?.id)
 }
 
-pub(crate) fn kinds(view: &View) -> impl Iterator<Item = KindId> + use<> {
+pub fn kinds(view: &View) -> impl Iterator<Item = KindId> + use<> {
     [registry::PERSISTENT_VOLUME, registry::PERSISTENT_VOLUME_CLAIM].into_iter().chain(snapshot_kind(view))
 }
 
 /// The nodes for which an object may have a job.
-pub(crate) fn nodes_of(record: &Record) -> Vec<String> {
+pub fn nodes_of(record: &Record) -> Vec<String> {
     if record.header.labels.contains_key(JOB) {
         return Vec::from_iter(record.value().annotation(JOB_NODE).map(String::from));
     }
@@ -96,7 +96,7 @@ fn job_of(view: &View, record: &Record, node: &str) -> Option<Job> {
     }
 }
 
-pub(crate) fn of_node<'a>(view: &'a View, node: &'a str) -> impl Iterator<Item = Job> + 'a {
+pub fn of_node<'a>(view: &'a View, node: &'a str) -> impl Iterator<Item = Job> + 'a {
     kinds(view).flat_map(|kind| view.list(kind, "", None)).filter_map(move |record| job_of(view, record, node))
 }
 

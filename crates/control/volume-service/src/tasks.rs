@@ -1,7 +1,6 @@
 //! Sends a worker the built-in volumes that it must create or delete, and records what it has done.
 
-use crate::intake;
-use crate::volumes::jobs;
+use crate::{Changes, jobs, transact};
 use front::Front;
 use objects::storage::{SELECTED_NODE, TASK};
 use objects::{Key, Record, Revision, ValueExt, registry};
@@ -9,7 +8,7 @@ use protos::dispatch as pb;
 use state::{Op, View};
 
 /// The pending task of a PersistentVolume, and the node that must perform it.
-pub(crate) fn task_of(record: &Record) -> Option<(String, pb::VolumeTask)> {
+pub fn task_of(record: &Record) -> Option<(String, pb::VolumeTask)> {
     let delete = record.header.labels.get(TASK)? == "delete";
     let volume = record.value();
     // The label alone is not enough: it can be left over from before a change of the policy, or be set by hand.
@@ -26,14 +25,14 @@ pub(crate) fn task_of(record: &Record) -> Option<(String, pb::VolumeTask)> {
 
 /// What one session has been sent.
 #[derive(Default)]
-pub(crate) struct Sent {
+pub struct Sent {
     position: Option<Revision>,
     sent: pb::VolumeTasks,
 }
 
 impl Sent {
     /// The new list, if it differs from the last one. A session starts with an empty list.
-    pub(crate) fn due(&mut self, view: &View, node: &str) -> Option<pb::VolumeTasks> {
+    pub fn due(&mut self, view: &View, node: &str) -> Option<pb::VolumeTasks> {
         let is_quiet = |position: Revision| {
             jobs::kinds(view).all(|kind| {
                 view.events_after(kind, position).is_ok_and(|events| {
@@ -61,19 +60,24 @@ fn may_have_work(record: &Record) -> bool {
     record.header.labels.contains_key(TASK) || !jobs::nodes_of(record).is_empty()
 }
 
-pub(crate) async fn done(front: &Front, node: &str, task: &pb::VolumeTask) -> Result<(), store::Error> {
-    let decide = |_: &View, record: &Record| {
+pub async fn done(front: &Front, node: &str, task: &pb::VolumeTask) -> Result<(), String> {
+    let decide = |changes: &mut Changes| {
+        let Some(record) = changes.view.get(&Key::new(registry::PERSISTENT_VOLUME, "", &task.name)) else {
+            return Ok(());
+        };
         if task_of(record).is_none_or(|(owner, pending)| owner != node || pending != *task) {
-            return Ok(None);
+            return Ok(());
         }
         if task.delete {
-            return Ok(Some(Op::Delete { key: record.key.clone(), assumed: record.header.revision }));
+            changes.txn.ops.push(Op::Delete { key: record.key.clone(), assumed: record.header.revision });
+        } else {
+            let mut volume = record.value();
+            volume.object("metadata.labels").remove(TASK);
+            changes.update(record, volume);
         }
-        let mut volume = record.value();
-        volume.object("metadata.labels").remove(TASK);
-        Ok(api::change(record, volume))
+        Ok(())
     };
-    intake::update(front, &Key::new(registry::PERSISTENT_VOLUME, "", &task.name), decide).await
+    transact(front, decide).await
 }
 
 #[cfg(test)]

@@ -2,7 +2,8 @@
 
 mod drivers;
 mod grants;
-pub(crate) mod jobs;
+pub mod jobs;
+pub mod tasks;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use controllers::Action;
@@ -111,7 +112,7 @@ async fn perform(front: &Front, node: &str, call: Call) -> Result<Value, String>
     }
 }
 
-pub(crate) async fn respond(front: &Front, node: &str, call: pb::VolumeCall) -> pb::VolumeCall {
+pub async fn respond(front: &Front, node: &str, call: pb::VolumeCall) -> pb::VolumeCall {
     let result = match serde_json::from_slice(&call.body) {
         _ if front.store.view().state().feature_level() < 4 => Err("volume drivers need feature level 4".into()),
         Ok(parsed) => {
