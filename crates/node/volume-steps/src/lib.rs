@@ -1,0 +1,178 @@
+//! The steps of every operation on a volume, and the order in which they are performed, recorded and undone.
+//!
+//! Pure: a `Host` performs the steps. docs/internals/volumes.md describes them.
+
+mod run;
+#[cfg(test)]
+mod tests;
+
+pub use run::{Failure, Flow, Host, recover, run};
+
+use serde::{Deserialize, Serialize};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Operation {
+    Provision,
+    Restore,
+    Clone,
+    Snapshot,
+    /// The backup of a `sized` volume, from a copy.
+    BackUpCopy,
+    /// The backup of a `local` volume.
+    BackUpDirectory,
+    /// The backup of any other volume, through a pod's mount.
+    BackUpMount,
+    Delete,
+    Publish,
+    Expand,
+    Unpublish,
+    Release,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Step {
+    /// Asks a master whether the job is still due.
+    Confirm,
+    /// Finishes the job if an earlier attempt has created the volume.
+    FindExisting,
+    TakeTurn,
+    OpenRepository,
+    /// Creates the repository if there is none, and removes stale locks.
+    PrepareRepository,
+    UseMount,
+    RunBeforeHooks,
+    CreateScratch,
+    /// Locks the source, and reserves the space for its copy.
+    PrepareCopy,
+    Freeze,
+    Copy,
+    Thaw,
+    RunAfterHooks,
+    Upload,
+    ReleaseMount,
+    RemoveScratch,
+    Prune,
+    Check,
+    List,
+    Unlock,
+    Download,
+    Grow,
+    /// Gives the finished scratch volume its name.
+    Commit,
+    Delete,
+    /// Asks a master for the right to publish or expand, and for the driver's Secrets.
+    Acquire,
+    RecordMount,
+    Stage,
+    Publish,
+    SetOwner,
+    RecordPublished,
+    Expand,
+    ReportSize,
+    Unpublish,
+    ForgetMount,
+    Unstage,
+}
+
+/// A state that outlives the worker's process, and that a later step must end. Journals store these names.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Guard {
+    /// A killed restic leaves its lock in the repository.
+    RepositoryLock,
+    /// The volume stays published on this node.
+    Mount,
+    /// The application waits for its second hook.
+    Hooks,
+    Scratch,
+    Freeze,
+}
+
+impl Operation {
+    pub const ALL: [Operation; 12] = [
+        Operation::Provision,
+        Operation::Restore,
+        Operation::Clone,
+        Operation::Snapshot,
+        Operation::BackUpCopy,
+        Operation::BackUpDirectory,
+        Operation::BackUpMount,
+        Operation::Delete,
+        Operation::Publish,
+        Operation::Expand,
+        Operation::Unpublish,
+        Operation::Release,
+    ];
+
+    #[rustfmt::skip]
+    pub fn steps(self) -> &'static [Step] {
+        use Step::*;
+        match self {
+            Operation::Provision => &[Confirm, FindExisting, CreateScratch, Commit],
+            Operation::Restore => &[Confirm, FindExisting, TakeTurn, OpenRepository, CreateScratch, Download, Commit],
+            Operation::Clone => &[Confirm, FindExisting, PrepareCopy, Freeze, Copy, Thaw, Grow, Commit],
+            Operation::Snapshot => &[Confirm, FindExisting, PrepareCopy, Freeze, Copy, Thaw, Commit],
+            Operation::BackUpCopy => &[
+                Confirm, TakeTurn, OpenRepository, PrepareRepository,
+                RunBeforeHooks, PrepareCopy, Freeze, Copy, Thaw, RunAfterHooks, Upload, RemoveScratch,
+                Prune, Check, List, Unlock,
+            ],
+            Operation::BackUpDirectory => &[
+                Confirm, TakeTurn, OpenRepository, PrepareRepository,
+                RunBeforeHooks, Upload, RunAfterHooks,
+                Prune, Check, List, Unlock,
+            ],
+            Operation::BackUpMount => &[
+                Confirm, TakeTurn, OpenRepository, PrepareRepository,
+                UseMount, RunBeforeHooks, Upload, RunAfterHooks, ReleaseMount,
+                Prune, Check, List, Unlock,
+            ],
+            Operation::Delete => &[Confirm, Delete],
+            // The ledger of mounts is the journal of the last four.
+            Operation::Publish => &[Acquire, RecordMount, Stage, Publish, SetOwner, RecordPublished],
+            Operation::Expand => &[Acquire, Expand, ReportSize],
+            Operation::Unpublish => &[Unpublish, ForgetMount],
+            Operation::Release => &[Unstage],
+        }
+    }
+}
+
+impl Step {
+    /// The guard that is in the journal before this step starts.
+    pub fn takes(self) -> Option<Guard> {
+        match self {
+            Step::PrepareRepository => Some(Guard::RepositoryLock),
+            Step::UseMount => Some(Guard::Mount),
+            Step::RunBeforeHooks => Some(Guard::Hooks),
+            Step::CreateScratch | Step::PrepareCopy => Some(Guard::Scratch),
+            Step::Freeze => Some(Guard::Freeze),
+            _ => None,
+        }
+    }
+
+    /// Whether the step ends a guard. It must also work if the guard was taken only in part, or not at all.
+    pub fn undoes(self, guard: Guard) -> bool {
+        self == guard.undone_by()
+    }
+
+    /// Such a step also runs in a cancelled job.
+    pub fn is_cleanup(self) -> bool {
+        matches!(self, Step::Unlock | Step::ReleaseMount | Step::RunAfterHooks | Step::RemoveScratch | Step::Thaw)
+    }
+
+    /// The backup is complete before these steps, so their failure is only a warning.
+    pub fn is_optional(self) -> bool {
+        matches!(self, Step::Prune | Step::Check | Step::List)
+    }
+}
+
+impl Guard {
+    pub fn undone_by(self) -> Step {
+        match self {
+            Guard::RepositoryLock => Step::Unlock,
+            Guard::Mount => Step::ReleaseMount,
+            Guard::Hooks => Step::RunAfterHooks,
+            Guard::Scratch => Step::RemoveScratch,
+            Guard::Freeze => Step::Thaw,
+        }
+    }
+}
