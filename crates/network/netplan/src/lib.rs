@@ -17,6 +17,7 @@ pub mod nft;
 pub mod peers;
 mod planner;
 pub mod project;
+pub mod reach;
 pub mod routes;
 mod rules;
 pub mod shards;

@@ -18,7 +18,7 @@ pub struct Group {
 }
 
 impl Group {
-    fn of(namespace: &str, peer: &PolicyPeer) -> Option<Group> {
+    pub(crate) fn of(namespace: &str, peer: &PolicyPeer) -> Option<Group> {
         let pods = Selector::from_object(&peer.pod_selector);
         Some(match Selector::from_object(&peer.namespace_selector) {
             Some(selector) => Group { namespaces: Namespaces::Matching(selector), pods: pods.unwrap_or_default() },
