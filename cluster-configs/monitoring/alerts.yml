@@ -64,6 +64,12 @@ groups:
         annotations:
           summary: The backup of claim {{ $labels.namespace }}/{{ $labels.persistentvolumeclaim }} is overdue.
           description: Run `kubectl describe pvc` to see the last failure.
+      - alert: BalsaVolumeBackupCheckFailed
+        expr: max by (namespace, persistentvolumeclaim) (balsa_volume_backup_check_failed) == 1
+        labels: {severity: critical}
+        annotations:
+          summary: The backups of claim {{ $labels.namespace }}/{{ $labels.persistentvolumeclaim }} may be damaged.
+          description: Run `kubectl describe pvc` to see the result of the check.
       - alert: BalsaNodeDown
         expr: max by (node) (balsa_node_ready) == 0
         for: 1m

@@ -80,10 +80,19 @@ fn add_cluster(view: &View, scrape: &mut Scrape) {
         );
     }
     let may_have_backups = |claim: &&std::sync::Arc<objects::Record>| {
-        str::from_utf8(&claim.json).is_ok_and(|json| json.contains(objects::volumes::backup::SCHEDULE))
+        str::from_utf8(&claim.json).is_ok_and(|json| json.contains(objects::volumes::backup::SECRET))
     };
     for record in view.list(objects::registry::PERSISTENT_VOLUME_CLAIM, "", None).filter(may_have_backups) {
         let claim = record.value();
+        let status = objects::volumes::backup::Status::of(&claim);
+        if status.checked_ms.is_some() {
+            scrape.add(
+                "balsa_volume_backup_check_failed",
+                "Whether the last check of a claim's repository failed.",
+                &[("namespace", &record.key.namespace), ("persistentvolumeclaim", &record.key.name)],
+                (!status.check_error.is_empty()).into(),
+            );
+        }
         if let Some(at) = objects::volumes::backup::Policy::of(&claim).and_then(|policy| policy.overdue_at(&claim)) {
             scrape.add(
                 "balsa_volume_backup_deadline_timestamp_seconds",

@@ -31,7 +31,7 @@ pub(crate) fn kinds(view: &View) -> impl Iterator<Item = objects::KindId> + use<
         .into_iter()
         .chain([registry::PERSISTENT_VOLUME_CLAIM, registry::PERSISTENT_VOLUME, registry::SERVICE_ACCOUNT])
         .chain(gateway::kind_ids(view))
-        .chain(volume_service::jobs::snapshot_kind(view))
+        .chain(volume_service::snapshot_kind(view))
 }
 
 #[derive(Default)]
@@ -167,13 +167,8 @@ impl Router {
                         if kind.is_custom()
                             || [registry::PERSISTENT_VOLUME, registry::PERSISTENT_VOLUME_CLAIM].contains(&kind)
                         {
-                            let nodes = versions.clone().flat_map(|record| volume_service::jobs::nodes_of(record));
+                            let nodes = versions.flat_map(|record| volume_service::nodes_of(record));
                             nodes.for_each(|node| wake_node(&node));
-                        }
-                        if kind == registry::PERSISTENT_VOLUME {
-                            versions
-                                .filter_map(|volume| volume_service::tasks::task_of(volume))
-                                .for_each(|(node, _)| wake_node(&node));
                         }
                         wake_referrers(&event.key);
                     }

@@ -328,12 +328,21 @@ async fn take_in(
             Some(from_worker::Message::VolumeDone(task)) => {
                 let (front, node) = (front.clone(), node.to_string());
                 storing.spawn(async move {
-                    if let Err(error) = volume_service::tasks::done(&front, &node, &task).await {
+                    if let Err(error) = volume_service::finish_task(&front, &node, &task).await {
                         tracing::debug!(%node, %error, "failed to store a finished volume task; the worker will resend it");
                     }
                 });
             }
-            Some(from_worker::Message::VolumeCall(_)) if calls.len() >= VOLUME_CALLS_MAX => {}
+            Some(from_worker::Message::VolumeCall(_) | from_worker::Message::VolumeJobRequest(_))
+                if calls.len() >= VOLUME_CALLS_MAX => {}
+            Some(from_worker::Message::VolumeJobRequest(request)) => {
+                let (front, node, down) = (front.clone(), node.to_string(), down.clone());
+                calls.spawn(async move {
+                    let response = volume_service::respond_about_job(&front, &node, request).await;
+                    let message = to_worker::Message::VolumeJobResponse(response);
+                    drop(down.send(Ok(pb::ToWorker { message: Some(message) })).await);
+                });
+            }
             Some(from_worker::Message::VolumeCall(call)) => {
                 let (front, node, down) = (front.clone(), node.to_string(), down.clone());
                 calls.spawn(async move {
@@ -369,7 +378,7 @@ async fn send_assignments(
     let mut complete = true;
     let authenticator =
         hello.capabilities.iter().any(|name| name == CAPABILITY_TOKENS).then_some(&front.services.authenticator);
-    let mut volumes = volume_service::tasks::Sent::default();
+    let mut volumes = volume_service::Sent::new(&hello.capabilities);
     let mut next_feed = tokio::time::Instant::now();
     // A change of the feed wakes every session, and must not cost a lookup of every pod.
     let mut is_only_feed = false;
@@ -427,8 +436,8 @@ async fn send_assignments(
             }
             complete = false;
         }
-        if let Some(tasks) = volumes.due(&view, node)
-            && down.send(Ok(pb::ToWorker { message: Some(to_worker::Message::VolumeTasks(tasks)) })).await.is_err()
+        if let Some(jobs) = volumes.due(&view, node)
+            && down.send(Ok(pb::ToWorker { message: Some(jobs) })).await.is_err()
         {
             return;
         }

@@ -1,14 +1,16 @@
 //! The volume jobs that objects ask for, and what their results change.
 
-use super::{Changes, secret};
-use objects::storage::{Volume, bytes};
+use crate::{Changes, MESSAGE_CHARACTERS_MAX, destinations, repositories};
+use objects::storage::{SELECTED_NODE, TASK, Volume, bytes};
 use objects::volumes::backup::{self, Policy, Status};
 use objects::volumes::holders::{self, Hold};
-use objects::volumes::protocol::{Job, Outcome, Source, Texts, WITHDRAWN, Work};
+use objects::volumes::protocol::Source;
 use objects::volumes::{self, JOB, JOB_NODE, SIZED_DRIVER, SNAPSHOT_GROUP, SNAPSHOT_PROTECTION, SOURCE};
 use objects::{Key, KindId, Record, Value, ValueExt, json, registry};
+use protos::dispatch as pb;
 use state::{Op, View};
 use std::sync::Arc;
+use volume_protocol::{Error, Job, Outcome, Request, Response, Subject, Work, level4};
 
 pub fn snapshot_kind(view: &View) -> Option<KindId> {
     let definition =
@@ -16,12 +18,27 @@ pub fn snapshot_kind(view: &View) -> Option<KindId> {
     Some(custom::definition_in(definition)?.id)
 }
 
-pub fn kinds(view: &View) -> impl Iterator<Item = KindId> + use<> {
+pub(crate) fn kinds(view: &View) -> impl Iterator<Item = KindId> + use<> {
     [registry::PERSISTENT_VOLUME, registry::PERSISTENT_VOLUME_CLAIM].into_iter().chain(snapshot_kind(view))
+}
+
+/// Whether the object asks for an empty `local` volume, or for its deletion. Workers since feature level 2 can do that.
+pub(crate) fn is_task(record: &Record) -> bool {
+    record.key.kind == registry::PERSISTENT_VOLUME && record.header.labels.contains_key(TASK)
+}
+
+/// The label alone is not enough: it can be left over from before a change of the policy, or be set by hand.
+fn is_reclaimed(volume: &Value) -> bool {
+    volume.text("spec.persistentVolumeReclaimPolicy") == "Delete"
+        && volume.text("status.phase") == "Released"
+        && !volume.text("spec.claimRef.uid").is_empty()
 }
 
 /// The nodes for which an object may have a job.
 pub fn nodes_of(record: &Record) -> Vec<String> {
+    if is_task(record) {
+        return Vec::from_iter(record.value().annotation(SELECTED_NODE).map(String::from));
+    }
     if record.header.labels.contains_key(JOB) {
         return Vec::from_iter(record.value().annotation(JOB_NODE).map(String::from));
     }
@@ -44,12 +61,8 @@ fn work_of_volume(volume: &Value, node: &str) -> Option<Work> {
         let Hold::Unwanted(token) = *holders::of(volume).ok()?.get(node)? else { return None };
         return Some(Work::Release { token });
     }
-    // The label alone is not enough: it can be left over from before a change of the policy, or be set by hand.
-    let is_reclaimed = volume.text("spec.persistentVolumeReclaimPolicy") == "Delete"
-        && volume.text("status.phase") == "Released"
-        && !volume.text("spec.claimRef.uid").is_empty();
     match volume.label(JOB)? {
-        "delete" if is_reclaimed => Some(Work::Delete),
+        "delete" if is_reclaimed(volume) => Some(Work::Delete),
         "create" => Some(Work::Create {
             bytes: bytes(volume.at("spec.capacity.storage")).unsigned_abs(),
             fs_type: volume.text("spec.csi.fsType").into(),
@@ -60,13 +73,24 @@ fn work_of_volume(volume: &Value, node: &str) -> Option<Work> {
     }
 }
 
-fn job_of(view: &View, record: &Record, node: &str) -> Option<Job> {
+pub(crate) fn job_of(view: &View, record: &Record, node: &str) -> Option<Job> {
     if !nodes_of(record).iter().any(|own| own == node) {
         return None;
     }
     let (object, key) = (record.value(), &record.key);
+    let (name, uid) = (key.name.to_string(), record.header.uid.to_string());
+    if is_task(record) {
+        let (delete, handle) = (object.label(TASK) == Some("delete"), object.text("spec.csi.volumeHandle").into());
+        let job = level4::job_of_task(&pb::VolumeTask { name, uid, handle, delete });
+        return if delete && !is_reclaimed(&object) { None } else { Some(job) };
+    }
     let job = |driver: &str, handle: &str, work| Job {
-        subject: (key.kind.0, key.namespace.to_string(), key.name.to_string(), record.header.uid.to_string()),
+        subject: Subject {
+            kind: key.kind.0,
+            namespace: key.namespace.to_string(),
+            name: name.clone(),
+            uid: uid.clone(),
+        },
         driver: driver.into(),
         handle: handle.into(),
         work,
@@ -96,19 +120,15 @@ fn job_of(view: &View, record: &Record, node: &str) -> Option<Job> {
     }
 }
 
-pub fn of_node<'a>(view: &'a View, node: &'a str) -> impl Iterator<Item = Job> + 'a {
-    kinds(view).flat_map(|kind| view.list(kind, "", None)).filter_map(move |record| job_of(view, record, node))
-}
-
 /// The object that asks this node for this job.
-fn subject<'a>(view: &'a View, node: &str, job: &Job) -> Result<&'a Arc<Record>, String> {
-    let (kind, namespace, name, _) = &job.subject;
+pub(crate) fn subject<'a>(view: &'a View, node: &str, job: &Job) -> Result<&'a Arc<Record>, Error> {
+    let Subject { kind, namespace, name, .. } = &job.subject;
     let record = view.get(&Key::new(KindId(*kind), namespace, name));
-    record.filter(|record| job_of(view, record, node).as_ref() == Some(job)).ok_or_else(|| WITHDRAWN.into())
+    record.filter(|record| job_of(view, record, node).as_ref() == Some(job)).ok_or(Error::Withdrawn)
 }
 
 /// The claim on which users see a job: its subject, or the claim of that volume.
-fn claim_of<'a>(view: &'a View, subject: &'a Arc<Record>) -> Option<&'a Arc<Record>> {
+pub(crate) fn claim_of<'a>(view: &'a View, subject: &'a Arc<Record>) -> Option<&'a Arc<Record>> {
     if subject.key.kind == registry::PERSISTENT_VOLUME_CLAIM {
         return Some(subject);
     }
@@ -116,44 +136,30 @@ fn claim_of<'a>(view: &'a View, subject: &'a Arc<Record>) -> Option<&'a Arc<Reco
     view.get(&key).filter(|claim| claim.header.uid == uid)
 }
 
-pub(super) fn credentials(view: &View, node: &str, job: &Job) -> Result<Texts, String> {
-    let claim = claim_of(view, subject(view, node, job)?).ok_or("the claim was deleted")?;
-    let name = claim.value().annotation(backup::SECRET).unwrap_or("").to_string();
-    backup::credentials(secret(view, &claim.key.namespace, &name)?).map_err(|why| format!("secret {name:?} {why}"))
+pub(crate) fn decide(changes: &mut Changes, node: &str, job: &Job, request: &Request) -> Result<Response, Error> {
+    let view = changes.view;
+    match request {
+        Request::Progress(percent) => progress(changes, node, job, *percent).map(|()| Response::Done),
+        Request::Repository => {
+            let claim = claim_of(view, subject(view, node, job)?).ok_or("the claim was deleted")?;
+            let (object, namespace) = (claim.value(), claim.key.namespace.to_string());
+            let is_check_due = Policy::of(&object).is_some_and(|policy| policy.is_check_due(&object));
+            Ok(Response::Repository {
+                credentials: repositories::credentials(view, node, job)?,
+                is_check_due,
+                namespace,
+            })
+        }
+        Request::CreateRepository => repositories::take_turn(changes, node, job).map(Response::Turn),
+        Request::Connect(destination) => {
+            let claim = claim_of(view, subject(view, node, job)?).ok_or("the claim was deleted")?;
+            destinations::resolve(view, node, &claim.key.namespace, destination).map(Response::Address)
+        }
+        Request::Finished(result) => finish(changes, node, job, result).map(|()| Response::Done),
+    }
 }
 
-/// Grants one claim at a time the right to create a repository, through one of 256 Leases.
-pub(super) fn take_turn(changes: &mut Changes, node: &str, job: &Job) -> Result<bool, String> {
-    /// The worker looks for the repository again and creates it, within 60 s each.
-    const TURN_MS: i64 = 150_000;
-    let repository = backup::repository_id(&credentials(changes.view, node, job)?);
-    if Status::of(&subject(changes.view, node, job)?.value()).has_backup_in(&repository) {
-        return Err(format!(
-            "the repository is missing, but this claim has had a backup; correct the Secret or restore the repository, \
-             or remove the annotation {} to start a new one",
-            backup::STATUS
-        ));
-    }
-    let name = format!("balsa-backup-{repository:.2}");
-    let (holder, now) = (job.subject.3.as_str(), changes.front.now());
-    let spec =
-        json!({"holderIdentity": holder, "leaseDurationSeconds": TURN_MS / 1_000, "renewTime": now.rfc3339_micro()});
-    let Some(record) = changes.view.get(&Key::new(registry::LEASE, "kube-system", &name)) else {
-        let lease = json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": {"namespace": "kube-system", "name": name}, "spec": spec});
-        return changes.create(registry::LEASE, lease).map(|()| true);
-    };
-    let mut lease = record.value();
-    let has_expired = objects::Timestamp::parse(lease.text("spec.renewTime"))
-        .is_none_or(|at| at.plus_ms(TURN_MS) < now || controllers::clock::is_future(at, now));
-    let is_granted = has_expired || lease.text("spec.holderIdentity") == holder;
-    if is_granted {
-        lease["spec"] = spec;
-        changes.update(record, lease);
-    }
-    Ok(is_granted)
-}
-
-pub(super) fn progress(changes: &mut Changes, node: &str, job: &Job, percent: u8) -> Result<(), String> {
+fn progress(changes: &mut Changes, node: &str, job: &Job, percent: u8) -> Result<(), Error> {
     let subject = subject(changes.view, node, job)?;
     if percent == 0 {
         return Ok(());
@@ -169,30 +175,47 @@ pub(super) fn progress(changes: &mut Changes, node: &str, job: &Job, percent: u8
     Ok(())
 }
 
-fn finish_backup(changes: &mut Changes, claim: &Record, repository: String, result: &Result<Outcome, String>) {
+fn shortened(message: &str) -> String {
+    message.chars().take(MESSAGE_CHARACTERS_MAX).collect()
+}
+
+/// The status after a backup that has succeeded.
+fn completed(mut status: Status, outcome: &Outcome) -> Status {
+    if status.repository != outcome.repository {
+        status.backups.clear();
+    }
+    if !outcome.backups.is_empty() {
+        status.backups = outcome.backups.iter().take(backup::LISTED_MAX).cloned().collect();
+    }
+    if let Some(check) = &outcome.check {
+        status.checked_ms = Some(status.started_ms);
+        status.check_error = check.as_ref().err().map(|why| shortened(why)).unwrap_or_default();
+    }
+    let (id, repository) = (outcome.id.clone(), outcome.repository.clone());
+    Status { percent: 100, succeeded_ms: status.started_ms, id, error: String::new(), repository, ..status }
+}
+
+fn finish_backup(changes: &mut Changes, claim: &Record, result: &Result<Outcome, String>) {
     let mut object = claim.value();
     let status = Status::of(&object);
     let status = match result {
-        Ok(Outcome { id, bytes, warning }) => {
+        Ok(outcome @ Outcome { id, bytes, warning, check, .. }) => {
             let message = format!("Backup {id} of {} MiB is complete. {warning}", bytes >> 20);
-            changes.tell(
-                claim,
-                (if warning.is_empty() { "Normal" } else { "Warning" }, "BackupCompleted", message.trim_end()),
-            );
-            Status {
-                percent: 100,
-                succeeded_ms: status.started_ms,
-                id: id.clone(),
-                error: String::new(),
-                repository,
-                ..status
+            let ty = if warning.is_empty() { "Normal" } else { "Warning" };
+            changes.tell(claim, (ty, "BackupCompleted", message.trim_end()));
+            match check {
+                Some(Ok(())) => {
+                    changes.tell(claim, ("Normal", "BackupChecked", "A sample of the repository is intact"))
+                }
+                Some(Err(why)) => changes.tell(claim, ("Warning", "BackupCheckFailed", why)),
+                None => {}
             }
+            completed(status, outcome)
         }
         Err(why) => {
             changes.tell(claim, ("Warning", "BackupFailed", why));
             // The pause before the next attempt counts from now.
-            let error = why.chars().take(super::MESSAGE_CHARACTERS_MAX).collect();
-            Status { error, started_ms: changes.front.now().0, ..status }
+            Status { error: shortened(why), started_ms: changes.front.now().0, ..status }
         }
     };
     status.store(&mut object);
@@ -201,19 +224,22 @@ fn finish_backup(changes: &mut Changes, claim: &Record, repository: String, resu
 }
 
 /// A job that has failed stays due, except for a backup.
-pub(super) fn finish(
-    changes: &mut Changes,
-    node: &str,
-    job: &Job,
-    result: &Result<Outcome, String>,
-) -> Result<(), String> {
+fn finish(changes: &mut Changes, node: &str, job: &Job, result: &Result<Outcome, String>) -> Result<(), Error> {
     let (view, now) = (changes.view, changes.front.now());
     let Ok(record) = subject(view, node, job) else { return Ok(()) };
     let (mut object, shown_on) = (record.value(), claim_of(view, record).unwrap_or(record));
     match (&job.work, result) {
         (Work::Backup { .. }, _) => {
-            let repository = credentials(view, node, job).map(|found| backup::repository_id(&found));
-            finish_backup(changes, record, repository.unwrap_or_default(), result);
+            let mut result = result.clone();
+            // A worker of level 4 does not name the repository.
+            if let Ok(outcome) = &mut result
+                && outcome.repository.is_empty()
+                && let Ok(credentials) = repositories::credentials(view, node, job)
+            {
+                outcome.repository = backup::repository_id(&credentials);
+            }
+            repositories::end_turn(changes, job);
+            finish_backup(changes, record, &result);
         }
         (Work::Release { .. }, Ok(_)) => {
             let mut holders = holders::of(&object).map_err(|error| error.to_string())?;
@@ -228,7 +254,7 @@ pub(super) fn finish(
                     ("Normal", "Restored", format!("Restored a backup of {claim} {}", outcome.id).trim_end()),
                 );
             }
-            object.object("metadata.labels").remove(JOB);
+            object.object("metadata.labels").remove(if is_task(record) { TASK } else { JOB });
             changes.update(record, object);
         }
         (Work::Snapshot { .. }, Ok(outcome)) => {
@@ -255,4 +281,44 @@ pub(super) fn finish(
         (Work::Release { .. }, Err(why)) => changes.tell(shown_on, ("Warning", "FailedUnmount", why)),
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use objects::Revision;
+    use objects::volumes::backup::Stored;
+
+    #[test]
+    fn only_a_released_volume_with_the_delete_policy_is_deleted() {
+        for (policy, phase, claim, is_due) in [
+            ("Delete", "Released", "u", true),
+            ("Retain", "Released", "u", false),
+            ("Delete", "Bound", "u", false),
+            ("Delete", "Released", "", false),
+        ] {
+            for label in [TASK, JOB] {
+                let volume = json!({
+                    "metadata": {"name": "v", "labels": {label: "delete"}, "annotations": {SELECTED_NODE: "a", JOB_NODE: "a"}},
+                    "spec": {"persistentVolumeReclaimPolicy": policy, "claimRef": {"uid": claim}, "csi": {"driver": SIZED_DRIVER}},
+                    "status": {"phase": phase},
+                });
+                let key = Key::new(registry::PERSISTENT_VOLUME, "", "v");
+                let record = Record::restore(key, Revision(1), volume.to_string().into()).unwrap();
+                let view = View::new(state::State::default());
+                assert_eq!(job_of(&view, &record, "a").is_some(), is_due, "{volume}");
+                assert_eq!(job_of(&view, &record, "b"), None);
+            }
+        }
+    }
+
+    #[test]
+    fn a_backup_keeps_the_list_and_the_check_that_it_could_not_renew() {
+        let backups = vec![Stored { id: "1".into(), time: "t".into() }];
+        let before = Status { backups, check_error: "damaged".into(), started_ms: 7, ..Status::default() };
+        let after = completed(before.clone(), &Outcome::default());
+        assert_eq!((&after.backups, after.check_error.as_str()), (&before.backups, "damaged"));
+        let after = completed(before, &Outcome { check: Some(Ok(())), repository: "new".into(), ..Outcome::default() });
+        assert_eq!((after.backups.len(), after.check_error.as_str(), after.checked_ms), (0, "", Some(7)));
+    }
 }

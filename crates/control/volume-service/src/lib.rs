@@ -1,9 +1,14 @@
 //! Responds to a worker's calls about volumes. A worker can act only on its own node, pods and jobs.
 
+mod destinations;
 mod drivers;
 mod grants;
-pub mod jobs;
-pub mod tasks;
+mod jobs;
+mod list;
+mod repositories;
+
+pub use jobs::{nodes_of, snapshot_kind};
+pub use list::Sent;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use controllers::Action;
@@ -13,6 +18,7 @@ use objects::{Key, KindId, Record, Value, ValueExt, json, registry};
 use protos::dispatch as pb;
 use state::{Outcome, Txn, View};
 use stdx::contain::{self, Unit};
+use volume_protocol::{Error, Job, Request, Response, level4};
 
 /// A call that loses a race against another write is decided again this often.
 const RACES_MAX: usize = 20;
@@ -51,10 +57,10 @@ impl Changes<'_> {
 }
 
 /// Decides on the current state and commits the changes, until no other write has come between.
-async fn transact<T>(front: &Front, decide: impl Fn(&mut Changes) -> Result<T, String>) -> Result<T, String> {
+async fn try_transact<T>(front: &Front, decide: impl Fn(&mut Changes) -> Result<T, Error>) -> Result<T, Error> {
     for _ in 0..RACES_MAX {
         let (txn, decided) = {
-            let view = front.store.read().await.map_err(|error| error.to_string())?;
+            let view = front.store.read().await.map_err(|error| Error::Unavailable(error.to_string()))?;
             let mut changes = Changes { front, view: &view, txn: Txn::default() };
             let decided = decide(&mut changes)?;
             (changes.txn, decided)
@@ -62,11 +68,17 @@ async fn transact<T>(front: &Front, decide: impl Fn(&mut Changes) -> Result<T, S
         if txn.ops.is_empty() {
             return Ok(decided);
         }
-        if let Outcome::Applied(_) = front.store.propose(txn).await.map_err(|error| error.to_string())? {
+        let outcome = front.store.propose(txn).await.map_err(|error| Error::Unavailable(error.to_string()))?;
+        if let Outcome::Applied(_) = outcome {
             return Ok(decided);
         }
     }
-    Err("too many concurrent changes".into())
+    Err(Error::Unavailable("too many concurrent changes".into()))
+}
+
+/// The same for a call about a driver, whose errors are all alike to the worker.
+async fn transact<T>(front: &Front, decide: impl Fn(&mut Changes) -> Result<T, String>) -> Result<T, String> {
+    try_transact(front, |changes| Ok(decide(changes)?)).await.map_err(|error| error.to_string())
 }
 
 fn secret(view: &View, namespace: &str, name: &str) -> Result<Texts, String> {
@@ -97,29 +109,44 @@ async fn perform(front: &Front, node: &str, call: Call) -> Result<Value, String>
         Call::Expanded(volume, size) => {
             transact(front, |changes| grants::expanded(changes, node, &volume, &size)).await.map(Value::from)
         }
-        Call::Credentials(job) => {
-            transact(front, |changes| jobs::credentials(changes.view, node, &job)).await.map(|found| json!(found))
-        }
-        Call::MayCreateRepository(job) => {
-            transact(front, |changes| jobs::take_turn(changes, node, &job)).await.map(Value::from)
-        }
-        Call::Progress(job, percent) => {
-            transact(front, |changes| jobs::progress(changes, node, &job, percent)).await.map(Value::from)
-        }
-        Call::Finished(job, result) => {
-            transact(front, |changes| jobs::finish(changes, node, &job, &result)).await.map(Value::from)
-        }
     }
 }
 
+async fn perform_job(front: &Front, node: &str, job: Job, request: Request) -> Result<Response, Error> {
+    let decided = try_transact(front, |changes| jobs::decide(changes, node, &job, &request));
+    contain::future(Unit::Request, Box::pin(decided)).await.unwrap_or_else(|panic| Err(panic.to_string().into()))
+}
+
+pub async fn respond_about_job(front: &Front, node: &str, message: pb::VolumeJobRequest) -> pb::VolumeJobResponse {
+    let id = message.id;
+    let result = match volume_protocol::decode_request(message) {
+        Ok((job, request)) => perform_job(front, node, job, request).await,
+        Err(error) => Err(error),
+    };
+    volume_protocol::encode_response(id, result)
+}
+
+/// Records the task of a worker of level 4.
+pub async fn finish_task(front: &Front, node: &str, task: &pb::VolumeTask) -> Result<(), Error> {
+    let finished = Request::Finished(Ok(volume_protocol::Outcome::default()));
+    perform_job(front, node, level4::job_of_task(task), finished).await.map(drop)
+}
+
+/// Responds to a call about a driver, or to a worker of level 4 about a job.
 pub async fn respond(front: &Front, node: &str, call: pb::VolumeCall) -> pb::VolumeCall {
-    let result = match serde_json::from_slice(&call.body) {
-        _ if front.store.view().state().feature_level() < 4 => Err("volume drivers need feature level 4".into()),
-        Ok(parsed) => {
-            let performed = contain::future(Unit::Request, Box::pin(perform(front, node, parsed))).await;
-            performed.unwrap_or_else(|panic| Err(panic.to_string()))
+    let result = if front.store.view().state().feature_level() < 4 {
+        Err("volume drivers need feature level 4".into())
+    } else if let Ok(about_job) = serde_json::from_slice::<level4::Call>(&call.body) {
+        let (job, request) = about_job.into_request();
+        level4::encode_response(perform_job(front, node, job, request).await)
+    } else {
+        match serde_json::from_slice(&call.body) {
+            Ok(parsed) => {
+                let performed = contain::future(Unit::Request, Box::pin(perform(front, node, parsed))).await;
+                performed.unwrap_or_else(|panic| Err(panic.to_string()))
+            }
+            Err(error) => Err(format!("this master does not know the call: {error}")),
         }
-        Err(error) => Err(format!("this master does not know the call: {error}")),
     };
     pb::VolumeCall { id: call.id, body: json!(result).to_string().into() }
 }

@@ -137,7 +137,7 @@ impl Shared {
         let logs = Arc::new(logs::State::new(base.clone()));
         let images = Arc::new(images::State::new(base.clone(), events.clone()));
         let network = network::State::new(base.clone(), events.clone(), up.clone());
-        let volumes = Arc::new(volumes::State::new(base.clone(), events.clone(), up.clone()));
+        let volumes = Arc::new(volumes::State::new(base.clone(), events.clone(), up.clone(), network.feed.clone()));
         let node = node::State::new(base.clone(), events.clone(), images.clone(), network.proxy_ports.subscribe());
         let (health, ingress_counts) = (node.health.subscribe(), network.ingress_counts.clone());
         let monitor = Arc::new(monitor::State::new(base.clone(), up, health, ingress_counts, volumes.mounts.clone()));
@@ -298,7 +298,6 @@ pub async fn run(options: Options, mut stop: watch::Receiver<bool>) -> Ended {
             () = tasks::supervised(|| images::keep_few(&shared.images)) => {}
             () = tasks::supervised(|| images::report(&shared.images)) => {}
             () = tasks::supervised(|| pod::fence::keep(&shared.fence, started_ms)) => {}
-            () = tasks::supervised(|| volumes::provision::keep(&shared.volumes)) => {}
             () = tasks::supervised(|| volumes::drivers::keep(&shared.volumes)) => {}
             () = tasks::supervised(|| volumes::drivers::registration::keep(&shared.volumes)) => {}
             () = tasks::supervised(|| volumes::jobs::keep(&shared.volumes)) => {}

@@ -2,7 +2,7 @@
 
 use crate::images::{self, SUFFIX};
 use crate::quota::{self, Directory};
-use crate::{Store, Volume, off_thread, run};
+use crate::{Children, Lock, Store, Volume, off_thread, run};
 use anyhow::{Context, Result};
 use plugins::api::csi::capabilities::Type;
 use plugins::api::csi::stats_response::{Unit, Usage};
@@ -49,6 +49,14 @@ async fn reported<T>(work: impl Future<Output = Result<T>>) -> Result<T, Status>
 }
 
 impl Volumes {
+    /// Waits for the programs that an earlier worker process has started on an image, such as `resize2fs`.
+    async fn after_earlier_calls(&self, handle: &str) -> Result<Children> {
+        match self.0.get(handle)? {
+            Volume::Image(image) => Ok(Children::holding(Lock::wait_for(&image).await?)),
+            Volume::Quota(_) => Ok(Children::default()),
+        }
+    }
+
     /// Mounts a volume unless it is mounted, and grows its file system on the way.
     async fn mount(&self, handle: &str, at: &Path, flags: &[String]) -> Result<()> {
         if mounts::any_below(at)? {
@@ -59,14 +67,20 @@ impl Volumes {
             off_thread(&directory, Directory::prepare_mount).await?;
             return run("mount", [OsStr::new("-o"), options.as_ref(), data.as_ref(), at.as_ref()]).await.map(drop);
         }
-        let was_grown = self.0.path(handle, images::GROWN_SUFFIX)?.exists();
-        self.0.fit(handle, None).await?;
-        images::mount(&self.0.path(handle, SUFFIX)?, at, flags).await?;
+        let children = self.after_earlier_calls(handle).await?;
+        if mounts::any_below(at)? {
+            return Ok(());
+        }
+        // A file system that was unmounted while it was frozen would come back frozen.
+        self.0.thaw_image(handle).await?;
+        let was_grown = self.0.path(handle, images::GROWN_SUFFIX)?.try_exists()?;
+        self.0.fit(handle, None, &children).await?;
+        images::mount(&self.0.path(handle, SUFFIX)?, at, flags, &children).await?;
         if was_grown {
             // e2fsck has created it. It stays if it holds anything.
             drop(tokio::fs::remove_dir(at.join("lost+found")).await);
         }
-        self.0.fit(handle, Some(at)).await
+        self.0.fit(handle, Some(at), &children).await
     }
 }
 
@@ -112,7 +126,13 @@ impl Node for Volumes {
                     .await?
                     .context("the volume is not staged")?
             };
-            run("mount", ["-o", if request.readonly { "bind,ro" } else { "bind" }, &source, target]).await.map(drop)
+            // `ro` remounts, which clears the flags that are not repeated.
+            let options = match (request.readonly, mount_flags(request.volume_capability.as_ref())) {
+                (false, _) => "bind",
+                (true, Some(_)) => "bind,ro,nodev",
+                (true, None) => "bind,ro",
+            };
+            run("mount", ["-o", options, &source, target]).await.map(drop)
         })
         .await
     }
@@ -125,12 +145,13 @@ impl Node for Volumes {
         let (handle, bytes) =
             (request.volume_id.as_str(), request.capacity_range.map_or(0, |range| range.required_bytes));
         reported(async {
-            self.0.grow(handle, &self.0.get(handle)?, bytes.unsigned_abs()).await?;
+            let children = self.after_earlier_calls(handle).await?;
+            self.0.grow(handle, &self.0.get(handle)?, bytes.unsigned_abs(), &children).await?;
             let is_block = mount_flags(request.volume_capability.as_ref()).is_none();
             if is_block {
                 return Ok(());
             }
-            self.0.fit(handle, Some(Path::new(&request.staging_target_path))).await
+            self.0.fit(handle, Some(Path::new(&request.staging_target_path)), &children).await
         })
         .await
     }

@@ -1,23 +1,32 @@
 //! The data of built-in volumes: the images and quotas of `sized` volumes, and backups with restic.
 
+mod children;
 mod driver;
-mod frozen;
+mod freeze;
 mod images;
+mod leftovers;
+mod namespace;
 mod project;
 mod quota;
 pub mod restic;
 mod sized;
+mod space;
 
+pub use children::{Cancel, Children, Lock, kill_holders};
 pub use driver::driver;
-pub use frozen::thaw;
+pub use freeze::{Freeze, WATCHDOG_COMMAND, Writers, run_watchdog};
+pub use leftovers::Scratch;
 pub use sized::Volume;
+pub use space::Reservation;
 
 use anyhow::{Context, Result, bail};
 use std::ffi::OsStr;
-use std::io::ErrorKind;
+use std::fs::File;
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
-use tokio::process::Command;
+
+/// The name of an unfinished volume has this after its handle.
+const SCRATCH: &str = "_new";
 
 /// The directory, in a worker's data directory, that holds built-in volumes.
 #[derive(Clone, Debug)]
@@ -41,14 +50,25 @@ impl Store {
         self.remove_scratch(handle).await?;
         tokio::fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.0).await?;
         let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH)?;
-        self.path(handle, &format!("_new{}", now.as_nanos()))
+        self.path(handle, &format!("{SCRATCH}{}", now.as_nanos()))
+    }
+
+    fn names(&self) -> io::Result<Vec<String>> {
+        match std::fs::read_dir(&self.0) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
+            entries => entries?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect(),
+        }
+    }
+
+    /// The handles of the volumes that are images. This blocks.
+    pub fn images(&self) -> io::Result<Vec<String>> {
+        Ok(self.names()?.iter().filter_map(|name| name.strip_suffix(images::SUFFIX)).map(String::from).collect())
     }
 
     pub async fn remove_scratch(&self, handle: &str) -> Result<()> {
-        let Ok(mut entries) = tokio::fs::read_dir(&self.0).await else { return Ok(()) };
-        while let Some(entry) = entries.next_entry().await? {
-            if entry.file_name().to_string_lossy().starts_with(&format!("{handle}_new")) {
-                remove(&entry.path()).await?;
+        for scratch in off_thread(self, |store| Ok(store.scratches()?)).await? {
+            if scratch.handle == handle {
+                scratch.remove().await?;
             }
         }
         Ok(())
@@ -56,27 +76,59 @@ impl Store {
 
     /// Gives a finished volume its name, once all of it is on the disk.
     pub async fn commit(&self, scratch: &Path, path: &Path) -> Result<()> {
-        let scope = if scratch.is_dir() { "--file-system" } else { "--" };
-        run("sync", [scope.as_ref(), scratch.as_os_str()]).await?;
+        off_thread(&scratch.to_path_buf(), |scratch| {
+            let file = File::open(scratch)?;
+            let has_files = file.metadata()?.is_dir() && std::fs::read_dir(scratch)?.next().is_some();
+            if has_files { Ok(nix::unistd::syncfs(&file)?) } else { Ok(file.sync_all()?) }
+        })
+        .await?;
         tokio::fs::rename(scratch, path).await?;
-        Ok(tokio::fs::File::open(&self.0).await?.sync_all().await?)
+        self.sync().await
+    }
+
+    /// Puts the names of the volumes on the disk, and the name of the store.
+    pub async fn sync(&self) -> Result<()> {
+        off_thread(self, |store| {
+            for directory in store.0.ancestors().take(2) {
+                match File::open(directory) {
+                    Err(error) if error.kind() == ErrorKind::NotFound => {}
+                    opened => opened?.sync_all()?,
+                }
+            }
+            Ok(())
+        })
+        .await
     }
 
     /// Deletes a volume of either class, or a snapshot.
     pub async fn delete(&self, handle: &str) -> Result<()> {
         let image = self.path(handle, images::SUFFIX)?;
-        if image.exists() && images::device_of(&image).await?.is_some() {
+        if image.try_exists()? && images::device_of(&image).await?.is_some() {
             bail!("the volume is still mounted");
         }
         self.remove_scratch(handle).await?;
         for suffix in [images::SUFFIX, images::GROWN_SUFFIX, quota::SUFFIX, ""] {
             remove(&self.path(handle, suffix)?).await?;
         }
-        Ok(())
+        self.sync().await
+    }
+}
+
+impl Scratch {
+    pub async fn remove(&self) -> Result<()> {
+        if self.path.is_file() {
+            images::release(&self.path).await?;
+        }
+        remove(&self.path).await
     }
 }
 
 async fn remove(path: &Path) -> Result<()> {
+    if let Err(error) = path.symlink_metadata()
+        && error.kind() == ErrorKind::NotFound
+    {
+        return Ok(());
+    }
     if runtime::mounts::any_below(path)? {
         bail!("{} is still mounted", path.display());
     }
@@ -102,14 +154,9 @@ async fn off_thread<S: Clone + Send + 'static, T: Send + 'static>(
     tokio::task::spawn_blocking(move || work(&subject)).await?
 }
 
-/// Runs a program to its end, and returns its output.
+/// Runs a quick program that belongs to no job, and returns its output.
 async fn run(program: &str, arguments: impl IntoIterator<Item: AsRef<OsStr>>) -> Result<String> {
-    let output = Command::new(program).args(arguments).env("LC_ALL", "C").stdin(Stdio::null()).output().await;
-    let output = output.with_context(|| format!("cannot run {program}; install it on this node"))?;
-    if !output.status.success() {
-        bail!("{program} failed: {}", String::from_utf8_lossy(&output.stderr).trim());
-    }
-    Ok(String::from_utf8_lossy(&output.stdout).trim().into())
+    Children::default().run(program, arguments).await
 }
 
 #[cfg(test)]

@@ -1,30 +1,18 @@
-//! The two forms of a `sized` volume or snapshot, and the space that they take on the node.
+//! The two forms of a `sized` volume or snapshot.
 
 use crate::quota::{self, Directory};
 use crate::restic::Data;
-use crate::{Store, frozen, images, off_thread, project};
-use anyhow::{Context, Result, ensure};
+use crate::{Children, Reservation, Store, images, off_thread, project};
+use anyhow::{Context, Result, bail};
 use objects::volumes::image_bytes as rounded;
+use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
-
-/// This much of the disk stays free, which is twice the default threshold for disk pressure.
-const RESERVED_BYTES: u64 = 2 << 30;
-/// The node's capacity changes only in these steps.
-const CAPACITY_STEP: u64 = 256 << 20;
 
 /// A volume keeps its form, and its copies get the same.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Volume {
     Image(PathBuf),
     Quota(Directory),
-}
-
-/// The sizes of a node's volumes together, in bytes.
-#[derive(Debug, Default, PartialEq)]
-struct Promised {
-    total: u64,
-    /// A quota allocates nothing, so the disk still counts this part as free.
-    unallocated: u64,
 }
 
 impl Volume {
@@ -35,10 +23,24 @@ impl Volume {
         }
     }
 
-    pub fn data(&self) -> Data {
+    pub fn data(&self) -> Result<Data> {
         match self {
-            Volume::Image(path) => Data::Image(path.clone()),
-            Volume::Quota(directory) => Data::Directory(directory.data()),
+            Volume::Image(path) => Ok(Data::Image(path.clone())),
+            Volume::Quota(directory) => Data::directory(directory.data()),
+        }
+    }
+
+    /// Fills a copy that `Store::prepare_copy` has returned. The caller has stopped the writers.
+    pub async fn copy_to(&self, copy: &Volume, children: &Children) -> Result<()> {
+        match (self, copy) {
+            (Volume::Image(source), Volume::Image(copy)) => images::copy(source, copy, children).await,
+            (Volume::Quota(source), Volume::Quota(copy)) => {
+                let (from, to) = (source.data().join("."), copy.data());
+                children.run("cp", [OsStr::new("-a"), "--reflink=auto".as_ref(), from.as_ref(), to.as_ref()]).await?;
+                // Only now, because the copy of a full volume can need a few more blocks.
+                off_thread(copy, Directory::enforce).await
+            }
+            _ => bail!("a copy must have the form of its source"),
         }
     }
 }
@@ -57,44 +59,6 @@ impl Store {
         self.find(handle)?.with_context(|| format!("the data of {handle} is not on this node, in {}", self.0.display()))
     }
 
-    /// Snapshots do not count.
-    fn promised(&self) -> Promised {
-        let mut promised = Promised::default();
-        for entry in std::fs::read_dir(&self.0).into_iter().flatten().flatten() {
-            let name = entry.file_name().to_string_lossy().into_owned();
-            if !name.starts_with("pvc-") {
-                continue;
-            }
-            if name.ends_with(images::SUFFIX) {
-                promised.total += entry.metadata().map_or(0, |meta| meta.len());
-            } else if name.ends_with(quota::SUFFIX) {
-                let directory = Directory(entry.path());
-                let bytes = directory.bytes().unwrap_or(0);
-                promised.total += bytes;
-                promised.unallocated += bytes.saturating_sub(directory.used_bytes().unwrap_or(0));
-            }
-        }
-        promised
-    }
-
-    fn free_bytes(&self, promised: &Promised) -> Result<u64> {
-        let disk = nix::sys::statvfs::statvfs(self.0.parent().unwrap_or(&self.0))?;
-        let disk = nix::sys::statvfs::statvfs(&self.0).unwrap_or(disk);
-        Ok((disk.blocks_available() * disk.fragment_size()).saturating_sub(RESERVED_BYTES + promised.unallocated))
-    }
-
-    pub(crate) async fn check_space(&self, bytes: u64) -> Result<()> {
-        let free = off_thread(self, |store| store.free_bytes(&store.promised())).await?;
-        ensure!(bytes <= free, "{} MiB are needed, and the node's disk has {} MiB to spare", bytes >> 20, free >> 20);
-        Ok(())
-    }
-
-    /// The bytes that all volumes can have together.
-    pub fn capacity(&self) -> u64 {
-        let promised = self.promised();
-        (promised.total + self.free_bytes(&promised).unwrap_or(0)) / CAPACITY_STEP * CAPACITY_STEP
-    }
-
     /// If an administrator has put the whole store into a project, its volumes must stay in that project.
     fn has_quotas(&self) -> bool {
         project::is_enforced(&self.0)
@@ -102,51 +66,54 @@ impl Store {
     }
 
     /// Creates an empty, unfinished volume. `fs_type` is `None` for a raw block volume, and empty for the default.
-    pub async fn create(&self, scratch: &Path, bytes: u64, fs_type: Option<&str>) -> Result<Volume> {
+    pub async fn create(
+        &self,
+        scratch: &Path,
+        bytes: u64,
+        fs_type: Option<&str>,
+        children: &Children,
+    ) -> Result<Volume> {
         if fs_type != Some("") || !self.has_quotas() {
-            self.format(scratch, bytes, fs_type).await?;
+            self.format(scratch, bytes, fs_type, children).await?;
             return Ok(Volume::Image(scratch.into()));
         }
-        self.check_space(rounded(bytes)).await?;
+        // Once the directory has its record, its size counts as promised.
+        let _reservation = self.reserve(rounded(bytes)).await?;
         let directory = Directory::at_scratch(scratch);
         off_thread(&directory, move |new| new.create(rounded(bytes)).and_then(|()| new.enforce())).await?;
         Ok(Volume::Quota(directory))
     }
 
-    /// Copies a volume as it is at one moment. For a volume with a quota, the cgroups `writers` are frozen meanwhile.
-    pub async fn copy(&self, source: &Volume, scratch: &Path, writers: &[String]) -> Result<Volume> {
-        match source {
-            Volume::Image(image) => self.copy_image(image, scratch).await.map(|()| Volume::Image(scratch.into())),
-            Volume::Quota(source) => {
-                self.check_space(off_thread(source, Directory::used_bytes).await?).await?;
-                let (copy, bytes) = (Directory::at_scratch(scratch), source.bytes()?);
-                off_thread(&copy, move |copy| copy.create(bytes)).await?;
-                frozen::copy(&source.data(), &copy.data(), writers).await?;
-                // Only now, because the copy of a full volume can need a few more blocks.
-                off_thread(&copy, Directory::enforce).await?;
-                Ok(Volume::Quota(copy))
-            }
-        }
+    /// An empty, unfinished copy of a volume, and the space to fill it. A clone can later fill its whole size.
+    pub async fn prepare_copy(&self, source: &Volume, scratch: &Path, is_clone: bool) -> Result<(Volume, Reservation)> {
+        let bytes = off_thread(source, Volume::bytes).await?;
+        let Volume::Quota(source) = source else {
+            return Ok((Volume::Image(scratch.into()), self.reserve(bytes).await?));
+        };
+        let needed = if is_clone { bytes } else { off_thread(source, Directory::used_bytes).await? };
+        let (reservation, copy) = (self.reserve(needed).await?, Directory::at_scratch(scratch));
+        off_thread(&copy, move |copy| copy.create(bytes)).await?;
+        Ok((Volume::Quota(copy), reservation))
     }
 
     /// Enlarges a volume that is or will be `handle`. The file system of an image follows when it is mounted.
-    pub(crate) async fn grow(&self, handle: &str, volume: &Volume, bytes: u64) -> Result<()> {
+    pub(crate) async fn grow(&self, handle: &str, volume: &Volume, bytes: u64, children: &Children) -> Result<()> {
         match volume {
-            Volume::Image(image) => self.enlarge(handle, image, bytes).await,
+            Volume::Image(image) => self.enlarge(handle, image, bytes, children).await,
             Volume::Quota(directory) => {
-                self.check_space(rounded(bytes).saturating_sub(directory.bytes()?)).await?;
+                let _reservation = self.reserve(rounded(bytes).saturating_sub(directory.bytes()?)).await?;
                 off_thread(directory, move |directory| directory.grow(rounded(bytes))).await
             }
         }
     }
 
     /// Gives an unfinished copy the size of the new volume `handle`.
-    pub async fn size_clone(&self, handle: &str, copy: &Volume, bytes: u64) -> Result<()> {
+    pub async fn size_clone(&self, handle: &str, copy: &Volume, bytes: u64, children: &Children) -> Result<()> {
         if let Volume::Image(_) = copy {
             // The source's own file system may not have followed its image yet.
             self.mark_grown(handle).await?;
         }
-        self.grow(handle, copy, bytes).await
+        self.grow(handle, copy, bytes, children).await
     }
 
     /// Makes an unfinished volume the volume or snapshot `handle`.
@@ -159,11 +126,11 @@ impl Store {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
 
     /// A store with a quota volume of 3,000 bytes, as in a data directory that was copied to a disk without quotas.
-    fn store(data: &Path) -> Store {
+    pub(crate) fn store(data: &Path) -> Store {
         let store = Store::in_data_dir(data);
         for name in ["pvc-q_quota", "snapshot-q_quota"] {
             std::fs::create_dir_all(store.0.join(name).join("data")).unwrap();
@@ -173,14 +140,6 @@ mod tests {
             std::fs::write(store.0.join(name), [0; 200]).unwrap();
         }
         store
-    }
-
-    #[test]
-    fn the_unused_part_of_a_quota_is_not_free() {
-        let data = tempfile::tempdir().unwrap();
-        let store = store(data.path());
-        assert_eq!(store.promised(), Promised { total: 3_200, unallocated: 3_000 });
-        assert_eq!(store.free_bytes(&Promised { total: 0, unallocated: 1 << 60 }).unwrap(), 0);
     }
 
     #[tokio::test]

@@ -83,6 +83,31 @@ pub fn n_tasks(group: &str) -> Option<i64> {
     std::fs::read_to_string(tree.join(group.trim_start_matches('/')).join("pids.current")).ok()?.trim().parse().ok()
 }
 
+/// Whether a process is in the group or below it. Unlike `processes`, this reports a failed read.
+pub fn is_populated(group: &str) -> std::io::Result<bool> {
+    fn look(dir: &Path) -> std::io::Result<bool> {
+        let found = || {
+            if !std::fs::read(dir.join("cgroup.procs"))?.is_empty() {
+                return Ok(true);
+            }
+            for entry in std::fs::read_dir(dir)? {
+                let entry = entry?;
+                if entry.file_type()?.is_dir() && look(&entry.path())? {
+                    return Ok(true);
+                }
+            }
+            Ok(false)
+        };
+        // A group that is removed meanwhile gives ENODEV.
+        found().or_else(|error: std::io::Error| match error.raw_os_error() {
+            Some(nix::libc::ENOENT | nix::libc::ENODEV) => Ok(false),
+            _ => Err(error),
+        })
+    }
+    let tree = if layout(root()) == Layout::V2 { root().to_path_buf() } else { root().join("freezer") };
+    look(&tree.join(group.trim_start_matches('/')))
+}
+
 /// Every process in the group `parent` and below.
 pub fn processes(parent: &str) -> Vec<i32> {
     fn collect(dir: &Path, pids: &mut std::collections::BTreeSet<i32>) {

@@ -91,6 +91,14 @@ impl Tree {
         if slice(&self.node).is_some() { self.node.clone() } else { self.pod(Qos::Guaranteed, uid) }
     }
 
+    /// The parent of the cgroups of volume jobs. systemd owns everything below a slice, so this is not in one.
+    pub fn jobs(&self) -> String {
+        match slice(&self.node) {
+            Some(unit) => format!("/balsa/{}-jobs", unit.trim_end_matches(".slice")),
+            None => child(&self.node, "jobs"),
+        }
+    }
+
     /// The top-level cgroup, which competes with the host's services for CPU time.
     pub(crate) fn top(&self) -> String {
         self.node.split('/').take(2).collect::<Vec<_>>().join("/")
@@ -187,6 +195,18 @@ pub(crate) fn apply(group: &str, settings: Settings) -> Result<(), Error> {
         })
     });
     results.into_iter().collect()
+}
+
+/// Creates a cgroup below `Tree::jobs`, and moves a process into it. This blocks.
+pub fn confine(group: &str, settings: Settings, pid: u32) -> Result<(), Error> {
+    apply(group, settings)?;
+    let layout = cgroup::layout(cgroup::root());
+    for (controller, is_limit) in [("memory", true), ("pids", true), ("cpu", false)] {
+        let control = Control { controller, file: "cgroup.procs", value: pid.to_string(), is_limit };
+        write(cgroup::root(), layout, group, &control)
+            .map_err(|error| Error::Failed(format!("cannot move a process into cgroup {group}: {error}")))?;
+    }
+    Ok(())
 }
 
 /// With cgroup v1, the host can still swap a pod out when nothing else can be reclaimed.

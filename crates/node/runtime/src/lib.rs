@@ -426,6 +426,10 @@ pub trait Runtime: Send + Sync + 'static {
     fn cgroup_of_pod(&self, _uid: &str) -> Option<String> {
         None
     }
+    /// The parent of the cgroups of the worker's volume jobs; `None` if pods have no cgroups.
+    fn cgroup_of_jobs(&self) -> Option<String> {
+        None
+    }
     /// The working set of all pods together, in bytes; `None` if pods have no cgroups.
     fn memory_of_pods(&self) -> Option<i64> {
         None

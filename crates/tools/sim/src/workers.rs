@@ -568,6 +568,7 @@ fn up_name(message: &pb::FromWorker) -> (&'static str, Option<Subject>) {
         Some(from_worker::Message::Renew(_)) => ("renew", None),
         Some(from_worker::Message::VolumeDone(_)) => ("volume done", None),
         Some(from_worker::Message::VolumeCall(_)) => ("volume call", None),
+        Some(from_worker::Message::VolumeJobRequest(_)) => ("volume job request", None),
         Some(from_worker::Message::ProbeResponse(_)) => ("probe response", None),
         None => ("nothing", None),
     }
@@ -584,6 +585,8 @@ fn down_name(message: &Result<pb::ToWorker, Status>) -> (&'static str, Option<Su
         Ok(Some(to_worker::Message::Renewal(_))) => ("renewal", None),
         Ok(Some(to_worker::Message::VolumeTasks(_))) => ("volume tasks", None),
         Ok(Some(to_worker::Message::VolumeResponse(_))) => ("volume response", None),
+        Ok(Some(to_worker::Message::VolumeJobs(_))) => ("volume jobs", None),
+        Ok(Some(to_worker::Message::VolumeJobResponse(_))) => ("volume job response", None),
         Ok(Some(to_worker::Message::Probe(_))) => ("probe", None),
         Ok(None) | Err(_) => ("nothing", None),
     }

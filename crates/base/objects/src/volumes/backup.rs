@@ -9,6 +9,8 @@ use serde::{Deserialize, Serialize};
 pub const SECRET: &str = "balsa.dev/backup-secret";
 pub const SCHEDULE: &str = "balsa.dev/backup-schedule";
 pub const KEEP: &str = "balsa.dev/backup-keep";
+/// The first backup after each of these times also reads a sample of the repository back.
+pub const CHECK_SCHEDULE: &str = "balsa.dev/backup-check-schedule";
 /// Each new value starts one backup.
 pub const NOW: &str = "balsa.dev/backup-now";
 /// Written by the masters: a `Status` as JSON.
@@ -20,7 +22,11 @@ pub const BEFORE: &str = "balsa.dev/backup-before";
 pub const AFTER: &str = "balsa.dev/backup-after";
 pub const CONTAINER: &str = "balsa.dev/backup-container";
 
+/// The status lists the newest backups.
+pub const LISTED_MAX: usize = 50;
+
 const KEEP_DEFAULT: u32 = 14;
+const CHECK_SCHEDULE_DEFAULT: &str = "@weekly";
 /// A backup is overdue this long after its scheduled time, or one period after it if that is shorter.
 const GRACE_MAX_MS: i64 = 6 * 3_600_000;
 const REQUIRED_KEYS: [&str; 4] = ["RESTIC_REPOSITORY", "RESTIC_PASSWORD", "AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"];
@@ -29,6 +35,15 @@ const OPTIONAL_KEYS: [&str; 3] = ["AWS_DEFAULT_REGION", "AWS_SESSION_TOKEN", "ca
 pub struct Policy {
     pub schedule: Option<Schedule>,
     pub keep: u32,
+    pub check_schedule: Option<Schedule>,
+}
+
+/// A backup in a repository.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Stored {
+    pub id: String,
+    /// RFC 3339.
+    pub time: String,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -47,6 +62,14 @@ pub struct Status {
     /// The `repository_id` of the last successful backup. Empty after one by an older master.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub repository: String,
+    /// As of the last successful backup, the newest first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub backups: Vec<Stored>,
+    /// The start of the last backup that checked the repository, and why that check failed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub checked_ms: Option<i64>,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub check_error: String,
 }
 
 /// Identifies a repository without revealing its URL.
@@ -99,7 +122,11 @@ impl Policy {
         if keep.is_none() {
             invalid(KEEP, "must be a number of backups, at least 1");
         }
-        Some(Policy { schedule, keep: keep.unwrap_or(KEEP_DEFAULT) })
+        let check_schedule = match claim.annotation(CHECK_SCHEDULE).unwrap_or(CHECK_SCHEDULE_DEFAULT) {
+            "never" => None,
+            text => parse_schedule(text).map_err(|why| invalid(CHECK_SCHEDULE, &why)).ok(),
+        };
+        Some(Policy { schedule, keep: keep.unwrap_or(KEEP_DEFAULT), check_schedule })
     }
 
     pub fn of(claim: &Value) -> Option<Policy> {
@@ -109,6 +136,15 @@ impl Policy {
     /// The first scheduled time after the last successful backup.
     pub fn due_at(&self, claim: &Value) -> Option<Timestamp> {
         self.schedule.as_ref()?.next(Status::of(claim).since(claim))
+    }
+
+    /// Whether the running backup must check its repository. After a failed check, every backup does.
+    pub fn is_check_due(&self, claim: &Value) -> bool {
+        let (Some(schedule), status) = (&self.check_schedule, Status::of(claim)) else { return false };
+        let created = Timestamp::parse(claim.text("metadata.creationTimestamp")).unwrap_or_default();
+        let (last, started) = (status.checked_ms.map_or(created, Timestamp), Timestamp(status.started_ms));
+        // A check in the future was made while a clock was ahead.
+        !status.check_error.is_empty() || last > started || schedule.next(last).is_some_and(|due| due <= started)
     }
 
     pub fn overdue_at(&self, claim: &Value) -> Option<Timestamp> {
@@ -176,6 +212,7 @@ mod tests {
             (json!({SECRET: "s", SCHEDULE: "often"}), SCHEDULE),
             (json!({SECRET: "s", SCHEDULE: "0 0 30 2 *"}), SCHEDULE),
             (json!({SECRET: "s", NOW: "1", KEEP: "0"}), KEEP),
+            (json!({SECRET: "s", NOW: "1", CHECK_SCHEDULE: "off"}), CHECK_SCHEDULE),
             (json!({SECRET: "s", RESTORE_FROM: "a/b@--help"}), RESTORE_FROM),
         ] {
             let mut errors = FieldErrors::default();
@@ -205,5 +242,18 @@ mod tests {
             Status { id: id.into(), repository: repository.into(), ..Status::default() }.has_backup_in("this")
         };
         assert_eq!([has("", ""), has("1", "other"), has("1", "this"), has("1", "")], [false, false, true, true]);
+    }
+
+    #[test]
+    fn a_check_is_due_by_its_schedule_and_after_a_failure() {
+        let is_due = |schedule: &str, started: &str, check_error: &str| {
+            let mut claim = claim(json!({SECRET: "s", NOW: "1", CHECK_SCHEDULE: schedule}));
+            let started_ms = Timestamp::parse(started).unwrap().0;
+            Status { started_ms, check_error: check_error.into(), ..Status::default() }.store(&mut claim);
+            Policy::of(&claim).unwrap().is_check_due(&claim)
+        };
+        let (soon, later) = ("2030-01-01T23:00:00Z", "2030-01-02T00:00:00Z");
+        assert!(!is_due("@daily", soon, "") && is_due("@daily", later, "") && is_due("@daily", soon, "damaged"));
+        assert!(!is_due("never", later, "damaged"));
     }
 }

@@ -1,4 +1,4 @@
-//! The messages about volumes between a worker and its master. They are JSON inside the session's messages.
+//! The messages about CSI drivers between a worker and its master. They are JSON inside the session's messages.
 //!
 //! Add fields with defaults, and never rename one.
 
@@ -7,9 +7,6 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 pub type Texts = BTreeMap<String, String>;
-
-/// The error of a call about a job that is no longer due.
-pub const WITHDRAWN: &str = "the job was withdrawn";
 
 /// What a CSI driver reports about the node.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -34,10 +31,7 @@ pub struct PodVolume {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Call {
     /// `None` withdraws the driver.
-    Register {
-        driver: String,
-        info: Option<NodeInfo>,
-    },
+    Register { driver: String, info: Option<NodeInfo> },
     /// Withdraws every driver except these. Masters before this call reject it.
     RetainDrivers(Vec<String>),
     /// Asks for a `Grant` to publish a volume. It waits some seconds for the attachment.
@@ -46,13 +40,6 @@ pub enum Call {
     Refresh(PodVolume),
     /// The node has grown the volume to this quantity.
     Expanded(PodVolume, String),
-    /// Asks for the environment of restic, for a job that is due.
-    Credentials(Job),
-    /// Asks whether this backup may create its repository now. restic corrupts one that two processes create.
-    MayCreateRepository(Job),
-    /// The percentage that a job has completed. It also checks that the job is still due.
-    Progress(Job, u8),
-    Finished(Job, Result<Outcome, String>),
 }
 
 /// What a worker needs to call a driver. It is never stored on the worker.
@@ -78,48 +65,4 @@ pub enum Source {
     Image(String),
     /// The newest backup of the claim `NAMESPACE/NAME`, or the one with this ID.
     Backup { claim: String, id: Option<String> },
-}
-
-/// Work for one worker. It is repeated until its master has recorded that it is finished.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Job {
-    /// The kind ID, namespace, name and UID of the object that asks for it.
-    pub subject: (u16, String, String, String),
-    pub driver: String,
-    pub handle: String,
-    pub work: Work,
-}
-
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum Work {
-    /// Unstage a CSI volume that no pod uses. See `holders`.
-    Release {
-        token: u64,
-    },
-    Create {
-        bytes: u64,
-        fs_type: String,
-        is_block: bool,
-        source: Source,
-    },
-    Delete,
-    /// Copy the volume `of` to the job's handle.
-    Snapshot {
-        of: String,
-    },
-    Backup {
-        started_ms: i64,
-        keep: u32,
-    },
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Outcome {
-    /// The size of a snapshot or a backup.
-    pub bytes: u64,
-    /// The ID of a backup.
-    pub id: String,
-    /// What went wrong without making the job fail.
-    pub warning: String,
 }

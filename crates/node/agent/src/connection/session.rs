@@ -2,6 +2,7 @@
 
 use crate::connection::inbox::Inbox;
 use crate::pod::assignments::accept;
+use crate::volumes::calls::Reply;
 use crate::{Shared, connection::streams, node, pod::fence};
 use futures::StreamExt;
 use protos::dispatch as pb;
@@ -133,7 +134,7 @@ async fn hold(
     }
     let (mut devices, mut shutdown) =
         (shared.node.devices.plugins.inventories.subscribe(), shared.node.shutdown.subscribe());
-    shared.volumes.volume_tasks.send_replace(Vec::new());
+    shared.volumes.jobs.start_session();
     shared.volumes.volume_calls.start_session();
     let mut resumed = shared.connection.resumed.subscribe();
     let (mut applied, mut has_feed) = (shared.network.network_applied.subscribe(), false);
@@ -282,14 +283,14 @@ async fn handle(
         // `hold` returns it.
         Some(to_worker::Message::Probe(_)) => {}
         Some(to_worker::Message::Renewal(renewal)) => fence::renew(&shared.fence, &renewal),
-        Some(to_worker::Message::VolumeTasks(pending)) => {
-            shared.volumes.volume_tasks.send_replace(pending.tasks);
-            shared
-                .volumes
-                .volume_jobs
-                .send_replace(pending.jobs.iter().filter_map(|job| serde_json::from_slice(job).ok()).collect());
+        Some(to_worker::Message::VolumeJobs(list)) => shared.volumes.jobs.receive(list),
+        Some(to_worker::Message::VolumeTasks(list)) => shared.volumes.jobs.receive_level_4(list),
+        Some(to_worker::Message::VolumeResponse(response)) => {
+            shared.volumes.volume_calls.receive(Reply::Json(response))
         }
-        Some(to_worker::Message::VolumeResponse(response)) => shared.volumes.volume_calls.receive(response),
+        Some(to_worker::Message::VolumeJobResponse(response)) => {
+            shared.volumes.volume_calls.receive(Reply::AboutJob(response))
+        }
         Some(to_worker::Message::OpenStream(open)) => {
             let (shared, master) = (shared.clone(), master.to_string());
             tokio::spawn(crate::tasks::of_pod(async move {

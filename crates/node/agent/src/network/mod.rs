@@ -35,7 +35,7 @@ pub(crate) struct State {
     worlds: Worlds,
     events: Events,
     up: Up,
-    pub(crate) feed: Mutex<feed::Feed>,
+    pub(crate) feed: Arc<Mutex<feed::Feed>>,
     /// Counts the requests to update the network.
     pub(crate) network_requests: watch::Sender<u64>,
     pub(crate) network_applied: watch::Sender<Applied>,
@@ -48,7 +48,7 @@ pub(crate) struct State {
 impl State {
     pub(crate) fn new(Base { options, pods, worlds }: Base, events: Events, up: Up) -> State {
         State {
-            feed: Mutex::new(feed::Feed::load(&options.dir, options.keys.clone())),
+            feed: Arc::new(Mutex::new(feed::Feed::load(&options.dir, options.keys.clone()))),
             network_requests: watch::Sender::new(0),
             network_applied: watch::Sender::default(),
             proxy_ports: watch::Sender::default(),

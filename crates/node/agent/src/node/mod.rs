@@ -264,6 +264,7 @@ pub(crate) fn capabilities(options: &crate::Options, runtime: &runtime::Features
         (known::CAPABILITY_POD_FEATURES, true),
         (known::CAPABILITY_VOLUMES, options.can_mount),
         (known::CAPABILITY_VOLUME_DRIVERS, options.host.kubelet_dir.is_some()),
+        (volume_protocol::CAPABILITY, true),
         (known::CAPABILITY_TOKENS, true),
         (known::CAPABILITY_SHARING, true),
         (objects::settling::CAPABILITY, true),

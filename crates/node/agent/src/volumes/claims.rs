@@ -5,7 +5,7 @@
 use crate::assigned::sources::{Missing, Sources};
 use crate::connection::events::Events;
 use crate::tasks::blocking;
-use crate::{volumes, volumes::ownership, volumes::provision};
+use crate::{volumes, volumes::ownership};
 use objects::kinds::net::texts;
 use objects::kinds::persistent_volume::unmountable;
 use objects::storage::{self, LOCAL_DRIVER};
@@ -123,7 +123,9 @@ fn backing(sources: &Sources, volume: &Value, data: &Path) -> Result<Backing, Mi
     let spec = stored.at("spec");
     Ok(match () {
         () if spec.text("csi.driver") == LOCAL_DRIVER => Backing::Directory(
-            provision::directory(data, spec.text("csi.volumeHandle")).map_err(|error| error.to_string())?,
+            disks::Store::in_data_dir(data)
+                .path(spec.text("csi.volumeHandle"), "")
+                .map_err(|error| error.to_string())?,
         ),
         () if !spec.at("csi").is_null() => {
             return Err(format!("spec.csi: volume {:?} is not published", volume.text("name")));

@@ -5,13 +5,17 @@
 use super::State;
 use super::drivers::VolumeId;
 use crate::tasks::blocking;
-use anyhow::{Result, ensure};
-use disks::{Store, Volume};
+use anyhow::{Context, Result, ensure};
+use disks::{Cancel, Children, Freeze, Reservation, Store, Volume, Writers};
 use objects::volumes::SIZED_DRIVER;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
-use tokio::sync::watch;
+use std::sync::Arc;
+use tokio::sync::{OwnedMutexGuard, watch};
+
+/// The running binary, also after an upgrade has replaced its file.
+const OWN_PROGRAM: &str = "/proc/self/exe";
 
 /// The UIDs of the pods that are paused for a copy.
 #[derive(Default)]
@@ -21,8 +25,8 @@ pub(crate) struct Paused {
 }
 
 /// Lists its pods as paused until it is dropped.
-struct Pause<'a> {
-    paused: &'a Paused,
+struct Pause {
+    paused: Arc<Paused>,
     uids: BTreeSet<String>,
 }
 
@@ -32,14 +36,14 @@ impl Paused {
     }
 
     /// Waits until none of the pods is paused for another copy, whose end would resume it too early.
-    async fn add(&self, uids: BTreeSet<String>) -> Pause<'_> {
+    async fn add(self: &Arc<Self>, uids: BTreeSet<String>) -> Pause {
         let mut resumed = self.resumed.subscribe();
         loop {
             {
                 let mut paused = self.uids.lock();
                 if paused.is_disjoint(&uids) {
                     paused.extend(uids.iter().cloned());
-                    return Pause { paused: self, uids };
+                    return Pause { paused: self.clone(), uids };
                 }
             }
             drop(resumed.changed().await);
@@ -47,7 +51,7 @@ impl Paused {
     }
 }
 
-impl Drop for Pause<'_> {
+impl Drop for Pause {
     fn drop(&mut self) {
         self.paused.uids.lock().retain(|uid| !self.uids.contains(uid));
         self.paused.resumed.send_replace(());
@@ -59,7 +63,7 @@ fn users(state: &State, volume: &VolumeId) -> Result<BTreeMap<String, String>> {
     let mut users = BTreeMap::new();
     for uid in state.mounts.pods_with(volume).map_err(anyhow::Error::msg)? {
         if let Some(group) = state.options.runtime.cgroup_of_pod(&uid)
-            && !blocking(|| runtime::cgroup::processes(&group)).is_empty()
+            && blocking(|| runtime::cgroup::is_populated(&group))?
         {
             users.insert(uid, group);
         }
@@ -67,42 +71,82 @@ fn users(state: &State, volume: &VolumeId) -> Result<BTreeMap<String, String>> {
     Ok(users)
 }
 
-/// Copies the volume or snapshot `handle` to an unfinished volume.
-pub(super) async fn take(state: &State, handle: &str, scratch: &Path) -> Result<Volume> {
-    let (store, id) = (Store::in_data_dir(&state.options.dir), (SIZED_DRIVER.to_string(), handle.to_string()));
-    let _locked = state.mounts.lock(&id).await;
-    let source = store.get(handle)?;
-    if let Volume::Image(_) = source {
-        return store.copy(&source, scratch, &[]).await;
-    }
-    let before = users(state, &id)?;
-    let _pause = state.paused.add(before.keys().cloned().collect()).await;
-    let copy = store.copy(&source, scratch, &Vec::from_iter(before.values().cloned())).await?;
-    ensure!(
-        users(state, &id)?.keys().all(|uid| before.contains_key(uid)),
-        "a pod that uses the volume started during the copy"
-    );
-    Ok(copy)
+/// A copy, from its preparation until its source is thawed. Meanwhile, the source is neither mounted nor unmounted.
+pub(super) struct Copying {
+    id: VolumeId,
+    source: Volume,
+    pub(super) target: Volume,
+    freeze: Option<Freeze>,
+    pause: Option<Pause>,
+    _reservation: Reservation,
+    _locked: OwnedMutexGuard<()>,
 }
 
-/// Ends the freezes that an earlier worker process has left.
-pub(super) async fn thaw_all(state: &State) {
-    let store = Store::in_data_dir(&state.options.dir);
-    for id in state.mounts.staged().iter().filter(|(driver, _)| driver == SIZED_DRIVER) {
-        let (_, handle) = id;
-        let thaw = async {
-            if let Volume::Image(_) = store.get(handle)? {
-                return store.thaw(handle).await;
+impl Copying {
+    /// Prepares the copy of the volume or snapshot `handle` to an unfinished volume.
+    pub(super) async fn prepare(
+        state: &State,
+        handle: &str,
+        scratch: &Path,
+        is_clone: bool,
+        cancel: &Cancel,
+    ) -> Result<Copying> {
+        let (store, id) = (Store::in_data_dir(&state.options.dir), (SIZED_DRIVER.to_string(), handle.to_string()));
+        let locked = cancel.unless_cancelled(state.mounts.lock(&id)).await?;
+        let source = blocking(|| store.get(handle))?;
+        let (target, reservation) = store.prepare_copy(&source, scratch, is_clone).await?;
+        Ok(Copying { id, source, target, freeze: None, pause: None, _reservation: reservation, _locked: locked })
+    }
+
+    pub(super) fn may_be_frozen(&self) -> bool {
+        self.freeze.is_some()
+    }
+
+    /// `thaw` must follow, also after an error.
+    pub(super) async fn freeze(&mut self, state: &State, children: &Children) -> Result<()> {
+        let writers = match &self.source {
+            Volume::Image(image) => Writers::FileSystem(image.clone()),
+            Volume::Quota(_) => {
+                let users = users(state, &self.id)?;
+                self.pause =
+                    Some(children.cancel.unless_cancelled(state.paused.add(users.keys().cloned().collect())).await?);
+                Writers::Cgroups(users.into_values().collect())
             }
-            for group in users(state, id)?.values() {
-                disks::thaw(group).await?;
-            }
-            Ok(())
         };
-        if let Err(error) = thaw.await {
-            tracing::warn!(%error, handle, "cannot check whether a volume is frozen");
+        let mut freeze = Freeze::new(writers);
+        freeze.watch(Path::new(OWN_PROGRAM), children)?;
+        self.freeze.insert(freeze).start().await
+    }
+
+    pub(super) async fn copy(&self, state: &State, children: &Children) -> Result<()> {
+        let freeze = self.freeze.as_ref().context("the volume is not frozen")?;
+        self.source.copy_to(&self.target, children).await?;
+        freeze.check().await?;
+        if let Some(pause) = &self.pause {
+            let is_unchanged = users(state, &self.id)?.keys().all(|uid| pause.uids.contains(uid));
+            ensure!(is_unchanged, "a pod that uses the volume started during the copy");
+        }
+        Ok(())
+    }
+
+    pub(super) async fn thaw(mut self) -> Result<()> {
+        match self.freeze.take() {
+            Some(freeze) => freeze.thaw().await,
+            None => Ok(()),
         }
     }
+}
+
+/// Ends a freeze that has outlived its job. It waits for the copies that are running.
+pub(super) async fn thaw_leftover(state: &State, handle: &str) -> Result<()> {
+    let (store, id) = (Store::in_data_dir(&state.options.dir), (SIZED_DRIVER.to_string(), handle.to_string()));
+    let _locked = state.mounts.lock(&id).await;
+    if let Some(Volume::Quota(_)) = blocking(|| store.find(handle))? {
+        let users = users(state, &id)?;
+        let _pause = state.paused.add(users.keys().cloned().collect()).await;
+        return Writers::Cgroups(users.into_values().collect()).thaw().await;
+    }
+    store.thaw_image(handle).await
 }
 
 #[cfg(test)]
@@ -112,7 +156,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_pod_is_paused_for_one_copy_at_a_time() {
-        let (paused, uids) = (Paused::default(), |uids: &[&str]| uids.iter().map(ToString::to_string).collect());
+        let (paused, uids) =
+            (Arc::new(Paused::default()), |uids: &[&str]| uids.iter().map(ToString::to_string).collect());
         let first = paused.add(uids(&["a", "b"])).await;
         let mut second = Box::pin(paused.add(uids(&["b", "c"])));
         assert!((&mut second).now_or_never().is_none() && !paused.contains("c"));

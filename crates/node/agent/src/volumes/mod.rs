@@ -3,16 +3,15 @@
 //! Rules: kubernetes.io/docs/concepts/storage/volumes and …/projected-volumes; fsGroup: …/tasks/
 //! configure-pod-container/security-context.
 
-mod backup;
 pub(crate) mod calls;
 pub(crate) mod claims;
 pub(crate) mod copies;
 pub(crate) mod drivers;
+mod faults;
 pub(crate) mod jobs;
 pub(crate) mod kubelet_layout;
 pub(crate) mod memory;
 pub(crate) mod ownership;
-pub(crate) mod provision;
 pub(crate) mod published;
 mod sub_path;
 pub(crate) mod usage;
@@ -21,20 +20,20 @@ use crate::assigned::Pods;
 use crate::assigned::sources::{Missing, Sources, entries};
 use crate::connection::Up;
 use crate::connection::events::Events;
+use crate::network::feed::Feed;
 use crate::volumes::kubelet_layout::Layout;
 use crate::volumes::memory::Budget;
 use crate::volumes::published::{File, give, give_to_readers, newest, publish};
 use crate::{Base, Options, Worlds};
 use objects::{Quantity, Timestamp, Value, ValueExt};
+use parking_lot::Mutex;
 use plugins::KUBELET_DIR;
-use protos::dispatch as pb;
 use runtime::{Mount, Propagation};
 use std::collections::BTreeMap;
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use tokio::sync::watch;
 
 /// The work that the masters have assigned, and the mounts of drivers.
 pub(crate) struct State {
@@ -43,18 +42,18 @@ pub(crate) struct State {
     worlds: Worlds,
     events: Events,
     up: Up,
-    pub(crate) volume_tasks: watch::Sender<Vec<pb::VolumeTask>>,
-    pub(crate) volume_jobs: watch::Sender<Vec<objects::volumes::protocol::Job>>,
+    feed: Arc<Mutex<Feed>>,
+    pub(crate) jobs: jobs::masters::Jobs,
     pub(crate) volume_calls: calls::Calls,
     pub(crate) paused: Arc<copies::Paused>,
     pub(crate) mounts: Arc<drivers::Mounts>,
 }
 
 impl State {
-    pub(crate) fn new(Base { options, pods, worlds }: Base, events: Events, up: Up) -> State {
+    pub(crate) fn new(Base { options, pods, worlds }: Base, events: Events, up: Up, feed: Arc<Mutex<Feed>>) -> State {
         State {
-            volume_tasks: watch::Sender::default(),
-            volume_jobs: watch::Sender::default(),
+            feed,
+            jobs: jobs::masters::Jobs::default(),
             volume_calls: calls::Calls::default(),
             paused: Arc::default(),
             mounts: Arc::new(drivers::Mounts::load(&options)),

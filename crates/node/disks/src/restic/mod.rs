@@ -1,283 +1,263 @@
-//! Runs restic on the contents of one volume.
+//! Backs up and restores the contents of one volume with restic.
 //!
-//! The repository belongs to a user, so restic sees only that volume, as `/data`, and read-only system directories.
+//! The repository belongs to a user, so restic runs in a `sandbox`, and connects only through the `proxy`.
 
+mod output;
+mod privileges;
 mod probe;
+mod process;
+mod proxy;
+mod sandbox;
 
-use crate::images;
+pub use proxy::Destinations;
+pub use sandbox::Sandbox;
+
+use crate::{Cancel, Children};
 use anyhow::{Context, Result, anyhow, bail};
-use objects::volumes::protocol::{Outcome, Texts};
-use objects::{Value, ValueExt};
-use std::net::IpAddr;
-use std::path::{Path, PathBuf};
-use std::process::Stdio;
-use std::time::Duration;
-use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, BufReader};
-use tokio::process::Command;
+use objects::volumes::backup::{self, Stored};
+use objects::volumes::protocol::Texts;
+use objects::{Timestamp, Value, ValueExt};
+use output::Snapshot;
+use probe::Probe;
+use process::{Call, Ran};
+use std::os::unix::fs::MetadataExt;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+use volume_protocol::Outcome;
 
 /// For a command that only reads the repository's settings or its list of backups.
 const LOOK_MAX: Duration = Duration::from_secs(60);
+/// For removing the lock of a job that has failed. The next backup tries again.
+const UNLOCK_MAX: Duration = Duration::from_secs(15);
 const LOCK_WAIT_MAX: Duration = Duration::from_secs(300);
-const LINE_BYTES_MAX: u64 = 4 << 20;
-/// restic has made a backup, but some files vanished or could not be read.
+/// How much of the repository's data a check reads.
+const SAMPLE: &str = "--read-data-subset=256M";
+/// restic has saved a snapshot, but some files vanished or could not be read.
 const INCOMPLETE: i32 = 3;
+/// An error about a missing backup names this many others.
+const NAMED_MAX: usize = 10;
 
-/// `$1` is an existing directory to build the root on, and `$2` to `$4` are the type, options and source of `/data`.
-/// With `CAP_SYS_RESOURCE`, a restore would exceed a project quota on ext4.
-const CONFINED: &str = r#"
-restic=$(command -v restic) || { echo "restic is not installed on this node" >&2; exit 1; }
-source=$(realpath "$4")
-mount -t tmpfs -o size=512m,mode=755 tmpfs "$1"; cd "$1"
-mkdir data etc tmp
-mount -t "$2" -o "$3" "$source" data
-for directory in usr lib lib64 etc/ssl etc/pki; do
-    if [ -d "/$directory" ]; then mkdir "$directory"; mount -o bind,ro "/$directory" "$directory"; fi
-done
-touch restic; mount -o bind,ro "$restic" restic
-cp -L /etc/resolv.conf /etc/hosts etc 2>/dev/null || true
-shift 4
-if [ -n "${CA_BUNDLE:-}" ]; then printf '%s\n' "$CA_BUNDLE" > etc/ca.pem; set -- --cacert /etc/ca.pem "$@"; fi
-exec setpriv --bounding-set=-sys_resource chroot . /restic --no-cache "$@"
-"#;
+/// Receives the percentage that is complete.
+pub type Progress<'a> = dyn Fn(u8) + Sync + 'a;
 
 /// The contents of a volume.
+#[derive(Clone)]
 pub enum Data {
-    Directory(PathBuf),
+    Directory {
+        path: PathBuf,
+        /// The device and inode, by which an unmounted path is noticed.
+        identity: (u64, u64),
+    },
     /// An image that is not mounted.
     Image(PathBuf),
 }
 
+impl Data {
+    pub fn directory(path: PathBuf) -> Result<Data> {
+        let meta = path.metadata().with_context(|| format!("cannot read the volume at {}", path.display()))?;
+        Ok(Data::Directory { path, identity: (meta.dev(), meta.ino()) })
+    }
+}
+
 pub struct Repository {
     environment: Texts,
-    probe: probe::Probe,
-    /// Where the confined root is mounted, in a mount namespace of its own.
-    root: PathBuf,
+    ca_bundle: Option<String>,
+    probe: Probe,
+    sandbox: Sandbox,
+    destinations: Arc<dyn Destinations>,
+    /// A command that takes a lock has failed.
+    may_have_lock: AtomicBool,
 }
 
-struct Ran {
-    code: Option<i32>,
-    /// The last line of the output, and the last lines of the errors.
-    output: String,
-    errors: String,
-    is_locked: bool,
-}
-
-impl Ran {
-    fn checked(self) -> Result<String> {
-        if self.code == Some(0) { Ok(self.output) } else { Err(anyhow!("restic failed: {}", self.errors)) }
-    }
-}
-
-async fn each_line(stream: Option<impl AsyncRead + Unpin>, mut take: impl FnMut(&str)) {
-    let Some(mut reader) = stream.map(BufReader::new) else { return };
-    let mut line = Vec::new();
-    while (&mut reader).take(LINE_BYTES_MAX).read_until(b'\n', &mut line).await.is_ok_and(|size| size > 0) {
-        take(String::from_utf8_lossy(&line).trim());
-        line.clear();
-    }
-}
-
-/// A user's repository must not lead to the node itself, or to a metadata service.
-fn is_reachable(address: IpAddr) -> bool {
-    let is_link_local = match address.to_canonical() {
-        IpAddr::V4(v4) => v4.is_link_local(),
-        IpAddr::V6(v6) => v6.is_unicast_link_local(),
-    };
-    !is_link_local && !address.to_canonical().is_loopback() && !address.to_canonical().is_unspecified()
+fn now() -> Timestamp {
+    Timestamp(std::time::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_millis() as i64))
 }
 
 impl Repository {
-    /// `root` is a directory for restic's own use.
-    pub async fn open(mut environment: Texts, root: &Path) -> Result<Repository> {
-        let url = environment.get("RESTIC_REPOSITORY").and_then(|text| text.strip_prefix("s3:")).unwrap_or("");
+    pub async fn open(
+        mut settings: Texts,
+        sandbox: Sandbox,
+        destinations: Arc<dyn Destinations>,
+    ) -> Result<Repository> {
+        let url = settings.get("RESTIC_REPOSITORY").and_then(|text| text.strip_prefix("s3:")).unwrap_or("");
         let url =
             outbound::parse_url(url).map_err(|_| anyhow!("RESTIC_REPOSITORY is not a URL without credentials"))?;
+        // restic would not ask the proxy for a loopback address, and would report only a refused connection.
         let (host, port) = outbound::host_and_port(&url);
-        let mut addresses =
-            tokio::net::lookup_host((host, port)).await.with_context(|| format!("cannot resolve {host}"))?;
-        if !addresses.all(|address| is_reachable(address.ip())) {
-            bail!("RESTIC_REPOSITORY must not name a loopback or link-local address");
-        }
-        let probe = probe::Probe::new(&environment, s3_client::direct())?;
-        if let Some(bundle) = environment.remove("ca.crt") {
-            environment.insert("CA_BUNDLE".into(), bundle);
-        }
-        tokio::fs::create_dir_all(root).await?;
-        Ok(Repository { environment, probe, root: std::path::absolute(root)? })
+        destinations.resolve(host, port).await.context("RESTIC_REPOSITORY")?;
+        let checked = destinations.clone();
+        let connector: s3_client::Connector = Arc::new(move |url| {
+            let destinations = checked.clone();
+            Box::pin(async move {
+                let (host, port) = outbound::host_and_port(&url);
+                proxy::connect(&*destinations, host, port).await.map_err(std::io::Error::other)
+            })
+        });
+        let probe = Probe::new(&settings, connector)?;
+        let ca_bundle = settings.remove("ca.crt").filter(|bundle| !bundle.is_empty());
+        Ok(Repository { environment: settings, ca_bundle, probe, sandbox, destinations, may_have_lock: false.into() })
     }
 
-    async fn run(&self, data: &Data, arguments: &[&str], progress: &(dyn Fn(u8) + Sync)) -> Result<Ran> {
-        let (source, ty, options) = match data {
-            Data::Directory(path) if arguments.first() == Some(&"restore") => (path, "none", "bind,nodev".into()),
-            Data::Directory(path) => (path, "none", "bind,ro".into()),
-            Data::Image(path) => {
-                let [ty, options] = images::mount_options(path)?;
-                (path, ty, format!("loop,{options}"))
-            }
-        };
-        // Private copies of the other mounts would keep their volumes busy.
-        let mut command = Command::new("unshare");
-        command
-            .args(["--mount", "--propagation=slave", "sh", "-ec", CONFINED, "sh"])
-            .arg(&self.root)
-            .args([ty, &options])
-            .arg(source)
-            .args(arguments);
-        command.env_clear().envs(std::env::var_os("PATH").map(|path| ("PATH", path))).envs(&self.environment);
-        command.env("RESTIC_PROGRESS_FPS", "1").stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        let mut child = command.kill_on_drop(true).spawn().context("cannot run unshare")?;
-        let (mut output, mut errors) = (String::new(), std::collections::VecDeque::new());
-        let reading = each_line(child.stdout.take(), |line| {
-            match serde_json::from_str::<Value>(line).ok().and_then(|status| status.at("percent_done").as_f64()) {
-                Some(part) => progress((part * 100.0) as u8),
-                None if line.is_empty() => {}
-                None => output = line.into(),
-            }
-        });
-        let mut is_locked = false;
-        let complaining = each_line(child.stderr.take(), |line| {
-            is_locked |= line.contains("repository is already locked");
-            errors.push_back(line.chars().take(200).collect::<String>());
-            errors.drain(..errors.len().saturating_sub(4));
-        });
-        tokio::join!(reading, complaining);
-        Ok(Ran {
-            code: child.wait().await?.code(),
-            output,
-            errors: Vec::from(errors).join(" ").trim().into(),
-            is_locked,
-        })
-    }
-
-    /// Runs a command again while another process has locked the repository. restic before 0.16 cannot wait.
-    async fn run_unlocked(&self, data: &Data, arguments: &[&str], progress: &(dyn Fn(u8) + Sync)) -> Result<Ran> {
-        let started = std::time::Instant::now();
+    /// Runs a command that takes a lock, and repeats it while another process has one. restic before 0.16 cannot wait.
+    async fn run_locked(&self, call: Call<'_>, wait_max: Duration, children: &Children) -> Result<Ran> {
+        let started = Instant::now();
         loop {
-            let ran = self.run(data, arguments, progress).await?;
-            if ran.code == Some(0) || !ran.is_locked || started.elapsed() > LOCK_WAIT_MAX {
-                return Ok(ran);
+            let ran = self.run(call, children).await;
+            let is_locked = ran.as_ref().is_ok_and(|ran| !ran.status.success() && ran.errors.is_locked);
+            if !is_locked || started.elapsed() >= wait_max {
+                self.may_have_lock.fetch_or(!ran.as_ref().is_ok_and(|ran| ran.status.success()), Ordering::Relaxed);
+                return ran;
             }
             // Two processes that have given way to each other must not try again together.
             let jitter = Duration::from_millis(u64::from(started.elapsed().subsec_nanos() % 4_000));
-            tokio::time::sleep(Duration::from_secs(1) + jitter).await;
+            children.cancel.unless_cancelled(tokio::time::sleep(Duration::from_secs(1) + jitter)).await?;
         }
     }
 
-    /// Runs a command that needs no volume.
-    async fn manage(&self, arguments: &[&str]) -> Result<String> {
-        self.run_unlocked(&Data::Directory(self.root.clone()), arguments, &|_| ()).await?.checked()
+    async fn look(&self, arguments: &[&str], children: &Children) -> Result<String> {
+        self.run(Call { arguments, timeout: Some(LOOK_MAX), ..Call::default() }, children).await?.checked()
     }
 
-    async fn look(&self, arguments: &[&str]) -> Result<String> {
-        let late = |_| anyhow!("the repository did not respond within {} s", LOOK_MAX.as_secs());
-        tokio::time::timeout(LOOK_MAX, self.manage(arguments)).await.map_err(late)?
-    }
-
-    /// Also checks the credentials.
-    pub async fn exists(&self) -> Result<bool> {
-        let has_config = self.probe.has_config().await;
+    /// `false` only if the storage says so. This also checks the credentials.
+    pub async fn exists(&self, children: &Children) -> Result<bool> {
+        let has_config = children.cancel.unless_cancelled(self.probe.has_config()).await?;
         if let Ok(false) = has_config {
             return Ok(false);
         }
-        let opened = self.look(&["cat", "config", "--no-lock"]).await;
+        let opened = self.look(&["cat", "config", "--no-lock"], children).await;
         opened.map(|_| true).map_err(|error| has_config.err().unwrap_or(error))
     }
 
     /// No other process may create it at the same time.
-    pub async fn create(&self) -> Result<()> {
-        self.probe.prepare_creation().await?;
-        self.look(&["init"]).await.map(drop)
+    pub async fn create(&self, children: &Children) -> Result<()> {
+        let prepared = children.cancel.unless_cancelled(tokio::time::timeout(LOOK_MAX, self.probe.prepare_creation()));
+        prepared.await?.context("the repository did not respond")??;
+        self.look(&["init"], children).await.map(drop)
     }
 
-    /// `claim` is `NAMESPACE/NAME`, which restic records as the host.
-    pub async fn back_up(&self, claim: &str, data: &Data, progress: &(dyn Fn(u8) + Sync)) -> Result<Outcome> {
-        // Removes the locks of processes that were killed.
-        self.look(&["unlock"]).await?;
-        let ran = self
-            .run_unlocked(data, &["backup", "--json", "--one-file-system", "--host", claim, "/data"], progress)
-            .await?;
-        let (warning, summary) = match ran.code {
-            Some(INCOMPLETE) => (format!("Some files were left out: {}", ran.errors), ran.output),
-            _ => (String::new(), ran.checked()?),
+    /// Removes the locks that earlier runs of this job have left, and those that are older than 30 min.
+    pub async fn remove_stale_locks(&self, children: &Children) -> Result<()> {
+        self.look(&["unlock"], children).await.map(drop)
+    }
+
+    /// Removes the lock of a command that has failed, also in a cancelled job.
+    pub async fn remove_own_lock(&self, children: &Children) -> Result<()> {
+        if !self.may_have_lock.swap(false, Ordering::Relaxed) {
+            return Ok(());
+        }
+        let call = Call { arguments: &["unlock"], timeout: Some(UNLOCK_MAX), ..Call::default() };
+        self.run(call, &Children { cancel: Cancel::default(), ..children.clone() }).await?.checked().map(drop)
+    }
+
+    /// `claim` is `NAMESPACE/NAME`, which restic records as the host. A backup that fails leaves no incomplete snapshot.
+    pub async fn back_up(
+        &self,
+        claim: &str,
+        data: &Data,
+        progress: &Progress<'_>,
+        children: &Children,
+    ) -> Result<Outcome> {
+        let (started, arguments) = (now(), ["backup", "--json", "--one-file-system", "--host", claim, "/data"]);
+        let call = Call { arguments: &arguments, data: Some(data), progress: Some(progress), ..Call::default() };
+        let (summary, warning) = match self.run_locked(call, LOCK_WAIT_MAX, children).await {
+            Ok(ran) if ran.status.code() == Some(INCOMPLETE) && ran.errors.n_vanished > 0 => {
+                (ran.output, format!("{} files were deleted while the volume was read. ", ran.errors.n_vanished))
+            }
+            Ok(ran) if ran.status.code() != Some(INCOMPLETE) => (ran.checked()?, String::new()),
+            Err(error) if !error.is::<output::LeftOut>() => return Err(error),
+            incomplete => {
+                let error = incomplete.and_then(Ran::checked).err().unwrap_or_else(|| anyhow!("files were left out"));
+                return match self.forget_since(claim, started, children).await {
+                    Ok(()) => Err(error),
+                    Err(kept) => Err(anyhow!("{error:#}; the repository may have that incomplete backup: {kept:#}")),
+                };
+            }
         };
         let summary: Value = serde_json::from_str(&summary).context("restic printed no summary")?;
-        let (id, bytes) =
-            (summary.text("snapshot_id").chars().take(8).collect(), summary.at("total_bytes_processed").as_u64());
-        Ok(Outcome { id, bytes: bytes.unwrap_or(0), warning })
+        let id = summary.at("snapshot_id").as_str().context("restic saved no snapshot")?;
+        let (bytes, repository) =
+            (summary.at("total_bytes_processed").as_u64(), backup::repository_id(&self.environment));
+        Ok(Outcome { id: format!("{id:.8}"), bytes: bytes.unwrap_or(0), warning, repository, ..Outcome::default() })
     }
 
-    async fn snapshots(&self, claim: &str) -> Result<Vec<Value>> {
-        let listed = self.look(&["snapshots", "--json", "--no-lock", "--host", claim, "--path", "/data"]).await?;
-        Ok(serde_json::from_str::<Option<_>>(&listed).context("restic printed no list")?.unwrap_or_default())
+    /// Deletes the snapshot that restic may have saved before it was killed.
+    async fn forget_since(&self, claim: &str, started: Timestamp, children: &Children) -> Result<()> {
+        self.remove_own_lock(children).await?;
+        let (listed, ended) = (self.snapshots(claim, children).await?, now());
+        for own in listed.iter().filter(|one| one.taken().is_some_and(|at| (started..=ended).contains(&at))) {
+            let call = Call { arguments: &["forget", "--", &own.id], ..Call::default() };
+            self.run_locked(call, LOCK_WAIT_MAX, children).await?.checked()?;
+        }
+        Ok(())
     }
 
-    pub async fn keep_last(&self, claim: &str, keep: u32) -> Result<()> {
+    /// The newest is first.
+    async fn snapshots(&self, claim: &str, children: &Children) -> Result<Vec<Snapshot>> {
+        let listed =
+            self.look(&["snapshots", "--json", "--no-lock", "--host", claim, "--path", "/data"], children).await?;
+        output::snapshots(&listed, now()).context("restic printed no list")
+    }
+
+    /// The newest is first.
+    pub async fn list(&self, claim: &str, children: &Children) -> Result<Vec<Stored>> {
+        let stored = |one: &Snapshot| Stored { id: one.short_id(), time: one.taken().unwrap_or_default().rfc3339() };
+        Ok(self.snapshots(claim, children).await?.iter().take(backup::LISTED_MAX).map(stored).collect())
+    }
+
+    pub async fn keep_last(&self, claim: &str, keep: u32, children: &Children) -> Result<()> {
+        let (listed, now) = (self.snapshots(claim, children).await?, now());
         // restic would keep a backup from the future in place of the newest one.
-        let now = now();
-        let keep = keep as usize + self.snapshots(claim).await?.iter().filter(|one| is_future(one, now)).count();
-        self.manage(&["forget", "--host", claim, "--path", "/data", "--keep-last", &keep.to_string(), "--prune"])
-            .await
+        let keep = (keep as usize + listed.iter().filter(|one| one.is_future(now)).count()).to_string();
+        let arguments = ["forget", "--host", claim, "--path", "/data", "--keep-last", &keep, "--prune"];
+        self.run_locked(Call { arguments: &arguments, ..Call::default() }, LOCK_WAIT_MAX, children)
+            .await?
+            .checked()
             .map(drop)
     }
 
-    /// Restores the newest backup of a claim, or the one whose ID starts with `id`.
+    /// Checks the repository's structure, and reads a sample of its data. The outer error means that no check was made.
+    pub async fn check(&self, children: &Children) -> Result<Result<(), String>> {
+        let ran = self
+            .run_locked(Call { arguments: &["check", SAMPLE], ..Call::default() }, Duration::ZERO, children)
+            .await?;
+        if ran.errors.is_locked && !ran.status.success() {
+            bail!("the repository is in use");
+        }
+        Ok(ran.checked().map(drop).map_err(|error| format!("{error:#}")))
+    }
+
+    /// Restores the newest backup of a claim, or the one whose ID starts with `id`, and returns its ID.
+    ///
+    /// It takes no lock, so it needs only read access, and a stale lock does not stop it. restic checks each piece of data
+    /// against its hash, so a concurrent prune can only make it fail.
     pub async fn restore(
         &self,
-        claim: &str,
-        id: Option<&str>,
+        (claim, id): (&str, Option<&str>),
         data: &Data,
-        progress: &(dyn Fn(u8) + Sync),
-    ) -> Result<Outcome> {
-        let listed = self.snapshots(claim).await?;
-        let matching = listed.iter().filter(|one| one.text("id").starts_with(id.unwrap_or("")));
-        let Some(newest) = newest(matching, now()) else {
-            bail!("the repository has no backup {} of {claim}", id.unwrap_or("at all"));
+        progress: &Progress<'_>,
+        children: &Children,
+    ) -> Result<String> {
+        let listed = match self.snapshots(claim, children).await {
+            Ok(listed) => listed,
+            Err(error) => match children.cancel.unless_cancelled(self.probe.has_config()).await? {
+                Ok(true) => return Err(error),
+                Ok(false) => bail!("there is no repository at RESTIC_REPOSITORY"),
+                Err(cause) => bail!("{cause:#}; {error:#}"),
+            },
         };
-        self.run_unlocked(
-            data,
-            &["restore", "--json", "--target", "/", "--include", "/data", "--", newest.text("id")],
-            progress,
-        )
-        .await?
-        .checked()?;
-        Ok(Outcome { id: newest.text("short_id").into(), ..Outcome::default() })
-    }
-}
-
-fn now() -> objects::Timestamp {
-    objects::Timestamp(std::time::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_millis() as i64))
-}
-
-/// Whether a backup was taken while its worker's clock was far ahead.
-fn is_future(snapshot: &Value, now: objects::Timestamp) -> bool {
-    const AHEAD_MAX_MS: i64 = 6 * 3_600_000;
-    objects::Timestamp::parse(snapshot.text("time")).is_some_and(|at| at.since_ms(now) > AHEAD_MAX_MS)
-}
-
-fn newest<'a>(snapshots: impl Iterator<Item = &'a Value>, now: objects::Timestamp) -> Option<&'a Value> {
-    snapshots.max_by_key(|one| (!is_future(one, now), objects::Timestamp::parse(one.text("time"))))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_node_and_link_local_services_are_not_repositories() {
-        let reachable = |text: &str| is_reachable(text.parse().unwrap());
-        assert!(
-            ["127.0.0.2", "::1", "0.0.0.0", "169.254.1.1", "::ffff:169.254.1.1", "fe80::1"]
-                .iter()
-                .all(|one| !reachable(one))
-        );
-        assert!(reachable("192.0.2.1"));
-    }
-
-    #[test]
-    fn a_backup_from_the_future_is_not_the_newest() {
-        let listed =
-            ["2026-01-01", "2026-02-09", "2026-01-09"].map(|day| objects::json!({"time": format!("{day}T00:00:00Z")}));
-        let now = objects::Timestamp::parse("2026-01-10T00:00:00Z").unwrap();
-        assert_eq!(newest(listed.iter(), now), Some(&listed[2]));
+        let Some(chosen) = listed.iter().find(|one| one.id.starts_with(id.unwrap_or(""))) else {
+            if listed.is_empty() {
+                bail!("the repository has no backup of {claim}");
+            }
+            let others = Vec::from_iter(listed.iter().take(NAMED_MAX).map(Snapshot::short_id)).join(", ");
+            bail!("the repository has no backup {} of {claim}; the newest are {others}", id.unwrap_or(""));
+        };
+        let arguments = ["restore", "--json", "--no-lock", "--target", "/", "--include", "/data", "--", &chosen.id];
+        let call =
+            Call { arguments: &arguments, data: Some(data), is_restore: true, progress: Some(progress), timeout: None };
+        self.run(call, children).await?.checked()?;
+        Ok(chosen.short_id())
     }
 }

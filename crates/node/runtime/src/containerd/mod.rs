@@ -550,6 +550,10 @@ impl Runtime for ContainerdRuntime {
         self.pod_cgroup(uid).filter(|group| *group != self.options.cgroup_parent)
     }
 
+    fn cgroup_of_jobs(&self) -> Option<String> {
+        Some(cgroup_tree::Tree { node: self.options.cgroup_parent.clone() }.jobs())
+    }
+
     fn memory_of_pods(&self) -> Option<i64> {
         let root = crate::cgroup::root();
         Some(crate::counters::of_cgroup(root, crate::cgroup::layout(root), &self.options.cgroup_parent)?.working_set)

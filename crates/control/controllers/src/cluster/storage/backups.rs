@@ -120,7 +120,11 @@ mod tests {
     #[test]
     fn a_backup_in_the_future_does_not_delay_the_next() {
         let (now, month) = (Timestamp(1_700_000_000_000), 30 * 86_400_000);
-        let policy = Policy { schedule: objects::schedule::Schedule::parse("@daily", Some("UTC")).ok(), keep: 1 };
+        let policy = Policy {
+            schedule: objects::schedule::Schedule::parse("@daily", Some("UTC")).ok(),
+            keep: 1,
+            check_schedule: None,
+        };
         let is_due = |ms: i64, error: &str| {
             let status =
                 Status { succeeded_ms: now.0 + ms, started_ms: now.0 + ms, error: error.into(), ..Status::default() };

@@ -54,6 +54,8 @@ pub(crate) struct Mounts {
     released: watch::Sender<()>,
     pub(crate) published: watch::Sender<()>,
     locks: Mutex<BTreeMap<VolumeId, Arc<tokio::sync::Mutex<()>>>>,
+    /// The volumes that jobs are reading, by the job's name. `None` until the journals of an earlier worker are read.
+    readers: Mutex<Option<BTreeMap<String, VolumeId>>>,
     pub(crate) usage: Mutex<BTreeMap<User, StatsResponse>>,
 }
 
@@ -74,12 +76,32 @@ impl Mounts {
             released: watch::Sender::default(),
             published: watch::Sender::default(),
             locks: Mutex::default(),
+            readers: Mutex::default(),
             usage: Mutex::default(),
         }
     }
 
     pub(crate) fn wake(&self) {
         self.released.send_replace(());
+    }
+
+    pub(crate) fn set_readers(&self, readers: BTreeMap<String, VolumeId>) {
+        *self.readers.lock() = Some(readers);
+        self.wake();
+    }
+
+    /// A job uses a publication as a pod does: the volume stays on this node until `remove_reader`.
+    pub(crate) fn add_reader(&self, job: &str, volume: VolumeId) {
+        self.readers.lock().get_or_insert_default().insert(job.into(), volume);
+    }
+
+    pub(crate) fn remove_reader(&self, job: &str) {
+        self.readers.lock().get_or_insert_default().remove(job);
+        self.wake();
+    }
+
+    fn may_have_reader(&self, volume: &VolumeId) -> bool {
+        self.readers.lock().as_ref().is_none_or(|readers| readers.values().any(|read| read == volume))
     }
 
     fn read<T>(&self, look: impl FnOnce(&Ledger) -> T) -> Result<T, String> {
@@ -132,7 +154,7 @@ impl Mounts {
     }
 }
 
-fn is_complete(state: &State, user: &User) -> Result<bool, String> {
+pub(super) fn is_complete(state: &State, user: &User) -> Result<bool, String> {
     let boot_id = &state.options.node.machine.boot_id;
     state.mounts.read(|ledger| ledger.publication(user).is_some_and(|one| one.completed_in.as_ref() == Some(boot_id)))
 }
@@ -172,7 +194,7 @@ pub(crate) fn has_project_quota(state: &State, uid: &str) -> Result<bool, String
     Ok(false)
 }
 
-fn is_held(state: &State, uid: &str) -> bool {
+pub(super) fn is_held(state: &State, uid: &str) -> bool {
     let is_running = |container: &runtime::ContainerInfo| matches!(container.state, ContainerState::Running { .. });
     paths::volumes_dir(&state.options.dir).join(uid).try_exists().unwrap_or(true)
         || state.worlds.borrow().iter().any(|sandbox| sandbox.uid == uid && sandbox.containers.iter().any(is_running))
@@ -229,10 +251,11 @@ impl Attendant {
     /// Returns whether the volume is gone.
     async fn release(&self) -> Result<bool, String> {
         let (state, mut withdrawn) = (&*self.state, None);
-        // Under the ledger's lock, so that `link` either prevents this or sees it.
+        // Under the ledger's lock, so that `link` and a backup either prevent this or see it.
         state.mounts.record(|ledger| {
             if let Some(publication) = ledger.publications.iter_mut().find(|one| one.user == self.user)
                 && !is_held(state, &self.user.0)
+                && !state.mounts.may_have_reader(&publication.volume)
             {
                 publication.completed_in = None;
                 withdrawn = Some(publication.clone());
@@ -285,8 +308,17 @@ impl Attendant {
 async fn unstage(state: Arc<State>, volume: VolumeId) -> VolumeId {
     for n_failures in 1.. {
         let locked = state.mounts.lock(&volume).await;
-        let Err(why) = unstage_if_unused(&state, &volume).await else { break };
+        let unstaged = unstage_if_unused(&state, &volume).await;
         drop(locked);
+        let why = match unstaged {
+            Ok(true) => break,
+            Ok(false) => {
+                // `keep` starts this again at once if only a job has the volume.
+                tokio::time::sleep(LOOK_EVERY).await;
+                break;
+            }
+            Err(why) => why,
+        };
         state.events.about_node(("Warning", "FailedUnmount", &format!("Volume {} of {}: {why}", volume.1, volume.0)));
         tokio::time::sleep(Duration::from_millis(RETRY.delay_ms(n_failures))).await;
     }

@@ -5,16 +5,17 @@ use super::wanted::Wanted;
 use crate::tasks::{blocking, off_thread};
 use crate::volumes::State;
 use crate::volumes::calls::call;
-use crate::volumes::{create_dir, ownership};
+use crate::volumes::{create_dir, faults, ownership};
 use objects::volumes::protocol::{Call, Grant, PodVolume};
 use objects::{ValueExt, json};
 use plugins::api::csi::capabilities::Type;
 use plugins::api::csi::expand_request::CapacityRange;
 use plugins::api::csi::{ExpandRequest, PublishRequest, StageRequest, StatsRequest, UnpublishRequest, UnstageRequest};
 use plugins::csi::Driver;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tonic::{Code, Status};
+use volume_steps::{Flow, Host, Operation, Step};
 
 fn driver(state: &State, name: &str) -> Result<Arc<Driver>, String> {
     state.options.host.drivers.get(name).ok_or_else(|| format!("the CSI driver {name} is not registered on this node"))
@@ -87,50 +88,134 @@ async fn call_publish(state: &State, driver: &Driver, wanted: &Wanted, grant: &G
     driver.node.publish(request).await.map_err(failed("NodePublishVolume"))
 }
 
-pub(super) async fn publish(state: &State, wanted: &Wanted) -> Result<(), String> {
-    let driver = driver(state, &wanted.id.0)?;
-    let grant = grant(state, &driver, wanted, Call::Acquire(wanted.user.clone())).await?;
-    let (target, stage) =
-        (state.mounts.target_of(wanted)?, Stage { volume: wanted.id.clone(), path: wanted.staging_path() });
-    state.mounts.record(|ledger| {
-        if is_staged(wanted, &driver) && !ledger.stages.contains(&stage) {
-            ledger.stages.push(stage.clone());
-        }
-        ledger.publications.retain(|publication| publication.user != wanted.key());
-        let is_repeated = grant.driver.at("requiresRepublish") == true;
-        let (volume, user) = (wanted.id.clone(), wanted.key());
-        ledger.publications.push(Publication { volume, user, path: target.clone(), completed_in: None, is_repeated });
-    })?;
-    if is_staged(wanted, &driver) {
-        make_directory(state, &stage.path)?;
-        let request = StageRequest {
-            volume_id: wanted.id.1.clone(),
-            publish_context: grant.publish_context.clone().into_iter().collect(),
-            staging_target_path: seen(state, &driver, &stage.path),
-            volume_capability: Some(wanted.capability(&driver)),
-            secrets: grant.stage_secrets.clone().into_iter().collect(),
-            volume_context: wanted.attributes(),
-        };
-        driver.node.stage(request).await.map_err(failed("NodeStageVolume"))?;
+/// One volume of one pod, while it is published or expanded.
+struct Publishing<'a> {
+    state: &'a State,
+    wanted: &'a Wanted,
+    driver: Arc<Driver>,
+    target: PathBuf,
+    grant: Grant,
+    /// The new size, in an expansion.
+    size: Option<&'a str>,
+}
+
+struct Unpublishing<'a> {
+    state: &'a State,
+    publication: &'a Publication,
+}
+
+async fn with_faults(step: Step, work: impl Future<Output = Result<(), String>>) -> Result<Flow, String> {
+    let work = async { work.await.map_err(anyhow::Error::msg) };
+    faults::around(step, &disks::Cancel::default(), work)
+        .await
+        .map(|()| Flow::Continue)
+        .map_err(|error| error.to_string())
+}
+
+async fn run(mut host: impl Host, operation: Operation) -> Result<(), String> {
+    volume_steps::run(&mut host, operation.steps()).await.map(drop).map_err(|failure| failure.why)
+}
+
+impl Host for Publishing<'_> {
+    async fn perform(&mut self, step: Step) -> Result<Flow, String> {
+        with_faults(step, self.step(step)).await
     }
-    make_directory(state, target.parent().unwrap_or(&target))?;
-    call_publish(state, &driver, wanted, &grant).await?;
-    if let Some(group) = wanted.owning_group(&driver, &grant) {
-        let (path, only_on_mismatch) = (state.mounts.root.join(&target), wanted.owns_only_on_mismatch);
+}
+
+impl<'a> Publishing<'a> {
+    fn new(state: &'a State, wanted: &'a Wanted, size: Option<&'a str>) -> Result<Publishing<'a>, String> {
+        let (driver, target) = (driver(state, &wanted.id.0)?, state.mounts.target_of(wanted)?);
+        Ok(Publishing { state, wanted, driver, target, grant: Grant::default(), size })
+    }
+
+    async fn step(&mut self, step: Step) -> Result<(), String> {
+        let (state, wanted, driver) = (self.state, self.wanted, &*self.driver);
+        match (step, self.size) {
+            (Step::Acquire, None) => {
+                self.grant = grant(state, driver, wanted, Call::Acquire(wanted.user.clone())).await?
+            }
+            (Step::RecordMount, _) => self.record_mount()?,
+            (Step::Stage, _) if is_staged(wanted, driver) => self.stage().await?,
+            (Step::Publish, _) => {
+                make_directory(state, self.target.parent().unwrap_or(&self.target))?;
+                call_publish(state, driver, wanted, &self.grant).await?;
+            }
+            (Step::SetOwner, _) => self.set_owner().await?,
+            (Step::RecordPublished, _) => self.record_published()?,
+            (Step::Acquire, Some(_)) if driver.has(Type::ExpandVolume) => {
+                self.grant = grant(state, driver, wanted, Call::Refresh(wanted.user.clone())).await?;
+            }
+            (Step::Expand, Some(size)) if driver.has(Type::ExpandVolume) => self.expand(size).await?,
+            (Step::ReportSize, Some(size)) => call(state, Call::Expanded(wanted.user.clone(), size.into())).await?,
+            // The driver lacks the capability.
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn record_mount(&self) -> Result<(), String> {
+        let (wanted, is_repeated) = (self.wanted, self.grant.driver.at("requiresRepublish") == true);
+        let stage = Stage { volume: wanted.id.clone(), path: wanted.staging_path() };
+        self.state.mounts.record(|ledger| {
+            if is_staged(wanted, &self.driver) && !ledger.stages.contains(&stage) {
+                ledger.stages.push(stage);
+            }
+            ledger.publications.retain(|publication| publication.user != wanted.key());
+            let (volume, user, path) = (wanted.id.clone(), wanted.key(), self.target.clone());
+            ledger.publications.push(Publication { volume, user, path, completed_in: None, is_repeated });
+        })
+    }
+
+    async fn stage(&self) -> Result<(), String> {
+        make_directory(self.state, &self.wanted.staging_path())?;
+        let request = StageRequest {
+            volume_id: self.wanted.id.1.clone(),
+            publish_context: self.grant.publish_context.clone().into_iter().collect(),
+            staging_target_path: seen_stage(self.state, &self.driver, self.wanted),
+            volume_capability: Some(self.wanted.capability(&self.driver)),
+            secrets: self.grant.stage_secrets.clone().into_iter().collect(),
+            volume_context: self.wanted.attributes(),
+        };
+        self.driver.node.stage(request).await.map_err(failed("NodeStageVolume"))
+    }
+
+    async fn set_owner(&self) -> Result<(), String> {
+        let Some(group) = self.wanted.owning_group(&self.driver, &self.grant) else { return Ok(()) };
+        let (path, only_on_mismatch) = (self.state.mounts.root.join(&self.target), self.wanted.owns_only_on_mismatch);
         let given = off_thread(move || ownership::give_to_group(&path, group, only_on_mismatch)).await;
         if let Err(error) = given.ok_or("cannot apply fsGroup")? {
-            let PodVolume { namespace, pod, uid, volume } = &wanted.user;
+            let PodVolume { namespace, pod, uid, volume } = &self.wanted.user;
             let pod = json!({"metadata": {"namespace": namespace, "name": pod, "uid": uid}});
-            state.events.about_pod(&pod, ("Warning", ownership::REASON, &ownership::warning(volume, &error)), "");
+            self.state.events.about_pod(&pod, ("Warning", ownership::REASON, &ownership::warning(volume, &error)), "");
         }
+        Ok(())
     }
-    state.mounts.record(|ledger| {
-        for publication in ledger.publications.iter_mut().filter(|publication| publication.user == wanted.key()) {
-            publication.completed_in = Some(state.options.node.machine.boot_id.clone());
-        }
-    })?;
-    state.mounts.published.send_replace(());
-    Ok(())
+
+    fn record_published(&self) -> Result<(), String> {
+        self.state.mounts.record(|ledger| {
+            for publication in ledger.publications.iter_mut().filter(|one| one.user == self.wanted.key()) {
+                publication.completed_in = Some(self.state.options.node.machine.boot_id.clone());
+            }
+        })?;
+        self.state.mounts.published.send_replace(());
+        Ok(())
+    }
+
+    async fn expand(&self, size: &str) -> Result<(), String> {
+        let request = ExpandRequest {
+            volume_id: self.wanted.id.1.clone(),
+            volume_path: seen(self.state, &self.driver, &self.target),
+            capacity_range: Some(CapacityRange { required_bytes: objects::storage::bytes(&size.into()) }),
+            staging_target_path: seen_stage(self.state, &self.driver, self.wanted),
+            volume_capability: Some(self.wanted.capability(&self.driver)),
+            secrets: self.grant.expand_secrets.clone().into_iter().collect(),
+        };
+        self.driver.node.expand(request).await.map_err(failed("NodeExpandVolume"))
+    }
+}
+
+pub(super) async fn publish(state: &State, wanted: &Wanted) -> Result<(), String> {
+    run(Publishing::new(state, wanted, None)?, Operation::Publish).await
 }
 
 pub(super) async fn republish(state: &State, wanted: &Wanted) -> Result<(), String> {
@@ -140,20 +225,7 @@ pub(super) async fn republish(state: &State, wanted: &Wanted) -> Result<(), Stri
 }
 
 pub(super) async fn expand(state: &State, wanted: &Wanted, size: &str) -> Result<(), String> {
-    let driver = driver(state, &wanted.id.0)?;
-    if driver.has(Type::ExpandVolume) {
-        let grant = grant(state, &driver, wanted, Call::Refresh(wanted.user.clone())).await?;
-        let request = ExpandRequest {
-            volume_id: wanted.id.1.clone(),
-            volume_path: seen(state, &driver, &state.mounts.target_of(wanted)?),
-            capacity_range: Some(CapacityRange { required_bytes: objects::storage::bytes(&size.into()) }),
-            staging_target_path: seen_stage(state, &driver, wanted),
-            volume_capability: Some(wanted.capability(&driver)),
-            secrets: grant.expand_secrets.into_iter().collect(),
-        };
-        driver.node.expand(request).await.map_err(failed("NodeExpandVolume"))?;
-    }
-    call(state, Call::Expanded(wanted.user.clone(), size.into())).await
+    run(Publishing::new(state, wanted, Some(size))?, Operation::Expand).await
 }
 
 /// A volume whose usage is not known has no metrics.
@@ -176,16 +248,30 @@ fn unless_unknown(result: Result<(), Status>) -> Result<(), Status> {
     result.or_else(|status| if status.code() == Code::NotFound { Ok(()) } else { Err(status) })
 }
 
+impl Host for Unpublishing<'_> {
+    async fn perform(&mut self, step: Step) -> Result<Flow, String> {
+        let Unpublishing { state, publication } = *self;
+        let work = async {
+            if step == Step::ForgetMount {
+                remove_mount_point(state, &publication.path)?;
+                state.mounts.usage.lock().remove(&publication.user);
+                return state
+                    .mounts
+                    .record(|ledger| ledger.publications.retain(|other| other.user != publication.user));
+            }
+            let driver = driver(state, &publication.volume.0)?;
+            let request = UnpublishRequest {
+                volume_id: publication.volume.1.clone(),
+                target_path: seen(state, &driver, &publication.path),
+            };
+            unless_unknown(driver.node.unpublish(request).await).map_err(failed("NodeUnpublishVolume"))
+        };
+        with_faults(step, work).await
+    }
+}
+
 pub(super) async fn unpublish(state: &State, publication: &Publication) -> Result<(), String> {
-    let driver = driver(state, &publication.volume.0)?;
-    let request = UnpublishRequest {
-        volume_id: publication.volume.1.clone(),
-        target_path: seen(state, &driver, &publication.path),
-    };
-    unless_unknown(driver.node.unpublish(request).await).map_err(failed("NodeUnpublishVolume"))?;
-    remove_mount_point(state, &publication.path)?;
-    state.mounts.usage.lock().remove(&publication.user);
-    state.mounts.record(|ledger| ledger.publications.retain(|other| other.user != publication.user))
+    run(Unpublishing { state, publication }, Operation::Unpublish).await
 }
 
 /// Returns whether nothing of the volume is left on this node.
@@ -196,7 +282,7 @@ pub(crate) async fn unstage_if_unused(state: &State, volume: &VolumeId) -> Resul
             Vec::from_iter(ledger.stages.iter().filter(|stage| stage.volume == *volume).cloned()),
         )
     })?;
-    if is_published {
+    if is_published || state.mounts.may_have_reader(volume) {
         return Ok(false);
     }
     for stage in stages {

@@ -1,0 +1,175 @@
+//! The jobs that masters give to workers for their volumes, and a worker's requests about them.
+//!
+//! `wire` converts these types to and from protobuf. `level4` serves members that lack the capability `volume-jobs`.
+
+pub mod level4;
+mod wire;
+
+pub use wire::{decode_request, decode_response, encode_request, encode_response};
+
+use objects::volumes::backup::Stored;
+use objects::volumes::protocol::{Source, Texts};
+use serde::{Deserialize, Serialize};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+
+pub const CAPABILITY: &str = "volume-jobs";
+
+/// The object that asks for a job.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(from = "level4::Subject", into = "level4::Subject")]
+pub struct Subject {
+    pub kind: u16,
+    pub namespace: String,
+    pub name: String,
+    pub uid: String,
+}
+
+/// Work for one worker, which repeats it until a master has recorded its result. Its JSON form is that of level 4.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Job {
+    pub subject: Subject,
+    pub driver: String,
+    pub handle: String,
+    pub work: Work,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum Work {
+    /// Unstage a CSI volume that no pod uses. See `objects::volumes::holders`.
+    Release {
+        token: u64,
+    },
+    Create {
+        bytes: u64,
+        fs_type: String,
+        is_block: bool,
+        source: Source,
+    },
+    Delete,
+    /// Copy the volume `of` to the job's handle. `of` is empty for a snapshot that must exist already.
+    Snapshot {
+        of: String,
+    },
+    Backup {
+        started_ms: i64,
+        keep: u32,
+    },
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Outcome {
+    /// The size of a snapshot or a backup.
+    pub bytes: u64,
+    /// The ID of a backup.
+    pub id: String,
+    /// What went wrong without making the job fail.
+    pub warning: String,
+    /// The `repository_id` of a backup.
+    pub repository: String,
+    /// The claim's backups, the newest first. Empty if they could not be listed.
+    pub backups: Vec<Stored>,
+    /// `None` if the repository was not checked.
+    pub check: Option<Result<(), String>>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Destination {
+    /// An IP address, or a name that `service_of` accepts.
+    pub host: String,
+    pub port: u16,
+    /// The address is one of the worker's own.
+    pub is_local: bool,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub enum Request {
+    /// The percentage that is complete. With 0, it only checks that the job is still due.
+    Progress(u8),
+    Repository,
+    /// Asks whether this backup may create its repository now. restic corrupts one that two processes create.
+    CreateRepository,
+    Connect(Destination),
+    Finished(Result<Outcome, String>),
+}
+
+/// It has no `Debug`, because it can hold credentials.
+#[derive(Clone, PartialEq)]
+pub enum Response {
+    Done,
+    /// A master of level 4 leaves the claim's `namespace` empty.
+    Repository {
+        credentials: Texts,
+        is_check_due: bool,
+        namespace: String,
+    },
+    Turn(bool),
+    Address(SocketAddr),
+}
+
+#[derive(Clone, Debug, PartialEq, thiserror::Error)]
+pub enum Error {
+    /// Level 4 recognizes this text.
+    #[error("the job was withdrawn")]
+    Withdrawn,
+    #[error("{0}")]
+    Rejected(String),
+    /// The request can succeed later.
+    #[error("{0}")]
+    Unavailable(String),
+}
+
+impl From<String> for Error {
+    fn from(why: String) -> Error {
+        Error::Rejected(why)
+    }
+}
+
+impl From<&str> for Error {
+    fn from(why: &str) -> Error {
+        Error::Rejected(why.into())
+    }
+}
+
+/// The namespace and the name of the Service with this DNS name.
+pub fn service_of(host: &str) -> Option<(&str, &str)> {
+    let host = host.trim_end_matches('.');
+    let short = host.strip_suffix(objects::network::CLUSTER_DOMAIN).map_or(host, |rest| rest.trim_end_matches('.'));
+    let (name, namespace) = short.strip_suffix(".svc")?.split_once('.')?;
+    Some((namespace, name))
+}
+
+/// A user's repository must not lead to the node itself, or to a metadata service.
+pub fn check_address(address: IpAddr) -> Result<(), Error> {
+    const EC2_METADATA: Ipv6Addr = Ipv6Addr::new(0xfd00, 0xec2, 0, 0, 0, 0, 0, 0x254);
+    let address = address.to_canonical();
+    let is_on_link = match address {
+        IpAddr::V4(v4) => v4.is_link_local() || v4.is_broadcast(),
+        IpAddr::V6(v6) => v6.is_unicast_link_local() || v6 == EC2_METADATA,
+    };
+    if is_on_link || address.is_loopback() || address.is_unspecified() || address.is_multicast() {
+        return Err(format!("a repository must not be at a loopback or link-local address, such as {address}").into());
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_node_and_link_local_services_are_not_repositories() {
+        let is_allowed = |text: &str| check_address(text.parse().unwrap()).is_ok();
+        let forbidden =
+            ["127.0.0.2", "::1", "0.0.0.0", "169.254.1.1", "::ffff:169.254.1.1", "fe80::1", "fd00:ec2::254"];
+        assert!(!forbidden.into_iter().any(is_allowed) && is_allowed("192.0.2.1"));
+    }
+
+    #[test]
+    fn a_service_has_a_short_and_a_full_name() {
+        for host in ["s3.store.svc", "s3.store.svc.cluster.local", "s3.store.svc.cluster.local."] {
+            assert_eq!(service_of(host), Some(("store", "s3")));
+        }
+        assert_eq!([service_of("s3.store"), service_of("s3.store.svc.example.com")], [None, None]);
+    }
+}

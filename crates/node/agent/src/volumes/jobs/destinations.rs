@@ -1,0 +1,112 @@
+//! The one check of the connections that a job makes to a tenant's repository.
+//!
+//! The worker resolves a name and rejects its own loopback and link-local addresses. A master applies the NetworkPolicies,
+//! because only it knows the pods of all nodes. The connection then goes to the very address that was checked.
+
+use super::masters;
+use crate::volumes::State;
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::Mutex;
+use tokio::time::Instant;
+use volume_protocol::{Destination, Error, Job, Request, Response, check_address, service_of};
+
+const LOOKUP_MAX: Duration = Duration::from_secs(15);
+/// Of each IP family.
+const ADDRESSES_MAX: usize = 2;
+/// A permission is asked for again after this.
+const FRESH_FOR: Duration = Duration::from_secs(10);
+/// It still counts while no master responds.
+const KEPT_FOR: Duration = Duration::from_secs(600);
+/// A repository chooses the addresses, so this bounds the masters' work and the size of the cache.
+const ASK_EVERY: Duration = Duration::from_millis(100);
+
+pub(super) struct Checked {
+    state: Arc<State>,
+    job: Job,
+    allowed: Mutex<BTreeMap<Destination, (Instant, SocketAddr)>>,
+}
+
+fn is_local(address: IpAddr) -> bool {
+    !std::net::UdpSocket::bind((address, 0)).is_err_and(|error| error.kind() == std::io::ErrorKind::AddrNotAvailable)
+}
+
+async fn look_up(host: &str, port: u16) -> Result<Vec<IpAddr>, Error> {
+    let found = tokio::time::timeout(LOOKUP_MAX, tokio::net::lookup_host((host, port))).await;
+    let found = found.unwrap_or_else(|late| Err(late.into()));
+    let found = found.map_err(|error| Error::Unavailable(format!("cannot resolve {host}: {error}")))?;
+    let mut chosen: Vec<IpAddr> = Vec::new();
+    for address in found.map(|address| address.ip().to_canonical()) {
+        check_address(address)?;
+        if chosen.iter().filter(|other| other.is_ipv4() == address.is_ipv4()).count() < ADDRESSES_MAX {
+            chosen.push(address);
+        }
+    }
+    Ok(chosen)
+}
+
+impl Checked {
+    pub(super) fn new(state: Arc<State>, job: Job) -> Checked {
+        Checked { state, job, allowed: Mutex::default() }
+    }
+
+    /// A master of level 4 cannot decide, so nothing that may lead to an isolated pod is allowed.
+    fn decide_alone(&self, to: &Destination) -> Result<SocketAddr, Error> {
+        const REMEDY: &str = "a repository inside the cluster needs newer masters; upgrade them";
+        let address: IpAddr = to.host.parse().map_err(|_| REMEDY)?;
+        let cluster = &self.state.feed.lock().cluster;
+        let mut ranges = cluster.settings.pod_cidrs.iter().chain(&cluster.settings.service_cidrs);
+        let mut external = cluster.services.values().filter_map(|service| service.external.as_ref());
+        let is_inside = to.is_local
+            || ranges.any(|range| range.contains(&address))
+            || cluster.nodes.values().any(|node| node.addresses.contains(&address))
+            || external.any(|own| own.external_ips.contains(&address) || own.load_balancer_ips.contains(&address));
+        if is_inside && !cluster.policies.is_empty() {
+            return Err(REMEDY.into());
+        }
+        Ok(SocketAddr::new(address, to.port))
+    }
+
+    async fn ask(&self, to: Destination) -> Result<SocketAddr, Error> {
+        if self.state.jobs.has_level_4_master() {
+            return self.decide_alone(&to);
+        }
+        let mut allowed = self.allowed.lock().await;
+        allowed.retain(|_, (at, _)| at.elapsed() < KEPT_FOR);
+        let earlier = allowed.get(&to).copied();
+        if let Some((at, address)) = earlier
+            && at.elapsed() < FRESH_FOR
+        {
+            return Ok(address);
+        }
+        let request = masters::request(&self.state, &self.job, Request::Connect(to.clone()));
+        match tokio::join!(request, tokio::time::sleep(ASK_EVERY)).0 {
+            Ok(Response::Address(address)) => {
+                allowed.insert(to, (Instant::now(), address));
+                Ok(address)
+            }
+            Ok(_) => Err("the master's response is invalid".into()),
+            Err(Error::Unavailable(_)) if let Some((_, address)) = earlier => Ok(address),
+            // The job ends by itself, and may still remove its lock.
+            Err(Error::Withdrawn) if let Some((_, address)) = earlier => Ok(address),
+            Err(error) => Err(error),
+        }
+    }
+}
+
+#[async_trait::async_trait]
+impl disks::restic::Destinations for Checked {
+    async fn resolve(&self, host: &str, port: u16) -> Result<Vec<SocketAddr>, Error> {
+        if service_of(host).is_some() {
+            return Ok(vec![self.ask(Destination { host: host.into(), port, is_local: false }).await?]);
+        }
+        let mut addresses = Vec::new();
+        for address in look_up(host, port).await? {
+            addresses
+                .push(self.ask(Destination { host: address.to_string(), port, is_local: is_local(address) }).await?);
+        }
+        Ok(addresses)
+    }
+}

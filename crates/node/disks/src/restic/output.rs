@@ -1,0 +1,159 @@
+//! Reads what restic prints. The forms are those of restic 0.14 and of 0.17 and later.
+
+use anyhow::Result;
+use objects::{Timestamp, Value, ValueExt};
+use serde::Deserialize;
+use std::collections::VecDeque;
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, BufReader};
+
+const LINE_BYTES_MAX: u64 = 4 << 20;
+const LINES_KEPT: usize = 4;
+const LINE_CHARACTERS_KEPT: usize = 200;
+
+/// What restic has printed to its standard error.
+#[derive(Debug, Default)]
+pub(super) struct Errors {
+    last: VecDeque<String>,
+    pub(super) is_locked: bool,
+    /// The files that were deleted while their directory was read.
+    pub(super) n_vanished: u64,
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("the backup would be incomplete, because {item:.200} cannot be read. {cause:.300}")]
+pub(super) struct LeftOut {
+    item: String,
+    cause: String,
+}
+
+#[derive(Clone, Debug, Deserialize, PartialEq)]
+pub(super) struct Snapshot {
+    pub(super) id: String,
+    time: String,
+}
+
+pub(super) async fn each_line(
+    stream: Option<impl AsyncRead + Unpin>,
+    mut take: impl FnMut(&str) -> Result<()>,
+) -> Result<()> {
+    let Some(mut reader) = stream.map(BufReader::new) else { return Ok(()) };
+    let mut line = Vec::new();
+    while (&mut reader).take(LINE_BYTES_MAX).read_until(b'\n', &mut line).await? > 0 {
+        let text = String::from_utf8_lossy(&line);
+        if !text.trim().is_empty() {
+            take(text.trim())?;
+        }
+        line.clear();
+    }
+    Ok(())
+}
+
+fn message(line: &str) -> Value {
+    if line.starts_with('{') { serde_json::from_str(line).unwrap_or_default() } else { Value::Null }
+}
+
+/// `None` for a line that is not a progress report.
+pub(super) fn percent(line: &str) -> Option<u8> {
+    message(line).at("percent_done").as_f64().map(|part| (part * 100.0) as u8)
+}
+
+impl Errors {
+    /// Fails if restic has left a file out of a backup.
+    pub(super) fn read(&mut self, line: &str) -> Result<()> {
+        let message = message(line);
+        let cause = match message.at("error.Err").as_i64().and_then(|number| i32::try_from(number).ok()) {
+            Some(number) => nix::errno::Errno::from_raw(number).desc().to_lowercase(),
+            None => message.text("error.message").into(),
+        };
+        match message.text("during") {
+            // The scan only estimates the size.
+            "scan" => return Ok(()),
+            "archival" if cause.ends_with("no such file or directory") => {
+                self.n_vanished += 1;
+                return Ok(());
+            }
+            "archival" => return Err(LeftOut { item: message.text("item").into(), cause }.into()),
+            _ => {}
+        }
+        let text = message.at("message").as_str().unwrap_or(line);
+        self.is_locked |= text.contains("repository is already locked");
+        self.last.push_back(text.chars().take(LINE_CHARACTERS_KEPT).collect());
+        if self.last.len() > LINES_KEPT {
+            self.last.pop_front();
+        }
+        Ok(())
+    }
+
+    pub(super) fn text(&self) -> String {
+        Vec::from(self.last.clone()).join(" ")
+    }
+}
+
+impl Snapshot {
+    pub(super) fn short_id(&self) -> String {
+        format!("{:.8}", self.id)
+    }
+
+    pub(super) fn taken(&self) -> Option<Timestamp> {
+        Timestamp::parse(&self.time)
+    }
+
+    /// Whether it was taken while its worker's clock was far ahead.
+    pub(super) fn is_future(&self, now: Timestamp) -> bool {
+        const AHEAD_MAX_MS: i64 = 6 * 3_600_000;
+        self.taken().is_some_and(|at| at.since_ms(now) > AHEAD_MAX_MS)
+    }
+}
+
+/// Parses `restic snapshots --json`. The newest is first, and those from the future are last.
+pub(super) fn snapshots(listed: &str, now: Timestamp) -> serde_json::Result<Vec<Snapshot>> {
+    let mut all = serde_json::from_str::<Option<Vec<Snapshot>>>(listed)?.unwrap_or_default();
+    all.sort_by_key(|one| (!one.is_future(now), one.taken()));
+    all.reverse();
+    Ok(all)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_file_that_no_longer_exists_may_be_left_out() {
+        let read = |error: &str, during: &str| {
+            let mut errors = Errors::default();
+            let line = format!(r#"{{"message_type":"error","error":{error},"during":"{during}","item":"/data/f"}}"#);
+            errors.read(&line).map(|()| errors.n_vanished).ok()
+        };
+        assert_eq!(read(r#"{"Op":"lstat","Path":"/data/f","Err":2}"#, "archival"), Some(1));
+        assert_eq!(read(r#"{"message":"lstat /data/f: no such file or directory"}"#, "archival"), Some(1));
+        assert_eq!(read("{}", "scan"), Some(0));
+        for error in [
+            r#"{"Op":"read","Err":5}"#,
+            r#"{"message":"read /data/no such file or directory: input/output error"}"#,
+            "{}",
+        ] {
+            assert_eq!(read(error, "archival"), None, "{error}");
+        }
+    }
+
+    #[test]
+    fn a_lock_is_recognized_in_text_and_in_json() {
+        for line in [
+            "unable to create lock: repository is already locked by",
+            r#"{"code":11,"message":"repository is already locked"}"#,
+        ] {
+            let mut errors = Errors::default();
+            errors.read(line).unwrap();
+            assert!(errors.is_locked && !errors.text().contains('{'), "{errors:?}");
+        }
+    }
+
+    #[test]
+    fn a_backup_from_the_future_is_not_the_newest() {
+        let listed =
+            ["01-01", "02-09", "01-09"].map(|day| objects::json!({"id": day, "time": format!("2026-{day}T00:00:00Z")}));
+        let now = Timestamp::parse("2026-01-10T00:00:00Z").unwrap();
+        let sorted = snapshots(&objects::json!(listed).to_string(), now).unwrap();
+        assert_eq!(Vec::from_iter(sorted.iter().map(Snapshot::short_id)), ["01-09", "01-01", "02-09"]);
+    }
+}

@@ -1,0 +1,119 @@
+//! Runs one restic command, serves its proxy, and ends it if it must not continue.
+
+use super::output::{self, Errors};
+use super::sandbox::{Launch, Source, Started};
+use super::{Data, Progress, Repository, proxy};
+use crate::images::{self, FileSystem};
+use crate::{Children, off_thread};
+use anyhow::{Result, anyhow};
+use std::process::ExitStatus;
+use std::time::Duration;
+
+#[derive(Clone, Copy, Default)]
+pub(super) struct Call<'a> {
+    pub(super) arguments: &'a [&'a str],
+    pub(super) data: Option<&'a Data>,
+    pub(super) is_restore: bool,
+    pub(super) progress: Option<&'a Progress<'a>>,
+    pub(super) timeout: Option<Duration>,
+}
+
+/// A command that has exited by itself.
+pub(super) struct Ran {
+    pub(super) status: ExitStatus,
+    /// The last line that was not a progress report.
+    pub(super) output: String,
+    pub(super) errors: Errors,
+    /// Why the proxy last failed to connect.
+    unreachable: Option<String>,
+    memory_bytes: i64,
+}
+
+impl Ran {
+    pub(super) fn checked(self) -> Result<String> {
+        match (self.status.code(), self.unreachable) {
+            (Some(0), _) => Ok(self.output),
+            (Some(_), None) => Err(anyhow!("restic failed: {}", self.errors.text())),
+            (Some(_), Some(why)) => Err(anyhow!("{why}; restic failed: {}", self.errors.text())),
+            (None, _) => {
+                Err(anyhow!("restic was killed ({}); its memory limit is {} MiB", self.status, self.memory_bytes >> 20))
+            }
+        }
+    }
+}
+
+async fn expired(timeout: Option<Duration>) -> anyhow::Error {
+    let Some(timeout) = timeout else { return std::future::pending().await };
+    tokio::time::sleep(timeout).await;
+    anyhow!("the repository did not respond within {} s", timeout.as_secs())
+}
+
+impl Repository {
+    /// Returns only after restic has exited, and has released the volume.
+    pub(super) async fn run(&self, call: Call<'_>, children: &Children) -> Result<Ran> {
+        let source = match call.data {
+            None => None,
+            Some(Data::Directory { path, identity }) => {
+                Some(Source::Directory { path: path.clone(), identity: *identity })
+            }
+            Some(Data::Image(image)) => {
+                let file_system = FileSystem::of(image)?;
+                Some(Source::Device { device: images::attach(image).await?, file_system })
+            }
+        };
+        let ran = self.run_on(source, call, children).await;
+        off_thread(&self.sandbox.cgroup, |group| {
+            runtime::cgroup::remove(group);
+            Ok(())
+        })
+        .await?;
+        match call.data {
+            Some(Data::Image(image)) => {
+                let released = images::release(image).await;
+                ran.and_then(|ran| released.map(|()| ran))
+            }
+            _ => ran,
+        }
+    }
+
+    async fn run_on(&self, source: Option<Source>, call: Call<'_>, children: &Children) -> Result<Ran> {
+        let launch = Launch {
+            source,
+            is_restore: call.is_restore,
+            arguments: call.arguments.iter().map(ToString::to_string).collect(),
+            environment: self.environment.clone().into_iter().collect(),
+            ca_bundle: self.ca_bundle.clone(),
+            stdin: children.stdin()?,
+        };
+        let Started { mut child, proxy: listener, data } = self.sandbox.start(launch).await?;
+        let (mut last_line, mut errors, mut unreachable) = (String::new(), Errors::default(), None);
+        let printing = output::each_line(child.stdout.take(), |line| {
+            match (output::percent(line), call.progress) {
+                (Some(percent), Some(progress)) => progress(percent),
+                (Some(_), None) => {}
+                (None, _) => last_line = line.into(),
+            }
+            Ok(())
+        });
+        let complaining = output::each_line(child.stderr.take(), |line| errors.read(line));
+        // The errors come before the proxy, so a backup that has left a file out cannot upload its snapshot.
+        let ended = tokio::select! {
+            biased;
+            read = futures::future::try_join(complaining, printing) => read.map(drop),
+            cancelled = children.cancel.cancelled() => Err(cancelled),
+            late = expired(call.timeout) => Err(late),
+            forbidden = proxy::serve(listener, &*self.destinations, &mut unreachable) => Err(forbidden.into()),
+        };
+        if ended.is_err() {
+            drop(child.start_kill());
+        }
+        let status = child.wait().await;
+        // An unmount does not report a failed write.
+        let must_sync = call.is_restore && ended.is_ok();
+        let closing = move || data.map_or(Ok(()), |root| if must_sync { nix::unistd::syncfs(root) } else { Ok(()) });
+        let closed = tokio::task::spawn_blocking(closing).await;
+        ended?;
+        closed??;
+        Ok(Ran { status: status?, output: last_line, errors, unreachable, memory_bytes: self.sandbox.memory_bytes })
+    }
+}
