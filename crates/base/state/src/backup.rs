@@ -152,7 +152,9 @@ impl<R: Read> Reader<R> {
     /// Reads manifest and head.
     pub fn open(mut source: R) -> Result<Reader<R>, Error> {
         let mut magic = [0; MAGIC.len()];
-        source.read_exact(&mut magic).map_err(|_| Error::Magic)?;
+        source
+            .read_exact(&mut magic)
+            .map_err(|error| if error.kind() == io::ErrorKind::UnexpectedEof { Error::Magic } else { error.into() })?;
         if magic != *MAGIC {
             return Err(Error::Magic);
         }

@@ -185,13 +185,23 @@ fn beside(path: &Path) -> PathBuf {
     path.with_file_name(name)
 }
 
+/// The cluster whose backup a file is. `None` if it is damaged, and an error if it may be an intact backup of any cluster.
+fn cluster_of(file: impl std::io::Read) -> Result<Option<String>, state::backup::Error> {
+    use state::backup::Error::{FeatureLevel, Io};
+    match Reader::open(file) {
+        Ok(reader) => Ok(Some(reader.manifest().cluster_id.clone())),
+        Err(error @ (Io(_) | FeatureLevel { .. })) => Err(error),
+        Err(_) => Ok(None),
+    }
+}
+
 /// Verifies a finished file and gives it its name, durably. What another cluster has there stays.
 fn publish(part: &Path, path: &Path, envelope: &Envelope) -> Result<Summary> {
     let summary = open(part)
         .and_then(|file| read_all(envelope.reader(file)?))
         .with_context(|| format!("verifying the backup in {}", part.display()))?;
-    // One that is damaged, or not there, tells of none.
-    let old = open(path).ok().and_then(|old| Reader::open(old).ok()).map(|old| old.manifest().cluster_id.clone());
+    let old = if path.try_exists()? { cluster_of(open(path)?) } else { Ok(None) };
+    let old = old.map_err(|error| anyhow::anyhow!("cannot overwrite {}: it {error}", path.display()))?;
     let new = &summary.manifest.cluster_id;
     if let Some(old) = old.filter(|old| old != new) {
         bail!(
@@ -216,7 +226,7 @@ fn refuse_others(file: &Path) -> Result<()> {
         }
         Ok(found) if found.is_file() => match open(file).map(Reader::open) {
             Ok(Err(state::backup::Error::Magic)) => "not a backup file",
-            // Also a damaged one, or one of a newer build.
+            // Also a damaged one. `publish` checks whose it is.
             Ok(_) => return Ok(()),
             Err(error) => return Err(error),
         },
@@ -396,4 +406,16 @@ fn inspect(file: &Path, identity: Option<&Path>, output: Format) -> Result<()> {
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_that_cannot_be_read_is_not_taken_for_a_damaged_one() {
+        assert_eq!(cluster_of(&b"short"[..]).unwrap(), None);
+        // Reading a directory fails.
+        cluster_of(std::fs::File::open("/").unwrap()).unwrap_err();
+    }
 }
