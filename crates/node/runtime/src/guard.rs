@@ -7,6 +7,7 @@ use crate::cgroup_tree::Tree;
 use crate::{cgroup, files};
 use nix::sys::signal::{Signal, kill};
 use nix::time::{ClockId, clock_gettime};
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
 use std::os::unix::process::CommandExt;
@@ -22,7 +23,7 @@ pub trait Guard: Send + Sync + 'static {
     /// The clock of the leases.
     fn now_ms(&self) -> i64;
     /// The expiry time of each lease, by pod UID.
-    fn leases(&self) -> std::collections::BTreeMap<String, i64>;
+    fn leases(&self) -> io::Result<BTreeMap<String, i64>>;
     /// After this returns `Ok`, nothing of the pod runs later than `until_ms`, unless the lease is changed.
     fn set(&self, uid: &str, until_ms: i64) -> io::Result<()>;
     fn clear(&self, uid: &str);
@@ -40,14 +41,17 @@ fn boot_time_ms() -> i64 {
 }
 
 /// An unreadable lease counts as expired.
-fn read_leases(dir: &Path) -> std::collections::BTreeMap<String, i64> {
-    let names =
-        std::fs::read_dir(dir).into_iter().flatten().flatten().filter_map(|entry| entry.file_name().into_string().ok());
+fn read_leases(dir: &Path) -> io::Result<BTreeMap<String, i64>> {
+    let entries = match std::fs::read_dir(dir) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+        entries => entries?.collect::<io::Result<_>>()?,
+    };
+    let names = entries.iter().filter_map(|entry| entry.file_name().into_string().ok());
     let lease = |uid: String| match std::fs::read_to_string(dir.join(&uid)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => None,
         text => Some((uid, text.ok().and_then(|text| text.parse().ok()).unwrap_or(0))),
     };
-    names.filter(|name| !name.contains('.')).filter_map(lease).collect()
+    Ok(names.filter(|name| !name.contains('.')).filter_map(lease).collect())
 }
 
 fn lock_file(dir: &Path) -> io::Result<File> {
@@ -66,7 +70,7 @@ impl Guard for ProcessGuard {
         boot_time_ms()
     }
 
-    fn leases(&self) -> std::collections::BTreeMap<String, i64> {
+    fn leases(&self) -> io::Result<BTreeMap<String, i64>> {
         read_leases(&self.dir)
     }
 
@@ -95,12 +99,14 @@ pub fn run(dir: &Path, cgroup_parent: &str) -> io::Result<()> {
     // The guard must outlive a shortage of memory. A host that forbids this setting is not an error.
     drop(std::fs::write("/proc/self/oom_score_adj", "-1000"));
     let mut lock = File::from(std::os::fd::AsFd::as_fd(&io::stdin()).try_clone_to_owned()?);
+    let mut leases = BTreeMap::new();
     loop {
-        let leases = read_leases(dir);
-        if leases.is_empty() {
+        // While the directory cannot be read, the last known leases apply.
+        let is_known = read_leases(dir).map(|read| leases = read).is_ok();
+        if is_known && leases.is_empty() {
             // A worker that wrote a lease just now saw the lock held, and started no guard.
             lock.unlock()?;
-            if read_leases(dir).is_empty() {
+            if read_leases(dir).is_ok_and(|leases| leases.is_empty()) {
                 return Ok(());
             }
             lock = lock_file(dir)?;
@@ -117,5 +123,17 @@ pub fn run(dir: &Path, cgroup_parent: &str) -> io::Result<()> {
             }
         }
         std::thread::sleep(CHECK_EVERY);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn leases_that_cannot_be_listed_are_not_absent() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        read_leases(file.path()).unwrap_err();
+        assert!(read_leases(Path::new("/missing")).unwrap().is_empty());
     }
 }

@@ -39,8 +39,8 @@ impl runtime::guard::Guard for Guard {
         self.started.elapsed().as_millis() as i64
     }
 
-    fn leases(&self) -> BTreeMap<String, i64> {
-        self.machine.leases.lock().clone()
+    fn leases(&self) -> std::io::Result<BTreeMap<String, i64>> {
+        Ok(self.machine.leases.lock().clone())
     }
 
     fn set(&self, uid: &str, until_ms: i64) -> std::io::Result<()> {

@@ -88,7 +88,8 @@ pub(crate) fn request(state: &State) -> Option<pb::Renew> {
 
 pub(crate) fn renew(state: &State, renewal: &pb::Renewal) {
     let Some(guard) = &state.options.guard else { return };
-    let (_writing, leases) = (state.renewing.lock(), guard.leases());
+    // The renewed time is valid even if the stored one is unknown.
+    let (_writing, leases) = (state.renewing.lock(), guard.leases().unwrap_or_default());
     for (uid, period_ms) in periods(state).iter().filter(|(uid, _)| renewal.uids.contains(uid)) {
         set(state, uid, leases.get(uid).copied().unwrap_or(0).max(renewal.sent_ms + period_ms));
     }
@@ -101,8 +102,7 @@ pub(crate) async fn keep(state: &State, started_ms: i64) {
     loop {
         let periods = periods(state);
         let runs = |uid: &str| state.worlds.borrow().iter().any(|sandbox| sandbox.uid == uid);
-        {
-            let (_writing, leases) = (state.renewing.lock(), guard.leases());
+        if let (_writing, Ok(leases)) = (state.renewing.lock(), guard.leases()) {
             for (uid, period_ms) in &periods {
                 match leases.get(uid) {
                     Some(until_ms) => set(state, uid, *until_ms),
