@@ -31,8 +31,12 @@ fn obstacle(own: &Assignment, sandboxes: &[SandboxInfo], pod_of: impl Fn(&str) -
     }
     let is_twin = |other: &&SandboxInfo| {
         let shares_claim = || {
-            let used = pod_of(&other.uid).map(|pod| storage::claims_of(&pod)).unwrap_or_default();
-            used.iter().any(|one| claims.iter().any(|name| one.claim.name == name.as_str()))
+            // A pod whose assignment is lost has no spec here, and may have any claim.
+            let Some(known) = pod_of(&other.uid).filter(|pod| *pod.at("spec") != objects::json!({"containers": []}))
+            else {
+                return true;
+            };
+            storage::claims_of(&known).iter().any(|one| claims.iter().any(|name| one.claim.name == name.as_str()))
         };
         other.uid != pod.text("metadata.uid")
             && other.namespace == pod.text("metadata.namespace")
@@ -110,6 +114,9 @@ mod tests {
         assert!(!waits(&member, claim("ReadWriteOnce"), &[sandbox("db-0", ContainerState::Created)]));
         assert!(!waits(&plain, claim("ReadWriteOnce"), &running("db-0")));
         assert!(waits(&plain, claim("ReadWriteOncePod"), &running("any")));
+        let own = Assignment { pod: plain.clone(), objects: vec![claim("ReadWriteOncePod")], ..Assignment::default() };
+        assert!(obstacle(&own, &running("any"), |_| None).is_some());
+        assert!(obstacle(&own, &running("any"), |_| Some(json!({"spec": {"containers": [{}]}}))).is_none());
         assert!(waits(&member, json!({"kind": settling::WAIT_KIND, "metadata": {"name": "w2"}}), &[]));
     }
 }

@@ -291,7 +291,11 @@ impl ContainerdRuntime {
         let state = match observed {
             cri::ContainerState::ContainerCreated => ContainerState::Created,
             cri::ContainerState::ContainerRunning => ContainerState::Running { started: time(status.started_at) },
-            cri::ContainerState::ContainerExited | cri::ContainerState::ContainerUnknown => ContainerState::Exited {
+            // It could not be stopped, so no other may start in its place.
+            cri::ContainerState::ContainerUnknown => {
+                ContainerState::Running { started: time(status.started_at.max(status.created_at)) }
+            }
+            cri::ContainerState::ContainerExited => ContainerState::Exited {
                 started: time(if status.started_at > 0 { status.started_at } else { status.created_at }),
                 finished: time(status.finished_at.max(status.created_at)),
                 code: status.exit_code,
