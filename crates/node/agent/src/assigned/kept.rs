@@ -43,24 +43,29 @@ pub(crate) fn retain_objects(dir: &Path, is_used: impl Fn(&str) -> bool) -> io::
     Ok(())
 }
 
-/// Reads the shared objects. An unreadable file is removed, so that it is written again.
-fn read_objects(dir: &Path, keys: &Keyring) -> BTreeMap<String, Arc<Value>> {
-    let read = |path: &Path| {
+/// Reads the shared objects. A damaged file is removed, so that it is written again.
+fn read_objects(dir: &Path, keys: &Keyring) -> io::Result<BTreeMap<String, Arc<Value>>> {
+    let decode = |path: &Path, bytes: Vec<u8>| {
         let id = path.file_name()?.to_str()?.strip_suffix(".json")?;
-        let (plain, is_complete) = frames::decode(keys, std::fs::read(path).ok()?);
+        let (plain, is_complete) = frames::decode(keys, bytes);
         if !is_complete {
             return None;
         }
         Some((id.to_string(), Arc::new(serde_json::from_slice(&plain).ok()?)))
     };
     let mut objects = BTreeMap::new();
-    for entry in std::fs::read_dir(objects_dir(dir)).into_iter().flatten().flatten() {
-        match read(&entry.path()) {
+    let entries = match std::fs::read_dir(objects_dir(dir)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(objects),
+        entries => entries?,
+    };
+    for entry in entries {
+        let path = entry?.path();
+        match decode(&path, std::fs::read(&path)?) {
             Some((id, value)) => drop(objects.insert(id, value)),
-            None => drop(std::fs::remove_file(entry.path())),
+            None => drop(std::fs::remove_file(path)),
         }
     }
-    objects
+    Ok(objects)
 }
 
 pub(crate) fn has_any(dir: &Path) -> bool {
@@ -101,7 +106,7 @@ pub(crate) fn read(dir: &Path, keys: &Keyring) -> Kept {
             Vec::new()
         }
     };
-    let objects = read_objects(dir, keys);
+    let objects = read_objects(dir, keys).map_err(|error| format!("{}: {error}", objects_dir(dir).display()));
     for name in &names {
         // Beside these there may be damaged ones, and what a worker was writing when it ended.
         let Some(uid) = name.strip_suffix(".json") else { continue };
@@ -119,14 +124,18 @@ fn read_file(
     path: &Path,
     uid: &str,
     keys: &Keyring,
-    objects: &BTreeMap<String, Arc<Value>>,
+    objects: &Result<BTreeMap<String, Arc<Value>>, String>,
 ) -> Result<Option<Assignment>, String> {
     let read = match std::fs::read(path) {
-        Err(error) => Err(error.to_string()),
+        // The file may be intact, so it stays for the next start.
+        Err(error) => return Err(format!("{}: {error}", path.display())),
         // A power loss came before the disk had any of it.
         Ok(bytes) if bytes.is_empty() => return Ok(None),
         Ok(bytes) => match frames::decode(keys, bytes) {
-            (plain, true) => parse(&plain, uid, objects),
+            (plain, true) => match objects {
+                Ok(objects) => parse(&plain, uid, objects),
+                Err(unread) => return parse(&plain, uid, &BTreeMap::new()).map(Some).map_err(|_| unread.clone()),
+            },
             (_, false) => Err("the file cannot be decrypted".into()),
         },
     };
@@ -218,5 +227,14 @@ mod tests {
         put(dir.path(), &of("a")).unwrap();
         std::fs::write(file_of(dir.path(), "a"), "").unwrap();
         assert_eq!(read(dir.path()), Kept::default());
+    }
+
+    #[test]
+    fn a_file_that_cannot_be_read_is_not_put_aside() {
+        let dir = tempfile::tempdir().unwrap();
+        // Reading a directory fails.
+        std::fs::create_dir_all(file_of(dir.path(), "a")).unwrap();
+        assert_eq!(read(dir.path()).damaged.len(), 1);
+        assert!(file_of(dir.path(), "a").exists());
     }
 }

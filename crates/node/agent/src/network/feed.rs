@@ -24,6 +24,8 @@ pub(crate) struct Feed {
     pub(crate) dirty: Dirty,
     /// Of the last message from a master; 0 before the first.
     pub(crate) revision: u64,
+    /// The stored feed could not be read, and no master has sent one since. Any policy may exist.
+    pub(crate) is_unknown: bool,
     entries: BTreeMap<String, Bytes>,
     /// What the masters said of `entries`. They are not stored, so a new process gets a whole snapshot.
     digests: pb::FeedDigests,
@@ -39,7 +41,14 @@ impl Feed {
     /// Reads what an earlier process of this worker stored in `dir`.
     pub(crate) fn load(dir: &Path, keys: Keyring) -> Feed {
         let mut feed = Feed { path: dir.join(FILE), keys, ..Feed::default() };
-        let (stored, is_whole) = frames::decode(&feed.keys, std::fs::read(&feed.path).unwrap_or_default());
+        let read = std::fs::read(&feed.path);
+        if let Err(error) = &read
+            && error.kind() != std::io::ErrorKind::NotFound
+        {
+            tracing::warn!(%error, path = %feed.path.display(), "cannot read the stored feed; no container starts until a master sends it");
+            feed.is_unknown = true;
+        }
+        let (stored, is_whole) = frames::decode(&feed.keys, read.unwrap_or_default());
         if !is_whole {
             tracing::warn!(path = %feed.path.display(), "the end of the stored feed cannot be decrypted and is ignored");
         }
@@ -95,6 +104,7 @@ impl Feed {
         let keys_before = self.gateway_keys(&message);
         self.merge(&message);
         self.revision = message.revision;
+        self.is_unknown = false;
         if self.gateway_keys(&message) != keys_before {
             // A private key that was replaced must not stay in the file.
             self.room = 0;
@@ -257,5 +267,16 @@ mod tests {
         }
         let stored = String::from_utf8_lossy(&std::fs::read(dir.path().join(FILE)).unwrap()).into_owned();
         assert!(stored.contains("SECOND-KEY") && !stored.contains("FIRST-KEY"));
+    }
+
+    #[test]
+    fn a_feed_that_cannot_be_read_is_unknown_until_a_master_sends_it() {
+        let dir = tempfile::tempdir().unwrap();
+        assert!(!Feed::load(dir.path(), Keyring::default()).is_unknown);
+        std::fs::create_dir(dir.path().join(FILE)).unwrap();
+        let mut feed = Feed::load(dir.path(), Keyring::default());
+        assert!(feed.is_unknown);
+        feed.accept(pb::Feed { complete: true, ..pb::Feed::default() });
+        assert!(!feed.is_unknown);
     }
 }

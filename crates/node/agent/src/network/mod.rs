@@ -127,6 +127,9 @@ impl State {
     /// Waits until the rules cover the current local pods, if a policy may apply to a pod of this namespace. A container
     /// must not start before its pod is isolated.
     pub(crate) async fn isolate(&self, namespace: &str) -> Result<(), String> {
+        if self.options.network.is_some() && self.feed.lock().is_unknown {
+            return Err("the NetworkPolicies are not known until a master is reachable".into());
+        }
         if self.options.network.is_none() || !self.feed.lock().cluster.policies.keys().any(|name| name.0 == namespace) {
             return Ok(());
         }
