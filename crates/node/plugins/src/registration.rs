@@ -56,8 +56,11 @@ fn sockets(directory: &Path) -> BTreeSet<(PathBuf, u64, i64)> {
 
 /// Removes the sockets of the plugins, which then register again, and listens on `kubelet.sock`.
 async fn listen(directory: &Path, socket: &Path) -> io::Result<UnixListener> {
-    if UnixStream::connect(socket).await.is_ok() {
-        return Err(io::Error::other("a kubelet or another worker listens there; stop it, or set kubeletDir"));
+    match UnixStream::connect(socket).await {
+        Ok(_) => return Err(io::Error::other("a kubelet or another worker listens there; stop it, or set kubeletDir")),
+        Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused) => {}
+        // A busy kubelet also rejects a connection.
+        Err(error) => return Err(error),
     }
     std::fs::DirBuilder::new().recursive(true).mode(0o750).create(directory)?;
     sockets(directory).iter().try_for_each(|(path, ..)| std::fs::remove_file(path))?;

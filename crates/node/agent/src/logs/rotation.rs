@@ -16,14 +16,20 @@ const CHECK_BUSY_EVERY: Duration = Duration::from_millis(50);
 const BUSY_FOR: Duration = Duration::from_secs(5);
 
 /// The rotated files of a log with their numbers, oldest first.
-pub(crate) fn rotated(path: &Path) -> Vec<(u64, PathBuf)> {
+fn list_rotated(path: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
     let prefix = format!("{}.", path.file_name().unwrap_or_default().display());
-    let entries = path.parent().and_then(|dir| std::fs::read_dir(dir).ok()).into_iter().flatten().flatten();
+    let entries: Vec<_> = std::fs::read_dir(path.parent().unwrap_or(path))?.collect::<io::Result<_>>()?;
     let mut files: Vec<_> = entries
+        .iter()
         .filter_map(|entry| Some((entry.file_name().to_str()?.strip_prefix(&prefix)?.parse().ok()?, entry.path())))
         .collect();
     files.sort();
-    files
+    Ok(files)
+}
+
+/// The same for a reader, which skips what cannot be listed.
+pub(crate) fn rotated(path: &Path) -> Vec<(u64, PathBuf)> {
+    list_rotated(path).unwrap_or_default()
 }
 
 /// How many of the newest rotated files are kept, given their sizes. A file can be larger than the limit, so the total
@@ -38,7 +44,7 @@ fn n_kept(sizes_newest_first: impl Iterator<Item = u64>, options: &Options) -> u
 }
 
 async fn rotate(state: &State, id: &str, path: &Path) -> io::Result<()> {
-    let mut files = rotated(path);
+    let mut files = list_rotated(path)?;
     let number = files.last().map_or(1, |(number, _)| number + 1);
     let next = path.with_extension(format!("log.{number}"));
     std::fs::rename(path, &next)?;

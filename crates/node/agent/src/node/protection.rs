@@ -100,13 +100,15 @@ async fn measure(state: &State, is_wanted: fn(&Value) -> bool, resource: Resourc
     if pods.is_empty() {
         return Vec::new();
     }
-    let containers = state
-        .options
-        .runtime
-        .usage()
-        .await
-        .inspect_err(|error| tracing::warn!(%error, "failed to read container usage"))
-        .unwrap_or_default();
+    let containers = match state.options.runtime.usage().await {
+        Ok(containers) => containers,
+        Err(_) if resource == Resource::Pids => Default::default(),
+        // Without their usage, an eviction would pick the wrong pod.
+        Err(error) => {
+            tracing::warn!(%error, "failed to read container usage");
+            return Vec::new();
+        }
+    };
     let (sandboxes, volumes, logs) =
         (state.worlds.borrow().clone(), paths::volumes_dir(&state.options.dir), paths::logs_dir(&state.options.dir));
     let (runtime, messages) = (state.options.runtime.clone(), paths::messages_dir(&state.options.dir));

@@ -63,14 +63,25 @@ async fn import(socket: &Path, file: &Path, decompressor: Option<&str>) -> Resul
 /// Returns the names of all images of the archives. A file that fails is logged and does not affect the others.
 /// `record` is the file in which the imports are remembered.
 pub async fn import_all(socket: &Path, directory: &Path, record: &Path) -> BTreeSet<String> {
-    let mut files: Vec<_> = std::fs::read_dir(directory).into_iter().flatten().flatten().collect();
+    let stored = std::fs::read(record).unwrap_or_default();
+    let earlier: BTreeMap<String, Imported> = serde_json::from_slice(&stored).unwrap_or_default();
+    let unchanged = |error: &dyn std::fmt::Display| {
+        tracing::error!(directory = %directory.display(), %error, "cannot import the image archives");
+        earlier.values().flat_map(|one| one.images.clone()).collect()
+    };
+    let mut files: Vec<_> = match std::fs::read_dir(directory).and_then(Iterator::collect) {
+        Ok(files) => files,
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Vec::new(),
+        Err(error) => return unchanged(&error),
+    };
     if files.is_empty() {
         return BTreeSet::new();
     }
     files.sort_by_key(std::fs::DirEntry::file_name);
-    let stored = std::fs::read(record).unwrap_or_default();
-    let earlier: BTreeMap<String, Imported> = serde_json::from_slice(&stored).unwrap_or_default();
-    let present = image_names(socket).await.unwrap_or_default();
+    let present = match image_names(socket).await {
+        Ok(present) => present,
+        Err(error) => return unchanged(&error),
+    };
     let mut current = BTreeMap::new();
     for file in files {
         let (path, name) = (file.path(), file.file_name().to_string_lossy().into_owned());
@@ -92,13 +103,15 @@ pub async fn import_all(socket: &Path, directory: &Path, record: &Path) -> BTree
                 }
                 Err(error) => {
                     tracing::error!(file = %path.display(), %error, "cannot import an image archive");
+                    // Its earlier images stay pinned, and the import is repeated at the next start.
+                    current.extend(earlier.get(&name).map(|one| (name.clone(), one.clone())));
                     continue;
                 }
             }
         }
         current.insert(name, Imported { bytes, modified, images });
     }
-    if let Err(error) = std::fs::write(record, serde_json::to_vec(&current).unwrap_or_default()) {
+    if let Err(error) = crate::files::replace_durably(record, serde_json::to_vec(&current).unwrap_or_default()) {
         tracing::warn!(file = %record.display(), %error, "cannot record the imported archives");
     }
     current.into_values().flat_map(|one| one.images).collect()
@@ -114,5 +127,15 @@ mod tests {
         let output = "unpacking r/old:1 (sha256:aa)...done";
         let found = imported_names(output, &names("r/old:1 r/other:1"), names("r/new:1 r/old:1 r/other:1 sha256:bb"));
         assert_eq!(found, names("r/new:1 r/old:1"));
+    }
+
+    #[tokio::test]
+    async fn images_stay_pinned_when_containerd_cannot_be_asked() {
+        let directory = tempfile::tempdir().unwrap();
+        let (record, stored) =
+            (directory.path().join("record"), r#"{"a.tar":{"bytes":0,"modified":[0,0],"images":["a:1"]}}"#);
+        std::fs::write(&record, stored).unwrap();
+        let pinned = import_all(&directory.path().join("no socket"), directory.path(), &record).await;
+        assert_eq!((pinned, std::fs::read_to_string(record).unwrap().as_str()), (["a:1".into()].into(), stored));
     }
 }
