@@ -42,6 +42,18 @@ fn data_is_kept_with_a_faulty_repository() {
     let store = s3::Server::start(&cluster);
     repositories::an_unreadable_repository_is_never_replaced(&cluster, &store);
     repositories::a_restore_writes_only_into_its_volume(&cluster, &store);
+    repositories::a_backup_that_leaves_a_file_out_displaces_nothing(&cluster, &store);
+    repositories::backups_are_listed_and_a_check_finds_damage(&cluster, &store);
+    repositories::restores_take_turns_in_a_sandbox_with_read_access(&cluster, &store);
+}
+
+#[test]
+fn data_is_kept_through_an_upgrade_from_level_4() {
+    let Some(old) = crate::upgrade::older_binary("storage::data_is_kept_through_an_upgrade_from_level_4", 4) else {
+        return;
+    };
+    let cluster = Cluster::up_by(&old, &["--masters", "1", "--workers", "1"]);
+    repositories::jobs_and_backups_of_level_4_keep_working(&cluster, &s3::Server::start(&cluster));
 }
 
 /// A cluster, as these tests use it.

@@ -6,6 +6,7 @@ use crate::cluster::Cluster;
 use objects::volumes::backup::Status;
 use serde_json::{Value, json};
 use std::os::unix::fs::MetadataExt;
+use std::path::Path;
 use std::process::Command;
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -98,4 +99,126 @@ pub(super) fn a_restore_writes_only_into_its_volume(cluster: &Cluster, store: &S
     assert_eq!(cluster.shell("hostile", "ls -A /data"), "file");
     assert_eq!(std::fs::metadata("/dev/null").unwrap().mtime(), before);
     cluster.remove(&["pod,pvc", "hostile"]);
+}
+
+pub(super) fn a_backup_that_leaves_a_file_out_displaces_nothing(cluster: &Cluster, store: &Server) {
+    let first = claim_with_a_backup(cluster, store, "whole");
+    cluster.patch("pvc/whole", json!({"metadata": {"annotations": {"balsa.dev/backup-keep": "1"}}}));
+    // restic cannot open a path of over 4,096 bytes. Each half is short enough for the shell.
+    cluster.shell(
+        "whole",
+        "cd /data; p=$(for i in $(seq 12); do printf '%0200d/' 0; done); mkdir -p a/$p b/$p; mv b a/$p",
+    );
+    let status = back_up(cluster, "whole");
+    assert!(status.error.contains("would be incomplete") && status.id == first.id, "{status:?}");
+    assert_eq!((store.keys("whole/snapshots/").len(), store.keys("whole/locks/").len()), (1, 0));
+    assert!(store.keys("whole/snapshots/")[0].contains(&first.id));
+    cluster.remove(&["pod,pvc", "whole"]);
+}
+
+pub(super) fn backups_are_listed_and_a_check_finds_damage(cluster: &Cluster, store: &Server) {
+    let first = claim_with_a_backup(cluster, store, "checked");
+    let mut claim = json!({});
+    Status { checked_ms: Some(0), ..first.clone() }.store(&mut claim);
+    cluster.patch("pvc/checked", claim.clone());
+    let second = back_up(cluster, "checked");
+    assert_eq!(Vec::from_iter(second.backups.iter().map(|one| &one.id)), [&second.id, &first.id]);
+    assert_eq!((second.checked_ms, second.check_error.as_str()), (Some(second.started_ms), ""));
+
+    // Only a restore would read the pack with the file's contents, which is the smallest.
+    let packs = store.keys("checked/data/");
+    let mut objects = store.objects.lock().unwrap();
+    let smallest = packs.iter().min_by_key(|key| objects[*key].len()).unwrap();
+    objects.get_mut(smallest).unwrap()[20] ^= 1;
+    drop(objects);
+    cluster.patch("pvc/checked", claim);
+    let third = back_up(cluster, "checked");
+    assert!(third.error.is_empty() && !third.check_error.is_empty(), "{third:?}");
+    cluster.until_event("checked", "BackupCheckFailed");
+    cluster.remove(&["pod,pvc", "checked"]);
+}
+
+/// The restic processes that work on this server's repositories.
+pub(super) fn restics(store: &Server) -> Vec<String> {
+    let is_ours = |pid: &String| {
+        let environment = std::fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
+        String::from_utf8_lossy(&environment).contains(&format!("//{}/", store.address))
+    };
+    crate::cluster::processes(&["/restic --no-cache"]).into_iter().filter(is_ours).collect()
+}
+
+pub(super) fn restores_take_turns_in_a_sandbox_with_read_access(cluster: &Cluster, store: &Server) {
+    claim_with_a_backup(cluster, store, "shared");
+    store.inject(&[("GET shared/data/", Fault::Stall), ("PUT", Fault::Status(403)), ("DELETE", Fault::Status(403))]);
+    let names = ["first", "second"];
+    for (name, class) in names.into_iter().zip(["local", "sized"]) {
+        cluster.claim(name, (class, "16Mi"), restoring("shared", "default/shared"));
+        cluster.user(name, name, json!({}));
+    }
+    cluster.until_true("a restore", || !crate::cluster::processes(&["/restic --no-cache restore"]).is_empty());
+    std::thread::sleep(std::time::Duration::from_secs(3));
+    let [pid] = &restics(store)[..] else { panic!("{:?}", restics(store)) };
+    let of_restic = |file: &str| std::fs::read_to_string(format!("/proc/{pid}/{file}")).unwrap();
+    assert!(of_restic("cgroup").contains("/jobs/"), "{}", of_restic("cgroup"));
+    assert!(!of_restic("net/dev").contains("eth"), "{}", of_restic("net/dev"));
+    let is_writable = |line: &&str| line.split(' ').nth(3).unwrap().starts_with("rw");
+    let mounts = of_restic("mounts");
+    assert_eq!(
+        Vec::from_iter(mounts.lines().filter(is_writable).map(|line| line.split(' ').nth(1).unwrap())),
+        ["/data"]
+    );
+    assert!(!Path::new(&format!("/proc/{pid}/root/dev")).exists());
+    let waiting = cluster.json(&["get", "pod", "first"]);
+    assert_eq!(waiting["status"]["containerStatuses"][0]["state"]["waiting"]["reason"], "ContainerCreating");
+
+    store.inject(&[("PUT", Fault::Status(403)), ("DELETE", Fault::Status(403))]);
+    for name in names {
+        cluster.until_running(name);
+        assert_eq!(cluster.shell(name, "cat /data/file"), "precious");
+        let uid = cluster.json(&["get", "pod", name])["metadata"]["uid"].take();
+        let mounts = std::fs::read_to_string("/proc/self/mounts").unwrap();
+        let published = mounts.lines().find(|line| line.contains(uid.as_str().unwrap()) && line.contains("~csi/pvc-"));
+        assert!(published.unwrap().contains("nodev"), "{published:?}");
+    }
+    store.inject(&[]);
+    cluster.claim("none", ("local", "16Mi"), restoring("shared", "default/shared@00000000"));
+    cluster.user("none", "none", json!({}));
+    cluster.until_event("none", "the newest are");
+    cluster.remove(&["pod,pvc", "shared", "first", "second", "none"]);
+}
+
+/// The masters are upgraded first, and then the worker.
+pub(super) fn jobs_and_backups_of_level_4_keep_working(cluster: &Cluster, store: &Server) {
+    let restart = |member: &str| {
+        cluster.dev(&["kill", member]);
+        cluster.dev(&["start", member]);
+    };
+    let restore = |name: &str, class: &str, source: &str| {
+        cluster.claim(name, (class, "16Mi"), restoring(source, &format!("default/{source}")));
+        cluster.user(name, name, json!({}));
+        cluster.until_running(name);
+        assert_eq!(cluster.shell(name, "cat /data/file"), "precious");
+    };
+    claim_with_a_backup(cluster, store, "oldest");
+    restart("master-1");
+    claim_with_a_backup(cluster, store, "mixed");
+    restore("by-old-worker", "sized", "oldest");
+
+    // A worker of level 4 could leave a volume frozen, and a part of its copy.
+    let volumes = cluster.dir.join("nodes/worker-1/data/volumes");
+    let uid = cluster.json(&["get", "pod", "by-old-worker"])["metadata"]["uid"].take();
+    let (mount, part) = (volumes.join(uid.as_str().unwrap()).join("data/"), volumes.join("../persistent/gone_new1"));
+    assert!(Command::new("fsfreeze").arg("--freeze").arg(mount).status().unwrap().success());
+    std::fs::write(&part, "").unwrap();
+    restart("worker-1");
+    cluster.shell("by-old-worker", "echo thawed > /data/other");
+    cluster.until_true("the sweep", || !part.exists());
+    let pods = Path::new(cluster.config("worker-1")["kubeletDir"].as_str().unwrap()).join("pods");
+    cluster.until_true("a directory for each pod", || std::fs::read_dir(&pods).unwrap().count() == 3);
+
+    restore("local", "local", "oldest");
+    restore("sized", "sized", "mixed");
+    assert_eq!(back_up(cluster, "oldest").backups.len(), 2);
+    cluster.remove(&["pod,pvc", "--all"]);
+    cluster.until_true("the last volume to go", || std::fs::read_dir(&pods).unwrap().count() == 0);
 }
