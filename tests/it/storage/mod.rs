@@ -3,6 +3,7 @@
 mod backups;
 mod csi;
 mod driver;
+mod interruptions;
 mod repositories;
 mod s3;
 mod sized;
@@ -54,6 +55,12 @@ fn data_is_kept_through_an_upgrade_from_level_4() {
     };
     let cluster = Cluster::up_by(&old, &["--masters", "1", "--workers", "1"]);
     repositories::jobs_and_backups_of_level_4_keep_working(&cluster, &s3::Server::start(&cluster));
+}
+
+#[test]
+fn data_is_kept_through_interruptions() {
+    let Some(cluster) = crate::workloads::cluster("data_is_kept_through_interruptions", 1, 2) else { return };
+    interruptions::a_sample_passes(&cluster);
 }
 
 /// A cluster, as these tests use it.

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 const SNAPSHOTS: &str = "snapshot.storage.k8s.io/v1";
 
-fn define(cluster: &Cluster, kind: &str, scope: &str) {
+pub(super) fn define(cluster: &Cluster, kind: &str, scope: &str) {
     let plural = format!("{}s", kind.to_lowercase());
     let schema = json!({"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}});
     let version = json!({"name": "v1", "served": true, "storage": true, "schema": schema});
@@ -33,8 +33,8 @@ fn snapshot(cluster: &Cluster, claim: &str) {
     content(cluster, "then", "Delete", json!({"snapshotHandle": retained["status"]["snapshotHandle"]}));
 }
 
-/// Creates a VolumeSnapshot and its content, and returns the content when it is ready.
-fn content(cluster: &Cluster, name: &str, policy: &str, source: Value) -> Value {
+/// Creates a VolumeSnapshot and its content.
+pub(super) fn create_content(cluster: &Cluster, name: &str, policy: &str, source: Value) {
     cluster.store(SNAPSHOTS, "VolumeSnapshot", name, json!({"status": {"boundVolumeSnapshotContentName": name}}));
     let spec = json!({
         "driver": SIZED_DRIVER, "deletionPolicy": policy, "sourceVolumeMode": "Filesystem", "source": source,
@@ -43,6 +43,11 @@ fn content(cluster: &Cluster, name: &str, policy: &str, source: Value) -> Value 
     let annotations = json!({"snapshot.storage.kubernetes.io/volumesnapshot-being-deleted": "yes"});
     let metadata = json!({"finalizers": [SNAPSHOT_PROTECTION], "annotations": annotations});
     cluster.store(SNAPSHOTS, "VolumeSnapshotContent", name, json!({"metadata": metadata, "spec": spec}));
+}
+
+/// Returns the content when it is ready.
+fn content(cluster: &Cluster, name: &str, policy: &str, source: Value) -> Value {
+    create_content(cluster, name, policy, source);
     let get = || cluster.json(&["get", "volumesnapshotcontent", name]);
     cluster.until_true("the snapshot", || get()["status"]["readyToUse"] == true);
     get()
