@@ -351,7 +351,7 @@ impl Bench<'_> {
         let synced = self.until_written(source, 0);
         let moment = if rng.chance(1, 3) { "after" } else { "before" };
         let text = if let Interruption::Errno(number) = case.interruption { number.to_string() } else { "hold".into() };
-        // A step that goes on for some time is interrupted while it runs.
+        // A slow step is interrupted while it runs.
         let delay = if rng.chance(1, 2) { Some(Duration::from_millis(rng.below(400))) } else { None };
         println!("{case:?} {moment} {delay:?}");
         let arm = || runtime::files::replace(&self.faults.join(format!("{:?}.{moment}", case.step)), &text).unwrap();

@@ -13,7 +13,7 @@ pub(crate) const REASON: &str = "VolumePermissionChangeFailed";
 const FILE_BITS: u32 = 0o660;
 const DIRECTORY_BITS: u32 = 0o2770;
 
-/// Changes every file that it can, and returns the first error. Like the kubelet, callers start the pod all the same:
+/// Changes every file that it can, and returns the first error. Like the kubelet, callers still start the pod, because
 /// a server with `root_squash` rejects every change.
 pub(crate) fn give_to_group(root: &Path, group: u32, only_on_mismatch: bool) -> io::Result<()> {
     let meta = root.metadata()?;
