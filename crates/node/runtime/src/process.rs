@@ -52,15 +52,28 @@ fn save<T: Serialize>(path: &Path, value: &T) -> Result<(), Error> {
     files::replace(path, bytes).map_err(Error::io("writing", path))
 }
 
-fn load<T: for<'a> Deserialize<'a>>(path: &Path) -> Option<T> {
-    serde_json::from_slice(&std::fs::read(path).ok()?).ok()
+/// `None` if the record is absent, or if a power failure has left it incomplete.
+fn load<T: for<'a> Deserialize<'a>>(path: &Path) -> Result<Option<T>, Error> {
+    match std::fs::read(path) {
+        Ok(bytes) => Ok(serde_json::from_slice(&bytes).ok()),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(Error::io("reading", path)(error)),
+    }
 }
 
-fn children(dir: &Path) -> Vec<PathBuf> {
-    let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
-    let mut paths: Vec<PathBuf> = entries.map(|entry| entry.path()).filter(|path| path.is_dir()).collect();
+fn children(dir: &Path) -> Result<Vec<PathBuf>, Error> {
+    let entries: Vec<_> = match std::fs::read_dir(dir).and_then(Iterator::collect) {
+        Ok(entries) => entries,
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Vec::new(),
+        Err(error) => return Err(Error::io("listing", dir)(error)),
+    };
+    let mut paths: Vec<PathBuf> = entries.iter().map(std::fs::DirEntry::path).filter(|path| path.is_dir()).collect();
     paths.sort();
-    paths
+    Ok(paths)
+}
+
+fn name_of(dir: &Path) -> String {
+    dir.file_name().unwrap_or_default().to_string_lossy().into_owned()
 }
 
 fn ended(started: Timestamp, finished: Timestamp, code: i32, reason: String) -> ContainerState {
@@ -119,15 +132,16 @@ impl ProcessRuntime {
         }
     }
 
-    fn containers(&self, sandbox: &Path) -> Vec<ContainerInfo> {
-        let info = |dir: PathBuf| {
-            let saved: SavedContainer = load(&dir.join("container.json"))?;
-            let id = dir.file_name()?.to_string_lossy().into_owned();
-            let state = self.state(&dir);
-            let SavedContainer { name, attempt, image, .. } = saved;
-            Some(ContainerInfo { id, name, attempt, image, image_id: String::new(), state })
-        };
-        children(sandbox).into_iter().filter_map(info).collect()
+    fn containers(&self, sandbox: &Path) -> Result<Vec<ContainerInfo>, Error> {
+        let mut containers = Vec::new();
+        for dir in children(sandbox)? {
+            let Some(SavedContainer { name, attempt, image, .. }) = load(&dir.join("container.json"))? else {
+                continue;
+            };
+            let (id, state) = (name_of(&dir), self.state(&dir));
+            containers.push(ContainerInfo { id, name, attempt, image, image_id: String::new(), state });
+        }
+        Ok(containers)
     }
 
     /// The processes of a container: the shim and the leader of its group.
@@ -150,7 +164,7 @@ impl ProcessRuntime {
     }
 
     fn command(&self, id: &str, command: &[String]) -> Result<tokio::process::Command, Error> {
-        let saved: SavedContainer = load(&self.container_dir(id).join("container.json"))
+        let saved: SavedContainer = load(&self.container_dir(id).join("container.json"))?
             .ok_or_else(|| Error::NotFound(format!("container {id} does not exist")))?;
         let (program, args) =
             command.split_first().ok_or_else(|| Error::Failed("you must specify at least one command".into()))?;
@@ -184,20 +198,21 @@ impl Runtime for ProcessRuntime {
     }
 
     async fn list(&self) -> Result<Vec<SandboxInfo>, Error> {
-        let info = |dir: PathBuf| {
-            let saved: SavedSandbox = load(&dir.join("sandbox.json"))?;
-            Some(SandboxInfo {
-                id: dir.file_name()?.to_string_lossy().into_owned(),
+        let mut sandboxes = Vec::new();
+        for dir in children(&self.dir.join("pods"))? {
+            let Some(saved) = load::<SavedSandbox>(&dir.join("sandbox.json"))? else { continue };
+            sandboxes.push(SandboxInfo {
+                id: name_of(&dir),
                 uid: saved.uid,
                 name: saved.name,
                 namespace: saved.namespace,
                 attempt: saved.attempt,
                 ready: saved.ready,
                 ips: vec![self.host_ip.clone()],
-                containers: self.containers(&dir),
-            })
-        };
-        Ok(children(&self.dir.join("pods")).into_iter().filter_map(info).collect())
+                containers: self.containers(&dir)?,
+            });
+        }
+        Ok(sandboxes)
     }
 
     async fn start_sandbox(&self, spec: &SandboxSpec) -> Result<String, Error> {
@@ -218,10 +233,10 @@ impl Runtime for ProcessRuntime {
 
     async fn stop_sandbox(&self, id: &str) -> Result<(), Error> {
         let dir = self.sandbox_dir(id);
-        for container in self.containers(&dir) {
+        for container in self.containers(&dir)? {
             self.stop_container(&container.id, Duration::ZERO).await?;
         }
-        if let Some(saved) = load::<SavedSandbox>(&dir.join("sandbox.json")) {
+        if let Some(saved) = load::<SavedSandbox>(&dir.join("sandbox.json"))? {
             save(&dir.join("sandbox.json"), &SavedSandbox { ready: false, ..saved })?;
         }
         Ok(())
@@ -408,4 +423,19 @@ fn forward(
             to_client.send((channel, Bytes::copy_from_slice(&buffer[..n]))).await.ok();
         }
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_sandbox_whose_record_cannot_be_read_is_not_absent() {
+        let dir = tempfile::tempdir().unwrap();
+        let runtime = ProcessRuntime::new(dir.path().into(), "shim".into(), String::new());
+        assert!(runtime.list().await.unwrap().is_empty());
+        std::fs::create_dir_all(dir.path().join("pods/a-0/sandbox.json")).unwrap();
+        runtime.list().await.unwrap_err();
+        runtime.remove_sandbox("a-0").await.unwrap_err();
+    }
 }
