@@ -245,6 +245,15 @@ async fn containerd_keeps_the_contract() {
     assert_eq!(list[0].containers[0].id, survivor);
     assert!(matches!(list[0].containers[0].state, ContainerState::Running { .. }), "{list:?}");
     runtime.remove_sandbox(&id).await.unwrap();
+
+    // An unreadable process file starts no second containerd, which would write its own.
+    let pid_file = contained.state.join("containerd.pid");
+    let recorded = std::fs::read(&pid_file).unwrap();
+    std::fs::write(&pid_file, "").unwrap();
+    tokio::time::sleep(Duration::from_millis(1500)).await;
+    let rewritten = std::fs::read_to_string(&pid_file).unwrap();
+    std::fs::write(&pid_file, recorded).unwrap();
+    assert_eq!(rewritten, "");
     supervised.abort();
 }
 

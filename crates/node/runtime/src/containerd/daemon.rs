@@ -127,7 +127,11 @@ impl Daemon {
     }
 
     fn is_alive(&self) -> bool {
-        ProcessId::read(&self.pid_file()).is_some_and(|id| id.is_alive())
+        match ProcessId::read(&self.pid_file()) {
+            Some(id) => id.is_alive(),
+            // An unreadable file does not prove that no containerd runs.
+            None => std::os::unix::net::UnixStream::connect(Daemon::socket(&self.options.state)).is_ok(),
+        }
     }
 
     fn config_file(&self) -> PathBuf {
