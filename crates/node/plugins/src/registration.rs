@@ -158,3 +158,22 @@ pub async fn serve(devices: Arc<Devices>, drivers: Drivers, kubelet_dir: &Path) 
     };
     failed(ended.map_or(io::ErrorKind::BrokenPipe.into(), io::Error::other))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn the_sockets_of_a_busy_kubelet_stay() {
+        let directory = tempfile::tempdir().unwrap();
+        let (path, socket) = (directory.path().join("kubelet.sock"), tokio::net::UnixSocket::new_stream().unwrap());
+        socket.bind(&path).unwrap();
+        let kubelet = socket.listen(0).unwrap();
+        // This connection fills the backlog.
+        let waiting = UnixStream::connect(&path).await.unwrap();
+        assert_eq!(listen(directory.path(), &path).await.unwrap_err().kind(), io::ErrorKind::WouldBlock);
+        assert!(path.exists());
+        drop((kubelet, waiting));
+        listen(directory.path(), &path).await.unwrap();
+    }
+}

@@ -157,4 +157,10 @@ mod tests {
             assert!(!is_lost(&log, None));
         }
     }
+
+    #[test]
+    fn a_failed_listing_does_not_restart_the_numbers() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        list_rotated(&file.path().join("0.log")).unwrap_err();
+    }
 }

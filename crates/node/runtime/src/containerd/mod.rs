@@ -287,23 +287,7 @@ impl ContainerdRuntime {
                 status.exit_code = KILLED;
             }
         }
-        let observed = status.state();
-        let state = match observed {
-            cri::ContainerState::ContainerCreated => ContainerState::Created,
-            cri::ContainerState::ContainerRunning => ContainerState::Running { started: time(status.started_at) },
-            // It could not be stopped, so no other may start in its place.
-            cri::ContainerState::ContainerUnknown => {
-                ContainerState::Running { started: time(status.started_at.max(status.created_at)) }
-            }
-            cri::ContainerState::ContainerExited => ContainerState::Exited {
-                started: time(if status.started_at > 0 { status.started_at } else { status.created_at }),
-                finished: time(status.finished_at.max(status.created_at)),
-                code: status.exit_code,
-                reason: if status.reason.is_empty() { "Unknown".into() } else { status.reason },
-                message: status.message,
-            },
-        };
-        let told = Told { state, image_id: status.image_ref };
+        let told = Told { state: state_of(&status), image_id: status.image_ref };
         self.states.lock().insert(container.id.clone(), (status.state, told.clone()));
         Ok(Some(told))
     }
@@ -718,6 +702,24 @@ fn bare(id: &str) -> &str {
     id.rsplit_once("://").map_or(id, |(_, id)| id)
 }
 
+fn state_of(status: &cri::ContainerStatus) -> ContainerState {
+    match status.state() {
+        cri::ContainerState::ContainerCreated => ContainerState::Created,
+        cri::ContainerState::ContainerRunning => ContainerState::Running { started: time(status.started_at) },
+        // It could not be stopped, so no other may start in its place.
+        cri::ContainerState::ContainerUnknown => {
+            ContainerState::Running { started: time(status.started_at.max(status.created_at)) }
+        }
+        cri::ContainerState::ContainerExited => ContainerState::Exited {
+            started: time(if status.started_at > 0 { status.started_at } else { status.created_at }),
+            finished: time(status.finished_at.max(status.created_at)),
+            code: status.exit_code,
+            reason: if status.reason.is_empty() { "Unknown".into() } else { status.reason.clone() },
+            message: status.message.clone(),
+        },
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -728,5 +730,11 @@ mod tests {
             |ty: &str| readiness(&[cri::RuntimeCondition { r#type: ty.into(), ..Default::default() }]).is_ok();
         assert!(is_ready("ContainerdHasNoDeprecationWarnings"));
         assert!(!is_ready("RuntimeReady") && !is_ready("NetworkReady"));
+    }
+
+    #[test]
+    fn a_container_in_an_unknown_state_counts_as_running() {
+        let status = cri::ContainerStatus { state: cri::ContainerState::ContainerUnknown.into(), ..Default::default() };
+        assert!(matches!(state_of(&status), ContainerState::Running { .. }));
     }
 }
