@@ -138,6 +138,21 @@ pub(super) fn backups_are_listed_and_a_check_finds_damage(cluster: &Cluster, sto
     cluster.remove(&["pod,pvc", "checked"]);
 }
 
+pub(super) fn a_damaged_backup_is_not_replaced_by_an_older_one(cluster: &Cluster, store: &Server) {
+    let older = claim_with_a_backup(cluster, store, "damaged");
+    let newest = back_up(cluster, "damaged");
+    let key = store.keys(&format!("damaged/snapshots/{}", newest.id)).remove(0);
+    store.objects.lock().unwrap().get_mut(&key).unwrap()[20] ^= 1;
+    for (name, source) in [("newest", "default/damaged".into()), ("older", format!("default/damaged@{}", older.id))] {
+        cluster.claim(name, ("local", "16Mi"), restoring("damaged", &source));
+        cluster.user(name, name, json!({}));
+    }
+    cluster.until_event("newest", &format!("default/damaged@ID with one of [{}]", older.id));
+    cluster.remove(&["pod,pvc", "newest"]);
+    cluster.until_running("older");
+    cluster.remove(&["pod,pvc", "damaged", "older"]);
+}
+
 /// The restic processes that work on this server's repositories.
 pub(super) fn restics(store: &Server) -> Vec<String> {
     let is_ours = |pid: &String| {

@@ -36,8 +36,6 @@ const LOCK_WAIT_MAX: Duration = Duration::from_secs(300);
 const SAMPLE: &str = "--read-data-subset=256M";
 /// restic has saved a snapshot, but some files vanished or could not be read.
 const INCOMPLETE: i32 = 3;
-/// An error about a missing backup names this many others.
-const NAMED_MAX: usize = 10;
 
 /// Receives the percentage that is complete.
 pub type Progress<'a> = dyn Fn(u8) + Sync + 'a;
@@ -59,6 +57,11 @@ impl Data {
         let meta = path.metadata().with_context(|| format!("cannot read the volume at {}", path.display()))?;
         Ok(Data::Directory { path, identity: (meta.dev(), meta.ino()) })
     }
+}
+
+/// A snapshot that can be restored.
+pub struct Backup {
+    id: String,
 }
 
 pub struct Repository {
@@ -193,11 +196,25 @@ impl Repository {
         Ok(())
     }
 
+    /// The snapshots that can be read, the newest first, and the warning about any other.
+    async fn readable_snapshots(&self, claim: &str, children: &Children) -> Result<(Vec<Snapshot>, Option<String>)> {
+        let arguments = ["snapshots", "--json", "--no-lock", "--host", claim, "--path", "/data"];
+        let call = Call { arguments: &arguments, timeout: Some(LOOK_MAX), ..Call::default() };
+        let mut ran = self.run(call, children).await?;
+        if ran.errors.skipped_snapshot.is_some() {
+            // Another claim may have pruned it while it was listed.
+            ran = self.run(call, children).await?;
+        }
+        let skipped = ran.errors.skipped_snapshot.take();
+        Ok((output::snapshots(&ran.checked()?, now()).context("restic printed no list")?, skipped))
+    }
+
     /// The newest is first.
     async fn snapshots(&self, claim: &str, children: &Children) -> Result<Vec<Snapshot>> {
-        let listed =
-            self.look(&["snapshots", "--json", "--no-lock", "--host", claim, "--path", "/data"], children).await?;
-        output::snapshots(&listed, now()).context("restic printed no list")
+        match self.readable_snapshots(claim, children).await? {
+            (listed, None) => Ok(listed),
+            (_, Some(warning)) => bail!("the list of backups is incomplete: {warning}"),
+        }
     }
 
     /// The newest is first.
@@ -228,36 +245,35 @@ impl Repository {
         Ok(ran.checked().map(drop).map_err(|error| format!("{error:#}")))
     }
 
-    /// Restores the newest backup of a claim, or the one whose ID starts with `id`, and returns its ID.
-    ///
-    /// It takes no lock, so it needs only read access, and a stale lock does not stop it. restic checks each piece of data
-    /// against its hash, so a concurrent prune can only make it fail.
-    pub async fn restore(
-        &self,
-        (claim, id): (&str, Option<&str>),
-        data: &Data,
-        progress: &Progress<'_>,
-        children: &Children,
-    ) -> Result<String> {
-        let listed = match self.snapshots(claim, children).await {
-            Ok(listed) => listed,
+    /// Finds the newest backup of a claim, or the one whose ID starts with `id`.
+    pub async fn choose(&self, claim: &str, id: Option<&str>, children: &Children) -> Result<Backup> {
+        let (listed, skipped) = match self.readable_snapshots(claim, children).await {
+            Ok(found) => found,
             Err(error) => match children.cancel.unless_cancelled(self.probe.has_config()).await? {
                 Ok(true) => return Err(error),
                 Ok(false) => bail!("there is no repository at RESTIC_REPOSITORY"),
                 Err(cause) => bail!("{cause:#}; {error:#}"),
             },
         };
-        let Some(chosen) = listed.iter().find(|one| one.id.starts_with(id.unwrap_or(""))) else {
-            if listed.is_empty() {
-                bail!("the repository has no backup of {claim}");
-            }
-            let others = Vec::from_iter(listed.iter().take(NAMED_MAX).map(Snapshot::short_id)).join(", ");
-            bail!("the repository has no backup {} of {claim}; the newest are {others}", id.unwrap_or(""));
-        };
-        let arguments = ["restore", "--json", "--no-lock", "--target", "/", "--include", "/data", "--", &chosen.id];
+        let chosen = output::choose(&listed, skipped.as_deref(), claim, id)?;
+        Ok(Backup { id: chosen.id.clone() })
+    }
+
+    /// Returns the short ID of the backup.
+    ///
+    /// It takes no lock, so it needs only read access, and a stale lock does not stop it. restic checks each piece of data
+    /// against its hash, so a concurrent prune can only make it fail.
+    pub async fn restore(
+        &self,
+        backup: &Backup,
+        data: &Data,
+        progress: &Progress<'_>,
+        children: &Children,
+    ) -> Result<String> {
+        let arguments = ["restore", "--json", "--no-lock", "--target", "/", "--include", "/data", "--", &backup.id];
         let call =
             Call { arguments: &arguments, data: Some(data), is_restore: true, progress: Some(progress), timeout: None };
         self.run(call, children).await?.checked()?;
-        Ok(chosen.short_id())
+        Ok(format!("{:.8}", backup.id))
     }
 }

@@ -1,6 +1,6 @@
 //! Reads what restic prints. The forms are those of restic 0.14 and of 0.17 and later.
 
-use anyhow::Result;
+use anyhow::{Result, bail};
 use objects::{Timestamp, Value, ValueExt};
 use serde::Deserialize;
 use std::collections::VecDeque;
@@ -9,6 +9,8 @@ use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, BufReader};
 const LINE_BYTES_MAX: u64 = 4 << 20;
 const LINES_KEPT: usize = 4;
 const LINE_CHARACTERS_KEPT: usize = 200;
+/// An error about a missing backup names this many others.
+const NAMED_MAX: usize = 10;
 
 /// What restic has printed to its standard error.
 #[derive(Debug, Default)]
@@ -17,6 +19,8 @@ pub(super) struct Errors {
     pub(super) is_locked: bool,
     /// The files that were deleted while their directory was read.
     pub(super) n_vanished: u64,
+    /// restic only warns of a snapshot that it cannot load, and lists the others.
+    pub(super) skipped_snapshot: Option<String>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -77,7 +81,11 @@ impl Errors {
         }
         let text = message.at("message").as_str().unwrap_or(line);
         self.is_locked |= text.contains("repository is already locked");
-        self.last.push_back(text.chars().take(LINE_CHARACTERS_KEPT).collect());
+        let kept: String = text.chars().take(LINE_CHARACTERS_KEPT).collect();
+        if text.contains("could not load snapshot") || text.starts_with("Ignoring \"") {
+            self.skipped_snapshot = Some(kept.clone());
+        }
+        self.last.push_back(kept);
         if self.last.len() > LINES_KEPT {
             self.last.pop_front();
         }
@@ -111,6 +119,25 @@ pub(super) fn snapshots(listed: &str, now: Timestamp) -> serde_json::Result<Vec<
     all.sort_by_key(|one| (!one.is_future(now), one.taken()));
     all.reverse();
     Ok(all)
+}
+
+/// The newest snapshot, or the one whose ID starts with `id`. `skipped` is the warning about one that `listed` lacks.
+pub(super) fn choose<'a>(
+    listed: &'a [Snapshot],
+    skipped: Option<&str>,
+    claim: &str,
+    id: Option<&str>,
+) -> Result<&'a Snapshot> {
+    let others = Vec::from_iter(listed.iter().take(NAMED_MAX).map(Snapshot::short_id)).join(", ");
+    match (listed.iter().find(|one| one.id.starts_with(id.unwrap_or(""))), skipped) {
+        (Some(chosen), _) if id.is_some() || skipped.is_none() => Ok(chosen),
+        (_, Some(warning)) => bail!(
+            "a backup cannot be read, and may be the one to restore ({warning}); to restore another, set \
+             balsa.dev/restore-from to {claim}@ID with one of [{others}]"
+        ),
+        _ if listed.is_empty() => bail!("the repository has no backup of {claim}"),
+        _ => bail!("the repository has no backup {} of {claim}; the newest are {others}", id.unwrap_or("")),
+    }
 }
 
 #[cfg(test)]
@@ -155,5 +182,26 @@ mod tests {
         let now = Timestamp::parse("2026-01-10T00:00:00Z").unwrap();
         let sorted = snapshots(&objects::json!(listed).to_string(), now).unwrap();
         assert_eq!(Vec::from_iter(sorted.iter().map(Snapshot::short_id)), ["01-09", "01-01", "02-09"]);
+    }
+
+    #[test]
+    fn a_skipped_snapshot_is_noticed() {
+        for (line, is_skipped) in [
+            ("could not load snapshot d22d148b: Access Denied.", true),
+            (r#"Ignoring "d22d148b": failed to load snapshot d22d148b: Access Denied."#, true),
+            ("Load(<snapshot/d22d148b>, 0, 0) returned error, retrying after 1s", false),
+        ] {
+            let mut errors = Errors::default();
+            errors.read(line).unwrap();
+            assert_eq!(errors.skipped_snapshot.is_some(), is_skipped, "{line}");
+        }
+    }
+
+    #[test]
+    fn an_older_backup_never_stands_in_for_an_unreadable_one() {
+        let listed = ["bb", "aa"].map(|id| Snapshot { id: id.into(), time: String::new() });
+        let chosen = |skipped, id| choose(&listed, skipped, "a/b", id).map(Snapshot::short_id).ok();
+        assert_eq!([chosen(None, None), chosen(Some("403"), Some("a"))], [Some("bb".into()), Some("aa".into())]);
+        assert_eq!([chosen(Some("403"), None), chosen(None, Some("c"))], [None, None]);
     }
 }

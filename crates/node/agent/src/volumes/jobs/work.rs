@@ -357,7 +357,8 @@ impl Attempt {
         };
         let report = |percent| self.progress.send_modify(|known| *known = percent);
         let (repository, data) = (earlier(self.repository.as_ref())?, self.data()?);
-        let restored = repository.restore((claim, id.as_deref()), &data, &report, children).await?;
+        let backup = repository.choose(claim, id.as_deref(), children).await?;
+        let restored = repository.restore(&backup, &data, &report, children).await?;
         self.outcome.id = restored;
         Ok(())
     }
