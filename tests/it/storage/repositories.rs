@@ -83,7 +83,8 @@ pub(super) fn a_restore_writes_only_into_its_volume(cluster: &Cluster, store: &S
     const SCRIPT: &str = r#"mkdir data dev usr lib lib64 tmp; echo x > data/file; echo x > dev/null; chmod 666 dev/null
         touch -d 2001-01-01 dev/null; cp "$(command -v restic)" .
         for d in usr lib lib64; do [ ! -d /$d ] || mount -o bind,ro /$d $d; done
-        for words in init 'backup --host a/b /data /dev'; do TMPDIR=/tmp chroot . /restic --no-cache -q $words; done"#;
+        for words in init 'backup --host a/b /data /dev'; do TMPDIR=/tmp chroot . /restic --no-cache -q $words; done
+        TMPDIR=/tmp chroot . /usr/bin/env -C /data /restic --no-cache -q backup --host a/relative ."#;
     let root = tempfile::tempdir().unwrap();
     let mut command = Command::new("unshare");
     command.args(["--mount", "sh", "-ec", SCRIPT]).current_dir(&root);
@@ -98,7 +99,12 @@ pub(super) fn a_restore_writes_only_into_its_volume(cluster: &Cluster, store: &S
     cluster.until_running("hostile");
     assert_eq!(cluster.shell("hostile", "ls -A /data"), "file");
     assert_eq!(std::fs::metadata("/dev/null").unwrap().mtime(), before);
-    cluster.remove(&["pod,pvc", "hostile"]);
+
+    // This backup has the path /data, but its files are at the root.
+    cluster.claim("relative", ("local", "16Mi"), restoring("hostile", "a/relative"));
+    cluster.user("relative", "relative", json!({}));
+    cluster.until_event("relative", "has no directory /data");
+    cluster.remove(&["pod,pvc", "hostile", "relative"]);
 }
 
 pub(super) fn a_backup_that_leaves_a_file_out_displaces_nothing(cluster: &Cluster, store: &Server) {

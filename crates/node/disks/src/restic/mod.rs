@@ -123,6 +123,12 @@ impl Repository {
         self.run(Call { arguments, timeout: Some(LOOK_MAX), ..Call::default() }, children).await?.checked()
     }
 
+    /// The last line of a command that reads the repository's index, which can take long.
+    async fn read(&self, arguments: &[&str], children: &Children) -> Result<Value> {
+        let printed = self.run(Call { arguments, ..Call::default() }, children).await?.checked()?;
+        serde_json::from_str(&printed).context("restic printed no result")
+    }
+
     /// `false` only if the storage says so. This also checks the credentials.
     pub async fn exists(&self, children: &Children) -> Result<bool> {
         let has_config = children.cancel.unless_cancelled(self.probe.has_config()).await?;
@@ -256,6 +262,11 @@ impl Repository {
             },
         };
         let chosen = output::choose(&listed, skipped.as_deref(), claim, id)?;
+        // restic would restore nothing, and succeed. It prints the snapshot, and then the directory and its entries.
+        let last = self.read(&["ls", "--json", "--no-lock", "--", &chosen.id, "/data"], children).await?;
+        if !last.at("path").is_string() {
+            bail!("the backup {} has no directory /data; make it with `restic backup /data`", chosen.short_id());
+        }
         Ok(Backup { id: chosen.id.clone() })
     }
 
