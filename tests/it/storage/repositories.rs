@@ -159,6 +159,27 @@ pub(super) fn a_damaged_backup_is_not_replaced_by_an_older_one(cluster: &Cluster
     cluster.remove(&["pod,pvc", "damaged", "older"]);
 }
 
+pub(super) fn a_restore_that_does_not_fit_writes_nothing(cluster: &Cluster, store: &Server) {
+    claim_with_a_backup(cluster, store, "sparse");
+    cluster.shell("sparse", "truncate -s 20M /data/hole");
+    assert_eq!(back_up(cluster, "sparse").error, "");
+    let restore = |name: &str, class: &str, cause: &str| {
+        cluster.claim(name, (class, "16Mi"), restoring("sparse", "default/sparse"));
+        cluster.user(name, name, json!({}));
+        cluster.until_event(name, cause);
+        cluster.remove(&["pod,pvc", name]);
+    };
+    restore("small", "sized", "the backup has 21 MiB, and the claim 16 MiB");
+
+    // The unused part of a quota counts as taken, so this record leaves the disk no space to spare.
+    let promise = cluster.dir.join("nodes/worker-1/data/persistent/pvc-all_quota");
+    std::fs::create_dir_all(promise.join("data")).unwrap();
+    std::fs::write(promise.join("quota.json"), json!({"project": 1 << 30, "bytes": 1u64 << 50}).to_string()).unwrap();
+    restore("full", "local", "the backup does not fit");
+    std::fs::remove_dir_all(promise).unwrap();
+    cluster.remove(&["pod,pvc", "sparse"]);
+}
+
 /// The restic processes that work on this server's repositories.
 pub(super) fn restics(store: &Server) -> Vec<String> {
     let is_ours = |pid: &String| {

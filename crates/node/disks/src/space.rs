@@ -66,7 +66,7 @@ impl Store {
         Ok((disk.blocks_available() * disk.fragment_size()).saturating_sub(SPARED_BYTES + promised.unallocated))
     }
 
-    pub(crate) async fn reserve(&self, bytes: u64) -> Result<Reservation> {
+    pub async fn reserve(&self, bytes: u64) -> Result<Reservation> {
         off_thread(self, move |store| {
             let _reserving = RESERVING.lock();
             // A reservation that ends during the measurement may have taken its space after it.

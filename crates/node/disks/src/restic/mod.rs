@@ -62,6 +62,8 @@ impl Data {
 /// A snapshot that can be restored.
 pub struct Backup {
     id: String,
+    /// The size of its files, as the repository states it.
+    pub bytes: u64,
 }
 
 pub struct Repository {
@@ -267,7 +269,9 @@ impl Repository {
         if !last.at("path").is_string() {
             bail!("the backup {} has no directory /data; make it with `restic backup /data`", chosen.short_id());
         }
-        Ok(Backup { id: chosen.id.clone() })
+        let statistics = self.read(&["stats", "--json", "--no-lock", "--", &chosen.id], children).await?;
+        let bytes = statistics.at("total_size").as_u64().context("restic printed no size")?;
+        Ok(Backup { id: chosen.id.clone(), bytes })
     }
 
     /// Returns the short ID of the backup.

@@ -79,7 +79,7 @@ impl Errors {
             "archival" => return Err(LeftOut { item: message.text("item").into(), cause }.into()),
             _ => {}
         }
-        let text = message.at("message").as_str().unwrap_or(line);
+        let text = message.at("message").as_str().or(message.at("error.message").as_str()).unwrap_or(line);
         self.is_locked |= text.contains("repository is already locked");
         let kept: String = text.chars().take(LINE_CHARACTERS_KEPT).collect();
         if text.contains("could not load snapshot") || text.starts_with("Ignoring \"") {
@@ -168,6 +168,7 @@ mod tests {
         for line in [
             "unable to create lock: repository is already locked by",
             r#"{"code":11,"message":"repository is already locked"}"#,
+            r#"{"error":{"message":"repository is already locked"},"during":"restore"}"#,
         ] {
             let mut errors = Errors::default();
             errors.read(line).unwrap();

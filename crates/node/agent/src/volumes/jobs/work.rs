@@ -10,7 +10,7 @@ use crate::volumes::copies::{self, Copying};
 use crate::volumes::{State, drivers, faults};
 use anyhow::{Context, Result, bail};
 use disks::restic::{Data, Repository, Sandbox};
-use disks::{Cancel, Children, Store, Volume};
+use disks::{Cancel, Children, Reservation, Store, Volume};
 use objects::storage::LOCAL_DRIVER;
 use objects::volumes::protocol::Source;
 use objects::volumes::{SIZED_DRIVER, digest};
@@ -351,6 +351,22 @@ impl Attempt {
         Ok(())
     }
 
+    /// A `sized` volume already has its space, and a `local` one takes it from the node's disk.
+    async fn make_room(&self, needed: u64) -> Result<Option<Reservation>> {
+        let Scratch::Sized(volume) = earlier(self.scratch.as_ref())? else {
+            return self.store.reserve(needed).await.context("the backup does not fit").map(Some);
+        };
+        let bytes = blocking(|| volume.bytes())?;
+        if needed > bytes {
+            bail!(
+                "the backup has {} MiB, and the claim {} MiB; create a larger claim",
+                needed.div_ceil(1 << 20),
+                bytes >> 20
+            );
+        }
+        Ok(None)
+    }
+
     async fn download(&mut self, children: &Children) -> Result<()> {
         let Work::Create { source: Source::Backup { claim, id }, .. } = &self.job.work else {
             bail!("this job restores nothing")
@@ -358,6 +374,7 @@ impl Attempt {
         let report = |percent| self.progress.send_modify(|known| *known = percent);
         let (repository, data) = (earlier(self.repository.as_ref())?, self.data()?);
         let backup = repository.choose(claim, id.as_deref(), children).await?;
+        let _reservation = self.make_room(backup.bytes).await?;
         let restored = repository.restore(&backup, &data, &report, children).await?;
         self.outcome.id = restored;
         Ok(())
