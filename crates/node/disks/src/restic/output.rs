@@ -1,9 +1,12 @@
 //! Reads what restic prints. The forms are those of restic 0.14 and of 0.17 and later.
 
 use anyhow::{Result, bail};
+use nix::errno::Errno;
+use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
 use objects::{Timestamp, Value, ValueExt};
 use serde::Deserialize;
 use std::collections::VecDeque;
+use std::fs::File;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, BufReader};
 
 const LINE_BYTES_MAX: u64 = 4 << 20;
@@ -23,7 +26,7 @@ pub(super) struct Errors {
     pub(super) skipped_snapshot: Option<String>,
 }
 
-#[derive(Debug, thiserror::Error)]
+#[derive(Clone, Debug, thiserror::Error)]
 #[error("the backup would be incomplete, because {item:.200} cannot be read. {cause:.300}")]
 pub(super) struct LeftOut {
     item: String,
@@ -36,20 +39,40 @@ pub(super) struct Snapshot {
     time: String,
 }
 
-pub(super) async fn each_line(
-    stream: Option<impl AsyncRead + Unpin>,
-    mut take: impl FnMut(&str) -> Result<()>,
-) -> Result<()> {
-    let Some(mut reader) = stream.map(BufReader::new) else { return Ok(()) };
-    let mut line = Vec::new();
-    while (&mut reader).take(LINE_BYTES_MAX).read_until(b'\n', &mut line).await? > 0 {
-        let text = String::from_utf8_lossy(&line);
-        if !text.trim().is_empty() {
-            take(text.trim())?;
-        }
-        line.clear();
+/// The lines of a stream that are not empty. A line that is too long comes in parts.
+pub(super) struct Lines<R>(Option<BufReader<R>>);
+
+impl<R: AsyncRead + Unpin> Lines<R> {
+    pub(super) fn of(stream: Option<R>) -> Lines<R> {
+        Lines(stream.map(BufReader::new))
     }
-    Ok(())
+
+    pub(super) async fn next(&mut self) -> std::io::Result<Option<String>> {
+        let Some(reader) = &mut self.0 else { return Ok(None) };
+        let mut line = Vec::new();
+        while (&mut *reader).take(LINE_BYTES_MAX).read_until(b'\n', &mut line).await? > 0 {
+            let text = String::from_utf8_lossy(&line);
+            if !text.trim().is_empty() {
+                return Ok(Some(text.trim().into()));
+            }
+            line.clear();
+        }
+        Ok(None)
+    }
+}
+
+impl LeftOut {
+    /// restic 0.14 prints most errors without their cause, so this looks for the file in the volume. It blocks.
+    pub(super) fn has_vanished_from(&self, volume: &File) -> bool {
+        let Some(path) = self.item.strip_prefix("/data/") else { return false };
+        // restic has replaced the bytes of a name that is not UTF-8.
+        if !self.cause.is_empty() || path.contains(char::REPLACEMENT_CHARACTER) {
+            return false;
+        }
+        let how = OpenHow::new().flags(OFlag::O_PATH | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC);
+        let how = how.resolve(ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_SYMLINKS);
+        matches!(openat2(volume, path, how), Err(Errno::ENOENT | Errno::ENOTDIR))
+    }
 }
 
 fn message(line: &str) -> Value {
@@ -63,10 +86,10 @@ pub(super) fn percent(line: &str) -> Option<u8> {
 
 impl Errors {
     /// Fails if restic has left a file out of a backup.
-    pub(super) fn read(&mut self, line: &str) -> Result<()> {
+    pub(super) fn read(&mut self, line: &str) -> Result<(), LeftOut> {
         let message = message(line);
         let cause = match message.at("error.Err").as_i64().and_then(|number| i32::try_from(number).ok()) {
-            Some(number) => nix::errno::Errno::from_raw(number).desc().to_lowercase(),
+            Some(number) => Errno::from_raw(number).desc().to_lowercase(),
             None => message.text("error.message").into(),
         };
         match message.text("during") {
@@ -76,7 +99,7 @@ impl Errors {
                 self.n_vanished += 1;
                 return Ok(());
             }
-            "archival" => return Err(LeftOut { item: message.text("item").into(), cause }.into()),
+            "archival" => return Err(LeftOut { item: message.text("item").into(), cause }),
             _ => {}
         }
         let text = message.at("message").as_str().or(message.at("error.message").as_str()).unwrap_or(line);
@@ -204,5 +227,20 @@ mod tests {
         let chosen = |skipped, id| choose(&listed, skipped, "a/b", id).map(Snapshot::short_id).ok();
         assert_eq!([chosen(None, None), chosen(Some("403"), Some("a"))], [Some("bb".into()), Some("aa".into())]);
         assert_eq!([chosen(Some("403"), None), chosen(None, Some("c"))], [None, None]);
+    }
+
+    #[test]
+    fn a_file_without_a_cause_has_vanished_only_if_it_is_gone() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::write(dir.path().join("file"), "").unwrap();
+        std::os::unix::fs::symlink("/missing", dir.path().join("link")).unwrap();
+        let volume = File::open(&dir).unwrap();
+        let has_vanished =
+            |item: &str, cause: &str| LeftOut { item: item.into(), cause: cause.into() }.has_vanished_from(&volume);
+        assert!(has_vanished("/data/gone", "") && has_vanished("/data/file/gone", ""));
+        assert!(!has_vanished("/data/gone", "input/output error"));
+        for item in ["/data", "/data/file", "/data/link", "/data/link/gone", "/data/../gone", "/data/\u{fffd}"] {
+            assert!(!has_vanished(item, ""), "{item}");
+        }
     }
 }

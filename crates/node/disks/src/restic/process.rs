@@ -1,13 +1,16 @@
 //! Runs one restic command, serves its proxy, and ends it if it must not continue.
 
-use super::output::{self, Errors};
+use super::output::{self, Errors, Lines};
 use super::sandbox::{Launch, Source, Started};
 use super::{Data, Progress, Repository, proxy};
 use crate::images::{self, FileSystem};
 use crate::{Children, off_thread};
 use anyhow::{Result, anyhow};
+use std::fs::File;
 use std::process::ExitStatus;
+use std::sync::Arc;
 use std::time::Duration;
+use tokio::process::ChildStderr;
 
 #[derive(Clone, Copy, Default)]
 pub(super) struct Call<'a> {
@@ -46,6 +49,21 @@ async fn expired(timeout: Option<Duration>) -> anyhow::Error {
     let Some(timeout) = timeout else { return std::future::pending().await };
     tokio::time::sleep(timeout).await;
     anyhow!("the repository did not respond within {} s", timeout.as_secs())
+}
+
+/// Fails at the first file that a backup has left out, and that still exists in `data`.
+async fn read_errors(mut lines: Lines<ChildStderr>, data: Option<&Arc<File>>, errors: &mut Errors) -> Result<()> {
+    while let Some(line) = lines.next().await? {
+        let Err(left_out) = errors.read(&line) else { continue };
+        let subject = (left_out.clone(), data.cloned());
+        if !off_thread(&subject, |(file, data)| Ok(data.as_ref().is_some_and(|data| file.has_vanished_from(data))))
+            .await?
+        {
+            return Err(left_out.into());
+        }
+        errors.n_vanished += 1;
+    }
+    Ok(())
 }
 
 impl Repository {
@@ -87,16 +105,20 @@ impl Repository {
         };
         let Started { mut child, proxy: listener, data } = self.sandbox.start(launch).await?;
         let (mut last_line, mut errors, mut unreachable) = (String::new(), Errors::default(), None);
-        let printing = output::each_line(child.stdout.take(), |line| {
-            match (output::percent(line), call.progress) {
-                (Some(percent), Some(progress)) => progress(percent),
-                (Some(_), None) => {}
-                (None, _) => last_line = line.into(),
+        let (mut stdout, stderr) = (Lines::of(child.stdout.take()), Lines::of(child.stderr.take()));
+        let data = data.map(Arc::new);
+        let printing = async {
+            while let Some(line) = stdout.next().await? {
+                match (output::percent(&line), call.progress) {
+                    (Some(percent), Some(progress)) => progress(percent),
+                    (Some(_), None) => {}
+                    (None, _) => last_line = line,
+                }
             }
             Ok(())
-        });
-        let complaining = output::each_line(child.stderr.take(), |line| errors.read(line));
-        // The errors come before the proxy, so a backup that has left a file out cannot upload its snapshot.
+        };
+        let complaining = read_errors(stderr, data.as_ref(), &mut errors);
+        // The errors come before the proxy, so a backup that has left a file out rarely uploads its snapshot.
         let ended = tokio::select! {
             biased;
             read = futures::future::try_join(complaining, printing) => read.map(drop),
@@ -110,7 +132,7 @@ impl Repository {
         let status = child.wait().await;
         // An unmount does not report a failed write.
         let must_sync = call.is_restore && ended.is_ok();
-        let closing = move || data.map_or(Ok(()), |root| if must_sync { nix::unistd::syncfs(root) } else { Ok(()) });
+        let closing = move || data.map_or(Ok(()), |root| if must_sync { nix::unistd::syncfs(&*root) } else { Ok(()) });
         let closed = tokio::task::spawn_blocking(closing).await;
         ended?;
         closed??;
