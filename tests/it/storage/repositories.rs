@@ -180,6 +180,18 @@ pub(super) fn a_restore_that_does_not_fit_writes_nothing(cluster: &Cluster, stor
     cluster.remove(&["pod,pvc", "sparse"]);
 }
 
+pub(super) fn backups_continue_after_the_last_one_is_damaged(cluster: &Cluster, store: &Server) {
+    let first = claim_with_a_backup(cluster, store, "unindexed");
+    store.objects.lock().unwrap().retain(|key, _| !key.starts_with("unindexed/index/"));
+    let second = back_up(cluster, "unindexed");
+    assert!(second.error.is_empty() && second.id != first.id, "{second:?}");
+    cluster.claim("again", ("local", "16Mi"), restoring("unindexed", "default/unindexed"));
+    cluster.user("again", "again", json!({}));
+    cluster.until_running("again");
+    assert_eq!(cluster.shell("again", "cat /data/file"), "precious");
+    cluster.remove(&["pod,pvc", "unindexed", "again"]);
+}
+
 /// The restic processes that work on this server's repositories.
 pub(super) fn restics(store: &Server) -> Vec<String> {
     let is_ours = |pid: &String| {

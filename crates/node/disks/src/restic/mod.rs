@@ -170,7 +170,24 @@ impl Repository {
         progress: &Progress<'_>,
         children: &Children,
     ) -> Result<Outcome> {
-        let (started, arguments) = (now(), ["backup", "--json", "--one-file-system", "--host", claim, "/data"]);
+        match self.upload(claim, "--force=false", data, progress, children).await {
+            // restic compares the files with the last backup. If that is damaged, it would fail in this way every time.
+            Err(error) if error.downcast_ref().is_some_and(output::LeftOut::may_concern_repository) => {
+                self.upload(claim, "--force", data, progress, children).await
+            }
+            result => result,
+        }
+    }
+
+    async fn upload(
+        &self,
+        claim: &str,
+        force: &str,
+        data: &Data,
+        progress: &Progress<'_>,
+        children: &Children,
+    ) -> Result<Outcome> {
+        let (started, arguments) = (now(), ["backup", "--json", force, "--one-file-system", "--host", claim, "/data"]);
         let call = Call { arguments: &arguments, data: Some(data), progress: Some(progress), ..Call::default() };
         let (summary, warning) = match self.run_locked(call, LOCK_WAIT_MAX, children).await {
             Ok(ran) if ran.status.code() == Some(INCOMPLETE) && ran.errors.n_vanished > 0 => {

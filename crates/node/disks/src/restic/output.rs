@@ -62,6 +62,10 @@ impl<R: AsyncRead + Unpin> Lines<R> {
 }
 
 impl LeftOut {
+    pub(super) fn may_concern_repository(&self) -> bool {
+        self.cause.is_empty() || self.cause.contains("repository")
+    }
+
     /// restic 0.14 prints most errors without their cause, so this looks for the file in the volume. It blocks.
     pub(super) fn has_vanished_from(&self, volume: &File) -> bool {
         let Some(path) = self.item.strip_prefix("/data/") else { return false };
