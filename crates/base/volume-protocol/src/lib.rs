@@ -131,11 +131,11 @@ impl From<&str> for Error {
     }
 }
 
-/// The namespace and the name of the Service with this DNS name.
+/// The namespace and the name of the Service with this DNS name. For one of its pods, the name is `HOSTNAME.SERVICE`.
 pub fn service_of(host: &str) -> Option<(&str, &str)> {
     let host = host.trim_end_matches('.');
     let short = host.strip_suffix(objects::network::CLUSTER_DOMAIN).map_or(host, |rest| rest.trim_end_matches('.'));
-    let (name, namespace) = short.strip_suffix(".svc")?.split_once('.')?;
+    let (name, namespace) = short.strip_suffix(".svc")?.rsplit_once('.')?;
     Some((namespace, name))
 }
 

@@ -2,7 +2,7 @@
 //!
 //! The job counts as a pod without labels. An address that a Service or a host port translates stands for all its pods.
 
-use netplan::model::{Pod, Policy, Port, Protocol, Service};
+use netplan::model::{Pod, Policy, Port, Protocol, Service, Slice};
 use netplan::project;
 use netplan::reach::{self, Party};
 use objects::kinds::endpoint_slice::SERVICE_NAME;
@@ -15,7 +15,7 @@ use volume_protocol::{Destination, Error, check_address, service_of};
 
 /// `node` is the worker that connects, for a claim in `namespace`.
 pub(crate) fn resolve(view: &View, node: &str, namespace: &str, to: &Destination) -> Result<SocketAddr, Error> {
-    let address = SocketAddr::new(address_of(view, &to.host)?, to.port);
+    let address = address_of(view, node, to)?;
     check_address(address.ip())?;
     if view.list(registry::NETWORK_POLICY, "", None).next().is_none() {
         return Ok(address);
@@ -31,13 +31,41 @@ pub(crate) fn resolve(view: &View, node: &str, namespace: &str, to: &Destination
     Ok(address)
 }
 
-fn address_of(view: &View, host: &str) -> Result<IpAddr, Error> {
-    let Some((namespace, name)) = service_of(host) else {
-        return Ok(host.parse::<IpAddr>().map_err(|_| "the host is neither an address nor a Service")?.to_canonical());
+/// A Service's name leads to a ready endpoint, if possible on the worker's node. The connection then has the node's
+/// address as its source, as the ingress proxy's have.
+fn address_of(view: &View, node: &str, to: &Destination) -> Result<SocketAddr, Error> {
+    let Some((namespace, name)) = service_of(&to.host) else {
+        let address: IpAddr = to.host.parse().map_err(|_| "the host is neither an address nor a Service")?;
+        return Ok(SocketAddr::new(address.to_canonical(), to.port));
     };
-    let service = view.get(&Key::new(registry::SERVICE, namespace, name));
-    let address = service.and_then(|service| project::service(&service.value()).cluster_ips.first().copied());
-    address.ok_or_else(|| format!("the Service {namespace}/{name} does not exist, or has no cluster IP").into())
+    let (hostname, name) = name.split_once('.').map_or((None, name), |(hostname, name)| (Some(hostname), name));
+    let record = view.get(&Key::new(registry::SERVICE, namespace, name));
+    let service =
+        project::service(&record.ok_or_else(|| format!("the Service {namespace}/{name} does not exist"))?.value());
+    // The name of a headless Service or of a pod stands for the pod's address, so its port is not translated.
+    let cluster_ip = service.cluster_ips.first().filter(|_| hostname.is_none());
+    let exposed = service.ports.iter().find(|port| port.protocol == Protocol::Tcp && port.port == to.port);
+    let mut candidates = Vec::new();
+    for slice in slices(view, namespace, name) {
+        let target = slice.ports.iter().find(|target| exposed.is_some_and(|exposed| exposed.name == target.name));
+        let Some(port) = (if cluster_ip.is_some() { target.map(|target| target.port) } else { Some(to.port) }) else {
+            continue;
+        };
+        for endpoint in
+            slice.endpoints.iter().filter(|one| one.ready && hostname.is_none_or(|name| one.hostname == name))
+        {
+            candidates.push((endpoint.node != node, SocketAddr::new(endpoint.address, port)));
+        }
+    }
+    let nearest = candidates.into_iter().min().map(|(_, address)| address);
+    let address = nearest.or(cluster_ip.map(|address| SocketAddr::new(*address, to.port)));
+    address.ok_or_else(|| Error::Unavailable(format!("{} has no ready endpoint", to.host)))
+}
+
+fn slices(view: &View, namespace: &str, service: &str) -> Vec<Slice> {
+    let all = view.list(registry::ENDPOINT_SLICE, namespace, None);
+    let own = all.filter(|slice| slice.header.labels.get(SERVICE_NAME).is_some_and(|name| name == service));
+    own.filter_map(|slice| project::slice(&slice.value())).collect()
 }
 
 fn node_with(view: &View, address: IpAddr) -> Option<String> {
@@ -64,9 +92,7 @@ fn behind_services(view: &View, address: SocketAddr, is_node: bool) -> BTreeSet<
     for record in view.list(registry::SERVICE, "", None) {
         let service = project::service(&record.value());
         for port in service.ports.iter().filter(|port| leads_to(&service, port, address, is_node)) {
-            let slices = view.list(registry::ENDPOINT_SLICE, &record.key.namespace, None);
-            let own = slices.filter(|slice| slice.header.labels.get(SERVICE_NAME) == Some(&record.key.name));
-            for slice in own.filter_map(|slice| project::slice(&slice.value())) {
+            for slice in slices(view, &record.key.namespace, &record.key.name) {
                 for target in slice.ports.iter().filter(|target| target.name == port.name) {
                     targets
                         .extend(slice.endpoints.iter().map(|endpoint| SocketAddr::new(endpoint.address, target.port)));
@@ -146,7 +172,7 @@ mod tests {
         let friend = json!({"namespaceSelector": {"matchLabels": {"name": "friend"}}});
         let service = json!({"clusterIPs": ["192.0.2.80"], "ports": [{"port": 80, "nodePort": 30080}]});
         let container = json!({"ports": [{"containerPort": 9000, "hostPort": 900}]});
-        let objects: [(_, &str, &str, Value); 6] = [
+        let objects: [(_, &str, &str, Value); 8] = [
             (registry::NAMESPACE, "", "friend", json!({"metadata": {"labels": {"name": "friend"}}})),
             (
                 registry::NODE,
@@ -166,6 +192,18 @@ mod tests {
                 "store",
                 "s3",
                 json!({"metadata": {"labels": {SERVICE_NAME: "s3"}}, "ports": [{"port": 9000}], "endpoints": [{"addresses": [pod_ip]}]}),
+            ),
+            (registry::SERVICE, "store", "set", json!({"spec": {"clusterIP": "None", "clusterIPs": ["None"]}})),
+            (
+                registry::ENDPOINT_SLICE,
+                "store",
+                "set",
+                json!({"metadata": {"labels": {SERVICE_NAME: "set"}}, "endpoints": [
+                    {"addresses": ["198.51.100.1"], "hostname": "down", "conditions": {"ready": false}},
+                    {"addresses": ["198.51.100.2"], "hostname": "far", "nodeName": "b"},
+                    {"addresses": ["198.51.100.3"], "hostname": "near", "nodeName": "a"},
+                    {"addresses": ["127.0.0.1"], "hostname": "loopback", "nodeName": "b"},
+                ]}),
             ),
             (
                 registry::NETWORK_POLICY,
@@ -209,5 +247,22 @@ mod tests {
             assert!(ask("stranger", outside).is_ok(), "{outside:?}");
         }
         assert!(ask("friend", ("127.0.0.1", 80, true)).is_err());
+    }
+
+    #[test]
+    fn the_name_of_a_service_leads_to_a_ready_endpoint() {
+        let view = view();
+        for (host, port, expected) in [
+            ("s3.store.svc", 80, Some("10.244.1.5:9000")),
+            ("s3.store.svc", 81, Some("192.0.2.80:81")),
+            ("set.store.svc", 81, Some("198.51.100.3:81")),
+            ("far.set.store.svc.cluster.local", 81, Some("198.51.100.2:81")),
+            ("down.set.store.svc", 81, None),
+            ("loopback.set.store.svc", 81, None),
+            ("none.store.svc", 80, None),
+        ] {
+            let found = resolve(&view, "a", "friend", &Destination { host: host.into(), port, is_local: false });
+            assert_eq!(found.ok().map(|address| address.to_string()).as_deref(), expected, "{host}");
+        }
     }
 }

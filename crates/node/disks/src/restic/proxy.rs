@@ -43,7 +43,7 @@ pub(super) async fn connect(destinations: &dyn Destinations, host: &str, port: u
                 return Ok(stream);
             }
             Ok(Err(error)) => why = error.to_string(),
-            Err(_) => why = "the connection timed out".into(),
+            Err(_) => why = "the connection timed out; firewalls and NetworkPolicies must admit this node".into(),
         }
     }
     Err(Error::Unavailable(format!("cannot connect to port {port} of {host}: {why}")))

@@ -99,11 +99,15 @@ impl Checked {
 #[async_trait::async_trait]
 impl disks::restic::Destinations for Checked {
     async fn resolve(&self, host: &str, port: u16) -> Result<Vec<SocketAddr>, Error> {
-        if service_of(host).is_some() {
-            return Ok(vec![self.ask(Destination { host: host.into(), port, is_local: false }).await?]);
-        }
+        let (found, port) = if service_of(host).is_some() {
+            let endpoint = self.ask(Destination { host: host.into(), port, is_local: false }).await?;
+            (vec![endpoint.ip()], endpoint.port())
+        } else {
+            (look_up(host, port).await?, port)
+        };
+        // A user can write any address into an EndpointSlice, and only the worker knows all of its own.
         let mut addresses = Vec::new();
-        for address in look_up(host, port).await? {
+        for address in found {
             addresses
                 .push(self.ask(Destination { host: address.to_string(), port, is_local: is_local(address) }).await?);
         }
