@@ -156,6 +156,8 @@ pub(super) fn a_damaged_backup_is_not_replaced_by_an_older_one(cluster: &Cluster
     cluster.until_event("newest", &format!("default/damaged@ID with one of [{}]", older.id));
     cluster.remove(&["pod,pvc", "newest"]);
     cluster.until_running("older");
+    assert_eq!(back_up(cluster, "damaged").error, "");
+    cluster.until_event("damaged", "if it is damaged, delete its file");
     cluster.remove(&["pod,pvc", "damaged", "older"]);
 }
 

@@ -17,7 +17,7 @@ use anyhow::{Context, Result, anyhow, bail};
 use objects::volumes::backup::{self, Stored};
 use objects::volumes::protocol::Texts;
 use objects::{Timestamp, Value, ValueExt};
-use output::Snapshot;
+use output::{Errors, Snapshot};
 use probe::Probe;
 use process::{Call, Ran};
 use std::os::unix::fs::MetadataExt;
@@ -58,6 +58,10 @@ impl Data {
         Ok(Data::Directory { path, identity: (meta.dev(), meta.ino()) })
     }
 }
+
+#[derive(Debug, thiserror::Error)]
+#[error("a backup cannot be read ({0}); if it is damaged, delete its file from the repository's directory `snapshots`")]
+struct UnreadableSnapshot(String);
 
 /// A snapshot that can be restored.
 pub struct Backup {
@@ -172,7 +176,10 @@ impl Repository {
     ) -> Result<Outcome> {
         match self.upload(claim, "--force=false", data, progress, children).await {
             // restic compares the files with the last backup. If that is damaged, it would fail in this way every time.
-            Err(error) if error.downcast_ref().is_some_and(output::LeftOut::may_concern_repository) => {
+            Err(error)
+                if error.is::<UnreadableSnapshot>()
+                    || error.downcast_ref().is_some_and(output::LeftOut::may_concern_repository) =>
+            {
                 self.upload(claim, "--force", data, progress, children).await
             }
             result => result,
@@ -192,6 +199,11 @@ impl Repository {
         let (summary, warning) = match self.run_locked(call, LOCK_WAIT_MAX, children).await {
             Ok(ran) if ran.status.code() == Some(INCOMPLETE) && ran.errors.n_vanished > 0 => {
                 (ran.output, format!("{} files were deleted while the volume was read. ", ran.errors.n_vanished))
+            }
+            Ok(Ran { status, errors: Errors { skipped_snapshot: Some(warning), .. }, .. })
+                if status.code() == Some(1) =>
+            {
+                return Err(UnreadableSnapshot(warning).into());
             }
             Ok(ran) if ran.status.code() != Some(INCOMPLETE) => (ran.checked()?, String::new()),
             Err(error) if !error.is::<output::LeftOut>() => return Err(error),
@@ -238,7 +250,7 @@ impl Repository {
     async fn snapshots(&self, claim: &str, children: &Children) -> Result<Vec<Snapshot>> {
         match self.readable_snapshots(claim, children).await? {
             (listed, None) => Ok(listed),
-            (_, Some(warning)) => bail!("the list of backups is incomplete: {warning}"),
+            (_, Some(warning)) => Err(UnreadableSnapshot(warning).into()),
         }
     }
 

@@ -109,7 +109,10 @@ impl Errors {
         let text = message.at("message").as_str().or(message.at("error.message").as_str()).unwrap_or(line);
         self.is_locked |= text.contains("repository is already locked");
         let kept: String = text.chars().take(LINE_CHARACTERS_KEPT).collect();
-        if text.contains("could not load snapshot") || text.starts_with("Ignoring \"") {
+        if text.contains("could not load snapshot")
+            || text.contains("Error loading snapshot")
+            || text.starts_with("Ignoring \"")
+        {
             self.skipped_snapshot = Some(kept.clone());
         }
         self.last.push_back(kept);
@@ -217,6 +220,7 @@ mod tests {
         for (line, is_skipped) in [
             ("could not load snapshot d22d148b: Access Denied.", true),
             (r#"Ignoring "d22d148b": failed to load snapshot d22d148b: Access Denied."#, true),
+            (r#"{"code":1,"message":"Error loading snapshot d22d148b: ciphertext verification failed"}"#, true),
             ("Load(<snapshot/d22d148b>, 0, 0) returned error, retrying after 1s", false),
         ] {
             let mut errors = Errors::default();
