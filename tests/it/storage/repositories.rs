@@ -110,6 +110,13 @@ pub(super) fn a_restore_writes_only_into_its_volume(cluster: &Cluster, store: &S
 pub(super) fn a_backup_that_leaves_a_file_out_displaces_nothing(cluster: &Cluster, store: &Server) {
     let first = claim_with_a_backup(cluster, store, "whole");
     cluster.patch("pvc/whole", json!({"metadata": {"annotations": {"balsa.dev/backup-keep": "1"}}}));
+    let volume = cluster.json(&["get", "pvc", "whole"])["spec"]["volumeName"].take();
+    let inner = cluster.dir.join(format!("nodes/worker-1/data/persistent/{}/inner", volume.as_str().unwrap()));
+    std::fs::create_dir(&inner).unwrap();
+    assert!(Command::new("mount").args(["-t", "tmpfs", "tmpfs"]).arg(&inner).status().unwrap().success());
+    let status = back_up(cluster, "whole");
+    runtime::mounts::unmount_below(&inner).unwrap();
+    assert!(status.error.contains("is mounted at inner"), "{status:?}");
     // restic cannot open a path of over 4,096 bytes. Each half is short enough for the shell.
     cluster.shell(
         "whole",

@@ -12,7 +12,7 @@ mod sandbox;
 pub use proxy::Destinations;
 pub use sandbox::Sandbox;
 
-use crate::{Cancel, Children};
+use crate::{Cancel, Children, off_thread};
 use anyhow::{Context, Result, anyhow, bail};
 use objects::volumes::backup::{self, Stored};
 use objects::volumes::protocol::Texts;
@@ -56,6 +56,24 @@ impl Data {
     pub fn directory(path: PathBuf) -> Result<Data> {
         let meta = path.metadata().with_context(|| format!("cannot read the volume at {}", path.display()))?;
         Ok(Data::Directory { path, identity: (meta.dev(), meta.ino()) })
+    }
+
+    /// restic sees no mount inside the volume, but its pods do. This blocks.
+    fn check_no_mounts(&self) -> Result<()> {
+        let Data::Directory { path, .. } = self else { return Ok(()) };
+        let root = path.canonicalize()?;
+        for point in runtime::mounts::points_below(&root)? {
+            if let Ok(inner) = point.strip_prefix(&root)
+                && point != root
+            {
+                bail!(
+                    "the backup would be incomplete, because another file system is mounted at {} in the volume; \
+                     give that a claim of its own",
+                    inner.display()
+                );
+            }
+        }
+        Ok(())
     }
 }
 
@@ -174,6 +192,7 @@ impl Repository {
         progress: &Progress<'_>,
         children: &Children,
     ) -> Result<Outcome> {
+        off_thread(data, Data::check_no_mounts).await?;
         match self.upload(claim, "--force=false", data, progress, children).await {
             // restic compares the files with the last backup. If that is damaged, it would fail in this way every time.
             Err(error)
@@ -194,7 +213,7 @@ impl Repository {
         progress: &Progress<'_>,
         children: &Children,
     ) -> Result<Outcome> {
-        let (started, arguments) = (now(), ["backup", "--json", force, "--one-file-system", "--host", claim, "/data"]);
+        let (started, arguments) = (now(), ["backup", "--json", force, "--host", claim, "/data"]);
         let call = Call { arguments: &arguments, data: Some(data), progress: Some(progress), ..Call::default() };
         let (summary, warning) = match self.run_locked(call, LOCK_WAIT_MAX, children).await {
             Ok(ran) if ran.status.code() == Some(INCOMPLETE) && ran.errors.n_vanished > 0 => {
