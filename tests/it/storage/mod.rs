@@ -48,6 +48,7 @@ fn data_is_kept_with_a_faulty_repository() {
     repositories::a_damaged_backup_is_not_replaced_by_an_older_one(&cluster, &store);
     repositories::a_restore_that_does_not_fit_writes_nothing(&cluster, &store);
     repositories::backups_continue_after_the_last_one_is_damaged(&cluster, &store);
+    repositories::the_second_hook_waits_for_that_of_a_killed_worker(&cluster, &store);
     repositories::restores_take_turns_in_a_sandbox_with_read_access(&cluster, &store);
 }
 

@@ -201,6 +201,28 @@ pub(super) fn backups_continue_after_the_last_one_is_damaged(cluster: &Cluster, 
     cluster.remove(&["pod,pvc", "unindexed", "again"]);
 }
 
+pub(super) fn the_second_hook_waits_for_that_of_a_killed_worker(cluster: &Cluster, store: &Server) {
+    const BEFORE: &str = "echo start >> /data/log; until [ -e /data/go ]; do sleep 0.1; done; echo lock >> /data/log";
+    let hooks = json!({"balsa.dev/backup-before": BEFORE, "balsa.dev/backup-after": "echo unlock >> /data/log"});
+    secret(cluster, store, "hooked");
+    cluster.claim("hooked", ("local", "16Mi"), json!({}));
+    cluster.user("hooked", "hooked", json!({"metadata": {"annotations": hooks}}));
+    cluster.until_running("hooked");
+    let volume = cluster.json(&["get", "pvc", "hooked"])["spec"]["volumeName"].take();
+    let data = cluster.dir.join("nodes/worker-1/data/persistent").join(volume.as_str().unwrap());
+    let log = || std::fs::read_to_string(data.join("log")).unwrap_or_default();
+    start_backup(cluster, "hooked");
+    cluster.until_true("the first hook", || !log().is_empty());
+    cluster.dev(&["kill", "worker-1"]);
+    cluster.patch("pvc/hooked", json!({"metadata": {"annotations": {"balsa.dev/backup-now": null}}}));
+    cluster.dev(&["start", "worker-1"]);
+    std::thread::sleep(std::time::Duration::from_secs(5));
+    std::fs::write(data.join("go"), "").unwrap();
+    cluster.until_true("both hooks", || log().lines().count() >= 3);
+    assert_eq!(log(), "start\nlock\nunlock\n");
+    cluster.remove(&["pod,pvc", "hooked"]);
+}
+
 /// The restic processes that work on this server's repositories.
 pub(super) fn restics(store: &Server) -> Vec<String> {
     let is_ours = |pid: &String| {

@@ -401,6 +401,10 @@ pub trait Runtime: Send + Sync + 'static {
     async fn remove_container(&self, id: &str) -> Result<(), Error>;
     /// Runs a command to its end, at most `timeout`.
     async fn exec_sync(&self, id: &str, command: &[String], timeout: Duration) -> Result<ExecOutput, Error>;
+    /// The same, but first waits at most `timeout` for the container's earlier hooks, also those of an earlier worker.
+    async fn exec_hook(&self, id: &str, command: &[String], timeout: Duration) -> Result<ExecOutput, Error> {
+        self.exec_sync(id, command, timeout).await
+    }
     /// Starts a command; with a terminal it starts at that size. If the stream is dropped, the command receives the queued
     /// input and then its end, and runs until it exits.
     async fn exec(

@@ -35,6 +35,8 @@ use tasks::tasks_client::TasksClient;
 /// Where CRI keeps its containers within containerd.
 const NAMESPACE: &str = "k8s.io";
 const PROCESS_TYPE: &str = "types.containerd.io/opencontainers/runtime-spec/1/Process";
+/// Starts the exec ID of a hook.
+const HOOK_PREFIX: &str = "balsa-hook-";
 /// Frames waiting in each direction.
 const FRAMES_MAX: usize = 16;
 /// After a command has exited, its output is copied until the pipe is closed. A process that it left behind may keep the
@@ -129,6 +131,8 @@ pub(super) enum Abandon {
     Finish,
     /// It is killed with its children. runc makes the command the leader of a process group.
     Kill,
+    /// The same, and `await_hooks` finds it if its worker has died.
+    KillHook,
 }
 
 pub(super) async fn start(
@@ -142,7 +146,8 @@ pub(super) async fn start(
 ) -> Result<ExecStream, Error> {
     let tty = terminal.is_some();
     static NEXT: AtomicU64 = AtomicU64::new(0);
-    let exec_id = format!("balsa-{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
+    let prefix = if abandon == Abandon::KillHook { HOOK_PREFIX } else { "balsa-" };
+    let exec_id = format!("{prefix}{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
     let spec = process(channel.clone(), id, command, terminal).await?;
     let mut names = vec!["out"];
     names.extend((!tty).then_some("err"));
@@ -175,7 +180,7 @@ pub(super) async fn start(
     let end = tokio::spawn(async move { waiting.wait(call).await });
     let call = scoped(tasks::StartRequest { container_id: id.into(), exec_id: command.exec.clone() });
     match command.client.start(call).await {
-        Ok(started) => command.group = (abandon == Abandon::Kill).then(|| started.into_inner().pid),
+        Ok(started) => command.group = (abandon != Abandon::Finish).then(|| started.into_inner().pid),
         Err(status) => {
             command.pipes.release();
             command.forget().await;
@@ -215,6 +220,26 @@ pub(super) async fn signal_and_wait(
         Ok(exited) => exited.map(drop),
         Err(_) => Ok(()),
     }
+}
+
+/// Waits for the hooks that run in a container, and kills each that takes longer than `limit`.
+pub(super) async fn await_hooks(channel: Channel, id: &str, limit: Duration) -> Result<(), tonic::Status> {
+    let mut client = TasksClient::new(channel);
+    let list = tasks::ListPidsRequest { container_id: id.into() };
+    for process in super::within(super::SLOW, client.list_pids(scoped(list))).await?.processes {
+        let details = process.info.and_then(|info| prost::Message::decode(&*info.value).ok());
+        let Some(tasks::ProcessDetails { exec_id }) = details else { continue };
+        if !exec_id.starts_with(HOOK_PREFIX) {
+            continue;
+        }
+        let wait = tasks::WaitRequest { container_id: id.into(), exec_id: exec_id.clone() };
+        if tokio::time::timeout(limit, client.wait(scoped(wait))).await.is_err() {
+            let signal = Signal::SIGKILL as u32;
+            let kill = tasks::KillRequest { container_id: id.into(), exec_id, signal, all: false };
+            super::within(super::SLOW, client.kill(scoped(kill))).await?;
+        }
+    }
+    Ok(())
 }
 
 /// Kills the youngest generation first, so that each parent can reap its children. The first process of a container

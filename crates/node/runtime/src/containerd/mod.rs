@@ -292,6 +292,37 @@ impl ContainerdRuntime {
         Ok(Some(told))
     }
 
+    async fn exec_to_end(
+        &self,
+        id: &str,
+        command: &[String],
+        timeout: Duration,
+        abandon: exec::Abandon,
+    ) -> Result<ExecOutput, Error> {
+        let timeout = timeout.min(crate::WAIT_MAX);
+        // CRI's ExecSync kills only the command when it times out, and leaves its children running.
+        let (channel, pipes, id, words) =
+            (self.channel.clone(), self.options.pipes.clone(), bare(id).to_string(), command.to_vec());
+        // In a task of its own: a command that starts after the timeout is then killed, and not left behind.
+        let starting =
+            tokio::spawn(async move { exec::start(channel, &pipes, &id, &words, None, false, abandon).await });
+        let timed_out = |_| Error::Failed(format!("command timed out after {} s", timeout.as_secs()));
+        // A command that was never started says nothing about the container's health.
+        let stalled = |_| Error::Unreachable("the container runtime did not start the command in time".into());
+        let started = tokio::time::timeout(timeout + Duration::from_secs(2), starting).await.map_err(stalled)?;
+        let mut stream = started.map_err(|error| Error::Failed(error.to_string()))??;
+        let mut outputs = [Vec::new(), Vec::new()];
+        let collect = async {
+            while let Some((channel, data)) = stream.output.recv().await {
+                let output = &mut outputs[usize::from(channel != 1)];
+                output.extend_from_slice(&data[..data.len().min(EXEC_OUTPUT_MAX - output.len())]);
+            }
+            (&mut stream.exit).await.map_err(|error| Error::Failed(error.to_string()))?
+        };
+        let code = tokio::time::timeout(timeout, collect).await.map_err(timed_out)??;
+        Ok(ExecOutput { code, output: outputs.concat() })
+    }
+
     /// A shim answers nothing while it has containers to create, and containerd fails a start after waiting 2 s for the
     /// state of the sandbox. So the pods of a shared shim wait here instead.
     async fn turn_of(&self, pod: &SandboxSpec) -> Option<tokio::sync::OwnedMutexGuard<()>> {
@@ -620,30 +651,15 @@ impl Runtime for ContainerdRuntime {
     }
 
     async fn exec_sync(&self, id: &str, command: &[String], timeout: Duration) -> Result<ExecOutput, Error> {
-        let timeout = timeout.min(crate::WAIT_MAX);
-        // CRI's ExecSync kills only the command when it times out, and leaves its children running.
-        let (channel, pipes, id, words) =
-            (self.channel.clone(), self.options.pipes.clone(), bare(id).to_string(), command.to_vec());
-        // In a task of its own: a command that starts after the timeout is then killed, and not left behind.
-        let starting =
-            tokio::spawn(
-                async move { exec::start(channel, &pipes, &id, &words, None, false, exec::Abandon::Kill).await },
-            );
-        let timed_out = |_| Error::Failed(format!("command timed out after {} s", timeout.as_secs()));
-        // A command that was never started says nothing about the container's health.
-        let stalled = |_| Error::Unreachable("the container runtime did not start the command in time".into());
-        let started = tokio::time::timeout(timeout + Duration::from_secs(2), starting).await.map_err(stalled)?;
-        let mut stream = started.map_err(|error| Error::Failed(error.to_string()))??;
-        let mut outputs = [Vec::new(), Vec::new()];
-        let collect = async {
-            while let Some((channel, data)) = stream.output.recv().await {
-                let output = &mut outputs[usize::from(channel != 1)];
-                output.extend_from_slice(&data[..data.len().min(EXEC_OUTPUT_MAX - output.len())]);
-            }
-            (&mut stream.exit).await.map_err(|error| Error::Failed(error.to_string()))?
-        };
-        let code = tokio::time::timeout(timeout, collect).await.map_err(timed_out)??;
-        Ok(ExecOutput { code, output: outputs.concat() })
+        self.exec_to_end(id, command, timeout, exec::Abandon::Kill).await
+    }
+
+    async fn exec_hook(&self, id: &str, command: &[String], timeout: Duration) -> Result<ExecOutput, Error> {
+        if let Err(error) = exec::await_hooks(self.channel.clone(), bare(id), timeout).await {
+            // An application may stay locked without this hook, so it runs anyway.
+            tracing::warn!(container = id, %error, "cannot wait for earlier hooks");
+        }
+        self.exec_to_end(id, command, timeout, exec::Abandon::KillHook).await
     }
 
     async fn exec(

@@ -44,7 +44,7 @@ async fn hook(state: &State, pod: &Value, annotation: &str) -> Result<()> {
     let Some(text) = pod.annotation(annotation) else { return Ok(()) };
     let what = format!("{annotation} of pod {}", pod.text("metadata.name"));
     let id = running_container(state, pod).with_context(|| format!("{what}: its container is not running"))?;
-    let ran = state.options.runtime.exec_sync(&id, &command(text), HOOK_MAX).await.context(what.clone())?;
+    let ran = state.options.runtime.exec_hook(&id, &command(text), HOOK_MAX).await.context(what.clone())?;
     if ran.code != 0 {
         bail!("{what} exited with {}: {}", ran.code, String::from_utf8_lossy(&ran.output).trim());
     }
