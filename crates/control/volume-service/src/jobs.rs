@@ -183,6 +183,7 @@ fn shortened(message: &str) -> String {
 fn completed(mut status: Status, outcome: &Outcome) -> Status {
     if status.repository != outcome.repository {
         status.backups.clear();
+        status.check_error.clear();
     }
     if !outcome.backups.is_empty() {
         status.backups = outcome.backups.iter().take(backup::LISTED_MAX).cloned().collect();
@@ -318,6 +319,10 @@ mod tests {
         let before = Status { backups, check_error: "damaged".into(), started_ms: 7, ..Status::default() };
         let after = completed(before.clone(), &Outcome::default());
         assert_eq!((&after.backups, after.check_error.as_str()), (&before.backups, "damaged"));
+        assert_eq!(
+            completed(before.clone(), &Outcome { repository: "new".into(), ..Outcome::default() }).check_error,
+            ""
+        );
         let after = completed(before, &Outcome { check: Some(Ok(())), repository: "new".into(), ..Outcome::default() });
         assert_eq!((after.backups.len(), after.check_error.as_str(), after.checked_ms), (0, "", Some(7)));
     }
