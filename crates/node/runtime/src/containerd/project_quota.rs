@@ -14,6 +14,12 @@ use serde_json::{Value, json};
 const REQUESTS: [u32; 3] = [0x401c_5820, 0x4008_6602, 0x4004_6602];
 /// Linux 6.17 added this call for the same purpose.
 const FILE_SETATTR: &str = "file_setattr";
+/// A filter kills the programs of every other architecture.
+const ARCHITECTURES: &[&str] = if cfg!(target_arch = "aarch64") {
+    &["SCMP_ARCH_AARCH64", "SCMP_ARCH_ARM"]
+} else {
+    &["SCMP_ARCH_X86_64", "SCMP_ARCH_X86", "SCMP_ARCH_X32"]
+};
 const PERMITTING: [&str; 2] = ["SCMP_ACT_ALLOW", "SCMP_ACT_LOG"];
 
 /// A condition on the request of `ioctl`. The kernel ignores the upper half of that argument, and so does the mask.
@@ -43,7 +49,10 @@ fn permits(action: Option<&Value>) -> bool {
 /// A copy of a profile that denies the calls. `profile` is null for an unconfined container.
 fn restricted(profile: &Value) -> Result<Value, String> {
     let mut profile = match profile {
-        Value::Null => serde_json::Map::from_iter([("defaultAction".into(), "SCMP_ACT_ALLOW".into())]),
+        Value::Null => serde_json::Map::from_iter([
+            ("defaultAction".into(), "SCMP_ACT_ALLOW".into()),
+            ("architectures".into(), ARCHITECTURES.into()),
+        ]),
         other => other.as_object().cloned().ok_or("the runtime reports an invalid seccomp profile")?,
     };
     let (mut rules, mut permits_ioctl) = (Vec::new(), false);
@@ -139,5 +148,11 @@ mod tests {
         let profile = |rule: Value| restricted(&json!({"defaultAction": "SCMP_ACT_ERRNO", "syscalls": [rule]}));
         assert!(!allows(&profile(json!({"names": ["read"], "action": "SCMP_ACT_ALLOW"})).unwrap(), "ioctl", 0));
         profile(json!({"names": ["ioctl"], "action": "SCMP_ACT_ALLOW", "args": request_is(1, 1)})).unwrap_err();
+    }
+
+    #[test]
+    fn an_unconfined_container_can_still_run_32_bit_programs() {
+        let listed = restricted(&Value::Null).unwrap()["architectures"].take();
+        assert!(listed.as_array().unwrap().iter().any(|name| name == "SCMP_ARCH_X86" || name == "SCMP_ARCH_ARM"));
     }
 }
