@@ -128,4 +128,5 @@ pub(super) fn volumes_are_copied_and_deleted(cluster: &Cluster) {
     cluster.remove(&["volumesnapshotcontent/then"]);
     let store = cluster.dir.join("nodes/worker-2/data/persistent");
     cluster.until_true("the deletion of the images", || std::fs::read_dir(&store).unwrap().next().is_none());
+    assert!(!cluster.events().contains("VolumeFailedDelete"), "{}", cluster.events());
 }

@@ -10,7 +10,7 @@ mod steps;
 mod wanted;
 
 pub(crate) use ledger::VolumeId;
-pub(crate) use steps::unstage_if_unused;
+pub(crate) use steps::{is_mounted, unstage_if_unused};
 
 use crate::assigned::sources::{Missing, Sources};
 use crate::tasks::blocking;

@@ -274,6 +274,10 @@ pub(super) async fn unpublish(state: &State, publication: &Publication) -> Resul
     run(Unpublishing { state, publication }, Operation::Unpublish).await
 }
 
+pub(crate) fn is_mounted(state: &State, volume: &VolumeId) -> Result<bool, String> {
+    state.mounts.read(|ledger| ledger.is_published(volume) || ledger.stages.iter().any(|stage| stage.volume == *volume))
+}
+
 /// Returns whether nothing of the volume is left on this node.
 pub(crate) async fn unstage_if_unused(state: &State, volume: &VolumeId) -> Result<bool, String> {
     let (is_published, stages) = state.mounts.read(|ledger| {

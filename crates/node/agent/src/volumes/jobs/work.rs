@@ -17,13 +17,15 @@ use objects::volumes::{SIZED_DRIVER, digest};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use volume_protocol::{Error, Job, Outcome, Request, Response, Work};
 use volume_steps::{Flow, Guard, Host, Operation, Step};
 
 /// While a pod still has the volume that is to be released.
 const RELEASE_AGAIN: Duration = Duration::from_millis(200);
+/// A pod and its claim can be deleted before the volume is unmounted. Until then, that is no failure.
+const UNMOUNT_WAIT: Duration = Duration::from_secs(30);
 /// While another claim creates the repository.
 const CREATE_AGAIN: Duration = Duration::from_secs(2);
 
@@ -216,11 +218,7 @@ impl Attempt {
             Step::Download => self.download(&children).await?,
             Step::Grow => self.grow(&children).await?,
             Step::Commit => self.commit().await?,
-            Step::Delete => {
-                let volume = (self.job.driver.clone(), self.job.handle.clone());
-                let _locked = self.cancel.unless_cancelled(state.mounts.lock(&volume)).await?;
-                self.store.delete(&self.job.handle).await?;
-            }
+            Step::Delete => self.delete().await?,
             Step::Unstage => self.unstage().await?,
             _ => bail!("{step:?} is not a step of a job"),
         }
@@ -395,6 +393,15 @@ impl Attempt {
                 self.store.finish(&self.job.handle, volume).await
             }
         }
+    }
+
+    async fn delete(&self) -> Result<()> {
+        let (volume, started) = ((self.job.driver.clone(), self.job.handle.clone()), Instant::now());
+        while started.elapsed() < UNMOUNT_WAIT && drivers::is_mounted(&self.state, &volume) == Ok(true) {
+            self.cancel.unless_cancelled(tokio::time::sleep(RELEASE_AGAIN)).await?;
+        }
+        let _locked = self.cancel.unless_cancelled(self.state.mounts.lock(&volume)).await?;
+        self.store.delete(&self.job.handle).await
     }
 
     async fn unstage(&self) -> Result<()> {
