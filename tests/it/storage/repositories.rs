@@ -129,6 +129,13 @@ pub(super) fn a_backup_that_leaves_a_file_out_displaces_nothing(cluster: &Cluste
     cluster.remove(&["pod,pvc", "whole"]);
 }
 
+/// Only a restore reads the pack with the file's contents, which is the smallest.
+fn pack_of_contents(store: &Server, repository: &str) -> String {
+    let packs = store.keys(&format!("{repository}/data/"));
+    let objects = store.objects.lock().unwrap();
+    packs.into_iter().min_by_key(|key| objects[key].len()).unwrap()
+}
+
 pub(super) fn backups_are_listed_and_a_check_finds_damage(cluster: &Cluster, store: &Server) {
     let first = claim_with_a_backup(cluster, store, "checked");
     let mut claim = json!({});
@@ -138,12 +145,8 @@ pub(super) fn backups_are_listed_and_a_check_finds_damage(cluster: &Cluster, sto
     assert_eq!(Vec::from_iter(second.backups.iter().map(|one| &one.id)), [&second.id, &first.id]);
     assert_eq!((second.checked_ms, second.check_error.as_str()), (Some(second.started_ms), ""));
 
-    // Only a restore would read the pack with the file's contents, which is the smallest.
-    let packs = store.keys("checked/data/");
-    let mut objects = store.objects.lock().unwrap();
-    let smallest = packs.iter().min_by_key(|key| objects[*key].len()).unwrap();
-    objects.get_mut(smallest).unwrap()[20] ^= 1;
-    drop(objects);
+    let pack = pack_of_contents(store, "checked");
+    store.objects.lock().unwrap().get_mut(&pack).unwrap()[20] ^= 1;
     cluster.patch("pvc/checked", claim);
     let third = back_up(cluster, "checked");
     assert!(third.error.is_empty() && !third.check_error.is_empty(), "{third:?}");
@@ -234,7 +237,8 @@ pub(super) fn restics(store: &Server) -> Vec<String> {
 
 pub(super) fn restores_take_turns_in_a_sandbox_with_read_access(cluster: &Cluster, store: &Server) {
     claim_with_a_backup(cluster, store, "shared");
-    store.inject(&[("GET shared/data/", Fault::Stall), ("PUT", Fault::Status(403)), ("DELETE", Fault::Status(403))]);
+    let read = format!("GET {}", pack_of_contents(store, "shared"));
+    store.inject(&[(&read, Fault::Stall), ("PUT", Fault::Status(403)), ("DELETE", Fault::Status(403))]);
     let names = ["first", "second"];
     for (name, class) in names.into_iter().zip(["local", "sized"]) {
         cluster.claim(name, (class, "16Mi"), restoring("shared", "default/shared"));
