@@ -200,7 +200,7 @@ impl Bench<'_> {
         std::fs::write(&ledger, std::fs::read_to_string(&ledger).unwrap().replace(boot.trim(), "earlier")).unwrap();
     }
 
-    fn interrupt(&self, Case { operation, interruption, .. }: Case, go_on: impl Fn()) {
+    fn interrupt(&self, Case { operation, step, interruption }: Case, go_on: impl Fn()) {
         let (cluster, source) = (self.cluster, source_of(operation));
         let is_backup = operation.steps().contains(&Step::Upload);
         match interruption {
@@ -233,6 +233,12 @@ impl Bench<'_> {
             }
             Interruption::Withdraw => self.delete(&["pod,pvc,volumesnapshotcontent", "target"]),
             Interruption::MovePod => {
+                if matches!(step, Step::Freeze | Step::Copy | Step::Thaw) {
+                    // No signal ends a write to a frozen file system, so the pod can stop only after the copy.
+                    self.delete(&["pod", source]);
+                    std::thread::sleep(Duration::from_secs(2));
+                    drop(std::fs::remove_file(self.faults.join("reached")));
+                }
                 cluster.remove(&["--ignore-not-found", "pod", source]);
                 self.start_writer(source, if source == "csi" { "worker-2" } else { "worker-1" });
             }
