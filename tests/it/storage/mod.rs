@@ -33,6 +33,7 @@ fn data_is_kept_limited_copied_and_restored() {
     let store = s3::Server::start(&cluster);
     backups::a_database_fills_grows_and_is_restored(&cluster, &store);
     backups::claims_share_a_new_repository(&cluster, &store);
+    repositories::an_isolated_repository_admits_only_what_its_policy_does(&cluster, &store);
     csi::a_volume_survives_faults_and_moves(&cluster);
     backups::cluster_backups_are_uploaded(&cluster, &store);
 }

@@ -2,7 +2,7 @@
 
 use super::Lab;
 use super::s3::{Fault, KEY, Server};
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, IMAGE};
 use objects::volumes::backup::Status;
 use serde_json::{Value, json};
 use std::os::unix::fs::MetadataExt;
@@ -188,7 +188,7 @@ pub(super) fn a_restore_that_does_not_fit_writes_nothing(cluster: &Cluster, stor
     std::fs::create_dir_all(promise.join("data")).unwrap();
     std::fs::write(promise.join("quota.json"), json!({"project": 1 << 30, "bytes": 1u64 << 50}).to_string()).unwrap();
     restore("full", "local", "the backup does not fit");
-    std::fs::remove_dir_all(promise).unwrap();
+    runtime::tree::remove(&promise).unwrap();
     cluster.remove(&["pod,pvc", "sparse"]);
 }
 
@@ -224,6 +224,42 @@ pub(super) fn the_second_hook_waits_for_that_of_a_killed_worker(cluster: &Cluste
     cluster.until_true("both hooks", || log().lines().count() >= 3);
     assert_eq!(log(), "start\nlock\nunlock\n");
     cluster.remove(&["pod,pvc", "hooked"]);
+}
+
+/// The server is a pod on the other worker, which relays to `store`.
+pub(super) fn an_isolated_repository_admits_only_what_its_policy_does(cluster: &Cluster, store: &Server) {
+    let (host, port) = (store.address.ip().to_string(), store.address.port().to_string());
+    let container =
+        json!({"name": "c", "image": IMAGE, "command": ["nc", "-ll", "-p", "9000", "-e", "nc", host, port]});
+    let spec = json!({"nodeName": "worker-2", "terminationGracePeriodSeconds": 1, "containers": [container]});
+    let app = json!({"app": "s3"});
+    cluster.store("v1", "Pod", "s3", json!({"metadata": {"labels": app}, "spec": spec}));
+    cluster.store(
+        "v1",
+        "Service",
+        "s3",
+        json!({"spec": {"selector": app, "ports": [{"port": 80, "targetPort": 9000}]}}),
+    );
+    let admit = |peers: Value| {
+        let spec = json!({"podSelector": {"matchLabels": app}, "ingress": [{"from": peers}]});
+        cluster.store("networking.k8s.io/v1", "NetworkPolicy", "s3", json!({"spec": spec}));
+    };
+    let workers = json!({"ipBlock": {"cidr": format!("{}.0/24", host.rsplit_once('.').unwrap().0)}});
+    admit(json!([workers]));
+    secret(cluster, store, "inside");
+    cluster
+        .patch("secret/inside", json!({"stringData": {"RESTIC_REPOSITORY": "s3:http://s3.default.svc/bucket/inside"}}));
+    cluster.claim("inside", ("local", "16Mi"), json!({}));
+    cluster.user("inside", "inside", json!({"spec": {"nodeName": "worker-1"}}));
+    cluster.until_running("inside");
+    cluster.until_running("s3");
+
+    let error = back_up(cluster, "inside").error;
+    assert!(error.contains("NetworkPolicies do not allow") && store.keys("inside/").is_empty(), "{error}");
+    admit(json!([workers, {"podSelector": {}}]));
+    assert_eq!(back_up(cluster, "inside").error, "");
+    assert_eq!(store.keys("inside/snapshots/").len(), 1);
+    cluster.remove(&["pod/inside", "pvc/inside", "pod/s3", "service/s3", "networkpolicy/s3"]);
 }
 
 /// The restic processes that work on this server's repositories.
