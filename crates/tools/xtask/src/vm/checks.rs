@@ -1,15 +1,13 @@
 //! What is checked in the virtual machine. Each check returns what it saw.
 
 use super::{CONFIG, IMAGE, Lab, wait};
-use crate::dev::output;
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
-use std::process::Command;
 use std::time::Duration;
 
 type Check = fn(&Lab) -> Result<String>;
 
-pub(super) const ALL: [(&str, Check); 9] = [
+pub(super) const ALL: [(&str, Check); 10] = [
     ("CPU shares", cpu_follows_requests),
     ("memory hog", a_memory_hog_is_killed_alone),
     ("crun", a_pod_runs_under_crun),
@@ -17,10 +15,13 @@ pub(super) const ALL: [(&str, Check); 9] = [
     ("NFS", a_dead_nfs_server_blocks_only_its_pods),
     ("XFS quotas", super::quotas::on_xfs),
     ("ext4 quotas", super::quotas::on_ext4),
+    ("backup", super::backups::a_quota_volume_survives_a_reset_during_its_backup),
     ("reboot", a_reboot_stops_and_restarts_pods),
     ("systemd driver", the_hosts_containerd_has_limits_metrics_and_fencing),
 ];
 
+pub(super) const CRUN_CLASS: &str =
+    r#"{"apiVersion": "node.k8s.io/v1", "kind": "RuntimeClass", "metadata": {"name": "fast"}, "handler": "crun"}"#;
 pub(super) const IDLE: &str = "trap 'echo terminated; exit 0' TERM; sleep 9999 & wait";
 
 /// The pod tolerates everything, because an emulated node misses heartbeats.
@@ -92,9 +93,7 @@ fn a_memory_hog_is_killed_alone(lab: &Lab) -> Result<String> {
 }
 
 fn a_pod_runs_under_crun(lab: &Lab) -> Result<String> {
-    lab.dev.apply(
-        r#"{"apiVersion": "node.k8s.io/v1", "kind": "RuntimeClass", "metadata": {"name": "fast"}, "handler": "crun"}"#,
-    )?;
+    lab.dev.apply(CRUN_CLASS)?;
     create(lab, "fast", IDLE, json!({}), json!({"runtimeClassName": "fast"}))?;
     let pod = lab.ready("fast")?;
     let id = pod["status"]["containerStatuses"][0]["containerID"].as_str().and_then(|id| id.rsplit('/').next());
@@ -110,11 +109,7 @@ fn resize(lab: &Lab, name: &str) -> Result<String> {
         [("400m", "128Mi", "40000 100000 134217728"), ("100m", "32Mi", "10000 100000 33554432")]
     {
         let patch = json!({"spec": {"containers": [{"name": "c", "resources": size(cpu, memory)}]}}).to_string();
-        let mut kubectl = Command::new(std::env::var_os("KUBECTL").unwrap_or_else(|| "kubectl".into()));
-        kubectl
-            .env("KUBECONFIG", lab.dev.dir.join("kubeconfig"))
-            .env("KUBECACHEDIR", lab.dev.dir.join("kubectl-cache"));
-        output(kubectl.args(["patch", "pod", name, "--subresource", "resize", "-p", &patch]), "")?;
+        lab.kubectl(&["patch", "pod", name, "--subresource", "resize", "-p", &patch])?;
         let pod =
             lab.until("pod", name, |pod| pod["status"]["containerStatuses"][0]["resources"] == size(cpu, memory))?;
         ensure!(pod["status"]["containerStatuses"][0]["restartCount"] == 0, "the container restarted");

@@ -9,11 +9,12 @@ use std::process::Command;
 
 const PACKAGES: &str = "linux-image-cloud-amd64,tiny-initramfs,systemd,systemd-sysv,udev,dbus,kmod,iproute2,nftables,\
                         containerd,runc,crun,containernetworking-plugins,nfs-common,nfs-kernel-server,busybox-static,\
-                        procps,ca-certificates,xfsprogs,e2fsprogs";
+                        procps,ca-certificates,xfsprogs,e2fsprogs,restic";
 
 /// Runs each line from the second serial port, and ends its output with a line `END ID STATUS`.
 const CONSOLE: &str = r#"#!/bin/sh
-ip link set eth0 up
+# On a busy host, systemd stops waiting for the device.
+until ip link set eth0 up; do sleep 1; done
 ip address add 10.0.2.15/24 dev eth0
 ip route add default via 10.0.2.2
 exec </dev/ttyS1 >/dev/ttyS1 2>&1

@@ -1,4 +1,4 @@
-//! QEMU with software emulation. The guest can reach one master, and nothing else.
+//! QEMU with software emulation. The guest can reach one master and an S3 server, and nothing else.
 
 use anyhow::{Context, Result, bail};
 use std::cell::{Cell, RefCell};
@@ -10,6 +10,8 @@ use std::time::Duration;
 
 /// The address of the master as the guest sees it.
 pub(super) const MASTER: &str = "10.0.2.100";
+/// The address of the S3 server as the guest sees it.
+pub(super) const S3: &str = "10.0.2.101:9000";
 const COMMAND_MAX: Duration = Duration::from_secs(180);
 
 /// The machine runs until this is dropped.
@@ -21,7 +23,7 @@ pub(super) struct Machine {
 
 impl Machine {
     /// `master` is (host, port). The kernel's log goes to `boot.log` in `dir`.
-    pub(super) fn boot(dir: &Path, master: (&str, &str)) -> Result<Machine> {
+    pub(super) fn boot(dir: &Path, master: (&str, &str), s3_port: u16) -> Result<Machine> {
         let mut command = Command::new("qemu-system-x86_64");
         command.args(["-accel", "tcg", "-cpu", "max", "-m", "1536", "-display", "none", "-nodefaults"]);
         command.args(["-kernel", "vmlinuz", "-initrd", "initrd.img"]);
@@ -33,7 +35,8 @@ impl Machine {
             "nvme,drive=d,serial=1",
         ]);
         let forward = format!("guestfwd=tcp:{MASTER}:6443-cmd:busybox nc {} {}", master.0, master.1);
-        command.args(["-nic", &format!("user,model=virtio-net-pci,restrict=on,{forward}")]);
+        let forward_s3 = format!("guestfwd=tcp:{S3}-cmd:busybox nc 127.0.0.1 {s3_port}");
+        command.args(["-nic", &format!("user,model=virtio-net-pci,restrict=on,{forward},{forward_s3}")]);
         command.args(["-serial", "file:boot.log", "-serial", "unix:console.sock,server=on,wait=off"]);
         let qemu = command.current_dir(dir).stdin(Stdio::null()).spawn().context("starting QEMU")?;
         let machine = Machine { qemu, console: RefCell::new(None), n_commands: Cell::new(0) };

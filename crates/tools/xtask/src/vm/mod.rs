@@ -1,16 +1,19 @@
 //! `cargo xtask vm`: runs the packaged worker on Debian 13, with systemd and cgroup v2. The master runs on this host.
 
+mod backups;
 mod checks;
 mod image;
 mod machine;
 mod quotas;
+mod s3;
 
-use crate::dev::Dev;
+use crate::dev::{Dev, output};
 use crate::setup::{self, Purpose};
 use anyhow::{Context, Result, bail};
 use machine::{MASTER, Machine};
 use serde_json::Value;
 use std::path::Path;
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 /// An emulated machine is about twenty times slower than its host.
@@ -22,6 +25,7 @@ const CONFIG: &str = "/etc/balsa/worker.yaml";
 struct Lab<'a> {
     dev: &'a Dev,
     machine: Machine,
+    s3: s3::Server,
 }
 
 /// Calls `attempt` until it returns a value. A timeout reports the last error.
@@ -37,6 +41,12 @@ fn wait<T>(what: &str, mut attempt: impl FnMut() -> Result<Option<T>>) -> Result
 }
 
 impl Lab<'_> {
+    fn kubectl(&self, arguments: &[&str]) -> Result<String> {
+        let mut kubectl = Command::new(std::env::var_os("KUBECTL").unwrap_or_else(|| "kubectl".into()));
+        kubectl.env("KUBECONFIG", self.dev.dir.join("kubeconfig"));
+        output(kubectl.env("KUBECACHEDIR", self.dev.dir.join("kubectl-cache")).args(arguments), "")
+    }
+
     fn until(&self, kind: &str, name: &str, is_done: impl Fn(&Value) -> bool) -> Result<Value> {
         wait(&format!("{kind} {name}"), || {
             let object = self.dev.json(&["get", kind, name])?;
@@ -84,13 +94,15 @@ impl Lab<'_> {
 
 fn check(dev: &Dev, dir: &Path, names: &[&str]) -> Result<()> {
     dev.run(&["dev", "up", "--masters", "1", "--workers", "0"])?;
-    dev.run(&["dev", "image", IMAGE, "/bin/busybox", "--out", &dir.join("busybox.tar").to_string_lossy()])?;
+    let archive = dir.join("busybox.tar").display().to_string();
+    dev.run(&["dev", "image", IMAGE, "/bin/busybox", "/usr/bin/chattr", "/usr/bin/lsattr", "--out", &archive])?;
+    let s3 = s3::Server::start(&dir.join("s3"))?;
     eprintln!("== installing the package (about 1 min)");
     image::build(dir)?;
     let status = dev.json(&["status"])?;
     let master = status["members"][0]["apiAddress"].as_str().and_then(|address| address.rsplit_once(':'));
     eprintln!("== booting (about 2 min)");
-    let lab = Lab { dev, machine: Machine::boot(dir, master.context("the master has an address")?)? };
+    let lab = Lab { dev, machine: Machine::boot(dir, master.context("the master has an address")?, s3.port)?, s3 };
     let run_all = || {
         lab.join()?;
         for (name, check) in checks::ALL.into_iter().filter(|(name, _)| names.is_empty() || names.contains(name)) {
