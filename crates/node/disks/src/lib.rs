@@ -129,8 +129,8 @@ async fn remove(path: &Path) -> Result<()> {
     {
         return Ok(());
     }
-    if runtime::mounts::any_below(path)? {
-        bail!("{} is still mounted", path.display());
+    if let Some(point) = runtime::mounts::points_below(path)?.first() {
+        bail!("{} is a mount point, so it was left as it is; unmount it first", point.display());
     }
     if path.to_string_lossy().ends_with(quota::SUFFIX) {
         off_thread(&quota::Directory(path.into()), quota::Directory::release).await?;
