@@ -43,7 +43,7 @@ fn address_of(view: &View, node: &str, to: &Destination) -> Result<SocketAddr, E
     let service =
         project::service(&record.ok_or_else(|| format!("the Service {namespace}/{name} does not exist"))?.value());
     // The name of a headless Service or of a pod stands for the pod's address, so its port is not translated.
-    let cluster_ip = service.cluster_ips.first().filter(|_| hostname.is_none());
+    let cluster_ip = if hostname.is_none() { service.cluster_ips.first() } else { None };
     let exposed = service.ports.iter().find(|port| port.protocol == Protocol::Tcp && port.port == to.port);
     let mut candidates = Vec::new();
     for slice in slices(view, namespace, name) {
