@@ -5,7 +5,6 @@
 use netplan::model::{Pod, Policy, Port, Protocol, Service, Slice};
 use netplan::project;
 use netplan::reach::{self, Party};
-use objects::kinds::endpoint_slice::SERVICE_NAME;
 use objects::selector::Labels;
 use objects::{Key, Record, ValueExt, network, registry};
 use state::View;
@@ -63,9 +62,7 @@ fn address_of(view: &View, node: &str, to: &Destination) -> Result<SocketAddr, E
 }
 
 fn slices(view: &View, namespace: &str, service: &str) -> Vec<Slice> {
-    let all = view.list(registry::ENDPOINT_SLICE, namespace, None);
-    let own = all.filter(|slice| slice.header.labels.get(SERVICE_NAME).is_some_and(|name| name == service));
-    own.filter_map(|slice| project::slice(&slice.value())).collect()
+    view.slices_of(namespace, service).filter_map(|slice| project::slice(&slice.value())).collect()
 }
 
 fn node_with(view: &View, address: IpAddr) -> Option<String> {
@@ -163,6 +160,7 @@ fn check_pods(view: &View, namespace: &str, targets: BTreeSet<SocketAddr>) -> Re
 #[cfg(test)]
 mod tests {
     use super::*;
+    use objects::kinds::endpoint_slice::SERVICE_NAME;
     use objects::{Value, json};
     use state::{LeaderId, Op, State, Txn};
 
