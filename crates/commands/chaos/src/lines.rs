@@ -1,5 +1,5 @@
 //! The lines of a report's files, and the history that the judgement is given. Times are microseconds since the
-//! run began, of one monotonic clock; docs/operations/chaos.md describes every field.
+//! run began, of one monotonic clock; docs/reference/chaos-reports.md describes every field.
 
 use crate::schedule::Planned;
 use judge::{Assumed, Change, Fact, History, Moment, Operation, Refusal, Shown, Sight, Span, What, Write};

@@ -57,7 +57,7 @@ fn run_json_lacks_nothing_and_holds_nothing_unknown() {
 
 /// The fenced blocks of a section of the manual.
 fn blocks(section: &str) -> Vec<&'static str> {
-    let manual = include_str!("../../../../../docs/operations/chaos.md");
+    let manual = include_str!("../../../../../docs/reference/chaos-reports.md");
     let (_, section) = manual.split_once(section).expect("the manual has the section");
     let section = section.split("\n#").next().unwrap_or_default();
     let fenced = section.split("```").skip(1).step_by(2);
