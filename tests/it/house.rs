@@ -4,7 +4,8 @@ use expect_test::expect_file;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-const BRAINS: [&str; 16] = [
+const BRAINS: [&str; 17] = [
+    "edge-config",
     "volume-steps",
     "gateway",
     "expression",

@@ -6,7 +6,6 @@
 //! fields. The record of truth is JSON.
 
 pub mod budget;
-pub mod edge;
 pub mod features;
 pub mod fence;
 pub mod field_error;
@@ -47,6 +46,7 @@ pub use key::{Key, KindId, Revision};
 pub use quantity::Quantity;
 pub use record::{Header, OwnerRef, Record};
 pub use registry::{Kind, Served, kind, kinds, served};
+pub use settings::edge;
 pub use settings::monitoring;
 pub use settings::network;
 pub use settings::scheduling;

@@ -434,7 +434,7 @@ pub static KINDS: &[Kind] = &[
         validate: |config_map, errors| {
             core::validate_config_map(config_map, errors);
             crate::monitoring::validate(config_map, errors);
-            crate::edge::settings::validate(config_map, errors);
+            crate::edge::validate(config_map, errors);
             crate::scheduling::validate_settings(config_map, errors);
         },
         validate_update: core::validate_config_map_update,

@@ -5,8 +5,8 @@ use crate::progress::digest;
 use crate::transport::Transport;
 use crate::writer::decoded;
 use anyhow::{Context, Result};
+use edge_config::acme::{ISSUER_ANNOTATION, Issuer, NAMESPACE};
 use instant_acme::{Account, AccountCredentials, NewAccount};
-use objects::edge::acme::{ISSUER_ANNOTATION, Issuer, NAMESPACE};
 use objects::{Key, registry};
 
 const CREDENTIALS: &str = "account";

@@ -2,7 +2,7 @@
 
 use crate::requests::Request;
 use crate::writer::decoded;
-use objects::edge::acme::{ISSUER_ANNOTATION, Issuer};
+use edge_config::acme::{ISSUER_ANNOTATION, Issuer};
 use objects::{Timestamp, Value, ValueExt};
 use x509_parser::extensions::GeneralName;
 

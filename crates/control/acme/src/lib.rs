@@ -10,9 +10,9 @@ mod requests;
 mod transport;
 mod writer;
 
+use edge_config::acme::{self, Issuer};
 use front::Front;
 use futures::future::{BoxFuture, select_all};
-use objects::edge::acme::{self, Issuer};
 use objects::{Key, KindId, Revision, Timestamp, registry};
 use progress::Progress;
 use requests::{Request, Requests};

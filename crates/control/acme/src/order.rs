@@ -6,11 +6,11 @@ use crate::requests::{Request, check_secret};
 use crate::transport::Transport;
 use crate::{Shared, account};
 use anyhow::{Context, Result, anyhow, bail, ensure};
+use edge_config::acme::{Challenge, ISSUER_ANNOTATION, Issuer};
 use instant_acme::{
     Account, AuthorizationStatus, ChallengeStatus, ChallengeType, Identifier, NewOrder, Order, OrderStatus,
 };
 use objects::Timestamp;
-use objects::edge::acme::{Challenge, ISSUER_ANNOTATION, Issuer};
 use rcgen::{CertificateParams, DistinguishedName, KeyPair, PublicKeyData};
 use std::sync::Arc;
 use std::time::Duration;

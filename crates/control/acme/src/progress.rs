@@ -3,7 +3,7 @@
 use crate::requests::Request;
 use crate::writer::{Writer, decoded};
 use anyhow::Result;
-use objects::edge::acme::{CHALLENGES, Challenge, Issuer, NAMESPACE, ORDER_PREFIX};
+use edge_config::acme::{CHALLENGES, Challenge, Issuer, NAMESPACE, ORDER_PREFIX};
 use objects::{Key, Revision, Timestamp, json, registry};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};

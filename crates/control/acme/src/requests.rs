@@ -1,7 +1,7 @@
 //! Finds the certificates that Ingresses and Gateways ask for.
 
+use edge_config::acme::{self, ANNOTATION, ISSUER_ANNOTATION};
 use gateway::hosts::Hosts;
-use objects::edge::acme::{self, ANNOTATION, ISSUER_ANNOTATION};
 use objects::kinds::ingress_class;
 use objects::strategy::Objects;
 use objects::{Key, Record, Value, ValueExt, registry};
@@ -210,7 +210,7 @@ mod tests {
         fn new() -> Stored {
             let settings = json!({"data": {"acmeDirectory": "https://ca.test/dir"}});
             let hosts = Key::new(registry::CONFIG_MAP, "kube-system", gateway::hosts::RECORD);
-            Stored(Vec::new()).with(objects::edge::settings::key(), settings).with(hosts, json!({}))
+            Stored(Vec::new()).with(objects::edge::key(), settings).with(hosts, json!({}))
         }
 
         fn with(mut self, key: Key, mut object: Value) -> Stored {

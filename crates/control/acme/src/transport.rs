@@ -1,11 +1,11 @@
 //! The HTTP client of the ACME library. It remembers the `Retry-After` of the last response.
 
 use bytes::Bytes;
+use edge_config::acme::Issuer;
 use http::header::RETRY_AFTER;
 use http::{HeaderMap, Request};
 use http_body_util::{BodyExt, Full};
 use instant_acme::{BodyWrapper, BytesResponse, Error, HttpClient};
-use objects::edge::acme::Issuer;
 use parking_lot::Mutex;
 use std::pin::Pin;
 use std::sync::Arc;

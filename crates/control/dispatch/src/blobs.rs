@@ -2,8 +2,8 @@
 //!
 //! All workers read the same feed, so references are used only while every worker accepts them.
 
+use edge_config::blob::{self, Blob};
 use netplan::Cluster;
-use objects::edge::blob::{self, Blob};
 use objects::kinds::node::{CAPABILITY_DETACHED, CAPABILITY_FEED, CAPABILITY_SHARING, Summary};
 use objects::{Key, Record, registry};
 use protos::dispatch as pb;

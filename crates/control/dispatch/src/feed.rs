@@ -7,8 +7,8 @@ use crate::blobs::Blobs;
 use crate::canaries::Canaries;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
+use edge_config::acme;
 use netplan::{Cluster, project};
-use objects::edge::acme;
 use objects::kinds::ingress_class;
 use objects::{Key, KindId, Record, ValueExt, network, registry};
 use protos::dispatch as pb;
@@ -149,7 +149,7 @@ impl Feed {
         if std::mem::replace(&mut self.level, view.state().feature_level()) != self.level || !rescan.is_empty() {
             keys.insert(network::key());
         }
-        if keys.contains(&objects::edge::settings::key()) || keys.iter().any(|key| key.kind == registry::SERVICE_CIDR) {
+        if keys.contains(&objects::edge::key()) || keys.iter().any(|key| key.kind == registry::SERVICE_CIDR) {
             keys.insert(network::key());
         }
         if rescan.contains(&registry::SECRET) {
@@ -200,7 +200,7 @@ impl Feed {
         let object =
             view.get(ingress).map(|record| record.value()).filter(|object| ingress_class::is_served(object, view));
         self.annotated_secrets.retain(|(_, referrer)| referrer != ingress);
-        let annotated = object.iter().flat_map(|object| objects::edge::nginx::read(object, view).secrets);
+        let annotated = object.iter().flat_map(|object| edge_config::nginx::read(object, view).secrets);
         self.annotated_secrets.extend(annotated.map(|secret| (secret, ingress.clone())));
         for tls in object.iter().flat_map(|object| object.items("spec.tls")) {
             let secret = Key::new(registry::SECRET, &ingress.namespace, tls.text("secretName"));
@@ -217,7 +217,7 @@ impl Feed {
         match record.key.kind {
             registry::CONFIG_MAP if record.key == network::key() => {
                 let has_services = self.level >= registry::must(registry::SERVICE).since;
-                let edge = objects::edge::settings::Settings::of(view);
+                let edge = objects::edge::Settings::of(view);
                 encode(netplan::model::Settings {
                     edge,
                     ..project::settings(&network::Settings::of(view), has_services)

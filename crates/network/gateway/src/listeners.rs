@@ -3,8 +3,8 @@
 use crate::routes::RouteKind;
 use crate::world::{Referrer, World};
 use crate::{GROUP, Problem, condition, raised};
+use edge_config::options::{ClientAuth, Verification};
 use netplan::gateway::{Listener, Protocol};
-use objects::edge::options::{ClientAuth, Verification};
 use objects::selector::Selector;
 use objects::strategy::Objects;
 use objects::{Key, Record, Value, ValueExt, json, registry};

@@ -2,8 +2,8 @@
 
 use crate::world::World;
 use crate::{CONTROLLER, GROUP, Problem, condition};
+use edge_config::options::{BackendTls, Roots};
 use netplan::model::Name;
-use objects::edge::options::{BackendTls, Roots};
 use objects::{Key, Record, Value, ValueExt, json, registry};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

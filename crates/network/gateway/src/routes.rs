@@ -6,8 +6,8 @@ use crate::policies::Policies;
 use crate::rules::{self, Reader};
 use crate::world::World;
 use crate::{CONTROLLER, GROUP, Problem, condition, raised};
+use edge_config::options::BackendTls;
 use netplan::gateway::{Rule, WeightedBackend, covers};
-use objects::edge::options::BackendTls;
 use objects::{Key, Record, Value, ValueExt, json};
 use std::collections::BTreeSet;
 
@@ -157,8 +157,8 @@ pub(crate) fn attach(
         (record.parsed(), Reader { kind, route: record, world, unresolved: None, unreadable: None });
     let rules = object.items("spec.rules").iter().map(|spec| reader.rule(spec)).collect();
     let invalid =
-        objects::edge::routes::unsupported(&object).or(reader.unreadable.clone()).map(|why| ("UnsupportedValue", why));
-    let mut filters = object.items("spec.rules").iter().flat_map(objects::edge::routes::filters);
+        edge_config::routes::unsupported(&object).or(reader.unreadable.clone()).map(|why| ("UnsupportedValue", why));
+    let mut filters = object.items("spec.rules").iter().flat_map(edge_config::routes::filters);
     let is_closed = reader.unreadable.is_some()
         || filters.any(|filter| ["ExtensionRef", "ExternalAuth"].contains(&filter.text("type")));
     let mut route = Route { kind, record, rules, is_closed };

@@ -3,9 +3,9 @@
 use crate::Problem;
 use crate::routes::RouteKind;
 use crate::world::World;
+use edge_config::Pattern;
+use edge_config::options::Persistence;
 use netplan::gateway::{Filters, Match, Mirror, Pair, Retry, Rule, WeightedBackend};
-use objects::edge::Pattern;
-use objects::edge::options::Persistence;
 use objects::time::parse_duration_ms;
 use objects::{Map, Record, Value, ValueExt, registry};
 use serde::Deserialize;

@@ -3,9 +3,9 @@
 use crate::hosts::Hosts;
 use crate::{GROUP, Problem};
 use base64::Engine;
+use edge_config::blob::Blob;
+use edge_config::options::Private;
 use netplan::model::Certificate;
-use objects::edge::blob::Blob;
-use objects::edge::options::Private;
 use objects::strategy::Objects;
 use objects::{Key, KindId, Record, Value, ValueExt, registry};
 use rustls_pki_types::pem::PemObject;

@@ -20,9 +20,9 @@ pub struct Cluster {
     pub gateways: BTreeMap<Name, crate::gateway::Gateway>,
     pub certificates: BTreeMap<Name, Certificate>,
     /// By ID. An entry that refers to a blob can be read only while the blob is here.
-    blobs: BTreeMap<CompactString, objects::edge::blob::Blob>,
+    blobs: BTreeMap<CompactString, edge_config::blob::Blob>,
     /// By the name of their order.
-    pub challenges: BTreeMap<CompactString, Vec<objects::edge::acme::Challenge>>,
+    pub challenges: BTreeMap<CompactString, Vec<edge_config::acme::Challenge>>,
     pub policies: BTreeMap<Name, Policy>,
     pub pods: BTreeMap<Name, Pod>,
     pub namespaces: BTreeMap<CompactString, Labels>,

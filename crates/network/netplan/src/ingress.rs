@@ -4,8 +4,8 @@ use crate::entry::{Entry, Filter, Share};
 use crate::gateway::{HeaderChanges, Match, Pair};
 use crate::model::{Backend, Ingress, IngressPath, Name, Protocol};
 use crate::upstream::{Origin, Resolver, Scheme, Upstream};
-use objects::edge::Pattern;
-use objects::edge::options::{BackendProtocol, BackendTls, ExternalAuth, Options, Roots};
+use edge_config::Pattern;
+use edge_config::options::{BackendProtocol, BackendTls, ExternalAuth, Options, Roots};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 

@@ -3,9 +3,9 @@
 //! Entries are JSON on the wire and on the worker's disk. Add fields with defaults, and never rename one.
 
 use compact_str::CompactString;
+use edge_config::blob::Blob;
 use ipnet::IpNet;
 use objects::Value;
-use objects::edge::blob::Blob;
 use objects::selector::Labels;
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -48,7 +48,7 @@ pub struct Settings {
     #[serde(skip_serializing_if = "objects::network::StubDomains::is_empty")]
     pub stub_domains: objects::network::StubDomains,
     #[serde(skip_serializing_if = "is_default")]
-    pub edge: objects::edge::settings::Settings,
+    pub edge: objects::edge::Settings,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -195,7 +195,7 @@ pub struct Ingress {
     pub paths: Vec<IngressPath>,
     pub tls: Vec<IngressTls>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub options: Option<Box<objects::edge::options::Options>>,
+    pub options: Option<Box<edge_config::options::Options>>,
     /// A canary has these instead of `paths`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub canary_paths: Vec<IngressPath>,

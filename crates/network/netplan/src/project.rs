@@ -104,7 +104,7 @@ pub fn slice_with_canaries(slice: &Value, canary_of: impl Fn(&str) -> Option<mod
 }
 
 pub fn ingress(record: &Record, object: &Value, objects: &dyn objects::strategy::Objects) -> model::Ingress {
-    let objects::edge::nginx::Reading { options, is_closed, .. } = objects::edge::nginx::read(object, objects);
+    let edge_config::nginx::Reading { options, is_closed, .. } = edge_config::nginx::read(object, objects);
     let is_restricted = is_closed || options.as_ref().is_some_and(|options| options.restricts());
     let backend = |backend: &Value| Backend {
         service: if is_restricted { "" } else { backend.text("service.name") }.into(),
@@ -134,7 +134,7 @@ pub fn ingress(record: &Record, object: &Value, objects: &dyn objects::strategy:
     if let Some(options) = options.as_mut().filter(|_| is_closed) {
         // Only these still decide which requests the Ingress receives.
         let (uses_regex, canary) = (options.uses_regex, options.canary.take());
-        **options = objects::edge::options::Options { uses_regex, canary, ..Default::default() };
+        **options = edge_config::options::Options { uses_regex, canary, ..Default::default() };
     }
     if options.as_ref().is_some_and(|options| options.canary.is_some()) {
         return model::Ingress {

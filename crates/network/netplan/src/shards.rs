@@ -7,7 +7,7 @@ use crate::ingress::Compiler;
 use crate::model::{Certificate, Ingress, IngressPath, Name};
 use crate::routes::Offer;
 use crate::upstream::{Resolver, Used};
-use objects::edge::options::ClientAuth;
+use edge_config::options::ClientAuth;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

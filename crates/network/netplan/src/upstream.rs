@@ -3,7 +3,7 @@
 use crate::Cluster;
 use crate::model::{Backend, Endpoint, Name, Protocol};
 use crate::rules::service::usable;
-use objects::edge::options::BackendTls;
+use edge_config::options::BackendTls;
 use objects::network::CLUSTER_DOMAIN;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;

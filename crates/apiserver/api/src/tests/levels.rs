@@ -68,10 +68,10 @@ fn what_level_3_stored_without_acting_on_it_stays_accepted() {
 fn an_ingress_with_a_restriction_stays_closed_until_level_4() {
     let annotations = json!({"nginx.ingress.kubernetes.io/allowlist-source-range": "10.0.0.0/8"});
     let (mut cluster, ingress) = (at_level_3(), json!({"metadata": {"annotations": annotations}}));
-    let before = objects::edge::nginx::read(&ingress, &cluster.view());
+    let before = edge_config::nginx::read(&ingress, &cluster.view());
     assert!(before.is_closed && before.options.is_none());
     assert!(before.problems.iter().any(|problem| problem.contains("need feature level 4")), "{before:?}");
     cluster.state.raise(4);
-    let after = objects::edge::nginx::read(&ingress, &cluster.view());
+    let after = edge_config::nginx::read(&ingress, &cluster.view());
     assert!(!after.is_closed && after.options.is_some() && after.problems.is_empty(), "{after:?}");
 }

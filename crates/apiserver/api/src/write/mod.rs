@@ -63,8 +63,8 @@ fn accept_object(request: &Request, view: &View, object: Value) -> Result<(Value
 /// The warnings about the content of an object.
 fn warnings_of(kind: &Kind, object: &Value) -> Vec<String> {
     let unserved = match kind.group {
-        "gateway.networking.k8s.io" if objects::edge::routes::KINDS.contains(&kind.kind) => {
-            objects::edge::routes::unsupported(object)
+        "gateway.networking.k8s.io" if edge_config::routes::KINDS.contains(&kind.kind) => {
+            edge_config::routes::unsupported(object)
                 .map(|why| format!("the built-in gateway controller rejects this route: {why}"))
         }
         "gateway.networking.k8s.io" => {
@@ -88,8 +88,8 @@ fn warnings_of(kind: &Kind, object: &Value) -> Vec<String> {
 fn contextual_warnings(request: &Request, object: &Value, view: &View) -> Vec<String> {
     let is_ingress = request.served.kind.id == registry::INGRESS && request.subresource.is_empty();
     if is_ingress && objects::kinds::ingress_class::is_served(object, view) {
-        let mut problems = objects::edge::nginx::read(object, view).problems;
-        problems.extend(objects::edge::acme::is_requested(object, view).err());
+        let mut problems = edge_config::nginx::read(object, view).problems;
+        problems.extend(edge_config::acme::is_requested(object, view).err());
         return problems;
     }
     if request.served.kind.id == registry::PERSISTENT_VOLUME_CLAIM && request.subresource.is_empty() {

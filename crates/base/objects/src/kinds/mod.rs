@@ -19,7 +19,6 @@ mod ephemeral;
 mod handler;
 pub mod inert;
 pub mod ingress;
-pub mod ingress_annotations;
 pub mod ingress_class;
 pub mod job;
 mod job_policy;

@@ -1,5 +1,6 @@
 //! Cluster-wide settings, each stored in a ConfigMap of `kube-system`.
 
+pub mod edge;
 pub mod monitoring;
 pub mod network;
 pub mod scheduling;

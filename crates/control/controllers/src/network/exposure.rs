@@ -1,7 +1,7 @@
 //! What the load balancer and ingress controllers share: the nodes that accept outside traffic, and who holds a port of
 //! the nodes' own addresses.
 
-use objects::edge::ports::open_on;
+use edge_config::ports::open_on;
 use objects::kinds::node::{CAPABILITY_NETWORK, condition, has_capability};
 use objects::kinds::service::{LOAD_BALANCER_CLASS, pool_addresses};
 use objects::kinds::{ingress_class, node};

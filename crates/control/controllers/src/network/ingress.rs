@@ -37,7 +37,7 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
     let Some(record) = view.get(key) else { return plan };
     let mut object = record.value();
     // An older worker does not serve a route whose restrictions it cannot apply.
-    let is_restricted = objects::edge::nginx::read(&object, view).options.is_some_and(|options| options.restricts());
+    let is_restricted = edge_config::nginx::read(&object, view).options.is_some_and(|options| options.restricts());
     let needed = if is_restricted { CAPABILITY_ROUTES } else { CAPABILITY_INGRESS };
     let published = Vec::from_iter(object.items("status.loadBalancer.ingress").iter().map(|entry| entry.text("ip")));
     let addresses = exposure::proxy_addresses(view, needed, &[80, 443], &published);
@@ -118,7 +118,7 @@ fn problems(object: &Value, view: &View) -> Vec<String> {
         let holder = exposure::service_on_port(view, "TCP", port);
         problems.extend(holder.map(|holder| format!("port {port} of the nodes' addresses is used by {holder}")));
     }
-    let reading = objects::edge::nginx::read(object, view);
+    let reading = edge_config::nginx::read(object, view);
     problems.extend(reading.problems.into_iter().chain(reading.unresolved));
     problems.dedup();
     problems

@@ -4,10 +4,10 @@ use super::body::Body;
 use super::call::{Call, FORBIDDEN, Failure, Stop, escape};
 use super::send::{self, Preference};
 use base64::Engine;
+use edge_config::options::{Access, BasicAuth, ExternalAuth};
 use http::header::{AUTHORIZATION, CONNECTION, CONTENT_LENGTH, EXPECT, HOST, SET_COOKIE, UPGRADE, WWW_AUTHENTICATE};
 use http::{HeaderName, HeaderValue, Request, StatusCode};
 use netplan::routes::Upstream;
-use objects::edge::options::{Access, BasicAuth, ExternalAuth};
 use std::net::IpAddr;
 use std::time::Duration;
 

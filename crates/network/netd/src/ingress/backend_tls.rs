@@ -1,6 +1,6 @@
 //! TLS to backends: the checks of their certificates, and the proxy's own certificate.
 
-use objects::edge::options::{BackendTls, Roots};
+use edge_config::options::{BackendTls, Roots};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::crypto::{WebPkiSupportedAlgorithms, aws_lc_rs};

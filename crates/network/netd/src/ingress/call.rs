@@ -3,11 +3,11 @@
 use super::body::Body;
 use super::connection::Client;
 use super::headers;
+use edge_config::{Template, Variable};
 use http::header::{CONTENT_TYPE, LOCATION};
 use http::request::Parts;
 use http::{HeaderValue, Response, StatusCode, Uri};
 use netplan::routes::{Upstream, normalized_bytes};
-use objects::edge::{Template, Variable};
 use std::net::IpAddr;
 use std::sync::Arc;
 

@@ -3,11 +3,11 @@
 use super::call::Call;
 use super::send::Preference;
 use super::{filters, headers};
+use edge_config::options::{Canary, Persistence};
 use http::header::SET_COOKIE;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use netplan::entry::{Entry, Share};
 use netplan::routes::Upstream;
-use objects::edge::options::{Canary, Persistence};
 use sha2::{Digest, Sha256};
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -3,12 +3,12 @@
 use super::pool::Pool;
 use super::small_writes::Joining;
 use super::{Door, Shared, forward, proxy_protocol, streams, targets, tls};
+use edge_config::options::ClientAuth;
 use http::{HeaderValue, StatusCode};
 use hyper::server::conn::{http1, http2};
 use hyper_util::rt::TokioIo;
 use netplan::gateway::{Incoming, Protocol};
 use netplan::routes::Routes;
-use objects::edge::options::ClientAuth;
 use std::convert::Infallible;
 use std::io;
 use std::net::IpAddr;

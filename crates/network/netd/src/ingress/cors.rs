@@ -2,10 +2,10 @@
 
 use super::body::Body;
 use super::call::Stop;
+use edge_config::options::Cors;
 use http::header::{self, HeaderName};
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode};
-use objects::edge::options::Cors;
 
 fn is_allowed(cors: &Cors, origin: &HeaderValue) -> bool {
     let origin = origin.to_str().unwrap_or("").to_ascii_lowercase();

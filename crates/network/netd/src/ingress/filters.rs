@@ -3,13 +3,13 @@
 use super::call::{BAD_RULE, Call, FORBIDDEN, Failure, Stop, TOO_LARGE, escape};
 use super::{access, cors, headers};
 use base64::Engine;
+use edge_config::options::ClientAuth;
+use edge_config::{Pattern, Template};
 use http::header::{CONTENT_LENGTH, HOST};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri};
 use netplan::entry::{Entry, Filter};
 use netplan::gateway::{Destination, HeaderChanges, Pair};
 use netplan::routes::normalized_bytes;
-use objects::edge::options::ClientAuth;
-use objects::edge::{Pattern, Template};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 const CLOSED: Failure =

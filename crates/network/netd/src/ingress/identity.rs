@@ -1,7 +1,7 @@
 //! The headers that tell a backend about the client's certificate. They have the names and formats of ingress-nginx.
 
+use edge_config::options::Verification;
 use http::{HeaderMap, HeaderName, HeaderValue};
-use objects::edge::options::Verification;
 use x509_parser::prelude::{AttributeTypeAndValue, FromDer, X509Certificate, X509Name, oid_registry, oid2abbrev};
 
 const PREFIX: &str = "ssl-client-";

@@ -1,7 +1,7 @@
 //! Limits on the rate and the number of requests from one address to one Ingress.
 
+use edge_config::options::Limits;
 use netplan::model::Name;
-use objects::edge::options::Limits;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::net::IpAddr;

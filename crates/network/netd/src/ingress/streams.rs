@@ -43,7 +43,7 @@ pub(super) async fn relay(
             continue;
         };
         backend.set_nodelay(true)?;
-        if upstream.tls.roots != objects::edge::options::Roots::Unverified && !entry.is_passthrough {
+        if upstream.tls.roots != edge_config::options::Roots::Unverified && !entry.is_passthrough {
             let name =
                 rustls_pki_types::ServerName::try_from(upstream.tls.server_name.clone()).map_err(io::Error::other)?;
             let connector = tokio_rustls::TlsConnector::from(super::backend_tls::config(&upstream.tls, false)?);

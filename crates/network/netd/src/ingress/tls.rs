@@ -3,9 +3,9 @@
 use super::Door;
 use crate::Error;
 use base64::Engine;
+use edge_config::options::{ClientAuth, Verification};
 use netplan::model::Certificate;
 use netplan::routes::{Offer, Routes};
-use objects::edge::options::{ClientAuth, Verification};
 use parking_lot::Mutex;
 use parking_lot::RwLock;
 use rustls::ServerConfig;

@@ -382,8 +382,8 @@ pub(crate) fn status(state: &State) -> Value {
     if !ports.is_empty()
         && let Some(conditions) = status["conditions"].as_array_mut()
     {
-        let message = objects::edge::ports::message(&ports);
-        conditions.insert(0, condition(objects::edge::ports::CONDITION, false, "ProxyListening", &message));
+        let message = edge_config::ports::message(&ports);
+        conditions.insert(0, condition(edge_config::ports::CONDITION, false, "ProxyListening", &message));
     }
     if state.options.host.kubelet_dir.is_some() {
         let bytes = disks::Store::in_data_dir(&state.options.dir).capacity();

@@ -2,11 +2,11 @@
 
 use super::credentials::Credentials;
 use super::{Reader, header_value, list, number, routing, token};
-use crate::ValueExt;
-use crate::edge::Template;
-use crate::edge::blob::Blob;
-use crate::edge::options::{Access, BasicAuth, ClientAuth, ExternalAuth, Limits, Options, Roots, Verification};
-use crate::edge::settings::{flag, networks};
+use crate::Template;
+use crate::blob::Blob;
+use crate::options::{Access, BasicAuth, ClientAuth, ExternalAuth, Limits, Options, Roots, Verification};
+use objects::ValueExt;
+use objects::edge::{flag, networks};
 
 const BURST_MULTIPLIER: u32 = 5;
 /// A check takes about 0.3 s at this cost, and twice as long with each step.

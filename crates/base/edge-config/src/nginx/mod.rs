@@ -8,11 +8,12 @@ mod credentials;
 mod routing;
 
 use super::options::Options;
-use super::{Pattern, settings};
-use crate::kinds::{ingress, ingress_annotations, ingress_class};
-use crate::strategy::Objects;
-use crate::{Key, Map, Value, ValueExt, json, registry};
+use crate::{Pattern, foreign};
 use credentials::Credentials;
+use objects::edge as settings;
+use objects::kinds::{ingress, ingress_class};
+use objects::strategy::Objects;
+use objects::{Key, Map, Value, ValueExt, json, registry};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -160,18 +161,18 @@ pub fn read(ingress: &Value, objects: &dyn Objects) -> Reading {
     let mut rest: Map<String, Value> = others.map(|(key, value)| (key.clone(), value.clone())).collect();
     rest.extend(unread.into_iter().map(|(name, value)| (format!("{PREFIX}{name}"), value.into())));
     let rest = json!({"metadata": {"annotations": rest}});
-    reading.is_closed |= ingress_annotations::is_closed(&rest);
-    reading.problems.extend(ingress_annotations::problems(&rest));
+    reading.is_closed |= foreign::is_closed(&rest);
+    reading.problems.extend(foreign::problems(&rest));
     reading
 }
 
 /// The reading of older masters, which apply none of the annotations. Every master must send its workers the same routes.
 fn unapplied(ingress: &Value) -> Reading {
-    let mut problems = ingress_annotations::problems(ingress);
+    let mut problems = foreign::problems(ingress);
     if nginx_annotations(ingress).next().is_some() {
         problems.push(format!("the annotations {PREFIX}* need feature level 4; upgrade all masters"));
     }
-    Reading { is_closed: ingress_annotations::is_closed(ingress), problems, ..Reading::default() }
+    Reading { is_closed: foreign::is_closed(ingress), problems, ..Reading::default() }
 }
 
 fn check_paths(reader: &mut Reader, options: &Options) {

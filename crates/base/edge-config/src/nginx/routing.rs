@@ -1,8 +1,9 @@
 //! The annotations that redirect, rewrite and balance requests.
 
 use super::{Reader, header_value, list, number, token};
-use crate::edge::options::{BackendProtocol, Canary, Cors, Options, Persistence};
-use crate::edge::{Pattern, Template, settings};
+use crate::options::{BackendProtocol, Canary, Cors, Options, Persistence};
+use crate::{Pattern, Template};
+use objects::edge as settings;
 
 const TIMEOUT_MAX_S: u32 = 86_400;
 const CORS_METHODS: &str = "GET, PUT, POST, DELETE, PATCH, OPTIONS";
@@ -148,7 +149,7 @@ fn canary(reader: &mut Reader) -> Option<Canary> {
     };
     // If the value is invalid, the Ingress must not compete with the main one for its routes.
     let is_present = reader.unread.contains_key("canary");
-    match reader.optional("canary", crate::edge::settings::flag) {
+    match reader.optional("canary", settings::flag) {
         Some(is_canary) => is_canary.then_some(canary),
         None => is_present.then(|| Canary { weight: 0, header: String::new(), cookie: String::new(), ..canary }),
     }

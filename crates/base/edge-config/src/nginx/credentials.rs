@@ -1,10 +1,10 @@
 //! What the annotations read from a Secret. Each part is computed once, however many Ingresses name the Secret.
 
 use super::access::is_affordable;
-use crate::edge::blob::Blob;
-use crate::edge::options::Private;
-use crate::{Record, Value, ValueExt};
+use crate::blob::Blob;
+use crate::options::Private;
 use base64::Engine;
+use objects::{Record, Value, ValueExt};
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 

@@ -1,7 +1,7 @@
 //! The parts of Gateway API routes that the proxy does not support.
 
 use super::Pattern;
-use crate::{Value, ValueExt};
+use objects::{Value, ValueExt};
 
 /// The kinds of the group `gateway.networking.k8s.io` that the built-in controller implements.
 pub const KINDS: [&str; 10] = [

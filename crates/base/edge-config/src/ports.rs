@@ -1,7 +1,7 @@
 //! The condition with which a worker reports the ports that its proxy has opened.
 
-use crate::kinds::node::{CAPABILITY_ROUTES, has_capability};
-use crate::{Value, ValueExt};
+use objects::kinds::node::{CAPABILITY_ROUTES, has_capability};
+use objects::{Value, ValueExt};
 use std::collections::BTreeSet;
 
 /// Its status is `False`. It is absent while no port is open.

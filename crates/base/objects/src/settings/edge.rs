@@ -24,7 +24,7 @@ pub fn key() -> Key {
 }
 
 /// Parses addresses and CIDRs that are separated by commas or white space.
-pub(super) fn networks(text: &str) -> Result<Vec<IpNet>, String> {
+pub fn networks(text: &str) -> Result<Vec<IpNet>, String> {
     let parse = |one: &str| {
         let network = one.parse().or_else(|_| one.parse::<IpAddr>().map(IpNet::from));
         network.map_err(|_| format!("must list addresses or CIDRs, which {one:?} is not"))
@@ -33,12 +33,25 @@ pub(super) fn networks(text: &str) -> Result<Vec<IpNet>, String> {
 }
 
 /// Parses the spellings that Go's `strconv.ParseBool` accepts.
-pub(super) fn flag(text: &str) -> Result<bool, String> {
+pub fn flag(text: &str) -> Result<bool, String> {
     match text {
         "true" | "True" | "TRUE" | "t" | "T" | "1" => Ok(true),
         "false" | "False" | "FALSE" | "f" | "F" | "0" => Ok(false),
         _ => Err("must be \"true\" or \"false\"".into()),
     }
+}
+
+fn check_acme_setting(key: &str, text: &str) -> Result<(), String> {
+    let is_word = !text.contains(|one: char| one.is_whitespace() || one.is_control());
+    let (is_valid, remedy) = match key {
+        "acmeDirectory" => (
+            is_word && !text.contains('@') && text.strip_prefix("https://").is_some_and(|rest| !rest.is_empty()),
+            "must be the https URL of an ACME directory",
+        ),
+        "acmeEmail" => (is_word && text.contains('@') && !text.contains([',', '?']), "must be one email address"),
+        _ => (text.contains("-----BEGIN CERTIFICATE-----"), "must be certificates in PEM"),
+    };
+    if is_valid || text.is_empty() { Ok(()) } else { Err(remedy.into()) }
 }
 
 impl Settings {
@@ -50,7 +63,7 @@ impl Settings {
                 "accessLog" => flag(text).map(|is_on| settings.access_log = is_on),
                 "proxyProtocol" => flag(text).map(|is_on| settings.proxy_protocol = is_on),
                 "trustedProxies" => networks(text).map(|networks| settings.trusted_proxies = networks),
-                "acmeCA" | "acmeDirectory" | "acmeEmail" => super::acme::check_setting(key, text),
+                "acmeCA" | "acmeDirectory" | "acmeEmail" => check_acme_setting(key, text),
                 _ => {
                     errors.unsupported(path, &json!(key), &KEYS);
                     continue;

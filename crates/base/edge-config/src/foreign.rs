@@ -1,6 +1,6 @@
-//! The Ingress annotations of other controllers that the built-in proxy does not implement. See also `edge::nginx`.
+//! The Ingress annotations of other controllers that the built-in proxy does not implement. See also `nginx`.
 
-use crate::{Value, ValueExt};
+use objects::{Value, ValueExt};
 
 /// Parts of the keys of other ingress controllers.
 const FOREIGN: [&str; 17] = [
@@ -115,7 +115,7 @@ pub fn problems(ingress: &Value) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::json;
+    use objects::json;
 
     #[test]
     fn only_annotations_that_can_restrict_access_close_an_ingress() {

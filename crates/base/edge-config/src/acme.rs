@@ -1,8 +1,8 @@
 //! The settings and the annotation of automatic HTTPS, and where its state is stored.
 
-use super::settings;
-use crate::strategy::Objects;
-use crate::{Key, Value, ValueExt, registry};
+use objects::edge as settings;
+use objects::strategy::Objects;
+use objects::{Key, Value, ValueExt, registry};
 use serde::{Deserialize, Serialize};
 
 /// On an Ingress or a Gateway: `true` asks for certificates.
@@ -47,19 +47,6 @@ impl Issuer {
 
 pub fn is_order(key: &Key) -> bool {
     key.kind == registry::SECRET && key.namespace == NAMESPACE && key.name.starts_with(ORDER_PREFIX)
-}
-
-pub(super) fn check_setting(key: &str, text: &str) -> Result<(), String> {
-    let is_word = !text.contains(|one: char| one.is_whitespace() || one.is_control());
-    let (is_valid, remedy) = match key {
-        "acmeDirectory" => (
-            is_word && !text.contains('@') && text.strip_prefix("https://").is_some_and(|rest| !rest.is_empty()),
-            "must be the https URL of an ACME directory",
-        ),
-        "acmeEmail" => (is_word && text.contains('@') && !text.contains([',', '?']), "must be one email address"),
-        _ => (text.contains("-----BEGIN CERTIFICATE-----"), "must be certificates in PEM"),
-    };
-    if is_valid || text.is_empty() { Ok(()) } else { Err(remedy.into()) }
 }
 
 /// Whether an object asks for certificates, or why its request cannot be met.
