@@ -33,8 +33,7 @@ impl Announcers {
     /// Starts the announcers that are not running, and returns the failures.
     pub(crate) fn start(&mut self, links: &[Link]) -> Vec<Error> {
         let mut problems = Vec::new();
-        for (address, task) in
-            self.0.iter_mut().filter(|(_, task)| task.as_ref().is_none_or(|task| task.0.is_finished()))
+        for (address, task) in self.0.iter_mut().filter(|(_, task)| task.as_ref().is_none_or(|task| task.is_finished()))
         {
             // An address outside the node's networks is routed to the nodes by other means.
             let Some(link) = links.iter().find(|link| link.network.contains(address)) else { continue };

@@ -1,8 +1,8 @@
 //! The `healthCheckNodePort` of each Service: reports to an external load balancer whether this node has endpoints.
 
-use crate::edge::sockets::{self, Offer};
-use crate::ingress::bind;
 use crate::{Error, Task, apply_changes, failed};
+use listeners::bind;
+use listeners::sockets::{self, Offer};
 use netplan::{Changes, HealthCheck};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -47,7 +47,7 @@ async fn serve(listener: TcpListener, _offer: Offer, state: watch::Receiver<Heal
         match listener.accept().await {
             Ok((stream, _)) => {
                 let responding = tokio::time::timeout(REQUEST_TIMEOUT, respond(stream, state.borrow().clone()));
-                crate::boundary::spawn(async move { (responding.await, slot).0 });
+                listeners::boundary::spawn(async move { (responding.await, slot).0 });
             }
             Err(_) => tokio::time::sleep(REQUEST_TIMEOUT).await,
         }

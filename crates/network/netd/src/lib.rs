@@ -1,9 +1,9 @@
-//! Applies what `netplan` plans: nftables rules, routes, the DNS server, the ingress proxy and address announcements.
+//! Applies what `netplan` plans: nftables rules, routes, the DNS server and address announcements.
 //!
-//! Rules and routes stay in the kernel when the worker exits. The servers are in a process of their own, `edge`.
+//! Rules and routes stay in the kernel when the worker exits. The servers, and the crate `proxy`, run in a process of
+//! their own, `edge`.
 
 mod announce;
-mod boundary;
 pub mod cni;
 mod command;
 mod conntrack;
@@ -12,7 +12,6 @@ pub mod edge;
 mod firewall;
 mod health;
 mod host;
-mod ingress;
 pub mod mtu;
 pub mod neighbour;
 pub mod resolv;
@@ -20,8 +19,9 @@ mod stamps;
 
 pub use edge::Counters as IngressCounts;
 pub use host::{filter_bridges, network_of};
-pub use ingress::Ports as IngressPorts;
+pub use proxy::Ports as IngressPorts;
 
+use listeners::Task;
 use netplan::host::{Host, Link};
 use netplan::model::Name;
 use netplan::{Changes, Cluster, Diff, Dirty, Local, LocalPod, Planner, nft};
@@ -29,7 +29,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, RandomState};
 use std::mem::take;
 use std::path::PathBuf;
-use tokio::task::JoinHandle;
 
 /// The longest time for which the edge process can delay the next change of the rules.
 const EDGE_WAIT_MAX: std::time::Duration = std::time::Duration::from_secs(1);
@@ -68,21 +67,6 @@ pub enum Error {
 /// Names the action that an I/O error belongs to.
 pub(crate) fn failed(action: impl Into<String>) -> impl FnOnce(std::io::Error) -> Error {
     move |source| Error::Io { action: action.into(), source }
-}
-
-/// A task that is aborted when this is dropped.
-pub(crate) struct Task(JoinHandle<()>);
-
-impl Task {
-    pub(crate) fn spawn(future: impl Future<Output = ()> + Send + 'static) -> Task {
-        Task(tokio::spawn(future))
-    }
-}
-
-impl Drop for Task {
-    fn drop(&mut self) {
-        self.0.abort();
-    }
 }
 
 /// What `Daemon::plan` computed and `Daemon::apply` carries out.

@@ -7,11 +7,11 @@ mod respond;
 #[cfg(test)]
 mod tests;
 
-use crate::edge::sockets;
 use crate::resolv::Resolver;
 use crate::{Error, Task, failed};
 use forward::Forwarder;
 use ipnet::IpNet;
+use listeners::sockets;
 use netplan::dns::{Key, Record, Zone};
 use netplan::{Changes, DNS_PORT};
 use parking_lot::RwLock;
@@ -181,7 +181,7 @@ fn serve_udp(state: &Arc<State>, socket: &Arc<UdpSocket>, stop: &AtomicBool, run
             }
             Decision::Forward(pending) => {
                 let (state, socket) = (state.clone(), socket.clone());
-                runtime.spawn(crate::boundary::contained(async move {
+                runtime.spawn(listeners::boundary::contained(async move {
                     let response = pending.resolve(&state).await;
                     drop(socket2::SockRef::from(&*socket).send_to_with_flags(
                         &response,
@@ -200,7 +200,7 @@ async fn serve_tcp(state: Arc<State>, listener: TcpListener) {
         match listener.accept().await {
             Ok((stream, _)) => {
                 let serving = tcp_connection(state.clone(), stream);
-                crate::boundary::spawn(async move { (serving.await, slot).0 });
+                listeners::boundary::spawn(async move { (serving.await, slot).0 });
             }
             Err(_) => tokio::time::sleep(REUSE).await,
         }

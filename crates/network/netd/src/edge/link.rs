@@ -2,8 +2,8 @@
 
 use super::{Outcome, SEND_COUNTS, Update, connect, read_message, write_message};
 use crate::Task;
-use crate::ingress::counts::Count;
 use netplan::routes::{Origin, Routes};
+use proxy::counts::Count;
 use std::collections::BTreeMap;
 use std::io::{self, Read};
 use std::os::fd::OwnedFd;

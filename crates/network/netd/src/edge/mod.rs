@@ -3,25 +3,25 @@
 //! It outlives its worker, and then serves its last state. Each worker starts a new one, which takes over the listening
 //! sockets. The older process finishes its open connections and exits.
 
-pub mod awaited;
 mod link;
-pub(crate) mod sockets;
 mod stand_in;
 
 pub use link::Counters;
 pub(crate) use link::Link;
+pub use proxy::awaited;
 pub use stand_in::StandIn;
 
-use crate::ingress::counts::Counts;
-use crate::ingress::{Ports, Proxy};
 use crate::{dns, health};
 use edge_config::blob::{self, Blob};
 use ipnet::IpNet;
+use listeners::sockets;
 use netplan::routes::Routes;
 use netplan::{Changes, HealthCheck};
 use nix::sys::signal::{Signal, kill};
 use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
 use objects::network::StubDomains;
+use proxy::counts::Counts;
+use proxy::{Ports, Proxy};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::io::{self, Read, Write};
@@ -129,12 +129,14 @@ impl Servers {
         self.dns.update(records);
         self.health.update(health);
         let routes = routes.map(|routes| Arc::new(routes.with_known(&self.proxy.routes())));
-        let mut problems = routes.map(|routes| self.proxy.set_routes(routes)).unwrap_or_default();
+        let mut of_proxy = routes.map(|routes| self.proxy.set_routes(routes)).unwrap_or_default();
+        let mut problems = Vec::new();
         problems.extend(self.dns.listen(settings.dns).err());
         self.dns.read_upstreams();
-        problems.extend(self.proxy.listen());
+        of_proxy.extend(self.proxy.listen());
         problems.extend(self.health.listen());
-        Outcome { problems: problems.iter().map(ToString::to_string).collect(), open_ports: self.proxy.open_ports() }
+        let problems = problems.iter().map(ToString::to_string).chain(of_proxy.iter().map(ToString::to_string));
+        Outcome { problems: problems.collect(), open_ports: self.proxy.open_ports() }
     }
 
     async fn drain(mut self) {

@@ -4,6 +4,7 @@
 
 mod access;
 mod access_log;
+pub mod awaited;
 mod backend_tls;
 mod balance;
 mod body;
@@ -29,17 +30,14 @@ mod targets;
 mod tests;
 mod tls;
 
-use crate::edge::sockets;
-use crate::{Error, Task, failed};
+use listeners::{Task, bind, sockets};
 use netplan::routes::Routes;
 use parking_lot::RwLock;
 use pool::Pool;
 use serde::{Deserialize, Serialize};
-use socket2::{Domain, Socket, Type};
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -49,8 +47,17 @@ use tokio::sync::{Semaphore, oneshot};
 
 /// Client connections at one time. Further ones wait in the listen queue.
 const CONNECTIONS_MAX: usize = 8_192;
-const BACKLOG: i32 = 4_096;
 const THREADS_MAX: usize = 8;
+
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("cannot {action} on {protocol}port {port}: {source}")]
+    Listen { action: &'static str, protocol: &'static str, port: u16, source: io::Error },
+    #[error(
+        "the TLS Secret of the host {host:?} in namespace {namespace} is not a PEM certificate with its key: {why}"
+    )]
+    Certificate { host: String, namespace: String, why: String },
+}
 
 /// The ports of the proxy on every address of the node; 0 disables one.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
@@ -86,7 +93,7 @@ struct Lane {
     _stop: oneshot::Sender<()>,
 }
 
-pub(crate) struct Proxy {
+pub struct Proxy {
     ports: Ports,
     shared: Arc<Shared>,
     lanes: Arc<[Lane]>,
@@ -106,27 +113,6 @@ impl Door {
     const INGRESS: [Door; 2] = [Door { port: 80, is_tls: false }, Door { port: 443, is_tls: true }];
 }
 
-/// Listens on a port of every address, in both families where the machine has IPv6.
-pub(crate) fn bind(port: u16) -> io::Result<TcpListener> {
-    if let Some(socket) = sockets::take(Type::STREAM, |own| own.port() == port && own.ip().is_unspecified()) {
-        return TcpListener::from_std(socket.into());
-    }
-    let (socket, address) = match Socket::new(Domain::IPV6, Type::STREAM.nonblocking(), None) {
-        Ok(socket) => {
-            socket.set_only_v6(false)?;
-            (socket, SocketAddr::from((Ipv6Addr::UNSPECIFIED, port)))
-        }
-        Err(_) => (Socket::new(Domain::IPV4, Type::STREAM.nonblocking(), None)?, (Ipv4Addr::UNSPECIFIED, port).into()),
-    };
-    socket.set_reuse_address(true)?;
-    // Accepted connections inherit these options.
-    socket.set_tcp_nodelay(true)?;
-    socket.set_tcp_keepalive(&socket2::TcpKeepalive::new().with_time(Duration::from_secs(60)))?;
-    socket.bind(&address.into())?;
-    socket.listen(BACKLOG)?;
-    TcpListener::from_std(socket.into())
-}
-
 impl Lane {
     fn start() -> io::Result<Lane> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -139,7 +125,7 @@ impl Lane {
 }
 
 impl Proxy {
-    pub(crate) fn new(ports: Ports) -> Proxy {
+    pub fn new(ports: Ports) -> Proxy {
         let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
         Proxy {
             ports,
@@ -151,31 +137,31 @@ impl Proxy {
         }
     }
 
-    pub(crate) fn log_to(&self, path: std::path::PathBuf) {
+    pub fn log_to(&self, path: std::path::PathBuf) {
         self.shared.access_log.set_path(path);
     }
 
-    pub(crate) fn counts(&self) -> Arc<counts::Counts> {
+    pub fn counts(&self) -> Arc<counts::Counts> {
         self.shared.counts.clone()
     }
 
     /// Stops accepting connections, and lets the open ones finish.
-    pub(crate) fn drain(&mut self) {
+    pub fn drain(&mut self) {
         self.listeners.clear();
         self.udp_listeners.clear();
         self.shared.is_draining.store(true, Ordering::Relaxed);
     }
 
-    pub(crate) fn is_idle(&self) -> bool {
+    pub fn is_idle(&self) -> bool {
         self.slots.available_permits() == CONNECTIONS_MAX
     }
 
-    pub(crate) fn routes(&self) -> Arc<Routes> {
+    pub fn routes(&self) -> Arc<Routes> {
         self.shared.routes.read().clone()
     }
 
     /// Switches to new routes, and returns the certificates that cannot be used.
-    pub(crate) fn set_routes(&mut self, routes: Arc<Routes>) -> Vec<Error> {
+    pub fn set_routes(&mut self, routes: Arc<Routes>) -> Vec<Error> {
         let problems = self.shared.certificates.load(&routes);
         self.shared.counts.retain(&routes);
         *self.shared.routes.write() = routes;
@@ -183,7 +169,7 @@ impl Proxy {
     }
 
     /// Opens the ports that Ingresses and Gateways need, and closes the others. Returns the failures.
-    pub(crate) fn listen(&mut self) -> Vec<Error> {
+    pub fn listen(&mut self) -> Vec<Error> {
         let routes = self.shared.routes.read().clone();
         let wanted = routes.ports();
         self.listeners.retain(|port, _| wanted.contains(port));
@@ -197,7 +183,7 @@ impl Proxy {
             if port != 0 && !self.listeners.contains_key(&key) {
                 match bind(port).and_then(|listener| self.serve(listener, key)) {
                     Ok(task) => drop(self.listeners.insert(key, task)),
-                    Err(error) => problems.push(failed(format!("{action} on port {port}"))(error)),
+                    Err(source) => problems.push(Error::Listen { action, protocol: "", port, source }),
                 }
             }
         }
@@ -206,7 +192,9 @@ impl Proxy {
             if let Entry::Vacant(vacant) = self.udp_listeners.entry(port) {
                 match datagrams::listen(port, self.shared.clone()) {
                     Ok(task) => drop(vacant.insert(task)),
-                    Err(error) => problems.push(failed(format!("serve a Gateway on UDP port {port}"))(error)),
+                    Err(source) => {
+                        problems.push(Error::Listen { action: "serve a Gateway", protocol: "UDP ", port, source })
+                    }
                 }
             }
         }
@@ -214,12 +202,12 @@ impl Proxy {
     }
 
     /// The keys of the TCP and UDP ports that are open.
-    pub(crate) fn open_ports(&self) -> BTreeSet<u16> {
+    pub fn open_ports(&self) -> BTreeSet<u16> {
         self.listeners.keys().chain(self.udp_listeners.keys()).copied().collect()
     }
 
     /// Returns when each of the proxy's threads has run a task.
-    pub(crate) async fn ping(&self) {
+    pub async fn ping(&self) {
         for lane in self.lanes.iter() {
             drop(lane.runtime.spawn(async {}).await);
         }
@@ -239,7 +227,7 @@ impl Proxy {
                 match listener.accept().await.and_then(|(stream, _)| stream.into_std()) {
                     Ok(stream) => {
                         let serving = connection::serve(stream, port, shared.clone(), lane.pool.clone(), slot);
-                        lane.runtime.spawn(crate::boundary::contained(Box::pin(serving)));
+                        lane.runtime.spawn(listeners::boundary::contained(Box::pin(serving)));
                     }
                     Err(error) => {
                         tracing::warn!(%error, "the ingress proxy cannot accept a connection");

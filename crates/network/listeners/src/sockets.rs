@@ -18,11 +18,11 @@ static INHERITED: Mutex<Vec<Socket>> = Mutex::new(Vec::new());
 static OFFERED: Mutex<Vec<Weak<OwnedFd>>> = Mutex::new(Vec::new());
 
 /// The successor gets the socket if it asks while this exists.
-pub(crate) struct Offer {
+pub struct Offer {
     _socket: Arc<OwnedFd>,
 }
 
-pub(crate) fn offer(socket: &impl AsFd) -> io::Result<Offer> {
+pub fn offer(socket: &impl AsFd) -> io::Result<Offer> {
     let (socket, mut offered) = (Arc::new(socket.as_fd().try_clone_to_owned()?), OFFERED.lock());
     offered.retain(|socket| socket.strong_count() > 0);
     offered.push(Arc::downgrade(&socket));
@@ -30,7 +30,7 @@ pub(crate) fn offer(socket: &impl AsFd) -> io::Result<Offer> {
 }
 
 /// An inherited socket whose address `is_wanted` selects.
-pub(crate) fn take(ty: Type, is_wanted: impl Fn(SocketAddr) -> bool) -> Option<Socket> {
+pub fn take(ty: Type, is_wanted: impl Fn(SocketAddr) -> bool) -> Option<Socket> {
     let address = |socket: &Socket| socket.local_addr().ok()?.as_socket();
     let mut inherited = INHERITED.lock();
     let at = inherited
@@ -39,16 +39,16 @@ pub(crate) fn take(ty: Type, is_wanted: impl Fn(SocketAddr) -> bool) -> Option<S
     Some(inherited.swap_remove(at))
 }
 
-pub(super) fn close_unused() {
+pub fn close_unused() {
     INHERITED.lock().clear();
 }
 
-pub(super) fn send(successor: &UnixStream) -> io::Result<()> {
+pub fn send(successor: &UnixStream) -> io::Result<()> {
     let sockets: Vec<Arc<OwnedFd>> = OFFERED.lock().iter().filter_map(Weak::upgrade).collect();
     send_each(successor, &sockets)
 }
 
-pub(super) fn send_each(mut successor: &UnixStream, sockets: &[impl AsRawFd]) -> io::Result<()> {
+pub fn send_each(mut successor: &UnixStream, sockets: &[impl AsRawFd]) -> io::Result<()> {
     for socket in sockets {
         let descriptors = [socket.as_raw_fd()];
         let rights = [ControlMessage::ScmRights(&descriptors)];
@@ -57,7 +57,7 @@ pub(super) fn send_each(mut successor: &UnixStream, sockets: &[impl AsRawFd]) ->
     successor.write_all(b".")
 }
 
-pub(super) fn receive(previous: &UnixStream) -> io::Result<()> {
+pub fn receive(previous: &UnixStream) -> io::Result<()> {
     loop {
         let (mut byte, mut space) = ([0], nix::cmsg_space!(RawFd));
         let mut buffers = [IoSliceMut::new(&mut byte)];

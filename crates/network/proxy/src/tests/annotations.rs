@@ -1,7 +1,7 @@
 //! The annotations of ingress-nginx, from the stored Ingress to real connections.
 
 use super::{Fixture, echo, listener, read_head};
-use crate::ingress::{Ports, Proxy};
+use crate::{Ports, Proxy};
 use base64::Engine;
 use netplan::routes::Routes;
 use netplan::{Cluster, Dirty, project};

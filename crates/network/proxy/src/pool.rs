@@ -63,7 +63,7 @@ async fn handshake(
 ) -> io::Result<http1::SendRequest<Body>> {
     let shaken = http1::Builder::new().max_headers(HEADERS_MAX).handshake(TokioIo::new(stream)).await;
     let (sender, connection) = shaken.map_err(io::Error::other)?;
-    crate::boundary::spawn(connection.with_upgrades());
+    listeners::boundary::spawn(connection.with_upgrades());
     Ok(sender)
 }
 
@@ -97,10 +97,10 @@ impl Pool {
         if !target.1.is_http2() {
             return Ok(Sender::Http1(Lease { sender: handshake(stream).await?, target, pool: self.clone() }));
         }
-        let mut builder = http2::Builder::new(crate::boundary::Executor);
+        let mut builder = http2::Builder::new(listeners::boundary::Executor);
         let shaken = builder.max_header_list_size(HEAD_BYTES_MAX as u32).handshake(TokioIo::new(stream)).await;
         let (sender, connection) = shaken.map_err(io::Error::other)?;
-        crate::boundary::spawn(connection);
+        listeners::boundary::spawn(connection);
         self.multiplexed.lock().insert(target, (sender.clone(), true));
         Ok(Sender::Http2(sender))
     }

@@ -2,8 +2,8 @@
 
 use super::send::{self, Preference};
 use super::{Shared, filters};
-use crate::Task;
-use crate::edge::sockets;
+use listeners::Task;
+use listeners::sockets;
 use nix::libc::in6_pktinfo;
 use nix::sys::socket::{
     ControlMessage, ControlMessageOwned, MsgFlags, SockaddrStorage, recvmsg, sendmsg, setsockopt, sockopt,
@@ -84,7 +84,8 @@ fn open(port: u16, peer: Peer, listener: &Arc<UdpSocket>, shared: &Shared) -> Op
     let socket = Socket::new(Domain::for_address(target), Type::DGRAM.nonblocking(), None).ok()?;
     socket.connect(&target.into()).ok()?;
     let backend = Arc::new(UdpSocket::from_std(socket.into()).ok()?);
-    let responses = Task::spawn(crate::boundary::contained(relay_responses(backend.clone(), listener.clone(), peer)));
+    let responses =
+        Task::spawn(listeners::boundary::contained(relay_responses(backend.clone(), listener.clone(), peer)));
     Some(Flow { backend, target, last_used: Instant::now(), _responses: responses })
 }
 

@@ -228,7 +228,7 @@ async fn serve_http(
     });
     let served = async {
         if is_http2 {
-            let mut builder = http2::Builder::new(crate::boundary::Executor);
+            let mut builder = http2::Builder::new(listeners::boundary::Executor);
             builder.max_concurrent_streams(STREAMS_MAX).max_header_list_size(HEAD_BYTES_MAX as u32);
             let mut connection = std::pin::pin!(builder.serve_connection(TokioIo::new(stream), service));
             tokio::select! {

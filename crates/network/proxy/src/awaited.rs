@@ -12,7 +12,7 @@ const BATCH_MAX: usize = 256;
 
 static WORKER: OnceLock<(UnixDatagram, PathBuf)> = OnceLock::new();
 
-pub(super) fn send_to(run_dir: &Path) -> io::Result<()> {
+pub fn send_to(run_dir: &Path) -> io::Result<()> {
     let socket = UnixDatagram::unbound()?;
     socket.set_nonblocking(true)?;
     WORKER.get_or_init(|| (socket, run_dir.join(SOCKET)));

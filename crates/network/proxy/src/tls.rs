@@ -81,23 +81,18 @@ impl Certificates {
                 let id = (host.clone(), namespace.clone());
                 let known = before.get(&id).cloned();
                 let unchanged = known.as_ref().filter(|(source, _)| source == certificate).map(|(_, key)| key);
-                let current = match unchanged
-                    .or(parsed.get(&**certificate))
-                    .cloned()
-                    .map_or_else(|| parse(certificate), Ok)
-                {
-                    Ok(key) => {
-                        parsed.insert(certificate, key.clone());
-                        Some((certificate.clone(), key))
-                    }
-                    Err(error) => {
-                        let why = format!(
-                            "the TLS Secret of the Ingress host {host:?} is not a PEM certificate with its key: {error}"
-                        );
-                        problems.push(Error::Invalid(why));
-                        known
-                    }
-                };
+                let current =
+                    match unchanged.or(parsed.get(&**certificate)).cloned().map_or_else(|| parse(certificate), Ok) {
+                        Ok(key) => {
+                            parsed.insert(certificate, key.clone());
+                            Some((certificate.clone(), key))
+                        }
+                        Err(error) => {
+                            let (host, namespace) = id.clone();
+                            problems.push(Error::Certificate { host, namespace, why: error.to_string() });
+                            known
+                        }
+                    };
                 keys.extend(current.map(|current| (id, current)));
             }
         }

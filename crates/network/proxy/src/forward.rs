@@ -214,7 +214,7 @@ async fn forward(
         let result = async {
             if upstream.waits && upstream.targets.is_empty() {
                 let _in_progress = client.begin(upstream.timeout_seconds);
-                crate::edge::awaited::announce(&upstream.origin);
+                crate::awaited::announce(&upstream.origin);
                 let found = Box::pin(wait_for_endpoints(entry.clone(), client, call.host, call.uri.path())).await?;
                 upstream = found.backend(0).cloned().ok_or(NO_ENDPOINTS)?;
             }
@@ -283,7 +283,7 @@ async fn exchange(
 /// Sends a mirrored request, and ignores the result.
 fn send_copy(request: Request<Body>, upstream: Arc<Upstream>, client: Arc<Client>) {
     let Ok(permit) = MIRRORS.try_acquire() else { return };
-    crate::boundary::spawn(tokio::time::timeout(MIRROR_TIMEOUT, async move {
+    listeners::boundary::spawn(tokio::time::timeout(MIRROR_TIMEOUT, async move {
         let _permit = permit;
         if let Ok(sent) = send::send(request, &upstream, upstream.scheme, Preference::LeastLoad, &client).await {
             send::discard(sent.into_response(None).into_body());
@@ -344,7 +344,7 @@ impl Attempt<'_> {
 /// Joins the two connections of an upgrade. It has no idle limit, and counts as a client connection.
 fn tunnel(mut response: Response<Incoming>, downstream: OnUpgrade, client: Arc<Client>) -> Response<Body> {
     let upstream = hyper::upgrade::on(&mut response);
-    crate::boundary::spawn(async move {
+    listeners::boundary::spawn(async move {
         if let Ok((downstream, upstream)) = tokio::try_join!(downstream, upstream) {
             drop(tokio::io::copy_bidirectional(&mut TokioIo::new(downstream), &mut TokioIo::new(upstream)).await);
         }

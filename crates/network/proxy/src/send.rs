@@ -58,7 +58,7 @@ where
         return;
     }
     let mut body = Limited::new(body, DISCARD_BYTES_MAX);
-    crate::boundary::spawn(tokio::time::timeout(DISCARD_TIMEOUT, async move {
+    listeners::boundary::spawn(tokio::time::timeout(DISCARD_TIMEOUT, async move {
         while let Some(Ok(_)) = body.frame().await {}
     }));
 }
