@@ -4,18 +4,12 @@ use crate::{Front, pod_connection};
 use api::{Request, Step, Verb};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
+use objects::destination::service_of;
 use objects::kinds::api_service::PROXY_USER;
-use objects::{Served, Value, ValueExt, network, registry};
+use objects::{Served, Value, ValueExt, registry};
 use std::io;
 use std::time::Duration;
 use trust::Trust;
-
-/// (namespace, name) of the host `NAME.NAMESPACE.svc`.
-fn service_of(host: &str) -> Option<(&str, &str)> {
-    let short = host.strip_suffix(network::CLUSTER_DOMAIN).and_then(|rest| rest.strip_suffix('.')).unwrap_or(host);
-    let (name, namespace) = short.strip_suffix(".svc")?.split_once('.')?;
-    Some((namespace, name))
-}
 
 /// The `caBundle` of an APIService. It is empty only if the field is: the cluster's CA must not stand in for a bad one.
 fn ca_bundle(spec: &Value) -> io::Result<String> {

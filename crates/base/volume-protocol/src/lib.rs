@@ -10,7 +10,7 @@ pub use wire::{decode_request, decode_response, encode_request, encode_response}
 use objects::volumes::backup::Stored;
 use objects::volumes::protocol::{Source, Texts};
 use serde::{Deserialize, Serialize};
-use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 
 pub const CAPABILITY: &str = "volume-jobs";
 
@@ -131,45 +131,11 @@ impl From<&str> for Error {
     }
 }
 
-/// The namespace and the name of the Service with this DNS name. For one of its pods, the name is `HOSTNAME.SERVICE`.
-pub fn service_of(host: &str) -> Option<(&str, &str)> {
-    let host = host.trim_end_matches('.');
-    let short = host.strip_suffix(objects::network::CLUSTER_DOMAIN).map_or(host, |rest| rest.trim_end_matches('.'));
-    let (name, namespace) = short.strip_suffix(".svc")?.rsplit_once('.')?;
-    Some((namespace, name))
-}
-
 /// A user's repository must not lead to the node itself, or to a metadata service.
 pub fn check_address(address: IpAddr) -> Result<(), Error> {
-    const EC2_METADATA: Ipv6Addr = Ipv6Addr::new(0xfd00, 0xec2, 0, 0, 0, 0, 0, 0x254);
-    let address = address.to_canonical();
-    let is_on_link = match address {
-        IpAddr::V4(v4) => v4.is_link_local() || v4.is_broadcast(),
-        IpAddr::V6(v6) => v6.is_unicast_link_local() || v6 == EC2_METADATA,
-    };
-    if is_on_link || address.is_loopback() || address.is_unspecified() || address.is_multicast() {
+    if objects::destination::is_forbidden(address) {
+        let address = address.to_canonical();
         return Err(format!("a repository must not be at a loopback or link-local address, such as {address}").into());
     }
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_node_and_link_local_services_are_not_repositories() {
-        let is_allowed = |text: &str| check_address(text.parse().unwrap()).is_ok();
-        let forbidden =
-            ["127.0.0.2", "::1", "0.0.0.0", "169.254.1.1", "::ffff:169.254.1.1", "fe80::1", "fd00:ec2::254"];
-        assert!(!forbidden.into_iter().any(is_allowed) && is_allowed("192.0.2.1"));
-    }
-
-    #[test]
-    fn a_service_has_a_short_and_a_full_name() {
-        for host in ["s3.store.svc", "s3.store.svc.cluster.local", "s3.store.svc.cluster.local."] {
-            assert_eq!(service_of(host), Some(("store", "s3")));
-        }
-        assert_eq!([service_of("s3.store"), service_of("s3.store.svc.example.com")], [None, None]);
-    }
 }

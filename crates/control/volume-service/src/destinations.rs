@@ -5,12 +5,13 @@
 use netplan::model::{Pod, Policy, Port, Protocol, Service, Slice};
 use netplan::project;
 use netplan::reach::{self, Party};
+use objects::destination::service_of;
 use objects::selector::Labels;
 use objects::{Key, Record, ValueExt, network, registry};
 use state::View;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
-use volume_protocol::{Destination, Error, check_address, service_of};
+use volume_protocol::{Destination, Error, check_address};
 
 /// `node` is the worker that connects, for a claim in `namespace`.
 pub(crate) fn resolve(view: &View, node: &str, namespace: &str, to: &Destination) -> Result<SocketAddr, Error> {

@@ -4,7 +4,6 @@ use crate::Cluster;
 use crate::model::{Backend, Endpoint, Name, Protocol};
 use crate::rules::service::usable;
 use edge_config::options::BackendTls;
-use objects::network::CLUSTER_DOMAIN;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -94,8 +93,7 @@ pub struct Origin {
 
 /// The Service that a cluster DNS name stands for.
 fn service_named(host: &str) -> Option<Name> {
-    let short = host.strip_suffix(CLUSTER_DOMAIN).unwrap_or(host).trim_end_matches('.');
-    let (name, namespace) = short.strip_suffix(".svc")?.split_once('.')?;
+    let (namespace, name) = objects::destination::service_of(host)?;
     Some((namespace.into(), name.into()))
 }
 

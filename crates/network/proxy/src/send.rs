@@ -66,12 +66,7 @@ where
 /// A user's DNS name must not lead to the worker's loopback address, a metadata service or past a NetworkPolicy.
 fn is_outside(address: IpAddr, cluster: &[ipnet::IpNet]) -> bool {
     let address = address.to_canonical();
-    let is_link_local = match address {
-        IpAddr::V4(v4) => v4.is_link_local(),
-        IpAddr::V6(v6) => v6.is_unicast_link_local(),
-    };
-    let is_special = is_link_local || address.is_loopback() || address.is_unspecified() || address.is_multicast();
-    !is_special && !cluster.iter().any(|network| network.contains(&address))
+    !objects::destination::is_forbidden(address) && !cluster.iter().any(|network| network.contains(&address))
 }
 
 async fn look_up(host: &str, port: u16, shared: &Shared) -> Vec<SocketAddr> {

@@ -5,13 +5,14 @@
 
 use super::masters;
 use crate::volumes::State;
+use objects::destination::service_of;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
-use volume_protocol::{Destination, Error, Job, Request, Response, check_address, service_of};
+use volume_protocol::{Destination, Error, Job, Request, Response, check_address};
 
 const LOOKUP_MAX: Duration = Duration::from_secs(15);
 /// Of each IP family.
