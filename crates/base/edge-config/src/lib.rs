@@ -10,7 +10,9 @@ pub mod options;
 mod pattern;
 pub mod ports;
 pub mod routes;
+mod steps;
 mod template;
 
-pub use pattern::{Cached, Pattern};
+pub use pattern::Pattern;
+pub use steps::{Incomplete, Steps};
 pub use template::{Template, Variable};

@@ -75,6 +75,7 @@ fn entry(routes: &Routes, target: &str, header: &str) -> Option<Arc<netplan::gat
                 path,
                 query,
                 has_header: &|wanted: &Pair| wanted.value == header,
+                steps: edge_config::Steps::unlimited(),
             },
         )
         .cloned()

@@ -6,7 +6,7 @@ use crate::model::Name;
 use crate::routes::normalized;
 use crate::upstream::Upstream;
 use edge_config::options::{Access, Canary, ClientAuth, Cors, Limits, Persistence};
-use edge_config::{Pattern, Template};
+use edge_config::{Steps, Template};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,12 +19,14 @@ pub struct Incoming<'a> {
     pub query: &'a str,
     /// Whether the request has this header with a value that it accepts.
     pub has_header: &'a dyn Fn(&Pair) -> bool,
+    /// When they run out, a lookup returns the entry at which that happened.
+    pub steps: &'a Steps,
 }
 
 impl<'a> Incoming<'a> {
-    /// A GET request without headers.
+    /// A GET request without headers, for a path that no client chooses.
     pub fn get(host: &'a str, path: &'a str) -> Incoming<'a> {
-        Incoming { host, method: "GET", path, query: "", has_header: &|_| false }
+        Incoming { host, method: "GET", path, query: "", has_header: &|_| false, steps: Steps::unlimited() }
     }
 }
 
@@ -45,7 +47,9 @@ pub enum Filter {
     RedirectTo(u16, Template),
     Redirect(Destination),
     Rewrite(Destination),
-    RewriteTo(Pattern, Template),
+    /// Records the groups of the entry's pattern, for the templates of later filters.
+    Capture,
+    RewriteTo(Template),
     RequestHeaders(HeaderChanges),
     ResponseHeaders(HeaderChanges),
     /// With the share of the requests that is copied, in millionths.
@@ -85,16 +89,21 @@ impl Entry {
         let has_parameter = |wanted: &Pair| {
             form_urlencoded::parse(request.query.as_bytes())
                 .find(|(name, _)| *name == wanted.name)
-                .is_some_and(|(_, value)| wanted.accepts(value.as_bytes()))
+                .is_some_and(|(_, value)| wanted.accepts(value.as_bytes(), request.steps))
         };
         let has_path = match &matcher.pattern {
-            Some(pattern) => pattern.is_match(path.as_bytes()),
+            Some(pattern) => pattern.is_match(path.as_bytes(), request.steps),
             None => !matcher.exact || matcher.path == path,
         };
         has_path
             && ["", request.method].contains(&matcher.method.as_str())
             && matcher.headers.iter().all(request.has_header)
             && matcher.query.iter().all(has_parameter)
+    }
+
+    /// The groups of the entry's pattern in a decoded path.
+    pub fn groups(&self, path: &[u8], steps: &Steps) -> Vec<Vec<u8>> {
+        self.matcher.pattern.as_ref().map(|pattern| pattern.groups(path, steps)).unwrap_or_default()
     }
 
     /// The share at the point `draw / 2^64` of the weights.
@@ -165,7 +174,9 @@ impl Table {
 
     /// `path` is normalized.
     pub(crate) fn find(&self, request: &Incoming, path: &str, allowed: Allowed) -> Option<&Arc<Entry>> {
-        let fits = |entry: &&Arc<Entry>| allowed.has(&entry.route.1.0) && entry.matches(request, path);
+        let fits = |entry: &&Arc<Entry>| {
+            allowed.has(&entry.route.1.0) && (entry.matches(request, path) || request.steps.are_exhausted())
+        };
         if let Some(entry) = self.exact.get(path).and_then(|entries| entries.iter().find(fits)) {
             return Some(entry);
         }

@@ -9,8 +9,8 @@ use crate::holders::{self, Allowed};
 use crate::model::{Certificate, Name};
 use crate::routes::normalized;
 use crate::upstream::Upstream;
-use edge_config::Pattern;
 use edge_config::options::{BackendTls, ClientAuth, Cors, Persistence};
+use edge_config::{Pattern, Steps};
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -110,8 +110,8 @@ pub struct Pair {
 }
 
 impl Pair {
-    pub fn accepts(&self, value: &[u8]) -> bool {
-        self.pattern.as_ref().map_or_else(|| self.value.as_bytes() == value, |pattern| pattern.is_match(value))
+    pub fn accepts(&self, value: &[u8], steps: &Steps) -> bool {
+        self.pattern.as_ref().map_or_else(|| self.value.as_bytes() == value, |pattern| pattern.is_match(value, steps))
     }
 }
 

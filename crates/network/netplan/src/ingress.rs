@@ -107,7 +107,9 @@ impl<'a> Compiler<'a> {
         filters.extend(options.app_root.clone().map(Filter::AppRoot));
         filters.extend(self.guards(&path.host, resolver));
         filters.extend(options.redirect.clone().map(|(code, location)| Filter::RedirectTo(code, location)));
-        filters.extend(options.rewrite.clone().map(|target| Filter::RewriteTo(Pattern::location(&path.path), target)));
+        filters.extend(
+            options.rewrite.clone().into_iter().flat_map(|target| [Filter::Capture, Filter::RewriteTo(target)]),
+        );
         if !options.request_headers.is_empty() {
             let set = options.request_headers.iter().cloned().map(|(name, value)| Pair { name, value, pattern: None });
             filters.push(Filter::RequestHeaders(HeaderChanges { set: set.collect(), ..HeaderChanges::default() }));

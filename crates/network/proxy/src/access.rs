@@ -79,7 +79,7 @@ fn original_url(call: &Call) -> String {
 
 fn subrequest(auth: &ExternalAuth, server: &Upstream, call: &Call) -> Result<Request<Body>, http::Error> {
     let mut request =
-        Request::builder().method(auth.method.as_str()).uri(call.expand(&auth.target, &[])).body(Body::default())?;
+        Request::builder().method(auth.method.as_str()).uri(call.expand(&auth.target)).body(Body::default())?;
     let headers = request.headers_mut();
     headers.clone_from(&call.head.headers);
     for name in [CONTENT_LENGTH, CONNECTION, UPGRADE, EXPECT] {
@@ -96,7 +96,7 @@ fn subrequest(auth: &ExternalAuth, server: &Upstream, call: &Call) -> Result<Req
 }
 
 fn sign_in(auth: &ExternalAuth, call: &Call) -> Option<Stop> {
-    let mut location = call.expand(auth.sign_in.as_ref()?, &[]);
+    let mut location = call.expand(auth.sign_in.as_ref()?);
     let parameter = format!("{}=", auth.return_parameter);
     if !location.split(['?', '&']).skip(1).any(|pair| pair.starts_with(&parameter)) {
         location = format!("{location}{}{parameter}", if location.contains('?') { '&' } else { '?' });

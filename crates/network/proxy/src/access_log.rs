@@ -1,8 +1,9 @@
 //! The access log: one JSON object for each request, written by a thread of its own.
 
 use super::body::Body;
+use http::Response;
 use http::header::{HeaderName, REFERER, USER_AGENT};
-use http::{Request, Response};
+use http::request::Parts;
 use http_body::Body as _;
 use netplan::entry::Entry;
 use serde::Serialize;
@@ -44,16 +45,16 @@ fn text(bytes: &[u8]) -> String {
 }
 
 impl Line {
-    pub(super) fn new<B>(request: &Request<B>, host: &str, client: IpAddr, entry: Option<&Entry>) -> Box<Line> {
+    pub(super) fn new(request: &Parts, host: &str, client: IpAddr, entry: Option<&Entry>) -> Box<Line> {
         let header =
-            |name: HeaderName| request.headers().get(name).map(|value| text(value.as_bytes())).unwrap_or_default();
+            |name: HeaderName| request.headers.get(name).map(|value| text(value.as_bytes())).unwrap_or_default();
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         Box::new(Line {
             time: objects::Timestamp(now.as_millis() as i64).rfc3339(),
             client,
-            method: text(request.method().as_str().as_bytes()),
+            method: text(request.method.as_str().as_bytes()),
             host: text(host.as_bytes()),
-            target: text(request.uri().path_and_query().map_or("", |target| target.as_str()).as_bytes()),
+            target: text(request.uri.path_and_query().map_or("", |target| target.as_str()).as_bytes()),
             referer: header(REFERER),
             user_agent: header(USER_AGENT),
             route: entry.map(|entry| format!("{}/{}", entry.route.1.0, entry.route.1.1)),

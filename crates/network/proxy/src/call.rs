@@ -54,6 +54,8 @@ pub(super) struct Call<'a> {
     pub(super) address: IpAddr,
     pub(super) is_https: bool,
     pub(super) body_bytes_max: u64,
+    /// Those of the regular expression that matched the decoded path.
+    pub(super) groups: Vec<Vec<u8>>,
     pub(super) mirrors: Vec<Arc<Upstream>>,
     /// For `Set-Cookie` in the response.
     pub(super) cookies: Vec<HeaderValue>,
@@ -85,10 +87,9 @@ impl Call<'_> {
         self.uri.path_and_query().map_or("/", |target| target.as_str())
     }
 
-    /// `groups` are those of the regular expression that matched the decoded path.
-    pub(super) fn expand(&self, template: &Template, groups: &[&[u8]]) -> String {
+    pub(super) fn expand(&self, template: &Template) -> String {
         template.expand(|variable, text| match variable {
-            Variable::Capture(group) => escape(groups.get(*group).copied().unwrap_or_default(), kept(text), text),
+            Variable::Capture(group) => escape(self.groups.get(*group).map_or(&[], Vec::as_slice), kept(text), text),
             Variable::Scheme => text.push_str(self.scheme()),
             Variable::Host => escape(self.host.as_bytes(), b"[:]", text),
             Variable::Method => text.push_str(self.head.method.as_str()),

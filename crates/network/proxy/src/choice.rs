@@ -1,8 +1,9 @@
 //! Chooses among the backends of a route: by canary rule, session token or weight.
 
-use super::call::Call;
+use super::call::{Call, Failure};
 use super::send::Preference;
 use super::{filters, headers};
+use edge_config::Steps;
 use edge_config::options::{Canary, Persistence};
 use http::header::SET_COOKIE;
 use http::{HeaderMap, HeaderName, HeaderValue};
@@ -35,12 +36,18 @@ fn always_or_never(text: &[u8]) -> Option<bool> {
 }
 
 /// Whether a header or a cookie sends the request to the canary, or away from it.
-fn explicit_choice(canary: &Canary, headers: &HeaderMap) -> Option<bool> {
-    let by_header = headers.get(&canary.header).and_then(|value| match &canary.header_pattern {
-        Some(pattern) => pattern.is_match(value.as_bytes()).then_some(true),
-        None => always_or_never(value.as_bytes()),
-    });
-    by_header.or_else(|| always_or_never(headers::cookie(headers, &canary.cookie)?.as_bytes()))
+pub(super) async fn explicit(entry: &Entry, call: &Call<'_>) -> Result<Option<bool>, Failure> {
+    let Some((canary, _)) = entry.canary.as_deref() else { return Ok(None) };
+    let headers = &call.head.headers;
+    let by_header = match (headers.get(&canary.header).cloned(), canary.header_pattern.clone()) {
+        (None, _) => None,
+        (Some(value), None) => always_or_never(value.as_bytes()),
+        (Some(value), Some(pattern)) => {
+            let is_match = move |steps: &Steps| pattern.is_match(value.as_bytes(), steps);
+            call.client.shared.matcher.run(&entry.route.1.0, is_match).await?.then_some(true)
+        }
+    };
+    Ok(by_header.or_else(|| always_or_never(headers::cookie(headers, &canary.cookie)?.as_bytes())))
 }
 
 /// The endpoint that the request's token names. A token is `ENDPOINT-ISSUED` in hexadecimal.
@@ -62,9 +69,8 @@ fn session<'a>(
 }
 
 /// `None` if all weights are zero.
-pub(super) fn choose<'a>(entry: &'a Entry, call: &Call) -> Option<(&'a Share, Preference)> {
+pub(super) fn choose<'a>(entry: &'a Entry, explicit: Option<bool>, call: &Call) -> Option<(&'a Share, Preference)> {
     let (headers, canary) = (&call.head.headers, entry.canary.as_deref());
-    let explicit = canary.and_then(|(rule, _)| explicit_choice(rule, headers));
     let is_open = |rule: &Canary, share: &Share| {
         let has_endpoints = share.upstream.as_ref().is_some_and(|one| !one.targets.is_empty() || one.outside.is_some());
         has_endpoints && explicit.unwrap_or(rule.weight > 0)
@@ -82,7 +88,7 @@ pub(super) fn choose<'a>(entry: &'a Entry, call: &Call) -> Option<(&'a Share, Pr
         _ => entry.share(filters::draw())?,
     };
     let key = match &entry.hash_by {
-        Some(template) => Some(call.expand(template, &[])),
+        Some(template) => Some(call.expand(template)),
         None if share.upstream.as_ref().is_some_and(|upstream| upstream.sticky) => Some(call.address.to_string()),
         None => None,
     };

@@ -3,13 +3,14 @@
 use super::call::{BAD_RULE, Call, FORBIDDEN, Failure, Stop, TOO_LARGE, escape};
 use super::{access, cors, headers};
 use base64::Engine;
+use edge_config::Template;
 use edge_config::options::ClientAuth;
-use edge_config::{Pattern, Template};
 use http::header::{CONTENT_LENGTH, HOST};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri};
 use netplan::entry::{Entry, Filter};
 use netplan::gateway::{Destination, HeaderChanges, Pair};
 use netplan::routes::normalized_bytes;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 const CLOSED: Failure =
@@ -58,12 +59,15 @@ fn redirect(entry: &Entry, to: &Destination, call: &Call) -> Stop {
     Stop::redirect(to.status_code.unwrap_or(302), location)
 }
 
+async fn capture(entry: &Arc<Entry>, call: &mut Call<'_>) -> Result<(), Failure> {
+    let (own, path) = (entry.clone(), normalized_bytes(call.uri.path()));
+    call.groups = call.client.shared.matcher.run(&entry.route.1.0, move |steps| own.groups(&path, steps)).await?;
+    Ok(())
+}
+
 /// The `rewrite` directive of nginx: the query is kept unless the target ends with `?`, and a URL redirects.
-fn rewrite(pattern: &Pattern, template: &Template, call: &mut Call) -> Result<(), Stop> {
-    let path = normalized_bytes(call.uri.path());
-    let Some(captures) = pattern.regex().and_then(|regex| regex.captures(&path)) else { return Ok(()) };
-    let groups: Vec<&[u8]> = captures.iter().map(|group| group.map_or(&[][..], |group| group.as_bytes())).collect();
-    let mut target = call.expand(template, &groups);
+fn rewrite(template: &Template, call: &mut Call) -> Result<(), Stop> {
+    let mut target = call.expand(template);
     if target.ends_with('?') {
         target.pop();
     } else if let Some(query) = call.uri.query() {
@@ -127,7 +131,7 @@ fn apply_one(filter: &Filter, entry: &Entry, call: &mut Call) -> Result<(), Stop
             call.body_bytes_max = call.body_bytes_max.min(*limit);
         }
         Filter::AppRoot(root) if call.uri.path() == "/" => return Err(Stop::redirect(302, root.clone())),
-        Filter::RedirectTo(code, location) => return Err(Stop::redirect(*code, call.expand(location, &[]))),
+        Filter::RedirectTo(code, location) => return Err(Stop::redirect(*code, call.expand(location))),
         Filter::Redirect(to) => return Err(redirect(entry, to, call)),
         Filter::Rewrite(to) => {
             call.head.uri = target(entry, to, &call.uri).parse().map_err(|_| BAD_RULE)?;
@@ -135,7 +139,7 @@ fn apply_one(filter: &Filter, entry: &Entry, call: &mut Call) -> Result<(), Stop
                 call.head.headers.insert(HOST, HeaderValue::try_from(host).map_err(|_| BAD_RULE)?);
             }
         }
-        Filter::RewriteTo(pattern, template) => rewrite(pattern, template, call)?,
+        Filter::RewriteTo(template) => rewrite(template, call)?,
         Filter::RequestHeaders(changes) => change_headers(changes, &mut call.head.headers),
         Filter::Mirror(upstream, millionths) if rand::random_range(0..1_000_000) < *millionths => {
             call.mirrors.push(upstream.clone());
@@ -144,15 +148,17 @@ fn apply_one(filter: &Filter, entry: &Entry, call: &mut Call) -> Result<(), Stop
         | Filter::AppRoot(_)
         | Filter::Mirror(..)
         | Filter::Access(..)
+        | Filter::Capture
         | Filter::ResponseHeaders(_) => {}
     }
     Ok(())
 }
 
-pub(super) async fn apply(filters: &[Filter], entry: &Entry, call: &mut Call<'_>) -> Result<(), Stop> {
+pub(super) async fn apply(filters: &[Filter], entry: &Arc<Entry>, call: &mut Call<'_>) -> Result<(), Stop> {
     for filter in filters {
         match filter {
             Filter::Access(rules, server) => Box::pin(access::check(rules, server.as_deref(), call)).await?,
+            Filter::Capture => Box::pin(capture(entry, call)).await?,
             other => apply_one(other, entry, call)?,
         }
     }

@@ -3,9 +3,10 @@
 use super::body::{Body, Upload};
 use super::call::{BAD_RULE, Call, Failure, Stop, TOO_LARGE};
 use super::connection::Client;
+use super::lookup::{self, BAD_HOST, NO_ROUTE};
 use super::send::{self, BACKEND_FAILED, NO_ENDPOINTS, Preference, Sent};
-use super::{Door, access_log, choice, filters, headers};
-use http::header::{CONTENT_TYPE, EXPECT, HOST, ORIGIN, SERVER, SET_COOKIE};
+use super::{access_log, choice, filters, headers};
+use http::header::{CONTENT_TYPE, EXPECT, ORIGIN, SERVER, SET_COOKIE};
 use http::{HeaderValue, Method, Request, Response, StatusCode, Version};
 use http_body::Body as _;
 use http_body_util::BodyExt;
@@ -13,9 +14,8 @@ use hyper::body::Incoming;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use netplan::entry::{self, Entry};
-use netplan::gateway::{Pair, Protocol, Retry};
-use netplan::routes::{Routes, Scheme, Upstream};
-use std::borrow::Cow;
+use netplan::gateway::Retry;
+use netplan::routes::{Scheme, Upstream};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -29,8 +29,6 @@ const MIRROR_TIMEOUT: Duration = Duration::from_secs(30);
 /// Further copies are dropped while this many are in progress.
 static MIRRORS: Semaphore = Semaphore::const_new(1_024);
 
-pub(super) const BAD_HOST: Failure = (StatusCode::BAD_REQUEST, "the request must have exactly one valid Host header\n");
-const NO_ROUTE: Failure = (StatusCode::NOT_FOUND, "no Ingress rule matches this host and path\n");
 const NO_TUNNELS: Failure = (StatusCode::METHOD_NOT_ALLOWED, "CONNECT is not supported\n");
 const OTHER_CODING: Failure = (StatusCode::NOT_IMPLEMENTED, "only the transfer coding chunked is supported\n");
 const BAD_BODY: Failure = (StatusCode::BAD_REQUEST, "the body of the request is incomplete\n");
@@ -46,63 +44,6 @@ pub(super) async fn handle(request: Request<Incoming>, client: &Arc<Client>) -> 
         client.shared.access_log.write(line, &response);
     }
     response
-}
-
-/// The authority that the client asked for. An absolute request target takes precedence (RFC 9112, section 3.2.2).
-fn authority(request: &Request<Incoming>) -> Option<HeaderValue> {
-    let mut hosts = request.headers().get_all(HOST).iter();
-    match (request.uri().authority(), hosts.next(), hosts.next()) {
-        (_, _, Some(_)) => None,
-        (Some(authority), ..) => HeaderValue::from_str(authority.as_str()).ok(),
-        (None, Some(host), _) => Some(host.clone()),
-        (None, None, _) => (request.version() == Version::HTTP_10).then(|| HeaderValue::from_static("")),
-    }
-}
-
-/// The host of an authority in lower case, without the port and a final dot.
-fn host_name(authority: &HeaderValue) -> Option<Cow<'_, str>> {
-    let text = authority.to_str().ok().filter(|text| !text.starts_with('.') && !text.contains(['@', '/', ' ']))?;
-    let host = text.rsplit_once(':').filter(|(_, port)| !port.contains(']')).map_or(text, |(host, _)| host);
-    let host = host.trim_end_matches('.');
-    Some(if host.bytes().any(|byte| byte.is_ascii_uppercase()) {
-        host.to_ascii_lowercase().into()
-    } else {
-        host.into()
-    })
-}
-
-/// A Gateway's rule that names a host goes before the Ingresses on the same port, and one that does not goes after them.
-fn find(routes: &Routes, client: &Client, host: &str, request: &Request<Incoming>) -> Result<Arc<Entry>, Failure> {
-    let (door, uri) = (client.door, request.uri());
-    let has_header =
-        &|wanted: &Pair| request.headers().get_all(&wanted.name).iter().any(|value| wanted.accepts(value.as_bytes()));
-    let incoming = entry::Incoming {
-        host,
-        method: request.method().as_str(),
-        path: uri.path(),
-        query: uri.query().unwrap_or(""),
-        has_header,
-    };
-    let listener = routes.listener(door.port, host);
-    let has_other_name = !client.server_name.is_empty() && client.server_name != host;
-    if has_other_name
-        && let Some(listener) = listener
-        && routes.listener(door.port, &client.server_name).is_some_and(|other| other.hostname != listener.hostname)
-    {
-        return Err(filters::MISDIRECTED);
-    }
-    let is_http = listener.is_some_and(|listener| listener.protocol == Protocol::Http);
-    let rule = if is_http { routes.find_rule(door.port, &incoming) } else { None };
-    if !Door::INGRESS.contains(&door) || rule.is_some_and(|rule| !rule.hostname.is_empty()) {
-        return rule.cloned().ok_or(NO_ROUTE);
-    }
-    let Some(entry) = routes.find_ingress(&incoming) else { return rule.cloned().ok_or(NO_ROUTE) };
-    // A check of client certificates applies to all Ingresses of its host.
-    let is_unchecked = || routes.client_auth(host).is_some_and(|auth| client.client_auth.as_ref() != Some(auth));
-    if door.is_tls && (is_unchecked() || entry.is_passthrough) {
-        return Err(filters::MISDIRECTED);
-    }
-    Ok(entry.clone())
 }
 
 /// Finds the route again until its Service has an endpoint, or the timeout has passed.
@@ -138,31 +79,28 @@ async fn route(
     if headers::has_other_coding(request.headers()) {
         return Err(OTHER_CODING);
     }
-    let authority = authority(&request).ok_or(BAD_HOST)?;
-    let host = host_name(&authority).ok_or(BAD_HOST)?;
-    let (entry, behind_proxy) = {
-        let routes = client.shared.routes.read();
-        if let Some(response) = routes.challenge(client.door.port, &host, request.uri().path()) {
-            return Ok(Response::new(Body::fixed(response.to_string())));
-        }
-        let (found, settings) = (find(&routes, client, &host, &request), &routes.settings);
-        let behind_proxy = settings
-            .trusts(client.address)
-            .then(|| headers::client_address(request.headers(), client.address, settings));
-        if found.as_ref().ok().and_then(|entry| entry.access_log).unwrap_or(settings.access_log) {
-            *line = Some(access_log::Line::new(
-                &request,
-                &host,
-                behind_proxy.unwrap_or(client.address),
-                found.as_deref().ok(),
-            ));
-        }
-        (found?, behind_proxy)
-    };
     let is_http2 = request.version() == Version::HTTP_2;
     let protocol = if is_http2 { None } else { headers::upgrade(request.headers()) };
     let upgrade = protocol.is_some().then(|| hyper::upgrade::on(&mut request));
     let (mut head, incoming) = request.into_parts();
+    let authority = lookup::authority(&head).ok_or(BAD_HOST)?;
+    let host = lookup::host_name(&authority).ok_or(BAD_HOST)?;
+    let (behind_proxy, logs_by_default) = {
+        let routes = client.shared.routes.read();
+        if let Some(response) = routes.challenge(client.door.port, &host, head.uri.path()) {
+            return Ok(Response::new(Body::fixed(response.to_string())));
+        }
+        let settings = &routes.settings;
+        let behind_proxy =
+            settings.trusts(client.address).then(|| headers::client_address(&head.headers, client.address, settings));
+        (behind_proxy, settings.access_log)
+    };
+    let found = lookup::find(client, &host, &head).await;
+    if found.as_ref().ok().and_then(|entry| entry.access_log).unwrap_or(logs_by_default) {
+        *line =
+            Some(access_log::Line::new(&head, &host, behind_proxy.unwrap_or(client.address), found.as_deref().ok()));
+    }
+    let entry = found?;
     // First, so that the client's `Connection` header cannot remove what a filter adds.
     headers::prepare(&mut head.headers, authority.clone(), (client, behind_proxy), protocol, is_http2);
     let origin = if entry.filters.is_empty() && entry.shares.iter().all(|share| share.filters.is_empty()) {
@@ -179,6 +117,7 @@ async fn route(
             || (behind_proxy.is_some() && head.headers.get(headers::PROTO).is_some_and(|proto| proto == "https")),
         head,
         body_bytes_max: u64::MAX,
+        groups: Vec::new(),
         mirrors: Vec::new(),
         cookies: Vec::new(),
         permit: None,
@@ -205,7 +144,8 @@ async fn forward(
     origin: Option<&HeaderValue>,
 ) -> Result<Response<Body>, Stop> {
     filters::apply(&entry.filters, entry, call).await?;
-    let (share, preference) = choice::choose(entry, call).ok_or(BAD_RULE)?;
+    let explicit = choice::explicit(entry, call).await?;
+    let (share, preference) = choice::choose(entry, explicit, call).ok_or(BAD_RULE)?;
     let exchanged = async {
         filters::apply(&share.filters, entry, call).await?;
         let mut upstream = choice::side(share.upstream.as_ref().ok_or(BAD_RULE)?, preference).clone();

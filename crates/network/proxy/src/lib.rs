@@ -19,6 +19,8 @@ mod forward;
 mod headers;
 mod identity;
 mod limits;
+mod lookup;
+mod matcher;
 mod passwords;
 mod pool;
 mod proxy_protocol;
@@ -80,6 +82,7 @@ struct Shared {
     counts: Arc<counts::Counts>,
     balancer: balance::Balancer,
     limiter: limits::Limiter,
+    matcher: matcher::Matcher,
     passwords: passwords::Checker,
     access_log: access_log::Log,
     /// Another process has taken over, so clients are asked to connect again.

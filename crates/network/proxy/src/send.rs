@@ -145,7 +145,7 @@ pub(super) async fn send(
     preference: Preference,
     client: &Client,
 ) -> Result<Sent, Failure> {
-    frame(&mut request, scheme).ok_or(super::forward::BAD_HOST)?;
+    frame(&mut request, scheme).ok_or(super::lookup::BAD_HOST)?;
     let targets = targets(upstream, &client.shared).await;
     let (first, mut load) = first(&targets, preference, &client.shared).ok_or(NO_ENDPOINTS)?;
     for attempt in 0..ATTEMPTS_MAX {

@@ -245,3 +245,12 @@ async fn the_proxy_protocol_names_the_client_in_the_access_log() {
         json!(["192.0.2.7", "/a", "\"x", 200])
     );
 }
+
+#[tokio::test]
+async fn a_costly_pattern_matches_in_its_turn_or_fails_closed() {
+    let ingresses = [("/a.*b.{2000}(.)", "web", "rewrite-target=/$1"), ("/", "no", "")];
+    let fixture = proxy(json!({}), &ingresses).await;
+    check(&fixture, &format!("GET /ab{}z", "c".repeat(2_000)), 200, "GET /z HTTP").await;
+    check(&fixture, &format!("GET /ab{}", "c".repeat(20_000)), 414, "regular expressions").await;
+    check(&fixture, &format!("GET /b{}", "c".repeat(20_000)), 401, "").await;
+}
