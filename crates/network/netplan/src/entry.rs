@@ -2,6 +2,7 @@
 
 use crate::gateway::{Destination, HeaderChanges, Match, Pair, PathChange, Retry};
 use crate::holders::Allowed;
+use crate::interned::Interned;
 use crate::model::Name;
 use crate::routes::normalized;
 use crate::upstream::Upstream;
@@ -41,7 +42,7 @@ pub enum Filter {
     Cors(Cors),
     Limit(Limits),
     /// With the server of `Access::external`.
-    Access(Box<Access>, Option<Arc<Upstream>>),
+    Access(Interned<Access>, Option<Interned<Upstream>>),
     BodyBytesMax(u64),
     AppRoot(String),
     RedirectTo(u16, Template),
@@ -53,15 +54,15 @@ pub enum Filter {
     RequestHeaders(HeaderChanges),
     ResponseHeaders(HeaderChanges),
     /// With the share of the requests that is copied, in millionths.
-    Mirror(Arc<Upstream>, u32),
+    Mirror(Interned<Upstream>, u32),
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Share {
     pub weight: u32,
     /// `None` for an invalid reference.
-    pub upstream: Option<Arc<Upstream>>,
-    pub filters: Vec<Filter>,
+    pub upstream: Option<Interned<Upstream>>,
+    pub filters: Vec<Interned<Filter>>,
 }
 
 /// One match of a rule, for one host name.
@@ -71,13 +72,13 @@ pub struct Entry {
     pub(crate) matcher: Match,
     /// The creation time and the name of its route.
     pub route: (i64, Name),
-    pub filters: Vec<Filter>,
-    pub shares: Vec<Share>,
+    pub filters: Vec<Interned<Filter>>,
+    pub shares: Interned<Vec<Share>>,
     /// Goes before `shares` for the requests that it selects.
-    pub canary: Option<Box<(Canary, Share)>>,
-    pub retry: Option<Retry>,
-    pub persistence: Option<Persistence>,
-    pub hash_by: Option<Template>,
+    pub canary: Option<Box<(Interned<Canary>, Share)>>,
+    pub retry: Option<Interned<Retry>>,
+    pub persistence: Option<Interned<Persistence>>,
+    pub hash_by: Option<Interned<Template>>,
     pub access_log: Option<bool>,
     /// The TLS connection is passed to the backend unopened.
     pub is_passthrough: bool,
@@ -118,7 +119,7 @@ impl Entry {
 
     /// The upstream of `share`; `None` if that share has no valid backend.
     pub fn backend(&self, draw: u64) -> Option<&Arc<Upstream>> {
-        self.share(draw)?.upstream.as_ref()
+        self.share(draw)?.upstream.as_ref().map(Interned::as_arc)
     }
 
     /// The path after a redirect or a rewrite; `None` if it stays.

@@ -6,6 +6,7 @@ pub use crate::entry::{Entry, Incoming};
 
 use crate::entry::{Filter, Share, Table};
 use crate::holders::{self, Allowed};
+use crate::interned::Interned;
 use crate::model::{Certificate, Name};
 use crate::routes::normalized;
 use crate::upstream::Upstream;
@@ -168,9 +169,9 @@ pub fn covers(pattern: &str, host: &str) -> bool {
 }
 
 /// Finds the endpoints of a rule's backend.
-pub(crate) type Resolve<'a> = dyn FnMut(&Rule, &WeightedBackend) -> Option<Arc<Upstream>> + 'a;
+pub(crate) type Resolve<'a> = dyn FnMut(&Rule, &WeightedBackend) -> Option<Interned<Upstream>> + 'a;
 
-fn compile_filters(filters: &Filters, rule: &Rule, resolve: &mut Resolve) -> Vec<Filter> {
+fn compile_filters(filters: &Filters, rule: &Rule, resolve: &mut Resolve) -> Vec<Interned<Filter>> {
     let mut compiled = Vec::from_iter(filters.cors.clone().map(Filter::Cors));
     if filters.response_header_modifier != HeaderChanges::default() {
         compiled.push(Filter::ResponseHeaders(filters.response_header_modifier.clone()));
@@ -185,11 +186,12 @@ fn compile_filters(filters: &Filters, rule: &Rule, resolve: &mut Resolve) -> Vec
     for mirror in &filters.mirrors {
         compiled.extend(resolve(rule, &mirror.backend).map(|upstream| Filter::Mirror(upstream, mirror.millionths)));
     }
-    compiled
+    compiled.into_iter().map(Interned::new).collect()
 }
 
 fn compile_rule(rule: &Rule, listener: &Listener, resolve: &mut Resolve) -> Entry {
-    let mut filters = Vec::from_iter(listener.client_auth.clone().map(Arc::new).map(Filter::ClientCertificate));
+    let mut filters =
+        Vec::from_iter(listener.client_auth.clone().map(Arc::new).map(Filter::ClientCertificate).map(Interned::new));
     filters.extend(compile_filters(&rule.filters, rule, resolve));
     let share = |backend: &WeightedBackend| Share {
         weight: backend.weight,
@@ -199,9 +201,9 @@ fn compile_rule(rule: &Rule, listener: &Listener, resolve: &mut Resolve) -> Entr
     Entry {
         route: rule.route.clone(),
         filters,
-        shares: rule.backends.iter().map(share).collect(),
-        retry: rule.retry.clone(),
-        persistence: rule.persistence.clone(),
+        shares: Interned::new(rule.backends.iter().map(share).collect()),
+        retry: rule.retry.clone().map(Interned::new),
+        persistence: rule.persistence.clone().map(Interned::new),
         is_passthrough: listener.protocol == Protocol::Tls && listener.certificate.is_none(),
         ..Entry::default()
     }

@@ -2,10 +2,12 @@
 
 use crate::entry::{Entry, Filter, Share};
 use crate::gateway::{HeaderChanges, Match, Pair};
+use crate::interned::Interned;
 use crate::model::{Backend, Ingress, IngressPath, Name, Protocol};
 use crate::upstream::{Origin, Resolver, Scheme, Upstream};
-use edge_config::Pattern;
-use edge_config::options::{BackendProtocol, BackendTls, ExternalAuth, Options, Roots};
+use edge_config::options::{Access, BackendProtocol, BackendTls, Canary, ExternalAuth, Options, Persistence, Roots};
+use edge_config::{Pattern, Template};
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -14,9 +16,60 @@ const AUTH_TIMEOUT_S: u32 = 30;
 pub(crate) struct Compiler<'a> {
     name: &'a Name,
     ingress: &'a Ingress,
-    options: Options,
+    options: Cow<'a, Options>,
+    common: Common,
     tls_hosts: BTreeSet<&'a str>,
-    upstreams: BTreeMap<Backend, Arc<Upstream>>,
+    upstreams: BTreeMap<Backend, Interned<Upstream>>,
+}
+
+/// The parts of entries that all paths of an Ingress share. The filters are in the order in which they apply.
+struct Common {
+    client_certificate: Option<Interned<Filter>>,
+    /// These respond before any check of the client.
+    responses: Vec<Interned<Filter>>,
+    limits: Vec<Interned<Filter>>,
+    access: Option<Interned<Access>>,
+    rewrite: Option<Interned<Filter>>,
+    headers: Vec<Interned<Filter>>,
+    persistence: Option<Interned<Persistence>>,
+    hash_by: Option<Interned<Template>>,
+    canary: Option<Interned<Canary>>,
+}
+
+fn present<const N: usize>(filters: [Option<Filter>; N]) -> Vec<Interned<Filter>> {
+    filters.into_iter().flatten().map(Interned::new).collect()
+}
+
+impl Common {
+    fn of(options: &Options) -> Common {
+        let pair = |(name, value): (String, String)| Pair { name, value, pattern: None };
+        let set = Vec::from_iter(options.request_headers.iter().cloned().map(pair));
+        let headers = (!set.is_empty()).then(|| HeaderChanges { set, ..HeaderChanges::default() });
+        Common {
+            client_certificate: options
+                .client_auth
+                .clone()
+                .map(Arc::new)
+                .map(Filter::ClientCertificate)
+                .map(Interned::new),
+            responses: present([
+                options.cors.clone().map(Filter::Cors),
+                options.app_root.clone().map(Filter::AppRoot),
+                options.rewrite.is_some().then_some(Filter::Capture),
+                options.redirect.clone().map(|(code, location)| Filter::RedirectTo(code, location)),
+            ]),
+            limits: present([
+                options.body_bytes_max.map(Filter::BodyBytesMax),
+                options.limits.clone().map(Filter::Limit),
+            ]),
+            access: options.access.clone().map(Interned::new),
+            rewrite: options.rewrite.clone().map(Filter::RewriteTo).map(Interned::new),
+            headers: present([headers.map(Filter::RequestHeaders)]),
+            persistence: options.persistence.clone().map(Interned::new),
+            hash_by: options.hash_by.clone().map(Interned::new),
+            canary: options.canary.clone().map(Interned::new),
+        }
+    }
 }
 
 impl<'a> Compiler<'a> {
@@ -24,8 +77,9 @@ impl<'a> Compiler<'a> {
         let hosts = ingress.tls.iter().flat_map(|tls| &tls.hosts).map(String::as_str);
         // The empty name stands for all hosts.
         let all = ingress.tls.iter().any(|tls| tls.hosts.is_empty()).then_some("");
-        let options = ingress.options.as_deref().cloned().unwrap_or_default();
-        Compiler { name, ingress, options, tls_hosts: hosts.chain(all).collect(), upstreams: BTreeMap::new() }
+        let options = ingress.options.as_deref().map(Cow::Borrowed).unwrap_or_default();
+        let common = Common::of(&options);
+        Compiler { name, ingress, options, common, tls_hosts: hosts.chain(all).collect(), upstreams: BTreeMap::new() }
     }
 
     /// Each shard records the Services that it uses, so it resolves its own upstreams.
@@ -33,7 +87,7 @@ impl<'a> Compiler<'a> {
         self.upstreams.clear();
     }
 
-    fn upstream(&mut self, backend: &Backend, resolver: &mut Resolver) -> Arc<Upstream> {
+    fn upstream(&mut self, backend: &Backend, resolver: &mut Resolver) -> Interned<Upstream> {
         if let Some(known) = self.upstreams.get(backend) {
             return known.clone();
         }
@@ -64,56 +118,56 @@ impl<'a> Compiler<'a> {
         if let Some((host, _)) = upstream.outside.as_ref().filter(|_| upstream.tls.server_name.is_empty()) {
             upstream.tls.server_name.clone_from(host);
         }
-        self.upstreams.entry(backend.clone()).or_insert(Arc::new(upstream)).clone()
+        self.upstreams.entry(backend.clone()).or_insert(Interned::new(upstream)).clone()
     }
 
-    fn auth_server(auth: &ExternalAuth, rule_host: &str, resolver: &mut Resolver) -> Arc<Upstream> {
+    fn auth_server(auth: &ExternalAuth, rule_host: &str, resolver: &mut Resolver) -> Interned<Upstream> {
         let host = auth.host.as_deref().unwrap_or(rule_host);
         let mut upstream =
             resolver.host(host, auth.port, Upstream { timeout_seconds: AUTH_TIMEOUT_S, ..Upstream::default() });
         let roots = if upstream.outside.is_some() { Roots::System } else { Roots::Unverified };
         upstream.tls = BackendTls { server_name: host.into(), roots, ..BackendTls::default() };
         upstream.scheme = Scheme::new(false, auth.is_tls);
-        Arc::new(upstream)
+        Interned::new(upstream)
     }
 
     /// The filters that reject clients. They also apply to the share of a canary.
-    fn guards(&self, host: &str, resolver: &mut Resolver) -> Vec<Filter> {
+    fn guards(&self, path: &IngressPath, resolver: &mut Resolver) -> Vec<Interned<Filter>> {
         if self.ingress.is_closed {
-            return vec![Filter::Closed];
+            return vec![Interned::new(Filter::Closed)];
         }
-        let mut filters = Vec::from_iter(self.options.limits.clone().map(Filter::Limit));
-        if let Some(access) = &self.options.access {
-            let server = access.external.as_ref().map(|auth| Compiler::auth_server(auth, host, resolver));
-            filters.push(Filter::Access(Box::new(access.clone()), server));
+        let mut filters = self.common.limits.clone();
+        if let Some(access) = &self.common.access {
+            let server = access.external.as_ref().map(|auth| Compiler::auth_server(auth, &path.host, resolver));
+            filters.push(Interned::new(Filter::Access(access.clone(), server)));
         }
-        filters.extend(self.options.body_bytes_max.map(Filter::BodyBytesMax));
         filters
     }
 
-    fn filters(&self, path: &IngressPath, resolver: &mut Resolver) -> Vec<Filter> {
-        if self.ingress.is_closed {
-            return vec![Filter::Closed];
-        }
-        let (options, mut filters) = (&self.options, Vec::new());
+    fn tls_redirect(&self, path: &IngressPath) -> Option<Filter> {
+        let options = &self.options;
         let wildcard = path.host.find('.').map(|dot| format!("*{}", &path.host[dot..])).unwrap_or_default();
         let has_tls = [path.host.as_str(), &wildcard, ""].iter().any(|name| self.tls_hosts.contains(name));
         let needs_tls = options.always_redirects_to_tls || options.is_passthrough || options.client_auth.is_some();
         if needs_tls || (options.redirects_to_tls && has_tls) {
-            filters.push(Filter::RedirectToTls);
+            return Some(Filter::RedirectToTls);
         }
-        filters.extend(options.client_auth.clone().map(Arc::new).map(Filter::ClientCertificate));
-        filters.extend(options.cors.clone().map(Filter::Cors));
-        filters.extend(options.app_root.clone().map(Filter::AppRoot));
-        filters.extend(self.guards(&path.host, resolver));
-        filters.extend(options.redirect.clone().map(|(code, location)| Filter::RedirectTo(code, location)));
-        filters.extend(
-            options.rewrite.clone().into_iter().flat_map(|target| [Filter::Capture, Filter::RewriteTo(target)]),
-        );
-        if !options.request_headers.is_empty() {
-            let set = options.request_headers.iter().cloned().map(|(name, value)| Pair { name, value, pattern: None });
-            filters.push(Filter::RequestHeaders(HeaderChanges { set: set.collect(), ..HeaderChanges::default() }));
+        None
+    }
+
+    fn filters(&self, path: &IngressPath, resolver: &mut Resolver) -> Vec<Interned<Filter>> {
+        if self.ingress.is_closed {
+            return self.guards(path, resolver);
         }
+        let (common, mut filters) = (&self.common, Vec::new());
+        let mut tls_redirect = self.tls_redirect(path).map(Interned::new);
+        if let Some(check) = &common.client_certificate {
+            filters.extend(tls_redirect.take().into_iter().chain([check.clone()]));
+        }
+        filters.extend(common.responses.iter().cloned().chain(tls_redirect));
+        filters.extend(self.guards(path, resolver));
+        filters.extend(common.rewrite.clone());
+        filters.extend(common.headers.iter().cloned());
         filters
     }
 
@@ -142,13 +196,13 @@ impl<'a> Compiler<'a> {
             matcher: Match { path: path.path.clone(), exact: path.exact, pattern, ..Match::default() },
             route: (self.ingress.created, self.name.clone()),
             filters: self.filters(path, resolver),
-            shares: vec![Share {
+            shares: Interned::new(vec![Share {
                 weight: 1,
                 upstream: Some(self.upstream(&path.backend, resolver)),
                 filters: Vec::new(),
-            }],
-            persistence: self.options.persistence.clone(),
-            hash_by: self.options.hash_by.clone(),
+            }]),
+            persistence: self.common.persistence.clone(),
+            hash_by: self.common.hash_by.clone(),
             access_log: self.options.access_log,
             is_passthrough: self.options.is_passthrough,
             ..Entry::default()
@@ -158,7 +212,7 @@ impl<'a> Compiler<'a> {
     /// Adds a path of this canary Ingress to the entry of the main one.
     pub(crate) fn add_canary(&mut self, path: &IngressPath, main: &mut Entry, resolver: &mut Resolver) {
         let upstream = Some(self.upstream(&path.backend, resolver));
-        let share = Share { weight: 1, upstream, filters: self.guards(&path.host, resolver) };
-        main.canary = self.options.canary.clone().map(|rule| Box::new((rule, share)));
+        let share = Share { weight: 1, upstream, filters: self.guards(path, resolver) };
+        main.canary = self.common.canary.clone().map(|rule| Box::new((rule, share)));
     }
 }

@@ -12,6 +12,7 @@ pub mod gateway;
 mod holders;
 pub mod host;
 mod ingress;
+pub mod interned;
 pub mod model;
 pub mod nft;
 pub mod peers;

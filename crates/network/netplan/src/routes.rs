@@ -8,6 +8,7 @@ use crate::Cluster;
 use crate::entry::{Entry, Incoming};
 use crate::gateway::{self, Listener, Merged, Rule, WeightedBackend};
 use crate::holders::{self, Allowed, Holders};
+use crate::interned::Interned;
 use crate::model::{Backend, Certificate, Name, Protocol};
 use crate::shards::{self, Host, Shard, ShardId};
 use crate::upstream::Resolver;
@@ -290,7 +291,7 @@ fn gateway_upstream(
     backend: &WeightedBackend,
     protocol: Protocol,
     resolver: &mut Resolver,
-) -> Option<Arc<Upstream>> {
+) -> Option<Interned<Upstream>> {
     let (name, port) = backend.service.as_ref()?;
     let ingress = format!("{}/{}", if rule.is_grpc { "grpcroute" } else { "httproute" }, rule.route.1.1);
     let base = Upstream {
@@ -308,5 +309,5 @@ fn gateway_upstream(
     let mut upstream = resolver.service(name, &Backend { port: *port, ..Backend::default() }, protocol, base);
     let scheme = upstream.scheme;
     upstream.set_scheme(Scheme::new(rule.is_grpc || scheme.is_http2(), backend.tls.is_some() || scheme.is_tls()));
-    resolver.cluster.services.contains_key(name).then(|| Arc::new(upstream))
+    resolver.cluster.services.contains_key(name).then(|| Interned::new(upstream))
 }

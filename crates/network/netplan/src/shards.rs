@@ -58,7 +58,8 @@ type HostOf<'a> = (&'a str, &'a str);
 struct Siblings<'a> {
     with_regex: BTreeSet<HostOf<'a>>,
     /// The oldest canary for each path.
-    canaries: BTreeMap<(HostOf<'a>, &'a str), (&'a Name, &'a Ingress, &'a IngressPath)>,
+    canaries: BTreeMap<(HostOf<'a>, &'a str), (&'a Name, &'a IngressPath)>,
+    canary_compilers: BTreeMap<&'a Name, Compiler<'a>>,
 }
 
 /// `Eq` lets an `Arc` compare equal to itself at once.
@@ -117,17 +118,27 @@ impl Shard {
         }
     }
 
-    fn add(&mut self, part: &Part, compiler: &mut Compiler, siblings: &Siblings, resolver: &mut Resolver) {
+    fn add<'a>(
+        &mut self,
+        part: &Part<'a>,
+        compiler: &mut Compiler,
+        siblings: &mut Siblings<'a>,
+        resolver: &mut Resolver,
+    ) {
         let (ingress, namespace) = (part.ingress, &part.name.0);
-        let mut canary_compilers = BTreeMap::new();
+        let mut started_canaries = BTreeSet::new();
         compiler.start_shard();
         let fallback = ingress.default_backend.clone().map(|backend| IngressPath { backend, ..IngressPath::default() });
         let fallback = fallback.map(|path| Arc::new(compiler.entry(&path, false, resolver)));
         for path in &part.paths {
             let host_of = (namespace.as_str(), path.host.as_str());
             let mut entry = compiler.entry(path, siblings.with_regex.contains(&host_of), resolver);
-            if let Some(&(name, canary, path)) = siblings.canaries.get(&(host_of, path.path.as_str())) {
-                let compiler = canary_compilers.entry(name).or_insert_with(|| Compiler::new(name, canary));
+            if let Some(&(name, path)) = siblings.canaries.get(&(host_of, path.path.as_str()))
+                && let Some(compiler) = siblings.canary_compilers.get_mut(name)
+            {
+                if started_canaries.insert(name) {
+                    compiler.start_shard();
+                }
                 compiler.add_canary(path, &mut entry, resolver);
             }
             let host = self.hosts.entry(key_of(&path.host).into()).or_default();
@@ -187,7 +198,8 @@ pub(crate) fn compile(cluster: &Cluster, wanted: &BTreeSet<ShardId>) -> BTreeMap
             siblings.with_regex.extend(ingress.paths.iter().map(|path| (name.0.as_str(), path.host.as_str())));
         }
         for path in &ingress.canary_paths {
-            siblings.canaries.entry(((&name.0, &path.host), &path.path)).or_insert((name, ingress, path));
+            siblings.canaries.entry(((&name.0, &path.host), &path.path)).or_insert((name, path));
+            siblings.canary_compilers.entry(name).or_insert_with(|| Compiler::new(name, ingress));
         }
     }
     for (name, ingress) in ingresses {
@@ -196,7 +208,7 @@ pub(crate) fn compile(cluster: &Cluster, wanted: &BTreeSet<ShardId>) -> BTreeMap
             let Some(shard) = shards.get_mut(&id) else { continue };
             let mut resolver = Resolver { cluster, used: std::mem::take(&mut shard.used) };
             if let Err(panic) =
-                contain::run(Unit::Network, || shard.add(&part, &mut compiler, &siblings, &mut resolver))
+                contain::run(Unit::Network, || shard.add(&part, &mut compiler, &mut siblings, &mut resolver))
             {
                 shard.problems.push(format!("Ingress {}/{} is not served: {panic}", part.name.0, part.name.1));
             }

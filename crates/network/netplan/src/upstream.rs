@@ -1,6 +1,7 @@
 //! The endpoints that the proxy sends a backend's requests to.
 
 use crate::Cluster;
+use crate::interned::Interned;
 use crate::model::{Backend, Endpoint, Name, Protocol};
 use crate::rules::service::usable;
 use edge_config::options::BackendTls;
@@ -44,7 +45,7 @@ impl Scheme {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Upstream {
     /// Empty if the Service, its port or its endpoints do not exist.
-    pub targets: Vec<SocketAddr>,
+    pub targets: Interned<Vec<SocketAddr>>,
     /// A name outside the cluster and a port, which replace `targets`.
     pub outside: Option<(String, u16)>,
     pub scheme: Scheme,
@@ -161,7 +162,7 @@ impl Resolver<'_> {
             Some("https" | "kubernetes.io/wss") => Scheme::Https,
             _ => Scheme::Http,
         };
-        let (targets, sticky) = (usable(endpoints.iter().copied()), service.affinity_seconds.is_some());
+        let (targets, sticky) = (Interned::new(usable(endpoints.iter().copied())), service.affinity_seconds.is_some());
         let whole = Upstream { targets, scheme, sticky, ..base };
         Upstream { split: self.split(&whole, &endpoints), ..whole }
     }
@@ -179,8 +180,8 @@ impl Resolver<'_> {
         self.used.origins.insert(origin.clone());
         Some(Box::new(Split {
             percent: canary.percent,
-            canary: Arc::new(Upstream { targets: new, origin, ..whole.clone() }),
-            stable: Arc::new(Upstream { targets: old, ..whole.clone() }),
+            canary: Arc::new(Upstream { targets: Interned::new(new), origin, ..whole.clone() }),
+            stable: Arc::new(Upstream { targets: Interned::new(old), ..whole.clone() }),
         }))
     }
 }

@@ -39,11 +39,13 @@ fn always_or_never(text: &[u8]) -> Option<bool> {
 pub(super) async fn explicit(entry: &Entry, call: &Call<'_>) -> Result<Option<bool>, Failure> {
     let Some((canary, _)) = entry.canary.as_deref() else { return Ok(None) };
     let headers = &call.head.headers;
-    let by_header = match (headers.get(&canary.header).cloned(), canary.header_pattern.clone()) {
-        (None, _) => None,
-        (Some(value), None) => always_or_never(value.as_bytes()),
-        (Some(value), Some(pattern)) => {
-            let is_match = move |steps: &Steps| pattern.is_match(value.as_bytes(), steps);
+    let by_header = match headers.get(&canary.header) {
+        None => None,
+        Some(value) if canary.header_pattern.is_none() => always_or_never(value.as_bytes()),
+        Some(value) => {
+            let (canary, value) = (canary.clone(), value.clone());
+            let is_match =
+                move |steps: &Steps| canary.header_pattern.iter().any(|one| one.is_match(value.as_bytes(), steps));
             call.client.shared.matcher.run(&entry.route.1.0, is_match).await?.then_some(true)
         }
     };
@@ -56,15 +58,15 @@ fn session<'a>(
     shares: impl Iterator<Item = &'a Share>,
     headers: &HeaderMap,
 ) -> Option<(&'a Share, SocketAddr)> {
-    let Persistence { name, is_header, lifetime_seconds, .. } = entry.persistence.as_ref()?;
+    let Persistence { name, is_header, lifetime_seconds, .. } = entry.persistence.as_deref()?;
     let text = if *is_header { headers.get(name)?.to_str().ok()? } else { headers::cookie(headers, name)? };
     let (wanted, issued) = text.split_once('-')?;
     let (wanted, issued) = (u64::from_str_radix(wanted, 16).ok()?, u64::from_str_radix(issued, 16).ok()?);
     if lifetime_seconds.is_some_and(|lifetime| now_s().saturating_sub(issued) > lifetime) {
         return None;
     }
-    let mut endpoints =
-        shares.flat_map(|share| share.upstream.iter().flat_map(|one| &one.targets).map(move |target| (share, *target)));
+    let mut endpoints = shares
+        .flat_map(|share| share.upstream.iter().flat_map(|one| one.targets.iter()).map(move |target| (share, *target)));
     endpoints.find(|(_, target)| token(entry, *target) == wanted)
 }
 
@@ -108,7 +110,7 @@ pub(super) fn side(upstream: &Arc<Upstream>, preference: Preference) -> &Arc<Ups
 
 /// Gives the client a token for the endpoint that served it.
 pub(super) fn remember(entry: &Entry, target: SocketAddr, is_https: bool, headers: &mut HeaderMap) -> Option<()> {
-    let Persistence { name, is_header, attributes, .. } = entry.persistence.as_ref()?;
+    let Persistence { name, is_header, attributes, .. } = entry.persistence.as_deref()?;
     let text = format!("{:x}-{:x}", token(entry, target), now_s());
     if *is_header {
         let name = HeaderName::try_from(name).ok().filter(|name| !filters::is_framing(name))?;

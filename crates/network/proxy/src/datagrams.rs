@@ -92,7 +92,7 @@ fn open(port: u16, peer: Peer, listener: &Arc<UdpSocket>, shared: &Shared) -> Op
 fn is_routed(port: u16, target: SocketAddr, shared: &Shared) -> bool {
     let routes = shared.routes.read();
     let mut upstreams =
-        routes.find_udp_rule(port).into_iter().flat_map(|entry| &entry.shares).flat_map(|share| &share.upstream);
+        routes.find_udp_rule(port).into_iter().flat_map(|entry| entry.shares.iter()).flat_map(|share| &share.upstream);
     upstreams.any(|upstream| upstream.targets.contains(&target))
 }
 

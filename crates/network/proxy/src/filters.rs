@@ -9,6 +9,7 @@ use http::header::{CONTENT_LENGTH, HOST};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri};
 use netplan::entry::{Entry, Filter};
 use netplan::gateway::{Destination, HeaderChanges, Pair};
+use netplan::interned::Interned;
 use netplan::routes::normalized_bytes;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -142,7 +143,7 @@ fn apply_one(filter: &Filter, entry: &Entry, call: &mut Call) -> Result<(), Stop
         Filter::RewriteTo(template) => rewrite(template, call)?,
         Filter::RequestHeaders(changes) => change_headers(changes, &mut call.head.headers),
         Filter::Mirror(upstream, millionths) if rand::random_range(0..1_000_000) < *millionths => {
-            call.mirrors.push(upstream.clone());
+            call.mirrors.push(upstream.as_arc().clone());
         }
         Filter::RedirectToTls
         | Filter::AppRoot(_)
@@ -154,9 +155,9 @@ fn apply_one(filter: &Filter, entry: &Entry, call: &mut Call) -> Result<(), Stop
     Ok(())
 }
 
-pub(super) async fn apply(filters: &[Filter], entry: &Arc<Entry>, call: &mut Call<'_>) -> Result<(), Stop> {
+pub(super) async fn apply(filters: &[Interned<Filter>], entry: &Arc<Entry>, call: &mut Call<'_>) -> Result<(), Stop> {
     for filter in filters {
-        match filter {
+        match &**filter {
             Filter::Access(rules, server) => Box::pin(access::check(rules, server.as_deref(), call)).await?,
             Filter::Capture => Box::pin(capture(entry, call)).await?,
             other => apply_one(other, entry, call)?,
@@ -166,9 +167,9 @@ pub(super) async fn apply(filters: &[Filter], entry: &Arc<Entry>, call: &mut Cal
 }
 
 /// `origin` is the header of the request.
-pub(super) fn apply_to_response(filters: &[Filter], origin: Option<&HeaderValue>, headers: &mut HeaderMap) {
+pub(super) fn apply_to_response(filters: &[Interned<Filter>], origin: Option<&HeaderValue>, headers: &mut HeaderMap) {
     for filter in filters {
-        match filter {
+        match &**filter {
             Filter::Cors(cors) => cors::decorate(cors, origin, headers),
             Filter::ResponseHeaders(changes) => change_headers(changes, headers),
             _ => {}

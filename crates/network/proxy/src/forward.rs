@@ -148,7 +148,7 @@ async fn forward(
     let (share, preference) = choice::choose(entry, explicit, call).ok_or(BAD_RULE)?;
     let exchanged = async {
         filters::apply(&share.filters, entry, call).await?;
-        let mut upstream = choice::side(share.upstream.as_ref().ok_or(BAD_RULE)?, preference).clone();
+        let mut upstream = choice::side(share.upstream.as_ref().ok_or(BAD_RULE)?.as_arc(), preference).clone();
         let client = call.client;
         let mut pending = client.shared.counts.receive(&upstream.origin);
         let result = async {

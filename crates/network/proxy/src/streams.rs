@@ -19,7 +19,7 @@ pub(super) async fn relay(
     let Some(entry) = entry else { return Ok(()) };
     let mut _permit = None;
     for filter in &entry.filters {
-        let is_allowed = match filter {
+        let is_allowed = match &**filter {
             Filter::Closed => false,
             Filter::Access(rules, _) => access::allows_address(rules, client.address),
             Filter::ClientCertificate(auth) => client.client_auth.as_ref() == Some(auth),

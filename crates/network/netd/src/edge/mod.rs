@@ -12,11 +12,10 @@ pub use proxy::awaited;
 pub use stand_in::StandIn;
 
 use crate::{dns, health};
-use edge_config::blob::{self, Blob};
 use ipnet::IpNet;
 use listeners::sockets;
 use netplan::routes::Routes;
-use netplan::{Changes, HealthCheck};
+use netplan::{Changes, HealthCheck, interned};
 use nix::sys::signal::{Signal, kill};
 use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
 use objects::network::StubDomains;
@@ -83,11 +82,9 @@ pub(crate) struct Outcome {
     pub(crate) open_ports: std::collections::BTreeSet<u16>,
 }
 
-/// A message is its length, the blobs that it refers to, and its content.
+/// A message is its length and its content.
 async fn write_message(stream: &mut tokio::net::UnixStream, message: &impl Serialize) -> io::Result<()> {
-    let (encoded, blobs) = blob::by_reference(|| postcard::to_stdvec(message));
-    let mut bytes = postcard::to_stdvec(&blobs).map_err(io::Error::other)?;
-    bytes.append(&mut encoded.map_err(io::Error::other)?);
+    let bytes = interned::encode(message).map_err(io::Error::other)?;
     stream.write_u32(u32::try_from(bytes.len()).map_err(io::Error::other)?).await?;
     stream.write_all(&bytes).await
 }
@@ -95,8 +92,7 @@ async fn write_message(stream: &mut tokio::net::UnixStream, message: &impl Seria
 async fn read_message<T: DeserializeOwned>(stream: &mut tokio::net::UnixStream) -> io::Result<T> {
     let mut bytes = vec![0; stream.read_u32().await? as usize];
     stream.read_exact(&mut bytes).await?;
-    let (_blobs, rest): (Vec<Blob>, _) = postcard::take_from_bytes(&bytes).map_err(io::Error::other)?;
-    postcard::from_bytes(rest).map_err(io::Error::other)
+    interned::decode(&bytes).map_err(io::Error::other)
 }
 
 fn connect(run_dir: &Path, command: u8, within: Duration) -> io::Result<UnixStream> {

@@ -4,7 +4,7 @@ use super::{Fixture, echo, listener, read_head};
 use crate::{Ports, Proxy};
 use base64::Engine;
 use netplan::routes::Routes;
-use netplan::{Cluster, Dirty, project};
+use netplan::{Cluster, Dirty, interned, project};
 use objects::strategy::Objects;
 use objects::{Key, KindId, Record, Revision, Value, json, registry};
 use std::net::SocketAddr;
@@ -92,7 +92,7 @@ pub(super) async fn proxy_with(settings: Value, ingresses: &[(&str, &str, &str)]
     }
     let (mut proxy, (listener, address)) = (Proxy::new(Ports::default()), listener().await);
     // The routes reach the edge process in this encoding.
-    let routes = postcard::from_bytes(&postcard::to_stdvec(&Routes::of(&cluster)).unwrap()).unwrap();
+    let routes = interned::decode(&interned::encode(&Routes::of(&cluster)).unwrap()).unwrap();
     assert!(proxy.set_routes(Arc::new(routes)).is_empty());
     Fixture { address, _running: (proxy.serve(listener, extras.port).unwrap(), proxy) }
 }

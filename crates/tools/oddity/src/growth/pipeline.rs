@@ -167,7 +167,7 @@ impl Cluster {
         }
         let diff = Planner::default().update(&cluster, &local, dirty);
         drop(netplan::nft::script(&diff.rules));
-        drop(edge_config::blob::by_reference(|| postcard::to_stdvec(&diff.routes)));
+        drop(netplan::interned::encode(&diff.routes));
     }
 }
 
