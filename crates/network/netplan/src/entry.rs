@@ -107,6 +107,11 @@ impl Entry {
         self.matcher.pattern.as_ref().map(|pattern| pattern.groups(path, steps)).unwrap_or_default()
     }
 
+    /// Whether a request can have to wait for an endpoint.
+    pub fn may_wait(&self) -> bool {
+        self.shares.iter().flat_map(|share| &share.upstream).any(|upstream| upstream.must_wait())
+    }
+
     /// The share at the point `draw / 2^64` of the weights.
     pub fn share(&self, draw: u64) -> Option<&Share> {
         let total: u128 = self.shares.iter().map(|share| u128::from(share.weight)).sum();

@@ -72,6 +72,10 @@ pub struct Split {
 }
 
 impl Upstream {
+    pub fn must_wait(&self) -> bool {
+        self.waits && self.targets.is_empty() && self.outside.is_none()
+    }
+
     /// Also applies to both sides of a split.
     pub(crate) fn set_scheme(&mut self, scheme: Scheme) {
         self.scheme = scheme;

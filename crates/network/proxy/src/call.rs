@@ -60,6 +60,8 @@ pub(super) struct Call<'a> {
     /// For `Set-Cookie` in the response.
     pub(super) cookies: Vec<HeaderValue>,
     pub(super) permit: Option<Arc<()>>,
+    /// The request was counted against the limits of its route before it waited.
+    pub(super) is_counted: bool,
 }
 
 /// Percent-encodes every byte other than unreserved ones and those in `kept`.
@@ -78,7 +80,33 @@ fn kept(start: &str) -> &'static [u8] {
     if start.contains('?') { b"/:@" } else { b"/!$&'()*+,;=:@" }
 }
 
-impl Call<'_> {
+impl<'a> Call<'a> {
+    /// `behind_proxy` is the client's address if the peer is a trusted proxy.
+    pub(super) fn new(
+        client: &'a Arc<Client>,
+        host: &'a str,
+        head: Parts,
+        behind_proxy: Option<IpAddr>,
+        permit: Option<Arc<()>>,
+    ) -> Call<'a> {
+        let was_https =
+            behind_proxy.is_some() && head.headers.get(headers::PROTO).is_some_and(|proto| proto == "https");
+        Call {
+            client,
+            host,
+            uri: head.uri.clone(),
+            head,
+            address: behind_proxy.unwrap_or(client.address),
+            is_https: client.door.is_tls || was_https,
+            body_bytes_max: u64::MAX,
+            groups: Vec::new(),
+            mirrors: Vec::new(),
+            cookies: Vec::new(),
+            is_counted: permit.is_some(),
+            permit,
+        }
+    }
+
     pub(super) fn scheme(&self) -> &'static str {
         if self.is_https { "https" } else { "http" }
     }

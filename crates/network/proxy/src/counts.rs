@@ -21,7 +21,7 @@ pub struct Counts(Mutex<BTreeMap<Arc<Origin>, Count>>);
 /// A request is pending as long as this exists.
 pub(super) struct Pending<'a> {
     counts: &'a Counts,
-    origin: Arc<Origin>,
+    pub(super) origin: Arc<Origin>,
     pub(super) status: Option<u16>,
 }
 

@@ -119,7 +119,7 @@ fn apply_one(filter: &Filter, entry: &Entry, call: &mut Call) -> Result<(), Stop
         }
         Filter::ClientCertificate(auth) => check_certificate(auth, call)?,
         Filter::Cors(cors) => cors::preflight(cors, &call.head)?,
-        Filter::Limit(limits) => {
+        Filter::Limit(limits) if !call.is_counted => {
             let permit = call.client.shared.limiter.admit(limits, &entry.route.1, call.address).ok_or(LIMITED)?;
             call.permit = Some(permit);
         }
@@ -150,6 +150,7 @@ fn apply_one(filter: &Filter, entry: &Entry, call: &mut Call) -> Result<(), Stop
         | Filter::Mirror(..)
         | Filter::Access(..)
         | Filter::Capture
+        | Filter::Limit(_)
         | Filter::ResponseHeaders(_) => {}
     }
     Ok(())

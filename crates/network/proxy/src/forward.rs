@@ -1,38 +1,43 @@
 //! Routes one request, passes it through its filters, and forwards it.
 
-use super::body::{Body, Upload};
-use super::call::{BAD_RULE, Call, Failure, Stop, TOO_LARGE};
+use super::body::Body;
+use super::call::{BAD_RULE, Call, Failure, Stop};
 use super::connection::Client;
-use super::lookup::{self, BAD_HOST, NO_ROUTE};
-use super::send::{self, BACKEND_FAILED, NO_ENDPOINTS, Preference, Sent};
-use super::{access_log, choice, filters, headers};
-use http::header::{CONTENT_TYPE, EXPECT, ORIGIN, SERVER, SET_COOKIE};
+use super::counts::Pending;
+use super::exchange::{OTHER_CODING, exchange};
+use super::lookup::{self, BAD_HOST};
+use super::send::{self, NO_ENDPOINTS};
+use super::{access_log, awaited, choice, filters, headers};
+use http::header::{EXPECT, ORIGIN, SERVER, SET_COOKIE};
+use http::request::Parts;
 use http::{HeaderValue, Method, Request, Response, StatusCode, Version};
-use http_body::Body as _;
-use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper::upgrade::OnUpgrade;
-use hyper_util::rt::TokioIo;
-use netplan::entry::{self, Entry};
-use netplan::gateway::Retry;
-use netplan::routes::{Scheme, Upstream};
+use netplan::entry::Entry;
+use netplan::routes::Upstream;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
-use tokio::sync::Semaphore;
+use tokio::time::Instant;
 
-/// How often a waiting request looks for an endpoint.
-const WAIT_STEP_MS: u32 = 20;
-/// A request with a larger body, or one of unknown size, is not retried.
-const RETRY_BYTES_MAX: u64 = 64 << 10;
-const MIRROR_TIMEOUT: Duration = Duration::from_secs(30);
-/// Further copies are dropped while this many are in progress.
-static MIRRORS: Semaphore = Semaphore::const_new(1_024);
+/// How often a waiting request looks for new routes.
+const WAIT_STEP: Duration = Duration::from_millis(20);
 
 const NO_TUNNELS: Failure = (StatusCode::METHOD_NOT_ALLOWED, "CONNECT is not supported\n");
-const OTHER_CODING: Failure = (StatusCode::NOT_IMPLEMENTED, "only the transfer coding chunked is supported\n");
-const BAD_BODY: Failure = (StatusCode::BAD_REQUEST, "the body of the request is incomplete\n");
-const TIMED_OUT: Failure = (StatusCode::GATEWAY_TIMEOUT, "the backend did not respond in time\n");
+
+/// What a request keeps if it starts again with another route.
+struct Kept<'a> {
+    body: Option<Incoming>,
+    upgrade: Option<OnUpgrade>,
+    pending: Option<Pending<'a>>,
+    waiting_since: Option<Instant>,
+}
+
+#[expect(clippy::large_enum_variant, reason = "a box would cost each request an allocation")]
+enum Outcome {
+    Response(Response<Body>),
+    /// The request has waited for an endpoint, and must now pass the filters of this entry.
+    RouteChanged(Arc<Entry>),
+}
 
 pub(super) async fn handle(request: Request<Incoming>, client: &Arc<Client>) -> Response<Body> {
     client.progress();
@@ -44,28 +49,6 @@ pub(super) async fn handle(request: Request<Incoming>, client: &Arc<Client>) -> 
         client.shared.access_log.write(line, &response);
     }
     response
-}
-
-/// Finds the route again until its Service has an endpoint, or the timeout has passed.
-async fn wait_for_endpoints(
-    mut entry: Arc<Entry>,
-    client: &Client,
-    host: &str,
-    path: &str,
-) -> Result<Arc<Entry>, Failure> {
-    let mut waited_ms = 0;
-    while let Some(upstream) =
-        entry.backend(0).filter(|one| one.waits && one.targets.is_empty() && one.outside.is_none())
-    {
-        if waited_ms >= upstream.timeout_seconds * 1_000 {
-            break;
-        }
-        tokio::time::sleep(Duration::from_millis(WAIT_STEP_MS.into())).await;
-        client.progress();
-        waited_ms += WAIT_STEP_MS;
-        entry = client.shared.routes.read().find_ingress(&entry::Incoming::get(host, path)).cloned().ok_or(NO_ROUTE)?;
-    }
-    Ok(entry)
 }
 
 async fn route(
@@ -82,7 +65,7 @@ async fn route(
     let is_http2 = request.version() == Version::HTTP_2;
     let protocol = if is_http2 { None } else { headers::upgrade(request.headers()) };
     let upgrade = protocol.is_some().then(|| hyper::upgrade::on(&mut request));
-    let (mut head, incoming) = request.into_parts();
+    let (head, incoming) = request.into_parts();
     let authority = lookup::authority(&head).ok_or(BAD_HOST)?;
     let host = lookup::host_name(&authority).ok_or(BAD_HOST)?;
     let (behind_proxy, logs_by_default) = {
@@ -100,195 +83,97 @@ async fn route(
         *line =
             Some(access_log::Line::new(&head, &host, behind_proxy.unwrap_or(client.address), found.as_deref().ok()));
     }
-    let entry = found?;
-    // First, so that the client's `Connection` header cannot remove what a filter adds.
-    headers::prepare(&mut head.headers, authority.clone(), (client, behind_proxy), protocol, is_http2);
-    let origin = if entry.filters.is_empty() && entry.shares.iter().all(|share| share.filters.is_empty()) {
-        None
-    } else {
-        head.headers.get(ORIGIN).cloned()
-    };
-    let mut call = Call {
-        client,
-        host: &host,
-        uri: head.uri.clone(),
-        address: behind_proxy.unwrap_or(client.address),
-        is_https: client.door.is_tls
-            || (behind_proxy.is_some() && head.headers.get(headers::PROTO).is_some_and(|proto| proto == "https")),
-        head,
-        body_bytes_max: u64::MAX,
-        groups: Vec::new(),
-        mirrors: Vec::new(),
-        cookies: Vec::new(),
-        permit: None,
-    };
-    let (mut incoming, expects) = (Some(incoming), call.head.headers.contains_key(EXPECT));
-    let forwarded = forward(&entry, &mut call, (&mut incoming, upgrade), origin.as_ref()).await;
-    let mut response = forwarded.unwrap_or_else(|stop| *stop.0);
-    // Some clients drop a response if their upload is cut off.
-    if !expects && let Some(unread) = incoming {
-        send::discard(unread);
+    let (mut entry, expects) = (found?, head.headers.contains_key(EXPECT));
+    let mut kept = Kept { body: Some(incoming), upgrade, pending: None, waiting_since: None };
+    let (mut head, mut permit) = (head, None);
+    loop {
+        let original = entry.may_wait().then(|| Box::new(head.clone()));
+        // First, so that the client's `Connection` header cannot remove what a filter adds.
+        headers::prepare(&mut head.headers, authority.clone(), (client, behind_proxy), protocol.clone(), is_http2);
+        let has_filters = !entry.filters.is_empty() || entry.shares.iter().any(|share| !share.filters.is_empty());
+        let origin = if has_filters { head.headers.get(ORIGIN).cloned() } else { None };
+        let mut call = Call::new(client, &host, head, behind_proxy, permit);
+        let outcome = forward(&entry, &mut call, &mut kept, original.as_deref(), origin.as_ref()).await;
+        let mut response = match outcome.unwrap_or_else(|stop| Outcome::Response(*stop.0)) {
+            Outcome::Response(response) => response,
+            Outcome::RouteChanged(next) => {
+                permit = if next.route == entry.route { call.permit } else { None };
+                (entry, head) = (next, *original.ok_or(NO_ENDPOINTS)?);
+                continue;
+            }
+        };
+        // Some clients drop a response if their upload is cut off.
+        if !expects && let Some(unread) = kept.body {
+            send::discard(unread);
+        }
+        if let Some(pending) = &mut kept.pending {
+            pending.status = Some(response.status().as_u16());
+        }
+        filters::apply_to_response(&entry.filters, origin.as_ref(), response.headers_mut());
+        for cookie in call.cookies {
+            response.headers_mut().append(SET_COOKIE, cookie);
+        }
+        response.body_mut().permit = call.permit;
+        return Ok(response);
     }
-    filters::apply_to_response(&entry.filters, origin.as_ref(), response.headers_mut());
-    for cookie in call.cookies {
-        response.headers_mut().append(SET_COOKIE, cookie);
-    }
-    response.body_mut().permit = call.permit;
-    Ok(response)
 }
 
-async fn forward(
+/// `original` is the head that the client sent, if the request may wait.
+async fn forward<'a>(
     entry: &Arc<Entry>,
-    call: &mut Call<'_>,
-    (incoming, upgrade): (&mut Option<Incoming>, Option<OnUpgrade>),
+    call: &mut Call<'a>,
+    kept: &mut Kept<'a>,
+    original: Option<&Parts>,
     origin: Option<&HeaderValue>,
-) -> Result<Response<Body>, Stop> {
+) -> Result<Outcome, Stop> {
     filters::apply(&entry.filters, entry, call).await?;
     let explicit = choice::explicit(entry, call).await?;
     let (share, preference) = choice::choose(entry, explicit, call).ok_or(BAD_RULE)?;
     let exchanged = async {
         filters::apply(&share.filters, entry, call).await?;
-        let mut upstream = choice::side(share.upstream.as_ref().ok_or(BAD_RULE)?.as_arc(), preference).clone();
-        let client = call.client;
-        let mut pending = client.shared.counts.receive(&upstream.origin);
-        let result = async {
-            if upstream.waits && upstream.targets.is_empty() {
-                let _in_progress = client.begin(upstream.timeout_seconds);
-                crate::awaited::announce(&upstream.origin);
-                let found = Box::pin(wait_for_endpoints(entry.clone(), client, call.host, call.uri.path())).await?;
-                upstream = found.backend(0).cloned().ok_or(NO_ENDPOINTS)?;
-            }
-            exchange(entry, (&upstream, preference), call, (incoming, upgrade)).await
-        };
-        let result = result.await;
-        pending.status = Some(result.as_ref().map_or_else(|(status, _)| *status, Response::status).as_u16());
-        Ok::<_, Stop>(result?)
+        let upstream = choice::side(share.upstream.as_ref().ok_or(BAD_RULE)?.as_arc(), preference);
+        if kept.pending.as_ref().is_none_or(|pending| pending.origin != upstream.origin) {
+            kept.pending = Some(call.client.shared.counts.receive(&upstream.origin));
+        }
+        if upstream.must_wait()
+            && let Some(original) = original
+        {
+            let since = *kept.waiting_since.get_or_insert_with(Instant::now);
+            return Ok(Outcome::RouteChanged(Box::pin(next_route(entry, upstream, since, original, call)).await?));
+        }
+        let response = exchange(entry, (upstream, preference), call, (&mut kept.body, kept.upgrade.take())).await?;
+        Ok::<_, Stop>(Outcome::Response(response))
     };
-    let mut response = exchanged.await.unwrap_or_else(|stop| *stop.0);
-    filters::apply_to_response(&share.filters, origin, response.headers_mut());
-    Ok(response)
+    let mut outcome = exchanged.await.unwrap_or_else(|stop| Outcome::Response(*stop.0));
+    if let Outcome::Response(response) = &mut outcome {
+        filters::apply_to_response(&share.filters, origin, response.headers_mut());
+    }
+    Ok(outcome)
 }
 
-async fn exchange(
+/// Waits until the route of a request is no longer `entry`, whose upstream has no endpoint.
+async fn next_route(
     entry: &Entry,
-    (upstream, preference): (&Upstream, Preference),
-    call: &mut Call<'_>,
-    (incoming, upgrade): (&mut Option<Incoming>, Option<OnUpgrade>),
-) -> Result<Response<Body>, Failure> {
-    let (client, head) = (call.client, &mut call.head);
-    let in_progress = client.begin(upstream.timeout_seconds);
-    let is_grpc = |ty: &HeaderValue| ty == "application/grpc" || ty.as_bytes().starts_with(b"application/grpc+");
-    let carries_grpc = head.version == Version::HTTP_2 && head.headers.get(CONTENT_TYPE).is_some_and(is_grpc);
-    let scheme =
-        Scheme::new(upgrade.is_none() && (carries_grpc || upstream.scheme.is_http2()), upstream.scheme.is_tls());
-    let (mut body, mut upload) = (Body::default(), None);
-    if let Some(incoming) = incoming.take().filter(|incoming| !incoming.is_end_stream()) {
-        let state: &Arc<Upload> = upload.insert(Arc::default());
-        body = Body::request(incoming, client.begin(upstream.timeout_seconds), state.clone(), call.body_bytes_max);
-        if entry.retry.is_some() && body.size_hint().exact().is_some_and(|size| size <= RETRY_BYTES_MAX) {
-            body = Body::fixed(Box::pin(body.collect()).await.map_err(|_| BAD_BODY)?.to_bytes());
+    upstream: &Upstream,
+    since: Instant,
+    head: &Parts,
+    call: &Call<'_>,
+) -> Result<Arc<Entry>, Failure> {
+    let (client, mut searched) = (call.client, std::sync::Weak::new());
+    let _in_progress = client.begin(upstream.timeout_seconds);
+    awaited::announce(&upstream.origin);
+    while since.elapsed() < Duration::from_secs(upstream.timeout_seconds.into()) {
+        tokio::time::sleep(WAIT_STEP).await;
+        client.progress();
+        let current = Arc::downgrade(&client.shared.routes.read());
+        if current.ptr_eq(&searched) {
+            continue;
+        }
+        searched = current;
+        let found = lookup::find(client, call.host, head).await?;
+        if *found != *entry {
+            return Ok(found);
         }
     }
-    let mut request = Request::new(body);
-    (*request.method_mut(), *request.uri_mut()) = (head.method.clone(), std::mem::take(&mut head.uri));
-    *request.headers_mut() = std::mem::take(&mut head.headers);
-    if upgrade.is_some() {
-        call.mirrors.clear();
-    }
-    for mirror in call.mirrors.drain(..) {
-        let body = request.body_mut().copy();
-        send_copy(send::with_body(&request, body), mirror, client.clone());
-    }
-    let attempt = Attempt { upstream, scheme, preference, client, upload: upload.as_deref() };
-    let sent = match &entry.retry {
-        Some(retry) => Box::pin(attempt.with_retries(request, retry)).await?,
-        None => attempt.once(request).await?,
-    };
-    client.progress();
-    if sent.response.status() == StatusCode::SWITCHING_PROTOCOLS {
-        return Ok(tunnel(sent.response, upgrade.ok_or(BACKEND_FAILED)?, client.clone()));
-    }
-    if headers::has_other_coding(sent.response.headers()) {
-        return Err((StatusCode::BAD_GATEWAY, OTHER_CODING.1));
-    }
-    let (target, mut response) = (sent.target, sent.into_response(Some(in_progress)));
-    headers::remove_hop_by_hop(response.headers_mut());
-    if preference != Preference::Endpoint(target) {
-        choice::remember(entry, target, call.is_https, response.headers_mut());
-    }
-    *response.version_mut() = Version::HTTP_11;
-    Ok(response)
-}
-
-/// Sends a mirrored request, and ignores the result.
-fn send_copy(request: Request<Body>, upstream: Arc<Upstream>, client: Arc<Client>) {
-    let Ok(permit) = MIRRORS.try_acquire() else { return };
-    listeners::boundary::spawn(tokio::time::timeout(MIRROR_TIMEOUT, async move {
-        let _permit = permit;
-        if let Ok(sent) = send::send(request, &upstream, upstream.scheme, Preference::LeastLoad, &client).await {
-            send::discard(sent.into_response(None).into_body());
-        }
-    }));
-}
-
-struct Attempt<'a> {
-    upstream: &'a Upstream,
-    scheme: Scheme,
-    preference: Preference,
-    client: &'a Client,
-    upload: Option<&'a Upload>,
-}
-
-impl Attempt<'_> {
-    /// Without a deadline, the timeout counts from the last piece of the request's body.
-    async fn once(&self, request: Request<Body>) -> Result<Sent, Failure> {
-        let upstream = self.upstream;
-        let mut sent = std::pin::pin!(send::send(request, upstream, self.scheme, self.preference, self.client));
-        let limit =
-            upstream.deadline_ms.map_or(Duration::from_secs(upstream.timeout_seconds.into()), Duration::from_millis);
-        loop {
-            match tokio::time::timeout(limit, &mut sent).await {
-                Ok(Err(_)) if self.upload.is_some_and(|upload| upload.is_too_large.load(Relaxed)) => {
-                    return Err(TOO_LARGE);
-                }
-                Ok(result) => return result,
-                Err(_) if upstream.deadline_ms.is_some() => return Err(TIMED_OUT),
-                Err(_) if self.upload.is_some_and(|upload| upload.moved.swap(false, Relaxed)) => {}
-                Err(_) => return Err(TIMED_OUT),
-            }
-        }
-    }
-
-    async fn with_retries(&self, request: Request<Body>, retry: &Retry) -> Result<Sent, Failure> {
-        let attempts = async {
-            for _ in 0..retry.attempts {
-                let Some(body) = request.body().try_clone() else { break };
-                match self.once(send::with_body(&request, body)).await {
-                    Ok(sent) if !retry.codes.contains(&sent.response.status().as_u16()) => return Ok(sent),
-                    Ok(sent) => send::discard(sent.into_response(None).into_body()),
-                    Err(_) => {}
-                }
-                self.client.progress();
-                tokio::time::sleep(Duration::from_millis(retry.backoff_ms)).await;
-                self.client.progress();
-            }
-            self.once(request).await
-        };
-        match retry.total_ms {
-            Some(ms) => tokio::time::timeout(Duration::from_millis(ms), attempts).await.map_err(|_| TIMED_OUT)?,
-            None => attempts.await,
-        }
-    }
-}
-
-/// Joins the two connections of an upgrade. It has no idle limit, and counts as a client connection.
-fn tunnel(mut response: Response<Incoming>, downstream: OnUpgrade, client: Arc<Client>) -> Response<Body> {
-    let upstream = hyper::upgrade::on(&mut response);
-    listeners::boundary::spawn(async move {
-        if let Ok((downstream, upstream)) = tokio::try_join!(downstream, upstream) {
-            drop(tokio::io::copy_bidirectional(&mut TokioIo::new(downstream), &mut TokioIo::new(upstream)).await);
-        }
-        drop(client);
-    });
-    response.map(|_| Body::default())
+    Err(NO_ENDPOINTS)
 }

@@ -14,6 +14,7 @@ mod connection;
 mod cors;
 pub mod counts;
 mod datagrams;
+mod exchange;
 mod filters;
 mod forward;
 mod headers;

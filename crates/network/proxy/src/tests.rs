@@ -5,6 +5,7 @@ mod balancing;
 mod differential;
 mod endpoint_annotations;
 mod tls_annotations;
+mod waiting;
 
 use super::*;
 use bytes::Bytes;

@@ -61,6 +61,12 @@ pub(super) struct Extras<'a> {
 }
 
 pub(super) async fn proxy_with(settings: Value, ingresses: &[(&str, &str, &str)], extras: Extras<'_>) -> Fixture {
+    let (mut proxy, (listener, address)) = (Proxy::new(Ports::default()), listener().await);
+    assert!(proxy.set_routes(routes(settings, ingresses, &extras).await).is_empty());
+    Fixture { address, _running: (proxy.serve(listener, extras.port).unwrap(), proxy) }
+}
+
+pub(super) async fn routes(settings: Value, ingresses: &[(&str, &str, &str)], extras: &Extras<'_>) -> Arc<Routes> {
     let mut cluster = Cluster::default();
     let mut set =
         |key: &str, entry: Value| cluster.set(key, Some(entry.to_string().as_bytes()), &mut Dirty::default()).unwrap();
@@ -81,8 +87,9 @@ pub(super) async fn proxy_with(settings: Value, ingresses: &[(&str, &str, &str)]
     let stored = Stored(record(registry::SECRET, "users", &json!({"metadata": {}, "data": data})).into());
     for (number, (path, service, annotations)) in ingresses.iter().enumerate() {
         let pairs = annotations.split(' ').filter_map(|pair| pair.split_once('='));
-        let annotations: Value =
-            pairs.map(|(name, value)| (format!("nginx.ingress.kubernetes.io/{name}"), value)).collect();
+        let key =
+            |name: &str| if name.contains('/') { name.into() } else { format!("nginx.ingress.kubernetes.io/{name}") };
+        let annotations: Value = pairs.map(|(name, value)| (key(name), value)).collect();
         let path = json!({"path": path, "backend": {"service": {"name": service, "port": {"number": 80}}}});
         let spec =
             json!({"rules": [{"host": "web.example", "http": {"paths": [path]}}], "tls": [{"hosts": ["web.example"]}]});
@@ -90,11 +97,8 @@ pub(super) async fn proxy_with(settings: Value, ingresses: &[(&str, &str, &str)]
         let ingress = project::ingress(&record(registry::INGRESS, "i", &object), &object, &stored);
         set(&format!("ingress/shop/{number}"), json!(ingress));
     }
-    let (mut proxy, (listener, address)) = (Proxy::new(Ports::default()), listener().await);
     // The routes reach the edge process in this encoding.
-    let routes = interned::decode(&interned::encode(&Routes::of(&cluster)).unwrap()).unwrap();
-    assert!(proxy.set_routes(Arc::new(routes)).is_empty());
-    Fixture { address, _running: (proxy.serve(listener, extras.port).unwrap(), proxy) }
+    Arc::new(interned::decode(&interned::encode(&Routes::of(&cluster)).unwrap()).unwrap())
 }
 
 /// `request` is a method and a target, and headers after `|`. Returns the complete response.
