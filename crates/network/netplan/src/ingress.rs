@@ -121,10 +121,11 @@ impl<'a> Compiler<'a> {
         self.upstreams.entry(backend.clone()).or_insert(Interned::new(upstream)).clone()
     }
 
-    fn auth_server(auth: &ExternalAuth, rule_host: &str, resolver: &mut Resolver) -> Interned<Upstream> {
+    fn auth_server(&self, auth: &ExternalAuth, rule_host: &str, resolver: &mut Resolver) -> Interned<Upstream> {
         let host = auth.host.as_deref().unwrap_or(rule_host);
-        let mut upstream =
-            resolver.host(host, auth.port, Upstream { timeout_seconds: AUTH_TIMEOUT_S, ..Upstream::default() });
+        let origin = Arc::new(Origin { namespace: self.name.0.to_string(), ..Origin::default() });
+        let base = Upstream { timeout_seconds: AUTH_TIMEOUT_S, origin, ..Upstream::default() };
+        let mut upstream = resolver.host(host, auth.port, base);
         let roots = if upstream.outside.is_some() { Roots::System } else { Roots::Unverified };
         upstream.tls = BackendTls { server_name: host.into(), roots, ..BackendTls::default() };
         upstream.scheme = Scheme::new(false, auth.is_tls);
@@ -138,7 +139,7 @@ impl<'a> Compiler<'a> {
         }
         let mut filters = self.common.limits.clone();
         if let Some(access) = &self.common.access {
-            let server = access.external.as_ref().map(|auth| Compiler::auth_server(auth, &path.host, resolver));
+            let server = access.external.as_ref().map(|auth| self.auth_server(auth, &path.host, resolver));
             filters.push(Interned::new(Filter::Access(access.clone(), server)));
         }
         filters

@@ -5,6 +5,7 @@
 
 mod cluster;
 mod derived;
+pub mod destinations;
 pub mod dns;
 pub mod entry;
 pub mod environment;

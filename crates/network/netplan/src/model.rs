@@ -97,6 +97,9 @@ pub struct Service {
     pub internal_local: bool,
     pub preference: Preference,
     pub external: Option<Box<External>>,
+    /// The value of `project::PROXY_GUESTS_ANNOTATION`.
+    #[serde(skip_serializing_if = "str::is_empty")]
+    pub proxy_guests: CompactString,
 }
 
 /// The part of a Service that concerns traffic from outside the cluster.

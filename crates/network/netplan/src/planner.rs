@@ -151,6 +151,7 @@ impl Planner {
             let both = [self.routes.stale_shards(&services, dirty.policies), dirty.shards];
             both.into_iter().flatten().reduce(|one, other| &one | &other)
         };
+        let moves_destinations = local_changed || dirty.nodes || dirty.policies || !services.is_empty();
         for name in services {
             self.contribute(Owner::Service(Arc::new(name.clone())), |out| {
                 let Some(service) = cluster.services.get(&name) else { return };
@@ -166,8 +167,13 @@ impl Planner {
                 }
             });
         }
-        let routes = stale
-            .map(|stale| self.routes.updated(cluster, &stale))
+        let routes = match stale {
+            Some(stale) => Some(self.routes.updated(cluster, &stale)),
+            None if moves_destinations && self.routes.lead_outside() => Some(Routes::clone(&self.routes)),
+            None => None,
+        };
+        let routes = routes
+            .map(|routes| routes.with_destinations(cluster, local))
             .filter(|routes| *routes != *self.routes)
             .map(Arc::new);
         if let Some(routes) = &routes {

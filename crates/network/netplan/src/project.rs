@@ -9,6 +9,8 @@ use std::str::FromStr;
 
 /// On the Service that the gateway controller creates for a Gateway with its own address.
 pub const GATEWAY_ANNOTATION: &str = "balsa.dev/gateway";
+/// On a Service: the namespaces for which the proxy may connect to it despite NetworkPolicies, or `*`.
+pub const PROXY_GUESTS_ANNOTATION: &str = "balsa.dev/allow-proxy-from";
 const ZONE: &str = "topology.kubernetes.io/zone";
 
 fn parsed<'a, T: FromStr>(texts: impl IntoIterator<Item = &'a Value>) -> Vec<T> {
@@ -69,6 +71,7 @@ pub fn service(object: &Value) -> model::Service {
         internal_local: spec.text("internalTrafficPolicy") == "Local",
         preference: Deserialize::deserialize(spec.at("trafficDistribution")).unwrap_or_default(),
         external: (external != External::default()).then(|| Box::new(external)),
+        proxy_guests: object.annotation(PROXY_GUESTS_ANNOTATION).unwrap_or("").into(),
     }
 }
 

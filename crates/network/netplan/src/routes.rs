@@ -4,7 +4,7 @@
 
 pub use crate::upstream::{Origin, Scheme, Upstream};
 
-use crate::Cluster;
+use crate::destinations::Destinations;
 use crate::entry::{Entry, Incoming};
 use crate::gateway::{self, Listener, Merged, Rule, WeightedBackend};
 use crate::holders::{self, Allowed, Holders};
@@ -12,9 +12,9 @@ use crate::interned::Interned;
 use crate::model::{Backend, Certificate, Name, Protocol};
 use crate::shards::{self, Host, Shard, ShardId};
 use crate::upstream::Resolver;
+use crate::{Cluster, Local};
 use edge_config::acme::{CHALLENGE_PATH, Challenge};
 use edge_config::options::ClientAuth;
-use ipnet::IpNet;
 use objects::edge::Settings;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
@@ -41,8 +41,8 @@ pub struct Routes {
     pub settings: Settings,
     /// The ACME challenges in progress, by token.
     challenges: BTreeMap<String, Challenge>,
-    /// The pod and Service ranges, which a name outside the cluster must not lead to.
-    pub networks: Vec<IpNet>,
+    /// Where a name outside the cluster may lead.
+    pub destinations: Arc<Destinations>,
 }
 
 /// The keys under which a host name is looked up, most specific first. A wildcard covers one label.
@@ -82,7 +82,19 @@ pub fn normalized_bytes(path: &str) -> Vec<u8> {
 
 impl Routes {
     pub fn of(cluster: &Cluster) -> Routes {
-        Routes::default().updated(cluster, &shards::all())
+        Routes::default().updated(cluster, &shards::all()).with_destinations(cluster, &Local::default())
+    }
+
+    /// Whether an upstream has a name outside the cluster.
+    pub(crate) fn lead_outside(&self) -> bool {
+        self.parts().any(|part| part.used.outside)
+    }
+
+    pub(crate) fn with_destinations(mut self, cluster: &Cluster, local: &Local) -> Routes {
+        if self.lead_outside() {
+            self.destinations = Arc::new(Destinations::of(cluster, local));
+        }
+        self
     }
 
     /// The routes after a change that concerns only the `stale` shards and the Gateways.
@@ -92,7 +104,6 @@ impl Routes {
             has_ingresses: !cluster.ingresses.is_empty(),
             settings: cluster.settings.edge.clone(),
             challenges: cluster.challenges.values().flatten().map(|one| (one.token.clone(), one.clone())).collect(),
-            networks: [&cluster.settings.pod_cidrs[..], &cluster.settings.service_cidrs[..]].concat(),
             ..Routes::default()
         };
         for (id, shard) in shards::compile(cluster, stale) {

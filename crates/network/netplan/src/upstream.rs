@@ -1,9 +1,9 @@
 //! The endpoints that the proxy sends a backend's requests to.
 
-use crate::Cluster;
 use crate::interned::Interned;
 use crate::model::{Backend, Endpoint, Name, Protocol};
 use crate::rules::service::usable;
+use crate::{Cluster, destinations};
 use edge_config::options::BackendTls;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -48,6 +48,8 @@ pub struct Upstream {
     pub targets: Interned<Vec<SocketAddr>>,
     /// A name outside the cluster and a port, which replace `targets`.
     pub outside: Option<(String, u16)>,
+    /// A NetworkPolicy stands between the route's namespace and the Service, so there are no targets.
+    pub is_denied: bool,
     pub scheme: Scheme,
     /// Applies if the scheme has TLS.
     pub tls: BackendTls,
@@ -73,7 +75,7 @@ pub struct Split {
 
 impl Upstream {
     pub fn must_wait(&self) -> bool {
-        self.waits && self.targets.is_empty() && self.outside.is_none()
+        self.waits && self.targets.is_empty() && self.outside.is_none() && !self.is_denied
     }
 
     /// Also applies to both sides of a split.
@@ -114,6 +116,8 @@ pub(crate) struct Used {
     pub(crate) origins: BTreeSet<Arc<Origin>>,
     /// The result depends on which namespaces have NetworkPolicies.
     pub(crate) policies: bool,
+    /// An upstream has a name outside the cluster.
+    pub(crate) outside: bool,
 }
 
 impl Resolver<'_> {
@@ -131,21 +135,24 @@ impl Resolver<'_> {
         };
         let named = service.ports.iter().find(|port| port.name == backend.port_name).map_or(0, |port| port.port);
         let port = if backend.port == 0 { named } else { backend.port };
-        if let Some((namespace, _)) = service_named(host.trim_end_matches('.')).filter(|other| other.0 != name.0) {
-            // The proxy's connections pass the policies of the node's own pods.
-            self.used.policies = true;
-            if self.cluster.policies.keys().any(|policy| policy.0 == namespace) {
-                return base;
-            }
-        }
         self.host(host, port, base)
     }
 
-    /// Adds the endpoints behind a DNS name to `base`.
+    /// Adds the endpoints behind a DNS name that the namespace of `base` has chosen.
     pub(crate) fn host(&mut self, host: &str, port: u16, base: Upstream) -> Upstream {
-        match service_named(host.trim_end_matches('.')) {
-            Some(name) => self.endpoints(&name, &Backend { port, ..Backend::default() }, Protocol::Tcp, base),
-            None => Upstream { outside: Some((host.trim_matches(['[', ']']).into(), port)), ..base },
+        let Some(name) = service_named(host) else {
+            self.used.outside = true;
+            return Upstream { outside: Some((host.trim_matches(['[', ']']).into(), port)), ..base };
+        };
+        self.used.services.insert(name.clone());
+        self.used.policies |= name.0 != base.origin.namespace;
+        let Some(service) = self.cluster.services.get(&name) else { return base };
+        if !destinations::allows_service(self.cluster, &base.origin.namespace, &name.0, service) {
+            return Upstream { is_denied: true, ..base };
+        }
+        match &service.external_name {
+            Some(alias) if service_named(alias).is_none() => self.host(alias, port, base),
+            _ => self.endpoints(&name, &Backend { port, ..Backend::default() }, Protocol::Tcp, base),
         }
     }
 

@@ -2,6 +2,7 @@
 
 use super::body::Body;
 use super::call::{Call, FORBIDDEN, Failure, Stop, escape};
+use super::resolve::DENIED;
 use super::send::{self, Preference};
 use base64::Engine;
 use edge_config::options::{Access, BasicAuth, ExternalAuth};
@@ -113,7 +114,8 @@ async fn external(auth: &ExternalAuth, server: &Upstream, call: &mut Call<'_>) -
     let _in_progress = call.client.begin(server.timeout_seconds);
     let sending = send::send(request, server, server.scheme, Preference::LeastLoad, call.client);
     let sent = tokio::time::timeout(Duration::from_secs(server.timeout_seconds.into()), sending).await;
-    let (head, body) = sent.map_err(|_| SERVER_FAILED)?.map_err(|_| SERVER_FAILED)?.into_response(None).into_parts();
+    let with_cause = |(_, cause): Failure| if cause == DENIED.1 { (SERVER_FAILED.0, cause) } else { SERVER_FAILED };
+    let (head, body) = sent.map_err(|_| SERVER_FAILED)?.map_err(with_cause)?.into_response(None).into_parts();
     send::discard(body);
     let mut stop = match head.status {
         status if status.is_success() => {

@@ -25,6 +25,7 @@ mod matcher;
 mod passwords;
 mod pool;
 mod proxy_protocol;
+mod resolve;
 mod send;
 mod small_writes;
 mod streams;
@@ -84,6 +85,7 @@ struct Shared {
     balancer: balance::Balancer,
     limiter: limits::Limiter,
     matcher: matcher::Matcher,
+    resolver: resolve::Resolver,
     passwords: passwords::Checker,
     access_log: access_log::Log,
     /// Another process has taken over, so clients are asked to connect again.

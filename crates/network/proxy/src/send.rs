@@ -1,30 +1,26 @@
 //! Sends a request to an endpoint of an upstream.
 
-use super::Shared;
 use super::balance::Load;
 use super::body::Body;
 use super::call::Failure;
 use super::connection::{Client, InProgress};
 use super::pool::{Lease, Sender};
+use super::{Shared, resolve};
 use http::header::{CONTENT_LENGTH, HOST, TRANSFER_ENCODING};
 use http::{HeaderValue, Request, Response, StatusCode, Uri, Version};
 use http_body::Body as _;
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
 use netplan::routes::{Scheme, Upstream};
-use std::borrow::Cow;
 use std::hash::{DefaultHasher, Hash, Hasher};
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::time::Duration;
-use tokio::sync::Semaphore;
 
 /// Endpoints that are tried for one request.
 pub(super) const ATTEMPTS_MAX: usize = 3;
 /// An unwanted body is read up to these limits, which keeps its connection usable.
 const DISCARD_BYTES_MAX: usize = 1 << 20;
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(5);
-/// Each lookup blocks a thread.
-static LOOKUPS: Semaphore = Semaphore::const_new(32);
 
 pub(super) const NO_ENDPOINTS: Failure = (StatusCode::SERVICE_UNAVAILABLE, "the Service has no ready endpoints\n");
 pub(super) const BACKEND_FAILED: Failure = (StatusCode::BAD_GATEWAY, "the connection to the backend failed\n");
@@ -61,34 +57,6 @@ where
     listeners::boundary::spawn(tokio::time::timeout(DISCARD_TIMEOUT, async move {
         while let Some(Ok(_)) = body.frame().await {}
     }));
-}
-
-/// A user's DNS name must not lead to the worker's loopback address, a metadata service or past a NetworkPolicy.
-fn is_outside(address: IpAddr, cluster: &[ipnet::IpNet]) -> bool {
-    let address = address.to_canonical();
-    !objects::destination::is_forbidden(address) && !cluster.iter().any(|network| network.contains(&address))
-}
-
-async fn look_up(host: &str, port: u16, shared: &Shared) -> Vec<SocketAddr> {
-    let (permit, name) = (LOOKUPS.acquire().await, (host.to_string(), port));
-    let lookup = move || {
-        let _permit = permit;
-        std::net::ToSocketAddrs::to_socket_addrs(&name).map(Vec::from_iter).unwrap_or_default()
-    };
-    let mut found = tokio::task::spawn_blocking(lookup).await.unwrap_or_default();
-    let routes = shared.routes.read();
-    found.retain(|address| is_outside(address.ip(), &routes.networks));
-    if found.iter().any(SocketAddr::is_ipv4) {
-        found.retain(SocketAddr::is_ipv4);
-    }
-    found
-}
-
-pub(super) async fn targets<'a>(upstream: &'a Upstream, shared: &Shared) -> Cow<'a, [SocketAddr]> {
-    match &upstream.outside {
-        Some((host, port)) => Box::pin(look_up(host, *port, shared)).await.into(),
-        None => upstream.targets.as_slice().into(),
-    }
 }
 
 /// The position of the first endpoint to try.
@@ -146,7 +114,7 @@ pub(super) async fn send(
     client: &Client,
 ) -> Result<Sent, Failure> {
     frame(&mut request, scheme).ok_or(super::lookup::BAD_HOST)?;
-    let targets = targets(upstream, &client.shared).await;
+    let targets = resolve::targets(upstream, &client.shared).await?;
     let (first, mut load) = first(&targets, preference, &client.shared).ok_or(NO_ENDPOINTS)?;
     for attempt in 0..ATTEMPTS_MAX {
         let target = targets[first.wrapping_add(attempt) % targets.len()];
@@ -180,18 +148,4 @@ pub(super) async fn send(
         }
     }
     Err(BACKEND_FAILED)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_name_cannot_lead_to_the_node_or_into_the_cluster() {
-        let allows = |text: &str| is_outside(text.parse().unwrap(), &["10.224.0.0/16".parse().unwrap()]);
-        assert!(allows("192.0.2.1") && allows("2001:db8::1"));
-        for text in ["127.0.0.1", "::1", "::ffff:127.0.0.1", "0.0.0.0", "169.254.1.1", "fe80::1", "10.224.1.5"] {
-            assert!(!allows(text), "{text}");
-        }
-    }
 }

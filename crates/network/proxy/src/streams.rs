@@ -2,7 +2,7 @@
 
 use super::connection::Client;
 use super::send::{self, Preference};
-use super::{access, filters, pool};
+use super::{access, filters, pool, resolve};
 use netplan::entry::{Entry, Filter};
 use std::io;
 use std::sync::Arc;
@@ -34,7 +34,7 @@ pub(super) async fn relay(
         }
     }
     let Some(upstream) = entry.backend(filters::draw()) else { return Ok(()) };
-    let targets = send::targets(upstream, &client.shared).await;
+    let Ok(targets) = resolve::targets(upstream, &client.shared).await else { return Ok(()) };
     let Some((first, _load)) = send::first(&targets, Preference::LeastLoad, &client.shared) else { return Ok(()) };
     for target in targets.iter().cycle().skip(first).take(send::ATTEMPTS_MAX) {
         let Ok(Ok(mut backend)) =

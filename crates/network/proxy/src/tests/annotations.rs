@@ -81,6 +81,14 @@ pub(super) async fn routes(settings: Value, ingresses: &[(&str, &str, &str)], ex
             json!({"service": name, "ports": [{"port": backend.port()}], "endpoints": [endpoint]}),
         );
     }
+    for (name, guests) in [("private", ""), ("login", "shop")] {
+        let backend = fixed("202 Yes").await;
+        let endpoints = json!([{"address": backend.ip(), "ready": true, "serving": true, "terminating": false}]);
+        set(&format!("service/closed/{name}"), json!({"ports": [{"port": 80}], "proxy_guests": guests}));
+        let slice = json!({"service": name, "ports": [{"port": backend.port()}], "endpoints": endpoints});
+        set(&format!("endpointslice/closed/{name}"), slice);
+    }
+    set("networkpolicy/closed/all", json!({"policyTypes": ["Ingress"]}));
     set("service/shop/alias", json!({"external_name": "yes.shop.svc.cluster.local"}));
     let keys = extras.secret.iter().copied().chain([("auth", "ann:{PLAIN}secret\r\n")]);
     let data: Value = keys.map(|(key, text)| (key, base64::engine::general_purpose::STANDARD.encode(text))).collect();
@@ -160,6 +168,9 @@ async fn each_annotation_has_its_effect() {
             "/in?rd=http%3A%2F%2Fweb.example%2Fa\r",
         ),
         ("auth-url=http://missing.shop.svc", "GET /", 500, ""),
+        ("auth-url=http://private.closed.svc", "GET /", 500, "allow-proxy-from"),
+        ("auth-url=http://login.closed.svc", "GET /", 200, ""),
+        ("auth-url=http://127.0.0.1:1", "GET /", 500, "reserved address"),
         ("auth-tls-secret=users", "GET /", 503, ""),
         ("configuration-snippet=deny", "GET /", 503, ""),
         (
