@@ -15,6 +15,7 @@ use std::time::Duration;
 /// Marks a request to an authentication server, which must not itself need external authentication.
 const SUBREQUEST: HeaderName = HeaderName::from_static("x-balsa-auth-request");
 const UNAUTHORIZED: Failure = (StatusCode::UNAUTHORIZED, "authentication is required\n");
+const BUSY: Failure = (StatusCode::SERVICE_UNAVAILABLE, "too many passwords of this namespace wait to be checked\n");
 const SERVER_FAILED: Failure = (StatusCode::INTERNAL_SERVER_ERROR, "the authentication server failed\n");
 
 fn is_in(networks: &[ipnet::IpNet], address: IpAddr) -> bool {
@@ -25,7 +26,12 @@ pub(super) fn allows_address(rules: &Access, address: IpAddr) -> bool {
     !is_in(&rules.denied, address) && (rules.allowed.is_empty() || is_in(&rules.allowed, address))
 }
 
-pub(super) async fn check(rules: &Access, server: Option<&Upstream>, call: &mut Call<'_>) -> Result<(), Stop> {
+pub(super) async fn check(
+    rules: &Access,
+    server: Option<&Upstream>,
+    namespace: &str,
+    call: &mut Call<'_>,
+) -> Result<(), Stop> {
     // Only the authentication server may set these.
     for name in rules.external.iter().flat_map(|auth| &auth.response_headers) {
         call.head.headers.remove(name);
@@ -39,7 +45,7 @@ pub(super) async fn check(rules: &Access, server: Option<&Upstream>, call: &mut 
     }
     let mut outcome = if is_allowed { Ok(()) } else { Err(FORBIDDEN.into()) };
     if let Some(auth) = &rules.basic {
-        outcome = basic(auth, call).await;
+        outcome = basic(auth, namespace, call).await;
         if outcome.is_ok() == rules.needs_any {
             return outcome;
         }
@@ -60,10 +66,10 @@ fn credentials(header: &HeaderValue) -> Option<(String, Vec<u8>)> {
     Some((String::from_utf8(decoded[..colon].to_vec()).ok()?, decoded[colon + 1..].to_vec()))
 }
 
-async fn basic(auth: &BasicAuth, call: &mut Call<'_>) -> Result<(), Stop> {
+async fn basic(auth: &BasicAuth, namespace: &str, call: &mut Call<'_>) -> Result<(), Stop> {
     if let Some((user, password)) = call.head.headers.get(AUTHORIZATION).and_then(credentials)
         && let Some(hash) = auth.hash_of(&user)
-        && call.client.shared.passwords.is_correct(&password, hash).await
+        && call.client.shared.passwords.is_correct(namespace, &password, hash).await.ok_or(BUSY)?
     {
         return Ok(());
     }

@@ -159,7 +159,9 @@ fn apply_one(filter: &Filter, entry: &Entry, call: &mut Call) -> Result<(), Stop
 pub(super) async fn apply(filters: &[Interned<Filter>], entry: &Arc<Entry>, call: &mut Call<'_>) -> Result<(), Stop> {
     for filter in filters {
         match &**filter {
-            Filter::Access(rules, server) => Box::pin(access::check(rules, server.as_deref(), call)).await?,
+            Filter::Access(rules, server) => {
+                Box::pin(access::check(rules, server.as_deref(), &entry.route.1.0, call)).await?
+            }
             Filter::Capture => Box::pin(capture(entry, call)).await?,
             other => apply_one(other, entry, call)?,
         }

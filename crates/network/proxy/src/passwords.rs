@@ -4,20 +4,27 @@ use base64::Engine;
 use md5::{Digest as _, Md5};
 use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
-use std::collections::HashSet;
 use std::time::Duration;
-use tokio::sync::Semaphore;
+use turns::{Cache, Turns};
 
 /// The cost of some hashes grows with the square of the length.
 const PASSWORD_BYTES_MAX: usize = 256;
 const REMEMBERED_MAX: usize = 10_000;
 const WAIT_MAX: Duration = Duration::from_secs(10);
-/// Guessing passwords can keep at most this many cores busy.
-static CHECKS: Semaphore = Semaphore::const_new(2);
+/// Guessing passwords can keep at most this many cores busy, and one of them for each namespace.
+const CHECKS_MAX: usize = 2;
 
-/// Remembers the digests of successful checks, because a browser sends its password with each request.
-#[derive(Default)]
-pub(super) struct Checker(Mutex<HashSet<[u8; 32]>>);
+pub(super) struct Checker {
+    turns: Turns,
+    /// The digests of successful checks, because a browser sends its password with each request.
+    remembered: Mutex<Cache<[u8; 32], ()>>,
+}
+
+impl Default for Checker {
+    fn default() -> Checker {
+        Checker { turns: Turns::new(CHECKS_MAX, 1), remembered: Mutex::new(Cache::new(REMEMBERED_MAX)) }
+    }
+}
 
 /// Apache's variant of MD5-crypt, the default of `htpasswd`. Rules: httpd.apache.org/docs/2.4/misc/password_encryptions.
 fn apr1(password: &[u8], salt: &[u8]) -> String {
@@ -57,29 +64,33 @@ fn verify(password: &[u8], hash: &str) -> bool {
 }
 
 impl Checker {
-    pub(super) async fn is_correct(&self, password: &[u8], hash: &str) -> bool {
-        let digest: [u8; 32] = Sha256::digest([hash.as_bytes(), b"\n", password].concat()).into();
-        if self.0.lock().contains(&digest) {
-            return true;
-        }
+    /// `None` if the namespace has too many checks waiting.
+    pub(super) async fn is_correct(&self, namespace: &str, password: &[u8], hash: &str) -> Option<bool> {
         if password.len() > PASSWORD_BYTES_MAX {
-            return false;
+            return Some(false);
         }
-        let Ok(Ok(permit)) = tokio::time::timeout(WAIT_MAX, CHECKS.acquire()).await else { return false };
+        // These schemes have no rounds.
+        if hash.starts_with('{') {
+            return Some(verify(password, hash));
+        }
+        let digest: [u8; 32] = Sha256::digest([hash.as_bytes(), b"\n", password].concat()).into();
+        let is_remembered = || self.remembered.lock().get(namespace, &digest).is_some();
+        if is_remembered() {
+            return Some(true);
+        }
+        let turn = tokio::time::timeout(WAIT_MAX, self.turns.take(namespace)).await.ok()?;
+        // A browser sends its first requests together.
+        if is_remembered() {
+            return Some(true);
+        }
         let (password, hash) = (password.to_vec(), hash.to_string());
-        let check = move || {
-            let _permit = permit;
-            stdx::contain::run(stdx::contain::Unit::Network, || verify(&password, &hash)).unwrap_or(false)
-        };
-        let is_correct = tokio::task::spawn_blocking(check).await.unwrap_or(false);
+        let check = move || (stdx::contain::run(stdx::contain::Unit::Network, || verify(&password, &hash)), turn);
+        let (result, _turn) = tokio::task::spawn_blocking(check).await.ok()?;
+        let is_correct = result.unwrap_or(false);
         if is_correct {
-            let mut remembered = self.0.lock();
-            if remembered.len() >= REMEMBERED_MAX {
-                remembered.clear();
-            }
-            remembered.insert(digest);
+            self.remembered.lock().get_or_insert(namespace, digest, 1, ());
         }
-        is_correct
+        Some(is_correct)
     }
 }
 
@@ -97,5 +108,15 @@ mod tests {
         ] {
             assert!(verify(b"secret", hash) && !verify(b"secreT", hash) && !verify(b"", hash), "{hash}");
         }
+    }
+
+    #[tokio::test]
+    async fn one_namespace_cannot_occupy_the_checks_of_another() {
+        const HASH: &str = "$apr1$abcdefgh$h9FWgUz3n9YxylKLlR5SQ/";
+        let checker = Checker::default();
+        let _running = checker.turns.take("guessing").await;
+        let mut waiting = Vec::from_iter((0..100).map(|_| Box::pin(checker.is_correct("guessing", b"wrong", HASH))));
+        assert!(waiting.iter_mut().all(|check| futures::FutureExt::now_or_never(check).is_none()));
+        assert_eq!(checker.is_correct("other", b"secret", HASH).await, Some(true));
     }
 }
