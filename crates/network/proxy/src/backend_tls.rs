@@ -1,6 +1,9 @@
 //! TLS to backends: the checks of their certificates, and the proxy's own certificate.
 
+use super::tls::{CONFIG_BYTES, CONFIGS_BYTES_MAX};
 use edge_config::options::{BackendTls, Roots};
+use netplan::routes::Upstream;
+use parking_lot::Mutex;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::crypto::{WebPkiSupportedAlgorithms, aws_lc_rs};
@@ -10,6 +13,7 @@ use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use std::io;
 use std::sync::{Arc, LazyLock};
+use turns::Cache;
 use x509_parser::extensions::GeneralName;
 
 static SYSTEM: LazyLock<Arc<RootCertStore>> = LazyLock::new(|| store(rustls_native_certs::load_native_certs().certs));
@@ -91,7 +95,30 @@ impl ServerCertVerifier for Verifier {
     }
 }
 
-pub(super) fn config(tls: &BackendTls, is_http2: bool) -> io::Result<Arc<ClientConfig>> {
+/// The configurations in use, because a CA bundle is costly to parse. By the settings and whether they are for HTTP/2.
+pub(super) struct Configs(Mutex<Cache<(BackendTls, bool), Arc<ClientConfig>>>);
+
+impl Default for Configs {
+    fn default() -> Configs {
+        Configs(Mutex::new(Cache::new(CONFIGS_BYTES_MAX)))
+    }
+}
+
+impl Configs {
+    pub(super) fn get(&self, upstream: &Upstream, is_http2: bool) -> io::Result<Arc<ClientConfig>> {
+        let (namespace, tls) = (&upstream.origin.namespace, &upstream.tls);
+        let key = (tls.clone(), is_http2);
+        if let Some(known) = self.0.lock().get(namespace, &key) {
+            return Ok(known.clone());
+        }
+        let n_root_bytes = if let Roots::Pem(pem) = &tls.roots { pem.len() } else { 0 };
+        let n_bytes = CONFIG_BYTES + n_root_bytes + tls.identity.as_ref().map_or(0, |pem| pem.0.len());
+        let built = config(tls, is_http2)?;
+        Ok(self.0.lock().get_or_insert(namespace, key, n_bytes, built).clone())
+    }
+}
+
+fn config(tls: &BackendTls, is_http2: bool) -> io::Result<Arc<ClientConfig>> {
     let provider = Arc::new(aws_lc_rs::default_provider());
     let roots = match &tls.roots {
         Roots::Unverified => None,
@@ -115,6 +142,8 @@ pub(super) fn config(tls: &BackendTls, is_http2: bool) -> io::Result<Arc<ClientC
         }
         None => builder.with_no_client_auth(),
     };
+    // Each connection verifies its server, because the endpoints of a Service share one name.
+    config.resumption = rustls::client::Resumption::disabled();
     if is_http2 {
         config.alpn_protocols = vec![b"h2".to_vec()];
     }

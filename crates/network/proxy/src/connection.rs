@@ -3,12 +3,14 @@
 use super::pool::Pool;
 use super::small_writes::Joining;
 use super::{Door, Shared, forward, proxy_protocol, streams, targets, tls};
+use compact_str::CompactString;
 use edge_config::options::ClientAuth;
 use http::{HeaderValue, StatusCode};
 use hyper::server::conn::{http1, http2};
 use hyper_util::rt::TokioIo;
 use netplan::gateway::{Incoming, Protocol};
 use netplan::routes::Routes;
+use parking_lot::Mutex;
 use std::convert::Infallible;
 use std::io;
 use std::net::IpAddr;
@@ -17,7 +19,7 @@ use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
-use tokio::sync::OwnedSemaphorePermit;
+use turns::Slot;
 
 /// For the TLS handshake, or the first byte without TLS.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -51,7 +53,9 @@ pub(super) struct Client {
     quiet_s: AtomicU32,
     /// The longest timeout of the requests in progress.
     allowance_s: AtomicU32,
-    _slot: OwnedSemaphorePermit,
+    /// Of the namespace of the latest route.
+    namespace_slot: Mutex<Option<Slot<CompactString>>>,
+    _slot: Slot<IpAddr>,
 }
 
 /// A request is in progress as long as this exists.
@@ -65,6 +69,15 @@ impl Client {
         }
         self.progress();
         InProgress(self.clone())
+    }
+
+    /// Counts the connection for the namespace of a route. Returns false if that namespace has its share.
+    pub(super) fn count_for(&self, namespace: &CompactString) -> bool {
+        let mut slot = self.namespace_slot.lock();
+        if slot.as_ref().is_none_or(|slot| slot.tenant() != namespace) {
+            *slot = self.shared.shares.connections.try_take(namespace.clone());
+        }
+        slot.is_some()
     }
 
     pub(super) fn progress(&self) {
@@ -114,7 +127,7 @@ pub(super) async fn serve(
     port: u16,
     shared: Arc<Shared>,
     pool: Arc<Pool>,
-    slot: OwnedSemaphorePermit,
+    slot: Slot<IpAddr>,
 ) -> io::Result<()> {
     let mut stream = TcpStream::from_std(stream)?;
     let (mut address, routes) = (stream.peer_addr()?.ip().to_canonical(), shared.routes.read().clone());
@@ -139,6 +152,7 @@ pub(super) async fn serve(
         requests: AtomicU32::new(0),
         quiet_s: AtomicU32::new(0),
         allowance_s: AtomicU32::new(0),
+        namespace_slot: Mutex::default(),
         _slot: slot,
     };
     if is_tcp {

@@ -35,6 +35,7 @@ struct Flow {
     target: SocketAddr,
     last_used: Instant,
     _responses: Task,
+    _slot: turns::Slot<compact_str::CompactString>,
 }
 
 fn bind(port: u16) -> io::Result<Socket> {
@@ -79,14 +80,15 @@ async fn relay_responses(backend: Arc<UdpSocket>, listener: Arc<UdpSocket>, peer
 }
 
 fn open(port: u16, peer: Peer, listener: &Arc<UdpSocket>, shared: &Shared) -> Option<Flow> {
-    let upstream = shared.routes.read().find_udp_rule(port)?.backend(filters::draw())?.clone();
+    let entry = shared.routes.read().find_udp_rule(port)?.clone();
+    let (upstream, _slot) = (entry.backend(filters::draw())?, shared.shares.flows.try_take(entry.route.1.0.clone())?);
     let target = upstream.targets[send::first(&upstream.targets, Preference::LeastLoad, shared)?.0];
     let socket = Socket::new(Domain::for_address(target), Type::DGRAM.nonblocking(), None).ok()?;
     socket.connect(&target.into()).ok()?;
     let backend = Arc::new(UdpSocket::from_std(socket.into()).ok()?);
     let responses =
         Task::spawn(listeners::boundary::contained(relay_responses(backend.clone(), listener.clone(), peer)));
-    Some(Flow { backend, target, last_used: Instant::now(), _responses: responses })
+    Some(Flow { backend, target, last_used: Instant::now(), _responses: responses, _slot })
 }
 
 fn is_routed(port: u16, target: SocketAddr, shared: &Shared) -> bool {

@@ -18,13 +18,10 @@ use netplan::routes::{Scheme, Upstream};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
-use tokio::sync::Semaphore;
 
 /// A request with a larger body, or one of unknown size, is not retried.
 const RETRY_BYTES_MAX: u64 = 64 << 10;
 const MIRROR_TIMEOUT: Duration = Duration::from_secs(30);
-/// Further copies are dropped while this many are in progress.
-static MIRRORS: Semaphore = Semaphore::const_new(1_024);
 
 pub(super) const OTHER_CODING: Failure =
     (StatusCode::NOT_IMPLEMENTED, "only the transfer coding chunked is supported\n");
@@ -59,7 +56,7 @@ pub(super) async fn exchange(
     }
     for mirror in call.mirrors.drain(..) {
         let body = request.body_mut().copy();
-        send_copy(send::with_body(&request, body), mirror, client.clone());
+        send_copy(send::with_body(&request, body), entry, mirror, client.clone());
     }
     let attempt = Attempt { upstream, scheme, preference, client, upload: upload.as_deref() };
     let sent = match &entry.retry {
@@ -82,9 +79,9 @@ pub(super) async fn exchange(
     Ok(response)
 }
 
-/// Sends a mirrored request, and ignores the result.
-fn send_copy(request: Request<Body>, upstream: Arc<Upstream>, client: Arc<Client>) {
-    let Ok(permit) = MIRRORS.try_acquire() else { return };
+/// Sends a mirrored request, and ignores the result. It is dropped if the namespace has its share in progress.
+fn send_copy(request: Request<Body>, entry: &Entry, upstream: Arc<Upstream>, client: Arc<Client>) {
+    let Some(permit) = client.shared.shares.mirrors.try_take(entry.route.1.0.clone()) else { return };
     listeners::boundary::spawn(tokio::time::timeout(MIRROR_TIMEOUT, async move {
         let _permit = permit;
         if let Ok(sent) = send::send(request, &upstream, upstream.scheme, Preference::LeastLoad, &client).await {

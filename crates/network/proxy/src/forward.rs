@@ -8,7 +8,7 @@ use super::exchange::{OTHER_CODING, exchange};
 use super::lookup::{self, BAD_HOST};
 use super::send::{self, NO_ENDPOINTS};
 use super::{access_log, awaited, choice, filters, headers};
-use http::header::{EXPECT, ORIGIN, SERVER, SET_COOKIE};
+use http::header::{CONNECTION, EXPECT, ORIGIN, SERVER, SET_COOKIE};
 use http::request::Parts;
 use http::{HeaderValue, Method, Request, Response, StatusCode, Version};
 use hyper::body::Incoming;
@@ -22,6 +22,7 @@ use tokio::time::Instant;
 /// How often a waiting request looks for new routes.
 const WAIT_STEP: Duration = Duration::from_millis(20);
 
+const TOO_MANY_CONNECTIONS: Failure = (StatusCode::SERVICE_UNAVAILABLE, "the namespace has too many connections\n");
 const NO_TUNNELS: Failure = (StatusCode::METHOD_NOT_ALLOWED, "CONNECT is not supported\n");
 
 /// What a request keeps if it starts again with another route.
@@ -87,6 +88,11 @@ async fn route(
     let mut kept = Kept { body: Some(incoming), upgrade, pending: None, waiting_since: None };
     let (mut head, mut permit) = (head, None);
     loop {
+        if !client.count_for(&entry.route.1.0) {
+            let mut response = *Stop::from(TOO_MANY_CONNECTIONS).0;
+            response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+            return Ok(response);
+        }
         let original = entry.may_wait().then(|| Box::new(head.clone()));
         // First, so that the client's `Connection` header cannot remove what a filter adds.
         headers::prepare(&mut head.headers, authority.clone(), (client, behind_proxy), protocol.clone(), is_http2);

@@ -34,6 +34,7 @@ mod targets;
 mod tests;
 mod tls;
 
+use compact_str::CompactString;
 use listeners::{Task, bind, sockets};
 use netplan::routes::Routes;
 use parking_lot::RwLock;
@@ -42,15 +43,23 @@ use serde::{Deserialize, Serialize};
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::oneshot;
+use turns::Slots;
 
-/// Client connections at one time. Further ones wait in the listen queue.
-const CONNECTIONS_MAX: usize = 8_192;
+/// One client address can hold 10,240 of them.
+const CONNECTIONS_MAX: usize = 12_800;
+/// The connections whose latest request went to a route. One namespace can hold 8,192 of them.
+const ROUTED_CONNECTIONS_MAX: usize = 10_240;
+const CONNECTION_RATIO: usize = 4;
+/// For mirrored requests in progress, and for UDP flows. One namespace can hold half of them.
+const MIRRORS_MAX: usize = 2_048;
+const FLOWS_MAX: usize = 8_192;
 const THREADS_MAX: usize = 8;
 
 #[derive(Debug, thiserror::Error)]
@@ -77,8 +86,27 @@ impl Default for Ports {
     }
 }
 
+/// The resources of which each namespace has a share.
+struct Shares {
+    connections: Slots<CompactString>,
+    mirrors: Slots<CompactString>,
+    flows: Slots<CompactString>,
+}
+
+impl Default for Shares {
+    fn default() -> Shares {
+        Shares {
+            connections: Slots::new(ROUTED_CONNECTIONS_MAX, CONNECTION_RATIO),
+            mirrors: Slots::new(MIRRORS_MAX, 1),
+            flows: Slots::new(FLOWS_MAX, 1),
+        }
+    }
+}
+
 #[derive(Default)]
 struct Shared {
+    shares: Shares,
+    backend_tls: backend_tls::Configs,
     routes: RwLock<Arc<Routes>>,
     certificates: Arc<tls::Certificates>,
     counts: Arc<counts::Counts>,
@@ -103,7 +131,7 @@ pub struct Proxy {
     ports: Ports,
     shared: Arc<Shared>,
     lanes: Arc<[Lane]>,
-    slots: Arc<Semaphore>,
+    slots: Slots<IpAddr>,
     listeners: BTreeMap<u16, Task>,
     udp_listeners: BTreeMap<u16, Task>,
 }
@@ -132,7 +160,7 @@ impl Lane {
 
 impl Proxy {
     pub fn new(ports: Ports) -> Proxy {
-        let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+        let slots = Slots::new(CONNECTIONS_MAX, CONNECTION_RATIO);
         Proxy {
             ports,
             shared: Arc::default(),
@@ -159,7 +187,7 @@ impl Proxy {
     }
 
     pub fn is_idle(&self) -> bool {
-        self.slots.available_permits() == CONNECTIONS_MAX
+        self.slots.is_unused()
     }
 
     pub fn routes(&self) -> Arc<Routes> {
@@ -229,9 +257,9 @@ impl Proxy {
         Ok(Task::spawn(async move {
             let _offer = offer;
             for lane in lanes.iter().cycle() {
-                let Ok(slot) = slots.clone().acquire_owned().await else { return };
-                match listener.accept().await.and_then(|(stream, _)| stream.into_std()) {
-                    Ok(stream) => {
+                match listener.accept().await.and_then(|(stream, peer)| Ok((stream.into_std()?, peer))) {
+                    Ok((stream, peer)) => {
+                        let Some(slot) = slots.try_take(turns::client_of(peer.ip())) else { continue };
                         let serving = connection::serve(stream, port, shared.clone(), lane.pool.clone(), slot);
                         lane.runtime.spawn(listeners::boundary::contained(Box::pin(serving)));
                     }

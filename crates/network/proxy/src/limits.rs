@@ -1,14 +1,15 @@
 //! Limits on the rate and the number of requests from one address to one Ingress.
 
+use compact_str::CompactString;
 use edge_config::options::Limits;
 use netplan::model::Name;
 use parking_lot::Mutex;
-use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use turns::Cache;
 
-/// About 16 MB.
+/// About 20 MB. Then the namespace with the most clients forgets them.
 const CLIENTS_MAX: usize = 100_000;
 
 struct Usage {
@@ -18,8 +19,14 @@ struct Usage {
     requests: Arc<()>,
 }
 
-#[derive(Default)]
-pub(super) struct Limiter(Mutex<HashMap<(Name, IpAddr), Usage>>);
+/// By Ingress and client.
+pub(super) struct Limiter(Mutex<Cache<(CompactString, IpAddr), Usage>>);
+
+impl Default for Limiter {
+    fn default() -> Limiter {
+        Limiter(Mutex::new(Cache::new(CLIENTS_MAX)))
+    }
+}
 
 impl Limiter {
     /// Returns a permit that counts as a request in progress, or `None` if the request exceeds a limit.
@@ -28,15 +35,8 @@ impl Limiter {
             return Some(Arc::default());
         }
         let (now, mut clients) = (Instant::now(), self.0.lock());
-        if clients.len() >= CLIENTS_MAX {
-            clients.retain(|_, usage| usage.due.iter().any(|due| *due > now) || Arc::strong_count(&usage.requests) > 1);
-            if clients.len() > CLIENTS_MAX / 2 {
-                clients.retain(|_, usage| Arc::strong_count(&usage.requests) > 1);
-            }
-        }
-        let usage = clients
-            .entry((ingress.clone(), address))
-            .or_insert_with(|| Usage { due: [now; 2], requests: Arc::default() });
+        let new = Usage { due: [now; 2], requests: Arc::default() };
+        let usage = clients.get_or_insert(&ingress.0, (ingress.1.clone(), address), 1, new);
         if limits.in_progress > 0 && Arc::strong_count(&usage.requests) > limits.in_progress as usize {
             return None;
         }
@@ -50,5 +50,21 @@ impl Limiter {
         }
         usage.due = next;
         Some(usage.requests.clone())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_clients_of_one_namespace_do_not_reset_the_limits_of_another() {
+        let (limiter, limits) = (Limiter::default(), Limits { per_minute: 1, ..Limits::default() });
+        let admit = |namespace: &str, client: u32| {
+            limiter.admit(&limits, &(namespace.into(), "i".into()), IpAddr::V4(client.into())).is_some()
+        };
+        assert!(admit("quiet", 1) && !admit("quiet", 1));
+        assert!((0..=CLIENTS_MAX as u32).all(|client| admit("flood", client)));
+        assert!(!admit("quiet", 1));
     }
 }

@@ -1,5 +1,6 @@
 //! Connections to backends, kept open between requests.
 
+use super::backend_tls::Configs;
 use super::body::Body;
 use super::connection::{HEAD_BYTES_MAX, HEADERS_MAX};
 use super::small_writes::Joining;
@@ -105,7 +106,12 @@ impl Pool {
         Ok(Sender::Http2(sender))
     }
 
-    pub(super) async fn connect(self: &Arc<Pool>, target: Target, upstream: &Upstream) -> io::Result<Sender> {
+    pub(super) async fn connect(
+        self: &Arc<Pool>,
+        target: Target,
+        upstream: &Upstream,
+        configs: &Configs,
+    ) -> io::Result<Sender> {
         let (address, scheme, _) = target;
         let connect = async {
             let stream = TcpStream::connect(address).await?;
@@ -117,8 +123,7 @@ impl Pool {
                 "" => ServerName::from(address.ip()),
                 name => ServerName::try_from(name.to_string()).map_err(io::Error::other)?,
             };
-            let connector =
-                tokio_rustls::TlsConnector::from(super::backend_tls::config(&upstream.tls, scheme.is_http2())?);
+            let connector = tokio_rustls::TlsConnector::from(configs.get(upstream, scheme.is_http2())?);
             self.over(connector.connect(name, stream).await?, target).await
         };
         tokio::time::timeout(connect_timeout(upstream), connect).await?

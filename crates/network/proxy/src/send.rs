@@ -125,7 +125,7 @@ pub(super) async fn send(
         let pooled = if attempt == 0 { client.pool.reuse(key) } else { None };
         let sender = match pooled {
             Some(sender) => sender,
-            None => match Box::pin(client.pool.connect(key, upstream)).await {
+            None => match Box::pin(client.pool.connect(key, upstream, &client.shared.backend_tls)).await {
                 Ok(sender) => sender,
                 Err(error) => {
                     tracing::debug!(backend = %target, %error, "cannot connect to a backend");

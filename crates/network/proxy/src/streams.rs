@@ -17,6 +17,9 @@ pub(super) async fn relay(
     client: &Client,
 ) -> io::Result<()> {
     let Some(entry) = entry else { return Ok(()) };
+    if !client.count_for(&entry.route.1.0) {
+        return Ok(());
+    }
     let mut _permit = None;
     for filter in &entry.filters {
         let is_allowed = match &**filter {
@@ -46,7 +49,7 @@ pub(super) async fn relay(
         if upstream.tls.roots != edge_config::options::Roots::Unverified && !entry.is_passthrough {
             let name =
                 rustls_pki_types::ServerName::try_from(upstream.tls.server_name.clone()).map_err(io::Error::other)?;
-            let connector = tokio_rustls::TlsConnector::from(super::backend_tls::config(&upstream.tls, false)?);
+            let connector = tokio_rustls::TlsConnector::from(client.shared.backend_tls.get(upstream, false)?);
             let mut backend =
                 tokio::time::timeout(pool::connect_timeout(upstream), connector.connect(name, backend)).await??;
             return tokio::io::copy_bidirectional(&mut stream, &mut backend).await.map(drop);

@@ -229,3 +229,17 @@ async fn grpc_reaches_the_backend_over_http2_with_its_trailers() {
     assert_eq!(body.trailers().unwrap()["grpc-status"], "0");
     assert_eq!(body.to_bytes(), "hello");
 }
+
+#[tokio::test]
+async fn a_namespace_with_its_share_of_connections_gets_no_more() {
+    let fixture = Fixture::new(&[echo().await]).await;
+    let slots = &fixture._running.1.shared.shares.connections;
+    let take_all = |namespace: &str| Vec::from_iter(std::iter::from_fn(|| slots.try_take(namespace.into())));
+    let of_another = take_all("hostile");
+    assert_eq!((of_another.len(), fixture.status(GET).await.as_str()), (8_192, "200"));
+    drop(of_another);
+    // The connection of the first request may still hold a slot, and then free it.
+    let own = [take_all("shop"), take_all("hostile")];
+    assert_eq!(fixture.status(GET).await, "503");
+    drop(own);
+}

@@ -19,14 +19,15 @@ use rustls::{DigitallySignedStruct, DistinguishedName, SignatureScheme};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use std::collections::BTreeMap;
-use std::collections::HashMap;
 use std::io;
 use std::sync::{Arc, OnceLock};
 use tokio::io::AsyncReadExt;
+use turns::Cache;
 
 const HELLO_BYTES_MAX: usize = 64 << 10;
-/// Beyond this number, all configurations are built again on demand.
-const CONFIGS_MAX: usize = 1_024;
+/// For the cached configurations of one kind, each counted as its PEM texts and `CONFIG_BYTES`.
+pub(super) const CONFIGS_BYTES_MAX: usize = 32 << 20;
+pub(super) const CONFIG_BYTES: usize = 32 << 10;
 
 /// (port, carries HTTP, check of client certificates).
 type Use = (u16, bool, Option<Arc<ClientAuth>>);
@@ -42,13 +43,20 @@ struct Loaded {
     keys: BTreeMap<(String, String), Parsed>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Certificates {
     loaded: RwLock<Loaded>,
     /// Each has its own session cache, so a resumed session has passed the same check.
-    configs: Mutex<HashMap<Use, Arc<ServerConfig>>>,
+    configs: Mutex<Cache<Use, Arc<ServerConfig>>>,
     /// For names without a certificate, so that the client sees a certificate error and not a broken handshake.
     self_signed: OnceLock<Option<Arc<CertifiedKey>>>,
+}
+
+impl Default for Certificates {
+    fn default() -> Certificates {
+        let configs = Mutex::new(Cache::new(CONFIGS_BYTES_MAX));
+        Certificates { loaded: RwLock::default(), configs, self_signed: OnceLock::new() }
+    }
 }
 
 fn parse(certificate: &Certificate) -> Result<Arc<CertifiedKey>, Failure> {
@@ -182,8 +190,10 @@ pub(super) fn config(
     is_http: bool,
     auth: Option<Arc<ClientAuth>>,
 ) -> io::Result<Arc<ServerConfig>> {
-    let key = (door.port, is_http, auth);
-    if let Some(known) = certificates.configs.lock().get(&key) {
+    // The configurations of one CA bundle count as one tenant.
+    let (bundle, key) = (auth.as_ref().map(|auth| auth.authorities.clone()), (door.port, is_http, auth));
+    let (tenant, n_bytes) = bundle.as_ref().map_or(("", 0), |bundle| (bundle.id(), bundle.len()));
+    if let Some(known) = certificates.configs.lock().get(tenant, &key) {
         return Ok(known.clone());
     }
     let builder =
@@ -195,11 +205,7 @@ pub(super) fn config(
     if is_http {
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     }
-    let mut configs = certificates.configs.lock();
-    if configs.len() >= CONFIGS_MAX {
-        configs.clear();
-    }
-    Ok(configs.entry(key).or_insert(Arc::new(config)).clone())
+    Ok(certificates.configs.lock().get_or_insert(tenant, key, CONFIG_BYTES + n_bytes, Arc::new(config)).clone())
 }
 
 /// Reads a ClientHello, and also returns the bytes that were read.
