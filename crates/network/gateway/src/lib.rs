@@ -3,6 +3,7 @@
 //! Rules: gateway-api.sigs.k8s.io/reference/spec. The kinds are custom resources that the user installs.
 
 pub mod address;
+mod budget;
 mod features;
 pub mod hosts;
 mod listeners;
@@ -131,8 +132,14 @@ pub fn resolve(objects: &dyn Objects) -> Resolution {
 
 fn resolve_among<'a>(objects: &'a dyn Objects, kinds: Kinds<'a>) -> Resolution {
     let hosts = if kinds.gateways.is_empty() { Hosts::default() } else { kinds.hosts(objects) };
-    let world =
-        World { objects, grants: kinds.grants, hosts, references: Default::default(), cache: Default::default() };
+    let world = World {
+        objects,
+        grants: kinds.grants,
+        hosts,
+        references: Default::default(),
+        cache: Default::default(),
+        budget: Default::default(),
+    };
     let mut resolution = Resolution::default();
     for class in kinds.classes {
         let has_parameters = class.parsed().at("spec.parametersRef").is_object();

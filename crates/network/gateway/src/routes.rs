@@ -1,5 +1,6 @@
 //! Attaches a route to the listeners that its parent references select.
 
+use crate::budget::Cost;
 use crate::listeners::Slot;
 use crate::parent::{Parent, names};
 use crate::policies::Policies;
@@ -119,6 +120,9 @@ fn attach_to(
     if slots.is_empty() {
         return Err(("NoMatchingListenerHostname", "no listener has one of the route's host names".into()));
     }
+    let cost = Cost::of(route.record, &rules);
+    let costs = slots.iter().map(|slot| cost.with_hosts(shared_names(&object, &slot.served.hostname).len()));
+    world.budget.borrow_mut().spend(route.record, costs.sum())?;
     let (mut conflict, mut is_attached, is_newer) = (None, false, rules.iter().any(rules::is_newer));
     for slot in slots {
         let mut hostnames = shared_names(&object, &slot.served.hostname);
@@ -166,6 +170,7 @@ pub(crate) fn attach(
     if is_closed {
         route.rules.iter_mut().for_each(|rule| (rule.backends, rule.filters) = Default::default());
     }
+    world.budget.borrow_mut().add(record);
     let mut entries = object.items("status.parents").to_vec();
     entries.retain(|entry| entry.text("controllerName") != CONTROLLER);
     for reference in object.items("spec.parentRefs") {

@@ -295,3 +295,13 @@ fn a_backend_with_an_invalid_tls_policy_receives_nothing() {
         assert_eq!((backend.service.is_some(), backend.tls.is_some()), (is_served, is_served));
     }
 }
+
+#[test]
+fn a_route_with_too_many_combinations_is_not_accepted() {
+    let reasons = |n_hosts: usize| {
+        let hostnames = Vec::from_iter((0..n_hosts).map(|number| format!("h{number}.test")));
+        let rule = json!({"matches": vec![json!({"path": {"value": "/a"}}); 128], "backendRefs": to("a")});
+        resolved("n", json!({"hostnames": hostnames, "rules": [rule]}), &[]).0
+    };
+    assert_eq!([reasons(16), reasons(16 * 64)], ["Accepted ResolvedRefs", "UnsupportedValue ResolvedRefs"]);
+}

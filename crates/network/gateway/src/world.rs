@@ -1,5 +1,6 @@
 //! Follows references to Services, Secrets and ConfigMaps.
 
+use crate::budget::Budget;
 use crate::hosts::Hosts;
 use crate::{GROUP, Problem};
 use base64::Engine;
@@ -24,6 +25,7 @@ pub(crate) struct World<'a> {
     /// The keys that `get` was asked for.
     pub(crate) references: RefCell<BTreeSet<Key>>,
     pub(crate) cache: RefCell<Cache>,
+    pub(crate) budget: RefCell<Budget>,
 }
 
 /// The certificate of a Secret.
