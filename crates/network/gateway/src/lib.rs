@@ -6,6 +6,7 @@ pub mod address;
 mod budget;
 mod features;
 pub mod hosts;
+pub mod key_pair;
 mod listeners;
 mod parent;
 mod policies;

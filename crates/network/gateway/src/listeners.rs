@@ -114,9 +114,9 @@ impl<'a> Slot<'a> {
         let reference = self.spec.items("tls.certificateRefs").first().unwrap_or(&Value::Null);
         match world.certificate(owner, reference, "InvalidCertificateRef") {
             Ok(certificate) => {
-                self.is_malformed = certificate.pem.is_none();
-                if self.is_malformed {
-                    self.unresolved = Some(("InvalidCertificateRef", "tls.crt or tls.key is not in PEM format".into()));
+                if let Err(why) = certificate.pem {
+                    let message = format!("Secret {:?} {why}", reference.text("name"));
+                    (self.unresolved, self.is_malformed) = (Some(("InvalidCertificateRef", message)), true);
                 }
                 self.served.certificate = Some(certificate.stored);
             }

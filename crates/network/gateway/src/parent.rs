@@ -41,7 +41,7 @@ pub(crate) fn admits_set(gateway: &Record, set: &Record, objects: &dyn Objects) 
 
 fn identity(gateway: &Record, reference: &Value, world: &World) -> Result<Private, Problem> {
     let certificate = world.certificate((gateway, "Gateway"), reference, "InvalidClientCertificateRef")?;
-    certificate.pem.ok_or(("InvalidClientCertificateRef", "tls.crt or tls.key is not in PEM format".into()))
+    certificate.pem.map_err(|why| ("InvalidClientCertificateRef", format!("the Secret {why}")))
 }
 
 fn spec_problem(gateway: &Value, has_own_address: bool) -> Option<Problem> {

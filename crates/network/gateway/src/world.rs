@@ -2,15 +2,13 @@
 
 use crate::budget::Budget;
 use crate::hosts::Hosts;
+use crate::key_pair::KeyPair;
 use crate::{GROUP, Problem};
-use base64::Engine;
 use edge_config::blob::Blob;
-use edge_config::options::Private;
-use netplan::model::Certificate;
 use objects::strategy::Objects;
 use objects::{Key, KindId, Record, Value, ValueExt, registry};
+use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
-use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -28,14 +26,6 @@ pub(crate) struct World<'a> {
     pub(crate) budget: RefCell<Budget>,
 }
 
-/// The certificate of a Secret.
-#[derive(Clone)]
-pub(crate) struct KeyPair {
-    pub(crate) stored: Certificate,
-    /// The decoded chain and key; `None` unless both are PEM. Only a worker finds out whether they belong together.
-    pub(crate) pem: Option<Private>,
-}
-
 /// Each Secret and ConfigMap is read once, however many listeners and policies refer to it.
 #[derive(Default)]
 pub(crate) struct Cache {
@@ -45,25 +35,11 @@ pub(crate) struct Cache {
     joined: BTreeMap<Vec<Blob>, Blob>,
 }
 
-fn key_pair(secret: &Record) -> Option<KeyPair> {
-    let stored = netplan::project::certificate(&secret.value())?;
-    let (chain, key) = (decode(&stored.chain), decode(&stored.key));
-    if CertificateDer::from_pem_slice(&chain).is_err() || PrivateKeyDer::from_pem_slice(&key).is_err() {
-        return Some(KeyPair { stored, pem: None });
-    }
-    let pem = Blob::from(&*String::from_utf8_lossy(&[chain, key].join(&b'\n')));
-    Some(KeyPair { stored, pem: Some(Private(pem)) })
-}
-
 fn bundle(config_map: &Record) -> Option<Blob> {
     let object = config_map.value();
     let pem = object.at("data").get("ca.crt")?.as_str()?;
     CertificateDer::from_pem_slice(pem.as_bytes()).ok()?;
     Some(format!("{pem}\n").into())
-}
-
-fn decode(text: &str) -> Vec<u8> {
-    base64::engine::general_purpose::STANDARD.decode(text).unwrap_or_default()
 }
 
 impl World<'_> {
@@ -110,7 +86,7 @@ impl World<'_> {
     ) -> Result<KeyPair, Problem> {
         let key = self.referent(from, reference, registry::SECRET);
         let key = key.map_err(|(reason, why)| (if reason == "InvalidKind" { invalid } else { reason }, why))?;
-        let read = || key_pair(self.get(&key)?);
+        let read = || KeyPair::of(self.get(&key)?);
         let found = self.cache.borrow_mut().key_pairs.entry(key.clone()).or_insert_with(read).clone();
         found.ok_or((invalid, format!("Secret {:?} does not exist, or lacks tls.crt or tls.key", key.name)))
     }

@@ -238,7 +238,6 @@ async fn a_namespace_with_its_share_of_connections_gets_no_more() {
     let of_another = take_all("hostile");
     assert_eq!((of_another.len(), fixture.status(GET).await.as_str()), (8_192, "200"));
     drop(of_another);
-    // The connection of the first request may still hold a slot, and then free it.
     let own = [take_all("shop"), take_all("hostile")];
     assert_eq!(fixture.status(GET).await, "503");
     drop(own);

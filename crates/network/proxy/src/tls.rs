@@ -229,6 +229,24 @@ pub(super) async fn read_hello(stream: &mut tokio::net::TcpStream) -> io::Result
 mod tests {
     use super::*;
 
+    /// The masters have no cryptography for this check, and must still agree with the proxy.
+    #[test]
+    fn the_masters_find_a_key_of_another_certificate() {
+        for algorithm in [&rcgen::PKCS_ECDSA_P256_SHA256, &rcgen::PKCS_ECDSA_P384_SHA384, &rcgen::PKCS_RSA_SHA256] {
+            let [key, other] = [(); 2].map(|()| rcgen::KeyPair::generate_for(algorithm).unwrap());
+            let chain = rcgen::CertificateParams::default().self_signed(&key).unwrap().pem();
+            let is_accepted = |key: &rcgen::KeyPair| {
+                let [chain, key] =
+                    [&chain, &key.serialize_pem()].map(|pem| base64::prelude::BASE64_STANDARD.encode(pem));
+                let secret = objects::json!({"metadata": {}, "data": {"tls.crt": chain, "tls.key": key}}).to_string();
+                let name = objects::Key::new(objects::registry::SECRET, "a", "tls");
+                let record = objects::Record::restore(name, objects::Revision(1), secret.into()).unwrap();
+                gateway::key_pair::KeyPair::of(&record).unwrap().pem.is_ok()
+            };
+            assert_eq!([is_accepted(&key), is_accepted(&other)], [true, false], "{algorithm:?}");
+        }
+    }
+
     #[test]
     fn a_version_1_certificate_is_served_with_its_own_key_only() {
         let [key, other] = [(); 2].map(|()| rcgen::KeyPair::generate().unwrap());

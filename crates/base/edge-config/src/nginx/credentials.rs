@@ -15,6 +15,7 @@ pub(super) struct Credentials {
     identity: OnceLock<Option<Private>>,
     users_of_file: OnceLock<Users>,
     users_of_map: OnceLock<Users>,
+    problem: OnceLock<Option<&'static str>>,
 }
 
 pub(super) struct Users {
@@ -22,6 +23,11 @@ pub(super) struct Users {
     pub(super) usable: Private,
     /// The first user whose hash is not supported.
     pub(super) unusable: Option<String>,
+}
+
+/// The result of checking a TLS Secret. It is kept here, because a record keeps only one derived value.
+pub fn check_once(secret: &Record, check: impl FnOnce() -> Option<&'static str>) -> Option<&'static str> {
+    *Credentials::of(secret).problem.get_or_init(check)
 }
 
 fn htpasswd(file: &str) -> BTreeMap<&str, &str> {
@@ -51,8 +57,8 @@ impl Credentials {
         };
         secret.derived(|| {
             let data = secret.value().at("data").as_object().into_iter().flatten().filter_map(decode).collect();
-            let (authorities, identity, users_of_file, users_of_map) = Default::default();
-            Credentials { data, authorities, identity, users_of_file, users_of_map }
+            let (authorities, identity, users_of_file, users_of_map, problem) = Default::default();
+            Credentials { data, authorities, identity, users_of_file, users_of_map, problem }
         })
     }
 

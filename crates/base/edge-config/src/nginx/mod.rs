@@ -7,6 +7,8 @@ mod access;
 mod credentials;
 mod routing;
 
+pub use credentials::check_once;
+
 use super::options::Options;
 use crate::{Pattern, foreign};
 use credentials::Credentials;

@@ -4,6 +4,7 @@
 use crate::network::exposure::{self, INGRESS_PORTS};
 use crate::wakes::{keys_of, versions};
 use crate::{Context, Definition, Plan};
+use gateway::key_pair::KeyPair;
 use objects::kinds::node::{CAPABILITY_INGRESS, CAPABILITY_ROUTES};
 use objects::kinds::{ingress, ingress_class};
 use objects::{Key, Record, Value, ValueExt, json, registry};
@@ -80,13 +81,11 @@ fn belongs_to_another_controller(object: &Value, view: &View) -> bool {
     class.is_none() && object.items("metadata.managedFields").iter().any(|entry| entry.text("subresource") == "status")
 }
 
-/// Many Ingresses can name one Secret, so its values are not copied.
-fn has_key_pair(secret: &Record) -> bool {
-    #[derive(serde::Deserialize)]
-    struct Keys {
-        data: BTreeMap<String, serde::de::IgnoredAny>,
-    }
-    secret.decode::<Keys>().is_ok_and(|keys| ["tls.crt", "tls.key"].iter().all(|key| keys.data.contains_key(*key)))
+/// Why a TLS Secret cannot be used.
+fn secret_problem(secret: Option<&std::sync::Arc<Record>>) -> Option<&'static str> {
+    const ABSENT: &str = "does not exist, or lacks tls.crt or tls.key";
+    let Some(secret) = secret else { return Some(ABSENT) };
+    edge_config::nginx::check_once(secret, || KeyPair::of(secret).map_or(Some(ABSENT), |pair| pair.pem.err()))
 }
 
 fn problems(object: &Value, view: &View) -> Vec<String> {
@@ -110,9 +109,7 @@ fn problems(object: &Value, view: &View) -> Vec<String> {
         });
     }
     for name in object.items("spec.tls").iter().map(|tls| tls.text("secretName")).filter(|name| !name.is_empty()) {
-        if !find(registry::SECRET, name).is_some_and(|secret| has_key_pair(secret)) {
-            problems.push(format!("Secret {name:?} does not exist, or lacks tls.crt or tls.key"));
-        }
+        problems.extend(secret_problem(find(registry::SECRET, name)).map(|why| format!("Secret {name:?} {why}")));
     }
     for port in INGRESS_PORTS {
         let holder = exposure::service_on_port(view, "TCP", port);
