@@ -175,6 +175,8 @@ pub struct Options {
     pub app_root: Option<String>,
     pub rewrite: Option<Template>,
     pub uses_regex: bool,
+    /// `uses_regex` follows from `rewrite`, and so applies only to the hosts that have a rewritten path.
+    pub is_regex_implied: bool,
     /// Set on each request.
     pub request_headers: Vec<(String, String)>,
     pub body_bytes_max: Option<u64>,
@@ -194,6 +196,16 @@ pub struct Options {
 }
 
 impl Options {
+    /// As in ingress-nginx, a path that equals the target is passed on unchanged.
+    pub fn rewrites(&self, path: &str) -> bool {
+        self.rewrite.as_ref().is_some_and(|target| !target.is_text(if path.is_empty() { "/" } else { path }))
+    }
+
+    /// Whether this path turns all paths of its host into regular expressions.
+    pub fn needs_regex(&self, path: &str) -> bool {
+        self.uses_regex && (!self.is_regex_implied || self.rewrites(path))
+    }
+
     /// Whether ignoring these options would let too many clients reach the backends.
     pub fn restricts(&self) -> bool {
         self.access.is_some() || self.client_auth.is_some() || self.is_passthrough

@@ -75,6 +75,15 @@ impl Template {
         Ok(Template(parts))
     }
 
+    pub fn variables(&self) -> impl Iterator<Item = &Variable> {
+        self.0.iter().filter_map(|part| if let Part::Variable(variable) = part { Some(variable) } else { None })
+    }
+
+    /// Whether the template has no variables, and is this text.
+    pub fn is_text(&self, text: &str) -> bool {
+        matches!(&self.0[..], [Part::Text(own)] if own == text)
+    }
+
     /// `append` adds the value of a variable to the result. Values are never expanded again.
     pub fn expand(&self, mut append: impl FnMut(&Variable, &mut String)) -> String {
         let mut text = String::new();

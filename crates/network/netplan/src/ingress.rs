@@ -167,7 +167,9 @@ impl<'a> Compiler<'a> {
         }
         filters.extend(common.responses.iter().cloned().chain(tls_redirect));
         filters.extend(self.guards(path, resolver));
-        filters.extend(common.rewrite.clone());
+        if self.options.rewrites(&path.path) {
+            filters.extend(common.rewrite.clone());
+        }
         filters.extend(common.headers.iter().cloned());
         filters
     }

@@ -194,8 +194,9 @@ pub(crate) fn compile(cluster: &Cluster, wanted: &BTreeSet<ShardId>) -> BTreeMap
     ingresses.sort_by_key(|(name, ingress)| (ingress.created, *name));
     let mut siblings = Siblings::default();
     for &(name, ingress) in &ingresses {
-        if ingress.options.as_ref().is_some_and(|options| options.uses_regex) {
-            siblings.with_regex.extend(ingress.paths.iter().map(|path| (name.0.as_str(), path.host.as_str())));
+        if let Some(options) = &ingress.options {
+            let paths = ingress.paths.iter().filter(|path| options.needs_regex(&path.path));
+            siblings.with_regex.extend(paths.map(|path| (name.0.as_str(), path.host.as_str())));
         }
         for path in &ingress.canary_paths {
             siblings.canaries.entry(((&name.0, &path.host), &path.path)).or_insert((name, path));

@@ -49,7 +49,11 @@ struct Reader<'a> {
     reading: Reading,
 }
 
-impl Reader<'_> {
+impl<'a> Reader<'a> {
+    fn paths(&self) -> impl Iterator<Item = &'a str> + use<'a> {
+        self.ingress.items("spec.rules").iter().flat_map(|rule| rule.items("http.paths")).map(|path| path.text("path"))
+    }
+
     fn text(&mut self, name: &str) -> Option<String> {
         self.unread.remove(name).filter(|text| !text.is_empty())
     }
@@ -187,8 +191,7 @@ fn check_paths(reader: &mut Reader, options: &Options) {
     if !options.uses_regex {
         return;
     }
-    let mut paths = reader.ingress.items("spec.rules").iter().flat_map(|rule| rule.items("http.paths"));
-    if let Some(path) = paths.find(|path| !Pattern::location(path.text("path")).is_valid()) {
-        reader.close("use-regex", &format!("needs paths in RE2 syntax, which {:?} is not", path.text("path")));
+    if let Some(path) = reader.paths().find(|path| !Pattern::location(path).is_valid()) {
+        reader.close("use-regex", &format!("needs paths in RE2 syntax, which {path:?} is not"));
     }
 }

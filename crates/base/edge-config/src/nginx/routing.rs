@@ -3,7 +3,7 @@
 use super::{Reader, header_value, list, number, token};
 use crate::options::{BackendProtocol, Canary, Cors, Options, Persistence};
 use crate::{Pattern, Template};
-use objects::edge as settings;
+use objects::{ValueExt, edge as settings};
 
 const TIMEOUT_MAX_S: u32 = 86_400;
 const CORS_METHODS: &str = "GET, PUT, POST, DELETE, PATCH, OPTIONS";
@@ -18,7 +18,12 @@ pub(super) fn read(reader: &mut Reader, options: &mut Options) {
     options.redirect = redirect(reader, "temporal-redirect", 302).or(permanent);
     options.app_root = reader.optional("app-root", path);
     options.rewrite = reader.optional("rewrite-target", rewrite_target);
-    options.uses_regex = reader.flag("use-regex") || options.rewrite.is_some();
+    let has_default = !reader.ingress.at("spec.defaultBackend").is_null();
+    if !reader.paths().chain(has_default.then_some("/")).any(|path| options.rewrites(path)) {
+        options.rewrite = None;
+    }
+    options.is_regex_implied = !reader.flag("use-regex");
+    options.uses_regex = !options.is_regex_implied || options.rewrite.is_some();
     for (name, header) in [("upstream-vhost", "host"), ("x-forwarded-prefix", "x-forwarded-prefix")] {
         options.request_headers.extend(reader.optional(name, literal).map(|value| (header.into(), value)));
     }

@@ -179,6 +179,8 @@ async fn each_annotation_has_its_effect() {
             200,
             "; Path=/; Max-Age=9; HttpOnly\r",
         ),
+        ("rewrite-target=/", "GET /app.js", 200, "GET /app.js HTTP"),
+        ("rewrite-target=/new", "GET /app.js", 200, "GET /new HTTP"),
         ("ssl-passthrough=true", "GET /", 308, ""),
     ] {
         check(&proxy(json!({}), &[("/", "web", annotations)]).await, request, status, part).await;
