@@ -1,7 +1,7 @@
 //! The parsed behaviour of a route, shared by Ingresses and Gateway API routes.
 
 use super::blob::Blob;
-use super::{Pattern, Template};
+use super::{Pattern, Template, Variable};
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -179,6 +179,8 @@ pub struct Options {
     pub is_regex_implied: bool,
     /// Set on each request.
     pub request_headers: Vec<(String, String)>,
+    /// The same with variables.
+    pub request_templates: Vec<(String, Template)>,
     pub body_bytes_max: Option<u64>,
     pub timeout_seconds: Option<u32>,
     pub connect_seconds: Option<u32>,
@@ -199,6 +201,16 @@ impl Options {
     /// As in ingress-nginx, a path that equals the target is passed on unchanged.
     pub fn rewrites(&self, path: &str) -> bool {
         self.rewrite.as_ref().is_some_and(|target| !target.is_text(if path.is_empty() { "/" } else { path }))
+    }
+
+    /// Whether a template has a group of the path's regular expression.
+    pub fn uses_groups(&self) -> bool {
+        let external = self.access.iter().flat_map(|access| &access.external);
+        let of_access = external.flat_map(|auth| auth.sign_in.iter().chain([&auth.target]));
+        let of_headers = self.request_templates.iter().map(|(_, value)| value);
+        let others = self.rewrite.iter().chain(&self.hash_by).chain(self.redirect.iter().map(|(_, location)| location));
+        let mut variables = of_access.chain(of_headers).chain(others).flat_map(Template::variables);
+        variables.any(|variable| matches!(variable, Variable::Capture(_)))
     }
 
     /// Whether this path turns all paths of its host into regular expressions.

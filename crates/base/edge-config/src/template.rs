@@ -1,11 +1,12 @@
 //! Text with nginx variables, such as `https://$host$request_uri`.
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// Each variable can expand to the size of a request's head.
 const VARIABLES_MAX: usize = 16;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(remote = "Self")]
 pub enum Variable {
     /// A group of the path's regular expression.
     Capture(usize),
@@ -20,6 +21,38 @@ pub enum Variable {
     ClientAddress,
     Header(String),
     Cookie(String),
+    /// A parameter of the query.
+    Argument(String),
+    /// `?` if there is a query.
+    QueryMark,
+    ServiceName,
+}
+
+/// Workers of feature level 4 would drop an Ingress with an unknown variant. So the newer ones are sent as headers
+/// with impossible names, which those workers expand to nothing.
+impl Serialize for Variable {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let name = match self {
+            Variable::Argument(name) => format!("?{name}"),
+            Variable::QueryMark => ":query-mark".into(),
+            Variable::ServiceName => ":service".into(),
+            older => return Variable::serialize(older, serializer),
+        };
+        Variable::serialize(&Variable::Header(name), serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for Variable {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Variable, D::Error> {
+        let sent = Variable::deserialize(deserializer)?;
+        let Variable::Header(name) = &sent else { return Ok(sent) };
+        Ok(match name.as_str() {
+            ":query-mark" => Variable::QueryMark,
+            ":service" => Variable::ServiceName,
+            _ if let Some(argument) = name.strip_prefix('?') => Variable::Argument(argument.into()),
+            _ => sent,
+        })
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -42,10 +75,44 @@ fn variable(name: &str) -> Option<Variable> {
         "uri" => Variable::Path,
         "args" | "query_string" => Variable::Query,
         "remote_addr" | "binary_remote_addr" => Variable::ClientAddress,
+        "is_args" => Variable::QueryMark,
+        "service_name" => Variable::ServiceName,
+        "req_id" | "request_id" => Variable::Header("x-request-id".into()),
+        _ if let Some(argument) = name.strip_prefix("arg_") => Variable::Argument(argument.into()),
         _ if let Some(header) = name.strip_prefix("http_") => Variable::Header(header.replace('_', "-")),
         _ if let Some(cookie) = name.strip_prefix("cookie_") => Variable::Cookie(cookie.into()),
         _ => Variable::Capture(name.parse().ok().filter(|group| *group <= 9)?),
     })
+}
+
+/// The name of the variable at the start of the text after a `$`, and the rest.
+fn split_name(text: &str) -> Option<(&str, &str)> {
+    if let Some(braced) = text.strip_prefix('{') {
+        return braced.split_once('}');
+    }
+    if text.starts_with(|first: char| first.is_ascii_digit()) {
+        return Some(text.split_at(1));
+    }
+    Some(text.split_at(text.find(|one: char| !one.is_ascii_alphanumeric() && one != '_').unwrap_or(text.len())))
+}
+
+/// Replaces the variables whose values are the same for every request, which are given as (name, value).
+pub(crate) fn with_constants(text: &str, constants: &[(&str, &str)]) -> String {
+    if text.matches('$').count() > VARIABLES_MAX {
+        return text.into();
+    }
+    let mut pieces = text.split('$').peekable();
+    let mut result = pieces.next().unwrap_or("").to_string();
+    while let Some(piece) = pieces.next() {
+        let (name, tail) = split_name(piece).unwrap_or(("", piece));
+        match constants.iter().find(|(known, _)| *known == name) {
+            Some((_, value)) => result.extend([*value, tail]),
+            // The braces keep a following value out of this name.
+            None if tail.is_empty() && pieces.peek().is_some() => result.extend(["${", name, "}"]),
+            None => result.extend(["$", piece]),
+        }
+    }
+    result
 }
 
 impl Template {
@@ -59,14 +126,7 @@ impl Template {
         }
         let (mut parts, mut rest) = (Vec::new(), text);
         while let Some((before, after)) = rest.split_once('$') {
-            let (name, tail) = if let Some(braced) = after.strip_prefix('{') {
-                braced.split_once('}').ok_or("has an unclosed ${")?
-            } else if after.starts_with(|first: char| first.is_ascii_digit()) {
-                after.split_at(1)
-            } else {
-                after
-                    .split_at(after.find(|one: char| !one.is_ascii_alphanumeric() && one != '_').unwrap_or(after.len()))
-            };
+            let (name, tail) = split_name(after).ok_or("has an unclosed ${")?;
             let found = variable(name).ok_or_else(|| format!("has the unsupported variable ${name}"))?;
             parts.extend([Part::Text(before.into()), Part::Variable(found)]);
             rest = tail;
@@ -109,5 +169,18 @@ mod tests {
         for text in ["$", "${host", "$unknown", "a b", "a\r\nb"] {
             assert!(Template::parse(text).is_err(), "{text}");
         }
+    }
+
+    #[test]
+    fn constants_are_replaced_and_other_variables_stay() {
+        let replaced = with_constants("$host$namespace.${namespace}x/$namespaces$uri", &[("namespace", "shop")]);
+        assert_eq!(replaced, "${host}shop.shopx/${namespaces}$uri");
+    }
+
+    #[test]
+    fn newer_variables_are_sent_in_a_form_that_older_workers_read() {
+        let template = Template::parse("$arg_a$is_args$service_name").unwrap();
+        let sent = serde_json::to_string(&template).unwrap();
+        assert_eq!((sent.matches("Header").count(), serde_json::from_str(&sent).unwrap()), (3, template));
     }
 }

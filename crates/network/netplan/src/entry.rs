@@ -52,6 +52,8 @@ pub enum Filter {
     Capture,
     RewriteTo(Template),
     RequestHeaders(HeaderChanges),
+    /// Sets headers, by name.
+    RequestTemplates(Vec<(String, Template)>),
     ResponseHeaders(HeaderChanges),
     /// With the share of the requests that is copied, in millionths.
     Mirror(Interned<Upstream>, u32),

@@ -45,6 +45,7 @@ impl Common {
         let pair = |(name, value): (String, String)| Pair { name, value, pattern: None };
         let set = Vec::from_iter(options.request_headers.iter().cloned().map(pair));
         let headers = (!set.is_empty()).then(|| HeaderChanges { set, ..HeaderChanges::default() });
+        let templates = (!options.request_templates.is_empty()).then(|| options.request_templates.clone());
         Common {
             client_certificate: options
                 .client_auth
@@ -55,7 +56,7 @@ impl Common {
             responses: present([
                 options.cors.clone().map(Filter::Cors),
                 options.app_root.clone().map(Filter::AppRoot),
-                options.rewrite.is_some().then_some(Filter::Capture),
+                options.uses_groups().then_some(Filter::Capture),
                 options.redirect.clone().map(|(code, location)| Filter::RedirectTo(code, location)),
             ]),
             limits: present([
@@ -64,7 +65,7 @@ impl Common {
             ]),
             access: options.access.clone().map(Interned::new),
             rewrite: options.rewrite.clone().map(Filter::RewriteTo).map(Interned::new),
-            headers: present([headers.map(Filter::RequestHeaders)]),
+            headers: present([headers.map(Filter::RequestHeaders), templates.map(Filter::RequestTemplates)]),
             persistence: options.persistence.clone().map(Interned::new),
             hash_by: options.hash_by.clone().map(Interned::new),
             canary: options.canary.clone().map(Interned::new),

@@ -7,6 +7,7 @@ use edge_config::{Template, Variable};
 use http::header::{CONTENT_TYPE, LOCATION};
 use http::request::Parts;
 use http::{HeaderValue, Response, StatusCode, Uri};
+use netplan::entry::Entry;
 use netplan::routes::{Upstream, normalized_bytes};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -45,6 +46,7 @@ impl Stop {
 
 pub(super) struct Call<'a> {
     pub(super) client: &'a Arc<Client>,
+    entry: Arc<Entry>,
     /// As the backend will receive it.
     pub(super) head: Parts,
     /// As the client sent them. The host is in lower case, and has no port.
@@ -84,6 +86,7 @@ impl<'a> Call<'a> {
     /// `behind_proxy` is the client's address if the peer is a trusted proxy.
     pub(super) fn new(
         client: &'a Arc<Client>,
+        entry: Arc<Entry>,
         host: &'a str,
         head: Parts,
         behind_proxy: Option<IpAddr>,
@@ -93,6 +96,7 @@ impl<'a> Call<'a> {
             behind_proxy.is_some() && head.headers.get(headers::PROTO).is_some_and(|proto| proto == "https");
         Call {
             client,
+            entry,
             host,
             uri: head.uri.clone(),
             head,
@@ -125,6 +129,15 @@ impl<'a> Call<'a> {
             Variable::EscapedRequestUri => escape(self.request_uri().as_bytes(), b"", text),
             Variable::Path => escape(&normalized_bytes(self.uri.path()), kept(text), text),
             Variable::Query => text.push_str(self.uri.query().unwrap_or("")),
+            Variable::Argument(name) => {
+                let mut pairs = self.uri.query().unwrap_or("").split('&').filter_map(|pair| pair.split_once('='));
+                let value = pairs.find(|(own, _)| own.eq_ignore_ascii_case(name)).map_or("", |(_, value)| value);
+                escape(value.as_bytes(), b"%+=:@,", text);
+            }
+            Variable::QueryMark => text.extend(self.uri.query().map(|_| '?')),
+            Variable::ServiceName => {
+                text.extend(self.entry.backend(0).map(|upstream| upstream.origin.service.as_str()))
+            }
             Variable::ClientAddress => text.push_str(&self.address.to_string()),
             Variable::Header(name) => {
                 escape(self.head.headers.get(name).map_or(&[], HeaderValue::as_bytes), b"[:]", text)

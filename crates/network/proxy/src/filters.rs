@@ -142,6 +142,13 @@ fn apply_one(filter: &Filter, entry: &Entry, call: &mut Call) -> Result<(), Stop
         }
         Filter::RewriteTo(template) => rewrite(template, call)?,
         Filter::RequestHeaders(changes) => change_headers(changes, &mut call.head.headers),
+        Filter::RequestTemplates(templates) => {
+            for (name, template) in templates {
+                let pair = HeaderName::try_from(name).ok().zip(HeaderValue::try_from(call.expand(template)).ok());
+                let (name, value) = pair.ok_or(BAD_RULE)?;
+                call.head.headers.insert(name, value);
+            }
+        }
         Filter::Mirror(upstream, millionths) if rand::random_range(0..1_000_000) < *millionths => {
             call.mirrors.push(upstream.as_arc().clone());
         }

@@ -98,7 +98,7 @@ async fn route(
         headers::prepare(&mut head.headers, authority.clone(), (client, behind_proxy), protocol.clone(), is_http2);
         let has_filters = !entry.filters.is_empty() || entry.shares.iter().any(|share| !share.filters.is_empty());
         let origin = if has_filters { head.headers.get(ORIGIN).cloned() } else { None };
-        let mut call = Call::new(client, &host, head, behind_proxy, permit);
+        let mut call = Call::new(client, entry.clone(), &host, head, behind_proxy, permit);
         let outcome = forward(&entry, &mut call, &mut kept, original.as_deref(), origin.as_ref()).await;
         let mut response = match outcome.unwrap_or_else(|stop| Outcome::Response(*stop.0)) {
             Outcome::Response(response) => response,

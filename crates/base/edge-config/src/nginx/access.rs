@@ -80,17 +80,17 @@ fn auth_url(text: &str) -> Result<ExternalAuth, String> {
     let malformed = || "must be an http or https URL without credentials".to_string();
     let (scheme, rest) = text.split_once("://").ok_or_else(malformed)?;
     let is_tls = choice(scheme, &[("http", false), ("https", true)]).map_err(|_| malformed())?;
-    let (authority, target) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
+    let (authority, target) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
     let (host, port) = match authority.rsplit_once(':').filter(|(_, port)| !port.ends_with(']')) {
         Some((host, port)) => (host, port.parse().map_err(|_| malformed())?),
         None => (authority, if is_tls { 443 } else { 80 }),
     };
     let host = match host {
-        "$host" => None,
+        "$host" | "${host}" | "$http_host" | "$best_http_host" => None,
         _ if host.contains(['$', '@']) || host.parse::<http::uri::Authority>().is_err() => return Err(malformed()),
         _ => Some(host.to_ascii_lowercase()),
     };
-    let target = Template::parse(if target.is_empty() { "/" } else { target })?;
+    let target = Template::parse(&format!("/{}", target.strip_prefix('/').unwrap_or(target)))?;
     Ok(ExternalAuth { is_tls, host, port, target, ..ExternalAuth::default() })
 }
 

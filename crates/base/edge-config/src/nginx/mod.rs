@@ -26,6 +26,18 @@ const EXPANDED_BYTES_MAX: usize = 16 << 20;
 const RENAMED: [(&str, &str); 2] =
     [("whitelist-source-range", "allowlist-source-range"), ("limit-whitelist", "limit-allowlist")];
 
+const WITH_VARIABLES: [&str; 9] = [
+    "auth-request-redirect",
+    "auth-signin",
+    "auth-url",
+    "permanent-redirect",
+    "rewrite-target",
+    "temporal-redirect",
+    "upstream-hash-by",
+    "upstream-vhost",
+    "x-forwarded-prefix",
+];
+
 /// The result of reading an Ingress.
 #[derive(Debug, Default)]
 pub struct Reading {
@@ -56,6 +68,19 @@ impl<'a> Reader<'a> {
 
     fn text(&mut self, name: &str) -> Option<String> {
         self.unread.remove(name).filter(|text| !text.is_empty())
+    }
+
+    /// Replaces `$namespace` and `$ingress_name` in the annotations that can have variables.
+    fn replace_constants(&mut self) {
+        let constants = [
+            ("namespace", self.ingress.text("metadata.namespace")),
+            ("ingress_name", self.ingress.text("metadata.name")),
+        ];
+        for name in WITH_VARIABLES {
+            if let Some(text) = self.unread.get_mut(name) {
+                *text = crate::template::with_constants(text, &constants);
+            }
+        }
     }
 
     fn optional<T>(&mut self, name: &str, parse: impl FnOnce(&str) -> Result<T, String>) -> Option<T> {
@@ -157,6 +182,7 @@ pub fn read(ingress: &Value, objects: &dyn Objects) -> Reading {
     let mut reader = Reader { unread, ingress, objects, reading: Reading::default() };
     if !reader.unread.is_empty() {
         let mut options = Options::default();
+        reader.replace_constants();
         routing::read(&mut reader, &mut options);
         access::read(&mut reader, &mut options);
         check_paths(&mut reader, &options);

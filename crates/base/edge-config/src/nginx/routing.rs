@@ -25,7 +25,12 @@ pub(super) fn read(reader: &mut Reader, options: &mut Options) {
     options.is_regex_implied = !reader.flag("use-regex");
     options.uses_regex = !options.is_regex_implied || options.rewrite.is_some();
     for (name, header) in [("upstream-vhost", "host"), ("x-forwarded-prefix", "x-forwarded-prefix")] {
-        options.request_headers.extend(reader.optional(name, literal).map(|value| (header.into(), value)));
+        if reader.unread.get(name).is_some_and(|text| text.contains('$')) {
+            options
+                .request_templates
+                .extend(reader.optional(name, Template::parse).map(|value| (header.into(), value)));
+        }
+        options.request_headers.extend(reader.optional(name, header_value).map(|value| (header.into(), value)));
     }
     options.body_bytes_max = reader.guard("proxy-body-size", size).filter(|bytes| *bytes > 0);
     let read_timeout = reader.optional("proxy-read-timeout", seconds);
@@ -61,7 +66,7 @@ fn rewrite_target(text: &str) -> Result<Template, String> {
 }
 
 pub(super) fn url(text: &str) -> Result<Template, String> {
-    if !["http://", "https://", "$scheme://"].iter().any(|scheme| text.starts_with(scheme)) {
+    if !["http://", "https://", "$scheme://", "$pass_access_scheme://"].iter().any(|scheme| text.starts_with(scheme)) {
         return Err("must be an http or https URL".into());
     }
     Template::parse(text)

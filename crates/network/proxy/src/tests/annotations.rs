@@ -181,6 +181,14 @@ async fn each_annotation_has_its_effect() {
         ),
         ("rewrite-target=/", "GET /app.js", 200, "GET /app.js HTTP"),
         ("rewrite-target=/new", "GET /app.js", 200, "GET /new HTTP"),
+        ("upstream-vhost=$service_name.$namespace.svc:80", "GET /", 200, "\nhost: web.shop.svc:80\r"),
+        (
+            "temporal-redirect=https://b.test/$arg_to$is_args$args",
+            "GET /?TO=a/b",
+            302,
+            "location: https://b.test/a%2Fb?TO=a/b\r",
+        ),
+        ("auth-url=http://yes.$namespace.svc?a", "GET /", 200, ""),
         ("ssl-passthrough=true", "GET /", 308, ""),
     ] {
         check(&proxy(json!({}), &[("/", "web", annotations)]).await, request, status, part).await;
@@ -195,11 +203,15 @@ async fn paths_are_rewritten_and_a_restricted_path_never_falls_to_a_broader_one(
         ("/admin", "web", "denylist-source-range=127.0.0.1"),
         ("/private/(?!open)", "web", "use-regex=true"),
         ("/alias", "alias", ""),
+        ("/old/(.*)", "web", "use-regex=true permanent-redirect=https://b.test/$1"),
+        ("/(v[0-9])/(.*)", "web", "rewrite-target=/$2 x-forwarded-prefix=/$1"),
         ("/user/(.*)", "web", "rewrite-target=/show?id=$1"),
     ];
     let fixture = proxy(json!({}), &ingresses).await;
     check(&fixture, "GET /API/a%20b?c=d", 200, "GET /v1/a%20b?c=d HTTP").await;
     check(&fixture, "GET /api/m%FCller%0Ab", 200, "GET /v1/m%FCller%0Ab HTTP").await;
+    check(&fixture, "GET /old/a/b", 301, "location: https://b.test/a/b\r").await;
+    check(&fixture, "GET /v2/a", 200, "x-forwarded-prefix: /v2\r").await;
     check(&fixture, "GET /user/a%26b", 200, "GET /show?id=a%26b HTTP").await;
     for (request, status) in [("GET /other", 200), ("GET /ADMIN/x", 403), ("GET /private/x", 503), ("GET /alias", 202)]
     {
