@@ -195,6 +195,11 @@ pub struct Options {
     pub canary: Option<Canary>,
     pub is_passthrough: bool,
     pub access_log: Option<bool>,
+    pub keeps_underscores: bool,
+    /// The value of `Strict-Transport-Security`.
+    pub hsts: Option<String>,
+    /// The class stands in for ingress-nginx, so an `ImplementationSpecific` path matches every path that starts with it.
+    pub has_nginx_paths: bool,
 }
 
 impl Options {

@@ -55,8 +55,19 @@ pub enum Filter {
     /// Sets headers, by name.
     RequestTemplates(Vec<(String, Template)>),
     ResponseHeaders(HeaderChanges),
+    /// The value of `Strict-Transport-Security`, for responses over HTTPS.
+    StrictTransport(String),
     /// With the share of the requests that is copied, in millionths.
     Mirror(Interned<Upstream>, u32),
+}
+
+/// Which request headers the proxy adds and removes, beyond those for every route.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub enum HeaderRules {
+    #[default]
+    Plain,
+    Nginx,
+    NginxWithUnderscores,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -82,6 +93,7 @@ pub struct Entry {
     pub persistence: Option<Interned<Persistence>>,
     pub hash_by: Option<Interned<Template>>,
     pub access_log: Option<bool>,
+    pub header_rules: HeaderRules,
     /// The TLS connection is passed to the backend unopened.
     pub is_passthrough: bool,
 }

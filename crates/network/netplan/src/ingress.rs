@@ -1,6 +1,6 @@
 //! Compiles the paths of an Ingress and its options to entries.
 
-use crate::entry::{Entry, Filter, Share};
+use crate::entry::{Entry, Filter, HeaderRules, Share};
 use crate::gateway::{HeaderChanges, Match, Pair};
 use crate::interned::Interned;
 use crate::model::{Backend, Ingress, IngressPath, Name, Protocol};
@@ -54,6 +54,7 @@ impl Common {
                 .map(Filter::ClientCertificate)
                 .map(Interned::new),
             responses: present([
+                options.hsts.clone().map(Filter::StrictTransport),
                 options.cors.clone().map(Filter::Cors),
                 options.app_root.clone().map(Filter::AppRoot),
                 options.uses_groups().then_some(Filter::Capture),
@@ -190,7 +191,8 @@ impl<'a> Compiler<'a> {
             return Some(Pattern::location(&Pattern::escape(literal)));
         }
         let is_restricted = self.options.restricts() || self.ingress.is_closed;
-        (path.is_unspecified && is_restricted).then(|| Pattern::new(&format!("^{}", Pattern::escape(&path.path))))
+        (path.is_unspecified && (is_restricted || self.options.has_nginx_paths))
+            .then(|| Pattern::new(&format!("^{}", Pattern::escape(&path.path))))
     }
 
     pub(crate) fn entry(&mut self, path: &IngressPath, host_has_regex: bool, resolver: &mut Resolver) -> Entry {
@@ -208,6 +210,11 @@ impl<'a> Compiler<'a> {
             persistence: self.common.persistence.clone(),
             hash_by: self.common.hash_by.clone(),
             access_log: self.options.access_log,
+            header_rules: match &self.ingress.options {
+                None => HeaderRules::Plain,
+                Some(options) if options.keeps_underscores => HeaderRules::NginxWithUnderscores,
+                Some(_) => HeaderRules::Nginx,
+            },
             is_passthrough: self.options.is_passthrough,
             ..Entry::default()
         }

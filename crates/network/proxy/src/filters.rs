@@ -5,7 +5,7 @@ use super::{access, cors, headers};
 use base64::Engine;
 use edge_config::Template;
 use edge_config::options::ClientAuth;
-use http::header::{CONTENT_LENGTH, HOST};
+use http::header::{CONTENT_LENGTH, HOST, STRICT_TRANSPORT_SECURITY};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri};
 use netplan::entry::{Entry, Filter};
 use netplan::gateway::{Destination, HeaderChanges, Pair};
@@ -157,6 +157,7 @@ fn apply_one(filter: &Filter, entry: &Entry, call: &mut Call) -> Result<(), Stop
         | Filter::Mirror(..)
         | Filter::Access(..)
         | Filter::Capture
+        | Filter::StrictTransport(_)
         | Filter::Limit(_)
         | Filter::ResponseHeaders(_) => {}
     }
@@ -177,11 +178,19 @@ pub(super) async fn apply(filters: &[Interned<Filter>], entry: &Arc<Entry>, call
 }
 
 /// `origin` is the header of the request.
-pub(super) fn apply_to_response(filters: &[Interned<Filter>], origin: Option<&HeaderValue>, headers: &mut HeaderMap) {
+pub(super) fn apply_to_response(
+    filters: &[Interned<Filter>],
+    is_https: bool,
+    origin: Option<&HeaderValue>,
+    headers: &mut HeaderMap,
+) {
     for filter in filters {
         match &**filter {
             Filter::Cors(cors) => cors::decorate(cors, origin, headers),
             Filter::ResponseHeaders(changes) => change_headers(changes, headers),
+            Filter::StrictTransport(value) if is_https => {
+                headers.extend(HeaderValue::try_from(value).ok().map(|value| (Some(STRICT_TRANSPORT_SECURITY), value)));
+            }
             _ => {}
         }
     }

@@ -95,10 +95,13 @@ async fn route(
         }
         let original = entry.may_wait().then(|| Box::new(head.clone()));
         // First, so that the client's `Connection` header cannot remove what a filter adds.
+        headers::remove_forged(&mut head.headers, entry.header_rules);
+        let forwarded = headers::Forwarded::of(&head.headers, entry.header_rules);
         headers::prepare(&mut head.headers, authority.clone(), (client, behind_proxy), protocol.clone(), is_http2);
         let has_filters = !entry.filters.is_empty() || entry.shares.iter().any(|share| !share.filters.is_empty());
         let origin = if has_filters { head.headers.get(ORIGIN).cloned() } else { None };
         let mut call = Call::new(client, entry.clone(), &host, head, behind_proxy, permit);
+        forwarded.add_to(&mut call.head.headers, call.is_https);
         let outcome = forward(&entry, &mut call, &mut kept, original.as_deref(), origin.as_ref()).await;
         let mut response = match outcome.unwrap_or_else(|stop| Outcome::Response(*stop.0)) {
             Outcome::Response(response) => response,
@@ -115,7 +118,7 @@ async fn route(
         if let Some(pending) = &mut kept.pending {
             pending.status = Some(response.status().as_u16());
         }
-        filters::apply_to_response(&entry.filters, origin.as_ref(), response.headers_mut());
+        filters::apply_to_response(&entry.filters, call.is_https, origin.as_ref(), response.headers_mut());
         for cookie in call.cookies {
             response.headers_mut().append(SET_COOKIE, cookie);
         }
@@ -152,7 +155,7 @@ async fn forward<'a>(
     };
     let mut outcome = exchanged.await.unwrap_or_else(|stop| Outcome::Response(*stop.0));
     if let Outcome::Response(response) = &mut outcome {
-        filters::apply_to_response(&share.filters, origin, response.headers_mut());
+        filters::apply_to_response(&share.filters, call.is_https, origin, response.headers_mut());
     }
     Ok(outcome)
 }

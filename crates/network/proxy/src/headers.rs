@@ -3,6 +3,7 @@
 use super::connection::Client;
 use http::header::{CONNECTION, COOKIE, FORWARDED, HOST, TE, TRANSFER_ENCODING, UPGRADE};
 use http::{HeaderMap, HeaderName, HeaderValue};
+use netplan::entry::HeaderRules;
 use objects::edge::Settings;
 use std::net::{IpAddr, SocketAddr};
 
@@ -12,6 +13,73 @@ const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 const PORT: HeaderName = HeaderName::from_static("x-forwarded-port");
 pub(super) const CLIENT_CERTIFICATE: HeaderName = HeaderName::from_static("ssl-client-cert");
 const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
+
+const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
+const SCHEMES: [HeaderName; 2] = [HeaderName::from_static("x-forwarded-scheme"), HeaderName::from_static("x-scheme")];
+const ORIGINAL_FOR: HeaderName = HeaderName::from_static("x-original-forwarded-for");
+const ORIGINAL_HOST: HeaderName = HeaderName::from_static("x-original-forwarded-host");
+
+/// The name that servers in the CGI tradition take a header for: they read `Remote_User` as `Remote-User`. `None` if it
+/// has only letters, digits and hyphens.
+pub(super) fn alias_of(name: &HeaderName) -> Option<String> {
+    let is_usual = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-';
+    if name.as_str().bytes().all(is_usual) {
+        return None;
+    }
+    Some(name.as_str().bytes().map(|byte| if is_usual(byte) { char::from(byte) } else { '-' }).collect())
+}
+
+/// Removes the headers that only the proxy may set, and those that a backend could take for them.
+pub(super) fn remove_forged(headers: &mut HeaderMap, rules: HeaderRules) {
+    let is_forged = |name: &&HeaderName| match alias_of(name) {
+        None => name.as_str().starts_with("ssl-client-"),
+        Some(_) if rules == HeaderRules::Nginx => true,
+        Some(alias) => {
+            ["ssl-client-", "x-forwarded-"].iter().any(|start| alias.starts_with(start))
+                || ["x-real-ip", "x-scheme", "content-length", "transfer-encoding"].contains(&alias.as_str())
+        }
+    };
+    for name in Vec::from_iter(headers.keys().filter(is_forged).cloned()) {
+        headers.remove(name);
+    }
+}
+
+/// The headers that ingress-nginx adds to those of `prepare`.
+pub(super) struct Forwarded {
+    is_nginx: bool,
+    /// The client's `X-Forwarded-For` and `X-Forwarded-Host`.
+    originals: [Option<HeaderValue>; 2],
+}
+
+impl Forwarded {
+    /// `headers` are those that the client sent.
+    pub(super) fn of(headers: &HeaderMap, rules: HeaderRules) -> Forwarded {
+        if rules == HeaderRules::Plain {
+            return Forwarded { is_nginx: false, originals: [None, None] };
+        }
+        Forwarded { is_nginx: true, originals: [FOR, FORWARDED_HOST].map(|name| headers.get(name).cloned()) }
+    }
+
+    /// Frameworks trust the two headers with the scheme, so a client cannot set them on any route.
+    pub(super) fn add_to(self, headers: &mut HeaderMap, is_https: bool) {
+        for name in SCHEMES {
+            if self.is_nginx || headers.contains_key(&name) {
+                headers.insert(name, HeaderValue::from_static(if is_https { "https" } else { "http" }));
+            }
+        }
+        if !self.is_nginx {
+            return;
+        }
+        for (name, original) in [ORIGINAL_FOR, ORIGINAL_HOST].into_iter().zip(self.originals) {
+            headers.remove(&name);
+            headers.extend(original.map(|value| (name, value)));
+        }
+        if headers.get(REQUEST_ID).is_none_or(HeaderValue::is_empty) {
+            let id = HeaderValue::try_from(format!("{:032x}", rand::random::<u128>()));
+            headers.extend(id.ok().map(|id| (Some(REQUEST_ID), id)));
+        }
+    }
+}
 
 /// Whether a header applies to one connection only (RFC 9110, section 7.6.1). `Proxy` is removed for CVE-2016-5385.
 fn is_hop_by_hop(name: &HeaderName) -> bool {
@@ -72,7 +140,6 @@ pub(super) fn prepare(
     let takes_trailers =
         headers.remove(TE).is_some_and(|value| value.to_str().is_ok_and(|text| text.contains("trailers")));
     remove_hop_by_hop(headers);
-    super::identity::remove(headers);
     if behind_proxy.is_none() {
         headers.remove(FORWARDED);
     }

@@ -4,16 +4,6 @@ use edge_config::options::Verification;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use x509_parser::prelude::{AttributeTypeAndValue, FromDer, X509Certificate, X509Name, oid_registry, oid2abbrev};
 
-const PREFIX: &str = "ssl-client-";
-
-/// Only the proxy may set these headers.
-pub(super) fn remove(headers: &mut HeaderMap) {
-    let forged = Vec::from_iter(headers.keys().filter(|name| name.as_str().starts_with(PREFIX)).cloned());
-    for name in forged {
-        headers.remove(name);
-    }
-}
-
 fn attribute(attribute: &AttributeTypeAndValue) -> String {
     let ty = attribute.attr_type();
     let mut text = oid2abbrev(ty, oid_registry()).map_or_else(|_| ty.to_id_string(), String::from) + "=";

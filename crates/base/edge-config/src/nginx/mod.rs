@@ -20,6 +20,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 pub const PREFIX: &str = "nginx.ingress.kubernetes.io/";
+/// Annotations for the settings that ingress-nginx has in its ConfigMap or its flags.
+const HSTS: &str = "balsa.dev/hsts";
+const UNDERSCORES: &str = "balsa.dev/underscores-in-headers";
+const OWN: &[&str] = &[HSTS, UNDERSCORES];
 /// Each path carries a copy of the options to the proxy.
 const EXPANDED_BYTES_MAX: usize = 16 << 20;
 /// (former name, current name).
@@ -86,7 +90,9 @@ impl<'a> Reader<'a> {
     fn optional<T>(&mut self, name: &str, parse: impl FnOnce(&str) -> Result<T, String>) -> Option<T> {
         let parsed = parse(&self.text(name)?);
         parsed
-            .map_err(|why| self.reading.problems.push(format!("the annotation {PREFIX}{name} {why}; it has no effect")))
+            .map_err(|why| {
+                self.reading.problems.push(format!("the annotation {} {why}; it has no effect", key_of(name)))
+            })
             .ok()
     }
 
@@ -104,7 +110,7 @@ impl<'a> Reader<'a> {
         self.reading.is_closed = true;
         self.reading
             .problems
-            .push(format!("the annotation {PREFIX}{name} {why}, so all routes of this Ingress return 503"));
+            .push(format!("the annotation {} {why}, so all routes of this Ingress return 503", key_of(name)));
     }
 
     fn unresolved(&mut self, name: &str, why: &str) {
@@ -136,6 +142,10 @@ impl<'a> Reader<'a> {
     }
 }
 
+fn key_of(name: &str) -> String {
+    if OWN.contains(&name) { name.into() } else { format!("{PREFIX}{name}") }
+}
+
 fn number(text: &str) -> Result<u32, String> {
     text.parse().map_err(|_| "must be a whole number".into())
 }
@@ -159,7 +169,8 @@ fn annotations(object: &Value) -> impl Iterator<Item = (&String, &Value)> {
 
 fn nginx_annotations(object: &Value) -> impl Iterator<Item = (String, String)> {
     annotations(object).filter_map(|(key, value)| {
-        let (name, text) = (key.strip_prefix(PREFIX)?, value.as_str()?.trim());
+        let name = if OWN.contains(&key.as_str()) { key } else { key.strip_prefix(PREFIX)? };
+        let text = value.as_str()?.trim();
         let current = RENAMED.iter().find(|(former, _)| *former == name).map(|(_, current)| *current);
         if current.is_some_and(|current| {
             object.annotation(&format!("{PREFIX}{current}")).is_some_and(|text| !text.is_empty())
@@ -181,7 +192,7 @@ pub fn read(ingress: &Value, objects: &dyn Objects) -> Reading {
     let unread: BTreeMap<String, String> = nginx_annotations(&class).chain(nginx_annotations(ingress)).collect();
     let mut reader = Reader { unread, ingress, objects, reading: Reading::default() };
     if !reader.unread.is_empty() {
-        let mut options = Options::default();
+        let mut options = Options { has_nginx_paths: nginx_annotations(&class).next().is_some(), ..Options::default() };
         reader.replace_constants();
         routing::read(&mut reader, &mut options);
         access::read(&mut reader, &mut options);
@@ -189,9 +200,9 @@ pub fn read(ingress: &Value, objects: &dyn Objects) -> Reading {
         reader.reading.options = Some(options);
     }
     let Reader { unread, mut reading, .. } = reader;
-    let others = annotations(ingress).filter(|(key, _)| !key.starts_with(PREFIX));
+    let others = annotations(ingress).filter(|(key, _)| !key.starts_with(PREFIX) && !OWN.contains(&key.as_str()));
     let mut rest: Map<String, Value> = others.map(|(key, value)| (key.clone(), value.clone())).collect();
-    rest.extend(unread.into_iter().map(|(name, value)| (format!("{PREFIX}{name}"), value.into())));
+    rest.extend(unread.into_iter().map(|(name, value)| (key_of(&name), value.into())));
     let rest = json!({"metadata": {"annotations": rest}});
     reading.is_closed |= foreign::is_closed(&rest);
     reading.problems.extend(foreign::problems(&rest));

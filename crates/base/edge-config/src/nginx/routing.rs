@@ -1,6 +1,6 @@
 //! The annotations that redirect, rewrite and balance requests.
 
-use super::{Reader, header_value, list, number, token};
+use super::{HSTS, Reader, UNDERSCORES, header_value, list, number, token};
 use crate::options::{BackendProtocol, Canary, Cors, Options, Persistence};
 use crate::{Pattern, Template};
 use objects::{ValueExt, edge as settings};
@@ -41,6 +41,8 @@ pub(super) fn read(reader: &mut Reader, options: &mut Options) {
     options.persistence = persistence(reader);
     options.hash_by = reader.optional("upstream-hash-by", Template::parse);
     options.canary = canary(reader);
+    options.keeps_underscores = reader.flag(UNDERSCORES);
+    options.hsts = reader.optional(HSTS, header_value);
     options.access_log = reader.optional("enable-access-log", settings::flag);
 }
 
