@@ -75,6 +75,12 @@ pub struct ExternalAuth {
     pub return_parameter: String,
     /// Copied from the server's response to the request.
     pub response_headers: Vec<String>,
+    /// Replaces the request's URI in `X-Auth-Request-Redirect`.
+    pub request_redirect: Option<Template>,
+    /// The server's cookies are also added to an error response.
+    pub always_sets_cookies: bool,
+    /// The certificate of a server outside the cluster is not verified.
+    pub is_unverified: bool,
 }
 
 /// Which clients may use a route.
@@ -211,7 +217,8 @@ impl Options {
     /// Whether a template has a group of the path's regular expression.
     pub fn uses_groups(&self) -> bool {
         let external = self.access.iter().flat_map(|access| &access.external);
-        let of_access = external.flat_map(|auth| auth.sign_in.iter().chain([&auth.target]));
+        let of_access =
+            external.flat_map(|auth| auth.sign_in.iter().chain(&auth.request_redirect).chain([&auth.target]));
         let of_headers = self.request_templates.iter().map(|(_, value)| value);
         let others = self.rewrite.iter().chain(&self.hash_by).chain(self.redirect.iter().map(|(_, location)| location));
         let mut variables = of_access.chain(of_headers).chain(others).flat_map(Template::variables);

@@ -128,7 +128,7 @@ impl<'a> Compiler<'a> {
         let origin = Arc::new(Origin { namespace: self.name.0.to_string(), ..Origin::default() });
         let base = Upstream { timeout_seconds: AUTH_TIMEOUT_S, origin, ..Upstream::default() };
         let mut upstream = resolver.host(host, auth.port, base);
-        let roots = if upstream.outside.is_some() { Roots::System } else { Roots::Unverified };
+        let roots = if upstream.outside.is_some() && !auth.is_unverified { Roots::System } else { Roots::Unverified };
         upstream.tls = BackendTls { server_name: host.into(), roots, ..BackendTls::default() };
         upstream.scheme = Scheme::new(false, auth.is_tls);
         Interned::new(upstream)

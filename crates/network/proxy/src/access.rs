@@ -2,12 +2,13 @@
 
 use super::body::Body;
 use super::call::{Call, FORBIDDEN, Failure, Stop, escape};
-use super::resolve::DENIED;
-use super::send::{self, Preference};
+use super::send::{self, Preference, Sent};
+use super::{filters, resolve};
 use base64::Engine;
-use edge_config::options::{Access, BasicAuth, ExternalAuth};
+use edge_config::options::{Access, BackendTls, BasicAuth, ExternalAuth, Roots};
 use http::header::{AUTHORIZATION, CONNECTION, CONTENT_LENGTH, EXPECT, HOST, SET_COOKIE, UPGRADE, WWW_AUTHENTICATE};
 use http::{HeaderName, HeaderValue, Request, StatusCode};
+use netplan::interned::Interned;
 use netplan::routes::Upstream;
 use std::net::IpAddr;
 use std::time::Duration;
@@ -17,6 +18,10 @@ const SUBREQUEST: HeaderName = HeaderName::from_static("x-balsa-auth-request");
 const UNAUTHORIZED: Failure = (StatusCode::UNAUTHORIZED, "authentication is required\n");
 const BUSY: Failure = (StatusCode::SERVICE_UNAVAILABLE, "too many passwords of this namespace wait to be checked\n");
 const SERVER_FAILED: Failure = (StatusCode::INTERNAL_SERVER_ERROR, "the authentication server failed\n");
+const SERVER_UNTRUSTED: Failure = (
+    StatusCode::INTERNAL_SERVER_ERROR,
+    "the certificate of the authentication server is not trusted; see the annotation balsa.dev/auth-url-verify\n",
+);
 
 fn is_in(networks: &[ipnet::IpNet], address: IpAddr) -> bool {
     networks.iter().any(|network| network.contains(&address))
@@ -32,10 +37,13 @@ pub(super) async fn check(
     namespace: &str,
     call: &mut Call<'_>,
 ) -> Result<(), Stop> {
-    // Only the authentication server may set these.
-    for name in rules.external.iter().flat_map(|auth| &auth.response_headers) {
-        call.head.headers.remove(name);
+    // The backend must not learn the password, and only the authentication server may set its headers.
+    if rules.basic.is_some() {
+        call.replacements.insert(AUTHORIZATION, Vec::new());
     }
+    let names = rules.external.iter().flat_map(|auth| &auth.response_headers);
+    let names = names.filter_map(|name| HeaderName::try_from(name).ok()).filter(|name| !filters::is_framing(name));
+    call.replacements.extend(names.map(|name| (name, Vec::new())));
     let is_allowed = allows_address(rules, call.address);
     if is_in(&rules.denied, call.address) || (!is_allowed && !rules.needs_any) {
         return Err(FORBIDDEN.into());
@@ -96,9 +104,14 @@ fn subrequest(auth: &ExternalAuth, server: &Upstream, call: &Call) -> Result<Req
     headers.insert(SUBREQUEST, HeaderValue::from_static("1"));
     headers.insert("x-original-url", original_url(call).try_into()?);
     headers.insert("x-original-method", call.head.method.as_str().try_into()?);
-    for name in ["x-original-uri", "x-forwarded-uri", "x-auth-request-redirect"] {
+    headers.insert("x-forwarded-method", call.head.method.as_str().try_into()?);
+    headers.insert("x-sent-from", HeaderValue::from_static("nginx-ingress-controller"));
+    for name in ["x-original-uri", "x-forwarded-uri"] {
         headers.insert(name, call.request_uri().try_into()?);
     }
+    let redirect =
+        auth.request_redirect.as_ref().map_or_else(|| call.request_uri().into(), |target| call.expand(target));
+    headers.insert("x-auth-request-redirect", redirect.try_into()?);
     Ok(request)
 }
 
@@ -112,35 +125,52 @@ fn sign_in(auth: &ExternalAuth, call: &Call) -> Option<Stop> {
     Some(Stop::redirect(302, location))
 }
 
+/// A server at one of the cluster's own addresses is treated as a Service is, so its certificate can be a private one.
+async fn ask(request: Request<Body>, server: &Upstream, call: &Call<'_>) -> Result<Sent, Failure> {
+    let send =
+        async |server: &Upstream| send::send(request, server, server.scheme, Preference::LeastLoad, call.client).await;
+    if server.outside.is_none() || !server.scheme.is_tls() {
+        return send(server).await;
+    }
+    let targets = resolve::targets(server, &call.client.shared).await?.into_owned();
+    let destinations = call.client.shared.routes.read().destinations.clone();
+    let is_own = targets.iter().all(|target| destinations.is_own(target.ip()));
+    let tls = if is_own { BackendTls { roots: Roots::Unverified, ..server.tls.clone() } } else { server.tls.clone() };
+    send(&Upstream { targets: Interned::new(targets), outside: None, tls, ..server.clone() }).await
+}
+
 async fn external(auth: &ExternalAuth, server: &Upstream, call: &mut Call<'_>) -> Result<(), Stop> {
     if call.head.headers.contains_key(SUBREQUEST) {
         return Err(SERVER_FAILED.into());
     }
     let request = subrequest(auth, server, call).map_err(|_| SERVER_FAILED)?;
     let _in_progress = call.client.begin(server.timeout_seconds);
-    let sending = send::send(request, server, server.scheme, Preference::LeastLoad, call.client);
-    let sent = tokio::time::timeout(Duration::from_secs(server.timeout_seconds.into()), sending).await;
-    let with_cause = |(_, cause): Failure| if cause == DENIED.1 { (SERVER_FAILED.0, cause) } else { SERVER_FAILED };
-    let (head, body) = sent.map_err(|_| SERVER_FAILED)?.map_err(with_cause)?.into_response(None).into_parts();
+    let sent =
+        tokio::time::timeout(Duration::from_secs(server.timeout_seconds.into()), ask(request, server, call)).await;
+    let (head, body) = match sent {
+        Ok(Ok(sent)) => sent.into_response(None).into_parts(),
+        Ok(Err(resolve::DENIED)) => return Err((SERVER_FAILED.0, resolve::DENIED.1).into()),
+        Ok(Err(send::UNTRUSTED)) => return Err(SERVER_UNTRUSTED.into()),
+        Ok(Err(_)) | Err(_) => return Err(SERVER_FAILED.into()),
+    };
     send::discard(body);
-    let mut stop = match head.status {
+    call.cookies.extend(head.headers.get_all(SET_COOKIE).iter().cloned());
+    call.always_sets_cookies |= auth.always_sets_cookies;
+    match head.status {
         status if status.is_success() => {
             for name in auth.response_headers.iter().filter_map(|name| HeaderName::try_from(name).ok()) {
-                if !super::filters::is_framing(&name) {
-                    call.head
-                        .headers
-                        .extend(head.headers.get_all(&name).iter().map(|value| (name.clone(), value.clone())));
-                }
+                let granted = head.headers.get_all(&name).iter().cloned().collect();
+                call.replacements.entry(name).and_modify(|values| *values = granted);
             }
-            call.cookies.extend(head.headers.get_all(SET_COOKIE).iter().cloned());
-            return Ok(());
+            Ok(())
         }
-        StatusCode::UNAUTHORIZED => sign_in(auth, call).unwrap_or_else(|| UNAUTHORIZED.into()),
-        StatusCode::FORBIDDEN => FORBIDDEN.into(),
-        _ => return Err(SERVER_FAILED.into()),
-    };
-    for name in [WWW_AUTHENTICATE, SET_COOKIE] {
-        stop.0.headers_mut().extend(head.headers.get_all(&name).iter().map(|value| (name.clone(), value.clone())));
+        StatusCode::UNAUTHORIZED => {
+            let mut stop = sign_in(auth, call).unwrap_or_else(|| UNAUTHORIZED.into());
+            let challenges = head.headers.get_all(WWW_AUTHENTICATE).iter();
+            stop.0.headers_mut().extend(challenges.map(|value| (WWW_AUTHENTICATE, value.clone())));
+            Err(stop)
+        }
+        StatusCode::FORBIDDEN => Err(FORBIDDEN.into()),
+        _ => Err(SERVER_FAILED.into()),
     }
-    Err(stop)
 }

@@ -6,9 +6,10 @@ use super::headers;
 use edge_config::{Template, Variable};
 use http::header::{CONTENT_TYPE, LOCATION};
 use http::request::Parts;
-use http::{HeaderValue, Response, StatusCode, Uri};
+use http::{HeaderName, HeaderValue, Response, StatusCode, Uri};
 use netplan::entry::Entry;
 use netplan::routes::{Upstream, normalized_bytes};
+use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -61,6 +62,9 @@ pub(super) struct Call<'a> {
     pub(super) mirrors: Vec<Arc<Upstream>>,
     /// For `Set-Cookie` in the response.
     pub(super) cookies: Vec<HeaderValue>,
+    pub(super) always_sets_cookies: bool,
+    /// They replace the client's headers once all filters have read those.
+    pub(super) replacements: HashMap<HeaderName, Vec<HeaderValue>>,
     pub(super) permit: Option<Arc<()>>,
     /// The request was counted against the limits of its route before it waited.
     pub(super) is_counted: bool,
@@ -106,8 +110,26 @@ impl<'a> Call<'a> {
             groups: Vec::new(),
             mirrors: Vec::new(),
             cookies: Vec::new(),
+            always_sets_cookies: false,
+            replacements: HashMap::new(),
             is_counted: permit.is_some(),
             permit,
+        }
+    }
+
+    pub(super) fn replace_headers(&mut self) {
+        if self.replacements.is_empty() {
+            return;
+        }
+        let headers = &mut self.head.headers;
+        let plain = |name: &HeaderName| headers::alias_of(name).unwrap_or_else(|| name.to_string());
+        let replaced = HashSet::<String>::from_iter(self.replacements.keys().map(plain));
+        for name in Vec::from_iter(headers.keys().filter(|name| replaced.contains(&plain(name))).cloned()) {
+            headers.remove(name);
+        }
+        for (name, values) in self.replacements.drain() {
+            // A server can return more headers than a request may have.
+            values.into_iter().for_each(|value| drop(headers.try_append(&name, value)));
         }
     }
 

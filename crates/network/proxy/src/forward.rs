@@ -119,8 +119,8 @@ async fn route(
             pending.status = Some(response.status().as_u16());
         }
         filters::apply_to_response(&entry.filters, call.is_https, origin.as_ref(), response.headers_mut());
-        for cookie in call.cookies {
-            response.headers_mut().append(SET_COOKIE, cookie);
+        if call.always_sets_cookies || response.status().as_u16() < 400 {
+            response.headers_mut().extend(call.cookies.into_iter().map(|cookie| (SET_COOKIE, cookie)));
         }
         response.body_mut().permit = call.permit;
         return Ok(response);
@@ -150,6 +150,7 @@ async fn forward<'a>(
             let since = *kept.waiting_since.get_or_insert_with(Instant::now);
             return Ok(Outcome::RouteChanged(Box::pin(next_route(entry, upstream, since, original, call)).await?));
         }
+        call.replace_headers();
         let response = exchange(entry, (upstream, preference), call, (&mut kept.body, kept.upgrade.take())).await?;
         Ok::<_, Stop>(Outcome::Response(response))
     };

@@ -24,6 +24,7 @@ const DISCARD_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) const NO_ENDPOINTS: Failure = (StatusCode::SERVICE_UNAVAILABLE, "the Service has no ready endpoints\n");
 pub(super) const BACKEND_FAILED: Failure = (StatusCode::BAD_GATEWAY, "the connection to the backend failed\n");
+pub(super) const UNTRUSTED: Failure = (StatusCode::BAD_GATEWAY, "the certificate of the backend is not trusted\n");
 
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Preference {
@@ -116,6 +117,7 @@ pub(super) async fn send(
     frame(&mut request, scheme).ok_or(super::lookup::BAD_HOST)?;
     let targets = resolve::targets(upstream, &client.shared).await?;
     let (first, mut load) = first(&targets, preference, &client.shared).ok_or(NO_ENDPOINTS)?;
+    let mut failure = BACKEND_FAILED;
     for attempt in 0..ATTEMPTS_MAX {
         let target = targets[first.wrapping_add(attempt) % targets.len()];
         if attempt > 0 {
@@ -129,6 +131,11 @@ pub(super) async fn send(
                 Ok(sender) => sender,
                 Err(error) => {
                     tracing::debug!(backend = %target, %error, "cannot connect to a backend");
+                    if let Some(rustls::Error::InvalidCertificate(_)) =
+                        error.get_ref().and_then(|cause| cause.downcast_ref())
+                    {
+                        failure = UNTRUSTED;
+                    }
                     continue;
                 }
             },
@@ -147,5 +154,5 @@ pub(super) async fn send(
             }
         }
     }
-    Err(BACKEND_FAILED)
+    Err(failure)
 }

@@ -1,7 +1,7 @@
 //! The annotations that restrict access. A value that cannot be applied closes the Ingress.
 
 use super::credentials::Credentials;
-use super::{Reader, header_value, list, number, routing, token};
+use super::{AUTH_VERIFY, Reader, header_value, list, number, routing, token};
 use crate::Template;
 use crate::blob::Blob;
 use crate::options::{Access, BasicAuth, ClientAuth, ExternalAuth, Limits, Options, Roots, Verification};
@@ -95,18 +95,25 @@ fn auth_url(text: &str) -> Result<ExternalAuth, String> {
 }
 
 fn external(reader: &mut Reader) -> Option<ExternalAuth> {
-    let mut auth = reader.guard("auth-url", auth_url)?;
+    let Some(mut auth) = reader.guard("auth-url", auth_url) else {
+        reader.text(AUTH_VERIFY);
+        return None;
+    };
     let is_open = |host: &str| host.is_empty() || host.starts_with('*');
     let has_open_host = reader.ingress.items("spec.rules").iter().any(|rule| is_open(rule.text("host")));
     if auth.host.is_none() && (has_open_host || !reader.ingress.at("spec.defaultBackend").is_null()) {
         // The client would choose the server that authenticates it.
         reader.close("auth-url", "can use $host only if each rule has an exact host and there is no defaultBackend");
     }
-    let names = |text: &str| list(text).iter().map(|name| token(name)).collect::<Result<Vec<_>, _>>();
+    let names = |text: &str| list(text)?.iter().map(|name| token(name)).collect::<Result<Vec<_>, _>>();
     auth.method = reader.guard("auth-method", token).unwrap_or_else(|| "GET".into());
-    auth.sign_in = reader.optional("auth-signin", routing::url);
+    auth.sign_in = reader
+        .optional("auth-signin", |text| if text.starts_with('/') { Template::parse(text) } else { routing::url(text) });
     auth.return_parameter = reader.optional("auth-signin-redirect-param", token).unwrap_or_else(|| "rd".into());
     auth.response_headers = reader.guard("auth-response-headers", names).unwrap_or_default();
+    auth.request_redirect = reader.optional("auth-request-redirect", Template::parse);
+    auth.always_sets_cookies = reader.flag("auth-always-set-cookie");
+    auth.is_unverified = reader.optional(AUTH_VERIFY, flag) == Some(false);
     Some(auth)
 }
 

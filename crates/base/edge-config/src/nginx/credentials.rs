@@ -32,7 +32,8 @@ pub fn check_once(secret: &Record, check: impl FnOnce() -> Option<&'static str>)
 
 fn htpasswd(file: &str) -> BTreeMap<&str, &str> {
     let lines = file.trim_start_matches('\u{feff}').lines().map(str::trim).filter(|line| !line.starts_with('#'));
-    lines.map(|line| line.split(':')).filter_map(|mut fields| Some((fields.next()?, fields.next()?))).collect()
+    // The first line of a user counts.
+    lines.rev().map(|line| line.split(':')).filter_map(|mut fields| Some((fields.next()?, fields.next()?))).collect()
 }
 
 impl Users {

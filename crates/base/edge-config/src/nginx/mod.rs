@@ -23,8 +23,11 @@ pub const PREFIX: &str = "nginx.ingress.kubernetes.io/";
 /// Annotations for the settings that ingress-nginx has in its ConfigMap or its flags.
 const HSTS: &str = "balsa.dev/hsts";
 const UNDERSCORES: &str = "balsa.dev/underscores-in-headers";
-const OWN: &[&str] = &[HSTS, UNDERSCORES];
-/// Each path carries a copy of the options to the proxy.
+const AUTH_VERIFY: &str = "balsa.dev/auth-url-verify";
+const OWN: &[&str] = &[AUTH_VERIFY, HSTS, UNDERSCORES];
+/// The proxy goes through a list for each request.
+const LIST_ITEMS_MAX: usize = 1_000;
+/// On a worker of feature level 4, each path has a copy of the options.
 const EXPANDED_BYTES_MAX: usize = 16 << 20;
 /// (former name, current name).
 const RENAMED: [(&str, &str); 2] =
@@ -150,8 +153,12 @@ fn number(text: &str) -> Result<u32, String> {
     text.parse().map_err(|_| "must be a whole number".into())
 }
 
-fn list(text: &str) -> Vec<String> {
-    text.split(',').map(str::trim).filter(|one| !one.is_empty()).map(String::from).collect()
+fn list(text: &str) -> Result<Vec<String>, String> {
+    let items = text.split(',').map(str::trim).filter(|one| !one.is_empty());
+    if items.clone().count() > LIST_ITEMS_MAX {
+        return Err(format!("must have at most {LIST_ITEMS_MAX} items"));
+    }
+    Ok(items.map(String::from).collect())
 }
 
 /// A header or cookie name.

@@ -109,7 +109,8 @@ fn protocol(text: &str) -> Result<BackendProtocol, String> {
 }
 
 fn cors(reader: &mut Reader) -> Option<Cors> {
-    let mut names = |name: &str, default: &str| list(reader.text(name).as_deref().unwrap_or(default));
+    let mut names =
+        |name: &str, default: &str| reader.guard(name, list).unwrap_or_else(|| list(default).unwrap_or_default());
     let cors = Cors {
         allow_origins: names("cors-allow-origin", "*"),
         allow_methods: names("cors-allow-methods", CORS_METHODS),

@@ -71,8 +71,11 @@ pub(super) async fn routes(settings: Value, ingresses: &[(&str, &str, &str)], ex
     let mut set =
         |key: &str, entry: Value| cluster.set(key, Some(entry.to_string().as_bytes()), &mut Dirty::default()).unwrap();
     set(Cluster::SETTINGS, json!({"edge": settings}));
-    let services =
-        [("web", echo().await), ("yes", fixed("202 Yes\r\nX-User: ann").await), ("no", fixed("401 No").await)];
+    let services = [
+        ("web", echo().await),
+        ("yes", fixed("202 Yes\r\nX-User: ann").await),
+        ("no", fixed("401 No\r\nSet-Cookie: a=b").await),
+    ];
     for (name, backend) in services.into_iter().chain(extras.backends.iter().map(|backend| ("extra", *backend))) {
         let endpoint = json!({"address": backend.ip(), "ready": true, "serving": true, "terminating": false});
         set(&format!("service/shop/{name}"), json!({"ports": [{"port": 80}]}));
@@ -189,6 +192,8 @@ async fn each_annotation_has_its_effect() {
             "location: https://b.test/a%2Fb?TO=a/b\r",
         ),
         ("auth-url=http://yes.$namespace.svc?a", "GET /", 200, ""),
+        ("auth-url=http://no.shop.svc auth-always-set-cookie=true", "GET /", 401, "set-cookie: a=b\r"),
+        ("auth-url=http://no.shop.svc auth-signin=/in", "GET /", 302, "set-cookie: a=b\r"),
         ("ssl-passthrough=true", "GET /", 308, ""),
     ] {
         check(&proxy(json!({}), &[("/", "web", annotations)]).await, request, status, part).await;

@@ -1,6 +1,6 @@
 //! The request headers that the proxy sets, removes and trusts.
 
-use super::annotations::{proxy, send};
+use super::annotations::{Extras, proxy, proxy_with, send};
 use objects::json;
 
 /// `expected` lists lines, or their starts, that the response has. One after `!` must be absent.
@@ -40,5 +40,33 @@ async fn strict_transport_security_is_sent_only_over_https() {
         proxy(json!({"trusted_proxies": ["127.0.0.1/32"]}), &[("/", "web", "balsa.dev/hsts=max-age=5")]).await;
     for (request, expected) in [("GET /", false), ("GET /|X-Forwarded-Proto: https", true)] {
         assert_eq!(send(&fixture, request).await.contains("strict-transport-security: max-age=5\r"), expected);
+    }
+}
+
+#[tokio::test]
+async fn the_backend_gets_no_password_and_only_the_servers_identity() {
+    const PASSWORD: &str = "Authorization: Basic YW5uOnNlY3JldA==";
+    const BASIC: &str = "auth-type=basic auth-secret=users";
+    check(BASIC, PASSWORD, &["host", "!authorization"]).await;
+    check(&format!("{BASIC} satisfy=any allowlist-source-range=127.0.0.1"), PASSWORD, &["host", "!authorization"])
+        .await;
+    check(ANY, PASSWORD, &["authorization"]).await;
+    let external =
+        "auth-url=http://yes.shop.svc auth-response-headers=X-User,X-Role balsa.dev/underscores-in-headers=true";
+    check(external, "X_User: eve|X-Role: admin", &["x-user: ann\r", "!x_user", "!x-role"]).await;
+}
+
+#[tokio::test]
+async fn the_authentication_server_gets_the_clients_credentials() {
+    let (server, address) = super::listener().await;
+    let annotations =
+        "auth-url=http://extra.shop.svc/a auth-response-headers=Authorization auth-request-redirect=/home";
+    let extras = Extras { port: 80, backends: &[address], secret: &[] };
+    let fixture = proxy_with(json!({}), &[("/", "web", annotations)], extras).await;
+    let _client =
+        fixture.open(&super::GET.replace("Host", "Authorization: Bearer t\r\nX-Forwarded-Method: PUT\r\nHost")).await;
+    let seen = super::read_head(&mut server.accept().await.unwrap().0).await;
+    for line in ["authorization: Bearer t\r", "x-auth-request-redirect: /home\r", "x-forwarded-method: GET\r"] {
+        assert!(seen.contains(line), "{line}: {seen}");
     }
 }

@@ -144,7 +144,7 @@ async fn a_backend_is_reached_with_its_protocol_and_verified() {
         ("backend-protocol=HTTPS", true, 200, "tls HTTP/1.1"),
         ("backend-protocol=GRPCS", true, 200, "tls HTTP/2.0"),
         (&format!("{VERIFIED}=backend.test"), true, 200, "mutual HTTP/1.1"),
-        (&format!("{VERIFIED}=other.test"), true, 502, ""),
+        (&format!("{VERIFIED}=other.test"), true, 502, "certificate of the backend is not trusted"),
     ] {
         check(&identity.proxy(80, "extra", annotations, identity.backend(is_tls).await).await, "GET /", status, how)
             .await;
