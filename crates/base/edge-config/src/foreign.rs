@@ -103,13 +103,12 @@ pub fn problems(ingress: &Value) -> Vec<String> {
     let closing = closing.into_iter().map(|(key, _)| {
         format!("the annotation {key} can restrict access and is not supported, so all routes of this Ingress return 503; remove it to serve them without the restriction")
     });
-    closing
-        .chain(
-            ignored
-                .into_iter()
-                .map(|(key, _)| format!("the annotation {key} is for another controller and has no effect")),
-        )
-        .collect()
+    let ignored = ignored.into_iter().map(|(key, _)| {
+        let why =
+            if key.starts_with(crate::nginx::PREFIX) { "is not implemented" } else { "is for another controller" };
+        format!("the annotation {key} {why} and has no effect")
+    });
+    closing.chain(ignored).collect()
 }
 
 #[cfg(test)]
@@ -146,5 +145,12 @@ mod tests {
         ] {
             assert_eq!(is_closed(&json!({"metadata": {"annotations": {key: value}}})), expected, "{key}: {value}");
         }
+    }
+
+    #[test]
+    fn a_key_of_ingress_nginx_is_not_called_another_controllers() {
+        let problem = |key: &str| problems(&json!({"metadata": {"annotations": {key: "8k"}}})).concat();
+        assert!(problem("nginx.ingress.kubernetes.io/proxy-buffer-size").contains("is not implemented"));
+        assert!(problem("nginx.org/proxy-buffer-size").contains("is for another controller"));
     }
 }

@@ -126,6 +126,8 @@ pub struct ClientAuth {
     pub verification: Verification,
     /// The backend receives the certificate in a header.
     pub passes_certificate: bool,
+    /// The intermediate certificates that a client may send. `None`: as many as the TLS library allows.
+    pub intermediates_max: Option<u8>,
 }
 
 /// The certificates that a backend's certificate must be signed by.

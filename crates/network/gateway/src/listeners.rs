@@ -142,7 +142,7 @@ impl<'a> Slot<'a> {
         }
         let is_lenient = validation.text("mode") == "AllowInsecureFallback";
         let verification = if is_lenient { Verification::None } else { Verification::Required };
-        self.served.client_auth = Some(ClientAuth { authorities, verification, passes_certificate: false });
+        self.served.client_auth = Some(ClientAuth { authorities, verification, ..ClientAuth::default() });
     }
 
     /// `None` for an unsupported protocol.

@@ -125,26 +125,33 @@ impl ResolvesServerCert for Resolver {
     }
 }
 
-/// Requests a certificate and accepts any whose key the client holds.
+/// Adds the options of `ClientAuth` to the library's verifier.
 #[derive(Debug)]
-struct AnyCertificate(Arc<dyn ClientCertVerifier>);
+struct Verifier {
+    strict: Arc<dyn ClientCertVerifier>,
+    verification: Verification,
+    intermediates_max: usize,
+}
 
-impl ClientCertVerifier for AnyCertificate {
+impl ClientCertVerifier for Verifier {
     fn client_auth_mandatory(&self) -> bool {
-        false
+        self.verification == Verification::Required
     }
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        &[]
+        if self.verification == Verification::None { &[] } else { self.strict.root_hint_subjects() }
     }
 
     fn verify_client_cert(
         &self,
-        _: &CertificateDer,
-        _: &[CertificateDer],
-        _: rustls_pki_types::UnixTime,
+        leaf: &CertificateDer,
+        intermediates: &[CertificateDer],
+        now: rustls_pki_types::UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
-        Ok(ClientCertVerified::assertion())
+        if self.verification == Verification::None {
+            return Ok(ClientCertVerified::assertion());
+        }
+        self.strict.verify_client_cert(leaf, &intermediates[..intermediates.len().min(self.intermediates_max)], now)
     }
 
     fn verify_tls12_signature(
@@ -153,7 +160,7 @@ impl ClientCertVerifier for AnyCertificate {
         certificate: &CertificateDer,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.0.verify_tls12_signature(message, certificate, signed)
+        self.strict.verify_tls12_signature(message, certificate, signed)
     }
 
     fn verify_tls13_signature(
@@ -162,11 +169,11 @@ impl ClientCertVerifier for AnyCertificate {
         certificate: &CertificateDer,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.0.verify_tls13_signature(message, certificate, signed)
+        self.strict.verify_tls13_signature(message, certificate, signed)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.supported_verify_schemes()
+        self.strict.supported_verify_schemes()
     }
 }
 
@@ -174,14 +181,12 @@ fn verifier(auth: &ClientAuth) -> io::Result<Arc<dyn ClientCertVerifier>> {
     let mut roots = rustls::RootCertStore::empty();
     roots.add_parsable_certificates(CertificateDer::pem_slice_iter(auth.authorities.as_bytes()).flatten());
     let builder = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::new(default_provider()));
-    let verifier = match auth.verification {
-        Verification::Required => builder.build(),
-        Verification::Optional => builder.allow_unauthenticated().build(),
-        Verification::None => {
-            builder.build().map(|strict| Arc::new(AnyCertificate(strict)) as Arc<dyn ClientCertVerifier>)
-        }
-    };
-    verifier.map_err(io::Error::other)
+    let (strict, verification) = (builder.build().map_err(io::Error::other)?, auth.verification);
+    Ok(Arc::new(Verifier {
+        strict,
+        verification,
+        intermediates_max: auth.intermediates_max.map_or(usize::MAX, usize::from),
+    }))
 }
 
 pub(super) fn config(
@@ -267,5 +272,26 @@ mod tests {
                 .is_ok()
         };
         assert_eq!([parses(&key), parses(&other)], [true, false]);
+    }
+
+    #[test]
+    fn a_client_may_send_only_so_many_intermediate_certificates() {
+        let authority = |name: &str| {
+            let mut params = rcgen::CertificateParams::default();
+            params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+            params.distinguished_name.push(rcgen::DnType::CommonName, name);
+            params
+        };
+        let key = || rcgen::KeyPair::generate().unwrap();
+        let root = rcgen::CertifiedIssuer::self_signed(authority("root"), key()).unwrap();
+        let upper = rcgen::CertifiedIssuer::signed_by(authority("upper"), key(), &root).unwrap();
+        let lower = rcgen::CertifiedIssuer::signed_by(authority("lower"), key(), &upper).unwrap();
+        let leaf = rcgen::CertificateParams::default().signed_by(&key(), &lower).unwrap();
+        let is_accepted = |intermediates_max: Option<u8>| {
+            let auth = ClientAuth { authorities: root.pem().into(), intermediates_max, ..ClientAuth::default() };
+            let (chain, now) = ([lower.der().clone(), upper.der().clone()], rustls_pki_types::UnixTime::now());
+            verifier(&auth).unwrap().verify_client_cert(leaf.der(), &chain, now).is_ok()
+        };
+        assert_eq!([Some(1), Some(2), None].map(is_accepted), [false, true, true]);
     }
 }

@@ -12,6 +12,33 @@ const BURST_MULTIPLIER: u32 = 5;
 /// A check takes about 0.3 s at this cost, and twice as long with each step.
 const BCRYPT_COST_MAX: u32 = 12;
 const SHA_ROUNDS_MAX: u32 = 700_000;
+const EACH_REQUEST: &str = "is not implemented, so the server checks each request";
+const POOLED: &str = "is not needed, because connections to the server are reused";
+const NO_URL: &str = "needs auth-url";
+/// Annotations that cannot keep a client out, with the reason why they have no effect if they are still unread.
+const HARMLESS: [(&str, &str); 21] = [
+    ("auth-always-set-cookie", NO_URL),
+    ("auth-cache-duration", EACH_REQUEST),
+    ("auth-cache-key", EACH_REQUEST),
+    ("auth-keepalive", POOLED),
+    ("auth-keepalive-requests", POOLED),
+    ("auth-keepalive-share-vars", POOLED),
+    ("auth-keepalive-timeout", POOLED),
+    ("auth-method", NO_URL),
+    ("auth-realm", "needs auth-type"),
+    ("auth-request-redirect", NO_URL),
+    ("auth-response-headers", NO_URL),
+    ("auth-secret-type", "needs auth-type"),
+    ("auth-signin", NO_URL),
+    ("auth-signin-redirect-param", NO_URL),
+    ("auth-tls-error-page", "is not implemented, so a rejected client's TLS handshake fails"),
+    ("auth-tls-pass-certificate-to-upstream", "needs auth-tls-secret"),
+    ("auth-tls-verify-depth", "needs auth-tls-secret"),
+    ("enable-global-auth", "refers to a setting of ingress-nginx"),
+    ("modsecurity-transaction-id", "needs ModSecurity"),
+    ("proxy-ssl-server-name", "is not needed, because proxy-ssl-name is always sent"),
+    ("preserve-trailing-slash", "is not needed, because a redirect keeps the path"),
+];
 
 pub(super) fn read(reader: &mut Reader, options: &mut Options) {
     let some_networks = |text: &str| Some(networks(text)?).filter(|all| !all.is_empty()).ok_or("is empty".to_string());
@@ -38,6 +65,9 @@ pub(super) fn read(reader: &mut Reader, options: &mut Options) {
         reader.close("canary", "cannot be combined with client certificates or ssl-passthrough");
     }
     backend_tls(reader, options);
+    for (name, why) in HARMLESS {
+        reader.optional(name, |_| Err::<(), _>(why.into()));
+    }
 }
 
 fn choice<T: Copy>(text: &str, choices: &[(&str, T)]) -> Result<T, String> {
@@ -141,6 +171,7 @@ fn authorities(reader: &mut Reader, name: &str, data: &Credentials) -> Blob {
 
 fn client_auth(reader: &mut Reader) -> Option<ClientAuth> {
     if !reader.unread.contains_key("auth-tls-secret") {
+        reader.unread.retain(|name, text| (name.as_str(), text.as_str()) != ("auth-tls-verify-client", "off"));
         return None;
     }
     let modes = [
@@ -151,9 +182,11 @@ fn client_auth(reader: &mut Reader) -> Option<ClientAuth> {
     ];
     let verification = reader.guard("auth-tls-verify-client", |text| choice(text, &modes));
     let passes_certificate = reader.flag("auth-tls-pass-certificate-to-upstream");
+    let depth = reader.guard("auth-tls-verify-depth", number).unwrap_or(0).clamp(1, 10);
     let data = reader.secret("auth-tls-secret")?;
     let verification = verification.unwrap_or(Some(Verification::Required))?;
-    Some(ClientAuth { authorities: authorities(reader, "auth-tls-secret", &data), verification, passes_certificate })
+    let authorities = authorities(reader, "auth-tls-secret", &data);
+    Some(ClientAuth { authorities, verification, passes_certificate, intermediates_max: u8::try_from(depth).ok() })
 }
 
 fn backend_tls(reader: &mut Reader, options: &mut Options) {

@@ -194,6 +194,10 @@ async fn each_annotation_has_its_effect() {
         ("auth-url=http://yes.$namespace.svc?a", "GET /", 200, ""),
         ("auth-url=http://no.shop.svc auth-always-set-cookie=true", "GET /", 401, "set-cookie: a=b\r"),
         ("auth-url=http://no.shop.svc auth-signin=/in", "GET /", 302, "set-cookie: a=b\r"),
+        ("auth-url=http://yes.shop.svc auth-cache-key=$remote_user auth-keepalive=16", "GET /", 200, ""),
+        ("auth-signin=https://b.test auth-response-headers=X-User auth-tls-verify-client=off", "GET /", 200, ""),
+        ("auth-secret=users", "GET /", 503, ""),
+        ("auth-tls-verify-client=on", "GET /", 503, ""),
         ("ssl-passthrough=true", "GET /", 308, ""),
     ] {
         check(&proxy(json!({}), &[("/", "web", annotations)]).await, request, status, part).await;

@@ -166,7 +166,14 @@ async fn a_client_needs_a_certificate_of_the_named_ca() {
     for rejected in [get(&fixture, None).await, get(&fixture, Some(&stranger)).await] {
         assert!(rejected.is_empty() || rejected.starts_with("HTTP/1.1 4"), "{rejected}");
     }
-    let optional = identity.proxy(443, "web", &format!("{ON} auth-tls-verify-client=optional"), unused).await;
+    let optional = identity
+        .proxy(
+            443,
+            "web",
+            &format!("{ON} auth-tls-verify-client=optional auth-tls-verify-depth=1 auth-tls-error-page=http://e.test"),
+            unused,
+        )
+        .await;
     let anonymous = get(&optional, None).await;
     assert!(anonymous.starts_with("HTTP/1.1 200") && anonymous.contains("ssl-client-verify: NONE"), "{anonymous}");
     assert!(!accepted.contains("forged") && !anonymous.contains("forged"), "{accepted}{anonymous}");
