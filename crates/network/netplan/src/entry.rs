@@ -37,6 +37,8 @@ pub enum Filter {
     /// A restriction cannot be applied.
     Closed,
     RedirectToTls,
+    /// The same if the `tls` of any Ingress names the host.
+    RedirectSecuredHostToTls,
     /// The connection must have been accepted with this check.
     ClientCertificate(Arc<ClientAuth>),
     Cors(Cors),

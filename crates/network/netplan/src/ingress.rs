@@ -29,11 +29,18 @@ struct Common {
     responses: Vec<Interned<Filter>>,
     limits: Vec<Interned<Filter>>,
     access: Option<Interned<Access>>,
+    /// `access` without authentication.
+    source_ranges: Option<Interned<Access>>,
     rewrite: Option<Interned<Filter>>,
     headers: Vec<Interned<Filter>>,
     persistence: Option<Interned<Persistence>>,
     hash_by: Option<Interned<Template>>,
     canary: Option<Interned<Canary>>,
+}
+
+/// A CA sends no credentials, and cert-manager adds such a path to the Ingress that it secures.
+fn is_challenge(path: &IngressPath) -> bool {
+    path.path.starts_with(edge_config::acme::CHALLENGE_PATH.trim_end_matches('/'))
 }
 
 fn present<const N: usize>(filters: [Option<Filter>; N]) -> Vec<Interned<Filter>> {
@@ -65,6 +72,10 @@ impl Common {
                 options.limits.clone().map(Filter::Limit),
             ]),
             access: options.access.clone().map(Interned::new),
+            source_ranges: options
+                .access
+                .clone()
+                .map(|all| Interned::new(Access { basic: None, external: None, ..all })),
             rewrite: options.rewrite.clone().map(Filter::RewriteTo).map(Interned::new),
             headers: present([headers.map(Filter::RequestHeaders), templates.map(Filter::RequestTemplates)]),
             persistence: options.persistence.clone().map(Interned::new),
@@ -140,7 +151,7 @@ impl<'a> Compiler<'a> {
             return vec![Interned::new(Filter::Closed)];
         }
         let mut filters = self.common.limits.clone();
-        if let Some(access) = &self.common.access {
+        if let Some(access) = if is_challenge(path) { &self.common.source_ranges } else { &self.common.access } {
             let server = access.external.as_ref().map(|auth| self.auth_server(auth, &path.host, resolver));
             filters.push(Interned::new(Filter::Access(access.clone(), server)));
         }
@@ -148,6 +159,9 @@ impl<'a> Compiler<'a> {
     }
 
     fn tls_redirect(&self, path: &IngressPath) -> Option<Filter> {
+        if is_challenge(path) {
+            return None;
+        }
         let options = &self.options;
         let wildcard = path.host.find('.').map(|dot| format!("*{}", &path.host[dot..])).unwrap_or_default();
         let has_tls = [path.host.as_str(), &wildcard, ""].iter().any(|name| self.tls_hosts.contains(name));
@@ -155,7 +169,7 @@ impl<'a> Compiler<'a> {
         if needs_tls || (options.redirects_to_tls && has_tls) {
             return Some(Filter::RedirectToTls);
         }
-        None
+        options.redirects_to_tls.then_some(Filter::RedirectSecuredHostToTls)
     }
 
     fn filters(&self, path: &IngressPath, resolver: &mut Resolver) -> Vec<Interned<Filter>> {
@@ -164,7 +178,9 @@ impl<'a> Compiler<'a> {
         }
         let (common, mut filters) = (&self.common, Vec::new());
         let mut tls_redirect = self.tls_redirect(path).map(Interned::new);
-        if let Some(check) = &common.client_certificate {
+        if let Some(check) = &common.client_certificate
+            && !is_challenge(path)
+        {
             filters.extend(tls_redirect.take().into_iter().chain([check.clone()]));
         }
         filters.extend(common.responses.iter().cloned().chain(tls_redirect));

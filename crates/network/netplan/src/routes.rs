@@ -290,6 +290,13 @@ impl Routes {
         self.hosts(name).next()?.passthrough.iter().find(|entry| allowed.has(&entry.route.1.0))
     }
 
+    /// Whether an Ingress that may serve a host names it, or its wildcard, in `tls`.
+    pub fn is_secured(&self, host: &str) -> bool {
+        let (allowed, [name, wildcard, _]) = (self.holders_of(host), host_keys(host));
+        let keys = [name, wildcard].into_iter().filter(|key| !key.is_empty());
+        keys.filter_map(|key| self.shard(key)?.secured.get(key)).flatten().any(|namespace| allowed.has(namespace))
+    }
+
     /// The check of client certificates that an Ingress asks for under a server name.
     pub fn client_auth(&self, name: &str) -> Option<&Arc<ClientAuth>> {
         let allowed = self.holders_of(name);

@@ -70,6 +70,8 @@ pub(crate) struct Shard {
     /// These two are by the key of a host.
     pub(crate) hosts: BTreeMap<String, Host>,
     pub(crate) certificates: BTreeMap<String, Vec<Offer>>,
+    /// The namespaces whose `tls` entries name each key, also without an existing Secret.
+    pub(crate) secured: BTreeMap<String, BTreeSet<String>>,
     pub(crate) holders: Holders,
     pub(crate) used: Used,
     pub(crate) problems: Vec<String>,
@@ -126,7 +128,8 @@ impl Shard {
         resolver: &mut Resolver,
     ) {
         let (ingress, namespace) = (part.ingress, &part.name.0);
-        let mut started_canaries = BTreeSet::new();
+        let (mut started_canaries, mut with_root) = (BTreeSet::new(), BTreeSet::new());
+        let has_app_root = ingress.options.as_ref().is_some_and(|options| options.app_root.is_some());
         compiler.start_shard();
         let fallback = ingress.default_backend.clone().map(|backend| IngressPath { backend, ..IngressPath::default() });
         let fallback = fallback.map(|path| Arc::new(compiler.entry(&path, false, resolver)));
@@ -142,6 +145,11 @@ impl Shard {
                 compiler.add_canary(path, &mut entry, resolver);
             }
             let host = self.hosts.entry(key_of(&path.host).into()).or_default();
+            // `app-root` applies to the whole host, also if no path of its Ingress is `/`.
+            if has_app_root && with_root.insert(&path.host) {
+                let root = IngressPath { path: "/".into(), exact: true, ..IngressPath::clone(path) };
+                host.table.add(compiler.entry(&root, false, resolver));
+            }
             if entry.is_passthrough && !path.host.is_empty() {
                 host.passthrough.push(Arc::new(entry.clone()));
             }
@@ -161,6 +169,7 @@ impl Shard {
         let mut certificates = BTreeMap::new();
         for (host, secret) in &part.secured {
             self.holders.add(host, namespace, false);
+            self.secured.entry(key_of(host).into()).or_default().insert(namespace.to_string());
             let stored =
                 || resolver.cluster.certificates.get(&(namespace.clone(), (*secret).into())).cloned().map(Arc::new);
             if let Some(certificate) = certificates.entry(secret).or_insert_with(stored) {

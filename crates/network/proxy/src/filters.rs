@@ -10,7 +10,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri};
 use netplan::entry::{Entry, Filter};
 use netplan::gateway::{Destination, HeaderChanges, Pair};
 use netplan::interned::Interned;
-use netplan::routes::normalized_bytes;
+use netplan::routes::{normalized, normalized_bytes};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -58,6 +58,10 @@ fn redirect(entry: &Entry, to: &Destination, call: &Call) -> Stop {
         target(entry, to, &call.uri)
     );
     Stop::redirect(to.status_code.unwrap_or(302), location)
+}
+
+fn redirect_to_tls(call: &Call) -> Stop {
+    Stop::redirect(308, format!("https://{}{}", call.host, call.request_uri()))
 }
 
 async fn capture(entry: &Arc<Entry>, call: &mut Call<'_>) -> Result<(), Failure> {
@@ -114,8 +118,11 @@ fn check_certificate(auth: &ClientAuth, call: &mut Call) -> Result<(), Stop> {
 fn apply_one(filter: &Filter, entry: &Entry, call: &mut Call) -> Result<(), Stop> {
     match filter {
         Filter::Closed => return Err(CLOSED.into()),
-        Filter::RedirectToTls if !call.is_https => {
-            return Err(Stop::redirect(308, format!("https://{}{}", call.host, call.request_uri())));
+        Filter::RedirectToTls if !call.is_https => return Err(redirect_to_tls(call)),
+        Filter::RedirectSecuredHostToTls
+            if !call.is_https && call.client.shared.routes.read().is_secured(call.host) =>
+        {
+            return Err(redirect_to_tls(call));
         }
         Filter::ClientCertificate(auth) => check_certificate(auth, call)?,
         Filter::Cors(cors) => cors::preflight(cors, &call.head)?,
@@ -131,7 +138,7 @@ fn apply_one(filter: &Filter, entry: &Entry, call: &mut Call) -> Result<(), Stop
             }
             call.body_bytes_max = call.body_bytes_max.min(*limit);
         }
-        Filter::AppRoot(root) if call.uri.path() == "/" => return Err(Stop::redirect(302, root.clone())),
+        Filter::AppRoot(root) if normalized(call.uri.path()) == "/" => return Err(Stop::redirect(302, root.clone())),
         Filter::RedirectTo(code, location) => return Err(Stop::redirect(*code, call.expand(location))),
         Filter::Redirect(to) => return Err(redirect(entry, to, call)),
         Filter::Rewrite(to) => {
@@ -157,6 +164,7 @@ fn apply_one(filter: &Filter, entry: &Entry, call: &mut Call) -> Result<(), Stop
         | Filter::Mirror(..)
         | Filter::Access(..)
         | Filter::Capture
+        | Filter::RedirectSecuredHostToTls
         | Filter::StrictTransport(_)
         | Filter::Limit(_)
         | Filter::ResponseHeaders(_) => {}

@@ -102,8 +102,9 @@ pub(super) async fn routes(settings: Value, ingresses: &[(&str, &str, &str)], ex
             |name: &str| if name.contains('/') { name.into() } else { format!("nginx.ingress.kubernetes.io/{name}") };
         let annotations: Value = pairs.map(|(name, value)| (key(name), value)).collect();
         let path = json!({"path": path, "backend": {"service": {"name": service, "port": {"number": 80}}}});
-        let spec =
-            json!({"rules": [{"host": "web.example", "http": {"paths": [path]}}], "tls": [{"hosts": ["web.example"]}]});
+        // Only the first Ingress has `tls`.
+        let tls = if number == 0 { json!([{"hosts": ["web.example"]}]) } else { json!([]) };
+        let spec = json!({"rules": [{"host": "web.example", "http": {"paths": [path]}}], "tls": tls});
         let object = json!({"metadata": {"namespace": "shop", "annotations": annotations}, "spec": spec});
         let ingress = project::ingress(&record(registry::INGRESS, "i", &object), &object, &stored);
         set(&format!("ingress/shop/{number}"), json!(ingress));
@@ -291,4 +292,29 @@ async fn a_costly_pattern_matches_in_its_turn_or_fails_closed() {
     check(&fixture, &format!("GET /ab{}z", "c".repeat(2_000)), 200, "GET /z HTTP").await;
     check(&fixture, &format!("GET /ab{}", "c".repeat(20_000)), 414, "regular expressions").await;
     check(&fixture, &format!("GET /b{}", "c".repeat(20_000)), 401, "").await;
+}
+
+#[tokio::test]
+async fn annotations_reach_as_far_as_in_ingress_nginx() {
+    const PROTECTED: &str = "ssl-redirect=true auth-type=basic auth-secret=users";
+    let ingresses = [
+        ("/app", "web", "app-root=/app"),
+        ("/admin", "web", PROTECTED),
+        ("/.well-known/acme-challenge/a", "web", PROTECTED),
+        ("/.well-known/acme-challenge/b", "web", "auth-url=http://no.shop.svc denylist-source-range=127.0.0.1"),
+        ("/moved", "web", "auth-url=http://no.shop.svc permanent-redirect=https://b.test"),
+    ];
+    let fixture = proxy(json!({}), &ingresses).await;
+    for (path, status) in [
+        ("/", 302),
+        ("/a/..", 302),
+        ("/other", 404),
+        ("/admin", 308),
+        ("/.well-known/acme-challenge/a", 200),
+        ("/.well-known/acme-challenge/a/../../../admin", 308),
+        ("/.well-known/acme-challenge/b", 403),
+        ("/moved", 301),
+    ] {
+        check(&fixture, &format!("GET {path}"), status, "").await;
+    }
 }
