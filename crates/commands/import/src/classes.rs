@@ -2,6 +2,7 @@
 //! that name such a class then need no change.
 
 use crate::classify::group_and_kind;
+use edge_config::nginx::PASSTHROUGH;
 use objects::kinds::ingress_class::CONTROLLER;
 use objects::storage::{DEFAULT_CLASS, LOCAL_DRIVER, WAIT};
 use objects::{Value, ValueExt, json};
@@ -44,8 +45,15 @@ pub(crate) fn well_known(kind: &str, name: &str) -> Option<Value> {
     Some(class)
 }
 
+/// Whether an object runs ingress-nginx with the flag without which it ignores `ssl-passthrough`.
+pub(crate) fn enables_passthrough(workload: &Value) -> bool {
+    let containers = workload.items("spec.template.spec.containers").iter();
+    let mut words = containers.flat_map(|container| container.items("args").iter().chain(container.items("command")));
+    words.any(|word| word == "--enable-ssl-passthrough" || word == "--enable-ssl-passthrough=true")
+}
+
 /// Returns a note if the object is a class that was changed.
-pub(crate) fn translate(class: &mut Value) -> Option<&'static str> {
+pub(crate) fn translate(class: &mut Value, has_passthrough: bool) -> Option<&'static str> {
     match group_and_kind(class) {
         ("storage.k8s.io", "StorageClass") if is_local_provisioner(class.text("provisioner")) => {
             class.set("provisioner", LOCAL_DRIVER);
@@ -59,6 +67,7 @@ pub(crate) fn translate(class: &mut Value) -> Option<&'static str> {
                 let annotations = class.object("metadata.annotations");
                 annotations.insert("nginx.ingress.kubernetes.io/ssl-redirect".into(), "true".into());
                 annotations.insert("nginx.ingress.kubernetes.io/proxy-body-size".into(), "1m".into());
+                annotations.insert(PASSTHROUGH.into(), has_passthrough.to_string().into());
             }
             class.set("spec", json!({"controller": CONTROLLER}));
             Some("is served by Balsa's ingress proxy")

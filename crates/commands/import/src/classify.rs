@@ -2,6 +2,7 @@
 
 use crate::report::{Category, Entry, Report};
 use crate::{add_ons, classes, clean};
+use edge_config::nginx::PASSTHROUGH;
 use objects::{Value, ValueExt, json, registry};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -146,11 +147,13 @@ struct Others {
     services_with_selectors: BTreeSet<(String, String)>,
     volumes: BTreeMap<String, Value>,
     translated_classes: BTreeSet<(String, String)>,
+    has_passthrough: bool,
 }
 
 impl Others {
     fn of(objects: &[Value]) -> Others {
-        let mut others = Others::default();
+        let mut others =
+            Others { has_passthrough: objects.iter().any(classes::enables_passthrough), ..Others::default() };
         for object in objects {
             let name = object.text("metadata.name").to_string();
             match group_and_kind(object) {
@@ -158,7 +161,9 @@ impl Others {
                     others.services_with_selectors.insert((object.text("metadata.namespace").into(), name));
                 }
                 ("", "PersistentVolume") => drop(others.volumes.insert(name, object.clone())),
-                (_, kind @ ("StorageClass" | "IngressClass")) if classes::translate(&mut object.clone()).is_some() => {
+                (_, kind @ ("StorageClass" | "IngressClass"))
+                    if classes::translate(&mut object.clone(), false).is_some() =>
+                {
                     others.translated_classes.insert((kind.into(), name));
                 }
                 _ => {}
@@ -221,11 +226,18 @@ impl Others {
             return entry;
         }
         self.follow_data(&mut object, data);
-        let mut notes = Vec::from_iter(classes::translate(&mut object).map(String::from));
+        let mut notes = Vec::from_iter(classes::translate(&mut object, self.has_passthrough).map(String::from));
         for (kind, name) in classes::used_by(&object) {
             if self.translated_classes.contains(&(kind.into(), name.into())) {
                 notes.push(format!("uses the translated {kind} {name}"));
             }
+        }
+        let asks_for_passthrough = object.annotation("nginx.ingress.kubernetes.io/ssl-passthrough") == Some("true");
+        if asks_for_passthrough && !self.has_passthrough {
+            notes.push(format!(
+                "its ssl-passthrough stays off, because no controller in the source has --enable-ssl-passthrough; to \
+                 turn it on, set {PASSTHROUGH} to true on its class"
+            ));
         }
         notes.dedup();
         if group_and_kind(&object) == ("", "PersistentVolume") && !object.text("metadata.uid").is_empty() {

@@ -287,7 +287,8 @@ impl Routes {
     /// The Ingress that receives the TLS connections for a server name unopened.
     pub fn passthrough(&self, name: &str) -> Option<&Arc<Entry>> {
         let allowed = self.holders_of(name);
-        self.hosts(name).next()?.passthrough.iter().find(|entry| allowed.has(&entry.route.1.0))
+        let host = self.hosts(name).next().filter(|host| !host.is_restricted)?;
+        host.passthrough.iter().find(|entry| allowed.has(&entry.route.1.0))
     }
 
     /// Whether an Ingress that may serve a host names it, or its wildcard, in `tls`.

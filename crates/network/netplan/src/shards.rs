@@ -46,6 +46,8 @@ pub(crate) struct Host {
     pub(crate) fallbacks: Vec<Arc<Entry>>,
     /// The entries of Ingresses with `ssl-passthrough`.
     pub(crate) passthrough: Vec<Arc<Entry>>,
+    /// Another Ingress restricts a path, which a connection that is passed through would skip.
+    pub(crate) is_restricted: bool,
     /// The client certificate check of each Ingress that has one, with its namespace.
     pub(crate) client_auth: Vec<(String, Arc<ClientAuth>)>,
 }
@@ -129,6 +131,7 @@ impl Shard {
     ) {
         let (ingress, namespace) = (part.ingress, &part.name.0);
         let (mut started_canaries, mut with_root) = (BTreeSet::new(), BTreeSet::new());
+        let is_restricted = ingress.is_closed || ingress.options.as_ref().is_some_and(|options| options.restricts());
         let has_app_root = ingress.options.as_ref().is_some_and(|options| options.app_root.is_some());
         compiler.start_shard();
         let fallback = ingress.default_backend.clone().map(|backend| IngressPath { backend, ..IngressPath::default() });
@@ -150,7 +153,8 @@ impl Shard {
                 let root = IngressPath { path: "/".into(), exact: true, ..IngressPath::clone(path) };
                 host.table.add(compiler.entry(&root, false, resolver));
             }
-            if entry.is_passthrough && !path.host.is_empty() {
+            host.is_restricted |= is_restricted && !entry.is_passthrough;
+            if entry.is_passthrough && !path.host.is_empty() && ["", "/"].contains(&path.path.as_str()) {
                 host.passthrough.push(Arc::new(entry.clone()));
             }
             host.table.add(entry);

@@ -78,7 +78,7 @@ fn find_in(routes: &Routes, client: &Client, host: &str, head: &Parts, steps: &S
     let Some(entry) = routes.find_ingress(&incoming) else { return rule.cloned().ok_or(NO_ROUTE) };
     // A check of client certificates applies to all Ingresses of its host.
     let is_unchecked = || routes.client_auth(host).is_some_and(|auth| client.client_auth.as_ref() != Some(auth));
-    if door.is_tls && (is_unchecked() || entry.is_passthrough) {
+    if door.is_tls && (is_unchecked() || (entry.is_passthrough && routes.passthrough(host).is_some())) {
         return Err(filters::MISDIRECTED);
     }
     Ok(entry.clone())

@@ -1,10 +1,12 @@
 //! The annotations that restrict access. A value that cannot be applied closes the Ingress.
 
 use super::credentials::Credentials;
-use super::{AUTH_VERIFY, Reader, header_value, list, number, routing, token};
+use super::{AUTH_VERIFY, PASSTHROUGH, PREFIX, Reader, header_value, list, number, routing, token};
 use crate::Template;
 use crate::blob::Blob;
-use crate::options::{Access, BasicAuth, ClientAuth, ExternalAuth, Limits, Options, Roots, Verification};
+use crate::options::{
+    Access, BackendProtocol, BasicAuth, ClientAuth, ExternalAuth, Limits, Options, Roots, Verification,
+};
 use objects::ValueExt;
 use objects::edge::{flag, networks};
 
@@ -56,7 +58,7 @@ pub(super) fn read(reader: &mut Reader, options: &mut Options) {
     }
     options.limits = limits(reader);
     options.client_auth = client_auth(reader);
-    options.is_passthrough = reader.guard("ssl-passthrough", flag).unwrap_or(false);
+    passthrough(reader, options);
     let has_request_checks = options.access.as_ref().is_some_and(|one| one.basic.is_some() || one.external.is_some());
     if options.is_passthrough && (has_request_checks || options.client_auth.is_some()) {
         reader.close("ssl-passthrough", "cannot be combined with authentication");
@@ -68,6 +70,24 @@ pub(super) fn read(reader: &mut Reader, options: &mut Options) {
     for (name, why) in HARMLESS {
         reader.optional(name, |_| Err::<(), _>(why.into()));
     }
+}
+
+/// Where the proxy terminates TLS after all, it connects to the backend with TLS, as ingress-nginx does.
+fn passthrough(reader: &mut Reader, options: &mut Options) {
+    let is_enabled = reader.guard(PASSTHROUGH, flag).unwrap_or(true);
+    if reader.guard("ssl-passthrough", flag) != Some(true) {
+        return;
+    }
+    options.protocol.get_or_insert(BackendProtocol::Https);
+    let why = if !is_enabled {
+        format!("{PASSTHROUGH} is false")
+    } else if !reader.paths().any(|path| ["", "/"].contains(&path)) {
+        "no rule has the path /".into()
+    } else {
+        options.is_passthrough = true;
+        return;
+    };
+    reader.reading.problems.push(format!("the annotation {PREFIX}ssl-passthrough has no effect, because {why}"));
 }
 
 fn choice<T: Copy>(text: &str, choices: &[(&str, T)]) -> Result<T, String> {

@@ -24,7 +24,8 @@ pub const PREFIX: &str = "nginx.ingress.kubernetes.io/";
 const HSTS: &str = "balsa.dev/hsts";
 const UNDERSCORES: &str = "balsa.dev/underscores-in-headers";
 const AUTH_VERIFY: &str = "balsa.dev/auth-url-verify";
-const OWN: &[&str] = &[AUTH_VERIFY, HSTS, UNDERSCORES];
+pub const PASSTHROUGH: &str = "balsa.dev/enable-ssl-passthrough";
+const OWN: &[&str] = &[AUTH_VERIFY, HSTS, PASSTHROUGH, UNDERSCORES];
 /// The proxy goes through a list for each request.
 const LIST_ITEMS_MAX: usize = 1_000;
 /// On a worker of feature level 4, each path has a copy of the options.

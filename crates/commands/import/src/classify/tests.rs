@@ -92,3 +92,20 @@ fn the_later_of_two_definitions_is_used() {
     assert_eq!(values, ["second"]);
     assert!(report.text().contains("it is defined twice"));
 }
+
+/// The imported form of the object of this kind.
+fn imported(kind: &str, source: &str) -> Value {
+    let report = all(cli_support::manifests::parse(source.as_bytes()).unwrap());
+    report.entries.into_iter().find(|entry| entry.kind == kind).unwrap().object.unwrap()
+}
+
+#[test]
+fn passthrough_is_on_only_if_the_sources_controller_has_its_flag() {
+    for (flag, expected) in [("--v=2", "false"), ("--enable-ssl-passthrough", "true")] {
+        let source = format!(
+            "{{apiVersion: networking.k8s.io/v1, kind: Ingress, metadata: {{name: a}}, spec: {{ingressClassName: nginx}}}}\n---\n\
+             {{apiVersion: apps/v1, kind: Deployment, metadata: {{name: c}}, spec: {{template: {{spec: {{containers: [{{args: [{flag}]}}]}}}}}}}}"
+        );
+        assert_eq!(imported("IngressClass", &source).annotation(PASSTHROUGH), Some(expected));
+    }
+}

@@ -186,3 +186,21 @@ async fn a_passed_through_connection_ends_at_the_backend() {
     let response = get(&fixture, Some(&identity)).await;
     assert!(response.ends_with("mutual HTTP/1.1"), "{response}");
 }
+
+#[tokio::test]
+async fn a_connection_is_not_passed_through_where_that_is_off_or_would_skip_a_restriction() {
+    const ON: &str = "ssl-passthrough=true";
+    let identity = Identity::new();
+    let backends = [identity.backend(true).await];
+    let cases: [&[(&str, &str, &str)]; 3] = [
+        &[("/", "extra", "ssl-passthrough=true balsa.dev/enable-ssl-passthrough=false")],
+        &[("/", "extra", ON), ("/admin", "extra", "auth-type=basic auth-secret=users")],
+        &[("/app", "extra", ON), ("/", "extra", "backend-protocol=HTTPS")],
+    ];
+    for ingresses in cases {
+        let fixture = proxy_with(json!({}), ingresses, Extras { port: 443, backends: &backends, secret: &[] }).await;
+        // The backend would see the client's certificate on a connection that was passed through.
+        let response = get(&fixture, Some(&identity)).await;
+        assert!(response.ends_with("tls HTTP/1.1"), "{ingresses:?}: {response}");
+    }
+}
