@@ -26,8 +26,9 @@ pub struct Cors {
     pub expose_headers: Vec<String>,
     pub allow_credentials: bool,
     pub max_age: Option<u32>,
-    /// `*` is sent as it is, as in ingress-nginx, so browsers send no credentials to any origin.
-    pub has_literal_wildcard: bool,
+    /// The rules are those of ingress-nginx, and not those of the Gateway API.
+    #[serde(rename = "hasLiteralWildcard")]
+    pub is_nginx: bool,
 }
 
 /// Keeps a client on one endpoint, by a token in a cookie or a header.

@@ -118,7 +118,7 @@ fn cors(reader: &mut Reader) -> Option<Cors> {
         expose_headers: names("cors-expose-headers", ""),
         allow_credentials: reader.optional("cors-allow-credentials", settings::flag).unwrap_or(true),
         max_age: Some(reader.optional("cors-max-age", number).unwrap_or(CORS_MAX_AGE_S)),
-        has_literal_wildcard: true,
+        is_nginx: true,
     };
     reader.flag("enable-cors").then_some(cors)
 }

@@ -199,6 +199,9 @@ async fn each_annotation_has_its_effect() {
         ("auth-signin=https://b.test auth-response-headers=X-User auth-tls-verify-client=off", "GET /", 200, ""),
         ("auth-secret=users", "GET /", 503, ""),
         ("auth-tls-verify-client=on", "GET /", 503, ""),
+        ("enable-cors=true", "OPTIONS /", 204, "access-control-max-age: 1728000\r"),
+        ("enable-cors=true cors-allow-headers=*", "GET /", 200, "access-control-allow-headers: *\r"),
+        ("enable-cors=true cors-allow-origin=https://*.test", PREFLIGHT, 200, "OPTIONS / HTTP"),
         ("ssl-passthrough=true", "GET /", 308, ""),
     ] {
         check(&proxy(json!({}), &[("/", "web", annotations)]).await, request, status, part).await;
