@@ -40,6 +40,8 @@ pub struct Persistence {
     /// Appended to `Set-Cookie`, each with a leading `; `.
     pub attributes: String,
     pub lifetime_seconds: Option<u64>,
+    /// The path of the rule replaces `Path=/`, so that two rules of a host keep separate cookies.
+    pub has_rule_path: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

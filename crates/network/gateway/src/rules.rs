@@ -83,7 +83,7 @@ fn persistence(spec: &Value) -> Persistence {
         _ => "; Path=/".into(),
     };
     let name = spec.at("sessionName").as_str().unwrap_or("balsa-session").into();
-    Persistence { name, is_header: spec.text("type") == "Header", attributes, lifetime_seconds }
+    Persistence { name, is_header: spec.text("type") == "Header", attributes, lifetime_seconds, has_rule_path: false }
 }
 
 impl Reader<'_> {

@@ -123,6 +123,13 @@ impl Entry {
         self.matcher.pattern.as_ref().map(|pattern| pattern.groups(path, steps)).unwrap_or_default()
     }
 
+    /// The path of the rule, if a cookie can have it.
+    pub fn cookie_path(&self) -> Option<&str> {
+        let path = &self.matcher.path;
+        let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/-_~".contains(&byte);
+        if path.starts_with('/') && path.bytes().all(is_plain) { Some(path) } else { None }
+    }
+
     /// Whether a request can have to wait for an endpoint.
     pub fn may_wait(&self) -> bool {
         self.shares.iter().flat_map(|share| &share.upstream).any(|upstream| upstream.must_wait())

@@ -110,12 +110,15 @@ pub(super) fn side(upstream: &Arc<Upstream>, preference: Preference) -> &Arc<Ups
 
 /// Gives the client a token for the endpoint that served it.
 pub(super) fn remember(entry: &Entry, target: SocketAddr, is_https: bool, headers: &mut HeaderMap) -> Option<()> {
-    let Persistence { name, is_header, attributes, .. } = entry.persistence.as_deref()?;
+    let Persistence { name, is_header, attributes, has_rule_path, .. } = entry.persistence.as_deref()?;
     let text = format!("{:x}-{:x}", token(entry, target), now_s());
     if *is_header {
         let name = HeaderName::try_from(name).ok().filter(|name| !filters::is_framing(name))?;
         headers.insert(name, text.try_into().ok()?);
     } else {
+        let path = if *has_rule_path { entry.cookie_path() } else { None };
+        let attributes =
+            path.map_or_else(|| attributes.clone(), |path| attributes.replacen("Path=/", &format!("Path={path}"), 1));
         let secure = if is_https && !attributes.ends_with("; Secure") { "; Secure" } else { "" };
         headers.append(SET_COOKIE, HeaderValue::try_from(format!("{name}={text}{attributes}{secure}; HttpOnly")).ok()?);
     }

@@ -129,7 +129,8 @@ fn persistence(reader: &mut Reader) -> Option<Persistence> {
     if reader.unread.get("affinity-mode").is_some_and(|mode| mode == "persistent") {
         reader.text("affinity-mode");
     }
-    let mut attributes = format!("; Path={}", reader.optional("session-cookie-path", path).as_deref().unwrap_or("/"));
+    let own_path = reader.optional("session-cookie-path", path);
+    let mut attributes = format!("; Path={}", own_path.as_deref().unwrap_or("/"));
     let expires = reader.optional("session-cookie-expires", number);
     if let Some(seconds) = reader.optional("session-cookie-max-age", number).or(expires) {
         attributes += &format!("; Max-Age={seconds}");
@@ -143,7 +144,7 @@ fn persistence(reader: &mut Reader) -> Option<Persistence> {
         attributes += "; Secure";
     }
     let name = reader.optional("session-cookie-name", token).unwrap_or_else(|| "INGRESSCOOKIE".into());
-    Some(Persistence { name, attributes, ..Persistence::default() })
+    Some(Persistence { name, attributes, has_rule_path: own_path.is_none(), ..Persistence::default() })
 }
 
 fn canary(reader: &mut Reader) -> Option<Canary> {
@@ -155,8 +156,8 @@ fn canary(reader: &mut Reader) -> Option<Canary> {
     let value = reader.text("canary-by-header-value").map(|value| Pattern::complete(&Pattern::escape(&value)));
     let canary = Canary {
         weight: reader.optional("canary-weight", number).unwrap_or(0),
-        total: reader.optional("canary-weight-total", number).filter(|total| *total > 0).unwrap_or(100),
-        header: reader.optional("canary-by-header", token).unwrap_or_default(),
+        total: reader.optional("canary-weight-total", number).unwrap_or(0).max(100),
+        header: reader.optional("canary-by-header", token).unwrap_or_default().replace('_', "-"),
         header_pattern: value.or(pattern),
         cookie: reader.optional("canary-by-cookie", token).unwrap_or_default(),
     };

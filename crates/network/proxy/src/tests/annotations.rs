@@ -251,7 +251,8 @@ async fn a_canary_receives_only_the_requests_that_it_selects() {
         check(&fixture, request, status, "").await;
     }
     let fixture =
-        proxy(json!({}), &[("/", "web", ""), ("/", "yes", "canary=true canary-weight=5 canary-weight-total=5")]).await;
+        proxy(json!({}), &[("/", "web", ""), ("/", "yes", "canary=true canary-weight=500 canary-weight-total=500")])
+            .await;
     check(&fixture, "GET /", 202, "").await;
 }
 
@@ -301,13 +302,14 @@ async fn a_costly_pattern_matches_in_its_turn_or_fails_closed() {
 async fn annotations_reach_as_far_as_in_ingress_nginx() {
     const PROTECTED: &str = "ssl-redirect=true auth-type=basic auth-secret=users";
     let ingresses = [
-        ("/app", "web", "app-root=/app"),
+        ("/app", "web", "app-root=/app affinity=cookie"),
         ("/admin", "web", PROTECTED),
         ("/.well-known/acme-challenge/a", "web", PROTECTED),
         ("/.well-known/acme-challenge/b", "web", "auth-url=http://no.shop.svc denylist-source-range=127.0.0.1"),
         ("/moved", "web", "auth-url=http://no.shop.svc permanent-redirect=https://b.test"),
     ];
     let fixture = proxy(json!({}), &ingresses).await;
+    check(&fixture, "GET /app/a", 200, "; Path=/app; HttpOnly\r").await;
     for (path, status) in [
         ("/", 302),
         ("/a/..", 302),
