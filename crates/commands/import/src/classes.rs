@@ -10,7 +10,7 @@ use objects::{Value, ValueExt, json};
 const LOCAL_PROVISIONERS: [&str; 4] =
     ["rancher.io/local-path", "docker.io/hostpath", "k8s.io/minikube-hostpath", "microk8s.io/hostpath"];
 const NGINX: &str = "k8s.io/ingress-nginx";
-const TRAEFIK: &str = "traefik.io/ingress-controller";
+pub(crate) const TRAEFIK: &str = "traefik.io/ingress-controller";
 
 pub(crate) fn is_local_provisioner(name: &str) -> bool {
     LOCAL_PROVISIONERS.contains(&name) || name.ends_with("local-path-provisioner")
@@ -28,6 +28,14 @@ pub(crate) fn used_by(object: &Value) -> Vec<(&'static str, &str)> {
         _ => &[],
     };
     claims.iter().map(|claim| ("StorageClass", claim.text("spec.storageClassName"))).collect()
+}
+
+/// Whether an object is an Ingress of this class.
+pub(crate) fn serves(class: &Value, object: &Value) -> bool {
+    let is_default = class.annotation("ingressclass.kubernetes.io/is-default-class") == Some("true");
+    group_and_kind(object) == ("networking.k8s.io", "Ingress")
+        && objects::kinds::ingress_class::class_of(object)
+            .map_or(is_default, |name| name == class.text("metadata.name"))
 }
 
 /// The class that manifests expect their cluster to have.

@@ -1,7 +1,7 @@
 //! Decides what happens to each object of a source, and sorts them into the order of creation. Pure.
 
 use crate::report::{Category, Entry, Report};
-use crate::{add_ons, classes, clean};
+use crate::{add_ons, classes, clean, traefik};
 use edge_config::nginx::PASSTHROUGH;
 use objects::{Value, ValueExt, json, registry};
 use std::collections::{BTreeMap, BTreeSet};
@@ -148,14 +148,23 @@ struct Others {
     volumes: BTreeMap<String, Value>,
     translated_classes: BTreeSet<(String, String)>,
     has_passthrough: bool,
+    services: BTreeSet<(String, String)>,
+    traefik_backends: BTreeSet<traefik::Backend>,
 }
 
 impl Others {
     fn of(objects: &[Value]) -> Others {
         let mut others =
             Others { has_passthrough: objects.iter().any(classes::enables_passthrough), ..Others::default() };
+        let of_traefik = Vec::from_iter(objects.iter().filter(|one| one.text("spec.controller") == classes::TRAEFIK));
         for object in objects {
             let name = object.text("metadata.name").to_string();
+            if group_and_kind(object) == ("", "Service") {
+                others.services.insert((object.text("metadata.namespace").into(), name.clone()));
+            }
+            if of_traefik.iter().any(|class| classes::serves(class, object)) {
+                others.traefik_backends.extend(traefik::backends(object));
+            }
             match group_and_kind(object) {
                 ("", "Service") if object.at("spec.selector").is_object() => {
                     others.services_with_selectors.insert((object.text("metadata.namespace").into(), name));
@@ -219,6 +228,30 @@ impl Others {
         }
     }
 
+    /// Keeps what the source's ingress controller did with an Ingress or a Service. Returns notes.
+    fn follow_controller(&self, object: &mut Value) -> Vec<String> {
+        if group_and_kind(object) == ("", "Service") {
+            return traefik::translate(object, &self.traefik_backends);
+        }
+        let mut notes = Vec::new();
+        let asks_for_passthrough = object.annotation("nginx.ingress.kubernetes.io/ssl-passthrough") == Some("true");
+        if asks_for_passthrough && !self.has_passthrough {
+            notes.push(format!(
+                "its ssl-passthrough stays off, because no controller in the source has --enable-ssl-passthrough; to \
+                 turn it on, set {PASSTHROUGH} to true on its class"
+            ));
+        }
+        for backend in traefik::backends(object).filter(|backend| self.traefik_backends.contains(backend)) {
+            let (namespace, service, port) = backend;
+            if traefik::implies_tls(&port) && !self.services.contains(&(namespace, service.clone())) {
+                notes.push(format!(
+                    "Traefik used TLS for port {port} of Service {service}; set appProtocol: https there"
+                ));
+            }
+        }
+        notes
+    }
+
     fn entry(&self, mut object: Value, data: &mut Vec<String>) -> Entry {
         if let Some((category, note)) = self.omission(&object) {
             let mut entry = Entry::of(object);
@@ -232,13 +265,7 @@ impl Others {
                 notes.push(format!("uses the translated {kind} {name}"));
             }
         }
-        let asks_for_passthrough = object.annotation("nginx.ingress.kubernetes.io/ssl-passthrough") == Some("true");
-        if asks_for_passthrough && !self.has_passthrough {
-            notes.push(format!(
-                "its ssl-passthrough stays off, because no controller in the source has --enable-ssl-passthrough; to \
-                 turn it on, set {PASSTHROUGH} to true on its class"
-            ));
-        }
+        notes.extend(self.follow_controller(&mut object));
         notes.dedup();
         if group_and_kind(&object) == ("", "PersistentVolume") && !object.text("metadata.uid").is_empty() {
             object.set("spec.persistentVolumeReclaimPolicy", "Retain");

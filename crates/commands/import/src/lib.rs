@@ -10,6 +10,7 @@ mod compose;
 mod report;
 mod source;
 mod target;
+mod traefik;
 mod update;
 
 use anyhow::{Result, bail};

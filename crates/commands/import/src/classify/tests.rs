@@ -109,3 +109,14 @@ fn passthrough_is_on_only_if_the_sources_controller_has_its_flag() {
         assert_eq!(imported("IngressClass", &source).annotation(PASSTHROUGH), Some(expected));
     }
 }
+
+#[test]
+fn a_port_that_traefik_reaches_with_tls_gets_its_protocol() {
+    let source = "
+{apiVersion: v1, kind: Service, metadata: {name: s}, spec: {ports: [{name: web, port: 443}, {name: https, port: 8443}]}}
+---
+{apiVersion: networking.k8s.io/v1, kind: Ingress, metadata: {name: a},
+ spec: {ingressClassName: traefik, defaultBackend: {service: {name: s, port: {name: web}}}}}";
+    let service = imported("Service", source);
+    assert_eq!(Vec::from_iter(service.items("spec.ports").iter().map(|port| port.text("appProtocol"))), ["https", ""]);
+}
