@@ -80,8 +80,11 @@ async fn read(args: &Args, target_ca: Option<&str>) -> Result<Report> {
 async fn import(args: &Args) -> Result<()> {
     let access = if args.offline { None } else { Some(args.at.access()?) };
     let mut report = read(args, access.as_ref().map(|access| access.ca.as_str())).await?;
-    let rest = access.map(|access| Rest::of(&access, REQUEST_MAX)).transpose()?;
-    if let Some(rest) = &rest {
+    let rest = access.as_ref().map(|access| Rest::of(access, REQUEST_MAX)).transpose()?;
+    if let Some((rest, access)) = rest.as_ref().zip(access.as_ref()) {
+        let address = access.servers.first().map_or("", |server| server.address.as_str());
+        target::require_balsa(&rest.get("/version").await?.unwrap_or_default(), address)?;
+        eprintln!("The target is the Balsa cluster at {address}.");
         target::check(rest, &mut report).await?;
     }
     if args.output == Format::Text {

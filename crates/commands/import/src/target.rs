@@ -19,6 +19,17 @@ pub(crate) const DIGEST: &str = "import.balsa.dev/digest";
 const DISCOVERY_ATTEMPTS: u32 = 20;
 const DISCOVERY_PAUSE: Duration = Duration::from_millis(100);
 
+/// `$KUBECONFIG` often still names the source. `version` is the server's response to `/version`.
+pub(crate) fn require_balsa(version: &Value, address: &str) -> Result<()> {
+    let named = version.text("gitVersion");
+    anyhow::ensure!(
+        named.contains("+balsa"),
+        "the target at {address} is not a Balsa cluster (its version is {named:?}); pass the Balsa cluster's \
+         kubeconfig with --kubeconfig, or pass --offline"
+    );
+    Ok(())
+}
+
 /// The object as it is first written.
 fn body(object: &Value) -> Value {
     let mut body = object.clone();
@@ -289,4 +300,15 @@ pub(crate) async fn apply(rest: &Rest, report: &mut Report) -> Result<()> {
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_balsa_cluster_is_a_target() {
+        let check = |version: &str| require_balsa(&json!({"gitVersion": version}), "a:6443").is_ok();
+        assert_eq!(["v1.36.0+balsa-0.1.0", "v1.34.3+k3s1", ""].map(check), [true, false, false]);
+    }
 }
