@@ -38,8 +38,8 @@ const KINDS: [KindId; 5] =
 struct Shared {
     writer: Writer,
     barrier: Barrier,
-    /// Held while the account is read or created.
-    account: tokio::sync::Mutex<()>,
+    /// Held while the account of a namespace is read or created.
+    accounts: turns::Turns,
 }
 
 struct Leader {
@@ -74,7 +74,7 @@ impl Leader {
         let (found, issuer, mut orders) = {
             let view = self.shared.writer.front.store.view();
             let secrets = view.list(registry::SECRET, acme::NAMESPACE, None).map(|secret| secret.key.clone());
-            let orders: BTreeSet<Key> = secrets.filter(acme::is_order).collect();
+            let orders: BTreeSet<Key> = secrets.filter(acme::is_order).chain(account::orphans(&view)).collect();
             let found = contain::run(Unit::Reconcile, || Requests::of(&view, view.state().feature_level())).ok()?;
             (found, Issuer::of(&view).unwrap_or_default(), orders)
         };
@@ -126,7 +126,7 @@ pub async fn run(front: Front, barrier: Barrier) {
         let Ok(active) = leadership.wait_for(|now| now.active.is_some()).await.map(|now| now.active) else { return };
         let Some(leader) = active else { continue };
         let writer = Writer { front: front.clone(), leader };
-        let shared = Arc::new(Shared { writer, barrier: barrier.clone(), account: Default::default() });
+        let shared = Arc::new(Shared { writer, barrier: barrier.clone(), accounts: turns::Turns::new(usize::MAX, 1) });
         let mut own = Leader { shared, tasks: JoinSet::new(), running: BTreeMap::new(), reported: BTreeSet::new() };
         tokio::select! {
             () = own.lead() => {}

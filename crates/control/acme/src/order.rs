@@ -124,7 +124,8 @@ impl Attempt {
     }
 
     async fn obtain(&mut self) -> Result<String> {
-        let account = account::open(&self.shared, &self.issuer, &self.transport).await?;
+        let account =
+            account::open(&self.shared, &self.issuer, &self.request.secret.namespace, &self.transport).await?;
         let mut order = self.resume_or_create(&account).await?;
         if order.state().status == OrderStatus::Pending {
             self.present(&mut order).await?;
@@ -169,8 +170,12 @@ impl Attempt {
             if is_rejection(error) {
                 (self.progress.url, self.challenges) = (None, Vec::new());
             }
-            if problem.r#type.as_deref() == Some("urn:ietf:params:acme:error:accountDoesNotExist") {
-                self.shared.writer.delete(&account::key(&self.issuer)).await?;
+            let account =
+                account::key(&self.shared.writer.front.store.view(), &self.issuer, &self.request.secret.namespace);
+            if let Some(account) = account
+                && problem.r#type.as_deref() == Some("urn:ietf:params:acme:error:accountDoesNotExist")
+            {
+                self.shared.writer.delete(&account).await?;
             }
         }
         let now = self.shared.writer.front.now();
