@@ -7,6 +7,7 @@ mod certificate;
 mod order;
 mod progress;
 mod requests;
+mod selection;
 mod transport;
 mod writer;
 
@@ -15,7 +16,8 @@ use front::Front;
 use futures::future::{BoxFuture, select_all};
 use objects::{Key, KindId, Revision, Timestamp, registry};
 use progress::Progress;
-use requests::{Request, Requests};
+use requests::Requests;
+use selection::{Candidate, UNFINISHED_PER_NAMESPACE_MAX};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,13 +28,18 @@ use writer::Writer;
 /// Returns whether all Ready workers applied the feed up to a revision in time.
 pub type Barrier = Arc<dyn Fn(Revision) -> BoxFuture<'static, bool> + Send + Sync>;
 
-const ORDERS_AT_ONCE: usize = 8;
 /// Between two looks at the cluster.
 const PAUSE: Duration = Duration::from_millis(500);
 /// The wall clock can jump.
 const SLEEP_MAX_MS: i64 = 600_000;
-const KINDS: [KindId; 5] =
-    [registry::INGRESS, registry::INGRESS_CLASS, registry::SECRET, registry::CONFIG_MAP, registry::DEFINITION];
+const KINDS: [KindId; 6] = [
+    registry::INGRESS,
+    registry::INGRESS_CLASS,
+    registry::SECRET,
+    registry::CONFIG_MAP,
+    registry::DEFINITION,
+    registry::RESOURCE_QUOTA,
+];
 
 /// What the orders of one leader share.
 struct Shared {
@@ -52,26 +59,44 @@ struct Leader {
 
 impl Leader {
     /// Starts the orders that are due, and returns when the next one is.
-    fn start_orders(&mut self, requests: &[Request], issuer: &Issuer) -> Option<Timestamp> {
+    fn start_orders(&mut self, Requests { requests, problems }: &mut Requests, issuer: &Issuer) -> Option<Timestamp> {
         let front = &self.shared.writer.front;
-        let (view, now, mut next) = (front.store.view(), front.now(), Vec::new());
-        for request in requests {
-            let progress = Progress::read(&view, request, issuer);
+        let (view, now) = (front.store.view(), front.now());
+        let (mut candidates, mut later) = (Vec::new(), Vec::new());
+        for request in requests.iter() {
             let stored = view.get(&request.secret).map(|secret| secret.value());
-            let due = certificate::due_at(stored.as_ref(), request, issuer).max(progress.retry_at(now));
-            if due > now {
-                next.push(due);
-            } else if self.running.len() < ORDERS_AT_ONCE && !self.running.contains_key(&request.secret) {
-                let fingerprint = progress.fingerprint.clone();
-                let task = self.tasks.spawn(order::run(self.shared.clone(), request.clone(), issuer.clone(), progress));
-                self.running.insert(request.secret.clone(), (fingerprint, task));
-            }
+            let retry_at = Progress::read(&view, request, issuer).retry_at(now);
+            let due = certificate::due_at(stored.as_ref(), request, issuer).max(retry_at);
+            later.extend((due > now).then_some(due));
+            candidates.push(Candidate {
+                namespace: &request.secret.namespace,
+                is_renewal: stored.is_some(),
+                is_unfinished: view.get(&progress::key(&request.secret)).is_some(),
+                is_running: self.running.contains_key(&request.secret),
+                is_due: due <= now,
+            });
         }
-        next.into_iter().min()
+        let room = |namespace: &str| {
+            let secret = objects::json!({"metadata": {"namespace": namespace}});
+            api::quota::room(registry::must(registry::SECRET), &secret, UNFINISHED_PER_NAMESPACE_MAX, &view)
+        };
+        let selection = selection::select(&candidates, room);
+        for request in selection.started.into_iter().map(|position| &requests[position]) {
+            let progress = Progress::read(&view, request, issuer);
+            let fingerprint = progress.fingerprint.clone();
+            let task = self.tasks.spawn(order::run(self.shared.clone(), request.clone(), issuer.clone(), progress));
+            self.running.insert(request.secret.clone(), (fingerprint, task));
+        }
+        let why = format!(
+            "a certificate waits, because the namespace has {UNFINISHED_PER_NAMESPACE_MAX} unfinished orders, or its \
+             ResourceQuota allows no more Secrets"
+        );
+        problems.extend(selection.deferred.into_iter().map(|position| (requests[position].owner.clone(), why.clone())));
+        later.into_iter().min()
     }
 
     async fn reconcile(&mut self) -> Option<Timestamp> {
-        let (found, issuer, mut orders) = {
+        let (mut found, issuer, mut orders) = {
             let view = self.shared.writer.front.store.view();
             let secrets = view.list(registry::SECRET, acme::NAMESPACE, None).map(|secret| secret.key.clone());
             let orders: BTreeSet<Key> = secrets.filter(acme::is_order).chain(account::orphans(&view)).collect();
@@ -86,10 +111,10 @@ impl Leader {
             }
             !task.is_finished()
         });
-        let next = self.start_orders(&found.requests, &issuer);
         for secret in wanted.keys() {
             orders.remove(&progress::key(secret));
         }
+        let next = self.start_orders(&mut found, &issuer);
         for order in orders {
             // The next look tries again.
             drop(self.shared.writer.delete(&order).await);

@@ -9,6 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The limit of Let's Encrypt.
 const HOSTS_MAX: usize = 100;
+/// As many as a Gateway can have listeners. Further Secrets are renewed if they exist.
+const SECRETS_PER_OBJECT_MAX: usize = 64;
 const FEATURE_LEVEL: u32 = 4;
 
 #[derive(Clone, Debug, PartialEq)]
@@ -122,7 +124,17 @@ impl Collector<'_> {
         if names.is_empty() {
             problem = Some(format!("{ANNOTATION} needs TLS settings that name a host and a Secret"));
         }
+        let mut secrets = BTreeSet::new();
         for name in names {
+            if secrets.len() < SECRETS_PER_OBJECT_MAX {
+                secrets.insert(name.0.clone());
+            }
+            if !secrets.contains(&name.0)
+                && self.objects.get(&Key::new(registry::SECRET, &owner.namespace, &name.0)).is_none()
+            {
+                problem.get_or_insert_with(|| format!("an object can order at most {SECRETS_PER_OBJECT_MAX} certificates; put several hosts in one Secret"));
+                continue;
+            }
             if let Err(why) = self.add_name(owner, name, port) {
                 problem.get_or_insert(why);
             }
@@ -266,5 +278,15 @@ mod tests {
             let (requests, problems) = stored.found(4);
             assert!(problems.contains(problem) && requests.len() == usize::from(problem.is_empty()), "{problems}");
         }
+    }
+
+    #[test]
+    fn one_object_orders_only_so_many_certificates() {
+        let tls = Vec::from_iter(
+            (0..500).map(|number| json!({"hosts": [format!("h{number}.test")], "secretName": format!("s{number}")})),
+        );
+        let ingress = json!({"metadata": {"annotations": {ANNOTATION: "true"}}, "spec": {"tls": tls}});
+        let (requests, problems) = Stored::new().with(Key::new(registry::INGRESS, "a", "i"), ingress).found(4);
+        assert!(requests.len() == SECRETS_PER_OBJECT_MAX && problems.contains("at most 64"), "{problems}");
     }
 }
