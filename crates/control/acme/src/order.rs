@@ -31,11 +31,6 @@ struct Attempt {
     challenges: Vec<Challenge>,
 }
 
-/// The CA has responded that it does not accept the order or does not know it.
-fn is_rejection(error: &instant_acme::Error) -> bool {
-    matches!(error, instant_acme::Error::Api(problem) if matches!(problem.status, Some(400..=404)))
-}
-
 impl Attempt {
     async fn tell(&self, reason: &str, message: &str) {
         let message = format!("Secret {:?}: {message}", self.request.secret.name);
@@ -54,7 +49,7 @@ impl Attempt {
                     self.tell("OrderResumed", "continuing the order").await;
                     return Ok(order);
                 }
-                Err(error) if is_rejection(&error) => self.progress.url = None,
+                Err(_) if self.transport.was_rejected() => self.progress.url = None,
                 Err(error) => return Err(error.into()),
             }
         }
@@ -166,10 +161,10 @@ impl Attempt {
     }
 
     async fn fail(&mut self, error: &anyhow::Error) -> Result<()> {
-        if let Some(error @ instant_acme::Error::Api(problem)) = error.downcast_ref() {
-            if is_rejection(error) {
-                (self.progress.url, self.challenges) = (None, Vec::new());
-            }
+        if error.downcast_ref::<instant_acme::Error>().is_some() && self.transport.was_rejected() {
+            (self.progress.url, self.challenges) = (None, Vec::new());
+        }
+        if let Some(instant_acme::Error::Api(problem)) = error.downcast_ref() {
             let account =
                 account::key(&self.shared.writer.front.store.view(), &self.issuer, &self.request.secret.namespace);
             if let Some(account) = account
