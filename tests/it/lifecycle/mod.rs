@@ -25,6 +25,12 @@ fn applications_are_imported() {
 }
 
 #[test]
+fn the_upgrade_agent_is_guarded() {
+    let Some(cluster) = crate::workloads::cluster("the_upgrade_agent_is_guarded", 1, 1) else { return };
+    upgrade::the_agent_serves_only_current_administrators(&cluster);
+}
+
+#[test]
 fn a_cluster_is_filled_and_upgraded() {
     let Some(cluster) = crate::workloads::cluster("a_cluster_is_filled_and_upgraded", 3, 2) else { return };
     std::thread::scope(|scope| {

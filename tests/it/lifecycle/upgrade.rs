@@ -197,3 +197,25 @@ pub(super) fn a_worker_is_rolled_back_and_resolves_new_names(cluster: &Cluster, 
     });
     assert_eq!(containers(cluster), before);
 }
+
+pub(super) fn the_agent_serves_only_current_administrators(cluster: &Cluster) {
+    let _agent = agent(cluster, "master-1", &binary());
+    let status = || cluster.ok(&["upgrade", "status"]);
+    cluster.wait("the agent", PATIENCE, || status().contains("master master-1: not installed"));
+    let config = std::fs::read_to_string(cluster.dir.join("nodes/master-1/config.yaml")).unwrap();
+    let address = format!("{}:6445", serde_json::from_str::<Value>(&config).unwrap()["address"].as_str().unwrap());
+
+    let former = client::Access::parse(&cluster.ok(&["kubeconfig", "--name", "former", "--role", "admin"])).unwrap();
+    let client::Identity { certificate, key } = former.identity.unwrap();
+    let tls = std::sync::Arc::new(pki::tls::member_client(&pki::Credential { certificate, key }, &former.ca).unwrap());
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let roll_back = || {
+        let call = outbound::Call { trust: Some(outbound::Trust(tls.clone())), ..outbound::Call::within(PATIENCE) };
+        let url = outbound::parse_url(&format!("https://{address}/v1/master/master-1/roll-back")).unwrap();
+        runtime.block_on(call.send(outbound::post(url, "text/plain", ""))).unwrap().status().as_u16()
+    };
+    let _idle = Vec::from_iter((0..600).map(|_| std::net::TcpStream::connect(&address).unwrap()));
+    assert_ne!(roll_back(), 403);
+    cluster.ok(&["revoke", "user", "former"]);
+    assert_eq!(roll_back(), 403);
+}

@@ -84,6 +84,18 @@ impl ClusterService {
 
 #[tonic::async_trait]
 impl CertificateAuthority for ClusterService {
+    async fn revocations(
+        &self,
+        request: Request<pb::RevocationsRequest>,
+    ) -> Result<Response<pb::RevocationsResponse>, Status> {
+        let caller = known(request.extensions().get::<Caller>().and_then(|caller| caller.0.clone()))?;
+        if ![Role::Master, Role::Worker].iter().any(|role| authz::roles::has(&caller, *role)) {
+            return Err(Status::permission_denied("only masters and workers can read the revocations"));
+        }
+        let trust = Trust::read(&self.secret().await?.value());
+        Ok(Response::new(pb::RevocationsResponse { generations: trust.extras.revoked.into_iter().collect() }))
+    }
+
     async fn issue(&self, request: Request<pb::IssueRequest>) -> Result<Response<pb::IssueResponse>, Status> {
         let (_, extensions, request) = request.into_parts();
         let mut caller = extensions.get::<Caller>().and_then(|caller| caller.0.clone());

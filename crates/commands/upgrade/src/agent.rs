@@ -1,14 +1,16 @@
 //! `balsa upgrade agent`: serves the upgrade protocol to the cluster's administrators.
 
+use crate::callers::Callers;
 use crate::host::{Host, Local};
 use crate::installation::Installation;
 use crate::package;
 use crate::protocol::{APPROVED, Action, ORDER_HEADER, Order, PORT, Role, Status};
 use anyhow::{Context, Result, bail, ensure};
 use axum::body::Body;
-use axum::response::IntoResponse;
+use axum::response::{IntoResponse, Response};
 use cli_support::rest::Rest;
 use http::{Method, Request, StatusCode};
+use hyper::body::Incoming;
 use member::files::DataDir;
 use objects::ValueExt;
 use std::convert::Infallible;
@@ -16,11 +18,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{Mutex, Semaphore};
+use tokio::sync::Mutex;
+use tokio_rustls::server::TlsStream;
 
 const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
 const CONNECTION_MAX: Duration = Duration::from_secs(1_800);
-const CONNECTIONS_MAX: usize = 256;
+/// Connections whose client is not known to be an administrator.
+const STRANGERS_MAX: usize = 256;
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 
 #[derive(clap::Args)]
@@ -48,6 +52,7 @@ pub(crate) struct Options {
 struct Agent {
     members: Vec<Local>,
     host: Arc<Mutex<Host>>,
+    callers: Callers,
 }
 
 impl Agent {
@@ -86,57 +91,70 @@ impl Agent {
         self.on_host(move |host| host.status(&local)).await
     }
 
-    /// The member renews its certificate and CAs, so they are read for each connection.
-    async fn serve(self: Arc<Self>, local: Local, stream: TcpStream) -> Result<()> {
-        let mut tls = pki::tls::server(&local.dir.credential(local.role.name())?, &local.dir.ca()?, true)?;
-        tls.alpn_protocols.clear();
-        let accepted = tokio_rustls::TlsAcceptor::from(Arc::new(tls)).accept(stream);
-        let stream = tokio::time::timeout(HANDSHAKE_MAX, accepted).await??;
+    /// Returns the connection of a client, and the reason if it is rejected.
+    async fn authenticate(&self, local: &Local, stream: TcpStream) -> Result<(TlsStream<TcpStream>, Option<String>)> {
+        let handshake = async {
+            // An idle connection must not cost the reading of files.
+            ensure!(stream.peek(&mut [0]).await? > 0, "the client sent nothing");
+            // The member renews its certificate and CAs, so they are read for each connection.
+            let mut tls = pki::tls::server(&local.dir.credential(local.role.name())?, &local.dir.ca()?, true)?;
+            tls.alpn_protocols.clear();
+            anyhow::Ok(tokio_rustls::TlsAcceptor::from(Arc::new(tls)).accept(stream).await?)
+        };
+        let stream = tokio::time::timeout(HANDSHAKE_MAX, handshake).await??;
         let certificate =
             stream.get_ref().1.peer_certificates().and_then(<[_]>::first).context("no client certificate")?;
-        let caller = pki::identity_of(certificate)?;
-        let is_admin = authz::roles::has(&caller, authz::Role::Admin);
-        let respond = move |request: Request<hyper::body::Incoming>| {
-            let agent = self.clone();
-            async move {
-                if !is_admin {
-                    return Ok::<_, Infallible>(
-                        (StatusCode::FORBIDDEN, "only administrators can upgrade").into_response(),
-                    );
-                }
-                Ok(
-                    match agent
-                        .perform(request.map(Body::new))
-                        .await
-                        .and_then(|status| Ok(serde_json::to_vec(&status)?))
-                    {
-                        Ok(status) => status.into_response(),
-                        Err(error) => (StatusCode::CONFLICT, format!("{error:#}")).into_response(),
-                    },
-                )
-            }
-        };
+        let verdict = self.callers.authorize(local, &pki::Presented::parse(certificate)?).await;
+        Ok((stream, verdict.err().map(|error| format!("{error:#}"))))
+    }
+
+    async fn respond(&self, request: Request<Incoming>, rejection: Option<&str>) -> Response {
+        if let Some(why) = rejection {
+            return (StatusCode::FORBIDDEN, why.to_string()).into_response();
+        }
+        match self.perform(request.map(Body::new)).await.and_then(|status| Ok(serde_json::to_vec(&status)?)) {
+            Ok(status) => status.into_response(),
+            Err(error) => (StatusCode::CONFLICT, format!("{error:#}")).into_response(),
+        }
+    }
+
+    async fn serve_request(&self, stream: TlsStream<TcpStream>, rejection: Option<&str>) -> Result<()> {
+        let respond = |request| async move { Ok::<_, Infallible>(self.respond(request, rejection).await) };
         let mut server = hyper::server::conn::http1::Builder::new();
         let served = server
             .keep_alive(false)
             .serve_connection(hyper_util::rt::TokioIo::new(stream), hyper::service::service_fn(respond));
-        Ok(tokio::time::timeout(if is_admin { CONNECTION_MAX } else { HANDSHAKE_MAX }, served).await??)
+        Ok(tokio::time::timeout(if rejection.is_none() { CONNECTION_MAX } else { HANDSHAKE_MAX }, served).await??)
+    }
+
+    async fn serve(self: Arc<Self>, local: Local, stream: TcpStream, ticket: turns::Ticket) -> Result<()> {
+        let admitted = async {
+            match self.authenticate(&local, stream).await? {
+                (stream, None) => Ok(Some(stream)),
+                (stream, Some(why)) => self.serve_request(stream, Some(&why)).await.map(|()| None),
+            }
+        };
+        match ticket.unless_displaced(admitted).await.context("a newer connection took its place")?? {
+            Some(stream) => self.serve_request(stream, None).await,
+            None => Ok(()),
+        }
     }
 
     async fn listen(self: Arc<Self>, local: Local, listener: TcpListener) {
-        let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-        while let Ok(slot) = slots.clone().acquire_owned().await {
+        let strangers = turns::Unauthenticated::new(STRANGERS_MAX);
+        loop {
             let Ok((stream, peer)) = listener.accept().await else {
                 tokio::time::sleep(CHECK_EVERY).await;
                 continue;
             };
-            let served = self.clone().serve(local.clone(), stream);
+            let served = self.clone().serve(local.clone(), stream, strangers.accept(peer.ip()));
             tokio::spawn(async move {
                 if let Err(error) = served.await {
                     tracing::debug!(%peer, %error, "a connection failed");
                 }
-                drop(slot);
             });
+            // The displaced connection must close before the next one is accepted.
+            tokio::task::yield_now().await;
         }
     }
 
@@ -150,13 +168,9 @@ impl Agent {
     }
 }
 
-/// The agent does not know which certificates are revoked, but a revoked administrator cannot write the approval.
+/// The approval ties a step to a running `balsa upgrade`, whose writes the masters have authorized.
 async fn require_approval(local: &Local, word: &str) -> Result<()> {
-    let pki::Credential { certificate, key } = local.dir.credential(local.role.name())?;
-    let servers =
-        local.masters.iter().map(|address| client::Server { name: address.clone(), address: address.clone() });
-    let identity = Some(client::Identity { certificate, key });
-    let access = client::Access { ca: local.dir.ca()?, identity, servers: servers.collect(), namespace: None };
+    let access = local.access()?;
     let path = local.role.approval_path(&local.name);
     let object =
         Rest::new(&access, None, HANDSHAKE_MAX)?.get(&path).await.context("the agent cannot read the approval")?;
@@ -185,7 +199,7 @@ pub(crate) fn run(options: Options) -> Result<()> {
         deadline: None,
         stand_in: None,
     };
-    let agent = Arc::new(Agent { members, host: Arc::new(Mutex::new(host)) });
+    let agent = Arc::new(Agent { members, host: Arc::new(Mutex::new(host)), callers: Callers::default() });
     cli_support::multi_thread("upgrade", 1)?.block_on(async {
         let mut listening = agent.members.clone();
         listening.dedup_by_key(|local| local.address.clone());

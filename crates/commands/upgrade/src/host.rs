@@ -38,6 +38,15 @@ impl Local {
         })
     }
 
+    /// How the member reaches its masters.
+    pub(crate) fn access(&self) -> Result<client::Access> {
+        let pki::Credential { certificate, key } = self.dir.credential(self.role.name())?;
+        let servers =
+            self.masters.iter().map(|address| client::Server { name: address.clone(), address: address.clone() });
+        let identity = Some(client::Identity { certificate, key });
+        Ok(client::Access { ca: self.dir.ca()?, identity, servers: servers.collect(), namespace: None })
+    }
+
     pub(crate) fn id(&self) -> String {
         format!("{}/{}", self.role.name(), self.name)
     }

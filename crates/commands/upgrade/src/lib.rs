@@ -4,6 +4,7 @@
 //! member's version, and still runs when the new build does not start.
 
 mod agent;
+mod callers;
 mod first_edge;
 mod host;
 mod installation;
