@@ -10,6 +10,7 @@ mod host;
 mod installation;
 mod members;
 mod package;
+mod pod_check;
 mod protocol;
 mod rollout;
 

@@ -41,7 +41,7 @@ impl std::fmt::Display for Member {
 pub(crate) struct Cluster {
     access: Access,
     credential: pki::Credential,
-    rest: Rest,
+    pub(crate) rest: Rest,
     port: u16,
 }
 

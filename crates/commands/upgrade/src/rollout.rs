@@ -1,6 +1,7 @@
 //! The steps of `balsa upgrade`. The agents hold all progress, so a second run continues where the first stopped.
 
 use crate::members::{Cluster, Member};
+use crate::pod_check::{self, Outcome};
 use crate::protocol::{Action, Order, Role, Status};
 use crate::{SaveBackup, Target, package};
 use anyhow::{Context, Result, bail, ensure};
@@ -169,7 +170,9 @@ impl Rollout<'_> {
 
     async fn try_package(&self, member: &Member, package: &Package, settle: Duration) -> Result<()> {
         if self.cluster.agent_status(member).await?.trial.is_none() {
-            let trial_seconds = (self.timeout + settle).as_secs() + TRIAL_MARGIN_S;
+            // One timeout for becoming healthy, and one for starting a pod.
+            let n_timeouts = if member.role == Role::Worker { 2 } else { 1 };
+            let trial_seconds = (n_timeouts * self.timeout + settle).as_secs() + TRIAL_MARGIN_S;
             self.cluster.approve(member, Some(&package.digest)).await?;
             let until_rolled_back = Duration::from_secs(trial_seconds + TRIAL_MARGIN_S);
             self.cluster.defer_evictions(member, Some(until_rolled_back)).await?;
@@ -181,6 +184,9 @@ impl Rollout<'_> {
         // If the build has meanwhile failed on another master, keeping it here would endanger the quorum.
         if member.role == Role::Master {
             self.require_other_masters(member).await?;
+        } else if let Outcome::NotAdmitted(why) = pod_check::run(&self.cluster.rest, &member.name, self.timeout).await?
+        {
+            println!("{member}: the start of a pod is not checked: {why}");
         }
         self.cluster.act(member, Action::Commit).await.map(drop)
     }
