@@ -9,6 +9,7 @@
 
 use std::ffi::{OsString, c_char, c_int, c_ulong, c_void};
 use std::io::{self, Read, Write};
+use std::os::unix::fs::FileTypeExt;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -19,6 +20,7 @@ const CLONE_NEWNS: c_int = 0x2_0000;
 const MS_REC: c_ulong = 0x4000;
 const MS_SLAVE: c_ulong = 0x8_0000;
 const MNT_DETACH: c_int = 2;
+const MISSING: &str = "container does not exist";
 const VERSIONS: &str = r#"{"cniVersion":"0.4.0","supportedVersions":["0.3.1","0.4.0"]}"#;
 
 unsafe extern "C" {
@@ -64,20 +66,44 @@ fn hide_cgroup_v2() -> io::Result<()> {
     if is_usable { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
+/// crun gives its standard streams to the container's user. Without input, containerd passes the host's `/dev/null`.
+fn replace_device_input(command: &mut Command) -> io::Result<()> {
+    if std::fs::metadata("/proc/self/fd/0")?.file_type().is_char_device() {
+        let (reader, _closed) = io::pipe()?;
+        command.stdin(reader);
+    }
+    Ok(())
+}
+
 fn run_crun(program: &Path, arguments: Vec<OsString>) -> io::Result<ExitCode> {
     let words: Vec<&str> = arguments.iter().map(|word| word.to_str().unwrap_or("")).collect();
-    match words[..] {
+    let mut command = Command::new(target(program)?);
+    if let ["--root", root, "--log", log, "--log-format", _, verb @ ("kill" | "delete" | "state"), ref options @ ..] =
+        words[..]
+        && let Some(id) = options.iter().find(|word| !word.starts_with('-'))
+    {
+        let state = Path::new(root).join(id);
         // containerd repeats each deletion.
-        ["--root", root, "--log", _, "--log-format", _, "delete", "--force", id]
-            if !Path::new(root).join(id).try_exists()? =>
-        {
+        if verb == "delete" && !state.try_exists()? {
             return Ok(ExitCode::SUCCESS);
         }
+        // An interrupted deletion leaves this state. containerd continues only after runc's words for it.
+        if verb != "delete" && !state.join("status").try_exists()? {
+            let mut log = std::fs::OpenOptions::new().append(true).create(true).open(log)?;
+            writeln!(log, r#"{{"level":"error","msg":"{MISSING}"}}"#)?;
+            eprintln!("{MISSING}");
+            return Ok(ExitCode::FAILURE);
+        }
+    }
+    match words[..] {
         // These enter no cgroup, and a mount namespace costs more with every pod.
         ["--root", _, "--log", _, "--log-format", _, "start" | "kill" | "delete" | "state", ..] => {}
         _ => hide_cgroup_v2()?,
     }
-    Err(Command::new(target(program)?).args(&arguments).exec())
+    if words.contains(&"exec") {
+        replace_device_input(&mut command)?;
+    }
+    Err(command.args(&arguments).exec())
 }
 
 fn answer(text: &str) -> io::Result<ExitCode> {

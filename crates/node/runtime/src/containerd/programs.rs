@@ -161,4 +161,29 @@ mod tests {
             ("ADD\nc1\n/ns\n{}", Some(1), &b"full"[..])
         );
     }
+
+    /// Runs the helper as crun, with a script in place of the real program.
+    fn crun(dir: &Path, arguments: &[&str]) -> std::process::Output {
+        let helpers = Helpers(dir.join("bin"));
+        helpers.install(Path::new("none")).unwrap();
+        helpers.link("crun.target", Path::new("/bin/sh")).unwrap();
+        Command::new(helpers.0.join("crun")).args(arguments).stdin(Stdio::null()).output().unwrap()
+    }
+
+    #[test]
+    fn crun_never_gets_the_null_device_as_the_input_of_an_exec() {
+        let dir = tempfile::tempdir().unwrap();
+        let output = crun(dir.path(), &["-c", "test -p /proc/self/fd/0 && cat", "exec"]);
+        assert!(output.status.success() && output.stdout.is_empty(), "{output:?}");
+    }
+
+    #[test]
+    fn a_half_deleted_container_does_not_exist() {
+        let dir = tempfile::tempdir().unwrap();
+        let (root, log) = (dir.path().to_str().unwrap(), dir.path().join("log"));
+        std::fs::create_dir(dir.path().join("c1")).unwrap();
+        let common = ["--root", root, "--log", log.to_str().unwrap(), "--log-format", "json"];
+        let output = crun(dir.path(), &[&common[..], &["kill", "--all", "c1", "9"]].concat());
+        assert_eq!((output.status.code(), &output.stderr[..]), (Some(1), &b"container does not exist\n"[..]));
+    }
 }
