@@ -251,7 +251,7 @@ pub struct WorkerConfig {
     /// Path to the socket of an externally managed containerd. Default: none; the worker runs its own containerd.
     #[serde(default)]
     pub runtime_socket: Option<PathBuf>,
-    /// `runc`, `crun` or `nvidia`, for new pods without a RuntimeClass. Default: crun if it is installed, otherwise runc.
+    /// `runc`, `crun` or `nvidia`, for new pods without a RuntimeClass. Default: crun if it is usable, otherwise runc.
     #[serde(default)]
     pub oci_runtime: Option<String>,
     /// Directory with registry mirrors and credentials, in containerd's `certs.d` layout. Default: none.

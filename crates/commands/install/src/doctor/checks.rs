@@ -290,9 +290,18 @@ fn runtime(worker: &WorkerConfig) -> Finding {
                 failed(format!("{}: {error}", socket.display()), "Start the runtime, or correct runtimeSocket.")
             }
         },
-        (None, missing) if missing.is_empty() => {
-            Finding::ok("runtime", "containerd, runc and the network tools are installed")
-        }
+        (None, missing) if missing.is_empty() => match runtime::containerd::crun_conflict() {
+            None => Finding::ok("runtime", "containerd, runc and the network tools are installed"),
+            Some(why) if worker.oci_runtime.as_deref() == Some("crun") => {
+                failed(why, "Upgrade crun, or remove ociRuntime.")
+            }
+            Some(why) => Finding::new(
+                Level::Warning,
+                "runtime",
+                format!("{why}, so pods use runc"),
+                "Upgrade crun for faster starts.",
+            ),
+        },
         (None, missing) => failed(format!("missing: {}", missing.join(", ")), PACKAGES),
     }
 }

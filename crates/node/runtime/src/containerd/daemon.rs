@@ -367,11 +367,12 @@ fn helpers(options: &DaemonOptions) -> Helpers {
 }
 
 fn config(options: &DaemonOptions) -> Result<String, Error> {
-    let state = &options.state;
+    let (state, conflict) = (&options.state, programs::crun_conflict());
     let registries = match &options.registries {
         Some(dir) => format!("  [plugins.\"io.containerd.grpc.v1.cri\".registry]\n    config_path = {}\n", quoted(dir)),
         None => String::new(),
     };
+    let usable = |name: &str| if name == "crun" && conflict.is_some() { None } else { helpers(options).usable(name) };
     // oom_score and restrict_oom_score_adj: a machine that withholds CAP_SYS_RESOURCE refuses scores
     // below our own, and would start no sandbox at all.
     // netns_mounts_under_state_dir and runc's Root: their defaults are shared with other containerds.
@@ -410,8 +411,9 @@ disabled_plugins = ["io.containerd.internal.v1.opt", "io.containerd.snapshotter.
         Root = {runc}
         SystemdCgroup = false
 {handlers}"#,
-        handlers = programs::handlers(state, |name| helpers(options).usable(name)),
-        default_handler = programs::default_handler(options.oci_runtime.as_deref(), programs::find)?,
+        handlers = programs::handlers(state, usable),
+        default_handler =
+            programs::default_handler(options.oci_runtime.as_deref(), programs::find, conflict.as_deref())?,
         oom_score = if may_lower_oom_scores() { OOM_SCORE } else { 0 },
         selinux = options.selinux,
         restrict = !may_lower_oom_scores(),

@@ -18,6 +18,7 @@ pub mod store;
 
 pub use daemon::{Daemon, DaemonOptions, clean_up, image_names, import, missing_programs, protect_from_oom_killer};
 pub use external::External;
+pub use programs::crun_conflict;
 
 use crate::cgroup_tree::{self, Settings};
 use crate::{

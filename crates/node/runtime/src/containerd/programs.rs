@@ -77,10 +77,43 @@ impl Helpers {
     }
 }
 
+/// The numbers of the first word that is a version, as in `containerd github.com/containerd/containerd v2.0.1 88aa2f`.
+fn version_in(output: &str) -> Option<Vec<u32>> {
+    let is_version = |word: &&str| word.starts_with(|first: char| first.is_ascii_digit()) && word.contains('.');
+    let word = output.split_whitespace().map(|word| word.trim_start_matches('v')).find(is_version)?;
+    Some(word.split(|one: char| !one.is_ascii_digit()).map_while(|part| part.parse().ok()).collect())
+}
+
+/// The arguments are the outputs of `--version`.
+fn conflict_between(containerd: &str, crun: &str) -> Option<String> {
+    let (containerd, crun) = (version_in(containerd)?, version_in(crun)?);
+    if containerd < vec![2] || crun >= vec![1, 14, 3] {
+        return None;
+    }
+    Some("crun before 1.14.3 rejects the containers of containerd 2".into())
+}
+
+/// Why the installed crun cannot be used with the installed containerd. It runs both programs.
+pub fn crun_conflict() -> Option<String> {
+    let version = |name: &str| {
+        let output = std::process::Command::new(find(name)?).arg("--version").output().ok()?;
+        String::from_utf8(output.stdout).ok()
+    };
+    let crun = version("crun")?;
+    conflict_between(&version("containerd")?, &crun)
+}
+
 /// The handler of pods without a RuntimeClass. crun starts a container in a fraction of the time that runc takes.
-pub(super) fn default_handler(wanted: Option<&str>, find: impl Fn(&str) -> Option<PathBuf>) -> Result<&str, Error> {
+pub(super) fn default_handler<'a>(
+    wanted: Option<&'a str>,
+    find: impl Fn(&str) -> Option<PathBuf>,
+    crun_conflict: Option<&str>,
+) -> Result<&'a str, Error> {
     match wanted {
-        None => Ok(if find("crun").is_some() { "crun" } else { "runc" }),
+        None => Ok(if find("crun").is_some() && crun_conflict.is_none() { "crun" } else { "runc" }),
+        Some("crun") if let Some(why) = crun_conflict => {
+            Err(Error::Failed(format!("ociRuntime: {why}; upgrade crun, or specify runc")))
+        }
         Some(name @ ("runc" | "crun")) if find(name).is_some() => Ok(name),
         Some(name @ "nvidia") if find("nvidia-container-runtime").is_some() => Ok(name),
         Some(name) => {
@@ -133,11 +166,11 @@ mod tests {
 
     #[test]
     fn crun_is_the_default_if_it_is_installed() {
-        assert_eq!(default_handler(None, among(&["runc", "crun"])).unwrap(), "crun");
-        assert_eq!(default_handler(None, among(&["runc"])).unwrap(), "runc");
-        assert_eq!(default_handler(Some("runc"), among(&["runc", "crun"])).unwrap(), "runc");
-        assert_eq!(default_handler(Some("nvidia"), among(&["nvidia-container-runtime"])).unwrap(), "nvidia");
-        assert!(default_handler(Some("crun"), among(&["runc"])).unwrap_err().to_string().contains("ociRuntime"));
+        assert_eq!(default_handler(None, among(&["runc", "crun"]), None).unwrap(), "crun");
+        assert_eq!(default_handler(None, among(&["runc"]), None).unwrap(), "runc");
+        assert_eq!(default_handler(Some("runc"), among(&["runc", "crun"]), None).unwrap(), "runc");
+        assert_eq!(default_handler(Some("nvidia"), among(&["nvidia-container-runtime"]), None).unwrap(), "nvidia");
+        assert!(default_handler(Some("crun"), among(&["runc"]), None).unwrap_err().to_string().contains("ociRuntime"));
     }
 
     #[test]
@@ -185,5 +218,22 @@ mod tests {
         let common = ["--root", root, "--log", log.to_str().unwrap(), "--log-format", "json"];
         let output = crun(dir.path(), &[&common[..], &["kill", "--all", "c1", "9"]].concat());
         assert_eq!((output.status.code(), &output.stderr[..]), (Some(1), &b"container does not exist\n"[..]));
+    }
+
+    #[test]
+    fn an_old_crun_is_not_used_with_containerd_2() {
+        let (old, new) = ("containerd github.com/containerd/containerd 1.6.20~ds1 1.6", "containerd x/v2 v2.0.1 88aa");
+        let cases = [
+            (old, "1.8.1", false),
+            (new, "1.8.1", true),
+            (new, "1.14.1", true),
+            (new, "1.14.3", false),
+            (new, "1.21", false),
+        ];
+        for (containerd, crun, expected) in cases {
+            assert_eq!(conflict_between(containerd, &format!("crun version {crun}\n")).is_some(), expected, "{crun}");
+        }
+        assert_eq!(default_handler(None, among(&["runc", "crun"]), Some("old")).unwrap(), "runc");
+        assert!(default_handler(Some("crun"), among(&["runc", "crun"]), Some("old")).is_err());
     }
 }
