@@ -3,6 +3,7 @@
 //! A worker reports for its own node only; the session says which that is.
 
 use front::Front;
+use front::protection::{Writer, check_size};
 use objects::json::{DEPTH_MAX, depth};
 pub use objects::kinds::node::BOOT_ID;
 use objects::kinds::node::Summary;
@@ -351,8 +352,9 @@ pub(crate) async fn event(front: &Front, node: &str, report: &pb::Event) -> Resu
             (Some(op), checks)
         }
     };
-    drop(view);
     let txn = Txn { ops: op.into_iter().collect(), checks, ..Txn::default() };
+    check_size(&txn, &view, front.services.limits.state_bytes, Writer::Controller)?;
+    drop(view);
     front.store.propose(txn).await.map(drop).map_err(|error| Status::unavailable(error.to_string()))
 }
 

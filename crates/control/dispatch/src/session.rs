@@ -38,6 +38,8 @@ const RETRY: Backoff = Backoff::new(20, 1_000);
 
 /// Barriers of one session that may wait at a time; a further one is not answered.
 const BARRIERS_MAX: usize = 64;
+/// Events of one session that are being stored. Further ones are dropped.
+const EVENTS_MAX: usize = 1_024;
 
 /// Lease renewals of one session that may wait for a quorum at a time; a further one is dropped.
 const RENEWALS_MAX: usize = 8;
@@ -234,6 +236,7 @@ async fn take_in(
     // again to the next master.
     let (node, mut storing, mut barriers) = (id.0.as_str(), JoinSet::new(), JoinSet::new());
     let (mut renewals, mut calls) = (JoinSet::new(), JoinSet::new());
+    let event_slots = Arc::new(tokio::sync::Semaphore::new(EVENTS_MAX));
     loop {
         while calls.try_join_next().is_some() {}
         while renewals.try_join_next().is_some() {}
@@ -292,8 +295,10 @@ async fn take_in(
                 }
             }
             Some(from_worker::Message::Event(report)) => {
+                let Ok(slot) = event_slots.clone().try_acquire_owned() else { continue };
                 let (front, node) = (front.clone(), node.to_string());
                 front::spawn(async move {
+                    let _slot = slot;
                     if let Err(status) = intake::event(&front, &node, &report).await {
                         tracing::debug!(%status, "failed to store an event");
                     }

@@ -1,6 +1,7 @@
 //! What people are told: Events about a pod, and about the node itself.
 
 use super::Up;
+use super::event_rate::EventRate;
 use crate::Options;
 use objects::{Value, ValueExt};
 use podlife::Note;
@@ -16,6 +17,7 @@ pub(crate) struct Events {
     options: Arc<Options>,
     up: Up,
     n_events: Arc<AtomicU64>,
+    rate: Arc<parking_lot::Mutex<EventRate>>,
 }
 
 /// The part of a pod that an event is about: one of its containers, or all of it.
@@ -30,7 +32,7 @@ fn field_path(pod: &Value, container: &str) -> Option<String> {
 
 impl Events {
     pub(crate) fn new(options: Arc<Options>, up: Up) -> Events {
-        Events { options, up, n_events: Arc::default() }
+        Events { options, up, n_events: Arc::default(), rate: Arc::default() }
     }
 
     /// Tells something about a pod.
@@ -59,6 +61,9 @@ impl Events {
 
     fn send(&self, about: Value, (ty, reason, message): (&str, &str, &str)) {
         let now = self.options.now();
+        if about.text("kind") == "Pod" && !self.rate.lock().admits(about.text("uid"), reason, now) {
+            return;
+        }
         let node = &self.options.node.name;
         // Names that sort in the order of what happened.
         let n = self.n_events.fetch_add(1, Ordering::Relaxed);

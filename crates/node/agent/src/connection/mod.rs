@@ -1,6 +1,7 @@
 //! The connection to the masters: the session, its streams, and what is reported over it.
 
 pub(crate) mod epoch;
+mod event_rate;
 pub(crate) mod events;
 pub(crate) mod frames;
 pub(crate) mod inbox;
