@@ -134,7 +134,7 @@ impl Shared {
         let (pods, sandboxes) = (Arc::new(Pods::new(options.clone())), watch::Sender::default());
         let events = Events::new(options.clone(), up.clone());
         let base = Base { options: options.clone(), pods: pods.clone(), worlds: sandboxes.subscribe() };
-        let logs = Arc::new(logs::State::new(base.clone()));
+        let logs = Arc::new(logs::State::new(base.clone(), events.clone()));
         let images = Arc::new(images::State::new(base.clone(), events.clone()));
         let network = network::State::new(base.clone(), events.clone(), up.clone());
         let volumes = Arc::new(volumes::State::new(base.clone(), events.clone(), up.clone(), network.feed.clone()));

@@ -222,7 +222,10 @@ async fn look(state: &State, memory: &mut ImageMemory) -> Result<(), runtime::Er
         // A container may have come since: the runtime keeps an image that one is made from.
         match runtime.remove_image(id).await {
             Ok(()) => tracing::info!(%id, names, "removing an unused image to free disk space"),
-            Err(error) => tracing::warn!(%id, %error, "failed to remove an image"),
+            Err(error) => {
+                tracing::warn!(%id, %error, "failed to remove an image");
+                state.events.about_node(("Warning", "ImageGCFailed", &format!("Failed to remove image {id}: {error}")));
+            }
         }
     }
     if found < wanted {

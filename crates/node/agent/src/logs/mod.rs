@@ -9,6 +9,7 @@ pub(crate) mod search;
 pub(crate) mod shipping;
 
 use crate::assigned::Pods;
+use crate::connection::events::Events;
 use crate::connection::frames::STDOUT;
 use crate::{Base, Worlds};
 use cursor::Cursor;
@@ -25,11 +26,12 @@ pub(crate) struct State {
     options: Arc<crate::Options>,
     pods: Arc<Pods>,
     worlds: Worlds,
+    events: Events,
 }
 
 impl State {
-    pub(crate) fn new(Base { options, pods, worlds }: Base) -> State {
-        State { options, pods, worlds }
+    pub(crate) fn new(Base { options, pods, worlds }: Base, events: Events) -> State {
+        State { options, pods, worlds, events }
     }
 }
 

@@ -118,7 +118,16 @@ pub(crate) async fn keep(state: &State) {
                     match rotate(state, &container.id, &path).await {
                         Ok(()) => rotated_at = Some(Instant::now()),
                         Err(error) => {
-                            tracing::warn!(path = %path.display(), %error, "failed to rotate a container log")
+                            tracing::warn!(path = %path.display(), %error, "failed to rotate a container log");
+                            let pod = state.pods.lock().get(&sandbox.uid).map(|sender| sender.borrow().pod.clone());
+                            if let Some(pod) = pod {
+                                let message = format!("Failed to rotate the log: {error}");
+                                state.events.about_pod(
+                                    &pod,
+                                    ("Warning", "FailedLogRotation", &message),
+                                    &container.name,
+                                );
+                            }
                         }
                     }
                 }

@@ -100,8 +100,8 @@ fn collect(state: &State, sources: &mut BTreeMap<PathBuf, Source>) -> Batch {
 }
 
 /// Retries until the collector has accepted or finally rejected the lines.
-async fn deliver(collector: &Collector, node: &str, lines: &[LogLine]) {
-    let (content_type, body) = encode(collector, node, lines);
+async fn deliver(state: &State, collector: &Collector, lines: &[LogLine]) {
+    let (content_type, body) = encode(collector, &state.options.node.name, lines);
     for attempt in 1.. {
         let mut request = outbound::post(collector.url.clone(), content_type, body.clone());
         request.headers_mut().extend(collector.headers.clone());
@@ -111,7 +111,7 @@ async fn deliver(collector: &Collector, node: &str, lines: &[LogLine]) {
             }
             Ok(status) if status.as_u16() == 413 && lines.len() > 1 => {
                 for half in lines.chunks(lines.len().div_ceil(2)) {
-                    Box::pin(deliver(collector, node, half)).await;
+                    Box::pin(deliver(state, collector, half)).await;
                 }
                 return;
             }
@@ -126,6 +126,10 @@ async fn deliver(collector: &Collector, node: &str, lines: &[LogLine]) {
         if attempt == 1 {
             tracing::warn!(%error, "cannot send logs to the collector; retrying");
         }
+        if attempt % 10 == 0 {
+            let message = format!("Cannot send logs to the collector, and retrying: {error}");
+            state.events.about_node(("Warning", "LogShippingFailed", &message));
+        }
         tokio::time::sleep(Duration::from_millis(RETRY.delay_ms(attempt))).await;
     }
 }
@@ -138,7 +142,7 @@ pub(crate) async fn keep(state: &Arc<State>) {
         let batch;
         (batch, sources) = blocking(move || Ok((collect(&own, &mut sources), sources))).await.unwrap_or_default();
         for lines in batch.lines.chunks(REQUEST_LINES_MAX) {
-            deliver(collector, &state.options.node.name, lines).await;
+            deliver(state, collector, lines).await;
         }
         // Without its position, a log is sent again after a restart.
         batch

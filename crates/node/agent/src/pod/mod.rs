@@ -6,6 +6,7 @@ pub mod caches;
 pub(crate) mod environment;
 pub(crate) mod fence;
 pub(crate) mod last_words;
+mod retries;
 pub(crate) mod sizes;
 pub mod specs;
 pub(crate) mod start;
@@ -47,7 +48,7 @@ enum Wake {
     Answered(Answered),
     Hooked(Hooked),
     /// A container that was asked to stop has, or could not be.
-    Stopped(String),
+    Stopped(String, Result<(), String>),
     /// An image, and what became of its pull.
     Pulled(String, Result<(), String>),
     /// No worker sends new connections to the pod any more.
@@ -80,7 +81,8 @@ pub(crate) struct Task<'a> {
     hooked: mpsc::Sender<Hooked>,
     /// By container id.
     pub(crate) stops: BTreeMap<String, Stop>,
-    pub(crate) stopped: mpsc::Sender<String>,
+    pub(crate) stopped: mpsc::Sender<(String, Result<(), String>)>,
+    retries: retries::Retries,
     /// By image. A pull may take minutes, in which the pod must still be probed, and stopped.
     pub(crate) pulls: BTreeMap<String, Pull>,
     pub(crate) pulled: mpsc::Sender<(String, Result<(), String>)>,
@@ -150,6 +152,7 @@ pub(crate) async fn live(shared: &Arc<Shared>, mut assigned: watch::Receiver<Ass
         hooked,
         stops: BTreeMap::new(),
         stopped,
+        retries: retries::Retries::default(),
         pulls: BTreeMap::new(),
         pulled,
         image_volumes: Default::default(),
@@ -250,7 +253,7 @@ pub(crate) async fn live(shared: &Arc<Shared>, mut assigned: watch::Receiver<Ass
             Some(answered) = answered.recv() => Wake::Answered(answered),
             Some(hooked) = hooks.recv() => Wake::Hooked(hooked),
             Some(Ok(())) = task.detaching.join_next() => Wake::Detached,
-            Some(id) = stops.recv() => Wake::Stopped(id),
+            Some((id, result)) = stops.recv() => Wake::Stopped(id, result),
             Some((image, result)) = pulls.recv() => Wake::Pulled(image, result),
             _ = measure.tick(), if !rests && task.has_limits() => Wake::Measure,
             Some(usage) = measures.recv() => Wake::Measured(usage),
@@ -285,7 +288,8 @@ impl Task<'_> {
             Wake::Hooked((container, id, kind, result)) => {
                 podlife::hooked(&container, &id, kind, result, &mut self.memory)
             }
-            Wake::Stopped(id) => {
+            Wake::Stopped(id, result) => {
+                self.report_lasting("stopping a container", result);
                 self.stops.remove(&id);
                 self.shared.refresh().await;
                 None
@@ -544,6 +548,7 @@ impl Task<'_> {
             && let Err(error) = tasks::blocking(|| volumes::remove(&dir))
         {
             tracing::warn!(%error, path = %dir.display(), "removing the volumes of a pod failed");
+            self.note("Warning", "FailedUnmount", format!("Failed to remove the pod's volumes: {error}"), "");
         }
         self.shared.volumes.mounts.wake();
     }
@@ -683,9 +688,16 @@ impl Task<'_> {
     }
 
     /// A failed clean-up is tried again by the next step, which still sees what is left.
-    fn warn(&self, what: &str, result: Result<(), Error>) {
-        if let Err(error) = result {
+    fn warn(&mut self, what: &'static str, result: Result<(), Error>) {
+        if let Err(error) = &result {
             tracing::warn!(pod = %self.uid, %error, "{what} failed");
+        }
+        self.report_lasting(what, result.map_err(|error| error.to_string()));
+    }
+
+    fn report_lasting(&mut self, what: &'static str, result: Result<(), String>) {
+        if let Some(message) = self.retries.record(what, result, self.shared.now()) {
+            self.note("Warning", "FailedKillPod", message, "");
         }
     }
 }

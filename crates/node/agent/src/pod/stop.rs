@@ -29,12 +29,13 @@ impl Task<'_> {
         let (runtime, stopped, uid) = (self.shared.options.runtime.clone(), self.stopped.clone(), self.uid.clone());
         let (of, grace) = (id.clone(), Duration::from_secs(u64::try_from(grace_s).unwrap_or(0)));
         let task = tokio::spawn(crate::tasks::of_pod(async move {
-            if let Err(error) = runtime.stop_container(&of, grace).await {
+            let result = runtime.stop_container(&of, grace).await.map_err(|error| error.to_string());
+            if let Err(error) = &result {
                 tracing::warn!(pod = %uid, %error, "stopping a container failed");
                 // The next step asks again: a runtime that is down must not be asked without a pause.
                 tokio::time::sleep(AGAIN).await;
             }
-            drop(stopped.send(of).await);
+            drop(stopped.send((of, result)).await);
         }));
         self.stops.insert(id, Stop { until, task: task.abort_handle() });
     }
