@@ -423,6 +423,7 @@ fn run(pod: &Value, world: &World, memory: &mut Memory, now: Timestamp, step: &m
         }
     }
     resize::run(pod, world, memory, now, step);
+    note_changed_images(pod, world, memory);
     let mut inits_done = true;
     // A container whose postStart hook is not done holds up those that have yet to start.
     let mut held = false;
@@ -444,7 +445,7 @@ fn run(pod: &Value, world: &World, memory: &mut Memory, now: Timestamp, step: &m
         match latest {
             Some(running @ Observed { state: State::Running { .. }, .. }) => {
                 // What has begun to end goes on ending, also when its image is taken back meanwhile.
-                let ends = is_outdated(container, running, memory);
+                let ends = is_outdated(running, memory);
                 if !is_init && ends {
                     let message = format!("Container {name} definition changed, will be restarted");
                     hooks::end(container, running, (grace(pod), message), memory, now, step);
@@ -498,11 +499,21 @@ fn run(pod: &Value, world: &World, memory: &mut Memory, now: Timestamp, step: &m
     sweep(world, step);
 }
 
+/// A container that is stopped for a new image starts again at once, whatever the restart policy.
+fn note_changed_images(pod: &Value, world: &World, memory: &mut Memory) {
+    for (container, _) in containers(pod).filter(|(container, is_init)| !is_init || is_sidecar(container)) {
+        if let Some(latest) = world.latest(container.text("name"))
+            && matches!(latest.state, State::Running { .. })
+            && latest.image != container.text("image")
+        {
+            memory.sizes.replaced.insert(latest.id.clone());
+        }
+    }
+}
+
 /// Whether a running attempt must be replaced.
-fn is_outdated(container: &Value, running: &Observed, memory: &Memory) -> bool {
-    running.image != container.text("image")
-        || memory.ending.contains_key(&running.id)
-        || memory.sizes.replaced.contains(&running.id)
+fn is_outdated(running: &Observed, memory: &Memory) -> bool {
+    memory.ending.contains_key(&running.id) || memory.sizes.replaced.contains(&running.id)
 }
 
 /// An ephemeral container starts at once, even before the init containers have finished, and runs only once.
@@ -547,7 +558,7 @@ fn run_sidecar(
             }
             restart(pod, container, latest, finished, memory, now, step);
         }
-        State::Running { .. } if is_outdated(container, latest, memory) => {
+        State::Running { .. } if is_outdated(latest, memory) => {
             let message = format!("Container {name} definition changed, will be restarted");
             hooks::end(container, latest, (grace(pod), message), memory, now, step);
         }

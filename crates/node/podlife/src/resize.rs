@@ -28,7 +28,7 @@ pub(crate) struct Sizes {
     pod: Option<Limits>,
     /// By container name: an attempt, and its `resources`.
     containers: BTreeMap<String, (u32, Value)>,
-    /// The IDs of the containers that are restarted for their new size.
+    /// The IDs of the containers that are restarted for their new size or image.
     pub(crate) replaced: BTreeSet<String>,
     failure: Option<(Timestamp, String)>,
 }

@@ -132,14 +132,12 @@ fn container_status(pod: &Value, container: &Value, is_init: bool, world: &World
                 false if memory.evicted.is_some() || memory.overran => false,
                 false => !deleting && restarts(pod, is_init, *code) && !(is_init && *code == 0),
             };
-            if let Some(failure) = failure.filter(|_| again) {
+            let is_replaced =
+                memory.sizes.replaced.contains(&latest.id) && !deleting && memory.evicted.is_none() && !memory.overran;
+            if let Some(failure) = failure.filter(|_| again || is_replaced) {
                 status["state"] = failed(failure, container);
                 status["lastState"] = json!({"terminated": ended});
-            } else if memory.sizes.replaced.contains(&latest.id)
-                && !deleting
-                && memory.evicted.is_none()
-                && !memory.overran
-            {
+            } else if is_replaced {
                 status["state"] = waiting("ContainerCreating", "");
                 status["lastState"] = json!({"terminated": ended});
             } else if again && latest.attempt > 0 {
@@ -157,6 +155,9 @@ fn container_status(pod: &Value, container: &Value, is_init: bool, world: &World
             }
             status["ready"] = (is_init && *code == 0).into();
         }
+    }
+    if status.at("state.waiting").is_null() && !latest.image.is_empty() {
+        status["image"] = latest.image.as_str().into();
     }
     status
 }

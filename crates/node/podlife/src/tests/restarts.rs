@@ -251,6 +251,19 @@ fn another_image_restarts_the_container() {
 }
 
 #[test]
+fn another_image_replaces_the_container_under_every_restart_policy() {
+    for policy in ["Never", "OnFailure", "Always"] {
+        let mut life = Life::new(json!({"restartPolicy": policy, "containers": [{"name": "c", "image": "i:1"}]}));
+        life.settle();
+        life.pod["spec"]["containers"][0]["image"] = json!("i:2");
+        let stopping = crate::step(&life.pod, false, &life.world, &mut life.memory, life.now, "");
+        assert_eq!(stopping.status["containerStatuses"][0]["image"], "i:1", "{policy}");
+        life.exit("c", 0).settle();
+        assert!(life.trace.ends_with("start c1\nRunning c:ready#1 wake=-\n"), "{policy}: {}", life.trace);
+    }
+}
+
+#[test]
 fn back_off_is_told_once_when_it_begins() {
     let mut life = Life::new(one());
     life.settle().exit("c", 1).settle();
