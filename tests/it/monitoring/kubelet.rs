@@ -40,7 +40,15 @@ pub(super) fn pages_and_logs_are_where_a_kubelet_has_them(cluster: &Cluster) {
             |line: &str| line.starts_with(name) && line.contains("pod=\"watched\"") && line.contains("busybox");
         assert!(page.lines().any(is_own), "{name} in {page}");
     }
-    assert_eq!([get(cluster, "/stats/summary", &token).0, get(cluster, "/pods", &token).0], ["403", "404"]);
+    assert_eq!([get(cluster, "/stats/summary", &token).0, get(cluster, "/pods", &token).0], ["403", "403"]);
+    cluster.kubectl(&["create", "clusterrole", "pod-lister", "--verb=get", "--resource=nodes/proxy"], "");
+    cluster.kubectl(&["create", "clusterrolebinding", "pod-lister", "--clusterrole=pod-lister", binding[1]], "");
+    for list in
+        [get(cluster, "/pods", &token).1, cluster.kubectl(&["get", "--raw", "/api/v1/nodes/worker-1/proxy/pods"], "")]
+    {
+        let list: Value = serde_json::from_str(&list).unwrap();
+        assert!(list["items"].as_array().unwrap().iter().any(|item| item["metadata"]["uid"] == pod["metadata"]["uid"]));
+    }
     let summary = cluster.kubectl(&["get", "--raw", "/api/v1/nodes/worker-1/proxy/stats/summary"], "");
     let summary: Value = serde_json::from_str(&summary).unwrap();
     let own = summary["pods"].as_array().unwrap().iter().find(|pod| pod["podRef"]["name"] == "watched").unwrap();

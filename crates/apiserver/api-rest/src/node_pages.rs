@@ -25,16 +25,16 @@ fn page_of(subresource: &str, proxied: Option<&str>) -> Option<Page> {
 
 pub(crate) async fn serve(front: &Front, mut request: Request, proxied: Option<&str>) -> Result<Response, Status> {
     let Some(page) = page_of(&request.subresource, proxied) else {
-        let why = "a node's proxy serves only metrics, metrics/{cadvisor,probes,resource,slis} and stats/summary";
+        let why = "a node's proxy serves only pods, metrics, metrics/{cadvisor,probes,resource,slis} and stats/summary";
         return Err(Status::new(404, "NotFound", why));
     };
     if request.verb != Verb::Get {
         return Err(Status::method_not_allowed());
     }
-    // Kubernetes requires `nodes/proxy`. The narrower right that its kubelet checks is enough too.
+    // Kubernetes requires `nodes/proxy`. The narrower right that its kubelet checks is enough for metrics.
     let resource = format!("nodes/{}", page.subresource());
     let narrow = Attributes { verb: "get", resource, name: &request.name, ..Attributes::default() };
-    if front.authorize(&request.identity, &narrow).is_ok() {
+    if page != Page::Pods && front.authorize(&request.identity, &narrow).is_ok() {
         request.subresource = page.subresource().into();
     }
     request.params = vec![("page".into(), page.name().into())];

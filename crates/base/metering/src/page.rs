@@ -14,11 +14,21 @@ pub enum Page {
     Health,
     /// The kubelet's summary API, in JSON.
     Summary,
+    /// The pods of the node, as a PodList.
+    Pods,
 }
 
 impl Page {
-    const ALL: [Page; 7] =
-        [Page::Worker, Page::Resource, Page::Kubelet, Page::Cadvisor, Page::Probes, Page::Health, Page::Summary];
+    const ALL: [Page; 8] = [
+        Page::Worker,
+        Page::Resource,
+        Page::Kubelet,
+        Page::Cadvisor,
+        Page::Probes,
+        Page::Health,
+        Page::Summary,
+        Page::Pods,
+    ];
 
     /// The name by which a master requests the page.
     pub fn name(self) -> &'static str {
@@ -30,6 +40,7 @@ impl Page {
             Page::Probes => "probes",
             Page::Health => "health",
             Page::Summary => "summary",
+            Page::Pods => "pods",
         }
     }
 
@@ -47,17 +58,26 @@ impl Page {
             "/metrics/probes" => Some(Page::Probes),
             "/metrics/slis" => Some(Page::Health),
             "/stats/summary" => Some(Page::Summary),
+            "/pods" => Some(Page::Pods),
             _ => None,
         }
     }
 
     /// The subresource of the Node that a caller must be allowed to get.
     pub fn subresource(self) -> &'static str {
-        if self == Page::Summary { "stats" } else { "metrics" }
+        match self {
+            Page::Summary => "stats",
+            Page::Pods => "pods",
+            _ => "metrics",
+        }
     }
 
     /// The media type of the response.
     pub fn content_type(self) -> &'static str {
-        if self == Page::Summary { "application/json" } else { "text/plain; version=0.0.4; charset=utf-8" }
+        if matches!(self, Page::Summary | Page::Pods) {
+            "application/json"
+        } else {
+            "text/plain; version=0.0.4; charset=utf-8"
+        }
     }
 }

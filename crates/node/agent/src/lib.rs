@@ -294,7 +294,7 @@ pub async fn run(options: Options, mut stop: watch::Receiver<bool>) -> Ended {
             () = tasks::supervised(|| logs::shipping::keep(&shared.logs)) => {}
             () = tasks::supervised(|| monitor::keep(&shared.monitor)) => {}
             () = tasks::supervised(|| monitor::awaited::keep(&shared.monitor)) => {}
-            () = tasks::supervised(|| monitor::port::keep(&shared.monitor, metrics_port.as_ref())) => {}
+            () = tasks::supervised(|| monitor::port::keep(&shared.monitor, &metrics_port)) => {}
             () = tasks::supervised(|| images::keep_few(&shared.images)) => {}
             () = tasks::supervised(|| images::report(&shared.images)) => {}
             () = tasks::supervised(|| pod::fence::keep(&shared.fence, started_ms)) => {}

@@ -192,14 +192,22 @@ pub(crate) async fn keep(state: &Arc<State>) {
 
 /// Renders a page. This reads files.
 pub(crate) fn render(state: &State, page: Page) -> String {
-    let measured = measured::Node::now(state);
+    let measured = || measured::Node::now(state);
     match page {
-        Page::Worker | Page::Resource | Page::Kubelet => own::scrape(state, &measured, page),
-        Page::Cadvisor => cadvisor::scrape(&measured),
-        Page::Probes => state.probe_counts.scrape(&measured),
+        Page::Worker | Page::Resource | Page::Kubelet => own::scrape(state, &measured(), page),
+        Page::Cadvisor => cadvisor::scrape(&measured()),
+        Page::Probes => state.probe_counts.scrape(&measured()),
+        Page::Pods => pod_list(&state.pods),
         Page::Health => telemetry::health_checks(&[("ping", true), ("runtime", state.health.borrow().is_none())]),
-        Page::Summary => summary::document(&measured).to_string(),
+        Page::Summary => summary::document(&measured()).to_string(),
     }
+}
+
+fn pod_list(pods: &Pods) -> String {
+    let assigned = Vec::from_iter(pods.lock().values().map(watch::Sender::subscribe));
+    let present = assigned.iter().map(watch::Receiver::borrow).filter(|assignment| !assignment.removed);
+    let items = Vec::from_iter(present.map(|assignment| assignment.pod.to_string())).join(",");
+    format!(r#"{{"kind":"PodList","apiVersion":"v1","metadata":{{}},"items":[{items}]}}"#)
 }
 
 #[cfg(test)]

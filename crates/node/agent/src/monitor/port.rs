@@ -12,14 +12,14 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use metering::Page;
 use objects::{Value, ValueExt, json};
 use std::io;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::ServerConfig;
+use turns::{Turns, Unauthenticated};
 
 const CONNECTIONS_MAX: usize = 64;
 /// Requests that are authorized or rendered at the same time.
@@ -39,48 +39,53 @@ pub struct MetricsPort {
 
 type Refusal = (StatusCode, String);
 
-/// Opens the port. The worker runs without it if that fails.
-pub(crate) async fn open(state: &State, opened: &OnceLock<u16>) -> Option<TcpListener> {
-    let address = state.options.metrics_port.as_ref()?.address;
-    match TcpListener::bind(address).await {
-        Ok(listener) => {
-            opened.get_or_init(|| address.port());
-            Some(listener)
-        }
+/// Opens the port on the node's addresses and on loopback. The worker runs without it if that fails.
+pub(crate) async fn open(state: &State, opened: &OnceLock<u16>) -> Vec<TcpListener> {
+    let Some(MetricsPort { address, .. }) = &state.options.metrics_port else { return Vec::new() };
+    let mut listeners = match TcpListener::bind(address).await {
+        Ok(listener) => vec![listener],
         Err(error) => {
             tracing::warn!(%address, %error, "metricsPort: cannot listen; specify another port, or 0 to disable it");
-            None
+            return Vec::new();
         }
+    };
+    opened.get_or_init(|| address.port());
+    let others = [Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()].into_iter();
+    for ip in others.chain(state.options.node.secondary_address) {
+        // The host may lack IPv6, or the node's address may be this one.
+        listeners.extend(TcpListener::bind((ip, address.port())).await.ok());
     }
+    listeners
 }
 
-pub(crate) async fn keep(state: &Arc<State>, listener: Option<&TcpListener>) {
-    let (Some(listener), Some(port)) = (listener, &state.options.metrics_port) else {
+pub(crate) async fn keep(state: &Arc<State>, listeners: &[TcpListener]) {
+    let ([_, ..], Some(port)) = (listeners, &state.options.metrics_port) else {
         return std::future::pending().await;
     };
-    let (mut connections, turns) = (JoinSet::new(), Arc::new(Semaphore::new(REQUESTS_MAX)));
+    let (mut connections, turns) = (JoinSet::new(), Turns::new(REQUESTS_MAX, REQUESTS_MAX / 2));
+    let slots = Unauthenticated::new(CONNECTIONS_MAX);
     loop {
-        tokio::select! {
-            Some(_) = connections.join_next() => {}
-            accepted = listener.accept(), if connections.len() < CONNECTIONS_MAX => {
-                let Ok((stream, _)) = accepted else {
-                    tokio::time::sleep(RETRY_AFTER).await;
-                    continue;
-                };
-                let tls = TlsAcceptor::from(port.tls.clone());
-                let served = serve(state.clone(), turns.clone(), tls, stream);
-                connections.spawn(tasks::of_pod(async { drop(tokio::time::timeout(CONNECTION_MAX, served).await) }));
-            }
-        }
+        let (accepted, ..) = futures::future::select_all(listeners.iter().map(|one| Box::pin(one.accept()))).await;
+        while connections.try_join_next().is_some() {}
+        let Ok((stream, peer)) = accepted else {
+            tokio::time::sleep(RETRY_AFTER).await;
+            continue;
+        };
+        let served = serve(state.clone(), turns.clone(), TlsAcceptor::from(port.tls.clone()), stream);
+        let served = slots.accept(peer.ip()).unless_displaced(tokio::time::timeout(CONNECTION_MAX, served));
+        connections.spawn(tasks::of_pod(async { drop(served.await) }));
+        // The displaced connection must close before the next one is accepted.
+        tokio::task::yield_now().await;
     }
 }
 
-async fn serve(state: Arc<State>, turns: Arc<Semaphore>, tls: TlsAcceptor, stream: TcpStream) -> io::Result<()> {
+async fn serve(state: Arc<State>, turns: Turns, tls: TlsAcceptor, stream: TcpStream) -> io::Result<()> {
+    let client = turns::client_of(stream.peer_addr()?.ip()).to_string();
     let stream = tokio::time::timeout(HEAD_MAX, tls.accept(stream)).await??;
     let service = hyper::service::service_fn(|request: Request<Incoming>| {
-        let (state, turns) = (state.clone(), turns.clone());
+        let (state, turns, client) = (state.clone(), turns.clone(), client.clone());
         async move {
-            let _turn = turns.acquire().await;
+            let _turn = turns.take(&client).await;
             let (status, content_type, body) = match respond(&state, &request.into_parts().0).await {
                 Ok((page, body)) => (StatusCode::OK, page.content_type(), body),
                 Err((status, why)) => (status, "text/plain", why),
@@ -101,20 +106,25 @@ async fn respond(state: &Arc<State>, request: &http::request::Parts) -> Result<(
         return Err((StatusCode::UNAUTHORIZED, "a bearer token is required".into()));
     };
     let (&Method::GET, Some(page)) = (&request.method, Page::at(request.uri.path())) else {
-        let why = "this port serves only GET /metrics, /metrics/{cadvisor,probes,resource,slis} and /stats/summary";
+        let why =
+            "this port serves only GET /pods, /metrics, /metrics/{cadvisor,probes,resource,slis} and /stats/summary";
         return Err((StatusCode::NOT_FOUND, why.into()));
     };
-    authorize(state, token, page).await?;
+    match authorize(state, token, page.subresource()).await {
+        // The kubelet accepts either right.
+        Err((StatusCode::FORBIDDEN, _)) if page == Page::Pods => authorize(state, token, "proxy").await?,
+        result => result?,
+    }
     let state = state.clone();
     let body = tasks::off_thread(move || super::render(&state, page)).await;
     Ok((page, body.ok_or((StatusCode::INTERNAL_SERVER_ERROR, "cannot render the page".into()))?))
 }
 
-async fn review(state: &State, master: &str, token: &HeaderValue, page: Page) -> io::Result<Response<Bytes>> {
+async fn review(state: &State, master: &str, token: &HeaderValue, subresource: &str) -> io::Result<Response<Bytes>> {
     let trust = outbound::Trust::bundle(&tokio::fs::read(state.options.dir.join("ca.crt")).await?)?;
     let url = outbound::parse_url("https://localhost/apis/authorization.k8s.io/v1/selfsubjectaccessreviews")?;
     let node = &state.options.node.name;
-    let attributes = json!({"verb": "get", "resource": "nodes", "subresource": page.subresource(), "name": node});
+    let attributes = json!({"verb": "get", "resource": "nodes", "subresource": subresource, "name": node});
     let body = json!({
         "apiVersion": "authorization.k8s.io/v1", "kind": "SelfSubjectAccessReview",
         "spec": {"resourceAttributes": attributes},
@@ -125,9 +135,9 @@ async fn review(state: &State, master: &str, token: &HeaderValue, page: Page) ->
     call.send_over(TcpStream::connect(master), request).await
 }
 
-async fn authorize(state: &State, token: &HeaderValue, page: Page) -> Result<(), Refusal> {
+async fn authorize(state: &State, token: &HeaderValue, subresource: &str) -> Result<(), Refusal> {
     for master in &state.options.addresses {
-        let Ok(response) = review(state, master, token, page).await else { continue };
+        let Ok(response) = review(state, master, token, subresource).await else { continue };
         if response.status() == StatusCode::UNAUTHORIZED {
             return Err((StatusCode::UNAUTHORIZED, "the bearer token is not valid".into()));
         }
@@ -138,7 +148,7 @@ async fn authorize(state: &State, token: &HeaderValue, page: Page) -> Result<(),
         if result.at("status.allowed") == true {
             return Ok(());
         }
-        return Err((StatusCode::FORBIDDEN, format!("the caller cannot get nodes/{}", page.subresource())));
+        return Err((StatusCode::FORBIDDEN, format!("the caller cannot get nodes/{subresource}")));
     }
     Err((StatusCode::SERVICE_UNAVAILABLE, "no master is available to authorize the request".into()))
 }
