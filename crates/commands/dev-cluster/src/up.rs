@@ -78,6 +78,7 @@ fn worker_config(
         max_pods: 110,
         pod_pids_limit: None,
         pod_swap: false,
+        cloud_provider: None,
         shutdown_grace_seconds: None,
         // The workers share a file system, and the path of a socket must be short.
         kubelet_dir: cluster.data(name).run_dir().ok().map(|dir| dir.join("kubelet")),

@@ -267,6 +267,9 @@ pub struct WorkerConfig {
     /// Taints of the Node. Default: none.
     #[serde(default)]
     pub taints: Vec<Taint>,
+    /// `external` lets a cloud controller manager initialize a new Node and set its addresses. Default: none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cloud_provider: Option<CloudProvider>,
     /// Resources that are reserved for the host and not available to pods. Default: the default of each key.
     #[serde(default)]
     pub reserved: Reserved,
@@ -439,6 +442,12 @@ impl Default for Images {
         let ImageThresholds { high_percent, low_percent, min_age_ms } = ImageThresholds::default();
         Images { high_percent, low_percent, min_age_seconds: u32::try_from(min_age_ms / 1000).unwrap_or(u32::MAX) }
     }
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum CloudProvider {
+    External,
 }
 
 /// An entry of `taints` in a worker's configuration.

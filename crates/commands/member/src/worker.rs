@@ -354,7 +354,12 @@ async fn serve(
     }
     let host = if has_containers { config.host()? } else { agent::HostOptions::default() };
     let options = agent::Options {
-        host: agent::HostOptions { checks_fitness: true, notices, ..host },
+        host: agent::HostOptions {
+            checks_fitness: true,
+            notices,
+            has_cloud_provider: config.cloud_provider.is_some(),
+            ..host
+        },
         node,
         addresses: config.masters,
         masters: Arc::new(TonicMasters::new(tls)),

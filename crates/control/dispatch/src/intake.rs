@@ -18,6 +18,7 @@ use state::{Op, Outcome, Txn, View};
 const RACES_MAX: usize = 10;
 /// On a Node: its worker's last session, as `BOOT_ID/NUMBER`: a master of an older build leaves that of another start.
 const SESSION: &str = "balsa.dev/session";
+const PROVIDED_NODE_IP: &str = "alpha.kubernetes.io/provided-node-ip";
 
 /// The feature level from which pods do not carry the number of their last report. Older masters rely on it.
 const UNNUMBERED_SINCE: u32 = 3;
@@ -93,6 +94,7 @@ pub(crate) async fn hello(
         let mut context = api::Context { now: front.now(), rng: &mut rng };
         reported.set("metadata.annotations", json!({BOOT_ID: hello.boot_id, SESSION: session_of(hello)}));
         set_capabilities(&mut reported, hello);
+        set_provided_addresses(&mut reported);
         let (op, checks) = api::creation(reported.clone(), registry::must(registry::NODE), &view, &mut context)?;
         drop(view);
         let txn = Txn { ops: vec![op], checks, ..Txn::default() };
@@ -113,6 +115,7 @@ pub(crate) async fn hello(
         node.object("metadata.annotations").insert(SESSION.into(), session_of(hello).into());
         set_capabilities(&mut node, hello);
         merge_node_status(&mut node, reported.at("status"));
+        set_provided_addresses(&mut node);
         Ok(api::change(record, node))
     })
     .await
@@ -139,6 +142,14 @@ fn set_capabilities(node: &mut Value, hello: &pb::Hello) {
         links => {
             drop(node.object("metadata.annotations").insert(objects::kinds::node::LINKS.into(), links.join(",").into()))
         }
+    }
+}
+
+/// A cloud controller manager keeps these addresses, and drops the host's others.
+fn set_provided_addresses(node: &mut Value) {
+    if objects::kinds::node::has_capability(node, objects::kinds::node::CAPABILITY_CLOUD) {
+        let addresses = Vec::from_iter(objects::kinds::node::internal_addresses(node).iter().map(ToString::to_string));
+        node.object("metadata.annotations").insert(PROVIDED_NODE_IP.into(), addresses.join(",").into());
     }
 }
 
@@ -178,6 +189,7 @@ fn merge_node_status(node: &mut Value, status: &Value) {
     {
         status.set("allocatable.pods", n_addresses.to_string());
     }
+    crate::node_status::keep_foreign(node, &mut status);
     node.set("status", status);
 }
 

@@ -11,6 +11,7 @@ mod intake;
 mod leases;
 mod liveness;
 mod networks;
+mod node_status;
 pub mod rehearsal;
 mod relay;
 mod router;

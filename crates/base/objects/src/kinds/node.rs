@@ -42,6 +42,8 @@ pub const CAPABILITY_VOLUME_DRIVERS: &str = "volume-drivers";
 pub const CAPABILITY_FENCING: &str = "fencing";
 /// The worker accepts ConfigMaps, Secrets and certificates by reference.
 pub const CAPABILITY_SHARING: &str = "shared-objects";
+/// A cloud controller manager initializes the Node, and owns its addresses.
+pub const CAPABILITY_CLOUD: &str = "external-cloud-provider";
 
 pub const STRATEGY: Strategy = Strategy {
     // The node controller removes this taint when the node is ready.

@@ -24,6 +24,9 @@ use std::sync::Arc;
 use std::sync::OnceLock;
 use tokio::sync::watch;
 
+/// The cloud controller manager removes this taint.
+const UNINITIALIZED: &str = "node.cloudprovider.kubernetes.io/uninitialized";
+
 /// What the status of the Node reports.
 pub(crate) struct State {
     options: Arc<Options>,
@@ -98,6 +101,8 @@ pub struct HostOptions {
     pub pod_pids: Option<i64>,
     /// Pods can use the host's swap space.
     pub pods_may_swap: bool,
+    /// A cloud controller manager initializes the Node.
+    pub has_cloud_provider: bool,
     /// Process IDs that pods cannot use.
     pub reserved_pids: i64,
     /// The time in which all pods are stopped when the host shuts down.
@@ -226,9 +231,13 @@ pub(crate) fn node(state: &State) -> Value {
     .into();
     labels.extend(options.labels.clone());
     let taint = |(key, value, effect): &(String, String, String)| json!({"key": key, "value": value, "effect": effect});
+    let mut taints = Vec::from_iter(options.taints.iter().map(taint));
+    if state.options.host.has_cloud_provider {
+        taints.push(json!({"key": UNINITIALIZED, "value": "true", "effect": "NoSchedule"}));
+    }
     json!({
         "metadata": {"name": options.name, "labels": labels},
-        "spec": {"taints": options.taints.iter().map(taint).collect::<Vec<_>>()},
+        "spec": {"taints": taints},
         "status": status(state),
     })
 }
@@ -267,6 +276,7 @@ pub(crate) fn capabilities(options: &crate::Options, runtime: &runtime::Features
         (volume_protocol::CAPABILITY, true),
         (known::CAPABILITY_TOKENS, true),
         (known::CAPABILITY_SHARING, true),
+        (known::CAPABILITY_CLOUD, options.host.has_cloud_provider),
         (objects::settling::CAPABILITY, true),
         (known::CAPABILITY_CA_ROTATION, options.rotation.is_some()),
         (known::CAPABILITY_FENCING, options.guard.is_some()),

@@ -1,0 +1,78 @@
+//! Merges a worker's report into the status of its Node, which other programs write too.
+
+use objects::kinds::node::{CAPABILITY_CLOUD, RUNTIME_UNAVAILABLE, has_capability};
+use objects::{Value, ValueExt};
+
+/// A report clears these conditions by leaving them out.
+const OWN_CONDITIONS: [&str; 3] = [RUNTIME_UNAVAILABLE, edge_config::ports::CONDITION, "ClockSkew"];
+/// A report clears these fields by leaving them out.
+const OWN_FIELDS: [&str; 4] = ["daemonEndpoints", "features", "images", "runtimeHandlers"];
+
+/// Adds to the reported `status` what others have written in that of `node`.
+pub(crate) fn keep_foreign(node: &Value, status: &mut Value) {
+    let reported = status.items("conditions").to_vec();
+    let is_foreign = |condition: &&Value| {
+        let ty = condition.text("type");
+        !OWN_CONDITIONS.contains(&ty) && reported.iter().all(|one| one.text("type") != ty)
+    };
+    let foreign = Vec::from_iter(node.items("status.conditions").iter().filter(is_foreign).cloned());
+    if !foreign.is_empty() {
+        // kubectl users expect Ready to be the last condition.
+        status.set("conditions", [foreign, reported].concat());
+    }
+    if has_capability(node, CAPABILITY_CLOUD) {
+        status.set("addresses", cloud_addresses(node.items("status.addresses"), status.items("addresses")));
+    }
+    for (field, value) in node.at("status").as_object().into_iter().flatten() {
+        if status.get(field).is_none() && !OWN_FIELDS.contains(&field.as_str()) {
+            status[field.as_str()] = value.clone();
+        }
+    }
+}
+
+/// The cloud controller manager owns the addresses, but other workers must find this one at those that it reports.
+fn cloud_addresses(stored: &[Value], reported: &[Value]) -> Vec<Value> {
+    let is_internal = |address: &&Value| address.text("type") == "InternalIP";
+    if stored.is_empty() {
+        return reported.to_vec();
+    }
+    if stored.iter().filter(is_internal).eq(reported.iter().filter(is_internal)) {
+        return stored.to_vec();
+    }
+    reported.iter().filter(is_internal).chain(stored.iter().filter(|address| !is_internal(address))).cloned().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use objects::json;
+
+    fn merged(node: &Value, mut status: Value) -> Value {
+        keep_foreign(node, &mut status);
+        status
+    }
+
+    #[test]
+    fn a_report_changes_only_what_the_worker_owns() {
+        let conditions =
+            ["Ready", "KernelDeadlock", "RuntimeUnavailable"].map(|ty| json!({"type": ty, "status": "True"}));
+        let node = json!({"status": {"conditions": conditions, "images": [{}], "volumesInUse": ["v"]}});
+        let ready = json!({"type": "Ready", "status": "False"});
+        let expected = json!({"conditions": [conditions[1], ready], "volumesInUse": ["v"]});
+        assert_eq!(merged(&node, json!({"conditions": [ready]})), expected);
+    }
+
+    #[test]
+    fn a_cloud_provider_keeps_its_addresses() {
+        let address = |ty: &str, address: &str| json!({"type": ty, "address": address});
+        let stored = [address("ExternalIP", "192.0.2.7"), address("InternalIP", "10.0.0.1")];
+        let addresses = |capability: &str, ip: &str| {
+            let metadata = json!({"annotations": {"balsa.dev/capabilities": capability}});
+            let node = json!({"metadata": metadata, "status": {"addresses": stored}});
+            merged(&node, json!({"addresses": [address("InternalIP", ip)]})).items("addresses").to_vec()
+        };
+        assert_eq!(addresses(CAPABILITY_CLOUD, "10.0.0.1"), stored);
+        assert_eq!(addresses(CAPABILITY_CLOUD, "10.0.0.2"), [address("InternalIP", "10.0.0.2"), stored[0].clone()]);
+        assert_eq!(addresses("", "10.0.0.1"), stored[1..]);
+    }
+}
