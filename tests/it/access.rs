@@ -508,6 +508,7 @@ async fn session_after(wire: &Wire, holder: &str, node: &str, epoch: u64) -> Res
     let channel = endpoint.tls_config(tls).unwrap().connect().await.unwrap();
     let (up, receiver) = tokio::sync::mpsc::channel(16);
     let hello = dp::Hello {
+        proxy_ports: Vec::new(),
         session: 1,
         capabilities: Vec::new(),
         links: Vec::new(),

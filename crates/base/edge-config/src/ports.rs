@@ -1,4 +1,4 @@
-//! The condition with which a worker reports the ports that its proxy has opened.
+//! How a Node shows the ports that its worker's proxy has opened.
 
 use objects::kinds::node::{CAPABILITY_ROUTES, has_capability};
 use objects::{Value, ValueExt};
@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 
 /// Its status is `False`. It is absent while no port is open.
 pub const CONDITION: &str = "ProxyUnavailable";
+const ANNOTATION: &str = "balsa.dev/proxy-ports";
 const PREFIX: &str = "the proxy serves the ports ";
 
 /// The ports are those that listeners name, and node ports. 80 and 443 stand for the configured ones.
@@ -13,12 +14,43 @@ pub fn message(ports: &BTreeSet<u16>) -> String {
     format!("{PREFIX}{}", Vec::from_iter(ports.iter().map(u16::to_string)).join(", "))
 }
 
+pub fn set(node: &mut Value, ports: &[u32]) {
+    let annotations = node.object("metadata.annotations");
+    if ports.is_empty() {
+        annotations.remove(ANNOTATION);
+    } else {
+        annotations.insert(ANNOTATION.into(), Vec::from_iter(ports.iter().map(u32::to_string)).join(",").into());
+    }
+}
+
+/// Workers of commit 23cc3a5 report their ports only in the condition's message.
+fn in_message(node: &Value) -> Option<&str> {
+    let condition = node.items("status.conditions").iter().find(|one| one.text("type") == CONDITION)?;
+    condition.text("message").strip_prefix(PREFIX)
+}
+
 /// `None` for a worker that is too old to report them.
 pub fn open_on(node: &Value) -> Option<BTreeSet<u16>> {
     if !has_capability(node, CAPABILITY_ROUTES) {
         return None;
     }
-    let condition = node.items("status.conditions").iter().find(|one| one.text("type") == CONDITION);
-    let listed = condition.and_then(|condition| condition.text("message").strip_prefix(PREFIX)).unwrap_or("");
-    Some(listed.split(", ").filter_map(|port| port.parse().ok()).collect())
+    let listed = node.annotation(ANNOTATION).or_else(|| in_message(node)).unwrap_or("");
+    Some(listed.split(',').filter_map(|port| port.trim().parse().ok()).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_field_wins_over_the_message_of_an_older_worker() {
+        let mut node = objects::json!({
+            "metadata": {"annotations": {"balsa.dev/capabilities": CAPABILITY_ROUTES}},
+            "status": {"conditions": [{"type": CONDITION, "message": message(&[80, 443].into())}]},
+        });
+        set(&mut node, &[80, 8080]);
+        assert_eq!(open_on(&node), Some([80, 8080].into()));
+        set(&mut node, &[]);
+        assert_eq!(open_on(&node), Some([80, 443].into()));
+    }
 }

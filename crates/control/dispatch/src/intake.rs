@@ -131,6 +131,7 @@ fn keep_what_a_worker_may_set(node: &mut Value) {
 }
 
 fn set_capabilities(node: &mut Value, hello: &pb::Hello) {
+    edge_config::ports::set(node, &hello.proxy_ports);
     node.object("metadata.annotations")
         .insert(objects::kinds::node::CAPABILITIES.into(), hello.capabilities.join(",").into());
     if hello.trust_step > 0 {
@@ -234,6 +235,7 @@ pub(crate) async fn node_status(
             return Ok(None);
         }
         merge_node_status(&mut node, &status);
+        edge_config::ports::set(&mut node, &report.proxy_ports);
         if report.settled_epoch > Summary::of(record).settled_epoch {
             let (key, epoch) = (objects::settling::SETTLED_EPOCH, report.settled_epoch.to_string());
             node.object("metadata.annotations").insert(key.into(), epoch.into());
@@ -405,7 +407,7 @@ mod tests {
                 &front,
                 "w",
                 hello,
-                &pb::NodeStatus { status: status(reason).to_string().into(), settled_epoch: 0 },
+                &pb::NodeStatus { status: status(reason).to_string().into(), ..Default::default() },
             )
             .await
             .unwrap();

@@ -105,6 +105,7 @@ async fn hold(
         session,
         capabilities: node::capabilities(&shared.options, &features.borrow_and_update()),
         links: node::links(&shared.options),
+        proxy_ports: node::proxy_ports(&shared.node),
     };
     let closed = |_| tonic::Status::unavailable("the session closed");
     sender.send(from(from_worker::Message::Hello(hello))).await.map_err(closed)?;
@@ -228,6 +229,7 @@ fn node_status(shared: &Shared) -> from_worker::Message {
     from_worker::Message::NodeStatus(pb::NodeStatus {
         status: node::status(&shared.node).to_string().into(),
         settled_epoch,
+        proxy_ports: node::proxy_ports(&shared.node),
     })
 }
 

@@ -248,6 +248,10 @@ pub(crate) fn links(options: &crate::Options) -> Vec<String> {
     own.filter(|_| options.network.is_some()).filter_map(netd::network_of).map(|network| network.to_string()).collect()
 }
 
+pub(crate) fn proxy_ports(state: &State) -> Vec<u32> {
+    state.proxy_ports.borrow().iter().copied().map(u32::from).collect()
+}
+
 /// The features that a pod with this runtime handler can use.
 pub(crate) fn features(runtime: &runtime::Features, handler: &str) -> Vec<Feature> {
     let all = [
