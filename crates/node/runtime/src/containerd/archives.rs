@@ -1,6 +1,6 @@
 //! Imports a directory of image archives into containerd, for sites without a registry.
 
-use super::daemon::image_names;
+use super::daemon::{ctr, image_names};
 use crate::Error;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,6 +12,7 @@ use tokio::process::Command;
 
 /// Enough for several gigabytes on an SD card.
 const IMPORT_MAX: Duration = Duration::from_secs(1_800);
+const CTR_MAX: Duration = Duration::from_secs(60);
 /// File name endings, and the program that decompresses each.
 const FORMATS: [(&str, Option<&str>); 6] = [
     (".tar", None),
@@ -36,6 +37,32 @@ fn imported_names(output: &str, before: &[String], after: Vec<String>) -> Vec<St
     let printed: BTreeSet<&str> = output.split_whitespace().collect();
     let is_imported = |name: &String| printed.contains(name.as_str()) || !before.contains(name);
     after.into_iter().filter(|name| !name.starts_with("sha256:")).filter(is_imported).collect()
+}
+
+/// For each of `images` that has a tag: its name, and its `REPOSITORY@DIGEST`. `listing` is from `ctr images list`.
+fn digest_names<'a>(listing: &'a str, images: &[String]) -> Vec<(&'a str, String)> {
+    let of_line = |line: &'a str| {
+        let mut columns = line.split_whitespace();
+        let (name, digest) = (columns.next()?, columns.nth(1)?);
+        let (repository, _tag) = name.rsplit_once(':')?;
+        if name.contains('@') || !images.iter().any(|image| image == name) {
+            return None;
+        }
+        Some((name, format!("{repository}@{digest}")))
+    };
+    listing.lines().filter_map(of_line).collect()
+}
+
+/// A pull also names an image by its digest, which charts use to pin it. An import does not.
+async fn add_digest_names(socket: &Path, images: &mut Vec<String>) -> Result<(), Error> {
+    let listing = ctr(socket, &["images", "list"], CTR_MAX).await?;
+    for (name, by_digest) in digest_names(&listing, images) {
+        if !images.contains(&by_digest) {
+            ctr(socket, &["images", "tag", "--force", name, &by_digest], CTR_MAX).await?;
+            images.push(by_digest);
+        }
+    }
+    Ok(())
 }
 
 async fn import(socket: &Path, file: &Path, decompressor: Option<&str>) -> Result<Vec<String>, Error> {
@@ -99,6 +126,10 @@ pub async fn import_all(socket: &Path, directory: &Path, record: &Path) -> BTree
             match import(socket, &path, *decompressor).await {
                 Ok(imported) => {
                     tracing::info!(file = %path.display(), images = imported.join(" "), "imported an image archive");
+                    if !is_unchanged {
+                        // The former content of a tag can be collected.
+                        images.retain(|image| !image.contains('@'));
+                    }
                     images = BTreeSet::from_iter(images.into_iter().chain(imported)).into_iter().collect();
                 }
                 Err(error) => {
@@ -108,6 +139,12 @@ pub async fn import_all(socket: &Path, directory: &Path, record: &Path) -> BTree
                     continue;
                 }
             }
+        }
+        if images.iter().all(|image| !image.contains('@')) || !is_unchanged || images.len() < n_recorded {
+            let named = add_digest_names(socket, &mut images).await;
+            named.unwrap_or_else(
+                |error| tracing::error!(file = %path.display(), %error, "cannot name images by digest"),
+            );
         }
         current.insert(name, Imported { bytes, modified, images });
     }
@@ -137,5 +174,12 @@ mod tests {
         std::fs::write(&record, stored).unwrap();
         let pinned = import_all(&directory.path().join("no socket"), directory.path(), &record).await;
         assert_eq!((pinned, std::fs::read_to_string(record).unwrap().as_str()), (["a:1".into()].into(), stored));
+    }
+
+    #[test]
+    fn an_archived_image_is_also_named_by_its_digest() {
+        let listing = "REF TYPE DIGEST SIZE\nr:5000/a:1 index sha256:aa 1 MiB\nr/other:1 index sha256:bb 1 MiB\nr/b@sha256:cc index sha256:cc";
+        let names = digest_names(listing, &["r:5000/a:1".into(), "r/b@sha256:cc".into()]);
+        assert_eq!(names, [("r:5000/a:1", "r:5000/a@sha256:aa".to_string())]);
     }
 }

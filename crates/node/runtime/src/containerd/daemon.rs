@@ -327,7 +327,7 @@ fn time_limit(n_bytes: u64) -> Duration {
     Duration::from_secs(120 + (n_bytes >> 20))
 }
 
-async fn ctr(socket: &Path, words: &[&str], limit: Duration) -> Result<String, Error> {
+pub(super) async fn ctr(socket: &Path, words: &[&str], limit: Duration) -> Result<String, Error> {
     let mut command = tokio::process::Command::new("ctr");
     command.arg("--address").arg(socket).args(["--namespace", "k8s.io"]).args(words).stdin(Stdio::null());
     let output = command.kill_on_drop(true).output();
