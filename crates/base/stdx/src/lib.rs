@@ -4,6 +4,7 @@
 
 pub mod backoff;
 pub mod contain;
+pub mod excess;
 pub mod fair;
 pub mod rng;
 

@@ -1,4 +1,4 @@
-//! Finished pods that nobody removed: the oldest go when there are too many.
+//! Finished pods that nobody removed: when there are too many, the namespace with the most loses its oldest.
 //!
 //! Rules: kubernetes.io/docs/concepts/workloads/pods/pod-lifecycle (garbage collection of Pods).
 
@@ -40,10 +40,14 @@ pub(crate) fn excess(context: &Context, finished_max: usize) -> Plan {
         pod.header.deletion.is_none() && matches!(pod.header.phase.as_deref(), Some("Succeeded" | "Failed"))
     };
     let mut finished: Vec<&Arc<Record>> = context.view.list(registry::POD, "", None).filter(is_finished).collect();
-    let n_excess = finished.len().saturating_sub(finished_max);
+    if finished.len() <= finished_max {
+        return plan;
+    }
     finished.sort_by_key(|pod| (pod.header.created, pod.key.clone()));
-    finished.into_iter().take(n_excess.min(BURST_MAX)).for_each(|pod| plan.delete(pod, Some(0)));
-    if n_excess > BURST_MAX {
+    let excess =
+        stdx::excess::of_largest(finished.iter().map(|pod| (pod.key.namespace.as_str(), 1)), finished_max as u64);
+    excess.iter().take(BURST_MAX).for_each(|position| plan.delete(finished[*position], Some(0)));
+    if excess.len() > BURST_MAX {
         plan.wake_after(0);
     }
     plan

@@ -10,9 +10,9 @@ use std::time::Duration;
 /// In the log directory of a deleted pod: its name, namespace and labels.
 const MARKER: &str = "deleted.json";
 const CHECK_EVERY: Duration = Duration::from_secs(10);
-/// Of all deleted pods together. The oldest go first.
-const PODS_MAX: usize = 200;
-const BYTES_MAX: i64 = 256 << 20;
+/// Of all deleted pods together. The namespace that has the most loses its oldest.
+const PODS_MAX: u64 = 200;
+const BYTES_MAX: u64 = 256 << 20;
 
 fn identity(pod: &Value) -> Value {
     json!({"metadata": {"namespace": pod.at("metadata.namespace"), "name": pod.at("metadata.name"), "labels": pod.at("metadata.labels")}})
@@ -82,16 +82,20 @@ fn remove_expired(state: &State, age_max: Duration) -> bool {
         children(&logs).filter_map(|(uid, dir)| Some((age(&dir)?, uid))).collect();
     // A pod can come back with a restored backup.
     retained.retain(|(_, uid)| state.pods.lock().get(uid).is_none_or(|pod| pod.borrow().stopped));
-    retained.sort();
-    let (mut total, mut has_removed) = (0, false);
-    for (i, (age, uid)) in retained.into_iter().enumerate() {
-        // The final dot follows the link to the host's log directory.
-        total += crate::volumes::usage::total(&logs, &[format!("{uid}/.")]);
-        if age >= age_max || i >= PODS_MAX || total > BYTES_MAX {
-            has_removed |= runtime::host_logs::remove(&logs.join(uid)).is_ok();
-        }
-    }
-    has_removed
+    retained.sort_by(|a, b| b.cmp(a));
+    let (expired, young) = retained.split_at(retained.partition_point(|(age, _)| *age >= age_max));
+    let namespace = |uid: &str| {
+        let pod: Value = serde_json::from_slice(&std::fs::read(logs.join(uid).join(MARKER)).ok()?).ok()?;
+        Some(pod.text("metadata.namespace").to_string())
+    };
+    let namespaces = Vec::from_iter(young.iter().map(|(_, uid)| namespace(uid).unwrap_or_default()));
+    // The final dot follows the link to the host's log directory.
+    let sizes = young.iter().map(|(_, uid)| crate::volumes::usage::total(&logs, &[format!("{uid}/.")]));
+    let sizes = sizes.map(|size| size.unsigned_abs().min(BYTES_MAX + 1));
+    let too_many = stdx::excess::of_largest(namespaces.iter().map(|namespace| (namespace.as_str(), 1)), PODS_MAX);
+    let too_large = stdx::excess::of_largest(namespaces.iter().map(String::as_str).zip(sizes), BYTES_MAX);
+    let removed = expired.iter().chain(too_many.into_iter().chain(too_large).map(|position| &young[position]));
+    removed.filter(|(_, uid)| runtime::host_logs::remove(&logs.join(uid)).is_ok()).count() > 0
 }
 
 pub(crate) async fn keep(state: &Arc<State>) {
