@@ -8,15 +8,17 @@ use objects::{Value, ValueExt};
 use protos::dispatch as pb;
 use runtime::Terminal;
 use serde_json::json;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use tokio::sync::mpsc;
+use turns::Slots;
 
 const ERROR: u32 = 3;
 const RESIZE: u32 = 4;
 /// A terminal's size is waited for this long, past this many frames of input.
 const FIRST_SIZE_MAX: std::time::Duration = std::time::Duration::from_millis(200);
 const EARLY_MAX: usize = 8;
-const SEARCHES_MAX: usize = 32;
+/// One namespace can have half of them.
+const SEARCHES_MAX: usize = 64;
 /// A reader that does not take the rest by then is cut off.
 const DRAIN_MAX: std::time::Duration = std::time::Duration::from_secs(30);
 
@@ -142,12 +144,13 @@ async fn search(
     sender: &mpsc::Sender<pb::Frame>,
     incoming: &mut Incoming<pb::Frame>,
 ) -> Result<(), Failed> {
-    static SEARCHES: tokio::sync::Semaphore = tokio::sync::Semaphore::const_new(SEARCHES_MAX);
-    let slot = SEARCHES
-        .try_acquire()
-        .map_err(|_| (500, format!("more than {SEARCHES_MAX} searches are running; try again later")))?;
+    static SEARCHES: LazyLock<Slots<String>> = LazyLock::new(|| Slots::new(SEARCHES_MAX, 1));
     let Some(Ok(first)) = incoming.next().await else { return Ok(()) };
-    let request = prost::Message::decode(first.data).map_err(|error| (400, error.to_string()))?;
+    let request: protos::observe::SearchLogsRequest =
+        prost::Message::decode(first.data).map_err(|error| (400, error.to_string()))?;
+    let slot = SEARCHES.try_take(request.namespace.clone());
+    let slot =
+        slot.ok_or_else(|| (500, "too many searches are running in this namespace; try again later".to_string()))?;
     let (shared, (out, mut batches)) = (shared.clone(), mpsc::channel(1));
     let searching = tokio::task::spawn_blocking(move || (logs::search::run(&shared.logs, request, &out), slot).0);
     let forwarding = async {

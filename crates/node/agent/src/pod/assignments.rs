@@ -72,21 +72,16 @@ fn take(shared: &Arc<Shared>, mut assignment: Assignment) -> bool {
         });
     }
     if !assignment.removed && !podlife::is_admitted(&assignment.pod) {
-        let others: Vec<Value> = pods
-            .values()
-            .filter_map(|sender| {
-                let other = sender.borrow();
-                other.holds_its_place().then(|| other.pod.clone())
-            })
-            .collect();
+        let others = Vec::from_iter(pods.values().map(watch::Sender::borrow).filter(|other| other.holds_its_place()));
         let here = node::for_admission(&shared.node);
         // What runs was admitted by an earlier worker, whose word of it is lost.
         let verdict = match shared.worlds.borrow().iter().any(|sandbox| sandbox.uid == uid) {
             true => Ok(()),
             // The cause of a panic can be another pod, so this one is admitted.
-            false => {
-                contain::run(Unit::Pod, || podlife::admit(&assignment.pod, others.iter(), &here)).unwrap_or(Ok(()))
-            }
+            false => contain::run(Unit::Pod, || {
+                podlife::admit(&assignment.pod, others.iter().map(|other| &other.pod), &here)
+            })
+            .unwrap_or(Ok(())),
         };
         podlife::seal(&mut assignment.pod, &verdict, shared.now());
         if let Err(rejection) = verdict {

@@ -28,7 +28,7 @@ pub(crate) async fn carry_out(
                 let get = hook.at("httpGet");
                 let target = Target::new(get, pod_ip, probe::port(container, get.at("port"))?);
                 // That it is answered is all that is asked, as in Kubernetes.
-                http_get::get(target, get.items("httpHeaders")).await?;
+                http_get::get(target, get.items("httpHeaders"), pod_ip).await?;
             }
         }
         Ok(())

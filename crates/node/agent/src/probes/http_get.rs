@@ -9,7 +9,6 @@ use hyper::{Request, Response, Uri};
 use hyper_util::rt::TokioIo;
 use objects::{Value, ValueExt};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
 
 /// More redirects than these in a row lead nowhere.
 const REDIRECTS_MAX: usize = 10;
@@ -111,10 +110,10 @@ impl Target {
     }
 
     /// Sends it once; what is answered is read as far as its headers.
-    async fn ask(&self, headers: &[Value]) -> Result<Response<hyper::body::Incoming>, String> {
+    async fn ask(&self, headers: &[Value], pod_ip: &str) -> Result<Response<hyper::body::Incoming>, String> {
         let shown = self.shown();
         let request = self.request(headers)?;
-        let stream = TcpStream::connect((self.host.as_str(), self.port)).await;
+        let stream = super::dial::dial(&self.host, self.port, pod_ip).await;
         let stream = stream.map_err(|error| format!("{shown}: dial tcp {}: {error}", self.authority()))?;
         if !self.tls {
             return exchange(stream, request).await.map_err(|error| format!("{shown}: {error}"));
@@ -146,10 +145,10 @@ async fn exchange(
 }
 
 /// The status of what is answered in the end. A redirect to another host is not followed: it is the answer.
-pub(crate) async fn get(target: Target, headers: &[Value]) -> Result<u16, String> {
+pub(crate) async fn get(target: Target, headers: &[Value], pod_ip: &str) -> Result<u16, String> {
     let (first, mut here) = (target.host.clone(), target);
     for _ in 0..REDIRECTS_MAX {
-        let answer = here.ask(headers).await?;
+        let answer = here.ask(headers, pod_ip).await?;
         let status = answer.status().as_u16();
         let location = answer.headers().get(LOCATION).filter(|_| [301, 302, 303, 307, 308].contains(&status));
         let Some(location) = location else { return Ok(status) };
@@ -241,7 +240,7 @@ mod tests {
 
     async fn asked(answers: &'static [&'static str]) -> Result<u16, String> {
         let port = serve(answers).await;
-        get(Target { port, ..target("127.0.0.1", "/") }, &[])
+        get(Target { port, ..target("127.0.0.1", "/") }, &[], "")
             .await
             .map_err(|error| error.replace(&port.to_string(), "P"))
     }

@@ -1,5 +1,6 @@
 //! Probes and lifecycle hooks.
 
+mod dial;
 pub(crate) mod grpc_probe;
 pub(crate) mod hook;
 pub(crate) mod http_get;

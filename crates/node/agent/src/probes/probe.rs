@@ -5,7 +5,6 @@ use objects::{Value, ValueExt};
 use podlife::{Answer, ProbeKind};
 use runtime::Runtime;
 use std::time::Duration;
-use tokio::net::TcpStream;
 
 /// How much of what a command said is told when it failed, in bytes.
 const SAID_MAX: usize = 1024;
@@ -84,14 +83,14 @@ async fn exec(runtime: &dyn Runtime, id: &str, command: &[Value], timeout: Durat
 async fn connect(container: &Value, socket: &Value, pod_ip: &str) -> Result<Answer, String> {
     let host = Some(socket.text("host")).filter(|host| !host.is_empty()).unwrap_or(pod_ip);
     let port = port(container, socket.at("port"))?;
-    let connected = TcpStream::connect((host, port)).await;
+    let connected = super::dial::dial(host, port, pod_ip).await;
     connected.map(|_| Answer::Passed).map_err(|error| format!("dial tcp {host}:{port}: {error}"))
 }
 
 /// 200 to 399 passes. A redirect to another host is not followed, and passes with a warning.
 async fn http(container: &Value, get: &Value, pod_ip: &str) -> Result<Answer, String> {
     let target = Target::new(get, pod_ip, port(container, get.at("port"))?);
-    match http_get::get(target, get.items("httpHeaders")).await? {
+    match http_get::get(target, get.items("httpHeaders"), pod_ip).await? {
         200..=299 => Ok(Answer::Passed),
         300..=399 => Ok(Answer::Warned("Probe terminated redirects".into())),
         code => Err(format!("HTTP probe failed with statuscode: {code}")),

@@ -100,6 +100,8 @@ pub struct ContainerdRuntime {
     /// The containers that have their own stop signal, by ID.
     signals: Mutex<HashMap<String, u32>>,
     stops: stops::Stops,
+    /// The namespace of each sandbox and container, by ID.
+    namespaces: Mutex<HashMap<String, String>>,
     /// By the name of each shared shim.
     shims: Mutex<HashMap<String, Weak<tokio::sync::Mutex<()>>>>,
     features: Mutex<Features>,
@@ -191,6 +193,7 @@ impl ContainerdRuntime {
             cgroups: Mutex::default(),
             signals: Mutex::default(),
             stops: stops::Stops::default(),
+            namespaces: Mutex::default(),
             shims: Mutex::default(),
             features: Mutex::default(),
             features_read: Mutex::default(),
@@ -347,6 +350,10 @@ impl ContainerdRuntime {
         }
         Ok(())
     }
+
+    fn namespace_of(&self, id: &str) -> String {
+        self.namespaces.lock().get(id).cloned().unwrap_or_default()
+    }
 }
 
 #[async_trait]
@@ -423,6 +430,11 @@ impl Runtime for ContainerdRuntime {
             });
         }
         list.sort_by(|a, b| (&a.uid, a.attempt).cmp(&(&b.uid, b.attempt)));
+        let namespaces = list.iter().flat_map(|sandbox| {
+            let ids = sandbox.containers.iter().map(|container| &container.id).chain([&sandbox.id]);
+            ids.map(|id| (id.clone(), sandbox.namespace.clone()))
+        });
+        *self.namespaces.lock() = namespaces.collect();
         Ok(list)
     }
 
@@ -459,7 +471,7 @@ impl Runtime for ContainerdRuntime {
     async fn stop_sandbox(&self, id: &str) -> Result<(), Error> {
         let call = request(cri::StopPodSandboxRequest { pod_sandbox_id: id.into() }, SLOW);
         let stop = async { within(SLOW, self.client().stop_pod_sandbox(call)).await };
-        gone_is_fine(self.stops.in_turn(Duration::ZERO, stop).await.map(drop))
+        gone_is_fine(self.stops.in_turn(&self.namespace_of(id), Duration::ZERO, stop).await.map(drop))
     }
 
     async fn remove_sandbox(&self, id: &str) -> Result<(), Error> {
@@ -636,14 +648,14 @@ impl Runtime for ContainerdRuntime {
             && !grace.is_zero()
         {
             let stop = exec::signal_and_wait(self.channel.clone(), bare(id), signal, grace);
-            gone_is_fine(self.stops.in_turn(grace, stop).await)?;
+            gone_is_fine(self.stops.in_turn(&self.namespace_of(id), grace, stop).await)?;
             grace = Duration::ZERO;
         }
         let deadline = grace + SLOW;
         let timeout = i64::try_from(grace.as_secs()).unwrap_or(i64::MAX);
         let call = request(cri::StopContainerRequest { container_id: bare(id).into(), timeout }, deadline);
         let stop = async { within(deadline, self.client().stop_container(call)).await };
-        gone_is_fine(self.stops.in_turn(grace, stop).await.map(drop))
+        gone_is_fine(self.stops.in_turn(&self.namespace_of(id), grace, stop).await.map(drop))
     }
 
     async fn remove_container(&self, id: &str) -> Result<(), Error> {

@@ -1,10 +1,10 @@
-//! Limits how many containers are being signalled at once.
+//! Limits how many containers are being signalled at once. Namespaces take turns.
 //!
 //! A shim reports each exit to every command that it is running. With hundreds of commands, it falls behind until all
 //! calls time out, and their retries keep it there.
 
 use std::time::Duration;
-use tokio::sync::Semaphore;
+use turns::Turns;
 
 const AT_ONCE: usize = 16;
 /// A slower call gives up its turn, so that a shim that hangs does not delay other pods.
@@ -12,18 +12,18 @@ const KILL_TURN: Duration = Duration::from_secs(5);
 /// A call with a grace period then only waits for the container.
 const SIGNAL_TURN: Duration = Duration::from_millis(500);
 
-pub(super) struct Stops(Semaphore);
+pub(super) struct Stops(Turns);
 
 impl Default for Stops {
     fn default() -> Stops {
-        Stops(Semaphore::new(AT_ONCE))
+        Stops(Turns::new(AT_ONCE, AT_ONCE))
     }
 }
 
 impl Stops {
     /// `call` must start its timeout when it is first polled.
-    pub(super) async fn in_turn<T>(&self, grace: Duration, call: impl Future<Output = T>) -> T {
-        let turn = self.0.acquire().await;
+    pub(super) async fn in_turn<T>(&self, namespace: &str, grace: Duration, call: impl Future<Output = T>) -> T {
+        let turn = self.0.take(namespace).await;
         let mut call = std::pin::pin!(call);
         let turn_max = if grace.is_zero() { KILL_TURN } else { SIGNAL_TURN };
         if let Ok(result) = tokio::time::timeout(turn_max, &mut call).await {
@@ -47,7 +47,7 @@ mod tests {
             sleep(call_time).await;
             started
         };
-        let calls = (0..3 * AT_ONCE).map(|_| stops.in_turn(grace, call()));
+        let calls = (0..3 * AT_ONCE).map(|_| stops.in_turn("n", grace, call()));
         futures::future::join_all(calls).await.into_iter().max().unwrap()
     }
 
