@@ -43,9 +43,11 @@ pub fn event(
     }
 }
 
-fn last_seen(event: &Value, created: Timestamp) -> Timestamp {
+/// A time in the future does not count, because it would keep the event for ever.
+fn last_seen(event: &Value, created: Timestamp, now: Timestamp) -> Timestamp {
     let times = ["series.lastObservedTime", "lastTimestamp", "eventTime"];
-    times.iter().filter_map(|path| Timestamp::parse(event.text(path))).max().unwrap_or(created).max(created)
+    let times = times.iter().filter_map(|path| Timestamp::parse(event.text(path)));
+    times.filter(|time| !crate::clock::is_future(*time, now)).max().unwrap_or(created).max(created)
 }
 
 /// Removes the old events of a namespace.
@@ -58,8 +60,11 @@ pub(crate) fn reconcile(key: &Key, context: &mut Context) -> Plan {
     for record in context.view.list(registry::EVENT, &namespace.key.name, None) {
         let created = record.header.created.unwrap_or_default();
         let young = AGE_MAX_MS - context.now.since_ms(created);
-        let left_ms =
-            if young > 0 { young } else { AGE_MAX_MS - context.now.since_ms(last_seen(&record.value(), created)) };
+        let left_ms = if young > 0 {
+            young
+        } else {
+            AGE_MAX_MS - context.now.since_ms(last_seen(&record.value(), created, context.now))
+        };
         if left_ms > 0 && !crate::clock::is_future(created, context.now) {
             next_ms = next_ms.min(left_ms);
         } else if plan.actions.len() < BURST_MAX {
@@ -70,4 +75,15 @@ pub(crate) fn reconcile(key: &Key, context: &mut Context) -> Plan {
     }
     plan.wake_after(if next_ms == 0 { 0 } else { next_ms.max(SWEEP_EVERY_MS) });
     plan
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_time_in_the_future_does_not_keep_an_event() {
+        let (created, now) = (Timestamp(1_000), Timestamp(1_700_000_000_000));
+        assert_eq!(last_seen(&json!({"lastTimestamp": "2999-01-01T00:00:00Z"}), created, now), created);
+    }
 }
