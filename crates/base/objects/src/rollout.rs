@@ -142,10 +142,16 @@ pub fn progress(set: &Value, revision: i64) -> Option<(usize, Option<time::Times
 }
 
 /// The share of the proxy's requests for a ReplicaSet, if it is the Deployment's canary. A step's share applies once
-/// its pods are available.
+/// its pods are available. An aborted canary gets none while the old pods start again.
 pub fn canary_percent(deployment: &Value, set: &Value) -> Option<u8> {
     let policy = Some(Policy::of(deployment)).filter(|policy| policy.service.is_none())?;
-    let (step, available_since) = progress(set, deployment.annotation(STEP)?.split_once('/')?.0.parse().ok()?)?;
+    let Some(current) = deployment.annotation(STEP) else {
+        let step: usize = set.annotation(PROGRESS)?.split('/').nth(1)?.parse().ok()?;
+        let has_pods = set.at("status.replicas").as_i64().is_some_and(|replicas| replicas > 0);
+        let is_aborted = step < policy.steps.len() && set.annotation(COMPLETED).is_none();
+        return if is_aborted && has_pods { Some(0) } else { None };
+    };
+    let (step, available_since) = progress(set, current.split_once('/')?.0.parse().ok()?)?;
     let reached = policy.steps.get(..step.checked_add(usize::from(available_since.is_some()))?)?;
     reached.last().map_or(0, |step| step.percent).try_into().ok()
 }
@@ -185,5 +191,18 @@ mod tests {
         let warned = |key: &str| warnings(&json!({"metadata": {"annotations": {key: "true"}}})).len();
         assert_eq!(["balsa.dev/auto-rolback", AUTO_ROLLBACK].map(warned), [1, 0]);
         assert_eq!(warned("balsa.dev/last-applied-configuration"), 0);
+    }
+
+    #[test]
+    fn an_aborted_canary_gets_no_requests() {
+        let deployment = json!({"metadata": {"annotations": {CANARY: "5%:manual,100%"}}});
+        let percent = |annotations: Value| {
+            canary_percent(&deployment, &json!({"metadata": {"annotations": annotations}, "status": {"replicas": 1}}))
+        };
+        let (aborted, promoted) = (json!({PROGRESS: "2/0/5"}), json!({PROGRESS: "2/2/"}));
+        assert_eq!(
+            [aborted, promoted, json!({PROGRESS: "2/0/5", COMPLETED: "2/"})].map(percent),
+            [Some(0), None, None]
+        );
     }
 }

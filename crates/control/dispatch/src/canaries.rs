@@ -14,7 +14,7 @@ fn mentions(record: &Record, annotation: &str) -> bool {
 }
 
 fn has_steps(record: &Record) -> bool {
-    mentions(record, if record.key.kind == registry::DEPLOYMENT { rollout::STEP } else { rollout::PROGRESS })
+    mentions(record, if record.key.kind == registry::DEPLOYMENT { rollout::CANARY } else { rollout::PROGRESS })
 }
 
 fn in_namespace(view: &View, namespace: &str) -> BTreeMap<String, u8> {
