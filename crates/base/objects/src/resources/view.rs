@@ -72,6 +72,12 @@ impl Sizes {
         }
     }
 
+    /// A resize that the node has not applied does not change how much a container can use.
+    fn request_in_effect(&self, resource: &str) -> Option<i64> {
+        let desired = self.desired.requests.get(resource)?;
+        Some(*self.in_effect.as_ref().and_then(|size| size.requests.get(resource)).unwrap_or(desired))
+    }
+
     fn held(&self, side: Side, is_infeasible: bool) -> Resources {
         let Some(in_effect) = &self.in_effect else { return self.desired.side(side).clone() };
         let mut held = in_effect.side(side).clone();
@@ -149,14 +155,14 @@ impl<'a> PodResources<'a> {
     /// running container has no request and no pod-level request covers it.
     pub fn request_for_utilization(&self, resource: &str, container: Option<&str>) -> Option<i64> {
         if container.is_none()
-            && let Some(request) = self.pod_level.desired.requests.get(resource)
+            && let Some(request) = self.pod_level.request_in_effect(resource)
         {
-            return Some(*request);
+            return Some(request);
         }
         let mut total: i64 = 0;
         for one in &self.containers {
             if one.role != Role::Init && container.is_none_or(|name| name == one.name) {
-                total = total.saturating_add(*one.sizes.desired.requests.get(resource)?);
+                total = total.saturating_add(one.sizes.request_in_effect(resource)?);
             }
         }
         Some(total)
@@ -237,5 +243,11 @@ mod tests {
         assert_eq!(requests(&pod), [Some(3_000), Some(1_000)]);
         pod.set("spec.resources.requests.cpu", "10");
         assert_eq!(requests(&pod), [Some(10_000), Some(1_000)]);
+    }
+
+    #[test]
+    fn utilization_is_measured_against_the_request_in_effect() {
+        let pod = json!({"spec": {"containers": [container("c", "99")]}, "status": {"containerStatuses": [container("c", "1")]}});
+        assert_eq!(PodResources::of(&pod).request_for_utilization("cpu", None), Some(1_000));
     }
 }
