@@ -83,6 +83,12 @@ fn a_metric_that_is_missing_prevents_a_scale_down_and_not_a_scale_up() {
     let queue = json!({"type": "External", "external": {"metric": {"name": "queue"}, "target": {"type": "Value", "value": "1"}}});
     let mut scaled = scaled(json!({"metrics": [cpu, queue]}));
     assert_eq!([scaled.run(600, None), scaled.run(10, Some(400)), scaled.run(600, Some(0))], [2, 4, 4]);
+    assert!(!scaled.conditions().contains("Failed"), "{}", scaled.conditions());
+    let (settings, autoscaler) =
+        (objects::monitoring::Settings::of(&scaled.cluster.view()), scaled.cluster.get(&scaled.autoscaler).unwrap());
+    let query = metering::promql::query(&settings, &autoscaler, &queue).unwrap();
+    scaled.cluster.facts.usage.write().queries.insert(query, (scaled.cluster.now, Err("no series".into())));
+    assert_eq!(scaled.run(15, Some(0)), 4);
     assert!(
         scaled.conditions().contains("ScalingActive=False FailedGetExternalMetric: cannot read the metric queue"),
         "{}",

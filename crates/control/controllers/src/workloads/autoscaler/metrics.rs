@@ -30,6 +30,26 @@ pub(super) struct Proposal {
     pub(super) gap: Option<String>,
 }
 
+/// Why a metric has no value.
+#[derive(Debug, PartialEq)]
+pub(super) enum Unread {
+    /// The first request for it is under way.
+    Pending,
+    Failed(String),
+}
+
+impl From<String> for Unread {
+    fn from(why: String) -> Unread {
+        Unread::Failed(why)
+    }
+}
+
+impl From<&str> for Unread {
+    fn from(why: &str) -> Unread {
+        Unread::Failed(why.into())
+    }
+}
+
 fn quantity(value: f64) -> String {
     let milli = (value * 1000.0).round() as i64;
     if milli % 1000 == 0 { (milli / 1000).to_string() } else { format!("{milli}m") }
@@ -176,7 +196,7 @@ fn of_one_value(
     target: f64,
     (history, adapted): (&History, Option<&Adapted>),
     context: &Context,
-) -> Result<Proposal, String> {
+) -> Result<Proposal, Unread> {
     let source = metric.at(source_field(metric));
     let (value, gap) = match metric.text("type") {
         _ if let Some(values) = adapted => (values.values().sum(), None),
@@ -184,15 +204,9 @@ fn of_one_value(
             request_rate(subject.autoscaler.text("metadata.namespace"), source.at("describedObject"), history, context)?
         }
         _ => {
-            let result = history
-                .queries
-                .get(&metering::promql::query(
-                    &objects::monitoring::Settings::of(context.view),
-                    subject.autoscaler,
-                    metric,
-                )?)
-                .filter(|(at, _)| context.now.since_ms(*at).abs() < metering::FRESH_MS);
-            (result.ok_or("the query has no recent result")?.1.clone()?, None)
+            let query =
+                metering::promql::query(&objects::monitoring::Settings::of(context.view), subject.autoscaler, metric)?;
+            (*latest(history.queries.get(&query), context.now)?, None)
         }
     };
     let n_ready = subject.pods.iter().filter(|pod| is_active(pod) && pod.header.ready).count() as i64;
@@ -209,10 +223,12 @@ fn of_one_value(
     Ok(Proposal { replicas, status, gap })
 }
 
-fn latest<'a>(path: &str, history: &'a History, now: Timestamp) -> Result<&'a Adapted, String> {
-    let recent = history.adapted.get(path).filter(|(at, _)| now.since_ms(*at).abs() < metering::FRESH_MS);
-    let (_, result) = recent.ok_or("the metrics adapter has not responded yet")?;
-    result.as_ref().map_err(String::clone)
+fn latest<T>(response: Option<&(Timestamp, Result<T, String>)>, now: Timestamp) -> Result<&T, Unread> {
+    let (at, result) = response.ok_or(Unread::Pending)?;
+    if now.since_ms(*at).abs() >= metering::FRESH_MS {
+        return Err("it has no recent result".into());
+    }
+    result.as_ref().map_err(|why| why.as_str().into())
 }
 
 fn adapted_reading(pod: &Record, values: &Adapted) -> Reading {
@@ -222,13 +238,13 @@ fn adapted_reading(pod: &Record, values: &Adapted) -> Reading {
     values.get(pod.key.name.as_str()).map_or(Reading::Missing, |value| Reading::Value(*value))
 }
 
-pub(super) fn propose(subject: &Subject, metric: &Value, context: &Context) -> Result<Proposal, String> {
+pub(super) fn propose(subject: &Subject, metric: &Value, context: &Context) -> Result<Proposal, Unread> {
     unsupported(subject.autoscaler, metric).map_or(Ok(()), Err)?;
     let (field, history) = (source_field(metric), context.facts.usage.read());
     let mut source = metric.at(field).clone();
     let target = amount(source.at("target").at(target_field(source.at("target")))).ok_or("the target has no value")?;
     let request = super::adapter_request(subject.autoscaler, metric, context.view).transpose()?;
-    let adapted = request.map(|request| latest(&request.path, &history, context.now)).transpose()?;
+    let adapted = request.map(|request| latest(history.adapted.get(&request.path), context.now)).transpose()?;
     let proposal = match (metric.text("type"), adapted) {
         ("Object" | "External", _) => of_one_value(subject, metric, target, (&history, adapted), context)?,
         (_, Some(values)) => of_pods(subject, &source, target, |pod| (adapted_reading(pod, values), None))?,
@@ -250,5 +266,12 @@ mod tests {
             json!({"spec": {"initContainers": [{"name": "s", "restartPolicy": policy}]}, "status": status})
         };
         assert!(is_between_restarts(&pod("Always".into())) && !is_between_restarts(&pod(Value::Null)));
+    }
+
+    #[test]
+    fn a_metric_has_not_failed_before_its_first_response() {
+        let (old, now) = ((Timestamp(0), Ok(1.0)), Timestamp(metering::FRESH_MS));
+        assert_eq!(latest::<f64>(None, now), Err(Unread::Pending));
+        assert_eq!(latest(Some(&old), now), Err("it has no recent result".into()));
     }
 }

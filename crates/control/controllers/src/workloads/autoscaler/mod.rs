@@ -85,7 +85,11 @@ fn recommend(subject: &Subject, context: &Context, report: &mut Report) -> Optio
                 gap = gap.or(proposal.gap);
                 statuses.push(proposal.status);
             }
-            Err(why) => {
+            Err(metrics::Unread::Pending) => {
+                gap = Some(format!("the {} has not been read yet", describe(metric)));
+                statuses.push(json!({"type": ""}));
+            }
+            Err(metrics::Unread::Failed(why)) => {
                 failure.get_or_insert((
                     format!("FailedGet{}Metric", metric.text("type")),
                     format!("cannot read the {}: {why}", describe(metric)),
