@@ -3,24 +3,27 @@
 use anyhow::{Context, Result, bail};
 use controllers::{AdapterRequest, adapter_request};
 use front::Front;
-use futures::StreamExt;
 use metering::Adapted;
 use objects::kinds::autoscaler::amount;
 use objects::{Key, Value, ValueExt, registry};
-use state::View;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 const READ_EVERY: Duration = Duration::from_secs(5);
 const CALL_MAX: Duration = Duration::from_secs(5);
-const CONCURRENT_CALLS: usize = 16;
 
-fn needed(view: &View) -> BTreeSet<AdapterRequest> {
-    let mut requests = BTreeSet::new();
-    for autoscaler in view.list(registry::AUTOSCALER, "", None).map(|record| record.value()) {
-        let metrics = autoscaler.items("spec.metrics").iter();
-        requests.extend(metrics.filter_map(|metric| adapter_request(&autoscaler, metric, view)?.ok()));
+/// The requests of all autoscalers, each with its namespace. The results of other requests are dropped.
+fn needed(front: &Front) -> BTreeMap<AdapterRequest, String> {
+    let (mut requests, view) = (BTreeMap::new(), front.store.view());
+    if front.store.leadership().borrow().active.is_some() {
+        for autoscaler in view.list(registry::AUTOSCALER, "", None).map(|record| record.value()) {
+            let metrics = autoscaler.items("spec.metrics").iter();
+            let own = metrics.filter_map(|metric| adapter_request(&autoscaler, metric, &view)?.ok());
+            requests.extend(own.map(|request| (request, autoscaler.text("metadata.namespace").to_string())));
+        }
     }
+    let paths: BTreeSet<&String> = requests.keys().map(|request| &request.path).collect();
+    front.workers.usage().write().adapted.retain(|path, _| paths.contains(path));
     requests
 }
 
@@ -55,23 +58,13 @@ async fn read(front: &Front, request: &AdapterRequest) -> Result<Adapted> {
     values_of(&body)
 }
 
+async fn refresh(front: Front, request: AdapterRequest) {
+    let result = read(&front, &request).await.map_err(|error| format!("metrics adapter: {error:#}"));
+    front.workers.usage().write().adapted.insert(request.path, (front.now(), result));
+}
+
 pub(crate) async fn keep(front: Front) {
-    let usage = front.workers.usage();
-    loop {
-        let is_leader = front.store.leadership().borrow().active.is_some();
-        let requests = if is_leader { needed(&front.store.view()) } else { BTreeSet::new() };
-        let paths: BTreeSet<String> = requests.iter().map(|request| request.path.clone()).collect();
-        usage.write().adapted.retain(|path, _| paths.contains(path));
-        let refresh = |request: AdapterRequest| {
-            let front = front.clone();
-            async move {
-                let result = read(&front, &request).await.map_err(|error| format!("metrics adapter: {error:#}"));
-                front.workers.usage().write().adapted.insert(request.path, (front.now(), result));
-            }
-        };
-        let all = futures::stream::iter(requests).for_each_concurrent(CONCURRENT_CALLS, refresh);
-        tokio::join!(all, tokio::time::sleep(READ_EVERY));
-    }
+    crate::polling::repeat(READ_EVERY, || needed(&front), |request| refresh(front.clone(), request)).await;
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 
 mod adapters;
 mod extensions;
+mod polling;
 mod queries;
 
 use front::Front;

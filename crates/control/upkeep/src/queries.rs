@@ -1,15 +1,13 @@
 //! Queries Prometheus for the external metrics of autoscalers.
 
 use front::Front;
-use futures::StreamExt;
 use objects::monitoring::{self, Settings};
 use objects::{Value, ValueExt, registry};
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 const QUERY_EVERY: Duration = Duration::from_secs(3);
 const CALL_MAX: Duration = Duration::from_secs(5);
-const CONCURRENT_QUERIES: usize = 16;
 
 /// The sum of the samples in a response of the instant query API.
 fn query_result(response: &Value) -> Result<f64, String> {
@@ -42,33 +40,29 @@ async fn ask_prometheus(front: &Front, base: Option<&str>, query: &str) -> Resul
     )
 }
 
-pub(crate) async fn run_queries(front: Front) {
-    let usage = front.workers.usage();
-    loop {
-        let (mut queries, is_leader) = (BTreeSet::new(), front.store.leadership().borrow().active.is_some());
-        let settings = Settings::of(&front.store.view());
-        if is_leader {
-            for autoscaler in front.store.view().list(registry::AUTOSCALER, "", None).map(|record| record.value()) {
-                let external =
-                    autoscaler.items("spec.metrics").iter().filter(|metric| metric.text("type") == "External");
-                queries
-                    .extend(external.filter_map(|metric| metering::promql::query(&settings, &autoscaler, metric).ok()));
-            }
+/// The queries of all autoscalers, each with its namespace. The results of other queries are dropped.
+fn needed(front: &Front) -> BTreeMap<String, String> {
+    let (mut queries, view) = (BTreeMap::new(), front.store.view());
+    let settings = Settings::of(&view);
+    if front.store.leadership().borrow().active.is_some() {
+        for autoscaler in view.list(registry::AUTOSCALER, "", None).map(|record| record.value()) {
+            let external = autoscaler.items("spec.metrics").iter().filter(|metric| metric.text("type") == "External");
+            let own = external.filter_map(|metric| metering::promql::query(&settings, &autoscaler, metric).ok());
+            queries.extend(own.map(|query| (query, autoscaler.text("metadata.namespace").to_string())));
         }
-        usage.write().queries.retain(|query, _| queries.contains(query));
-        let base = settings.prometheus_url;
-        let run = |query: String| {
-            let (front, base) = (front.clone(), base.clone());
-            async move {
-                let result = ask_prometheus(&front, base.as_deref(), &query).await;
-                front.workers.usage().write().queries.insert(query, (front.now(), result));
-            }
-        };
-        tokio::join!(
-            futures::stream::iter(queries).for_each_concurrent(CONCURRENT_QUERIES, run),
-            tokio::time::sleep(QUERY_EVERY)
-        );
     }
+    front.workers.usage().write().queries.retain(|query, _| queries.contains_key(query));
+    queries
+}
+
+async fn refresh(front: Front, query: String) {
+    let base = Settings::of(&front.store.view()).prometheus_url;
+    let result = ask_prometheus(&front, base.as_deref(), &query).await;
+    front.workers.usage().write().queries.insert(query, (front.now(), result));
+}
+
+pub(crate) async fn run_queries(front: Front) {
+    crate::polling::repeat(QUERY_EVERY, || needed(&front), |query| refresh(front.clone(), query)).await;
 }
 
 #[cfg(test)]

@@ -152,6 +152,7 @@ fn report(sandboxes: &[SandboxInfo], [oldest, previous, now]: [&Sample; 3]) -> R
             per_second: n as f64 / (now.at - oldest.at).as_secs_f64(),
         }));
     }
+    limit_traffic(&mut report.traffic);
     report.canaries.extend(now.canaries.iter().map(|(origin, all)| CanaryTraffic {
         namespace: origin.namespace.clone(),
         replica_set: origin.canary.clone(),
@@ -159,6 +160,20 @@ fn report(sandboxes: &[SandboxInfo], [oldest, previous, now]: [&Sample; 3]) -> R
         all: *all,
     }));
     report
+}
+
+/// A master drops a report of over 1 MiB. The namespace with the most backends loses those with the fewest requests.
+fn limit_traffic(traffic: &mut Vec<Traffic>) {
+    const BACKENDS_MAX: u64 = 1_500;
+    if traffic.len() as u64 <= BACKENDS_MAX {
+        return;
+    }
+    traffic.sort_by(|a, b| a.per_second.total_cmp(&b.per_second));
+    let mut excess = stdx::excess::of_largest(traffic.iter().map(|one| (one.namespace.as_str(), 1)), BACKENDS_MAX);
+    excess.sort_unstable();
+    for position in excess.into_iter().rev() {
+        traffic.swap_remove(position);
+    }
 }
 
 /// Leaves each report for the next heartbeat.
@@ -226,5 +241,14 @@ mod tests {
         complete(&mut containers, ["plain", "empty", "absent"].map(|id| (id.to_string(), usage)).into());
         let told = Counters { cpu_ns: 1, working_set: 2 };
         assert_eq!(containers, [("absent".into(), told), ("empty".into(), told), ("plain".into(), own)].into());
+    }
+
+    #[test]
+    fn many_backends_do_not_displace_those_of_another_namespace() {
+        let backend =
+            |namespace: &str, per_second| Traffic { namespace: namespace.into(), per_second, ..Traffic::default() };
+        let mut traffic = [vec![backend("quiet", 0.1)], vec![backend("busy", 9.0); 5_000]].concat();
+        limit_traffic(&mut traffic);
+        assert!(traffic.len() == 1_500 && traffic.contains(&backend("quiet", 0.1)));
     }
 }
