@@ -102,7 +102,9 @@ async fn send_heartbeats(node: Node, liveness: Arc<Liveness>, api_address: Optio
         ticks.tick().await;
         liveness.forget_old();
         let mut heartbeats = liveness.own_silent_ms();
-        heartbeats.extend(api_address.map(|address| (Liveness::master_key(address), 0)));
+        if node.status().members.iter().any(|member| member.id == node.id()) {
+            heartbeats.extend(api_address.map(|address| (Liveness::master_key(address), 0)));
+        }
         if let Err(error) = node.send_beats(heartbeats).await {
             tracing::debug!(%error, "the leader did not accept the heartbeats; the next batch supersedes them");
         }
@@ -111,8 +113,16 @@ async fn send_heartbeats(node: Node, liveness: Arc<Liveness>, api_address: Optio
 
 async fn receive_heartbeats(node: Node, liveness: Arc<Liveness>) {
     loop {
-        liveness.reported(node.beats().await);
+        let mut beats = node.beats().await;
+        let members = Vec::from_iter(node.status().members.into_iter().map(|one| one.member.api_addr));
+        beats.retain(|key, _| Liveness::master_of(key).is_none_or(|address| may_be_member(address, &members)));
+        liveness.reported(beats);
     }
+}
+
+/// A removed master still sends heartbeats, but rejects requests. A member with a host name can have any address.
+fn may_be_member(address: SocketAddr, members: &[String]) -> bool {
+    members.iter().any(|member| member.parse::<SocketAddr>().ok().is_none_or(|own| own == address))
 }
 
 /// The request that stores the network settings of a new cluster.
@@ -122,4 +132,13 @@ pub fn network_request(data: Value) -> api::Request {
     request.namespace = network::NAMESPACE.into();
     request.body.value = json!({"metadata": {"name": network::NAME}, "data": data});
     request
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_removed_master_is_no_endpoint() {
+        let among = |member: &str| super::may_be_member("192.0.2.1:6443".parse().unwrap(), &[member.into()]);
+        assert_eq!(["192.0.2.1:6443", "192.0.2.2:6443", "master-2:6443"].map(among), [true, false, true]);
+    }
 }

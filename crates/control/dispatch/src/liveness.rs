@@ -89,6 +89,11 @@ impl Liveness {
         format!("{MASTER_PREFIX}{api_address}")
     }
 
+    /// The inverse of `master_key`; `None` for the name of a node.
+    pub fn master_of(key: &str) -> Option<SocketAddr> {
+        key.strip_prefix(MASTER_PREFIX)?.parse().ok()
+    }
+
     /// The API addresses of the live masters, with `own`; `None` until a new leader has waited for their heartbeats.
     pub fn masters(&self, own: Option<SocketAddr>) -> Option<Vec<SocketAddr>> {
         let (heard, now) = (self.heard.lock(), Instant::now());
