@@ -28,4 +28,13 @@ pub(super) fn archives_and_manifests_need_no_registry(cluster: &Cluster) {
     pod["metadata"]["labels"] = json!({"edited": "yes"});
     std::fs::write(manifests.join("pod.json"), pod.to_string()).unwrap();
     cluster.until("pod", "archived", |pod| pod["metadata"]["labels"] == json!({"edited": "yes"}));
+
+    let map =
+        |name: &str| format!("{{apiVersion: v1, kind: ConfigMap, metadata: {{name: {name}}}, data: {{a: file}}}}");
+    std::fs::write(manifests.join("mixed.yaml"), map("mixed") + "\n---\n{apiVersion: x.io/v1, kind: X}").unwrap();
+    cluster.until("configmap", "mixed", |map| map["data"]["a"] == "file");
+    cluster.kubectl(&["patch", "configmap", "mixed", "-p", r#"{"data": {"a": "edited"}}"#], "");
+    std::fs::write(manifests.join("next.yaml"), map("next")).unwrap();
+    cluster.until("configmap", "next", |map| map["data"]["a"] == "file");
+    assert_eq!(cluster.object("configmap", "mixed")["data"]["a"], "edited");
 }

@@ -3,9 +3,12 @@
 use anyhow::{Context, Result, anyhow, bail};
 use objects::{Value, ValueExt};
 use serde_saphyr::options::DuplicateKeyPolicy;
+use std::collections::BTreeSet;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
+/// The text that aliases can add to a file: two objects of the size that the API accepts.
+const ALIASED_BYTES_MAX: usize = 6 << 20;
 const EXTENSIONS: [&str; 3] = ["json", "yaml", "yml"];
 
 /// An object of a manifest, and where it is written.
@@ -83,11 +86,16 @@ fn files(path: &Path) -> Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-/// The manifest files of a directory and its subdirectories, in name order. Hidden entries and links to directories are
-/// skipped.
+/// The manifest files of a directory and its subdirectories, in name order. Links are followed, each directory is
+/// read once, and hidden entries are skipped.
 pub fn files_below(directory: &Path) -> Result<Vec<PathBuf>> {
     let (mut pending, mut files) = (vec![directory.to_path_buf()], Vec::new());
-    while let Some(directory) = pending.pop() {
+    let (mut seen, mut links) = (BTreeSet::new(), BTreeSet::new());
+    // A directory that also has a link keeps its own name, and so its place in the order.
+    while let Some(directory) = pending.pop().or_else(|| links.pop_first()) {
+        if !seen.insert(directory.canonicalize().with_context(|| format!("reading {}", directory.display()))?) {
+            continue;
+        }
         for entry in std::fs::read_dir(&directory).with_context(|| format!("reading {}", directory.display()))? {
             let entry = entry?;
             let path = entry.path();
@@ -96,6 +104,8 @@ pub fn files_below(directory: &Path) -> Result<Vec<PathBuf>> {
             }
             if entry.file_type()?.is_dir() {
                 pending.push(path);
+            } else if path.is_dir() {
+                links.insert(path);
             } else if path.is_file() && path.extension().is_some_and(|end| EXTENSIONS.iter().any(|known| end == *known))
             {
                 files.push(path);
@@ -138,6 +148,7 @@ fn documents(bytes: &[u8]) -> Result<Vec<Vec<Value>>> {
                 budget: serde_saphyr::budget! {
                     enforce_alias_anchor_ratio: false, max_documents: size, max_events: size, max_nodes: size,
                     max_aliases: size, max_anchors: size, max_merge_keys: size,
+                    max_total_scalar_bytes: 2 * text.len() + ALIASED_BYTES_MAX,
                 },
                 legacy_octal_numbers: true,
                 duplicate_keys: DuplicateKeyPolicy::LastWins,
@@ -251,5 +262,26 @@ mod tests {
             std::fs::write(dir.path().join(name), text).unwrap();
         }
         assert_eq!(read(&[dir.path().into()]).unwrap(), [json!({"a": 1}), json!({"b": 1})]);
+    }
+
+    #[test]
+    fn aliases_cannot_multiply_a_long_text() {
+        let text = format!("a: &a {}\nb: [{}]", "x".repeat(1 << 20), ["*a"; 20].join(","));
+        assert!(parse(text.as_bytes()).is_err());
+    }
+
+    #[test]
+    fn linked_directories_are_read_once() {
+        let (dir, checkout) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        std::fs::write(checkout.path().join("a.yaml"), "").unwrap();
+        std::os::unix::fs::symlink(checkout.path(), dir.path().join("app")).unwrap();
+        std::os::unix::fs::symlink(dir.path(), checkout.path().join("back")).unwrap();
+        assert_eq!(files_below(dir.path()).unwrap(), [dir.path().join("app/a.yaml")]);
+        std::fs::create_dir(dir.path().join("m")).unwrap();
+        std::fs::write(dir.path().join("m/b.yaml"), "").unwrap();
+        for link in ["b", "c", "y", "z"] {
+            std::os::unix::fs::symlink("m", dir.path().join(link)).unwrap();
+        }
+        assert_eq!(files_below(dir.path()).unwrap(), ["app/a.yaml", "m/b.yaml"].map(|name| dir.path().join(name)));
     }
 }

@@ -9,7 +9,8 @@ use client::{Access, Identity, Server};
 use member::files::DataDir;
 use objects::{Value, ValueExt};
 use sha2::{Digest, Sha256};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -17,18 +18,35 @@ const SCAN_EVERY: Duration = Duration::from_secs(5);
 const REQUEST_MAX: Duration = Duration::from_secs(35);
 const MANAGER: &str = "balsa-manifests";
 
+/// Five objects of the size that the API accepts. A parsed file takes up to 40 times its size.
+const FILE_BYTES_MAX: u64 = 16 << 20;
+
 /// The outcome for one version of a file.
+#[derive(Default)]
 struct Attempt {
     digest: [u8; 32],
-    /// `None` after a success.
+    /// The positions of the objects that are applied. A retry must not undo later edits of those.
+    applied: BTreeSet<usize>,
+    /// All objects are applied, or the file does not parse.
+    is_final: bool,
     error: Option<String>,
 }
 
-type Files = BTreeMap<PathBuf, Result<Vec<u8>>>;
+fn read(path: &Path) -> Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    std::fs::File::open(path)?.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
+    if bytes.len() as u64 > FILE_BYTES_MAX {
+        bail!("the file is larger than {} MiB; split it", FILE_BYTES_MAX >> 20);
+    }
+    Ok(bytes)
+}
 
-fn scan(directory: &Path) -> Files {
-    let files = cli_support::manifests::files_below(directory).unwrap_or_default();
-    files.into_iter().map(|path| (path.clone(), std::fs::read(path).map_err(Into::into))).collect()
+fn scan(directory: &Path) -> Result<Vec<PathBuf>> {
+    if directory.try_exists()? { cli_support::manifests::files_below(directory) } else { Ok(Vec::new()) }
+}
+
+async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
+    tokio::task::spawn_blocking(work).await?
 }
 
 fn own_client(dir: &DataDir, address: &str) -> Result<Rest> {
@@ -51,41 +69,76 @@ async fn apply_object(rest: &Rest, catalog: &mut Catalog, object: &Value) -> Res
     rest::document(&response).map(drop)
 }
 
-/// Applies every object, and returns the first error.
-async fn apply_file(dir: &DataDir, address: &str, bytes: Vec<u8>) -> Result<()> {
-    let objects = tokio::task::spawn_blocking(move || cli_support::manifests::parse(&bytes)).await??;
-    let (rest, mut catalog) = (own_client(dir, address)?, Catalog::default());
-    let mut outcome = Ok(());
-    for object in &objects {
-        let applied = apply_object(&rest, &mut catalog, object).await;
-        outcome =
-            outcome.and(applied.with_context(|| format!("{} {}", object.text("kind"), object.text("metadata.name"))));
-    }
-    outcome
-}
-
-/// A file that fails is tried again after each scan, because it may depend on another one.
-pub(crate) async fn keep(directory: PathBuf, dir: DataDir, address: String) {
-    let mut attempts: BTreeMap<PathBuf, Attempt> = BTreeMap::new();
-    loop {
-        let scanned = directory.clone();
-        let files = tokio::task::spawn_blocking(move || scan(&scanned)).await.unwrap_or_default();
-        attempts.retain(|path, _| files.contains_key(path));
-        for (path, content) in files {
-            let digest: [u8; 32] = Sha256::digest(content.as_deref().unwrap_or_default()).into();
-            let earlier = attempts.get(&path).filter(|attempt| attempt.digest == digest);
-            if earlier.is_some_and(|attempt| attempt.error.is_none()) {
+impl Attempt {
+    /// Applies the objects that this version of the file still lacks. Returns whether it had any, or the first error.
+    async fn advance(&mut self, path: PathBuf, dir: &DataDir, address: &str) -> Result<bool> {
+        let (digest, bytes) = blocking(move || read(&path).map(|bytes| (Sha256::digest(&bytes).into(), bytes))).await?;
+        if self.digest != digest {
+            *self = Attempt { digest, ..Attempt::default() };
+        }
+        if self.is_final {
+            return Ok(false);
+        }
+        let objects =
+            blocking(move || cli_support::manifests::parse(&bytes)).await.inspect_err(|_| self.is_final = true)?;
+        let (rest, mut catalog, mut outcome) = (own_client(dir, address)?, Catalog::default(), Ok(true));
+        for (position, object) in objects.iter().enumerate() {
+            if self.applied.contains(&position) {
                 continue;
             }
-            let applied = async { apply_file(&dir, &address, content?).await }.await;
-            let error = applied.err().map(|error| format!("{error:#}"));
-            match &error {
-                None => tracing::info!(file = %path.display(), "applied a manifest"),
-                Some(_) if earlier.is_some_and(|attempt| attempt.error == error) => {}
-                Some(error) => tracing::error!(file = %path.display(), error, "cannot apply a manifest; retrying"),
+            match apply_object(&rest, &mut catalog, object).await {
+                Ok(()) => drop(self.applied.insert(position)),
+                Err(error) => {
+                    let name = format!("{} {}", object.text("kind"), object.text("metadata.name"));
+                    outcome = outcome.and(Err(error.context(name)));
+                }
             }
-            attempts.insert(path, Attempt { digest, error });
+        }
+        self.is_final = outcome.is_ok();
+        outcome
+    }
+}
+
+/// Logs an error unless it is the same as the last one.
+fn report(last: &mut Option<String>, path: &Path, error: &anyhow::Error) {
+    let error = format!("{error:#}");
+    if last.as_ref() != Some(&error) {
+        tracing::error!(file = %path.display(), error, "cannot apply a manifest; retrying");
+    }
+    *last = Some(error);
+}
+
+/// An object that fails is tried again after each scan, because it may depend on another one.
+pub(crate) async fn keep(directory: PathBuf, dir: DataDir, address: String) {
+    let (mut attempts, mut scan_error) = (BTreeMap::<PathBuf, Attempt>::new(), None);
+    loop {
+        let scanned = directory.clone();
+        match blocking(move || scan(&scanned)).await {
+            // The attempts are kept, because the files may be unchanged.
+            Err(error) => report(&mut scan_error, &directory, &error),
+            Ok(files) => {
+                scan_error = None;
+                attempts.retain(|path, _| files.binary_search(path).is_ok());
+                for path in files {
+                    let attempt = attempts.entry(path.clone()).or_default();
+                    match attempt.advance(path.clone(), &dir, &address).await {
+                        Ok(true) => tracing::info!(file = %path.display(), "applied a manifest"),
+                        Ok(false) => {}
+                        Err(error) => report(&mut attempt.error, &path, &error),
+                    }
+                }
+            }
         }
         tokio::time::sleep(SCAN_EVERY).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_endless_file_is_rejected() {
+        assert!(read(Path::new("/dev/zero")).unwrap_err().to_string().contains("16 MiB"));
     }
 }
