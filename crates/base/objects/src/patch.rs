@@ -15,6 +15,9 @@ pub enum Error {
     NotJsonPatch(String),
     #[error("{0}")]
     Refused(String),
+    /// A `test` operation did not hold.
+    #[error("{0}")]
+    TestFailed(String),
     #[error("the patch must be a JSON object")]
     NotObject,
 }
@@ -86,7 +89,8 @@ pub fn json_patch(object: &mut Value, patch: &Value) -> Result<(), Error> {
         // One that fails is not undone: that cannot always be.
         json_patch::patch_unsafe(object, std::slice::from_ref(operation)).map_err(|mut error| {
             error.operation = i;
-            Error::Refused(format!("the server rejected our request due to an error in our request: {error}"))
+            let why = format!("the server rejected our request due to an error in our request: {error}");
+            if matches!(operation, PatchOperation::Test(_)) { Error::TestFailed(why) } else { Error::Refused(why) }
         })?;
     }
     Ok(())

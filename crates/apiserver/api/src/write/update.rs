@@ -43,7 +43,7 @@ fn desired(request: &Request, view: &View, old: &Value, context: &Context) -> Re
                 }
             };
             applied.map_err(|error| match error {
-                patch::Error::Refused(why) => Status::new(422, "Invalid", why),
+                patch::Error::Refused(why) | patch::Error::TestFailed(why) => Status::new(422, "Invalid", why),
                 other => Status::bad_request(other.to_string()),
             })?;
             if is_scale && kind == Patch::Strategic {

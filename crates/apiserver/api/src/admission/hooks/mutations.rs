@@ -54,16 +54,20 @@ fn patch(
         *object = managed::merged(shape, object, result)?;
         return Ok(());
     }
-    let mut patched = object.clone();
-    for operation in result.as_array().ok_or("the result must be a list of JSONPatch")? {
-        match objects::patch::json_patch(&mut patched, &Value::Array(vec![operation.clone()])) {
-            Ok(()) => {}
-            // A test that fails leaves the object unchanged, and is not an error.
-            Err(_) if operation.text("op") == "test" => return Ok(()),
-            Err(error) => return Err(error.to_string()),
-        }
+    apply_operations(object, result)
+}
+
+/// All operations share the limits of one patch. A test that fails leaves the object unchanged, and is not an error.
+fn apply_operations(object: &mut Value, operations: &Value) -> Result<(), String> {
+    if !operations.is_array() {
+        return Err("the result must be a list of JSONPatch".into());
     }
-    *object = patched;
+    let mut patched = object.clone();
+    match objects::patch::json_patch(&mut patched, operations) {
+        Ok(()) => *object = patched,
+        Err(objects::patch::Error::TestFailed(_)) => {}
+        Err(error) => return Err(error.to_string()),
+    }
     Ok(())
 }
 
@@ -179,4 +183,17 @@ pub(super) fn mutate<'a>(
         }
         Ok(())
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use objects::json;
+
+    #[test]
+    fn the_copies_of_a_mutation_share_one_budget() {
+        let copies = (0..400).map(|i| json!({"op": "copy", "from": "/a", "path": format!("/k{i}")})).collect();
+        let error = apply_operations(&mut json!({"a": "x".repeat(100_000)}), &copies).unwrap_err();
+        assert!(error.contains("the patch copies more than"), "{error}");
+    }
 }
