@@ -462,6 +462,7 @@ impl Front {
             delete.client_request = None;
             delete.name = objects::ValueExt::text(&object, "metadata.name").into();
             delete.namespace = objects::ValueExt::text(&object, "metadata.namespace").into();
+            drop(object);
             match Box::pin(self.call(&delete)).await {
                 Ok(_) => {}
                 Err(status) if status.code == 404 => {}

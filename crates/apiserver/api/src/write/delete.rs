@@ -76,8 +76,11 @@ pub(crate) fn delete(request: &Request, view: &View, context: &mut Context) -> R
     let assumed = old.header.revision;
     let key = old.key.clone();
     let revision_given = options.precondition_revision.is_some();
-    let encoded =
-        record::encode(&if done && kind.strategy.grace_period.is_none() { old.value() } else { object.clone() });
+    if done && kind.strategy.grace_period.is_none() {
+        drop(object);
+        object = old.value();
+    }
+    let encoded = record::encode(&object);
     let (op, instead) = match done {
         true if kind.strategy.returns_deleted => (Op::Delete { key: key.clone(), assumed }, None),
         true => (Op::Delete { key: key.clone(), assumed }, Some(deleted_status(request, old))),

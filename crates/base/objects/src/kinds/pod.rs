@@ -290,7 +290,7 @@ pub fn validate_pod_update(new: &Value, old: &Value, errors: &mut FieldErrors) {
     if is_gated {
         placement::narrowed(new.at("spec"), old.at("spec"), errors);
     }
-    if !errors.is_empty() {
+    if !errors.is_empty() || new.at("spec") == old.at("spec") {
         return;
     }
     let (mut new, mut old) = (new.at("spec").clone(), old.at("spec").clone());

@@ -53,6 +53,9 @@ pub(crate) fn review(kind: &Kind, object: &Value, old: Option<&Value>, view: &Vi
     let is_unchanged = |old: &Value| match kind.id {
         registry::POD => {
             let lists = ["spec.containers", "spec.initContainers", "spec.ephemeralContainers"];
+            if lists.iter().all(|list| old.at(list) == object.at(list)) {
+                return profiles(old).eq(profiles(object));
+            }
             // A resize does not change the privileges of a pod.
             let mut resized = old.clone();
             objects::resources::set_sizes(&mut resized, &objects::resources::sizes(object));
