@@ -218,7 +218,10 @@ impl Objects for ObjectsService {
         match self.front.call(&request).await.map_err(|status| to_tonic(&status))? {
             Answer::Watch(watch) => {
                 let events = streams::watch(self.front.clone(), watch);
-                Ok(Response::new(streams::until(self.front.withdrawal(&request), events)))
+                Ok(Response::new(streams::until(
+                    self.front.withdrawal(&request).map_err(|status| to_tonic(&status))?,
+                    events,
+                )))
             }
             Answer::Reply(_) | Answer::Worker(_) => Err(Status::internal("unexpected result for a watch request")),
         }

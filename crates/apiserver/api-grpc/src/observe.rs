@@ -97,7 +97,7 @@ impl Observe for ObserveService {
         };
         let step = |watch: &mut Watch, view: &View| watch.changes(view);
         let events = streams::follow(self.front.clone(), watch, step, |_| None, tell, synced);
-        Ok(Response::new(streams::until(self.front.withdrawal(&request), events)))
+        Ok(Response::new(streams::until(self.front.withdrawal(&request).map_err(|status| to_tonic(&status))?, events)))
     }
 }
 

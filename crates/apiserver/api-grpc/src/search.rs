@@ -175,6 +175,7 @@ pub(crate) fn search(
     let withdrawal = front.withdrawal_of((identity, origin), move |front, identity| {
         permissions(&namespace).iter().try_for_each(|needed| front.authorize(identity, needed))
     });
+    let withdrawal = withdrawal.map_err(|status| to_tonic(&status))?;
     let (front, (out, batches)) = (front.clone(), mpsc::channel(4));
     front::spawn(async move {
         tokio::select! {

@@ -122,7 +122,7 @@ pub(crate) async fn forward(
     let (method, own_path) = (raw.method().clone(), path.clone());
     let withdrawal = front.withdrawal_of((identity, origin), move |front, identity| {
         front.authorize(identity, &attributes(&method, &own_path, is_watch)?)
-    });
+    })?;
     let attributes = attributes(raw.method(), &path, is_watch)?;
     let forwarded = async {
         front.authorize(identity, &attributes)?;

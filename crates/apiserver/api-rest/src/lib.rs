@@ -300,7 +300,8 @@ impl Rest {
                     (_, true) => Form::Metadata,
                     _ => Form::Whole,
                 };
-                let events = stream::watch(self.front.clone(), watch, form, self.front.withdrawal(&request));
+                let (backlog, withdrawal) = (self.front.backlog(&request.identity), self.front.withdrawal(&request)?);
+                let events = stream::watch(self.front.clone(), watch, form, backlog, withdrawal);
                 Ok(stream::deliver(events, socket, Content::Events))
             }
             Answer::Worker(call) => Ok(stream::deliver(stream::log(&self.front, &call).await?, socket, Content::Bytes)),

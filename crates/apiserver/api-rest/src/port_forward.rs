@@ -42,7 +42,7 @@ pub(crate) async fn port_forward(
     let Answer::Worker(call) = front.call(&request).await? else {
         return Err(Status::internal("unexpected result for a portforward request"));
     };
-    let (pod, withdrawal) = (Pod { front: front.clone(), call }, front.withdrawal(&request));
+    let (pod, withdrawal) = (Pod { front: front.clone(), call }, front.withdrawal(&request)?);
     if upgrade::asks_for(raw.headers(), SPDY) {
         return Ok(upgrade::spdy(&mut raw, PROTOCOL, |input, output| {
             until(withdrawal, serve_spdy(pod, input, output))

@@ -9,6 +9,7 @@ use axum::extract::ws::{Message, WebSocketUpgrade};
 use axum::response::Response;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use front::Front;
+use front::protection::Backlog;
 use front::turns::{POSITION_EVERY, READER_MAX, Turn, Turns, left_behind};
 use front::withdrawal::Withdrawal;
 use front::workers::{CLOSE, ERROR, STDOUT};
@@ -35,6 +36,18 @@ pub(crate) enum Form {
     Table(Include),
 }
 
+/// It counts against its reader's backlog until the connection has sent it.
+struct CountedLine {
+    line: Bytes,
+    _room: tokio::sync::OwnedSemaphorePermit,
+}
+
+impl AsRef<[u8]> for CountedLine {
+    fn as_ref(&self) -> &[u8] {
+        &self.line
+    }
+}
+
 struct Watching {
     front: Front,
     watch: Watch,
@@ -44,13 +57,14 @@ struct Watching {
     /// Whether `ready` is of the objects that were present at the start.
     is_initial: bool,
     form: Form,
+    backlog: Backlog,
     columns_sent: bool,
     ends: Instant,
     over: bool,
 }
 
 /// Streams a watch as JSON lines.
-pub(crate) fn watch(front: Front, watch: Watch, form: Form, mut withdrawal: Withdrawal) -> Response {
+pub(crate) fn watch(front: Front, watch: Watch, form: Form, backlog: Backlog, mut withdrawal: Withdrawal) -> Response {
     let seconds =
         watch.timeout_seconds.filter(|seconds| *seconds > 0).unwrap_or(WATCH_SECONDS_MAX).min(WATCH_SECONDS_MAX);
     let mut watching = Watching {
@@ -60,6 +74,7 @@ pub(crate) fn watch(front: Front, watch: Watch, form: Form, mut withdrawal: With
         ready: VecDeque::new(),
         is_initial: false,
         form,
+        backlog,
         columns_sent: false,
         ends: Instant::now() + Duration::from_secs(seconds),
         over: false,
@@ -100,10 +115,13 @@ impl Watching {
                 let unsent = std::mem::take(&mut self.ready);
                 return (self.is_initial && !unsent.is_empty()).then(|| error_line(&left_behind()));
             }
+            let n_bytes = self.ready.front().and_then(|next| next.as_ref().ok()).map_or(0, |shown| shown.json().len());
+            let Ok(room) = timeout_at(self.ends, self.backlog.room(n_bytes)).await else { continue };
             if let Some(next) = self.ready.pop_front() {
-                return Some(match next {
-                    Ok(shown) => self.told(&shown),
-                    Err(status) => error_line(&status),
+                return Some(match (next, room) {
+                    (Ok(shown), None) => self.told(&shown),
+                    (Ok(shown), Some(_room)) => Bytes::from_owner(CountedLine { line: self.told(&shown), _room }),
+                    (Err(status), _) => error_line(&status),
                 });
             }
             if self.over {

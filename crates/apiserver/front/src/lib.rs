@@ -189,7 +189,7 @@ impl Front {
         user: &Identity,
         work: impl FnOnce() -> T + Send,
     ) -> Result<T, Status> {
-        self.services.pool.run(weight, &user.user, work).await
+        self.services.pool.run(weight, protection::tenant(&user.user), work).await
     }
 
     /// The sizes of a write's body and of its stored object.
@@ -208,6 +208,11 @@ impl Front {
     /// Buffer space for a request body.
     pub fn reserve(&self, identity: &Identity) -> protection::Reservation {
         self.services.fairness.reserve(identity)
+    }
+
+    /// The room for a caller's unread watch events.
+    pub fn backlog(&self, identity: &Identity) -> protection::Backlog {
+        self.services.fairness.backlog(identity)
     }
 
     /// A built-in or custom resource. An empty version selects the preferred one.

@@ -57,10 +57,25 @@ impl Gates {
     }
 }
 
-/// The limits of one class of callers. Each user has gates of its own.
+/// The name under which a caller's use of memory, CPU and streams is counted. A namespace can create or impersonate any
+/// number of service accounts, so they count together.
+pub fn tenant(user: &str) -> &str {
+    match user.rsplit_once(':') {
+        Some((namespace, _)) if user.starts_with("system:serviceaccount:") => namespace,
+        _ => user,
+    }
+}
+
+/// The limits of one class of callers. Each user, or each tenant, has gates of its own.
 struct Share {
     running: Gates,
     admitted: Gates,
+    /// The same for all service accounts of a namespace.
+    tenant_running: Gates,
+    tenant_admitted: Gates,
+    streams: Gates,
+    /// One permit for each `LINE_UNIT_BYTES` of the watch events that clients have not read.
+    lines: Gates,
     /// One permit for each `BODY_UNIT_BYTES` of the bodies that are buffered.
     bodies: Gates,
     /// A parsed body takes up to 40 MB, so only a few large ones are parsed at a time.
@@ -87,6 +102,14 @@ const WRITE_UNIT_BYTES: usize = 32 << 10;
 /// 2 MiB for each user. Three masters then stay within the backlog that the leader accepts.
 const WRITE_UNITS_MAX: usize = 64;
 const LARGE_BODIES_MAX: usize = 2;
+/// The service accounts of a namespace together get the requests of this many users.
+const TENANT_USERS: usize = 4;
+/// Watches, logs, `exec` and forwarded connections of one tenant.
+const STREAMS_MAX: usize = 2_048;
+/// A smaller event is limited only by the number of streams.
+const LINE_UNIT_BYTES: usize = 8 << 10;
+/// 64 MiB for each tenant.
+const LINE_UNITS_MAX: usize = 8_192;
 
 /// The share of a user's buffer space that one body takes.
 pub struct Reservation {
@@ -114,11 +137,28 @@ impl Reservation {
     }
 }
 
+/// Bounds the memory of the watch events that a tenant's clients have not read. `None` for an exempt user.
+#[derive(Clone)]
+pub struct Backlog(Option<Arc<Semaphore>>);
+
+impl Backlog {
+    /// Waits for room for an event of about `n_bytes`. The permit must live as long as the event's copy.
+    pub async fn room(&self, n_bytes: usize) -> Option<OwnedSemaphorePermit> {
+        let n_units = (n_bytes / LINE_UNIT_BYTES).min(LINE_UNITS_MAX) as u32;
+        if n_units == 0 {
+            return None;
+        }
+        self.0.clone()?.acquire_many_owned(n_units).await.ok()
+    }
+}
+
 /// Held while a request runs.
 #[derive(Default)]
 pub struct Seat {
     running: Option<OwnedSemaphorePermit>,
     _admitted: Option<OwnedSemaphorePermit>,
+    tenant_running: Option<OwnedSemaphorePermit>,
+    _tenant_admitted: Option<OwnedSemaphorePermit>,
     own_large: Option<OwnedSemaphorePermit>,
     common_large: Option<OwnedSemaphorePermit>,
 }
@@ -126,7 +166,7 @@ pub struct Seat {
 impl Seat {
     /// A request that waits for another server lets the user's next request run.
     pub fn step_aside(&mut self) {
-        (self.running, self.common_large) = (None, None);
+        (self.running, self.tenant_running, self.common_large) = (None, None, None);
     }
 }
 
@@ -151,6 +191,10 @@ impl Fairness {
         let share = |running: usize, queued: usize, factor: usize| Share {
             running: Gates::new(running),
             admitted: Gates::new(running + queued),
+            tenant_running: Gates::new(TENANT_USERS * running),
+            tenant_admitted: Gates::new(TENANT_USERS * (running + queued)),
+            streams: Gates::new(factor * factor * STREAMS_MAX),
+            lines: Gates::new(factor * LINE_UNITS_MAX),
             bodies: Gates::new(factor * BODY_UNITS_MAX),
             large: Gates::new(factor),
             writes: Gates::new(WRITE_UNITS_MAX),
@@ -172,14 +216,14 @@ impl Fairness {
     }
 
     pub(crate) fn reserve(&self, identity: &Identity) -> Reservation {
-        let space = self.share_of(identity).map(|share| share.bodies.get(&identity.user));
+        let space = self.share_of(identity).map(|share| share.bodies.get(tenant(&identity.user)));
         Reservation { space, n_bytes: 0, units: Vec::new() }
     }
 
     /// Waits until there is memory for parsing a large body.
     pub(crate) async fn admit_large(&self, identity: &Identity, seat: &mut Seat) -> Result<(), Status> {
         let Some(share) = self.share_of(identity) else { return Ok(()) };
-        seat.own_large = unless_abandoned(share.large.wait(&identity.user)).await?;
+        seat.own_large = unless_abandoned(share.large.wait(tenant(&identity.user))).await?;
         if !authz::roles::has(identity, Role::Admin) {
             seat.common_large = unless_abandoned(self.large.clone().acquire_owned()).await?.ok();
         }
@@ -189,8 +233,29 @@ impl Fairness {
     pub(crate) async fn admit(&self, identity: &Identity) -> Result<Seat, Status> {
         let Some(share) = self.share_of(identity) else { return Ok(Seat::default()) };
         let admitted = share.admitted.get(&identity.user).try_acquire_owned().map_err(|_| rejection(identity))?;
-        let running = queued(identity, share.running.wait(&identity.user)).await?;
-        Ok(Seat { running, _admitted: Some(admitted), ..Seat::default() })
+        let (tenant, mut seat) = (tenant(&identity.user), Seat { _admitted: Some(admitted), ..Seat::default() });
+        let is_shared = tenant != identity.user;
+        if is_shared {
+            let admitted = share.tenant_admitted.get(tenant).try_acquire_owned().map_err(|_| rejection(identity))?;
+            seat._tenant_admitted = Some(admitted);
+        }
+        seat.running = queued(identity, share.running.wait(&identity.user)).await?;
+        if is_shared {
+            seat.tenant_running = queued(identity, share.tenant_running.wait(tenant)).await?;
+        }
+        Ok(seat)
+    }
+
+    /// The permit is held while the stream is open.
+    pub(crate) fn admit_stream(&self, identity: &Identity) -> Result<Option<OwnedSemaphorePermit>, Status> {
+        let Some(share) = self.share_of(identity) else { return Ok(None) };
+        let why = "this user has too many watches, logs or sessions open; close some";
+        let permit = share.streams.get(tenant(&identity.user)).try_acquire_owned();
+        permit.map(Some).map_err(|_| Status::too_many_requests(why, 1))
+    }
+
+    pub(crate) fn backlog(&self, identity: &Identity) -> Backlog {
+        Backlog(self.share_of(identity).map(|share| share.lines.get(tenant(&identity.user))))
     }
 
     /// Waits until a write of about `n_bytes` may be proposed. The name in `key` is empty for a creation.
@@ -206,7 +271,7 @@ impl Fairness {
             } else {
                 self.objects.wait(&format!("{}/{}/{}", key.kind.0, key.namespace, key.name)).await
             };
-            let bytes = share.writes.get(&identity.user).acquire_many_owned(n_units).await.ok();
+            let bytes = share.writes.get(tenant(&identity.user)).acquire_many_owned(n_units).await.ok();
             WriteTurn { _object: object, _bytes: bytes }
         };
         queued(identity, turn).await
@@ -353,12 +418,27 @@ mod tests {
     #[test]
     fn the_buffered_bodies_of_a_user_are_bounded() {
         let fairness = Fairness::new(&Limits::default());
-        let [busy, other] = ["busy", "other"].map(|name| Identity::service_account("n", name));
+        let [busy, other] = ["busy", "other"].map(|namespace| Identity::service_account(namespace, "a"));
         let mut first = fairness.reserve(&busy);
         first.grow(32 << 20).unwrap();
         assert_eq!(fairness.reserve(&busy).grow(1 << 20).unwrap_err().code, 429);
         assert!(fairness.reserve(&busy).grow(1 << 10).is_ok() && fairness.reserve(&other).grow(1 << 20).is_ok());
         drop(first);
         assert!(fairness.reserve(&busy).grow(1 << 20).is_ok());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn more_service_accounts_give_a_namespace_no_larger_share() {
+        let fairness = Fairness::new(&Limits { concurrent_requests: 1, queued_requests: 0, ..Limits::default() });
+        let (account, other) =
+            (|i: usize| Identity::service_account("n", &i.to_string()), Identity::service_account("o", "a"));
+        let seats = futures::future::join_all((0..9).map(async |i| fairness.admit(&account(i)).await)).await;
+        assert_eq!(seats.iter().flatten().count(), TENANT_USERS);
+        let streams = Vec::from_iter((0..3_000).map_while(|i| fairness.admit_stream(&account(i)).ok()));
+        assert_eq!(streams.len(), STREAMS_MAX);
+        let _unread = fairness.backlog(&account(0)).room(64 << 20).await;
+        let has_room = |identity: &Identity, n_bytes| fairness.backlog(identity).room(n_bytes).now_or_never().is_some();
+        assert!(!has_room(&account(1), 1 << 20) && has_room(&account(1), 100) && has_room(&other, 1 << 20));
+        assert!(fairness.admit(&other).await.is_ok() && fairness.admit_stream(&other).is_ok());
     }
 }

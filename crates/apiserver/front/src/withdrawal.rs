@@ -18,8 +18,8 @@ pub const CHECK_EVERY: Duration = Duration::from_secs(2);
 pub type Withdrawal = BoxFuture<'static, Status>;
 
 impl Front {
-    /// The withdrawal of what a request needed.
-    pub fn withdrawal(&self, request: &Request) -> Withdrawal {
+    /// The withdrawal of what a request needed. It also counts the stream, and fails if the caller has too many.
+    pub fn withdrawal(&self, request: &Request) -> Result<Withdrawal, Status> {
         let own = request.clone();
         self.withdrawal_of((&request.identity, &request.origin), move |front, _| {
             api::authorize(&own, &front.store.view())
@@ -51,16 +51,18 @@ impl Front {
         &self,
         caller: (&Identity, &Origin),
         authorize: impl Fn(&Front, &Identity) -> Result<(), Status> + Send + 'static,
-    ) -> Withdrawal {
+    ) -> Result<Withdrawal, Status> {
+        let permit = self.services.fairness.admit_stream(caller.0)?;
         let mut check = self.check_of(caller, authorize);
-        Box::pin(async move {
+        Ok(Box::pin(async move {
+            let _permit = permit;
             loop {
                 tokio::time::sleep(CHECK_EVERY).await;
                 if let Err(status) = check() {
                     return status;
                 }
             }
-        })
+        }))
     }
 
     /// Opens a stream to a worker. After a withdrawal, its input is closed and its last frame is an error.
@@ -68,8 +70,8 @@ impl Front {
         let Some(request) = &call.request else { return self.workers.open(call).await };
         // A port-forward session opens streams long after its request was authorized.
         self.check_of((&request.identity, &request.origin), |front, _| api::authorize(request, &front.store.view()))()?;
+        let withdrawal = self.withdrawal(request)?.shared();
         let WorkerStream { to_worker, mut from_worker } = self.workers.open(call).await?;
-        let withdrawal = self.withdrawal(request).shared();
         let (input, mut from_client) = mpsc::channel(FRAMES_MAX);
         let (to_client, output) = mpsc::channel(FRAMES_MAX);
         // Each direction has its own task, so that queued input is delivered after the client has left.
