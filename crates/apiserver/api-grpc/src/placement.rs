@@ -29,10 +29,12 @@ const CONTEXT: [KindId; 11] = [
 /// A model of a large cluster takes seconds and much memory, so one is built at a time, away from the other requests.
 pub(crate) async fn compute<T: Send + 'static>(
     front: &Front,
+    sender: &Sender,
     work: impl FnOnce(View) -> Result<T, Status> + Send + 'static,
 ) -> Result<T, Status> {
-    static TURN: tokio::sync::Semaphore = tokio::sync::Semaphore::const_new(1);
-    let turn = TURN.acquire().await;
+    static TURNS: std::sync::LazyLock<turns::Turns> = std::sync::LazyLock::new(|| turns::Turns::new(1, 1));
+    let _seat = front.admit(&sender.0).await?;
+    let turn = TURNS.take(front::protection::tenant(&sender.0.user)).await;
     let view = front.store.read().await.map_err(|error| Status::unavailable(error.to_string()))?;
     let result = tokio::task::spawn_blocking(move || (contain::run(Unit::Request, || work(view)), turn).0).await;
     result.map_err(|error| Status::internal(error.to_string()))?.map_err(|panic| Status::internal(panic.to_string()))?
@@ -61,7 +63,7 @@ pub(crate) async fn explain(
         },
     )?;
     may_list(front, sender, "nodes")?;
-    compute(front, move |view| {
+    compute(front, sender, move |view| {
         let (key, mut model) = (Key::new(registry::POD, &request.namespace, &request.pod), Model::default());
         let pod = view.get(&key).ok_or_else(|| Status::not_found(registry::must(key.kind), &key.name))?.value();
         model.sync(&view);
@@ -314,5 +316,5 @@ pub(crate) async fn plan(front: &Front, sender: &Sender, request: pb::PlanReques
         .iter()
         .try_for_each(|resource| may_list(front, sender, resource))?;
     let (now, mut rng) = (front.now(), front.rng());
-    compute(front, move |view| rehearse(&view, &request, api::Context { now, rng: &mut rng })).await
+    compute(front, sender, move |view| rehearse(&view, &request, api::Context { now, rng: &mut rng })).await
 }

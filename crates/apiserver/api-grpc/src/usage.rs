@@ -46,7 +46,7 @@ pub(crate) async fn usage(
     let selector =
         Selector::parse(&request.label_selector).map_err(|why| Status::bad_request(why).at("label_selector"))?;
     let (history, now) = (front.workers.usage(), front.now());
-    crate::placement::compute(front, move |view| {
+    crate::placement::compute(front, sender, move |view| {
         let pods =
             view.list(registry::POD, &request.namespace, None).filter(|pod| selector.matches(&pod.header.labels));
         Ok(pb::UsageResponse {
@@ -76,7 +76,7 @@ pub(crate) async fn namespaces(front: &Front, sender: &Sender) -> Result<pb::Nam
     ];
     needed.iter().try_for_each(|attributes| front.authorize_read((&sender.0, &sender.1), attributes))?;
     let own = front.clone();
-    crate::placement::compute(front, move |view| {
+    crate::placement::compute(front, sender, move |view| {
         Ok(pb::NamespacesResponse { namespaces: own.namespace_usage(&view).into_iter().map(of_namespace).collect() })
     })
     .await

@@ -34,6 +34,8 @@ impl Front {
         review.set("request.uid", uid.as_str());
         let request = outbound::post(outbound::parse_url(&url)?, "application/json", review.to_string());
         let sent = async {
+            let share = format!("{url} {}", review.text("request.namespace"));
+            let _share = self.services.webhook_namespaces.wait(&share).await;
             let _turn = self.services.webhooks.wait(&url).await;
             let call = outbound::Call { trust, timeout, response_bytes_max: RESPONSE_BYTES_MAX };
             self.send_pooled(&call, config.text("caBundle"), request).await

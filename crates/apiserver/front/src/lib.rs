@@ -41,6 +41,8 @@ const RACES_MAX: usize = 20;
 const CALLS_MAX: usize = 500;
 /// Calls in progress to one webhook. Further ones wait, within their timeout.
 const WEBHOOK_CALLS_MAX: usize = 64;
+/// Those for the objects of one namespace.
+const WEBHOOK_NAMESPACE_CALLS_MAX: usize = 48;
 /// How long a request may wait for the revision it asks for.
 const REVISION_PATIENCE: Duration = Duration::from_secs(3);
 
@@ -85,6 +87,7 @@ pub struct Services {
     ledger: accounting::Ledger,
     pool: pool::Pool,
     webhooks: Gates,
+    webhook_namespaces: Gates,
     /// Writes in a namespace with a quota all update the quota, so they take turns instead of conflicting.
     quotas: Gates,
     /// With the time and the step of the CA rotation at which it was issued.
@@ -101,6 +104,7 @@ impl Services {
             ledger: accounting::Ledger::default(),
             pool: pool::Pool::new(),
             webhooks: Gates::new(WEBHOOK_CALLS_MAX),
+            webhook_namespaces: Gates::new(WEBHOOK_NAMESPACE_CALLS_MAX),
             quotas: Gates::new(1),
             proxy_credential: Mutex::default(),
             connections: outbound::Pool::default(),

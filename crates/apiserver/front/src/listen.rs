@@ -26,6 +26,8 @@ const PARTING_MAX: Duration = Duration::from_secs(1);
 const PARTING_BYTES_MAX: u64 = 64 * 1024;
 /// Connections served at once; more wait in the kernel's queue.
 const CONNECTIONS_MAX: u32 = 10_000;
+/// Those without a client certificate. Beyond it, the address that has the most loses its oldest.
+const UNCERTIFIED_MAX: usize = 7_000;
 /// Of an ending process a connection gets this long for the requests under way. Long watches do not end by themselves;
 /// clients reconnect elsewhere.
 const LAST_ANSWERS_MAX: Duration = Duration::from_millis(300);
@@ -104,6 +106,7 @@ impl<F: Future<Output: Send> + Send + 'static> hyper::rt::Executor<F> for Stream
 /// are used for new connections.
 pub async fn serve(listener: TcpListener, tls: watch::Receiver<Arc<ServerConfig>>, served: Served, mut ends: Ends) {
     let slots = Arc::new(tokio::sync::Semaphore::new(CONNECTIONS_MAX as usize));
+    let uncertified = turns::Unauthenticated::new(UNCERTIFIED_MAX);
     loop {
         let slot = slots.clone().acquire_owned().await.expect("the semaphore is never closed");
         let accepted = tokio::select! {
@@ -127,10 +130,10 @@ pub async fn serve(listener: TcpListener, tls: watch::Receiver<Arc<ServerConfig>
         let (mut served, ends) = (served.clone(), ends.clone());
         served.standing.mark_unchanged();
         let acceptor = TlsAcceptor::from(tls.borrow().clone());
+        let (ticket, uncertified) = (uncertified.accept(peer.ip()), uncertified.clone());
         tokio::spawn(async move {
-            let Some(mut stream) = handshake(stream, peer, acceptor, served.intake, ends.stop.clone()).await else {
-                return;
-            };
+            let shaking = handshake(stream, peer, acceptor, served.intake, ends.stop.clone());
+            let Some(Some(mut stream)) = ticket.unless_displaced(shaking).await else { return };
             let certificate = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
             let mut presented = certificate.and_then(|der| Presented::parse(der).ok()).map(Arc::new);
             // The holder of a revoked certificate is anonymous, and gets the status 401.
@@ -143,6 +146,13 @@ pub async fn serve(listener: TcpListener, tls: watch::Receiver<Arc<ServerConfig>
             }
             let is_contained = served.requests.is_some();
             let on_listener = is_contained && moved.is_none();
+            let ticket = if presented.is_none() { Some(uncertified.accept(peer.ip())) } else { None };
+            let displaced = async {
+                match ticket {
+                    Some(ticket) => drop(ticket.unless_displaced(std::future::pending::<()>()).await),
+                    None => std::future::pending().await,
+                }
+            };
             let serving = async move {
                 let (_slot, mut leaving) = (slot, ends.leaving);
                 // A listener of both families shows an IPv4 address mapped into IPv6.
@@ -150,6 +160,7 @@ pub async fn serve(listener: TcpListener, tls: watch::Receiver<Arc<ServerConfig>
                 tokio::select! {
                     () = connection(stream, Client { peer, presented, on_listener }, served, ends.stop) => {}
                     () = left(&mut leaving, own) => tracing::debug!(%peer, "address is moving; connection closed"),
+                    () = displaced => tracing::debug!(%peer, "too many connections without a certificate; closed one"),
                 }
             };
             match moved {
