@@ -57,6 +57,7 @@ impl Selector {
 
     /// Parses `a=b,c!=d,e in (f,g),h,!i,j>1`.
     pub fn parse(text: &str) -> Result<Selector, String> {
+        check_length(text)?;
         let mut requirements = Vec::new();
         for term in split_outside_parentheses(text) {
             let term = term.trim();
@@ -83,6 +84,18 @@ impl Selector {
         }
         Some(Selector(requirements))
     }
+}
+
+/// A selector in a request is compared with every object, on the threads that serve all users.
+fn check_length(text: &str) -> Result<(), String> {
+    const BYTES_MAX: usize = 32 << 10;
+    const COMMAS_MAX: usize = 1_000;
+    if text.len() > BYTES_MAX || text.matches(',').count() >= COMMAS_MAX {
+        return Err(format!(
+            "a selector may have at most {BYTES_MAX} bytes and {COMMAS_MAX} terms or values; split the request"
+        ));
+    }
+    Ok(())
 }
 
 /// One `{key, operator, values}`; `None` for an unknown operator.
@@ -217,6 +230,7 @@ pub struct FieldSelector(Vec<(String, String, bool)>);
 impl FieldSelector {
     /// Parses; refuses paths outside `selectable` (`metadata.name` and `.namespace` always are).
     pub fn parse(text: &str, selectable: &[&str]) -> Result<FieldSelector, String> {
+        check_length(text)?;
         let mut terms = Vec::new();
         let mut escaped = false;
         let is_separator = |c: char| {
@@ -333,5 +347,12 @@ mod tests {
         assert!(FieldSelector::parse("spec.nodeName=a,metadata.name!=b", &["spec.nodeName"]).is_ok());
         assert_eq!(FieldSelector::parse("spec.x=a", &[]).unwrap_err(), "field label not supported: spec.x");
         assert!(FieldSelector::parse("nonsense", &[]).is_err());
+    }
+
+    #[test]
+    fn a_selector_in_a_request_has_a_limit() {
+        let of = |n_terms: usize| vec!["metadata.name=a"; n_terms].join(",");
+        assert!(Selector::parse(&of(1_000)).is_ok() && Selector::parse(&of(1_001)).is_err());
+        assert!(FieldSelector::parse(&of(1_001), &[]).is_err());
     }
 }

@@ -207,6 +207,15 @@ pub(super) fn source(name: &str, inner: &Value, path: &str, errors: &mut FieldEr
 
 /// Validates the volumes of a spec and returns their names.
 pub(super) fn volumes<'a>(spec: &'a Value, base: &str, errors: &mut FieldErrors) -> BTreeSet<&'a str> {
+    // A master signs each token again whenever the pod changes.
+    const TOKENS_MAX: usize = 100;
+    let sources = spec.items("volumes").iter().flat_map(|volume| volume.items("projected.sources"));
+    if sources.filter(|source| !source.at("serviceAccountToken").is_null()).count() > TOKENS_MAX {
+        errors.forbidden(
+            format!("{base}.volumes"),
+            &format!("may not have more than {TOKENS_MAX} serviceAccountToken sources"),
+        );
+    }
     let mut names = BTreeSet::new();
     for (i, volume) in spec.items("volumes").iter().enumerate() {
         let path = format!("{base}.volumes[{i}]");
@@ -228,4 +237,17 @@ pub(super) fn volumes<'a>(spec: &'a Value, base: &str, errors: &mut FieldErrors)
         }
     }
     names
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pod_has_a_limited_number_of_tokens() {
+        let sources = Vec::from_iter((0..101).map(|i| json!({"serviceAccountToken": {"path": format!("t{i}")}})));
+        let mut errors = FieldErrors::default();
+        volumes(&json!({"volumes": [{"name": "v", "projected": {"sources": sources}}]}), "spec", &mut errors);
+        assert!(format!("{errors:?}").contains("more than 100 serviceAccountToken"), "{errors:?}");
+    }
 }
