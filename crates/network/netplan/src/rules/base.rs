@@ -8,6 +8,9 @@ use std::net::{IpAddr, SocketAddr};
 
 pub(crate) fn plan(context: Context, out: &mut Contribution) {
     for family in Family::ALL {
+        if context.has(family) || context.local.has_tunnel {
+            node_addresses(context, family, &mut out.items);
+        }
         tunnel_guard(context, family, &mut out.items);
         if context.has(family) {
             sets(family, &mut out.items);
@@ -22,6 +25,14 @@ pub(crate) fn plan(context: Context, out: &mut Contribution) {
 
 fn dns_address(context: Context, family: Family) -> Option<IpAddr> {
     context.cluster.settings.dns.filter(|address| Family::of(*address) == family)
+}
+
+fn node_addresses(context: Context, family: Family, items: &mut Items) {
+    items.set(family, "nodes", format!("type {}", family.address_type()));
+    let addresses = context.cluster.nodes.values().flat_map(|node| &node.addresses);
+    addresses
+        .filter(|address| Family::of(**address) == family)
+        .for_each(|address| items.element(family, "nodes", address, ""));
 }
 
 fn sets(family: Family, items: &mut Items) {
@@ -139,11 +150,6 @@ fn tunnel_guard(context: Context, family: Family, items: &mut Items) {
     if !context.local.has_tunnel {
         return;
     }
-    items.set(family, "nodes", format!("type {}", family.address_type()));
-    let addresses = context.cluster.nodes.values().flat_map(|node| &node.addresses);
-    addresses
-        .filter(|address| Family::of(**address) == family)
-        .for_each(|address| items.element(family, "nodes", address, ""));
     let input = format!("udp dport {TUNNEL_PORT} {family} saddr != @nodes drop");
     items.chain(family, "tunnel_input", &["type filter hook input priority -20".into(), input]);
     // A forwarded packet may be masqueraded, and would then look like the node's own.

@@ -190,6 +190,10 @@ impl<'a> Balanced<'a> {
             let pods = of_family(&self.context.cluster.settings.pod_cidrs, f);
             lines.extend(pods.iter().map(|pods| format!("{f} saddr {pods} {any}")));
             lines.push(format!("fib saddr type local {masqueraded}"));
+            if self.local.is_empty() {
+                // A pod of another node arrives with the address of its node.
+                lines.push(format!("{f} saddr @nodes {masqueraded}"));
+            }
             lines.push(self.pick(frontend, true, out));
             out.add_udp(self.port.protocol, frontend, &self.local);
         } else {

@@ -119,3 +119,13 @@ fn an_external_ip_cannot_capture_the_way_to_the_masters() {
         );
     }
 }
+
+#[test]
+fn pods_reach_a_local_service_through_a_node_without_endpoints() {
+    let mut worker = Worker::new();
+    let spec =
+        json!({"type": "NodePort", "externalTrafficPolicy": "Local", "ports": [{"port": 80, "nodePort": 30_080}]});
+    worker.service("web", web(spec), json!([{"addresses": ["10.244.2.1"], "nodeName": "n2"}]));
+    let script = nft::script(&worker.update().rules);
+    assert!(script.contains("ip saddr @nodes meta mark set") && script.contains("nodes { 192.0.2.1"), "{script}");
+}
