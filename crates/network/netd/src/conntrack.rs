@@ -95,8 +95,8 @@ fn own_addresses() -> io::Result<BTreeSet<IpAddr>> {
     Ok(nix::ifaddrs::getifaddrs()?.filter_map(address).collect())
 }
 
-/// Deletes the flows to these frontends whose target is no longer valid. Blocks.
-pub(crate) fn delete_stale(changes: &Frontends) -> io::Result<()> {
+/// Deletes the flows to these frontends whose target is no longer valid, and those of the released addresses. Blocks.
+pub(crate) fn delete_stale(changes: &Frontends, released: &BTreeSet<IpAddr>) -> io::Result<()> {
     let socket =
         Socket::new(Domain::from(nix::libc::AF_NETLINK), Type::RAW, Some(nix::libc::NETLINK_NETFILTER.into()))?;
     socket.set_read_timeout(Some(READ_TIMEOUT))?;
@@ -110,8 +110,9 @@ pub(crate) fn delete_stale(changes: &Frontends) -> io::Result<()> {
                 _ => {}
             }
         }
-        if let (Some((_, frontend)), Some((target, _))) = (ends(&original), ends(&reply))
-            && is_stale(changes, &own, frontend, target)
+        if let (Some((client, frontend)), Some((target, _))) = (ends(&original), ends(&reply))
+            && (is_stale(changes, &own, frontend, target)
+                || [client, target].iter().any(|end| released.contains(&end.ip())))
         {
             stale.push((frontend.is_ipv4(), original));
         }

@@ -82,6 +82,8 @@ pub struct Daemon {
     host_is_stale: bool,
     /// The kernel's rules are not known to equal the plan, so the tables must be replaced.
     rules_are_stale: bool,
+    /// Addresses whose flows are deleted once the rules are in effect.
+    released: std::collections::BTreeSet<std::net::IpAddr>,
     stamps: stamps::Stamps,
     settings: edge::Settings,
     /// `None` before the first update, and after the edge process has failed.
@@ -108,6 +110,7 @@ impl Daemon {
             host: Host::default(),
             host_is_stale: true,
             rules_are_stale: true,
+            released: Default::default(),
             stamps: stamps::Stamps::new(RandomState::new().hash_one(())),
             announcers: announce::Announcers::default(),
             problems: Vec::new(),
@@ -199,6 +202,7 @@ impl Daemon {
     pub async fn apply(&mut self, Update(mut diff): Update) -> Result<(), Error> {
         self.problems.extend(take(&mut diff.problems).into_iter().map(Error::Invalid));
         self.announcers.update(take(&mut diff.announced));
+        self.released.append(&mut diff.released);
         let for_kernel = Diff { rules: take(&mut diff.rules), udp: take(&mut diff.udp), ..Diff::default() };
         // The DNS server can listen only after the host has its address.
         let result = if self.host_is_stale {
@@ -254,11 +258,15 @@ impl Daemon {
     }
 
     async fn forget_flows(&mut self, changes: conntrack::Frontends) {
-        if changes.is_empty() {
+        let released = self.released.clone();
+        if changes.is_empty() && released.is_empty() {
             return;
         }
-        let deleted = tokio::task::spawn_blocking(move || conntrack::delete_stale(&changes)).await;
+        let deleted = tokio::task::spawn_blocking(move || conntrack::delete_stale(&changes, &released)).await;
         let deleted = deleted.unwrap_or_else(|panic| Err(std::io::Error::other(panic)));
+        if deleted.is_ok() {
+            self.released.clear();
+        }
         self.problems.extend(deleted.map_err(failed("delete stale UDP flows")).err());
     }
 }

@@ -39,6 +39,8 @@ pub struct Dirty {
     /// The shards of the Ingresses that changed; `None` if none did.
     pub shards: Option<BTreeSet<u8>>,
     pub policies: bool,
+    /// The addresses of the pods that are gone.
+    pub released: BTreeSet<IpAddr>,
 }
 
 /// Stores or removes an entry, and returns whether that changed the map.
@@ -98,7 +100,12 @@ impl Cluster {
             "secret" => dirty.ingresses |= put(&mut self.certificates, name, json)?,
             "challenges" => dirty.ingresses |= put(&mut self.challenges, name.0, json)?,
             "networkpolicy" => dirty.policies |= put(&mut self.policies, name, json)?,
-            "pod" => dirty.policies |= put(&mut self.pods, name, json)?,
+            "pod" => {
+                if let (None, Some(pod)) = (json, self.pods.get(&name)) {
+                    dirty.released.extend(&pod.addresses);
+                }
+                dirty.policies |= put(&mut self.pods, name, json)?;
+            }
             "namespace" => dirty.policies |= put(&mut self.namespaces, name.0, json)?,
             _ => {}
         }

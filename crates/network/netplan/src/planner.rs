@@ -62,6 +62,9 @@ pub struct Diff {
     pub rules: Changes<Item, CompactString>,
     /// The valid targets of each UDP frontend. Tracked flows to other targets must be deleted.
     pub udp: Changes<Frontend, BTreeSet<SocketAddr>>,
+    /// The addresses of local pods, and of the peers of policies, that are gone. The next pod with such an address must
+    /// not inherit their tracked flows.
+    pub released: BTreeSet<IpAddr>,
     pub records: Changes<dns::Key, Vec<dns::Record>>,
     /// The load balancer addresses that this node announces.
     pub announced: Changes<IpAddr, ()>,
@@ -116,6 +119,16 @@ fn as_additions<K: Ord + Clone, V: PartialEq + Clone>(derived: &Derived<Owner, K
     derived.entries().map(|(key, value)| (key.clone(), Change { old: None, new: Some(value.clone()) })).collect()
 }
 
+/// The addresses that local pods have given up.
+fn left(before: &Local, now: &Local) -> BTreeSet<IpAddr> {
+    let mut addresses = BTreeSet::new();
+    for (name, old) in &before.pods {
+        let kept = now.pods.get(name).map_or(&[][..], |local| &local.pod.addresses);
+        addresses.extend(old.pod.addresses.iter().filter(|address| !kept.contains(address)));
+    }
+    addresses
+}
+
 impl Planner {
     /// Brings the plan up to date. `dirty` must cover every change to `cluster` since the last call.
     pub fn update(&mut self, cluster: &Cluster, local: &Local, dirty: Dirty) -> Diff {
@@ -124,6 +137,7 @@ impl Planner {
         let seen = self.seen.replace((local.clone(), node.clone()));
         let everything =
             dirty.everything || seen.as_ref().is_none_or(|(before, own)| before.node != local.node || *own != node);
+        let mut released = seen.as_ref().map(|(before, _)| left(before, local)).unwrap_or_default();
         let local_changed = everything || seen.is_none_or(|(before, _)| before != *local);
         if local_changed || dirty.nodes {
             self.contribute(Owner::Base, |out| {
@@ -180,8 +194,13 @@ impl Planner {
             self.routes = routes.clone();
             self.problems.extend(routes.problems().cloned());
         }
+        let rules = self.rules.take_changes();
+        if !dirty.released.is_empty() {
+            released.extend(rules::policy::removed_peers(&rules).filter(|address| dirty.released.contains(address)));
+        }
         Diff {
-            rules: self.rules.take_changes(),
+            rules,
+            released,
             udp: self.udp.take_changes(),
             records: self.records.take_changes(),
             announced: self.announced.take_changes(),

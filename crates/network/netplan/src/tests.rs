@@ -4,6 +4,7 @@ mod dns;
 mod host;
 mod incremental;
 mod kernel;
+mod policies;
 mod routes;
 mod services;
 

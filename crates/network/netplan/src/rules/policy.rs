@@ -7,10 +7,10 @@
 
 use super::ranges::{self, Range};
 use super::{Context, of_family, outside};
-use crate::BRIDGE;
 use crate::model::{IpBlock, Name, Pod, Policy, PolicyPeer, PolicyPort, PolicyRule, Port, Protocol};
-use crate::nft::{Family, Items, digest_name};
+use crate::nft::{Family, Item, Items, digest_name};
 use crate::planner::Contribution;
+use crate::{BRIDGE, Changes};
 use ipnet::IpNet;
 use objects::selector::{Labels, Selector};
 use std::collections::{BTreeMap, BTreeSet};
@@ -64,6 +64,17 @@ const ELEMENTS_PER_RULE: usize = 4;
 /// Enough for 1,000 peers, and for 10 that select every pod, in a cluster of 50,000 pods.
 const MATCHES_MAX: usize = 50_000_000;
 const ELEMENTS_MAX: usize = 500_000;
+
+/// The start of the name of each set of selected pods.
+const PEERS: &str = "peers";
+
+/// The pod addresses that these changes take out of a rule.
+pub(crate) fn removed_peers<V>(changes: &Changes<Item, V>) -> impl Iterator<Item = IpAddr> {
+    changes.iter().filter_map(|(item, change)| match item {
+        Item::Element(_, set, address) if change.new.is_none() && set.starts_with(PEERS) => address.parse().ok(),
+        _ => None,
+    })
+}
 
 /// The DNS server as a peer: it has the namespace, label and ports of a cluster DNS pod.
 fn dns_pod(address: IpAddr) -> Pod {
@@ -255,7 +266,7 @@ impl<'a> Compiler<'a> {
 
         let mut peers = Vec::from_iter(rule.peers.is_empty().then(String::new));
         if rule.peers.iter().any(|peer| peer.ip_block.is_none()) {
-            let set = digest_name("peers", &format!("{id:?}"));
+            let set = digest_name(PEERS, &format!("{id:?}"));
             items.set(family, &set, format!("type {}", family.address_type()));
             selected.iter().for_each(|(_, address)| items.element(family, &set, address, ""));
             peers.push(format!("{other_end} @{set} "));

@@ -1,0 +1,30 @@
+//! What NetworkPolicies ask of a worker apart from their rules.
+
+use super::Worker;
+use crate::LocalPod;
+use crate::model::Pod;
+use objects::{Value, json};
+
+/// A worker with one pod, which a policy isolates.
+fn guarded(selector: Value, peer: Value) -> Worker {
+    let mut worker = Worker::new();
+    let pod = Pod { addresses: vec![[10, 244, 1, 2].into()], ..Pod::default() };
+    worker.local.pods.insert(("shop".into(), "uid".into()), LocalPod { pod, ..LocalPod::default() });
+    let spec =
+        json!({"podSelector": selector, "policyTypes": ["Ingress"], "ingress": [{"from": [{"podSelector": peer}]}]});
+    worker.set("networkpolicy/shop/only", crate::project::policy(&json!({"spec": spec})));
+    worker
+}
+
+#[test]
+fn the_flows_of_a_pod_or_a_peer_end_with_it() {
+    let mut worker = guarded(json!({}), json!({}));
+    worker.set("pod/shop/peer", json!({"addresses": ["10.244.2.2"]}));
+    worker.set("pod/other/stranger", json!({"addresses": ["10.244.2.3"]}));
+    assert!(worker.update().released.is_empty());
+    worker.remove("pod/shop/peer");
+    worker.remove("pod/other/stranger");
+    assert_eq!(worker.update().released, [[10, 244, 2, 2].into()].into());
+    worker.local.pods.clear();
+    assert_eq!(worker.update().released, [[10, 244, 1, 2].into()].into());
+}
