@@ -22,7 +22,8 @@ pub mod project;
 pub mod reach;
 pub mod routes;
 mod rules;
-pub mod shards;
+pub mod service_budget;
+mod shards;
 #[cfg(test)]
 mod tests;
 mod upstream;

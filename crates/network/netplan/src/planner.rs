@@ -5,6 +5,7 @@ use crate::model::{Name, Node, Pod, Protocol};
 use crate::nft::{Item, Items};
 use crate::routes::Routes;
 use crate::rules::{self, Context};
+use crate::service_budget::{NAMESPACE_COST_MAX, ServiceBudget};
 use crate::{Change, Changes, Cluster, Dirty, dns};
 use compact_str::CompactString;
 use serde::{Deserialize, Serialize};
@@ -111,6 +112,7 @@ pub struct Planner {
     records: Derived<Owner, dns::Key, Vec<dns::Record>>,
     announced: Derived<Owner, IpAddr, ()>,
     health: Derived<Owner, u16, HealthCheck>,
+    budget: ServiceBudget,
     routes: Arc<Routes>,
     problems: BTreeSet<String>,
 }
@@ -158,7 +160,10 @@ impl Planner {
                     .filter_map(|owner| if let Owner::Service(name) = owner { Some(Name::clone(name)) } else { None }),
             );
             services.extend(cluster.services.keys().cloned());
+            self.budget = ServiceBudget::default();
         }
+        let moved = self.budget.update(&services, |name| rules::service::charged(context, name));
+        services.extend(moved);
         let stale = if everything || dirty.ingresses {
             Some(crate::shards::all())
         } else {
@@ -167,8 +172,16 @@ impl Planner {
         };
         let moves_destinations = local_changed || dirty.nodes || dirty.policies || !services.is_empty();
         for name in services {
+            let is_covered = self.budget.covers(&name);
             self.contribute(Owner::Service(Arc::new(name.clone())), |out| {
                 let Some(service) = cluster.services.get(&name) else { return };
+                if !is_covered {
+                    return out.problems.push(format!(
+                        "Service {}/{} is not served: the Services of its namespace have more than {NAMESPACE_COST_MAX} \
+                         combinations of ports, addresses and endpoints",
+                        name.0, name.1
+                    ));
+                }
                 let planned = contain::run(Unit::Network, || {
                     rules::service::plan(context, &name, service, out);
                     if out.problems.is_empty() {

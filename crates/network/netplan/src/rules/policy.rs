@@ -13,6 +13,7 @@ use crate::planner::Contribution;
 use crate::{BRIDGE, Changes};
 use ipnet::IpNet;
 use objects::selector::{Labels, Selector};
+use objects::{Value, ValueExt};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use stdx::contain::{self, Unit};
@@ -64,6 +65,15 @@ const ELEMENTS_PER_RULE: usize = 4;
 /// Enough for 1,000 peers, and for 10 that select every pod, in a cluster of 50,000 pods.
 const MATCHES_MAX: usize = 50_000_000;
 const ELEMENTS_MAX: usize = 500_000;
+/// Parsing a selector costs as much as this many comparisons with it.
+const PARSE_COST: usize = 64;
+
+/// How many ordinary selectors a large one counts for, beyond the first.
+fn extra_weight(selector: &Value) -> usize {
+    let n_labels = selector.at("matchLabels").as_object().map_or(0, |labels| labels.len());
+    let expressions = selector.items("matchExpressions").iter().map(|expression| 1 + expression.items("values").len());
+    (n_labels + expressions.sum::<usize>()) / 4
+}
 
 /// The start of the name of each set of selected pods.
 const PEERS: &str = "peers";
@@ -152,9 +162,17 @@ impl<'a> Compiler<'a> {
         out: &mut Contribution,
     ) -> Option<String> {
         let ty = if direction == Direction::Ingress { "Ingress" } else { "Egress" };
+        let spent = self.spent.entry(namespace).or_default();
         let isolates = |(_, policy): &(&Name, &Policy)| {
-            policy.policy_types.iter().any(|listed| listed == ty)
-                && Selector::from_object(&policy.pod_selector).is_none_or(|selector| selector.matches(&pod.labels))
+            if !policy.policy_types.iter().any(|listed| listed == ty) {
+                return false;
+            }
+            if spent.matches <= MATCHES_MAX {
+                spent.matches += PARSE_COST * extra_weight(&policy.pod_selector);
+            }
+            // Past the budget, a policy selects every pod and allows nothing.
+            spent.matches > MATCHES_MAX
+                || Selector::from_object(&policy.pod_selector).is_none_or(|selector| selector.matches(&pod.labels))
         };
         let policies = self.context.cluster.policies.range((namespace.into(), "".into())..);
         let policies: Vec<(&Name, &Policy)> =
@@ -208,7 +226,9 @@ impl<'a> Compiler<'a> {
         if is_new {
             let n_networks: usize =
                 rule.peers.iter().filter_map(|peer| peer.ip_block.as_ref()).map(|block| 1 + block.except.len()).sum();
-            let n_selectors = rule.peers.iter().filter(|peer| peer.ip_block.is_none()).count();
+            let weigh =
+                |peer: &PolicyPeer| 1 + extra_weight(&peer.pod_selector) + extra_weight(&peer.namespace_selector);
+            let n_selectors: usize = rule.peers.iter().filter(|peer| peer.ip_block.is_none()).map(weigh).sum();
             let n_names = rule.ports.iter().filter(|port| port.port.is_string()).count();
             spent.rules += n_networks / ELEMENTS_PER_RULE;
             spent.matches = spent.matches.saturating_add((n_selectors + n_names).saturating_mul(self.pods.len()));

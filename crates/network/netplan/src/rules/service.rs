@@ -50,6 +50,13 @@ fn cost(context: Context, name: &Name, service: &Service, external: &External) -
     service.ports.len().saturating_mul(n_endpoints.max(1)).saturating_mul(per_endpoint)
 }
 
+/// What a Service counts against the budget of its namespace: nothing if it is gone, or too large to be served.
+pub(crate) fn charged(context: Context, name: &Name) -> usize {
+    let Some(service) = context.cluster.services.get(name) else { return 0 };
+    let cost = cost(context, name, service, service.external.as_deref().unwrap_or(&External::default()));
+    if cost > COST_MAX { 0 } else { cost }
+}
+
 /// The match for clients outside the source ranges of a load balancer; `None` if it has none.
 fn strangers(external: &External, family: Family, out: &mut Contribution) -> Option<String> {
     if external.source_ranges.is_empty() {

@@ -28,3 +28,11 @@ fn the_flows_of_a_pod_or_a_peer_end_with_it() {
     worker.local.pods.clear();
     assert_eq!(worker.update().released, [[10, 244, 1, 2].into()].into());
 }
+
+#[test]
+fn a_large_selector_counts_against_the_budget_of_its_namespace() {
+    let huge = json!({"matchExpressions": vec![json!({"key": "k", "operator": "DoesNotExist"}); 40_000]});
+    let mut worker = guarded(json!({}), huge);
+    (0..5_001).for_each(|i| worker.set(&format!("pod/other/{i}"), json!({})));
+    assert!(worker.update().problems.iter().any(|problem| problem.contains("too large")));
+}
