@@ -8,6 +8,7 @@ use crate::{Changes, Cluster};
 use ipnet::IpNet;
 use objects::network::CLUSTER_DOMAIN;
 use serde::{Deserialize, Serialize};
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
@@ -32,9 +33,9 @@ pub enum Record {
 }
 
 #[derive(Debug, PartialEq)]
-pub enum Lookup {
+pub enum Lookup<'a> {
     /// The name exists and has these records, possibly none.
-    Found(Vec<Record>),
+    Found(Cow<'a, [Record]>),
     NoSuchName,
     /// The name is outside the cluster.
     Foreign,
@@ -119,14 +120,14 @@ impl Zone {
     }
 
     /// Looks up a lower-case name without a trailing dot.
-    pub fn lookup(&self, name: &str) -> Lookup {
+    pub fn lookup(&self, name: &str) -> Lookup<'_> {
         let Some(prefix) = name.strip_suffix(CLUSTER_DOMAIN).filter(|rest| rest.is_empty() || rest.ends_with('.'))
         else {
             return Lookup::Foreign;
         };
         let key = reversed(name);
         if let Some(records) = self.records.get(&Key::Name(key.as_str().into())) {
-            return Lookup::Found(records.clone());
+            return Lookup::Found(records.into());
         }
         let below = format!("{key}.");
         let next = self.records.range(Key::Name(below.as_str().into())..).next();
@@ -134,17 +135,17 @@ impl Zone {
         match prefix.split('.').collect::<Vec<_>>()[..] {
             [dashed, _, "pod", ""] => {
                 let address = dashed.replace('-', ".").parse().or_else(|_| dashed.replace('-', ":").parse());
-                address.map_or(Lookup::NoSuchName, |address| Lookup::Found(vec![Record::Address(address)]))
+                address.map_or(Lookup::NoSuchName, |address| Lookup::Found(vec![Record::Address(address)].into()))
             }
-            ["pod", ""] | [_, "pod", ""] => Lookup::Found(Vec::new()),
-            _ if has_children => Lookup::Found(Vec::new()),
+            ["pod", ""] | [_, "pod", ""] => Lookup::Found(Cow::default()),
+            _ if has_children => Lookup::Found(Cow::default()),
             _ => Lookup::NoSuchName,
         }
     }
 
-    pub fn lookup_address(&self, address: IpAddr) -> Lookup {
+    pub fn lookup_address(&self, address: IpAddr) -> Lookup<'_> {
         match self.records.get(&Key::Address(address)).or_else(|| self.records.get(&Key::Unnamed(address))) {
-            Some(records) => Lookup::Found(records.clone()),
+            Some(records) => Lookup::Found(records.into()),
             None if self.networks.iter().any(|network| network.contains(&address)) => Lookup::NoSuchName,
             None => Lookup::Foreign,
         }

@@ -11,13 +11,13 @@ use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::net::{TcpStream, UdpSocket};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use turns::{Slot, Slots};
 
-/// Queries that wait for an upstream server; each attempt has a socket. Further ones get SERVFAIL.
-const IN_FLIGHT_MAX: usize = 512;
+/// Queries that wait for an upstream server; each attempt has a socket. One client can have half of them. Further
+/// ones get SERVFAIL.
+const IN_FLIGHT_MAX: usize = 1_024;
 /// A query is sent this often, to the servers in turn. A response to any attempt counts.
 const ATTEMPTS_MAX: usize = 5;
 const ATTEMPT_EVERY: Duration = Duration::from_millis(700);
@@ -51,7 +51,7 @@ pub(super) struct Forwarder {
     stubs: Mutex<StubDomains>,
     /// Each result with the time at which it expires.
     cache: Mutex<HashMap<Question, (Instant, Resolved)>>,
-    in_flight: Arc<Semaphore>,
+    in_flight: Slots<std::net::IpAddr>,
 }
 
 impl Default for Forwarder {
@@ -60,7 +60,7 @@ impl Default for Forwarder {
             upstreams: Mutex::default(),
             stubs: Mutex::default(),
             cache: Mutex::default(),
-            in_flight: Arc::new(Semaphore::new(IN_FLIGHT_MAX)),
+            in_flight: Slots::new(IN_FLIGHT_MAX, 1),
         }
     }
 }
@@ -91,8 +91,8 @@ impl Forwarder {
         }
     }
 
-    pub(super) fn admit(&self) -> Option<OwnedSemaphorePermit> {
-        self.in_flight.clone().try_acquire_owned().ok()
+    pub(super) fn admit(&self, client: std::net::IpAddr) -> Option<Slot<std::net::IpAddr>> {
+        self.in_flight.try_take(client)
     }
 
     pub(super) fn cached(&self, question: &Question) -> Option<Resolved> {

@@ -27,11 +27,11 @@ use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Handle;
-use tokio::sync::Semaphore;
 
 /// A longer query is cut off, and rejected as malformed.
 const QUERY_BYTES_MAX: usize = 1_232;
-const TCP_CONNECTIONS_MAX: usize = 256;
+/// One client can have half of them.
+const TCP_CONNECTIONS_MAX: usize = 512;
 /// A TCP client must send each query, and read each response, within this time.
 const TCP_TIMEOUT: Duration = Duration::from_secs(10);
 /// Encoded responses are reused for this long, so a TTL is at most one second too high.
@@ -170,7 +170,7 @@ fn serve_udp(state: &Arc<State>, socket: &Arc<UdpSocket>, stop: &AtomicBool, run
             drop(socket.send_to(response, client));
             continue;
         }
-        let decide = || respond::decide(state, &buffer[..size], Transport::Udp);
+        let decide = || respond::decide(state, &buffer[..size], Transport::Udp, client.ip());
         match stdx::contain::run(stdx::contain::Unit::Connection, decide).unwrap_or(Decision::Ignore) {
             Decision::Ignore => {}
             Decision::Respond { bytes, is_reusable } => {
@@ -195,11 +195,12 @@ fn serve_udp(state: &Arc<State>, socket: &Arc<UdpSocket>, stop: &AtomicBool, run
 }
 
 async fn serve_tcp(state: Arc<State>, listener: TcpListener) {
-    let slots = Arc::new(Semaphore::new(TCP_CONNECTIONS_MAX));
-    while let Ok(slot) = slots.clone().acquire_owned().await {
+    let slots = turns::Slots::new(TCP_CONNECTIONS_MAX, 1);
+    loop {
         match listener.accept().await {
-            Ok((stream, _)) => {
-                let serving = tcp_connection(state.clone(), stream);
+            Ok((stream, client)) => {
+                let Some(slot) = slots.try_take(client.ip()) else { continue };
+                let serving = tcp_connection(state.clone(), stream, client.ip());
                 listeners::boundary::spawn(async move { (serving.await, slot).0 });
             }
             Err(_) => tokio::time::sleep(REUSE).await,
@@ -223,10 +224,10 @@ async fn write_message(stream: &mut TcpStream, message: &[u8]) -> io::Result<()>
     stream.write_all(&[&length.to_be_bytes(), message].concat()).await
 }
 
-async fn tcp_connection(state: Arc<State>, mut stream: TcpStream) -> io::Result<()> {
+async fn tcp_connection(state: Arc<State>, mut stream: TcpStream, client: IpAddr) -> io::Result<()> {
     loop {
         let query = tokio::time::timeout(TCP_TIMEOUT, read_message(&mut stream, QUERY_BYTES_MAX)).await??;
-        let response = match respond::decide(&state, &query, Transport::Tcp) {
+        let response = match respond::decide(&state, &query, Transport::Tcp, client) {
             Decision::Ignore => return Ok(()),
             Decision::Respond { bytes, .. } => bytes,
             Decision::Forward(pending) => pending.resolve(&state).await,

@@ -7,7 +7,7 @@ use hickory_proto::rr::rdata::{CNAME, PTR, SOA, SRV, TXT};
 use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordType};
 use netplan::dns::{self, Lookup, Zone};
 use objects::network::CLUSTER_DOMAIN;
-use tokio::sync::OwnedSemaphorePermit;
+use std::net::IpAddr;
 
 /// The TTL of cluster records and of their absence. It is short because a headless Service changes with its pods.
 const TTL_S: u32 = 5;
@@ -16,6 +16,8 @@ pub(super) const PAYLOAD_BYTES_MAX: u16 = 1_232;
 /// ExternalName Services that may follow one another.
 const ALIASES_MAX: usize = 8;
 const HEADER_BYTES: usize = 12;
+/// An A record with a compressed name.
+const RECORD_BYTES_MIN: usize = 16;
 
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Transport {
@@ -38,7 +40,7 @@ pub(super) struct Pending {
     response: Message,
     question: Question,
     bytes_max: usize,
-    _permit: OwnedSemaphorePermit,
+    _permit: turns::Slot<IpAddr>,
 }
 
 impl Pending {
@@ -75,7 +77,7 @@ fn encode(mut response: Message, bytes_max: usize) -> Vec<u8> {
     }
 }
 
-pub(super) fn decide(state: &State, bytes: &[u8], transport: Transport) -> Decision {
+pub(super) fn decide(state: &State, bytes: &[u8], transport: Transport, client: IpAddr) -> Decision {
     // Responding to a response could start an endless exchange.
     if bytes.len() < HEADER_BYTES || bytes[2] & 0x80 != 0 {
         return Decision::Ignore;
@@ -105,7 +107,7 @@ pub(super) fn decide(state: &State, bytes: &[u8], transport: Transport) -> Decis
         [one] => {
             let label = one.name.iter().next().and_then(|label| str::from_utf8(label).ok());
             stdx::contain::panic_if_planted(stdx::contain::Unit::Connection, label.unwrap_or(""));
-            let foreign = answer_locally(&state.zone.read(), one, &mut response);
+            let foreign = answer_locally(&state.zone.read(), one, bytes_max, &mut response);
             if let Some(name) = foreign {
                 let dnssec = query.edns.as_ref().is_some_and(|edns| edns.flags().dnssec_ok);
                 let question = Question {
@@ -116,7 +118,7 @@ pub(super) fn decide(state: &State, bytes: &[u8], transport: Transport) -> Decis
                 };
                 if let Some(cached) = state.forwarder.cached(&question) {
                     complete(&mut response, cached);
-                } else if let Some(_permit) = state.forwarder.admit() {
+                } else if let Some(_permit) = state.forwarder.admit(client) {
                     return Decision::Forward(Box::new(Pending { response, question, bytes_max, _permit }));
                 } else {
                     (response.metadata.response_code, is_reusable) = (ResponseCode::ServFail, false);
@@ -137,12 +139,23 @@ fn absolute(name: &str) -> Name {
     Name::from_labels(name.split('.').map(str::as_bytes)).unwrap_or_else(|_| Name::root())
 }
 
-fn lookup(zone: &Zone, name: &Name) -> Lookup {
+fn lookup<'a>(zone: &'a Zone, name: &Name) -> Lookup<'a> {
     let text = name.to_ascii().to_ascii_lowercase();
     let reverse = text.ends_with(".arpa.").then(|| name.parse_arpa_name().ok()).flatten();
     match reverse.filter(|network| network.prefix_len() == network.max_prefix_len()) {
         Some(network) => zone.lookup_address(network.addr()),
         None => zone.lookup(text.trim_end_matches('.')),
+    }
+}
+
+fn type_of(record: &dns::Record) -> RecordType {
+    match record {
+        dns::Record::Address(IpAddr::V4(_)) => RecordType::A,
+        dns::Record::Address(IpAddr::V6(_)) => RecordType::AAAA,
+        dns::Record::Alias(_) => RecordType::CNAME,
+        dns::Record::Service { .. } => RecordType::SRV,
+        dns::Record::Pointer(_) => RecordType::PTR,
+        dns::Record::Text(_) => RecordType::TXT,
     }
 }
 
@@ -167,7 +180,7 @@ fn start_of_authority() -> Record {
 
 /// Adds what the zone has for a query. Returns the name that must be resolved upstream, if the query or its alias
 /// leads out of the cluster.
-fn answer_locally(zone: &Zone, query: &Query, response: &mut Message) -> Option<Name> {
+fn answer_locally(zone: &Zone, query: &Query, bytes_max: usize, response: &mut Message) -> Option<Name> {
     let (mut name, wanted) = (query.name.clone(), query.query_type);
     for _ in 0..ALIASES_MAX {
         let records = match lookup(zone, &name) {
@@ -175,7 +188,7 @@ fn answer_locally(zone: &Zone, query: &Query, response: &mut Message) -> Option<
             Lookup::Found(records) => records,
             Lookup::NoSuchName => {
                 response.metadata.response_code = ResponseCode::NXDomain;
-                Vec::new()
+                Default::default()
             }
         };
         response.metadata.authoritative = true;
@@ -190,12 +203,17 @@ fn answer_locally(zone: &Zone, query: &Query, response: &mut Message) -> Option<
             continue;
         }
         let before = response.answers.len();
-        for record in &records {
-            let data = data(record);
-            if wanted != RecordType::ANY && data.record_type() != wanted {
-                continue;
-            }
-            response.answers.push(Record::from_rdata(name.clone(), TTL_S, data));
+        let mut matching =
+            Vec::from_iter(records.iter().filter(|record| [RecordType::ANY, type_of(record)].contains(&wanted)));
+        // One more than can fit, so that the response is marked as truncated.
+        let n_max = bytes_max / RECORD_BYTES_MIN + 1;
+        if matching.len() > n_max {
+            let first = rand::random_range(0..matching.len());
+            matching.rotate_left(first);
+            matching.truncate(n_max);
+        }
+        for record in matching {
+            response.answers.push(Record::from_rdata(name.clone(), TTL_S, data(record)));
             if let dns::Record::Service { target, .. } = record {
                 add_addresses(zone, target, response);
             }
@@ -215,7 +233,9 @@ fn answer_locally(zone: &Zone, query: &Query, response: &mut Message) -> Option<
 fn add_addresses(zone: &Zone, target: &str, response: &mut Message) {
     let Lookup::Found(records) = zone.lookup(target) else { return };
     let name = absolute(target);
-    if response.additionals.last().is_none_or(|last| last.name != name) {
+    // A target can have as many addresses as there are targets.
+    let has_room = response.additionals.len() <= usize::from(u16::MAX) / RECORD_BYTES_MIN;
+    if has_room && response.additionals.last().is_none_or(|last| last.name != name) {
         let addresses = records.iter().filter(|record| matches!(record, dns::Record::Address(_)));
         response.additionals.extend(addresses.map(|address| Record::from_rdata(name.clone(), TTL_S, data(address))));
     }

@@ -139,7 +139,7 @@ async fn malformed_queries_are_rejected_and_responses_are_ignored() {
             bytes[rng.below(valid.len() as u64) as usize] = rng.next_u64() as u8;
         }
         if let Decision::Respond { bytes: response, .. } =
-            respond::decide(&fixture.server.state, &bytes, Transport::Udp)
+            respond::decide(&fixture.server.state, &bytes, Transport::Udp, [10, 0, 0, 1].into())
         {
             assert!(response.len() <= 512 && (response.is_empty() || response[..2] == bytes[..2]), "{bytes:?}");
         }
@@ -181,4 +181,11 @@ async fn only_names_of_a_stub_domain_go_to_its_servers() {
     fixture.server.set_stubs([("corp.test".into(), vec![stub])].into());
     assert_eq!(answers(&fixture.ask("db.Corp.test.").await), ["192.0.2.7"]);
     assert_eq!(fixture.ask("notcorp.test.").await.response_code, ResponseCode::ServFail);
+}
+
+#[test]
+fn a_client_with_unanswered_queries_leaves_room_for_another() {
+    let forwarder = Forwarder::default();
+    let waiting = Vec::from_iter(std::iter::from_fn(|| forwarder.admit([10, 0, 0, 1].into())));
+    assert!(waiting.len() == 512 && forwarder.admit([10, 0, 0, 2].into()).is_some());
 }

@@ -33,11 +33,14 @@ fn service(port: u16, name: &str) -> Record {
 fn a_service_has_address_service_and_pointer_records() {
     let zone = zone();
     let all = [addresses(&["10.96.0.20", "fd00:96::20"]), vec![service(80, "web")]].concat();
-    assert_eq!(zone.lookup("web.shop.svc.cluster.local"), Lookup::Found(all));
-    assert_eq!(zone.lookup("_http._tcp.web.shop.svc.cluster.local"), Lookup::Found(vec![service(80, "web")]));
+    assert_eq!(zone.lookup("web.shop.svc.cluster.local"), Lookup::Found(all.into()));
+    assert_eq!(zone.lookup("_http._tcp.web.shop.svc.cluster.local"), Lookup::Found(vec![service(80, "web")].into()));
     let pointer = Record::Pointer("web.shop.svc.cluster.local".into());
-    assert_eq!(zone.lookup_address("fd00:96::20".parse().unwrap()), Lookup::Found(vec![pointer]));
-    assert_eq!(zone.lookup("out.shop.svc.cluster.local"), Lookup::Found(vec![Record::Alias("example.com".into())]));
+    assert_eq!(zone.lookup_address("fd00:96::20".parse().unwrap()), Lookup::Found(vec![pointer].into()));
+    assert_eq!(
+        zone.lookup("out.shop.svc.cluster.local"),
+        Lookup::Found(vec![Record::Alias("example.com".into())].into())
+    );
 }
 
 #[test]
@@ -45,18 +48,18 @@ fn a_headless_service_lists_its_ready_endpoints() {
     let zone = zone();
     let targets = vec![service(8080, "10-244-1-3.db"), service(8080, "db-0.db")];
     let all = [addresses(&["10.244.1.2", "10.244.1.3"]), targets.clone()].concat();
-    assert_eq!(zone.lookup("db.shop.svc.cluster.local"), Lookup::Found(all));
-    assert_eq!(zone.lookup("_http._tcp.db.shop.svc.cluster.local"), Lookup::Found(targets));
-    assert_eq!(zone.lookup("db-0.db.shop.svc.cluster.local"), Lookup::Found(addresses(&["10.244.1.2"])));
+    assert_eq!(zone.lookup("db.shop.svc.cluster.local"), Lookup::Found(all.into()));
+    assert_eq!(zone.lookup("_http._tcp.db.shop.svc.cluster.local"), Lookup::Found(targets.into()));
+    assert_eq!(zone.lookup("db-0.db.shop.svc.cluster.local"), Lookup::Found(addresses(&["10.244.1.2"]).into()));
     assert_eq!(zone.lookup("db-2.db.shop.svc.cluster.local"), Lookup::NoSuchName);
 }
 
 #[test]
 fn a_name_is_empty_missing_or_foreign() {
     let zone = zone();
-    assert_eq!(zone.lookup("shop.svc.cluster.local"), Lookup::Found(Vec::new()));
+    assert_eq!(zone.lookup("shop.svc.cluster.local"), Lookup::Found(Vec::new().into()));
     assert_eq!(zone.lookup("sho.svc.cluster.local"), Lookup::NoSuchName);
-    assert_eq!(zone.lookup("10-1-2-3.any.pod.cluster.local"), Lookup::Found(addresses(&["10.1.2.3"])));
+    assert_eq!(zone.lookup("10-1-2-3.any.pod.cluster.local"), Lookup::Found(addresses(&["10.1.2.3"]).into()));
     assert_eq!(zone.lookup("mycluster.local"), Lookup::Foreign);
     assert_eq!(zone.lookup_address([10, 96, 0, 99].into()), Lookup::NoSuchName);
     assert_eq!(zone.lookup_address([192, 0, 2, 1].into()), Lookup::Foreign);
@@ -70,5 +73,5 @@ fn a_pod_in_several_services_resolves_back_to_its_host_name() {
     worker.service("db", headless, json!([{"addresses": ["10.244.1.2"], "hostname": "db-0"}]));
     zone.apply(worker.update().records);
     let expected = Record::Pointer("db-0.db.shop.svc.cluster.local".into());
-    assert_eq!(zone.lookup_address("10.244.1.2".parse().unwrap()), Lookup::Found(vec![expected]));
+    assert_eq!(zone.lookup_address("10.244.1.2".parse().unwrap()), Lookup::Found(vec![expected].into()));
 }
