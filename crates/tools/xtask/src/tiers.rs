@@ -96,7 +96,7 @@ pub(crate) fn clusters() -> Stage {
 }
 
 pub(crate) fn long() -> Stage {
-    Stage { name: "the long tier", takes: "about 35 min", profile: "long", filterset: Some(all_long()) }
+    Stage { name: "the long tier", takes: "about 45 min", profile: "long", filterset: Some(all_long()) }
 }
 
 /// Both tiers, for a filter or a soak.
