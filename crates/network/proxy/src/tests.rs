@@ -4,6 +4,7 @@ mod annotations;
 mod balancing;
 mod differential;
 mod endpoint_annotations;
+mod features;
 mod headers;
 mod tls_annotations;
 mod waiting;

@@ -17,14 +17,14 @@ use std::sync::Arc;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 /// A CA, and its certificate for `backend.test`, which clients also use.
-struct Identity {
-    ca: CertifiedIssuer<'static, KeyPair>,
-    certificate: rcgen::Certificate,
-    key: KeyPair,
+pub(super) struct Identity {
+    pub(super) ca: CertifiedIssuer<'static, KeyPair>,
+    pub(super) certificate: rcgen::Certificate,
+    pub(super) key: KeyPair,
 }
 
 impl Identity {
-    fn new() -> Identity {
+    pub(super) fn new() -> Identity {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.distinguished_name.push(rcgen::DnType::CommonName, "ca");
@@ -34,7 +34,7 @@ impl Identity {
         Identity { ca, certificate, key }
     }
 
-    fn der(&self) -> (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>) {
+    pub(super) fn der(&self) -> (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>) {
         (vec![self.certificate.der().clone()], PrivateKeyDer::Pkcs8(self.key.serialize_der().into()))
     }
 
@@ -78,7 +78,7 @@ async fn serve(stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static, how
 
 /// The proxy has only its self-signed certificate in these tests.
 #[derive(Debug)]
-struct AnyServer;
+pub(super) struct AnyServer;
 
 impl ServerCertVerifier for AnyServer {
     fn verify_server_cert(
