@@ -4,6 +4,7 @@ use std::alloc::{GlobalAlloc, Layout, System};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 static ALLOCATED: AtomicU64 = AtomicU64::new(0);
+static FREED: AtomicU64 = AtomicU64::new(0);
 
 struct Counting;
 
@@ -20,12 +21,14 @@ unsafe impl GlobalAlloc for Counting {
     }
 
     unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
+        FREED.fetch_add(layout.size() as u64, Ordering::Relaxed);
         // SAFETY: the pointer came from `System`, with this layout.
         unsafe { System.dealloc(pointer, layout) }
     }
 
     unsafe fn realloc(&self, pointer: *mut u8, layout: Layout, new_size: usize) -> *mut u8 {
         ALLOCATED.fetch_add(new_size.saturating_sub(layout.size()) as u64, Ordering::Relaxed);
+        FREED.fetch_add(layout.size().saturating_sub(new_size) as u64, Ordering::Relaxed);
         // SAFETY: the pointer came from `System`, with this layout.
         unsafe { System.realloc(pointer, layout, new_size) }
     }
@@ -34,4 +37,9 @@ unsafe impl GlobalAlloc for Counting {
 /// The bytes allocated so far, including those that were freed again.
 pub(super) fn allocated() -> u64 {
     ALLOCATED.load(Ordering::Relaxed)
+}
+
+/// The bytes that are allocated now.
+pub(super) fn held() -> u64 {
+    allocated() - FREED.load(Ordering::Relaxed)
 }

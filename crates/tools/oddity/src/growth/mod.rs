@@ -4,6 +4,7 @@
 //! description contains it.
 
 mod allocator;
+mod annotations;
 mod fields;
 mod pairs;
 mod pipeline;
@@ -22,6 +23,8 @@ const N: usize = 20;
 const GROWTH_MAX: u64 = 15;
 /// A stage may allocate this many times the memory of the parsed input. Compiling a regular expression takes the most.
 const INPUT_MULTIPLE_MAX: u64 = 500;
+/// Every worker and every proxy may keep this many times that memory.
+const KEPT_MULTIPLE_MAX: u64 = 20;
 /// Smaller amounts are not compared.
 const NOISE_BYTES: u64 = 64 << 10;
 
@@ -37,9 +40,11 @@ fn measure(input: impl Fn(usize) -> Vec<Request>) -> (Vec<String>, Cost) {
     let mut findings = Vec::new();
     for (i, stage) in STAGES.iter().enumerate() {
         let [at_n, at_10n] = [&small, &large].map(|cost| cost.allocated[i].saturating_sub(base.allocated[i]));
+        let is_kept = [pipeline::WORKER, pipeline::PROXY].contains(stage);
+        let multiple_max = if is_kept { KEPT_MULTIPLE_MAX } else { INPUT_MULTIPLE_MAX };
         if is_small_valid == is_large_valid && at_10n > GROWTH_MAX * at_n + NOISE_BYTES {
             findings.push(format!("{stage} allocates {at_n} bytes more at n, and {at_10n} at 10n"));
-        } else if at_10n > INPUT_MULTIPLE_MAX * added_input + NOISE_BYTES {
+        } else if at_10n > multiple_max * added_input + NOISE_BYTES {
             findings.push(format!("{stage} allocates {at_10n} bytes for {added_input} bytes of input"));
         }
     }
@@ -115,6 +120,26 @@ fn an_object_that_many_refer_to_is_not_copied_for_each() {
         findings.extend(found.into_iter().map(|finding| format!("{name}: {finding}")));
     }
     assert!(findings.is_empty(), "{}", findings.join("\n"));
+}
+
+fn check_annotations(cases: impl IntoIterator<Item = annotations::Case>) {
+    let mut findings = Vec::new();
+    for case in cases {
+        findings.extend(measure(|n| case.at(n)).0.into_iter().map(|finding| format!("{case}: {finding}")));
+    }
+    assert!(findings.is_empty(), "{}", findings.join("\n"));
+}
+
+#[test]
+fn a_sample_of_annotations_is_not_copied_for_each_path() {
+    let (all, mut rng) = (annotations::cases(), Rng::new(1));
+    check_annotations((0..12).map(|_| *crate::values::pick(&mut rng, &all)));
+}
+
+/// Part of the long tier.
+#[test]
+fn all_annotations_are_not_copied_for_each_path() {
+    check_annotations(annotations::cases());
 }
 
 /// Part of the long tier.

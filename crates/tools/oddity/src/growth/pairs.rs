@@ -1,5 +1,6 @@
 //! One large part that many small ones refer to. Both grow with `n`, so a copy for each reference grows with its square.
 
+use super::annotations::ingress;
 use super::pipeline::{create, create_gateway_object};
 use api::Request;
 use base64::Engine;
@@ -7,7 +8,7 @@ use objects::{Value, ValueExt, json, registry};
 
 pub(super) type Pair = (&'static str, fn(usize) -> Vec<Request>);
 
-pub(super) const PAIRS: [Pair; 10] = [
+pub(super) const PAIRS: [Pair; 14] = [
     ("a ConfigMap in the volumes of many pods", |n| {
         with_pods(config_map(n), n, json!({"volumes": [{"name": "v", "configMap": {"name": "big"}}]}))
     }),
@@ -63,6 +64,23 @@ pub(super) const PAIRS: [Pair; 10] = [
             json!({"metadata": {"name": "g"}, "spec": {"gatewayClassName": "c", "listeners": many(n, listener)}});
         vec![certificate(n), create_gateway_object("gatewayclasses", class), create_gateway_object("gateways", gateway)]
     }),
+    ("a counted repetition in many paths", |n| {
+        ingress(n, |i| format!("/{i}/([a-c]x|y){{300}}"), &[("use-regex", "true")])
+    }),
+    ("a long allow list of many paths", |n| {
+        let networks = Vec::from_iter((0..5 * n).map(|i| format!("2001:db8:{i:x}::/48"))).join(",");
+        ingress(n, |i| format!("/{i}"), &[("allowlist-source-range", &networks)])
+    }),
+    ("a large filter of many matches", |n| {
+        let filter = json!({"type": "RequestHeaderModifier", "requestHeaderModifier": {"set": [{"name": "x", "value": "x".repeat(400 * n)}]}});
+        with_route(
+            json!({"rules": [{"matches": many(n, |i| json!({"path": {"value": format!("/{i}")}})), "filters": [filter]}]}),
+        )
+    }),
+    ("a large filter of many host names", |n| {
+        let filter = json!({"type": "RequestHeaderModifier", "requestHeaderModifier": {"set": [{"name": "x", "value": "x".repeat(400 * n)}]}});
+        with_route(json!({"hostnames": many(n, |i| format!("h{i}.example").into()), "rules": [{"filters": [filter]}]}))
+    }),
 ];
 
 fn many(n: usize, item: impl Fn(usize) -> Value) -> Value {
@@ -96,6 +114,19 @@ fn pod(i: usize, mut spec: Value) -> Value {
     spec.default_to("containers", json!([{"name": "c", "image": "i"}]));
     spec.set("automountServiceAccountToken", false);
     json!({"metadata": {"name": format!("p{i}")}, "spec": spec})
+}
+
+fn with_route(mut spec: Value) -> Vec<Request> {
+    let class = json!({"metadata": {"name": "c"}, "spec": {"controllerName": gateway::CONTROLLER}});
+    let listeners = json!([{"name": "l", "port": 80, "protocol": "HTTP"}]);
+    let gateway = json!({"metadata": {"name": "g"}, "spec": {"gatewayClassName": "c", "listeners": listeners}});
+    spec.set("parentRefs", json!([{"name": "g"}]));
+    let objects = [
+        ("gatewayclasses", class),
+        ("gateways", gateway),
+        ("httproutes", json!({"metadata": {"name": "r"}, "spec": spec})),
+    ];
+    objects.map(|(plural, object)| create_gateway_object(plural, object)).into()
 }
 
 fn with_pods(large: Request, n: usize, spec: Value) -> Vec<Request> {

@@ -1,11 +1,11 @@
 //! Runs requests through every stage of a small cluster, and counts the bytes that each stage allocates.
 
-use super::allocator::allocated;
+use super::allocator::{allocated, held};
 use crate::world::World;
 use api::{Body, Request, Step, Verb};
 use controllers::{Controller, Facts};
 use netplan::{Dirty, Local, LocalPod, Planner};
-use objects::{Key, KindId, Served, Status, Timestamp, Value, json, registry};
+use objects::{Key, KindId, Served, Status, Timestamp, Value, ValueExt, json, registry};
 use prost::Message;
 use scheduler::{Decision, Model};
 use state::{LeaderId, State, Txn, View};
@@ -13,8 +13,20 @@ use std::collections::BTreeSet;
 use std::sync::LazyLock;
 use stdx::Rng;
 
-pub(super) const STAGES: [&str; 7] =
-    ["decoding", "admission", "controllers", "scheduler", "assignment", "container specs", "network plan"];
+/// The last two count the memory that stays in use, and the others all that is allocated.
+pub(super) const STAGES: [&str; 9] = [
+    "decoding",
+    "admission",
+    "controllers",
+    "scheduler",
+    "assignment",
+    "container specs",
+    "network plan",
+    WORKER,
+    PROXY,
+];
+pub(super) const WORKER: &str = "the worker's compiled form";
+pub(super) const PROXY: &str = "the proxy's compiled form";
 const NODE: &str = "node";
 /// Enough for a CronJob's Job to create its pod, and for the statuses.
 const CONTROLLER_ROUNDS: usize = 4;
@@ -59,8 +71,11 @@ static BASE: LazyLock<Cluster> = LazyLock::new(|| {
     );
     requests.push(Request { namespace: "kube-system".into(), ..create(registry::CONFIG_MAP, network) });
     requests.push(create(registry::NODE, node));
-    for (kind, plural, scope) in [("GatewayClass", "gatewayclasses", "Cluster"), ("Gateway", "gateways", "Namespaced")]
-    {
+    for (kind, plural, scope) in [
+        ("GatewayClass", "gatewayclasses", "Cluster"),
+        ("Gateway", "gateways", "Namespaced"),
+        ("HTTPRoute", "httproutes", "Namespaced"),
+    ] {
         let schema = json!({"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}});
         let version = json!({"name": "v1", "served": true, "storage": true, "schema": schema});
         let definition = json!({
@@ -155,9 +170,12 @@ impl Cluster {
         drop(agent::specs::rehearse(pod.value(), sources.map(|record| record.value()).collect()));
     }
 
-    fn plan_network(&mut self) {
+    /// Returns the memory that the worker keeps, and the routes as its edge process receives them.
+    fn plan_network(&self) -> (u64, Vec<u8>) {
+        let feed = dispatch::rehearsal::feed(&self.view());
+        let before = held();
         let (view, mut cluster, mut dirty) = (self.view(), netplan::Cluster::default(), Dirty::default());
-        for entry in dispatch::rehearsal::feed(&view).iter().filter(|entry| !entry.value.is_empty()) {
+        for entry in feed.iter().filter(|entry| !entry.value.is_empty()) {
             cluster.set(&entry.key, Some(&entry.value), &mut dirty).unwrap();
         }
         let mut local = Local { node: NODE.into(), ..Local::default() };
@@ -165,9 +183,26 @@ impl Cluster {
             let pod = LocalPod { pod: netplan::project::pod(record).unwrap_or_default(), host_ports: Vec::new() };
             local.pods.insert((record.key.namespace.clone(), record.key.name.clone()), pod);
         }
-        let diff = Planner::default().update(&cluster, &local, dirty);
+        let mut planner = Planner::default();
+        let diff = planner.update(&cluster, &local, dirty);
         drop(netplan::nft::script(&diff.rules));
-        drop(netplan::interned::encode(&diff.routes));
+        let routes = netplan::interned::encode(&diff.routes.clone().unwrap_or_default()).unwrap();
+        drop(diff);
+        (held().saturating_sub(before + routes.capacity() as u64), routes)
+    }
+
+    /// The memory that the proxy keeps once each path of each Ingress has had a request.
+    fn serve(&self, encoded: &[u8]) -> u64 {
+        let ingresses = Vec::from_iter(self.view().list(registry::INGRESS, "", None).map(|record| record.value()));
+        let before = held();
+        let mut proxy = proxy::Proxy::new(proxy::Ports::default());
+        drop(proxy.set_routes(netplan::interned::decode(encoded).unwrap()));
+        for rule in ingresses.iter().flat_map(|ingress| ingress.items("spec.rules")) {
+            for path in rule.items("http.paths") {
+                proxy.routes().find(rule.text("host"), path.text("path"));
+            }
+        }
+        held().saturating_sub(before)
     }
 }
 
@@ -188,11 +223,15 @@ pub(super) fn run(requests: &[Request]) -> Cost {
     marks.push(allocated());
     // A CronJob is due by then.
     cluster.now = cluster.now.plus_secs(3_600);
-    for stage in [Cluster::reconcile, Cluster::schedule, Cluster::assign, Cluster::specify, Cluster::plan_network] {
+    for stage in [Cluster::reconcile, Cluster::schedule, Cluster::assign, Cluster::specify] {
         if rejection.is_none() {
             stage(&mut cluster);
         }
         marks.push(allocated());
     }
-    Cost { allocated: std::array::from_fn(|i| marks[i + 1] - marks[i]), input_bytes, rejection }
+    let planned = if rejection.is_none() { Some(cluster.plan_network()) } else { None };
+    marks.push(allocated());
+    let kept = planned.map_or([0; 2], |(in_worker, routes)| [in_worker, cluster.serve(&routes)]);
+    let costs = Vec::from_iter(marks.windows(2).map(|pair| pair[1] - pair[0]).chain(kept));
+    Cost { allocated: costs.try_into().unwrap(), input_bytes, rejection }
 }
