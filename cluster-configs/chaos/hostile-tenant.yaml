@@ -1,6 +1,6 @@
 # A user with the role `edit` in one namespace sends costly and malformed objects while the demo application serves in
-# another. Five more tenants then send expensive workloads at once. Needs root, containerd, and the packages that
-# `cargo xtask demo` installs. It takes several minutes.
+# another. A second tenant loads the ingress proxy and the certificate orders, and five more then send expensive workloads
+# at once. Needs root, containerd, pebble, and the packages that `cargo xtask demo` installs. It takes several minutes.
 name: hostile-tenant
 description: One tenant cannot disturb another's application, the leader, or the masters' memory.
 cluster: {masters: 3, workers: 5}
@@ -20,6 +20,7 @@ tenant:
   sizes: [1, 10]
   image: "registry.local/busybox:1"
   masterGrowthMegabytes: 200
+  edge: {delay: 1s, growthMegabytes: 200}
   crowd: {namespaces: 5, boundWithin: 1s, taintedWithin: 5s, growthMegabytes: 200}
 workload: {writes: 20, reads: 2}
 limits: {failedRequests: 0%, leaderChanges: 0}

@@ -411,6 +411,7 @@ fn a_hostile_tenant_does_not_disturb_the_demo_application() {
     // The shipped scenario is the benchmark for these times. This test checks that the work completes.
     let untimed = shipped_text.replace("boundWithin: 1s, taintedWithin: 5s", "boundWithin: 60s, taintedWithin: 60s");
     assert_ne!(untimed, shipped_text);
+    let untimed = untimed.replace("delay: 1s", "delay: 60s");
     std::fs::write(
         &scenario,
         untimed.replace("../examples", &examples.to_string_lossy()).replace("sizes: [1, 10]", sizes),

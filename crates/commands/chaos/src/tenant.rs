@@ -17,6 +17,44 @@ pub struct Tenant {
     pub master_growth_megabytes: Option<u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub crowd: Option<Crowd>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub edge: Option<Edge>,
+}
+
+/// A tenant that loads the ingress proxy and the certificate orders, and the limits for its effect on others.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct Edge {
+    /// For another namespace's requests, logins, new routes and certificates, beyond their time without the tenant.
+    pub delay: Millis,
+    /// For each master, worker and edge process.
+    pub growth_megabytes: u64,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct EdgeObserved {
+    /// By activity: its longest time with the tenant, less its longest time without.
+    pub delay_ms: BTreeMap<String, u64>,
+    /// By process.
+    pub growth_megabytes: BTreeMap<String, u64>,
+}
+
+impl Edge {
+    fn violations(&self, observed: &EdgeObserved) -> Vec<String> {
+        let (mut found, Edge { delay: Millis(delay_max), growth_megabytes: growth_max }) = (Vec::new(), self);
+        for (activity, ms) in observed.delay_ms.iter().filter(|(_, ms)| *ms > delay_max) {
+            found.push(format!(
+                "tenant.edge.delay: {activity} took {ms} ms longer, which exceeds the limit of {delay_max} ms"
+            ));
+        }
+        for (process, growth) in observed.growth_megabytes.iter().filter(|(_, growth)| *growth > growth_max) {
+            found.push(format!(
+                "tenant.edge.growthMegabytes: {process} grew by {growth} MB, which exceeds the limit of {growth_max}"
+            ));
+        }
+        found
+    }
 }
 
 /// Several tenants that send expensive workloads at the same time, and the limits for their effect on others.
@@ -83,6 +121,8 @@ pub struct Observed {
     pub error: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub crowd: Option<CrowdObserved>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub edge: Option<EdgeObserved>,
 }
 
 impl Tenant {
@@ -106,6 +146,7 @@ impl Tenant {
             ));
         }
         found.extend(self.crowd.iter().zip(&observed.crowd).flat_map(|(crowd, observed)| crowd.violations(observed)));
+        found.extend(self.edge.iter().zip(&observed.edge).flat_map(|(edge, observed)| edge.violations(observed)));
         found
     }
 
@@ -140,7 +181,8 @@ mod tests {
 
     #[test]
     fn growth_past_the_limit_and_disturbed_pods_are_violations() {
-        let tenant = Tenant { sizes: vec![1], image: "i".into(), master_growth_megabytes: Some(200), crowd: None };
+        let tenant =
+            Tenant { sizes: vec![1], image: "i".into(), master_growth_megabytes: Some(200), crowd: None, edge: None };
         assert!(tenant.doubt(Some(&Observed::default())).unwrap().contains("development cluster"));
         let growth_megabytes = [("m1".into(), 200), ("m2".into(), 201)].into();
         let observed = Observed { growth_megabytes, disturbed: vec!["n/p".into()], ..Observed::default() };
@@ -150,5 +192,15 @@ mod tests {
         ];
         assert_eq!(tenant.violations(&observed), expected);
         assert_eq!(tenant.doubt(Some(&observed)), None);
+    }
+
+    #[test]
+    fn the_edge_is_held_to_each_of_its_limits() {
+        let edge = Edge { delay: Millis(1_000), growth_megabytes: 200 };
+        let observed = |extra: u64| EdgeObserved {
+            delay_ms: [("logins".into(), 1_000 + extra)].into(),
+            growth_megabytes: [("w".into(), 200 + extra)].into(),
+        };
+        assert_eq!([0, 1].map(|extra| edge.violations(&observed(extra)).len()), [0, 2]);
     }
 }

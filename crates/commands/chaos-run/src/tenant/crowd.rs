@@ -11,9 +11,7 @@ use dev_cluster::Cluster;
 use futures::future::try_join_all;
 use nix::sys::signal::{Signal, kill};
 use objects::{Value, ValueExt, json};
-use parking_lot::Mutex;
 use protos::objects as pb;
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
@@ -31,7 +29,7 @@ fn namespace(i: usize) -> String {
     format!("balsa-chaos-crowd-{i}")
 }
 
-fn object(api_version: &str, kind: &str, namespace: &str, mut fields: Value) -> Value {
+pub(super) fn object(api_version: &str, kind: &str, namespace: &str, mut fields: Value) -> Value {
     fields.set("apiVersion", api_version);
     fields.set("kind", kind);
     fields.set("metadata.namespace", namespace);
@@ -67,7 +65,7 @@ async fn pods(world: &World, namespace: &str) -> Result<Vec<Value>> {
 }
 
 /// The milliseconds until a condition holds.
-async fn time_until(what: &str, started: Instant, holds: impl AsyncFn() -> Result<bool>) -> Result<u64> {
+pub(super) async fn time_until(what: &str, started: Instant, holds: impl AsyncFn() -> Result<bool>) -> Result<u64> {
     while !holds().await? {
         if started.elapsed() > WAIT_MAX {
             bail!("timed out waiting for {what}");
@@ -173,29 +171,16 @@ pub(super) async fn run(
         tenants.push((name, token));
     }
 
-    let resident = |name: &String| memory(cluster.process_id(name)?, "VmRSS:");
     let members = reach.process_ids.keys().chain(&workers);
-    let before: BTreeMap<&String, u64> = members.filter_map(|name| Some((name, resident(name)?))).collect();
-    let peaks = Mutex::new(before.clone());
-    let sampling = async {
-        loop {
-            sleep(SAMPLE_EVERY).await;
-            peaks.lock().iter_mut().for_each(|(name, peak)| *peak = resident(name).unwrap_or(0).max(*peak));
-        }
-    };
+    let processes = members.filter_map(|name| Some((name.clone(), cluster.process_id(name)?))).collect();
     let sending = tenants.iter().enumerate().map(|(i, (namespace, token))| {
         let places = (&*reach.addresses[i % reach.addresses.len()], &*workers[i % workers.len()]);
         send(world, call, places, (namespace, token))
     });
     let work =
         async { tokio::join!(try_join_all(sending), scale_bystander(world), kill_worker(world, cluster, &victim)) };
-    let (sent, bound_ms, tainted_ms) = tokio::select! {
-        results = work => results,
-        results = sampling => results,
-    };
+    let ((sent, bound_ms, tainted_ms), growth_megabytes) = memory::growth_during(&processes, work).await;
     sent?;
-    let growth = |(name, peak): (&String, u64)| (name.clone(), (peak - before[name]) / 1_000_000);
-    let growth_megabytes = peaks.into_inner().into_iter().map(growth).collect();
     let observed = CrowdObserved { bound_ms: bound_ms?, tainted_ms: tainted_ms?, growth_megabytes };
     eprintln!(
         "tenants: {} pods were bound within {} ms at p99; the worker was tainted after {} ms; growth in MB: {:?}",

@@ -1,7 +1,10 @@
 //! Sends a hostile tenant's inputs over REST with a service account token, and observes what they do to others.
 
+mod authority;
 mod crowd;
+mod edge;
 mod inputs;
+mod memory;
 mod workloads;
 
 use crate::target::Target;
@@ -173,13 +176,6 @@ async fn others(world: &World) -> Result<BTreeMap<String, (String, i64)>> {
     Ok(found)
 }
 
-/// A field of `/proc/PID/status` that is in KiB, in bytes.
-fn memory(process_id: i32, field: &str) -> Option<u64> {
-    let status = std::fs::read_to_string(format!("/proc/{process_id}/status")).ok()?;
-    let line = status.lines().find_map(|line| line.strip_prefix(field))?;
-    Some(line.split_whitespace().next()?.parse::<u64>().ok()? * 1024)
-}
-
 async fn attack(
     world: &World,
     tenant: &Tenant,
@@ -188,7 +184,7 @@ async fn attack(
     observed: &mut Observed,
 ) -> Result<()> {
     let pods_before = others(world).await?;
-    let memory_before: Vec<Option<u64>> = reach.process_ids.values().map(|id| memory(*id, "VmRSS:")).collect();
+    let memory_before: Vec<Option<u64>> = reach.process_ids.values().map(|id| memory::read(*id, "VmRSS:")).collect();
     application::deploy(world, &inputs::setup(), created).await?;
     let call = outbound::Call {
         trust: Some(outbound::Trust::bundle(reach.ca.as_bytes())?),
@@ -206,10 +202,13 @@ async fn attack(
     let sent = sending.await;
     observed.requests = client.results.into_inner();
     for ((master, id), before) in reach.process_ids.iter().zip(memory_before) {
-        let (before, peak) = before.zip(memory(*id, "VmHWM:")).with_context(|| format!("{master} has exited"))?;
+        let (before, peak) = before.zip(memory::read(*id, "VmHWM:")).with_context(|| format!("{master} has exited"))?;
         let growth = peak.saturating_sub(before) / 1_000_000;
         eprintln!("tenant: {master} grew by at most {growth} MB");
         observed.growth_megabytes.insert(master.clone(), growth);
+    }
+    if tenant.edge.is_some() && sent.is_ok() {
+        observed.edge = Some(edge::run(world, (target, reach), created).await?);
     }
     if let (Some(settings), Ok(())) = (&tenant.crowd, &sent) {
         observed.crowd = Some(crowd::run(world, settings, (target, reach), &client.call, created).await?);
