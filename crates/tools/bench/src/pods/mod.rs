@@ -14,12 +14,14 @@ use std::process::Command;
 
 const IMAGE: &str = "registry.local/busybox:1";
 /// Each figure with its unit, and the least that Kubernetes' figure divided by Balsa's may be.
-const ROWS: [(&str, &str, f64); 4] = [
-    ("One pod, request to Ready", "ms", 12.0),
-    ("All pods at once", "s", 3.0),
-    ("Removing them", "s", 3.0),
-    ("Memory per pod", "MiB", 2.0),
+const ROWS: [(&str, &str, Option<f64>); 4] = [
+    ("One pod, request to Ready", "ms", None),
+    ("All pods at once", "s", Some(3.0)),
+    ("Removing them", "s", Some(3.0)),
+    ("Memory per pod", "MiB", Some(2.0)),
 ];
+/// The start of one pod may take this many times the floor.
+const FLOOR_MULTIPLE_MAX: f64 = 2.0;
 const FROM_ZERO_MAX_MS: f64 = 500.0;
 
 /// Start and remove pods on one worker, and on a kubelet with the same containerd. Needs root, and an idle machine.
@@ -67,12 +69,16 @@ pub(crate) async fn run(options: &Options) -> Result<()> {
         "Target"
     )];
     let mut missed = Vec::from_iter((from_zero_ms >= FROM_ZERO_MAX_MS).then_some("From zero"));
-    for (i, (name, unit, target)) in ROWS.into_iter().enumerate() {
-        let theirs = peer.map(|peer| format!("{:>9.1} {unit:<3}{:>7.1}{target:>8}", peer[i], peer[i] / figures[i]));
-        lines.push(format!("{name:<28}{:>9.1} {unit:<3}{}", figures[i], theirs.unwrap_or_default()));
-        missed.extend(peer.is_some_and(|peer| peer[i] < target * figures[i]).then_some(name));
+    if figures[0] > FLOOR_MULTIPLE_MAX * floor_ms {
+        missed.push(ROWS[0].0);
     }
-    lines.push(format!("Floor: {runtime} runs the same bundle in {floor_ms:.1} ms"));
+    for (i, (name, unit, target)) in ROWS.into_iter().enumerate() {
+        let shown = target.map(|target| target.to_string()).unwrap_or_default();
+        let theirs = peer.map(|peer| format!("{:>9.1} {unit:<3}{:>7.1}{shown:>8}", peer[i], peer[i] / figures[i]));
+        lines.push(format!("{name:<28}{:>9.1} {unit:<3}{}", figures[i], theirs.unwrap_or_default()));
+        missed.extend(peer.zip(target).is_some_and(|(peer, target)| peer[i] < target * figures[i]).then_some(name));
+    }
+    lines.push(format!("Floor: {runtime} runs the same bundle in {floor_ms:.1} ms (target for one pod: {FLOOR_MULTIPLE_MAX} times that)"));
     lines
         .push(format!("From zero replicas to the first response: {from_zero_ms:.0} ms (target {FROM_ZERO_MAX_MS} ms)"));
     let names = ROWS.map(|(name, unit, _)| format!("{name}, {unit}"));
