@@ -66,11 +66,26 @@ fn hide_cgroup_v2() -> io::Result<()> {
     if is_usable { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
-/// crun gives its standard streams to the container's user. Without input, containerd passes the host's `/dev/null`.
-fn replace_device_input(command: &mut Command) -> io::Result<()> {
-    if std::fs::metadata("/proc/self/fd/0")?.file_type().is_char_device() {
-        let (reader, _closed) = io::pipe()?;
-        command.stdin(reader);
+/// Whether a standard stream is a device. For an unused one, containerd passes the host's `/dev/null`.
+fn is_device(number: u8) -> io::Result<bool> {
+    Ok(std::fs::metadata(format!("/proc/self/fd/{number}"))?.file_type().is_char_device())
+}
+
+/// crun gives its standard streams to the user of an `exec`, and to the root of a new user namespace.
+fn replace_devices(words: &[&str], command: &mut Command) -> io::Result<()> {
+    let has_user_namespace = match words.iter().skip_while(|word| **word != "--bundle").nth(1) {
+        Some(bundle) => std::fs::read_to_string(Path::new(bundle).join("config.json"))?.contains(r#""uidMappings""#),
+        None => false,
+    };
+    if (has_user_namespace || words.contains(&"exec")) && is_device(0)? {
+        command.stdin(io::pipe()?.0);
+    }
+    // Only a sandbox and a container with a terminal have no output, and neither writes to these.
+    if has_user_namespace && is_device(1)? {
+        command.stdout(io::pipe()?.1);
+    }
+    if has_user_namespace && is_device(2)? {
+        command.stderr(io::pipe()?.1);
     }
     Ok(())
 }
@@ -100,9 +115,7 @@ fn run_crun(program: &Path, arguments: Vec<OsString>) -> io::Result<ExitCode> {
         ["--root", _, "--log", _, "--log-format", _, "start" | "kill" | "delete" | "state", ..] => {}
         _ => hide_cgroup_v2()?,
     }
-    if words.contains(&"exec") {
-        replace_device_input(&mut command)?;
-    }
+    replace_devices(&words, &mut command)?;
     Err(command.args(&arguments).exec())
 }
 

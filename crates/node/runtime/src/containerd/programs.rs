@@ -236,4 +236,15 @@ mod tests {
         assert_eq!(default_handler(None, among(&["runc", "crun"]), Some("old")).unwrap(), "runc");
         assert!(default_handler(Some("crun"), among(&["runc", "crun"]), Some("old")).is_err());
     }
+
+    #[test]
+    fn nor_as_the_input_of_a_container_with_a_user_namespace() {
+        let dir = tempfile::tempdir().unwrap();
+        let gets_pipe = |config: &str| {
+            std::fs::write(dir.path().join("config.json"), config).unwrap();
+            let arguments = ["-c", "test -p /proc/self/fd/0", "create", "--bundle", dir.path().to_str().unwrap()];
+            crun(dir.path(), &arguments).status.success()
+        };
+        assert_eq!([r#"{"linux": {"uidMappings": []}}"#, "{}"].map(gets_pipe), [true, false]);
+    }
 }
