@@ -18,7 +18,6 @@ use state::{Op, Outcome, Txn, View};
 const RACES_MAX: usize = 10;
 /// On a Node: its worker's last session, as `BOOT_ID/NUMBER`: a master of an older build leaves that of another start.
 const SESSION: &str = "balsa.dev/session";
-const PROVIDED_NODE_IP: &str = "alpha.kubernetes.io/provided-node-ip";
 
 /// The feature level from which pods do not carry the number of their last report. Older masters rely on it.
 const UNNUMBERED_SINCE: u32 = 3;
@@ -87,6 +86,7 @@ pub(crate) async fn hello(
     mut reported: Value,
 ) -> Result<(), Status> {
     keep_what_a_worker_may_set(&mut reported);
+    let addresses = objects::kinds::node::internal_addresses(&reported);
     let unavailable = |error: store::Error| Status::unavailable(error.to_string());
     let key = Key::new(registry::NODE, "", name);
     if view.get(&key).is_none() {
@@ -94,7 +94,7 @@ pub(crate) async fn hello(
         let mut context = api::Context { now: front.now(), rng: &mut rng };
         reported.set("metadata.annotations", json!({BOOT_ID: hello.boot_id, SESSION: session_of(hello)}));
         set_capabilities(&mut reported, hello);
-        set_provided_addresses(&mut reported);
+        set_provided_addresses(&mut reported, &addresses);
         let (op, checks) = api::creation(reported.clone(), registry::must(registry::NODE), &view, &mut context)?;
         drop(view);
         let txn = Txn { ops: vec![op], checks, ..Txn::default() };
@@ -115,7 +115,7 @@ pub(crate) async fn hello(
         node.object("metadata.annotations").insert(SESSION.into(), session_of(hello).into());
         set_capabilities(&mut node, hello);
         merge_node_status(&mut node, reported.at("status"));
-        set_provided_addresses(&mut node);
+        set_provided_addresses(&mut node, &addresses);
         Ok(api::change(record, node))
     })
     .await
@@ -147,10 +147,11 @@ fn set_capabilities(node: &mut Value, hello: &pb::Hello) {
 }
 
 /// A cloud controller manager keeps these addresses, and drops the host's others.
-fn set_provided_addresses(node: &mut Value) {
+fn set_provided_addresses(node: &mut Value, addresses: &[std::net::IpAddr]) {
     if objects::kinds::node::has_capability(node, objects::kinds::node::CAPABILITY_CLOUD) {
-        let addresses = Vec::from_iter(objects::kinds::node::internal_addresses(node).iter().map(ToString::to_string));
-        node.object("metadata.annotations").insert(PROVIDED_NODE_IP.into(), addresses.join(",").into());
+        let addresses = Vec::from_iter(addresses.iter().map(ToString::to_string));
+        node.object("metadata.annotations")
+            .insert(objects::kinds::node::PROVIDED_ADDRESSES.into(), addresses.join(",").into());
     }
 }
 

@@ -75,4 +75,12 @@ mod tests {
         assert_eq!(addresses(CAPABILITY_CLOUD, "10.0.0.2"), [address("InternalIP", "10.0.0.2"), stored[0].clone()]);
         assert_eq!(addresses("", "10.0.0.1"), stored[1..]);
     }
+
+    #[test]
+    fn other_workers_find_a_node_whose_cloud_provider_has_dropped_its_address() {
+        use objects::kinds::node::{CAPABILITIES, PROVIDED_ADDRESSES, internal_addresses};
+        let annotations = json!({CAPABILITIES: CAPABILITY_CLOUD, PROVIDED_ADDRESSES: "192.0.2.7"});
+        let node = json!({"metadata": {"annotations": annotations}, "status": {"addresses": []}});
+        assert_eq!(internal_addresses(&node), [std::net::IpAddr::from([192, 0, 2, 7])]);
+    }
 }

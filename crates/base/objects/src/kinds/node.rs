@@ -44,6 +44,8 @@ pub const CAPABILITY_FENCING: &str = "fencing";
 pub const CAPABILITY_SHARING: &str = "shared-objects";
 /// A cloud controller manager initializes the Node, and owns its addresses.
 pub const CAPABILITY_CLOUD: &str = "external-cloud-provider";
+/// On such a Node: the addresses that its worker has reported.
+pub const PROVIDED_ADDRESSES: &str = "alpha.kubernetes.io/provided-node-ip";
 
 pub const STRATEGY: Strategy = Strategy {
     // The node controller removes this taint when the node is ready.
@@ -116,6 +118,12 @@ pub fn has_capability(node: &Value, capability: &str) -> bool {
 
 /// The `InternalIP` addresses of a node.
 pub fn internal_addresses(node: &Value) -> Vec<IpAddr> {
+    // A cloud controller manager can replace the addresses in the status.
+    if let Some(provided) = node.annotation(PROVIDED_ADDRESSES)
+        && has_capability(node, CAPABILITY_CLOUD)
+    {
+        return provided.split(',').filter_map(|address| address.parse().ok()).collect();
+    }
     let internal = node.items("status.addresses").iter().filter(|address| address.text("type") == "InternalIP");
     internal.filter_map(|address| address.text("address").parse().ok()).collect()
 }
