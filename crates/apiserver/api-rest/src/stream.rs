@@ -39,7 +39,7 @@ pub(crate) enum Form {
 /// It counts against its reader's backlog until the connection has sent it.
 struct CountedLine {
     line: Bytes,
-    _room: tokio::sync::OwnedSemaphorePermit,
+    _room: front::protection::Room,
 }
 
 impl AsRef<[u8]> for CountedLine {

@@ -76,10 +76,12 @@ struct Share {
     streams: Gates,
     /// One permit for each `LINE_UNIT_BYTES` of the watch events that clients have not read.
     lines: Gates,
+    tenant_lines: Gates,
     /// One permit for each `BODY_UNIT_BYTES` of the bodies that are buffered.
     bodies: Gates,
     /// A parsed body takes up to 40 MB, so only a few large ones are parsed at a time.
     large: Gates,
+    tenant_large: Gates,
     /// One permit for each `WRITE_UNIT_BYTES` of the large writes that are being decided or replicated.
     writes: Gates,
 }
@@ -108,7 +110,8 @@ const TENANT_USERS: usize = 4;
 const STREAMS_MAX: usize = 2_048;
 /// A smaller event is limited only by the number of streams.
 const LINE_UNIT_BYTES: usize = 8 << 10;
-/// 64 MiB for each tenant.
+/// 1.5 MiB for each watch, 64 MiB for each user, and twice that for the service accounts of a namespace.
+const WATCH_UNITS_MAX: usize = 192;
 const LINE_UNITS_MAX: usize = 8_192;
 
 /// The share of a user's buffer space that one body takes.
@@ -137,18 +140,29 @@ impl Reservation {
     }
 }
 
-/// Bounds the memory of the watch events that a tenant's clients have not read. `None` for an exempt user.
-#[derive(Clone)]
-pub struct Backlog(Option<Arc<Semaphore>>);
+/// Bounds the memory of the events that the client of one watch has not read.
+///
+/// It has the gates of the watch, of its user and of its tenant. Each is narrower than the next, so that a client that
+/// stops reading does not stall the others.
+pub struct Backlog(Vec<Arc<Semaphore>>);
+
+/// It must live as long as the copy of an event.
+pub struct Room {
+    _permits: Vec<OwnedSemaphorePermit>,
+}
 
 impl Backlog {
-    /// Waits for room for an event of about `n_bytes`. The permit must live as long as the event's copy.
-    pub async fn room(&self, n_bytes: usize) -> Option<OwnedSemaphorePermit> {
-        let n_units = (n_bytes / LINE_UNIT_BYTES).min(LINE_UNITS_MAX) as u32;
+    /// Waits for room for an event of about `n_bytes`. `None` if the event is not counted.
+    pub async fn room(&self, n_bytes: usize) -> Option<Room> {
+        let n_units = (n_bytes / LINE_UNIT_BYTES).min(WATCH_UNITS_MAX) as u32;
         if n_units == 0 {
             return None;
         }
-        self.0.clone()?.acquire_many_owned(n_units).await.ok()
+        let mut permits = Vec::new();
+        for gate in &self.0 {
+            permits.push(gate.clone().acquire_many_owned(n_units).await.ok()?);
+        }
+        Some(Room { _permits: permits })
     }
 }
 
@@ -160,13 +174,14 @@ pub struct Seat {
     tenant_running: Option<OwnedSemaphorePermit>,
     _tenant_admitted: Option<OwnedSemaphorePermit>,
     own_large: Option<OwnedSemaphorePermit>,
+    tenant_large: Option<OwnedSemaphorePermit>,
     common_large: Option<OwnedSemaphorePermit>,
 }
 
 impl Seat {
     /// A request that waits for another server lets the user's next request run.
     pub fn step_aside(&mut self) {
-        (self.running, self.tenant_running, self.common_large) = (None, None, None);
+        (self.running, self.tenant_running, self.tenant_large, self.common_large) = (None, None, None, None);
     }
 }
 
@@ -197,6 +212,8 @@ impl Fairness {
             lines: Gates::new(factor * LINE_UNITS_MAX),
             bodies: Gates::new(factor * BODY_UNITS_MAX),
             large: Gates::new(factor),
+            tenant_large: Gates::new(factor),
+            tenant_lines: Gates::new(2 * factor * LINE_UNITS_MAX),
             writes: Gates::new(WRITE_UNITS_MAX),
         };
         Fairness {
@@ -223,7 +240,8 @@ impl Fairness {
     /// Waits until there is memory for parsing a large body.
     pub(crate) async fn admit_large(&self, identity: &Identity, seat: &mut Seat) -> Result<(), Status> {
         let Some(share) = self.share_of(identity) else { return Ok(()) };
-        seat.own_large = unless_abandoned(share.large.wait(tenant(&identity.user))).await?;
+        seat.own_large = unless_abandoned(share.large.wait(&identity.user)).await?;
+        seat.tenant_large = unless_abandoned(share.tenant_large.wait(tenant(&identity.user))).await?;
         if !authz::roles::has(identity, Role::Admin) {
             seat.common_large = unless_abandoned(self.large.clone().acquire_owned()).await?.ok();
         }
@@ -255,7 +273,9 @@ impl Fairness {
     }
 
     pub(crate) fn backlog(&self, identity: &Identity) -> Backlog {
-        Backlog(self.share_of(identity).map(|share| share.lines.get(tenant(&identity.user))))
+        let Some(share) = self.share_of(identity) else { return Backlog(Vec::new()) };
+        let own = Arc::new(Semaphore::new(WATCH_UNITS_MAX));
+        Backlog(vec![own, share.lines.get(&identity.user), share.tenant_lines.get(tenant(&identity.user))])
     }
 
     /// Waits until a write of about `n_bytes` may be proposed. The name in `key` is empty for a creation.
@@ -436,9 +456,19 @@ mod tests {
         assert_eq!(seats.iter().flatten().count(), TENANT_USERS);
         let streams = Vec::from_iter((0..3_000).map_while(|i| fairness.admit_stream(&account(i)).ok()));
         assert_eq!(streams.len(), STREAMS_MAX);
-        let _unread = fairness.backlog(&account(0)).room(64 << 20).await;
-        let has_room = |identity: &Identity, n_bytes| fairness.backlog(identity).room(n_bytes).now_or_never().is_some();
-        assert!(!has_room(&account(1), 1 << 20) && has_room(&account(1), 100) && has_room(&other, 1 << 20));
         assert!(fairness.admit(&other).await.is_ok() && fairness.admit_stream(&other).is_ok());
+    }
+
+    #[test]
+    fn clients_that_stop_reading_stall_first_their_watch_then_their_user_then_their_namespace() {
+        let fairness = Fairness::new(&Limits::default());
+        let room = |backlog: &Backlog| backlog.room(1 << 20).now_or_never().flatten();
+        let watch = |namespace, name| fairness.backlog(&Identity::service_account(namespace, name));
+        let (stuck, fill) = (watch("n", "a"), |name| Vec::from_iter(std::iter::from_fn(|| room(&watch("n", name)))));
+        let _first = room(&stuck).unwrap();
+        assert!(room(&stuck).is_none() && stuck.room(100).now_or_never().is_some());
+        let unread = ["a", "b", "c"].map(fill);
+        assert_eq!(unread.each_ref().map(Vec::len), [63, 64, 0]);
+        assert!(room(&watch("other", "a")).is_some());
     }
 }
