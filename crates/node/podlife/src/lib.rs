@@ -502,10 +502,18 @@ fn run(pod: &Value, world: &World, memory: &mut Memory, now: Timestamp, step: &m
 /// A container that is stopped for a new image starts again at once, whatever the restart policy.
 fn note_changed_images(pod: &Value, world: &World, memory: &mut Memory) {
     for (container, _) in containers(pod).filter(|(container, is_init)| !is_init || is_sidecar(container)) {
-        if let Some(latest) = world.latest(container.text("name"))
-            && matches!(latest.state, State::Running { .. })
-            && latest.image != container.text("image")
-        {
+        let Some(latest) = world.latest(container.text("name")) else { continue };
+        if latest.image.is_empty() || latest.image == container.text("image") {
+            continue;
+        }
+        // The status outlasts a restart of the worker between the stop and the start.
+        let is_unfinished = |old: &Value| old.text("containerID") == latest.id && old.at("state.terminated").is_null();
+        let is_replaced = match latest.state {
+            State::Running { .. } => true,
+            State::Exited { .. } => status::old_status(pod, &latest.name).is_some_and(is_unfinished),
+            State::Created => false,
+        };
+        if is_replaced {
             memory.sizes.replaced.insert(latest.id.clone());
         }
     }

@@ -258,7 +258,7 @@ fn another_image_replaces_the_container_under_every_restart_policy() {
         life.pod["spec"]["containers"][0]["image"] = json!("i:2");
         let stopping = crate::step(&life.pod, false, &life.world, &mut life.memory, life.now, "");
         assert_eq!(stopping.status["containerStatuses"][0]["image"], "i:1", "{policy}");
-        life.exit("c", 0).settle();
+        life.exit("c", 0).worker_restarts().settle();
         assert!(life.trace.ends_with("start c1\nRunning c:ready#1 wake=-\n"), "{policy}: {}", life.trace);
     }
 }
