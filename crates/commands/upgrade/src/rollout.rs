@@ -287,6 +287,10 @@ pub(crate) fn run(options: &Options, save_backup: SaveBackup) -> Result<()> {
         let upgraded = runtime.block_on(rollout.all(due, options.batch.into()));
         upgraded.context("the upgrade has stopped; the same command resumes it")?;
     }
+    if !options.skip_worker.is_empty() {
+        println!("All members except {} run the package, at feature level {level}.", options.skip_worker.join(", "));
+        return Ok(());
+    }
     println!(
         "All members run the package, at feature level {level}. To allow a higher level, run `balsa upgrade finish`."
     );
