@@ -199,7 +199,7 @@ pub(super) fn a_worker_is_rolled_back_and_resolves_new_names(cluster: &Cluster, 
 }
 
 pub(super) fn the_agent_serves_only_current_administrators(cluster: &Cluster) {
-    let _agent = agent(cluster, "master-1", &binary());
+    let first = agent(cluster, "master-1", &binary());
     let status = || cluster.ok(&["upgrade", "status"]);
     cluster.wait("the agent", PATIENCE, || status().contains("master master-1: not installed"));
     let config = std::fs::read_to_string(cluster.dir.join("nodes/master-1/config.yaml")).unwrap();
@@ -209,13 +209,20 @@ pub(super) fn the_agent_serves_only_current_administrators(cluster: &Cluster) {
     let client::Identity { certificate, key } = former.identity.unwrap();
     let tls = std::sync::Arc::new(pki::tls::member_client(&pki::Credential { certificate, key }, &former.ca).unwrap());
     let runtime = tokio::runtime::Runtime::new().unwrap();
-    let roll_back = || {
+    let is_rejected = || {
         let call = outbound::Call { trust: Some(outbound::Trust(tls.clone())), ..outbound::Call::within(PATIENCE) };
         let url = outbound::parse_url(&format!("https://{address}/v1/master/master-1/roll-back")).unwrap();
-        runtime.block_on(call.send(outbound::post(url, "text/plain", ""))).unwrap().status().as_u16()
+        let response = runtime.block_on(call.send(outbound::post(url, "text/plain", ""))).unwrap();
+        String::from_utf8_lossy(response.body()).contains("certificate is revoked")
     };
     let _idle = Vec::from_iter((0..600).map(|_| std::net::TcpStream::connect(&address).unwrap()));
-    assert_ne!(roll_back(), 403);
+    assert!(!is_rejected());
     cluster.ok(&["revoke", "user", "former"]);
-    assert_eq!(roll_back(), 403);
+    assert!(is_rejected());
+
+    drop(first);
+    cluster.dev(&["kill", "master-1"]);
+    let _restarted = agent(cluster, "master-1", &binary());
+    cluster.wait("the agent", PATIENCE, || std::net::TcpStream::connect(&address).is_ok());
+    assert!(is_rejected());
 }

@@ -93,7 +93,10 @@ impl CertificateAuthority for ClusterService {
             return Err(Status::permission_denied("only masters and workers can read the revocations"));
         }
         let trust = Trust::read(&self.secret().await?.value());
-        Ok(Response::new(pb::RevocationsResponse { generations: trust.extras.revoked.into_iter().collect() }))
+        Ok(Response::new(pb::RevocationsResponse {
+            generations: trust.extras.revoked.into_iter().collect(),
+            api_addresses: self.members().into_iter().map(|member| member.api_addr).collect(),
+        }))
     }
 
     async fn issue(&self, request: Request<pb::IssueRequest>) -> Result<Response<pb::IssueResponse>, Status> {

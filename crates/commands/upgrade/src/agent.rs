@@ -188,7 +188,7 @@ pub(crate) fn run(options: Options) -> Result<()> {
     let members: Vec<Local> = members.collect::<Result<_>>()?;
     ensure!(!members.is_empty(), "this host has no member; run `balsa init` or `balsa join` first");
     let state = DataDir::create(&options.state_dir)?;
-    let _held = state.hold()?;
+    let (_held, callers) = (state.hold()?, Callers::load(state.clone()));
     let (scratch, installation) = (state.path("candidate"), Installation::open(&options.root, state)?);
     ensure!(installation.program().exists(), "{} does not exist; pass --root", installation.program().display());
     let host = Host {
@@ -199,7 +199,7 @@ pub(crate) fn run(options: Options) -> Result<()> {
         deadline: None,
         stand_in: None,
     };
-    let agent = Arc::new(Agent { members, host: Arc::new(Mutex::new(host)), callers: Callers::default() });
+    let agent = Arc::new(Agent { members, host: Arc::new(Mutex::new(host)), callers });
     cli_support::multi_thread("upgrade", 1)?.block_on(async {
         let mut listening = agent.members.clone();
         listening.dedup_by_key(|local| local.address.clone());
@@ -213,6 +213,7 @@ pub(crate) fn run(options: Options) -> Result<()> {
         tokio::select! {
             signal = cli_support::stop_signal() => signal,
             () = agent.end_overdue_trials() => Ok(()),
+            result = agent.callers.keep_current(&agent.members[0]) => result,
         }
     })
 }
