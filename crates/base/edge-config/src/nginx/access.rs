@@ -18,7 +18,7 @@ const EACH_REQUEST: &str = "is not implemented, so the server checks each reques
 const POOLED: &str = "is not needed, because connections to the server are reused";
 const NO_URL: &str = "needs auth-url";
 /// Annotations that cannot keep a client out, with the reason why they have no effect if they are still unread.
-const HARMLESS: [(&str, &str); 21] = [
+const HARMLESS: [(&str, &str); 18] = [
     ("auth-always-set-cookie", NO_URL),
     ("auth-cache-duration", EACH_REQUEST),
     ("auth-cache-key", EACH_REQUEST),
@@ -29,14 +29,11 @@ const HARMLESS: [(&str, &str); 21] = [
     ("auth-method", NO_URL),
     ("auth-realm", "needs auth-type"),
     ("auth-request-redirect", NO_URL),
-    ("auth-response-headers", NO_URL),
     ("auth-secret-type", "needs auth-type"),
-    ("auth-signin", NO_URL),
     ("auth-signin-redirect-param", NO_URL),
     ("auth-tls-error-page", "is not implemented, so a rejected client's TLS handshake fails"),
     ("auth-tls-pass-certificate-to-upstream", "needs auth-tls-secret"),
     ("auth-tls-verify-depth", "needs auth-tls-secret"),
-    ("enable-global-auth", "refers to a setting of ingress-nginx"),
     ("modsecurity-transaction-id", "needs ModSecurity"),
     ("proxy-ssl-server-name", "is not needed, because proxy-ssl-name is always sent"),
     ("preserve-trailing-slash", "is not needed, because a redirect keeps the path"),
