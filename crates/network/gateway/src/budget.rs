@@ -3,7 +3,7 @@
 
 use crate::Problem;
 use netplan::gateway::{Match, Rule};
-use objects::Record;
+use objects::{Record, ValueExt};
 use std::collections::BTreeMap;
 
 /// A namespace may use this much, and `BYTES_PER_STORED_BYTE` for each byte of its routes.
@@ -22,6 +22,11 @@ pub(crate) struct Cost {
     per_host: usize,
 }
 
+/// The status must not count, because it reports whether the route fits.
+fn spec_bytes(route: &Record) -> usize {
+    route.parsed().at("spec").to_string().len()
+}
+
 impl Cost {
     pub(crate) fn of(route: &Record, rules: &[Rule]) -> Cost {
         let entry = |one: &Match| {
@@ -32,7 +37,7 @@ impl Cost {
                 .map(|pair| ENTRY_BYTES / 4 + pair.name.len() + 2 * pair.value.len());
             ENTRY_BYTES + 3 * one.path.len() + pairs.sum::<usize>()
         };
-        Cost { per_listener: route.json.len(), per_host: rules.iter().flat_map(|rule| &rule.matches).map(entry).sum() }
+        Cost { per_listener: spec_bytes(route), per_host: rules.iter().flat_map(|rule| &rule.matches).map(entry).sum() }
     }
 
     pub(crate) fn with_hosts(&self, n_hosts: usize) -> usize {
@@ -47,7 +52,7 @@ impl Budget {
 
     /// Call this once for each route, before `spend`.
     pub(crate) fn add(&mut self, route: &Record) {
-        *self.left(route) += BYTES_PER_STORED_BYTE * route.json.len();
+        *self.left(route) += BYTES_PER_STORED_BYTE * spec_bytes(route);
     }
 
     pub(crate) fn spend(&mut self, route: &Record, n_bytes: usize) -> Result<(), Problem> {
@@ -56,5 +61,24 @@ impl Budget {
         let left = self.left(route);
         *left = left.checked_sub(n_bytes).ok_or(("UnsupportedValue", why.into()))?;
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use objects::{Key, KindId, Revision, json};
+
+    #[test]
+    fn a_longer_status_does_not_change_the_budget() {
+        let left = |message: &str| {
+            let object = json!({"metadata": {"name": "r"}, "spec": {}, "status": message}).to_string();
+            let route =
+                Record::restore(Key::new(KindId(KindId::CUSTOM.start), "n", "r"), Revision(1), object.into()).unwrap();
+            let mut budget = Budget::default();
+            budget.add(&route);
+            *budget.left(&route) - Cost::of(&route, &[]).with_hosts(1)
+        };
+        assert_eq!(left(""), left("too many combinations"));
     }
 }
