@@ -83,7 +83,8 @@ fn rewrite(template: &Template, call: &mut Call) -> Result<(), Stop> {
         return Err(Stop::redirect(302, target));
     }
     // A group such as `..` in `/app../admin` must not lead out of the target's directory.
-    if target.split('?').next().unwrap_or("").split('/').any(|segment| segment == "..") {
+    let path = target.split('?').next().unwrap_or("").to_ascii_lowercase().replace("%2e", ".").replace("%2f", "/");
+    if path.split('/').any(|segment| segment == "..") {
         return Err(FORBIDDEN.into());
     }
     let slash = if target.starts_with('/') { "" } else { "/" };

@@ -326,3 +326,11 @@ async fn annotations_reach_as_far_as_in_ingress_nginx() {
         check(&fixture, &format!("GET {path}"), status, "").await;
     }
 }
+
+#[tokio::test]
+async fn a_query_argument_cannot_lead_out_of_a_rewrite_target() {
+    let fixture = proxy(json!({}), &[("/a", "web", "rewrite-target=/public/$arg_d/file?")]).await;
+    for (argument, status) in [("x", 200), ("..", 403), ("%2E%2e", 403), ("../admin", 403)] {
+        check(&fixture, &format!("GET /a?d={argument}"), status, "").await;
+    }
+}
