@@ -207,8 +207,13 @@ impl<'a> Compiler<'a> {
             return Some(Pattern::location(&Pattern::escape(literal)));
         }
         let is_restricted = self.options.restricts() || self.ingress.is_closed;
-        (path.is_unspecified && (is_restricted || self.options.has_nginx_paths))
-            .then(|| Pattern::new(&format!("^{}", Pattern::escape(&path.path))))
+        if !path.is_unspecified || !(is_restricted || self.options.has_nginx_paths) {
+            return None;
+        }
+        // nginx redirects `/docs` to the location `/docs/`.
+        let text = crate::routes::normalized(&path.path);
+        let end = if path.path.ends_with('/') { "(?:/|$)" } else { "" };
+        Some(Pattern::new(&format!("^{}{end}", Pattern::escape(text.trim_end_matches('/')))))
     }
 
     pub(crate) fn entry(&mut self, path: &IngressPath, host_has_regex: bool, resolver: &mut Resolver) -> Entry {

@@ -136,8 +136,10 @@ pub fn ingress(record: &Record, object: &Value, objects: &dyn objects::strategy:
     let mut options = options.map(Box::new);
     if let Some(options) = options.as_mut().filter(|_| is_closed) {
         // Only these still decide which requests the Ingress receives.
-        let (uses_regex, canary) = (options.uses_regex, options.canary.take());
-        **options = edge_config::options::Options { uses_regex, canary, ..Default::default() };
+        let edge_config::options::Options { uses_regex, is_regex_implied, rewrite, canary, .. } =
+            std::mem::take(&mut **options);
+        **options =
+            edge_config::options::Options { uses_regex, is_regex_implied, rewrite, canary, ..Default::default() };
     }
     if options.as_ref().is_some_and(|options| options.canary.is_some()) {
         return model::Ingress {

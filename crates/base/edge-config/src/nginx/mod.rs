@@ -200,7 +200,8 @@ pub fn read(ingress: &Value, objects: &dyn Objects) -> Reading {
     let unread: BTreeMap<String, String> = nginx_annotations(&class).chain(nginx_annotations(ingress)).collect();
     let mut reader = Reader { unread, ingress, objects, reading: Reading::default() };
     if !reader.unread.is_empty() {
-        let mut options = Options { has_nginx_paths: nginx_annotations(&class).next().is_some(), ..Options::default() };
+        let has_nginx_paths = annotations(&class).any(|(key, _)| key.starts_with(PREFIX));
+        let mut options = Options { has_nginx_paths, ..Options::default() };
         reader.replace_constants();
         routing::read(&mut reader, &mut options);
         access::read(&mut reader, &mut options);

@@ -334,3 +334,12 @@ async fn a_query_argument_cannot_lead_out_of_a_rewrite_target() {
         check(&fixture, &format!("GET /a?d={argument}"), status, "").await;
     }
 }
+
+#[tokio::test]
+async fn a_prefix_of_nginx_also_serves_its_directory_and_its_encoded_form() {
+    const OPEN: &str = "allowlist-source-range=127.0.0.0/8";
+    let fixture = proxy(json!({}), &[("/docs/", "web", OPEN), ("/my%20files", "web", OPEN)]).await;
+    for (path, status) in [("/docs", 200), ("/docs/a", 200), ("/docsx", 404), ("/my%20files", 200)] {
+        check(&fixture, &format!("GET {path}"), status, "").await;
+    }
+}
