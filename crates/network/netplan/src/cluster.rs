@@ -39,6 +39,8 @@ pub struct Dirty {
     /// The shards of the Ingresses that changed; `None` if none did.
     pub shards: Option<BTreeSet<u8>>,
     pub policies: bool,
+    /// A NetworkPolicy itself, and not only the pods that it may select.
+    pub isolation: bool,
     /// The addresses of the pods that are gone.
     pub released: BTreeSet<IpAddr>,
 }
@@ -99,7 +101,9 @@ impl Cluster {
             "gateway" => dirty.ingresses |= put(&mut self.gateways, name, json)?,
             "secret" => dirty.ingresses |= put(&mut self.certificates, name, json)?,
             "challenges" => dirty.ingresses |= put(&mut self.challenges, name.0, json)?,
-            "networkpolicy" => dirty.policies |= put(&mut self.policies, name, json)?,
+            "networkpolicy" if put(&mut self.policies, name.clone(), json)? => {
+                (dirty.policies, dirty.isolation) = (true, true)
+            }
             "pod" => {
                 if let (None, Some(pod)) = (json, self.pods.get(&name)) {
                     dirty.released.extend(&pod.addresses);

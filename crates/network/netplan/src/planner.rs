@@ -167,10 +167,10 @@ impl Planner {
         let stale = if everything || dirty.ingresses {
             Some(crate::shards::all())
         } else {
-            let both = [self.routes.stale_shards(&services, dirty.policies), dirty.shards];
+            let both = [self.routes.stale_shards(&services, dirty.isolation), dirty.shards];
             both.into_iter().flatten().reduce(|one, other| &one | &other)
         };
-        let moves_destinations = local_changed || dirty.nodes || dirty.policies || !services.is_empty();
+        let moves_destinations = local_changed || dirty.nodes || dirty.isolation || !services.is_empty();
         for name in services {
             let is_covered = self.budget.covers(&name);
             self.contribute(Owner::Service(Arc::new(name.clone())), |out| {
