@@ -181,6 +181,19 @@ pub fn policy(policy: &Value) -> model::Policy {
 }
 
 /// The ports that the containers and sidecars of a pod declare.
+/// Whether the proxy must not connect to the Service that `host` names, for the namespace `from`.
+pub fn is_denied(host: &str, from: &str, view: &dyn objects::strategy::Objects) -> bool {
+    let Some((namespace, name)) = objects::destination::service_of(host) else { return false };
+    let Some(target) = view.get(&objects::Key::new(objects::registry::SERVICE, namespace, name)) else { return false };
+    let mut cluster = crate::Cluster::default();
+    for record in view.all(objects::registry::NETWORK_POLICY) {
+        if [from, namespace].contains(&record.key.namespace.as_str()) {
+            cluster.policies.insert((record.key.namespace.clone(), record.key.name.clone()), policy(&record.value()));
+        }
+    }
+    !crate::destinations::allows_service(&cluster, from, namespace, &service(&target.value()))
+}
+
 pub fn container_ports(pod: &Value) -> impl Iterator<Item = &Value> {
     let sidecars = pod.items("spec.initContainers").iter().filter(|init| objects::kinds::pod::is_sidecar(init));
     pod.items("spec.containers").iter().chain(sidecars).flat_map(|container| container.items("ports"))

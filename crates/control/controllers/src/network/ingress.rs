@@ -4,12 +4,13 @@
 use crate::network::exposure::{self, INGRESS_PORTS};
 use crate::wakes::{keys_of, versions};
 use crate::{Context, Definition, Plan};
+use edge_config::options::Options;
 use gateway::key_pair::KeyPair;
 use objects::kinds::node::{CAPABILITY_INGRESS, CAPABILITY_ROUTES};
 use objects::kinds::{ingress, ingress_class};
 use objects::{Key, Record, Value, ValueExt, json, registry};
 use state::View;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 pub(crate) const CONTROLLER: Definition = Definition {
     name: "ingress",
@@ -17,6 +18,10 @@ pub(crate) const CONTROLLER: Definition = Definition {
     watches: &[
         (registry::NODE, |event, view| all_if(view, || exposure::changes_proxy(event))),
         (registry::INGRESS_CLASS, |_, view| all_if(view, || true)),
+        (registry::NETWORK_POLICY, |event, view| {
+            let is_first = || view.list(registry::NETWORK_POLICY, &event.key.namespace, None).nth(1).is_none();
+            all_if(view, || event.old.is_none() && is_first())
+        }),
         (registry::SERVICE, |event, view| all_if(view, || versions(event).any(exposure::may_be_balanced))),
     ],
     since: 2,
@@ -88,6 +93,32 @@ fn secret_problem(secret: Option<&std::sync::Arc<Record>>) -> Option<&'static st
     edge_config::nginx::check_once(secret, || KeyPair::of(secret).map_or(Some(ABSENT), |pair| pair.pem.err()))
 }
 
+/// The options that other objects keep from working.
+fn blocked(object: &Value, options: &Options, view: &View) -> Vec<String> {
+    let (namespace, mut found) = (object.text("metadata.namespace"), Vec::new());
+    let login = options.access.as_ref().and_then(|access| access.external.as_ref()?.host.as_ref());
+    if let Some(host) = login.filter(|host| netplan::project::is_denied(host, namespace, view)) {
+        found.push(format!(
+            "auth-url: a NetworkPolicy separates this namespace from {host}; annotate that Service with \
+             balsa.dev/allow-proxy-from={namespace}"
+        ));
+    }
+    if options.is_passthrough {
+        let hosts = BTreeSet::from_iter(object.items("spec.rules").iter().map(|rule| rule.text("host")));
+        let restricts_a_host = |sibling: &Value| {
+            sibling.items("spec.rules").iter().any(|rule| hosts.contains(rule.text("host")))
+                && edge_config::nginx::read(sibling, view)
+                    .options
+                    .is_some_and(|own| own.restricts() && !own.is_passthrough)
+        };
+        let sibling = view.list(registry::INGRESS, namespace, None).find(|one| restricts_a_host(&one.parsed()));
+        found.extend(sibling.map(|one| {
+            format!("ssl-passthrough is off, because it would bypass the restrictions of the Ingress {}", one.key.name)
+        }));
+    }
+    found
+}
+
 fn problems(object: &Value, view: &View) -> Vec<String> {
     let find = |kind, name: &str| view.get(&Key::new(kind, object.text("metadata.namespace"), name));
     let (mut problems, mut services) = (Vec::new(), BTreeMap::new());
@@ -116,6 +147,7 @@ fn problems(object: &Value, view: &View) -> Vec<String> {
         problems.extend(holder.map(|holder| format!("port {port} of the nodes' addresses is used by {holder}")));
     }
     let reading = edge_config::nginx::read(object, view);
+    problems.extend(reading.options.iter().flat_map(|options| blocked(object, options, view)));
     problems.extend(reading.problems.into_iter().chain(reading.unresolved));
     problems.dedup();
     problems
@@ -132,5 +164,22 @@ mod tests {
             let ingress = json!({"metadata": {"managedFields": [{"manager": "traefik", "subresource": subresource}]}});
             assert_eq!(belongs_to_another_controller(&ingress, &view), expected);
         }
+    }
+
+    #[test]
+    fn a_login_server_behind_a_policy_is_reported() {
+        let mut state = state::State::new();
+        state.raise(state::FEATURE_LEVEL);
+        let annotations = json!({"nginx.ingress.kubernetes.io/auth-url": "http://login.sso.svc/"});
+        let ingress = json!({"metadata": {"namespace": "shop", "annotations": annotations}});
+        let is_reported = [registry::SERVICE, registry::NETWORK_POLICY].map(|kind| {
+            let object =
+                json!({"metadata": {"name": "login", "namespace": "sso"}, "spec": {"policyTypes": ["Ingress"]}});
+            let op =
+                state::Op::Create { key: Key::new(kind, "sso", "login"), object: objects::record::encode(&object) };
+            state.apply(state::LeaderId::default(), &state::Txn { ops: vec![op], ..state::Txn::default() });
+            problems(&ingress, &View::new(state.clone())).concat().contains("allow-proxy-from=shop")
+        });
+        assert_eq!(is_reported, [false, true]);
     }
 }
