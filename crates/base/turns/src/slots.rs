@@ -1,4 +1,4 @@
-//! A pool in which a tenant's limit falls as the pool fills, so that some slots always stay free for newcomers.
+//! A pool in which a tenant's limit falls as the pool fills, so that a few tenants cannot take every slot.
 
 use parking_lot::Mutex;
 use std::collections::BTreeMap;

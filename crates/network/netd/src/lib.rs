@@ -187,6 +187,9 @@ impl Daemon {
             self.settings.networks = [&cluster.settings.pod_cidrs[..], &cluster.settings.service_cidrs[..]].concat();
             self.settings.stub_domains = cluster.settings.stub_domains.clone();
         }
+        let namespaces =
+            pods.iter().flat_map(|(name, local)| local.pod.addresses.iter().map(|ip| (*ip, name.0.to_string())));
+        self.settings.namespaces = namespaces.collect();
         let (bridge_is_filtered, has_tunnel) = (self.options.bridge_is_filtered, self.host.tunnel.is_some());
         let local = Local {
             node: self.node.clone(),

@@ -15,8 +15,8 @@ use std::time::{Duration, Instant};
 use tokio::net::{TcpStream, UdpSocket};
 use turns::{Slot, Slots};
 
-/// Queries that wait for an upstream server; each attempt has a socket. One client can have half of them. Further
-/// ones get SERVFAIL.
+/// Queries that wait for an upstream server; each attempt has a socket. One namespace can have half of them.
+/// Further ones get SERVFAIL.
 const IN_FLIGHT_MAX: usize = 1_024;
 /// A query is sent this often, to the servers in turn. A response to any attempt counts.
 const ATTEMPTS_MAX: usize = 5;
@@ -51,7 +51,7 @@ pub(super) struct Forwarder {
     stubs: Mutex<StubDomains>,
     /// Each result with the time at which it expires.
     cache: Mutex<HashMap<Question, (Instant, Resolved)>>,
-    in_flight: Slots<std::net::IpAddr>,
+    in_flight: Slots<String>,
 }
 
 impl Default for Forwarder {
@@ -91,8 +91,8 @@ impl Forwarder {
         }
     }
 
-    pub(super) fn admit(&self, client: std::net::IpAddr) -> Option<Slot<std::net::IpAddr>> {
-        self.in_flight.try_take(client)
+    pub(super) fn admit(&self, tenant: String) -> Option<Slot<String>> {
+        self.in_flight.try_take(tenant)
     }
 
     pub(super) fn cached(&self, question: &Question) -> Option<Resolved> {

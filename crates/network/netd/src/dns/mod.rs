@@ -17,7 +17,7 @@ use netplan::{Changes, DNS_PORT};
 use parking_lot::RwLock;
 use respond::{Decision, Transport};
 use socket2::{Domain, Socket, Type};
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::path::PathBuf;
@@ -30,7 +30,7 @@ use tokio::runtime::Handle;
 
 /// A longer query is cut off, and rejected as malformed.
 const QUERY_BYTES_MAX: usize = 1_232;
-/// One client can have half of them.
+/// One namespace can have half of them.
 const TCP_CONNECTIONS_MAX: usize = 512;
 /// A TCP client must send each query, and read each response, within this time.
 const TCP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -46,8 +46,16 @@ struct State {
     /// Rises with every change to the zone.
     generation: AtomicU64,
     forwarder: Forwarder,
+    namespaces: RwLock<BTreeMap<IpAddr, String>>,
     /// Another process has taken over, so a TCP connection is closed after its next response.
     is_draining: AtomicBool,
+}
+
+impl State {
+    /// The namespace of a local pod. Any other client is a tenant of its own.
+    fn tenant(&self, client: IpAddr) -> String {
+        self.namespaces.read().get(&client.to_canonical()).cloned().unwrap_or_else(|| client.to_string())
+    }
 }
 
 pub(crate) struct Server {
@@ -86,6 +94,10 @@ impl Server {
 
     pub(crate) fn set_networks(&self, networks: Vec<IpNet>) {
         self.state.zone.write().networks = networks;
+    }
+
+    pub(crate) fn set_namespaces(&self, namespaces: BTreeMap<IpAddr, String>) {
+        *self.state.namespaces.write() = namespaces;
     }
 
     pub(crate) fn set_stubs(&self, stubs: objects::network::StubDomains) {
@@ -199,7 +211,7 @@ async fn serve_tcp(state: Arc<State>, listener: TcpListener) {
     loop {
         match listener.accept().await {
             Ok((stream, client)) => {
-                let Some(slot) = slots.try_take(client.ip()) else { continue };
+                let Some(slot) = slots.try_take(state.tenant(client.ip())) else { continue };
                 let serving = tcp_connection(state.clone(), stream, client.ip());
                 listeners::boundary::spawn(async move { (serving.await, slot).0 });
             }

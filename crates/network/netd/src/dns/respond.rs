@@ -40,7 +40,7 @@ pub(super) struct Pending {
     response: Message,
     question: Question,
     bytes_max: usize,
-    _permit: turns::Slot<IpAddr>,
+    _permit: turns::Slot<String>,
 }
 
 impl Pending {
@@ -118,7 +118,7 @@ pub(super) fn decide(state: &State, bytes: &[u8], transport: Transport, client: 
                 };
                 if let Some(cached) = state.forwarder.cached(&question) {
                     complete(&mut response, cached);
-                } else if let Some(_permit) = state.forwarder.admit(client) {
+                } else if let Some(_permit) = state.forwarder.admit(state.tenant(client)) {
                     return Decision::Forward(Box::new(Pending { response, question, bytes_max, _permit }));
                 } else {
                     (response.metadata.response_code, is_reusable) = (ResponseCode::ServFail, false);

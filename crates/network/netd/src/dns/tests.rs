@@ -184,8 +184,10 @@ async fn only_names_of_a_stub_domain_go_to_its_servers() {
 }
 
 #[test]
-fn a_client_with_unanswered_queries_leaves_room_for_another() {
-    let forwarder = Forwarder::default();
-    let waiting = Vec::from_iter(std::iter::from_fn(|| forwarder.admit([10, 0, 0, 1].into())));
-    assert!(waiting.len() == 512 && forwarder.admit([10, 0, 0, 2].into()).is_some());
+fn the_pods_of_a_namespace_leave_room_for_the_queries_of_another() {
+    let (state, pod) = (State::default(), |host: u8| IpAddr::from([10, 0, 0, host]));
+    *state.namespaces.write() = (0..20).map(|host| (pod(host), "hostile".into())).collect();
+    let admit = |host| state.forwarder.admit(state.tenant(pod(host)));
+    let waiting = Vec::from_iter((0..20).flat_map(|host| std::iter::from_fn(move || admit(host))));
+    assert!(waiting.len() == 512 && admit(20).is_some());
 }

@@ -62,6 +62,8 @@ pub(crate) struct Settings {
     pub(crate) dns: Option<IpAddr>,
     pub(crate) networks: Vec<IpNet>,
     pub(crate) stub_domains: StubDomains,
+    /// The namespace of each local pod, by address.
+    pub(crate) namespaces: std::collections::BTreeMap<IpAddr, String>,
 }
 
 /// A worker sends these to its own edge process only, so the encoding can change between versions. `None` in
@@ -121,6 +123,7 @@ struct Servers {
 impl Servers {
     fn apply(&mut self, Update { settings, records, health, routes }: Update) -> Outcome {
         self.dns.set_networks(settings.networks);
+        self.dns.set_namespaces(settings.namespaces);
         self.dns.set_stubs(settings.stub_domains);
         self.dns.update(records);
         self.health.update(health);
