@@ -12,6 +12,7 @@ use edge_config::acme::{Issuer, NAMESPACE};
 use instant_acme::{Account, AccountCredentials, NewAccount};
 use objects::{Key, ValueExt, registry};
 use state::View;
+use std::sync::Arc;
 
 const CREDENTIALS: &str = "account";
 const PREFIX: &str = "balsa-acme-account-";
@@ -40,9 +41,27 @@ pub(crate) fn orphans(view: &View) -> Vec<Key> {
     orphans.map(|secret| secret.key.clone()).collect()
 }
 
-pub(crate) async fn open(shared: &Shared, issuer: &Issuer, namespace: &str, transport: &Transport) -> Result<Account> {
-    let (builder, alone) =
-        (Account::builder_with_http(Box::new(transport.clone())), shared.accounts.take(namespace).await);
+/// A CA limits new accounts, so one that is being created is also stored if the order is cancelled.
+pub(crate) async fn open(
+    shared: &Arc<Shared>,
+    issuer: &Issuer,
+    namespace: &str,
+    transport: &Transport,
+) -> Result<Account> {
+    let alone = shared.accounts.take(namespace).await;
+    let (shared, issuer, namespace, transport) =
+        (shared.clone(), issuer.clone(), namespace.to_string(), transport.clone());
+    tokio::spawn(async move { read_or_create(&shared, &issuer, &namespace, transport, alone).await }).await?
+}
+
+async fn read_or_create(
+    shared: &Shared,
+    issuer: &Issuer,
+    namespace: &str,
+    transport: Transport,
+    alone: turns::Turn,
+) -> Result<Account> {
+    let builder = Account::builder_with_http(Box::new(transport));
     let owner = owner(&shared.writer.front.store.view(), namespace).context("the namespace has been deleted")?;
     let key = key_of(issuer, &owner);
     let stored = shared.writer.front.store.view().get(&key).and_then(|one| decoded(&one.value(), CREDENTIALS));
