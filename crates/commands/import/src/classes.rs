@@ -60,6 +60,13 @@ pub(crate) fn enables_passthrough(workload: &Value) -> bool {
     words.any(|word| word == "--enable-ssl-passthrough" || word == "--enable-ssl-passthrough=true")
 }
 
+/// A source without the controller does not show that passthrough is off, and the sites of an earlier import need it.
+pub(crate) fn keep_passthrough(class: &mut Value, present: &Value) {
+    if class.text("kind") == "IngressClass" && present.annotation(PASSTHROUGH) == Some("true") {
+        class.object("metadata.annotations").insert(PASSTHROUGH.into(), "true".into());
+    }
+}
+
 /// Returns a note if the object is a class that was changed.
 pub(crate) fn translate(class: &mut Value, has_passthrough: bool) -> Option<&'static str> {
     match group_and_kind(class) {
@@ -81,5 +88,21 @@ pub(crate) fn translate(class: &mut Value, has_passthrough: bool) -> Option<&'st
             Some("is served by Balsa's ingress proxy")
         }
         _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_second_import_does_not_turn_passthrough_off() {
+        let [mut implied, present] = [false, true].map(|has_passthrough| {
+            let mut class = well_known("IngressClass", "nginx").unwrap();
+            translate(&mut class, has_passthrough);
+            class
+        });
+        keep_passthrough(&mut implied, &present);
+        assert_eq!(implied, present);
     }
 }

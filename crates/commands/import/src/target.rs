@@ -65,6 +65,9 @@ async fn check_one(rest: &Rest, resource: &Resource, namespaces: &BTreeSet<Strin
             entry.note(Category::Unchanged, "exists in the target, and is kept as it is there");
             return Ok(());
         }
+        for object in entry.object.iter_mut().chain([&mut body]) {
+            crate::classes::keep_passthrough(object, &present);
+        }
         let is_current = present.annotation(DIGEST) == Some(&digest(&body));
         let (update, path) = (update::of(body, &present), resource.path(&entry.namespace, &entry.name));
         let body = update.body.to_string().into();
