@@ -69,7 +69,25 @@ fn services_of_node(event: &Event, view: &View) -> Vec<Key> {
 }
 
 fn reconcile(key: &Key, context: &mut Context) -> Plan {
-    let (view, mut plan) = (context.view, Plan::default());
+    let mut plan = wanted(key, context.view);
+    // A terminating namespace accepts no new object, but its pods must leave their Services before they stop.
+    let namespace = context.view.get(&Key::new(registry::NAMESPACE, "", &key.namespace));
+    if namespace.is_some_and(|namespace| namespace.header.deletion.is_some()) {
+        plan.actions.retain(|action| !creates(action));
+    }
+    plan
+}
+
+fn creates(action: &crate::Action) -> bool {
+    match action {
+        crate::Action::Create { .. } => true,
+        crate::Action::Together { actions, .. } => actions.iter().any(creates),
+        crate::Action::Update { .. } | crate::Action::Delete { .. } => false,
+    }
+}
+
+fn wanted(key: &Key, view: &state::View) -> Plan {
+    let mut plan = Plan::default();
     let stored = view.get(&Key { kind: registry::ENDPOINTS, ..key.clone() });
     let is_ours = |record: &&Arc<Record>| record.header.labels.get(MANAGED.0).is_some_and(|value| value == MANAGED.1);
     let Some(record) = view.get(key) else {
@@ -77,8 +95,7 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
         slices::delete_all(key, &[SLICE_CONTROLLER, MIRROR_CONTROLLER], view, &mut plan);
         return plan;
     };
-    let namespace = view.get(&Key::new(registry::NAMESPACE, "", &key.namespace));
-    if record.header.deletion.is_some() || namespace.is_some_and(|namespace| namespace.header.deletion.is_some()) {
+    if record.header.deletion.is_some() {
         return plan;
     }
     let service = record.value();

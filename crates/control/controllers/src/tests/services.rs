@@ -90,6 +90,20 @@ fn endpoints_follow_the_readiness_labels_and_deletion_of_pods() {
 }
 
 #[test]
+fn the_pods_of_a_terminating_namespace_leave_their_services() {
+    let mut cluster = Cluster::with_services(json!({}));
+    cluster.entry_node(1);
+    cluster.service("web", json!({}));
+    cluster.backend(1, json!({"nodeName": "n1"}));
+    assert_eq!(cluster.endpoints("web"), ["10.244.0.1:80 ready serving"]);
+    let now = cluster.now.rfc3339();
+    cluster.change(&Key::new(registry::NAMESPACE, "", "default"), |one| {
+        one.set("metadata.deletionTimestamp", now.as_str())
+    });
+    assert_eq!(cluster.endpoints("web"), ["10.244.0.1:80 serving terminating"]);
+}
+
+#[test]
 fn a_named_target_port_is_resolved_in_each_pod() {
     let mut cluster = Cluster::with_services(json!({}));
     cluster.service("web", json!({"ports": [{"port": 80, "targetPort": "http"}]}));
