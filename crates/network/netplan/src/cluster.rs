@@ -36,7 +36,7 @@ pub struct Dirty {
     pub services: BTreeSet<Name>,
     /// Anything about the routes.
     pub ingresses: bool,
-    /// The shards of the Ingresses that changed; `None` if none did.
+    /// The shards that a changed Ingress or certificate concerns; `None` if nothing about the routes changed.
     pub shards: Option<BTreeSet<u8>>,
     pub policies: bool,
     /// A NetworkPolicy itself, and not only the pods that it may select.
@@ -99,8 +99,16 @@ impl Cluster {
                 }
             }
             "gateway" => dirty.ingresses |= put(&mut self.gateways, name, json)?,
-            "secret" => dirty.ingresses |= put(&mut self.certificates, name, json)?,
-            "challenges" => dirty.ingresses |= put(&mut self.challenges, name.0, json)?,
+            "secret" if put(&mut self.certificates, name.clone(), json)? => {
+                let own = self.ingresses.range((name.0.clone(), CompactString::default())..);
+                let own = own.take_while(|(other, _)| other.0 == name.0).map(|(_, ingress)| ingress);
+                let users = own.filter(|ingress| ingress.tls.iter().any(|tls| tls.secret_name == name.1));
+                dirty.shards.get_or_insert_default().extend(users.flat_map(crate::shards::of_ingress));
+            }
+            // Challenges are in no shard.
+            "challenges" if put(&mut self.challenges, name.0.clone(), json)? => {
+                dirty.shards.get_or_insert_default();
+            }
             "networkpolicy" if put(&mut self.policies, name.clone(), json)? => {
                 (dirty.policies, dirty.isolation) = (true, true)
             }

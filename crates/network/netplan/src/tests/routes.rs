@@ -85,3 +85,17 @@ fn a_host_that_is_named_only_for_tls_is_closed_to_other_namespaces() {
     let namespace = |host| routes.find_ingress(&crate::entry::Incoming::get(host, "/")).unwrap().route.1.0.to_string();
     assert_eq!([namespace("a.example"), namespace("b.example")], ["shop", "other"]);
 }
+
+#[test]
+fn a_certificate_or_a_challenge_leaves_the_shards_of_other_hosts_alone() {
+    let mut worker = Worker::new();
+    for name in ["a", "b"] {
+        let tls = json!([{"hosts": [format!("{name}.test")], "secretName": name}]);
+        worker.set(&format!("ingress/shop/{name}"), json!({"tls": tls}));
+    }
+    worker.update();
+    worker.set("challenges/order", json!([]));
+    worker.set("secret/shop/a", json!({"chain": "a"}));
+    assert!(!worker.dirty.ingresses);
+    assert_eq!(worker.dirty.shards, Some([crate::shards::id_of("a.test")].into()));
+}
