@@ -17,7 +17,9 @@ use std::time::Duration;
 
 /// An attempt that takes longer fails, which frees its place. The next one continues the order.
 const ATTEMPT_MAX: Duration = Duration::from_secs(300);
-const POLL: Duration = Duration::from_secs(1);
+/// Unless the CA names a time, the pause between two polls of an order starts here, and grows by half up to `POLL_MAX`.
+const POLL_MIN: Duration = Duration::from_millis(100);
+const POLL_MAX: Duration = Duration::from_secs(1);
 /// A worker that is slower than this may fail the challenge.
 const BARRIERS_MAX: usize = 5;
 
@@ -98,8 +100,10 @@ impl Attempt {
     }
 
     async fn wait_while(&self, status: OrderStatus, order: &mut Order) -> Result<()> {
+        let mut pause = POLL_MIN;
         while order.state().status == status {
-            tokio::time::sleep(self.transport.retry_after().unwrap_or(POLL).max(POLL)).await;
+            tokio::time::sleep(self.transport.retry_after().unwrap_or_default().max(pause)).await;
+            pause = (pause * 3 / 2).min(POLL_MAX);
             order.refresh().await?;
         }
         Ok(())
