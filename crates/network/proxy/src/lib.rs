@@ -6,6 +6,7 @@ mod access;
 mod access_log;
 pub mod awaited;
 mod backend_tls;
+mod background;
 mod balance;
 mod body;
 mod call;

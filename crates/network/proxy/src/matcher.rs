@@ -4,7 +4,6 @@ use super::call::Failure;
 use edge_config::Steps;
 use http::StatusCode;
 use std::time::Duration;
-use stdx::contain::{self, Unit};
 use turns::Turns;
 
 /// At most about 1 ms. Typical patterns need a hundredth of their worst case.
@@ -46,10 +45,8 @@ impl Matcher {
         work: impl FnOnce(&Steps) -> T + Send + 'static,
     ) -> Result<T, Failure> {
         let turn = tokio::time::timeout(WAIT_MAX, self.0.take(namespace)).await.map_err(|_| BUSY)?;
-        let run = move || {
-            let _turn = turn;
-            contain::run(Unit::Connection, || Steps::run(STEPS_MAX, work).ok()).ok()?
-        };
-        tokio::task::spawn_blocking(run).await.ok().flatten().ok_or(TOO_COSTLY)
+        let (result, _turn) =
+            super::background::run(turn, move || Steps::run(STEPS_MAX, work).ok()).await.ok_or(BUSY)?;
+        result.ok_or(TOO_COSTLY)
     }
 }

@@ -84,9 +84,7 @@ impl Checker {
             return Some(true);
         }
         let (password, hash) = (password.to_vec(), hash.to_string());
-        let check = move || (stdx::contain::run(stdx::contain::Unit::Network, || verify(&password, &hash)), turn);
-        let (result, _turn) = tokio::task::spawn_blocking(check).await.ok()?;
-        let is_correct = result.unwrap_or(false);
+        let (is_correct, _turn) = super::background::run(turn, move || verify(&password, &hash)).await?;
         if is_correct {
             self.remembered.lock().get_or_insert(namespace, digest, 1, ());
         }
