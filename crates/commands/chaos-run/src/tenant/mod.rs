@@ -208,7 +208,11 @@ async fn attack(
         observed.growth_megabytes.insert(master.clone(), growth);
     }
     if tenant.edge.is_some() && sent.is_ok() {
+        let n_earlier = created.len();
         observed.edge = Some(edge::run(world, (target, reach), created).await?);
+        // Its orders would be retried during the next phase, without their CA.
+        application::remove(world, &created[n_earlier..]).await?;
+        created.truncate(n_earlier);
     }
     if let (Some(settings), Ok(())) = (&tenant.crowd, &sent) {
         observed.crowd = Some(crowd::run(world, settings, (target, reach), &client.call, created).await?);
