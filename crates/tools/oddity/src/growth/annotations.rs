@@ -77,7 +77,8 @@ impl Case {
         ];
         let mut annotations =
             Vec::from_iter(enabling.into_iter().filter(|(part, _)| self.key.contains(part)).map(|(_, pair)| pair));
-        let value = self.value(n);
+        // Only a pattern of up to 4 KiB is parsed. That cost must not be subtracted from those of the longer ones.
+        let value = self.value(if self.key.ends_with("-pattern") && n == 1 { 0 } else { n });
         annotations.push((self.key, &value));
         ingress(n, |i| format!("/{i}"), &annotations)
     }

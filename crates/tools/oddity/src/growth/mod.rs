@@ -25,6 +25,8 @@ const GROWTH_MAX: u64 = 15;
 const INPUT_MULTIPLE_MAX: u64 = 500;
 /// Every worker and every proxy may keep this many times that memory.
 const KEPT_MULTIPLE_MAX: u64 = 20;
+/// The first host in each of the 256 shards of the routes allocates the nodes of its maps.
+const SHARDS_BYTES: u64 = 256 << 10;
 /// Smaller amounts are not compared.
 const NOISE_BYTES: u64 = 64 << 10;
 
@@ -41,10 +43,11 @@ fn measure(input: impl Fn(usize) -> Vec<Request>) -> (Vec<String>, Cost) {
     for (i, stage) in STAGES.iter().enumerate() {
         let [at_n, at_10n] = [&small, &large].map(|cost| cost.allocated[i].saturating_sub(base.allocated[i]));
         let is_kept = [pipeline::WORKER, pipeline::PROXY].contains(stage);
-        let multiple_max = if is_kept { KEPT_MULTIPLE_MAX } else { INPUT_MULTIPLE_MAX };
+        let bytes_max =
+            if is_kept { KEPT_MULTIPLE_MAX * added_input + SHARDS_BYTES } else { INPUT_MULTIPLE_MAX * added_input };
         if is_small_valid == is_large_valid && at_10n > GROWTH_MAX * at_n + NOISE_BYTES {
             findings.push(format!("{stage} allocates {at_n} bytes more at n, and {at_10n} at 10n"));
-        } else if at_10n > multiple_max * added_input + NOISE_BYTES {
+        } else if at_10n > bytes_max + NOISE_BYTES {
             findings.push(format!("{stage} allocates {at_10n} bytes for {added_input} bytes of input"));
         }
     }
