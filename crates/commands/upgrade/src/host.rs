@@ -132,7 +132,7 @@ impl Host {
         ensure!(self.status(local)?.trial.is_some(), "the installation has been rolled back");
         tracing::info!(member = local.id(), "keeping the package");
         (self.deadline, self.stand_in) = (None, None);
-        self.installation.commit()
+        self.installation.commit(&Vec::from_iter(self.members.iter().map(Local::id)))
     }
 
     /// Does nothing without a trial.
@@ -142,20 +142,25 @@ impl Host {
         tracing::warn!(member = trial.member, "rolling back");
         self.deadline = None;
         self.installation.undo()?;
+        // A master that kept running the new program could raise the feature level above that of its file.
+        let is_affected =
+            |other: &&Local| other.id() != trial.member && self.installation.has_lost(&other.id(), &trial.digest);
+        let others = self.members.iter().filter(is_affected).try_for_each(|other| self.restart(other));
         let restarted = match self.members.iter().find(|local| local.id() == trial.member) {
             Some(local) if local.role == Role::Worker => self.restart(local).and(first_edge::undo(&local.dir)),
             Some(local) => self.restart(local),
             None => Ok(()),
         };
-        self.installation.end_trial().and(restarted)
+        self.installation.end_trial().and(restarted).and(others)
     }
 
     pub(crate) fn is_overdue(&self) -> bool {
         self.installation.record.trial.is_some() && self.deadline.is_none_or(|deadline| Instant::now() > deadline)
     }
 
-    pub(crate) fn release(&self, local: &Local) -> Result<()> {
+    pub(crate) fn release(&mut self, local: &Local) -> Result<()> {
         ensure!(self.installation.record.trial.is_none(), "an installation is still on trial");
+        self.installation.forget_previous()?;
         local.dir.remove(LEVEL_HOLD)
     }
 }

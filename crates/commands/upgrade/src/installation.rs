@@ -28,6 +28,8 @@ pub(crate) struct Record {
     /// The last committed package of each member, and the digest of its program.
     installed: BTreeMap<String, (String, String)>,
     pub(crate) trial: Option<Trial>,
+    /// A committed trial whose replaced files stay saved, because the host's other member has yet to try the package.
+    shared: Option<Trial>,
 }
 
 pub(crate) struct Installation {
@@ -92,11 +94,24 @@ impl Installation {
         }
     }
 
+    /// Whether the member was started from this package, whose program is no longer installed.
+    pub(crate) fn has_lost(&self, member: &str, digest: &str) -> bool {
+        self.record.installed.get(member).is_some_and(|(package, _)| package == digest)
+            && self.installed(member) != digest
+    }
+
     /// After a failure, call `undo`.
     pub(crate) fn start_trial(&mut self, member: &str, digest: &str, files: &[File]) -> Result<()> {
         // The record proves that the directory is an agent's, so it is stored before the first copy.
         if !self.state.path(RECORD).exists() && self.state.path(PREVIOUS).exists() {
             anyhow::bail!("{} holds other data; give the agent an empty state directory", self.state.0.display());
+        }
+        if let Some(shared) = self.record.shared.take()
+            && shared.member != member
+            && self.installed(&shared.member) == digest
+        {
+            self.record.trial = Some(Trial { member: member.into(), ..shared });
+            return self.store();
         }
         self.store()?;
         self.state.remove_all(PREVIOUS)?;
@@ -128,11 +143,21 @@ impl Installation {
         self.state.remove_all(PREVIOUS)
     }
 
-    pub(crate) fn commit(&mut self) -> Result<()> {
+    /// `members` are all members of the host.
+    pub(crate) fn commit(&mut self, members: &[String]) -> Result<()> {
         if let Some(Trial { member, digest, .. }) = self.record.trial.clone() {
-            self.record.installed.insert(member, (digest, self.program_digest()));
+            self.record.installed.insert(member, (digest.clone(), self.program_digest()));
+            if members.iter().any(|other| self.installed(other) != digest) {
+                self.record.shared = self.record.trial.take();
+                return self.store();
+            }
         }
         self.end_trial()
+    }
+
+    /// Once the feature level may rise, the master can no longer run the previous program.
+    pub(crate) fn forget_previous(&mut self) -> Result<()> {
+        if self.record.shared.take().is_some() { self.end_trial() } else { Ok(()) }
     }
 }
 
@@ -160,9 +185,28 @@ mod tests {
         assert_eq!(open().program().metadata().unwrap().permissions().mode() & 0o777, 0o755);
 
         open().start_trial("master/a", "d", &files).unwrap();
-        open().commit().unwrap();
+        open().commit(&[]).unwrap();
         assert_eq!([open().installed("master/a"), open().installed("worker/a")], ["d", ""]);
         replace(&open().program(), b"3", true).unwrap();
         assert_eq!(open().installed("master/a"), "");
+    }
+
+    #[test]
+    fn the_second_member_of_a_host_returns_to_the_program_from_before_the_first() {
+        for (is_level_released, expected) in [(false, "1"), (true, "2")] {
+            let dir = tempfile::tempdir().unwrap();
+            let open = || Installation::open(dir.path(), DataDir::create(&dir.path().join("state")).unwrap()).unwrap();
+            let files = [File { path: "usr/bin/balsa".into(), is_executable: true, content: b"2".into() }];
+            replace(&open().program(), b"1", true).unwrap();
+            open().start_trial("master/a", "d", &files).unwrap();
+            open().commit(&["master/a".into(), "worker/a".into()]).unwrap();
+            if is_level_released {
+                open().forget_previous().unwrap();
+            }
+            open().start_trial("worker/a", "d", &files).unwrap();
+            open().undo().unwrap();
+            assert_eq!(std::fs::read_to_string(open().program()).unwrap(), expected);
+            assert_eq!(open().has_lost("master/a", "d"), !is_level_released);
+        }
     }
 }
