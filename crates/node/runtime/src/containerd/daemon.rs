@@ -394,6 +394,8 @@ disabled_plugins = ["io.containerd.internal.v1.opt", "io.containerd.snapshotter.
 [plugins."io.containerd.grpc.v1.cri"]
   restrict_oom_score_adj = {restrict}
   enable_cdi = true
+  enable_unprivileged_ports = true
+  enable_unprivileged_icmp = true
   enable_selinux = {selinux}
   sandbox_image = "{PAUSE_IMAGE}"
   netns_mounts_under_state_dir = true
