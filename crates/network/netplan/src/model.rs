@@ -60,6 +60,9 @@ pub struct Node {
     pub links: Vec<IpNet>,
     pub pod_cidrs: Vec<IpNet>,
     pub zone: CompactString,
+    /// It has `PROXY_PEER_CAPABILITY`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub marks_proxy: bool,
 }
 
 /// A port of a Service, an EndpointSlice or a pod.

@@ -43,6 +43,7 @@ pub fn node(node: &Value) -> model::Node {
         links: links.split(',').filter_map(|link| link.parse().ok()).collect(),
         pod_cidrs: parsed(node.items("spec.podCIDRs")),
         zone: node.label(ZONE).unwrap_or("").into(),
+        marks_proxy: objects::kinds::node::has_capability(node, crate::PROXY_PEER_CAPABILITY),
     }
 }
 

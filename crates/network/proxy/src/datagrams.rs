@@ -83,7 +83,7 @@ fn open(port: u16, peer: Peer, listener: &Arc<UdpSocket>, shared: &Shared) -> Op
     let entry = shared.routes.read().find_udp_rule(port)?.clone();
     let (upstream, _slot) = (entry.backend(filters::draw())?, shared.shares.flows.try_take(entry.route.1.0.clone())?);
     let target = upstream.targets[send::first(&upstream.targets, Preference::LeastLoad, shared)?.0];
-    let socket = Socket::new(Domain::for_address(target), Type::DGRAM.nonblocking(), None).ok()?;
+    let socket = crate::dial::socket(target, Type::DGRAM).ok()?;
     socket.connect(&target.into()).ok()?;
     let backend = Arc::new(UdpSocket::from_std(socket.into()).ok()?);
     let responses =

@@ -15,6 +15,7 @@ mod connection;
 mod cors;
 pub mod counts;
 mod datagrams;
+mod dial;
 mod exchange;
 mod filters;
 mod forward;

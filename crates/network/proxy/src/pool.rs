@@ -16,7 +16,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
 
 /// A pod on a live node accepts a connection at once, and one lost SYN is resent after a second.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -114,7 +113,7 @@ impl Pool {
     ) -> io::Result<Sender> {
         let (address, scheme, _) = target;
         let connect = async {
-            let stream = TcpStream::connect(address).await?;
+            let stream = crate::dial::connect(address).await?;
             stream.set_nodelay(true)?;
             if !scheme.is_tls() {
                 return self.over(Joining(stream), target).await;

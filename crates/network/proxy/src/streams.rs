@@ -7,7 +7,6 @@ use netplan::entry::{Entry, Filter};
 use std::io;
 use std::sync::Arc;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
-use tokio::net::TcpStream;
 
 /// `start` has already been read from the client. Without a usable route, the connection is closed.
 pub(super) async fn relay(
@@ -41,7 +40,7 @@ pub(super) async fn relay(
     let Some((first, _load)) = send::first(&targets, Preference::LeastLoad, &client.shared) else { return Ok(()) };
     for target in targets.iter().cycle().skip(first).take(send::ATTEMPTS_MAX) {
         let Ok(Ok(mut backend)) =
-            tokio::time::timeout(pool::connect_timeout(upstream), TcpStream::connect(target)).await
+            tokio::time::timeout(pool::connect_timeout(upstream), crate::dial::connect(*target)).await
         else {
             continue;
         };

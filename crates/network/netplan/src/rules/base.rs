@@ -16,6 +16,7 @@ pub(crate) fn plan(context: Context, out: &mut Contribution) {
             sets(family, &mut out.items);
             nat(context, family, &mut out.items);
             filter(context, family, &mut out.items);
+            super::proxy_peer::plan(context, family, &mut out.items);
         }
     }
     if let Some(dns) = context.cluster.settings.dns {

@@ -2,6 +2,7 @@
 
 pub(crate) mod base;
 pub(crate) mod policy;
+pub(crate) mod proxy_peer;
 mod ranges;
 pub(crate) mod service;
 

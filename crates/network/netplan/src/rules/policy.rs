@@ -6,7 +6,7 @@
 //! Rules: kubernetes.io/docs/concepts/services-networking/network-policies.
 
 use super::ranges::{self, Range};
-use super::{Context, of_family, outside};
+use super::{Context, of_family, outside, proxy_peer};
 use crate::model::{IpBlock, Name, Pod, Policy, PolicyPeer, PolicyPort, PolicyRule, Port, Protocol};
 use crate::nft::{Family, Item, Items, digest_name};
 use crate::planner::Contribution;
@@ -290,6 +290,11 @@ impl<'a> Compiler<'a> {
             items.set(family, &set, format!("type {}", family.address_type()));
             selected.iter().for_each(|(_, address)| items.element(family, &set, address, ""));
             peers.push(format!("{other_end} @{set} "));
+        }
+        if direction == Direction::Ingress
+            && rule.peers.iter().any(|peer| proxy_peer::is_selected(self.context, namespace, peer))
+        {
+            peers.push(proxy_peer::matcher(family));
         }
         let allowed = |(cidr, except): &(IpNet, Vec<IpNet>)| {
             ranges::without(

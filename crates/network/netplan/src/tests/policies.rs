@@ -36,3 +36,22 @@ fn a_large_selector_counts_against_the_budget_of_its_namespace() {
     (0..5_001).for_each(|i| worker.set(&format!("pod/other/{i}"), json!({})));
     assert!(worker.update().problems.iter().any(|problem| problem.contains("too large")));
 }
+
+#[test]
+fn the_proxies_of_current_workers_are_peers_in_kube_system() {
+    let (system, (key, value)) = (json!({"matchLabels": {"name": "kube-system"}}), crate::PROXY_LABEL);
+    for (peer, expected) in [
+        (json!({"namespaceSelector": system}), true),
+        (json!({"namespaceSelector": system, "podSelector": {"matchLabels": {key: value}}}), true),
+        (json!({"namespaceSelector": system, "podSelector": {"matchLabels": {key: "other"}}}), false),
+        (json!({"podSelector": {}}), false),
+    ] {
+        let mut worker = guarded(json!({}), json!({}));
+        worker.set("namespace/kube-system", &system["matchLabels"]);
+        worker.set("node/new", json!({"addresses": ["192.0.2.2"], "marks_proxy": true}));
+        worker.set("networkpolicy/shop/only", json!({"policyTypes": ["Ingress"], "ingress": [{"from": [peer]}]}));
+        let script = crate::nft::script(&worker.update().rules);
+        assert!(script.contains("proxies { 192.0.2.2 }"), "{script}");
+        assert_eq!(script.contains("@proxies"), expected, "{peer}");
+    }
+}
