@@ -3,6 +3,7 @@
 //! A worker lists those that it has among its capabilities. The scheduler avoids a node that lacks one, and a pod that
 //! is bound to such a node anyway is kept from its worker.
 
+use crate::compose::{COPY_IMAGE, DECLARED_VOLUMES, FILL_FROM_IMAGE, USER};
 use crate::kinds::unrunnable::contexts;
 use crate::strategy::Objects;
 use crate::{Key, Value, ValueExt, registry};
@@ -22,6 +23,10 @@ pub enum Feature {
     StopSignal,
     /// Inline CSI volumes and raw block devices.
     VolumeDrivers,
+    /// The annotations of `compose` that read the image.
+    ImageContents,
+    /// The pod holds a claim for `balsa volume copy`.
+    VolumeCopies,
     /// The handler of the pod's RuntimeClass.
     Handler(String),
     /// The name of a RuntimeClass that does not exist. No node has this feature.
@@ -41,6 +46,8 @@ impl Feature {
             Feature::SeLinux => "selinux".into(),
             Feature::StopSignal => "stop-signal".into(),
             Feature::VolumeDrivers => crate::kinds::node::CAPABILITY_VOLUME_DRIVERS.into(),
+            Feature::ImageContents => "image-contents".into(),
+            Feature::VolumeCopies => "volume-copies".into(),
             Feature::Handler(name) => format!("handler/{name}").into(),
             Feature::MissingClass(name) => format!("missing-class/{name}").into(),
         }
@@ -61,6 +68,10 @@ impl fmt::Display for Feature {
             Feature::VolumeDrivers => {
                 f.write_str("csi volumes and volumeDevices (needs a current worker with containerd)")
             }
+            Feature::ImageContents => {
+                f.write_str("users and volumes from the image (needs a current worker with containerd)")
+            }
+            Feature::VolumeCopies => f.write_str("balsa volume copy (needs a current worker with containerd)"),
             Feature::Handler(name) => write!(f, "the runtime handler {name:?}"),
             Feature::MissingClass(name) => write!(f, "the RuntimeClass {name:?}, which does not exist"),
         }
@@ -96,6 +107,11 @@ pub fn of_spec(pod: &Value) -> Vec<Feature> {
             spec.items("volumes").iter().any(|volume| !volume.at("csi").is_null())
                 || containers().any(|container| !container.items("volumeDevices").is_empty()),
         ),
+        (
+            Feature::ImageContents,
+            [USER, FILL_FROM_IMAGE, DECLARED_VOLUMES].iter().any(|key| pod.annotation(key).is_some()),
+        ),
+        (Feature::VolumeCopies, containers().any(|container| container.text("image") == COPY_IMAGE)),
         (Feature::StopSignal, containers().any(|container| !container.text("lifecycle.stopSignal").is_empty())),
     ];
     uses.into_iter().filter(|(_, is_used)| *is_used).map(|(feature, _)| feature).collect()
@@ -132,6 +148,7 @@ mod tests {
         let container = |fields: Value| json!({"containers": [fields]});
         for (spec, expected) in [
             (json!({"resources": {"limits": {"cpu": "1"}}}), Feature::PodResources),
+            (container(json!({"image": COPY_IMAGE})), Feature::VolumeCopies),
             (json!({"hostUsers": false}), Feature::UserNamespaces),
             (json!({"volumes": [{"image": {"reference": "a"}}]}), Feature::ImageVolumes),
             (container(json!({"volumeMounts": [{"recursiveReadOnly": "Enabled"}]})), Feature::RecursiveReadOnly),
@@ -141,6 +158,7 @@ mod tests {
         ] {
             assert_eq!(of_spec(&json!({"spec": spec})), [expected]);
         }
+        assert_eq!(of_spec(&json!({"metadata": {"annotations": {USER: "app"}}})), [Feature::ImageContents]);
         let plain = json!({"hostUsers": true, "resources": {}, "securityContext": {"seLinuxOptions": {}}});
         assert_eq!(of_spec(&json!({"spec": plain})), []);
     }

@@ -6,6 +6,7 @@
 //! fields. The record of truth is JSON.
 
 pub mod budget;
+pub mod compose;
 pub mod destination;
 pub mod features;
 pub mod fence;

@@ -1,0 +1,69 @@
+//! The annotations that give an object a behavior of Docker Compose, and the names that `balsa volume copy` uses.
+//!
+//! `balsa import` writes them. docs/reference/compose.md describes each.
+
+use serde::{Deserialize, Serialize};
+
+/// On a pod: `USER` or `USER:GROUP`, which are resolved in the image.
+pub const USER: &str = "balsa.dev/user";
+/// On a pod: the volumes that get the image's files while they are empty, separated by commas.
+pub const FILL_FROM_IMAGE: &str = "balsa.dev/fill-from-image";
+/// On a pod: the volume that holds each `VOLUME` of an image.
+pub const DECLARED_VOLUMES: &str = "balsa.dev/declared-volumes";
+/// The reason of the event for such a `VOLUME` in an `emptyDir`.
+pub const UNKEPT_VOLUME: &str = "VolumeNotPersistent";
+/// On a pod: a label, a scheduling gate, and an annotation with a JSON list of `Dependency`.
+pub const DEPENDS_ON: &str = "balsa.dev/depends-on";
+pub const DEPENDENCIES_MAX: usize = 64;
+/// On a Job: a pod that is deleted neither succeeds nor fails.
+pub const REPLACE_DELETED_PODS: &str = "balsa.dev/replace-deleted-pods";
+/// On a Service: its cluster IP also forwards the ports and protocols that it does not list.
+pub const ALL_PORTS: &str = "balsa.dev/all-ports";
+/// On a Service with `publishNotReadyAddresses`: pods that are not ready get traffic only while none is ready.
+pub const PREFER_READY: &str = "balsa.dev/prefer-ready";
+/// The image of a pod that only holds a claim for a copy. It is never pulled.
+pub const COPY_IMAGE: &str = "balsa.invalid/volume-copy";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum WorkloadKind {
+    Deployment,
+    DaemonSet,
+    Job,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Condition {
+    Started,
+    Ready,
+    Complete,
+}
+
+/// A workload in the pod's namespace.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Dependency {
+    pub kind: WorkloadKind,
+    pub name: String,
+    pub condition: Condition,
+}
+
+/// The command of an `exec` in a pod with `COPY_IMAGE`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CopyCommand {
+    Read,
+    Write,
+    Overwrite,
+}
+
+impl CopyCommand {
+    pub fn name(self) -> &'static str {
+        match self {
+            CopyCommand::Read => "balsa.dev/read-volume",
+            CopyCommand::Write => "balsa.dev/write-volume",
+            CopyCommand::Overwrite => "balsa.dev/overwrite-volume",
+        }
+    }
+
+    pub fn parse(name: &str) -> Option<CopyCommand> {
+        [CopyCommand::Read, CopyCommand::Write, CopyCommand::Overwrite].into_iter().find(|one| one.name() == name)
+    }
+}
