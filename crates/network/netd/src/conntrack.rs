@@ -25,7 +25,10 @@ fn is_stale(changes: &Frontends, own: &BTreeSet<IpAddr>, frontend: SocketAddr, t
     match changes.get(&Frontend { address: Some(address), port }).or_else(on_any_address).map(|change| &change.new) {
         Some(Some(targets)) => !targets.contains(&target),
         Some(None) => target != frontend,
-        None => false,
+        // The port 0 stands for all ports of an address.
+        None => changes.get(&Frontend { address: Some(address), port: 0 }).is_some_and(|change| {
+            change.new.as_ref().is_none_or(|targets| !targets.contains(&SocketAddr::new(target.ip(), 0)))
+        }),
     }
 }
 
@@ -135,6 +138,7 @@ mod tests {
         let now = |targets: &[&str]| Change { old: None, new: Some(targets.iter().map(|one| address(one)).collect()) };
         let changes = Frontends::from([
             (Frontend { address: "10.96.0.5".parse().ok(), port: 53 }, now(&["10.1.0.2:53"])),
+            (Frontend { address: "10.96.0.7".parse().ok(), port: 0 }, now(&["10.1.0.2:0"])),
             (Frontend { address: None, port: 30053 }, now(&["10.1.0.2:53"])),
             (Frontend { address: None, port: 7 }, Change { old: None, new: None }),
         ]);
@@ -142,6 +146,8 @@ mod tests {
         for (frontend, target, expected) in [
             ("10.96.0.5:53", "10.1.0.2:53", false),
             ("10.96.0.5:53", "10.1.0.9:53", true),
+            ("10.96.0.7:99", "10.1.0.2:99", false),
+            ("10.96.0.7:99", "10.1.0.9:99", true),
             ("10.96.0.6:53", "10.1.0.9:53", false),
             ("192.0.2.1:30053", "192.0.2.1:30053", true),
             ("192.0.2.2:30053", "192.0.2.2:30053", false),

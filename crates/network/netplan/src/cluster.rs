@@ -145,10 +145,14 @@ impl Cluster {
 
     /// The endpoints behind a Service port, each with its target port.
     pub fn endpoints<'a>(&'a self, service: &'a Name, port: &'a Port) -> impl Iterator<Item = (&'a Endpoint, u16)> {
-        self.slices_of(service).flat_map(move |slice| {
+        let is_healthy = |endpoint: &Endpoint| endpoint.serving && !endpoint.terminating;
+        let only_healthy = self.services.get(service).is_some_and(|service| service.prefers_ready)
+            && self.slices_of(service).flat_map(|slice| &slice.endpoints).any(is_healthy);
+        let all = self.slices_of(service).flat_map(move |slice| {
             let target = slice.ports.iter().find(|target| target.name == port.name && target.protocol == port.protocol);
             target.into_iter().flat_map(|target| slice.endpoints.iter().map(|endpoint| (endpoint, target.port)))
-        })
+        });
+        all.filter(move |(endpoint, _)| !only_healthy || is_healthy(endpoint))
     }
 
     pub fn services_in<'a>(&'a self, namespace: &'a str) -> impl Iterator<Item = (&'a Name, &'a Service)> {

@@ -103,6 +103,12 @@ pub struct Service {
     /// The value of `project::PROXY_GUESTS_ANNOTATION`.
     #[serde(skip_serializing_if = "str::is_empty")]
     pub proxy_guests: CompactString,
+    /// See `objects::compose::ALL_PORTS`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub all_ports: bool,
+    /// See `objects::compose::PREFER_READY`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub prefers_ready: bool,
 }
 
 /// The part of a Service that concerns traffic from outside the cluster.

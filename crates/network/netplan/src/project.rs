@@ -73,6 +73,8 @@ pub fn service(object: &Value) -> model::Service {
         preference: Deserialize::deserialize(spec.at("trafficDistribution")).unwrap_or_default(),
         external: (external != External::default()).then(|| Box::new(external)),
         proxy_guests: object.annotation(PROXY_GUESTS_ANNOTATION).unwrap_or("").into(),
+        all_ports: object.annotation(objects::compose::ALL_PORTS) == Some("true"),
+        prefers_ready: object.annotation(objects::compose::PREFER_READY) == Some("true"),
     }
 }
 

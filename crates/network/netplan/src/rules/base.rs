@@ -40,6 +40,7 @@ fn sets(family: Family, items: &mut Items) {
     let address = family.address_type();
     let frontend = format!("type {address} . inet_proto . inet_service");
     items.set(family, "services", format!("{frontend} : verdict"));
+    items.set(family, "all_ports", format!("type {address} : verdict"));
     items.set(family, "node_ports", "type inet_proto . inet_service : verdict");
     // External addresses and ports of Services that have no endpoints.
     items.set(family, "closed", frontend);
@@ -59,6 +60,7 @@ fn nat(context: Context, family: Family, items: &mut Items) {
         dispatch.push(format!("{f} daddr {dns} meta l4proto {{ tcp, udp }} th dport 53 dnat to {server}"));
     }
     dispatch.push(format!("{f} daddr . meta l4proto . th dport vmap @services"));
+    dispatch.push(format!("{f} daddr vmap @all_ports"));
     dispatch.push(format!("fib daddr type local {f} daddr != {loopback} meta l4proto . th dport vmap @node_ports"));
     dispatch.push("fib daddr type local jump host_ports".into());
     items.chain(family, "dispatch", &dispatch);

@@ -46,7 +46,9 @@ fn cost(context: Context, name: &Name, service: &Service, external: &External) -
     let n_endpoints: usize = context.cluster.slices_of(name).map(|slice| slice.endpoints.len()).sum();
     let has_node_ports = service.ports.iter().any(|port| port.node_port.is_some());
     let n_addresses = 1 + usize::from(has_node_ports) + external.external_ips.len() + external.load_balancer_ips.len();
-    let per_endpoint = n_addresses + if service.affinity_seconds.is_some() { AFFINITY_COST } else { 0 };
+    let per_endpoint = n_addresses
+        + usize::from(service.all_ports)
+        + if service.affinity_seconds.is_some() { AFFINITY_COST } else { 0 };
     service.ports.len().saturating_mul(n_endpoints.max(1)).saturating_mul(per_endpoint)
 }
 
@@ -94,10 +96,13 @@ pub(crate) fn plan(context: Context, name: &Name, service: &Service, out: &mut C
         // An external address must not capture the traffic of another Service's cluster IP, or of a pod.
         let is_usable = |ip: &&IpAddr| Family::of(**ip) == family && !ranges().any(|range| range.contains(*ip));
         let strangers = strangers(external, family, out);
-        for port in &service.ports {
+        for (position, port) in service.ports.iter().enumerate() {
             let balanced = Balanced::new(context, name, service, port, family);
             if Some(*cluster_ip) != context.cluster.settings.dns {
                 balanced.internal(*cluster_ip, out);
+                if service.all_ports && position == 0 {
+                    balanced.other_ports(*cluster_ip, out);
+                }
             }
             if let Some(node_port) = port.node_port.filter(|_| !external.is_gateway) {
                 balanced.external(Frontend { address: None, port: node_port }, external, None, out);
@@ -174,6 +179,24 @@ impl<'a> Balanced<'a> {
             let verdict = self.pick(frontend, is_local, out);
             out.items.element(self.family, "services", self.key(frontend), verdict);
         }
+    }
+
+    /// Forwards everything that the Service does not list to the same port of an endpoint.
+    fn other_ports(&self, address: IpAddr, out: &mut Contribution) {
+        let (f, targets) = (self.family, if self.service.internal_local { &self.local } else { &self.cluster });
+        let targets = Vec::from_iter(targets.iter().map(|target| SocketAddr::new(target.ip(), 0)));
+        out.add_udp(Protocol::Udp, Frontend { address: Some(address), port: 0 }, &targets);
+        if targets.is_empty() {
+            return;
+        }
+        let (name, lookup) =
+            (format!("all_ports_{}", targets.len()), format!("{f} daddr . numgen random mod {}", targets.len()));
+        out.items.set(f, &name, format!("typeof {lookup} : {f} daddr"));
+        out.items.chain(f, &name, &[mark_connection(), format!("dnat {f} to {lookup} map @{name}")]);
+        for (slot, target) in targets.iter().enumerate() {
+            out.items.element(f, &name, format_args!("{address} . {slot}"), target.ip());
+        }
+        out.items.element(f, "all_ports", address, format_args!("goto {name}"));
     }
 
     /// `strangers` matches the clients that are dropped.

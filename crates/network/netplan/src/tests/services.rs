@@ -129,3 +129,19 @@ fn pods_reach_a_local_service_through_a_node_without_endpoints() {
     let script = nft::script(&worker.update().rules);
     assert!(script.contains("ip saddr @nodes meta mark set") && script.contains("nodes { 192.0.2.1"), "{script}");
 }
+
+#[test]
+fn all_ports_lead_to_the_healthy_endpoints_or_else_to_any() {
+    use objects::compose::{ALL_PORTS, PREFER_READY};
+    let annotated =
+        json!({"metadata": {"annotations": {ALL_PORTS: "true", PREFER_READY: "true"}}, "spec": web(json!({}))});
+    let unhealthy = json!({"addresses": ["10.244.2.1"], "conditions": {"ready": true, "serving": false}});
+    for (endpoints, host) in [(json!([unhealthy]), 1), (json!([unhealthy, {"addresses": ["10.244.2.2"]}]), 2)] {
+        let mut worker = Worker::new();
+        worker.service("web", web(json!({})), endpoints);
+        worker.set("service/shop/web", crate::project::service(&annotated));
+        let script = nft::script(&worker.update().rules);
+        super::kernel::Kernel::default().run(&script);
+        assert!(script.contains(&format!("all_ports_1 {{ 10.96.0.20 . 0 : 10.244.2.{host} }}")), "{script}");
+    }
+}
