@@ -199,3 +199,14 @@ fn a_job_runs_as_many_pods_as_its_quota_allows() {
     let events = cluster.keys(registry::EVENT);
     assert_eq!(events.iter().filter(|event| cluster.field(event, "reason") == "SuccessfulCreate").count(), 3);
 }
+
+#[test]
+fn an_annotated_job_replaces_a_deleted_pod_that_exits_with_zero() {
+    let (mut cluster, job) = job(json!({"podReplacementPolicy": "Failed", "backoffLimit": 0}));
+    cluster.patch(&job, json!({"metadata": {"annotations": {objects::compose::REPLACE_DELETED_PODS: "true"}}}));
+    let pod = cluster.active()[0].clone();
+    cluster.delete(&pod, "Background");
+    cluster.patch(&pod, json!({"status": {"phase": "Succeeded"}}));
+    assert_eq!((cluster.outcome(&job).as_str(), cluster.active().len()), ("0/0 -", 1));
+    assert_eq!(cluster.exit(0).outcome(&job), "1/0 CompletionsReached");
+}

@@ -96,6 +96,10 @@ impl Tally {
     }
 
     fn count(&mut self, job: &Value, record: &Arc<Record>) {
+        // A server exits with 0 when it is asked to stop.
+        if record.header.deletion.is_some() && job.annotation(objects::compose::REPLACE_DELETED_PODS) == Some("true") {
+            return self.counted.push(record.clone());
+        }
         let index = index_of(record).filter(|index| is_indexed(job) && self.is_open(job, *index));
         if record.header.phase.as_deref() == Some("Succeeded") {
             self.succeeded += 1;
