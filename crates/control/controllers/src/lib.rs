@@ -216,6 +216,7 @@ const CONTROLLERS: &[Definition] = &[
     cluster::storage::SIZED_CLASS_CONTROLLER,
     cluster::storage::snapshots::CONTROLLER,
     cluster::storage::backups::CONTROLLER,
+    workloads::dependencies::CONTROLLER,
 ];
 
 /// In `Definition::watches`: objects of every kind.

@@ -6,6 +6,7 @@ pub(crate) mod burst;
 pub(crate) mod claim;
 pub(crate) mod cron_job;
 pub(crate) mod daemon_set;
+pub(crate) mod dependencies;
 pub(crate) mod deployment;
 pub(crate) mod disruption;
 pub(crate) mod history;
