@@ -231,6 +231,10 @@ fn run() -> u8 {
         let thawed = disks::run_watchdog(&std::env::args().nth(2).unwrap_or_default());
         return thawed.inspect_err(|error| eprintln!("cannot thaw a volume: {error:#}")).is_err().into();
     }
+    if std::env::args_os().nth(1).is_some_and(|verb| verb == runtime::copy::confined::COMMAND) {
+        runtime::copy::confined::run(&std::env::args().nth(2).unwrap_or_default());
+        return 0;
+    }
     // Those that outlive whoever started them keep nothing of his open.
     if std::env::args_os().nth(1).is_some_and(|verb| ["master", "worker", "process-shim"].iter().any(|v| verb == *v)) {
         runtime::inherited::close();

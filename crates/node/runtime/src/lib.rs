@@ -6,6 +6,7 @@
 pub mod cgroup;
 pub mod cgroup_tree;
 pub mod containerd;
+pub mod copy;
 pub mod counters;
 pub mod files;
 pub mod guard;
