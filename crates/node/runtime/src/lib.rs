@@ -118,6 +118,8 @@ pub struct Features {
     /// Pods have cgroups, and the limits of running containers can change.
     pub resizing: bool,
     pub stop_signals: bool,
+    /// Files can be copied from images and into volumes.
+    pub copies: bool,
     pub strict_groups: bool,
     pub image_volumes: bool,
     /// Older versions of containerd ignore the path and mount the whole image.
@@ -195,6 +197,13 @@ pub enum AppArmor {
     Unconfined,
 }
 
+/// An empty volume that gets the image's files at `path` before its container starts.
+#[derive(Clone, Debug)]
+pub struct Fill {
+    pub volume: copy::confined::Volume,
+    pub path: String,
+}
+
 #[derive(Clone, Debug, Default)]
 pub struct ContainerSpec {
     pub name: String,
@@ -205,6 +214,7 @@ pub struct ContainerSpec {
     pub env: Vec<(String, String)>,
     pub working_dir: String,
     pub mounts: Vec<Mount>,
+    pub fills: Vec<Fill>,
     /// Relative to the sandbox's log folder.
     pub log_file: String,
     pub limits: Limits,
@@ -379,6 +389,10 @@ pub trait Runtime: Send + Sync + 'static {
     async fn remove_sandbox(&self, id: &str) -> Result<(), Error>;
     /// What is known of an image that is here.
     async fn image(&self, image: &str) -> Result<Option<Image>, Error>;
+    /// The path of each `VOLUME` of an image that is present.
+    async fn declared_volumes(&self, _image: &str) -> Result<Vec<String>, Error> {
+        Ok(Vec::new())
+    }
     async fn pull_image(&self, image: &str, login: Option<&Login>) -> Result<(), Error>;
     /// A number that changes while any download makes progress.
     async fn pull_progress(&self) -> u64 {

@@ -25,7 +25,7 @@ mod tasks {
     #![allow(clippy::all, missing_docs)]
     tonic::include_proto!("containerd.services.tasks.v1");
 }
-mod containers {
+pub(super) mod containers {
     #![allow(clippy::all, missing_docs)]
     tonic::include_proto!("containerd.services.containers.v1");
 }

@@ -23,6 +23,7 @@ pub(super) fn of(version: &str, status: &cri::StatusResponse) -> Features {
     Features {
         resizing: true,
         stop_signals: true,
+        copies: true,
         strict_groups: status.features.is_some_and(|features| features.supplemental_groups_policy),
         image_volumes: numbers(version) >= [2, 1, 0],
         image_sub_paths: numbers(version) >= [2, 2, 0],

@@ -9,6 +9,7 @@ mod daemon;
 mod exec;
 mod external;
 mod features;
+mod image_contents;
 mod limits;
 mod programs;
 mod project_quota;
@@ -492,7 +493,7 @@ impl Runtime for ContainerdRuntime {
     }
 
     async fn image(&self, image: &str) -> Result<Option<Image>, Error> {
-        let call = cri::ImageStatusRequest { image: Some(cri::ImageSpec { image: image.into() }) };
+        let call = cri::ImageStatusRequest { image: Some(cri::ImageSpec { image: image.into() }), verbose: false };
         let status = within(QUICK, self.image_client().image_status(request(call, QUICK))).await.map_err(failed)?;
         Ok(status.image.map(|image| Image {
             user: match (image.uid, image.username.as_str()) {
@@ -501,6 +502,10 @@ impl Runtime for ContainerdRuntime {
                 (None, name) => name.into(),
             },
         }))
+    }
+
+    async fn declared_volumes(&self, image: &str) -> Result<Vec<String>, Error> {
+        self.volumes_of_image(image).await
     }
 
     async fn pull_image(&self, image: &str, login: Option<&Login>) -> Result<(), Error> {
@@ -635,6 +640,12 @@ impl Runtime for ContainerdRuntime {
             Some(container) => container.id,
             None => self.create_container(sandbox, pod, spec).await?,
         };
+        for fill in &spec.fills {
+            if let Err(error) = self.fill(&pod.namespace, &id, fill).await {
+                self.remove_container(&id).await?;
+                return Err(error);
+            }
+        }
         let call = request(cri::StartContainerRequest { container_id: id.clone() }, SLOW);
         within(SLOW, self.client().start_container(call)).await.map_err(failed)?;
         Ok(format!("containerd://{id}"))
