@@ -129,7 +129,12 @@ pub(crate) fn worker_call(request: &Request, view: &View) -> Result<Step, Status
     }
     // A container is reported as waiting while its postStart hook runs.
     let is_starting = ever_ran && ["ContainerCreating", "PodInitializing"].contains(&waiting);
-    if request.subresource != "log" && !is_starting && status.is_none_or(|status| status.at("state.running").is_null())
+    // The placeholder of a volume copy never runs.
+    let is_copy = all().any(|c| c.text("name") == container && c.text("image") == objects::compose::COPY_IMAGE);
+    if request.subresource != "log"
+        && !is_starting
+        && !is_copy
+        && status.is_none_or(|status| status.at("state.running").is_null())
     {
         return Err(Status::bad_request(format!("container {container:?} of pod {name:?} is not running")));
     }

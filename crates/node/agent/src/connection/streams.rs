@@ -2,6 +2,7 @@
 
 use crate::connection::frames::{CLOSE, Failed, STDOUT, param};
 use crate::connection::masters::Incoming;
+use crate::volumes::transfers;
 use crate::{Shared, logs};
 use futures::StreamExt;
 use objects::{Value, ValueExt};
@@ -29,6 +30,9 @@ pub(crate) async fn serve(shared: &Arc<Shared>, master: &str, open: pb::OpenStre
     let mut incoming = shared.options.masters.stream(master, receiver).await?;
     let result = match open.what.as_str() {
         "log" => log(shared, &open, &sender, &mut incoming).await,
+        "exec" if let Some(command) = transfers::command_of(&open) => {
+            transfers::serve(&shared.volumes, (&open.pod_uid, command), &sender, &mut incoming).await
+        }
         "exec" | "attach" => exec(shared, &open, &sender, &mut incoming).await,
         "search" => search(shared, &sender, &mut incoming).await,
         "metrics" => metrics(shared, &open, &sender).await,

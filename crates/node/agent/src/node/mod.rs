@@ -263,6 +263,8 @@ pub(crate) fn features(runtime: &runtime::Features, handler: &str) -> Vec<Featur
         (Feature::StrictGroups, runtime.strict_groups),
         (Feature::SeLinux, runtime.selinux),
         (Feature::StopSignal, runtime.stop_signals),
+        (Feature::ImageContents, runtime.copies),
+        (Feature::VolumeCopies, runtime.copies),
     ];
     let handlers = runtime.handlers.keys().filter(|name| !name.is_empty()).map(|name| Feature::Handler(name.clone()));
     all.into_iter().filter(|(_, has)| *has).map(|(feature, _)| feature).chain(handlers).collect()

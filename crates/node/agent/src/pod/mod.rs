@@ -5,6 +5,7 @@ pub(crate) mod broken;
 pub mod caches;
 pub(crate) mod environment;
 pub(crate) mod fence;
+mod image_contents;
 pub(crate) mod last_words;
 mod retries;
 pub(crate) mod sizes;
@@ -543,6 +544,7 @@ impl Task<'_> {
     }
 
     fn clean_volumes(&self) {
+        self.shared.volumes.offers.withdraw(&self.uid);
         let dir = self.volumes();
         if dir.exists()
             && let Err(error) = tasks::blocking(|| volumes::remove(&dir))

@@ -137,6 +137,41 @@ impl Task<'_> {
         Ok(mounts)
     }
 
+    /// `None` for the placeholder of a volume copy, whose container never starts.
+    fn mounts_or_offer(
+        &self,
+        sources: &Sources,
+        container: &Value,
+        attempt: u32,
+    ) -> Result<Option<Vec<Mount>>, Missing> {
+        let (pod, dir) = (&self.assignment.pod, self.volumes());
+        if container.text("image") == objects::compose::COPY_IMAGE {
+            self.shared.volumes.offers.add(pod, container, &self.mounts(sources, container, attempt)?, &dir)?;
+            return Ok(None);
+        }
+        volumes::transfers::require_finished(pod, &dir)?;
+        self.mounts(sources, container, attempt).map(Some)
+    }
+
+    /// Completes the user from the image, which is present.
+    async fn set_user(&self, container: &Value, spec: &mut runtime::ContainerSpec) -> Result<(), Refused> {
+        let config = |message: String| ("CreateContainerConfigError", message);
+        super::image_contents::set_user(&self.assignment.pod, container, spec).map_err(config)?;
+        if environment::must_not_be_root(&self.assignment.pod, container) && spec.run_as_user.is_none() {
+            let user = self.inspect(&spec.image).await?.unwrap_or_default().user;
+            environment::check_not_root(&user).map_err(config)?;
+        }
+        // containerd rejects a group without a user.
+        if spec.run_as_group.is_some() && spec.run_as_user.is_none() {
+            let user = self.inspect(&spec.image).await?.unwrap_or_default().user;
+            match user.parse() {
+                Ok(uid) => spec.run_as_user = Some(uid),
+                Err(_) => spec.run_as_username = user,
+            }
+        }
+        Ok(())
+    }
+
     /// Starts an attempt at a container, once its image is here.
     pub(crate) async fn start(&mut self, name: &str, attempt: u32, world: &World) -> Result<(), Refused> {
         let runtime = self.shared.options.runtime.clone();
@@ -178,27 +213,20 @@ impl Task<'_> {
             &self.shared.logs,
             runtime::host_logs::Pod { namespace, name: pod_name, uid: &self.uid },
         );
-        let mounts = crate::tasks::blocking(|| self.mounts(&sources, &container, attempt)).map_err(config)?;
+        let mounts = crate::tasks::blocking(|| self.mounts_or_offer(&sources, &container, attempt)).map_err(config)?;
+        let Some(mounts) = mounts else { return Err((crate::images::PULLING, String::new())) };
         let profiles = self.shared.options.dir.join("seccomp");
         let host = specs::Host { seccomp_profiles: &profiles, memory_bytes: node.machine.memory_bytes };
         let mut spec = specs::container(&self.assignment.pod, &container, attempt, env, &host).map_err(config)?;
         self.volume_images(name).await?;
         self.image(name, &image, container.text("imagePullPolicy")).await?;
-        if environment::must_not_be_root(&self.assignment.pod, &container) && spec.run_as_user.is_none() {
-            let user = self.inspect(&image).await?.unwrap_or_default().user;
-            environment::check_not_root(&user).map_err(config)?;
-        }
-        // containerd rejects a group without a user.
-        if spec.run_as_group.is_some() && spec.run_as_user.is_none() {
-            let user = self.inspect(&image).await?.unwrap_or_default().user;
-            match user.parse() {
-                Ok(uid) => spec.run_as_user = Some(uid),
-                Err(_) => spec.run_as_username = user,
-            }
-        }
+        self.set_user(&container, &mut spec).await?;
         let target = world.latest(container.text("targetContainerName"));
         let running = target.filter(|target| matches!(target.state, podlife::State::Running { .. }));
         (spec.mounts, spec.process_namespace_of) = (mounts, running.map(|target| target.id.clone()));
+        let sources =
+            Sources { assignment: &self.assignment, host_ip: &address, pod_ip: &ip, allocatable: &allocatable };
+        self.add_image_contents(&sources, &container, &mut spec).await.map_err(config)?;
         spec.devices.extend(block_devices);
         spec.keeps_projects = volumes::drivers::has_project_quota(&self.shared.volumes, &self.uid).map_err(config)?;
         for grant in self.devices(&container).await.map_err(config)? {

@@ -14,6 +14,7 @@ pub(crate) mod memory;
 pub(crate) mod ownership;
 pub(crate) mod published;
 mod sub_path;
+pub(crate) mod transfers;
 pub(crate) mod usage;
 
 use crate::assigned::Pods;
@@ -47,6 +48,7 @@ pub(crate) struct State {
     pub(crate) volume_calls: calls::Calls,
     pub(crate) paused: Arc<copies::Paused>,
     pub(crate) mounts: Arc<drivers::Mounts>,
+    pub(crate) offers: transfers::Offers,
 }
 
 impl State {
@@ -56,6 +58,7 @@ impl State {
             jobs: jobs::masters::Jobs::default(),
             volume_calls: calls::Calls::default(),
             paused: Arc::default(),
+            offers: transfers::Offers::default(),
             mounts: Arc::new(drivers::Mounts::load(&options)),
             events,
             up,
@@ -470,6 +473,8 @@ pub(crate) fn remove(dir: &Path) -> io::Result<()> {
     if !dir.exists() {
         return Ok(());
     }
+    let guard = std::fs::File::open(dir)?;
+    runtime::copy::confined::lock(&guard)?;
     kubelet_layout::remove(dir)?;
     runtime::mounts::unmount_below(dir)?;
     runtime::tree::remove(dir)

@@ -1,0 +1,132 @@
+//! Applies the annotations with which a pod uses its image as a Docker container does. See `objects::compose`.
+
+use crate::assigned::sources::{Missing, Sources};
+use crate::pod::{Task, environment};
+use crate::volumes::{self, claims, transfers};
+use objects::compose::{DECLARED_VOLUMES, FILL_FROM_IMAGE, UNKEPT_VOLUME, USER};
+use objects::{Value, ValueExt, json};
+use runtime::copy::{Staging, has_data};
+use runtime::{ContainerSpec, Fill, Mount};
+use std::collections::BTreeSet;
+use std::path::{Component, Path, PathBuf};
+
+const DECLARED_MAX: usize = 32;
+
+/// `runAsUser` takes precedence.
+pub(super) fn set_user(pod: &Value, container: &Value, spec: &mut ContainerSpec) -> Result<(), Missing> {
+    let (Some(user), None) = (pod.annotation(USER), spec.run_as_user) else { return Ok(()) };
+    if environment::must_not_be_root(pod, container) || spec.run_as_group.is_some() {
+        return Err(format!("the annotation {USER} cannot be combined with runAsNonRoot or runAsGroup; set runAsUser"));
+    }
+    // containerd resolves both parts of `USER:GROUP` in the image.
+    spec.run_as_username = user.into();
+    Ok(())
+}
+
+/// A mount of `volume` for each declared path at which the container mounts nothing.
+fn declared_mounts(container: &Value, volume: &str, declared: &[String]) -> Result<Vec<Value>, Missing> {
+    if declared.len() > DECLARED_MAX {
+        return Err(format!("the image declares more than {DECLARED_MAX} volumes"));
+    }
+    let absolute = |path: &str| -> PathBuf { Path::new("/").join(path).components().collect() };
+    let mut taken =
+        BTreeSet::from_iter(container.items("volumeMounts").iter().map(|one| absolute(one.text("mountPath"))));
+    let mut mounts = Vec::new();
+    for path in declared.iter().map(|path| absolute(path)) {
+        if path.parent().is_none() || path.components().any(|part| part == Component::ParentDir) {
+            return Err(format!("the image declares the invalid volume {path:?}"));
+        }
+        let flat = path.to_string_lossy().replace('%', "%25").replace('/', "%2F");
+        if taken.insert(path.clone()) {
+            mounts.push(
+                json!({"name": volume, "mountPath": path, "subPath": format!("{}/{flat}", container.text("name"))}),
+            );
+        }
+    }
+    Ok(mounts)
+}
+
+fn needs_files(volume: &Path) -> std::io::Result<bool> {
+    if !volume.metadata()?.is_dir() {
+        return Ok(false);
+    }
+    let root = std::fs::File::open(volume)?;
+    Ok(!has_data(&root)? || Staging::FILL.is_unfinished(&root)?)
+}
+
+impl Task<'_> {
+    /// `None` if the volume has data. This blocks.
+    fn fill(&self, sources: &Sources, name: &str, mount: &Mount) -> Result<Option<Fill>, Missing> {
+        let is_writable = |volume: &Value| {
+            let is_data = ["emptyDir", "persistentVolumeClaim", "ephemeral"].iter().any(|ty| volume.at(ty).is_object());
+            volume.text("name") == name && is_data && !claims::is_read_only(sources, volume)
+        };
+        if !sources.assignment.pod.items("spec.volumes").iter().any(is_writable) {
+            return Err(format!(
+                "volume {name:?} cannot be filled from the image; use a writable claim or an emptyDir"
+            ));
+        }
+        let failed = |error: std::io::Error| format!("cannot read volume {name:?}: {error}");
+        if !needs_files(&mount.host).map_err(failed)? {
+            return Ok(None);
+        }
+        let volume = transfers::volume(&mount.host, &self.volumes()).map_err(failed)?;
+        Ok(Some(Fill { volume, path: mount.container.clone() }))
+    }
+
+    /// `spec.mounts` starts with the container's own mounts.
+    pub(super) async fn add_image_contents(
+        &self,
+        sources: &Sources<'_>,
+        container: &Value,
+        spec: &mut ContainerSpec,
+    ) -> Result<(), Missing> {
+        let pod = &self.assignment.pod;
+        let filled =
+            BTreeSet::from_iter(pod.annotation(FILL_FROM_IMAGE).into_iter().flat_map(|names| names.split(',')));
+        for (asked, mount) in container.items("volumeMounts").iter().zip(&spec.mounts) {
+            if filled.contains(asked.text("name")) {
+                spec.fills.extend(crate::tasks::blocking(|| self.fill(sources, asked.text("name"), mount))?);
+            }
+        }
+        let Some(name) = pod.annotation(DECLARED_VOLUMES) else { return Ok(()) };
+        let declared = self.shared.options.runtime.declared_volumes(&spec.image).await;
+        let mounts = declared_mounts(container, name, &declared.map_err(|error| error.to_string())?)?;
+        // A container's name has no dot.
+        let (holder, dir) = (json!({"name": format!("{}.image", spec.name), "volumeMounts": mounts}), self.volumes());
+        let is_temporary = |volume: &Value| volume.text("name") == name && volume.at("emptyDir").is_object();
+        for mount in crate::tasks::blocking(|| volumes::mounts(sources, &holder, &self.place(&dir)))? {
+            spec.fills.extend(crate::tasks::blocking(|| self.fill(sources, name, &mount))?);
+            if spec.attempt == 0 && pod.items("spec.volumes").iter().any(is_temporary) {
+                let message = format!("The image's VOLUME {} lasts only as long as this pod", mount.container);
+                self.note("Warning", UNKEPT_VOLUME, message + "; mount a volume there to keep it", &spec.name);
+            }
+            spec.mounts.push(mount);
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_named_user_cannot_evade_the_security_context() {
+        let user = |context: Value, run_as_user: Option<i64>| {
+            let pod = json!({"metadata": {"annotations": {USER: "root"}}, "spec": {"securityContext": context}});
+            let mut spec = ContainerSpec { run_as_user, ..ContainerSpec::default() };
+            set_user(&pod, &json!({}), &mut spec).map(|()| spec.run_as_username)
+        };
+        assert_eq!([user(json!({}), None).unwrap(), user(json!({}), Some(7)).unwrap()], ["root", ""]);
+        assert!(user(json!({"runAsNonRoot": true}), None).is_err());
+    }
+
+    #[test]
+    fn a_declared_volume_yields_to_a_mount_at_its_path() {
+        let container = json!({"name": "c", "volumeMounts": [{"mountPath": "/a/"}]});
+        let mounts = declared_mounts(&container, "v", &["/a".into(), "a//b".into(), "/a/b/".into()]).unwrap();
+        assert_eq!(mounts, [json!({"name": "v", "mountPath": "/a/b", "subPath": "c/%2Fa%2Fb"})]);
+        assert!(declared_mounts(&container, "v", &["/../x".into()]).is_err());
+    }
+}
