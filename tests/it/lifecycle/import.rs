@@ -9,6 +9,7 @@ name: shop
 x-common: &common
   image: registry.local/busybox:${TAG}
   stop_grace_period: 1s
+  restart: always
 services:
   web:
     <<: *common

@@ -118,12 +118,19 @@ enum Command {
     /// Import applications from another cluster, from manifests or from a Compose file.
     ///
     /// Prints a report, and changes nothing unless you pass --apply. The source is only read, and the command can be
-    /// repeated. The contents of volumes are not copied.
+    /// repeated. The report has the commands that copy the contents of volumes.
     #[command(after_help = "Examples:\n  \
         balsa import /etc/rancher/k3s/k3s.yaml\n  \
         balsa import manifests/ --apply\n  \
         balsa import compose.yaml --namespace shop --apply")]
     Import(import::Args),
+    /// Start the workloads that `balsa import --stopped` created.
+    #[command(after_help = "Examples:\n  balsa start -n shop\n  balsa start --all-namespaces")]
+    Start(import::start::Args),
+    /// Work with the contents of volumes.
+    #[command(after_help = "Examples:\n  balsa volume copy ./data claim:shop/data")]
+    #[command(subcommand)]
+    Volume(import::copy::Verb),
     /// Upgrade a running cluster from a package, one member at a time.
     ///
     /// Every host must run `balsa upgrade agent`. A member that does not return healthy is rolled back. Run the same
@@ -276,6 +283,8 @@ fn run() -> u8 {
         Command::Recover(args) => recover::run(&args),
         Command::Rejoin(args) => rejoin::run(&args),
         Command::Import(args) => import::run(&args),
+        Command::Start(args) => import::start::run(&args),
+        Command::Volume(verb) => import::copy::run(verb),
         Command::Upgrade(args) => {
             let save = |file, at| {
                 backup::run(backup::Verb::Save { file, recipient: Vec::new(), at, output: Default::default() })

@@ -4,98 +4,138 @@ use crate::classify::group_and_kind;
 use objects::{Value, ValueExt};
 
 struct AddOn {
-    /// Its objects in `kube-system`, and its cluster-scoped objects, have one of these names or prefixes.
+    /// The names of its objects in the system namespaces, and of its cluster-scoped objects. `*` stands for any end.
     names: &'static [&'static str],
-    /// Its objects in any namespace have one of these values in the label `app.kubernetes.io/name`.
-    charts: &'static [&'static str],
+    /// Its objects in any namespace have this value in the label `app.kubernetes.io/name`.
+    chart: Option<&'static str>,
     note: &'static str,
 }
 
 const ADD_ONS: [AddOn; 9] = [
-    AddOn { names: &["coredns", "kube-dns"], charts: &[], note: "CoreDNS: every worker serves cluster DNS" },
-    AddOn { names: &["kube-proxy"], charts: &[], note: "kube-proxy: every worker implements Services" },
+    AddOn { names: &["coredns", "kube-dns"], chart: None, note: "CoreDNS: every worker serves cluster DNS" },
+    AddOn { names: &["kube-proxy"], chart: None, note: "kube-proxy: every worker implements Services" },
     AddOn {
-        names: &["metrics-server", "aggregated-metrics-reader", "v1beta1.metrics.k8s.io"],
-        charts: &["metrics-server"],
+        names: &[
+            "metrics-server",
+            "metrics-server:*",
+            "metrics-server-auth-reader",
+            "aggregated-metrics-reader",
+            "v1beta1.metrics.k8s.io",
+        ],
+        chart: Some("metrics-server"),
         note: "metrics-server: the masters serve metrics.k8s.io",
     },
-    AddOn { names: &["svclb"], charts: &[], note: "ServiceLB: workers serve LoadBalancer Services" },
+    AddOn { names: &["svclb"], chart: None, note: "ServiceLB: workers serve LoadBalancer Services" },
     AddOn {
-        names: &["local-path"],
-        charts: &["local-path-provisioner"],
+        names: &[
+            "local-path-config",
+            "local-path-provisioner",
+            "local-path-provisioner-bind",
+            "local-path-provisioner-role",
+            "local-path-provisioner-service-account",
+        ],
+        chart: Some("local-path-provisioner"),
         note: "local-path-provisioner: workers create local volumes",
     },
     AddOn {
         names: &[
             "traefik",
-            "helm-traefik",
-            "helm-install-traefik",
-            "chart-values-traefik",
-            "chart-content-traefik",
-            "sh.helm.release.v1.traefik",
+            "traefik-crd",
+            "traefik-kube-system",
+            "helm-traefik*",
+            "helm-kube-system-traefik*",
+            "helm-install-traefik*",
+            "chart-values-traefik*",
+            "chart-content-traefik*",
+            "sh.helm.release.v1.traefik.*",
+            "sh.helm.release.v1.traefik-crd.*",
         ],
-        charts: &[],
+        chart: None,
         note: "Traefik of k3s: every worker has an ingress proxy",
     },
     AddOn {
-        names: &["ingress-nginx"],
-        charts: &["ingress-nginx"],
-        note: "ingress-nginx: every worker has an ingress proxy; the controller's ConfigMap settings are not carried over",
+        names: &["ingress-nginx", "ingress-nginx-admission", "ingress-nginx-controller"],
+        chart: Some("ingress-nginx"),
+        note: "ingress-nginx: every worker has an ingress proxy",
     },
     AddOn {
-        names: &["flannel", "kube-flannel", "kindnet"],
-        charts: &[],
+        names: &["flannel", "kube-flannel-cfg", "kube-flannel-ds", "kindnet"],
+        chart: None,
         note: "Pod network: workers route pod traffic",
     },
     AddOn {
         names: &[
             "k3s",
-            "kubeadm",
+            "k3s-serving",
+            "k3s-controller",
+            "k3s-etcd-snapshots",
+            "k3s-cloud-controller-manager*",
+            "kubeadm:*",
+            "kubeadm-config",
+            "kubeadm-certs",
             "kubelet-config",
-            "kube-apiserver",
+            "kube-apiserver-kubelet-admin",
+            "kube-apiserver-legacy-service-account-token-tracking",
             "clustercidrs-node",
             "bootstrap-token",
             "cluster-dns",
         ],
-        charts: &[],
+        chart: None,
         note: "Control plane of the source: the masters need none of its settings",
     },
 ];
 const SYSTEM_NAMESPACES: [&str; 4] = ["kube-system", "kube-public", "kube-flannel", "local-path-storage"];
+/// No add-on has objects of these kinds that the import could drop.
+const USERS_KINDS: [&str; 11] = [
+    "StorageClass",
+    "IngressClass",
+    "Namespace",
+    "CustomResourceDefinition",
+    "PersistentVolume",
+    "PersistentVolumeClaim",
+    "HelmChartConfig",
+    "Ingress",
+    "NetworkPolicy",
+    "CronJob",
+    "StatefulSet",
+];
 
-fn is_named(name: &str, prefix: &str) -> bool {
-    name.strip_prefix(prefix).is_some_and(|rest| rest.is_empty() || rest.starts_with(['-', ':', '.']))
+pub(crate) fn is_of_nginx(object: &Value) -> bool {
+    object.label("app.kubernetes.io/name") == Some("ingress-nginx")
 }
 
 /// The built-in feature that replaces this object.
 pub(crate) fn replacement(object: &Value) -> Option<&'static str> {
-    let (group, kind) = group_and_kind(object);
-    let name = object.text("metadata.name");
-    // `coredns-custom` holds the user's own rules, which must be reported.
-    if ["StorageClass", "IngressClass", "Namespace", "CustomResourceDefinition", "PersistentVolume"].contains(&kind)
-        || name == "coredns-custom"
-    {
+    let ((group, kind), name) = (group_and_kind(object), object.text("metadata.name"));
+    if USERS_KINDS.contains(&kind) {
         return None;
     }
-    let namespace = object.text("metadata.namespace");
-    let is_system = namespace.is_empty() || SYSTEM_NAMESPACES.contains(&namespace);
+    let own = [object.text("metadata.namespace"), object.annotation("meta.helm.sh/release-namespace").unwrap_or("")];
+    let mut namespaces =
+        own.into_iter().chain(object.items("subjects").iter().map(|subject| subject.text("namespace")));
+    let is_system = namespaces.all(|namespace| namespace.is_empty() || SYSTEM_NAMESPACES.contains(&namespace));
     let name = match name.strip_prefix("system:").unwrap_or(name) {
         _ if group == "k3s.cattle.io" || name.ends_with(".node-password.k3s") => "k3s",
+        _ if object.text("type") == "bootstrap.kubernetes.io/token" => "bootstrap-token",
+        _ if kind == "DaemonSet" && name.starts_with("svclb-") => "svclb",
         name => name,
     };
     // The release of a replaced chart would otherwise install it again.
     let release = if object.text("type") == "helm.sh/release.v1" { object.label("name") } else { None };
-    let chart = object.label("app.kubernetes.io/name").or(release).unwrap_or("");
+    // Users label their certificates and settings after the program that reads them.
+    let is_from_chart = |chart: &&str| name.contains(chart) || !["Secret", "ConfigMap"].contains(&kind);
+    let chart = object.label("app.kubernetes.io/name").filter(is_from_chart).or(release);
+    let is_named = |pattern: &&str| pattern.strip_suffix('*').map_or(name == *pattern, |start| name.starts_with(start));
     let matches = |add_on: &&AddOn| {
-        add_on.charts.contains(&chart) || is_system && add_on.names.iter().any(|prefix| is_named(name, prefix))
+        (chart.is_some() && add_on.chart == chart) || (is_system && add_on.names.iter().any(is_named))
     };
     ADD_ONS.iter().find(matches).map(|add_on| add_on.note)
 }
 
 /// Why an object that only a replaced component reads would have no effect.
-pub(crate) fn orphaned(object: &Value) -> Option<&'static str> {
+pub(crate) fn orphaned(object: &Value, has_traefik: bool) -> Option<&'static str> {
     match group_and_kind(object) {
-        ("traefik.io" | "traefik.containo.us", _) if object.text("kind") != "CustomResourceDefinition" => {
+        ("traefik.io" | "traefik.containo.us", _) if !has_traefik => {
             Some("only Traefik reads this kind; rewrite it as an Ingress or a Gateway API route, or install Traefik")
         }
         ("helm.cattle.io", _) => {

@@ -9,7 +9,7 @@ use objects::{Value, ValueExt, json};
 
 const LOCAL_PROVISIONERS: [&str; 4] =
     ["rancher.io/local-path", "docker.io/hostpath", "k8s.io/minikube-hostpath", "microk8s.io/hostpath"];
-const NGINX: &str = "k8s.io/ingress-nginx";
+pub(crate) const NGINX: &str = "k8s.io/ingress-nginx";
 pub(crate) const TRAEFIK: &str = "traefik.io/ingress-controller";
 
 pub(crate) fn is_local_provisioner(name: &str) -> bool {
@@ -60,13 +60,6 @@ pub(crate) fn enables_passthrough(workload: &Value) -> bool {
     words.any(|word| word == "--enable-ssl-passthrough" || word == "--enable-ssl-passthrough=true")
 }
 
-/// A source without the controller does not show that passthrough is off, and the sites of an earlier import need it.
-pub(crate) fn keep_passthrough(class: &mut Value, present: &Value) {
-    if class.text("kind") == "IngressClass" && present.annotation(PASSTHROUGH) == Some("true") {
-        class.object("metadata.annotations").insert(PASSTHROUGH.into(), "true".into());
-    }
-}
-
 /// Returns a note if the object is a class that was changed.
 pub(crate) fn translate(class: &mut Value, has_passthrough: bool) -> Option<&'static str> {
     match group_and_kind(class) {
@@ -102,7 +95,7 @@ mod tests {
             translate(&mut class, has_passthrough);
             class
         });
-        keep_passthrough(&mut implied, &present);
+        crate::ingress::controllers::keep_inherited(&mut implied, &present);
         assert_eq!(implied, present);
     }
 }

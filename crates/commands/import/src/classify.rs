@@ -1,10 +1,16 @@
 //! Decides what happens to each object of a source, and sorts them into the order of creation. Pure.
 
+use crate::data::{self, Location, Volume};
+use crate::ingress::controllers::{self, Controller};
+use crate::ingress::{policies, traefik};
+use crate::inventory::Inventory;
 use crate::report::{Category, Entry, Report};
-use crate::{add_ons, classes, clean, traefik};
+use crate::requirements::addresses::{Addresses, service_of};
+use crate::target::webhooks;
+use crate::{add_ons, classes, clean, pods};
 use edge_config::nginx::PASSTHROUGH;
 use objects::{Value, ValueExt, json, registry};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 /// Kinds that describe a cluster's machines and its momentary state.
 const CLUSTER_STATE: [&str; 14] = [
@@ -27,9 +33,9 @@ const WORKLOAD_OWNERS: [&str; 7] =
     ["Deployment", "ReplicaSet", "StatefulSet", "DaemonSet", "Job", "CronJob", "ReplicationController"];
 const SYSTEM_NAMESPACES: [&str; 4] = ["default", "kube-system", "kube-public", "kube-node-lease"];
 const CUSTOM: &str = "custom resources";
-/// Kinds that are not listed come after `Service`. Policies precede workloads, so that no pod runs unprotected. Quotas and
-/// admission come last, because they could reject objects that the source has accepted.
-const ORDER: [&[&str]; 10] = [
+/// Kinds that are not listed come after `Service`. Policies and admission precede workloads, so that no pod runs
+/// unprotected. Quotas come last, because they could reject objects that the source has accepted.
+const ORDER: [&[&str]; 11] = [
     &["CustomResourceDefinition"],
     &["Namespace"],
     &["StorageClass", "IngressClass", "PriorityClass", "RuntimeClass", "CSIDriver"],
@@ -37,15 +43,10 @@ const ORDER: [&[&str]; 10] = [
     &["ServiceAccount", "ClusterRole", "Role"],
     &["PersistentVolume", "Service"],
     &[],
-    &["Deployment", "StatefulSet", "DaemonSet", "ReplicaSet", "ReplicationController", "Job", "CronJob", "Pod"],
-    &["Ingress", "HorizontalPodAutoscaler", "ResourceQuota"],
-    &[
-        "APIService",
-        "MutatingWebhookConfiguration",
-        "ValidatingWebhookConfiguration",
-        "ValidatingAdmissionPolicyBinding",
-        "MutatingAdmissionPolicyBinding",
-    ],
+    &webhooks::GUARDS,
+    &pods::WORKLOADS,
+    &["Ingress", "HorizontalPodAutoscaler"],
+    &["ResourceQuota"],
 ];
 const UNLISTED: usize = 6;
 
@@ -67,7 +68,7 @@ fn rank(entry: &Entry) -> usize {
     ORDER.iter().position(|kinds| kinds.contains(&kind)).unwrap_or(UNLISTED)
 }
 
-fn is_regenerated(object: &Value, services_with_selectors: &BTreeSet<(String, String)>) -> bool {
+fn is_regenerated(object: &Value, source: &Inventory) -> bool {
     let (group, kind) = group_and_kind(object);
     let (namespace, name) = (object.text("metadata.namespace"), object.text("metadata.name"));
     if !object.at("metadata.deletionTimestamp").is_null() {
@@ -85,7 +86,10 @@ fn is_regenerated(object: &Value, services_with_selectors: &BTreeSet<(String, St
         "Pod" | "ReplicaSet" | "Job" => is_controlled,
         "Namespace" => SYSTEM_NAMESPACES.contains(&name),
         "Service" => is_api_service,
-        "Endpoints" => is_api_service || services_with_selectors.contains(&(namespace.into(), name.into())),
+        "Endpoints" => {
+            is_api_service
+                || source.get("Service", namespace, name).is_some_and(|one| one.at("spec.selector").is_object())
+        }
         "EndpointSlice" => {
             is_api_service
                 || object
@@ -119,6 +123,16 @@ fn is_controller_account(name: &str) -> bool {
         .any(|end| name.ends_with(end))
 }
 
+fn is_encrypted(object: &Value) -> bool {
+    let mut values =
+        ["data", "stringData"].iter().filter_map(|field| object.at(field).as_object()).flat_map(|all| all.values());
+    let is_ciphertext = |text: &str| text.starts_with("ENC[") || text.starts_with("$ANSIBLE_VAULT;");
+    // An operator decrypts a custom resource.
+    is_built_in(object)
+        && (object.at("sops").is_object()
+            || (object.text("kind") == "Secret" && values.any(|one| one.as_str().is_some_and(is_ciphertext))))
+}
+
 fn has_finished(object: &Value) -> bool {
     let is_final = |one: &Value| ["Complete", "Failed"].contains(&one.text("type")) && one.text("status") == "True";
     match group_and_kind(object) {
@@ -126,11 +140,6 @@ fn has_finished(object: &Value) -> bool {
         ("", "Pod") => ["Succeeded", "Failed"].contains(&object.text("status.phase")),
         _ => false,
     }
-}
-
-fn is_node_local(volume: &Value) -> bool {
-    classes::is_local_provisioner(volume.annotation("pv.kubernetes.io/provisioned-by").unwrap_or(""))
-        || objects::volumes::is_built_in(volume.text("spec.csi.driver"))
 }
 
 /// Where a volume's data is, such as `/srv/data on node-1`.
@@ -141,90 +150,161 @@ fn location(volume: &Value) -> Option<String> {
     Some(format!("{path} on {}", values.next().and_then(Value::as_str).unwrap_or("its node")))
 }
 
-/// What the decision about one object needs to know of the others.
+/// What a source has besides the objects to import.
 #[derive(Default)]
+pub(crate) struct Surroundings {
+    /// Those of other namespaces.
+    pub(crate) objects: Vec<Value>,
+    /// The settings of its ingress controllers could not be listed.
+    pub(crate) is_partial: bool,
+}
+
+/// What the decision about one object needs to know of the others.
 struct Others {
-    services_with_selectors: BTreeSet<(String, String)>,
-    volumes: BTreeMap<String, Value>,
-    translated_classes: BTreeSet<(String, String)>,
+    source: Inventory,
+    addresses: Addresses,
+    controllers: [Controller; 2],
+    controller_pods: Vec<Value>,
     has_passthrough: bool,
-    services: BTreeSet<(String, String)>,
     traefik_backends: BTreeSet<traefik::Backend>,
 }
 
 impl Others {
-    fn of(objects: &[Value]) -> Others {
-        let mut others =
-            Others { has_passthrough: objects.iter().any(classes::enables_passthrough), ..Others::default() };
-        let of_traefik = Vec::from_iter(objects.iter().filter(|one| one.text("spec.controller") == classes::TRAEFIK));
-        for object in objects {
-            let name = object.text("metadata.name").to_string();
-            if group_and_kind(object) == ("", "Service") {
-                others.services.insert((object.text("metadata.namespace").into(), name.clone()));
-            }
-            if of_traefik.iter().any(|class| classes::serves(class, object)) {
-                others.traefik_backends.extend(traefik::backends(object));
-            }
-            match group_and_kind(object) {
-                ("", "Service") if object.at("spec.selector").is_object() => {
-                    others.services_with_selectors.insert((object.text("metadata.namespace").into(), name));
-                }
-                ("", "PersistentVolume") => drop(others.volumes.insert(name, object.clone())),
-                (_, kind @ ("StorageClass" | "IngressClass"))
-                    if classes::translate(&mut object.clone(), false).is_some() =>
-                {
-                    others.translated_classes.insert((kind.into(), name));
-                }
-                _ => {}
-            }
+    /// Also completes `objects` with the classes and namespaces that they imply.
+    fn of(objects: &mut Vec<Value>, surroundings: Surroundings) -> Others {
+        let is_known = |one: &Value| is_built_in(one) || ["HelmChartConfig", "TLSOption"].contains(&one.text("kind"));
+        let mut source = Inventory::from_iter(objects.iter().cloned().chain(surroundings.objects).filter(is_known));
+        let controllers =
+            [classes::NGINX, classes::TRAEFIK].map(|name| Controller::find(name, &source, surroundings.is_partial));
+        for ingress in objects.iter_mut().filter(|one| group_and_kind(one) == ("networking.k8s.io", "Ingress")) {
+            controllers::assign_class(ingress, &controllers, &source);
         }
+        for one in implied(objects) {
+            source.add(one.clone());
+            objects.push(one);
+        }
+        let has_passthrough = source.of_kinds(&pods::WORKLOADS).any(classes::enables_passthrough);
+        let (addresses, controller_pods) =
+            (Addresses::of(&source), controllers.iter().flat_map(policies::pods_of).collect());
+        let mut others = Others {
+            source,
+            addresses,
+            controllers,
+            controller_pods,
+            has_passthrough,
+            traefik_backends: BTreeSet::new(),
+        };
+        let of_traefik =
+            objects.iter().filter(|one| others.controller_of(one).is_some_and(|own| own.name == classes::TRAEFIK));
+        others.traefik_backends = of_traefik.flat_map(traefik::backends).collect();
         others
+    }
+
+    /// The replaced controller of an Ingress or of an IngressClass.
+    fn controller_of(&self, object: &Value) -> Option<&Controller> {
+        let class = match group_and_kind(object) {
+            ("networking.k8s.io", "IngressClass") => object,
+            ("networking.k8s.io", "Ingress") => {
+                self.source.all("IngressClass", "").find(|class| classes::serves(class, object))?
+            }
+            _ => return None,
+        };
+        self.controllers.iter().find(|one| one.name == class.text("spec.controller") && !one.stays)
+    }
+
+    fn translate_class(&self, class: &mut Value) -> Option<&'static str> {
+        if class.text("kind") == "IngressClass" {
+            self.controller_of(class)?;
+        }
+        classes::translate(class, self.has_passthrough)
+    }
+
+    fn is_external(&self, volume: &Value) -> bool {
+        let is_node = |host: &str| {
+            self.source
+                .get("Node", "", host.split('.').next().unwrap_or(host))
+                .or(self.source.get("Node", "", host))
+                .is_some()
+        };
+        data::is_external(volume, |host| {
+            self.addresses.holder(host).is_some() || service_of(host).is_some() || is_node(host)
+        })
+    }
+
+    /// Whether a PersistentVolume is left out, so that its claim gets a new one.
+    fn is_replaced(&self, volume: &Value) -> bool {
+        let is_provisioned = volume.annotation("pv.kubernetes.io/provisioned-by").is_some()
+            || (volume.at("spec.csi").is_object() && !volume.text("metadata.uid").is_empty())
+            || objects::volumes::is_built_in(volume.text("spec.csi.driver"));
+        is_provisioned && !self.is_external(volume)
     }
 
     fn omission(&self, object: &Value) -> Option<(Category, &'static str)> {
         let is_k3s_definition = object.text("kind") == "CustomResourceDefinition"
             && ["k3s.cattle.io", "helm.cattle.io"].contains(&object.text("spec.group"));
-        if is_regenerated(object, &self.services_with_selectors) || is_k3s_definition {
+        if is_regenerated(object, &self.source) || is_k3s_definition {
             Some((Category::Regenerated, "the cluster creates its own"))
         } else if let Some(note) = add_ons::replacement(object) {
             Some((Category::Replaced, note))
-        } else if let Some(note) = add_ons::orphaned(object) {
+        } else if let Some(note) = add_ons::orphaned(object, self.controllers.iter().any(|one| one.stays)) {
             Some((Category::Unsupported, note))
+        } else if is_encrypted(object) {
+            Some((
+                Category::Unsupported,
+                "it is encrypted; import the output of `sops --decrypt` or `ansible-vault view`",
+            ))
         } else if has_finished(object) {
             Some((Category::Skipped, "has finished, and would run again"))
-        } else if object.text("kind") == "PersistentVolume" && is_node_local(object) {
+        } else if object.text("kind") == "PersistentVolume" && self.is_replaced(object) {
             Some((Category::Regenerated, "its claim gets a new volume"))
         } else {
             None
         }
     }
 
-    /// Unbinds a claim whose volume is not imported, and lists the data that stays behind.
-    fn follow_data(&self, object: &mut Value, data: &mut Vec<String>) {
-        let subject =
-            format!("{} {}/{}", object.text("kind"), object.text("metadata.namespace"), object.text("metadata.name"));
-        let pods = ["spec", "spec.template.spec", "spec.jobTemplate.spec.template.spec"];
-        for volume in pods.iter().flat_map(|path| object.at(path).items("volumes")) {
-            if let Some(path) = volume.at("hostPath.path").as_str() {
-                data.push(format!("{subject}: the host path {path}"));
-            }
+    /// Unbinds a claim whose volume is not imported. Returns where its data stays behind.
+    fn follow_claim(&self, claim: &mut Value) -> Option<Location> {
+        let volume = self.source.get("PersistentVolume", "", claim.text("spec.volumeName"));
+        let has_none = !claim.text("metadata.uid").is_empty() && claim.text("spec.volumeName").is_empty();
+        if has_none || volume.is_some_and(|volume| self.is_external(volume)) {
+            return None;
         }
-        if group_and_kind(object) != ("", "PersistentVolumeClaim") {
-            return;
-        }
-        let volume = self.volumes.get(object.text("spec.volumeName"));
-        let was_bound = object.annotation("pv.kubernetes.io/bind-completed").is_some();
-        let place = volume.and_then(location);
-        if volume.map_or(was_bound, is_node_local) {
+        let was_bound = claim.annotation("pv.kubernetes.io/bind-completed").is_some();
+        if volume.map_or(was_bound, |volume| self.is_replaced(volume)) {
             for field in ["spec.volumeName", "spec.dataSource", "spec.dataSourceRef"] {
-                object.remove_at(field);
+                claim.remove_at(field);
             }
-            data.push(format!(
-                "{subject} starts empty; its data is in {}",
-                place.unwrap_or_else(|| "the source's volume".into())
-            ));
-        } else if let Some(place) = place {
-            data.push(format!("{subject}: {place}"));
+        }
+        let place = volume.and_then(location).unwrap_or_else(|| "the source's volume".into());
+        Some(Location::Claim { place, is_block: claim.text("spec.volumeMode") == "Block" })
+    }
+
+    /// Lists the data that stays behind. Returns a note.
+    fn follow_data(&self, object: &mut Value, report: &mut Report) -> Option<&'static str> {
+        let [kind, namespace, name] =
+            ["kind", "metadata.namespace", "metadata.name"].map(|path| object.text(path).to_string());
+        let paths = pods::spec(object).into_iter().flat_map(pods::host_paths);
+        report.data_not_copied.extend(paths.map(|path| format!("{kind} {namespace}/{name}: the host path {path}")));
+        let mut claims = self.source.all("PersistentVolumeClaim", &namespace).map(|claim| claim.text("metadata.name"));
+        match group_and_kind(object) {
+            ("", "PersistentVolumeClaim") => {
+                report.volumes.push(Volume { location: self.follow_claim(object)?, namespace, claim: name });
+                Some("its data is not copied; see the commands below")
+            }
+            ("", "PersistentVolume") if !self.is_external(object) => {
+                report
+                    .data_not_copied
+                    .push(format!("{kind} {name}: {}", location(object).unwrap_or("its storage".into())));
+                Some("its storage is not known to be outside the source; provide it on the target's nodes")
+            }
+            ("apps", "StatefulSet")
+                if !object.items("spec.volumeClaimTemplates").is_empty()
+                    && claims.all(|claim| pods::claims_beside(object, claim).is_empty()) =>
+            {
+                report.data_not_copied.push(format!("{kind} {namespace}/{name}: the claims of its pods start empty"));
+                Some("its claims are not in the source, and start empty; import from the cluster to move their data")
+            }
+            _ => None,
         }
     }
 
@@ -232,6 +312,11 @@ impl Others {
     fn follow_controller(&self, object: &mut Value) -> Vec<String> {
         if group_and_kind(object) == ("", "Service") {
             return traefik::translate(object, &self.traefik_backends);
+        }
+        if group_and_kind(object) == ("networking.k8s.io", "NetworkPolicy")
+            && policies::admit_proxy(object, &self.controller_pods, &self.source)
+        {
+            return vec!["admitted the source's ingress controller, and so admits Balsa's proxy".into()];
         }
         let mut notes = Vec::new();
         let asks_for_passthrough = object.annotation("nginx.ingress.kubernetes.io/ssl-passthrough") == Some("true");
@@ -243,7 +328,7 @@ impl Others {
         }
         for backend in traefik::backends(object).filter(|backend| self.traefik_backends.contains(backend)) {
             let (namespace, service, port) = backend;
-            if traefik::implies_tls(&port) && !self.services.contains(&(namespace, service.clone())) {
+            if traefik::implies_tls(&port) && self.source.get("Service", &namespace, &service).is_none() {
                 notes.push(format!(
                     "Traefik used TLS for port {port} of Service {service}; set appProtocol: https there"
                 ));
@@ -252,21 +337,28 @@ impl Others {
         notes
     }
 
-    fn entry(&self, mut object: Value, data: &mut Vec<String>) -> Entry {
+    fn entry(&self, mut object: Value, report: &mut Report) -> Entry {
         if let Some((category, note)) = self.omission(&object) {
+            let is_orphan = category == Category::Regenerated && !["", "Bound"].contains(&object.text("status.phase"));
+            if is_orphan && object.text("kind") == "PersistentVolume" {
+                let place = location(&object).unwrap_or("the source".into());
+                report.data_not_copied.push(format!(
+                    "PersistentVolume {} has no claim; its data is in {place}",
+                    object.text("metadata.name")
+                ));
+            }
             let mut entry = Entry::of(object);
             entry.note(category, note);
             return entry;
         }
-        self.follow_data(&mut object, data);
-        let mut notes = Vec::from_iter(classes::translate(&mut object, self.has_passthrough).map(String::from));
+        let (data, controller) = (self.follow_data(&mut object, report), self.controller_of(&object));
+        let mut notes = Vec::from_iter(self.translate_class(&mut object).map(String::from));
         for (kind, name) in classes::used_by(&object) {
-            if self.translated_classes.contains(&(kind.into(), name.into())) {
+            if self.source.get(kind, "", name).is_some_and(|class| self.translate_class(&mut class.clone()).is_some()) {
                 notes.push(format!("uses the translated {kind} {name}"));
             }
         }
         notes.extend(self.follow_controller(&mut object));
-        notes.dedup();
         if group_and_kind(&object) == ("", "PersistentVolume") && !object.text("metadata.uid").is_empty() {
             object.set("spec.persistentVolumeReclaimPolicy", "Retain");
             notes.push(
@@ -276,30 +368,35 @@ impl Others {
         clean::clean(&mut object);
         let mut entry = Entry::of(object);
         notes.into_iter().for_each(|note| entry.note(Category::Translated, note));
+        data.into_iter().for_each(|note| entry.note(Category::Limited, note));
+        controller.into_iter().for_each(|controller| controller.annotate(&mut entry));
         entry
     }
 }
 
-/// Adds the well-known classes and the namespaces that objects name and the source does not define.
-fn add_implied(objects: &mut Vec<Value>) {
+/// `None` for a namespace that every cluster has.
+pub(crate) fn namespace(name: &str) -> Option<Value> {
+    let is_ordinary = !name.is_empty() && !SYSTEM_NAMESPACES.contains(&name);
+    is_ordinary.then(|| json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}}))
+}
+
+/// The well-known classes and the namespaces that objects name and the source does not define.
+fn implied(objects: &[Value]) -> Vec<Value> {
     let name = |object: &Value| (object.text("kind").to_string(), object.text("metadata.name").to_string());
     let mut defined: BTreeSet<(String, String)> = objects.iter().map(name).collect();
     let mut implied = Vec::new();
     for object in objects.iter() {
-        let namespace = object.text("metadata.namespace");
-        let is_ordinary = !namespace.is_empty() && !SYSTEM_NAMESPACES.contains(&namespace);
-        let own =
-            is_ordinary.then(|| json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": namespace}}));
+        let own = namespace(object.text("metadata.namespace"));
         let classes = classes::used_by(object).into_iter().filter_map(|(kind, name)| classes::well_known(kind, name));
         implied.extend(classes.chain(own).filter(|one| defined.insert(name(one))));
     }
-    objects.append(&mut implied);
+    implied
 }
 
-pub(crate) fn all(mut objects: Vec<Value>) -> Report {
-    add_implied(&mut objects);
-    let (others, mut report) = (Others::of(&objects), Report::default());
-    report.entries = objects.into_iter().map(|object| others.entry(object, &mut report.data_not_copied)).collect();
+pub(crate) fn all(mut objects: Vec<Value>, surroundings: Surroundings) -> Report {
+    let (others, mut report) = (Others::of(&mut objects, surroundings), Report::default());
+    report.entries = objects.into_iter().map(|object| others.entry(object, &mut report)).collect();
+    (report.addresses, report.controller_pods) = (others.addresses, others.controller_pods);
     let mut later = BTreeSet::new();
     for entry in report.entries.iter_mut().rev() {
         let Some(object) = &entry.object else { continue };
@@ -312,6 +409,7 @@ pub(crate) fn all(mut objects: Vec<Value>) -> Report {
     report.entries.sort_by_cached_key(|entry| {
         (rank(entry), entry.object.as_ref().is_none_or(|object| object.items("metadata.ownerReferences").is_empty()))
     });
+    webhooks::order(&mut report);
     report
 }
 

@@ -1,38 +1,63 @@
 //! `balsa import`: brings applications over from another cluster, from manifests or from a Compose file.
 //!
-//! A source yields objects, `classify` decides what happens to each, and `target` checks or creates them.
+//! A source yields objects, and `classify` or `compose` decides what happens to each. `target` checks them with dry runs,
+//! and `requirements` checks what they depend on. After `target` has written them, `readiness` checks the result.
+//! `copy` and `start` are the commands that follow an import.
 
 mod add_ons;
 mod classes;
 mod classify;
 mod clean;
 mod compose;
+pub mod copy;
+mod data;
+mod hold;
+mod ingress;
+mod inventory;
+mod manifests;
+mod pods;
+mod readiness;
 mod report;
+mod requirements;
 mod source;
+pub mod start;
 mod target;
-mod traefik;
-mod update;
 
-use anyhow::{Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use cli_support::connection::Where;
-use cli_support::output::Format;
 use cli_support::rest::Rest;
 use cli_support::{eprintln, println};
-use report::Report;
+use data::quote;
+use inventory::Inventory;
+use report::{Category, Outcome, Report};
 use source::Source;
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
 /// Above the longest timeout of an admission webhook, which is 30 s.
 const REQUEST_MAX: Duration = Duration::from_secs(60);
 
+#[derive(Clone, Copy, Default, PartialEq, clap::ValueEnum)]
+enum Format {
+    #[default]
+    Text,
+    Json,
+    Yaml,
+}
+
 #[derive(clap::Args)]
 pub struct Args {
-    /// The kubeconfig of a cluster, a manifest, a directory of manifests, or a Compose file.
+    /// The kubeconfig of a cluster, a manifest, a directory of manifests, or a Compose file or its directory.
     source: PathBuf,
     /// Create the objects. Without this flag, nothing is changed.
     #[arg(long)]
     apply: bool,
+    /// Hold the workloads that are created or changed until `balsa start`, so that their data can be copied first.
+    #[arg(long)]
+    stopped: bool,
+    #[command(flatten)]
+    waiting: readiness::Waiting,
     /// Do not check the objects against a Balsa cluster. The report then misses unsupported fields.
     #[arg(long, conflicts_with = "apply")]
     offline: bool,
@@ -46,28 +71,59 @@ pub struct Args {
     /// Compose profile to enable. Can be repeated.
     #[arg(long)]
     profile: Vec<String>,
+    /// Node for the Compose services that share data or use host paths. Defaults to this host if it is a node.
+    #[arg(long)]
+    node: Option<String>,
+    /// Image with sh and tar, which the printed copy commands run in the source.
+    #[arg(long, default_value = "busybox:stable")]
+    copy_image: String,
+    /// With -o yaml, also print the Secrets.
+    #[arg(long)]
+    show_secrets: bool,
     #[command(flatten)]
     at: Where,
-    /// Output format.
+    /// Output format. With yaml, the manifests go to standard output, and the report to standard error.
     #[arg(short, long, value_enum, default_value_t)]
     output: Format,
 }
 
-async fn read(args: &Args, target_ca: Option<&str>) -> Result<Report> {
+/// The Balsa cluster.
+struct Target {
+    access: client::Access,
+    rest: Rest,
+    address: String,
+}
+
+async fn read_compose(args: &Args, target: Option<&Target>, cluster: &mut Inventory) -> Result<Report> {
+    let mut model = compose::Model::read(&args.source)?;
+    model.namespace = args.namespace.clone().unwrap_or(model.namespace);
+    if let Some(target) = target {
+        let kinds = [&compose::WORKLOADS[..], &["PersistentVolumeClaim", "Pod", "Service", "NetworkPolicy"]].concat();
+        cluster.load(&target.rest, &kinds, &model.namespace).await?;
+    }
+    if let Some(node) = &args.node {
+        ensure!(
+            !cluster.knows("Node", "") || cluster.get("Node", "", node).is_some(),
+            "--node: the target has no node {node:?}"
+        );
+    }
+    let options = compose::Options {
+        profiles: args.profile.clone(),
+        node: args.node.clone(),
+        host_name: nix::unistd::gethostname()?.to_string_lossy().to_lowercase(),
+        is_stopped: args.stopped || (args.output == Format::Yaml && !args.apply),
+    };
+    compose::translate(&model, cluster, &options)
+}
+
+async fn read(args: &Args, source: &Source, target: Option<&Target>, cluster: &mut Inventory) -> Result<Report> {
     let namespace = args.namespace.as_deref();
-    let source = Source::detect(&args.source)?;
-    if args.context.is_some() && !matches!(source, Source::Cluster) {
-        bail!("--context: {} is not a kubeconfig", args.source.display());
-    }
-    if !args.profile.is_empty() && !matches!(source, Source::Compose(_)) {
-        bail!("--profile: {} is not a Compose file", args.source.display());
-    }
     match source {
-        Source::Compose(file) => compose::read(&file, namespace, &args.profile),
-        Source::Manifests(files) => Ok(source::manifests(&files, namespace.unwrap_or("default"))),
+        Source::Compose => read_compose(args, target, cluster).await.with_context(|| args.source.display().to_string()),
+        Source::Manifests(files) => Ok(source::manifests(&args.source, files, namespace.unwrap_or("default"))),
         Source::Cluster => {
             let config = client::Kubeconfig::read(&args.source, args.context.as_deref())?;
-            if target_ca == Some(config.access.ca.as_str()) {
+            if target.is_some_and(|target| target.access.ca == config.access.ca) {
                 bail!("the source is the target cluster; pass the Balsa cluster's kubeconfig with --kubeconfig");
             }
             // Other servers in a kubeconfig can belong to other clusters.
@@ -77,28 +133,102 @@ async fn read(args: &Args, target_ca: Option<&str>) -> Result<Report> {
     }
 }
 
+fn tools(args: &Args, source: &Source) -> Result<data::Tools> {
+    let flag = |path: &PathBuf| {
+        std::path::absolute(path).map(|path| format!(" --kubeconfig {}", quote(&path.to_string_lossy())))
+    };
+    let kubectl = match (source, &args.context) {
+        (Source::Cluster, Some(context)) => format!("kubectl{} --context {}", flag(&args.source)?, quote(context)),
+        (Source::Cluster, None) => format!("kubectl{}", flag(&args.source)?),
+        _ => r#"kubectl --kubeconfig "${SOURCE_KUBECONFIG:?}""#.into(),
+    };
+    let target_flags = if args.offline { String::new() } else { flag(&args.at.path()?)? };
+    Ok(data::Tools { kubectl, target_flags, image: args.copy_image.clone() })
+}
+
+/// Reads the objects of the target that the imported ones can depend on.
+async fn load_referents(rest: &Rest, report: &Report, cluster: &mut Inventory) {
+    let mut lists = BTreeSet::new();
+    for (entry, object) in report.entries.iter().filter_map(|entry| Some((entry, entry.object.as_ref()?))) {
+        lists.extend(requirements::referents(object).into_iter().map(|one| (one.kind, one.namespace)));
+        match entry.kind.as_str() {
+            "NetworkPolicy" => {
+                lists.extend(["Deployment", "StatefulSet", "DaemonSet"].map(|kind| (kind, String::new())))
+            }
+            "Service" => lists.extend([("Pod", entry.namespace.clone())]),
+            "Ingress" => lists.extend([("Secret", entry.namespace.clone())]),
+            "PersistentVolumeClaim" => lists.extend([("PersistentVolumeClaim", entry.namespace.clone())]),
+            _ => {}
+        }
+    }
+    for (kind, namespace) in lists {
+        cluster.try_load(rest, &[kind], &namespace).await;
+    }
+}
+
+async fn plan(args: &Args, target: Option<&Target>) -> Result<Report> {
+    let (source, mut cluster, path) = (Source::detect(&args.source)?, Inventory::default(), args.source.display());
+    ensure!(args.context.is_none() || matches!(source, Source::Cluster), "--context: {path} is not a kubeconfig");
+    ensure!(args.profile.is_empty() || matches!(source, Source::Compose), "--profile: {path} is not a Compose file");
+    ensure!(args.node.is_none() || matches!(source, Source::Compose), "--node: {path} is not a Compose file");
+    if let Some(target) = target {
+        cluster.load(&target.rest, &["Namespace"], "").await.context("cannot read the target cluster")?;
+        cluster.try_load(&target.rest, &requirements::CLUSTER_KINDS, "").await;
+    }
+    let mut report = read(args, &source, target, &mut cluster).await?;
+    if let Some(target) = target {
+        report.target = Some(target.address.clone());
+        load_referents(&target.rest, &report, &mut cluster).await;
+        target::check(&target.rest, &cluster, &mut report).await?;
+    }
+    requirements::check(&mut report, &cluster);
+    data::describe(&mut report, &cluster, &tools(args, &source)?);
+    Ok(report)
+}
+
 async fn import(args: &Args) -> Result<()> {
-    let access = if args.offline { None } else { Some(args.at.access()?) };
-    let mut report = read(args, access.as_ref().map(|access| access.ca.as_str())).await?;
-    let rest = access.as_ref().map(|access| Rest::of(access, REQUEST_MAX)).transpose()?;
-    if let Some((rest, access)) = rest.as_ref().zip(access.as_ref()) {
-        let address = access.servers.first().map_or("", |server| server.address.as_str());
-        target::require_balsa(&rest.get("/version").await?.unwrap_or_default(), address)?;
-        eprintln!("The target is the Balsa cluster at {address}.");
-        target::check(rest, &mut report).await?;
+    ensure!(!args.show_secrets || args.output == Format::Yaml, "--show-secrets needs -o yaml");
+    let mut target = None;
+    if !args.offline {
+        let access = args.at.access()?;
+        let rest = Rest::of(&access, REQUEST_MAX)?;
+        target = Some(Target { address: target::connect(&rest, &access).await?, access, rest });
     }
-    if args.output == Format::Text {
-        println!("{}", report.text());
-    }
-    if let (true, Some(rest)) = (args.apply, &rest) {
-        target::apply(rest, &mut report).await?;
+    let mut report = plan(args, target.as_ref()).await?;
+    let show = |text: String| match args.output {
+        Format::Text => println!("{text}"),
+        Format::Yaml => eprintln!("{text}"),
+        Format::Json => {}
+    };
+    show(report.text());
+    // An implied namespace alone is not worth creating.
+    let has_losses = report.entries.iter().any(|entry| entry.category == Category::Unsupported);
+    let is_empty =
+        report.entries.iter().all(|entry| entry.object.is_none() || (has_losses && entry.kind == "Namespace"));
+    if let (Some(Target { access, rest, .. }), true) = (&target, args.apply && !is_empty) {
+        target::apply(
+            rest,
+            &mut report,
+            &target::Settings { access, is_stopped: args.stopped, waiting: &args.waiting },
+        )
+        .await;
+        if !args.waiting.no_wait {
+            let written = report.entries.iter().filter(|entry| !matches!(entry.outcome, Some(Outcome::Failed(_))));
+            let written = Vec::from_iter(written.filter_map(|entry| entry.object.as_ref()));
+            report.findings = Some(readiness::wait(rest, &written, &args.waiting).await);
+        }
+        show(report.outcomes());
     }
     match args.output {
         Format::Json => println!("{}", serde_json::to_string_pretty(&report)?),
-        Format::Text if args.apply => println!("{}", report.outcomes()),
+        Format::Yaml => {
+            cli_support::output::bytes(manifests::yaml(&report, args.show_secrets, args.stopped)?.as_bytes())
+        }
+        Format::Text if args.apply || is_empty => {}
         Format::Text => eprintln!("Nothing was changed. Pass --apply to create the objects."),
     }
-    match report.entries.iter().filter(|entry| matches!(entry.outcome, Some(report::Outcome::Failed(_)))).count() {
+    ensure!(!is_empty, "nothing in {} can be imported", args.source.display());
+    match report.entries.iter().filter(|entry| matches!(entry.outcome, Some(Outcome::Failed(_)))).count() {
         0 => Ok(()),
         n => bail!("{n} objects were not imported; correct the causes and run the command again"),
     }

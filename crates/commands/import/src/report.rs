@@ -1,5 +1,8 @@
 //! What an import does with each object, as data and as text.
 
+use crate::data::Volume;
+use crate::readiness::{self, Finding};
+use crate::requirements::addresses::Addresses;
 use objects::{Value, ValueExt};
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -10,7 +13,7 @@ use std::fmt::Write;
 pub(crate) enum Category {
     Unchanged,
     Translated,
-    /// Imported, but a part of it has no effect.
+    /// Imported, but not known to act as it did.
     Limited,
     Replaced,
     /// State that each cluster keeps for itself.
@@ -28,10 +31,24 @@ const HEADINGS: [(Category, &str); 8] = [
     (Category::Replaced, "Replaced by a built-in feature"),
     (Category::Regenerated, "Not copied, because the cluster creates its own"),
     (Category::Skipped, "Skipped"),
-    (Category::Limited, "Imported, with unsupported parts"),
+    (Category::Limited, "Imported, but needs attention"),
     (Category::Unsupported, "Unsupported"),
     (Category::Leftover, "Left in the target by an earlier import"),
 ];
+
+/// What `--apply` does with an object.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) enum Action {
+    Create,
+    Update,
+    /// Deletes an earlier object first.
+    Replace,
+    /// The source has not changed since the last import.
+    Keep,
+    /// The target has an object of this name that was not imported.
+    KeepOwn,
+}
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -51,36 +68,59 @@ pub(crate) struct Entry {
     pub(crate) name: String,
     pub(crate) category: Category,
     pub(crate) notes: Vec<String>,
+    /// `None` without a target.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) action: Option<Action>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) outcome: Option<Outcome>,
     /// `None` if nothing is created.
     #[serde(skip)]
     pub(crate) object: Option<Value>,
+    /// The objects of the target that are deleted first.
+    #[serde(skip)]
+    pub(crate) replaces: Vec<Value>,
+    /// It serves a webhook.
+    #[serde(skip)]
+    pub(crate) is_server: bool,
 }
 
 impl Entry {
     /// An entry for something that is not created.
     pub(crate) fn about(kind: &str, name: &str, category: Category, note: impl Into<String>) -> Entry {
         let (kind, name, notes) = (kind.into(), name.into(), vec![note.into()]);
-        Entry { kind, namespace: String::new(), name, category, notes, outcome: None, object: None }
+        Entry { kind, name, category, notes, object: None, ..Entry::of(Value::Null) }
     }
 
     pub(crate) fn of(object: Value) -> Entry {
         let [kind, namespace, name] =
             ["kind", "metadata.namespace", "metadata.name"].map(|path| object.text(path).into());
         let category = Category::Unchanged;
-        Entry { kind, namespace, name, category, notes: Vec::new(), outcome: None, object: Some(object) }
+        Entry {
+            kind,
+            namespace,
+            name,
+            category,
+            notes: Vec::new(),
+            action: None,
+            outcome: None,
+            object: Some(object),
+            replaces: Vec::new(),
+            is_server: false,
+        }
     }
 
     pub(crate) fn note(&mut self, category: Category, note: impl Into<String>) {
         self.category = self.category.max(category);
-        self.notes.push(note.into());
+        let note = note.into();
+        if !self.notes.iter().any(|earlier| earlier.contains(&note)) {
+            self.notes.push(note);
+        }
         if self.category > Category::Limited {
-            self.object = None;
+            (self.object, self.action) = (None, None);
         }
     }
 
-    fn subject(&self) -> String {
+    pub(crate) fn subject(&self) -> String {
         match self.namespace.as_str() {
             "" => format!("{} {}", self.kind, self.name),
             namespace => format!("{} {namespace}/{}", self.kind, self.name),
@@ -91,17 +131,32 @@ impl Entry {
 #[derive(Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Report {
+    /// The address of the Balsa cluster.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) target: Option<String>,
     pub(crate) entries: Vec<Entry>,
     /// One line for each volume whose contents stay behind.
     pub(crate) data_not_copied: Vec<String>,
+    /// Lines for a POSIX shell.
+    pub(crate) copy_commands: Vec<String>,
+    /// What does not work after `--apply`. `None` if that was not checked.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) findings: Option<Vec<Finding>>,
+    #[serde(skip)]
+    pub(crate) volumes: Vec<Volume>,
+    #[serde(skip)]
+    pub(crate) addresses: Addresses,
+    /// The workloads of the ingress controllers that the proxy replaces.
+    #[serde(skip)]
+    pub(crate) controller_pods: Vec<Value>,
     /// The namespace of a Compose project, all of whose imported objects the report should contain.
     #[serde(skip)]
     pub(crate) project_namespace: Option<String>,
 }
 
 /// Text from the source must not control the terminal.
-fn printable(text: &str) -> String {
-    text.chars().map(|letter| if letter.is_control() { ' ' } else { letter }).collect()
+pub(crate) fn printable(text: &str) -> String {
+    text.chars().map(|letter| if letter.is_control() || letter.is_whitespace() { ' ' } else { letter }).collect()
 }
 
 fn counts<'a>(words: impl Iterator<Item = &'a str>) -> String {
@@ -114,25 +169,35 @@ impl Report {
     pub(crate) fn text(&self) -> String {
         let mut text = String::new();
         let mut line = |indent: usize, content: &str| _ = writeln!(text, "{:indent$}{}", "", printable(content));
+        if let Some(address) = &self.target {
+            line(0, &format!("Target: the Balsa cluster at {address}"));
+            line(0, "");
+        }
         for (category, heading) in HEADINGS {
             let entries: Vec<&Entry> = self.entries.iter().filter(|entry| entry.category == category).collect();
             if entries.is_empty() {
                 continue;
             }
             line(0, &format!("{heading} ({})", entries.len()));
-            if category == Category::Regenerated {
-                line(2, &counts(entries.iter().map(|entry| entry.kind.as_str())));
-            } else if category == Category::Replaced {
-                let mut by_feature: BTreeMap<String, Vec<&str>> = BTreeMap::new();
+            if matches!(category, Category::Regenerated | Category::Replaced) {
+                let mut by_note: BTreeMap<String, Vec<String>> = BTreeMap::new();
                 entries
                     .iter()
-                    .for_each(|entry| by_feature.entry(entry.notes.join("; ")).or_default().push(&entry.kind));
-                by_feature
-                    .iter()
-                    .for_each(|(note, kinds)| line(2, &format!("{note} ({})", counts(kinds.iter().copied()))));
+                    .for_each(|entry| by_note.entry(entry.notes.join("; ")).or_default().push(entry.subject()));
+                for (note, subjects) in by_note {
+                    line(2, &note);
+                    subjects.chunks(3).for_each(|some| line(6, &some.join(", ")));
+                }
             } else {
                 for entry in entries {
-                    line(2, &entry.subject());
+                    let action = match entry.action {
+                        None => "",
+                        Some(Action::Create) => " (create)",
+                        Some(Action::Update) => " (update)",
+                        Some(Action::Replace) => " (replace)",
+                        Some(Action::Keep | Action::KeepOwn) => " (keep)",
+                    };
+                    line(2, &(entry.subject() + action));
                     entry.notes.iter().for_each(|note| line(6, note));
                 }
             }
@@ -142,12 +207,22 @@ impl Report {
             line(0, &format!("Data that is NOT copied ({})", self.data_not_copied.len()));
             self.data_not_copied.iter().for_each(|volume| line(2, volume));
         }
+        if !self.copy_commands.is_empty() {
+            line(0, "");
+            line(0, "To move the data, import with --apply --stopped, stop the application in the source, and run:");
+            for (n, command) in (1..).zip(&self.copy_commands) {
+                line(2, &format!("{command}{}", if n < self.copy_commands.len() { " &&" } else { "" }));
+            }
+        }
         text.trim_end().into()
     }
 
     /// The result of `--apply`.
     pub(crate) fn outcomes(&self) -> String {
         let mut text = String::from("\n");
+        if let Some(findings) = &self.findings {
+            text += &(readiness::text(findings) + "\n");
+        }
         let mut words = Vec::new();
         for entry in &self.entries {
             words.push(match &entry.outcome {

@@ -1,6 +1,7 @@
 //! Reads the objects of a cluster or of manifest files. It sends only GET requests.
 
-use crate::classify;
+use crate::classify::{self, Surroundings};
+use crate::ingress::controllers;
 use crate::report::{Category, Entry, Report};
 use anyhow::{Context, Result, bail};
 use cli_support::discovery::{self, Resource, escape};
@@ -8,25 +9,25 @@ use cli_support::manifests;
 use cli_support::progress::Progress;
 use cli_support::rest::Rest;
 use objects::{Value, ValueExt, json, registry};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-const COMPOSE_FILES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yaml", "docker-compose.yml"];
+const KUSTOMIZATIONS: [&str; 3] = ["kustomization.yaml", "kustomization.yml", "Kustomization"];
 /// Groups and kinds that only describe the running cluster. They can be large, and are not read.
 const UNREAD: [&str; 6] = ["Event", "ComponentStatus", "NodeMetrics", "PodMetrics", "Lease", "IPAddress"];
 const PAGE: usize = 500;
 
 pub(crate) enum Source {
     Cluster,
-    Compose(PathBuf),
+    Compose,
     Manifests(Vec<PathBuf>),
 }
 
 impl Source {
     pub(crate) fn detect(path: &Path) -> Result<Source> {
         if path.is_dir() {
-            if let Some(file) = COMPOSE_FILES.iter().map(|name| path.join(name)).find(|file| file.is_file()) {
-                return Ok(Source::Compose(file));
+            if crate::compose::is_project(path) {
+                return Ok(Source::Compose);
             }
             let files = manifests::files_below(path)?;
             if files.is_empty() {
@@ -38,7 +39,7 @@ impl Source {
         let documents = manifests::parse(&bytes).with_context(|| format!("{} is not valid YAML", path.display()))?;
         Ok(match documents.as_slice() {
             [config] if config.get("clusters").is_some() && config.get("contexts").is_some() => Source::Cluster,
-            [file] if file.get("kind").is_none() => Source::Compose(path.into()),
+            [file] if file.get("kind").is_none() => Source::Compose,
             _ => Source::Manifests(vec![path.into()]),
         })
     }
@@ -52,11 +53,42 @@ fn is_cluster_scoped(object: &Value, all: &[Value]) -> bool {
     classify::definition_of(object, all.iter()).is_some_and(|definition| definition.text("spec.scope") == "Cluster")
 }
 
-pub(crate) fn manifests(files: &[PathBuf], namespace: &str) -> Report {
-    let (mut objects, mut unread) = (Vec::new(), Vec::new());
+/// The directories and files that only make sense after Kustomize or Helm has rendered them, each with that command.
+fn unrendered(root: &Path, files: &[PathBuf]) -> BTreeMap<PathBuf, String> {
+    let mut all = BTreeMap::new();
+    let directories = files.iter().flat_map(|file| file.ancestors().skip(1)).filter(|above| above.starts_with(root));
+    for directory in BTreeSet::from_iter(directories) {
+        let (mut paths, mut command) = (Vec::new(), "kubectl kustomize");
+        if let Some(file) = KUSTOMIZATIONS.iter().map(|name| directory.join(name)).find(|file| file.is_file()) {
+            // The directory of an unreadable file is left out too.
+            let documents =
+                std::fs::read(file).ok().and_then(|bytes| manifests::parse(&bytes).ok()).unwrap_or_default();
+            let lists = ["resources", "bases", "components", "patches", "patchesStrategicMerge", "patchesJson6902"];
+            let named = documents.iter().flat_map(|document| lists.iter().flat_map(|list| document.items(list)));
+            paths.extend(named.map(|one| directory.join(one.as_str().unwrap_or(one.text("path")))));
+        } else if directory.join("Chart.yaml").is_file() {
+            command = "helm template";
+        } else {
+            continue;
+        }
+        for path in paths.iter().map(PathBuf::as_path).chain([directory]).filter_map(|path| path.canonicalize().ok()) {
+            all.insert(path, format!("it is not a finished manifest; import the output of `{command}` instead"));
+        }
+    }
+    all
+}
+
+pub(crate) fn manifests(root: &Path, files: &[PathBuf], namespace: &str) -> Report {
+    let (mut objects, mut unread, unrendered) = (Vec::new(), Vec::new(), unrendered(root, files));
     for file in files {
         let mut reject =
             |why: String| unread.push(Entry::about("File", &file.display().to_string(), Category::Unsupported, why));
+        if let Some(why) =
+            file.canonicalize().ok().and_then(|file| file.ancestors().find_map(|path| unrendered.get(path)))
+        {
+            reject(why.clone());
+            continue;
+        }
         let documents = std::fs::read(file).map_err(Into::into).and_then(|bytes| manifests::parse(&bytes));
         for document in documents.map_err(|error| reject(format!("{error:#}"))).unwrap_or_default() {
             if document.text("kind") == "Kustomization" && document.text("apiVersion").starts_with("kustomize.config") {
@@ -79,7 +111,7 @@ pub(crate) fn manifests(files: &[PathBuf], namespace: &str) -> Report {
             object.set("metadata.namespace", namespace);
         }
     }
-    let mut report = classify::all(objects);
+    let mut report = classify::all(objects, Surroundings::default());
     report.entries.extend(unread);
     report
 }
@@ -99,7 +131,7 @@ async fn api_versions(rest: &Rest) -> Result<Vec<String>> {
     Ok(versions)
 }
 
-async fn list(rest: &Rest, resource: &Resource, namespace: Option<&str>) -> Result<Vec<Value>> {
+pub(crate) async fn list(rest: &Rest, resource: &Resource, namespace: Option<&str>) -> Result<Vec<Value>> {
     let path = namespace.map_or_else(|| resource.path_of_all(), |namespace| resource.path(namespace, ""));
     let (mut items, mut token) = (Vec::new(), String::new());
     loop {
@@ -123,6 +155,7 @@ async fn list(rest: &Rest, resource: &Resource, namespace: Option<&str>) -> Resu
 pub(crate) async fn cluster(rest: &Rest, namespace: Option<&str>) -> Result<Report> {
     let progress = Progress::start("Reading the source cluster");
     let (mut objects, mut unread, mut seen) = (Vec::new(), Vec::new(), BTreeSet::new());
+    let mut surroundings = Surroundings::default();
     let mut fail = |name: &str, error: anyhow::Error| {
         unread.push(Entry::about("Resource", name, Category::Unsupported, format!("cannot be read: {error:#}")));
     };
@@ -139,6 +172,18 @@ pub(crate) async fn cluster(rest: &Rest, namespace: Option<&str>) -> Result<Repo
                 continue;
             }
             progress.step(format!("Reading {}", resource.name));
+            if controllers::KINDS.contains(&resource.kind.as_str()) {
+                if let Ok(items) = list(rest, &resource, None).await {
+                    let is_wanted = |item: &Value| {
+                        !resource.namespaced || namespace.is_none_or(|own| own == item.text("metadata.namespace"))
+                    };
+                    let (wanted, others): (Vec<_>, Vec<_>) = items.into_iter().partition(is_wanted);
+                    objects.extend(wanted);
+                    surroundings.objects.extend(others);
+                    continue;
+                }
+                surroundings.is_partial = true;
+            }
             match list(rest, &resource, namespace).await {
                 Ok(items) => objects.extend(items),
                 Err(error) => fail(&format!("{api_version} {}", resource.name), error),
@@ -146,13 +191,34 @@ pub(crate) async fn cluster(rest: &Rest, namespace: Option<&str>) -> Result<Repo
         }
     }
     if let Some(namespace) = namespace {
-        objects.retain(|object| match classify::group_and_kind(object) {
-            ("", "Namespace") => object.text("metadata.name") == namespace,
-            ("", "PersistentVolume") => object.text("spec.claimRef.namespace") == namespace,
-            _ => true,
-        });
+        surroundings.objects.extend(objects.extract_if(.., |object| match classify::group_and_kind(object) {
+            ("", "Namespace") => object.text("metadata.name") != namespace,
+            ("", "PersistentVolume") => object.text("spec.claimRef.namespace") != namespace,
+            _ => false,
+        }));
     }
-    let mut report = classify::all(objects);
+    unread.push(Entry::about("Kinds", &UNREAD.join(", "), Category::Regenerated, "these are not read"));
+    let mut report = classify::all(objects, surroundings);
     report.entries.extend(unread);
     Ok(report)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_inputs_of_kustomize_and_helm_are_left_out() {
+        let dir = tempfile::tempdir().unwrap();
+        for name in ["base", "overlay", "chart", "plain"] {
+            std::fs::create_dir(dir.path().join(name)).unwrap();
+            let map = format!("{{apiVersion: v1, kind: ConfigMap, metadata: {{name: {name}}}}}");
+            std::fs::write(dir.path().join(name).join("a.yaml"), map).unwrap();
+        }
+        std::fs::write(dir.path().join("overlay/Kustomization"), "resources: [../base]").unwrap();
+        std::fs::write(dir.path().join("chart/Chart.yaml"), "name: chart").unwrap();
+        let report = manifests(dir.path(), &manifests::files_below(dir.path()).unwrap(), "default");
+        let imported = report.entries.iter().filter(|entry| entry.object.is_some());
+        assert_eq!(Vec::from_iter(imported.map(|entry| entry.name.as_str())), ["plain"]);
+    }
 }

@@ -193,6 +193,18 @@ pub(crate) fn nextest() -> Result<PathBuf> {
     Ok(directory.join(NAME))
 }
 
+/// The version of Docker Compose that the import is compared with. Another one in PATH may read files differently.
+pub(crate) fn docker_compose() -> Result<PathBuf> {
+    let prefix = cache()?.join("conda-docker-compose");
+    let program = std::env::var_os("BALSA_DOCKER_COMPOSE").map_or(prefix.join("bin/docker-compose"), PathBuf::from);
+    if !program.exists() {
+        let mut install = Command::new("micromamba");
+        install.args(["create", "-q", "-y", "-c", "conda-forge", "docker-compose=5.5", "-p"]).arg(&prefix);
+        step("docker-compose", "a minute", &mut install).context("install micromamba, or set BALSA_DOCKER_COMPOSE")?;
+    }
+    Ok(program)
+}
+
 /// PATH with kubectl, and with Go if it is needed. Missing programs are installed into the cache.
 pub(crate) fn path_for_tests(needs_go: bool) -> Result<OsString> {
     let mut directories: Vec<PathBuf> = std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default()).collect();

@@ -133,6 +133,7 @@ impl Runner {
         if tier != Tier::Quick {
             runner.set("RUN_SLOW_TESTS", "1");
             runner.set("PATH", setup::path_for_tests(tier != Tier::Gate)?);
+            runner.set("BALSA_DOCKER_COMPOSE", setup::docker_compose()?);
         }
         if tier == Tier::Soak {
             runner.set("BALSA_SOAK", "1");

@@ -15,6 +15,7 @@ const DAEMONS: &str = "binary_id(tests::it) | (package(runtime) & test(/_keeps_t
 
 /// The long tier: a Cargo package, and the start of the names of its tests.
 const LONG: &[(&str, &str)] = &[
+    ("import", "compose::tests::generated::more_"),
     ("oddity", "fuzz::more_"),
     ("oddity", "growth::all_"),
     ("sim", "a_seed_is_replayed"),
@@ -45,6 +46,7 @@ const LONG: &[(&str, &str)] = &[
     ("tests", "kills::"),
     ("tests", "lifecycle::a_cluster_is_filled"),
     ("tests", "lifecycle::a_level_"),
+    ("tests", "lifecycle::a_project_moves_in"),
     ("tests", "monitoring::"),
     ("tests", "network::disruptions"),
     ("tests", "network::recoveries"),

@@ -19,9 +19,15 @@ const K3S: &str = r#"
 {apiVersion: batch/v1, kind: Job, metadata: {name: migrate, namespace: shop}, status: {conditions: [{type: Complete, status: "True"}]}}
 {apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: data, namespace: shop}, spec: {volumeName: pv, storageClassName: local-path}}
 {apiVersion: v1, kind: PersistentVolume, metadata: {name: pv, annotations: {pv.kubernetes.io/provisioned-by: rancher.io/local-path}}, spec: {local: {path: /var/x}}}
-{apiVersion: v1, kind: PersistentVolume, metadata: {name: nfs, uid: v}, spec: {persistentVolumeReclaimPolicy: Delete, claimRef: {name: c, uid: u}}}
+{apiVersion: v1, kind: PersistentVolume, metadata: {name: nfs, uid: v}, spec: {nfs: {}, persistentVolumeReclaimPolicy: Delete, claimRef: {name: c, uid: u}}}
 {apiVersion: a.example/v1, kind: Node, metadata: {name: custom, namespace: shop}, status: {id: 7}}
 "#;
+
+fn all(objects: Vec<Value>) -> Report {
+    let mut report = super::all(objects, Surroundings::default());
+    data::describe(&mut report, &Inventory::default(), &data::Tools::default());
+    report
+}
 
 fn report() -> Report {
     all(K3S.trim().lines().map(|line| serde_saphyr::from_str(line).unwrap()).collect())
@@ -47,8 +53,9 @@ fn each_object_has_its_category() {
     assert_eq!(of(Category::Regenerated), "Endpoints web, PersistentVolume pv, ReplicaSet web-1");
     assert_eq!(
         of(Category::Translated),
-        "Ingress web, IngressClass traefik, PersistentVolume nfs, PersistentVolumeClaim data, StorageClass local-path"
+        "Ingress web, IngressClass traefik, PersistentVolume nfs, StorageClass local-path"
     );
+    assert_eq!(of(Category::Limited), "PersistentVolumeClaim data");
     assert_eq!([of(Category::Unsupported), of(Category::Skipped)], ["Middleware auth", "Job migrate"]);
     assert_eq!(
         report.data_not_copied,
@@ -77,7 +84,7 @@ fn assigned_fields_are_removed_and_shared_storage_is_retained() {
     assert_eq!(created(&report, "StorageClass", "local-path")["provisioner"], "local.balsa.dev");
     assert_eq!(
         created(&report, "PersistentVolume", "nfs")["spec"],
-        json!({"persistentVolumeReclaimPolicy": "Retain", "claimRef": {"name": "c"}})
+        json!({"nfs": {}, "persistentVolumeReclaimPolicy": "Retain", "claimRef": {"name": "c"}})
     );
     assert!(created(&report, "Deployment", "web").get("status").is_none());
     assert_eq!(created(&report, "Node", "custom")["status"]["id"], 7);

@@ -1,7 +1,9 @@
-//! The container and pod settings of a Compose service.
+//! The container settings of a Compose service.
 
-use super::Project;
+use super::Model;
 use super::fields::{Fields, scalar};
+use super::load::variables::Variables;
+use super::service::Parts;
 use anyhow::{Context, Result, bail};
 use objects::{Value, ValueExt, json};
 use std::collections::BTreeMap;
@@ -11,14 +13,19 @@ fn literal(words: Vec<String>) -> Value {
     words.iter().map(|word| word.replace('$', "$$")).collect()
 }
 
-fn words(fields: &mut Fields, key: &str) -> Result<Vec<String>> {
-    match fields.text(key) {
-        Some(line) => shlex::split(&line).with_context(|| format!("{key}: a quote is not closed")),
-        None => Ok(fields.texts(key)),
+/// `None` if the key is absent.
+fn words(fields: &mut Fields, key: &'static str) -> Result<Option<Vec<String>>> {
+    match fields.take(key) {
+        Value::Null => Ok(None),
+        Value::String(line) => super::words::split(&line).map(Some).context(key),
+        Value::Array(items) if items.iter().all(|item| scalar(item).is_some()) => {
+            Ok(items.iter().map(scalar).collect())
+        }
+        _ => bail!("{key}: must be text, or a list of texts"),
     }
 }
 
-fn seconds(fields: &mut Fields, key: &str) -> Result<Option<u64>> {
+pub(super) fn seconds(fields: &mut Fields, key: &str) -> Result<Option<u64>> {
     let Some(text) = fields.text(key) else { return Ok(None) };
     let ms = objects::time::parse_duration_ms(&text)
         .with_context(|| format!("{key}: {text:?} is not a duration such as 30s"))?;
@@ -26,49 +33,87 @@ fn seconds(fields: &mut Fields, key: &str) -> Result<Option<u64>> {
 }
 
 /// Compose's `512m` and `1gb` are binary units.
-pub(super) fn bytes(text: &str) -> String {
-    let text = text.to_uppercase().replace([' ', 'B', 'I'], "");
-    if text.ends_with(['K', 'M', 'G', 'T']) { text + "i" } else { text }
+pub(super) fn bytes(text: &str) -> Result<String> {
+    const UNITS: [(char, u32); 4] = [('T', 40), ('G', 30), ('M', 20), ('K', 10)];
+    let plain = text.to_uppercase().replace([' ', 'B', 'I'], "");
+    let (number, shift) =
+        UNITS.iter().find_map(|(unit, shift)| Some((plain.strip_suffix(*unit)?, *shift))).unwrap_or((&plain, 0));
+    let number: f64 = number.parse().ok().with_context(|| format!("{text:?} is not a size such as 512m"))?;
+    let n_bytes = (number * (1_u64 << shift) as f64) as u64;
+    let exact = UNITS.iter().find(|(_, shift)| n_bytes > 0 && n_bytes.trailing_zeros() >= *shift);
+    Ok(exact.map_or(n_bytes.to_string(), |(unit, shift)| format!("{}{unit}i", n_bytes >> shift)))
 }
 
-pub(super) fn environment(project: &Project, fields: &mut Fields) -> Result<BTreeMap<String, String>> {
+/// The assignments of the entries of `env_file` or `label_file`.
+pub(super) fn read_files(
+    model: &Model,
+    scope: &Variables,
+    key: &str,
+    entries: Vec<Value>,
+) -> Result<BTreeMap<String, String>> {
     let mut all = BTreeMap::new();
-    for entry in fields.list("env_file") {
-        let path = entry.as_str().unwrap_or(entry.text("path"));
-        match std::fs::read(project.directory.join(path)) {
-            Ok(bytes) => all.extend(
-                project
-                    .variables
-                    .read_file(&cli_support::manifests::decode(&bytes)?)
-                    .with_context(|| format!("env_file {path}"))?,
-            ),
-            Err(_) if *entry.at("required") == false => {}
-            Err(error) => bail!("env_file: cannot read {path}: {error}"),
+    for mut entry in entries.into_iter().map(|entry| Fields::of("", entry)) {
+        let path = entry.text("path").unwrap_or_default();
+        let text = match std::fs::read(model.local(&path)) {
+            Ok(bytes) => cli_support::manifests::decode(&bytes).with_context(|| format!("{key} {path}"))?,
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound && !entry.flag_or("required", true) => continue,
+            Err(error) => bail!("{key}: cannot read {path}: {error}"),
+        };
+        match entry.text("format").as_deref() {
+            None => scope.read_file(&text, &mut all).with_context(|| format!("{key} {path}"))?,
+            Some("raw") => {
+                for line in text.lines().map(str::trim_start).filter(|line| !line.starts_with('#')) {
+                    let pair = line.split_once('=').or_else(|| Some((line, scope.values.get(line)?)));
+                    all.extend(pair.map(|(name, value)| (name.into(), value.into())));
+                }
+            }
+            Some(other) => bail!("{key}.format: {other:?} must be raw"),
         }
     }
-    for (name, value) in fields.pairs("environment") {
-        let value = scalar(&value).or_else(|| project.variables.values.get(&name).cloned());
-        all.extend(value.map(|value| (name, value)));
+    Ok(all)
+}
+
+pub(super) fn environment(model: &Model, fields: &mut Fields) -> Result<BTreeMap<String, String>> {
+    let (own, mut scope) = (fields.pairs("environment"), model.variables.clone());
+    for (name, value) in own.iter().filter_map(|(name, value)| Some((name, scalar(value)?))) {
+        scope.values.entry(name.clone()).or_insert(value);
+    }
+    let mut all = read_files(model, &scope, "env_file", fields.list("env_file"))?;
+    for (name, value) in own {
+        // A name without a value also removes the value of a file.
+        match scalar(&value) {
+            Some(value) => all.insert(name, value),
+            None => all.remove(&name),
+        };
     }
     Ok(all)
 }
 
 /// Docker does not restart an unhealthy container, so the check becomes a readiness probe.
-fn probe(mut check: Fields, unsupported: &mut Vec<String>) -> Result<Option<Value>> {
+fn probe(mut check: Fields, parts: &mut Parts) -> Result<Option<Value>> {
     let test = check.text("test").map_or_else(|| check.texts("test"), |line| vec!["CMD-SHELL".into(), line]);
     let command = match test.split_first() {
         _ if check.flag("disable") => return Ok(None),
         Some((kind, command)) if kind == "CMD" => command.to_vec(),
         Some((kind, line)) if kind == "CMD-SHELL" => vec!["/bin/sh".into(), "-c".into(), line.join(" ")],
-        _ => return Ok(None),
+        Some((kind, _)) if kind == "NONE" => return Ok(None),
+        Some(_) => bail!("healthcheck.test must start with CMD, CMD-SHELL or NONE"),
+        None => {
+            if !check.unsupported().is_empty() {
+                parts.unsupported.push("healthcheck has no test, and an image's HEALTHCHECK is not run".into());
+            }
+            return Ok(None);
+        }
     };
     // A pod receives no traffic before its first check, so a long interval would delay it.
     const PERIOD_MAX_S: u64 = 10;
     let (period, timeout) =
         (seconds(&mut check, "interval")?.unwrap_or(PERIOD_MAX_S), seconds(&mut check, "timeout")?.unwrap_or(30));
     let retries: u32 = check.text("retries").map_or(Ok(3), |text| text.parse()).context("healthcheck.retries")?;
-    ["start_period", "start_interval"].into_iter().for_each(|key| drop(check.take(key)));
-    unsupported.extend(check.unsupported());
+    for key in ["start_period", "start_interval"].into_iter().filter(|key| !check.take(key).is_null()) {
+        parts.notes.push(format!("healthcheck.{key} has no effect; a start can take any time"));
+    }
+    parts.unsupported.extend(check.unsupported());
     Ok(Some(json!({
         "exec": {"command": literal(command)}, "periodSeconds": period.clamp(1, PERIOD_MAX_S),
         "timeoutSeconds": timeout.max(1), "failureThreshold": retries.max(1),
@@ -77,10 +122,6 @@ fn probe(mut check: Fields, unsupported: &mut Vec<String>) -> Result<Option<Valu
 
 fn security(fields: &mut Fields, unsupported: &mut Vec<String>) -> Result<Value> {
     let mut context = json!({});
-    for (id, field) in fields.text("user").unwrap_or_default().split_terminator(':').zip(["runAsUser", "runAsGroup"]) {
-        let number = if id == "root" { Ok(0) } else { id.parse::<u32>() };
-        context.set(field, number.ok().with_context(|| format!("user: {id:?} is a name; use the numeric ID"))?);
-    }
     for (key, field) in [("privileged", "privileged"), ("read_only", "readOnlyRootFilesystem")] {
         if fields.flag(key) {
             context.set(field, true);
@@ -96,6 +137,7 @@ fn security(fields: &mut Fields, unsupported: &mut Vec<String>) -> Result<Value>
     for option in fields.texts("security_opt") {
         match option.replace('=', ":").as_str() {
             "no-new-privileges" | "no-new-privileges:true" => context.set("allowPrivilegeEscalation", false),
+            "no-new-privileges:false" => {}
             "seccomp:unconfined" => context.set("seccompProfile.type", "Unconfined"),
             "apparmor:unconfined" | "label:disable" => unsupported.push(format!("security_opt {option} is ignored")),
             _ => bail!("security_opt: {option} cannot be applied"),
@@ -104,16 +146,29 @@ fn security(fields: &mut Fields, unsupported: &mut Vec<String>) -> Result<Value>
     Ok(context)
 }
 
-fn resources(fields: &mut Fields, deploy: &mut Fields, unsupported: &mut Vec<String>) -> Value {
+fn resources(fields: &mut Fields, deploy: &mut Fields, unsupported: &mut Vec<String>) -> Result<Value> {
     let (mut all, mut declared) = (json!({}), deploy.nested("resources"));
+    if let Some(quota) = fields.text("cpu_quota") {
+        let quota: i64 = quota.parse().context("cpu_quota")?;
+        let period: i64 = fields.text("cpu_period").map_or(Ok(100_000), |text| text.parse()).context("cpu_period")?;
+        if quota > 0 && period > 0 {
+            all.set("limits.cpu", format!("{}m", (quota.saturating_mul(1_000) / period).max(1)));
+        }
+    }
     for (section, field, older) in
         [("limits", "limits", ["cpus", "mem_limit"]), ("reservations", "requests", ["", "mem_reservation"])]
     {
         let (mut amounts, [cpu_key, memory_key]) = (declared.nested(section), older);
-        let cpu = amounts.text("cpus").or(fields.text(cpu_key));
-        let memory = amounts.text("memory").or(fields.text(memory_key)).as_deref().map(bytes);
+        let cpu = amounts.text("cpus").or(fields.text(cpu_key)).map(|text| text.parse::<f32>());
+        let cpu = cpu.transpose().context("cpus")?.map(|cpus| cpus.to_string());
+        let memory =
+            amounts.text("memory").or(fields.text(memory_key)).as_deref().map(bytes).transpose().context("memory")?;
         for (name, amount) in [("cpu", cpu), ("memory", memory)] {
-            amount.into_iter().for_each(|amount| all.set(&format!("{field}.{name}"), amount));
+            // Zero means no limit.
+            amount
+                .into_iter()
+                .filter(|amount| amount != "0")
+                .for_each(|amount| all.set(&format!("{field}.{name}"), amount));
         }
         unsupported.extend(amounts.unsupported());
     }
@@ -122,15 +177,52 @@ fn resources(fields: &mut Fields, deploy: &mut Fields, unsupported: &mut Vec<Str
         all.default_to(&format!("requests.{name}"), "0");
     }
     unsupported.extend(declared.unsupported());
-    all
+    Ok(all)
 }
 
-pub(super) fn container(
-    name: &str,
-    fields: &mut Fields,
-    deploy: &mut Fields,
-    unsupported: &mut Vec<String>,
-) -> Result<Value> {
+fn command(container: &mut Value, fields: &mut Fields, unsupported: &mut Vec<String>) -> Result<()> {
+    let (entrypoint, arguments) = match (words(fields, "entrypoint")?, words(fields, "command")?) {
+        // An empty entrypoint removes the image's.
+        (Some(entrypoint), command) if entrypoint.concat().is_empty() => {
+            if command.is_none() {
+                unsupported.push("an empty entrypoint is ignored without a command; specify the command".into());
+            }
+            (command, None)
+        }
+        both => both,
+    };
+    for (field, words) in [("command", entrypoint), ("args", arguments)] {
+        if let Some(words) = words.filter(|words| !words.is_empty()) {
+            container.set(field, literal(words));
+        }
+    }
+    Ok(())
+}
+
+fn lifecycle(container: &mut Value, fields: &mut Fields, unsupported: &mut Vec<String>) -> Result<()> {
+    for (key, field) in
+        [("post_start", "lifecycle.postStart.exec.command"), ("pre_stop", "lifecycle.preStop.exec.command")]
+    {
+        match fields.list(key).as_mut_slice() {
+            [] => {}
+            [hook] if hook.as_object().is_some_and(|keys| keys.len() == 1) => {
+                container.set(field, words(&mut Fields::of("", hook.take()), "command")?.context(key)?);
+            }
+            _ => unsupported.push(format!("{key} is ignored; it can have only one hook, with only a command")),
+        }
+    }
+    if let Some(written) = fields.text("stop_signal") {
+        let signal = format!("SIG{}", written.to_uppercase().trim_start_matches("SIG"));
+        match objects::signal::number(&signal) {
+            Some(_) => container.set("lifecycle.stopSignal", signal),
+            None => unsupported.push(format!("stop_signal: {written} is ignored; use a name such as SIGQUIT")),
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn container(fields: &mut Fields, deploy: &mut Fields, parts: &mut Parts) -> Result<Value> {
+    let (name, unsupported) = (&parts.name, &mut parts.unsupported);
     let is_built = !fields.take("build").is_null();
     let image = fields.text("image").context("it has no image; build and push one, and name it in `image`")?;
     if is_built {
@@ -139,61 +231,19 @@ pub(super) fn container(
     let policy = match fields.text("pull_policy").as_deref() {
         Some("always") => "Always",
         Some("never") => "Never",
-        _ => "IfNotPresent",
+        None | Some("missing" | "if_not_present") => "IfNotPresent",
+        Some(other) => {
+            unsupported.push(format!("pull_policy: {other} is not supported; only a missing image is pulled"));
+            "IfNotPresent"
+        }
     };
     let mut container = json!({
         "name": name, "image": image, "imagePullPolicy": policy, "stdin": fields.flag("stdin_open"), "tty": fields.flag("tty"),
-        "securityContext": security(fields, unsupported)?, "resources": resources(fields, deploy, unsupported),
+        "securityContext": security(fields, unsupported)?, "resources": resources(fields, deploy, unsupported)?,
     });
-    for (key, field) in [("entrypoint", "command"), ("command", "args")] {
-        let words = words(fields, key)?;
-        if !words.is_empty() {
-            container.set(field, literal(words));
-        }
-    }
+    command(&mut container, fields, unsupported)?;
+    lifecycle(&mut container, fields, unsupported)?;
     fields.text("working_dir").into_iter().for_each(|path| container.set("workingDir", path));
-    probe(fields.nested("healthcheck"), unsupported)?
-        .into_iter()
-        .for_each(|probe| container.set("readinessProbe", probe));
+    probe(fields.nested("healthcheck"), parts)?.into_iter().for_each(|probe| container.set("readinessProbe", probe));
     Ok(container)
-}
-
-pub(super) fn pod(fields: &mut Fields, unsupported: &mut Vec<String>) -> Result<Value> {
-    // Variables such as `REDIS_PORT=tcp://...` break programs that read the same names.
-    let mut spec = json!({"enableServiceLinks": false, "automountServiceAccountToken": false});
-    spec.set("terminationGracePeriodSeconds", seconds(fields, "stop_grace_period")?.unwrap_or(10));
-    fields.text("hostname").into_iter().for_each(|name| spec.set("hostname", super::fields::label(&name)));
-    match fields.text("network_mode").as_deref() {
-        None | Some("bridge") => {}
-        Some("host") => {
-            spec.set("hostNetwork", true);
-            spec.set("dnsPolicy", "ClusterFirstWithHostNet");
-        }
-        Some(other) => bail!("network_mode: {other} is not supported"),
-    }
-    for (key, field) in [("pid", "hostPID"), ("ipc", "hostIPC")] {
-        match fields.text(key) {
-            Some(mode) if mode == "host" => spec.set(field, true),
-            Some(mode) => unsupported.push(format!("{key}: {mode} is not supported, and is ignored")),
-            None => {}
-        }
-    }
-    // The pod's first process then reaps orphans, as an init does.
-    if fields.flag("init") && spec.get("hostPID").is_none() {
-        spec.set("shareProcessNamespace", true);
-    }
-    let sysctls =
-        fields.pairs("sysctls").into_iter().map(|(name, value)| json!({"name": name, "value": scalar(&value)}));
-    spec.set("securityContext.sysctls", sysctls.collect::<Value>());
-    let mut aliases = Vec::new();
-    for (entry, value) in fields.pairs("extra_hosts") {
-        let (host, ip) =
-            value.as_str().map_or_else(|| entry.split_once(':').unwrap_or((&entry, "")), |ip| (&entry, ip));
-        match ip.trim_matches(['[', ']']).parse::<std::net::IpAddr>() {
-            Ok(ip) => aliases.push(json!({"ip": ip, "hostnames": [host]})),
-            Err(_) => unsupported.push(format!("extra_hosts: {ip} is not an IP address, so {host} is ignored")),
-        }
-    }
-    spec.set("hostAliases", aliases);
-    Ok(spec)
 }

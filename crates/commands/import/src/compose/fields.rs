@@ -12,9 +12,23 @@ pub(super) struct Fields {
 pub(super) fn scalar(value: &Value) -> Option<String> {
     match value {
         Value::String(text) => Some(text.clone()),
+        Value::Number(number) if number.is_f64() => number.as_f64().map(as_in_go),
         Value::Number(_) | Value::Bool(_) => Some(value.to_string()),
         _ => None,
     }
+}
+
+/// Compose prints `1.0` as `1`, and `0.00001` as `1e-05`.
+fn as_in_go(number: f64) -> String {
+    let scientific = format!("{number:e}");
+    match scientific.split_once('e').map(|(digits, exponent)| (digits, exponent.parse::<i32>())) {
+        Some((digits, Ok(exponent))) if !(-4..6).contains(&exponent) => format!("{digits}e{exponent:+03}"),
+        _ => number.to_string(),
+    }
+}
+
+pub(super) fn is_true(value: &Value) -> bool {
+    scalar(value).is_some_and(|text| ["true", "yes", "on", "y"].contains(&text.to_lowercase().as_str()))
 }
 
 /// A valid name for a Service, a container or a volume.
@@ -50,7 +64,11 @@ impl Fields {
     }
 
     pub(super) fn flag(&mut self, key: &str) -> bool {
-        self.text(key).is_some_and(|text| ["true", "yes", "on", "y"].contains(&text.to_lowercase().as_str()))
+        self.flag_or(key, false)
+    }
+
+    pub(super) fn flag_or(&mut self, key: &str, default: bool) -> bool {
+        self.text(key).map_or(default, |text| is_true(&text.into()))
     }
 
     /// A single value counts as a list of one.
@@ -78,12 +96,17 @@ impl Fields {
     }
 
     pub(super) fn nested(&mut self, key: &str) -> Fields {
-        Fields::of(&format!("{}{key}.", self.path), self.take(key))
+        // A value of another type stays, and is reported.
+        let inner = if self.map.get(key).is_some_and(Value::is_object) { self.take(key) } else { Value::Null };
+        Fields::of(&format!("{}{key}.", self.path), inner)
     }
 
     /// A note for each key that was not read. Keys that start with `x-` are for anchors and other tools.
     pub(super) fn unsupported(self) -> Vec<String> {
-        let left = self.map.iter().filter(|(key, value)| !key.starts_with("x-") && !value.is_null());
+        let left = self
+            .map
+            .iter()
+            .filter(|(key, value)| !key.starts_with("x-") && !value.is_null() && **value != objects::json!({}));
         left.map(|(key, _)| format!("{}{key} is not supported, and is ignored", self.path)).collect()
     }
 }

@@ -1,287 +1,289 @@
-//! Translates a Compose file. Format: github.com/compose-spec/compose-spec.
+//! Translates a Compose project. Format: github.com/compose-spec/compose-spec.
 
+mod claims;
 mod container;
 mod fields;
+mod files;
+mod load;
 mod mounts;
+mod network;
+mod placement;
+mod pod;
 mod ports;
+mod running;
 mod service;
-mod variables;
+#[cfg(test)]
+mod tests;
+mod words;
 
+pub(crate) use load::{Model, is_project};
+
+use crate::data::{Location, Volume};
+use crate::inventory::Inventory;
+use crate::pods;
 use crate::report::{Category, Entry, Report};
-use anyhow::{Context, Result, anyhow, ensure};
-use cli_support::manifests::decode;
-use fields::{Fields, label};
+use anyhow::{Result, ensure};
+use claims::{Claims, Origin};
+use fields::{Fields, is_true, label};
+use objects::compose::{Condition, WorkloadKind};
+use objects::features::Feature;
+use objects::kinds::net::texts;
 use objects::{Value, ValueExt, json};
+use service::Translated;
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
-use variables::Variables;
+use std::path::PathBuf;
 
-/// What a service needs to know of the whole file.
-struct Project {
-    /// As Docker writes it.
-    name: String,
-    directory: PathBuf,
-    variables: Variables,
-    /// The top-level `secrets`, `configs` and `volumes`.
-    contents: Value,
-    service_names: BTreeSet<String>,
+/// The kinds that a service can become.
+pub(crate) const WORKLOADS: [&str; 3] = ["Deployment", "DaemonSet", "Job"];
+const NAME: &str = "app.kubernetes.io/name";
+/// On a mount that `volumes_from` adds: the service that defines it.
+const OWNER: &str = "x-owner";
+const SERVICES_MAX: usize = 1_000;
+
+#[derive(Default)]
+pub(crate) struct Options {
+    pub(crate) profiles: Vec<String>,
+    /// For data that is not yet on a node.
+    pub(crate) node: Option<String>,
+    /// Of the host that runs the command.
+    pub(crate) host_name: String,
+    pub(crate) is_stopped: bool,
+}
+
+/// What a service needs to know of the whole project.
+struct Project<'a> {
+    model: &'a Model,
+    /// Those that are enabled.
+    services: &'a BTreeMap<String, Value>,
+    claims: Claims,
+    aliases: BTreeMap<String, BTreeSet<String>>,
+    /// Of the services that are translated so far.
+    kinds: BTreeMap<String, WorkloadKind>,
     /// Services whose completion another one waits for.
     awaited: BTreeSet<String>,
     has_several_networks: bool,
+    /// Every worker of the target implements `objects::compose`.
+    has_current_workers: bool,
 }
 
-impl Project {
+impl Model {
     fn docker_volume(&self, key: &str) -> String {
-        let definition = &self.contents["volumes"][key];
-        match definition.at("name").as_str() {
+        let definition = self.document.at("volumes").get(key).unwrap_or(&Value::Null);
+        match definition.at("name").as_str().or(definition.at("external.name").as_str()) {
             Some(name) => name.into(),
-            None if definition["external"] == true => key.into(),
+            None if is_true(definition.at("external")) => key.into(),
             None => format!("{}_{key}", self.name),
         }
     }
-}
 
-/// Compose uses YAML 1.2, in which `no` is text. A number such as the umask `022` stays as it is written.
-fn document(file: &Path) -> Result<Value> {
-    let options = serde_saphyr::options! {
-        budget: serde_saphyr::budget! { enforce_alias_anchor_ratio: false }, strict_booleans: true, with_snippet: false,
-        leading_zero_numbers_as_strings: true,
-    };
-    serde_saphyr::from_str_with_options(&decode(&std::fs::read(file)?)?, options).map_err(|error| anyhow!("{error}"))
-}
-
-fn networks_of(service: &Value) -> Vec<String> {
-    let names = Fields::of("", json!({"networks": service.at("networks")})).pairs("networks");
-    if names.is_empty() { vec!["default".into()] } else { names.into_keys().collect() }
-}
-
-fn awaited_by(service: &Value) -> impl Iterator<Item = String> {
-    let dependencies = service.at("depends_on").as_object().into_iter().flatten();
-    dependencies
-        .filter(|(_, one)| one.text("condition") == "service_completed_successfully")
-        .map(|(name, _)| name.clone())
-}
-
-/// The keys of the top-level volumes and networks that have no effect.
-fn unsupported_definitions(top: &mut Fields) -> Vec<String> {
-    let mut notes = Vec::new();
-    for section in ["volumes", "networks"] {
-        for (name, mut definition) in top.pairs(section) {
-            definition.remove_at("name");
-            if ["local", "bridge"].contains(&definition.text("driver")) {
-                definition.remove_at("driver");
-            }
-            notes.extend(Fields::of(&format!("{section}.{name}."), definition).unsupported());
+    /// A path of the model on this host.
+    fn local(&self, path: &str) -> PathBuf {
+        match path.strip_prefix('~').zip(self.variables.values.get("HOME")) {
+            Some((rest, home)) => format!("{home}{rest}").into(),
+            None => self.directory.join(path).components().collect(),
         }
     }
-    notes
 }
 
-fn translate(file: &Path, mut variables: Variables, namespace: Option<&str>, profiles: &[String]) -> Result<Report> {
-    let directory = std::path::absolute(file)?.parent().map(Path::to_path_buf).unwrap_or_default();
-    if let Ok(bytes) = std::fs::read(directory.join(".env")) {
-        let mut values = decode(&bytes).and_then(|text| variables.read_file(&text)).context(".env")?;
-        values.append(&mut variables.values);
-        variables.values = values;
-    }
-    let mut document = document(file)?;
-    variables.expand_all(&mut document, "")?;
-    let mut top = Fields::of("", document);
-    let services = top.pairs("services");
-    ensure!(!services.is_empty(), "it has neither a `kind` nor `services`, so it is not a manifest or a Compose file");
-    let named = variables.values.get("COMPOSE_PROJECT_NAME").cloned().or(top.text("name"));
-    let written = named.unwrap_or_else(|| directory.file_name().unwrap_or_default().to_string_lossy().into());
-    let (name, volumes) = (label(&written), top.take("volumes"));
-    let mut enabled: BTreeSet<String> = profiles.iter().cloned().collect();
-    enabled
-        .extend(variables.values.get("COMPOSE_PROFILES").into_iter().flat_map(|all| all.split(',')).map(String::from));
-    let project = Project {
-        name: written
-            .to_lowercase()
-            .replace(|letter: char| !letter.is_ascii_alphanumeric() && !"-_".contains(letter), ""),
-        contents: json!({"secrets": top.take("secrets"), "configs": top.take("configs"), "volumes": volumes}),
-        service_names: services.keys().map(|name| label(name)).collect(),
-        awaited: services.values().flat_map(awaited_by).collect(),
-        has_several_networks: services.values().flat_map(networks_of).collect::<BTreeSet<_>>().len() > 1,
-        directory,
-        variables,
-    };
-    ensure!(project.service_names.len() == services.len(), "two services have the same name as host names; rename one");
+fn object(api_version: &str, kind: &str, name: &str, spec: Value) -> Value {
+    json!({"apiVersion": api_version, "kind": kind, "metadata": {"name": name}, "spec": spec})
+}
 
-    let (mut objects, mut notes, mut others, mut data) =
-        (BTreeMap::new(), BTreeMap::new(), Vec::new(), BTreeSet::new());
-    for (service, definition) in services {
-        let wanted = definition.items("profiles");
-        if !wanted.is_empty() && !wanted.iter().filter_map(Value::as_str).any(|profile| enabled.contains(profile)) {
-            others.push(Entry::about(
+fn earlier_workload<'a>(cluster: &'a Inventory, namespace: &str, name: &str) -> Option<&'a Value> {
+    WORKLOADS.iter().find_map(|kind| cluster.get(kind, namespace, name))
+}
+
+/// The enabled services, each with the mounts of its `volumes_from`.
+fn enabled_services(model: &Model, options: &Options, skipped: &mut Vec<Entry>) -> Result<BTreeMap<String, Value>> {
+    let listed =
+        model.variables.values.get("COMPOSE_PROFILES").into_iter().flat_map(|all| all.split(',')).map(str::trim);
+    let profiles = BTreeSet::from_iter(listed.chain(options.profiles.iter().map(String::as_str)));
+    let mut services = BTreeMap::new();
+    for (name, service) in model.document.at("services").as_object().into_iter().flatten() {
+        let wanted = texts(service, "profiles");
+        if wanted.is_empty() || profiles.contains("*") || wanted.iter().any(|profile| profiles.contains(profile)) {
+            services.insert(name.clone(), service.clone());
+        } else {
+            skipped.push(Entry::about(
                 "Compose service",
-                &service,
+                name,
                 Category::Skipped,
                 "its profile is not enabled; pass --profile",
             ));
-            continue;
         }
-        match service::translate(&project, &service, definition) {
-            Err(error) => {
-                others.push(Entry::about("Compose service", &service, Category::Unsupported, format!("{error:#}")))
-            }
-            Ok(service::Translated { workload, parts }) => {
-                let key = |object: &Value| (object.text("kind").to_string(), object.text("metadata.name").to_string());
-                notes.insert(key(&workload), (parts.notes, parts.unsupported));
-                data.extend(parts.data_not_copied);
-                for mut object in parts.objects.into_iter().chain([workload]) {
-                    object.set("metadata.namespace", namespace.unwrap_or(&name));
-                    objects.insert(key(&object), object);
+    }
+    ensure!(services.len() <= SERVICES_MAX, "it has more than {SERVICES_MAX} services; split the project");
+    let host_names = BTreeSet::from_iter(services.keys().map(|name| label(name)));
+    ensure!(host_names.len() == services.len(), "two services have the same name as host names; rename one");
+    for name in running::start_order(&services.clone())? {
+        let Some(mut service) = services.remove(name) else { continue };
+        let mut mounts = service.items("volumes").to_vec();
+        for (other, mode) in
+            texts(&service, "volumes_from").iter().map(|entry| entry.split_once(':').unwrap_or((entry, "")))
+        {
+            for mut mount in services.get(other).into_iter().flat_map(|other| other.items("volumes")).cloned() {
+                mount.default_to(OWNER, other);
+                if mode == "ro" {
+                    mount.set("read_only", true);
+                }
+                if mounts.iter().all(|own| own.at("target") != mount.at("target")) {
+                    mounts.push(mount);
                 }
             }
         }
+        service.set("volumes", mounts);
+        services.insert(name.into(), service);
     }
-    let mut report = crate::classify::all(objects.into_values().collect());
-    for entry in &mut report.entries {
-        entry.category = entry.category.max(Category::Translated);
-        let (translated, unsupported) = notes.remove(&(entry.kind.clone(), entry.name.clone())).unwrap_or_default();
-        translated.into_iter().for_each(|note| entry.note(Category::Translated, note));
-        unsupported.into_iter().for_each(|note| entry.note(Category::Limited, note));
-    }
-    drop((top.take("version"), top.take("name")));
-    let mut definitions = Fields::of("", json!({"volumes": volumes, "networks": top.take("networks")}));
-    let mut general = unsupported_definitions(&mut definitions);
-    general.extend(top.unsupported());
-    general
-        .extend(project.variables.unset.iter().map(|name| format!("the variable {name} is not set, so it is empty")));
-    if ["yml", "yaml"].iter().any(|end| file.with_extension(format!("override.{end}")).exists()) {
-        general.push("the override file is not read; import the output of `docker compose config`".into());
-    }
-    if !general.is_empty() {
-        others.push(Entry {
-            notes: general,
-            ..Entry::about("Compose file", &file.display().to_string(), Category::Limited, "")
-        });
-    }
-    report.entries.extend(others);
-    report.project_namespace = Some(namespace.unwrap_or(&name).into());
-    report.data_not_copied = data.into_iter().collect();
-    Ok(report)
+    Ok(services)
 }
 
-pub(crate) fn read(file: &Path, namespace: Option<&str>, profiles: &[String]) -> Result<Report> {
-    let values =
-        std::env::vars_os().filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
-    let variables = Variables { values: values.collect(), ..Variables::default() };
-    translate(file, variables, namespace, profiles).with_context(|| file.display().to_string())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const FILE: &str = r#"
-name: shop
-x-common: &common
-  restart: always
-  environment: {MODE: no, PORT: 80, UMASK: 022}
-services:
-  web:
-    <<: *common
-    image: "web:${TAG:-latest}"
-    command: sh -c 'echo $$HOME'
-    ports: ["8080:80"]
-    volumes: ["./site.conf:/etc/site.conf:ro"]
-    networks: [front, back]
-    depends_on: {migrate: {condition: service_completed_successfully}}
-    ulimits: {nofile: 9}
-    mem_limit: 512m
-  db:
-    image: db
-    container_name: shop_db
-    ports: ["127.0.0.1:5432:5432"]
-    volumes: [{type: volume, source: db_data, target: /var/lib/db}]
-    networks: {back: {aliases: [postgres]}}
-    healthcheck: {test: pg_isready, interval: 1m30s}
-  migrate: {image: db, networks: [back]}
-  built: {build: .}
-  named: {image: x, user: app}
-  debug: {image: x, profiles: [debug]}
-volumes: {db_data: {external: true}}
-"#;
-
-    fn report() -> Report {
-        let dir = tempfile::tempdir().unwrap();
-        for (name, text) in [("compose.yaml", FILE), (".env", "\u{feff}TAG=2\r\n"), ("site.conf", "x")] {
-            std::fs::write(dir.path().join(name), text).unwrap();
+impl Project<'_> {
+    /// What concerns no single service.
+    fn entry(&self) -> Entry {
+        let base = load::Base { project: &self.model.directory, directory: &self.model.directory };
+        let files = Vec::from_iter(self.model.files.iter().map(|file| base.path(&file.to_string_lossy())));
+        let first = self.model.files.first().map(|file| file.display().to_string()).unwrap_or_default();
+        let mut entry =
+            Entry::about("Compose file", &first, Category::Translated, format!("read {}", files.join(", ")));
+        entry.note(
+            Category::Translated,
+            "a VOLUME that only an image declares lasts as long as its pod; --apply lists each",
+        );
+        if !self.has_several_networks {
+            entry.note(
+                Category::Translated,
+                "pods of other namespaces can reach its services, unless you add a NetworkPolicy",
+            );
         }
-        translate(&dir.path().join("compose.yaml"), Variables::default(), None, &[]).unwrap()
+        let (mut top, mut notes) = (Fields::of("", self.model.document.clone()), self.claims.notes.clone());
+        if !top.take("version").is_null() {
+            entry.note(Category::Translated, "version has no effect, as in Docker");
+        }
+        let applied: [(&str, &[&str]); 4] = [
+            ("volumes", &["name"]),
+            ("networks", &["internal"]),
+            ("secrets", &["file", "environment"]),
+            ("configs", &["file", "environment", "content"]),
+        ];
+        for (section, keys) in applied {
+            for (name, mut definition) in top.pairs(section) {
+                keys.iter().for_each(|key| drop(definition.remove_at(key)));
+                if ["local", "bridge"].contains(&definition.text("driver")) {
+                    definition.remove_at("driver");
+                }
+                if definition.text("name") == format!("{}_{name}", self.model.name) {
+                    definition.remove_at("name");
+                }
+                notes.extend(Fields::of(&format!("{section}.{name}."), definition).unsupported());
+            }
+        }
+        drop((top.take("services"), top.take("name")));
+        notes.extend(top.unsupported());
+        notes.extend(
+            self.model.variables.unset.iter().map(|name| format!("the variable {name} is not set, so it is empty")),
+        );
+        if !self.has_current_workers {
+            notes.push(
+                "a worker is older than this command, or lacks containerd. So depends_on orders nothing, one-shot services \
+                 run again, volumes do not get the image's files, and names resolve to pods. Upgrade it, and import again"
+                    .into(),
+            );
+        }
+        notes.into_iter().for_each(|note| entry.note(Category::Limited, note));
+        entry
     }
 
-    #[test]
-    fn services_become_workloads_with_their_names_and_networks() {
-        let report = report();
-        let object = |kind: &str, name: &str| {
-            report.entries.iter().find(|one| one.kind == kind && one.name == name).and_then(|one| one.object.clone())
+    fn volume(&self, claim: &str, origin: &Origin, may_copy: bool) -> Volume {
+        let location = match origin {
+            Origin::Volume(key) => Location::DockerVolume(self.model.docker_volume(key)),
+            Origin::Directory(source) => {
+                let path = self.model.local(source);
+                let is_copied = may_copy && self.has_current_workers && files::small_directory(&path).is_some();
+                Location::Directory { written: source.clone(), path, is_copied }
+            }
+            Origin::Anonymous { service, target } => {
+                let named = self.services.get(service).and_then(|one| one.at("container_name").as_str());
+                let name = named.map_or_else(|| format!("{}-{service}-1", self.model.name), String::from);
+                Location::DockerContainer { name, path: target.clone() }
+            }
         };
-        let web = object("Deployment", "web").unwrap();
-        let container = &web["spec"]["template"]["spec"]["containers"][0];
-        assert_eq!([&web["metadata"]["namespace"], &container["image"]], ["shop", "web:2"]);
-        assert_eq!(container["args"], json!(["sh", "-c", "echo $$HOME"]));
-        assert_eq!(container["resources"], json!({"limits": {"memory": "512Mi"}, "requests": {"memory": "0"}}));
-        assert_eq!(
-            object("Secret", "web-env").unwrap()["data"],
-            json!({"MODE": "bm8=", "PORT": "ODA=", "UMASK": "MDIy"})
-        );
-        assert_eq!(object("Secret", "web-files-0").unwrap()["data"], json!({"file-0": "eA=="}));
-        assert_eq!(object("Service", "web-published").unwrap()["spec"]["ports"][0]["port"], 8080);
-        assert!(
-            object("Service", "db-published").is_none()
-                && object("Service", "postgres").is_some()
-                && object("Job", "migrate").is_some()
-        );
-        assert_eq!(object("Deployment", "db").unwrap()["spec"]["strategy"]["type"], "Recreate");
-        assert_eq!(object("Service", "db").unwrap()["spec"]["publishNotReadyAddresses"], true);
-        let from_back =
-            json!([{"from": [{"podSelector": {"matchLabels": {"network.compose.balsa.dev/back": "true"}}}]}]);
-        assert_eq!(object("NetworkPolicy", "db").unwrap()["spec"]["ingress"], from_back);
+        Volume { namespace: self.model.namespace.clone(), claim: claim.into(), location }
     }
 
-    #[test]
-    fn bind_mounts_in_the_project_are_copied_unless_they_hold_data() {
-        let dir = tempfile::tempdir().unwrap();
-        let file = format!(
-            "name: Shop\nservices:\n  a:\n    image: a\n    volumes:\n    - ./conf:/etc/datasources\n    - ./conf:/pgdata\n    \
-             - cache:/cache\n    - {{type: bind, source: {}/conf/x, target: /x, bind: {{create_host_path: true}}}}\n",
-            dir.path().display()
-        );
-        std::fs::create_dir(dir.path().join("conf")).unwrap();
-        std::fs::write(dir.path().join("conf/x"), "x").unwrap();
-        std::fs::write(dir.path().join("compose.yaml"), file).unwrap();
-        let report = translate(&dir.path().join("compose.yaml"), Variables::default(), None, &[]).unwrap();
-        let notes = &report.entries.iter().find(|one| one.kind == "Deployment").unwrap().notes;
-        assert_eq!(
-            *notes,
-            ["./conf", "./conf/x"].map(|path| format!("{path} is copied into a Secret, and mounted read-only"))
-        );
-        assert_eq!(
-            report.data_not_copied,
-            [
-                "PersistentVolumeClaim bind-conf starts empty; its data is in ./conf",
-                "PersistentVolumeClaim cache starts empty; its data is in the Docker volume shop_cache"
-            ]
-        );
+    /// `translated` is in the order of the starts.
+    fn report(&self, translated: Vec<Translated>, cluster: &Inventory, options: &Options) -> Report {
+        let namespace = self.model.namespace.as_str();
+        let mut report = Report { project_namespace: Some(namespace.into()), ..Report::default() };
+        let present = WORKLOADS.iter().flat_map(|kind| cluster.all(kind, namespace));
+        let in_use = BTreeSet::from_iter(present.filter_map(pods::spec).flat_map(pods::claims));
+        let mut objects = Vec::new();
+        for claim in
+            BTreeSet::from_iter(translated.iter().filter_map(|one| pods::spec(&one.workload)).flat_map(pods::claims))
+        {
+            objects.push(self.claims.object(claim, cluster.get("PersistentVolumeClaim", namespace, claim)));
+            let may_copy = !options.is_stopped && !in_use.contains(claim);
+            report
+                .volumes
+                .extend(self.claims.origins_of(claim).next().map(|origin| self.volume(claim, origin, may_copy)));
+        }
+        objects.extend(translated.iter().flat_map(|one| one.parts.objects.clone()));
+        let mut seen = BTreeSet::new();
+        objects.retain(|one| seen.insert((one.text("kind").to_string(), one.text("metadata.name").to_string())));
+        let entry = |mut object: Value| {
+            object.set("metadata.namespace", namespace);
+            Entry { category: Category::Translated, ..Entry::of(object) }
+        };
+        if !translated.is_empty() {
+            let own = crate::classify::namespace(namespace);
+            report.entries.extend(own.map(|object| Entry { category: Category::Translated, ..Entry::of(object) }));
+        }
+        report.entries.extend(objects.into_iter().map(entry));
+        for Translated { workload, parts, .. } in translated {
+            let spec = workload.at("spec.template.spec");
+            let node = spec.at("nodeSelector").get(pods::HOSTNAME).and_then(Value::as_str).unwrap_or("the pod's node");
+            let line =
+                |path: &str| format!("Service {}: the host path {path} is that of {node}; copy it there", parts.name);
+            report.data_not_copied.extend(pods::host_paths(spec).map(line));
+            let entry = report.entries.push_mut(entry(workload));
+            parts.notes.into_iter().for_each(|note| entry.note(Category::Translated, note));
+            parts.unsupported.into_iter().for_each(|note| entry.note(Category::Limited, note));
+        }
+        report.entries.push(self.entry());
+        report
     }
+}
 
-    #[test]
-    fn the_report_names_what_is_not_imported() {
-        let text = report().text();
-        for expected in [
-            "ulimits is not supported",
-            "shop_db is not a valid host name; other services must use shop-db",
-            "port 5432 is bound to 127.0.0.1",
-            "Compose service built\n      it has no image",
-            "user: \"app\" is a name; use the numeric ID",
-            "Compose service debug\n      its profile is not enabled",
-            "volumes.db_data.external is not supported",
-            "PersistentVolumeClaim db-data starts empty",
-        ] {
-            assert!(text.contains(expected), "{expected}\n{text}");
+pub(crate) fn translate(model: &Model, cluster: &Inventory, options: &Options) -> Result<Report> {
+    let mut left_out = Vec::new();
+    let services = &enabled_services(model, options, &mut left_out)?;
+    let awaited =
+        services.values().flat_map(running::awaited_by).filter(|(_, condition)| *condition == Condition::Complete);
+    let mut project = Project {
+        model,
+        services,
+        claims: Claims::assign(model, services, cluster),
+        aliases: network::aliases(services),
+        kinds: BTreeMap::new(),
+        awaited: awaited.map(|(name, _)| name.into()).collect(),
+        has_several_networks: BTreeSet::from_iter(services.values().flat_map(network::networks_of)).len() > 1,
+        has_current_workers: cluster.all_workers_have(&Feature::ImageContents.capability()),
+    };
+    let mut translated = Vec::new();
+    for (name, definition) in
+        running::start_order(services)?.into_iter().filter_map(|name| services.get_key_value(name))
+    {
+        match service::translate(&project, name, definition) {
+            Ok(service) => {
+                project.kinds.insert(name.clone(), service.kind);
+                translated.push(service);
+            }
+            Err(error) => {
+                left_out.push(Entry::about("Compose service", name, Category::Unsupported, format!("{error:#}")))
+            }
         }
     }
+    placement::place(&mut translated, &model.namespace, cluster, options);
+    let mut report = project.report(translated, cluster, options);
+    report.entries.extend(left_out);
+    Ok(report)
 }

@@ -33,13 +33,17 @@ pub(super) fn parse(entry: Value, notes: &mut Vec<String>) -> Result<Vec<Port>> 
     } else {
         let mut fields = Fields::of("ports.", entry);
         let parts = ["target", "published", "host_ip", "protocol"].map(|key| fields.text(key).unwrap_or_default());
-        ["name", "mode", "app_protocol"].into_iter().for_each(|key| drop(fields.take(key)));
+        if fields.text("mode").is_some_and(|mode| mode != "ingress") {
+            notes.push("ports.mode has no effect; every node publishes the port".into());
+        }
         notes.extend(fields.unsupported());
         parts
     };
     let is_public = ["", "0.0.0.0", "::"].contains(&host_ip.trim_matches(['[', ']']));
     if !is_public {
         notes.push(format!("port {target} is bound to {host_ip}, so it is not published; use `kubectl port-forward`"));
+    } else if ["", "0"].contains(&published.as_str()) {
+        notes.push(format!("port {target} has no fixed host port, so it is not published; specify one"));
     }
     let mut outside =
         if is_public && !["", "0"].contains(&published.as_str()) { Some(range(&published)?) } else { None };

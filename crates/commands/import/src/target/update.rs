@@ -21,6 +21,21 @@ fn has_assigned_fields(object: &Value) -> bool {
     }
 }
 
+/// A move stops the workloads of the source cluster, which must not stop them in the target too. Returns whether
+/// `wanted` was changed for that.
+pub(super) fn keep_running(wanted: &mut Value, present: &Value) -> bool {
+    if crate::pods::spec(wanted).is_none() || wanted.text("metadata.uid").is_empty() {
+        return false;
+    }
+    for (field, stopped) in [("spec.replicas", Value::from(0)), ("spec.suspend", Value::from(true))] {
+        if *wanted.at(field) == stopped && *present.at(field) != stopped {
+            wanted.set(field, present.at(field).clone());
+            return true;
+        }
+    }
+    false
+}
+
 /// Replaces `present`, so that a field that the source has dropped is removed. What the target's controllers own stays.
 pub(crate) fn of(mut wanted: Value, present: &Value) -> Update {
     wanted.remove_at("status");
@@ -60,5 +75,14 @@ mod tests {
         assert_eq!(update.body["metadata"], json!({"resourceVersion": "7", "annotations": {revision: "3"}}));
         assert_eq!(update.body["spec"], json!({"replicas": 4}));
         assert_eq!(of(json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim"}), &present).method, Method::PATCH);
+    }
+
+    #[test]
+    fn a_stop_in_the_source_cluster_is_not_imported_but_one_in_a_manifest_is() {
+        for (uid, replicas, expected) in [("u", 0, 3), ("u", 1, 1), ("", 0, 0)] {
+            let mut wanted = json!({"kind": "Deployment", "metadata": {"uid": uid}, "spec": {"replicas": replicas}});
+            keep_running(&mut wanted, &json!({"spec": {"replicas": 3}}));
+            assert_eq!(wanted["spec"]["replicas"], expected);
+        }
     }
 }

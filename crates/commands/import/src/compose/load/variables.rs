@@ -8,11 +8,11 @@ const NESTING_MAX: usize = 16;
 /// Variables that refer to each other can double in size with each line.
 const VALUE_BYTES_MAX: usize = 1 << 20;
 
-#[derive(Default)]
-pub(super) struct Variables {
-    pub(super) values: BTreeMap<String, String>,
+#[derive(Clone, Default)]
+pub(in crate::compose) struct Variables {
+    pub(in crate::compose) values: BTreeMap<String, String>,
     /// Names that were used without a value or a default.
-    pub(super) unset: BTreeSet<String>,
+    pub(in crate::compose) unset: BTreeSet<String>,
 }
 
 fn name_length(text: &str) -> usize {
@@ -55,11 +55,32 @@ fn unquote(text: &str) -> Option<(String, &str)> {
     }
 }
 
+/// The same for single quotes, in which only a quote can be escaped.
+fn unquote_single(text: &str) -> Option<(String, &str)> {
+    let (mut value, mut letters) = (String::new(), text.chars());
+    loop {
+        match letters.next()? {
+            '\'' => return Some((value, letters.as_str())),
+            '\\' => match letters.next()? {
+                '\'' => value.push('\''),
+                other => value.extend(['\\', other]),
+            },
+            letter => value.push(letter),
+        }
+    }
+}
+
 fn rest_of_line(text: &str) -> (&str, &str) {
     text.split_once('\n').unwrap_or((text, ""))
 }
 
 impl Variables {
+    pub(super) fn of_process() -> Variables {
+        let values =
+            std::env::vars_os().filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
+        Variables { values: values.collect(), ..Variables::default() }
+    }
+
     fn substitute(&mut self, expression: &str, depth: usize) -> Result<String> {
         let (name, rest) = expression.split_at(name_length(expression));
         let (operation, rejects_empty) = rest.strip_prefix(':').map_or((rest, false), |rest| (rest, true));
@@ -103,7 +124,7 @@ impl Variables {
     }
 
     /// Interpolates every string, but no key.
-    pub(super) fn expand_all(&mut self, value: &mut Value, path: &str) -> Result<()> {
+    pub(in crate::compose) fn expand_all(&mut self, value: &mut Value, path: &str) -> Result<()> {
         match value {
             Value::String(text) => *text = self.expand_nested(text, 0).with_context(|| path.to_string())?,
             Value::Array(items) => items.iter_mut().try_for_each(|item| self.expand_all(item, path))?,
@@ -117,10 +138,10 @@ impl Variables {
         Ok(())
     }
 
-    /// The assignments of an env file. A value can use the project's variables and earlier lines.
-    pub(super) fn read_file(&self, text: &str) -> Result<BTreeMap<String, String>> {
-        let mut scope = Variables { values: self.values.clone(), ..Variables::default() };
-        let (text, mut found) = (text.replace("\r\n", "\n"), BTreeMap::new());
+    /// Adds the assignments of an env file to `found`. A value can use the project's variables and earlier assignments.
+    pub(in crate::compose) fn read_file(&self, text: &str, found: &mut BTreeMap<String, String>) -> Result<()> {
+        let values = found.clone().into_iter().chain(self.values.clone()).collect();
+        let (text, mut scope) = (text.replace("\r\n", "\n"), Variables { values, ..Variables::default() });
         let mut rest = text.trim_start();
         while !rest.is_empty() {
             let (line, following) = rest_of_line(rest);
@@ -134,12 +155,12 @@ impl Variables {
             let raw = rest[at + 1..].trim_start_matches([' ', '\t']);
             let unclosed = || format!("the value of {name} has no closing quote");
             let (value, after) = if let Some(quoted) = raw.strip_prefix('\'') {
-                quoted.split_once('\'').map(|(value, after)| (value.to_string(), after)).with_context(unclosed)?
+                unquote_single(quoted).with_context(unclosed)?
             } else if let Some(quoted) = raw.strip_prefix('"') {
                 let (value, after) = unquote(quoted).with_context(unclosed)?;
                 (scope.expand_nested(&value, 0)?, after)
             } else {
-                let written = &line[at + 1..];
+                let written = line[at + 1..].trim_start();
                 (scope.expand_nested(written.split(" #").next().unwrap_or(written).trim(), 0)?, raw)
             };
             if !self.values.contains_key(name) {
@@ -148,7 +169,7 @@ impl Variables {
             found.insert(name.into(), value);
             rest = rest_of_line(after).1.trim_start();
         }
-        Ok(found)
+        Ok(())
     }
 }
 
@@ -177,8 +198,9 @@ mod tests {
     #[test]
     fn env_files_have_comments_quotes_and_references() {
         let text = "# c=1\r\nexport B=b c # note\r\nC='$A\n#2'\nD=\"${B}\\n\\$\" # x\nF=\nG=a#b\nA\n";
-        let found: Vec<String> =
-            variables().read_file(text).unwrap().iter().map(|(name, value)| format!("{name}={value}")).collect();
+        let mut found = BTreeMap::new();
+        variables().read_file(text, &mut found).unwrap();
+        let found: Vec<String> = found.iter().map(|(name, value)| format!("{name}={value}")).collect();
         assert_eq!(found, ["A=a", "B=b c", "C=$A\n#2", "D=b c\n$", "F=", "G=a#b"]);
     }
 }

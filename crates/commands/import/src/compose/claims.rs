@@ -1,0 +1,202 @@
+//! Gives each volume and each directory of a project its claim. A claim of an earlier import keeps its name and its use.
+
+use super::fields::{is_true, label};
+use super::{Model, files};
+use crate::inventory::Inventory;
+use crate::target::DIGEST;
+use objects::{Value, ValueExt, json};
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Component, Path};
+
+/// On a claim: the JSON list of its origins. Earlier releases wrote none.
+const ORIGINS: &str = "import.balsa.dev/origins";
+const CLAIM_SIZE: &str = "1Gi";
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) enum Origin {
+    /// By its key in the file.
+    Volume(String),
+    Directory(String),
+    Anonymous {
+        service: String,
+        target: String,
+    },
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Place {
+    pub(super) claim: String,
+    /// Empty for the whole claim.
+    pub(super) sub_path: String,
+}
+
+#[derive(Default)]
+pub(super) struct Claims {
+    pub(super) places: BTreeMap<Origin, Place>,
+    pub(super) notes: Vec<String>,
+}
+
+fn short_digest(text: &str) -> String {
+    Sha256::digest(text).iter().take(3).map(|byte| format!("{byte:02x}")).collect()
+}
+
+impl Origin {
+    /// `None` for a mount that no claim can hold.
+    pub(super) fn of(service: &str, mount: &Value) -> Option<Origin> {
+        match (mount.text("type"), mount.text("source")) {
+            ("volume", "") => {
+                let service = mount.at(super::OWNER).as_str().unwrap_or(service).into();
+                Some(Origin::Anonymous { service, target: mount.text("target").into() })
+            }
+            ("volume", key) => Some(Origin::Volume(key.into())),
+            ("bind", path) if !path.starts_with('/') => Some(Origin::Directory(path.into())),
+            _ => None,
+        }
+    }
+
+    /// Different origins can have the same one.
+    fn plain_name(&self) -> String {
+        match self {
+            Origin::Volume(key) => label(key),
+            Origin::Anonymous { service, target } => label(&format!("{}{target}", label(service))),
+            Origin::Directory(source) => {
+                let path = source.trim_start_matches("./").trim_end_matches('/');
+                let name = label(&format!("bind-{path}"));
+                if name == format!("bind-{path}") { name } else { format!("{name}-{}", short_digest(path)) }
+            }
+        }
+    }
+
+    /// Its path in another origin that has the same data.
+    fn inside(&self, outer: &Origin, model: &Model) -> Option<String> {
+        match (self, outer) {
+            (Origin::Directory(inner), Origin::Directory(outer)) => {
+                let rest = Path::new(inner).strip_prefix(outer).ok()?;
+                rest.components().all(|part| part != Component::ParentDir).then(|| rest.display().to_string())
+            }
+            (Origin::Volume(one), Origin::Volume(other)) if model.docker_volume(one) == model.docker_volume(other) => {
+                Some(String::new())
+            }
+            _ => None,
+        }
+    }
+}
+
+/// The claim that an earlier import gave to this mount.
+fn earlier_claim(
+    origin: &Origin,
+    (service, target): (&str, &str),
+    namespace: &str,
+    cluster: &Inventory,
+) -> Option<String> {
+    let claims = || cluster.all("PersistentVolumeClaim", namespace);
+    let lists_it = |claim: &&Value| {
+        let origins = claim.annotation(ORIGINS).map(serde_json::from_str::<Vec<Origin>>);
+        origins.is_some_and(|origins| origins.is_ok_and(|origins| origins.contains(origin)))
+    };
+    let unlisted =
+        |name: &str| claims().find(|claim| claim.text("metadata.name") == name && claim.annotation(ORIGINS).is_none());
+    // Earlier releases named a directory's claim after the path as it was written.
+    let mounted = || {
+        let workload = super::earlier_workload(cluster, namespace, &label(service))?;
+        let spec = workload.at("spec.template.spec");
+        let mut mounts = spec.items("containers").first()?.items("volumeMounts").iter();
+        let mount = mounts.find(|mount| Path::new(mount.text("mountPath")) == Path::new(target))?;
+        let volume = spec.items("volumes").iter().find(|volume| volume.at("name") == mount.at("name"))?;
+        let name = volume.text("persistentVolumeClaim.claimName");
+        let is_directory = matches!(origin, Origin::Directory(_)) && name.starts_with("bind-");
+        unlisted(name).filter(|claim| is_directory && claim.annotation(DIGEST).is_some())
+    };
+    let claim = claims().find(lists_it).or_else(|| unlisted(&origin.plain_name())).or_else(mounted)?;
+    Some(claim.text("metadata.name").into())
+}
+
+impl Claims {
+    pub(super) fn assign(model: &Model, services: &BTreeMap<String, Value>, cluster: &Inventory) -> Claims {
+        let (mut claims, mut all, mut written) = (Claims::default(), BTreeSet::new(), BTreeSet::new());
+        for (service, mount) in
+            services.iter().flat_map(|(name, one)| one.items("volumes").iter().map(move |mount| (name, mount)))
+        {
+            let Some(origin) = Origin::of(service, mount) else { continue };
+            if let Origin::Directory(source) = &origin {
+                let local = model.local(source);
+                if local.is_file() || (!local.exists() && files::names_a_file(source, mount.text("target"))) {
+                    continue;
+                }
+            }
+            if let Some(claim) = earlier_claim(&origin, (service, mount.text("target")), &model.namespace, cluster) {
+                claims.places.insert(origin.clone(), Place { claim, sub_path: String::new() });
+            }
+            if !is_true(mount.at("read_only")) {
+                written.insert(origin.clone());
+            }
+            all.insert(origin);
+        }
+        // A mount of the whole project is source code, which does not change the settings next to it.
+        let is_written = |origin: &Origin| {
+            let is_project = |other: &Origin| *other == Origin::Directory("./".into());
+            written.iter().any(|other| {
+                other.inside(origin, model).is_some() || (origin.inside(other, model).is_some() && !is_project(other))
+            })
+        };
+        // A directory precedes those in it.
+        for origin in all {
+            let is_copied =
+                matches!(&origin, Origin::Directory(source) if files::small_directory(&model.local(source)).is_some());
+            if !is_copied || is_written(&origin) {
+                claims.add(origin, model, cluster);
+            }
+        }
+        claims
+    }
+
+    fn add(&mut self, origin: Origin, model: &Model, cluster: &Inventory) {
+        let mut others = self.places.iter().filter(|(other, place)| **other != origin && place.sub_path.is_empty());
+        let shared = others.clone().rev().find_map(|(other, place)| {
+            Some(Place { claim: place.claim.clone(), sub_path: origin.inside(other, model)? })
+        });
+        if let Some(Place { claim, .. }) = self.places.get(&origin) {
+            match shared {
+                Some(shared) if shared.claim != *claim => self.notes.push(format!(
+                    "the claims {claim} and {} share files in Docker, but stay separate, because {claim} exists in the target",
+                    shared.claim
+                )),
+                None if others.any(|(_, place)| place.claim == *claim) => self.notes.push(format!(
+                    "an earlier import gave several volumes the claim {claim}, and they still share it; rename one, and copy its data"
+                )),
+                _ => {}
+            }
+            return;
+        }
+        let mut claim = origin.plain_name();
+        if others.any(|(_, place)| place.claim == claim)
+            || cluster.get("PersistentVolumeClaim", &model.namespace, &claim).is_some()
+        {
+            claim = format!("{claim}-{}", short_digest(&json!(origin).to_string()));
+        }
+        self.places.insert(origin, shared.unwrap_or(Place { claim, sub_path: String::new() }));
+    }
+
+    pub(super) fn origins_of<'a>(&'a self, claim: &'a str) -> impl Iterator<Item = &'a Origin> {
+        self.places
+            .iter()
+            .filter(move |(_, place)| place.claim == claim && place.sub_path.is_empty())
+            .map(|(origin, _)| origin)
+    }
+
+    /// A claim that exists keeps its size and its access modes.
+    pub(super) fn object(&self, name: &str, present: Option<&Value>) -> Value {
+        let spec = match present {
+            Some(claim) => {
+                json!({"accessModes": claim.at("spec.accessModes"), "resources": claim.at("spec.resources")})
+            }
+            None => json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": CLAIM_SIZE}}}),
+        };
+        let mut claim = super::object("v1", "PersistentVolumeClaim", name, spec);
+        claim.set("metadata.annotations", json!({ORIGINS: json!(Vec::from_iter(self.origins_of(name))).to_string()}));
+        claim
+    }
+}

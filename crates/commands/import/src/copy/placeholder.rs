@@ -1,0 +1,156 @@
+//! The pod that holds a claim during a copy. It is scheduled, admitted and mounted like any other, and runs nothing.
+
+use super::Transfer;
+use crate::inventory::{self, Inventory};
+use crate::readiness::causes;
+use crate::{REQUEST_MAX, hold, pods, target};
+use anyhow::{Context, Result, bail, ensure};
+use cli_support::rest::{self, JSON, Rest};
+use objects::compose::{COPY_IMAGE, CopyCommand};
+use objects::storage::SELECTED_NODE;
+use objects::{Value, ValueExt, json};
+use std::collections::BTreeSet;
+
+const CLAIM: &str = "PersistentVolumeClaim";
+/// The pod of a command that was killed gives up the claim after a week.
+const LIFE_MAX_S: u64 = 7 * 86_400;
+
+pub(super) struct Placeholder {
+    rest: Rest,
+    pub(super) name: String,
+    claim: Value,
+    pod: Value,
+}
+
+pub(crate) fn is_placeholder(pod: &Value) -> bool {
+    pod.items("spec.containers").iter().any(|container| container.text("image") == COPY_IMAGE)
+}
+
+/// A new volume must be on a node that suits the claim's workloads, and that has the other claims of their pods.
+fn place(spec: &mut Value, (namespace, claim): (&str, &str), cluster: &Inventory) {
+    let workloads = cluster.of_kinds(&pods::WORKLOADS).filter(|one| {
+        !is_placeholder(one)
+            && one.items("metadata.ownerReferences").iter().all(|owner| !pods::WORKLOADS.contains(&owner.text("kind")))
+    });
+    let workloads = Vec::from_iter(workloads.map(|one| hold::released(one).unwrap_or_else(|| one.clone())));
+    let (mut pending, mut related) = (vec![claim.to_string()], BTreeSet::from([claim.to_string()]));
+    while let Some(name) = pending.pop() {
+        for workload in &workloads {
+            let beside = pods::claims_beside(workload, &name);
+            let (Some(own), false) = (pods::spec(workload), beside.is_empty()) else { continue };
+            for field in ["nodeSelector", "affinity.nodeAffinity", "tolerations"]
+                .into_iter()
+                .filter(|field| !own.at(field).is_null())
+            {
+                spec.default_to(field, own.at(field).clone());
+            }
+            pending.extend(beside.into_iter().filter(|other| related.insert(other.clone())));
+        }
+    }
+    if let Some(node) = related.iter().find_map(|name| cluster.get(CLAIM, namespace, name)?.annotation(SELECTED_NODE)) {
+        let term = json!({"matchFields": [{"key": "metadata.name", "operator": "In", "values": [node]}]});
+        spec.set(
+            "affinity.nodeAffinity",
+            json!({"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [term]}}),
+        );
+    }
+}
+
+fn pod(claim: &Value, command: CopyCommand, user: Option<&Value>, cluster: &Inventory) -> Value {
+    let security = json!({
+        "runAsNonRoot": true, "runAsUser": 65_535, "allowPrivilegeEscalation": false,
+        "capabilities": {"drop": ["ALL"]}, "seccompProfile": {"type": "RuntimeDefault"},
+    });
+    let mut container = json!({
+        "name": "copy", "image": COPY_IMAGE, "imagePullPolicy": "Never", "securityContext": security,
+        "volumeMounts": [{"name": "data", "mountPath": "/data", "readOnly": command == CopyCommand::Read}],
+    });
+    let (namespace, name) = (claim.text("metadata.namespace"), claim.text("metadata.name"));
+    // A quota can require limits. A LimitRange supplies them, and could reject these.
+    if cluster.all("ResourceQuota", namespace).count() > 0 && cluster.all("LimitRange", namespace).count() == 0 {
+        container.set("resources.limits", json!({"cpu": "100m", "memory": "32Mi"}));
+    }
+    let mut spec = json!({
+        "containers": [container], "volumes": [{"name": "data", "persistentVolumeClaim": {"claimName": name}}],
+        "restartPolicy": "Never", "automountServiceAccountToken": false, "activeDeadlineSeconds": LIFE_MAX_S,
+    });
+    if claim.text("spec.volumeName").is_empty() {
+        place(&mut spec, (namespace, name), cluster);
+    } else {
+        // Data must also be able to leave a cordoned node.
+        spec.set("tolerations", json!([{"operator": "Exists", "effect": "NoSchedule"}]));
+        user.into_iter().for_each(|pod| spec.set("nodeName", pod.text("spec.nodeName")));
+    }
+    json!({"metadata": {"generateName": "balsa-copy-"}, "spec": spec})
+}
+
+impl Placeholder {
+    /// Cancels an earlier copy of the claim.
+    pub(super) async fn create(transfer: &Transfer<'_>) -> Result<Placeholder> {
+        let (rest, mut cluster) = (Rest::of(transfer.access, REQUEST_MAX)?, Inventory::default());
+        let Transfer { namespace, claim: name, .. } = *transfer;
+        target::connect(&rest, transfer.access).await?;
+        cluster.load(&rest, &[CLAIM, "Pod"], namespace).await?;
+        cluster.try_load(&rest, &[&pods::WORKLOADS[..], &["ResourceQuota", "LimitRange"]].concat(), namespace).await;
+        transfer.workload.into_iter().for_each(|workload| cluster.add(workload.clone()));
+        let claim = cluster
+            .get(CLAIM, namespace, name)
+            .with_context(|| format!("the claim {namespace}/{name} does not exist"))?;
+        ensure!(claim.text("spec.volumeMode") != "Block", "the claim is a block volume; copy it with dd in a pod");
+        let is_bound = !claim.text("spec.volumeName").is_empty();
+        ensure!(is_bound || transfer.command != CopyCommand::Read, "the claim has no volume yet, and so no data");
+        let has_claim = |pod: &&Value| objects::storage::claims_of(pod).iter().any(|used| used.claim.name == name);
+        let (earlier, users): (Vec<_>, Vec<_>) =
+            cluster.all("Pod", namespace).filter(has_claim).partition(|pod| is_placeholder(pod));
+        let user = users.into_iter().find(|pod| !pods::has_finished(pod) && !hold::is_held(pod));
+        if let (Some(pod), false) = (user, transfer.may_be_in_use) {
+            bail!("the pod {} uses the claim; stop its workload, or pass --in-use", pod.text("metadata.name"));
+        }
+        for pod in earlier {
+            let is_writing = pod.pointer("/spec/containers/0/volumeMounts/0/readOnly") != Some(&Value::Bool(true));
+            if is_writing && transfer.command == CopyCommand::Read && !pods::has_finished(pod) {
+                bail!(
+                    "the pod {} holds the claim for a copy into it; wait, or delete that pod",
+                    pod.text("metadata.name")
+                );
+            }
+            target::remove(&rest, pod).await.context("cannot cancel an earlier copy")?;
+        }
+        let body = pod(claim, transfer.command, user, &cluster).to_string().into();
+        let response =
+            rest.send(http::Method::POST, &inventory::resource("Pod").path(namespace, ""), JSON, body).await?;
+        let pod = rest::document(&response).context("cannot create the pod that holds the claim")?;
+        Ok(Placeholder { rest, name: pod.text("metadata.name").into(), claim: claim.clone(), pod })
+    }
+
+    /// Why the claim is not mounted.
+    pub(super) async fn cause(&self) -> Option<String> {
+        let (mut cluster, namespace) = (Inventory::default(), self.pod.text("metadata.namespace"));
+        cluster.try_load(&self.rest, &["Pod", "Event"], namespace).await;
+        causes::last_warning(&self.claim, &cluster)
+            .or(causes::of_pod(cluster.get("Pod", namespace, &self.name)?, &cluster))
+    }
+
+    pub(super) async fn delete(&self) -> Result<()> {
+        target::remove(&self.rest, &self.pod).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_new_volume_joins_the_other_claims_of_its_pod() {
+        let templates = json!([{"metadata": {"name": "data"}}, {"metadata": {"name": "wal"}}]);
+        let spec = json!({"volumeClaimTemplates": templates, "template": {"spec": {"nodeSelector": {"disk": "ssd"}}}});
+        let cluster = Inventory::from_iter([
+            json!({"apiVersion": "apps/v1", "kind": "StatefulSet", "metadata": {"name": "db"}, "spec": spec}),
+            json!({"kind": CLAIM, "metadata": {"name": "data-db-0", "annotations": {SELECTED_NODE: "worker-2"}}}),
+        ]);
+        let [first, second] = ["wal-db-0", "wal-db-1"]
+            .map(|name| pod(&json!({"metadata": {"name": name}}), CopyCommand::Write, None, &cluster));
+        assert!(first["spec"]["affinity"].to_string().contains("worker-2"));
+        assert_eq!((&second["spec"]["affinity"], second.text("spec.nodeSelector.disk")), (&Value::Null, "ssd"));
+    }
+}

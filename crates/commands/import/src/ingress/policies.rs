@@ -1,0 +1,61 @@
+//! Makes a NetworkPolicy that admitted the source's ingress controller admit Balsa's proxy.
+
+use super::controllers::Controller;
+use crate::classes::NGINX;
+use crate::inventory::Inventory;
+use crate::pods;
+use objects::{Value, ValueExt, json};
+
+const NAMESPACE_NAME: &str = "kubernetes.io/metadata.name";
+
+pub(crate) fn system_peer(key: &str, value: &str) -> Value {
+    json!({"namespaceSelector": {"matchLabels": {NAMESPACE_NAME: "kube-system"}}, "podSelector": {"matchLabels": {key: value}}})
+}
+
+pub(crate) fn proxy_peer() -> Value {
+    system_peer(netplan::PROXY_LABEL.0, netplan::PROXY_LABEL.1)
+}
+
+pub(crate) fn pod(namespace: &str, labels: Value) -> Value {
+    json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"namespace": namespace, "labels": labels}})
+}
+
+/// Whether a peer of a policy in the namespace `own` selects the pods of a workload.
+pub(crate) fn selects(peer: &Value, own: &str, workload: &Value, cluster: &Inventory) -> bool {
+    let (name, by_labels) = (workload.text("metadata.namespace"), peer.at("podSelector"));
+    if !by_labels.is_null() && !pods::template(workload).is_some_and(|pod| pods::selects(by_labels, pod)) {
+        return false;
+    }
+    if peer.at("namespaceSelector").is_null() {
+        return name == own && !by_labels.is_null();
+    }
+    let mut namespace = cluster.get("Namespace", "", name).cloned().unwrap_or(json!({}));
+    namespace.object("metadata.labels").insert(NAMESPACE_NAME.into(), name.into());
+    pods::selects(peer.at("namespaceSelector"), &namespace)
+}
+
+/// The replaced pods of a controller, or else those of its default installation.
+pub(crate) fn pods_of(controller: &Controller) -> Vec<Value> {
+    if controller.stays || !controller.replaced.is_empty() {
+        return controller.replaced.clone();
+    }
+    let [namespace, name, instance] =
+        if controller.name == NGINX { ["ingress-nginx"; 3] } else { ["kube-system", "traefik", "traefik-kube-system"] };
+    let labels = json!({"app.kubernetes.io/name": name, "app.kubernetes.io/instance": instance, "app.kubernetes.io/component": "controller"});
+    vec![pod(namespace, labels)]
+}
+
+/// Returns whether the policy has changed.
+pub(crate) fn admit_proxy(policy: &mut Value, controllers: &[Value], source: &Inventory) -> bool {
+    let (own, mut has_changed) = (policy.text("metadata.namespace").to_string(), false);
+    for rule in policy.pointer_mut("/spec/ingress").and_then(Value::as_array_mut).into_iter().flatten() {
+        let Some(Value::Array(peers)) = rule.get_mut("from") else { continue };
+        if !peers.contains(&proxy_peer())
+            && peers.iter().any(|peer| controllers.iter().any(|one| selects(peer, &own, one, source)))
+        {
+            peers.push(proxy_peer());
+            has_changed = true;
+        }
+    }
+    has_changed
+}

@@ -1,0 +1,33 @@
+//! Prints the objects of an import as YAML.
+
+use crate::classify::group_and_kind;
+use crate::report::{Report, printable};
+use crate::{hold, target};
+use anyhow::Result;
+use objects::ValueExt;
+
+/// A Secret without its values is a comment, so that applying the output cannot empty it.
+pub(crate) fn yaml(report: &Report, shows_secrets: bool, is_stopped: bool) -> Result<String> {
+    let mut text = String::new();
+    for (entry, object) in report.entries.iter().filter_map(|entry| Some((entry, entry.object.as_ref()?))) {
+        text += "---\n";
+        if group_and_kind(object) == ("", "Secret") && !shows_secrets {
+            let keys = ["data", "stringData"]
+                .iter()
+                .filter_map(|field| object.at(field).as_object())
+                .flat_map(|all| all.keys());
+            let keys = Vec::from_iter(keys.cloned()).join(", ");
+            text +=
+                &printable(&format!("# {} with the keys [{keys}] is omitted; pass --show-secrets", entry.subject()));
+            text += "\n";
+            continue;
+        }
+        let mut body = target::body(object);
+        body.remove_at("status");
+        if is_stopped && !entry.is_server {
+            hold::hold(&mut body);
+        }
+        text += &serde_saphyr::to_string(&body)?;
+    }
+    Ok(text)
+}

@@ -1,0 +1,83 @@
+//! `balsa start`: releases the workloads that `balsa import --stopped` has held.
+
+use crate::inventory::{self, Inventory};
+use crate::readiness::{self, Waiting};
+use crate::report::{Entry, printable};
+use crate::{REQUEST_MAX, hold, pods};
+use anyhow::{Result, bail, ensure};
+use cli_support::connection::Where;
+use cli_support::println;
+use cli_support::rest::{self, JSON, Rest};
+use http::{Method, StatusCode};
+use objects::{Value, ValueExt};
+
+const ATTEMPTS_MAX: usize = 10;
+
+#[derive(clap::Args)]
+pub struct Args {
+    /// Namespace of the workloads.
+    #[arg(short, long, required_unless_present = "all_namespaces")]
+    namespace: Option<String>,
+    /// Start the stopped workloads of all namespaces.
+    #[arg(short = 'A', long, conflicts_with = "namespace")]
+    all_namespaces: bool,
+    #[command(flatten)]
+    waiting: Waiting,
+    #[command(flatten)]
+    at: Where,
+}
+
+async fn release(rest: &Rest, object: &Value) -> Result<()> {
+    let path =
+        inventory::resource(object.text("kind")).path(object.text("metadata.namespace"), object.text("metadata.name"));
+    for _ in 0..ATTEMPTS_MAX {
+        let Some(released) = rest.get(&path).await?.as_ref().and_then(hold::released) else { return Ok(()) };
+        let response = rest.send(Method::PUT, &path, JSON, released.to_string().into()).await?;
+        if response.status() != StatusCode::CONFLICT {
+            return rest::document(&response).map(drop);
+        }
+    }
+    bail!("it keeps changing")
+}
+
+async fn start(args: &Args) -> Result<()> {
+    let (rest, mut cluster) = (Rest::of(&args.at.access()?, REQUEST_MAX)?, Inventory::default());
+    cluster.load(&rest, &pods::WORKLOADS, args.namespace.as_deref().unwrap_or("")).await?;
+    if let Some(pod) =
+        cluster.of_kinds(&["Pod"]).find(|pod| crate::copy::is_placeholder(pod) && !pods::has_finished(pod))
+    {
+        let [namespace, name] = ["metadata.namespace", "metadata.name"].map(|path| pod.text(path));
+        bail!(
+            "a volume copy is running or was interrupted; let it finish, repeat it, or run `kubectl delete -n {namespace} pod {name}`"
+        );
+    }
+    // A ReplicaSet inherits the annotations of its Deployment.
+    let is_revision =
+        |one: &Value| one.items("metadata.ownerReferences").iter().any(|owner| owner.text("kind") == "Deployment");
+    let held = Vec::from_iter(cluster.of_kinds(&pods::WORKLOADS).filter(|one| hold::is_held(one) && !is_revision(one)));
+    let mut started = Vec::new();
+    for object in &held {
+        let subject = Entry::of((*object).clone()).subject();
+        match release(&rest, object).await {
+            Ok(()) => {
+                println!("Started {subject}");
+                started.push(*object);
+            }
+            Err(error) => println!("{}", printable(&format!("Failed: {subject}: {error:#}"))),
+        }
+    }
+    if held.is_empty() {
+        println!("No workload is stopped.");
+    } else if !args.waiting.no_wait {
+        println!("{}", readiness::text(&readiness::wait(&rest, &started, &args.waiting).await));
+    }
+    ensure!(
+        started.len() == held.len(),
+        "some workloads were not started; correct the causes and run the command again"
+    );
+    Ok(())
+}
+
+pub fn run(args: &Args) -> Result<()> {
+    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(start(args))
+}
