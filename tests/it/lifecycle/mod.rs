@@ -2,6 +2,7 @@
 
 mod import;
 mod login;
+mod moving_in;
 mod site;
 mod upgrade;
 
@@ -21,7 +22,21 @@ fn applications_are_imported() {
     std::thread::scope(|scope| {
         scope.spawn(|| import::a_compose_file_runs(&cluster));
         scope.spawn(|| import::a_cluster_is_copied_with_its_owners(&cluster));
+        scope.spawn(|| moving_in::volumes_get_the_files_of_the_image_and_of_copies(&cluster));
     });
+}
+
+#[test]
+fn a_project_moves_in_with_its_data() {
+    let Some(cluster) = crate::workloads::cluster("a_project_moves_in_with_its_data", 1, 2) else { return };
+    moving_in::a_shop_keeps_its_rows(&cluster);
+}
+
+#[test]
+fn a_level_4_import_is_continued() {
+    let Some(old) = older_binary("a_level_4_import_is_continued", 4) else { return };
+    let Some(cluster) = crate::workloads::cluster("a_level_4_import_is_continued", 1, 2) else { return };
+    moving_in::a_project_of_level_4_keeps_its_data(&cluster, &old);
 }
 
 #[test]
