@@ -12,6 +12,8 @@ use std::path::{Component, Path};
 
 /// On a claim: the JSON list of its origins. Earlier releases wrote none.
 const ORIGINS: &str = "import.balsa.dev/origins";
+/// On a claim: the name of its volume in Docker, which stays when the key in the file changes.
+const DOCKER_VOLUME: &str = "import.balsa.dev/docker-volume";
 const CLAIM_SIZE: &str = "1Gi";
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -85,18 +87,21 @@ impl Origin {
     }
 }
 
+fn recorded_origins(claim: &Value) -> Vec<Origin> {
+    claim.annotation(ORIGINS).and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
+}
+
 /// The claim that an earlier import gave to this mount.
 fn earlier_claim(
     origin: &Origin,
     (service, target): (&str, &str),
-    namespace: &str,
+    model: &Model,
     cluster: &Inventory,
 ) -> Option<String> {
+    let namespace = &model.namespace;
     let claims = || cluster.all("PersistentVolumeClaim", namespace);
-    let lists_it = |claim: &&Value| {
-        let origins = claim.annotation(ORIGINS).map(serde_json::from_str::<Vec<Origin>>);
-        origins.is_some_and(|origins| origins.is_ok_and(|origins| origins.contains(origin)))
-    };
+    let lists_it = |claim: &&Value| recorded_origins(claim).contains(origin);
+    let has_its_name = |claim: &&Value| matches!(origin, Origin::Volume(key) if claim.annotation(DOCKER_VOLUME) == Some(&model.docker_volume(key)));
     let unlisted =
         |name: &str| claims().find(|claim| claim.text("metadata.name") == name && claim.annotation(ORIGINS).is_none());
     // Earlier releases named a directory's claim after the path as it was written.
@@ -110,13 +115,25 @@ fn earlier_claim(
         let is_directory = matches!(origin, Origin::Directory(_)) && name.starts_with("bind-");
         unlisted(name).filter(|claim| is_directory && claim.annotation(DIGEST).is_some())
     };
-    let claim = claims().find(lists_it).or_else(|| unlisted(&origin.plain_name())).or_else(mounted)?;
+    let claim = claims()
+        .find(lists_it)
+        .or_else(|| claims().find(has_its_name))
+        .or_else(|| unlisted(&origin.plain_name()))
+        .or_else(mounted)?;
     Some(claim.text("metadata.name").into())
 }
 
 impl Claims {
     pub(super) fn assign(model: &Model, services: &BTreeMap<String, Value>, cluster: &Inventory) -> Claims {
         let (mut claims, mut all, mut written) = (Claims::default(), BTreeSet::new(), BTreeSet::new());
+        // A directory that is no longer mounted still holds those inside it.
+        for claim in cluster.all("PersistentVolumeClaim", &model.namespace) {
+            for origin in recorded_origins(claim).into_iter().filter(|origin| matches!(origin, Origin::Directory(_))) {
+                claims
+                    .places
+                    .insert(origin, Place { claim: claim.text("metadata.name").into(), sub_path: String::new() });
+            }
+        }
         for (service, mount) in
             services.iter().flat_map(|(name, one)| one.items("volumes").iter().map(move |mount| (name, mount)))
         {
@@ -127,7 +144,7 @@ impl Claims {
                     continue;
                 }
             }
-            if let Some(claim) = earlier_claim(&origin, (service, mount.text("target")), &model.namespace, cluster) {
+            if let Some(claim) = earlier_claim(&origin, (service, mount.text("target")), model, cluster) {
                 claims.places.insert(origin.clone(), Place { claim, sub_path: String::new() });
             }
             if !is_true(mount.at("read_only")) {
@@ -188,7 +205,7 @@ impl Claims {
     }
 
     /// A claim that exists keeps its size and its access modes.
-    pub(super) fn object(&self, name: &str, present: Option<&Value>) -> Value {
+    pub(super) fn object(&self, model: &Model, name: &str, present: Option<&Value>) -> Value {
         let spec = match present {
             Some(claim) => {
                 json!({"accessModes": claim.at("spec.accessModes"), "resources": claim.at("spec.resources")})
@@ -197,6 +214,9 @@ impl Claims {
         };
         let mut claim = super::object("v1", "PersistentVolumeClaim", name, spec);
         claim.set("metadata.annotations", json!({ORIGINS: json!(Vec::from_iter(self.origins_of(name))).to_string()}));
+        if let Some(Origin::Volume(key)) = self.origins_of(name).next() {
+            claim.object("metadata.annotations").insert(DOCKER_VOLUME.into(), model.docker_volume(key).into());
+        }
         claim
     }
 }

@@ -220,7 +220,7 @@ impl Project<'_> {
         for claim in
             BTreeSet::from_iter(translated.iter().filter_map(|one| pods::spec(&one.workload)).flat_map(pods::claims))
         {
-            objects.push(self.claims.object(claim, cluster.get("PersistentVolumeClaim", namespace, claim)));
+            objects.push(self.claims.object(self.model, claim, cluster.get("PersistentVolumeClaim", namespace, claim)));
             let may_copy = !options.is_stopped && !in_use.contains(claim);
             report
                 .volumes
@@ -238,12 +238,20 @@ impl Project<'_> {
             report.entries.extend(own.map(|object| Entry { category: Category::Translated, ..Entry::of(object) }));
         }
         report.entries.extend(objects.into_iter().map(entry));
-        for Translated { workload, parts, .. } in translated {
+        for Translated { workload, mut parts, .. } in translated {
             let spec = workload.at("spec.template.spec");
             let node = spec.at("nodeSelector").get(pods::HOSTNAME).and_then(Value::as_str).unwrap_or("the pod's node");
             let line =
                 |path: &str| format!("Service {}: the host path {path} is that of {node}; copy it there", parts.name);
             report.data_not_copied.extend(pods::host_paths(spec).map(line));
+            let earlier = earlier_workload(cluster, namespace, &parts.name).and_then(pods::spec);
+            for claim in
+                earlier.into_iter().flat_map(pods::claims).filter(|old| pods::claims(spec).all(|new| new != *old))
+            {
+                parts.unsupported.push(format!(
+                    "it no longer mounts the claim {claim}, which keeps its data; copy that if it is needed"
+                ));
+            }
             let entry = report.entries.push_mut(entry(workload));
             parts.notes.into_iter().for_each(|note| entry.note(Category::Translated, note));
             parts.unsupported.into_iter().for_each(|note| entry.note(Category::Limited, note));

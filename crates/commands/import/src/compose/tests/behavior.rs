@@ -115,3 +115,14 @@ fn the_manifests_read_back_and_hide_secret_values() {
     assert_eq!(cli_support::manifests::parse(showing.as_bytes()).unwrap(), objects_of(&report));
     assert!(showing.contains("aGlkZGVu") && !hiding.contains("aGlkZGVu") && hiding.contains("[KEY]"));
 }
+
+#[test]
+fn data_stays_in_its_claim_when_the_file_names_it_differently() {
+    let import =
+        |file: &str, present: Vec<Value>| project(&[("compose.yaml", file)], &present.into_iter().collect()).unwrap();
+    let first = "services: {a: {image: i, volumes: ['./d/db:/1', 'v:/2']}, b: {image: i, volumes: ['./d:/1']}}";
+    let renamed = "services: {a: {image: i, volumes: ['./d/db:/1', 'w:/2']}}\nvolumes: {w: {name: shop_v}}";
+    let present = objects_of(&import(first, Vec::new()));
+    assert_eq!(claims(&objects_of(&import(renamed, present.clone())).into_iter().collect(), "a"), "bind-d v");
+    assert!(import(&renamed.replace("shop_v", "other"), present).text().contains("no longer mounts the claim v"));
+}
