@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use protos::dispatch as pb;
 use runtime::Mount;
 use runtime::copy::Staging;
-use runtime::copy::confined::{Order, Volume, Work};
+use runtime::copy::confined::{Order, Outcome, Volume, Work};
 use std::collections::BTreeMap;
 use std::io;
 use std::os::unix::fs::MetadataExt;
@@ -62,10 +62,14 @@ fn claims(pod: &Value) -> impl Iterator<Item = &str> {
 /// A database must not start on half of its files. This blocks.
 pub(crate) fn require_finished(pod: &Value, dir: &Path) -> Result<(), String> {
     for name in claims(pod).filter(|name| dir.join(name).is_dir()) {
-        match std::fs::File::open(dir.join(name)).and_then(|root| Staging::COPY.is_unfinished(&root)) {
+        match std::fs::File::open(dir.join(name))
+            .and_then(|root| Ok(Staging::COPY.is_unfinished(&root)? || Staging::COPY.is_running(&root)?))
+        {
             Ok(false) => {}
             Ok(true) => {
-                return Err(format!("a copy into volume {name:?} has not finished; repeat `balsa volume copy`"));
+                return Err(format!(
+                    "a copy into volume {name:?} has not finished; wait for it, or repeat `balsa volume copy`"
+                ));
             }
             // An NFS server that squashes root has not permitted a copy either.
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {}
@@ -157,7 +161,11 @@ pub(crate) async fn serve(
     if tokio::time::timeout(CLEANUP_MAX, child.wait()).await.is_err() {
         drop(child.start_kill());
     }
-    let outcome = serde_json::to_vec(&order.outcome(child).await).map_err(|error| (500, error.to_string()))?;
+    let mut outcome = order.outcome(child).await;
+    if matches!(outcome, Outcome::Failed(_)) && !state.offers.0.lock().contains_key(uid) {
+        outcome = Outcome::Failed("the copy was cancelled, because its pod was deleted; run the command again".into());
+    }
+    let outcome = serde_json::to_vec(&outcome).map_err(|error| (500, error.to_string()))?;
     drop(sender.send(pb::Frame { channel: STDERR, data: outcome.into() }).await);
     Ok(())
 }

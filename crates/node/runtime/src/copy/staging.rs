@@ -69,6 +69,11 @@ impl Staging {
         Ok((exists(root, self.partial)? && !has_data(root)?) || self.is_committing(root)?)
     }
 
+    /// Whether a running copy is about to replace the directory's data. `root` must be closed soon.
+    pub fn is_running(self, root: &File) -> io::Result<bool> {
+        Ok(exists(root, self.partial)? && root.try_lock_shared().is_err())
+    }
+
     /// After a failed copy, no database may initialize the empty volume.
     pub(super) fn leave_unfinished(self, root: &File) -> io::Result<()> {
         if !has_data(root)? {
@@ -132,6 +137,8 @@ impl Staging {
             }
             attributes.apply(root)?;
             fs::unlinkat(root, self.moving, AtFlags::REMOVEDIR)?;
+            // The removal has changed the time.
+            attributes.apply(root)?;
             fs::syncfs(root)?;
         }
         Ok(())

@@ -34,9 +34,9 @@ fn a_tree_is_the_same_after_a_copy_and_through_gnu_tar() {
         "long=$(printf %0200d 0); mkdir -p a/$long empty; echo x > a/$long/$long; ln a/$long/$long hard
          ln -s /etc/passwd absolute; ln -s ./a//b/ odd; ln -s $long long; mkfifo pipe; truncate -s 1M holes
          echo y > \"$(printf 'a\\nb\\377')\"; chown -hR 3000000:70 . || :; chmod 4751 hard; chmod 750 .
-         touch -d 2001-01-01 hard a",
+         touch -hd 2001-01-01 hard a odd .",
     );
-    let list = "find . -printf '%p %y %m %U:%G %n %l\\n' | sort; stat -c %Y hard a; cat hard holes | cksum";
+    let list = "find . -printf '%p %y %m %U:%G %n %l\\n' | sort; stat -c %Y hard a odd .; cat hard holes | cksum";
     let (direct, gnu, back) = (tree(""), tree("mkdir x"), tree(""));
     assert_eq!(write(&packed(&source), &direct, false).unwrap().unwrap().n_files, 3);
     assert_eq!(sh(&direct, list), sh(&source, list));
@@ -67,8 +67,9 @@ fn old_data_stays_unless_a_complete_archive_may_replace_it() {
     for length in (0..archive.len() - 512).step_by(256) {
         assert!(write(&archive[..length], &target, true).is_err(), "{length}");
     }
+    assert!(write(&[0; 10_240], &target, true).is_err());
     assert!(write(&archive.repeat(2), &target, true).is_err());
-    assert!(unpack(&archive[..], &File::open(tree("").path()).unwrap(), u64::MAX).is_err());
+    assert!(unpack(&archive[..], &File::open(&target).unwrap(), u64::MAX).unwrap_err().to_string().contains("free"));
     assert_eq!(sh(&target, "ls -A"), "old\n");
     write(&archive, &target, true).unwrap();
     assert_eq!(sh(&target, "ls -A"), "a\nb\n");
@@ -110,4 +111,15 @@ fn no_generated_archive_reaches_outside_or_creates_a_device() {
     }
     assert!(n_accepted > 100);
     assert_eq!((sh(&outside, list), sh(&targets, "find . -type c")), (before, String::new()));
+}
+
+#[test]
+fn a_running_copy_and_a_failed_one_show_on_the_volume() {
+    let (full, empty) = (tree("touch old; mkdir .balsa-copy.partial"), tree(""));
+    let is_running = || Staging::COPY.is_running(&File::open(&full).unwrap()).unwrap();
+    assert!(!is_running());
+    let [copying, failed] = [&full, &empty].map(|volume| File::open(volume).unwrap());
+    confined::lock(&copying).unwrap();
+    Staging::COPY.leave_unfinished(&failed).unwrap();
+    assert!(is_running() && Staging::COPY.is_unfinished(&failed).unwrap());
 }

@@ -69,7 +69,9 @@ fn relative(path: &Path) -> io::Result<PathBuf> {
 
 impl Unpacker<'_> {
     fn entries(&mut self, input: impl Read) -> io::Result<()> {
-        for entry in tar::Archive::new(input).entries()? {
+        let (mut archive, mut is_empty) = (tar::Archive::new(input), true);
+        for entry in archive.entries()? {
+            is_empty = false;
             // The library's message quotes the bytes that it read.
             let mut entry = entry.map_err(|_| io::Error::other("the stream is not an uncompressed tar archive"))?;
             let path = relative(&entry.path()?)?;
@@ -77,6 +79,10 @@ impl Unpacker<'_> {
             if !is_reserved && entry.header().entry_type() != EntryType::XGlobalHeader {
                 self.entry(&mut entry, &path).map_err(about(&path))?;
             }
+        }
+        if is_empty {
+            // The archive of an empty directory has the entry `.`.
+            return Err(io::Error::other("the archive has no entries; check the command that wrote it"));
         }
         Ok(())
     }
@@ -114,7 +120,9 @@ impl Unpacker<'_> {
                 let (uid, gid) = (Uid::from_raw(attributes.uid), Gid::from_raw(attributes.gid));
                 let changed = fs::chownat(&parent, name, Some(uid), Some(gid), AtFlags::SYMLINK_NOFOLLOW);
                 self.summary.n_inexact += u64::from(!is_permitted(changed.map_err(Into::into))?);
-                return Ok(());
+                let time = fs::Timespec { tv_sec: attributes.modified.try_into().unwrap_or(0), tv_nsec: 0 };
+                let times = fs::Timestamps { last_access: time, last_modification: time };
+                return Ok(fs::utimensat(&parent, name, &times, AtFlags::SYMLINK_NOFOLLOW)?);
             }
             EntryType::Link => {
                 let target = relative(&target)?;
