@@ -4,7 +4,7 @@ use crate::classify::group_and_kind;
 use crate::report::{Report, printable};
 use crate::{hold, target};
 use anyhow::Result;
-use objects::ValueExt;
+use objects::{Value, ValueExt};
 
 /// A Secret without its values is a comment, so that applying the output cannot empty it.
 pub(crate) fn yaml(report: &Report, shows_secrets: bool, is_stopped: bool) -> Result<String> {
@@ -24,10 +24,16 @@ pub(crate) fn yaml(report: &Report, shows_secrets: bool, is_stopped: bool) -> Re
         }
         let mut body = target::body(object);
         body.remove_at("status");
+        if !shows_secrets && let Some(Value::Object(all)) = body.pointer_mut("/spec/template/metadata/annotations") {
+            // A weak password could be guessed from its digest.
+            all.remove(crate::compose::SECRETS_DIGEST);
+        }
         if is_stopped && !entry.is_server {
             hold::hold(&mut body);
         }
-        text += &serde_saphyr::to_string(&body)?;
+        // kubectl rejects a block scalar that starts with a tab.
+        let options = serde_saphyr::ser_options! { prefer_block_scalars: !body.to_string().contains("\\t") };
+        text += &serde_saphyr::to_string_with_options(&body, options)?;
     }
     Ok(text)
 }

@@ -35,6 +35,8 @@ use std::path::PathBuf;
 
 /// The kinds that a service can become.
 pub(crate) const WORKLOADS: [&str; 3] = ["Deployment", "DaemonSet", "Job"];
+/// On a pod template.
+pub(crate) const SECRETS_DIGEST: &str = "balsa.dev/compose-digest";
 const NAME: &str = "app.kubernetes.io/name";
 /// On a mount that `volumes_from` adds: the service that defines it.
 const OWNER: &str = "x-owner";

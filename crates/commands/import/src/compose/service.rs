@@ -50,7 +50,7 @@ fn annotations(project: &Project, fields: &mut Fields, parts: &mut Parts) -> Res
     }
     // A later import replaces the pods if their environment or files have changed.
     let secrets = parts.objects.iter().fold(Sha256::new(), |all, one| all.chain_update(one.at("data").to_string()));
-    all.insert("balsa.dev/compose-digest".into(), BASE64_STANDARD.encode(secrets.finalize()).into());
+    all.insert(super::SECRETS_DIGEST.into(), BASE64_STANDARD.encode(secrets.finalize()).into());
     Ok(all)
 }
 

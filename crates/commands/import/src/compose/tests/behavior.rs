@@ -109,11 +109,12 @@ fn cycles_are_errors() {
 
 #[test]
 fn the_manifests_read_back_and_hide_secret_values() {
-    let file = "services: {a: {image: i, environment: {KEY: hidden}, command: ['no', '022', '1e3', '1_0', '~', \" a\\n\\nb \"]}}";
+    let file = "services: {a: {image: i, environment: {KEY: hidden}, command: ['no', '022', '1e3', '1_0', '~', \"\\ta\\nb\\n\", \" a\\n\\nb \"]}}";
     let report = project(&[("compose.yaml", file)], &Inventory::default()).unwrap();
     let [hiding, showing] = [false, true].map(|shows| crate::manifests::yaml(&report, shows, false).unwrap());
     assert_eq!(cli_support::manifests::parse(showing.as_bytes()).unwrap(), objects_of(&report));
     assert!(showing.contains("aGlkZGVu") && !hiding.contains("aGlkZGVu") && hiding.contains("[KEY]"));
+    assert!(!hiding.contains(SECRETS_DIGEST) && !hiding.contains('\t'));
 }
 
 #[test]
