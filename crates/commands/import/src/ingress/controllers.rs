@@ -26,6 +26,8 @@ pub(crate) struct Controller {
     pub(crate) stays: bool,
     /// The source has its settings.
     is_seen: bool,
+    /// `None` for all namespaces.
+    watched: Option<Vec<String>>,
     settings: Settings,
 }
 
@@ -57,6 +59,22 @@ fn runs(workload: &Value, name: &str) -> bool {
         || pods::spec(workload).into_iter().flat_map(pods::containers).any(|one| is_traefik(one.text("image")))
 }
 
+fn watched_by(workload: &Value, source: &Inventory) -> Option<Vec<String>> {
+    let set = |name: &str| flag(workload, name).filter(|text| !text.is_empty());
+    if let Some(selector) = set("--watch-namespace-selector").map(objects::selector::Selector::parse) {
+        let is_selected = |one: &&Value| selector.as_ref().is_ok_and(|selector| selector.matches(&pods::labels(one)));
+        return Some(
+            source.all("Namespace", "").filter(is_selected).map(|one| one.text("metadata.name").into()).collect(),
+        );
+    }
+    let names = set("--watch-namespace").or(set("--providers.kubernetesingress.namespaces"))?.split(',');
+    Some(
+        names
+            .map(|name| if name.starts_with('$') { workload.text("metadata.namespace") } else { name }.into())
+            .collect(),
+    )
+}
+
 impl Controller {
     /// `is_partial`: some of `KINDS` could not be listed.
     pub(crate) fn find(name: &'static str, source: &Inventory, is_partial: bool) -> Controller {
@@ -65,7 +83,9 @@ impl Controller {
             workloads.iter().filter(|one| name == NGINX || add_ons::replacement(one).is_some()).copied().cloned(),
         );
         let (stays, is_seen) = (replaced.is_empty() && !workloads.is_empty(), is_partial || !workloads.is_empty());
-        let mut controller = Controller { name, replaced, stays, is_seen, settings: Settings::default() };
+        let lists: Option<Vec<_>> = workloads.iter().map(|one| watched_by(one, source)).collect();
+        let watched = lists.filter(|lists| !lists.is_empty()).map(|lists| lists.concat());
+        let mut controller = Controller { name, replaced, stays, is_seen, watched, settings: Settings::default() };
         if name == NGINX {
             controller.read_nginx(&workloads, source);
         } else {
@@ -180,6 +200,9 @@ impl Controller {
         let (mut added, mut closing) = (annotations.clone(), closing.clone());
         if *has_outer_ranges && (has_ranges || own("satisfy").is_some()) {
             closing.insert("the source ranges of its load balancer".into());
+        }
+        if !is_class && self.watched.as_ref().is_some_and(|names| !names.contains(&entry.namespace)) {
+            closing.insert("a list of namespaces that lacks this one".into());
         }
         added.retain(|key, _| match key.strip_prefix(PREFIX) {
             Some(name) if name.starts_with("auth-") => !skips_login,

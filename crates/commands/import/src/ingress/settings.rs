@@ -33,8 +33,16 @@ const RESTRICTING: [&str; 9] = [
 /// Starts of the keys that concern only the controller itself, or that are read together.
 const INERT: [&str; 5] =
     ["allow-snippet-annotations", "annotation", "nginx-status-", "hsts", "strict-validate-path-type"];
-const TRAEFIK_RESTRICTING: [&str; 7] =
-    ["middlewares", "tls.options", "tls_options", "clientauth", "sourceranges", "configfile", "providers.file"];
+const TRAEFIK_RESTRICTING: [&str; 8] = [
+    "middlewares",
+    "tls.options",
+    "tls_options",
+    "clientauth",
+    "sourceranges",
+    "configfile",
+    "providers.file",
+    "labelselector",
+];
 
 #[derive(Default)]
 pub(super) struct Settings {

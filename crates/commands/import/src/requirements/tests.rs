@@ -82,6 +82,13 @@ fn anything_else_has_a_reason() {
         ("NetworkPolicy x spec: {ingress: [{from: [{ipBlock: {cidr: 10.42.0.0/16}}]}]}", "check the ipBlock"),
         ("NetworkPolicy x spec: {ingress: [{from: [{podSelector: {matchLabels: {a: b}}}]}]}", "selects no known pod"),
         ("Widget x apiVersion: a.example/v1", "no controller for a.example"),
+        (
+            &format!(
+                "{SITE}\n{}",
+                NGINX.replace("template: {", "template: {spec: {containers: [{args: [--watch-namespace=a]}]}, ")
+            ),
+            "503",
+        ),
         ("Ingress x", "has no class"),
         ("Ingress x metadata: {annotations: {traefik.io/middlewares: m}}, spec: {ingressClassName: traefik}", "503"),
         (&format!("Ingress x\n{NGINX}"), "503"),
