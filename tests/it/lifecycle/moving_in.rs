@@ -141,6 +141,7 @@ pub(super) fn a_shop_keeps_its_rows(cluster: &Cluster) {
     let printed = String::from_iter(
         report["copyCommands"].as_array().unwrap().iter().map(|line| sh(project.path(), line.as_str().unwrap(), "")),
     );
+    assert!(printed.contains("The claim shop/bind-backups starts empty"), "{printed}");
     assert!(printed.contains("No workload, claim or route reports a problem"), "{printed}");
 
     let address =

@@ -27,6 +27,12 @@ pub(crate) fn is_held(object: &Value) -> bool {
 
 /// Does nothing to an object that is no workload.
 pub(crate) fn hold(object: &mut Value) {
+    // A pod with a scheduling gate cannot name its node.
+    if crate::classify::group_and_kind(object) == ("", "Pod")
+        && let Some(node) = object.remove_at("spec.nodeName").filter(Value::is_string)
+    {
+        object.object("spec.nodeSelector").insert(pods::HOSTNAME.into(), node);
+    }
     if let Some((field, value)) = holding(object) {
         let earlier = object.at(field).to_string();
         object.object("metadata.annotations").insert(STOPPED.into(), earlier.into());
@@ -68,5 +74,12 @@ mod tests {
             hold(&mut held);
             assert_eq!((released(&object), released(&held)), (None, Some(object)));
         }
+    }
+
+    #[test]
+    fn a_held_pod_selects_its_node() {
+        let mut pod = json!({"kind": "Pod", "spec": {"nodeName": "a"}});
+        hold(&mut pod);
+        assert_eq!(released(&pod).unwrap()["spec"], json!({"nodeSelector": {pods::HOSTNAME: "a"}}));
     }
 }

@@ -42,7 +42,8 @@ async fn release(rest: &Rest, object: &Value) -> Result<()> {
 
 async fn start(args: &Args) -> Result<()> {
     let (rest, mut cluster) = (Rest::of(&args.at.access()?, REQUEST_MAX)?, Inventory::default());
-    cluster.load(&rest, &pods::WORKLOADS, args.namespace.as_deref().unwrap_or("")).await?;
+    let kinds = [&pods::WORKLOADS[..], &["PersistentVolumeClaim"]].concat();
+    cluster.load(&rest, &kinds, args.namespace.as_deref().unwrap_or("")).await?;
     if let Some(pod) =
         cluster.of_kinds(&["Pod"]).find(|pod| crate::copy::is_placeholder(pod) && !pods::has_finished(pod))
     {
@@ -55,6 +56,15 @@ async fn start(args: &Args) -> Result<()> {
     let is_revision =
         |one: &Value| one.items("metadata.ownerReferences").iter().any(|owner| owner.text("kind") == "Deployment");
     let held = Vec::from_iter(cluster.of_kinds(&pods::WORKLOADS).filter(|one| hold::is_held(one) && !is_revision(one)));
+    for claim in cluster.of_kinds(&["PersistentVolumeClaim"]).filter(|claim| claim.text("spec.volumeName").is_empty()) {
+        let [namespace, name] = ["metadata.namespace", "metadata.name"].map(|path| claim.text(path));
+        if held
+            .iter()
+            .any(|one| one.text("metadata.namespace") == namespace && !pods::claims_beside(one, name).is_empty())
+        {
+            println!("The claim {namespace}/{name} starts empty, because nothing was copied into it.");
+        }
+    }
     let mut started = Vec::new();
     for object in &held {
         let subject = Entry::of((*object).clone()).subject();

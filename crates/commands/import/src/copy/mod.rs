@@ -188,8 +188,9 @@ async fn copy(args: &Args) -> Result<()> {
         workload: None,
     };
     let summary = transfer.run(local, tokio::signal::ctrl_c()).await?;
-    let summary =
-        summary.with_context(|| format!("the claim {named} is not empty; pass --overwrite to replace its data"))?;
+    let summary = summary.with_context(|| {
+        format!("the claim {named} is not empty; skip this copy if it has already succeeded, or pass --overwrite")
+    })?;
     eprintln!("Copied and verified {} files with {} bytes.", summary.n_files, summary.n_bytes);
     if summary.n_skipped > 0 {
         eprintln!("warning: {} devices and sockets were left out", summary.n_skipped);

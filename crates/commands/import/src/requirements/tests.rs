@@ -89,6 +89,8 @@ fn anything_else_has_a_reason() {
             ),
             "503",
         ),
+        ("Pod x metadata: {labels: {a: b}}, spec: {volumes: [{persistentVolumeClaim: {claimName: c}}]}\nPersistentVolumeClaim c
+             Service s spec: {selector: {a: b}}\nAPIService a spec: {service: {namespace: default, name: s}}", "starts on an empty claim"),
         ("Ingress x", "has no class"),
         ("Ingress x metadata: {annotations: {traefik.io/middlewares: m}}, spec: {ingressClassName: traefik}", "503"),
         (&format!("Ingress x\n{NGINX}"), "503"),

@@ -35,6 +35,14 @@ pub(crate) fn order(report: &mut Report) {
     for entry in &mut report.entries {
         if entry.object.as_ref().is_some_and(|object| services.iter().any(|service| pods::serves(object, service))) {
             entry.is_server = true;
+            let has_claim =
+                |claim: &str| entry.object.as_ref().is_some_and(|one| !pods::claims_beside(one, claim).is_empty());
+            if report.volumes.iter().any(|volume| volume.namespace == entry.namespace && has_claim(&volume.claim)) {
+                entry.note(
+                    Category::Limited,
+                    "it starts on an empty claim; add --in-use --overwrite to that copy, and then restart it",
+                );
+            }
             entry.note(Category::Unchanged, "serves a webhook or an API, so it starts first, also with --stopped");
         }
     }
