@@ -220,7 +220,10 @@ impl Report {
     /// The result of `--apply`.
     pub(crate) fn outcomes(&self) -> String {
         let mut text = String::from("\n");
-        if let Some(findings) = &self.findings {
+        let has_failed = self.entries.iter().any(|entry| matches!(entry.outcome, Some(Outcome::Failed(_))));
+        if let Some(findings) = &self.findings
+            && !(findings.is_empty() && has_failed)
+        {
             text += &(readiness::text(findings) + "\n");
         }
         let mut words = Vec::new();

@@ -98,6 +98,13 @@ fn of_workload(workload: &Value, cluster: &Inventory) -> Cause {
         "Deployment" => is_observed && ["replicas", "updatedReplicas", "readyReplicas"].into_iter().all(has_replicas),
         _ => is_observed && has_replicas("readyReplicas"),
     };
+    let has_probe = pods::containers(workload.at("spec.template.spec")).any(|one| one.at("readinessProbe").is_object());
+    if has_probe && condition(workload, "Complete") == "True" {
+        return Some((
+            State::Stopped,
+            "it has exited with 0; to run it again, delete the Job and repeat the import".into(),
+        ));
+    }
     if is_ready {
         let events =
             own.iter().flat_map(|pod| warnings(pod, cluster)).filter(|event| event.text("reason") == UNKEPT_VOLUME);
@@ -197,6 +204,7 @@ mod tests {
             (pod("containerStatuses: [{state: {waiting: {reason: ErrImagePull, message: m}}}]"), "ErrImagePull: m"),
             (pod("containerStatuses: [{name: c, lastState: {terminated: {exitCode: 3}}}]"), "c exited with 3"),
             (pod("conditions: [{type: PodScheduled, status: 'False', message: no node}]"), "no node"),
+            ("{kind: Job, spec: {template: {spec: {containers: [{readinessProbe: {}}]}}}, status: {conditions: [{type: Complete, status: 'True'}]}}".into(), "exited with 0"),
             ("{kind: Job, status: {ready: 1}}".into(), "works"),
             ("{kind: PersistentVolumeClaim}\n{kind: Event, type: Warning, message: no class}".into(), "no class"),
             ("{kind: Ingress, metadata: {annotations: {traefik.io/middlewares: a}}}".into(), "503"),

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 const POLL: Duration = Duration::from_secs(1);
 /// A container without a probe is ready until it crashes.
-const STEADY_POLLS: usize = 3;
+const STEADY_POLLS: usize = 6;
 /// The first reading gets this time, whatever the timeout.
 const FIRST_READING_MIN: Duration = Duration::from_secs(5);
 
@@ -87,7 +87,8 @@ pub(crate) async fn wait(rest: &Rest, objects: &[&Value], waiting: &Waiting) -> 
         found = findings(&objects, &cluster);
         let n_waiting = found.iter().filter(|finding| finding.state == State::Waiting).count();
         n_steady = if n_waiting == 0 { n_steady + 1 } else { 0 };
-        if objects.is_empty() || n_steady == STEADY_POLLS || started.elapsed() + POLL >= waiting.timeout {
+        let has_pods = cluster.of_kinds(&["Pod"]).next().is_some();
+        if (n_waiting == 0 && !has_pods) || n_steady == STEADY_POLLS || started.elapsed() + POLL >= waiting.timeout {
             break;
         }
         progress.step(format!("Waiting for {n_waiting} of {} objects", objects.len()));
