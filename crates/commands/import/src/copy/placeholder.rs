@@ -67,8 +67,14 @@ fn pod(claim: &Value, command: CopyCommand, user: Option<&Value>, cluster: &Inve
     });
     let (namespace, name) = (claim.text("metadata.namespace"), claim.text("metadata.name"));
     // A quota can require limits. A LimitRange supplies them, and could reject these.
-    if cluster.all("ResourceQuota", namespace).count() > 0 && cluster.all("LimitRange", namespace).count() == 0 {
-        container.set("resources.limits", json!({"cpu": "100m", "memory": "32Mi"}));
+    for (resource, amount) in [("cpu", "100m"), ("memory", "32Mi")] {
+        let ranges = || cluster.all("LimitRange", namespace).flat_map(|range| range.items("spec.limits"));
+        let least = ranges().find_map(|range| range.at("defaultRequest").at(resource).as_str());
+        if cluster.all("ResourceQuota", namespace).count() > 0
+            && ranges().all(|range| range.at("default").at(resource).is_null())
+        {
+            container.object("resources.limits").insert(resource.into(), least.unwrap_or(amount).into());
+        }
     }
     let mut spec = json!({
         "containers": [container], "volumes": [{"name": "data", "persistentVolumeClaim": {"claimName": name}}],
@@ -152,5 +158,13 @@ mod tests {
             .map(|name| pod(&json!({"metadata": {"name": name}}), CopyCommand::Write, None, &cluster));
         assert!(first["spec"]["affinity"].to_string().contains("worker-2"));
         assert_eq!((&second["spec"]["affinity"], second.text("spec.nodeSelector.disk")), (&Value::Null, "ssd"));
+    }
+
+    #[test]
+    fn the_pod_has_the_limits_that_no_range_supplies() {
+        let range = json!({"kind": "LimitRange", "spec": {"limits": [{"default": {"memory": "1Gi"}}]}});
+        let pod =
+            pod(&json!({}), CopyCommand::Write, None, &Inventory::from_iter([range, json!({"kind": "ResourceQuota"})]));
+        assert_eq!(pod["spec"]["containers"][0]["resources"], json!({"limits": {"cpu": "100m"}}));
     }
 }
