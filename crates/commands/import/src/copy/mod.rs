@@ -15,7 +15,7 @@ use objects::Value;
 use objects::compose::CopyCommand;
 use placeholder::Placeholder;
 use runtime::copy::confined::{self, Outcome};
-use runtime::copy::{Digesting, Staging, Summary, has_data, pack, unpack};
+use runtime::copy::{Digesting, Restrictions, Staging, Summary, has_data, pack, unpack};
 use std::fs::File;
 use std::io::{self, IsTerminal, Read, Write};
 use std::path::{Path, PathBuf};
@@ -55,7 +55,11 @@ pub struct Args {
 
 /// The end of a copy that is on this host.
 pub(crate) enum Local {
-    Directory(File),
+    /// Only a directory that this command has created gets the owner and mode of the volume.
+    Directory {
+        root: File,
+        is_new: bool,
+    },
     Archive(File),
     Standard,
 }
@@ -85,7 +89,11 @@ impl Local {
             return Ok(Local::Standard);
         }
         let file = File::open(path).with_context(|| format!("cannot open {path:?}"))?;
-        Ok(if file.metadata()?.is_dir() { Local::Directory(file) } else { Local::Archive(file) })
+        Ok(if file.metadata()?.is_dir() {
+            Local::Directory { root: file, is_new: false }
+        } else {
+            Local::Archive(file)
+        })
     }
 
     fn destination(path: &Path) -> Result<Local> {
@@ -93,6 +101,7 @@ impl Local {
             ensure!(!io::stdout().is_terminal(), "standard output is a terminal; redirect it to a file");
             return Ok(Local::Standard);
         }
+        let is_new = !path.try_exists()?;
         let root = std::fs::create_dir_all(path).and_then(|()| File::open(path));
         let root = root.with_context(|| format!("cannot create the directory {path:?}"))?;
         confined::lock(&root).with_context(|| format!("{path:?}"))?;
@@ -100,13 +109,13 @@ impl Local {
             !has_data(&root)? || Staging::COPY.is_unfinished(&root)?,
             "{path:?} is not empty; specify a new directory"
         );
-        Ok(Local::Directory(root))
+        Ok(Local::Directory { root, is_new })
     }
 
     /// This blocks.
     fn send(self, output: impl Write) -> io::Result<Summary> {
         match self {
-            Local::Directory(root) => pack(&root, output),
+            Local::Directory { root, .. } => pack(&root, output),
             Local::Archive(file) => pass_on(file, output),
             Local::Standard => pass_on(io::stdin(), output),
         }
@@ -115,8 +124,9 @@ impl Local {
     /// This blocks.
     fn receive(self, input: impl Read) -> io::Result<Summary> {
         match self {
-            Local::Directory(root) => {
-                let written = Staging::COPY.replace(&root, false, |staged| unpack(input, staged, 0))?;
+            Local::Directory { root, is_new } => {
+                let restrictions = Restrictions { keeps_root: !is_new, drops_privileges: true, spared_bytes: 0 };
+                let written = Staging::COPY.replace(&root, false, |staged| unpack(input, staged, restrictions))?;
                 written.ok_or(io::ErrorKind::DirectoryNotEmpty.into())
             }
             Local::Archive(file) => pass_on(input, file),
@@ -197,7 +207,7 @@ async fn copy(args: &Args) -> Result<()> {
     }
     if summary.n_inexact > 0 {
         eprintln!(
-            "warning: {} entries lost their owner or an attribute; run as root, or write a tar stream",
+            "warning: {} entries lost their owner, a set-ID bit or an attribute; a tar stream keeps all of them",
             summary.n_inexact
         );
     }

@@ -1,6 +1,6 @@
 //! The owner, mode, time and extended attributes of an entry, on a disk and in an archive.
 
-use rustix::fs::{XattrFlags, fgetxattr, flistxattr, fsetxattr};
+use rustix::fs::{XattrFlags, fgetxattr, flistxattr, fremovexattr, fsetxattr};
 use rustix::io::Errno;
 use std::fs::{File, Permissions};
 use std::io::{self, Read};
@@ -98,17 +98,35 @@ impl Attributes {
         self.extended.iter().map(record).collect()
     }
 
+    /// Returns whether it had any.
+    pub(super) fn drop_privileges(&mut self) -> bool {
+        let before = (self.mode, self.extended.len());
+        self.mode &= !0o6000;
+        self.extended.retain(|(name, _)| name != "security.capability");
+        before != (self.mode, self.extended.len())
+    }
+
     /// Returns whether all of them were set.
     pub(super) fn apply(&self, file: &File) -> io::Result<bool> {
         // This clears the set-ID bits and the capabilities, so it comes first.
         let has_owner = is_permitted(std::os::unix::fs::fchown(file, Some(self.uid), Some(self.gid)))?;
         let mut is_exact = has_owner;
+        // A new entry inherits the default ACL of its directory.
+        for (name, _) in extended_of(file)? {
+            is_exact &= is_permitted(fremovexattr(file, name).map_err(Into::into))?;
+        }
         for (name, value) in &self.extended {
             let set = is_permitted(fsetxattr(file, name, value, XattrFlags::empty()).map_err(Into::into));
             is_exact &= set.map_err(|error| io::Error::other(format!("cannot set the attribute {name:?}: {error}")))?;
         }
-        file.set_permissions(Permissions::from_mode(if has_owner { self.mode } else { self.mode & !0o6000 }))?;
-        file.set_modified(UNIX_EPOCH.checked_add(Duration::from_secs(self.modified)).unwrap_or(UNIX_EPOCH))?;
+        is_exact &= is_permitted(file.set_permissions(Permissions::from_mode(if has_owner {
+            self.mode
+        } else {
+            self.mode & !0o6000
+        })))?;
+        is_exact &= is_permitted(
+            file.set_modified(UNIX_EPOCH.checked_add(Duration::from_secs(self.modified)).unwrap_or(UNIX_EPOCH)),
+        )?;
         Ok(is_exact)
     }
 }

@@ -3,7 +3,7 @@
 //! Its root is the volume or the image, without devices or other mounts. It has no network, only the capabilities for
 //! files, and a cgroup. The archive is its standard input or output, and its `Outcome` is its standard error.
 
-use super::{Staging, Summary, pack, unpack};
+use super::{Restrictions, Staging, Summary, pack, unpack};
 use crate::cgroup_tree::{self, Settings};
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
@@ -114,7 +114,7 @@ fn exit_with_parent() {
     });
 }
 
-fn fill(volume: &File, path: &str, spared_bytes: u64) -> io::Result<Option<Summary>> {
+fn fill(volume: &File, path: &str, restrictions: Restrictions) -> io::Result<Option<Summary>> {
     // Links resolve in the image, which is the root.
     if !Path::new(path).try_exists()? || !Path::new(path).is_dir() {
         return Ok(Some(Summary::default()));
@@ -122,7 +122,7 @@ fn fill(volume: &File, path: &str, spared_bytes: u64) -> io::Result<Option<Summa
     let (source, (reader, writer)) = (File::open(path)?, io::pipe()?);
     Staging::FILL.replace(volume, false, |staged| {
         let packing = std::thread::spawn(move || pack(&source, writer));
-        let unpacked = unpack(reader, staged, spared_bytes);
+        let unpacked = unpack(reader, staged, restrictions);
         match (unpacked, packing.join()) {
             (Err(writing), Ok(Err(reading))) => Err(io::Error::other(format!("{writing}; {reading}"))),
             (unpacked, _) => unpacked,
@@ -184,20 +184,21 @@ impl Order {
         lock(&guard)?;
         // The volume was released during the wait if its guard is gone.
         self.volume.guard.metadata()?;
-        let (volume, spared_bytes) = (self.confine()?, self.volume.spared_bytes);
+        let restrictions = Restrictions { spared_bytes: self.volume.spared_bytes, ..Restrictions::default() };
+        let volume = self.confine()?;
         exit_with_parent();
         lock(&volume)?;
         match &self.work {
             Work::Write { may_overwrite } => {
                 let written =
-                    Staging::COPY.replace(&volume, *may_overwrite, |staged| unpack(io::stdin(), staged, spared_bytes));
+                    Staging::COPY.replace(&volume, *may_overwrite, |staged| unpack(io::stdin(), staged, restrictions));
                 written.inspect_err(|_| drop(Staging::COPY.leave_unfinished(&volume)))
             }
             _ if Staging::COPY.is_unfinished(&volume)? => {
                 Err(io::Error::other("a copy into the volume has not finished; repeat it"))
             }
             Work::Read => pack(&volume, io::stdout().lock()).map(Some),
-            Work::Fill { path, .. } => fill(&volume, path, spared_bytes),
+            Work::Fill { path, .. } => fill(&volume, path, restrictions),
         }
     }
 }

@@ -14,7 +14,7 @@ mod unpack;
 
 pub use pack::pack;
 pub use staging::{Staging, has_data};
-pub use unpack::unpack;
+pub use unpack::{Restrictions, unpack};
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -31,7 +31,7 @@ pub struct Summary {
     pub n_bytes: u64,
     /// Devices and sockets.
     pub n_skipped: u64,
-    /// Entries whose owner or extended attributes only root can set.
+    /// Entries that lack their owner, a set-ID bit or an extended attribute.
     pub n_inexact: u64,
     /// The SHA-256 of the stream.
     pub digest: String,

@@ -86,26 +86,25 @@ impl Staging {
         Ok(exists(root, self.complete)? || exists(root, self.moving)?)
     }
 
-    /// `write` fills an empty directory. Returns `None`, and changes nothing, if `root` has data that must stay.
+    /// `write` fills an empty directory. Returns `None` if `root` has data that must stay.
     pub fn replace(
         self,
         root: &File,
         may_overwrite: bool,
         write: impl FnOnce(&File) -> io::Result<Summary>,
     ) -> io::Result<Option<Summary>> {
-        if !may_overwrite && !self.is_committing(root)? && has_data(root)? {
-            return Ok(None);
-        }
         for earlier in [Staging::FILL, self] {
             earlier.commit(root)?;
             directory::remove(root, earlier.partial.as_ref(), 0)?;
         }
-        let had_data = has_data(root)?;
+        if !may_overwrite && has_data(root)? {
+            return Ok(None);
+        }
         fs::mkdirat(root, self.partial, Mode::RWXU)?;
         let written = directory::enter(root, self.partial.as_ref()).and_then(|staged| {
-            Attributes { extended: Vec::new(), ..Attributes::of_file(root)? }.apply(&staged)?;
+            Attributes::of_file(root)?.apply(&staged)?;
             let summary = write(&staged)?;
-            if !may_overwrite && !had_data && has_data(root)? {
+            if !may_overwrite && has_data(root)? {
                 return Err(io::Error::other("another program wrote to the destination during the copy"));
             }
             Ok(fs::syncfs(root).map(|()| summary)?)

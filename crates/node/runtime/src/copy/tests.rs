@@ -25,7 +25,9 @@ fn packed(directory: &TempDir) -> Vec<u8> {
 }
 
 fn write(archive: &[u8], directory: &TempDir, may_overwrite: bool) -> io::Result<Option<Summary>> {
-    Staging::COPY.replace(&File::open(directory).unwrap(), may_overwrite, |staged| unpack(archive, staged, 0))
+    Staging::COPY.replace(&File::open(directory).unwrap(), may_overwrite, |staged| {
+        unpack(archive, staged, Restrictions::default())
+    })
 }
 
 #[test]
@@ -57,7 +59,11 @@ fn an_acl_with_a_line_break_in_its_bytes_is_kept() {
     rustix::fs::setxattr(source.path().join("f"), name, &acl, rustix::fs::XattrFlags::empty()).unwrap();
     write(&packed(&source), &target, false).unwrap();
     let found = attributes::Attributes::of_file(&File::open(target.path().join("f")).unwrap()).unwrap();
-    assert_eq!(found.extended, [(name.to_string(), acl)]);
+    assert_eq!(found.extended, [(name.to_string(), acl.clone())]);
+
+    rustix::fs::setxattr(target.path(), "system.posix_acl_default", &acl, rustix::fs::XattrFlags::empty()).unwrap();
+    write(&packed(&tree("touch g")), &target, true).unwrap();
+    assert!(!sh(&target, "ls -ld . g").contains('+'), "an ACL of the old data remains");
 }
 
 #[test]
@@ -69,7 +75,16 @@ fn old_data_stays_unless_a_complete_archive_may_replace_it() {
     }
     assert!(write(&[0; 10_240], &target, true).is_err());
     assert!(write(&archive.repeat(2), &target, true).is_err());
-    assert!(unpack(&archive[..], &File::open(&target).unwrap(), u64::MAX).unwrap_err().to_string().contains("free"));
+    assert!(
+        unpack(
+            &archive[..],
+            &File::open(&target).unwrap(),
+            Restrictions { spared_bytes: u64::MAX, ..Restrictions::default() }
+        )
+        .unwrap_err()
+        .to_string()
+        .contains("free")
+    );
     assert_eq!(sh(&target, "ls -A"), "old\n");
     write(&archive, &target, true).unwrap();
     assert_eq!(sh(&target, "ls -A"), "a\nb\n");
@@ -78,11 +93,14 @@ fn old_data_stays_unless_a_complete_archive_may_replace_it() {
 #[test]
 fn a_copy_that_stopped_in_any_state_can_be_repeated() {
     let archive = packed(&tree("touch a b"));
-    for (state, beside) in [("partial", ""), ("complete", "old"), ("moving", "a")] {
+    for (state, beside, expected) in
+        [("partial", "", "a\nb\n"), ("complete", "old", "b\n"), ("moving", "mine", "b\nmine\n")]
+    {
         let target = tree(&format!("mkdir .balsa-copy.{state}; touch .balsa-copy.{state}/b {beside}"));
         assert!(Staging::COPY.is_unfinished(&File::open(&target).unwrap()).unwrap());
-        write(&archive, &target, false).unwrap().unwrap();
-        assert_eq!(sh(&target, "ls -A"), "a\nb\n", "{state}");
+        // A verified copy is finished, and then counts as data.
+        assert_eq!(write(&archive, &target, false).unwrap().is_some(), state == "partial");
+        assert_eq!(sh(&target, "ls -A"), expected, "{state}");
     }
 }
 
@@ -107,7 +125,7 @@ fn no_generated_archive_reaches_outside_or_creates_a_device() {
             builder.append(&header, io::empty()).unwrap();
         }
         let target = File::open(tempfile::tempdir_in(&targets).unwrap().keep()).unwrap();
-        n_accepted += usize::from(unpack(&builder.into_inner().unwrap()[..], &target, 0).is_ok());
+        n_accepted += usize::from(unpack(&builder.into_inner().unwrap()[..], &target, Restrictions::default()).is_ok());
     }
     assert!(n_accepted > 100);
     assert_eq!((sh(&outside, list), sh(&targets, "find . -type c")), (before, String::new()));
@@ -122,4 +140,13 @@ fn a_running_copy_and_a_failed_one_show_on_the_volume() {
     confined::lock(&copying).unwrap();
     Staging::COPY.leave_unfinished(&failed).unwrap();
     assert!(is_running() && Staging::COPY.is_unfinished(&failed).unwrap());
+}
+
+#[test]
+fn an_export_opens_nothing_on_its_host() {
+    let (archive, target) = (packed(&tree("touch f; chmod 6755 f; chmod 777 .")), tree("chmod 700 ."));
+    let restrictions = Restrictions { keeps_root: true, drops_privileges: true, spared_bytes: 0 };
+    let summary = Staging::COPY
+        .replace(&File::open(&target).unwrap(), false, |staged| unpack(&archive[..], staged, restrictions));
+    assert_eq!((summary.unwrap().unwrap().n_inexact, sh(&target, "stat -c %a . f").as_str()), (1, "700\n755\n"));
 }

@@ -15,6 +15,16 @@ use tar::EntryType;
 const PATH_BYTES_MAX: usize = 4_096;
 static ZEROS: [u8; BUFFER_BYTES] = [0; BUFFER_BYTES];
 
+#[derive(Clone, Copy, Default)]
+pub struct Restrictions {
+    /// The copy fails before the file system has less than this free.
+    pub spared_bytes: u64,
+    /// The directory itself keeps its owner and mode.
+    pub keeps_root: bool,
+    /// Files get no set-ID bits or capabilities. A tenant's program must not gain rights on an administrator's host.
+    pub drops_privileges: bool,
+}
+
 struct Written {
     attributes: Attributes,
     /// Of a regular file's contents.
@@ -23,14 +33,13 @@ struct Written {
 
 struct Unpacker<'a> {
     root: &'a File,
-    spared_bytes: u64,
+    restrictions: Restrictions,
     written: BTreeMap<PathBuf, Written>,
     summary: Summary,
 }
 
-/// Fails before the file system has less than `spared_bytes` free.
-pub fn unpack(input: impl Read, root: &File, spared_bytes: u64) -> io::Result<Summary> {
-    let mut unpacker = Unpacker { root, spared_bytes, written: BTreeMap::new(), summary: Summary::default() };
+pub fn unpack(input: impl Read, root: &File, restrictions: Restrictions) -> io::Result<Summary> {
+    let mut unpacker = Unpacker { root, restrictions, written: BTreeMap::new(), summary: Summary::default() };
     let own = Written { attributes: Attributes::of_file(root)?, digest: None };
     unpacker.written.insert(PathBuf::new(), own);
     fs::fchmod(root, Mode::RWXU)?;
@@ -75,7 +84,7 @@ impl Unpacker<'_> {
             // The library's message quotes the bytes that it read.
             let mut entry = entry.map_err(|_| io::Error::other("the stream is not an uncompressed tar archive"))?;
             let path = relative(&entry.path()?)?;
-            let is_reserved = path.iter().next().is_some_and(staging::is_reserved);
+            let is_reserved = path.iter().next().map_or(self.restrictions.keeps_root, staging::is_reserved);
             if !is_reserved && entry.header().entry_type() != EntryType::XGlobalHeader {
                 self.entry(&mut entry, &path).map_err(about(&path))?;
             }
@@ -94,23 +103,29 @@ impl Unpacker<'_> {
     }
 
     fn check_space(&self) -> io::Result<()> {
-        if self.spared_bytes == 0 {
+        if self.restrictions.spared_bytes == 0 {
             return Ok(());
         }
         let disk = fs::fstatvfs(self.root)?;
-        if disk.f_bavail.saturating_mul(disk.f_frsize) < self.spared_bytes {
-            return Err(io::Error::other(format!("the node's disk must keep {} GiB free", self.spared_bytes >> 30)));
+        if disk.f_bavail.saturating_mul(disk.f_frsize) < self.restrictions.spared_bytes {
+            return Err(io::Error::other(format!(
+                "the node's disk must keep {} GiB free",
+                self.restrictions.spared_bytes >> 30
+            )));
         }
         Ok(())
     }
 
     fn entry(&mut self, entry: &mut tar::Entry<impl Read>, path: &Path) -> io::Result<()> {
         self.check_space()?;
-        let (attributes, (parent, name)) = (Attributes::of_entry(entry)?, self.place(path)?);
+        let (mut attributes, (parent, name)) = (Attributes::of_entry(entry)?, self.place(path)?);
         let (target, mut digest) = (entry.link_name()?.unwrap_or_default().into_owned(), None);
         match entry.header().entry_type() {
             EntryType::Directory => drop(directory::make_all(self.root, path)?),
             EntryType::Regular | EntryType::Continuous | EntryType::GNUSparse => {
+                if self.restrictions.drops_privileges && attributes.drop_privileges() {
+                    self.summary.n_inexact += 1;
+                }
                 let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
                 digest = Some(self.write(entry, &fs::openat(&parent, name, flags, Mode::RWXU)?.into())?);
             }
