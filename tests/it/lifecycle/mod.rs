@@ -30,6 +30,7 @@ fn applications_are_imported() {
 fn a_project_moves_in_with_its_data() {
     let Some(cluster) = crate::workloads::cluster("a_project_moves_in_with_its_data", 1, 2) else { return };
     moving_in::a_shop_keeps_its_rows(&cluster);
+    moving_in::no_pod_starts_after_an_interrupted_copy(&cluster);
 }
 
 #[test]

@@ -169,6 +169,25 @@ pub(super) fn a_shop_keeps_its_rows(cluster: &Cluster) {
     only_the_proxy_passes_the_policy(cluster);
 }
 
+pub(super) fn no_pod_starts_after_an_interrupted_copy(cluster: &Cluster) {
+    let spec = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
+    cluster.put("PersistentVolumeClaim", "rows", json!({"spec": spec}));
+    let (project, kubeconfig) = (tempfile::tempdir().unwrap(), cluster.dir.join("kubeconfig").display().to_string());
+    // The pipe takes the megabyte only once the copy reads it.
+    let stalled =
+        "mkdir d; truncate -s 2M d/file; mkfifo pipe; balsa volume copy - claim:default/rows --kubeconfig $0 < pipe &
+        { tar -C d -c . | head -c 1M; kill $!; ! wait $!; } > pipe";
+    sh(project.path(), stalled, &kubeconfig);
+    assert_eq!(cluster.json(&["get", "pods"])["items"], json!([]));
+    let mut pod = crate::workloads::template("reader", "ls -A /rows; sleep 9999");
+    pod["spec"]["volumes"] = json!([{"name": "v", "persistentVolumeClaim": {"claimName": "rows"}}]);
+    pod["spec"]["containers"][0]["volumeMounts"] = json!([{"name": "v", "mountPath": "/rows"}]);
+    cluster.put("Pod", "reader", pod);
+    cluster.until("pod", "reader", |pod| pod["status"].to_string().contains("has not finished"));
+    sh(project.path(), "balsa volume copy d claim:default/rows --kubeconfig $0", &kubeconfig);
+    cluster.eventually_prints("logs reader", "file");
+}
+
 pub(super) fn a_project_of_level_4_keeps_its_data(cluster: &Cluster, old: &Path) {
     let file = r#"
 name: older

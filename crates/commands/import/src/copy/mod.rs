@@ -20,6 +20,7 @@ use std::fs::File;
 use std::io::{self, IsTerminal, Read, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use tokio::signal::unix::{SignalKind, signal};
 
 #[derive(clap::Subcommand)]
 pub enum Verb {
@@ -197,7 +198,14 @@ async fn copy(args: &Args) -> Result<()> {
         timeout: args.timeout,
         workload: None,
     };
-    let summary = transfer.run(local, tokio::signal::ctrl_c()).await?;
+    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    let interrupted = async {
+        tokio::select! {
+            _ = interrupt.recv() => {}
+            _ = terminate.recv() => {}
+        }
+    };
+    let summary = transfer.run(local, interrupted).await?;
     let summary = summary.with_context(|| {
         format!("the claim {named} is not empty; skip this copy if it has already succeeded, or pass --overwrite")
     })?;

@@ -26,6 +26,13 @@ pub(crate) fn is_placeholder(pod: &Value) -> bool {
     pod.items("spec.containers").iter().any(|container| container.text("image") == COPY_IMAGE)
 }
 
+/// No container of the pod can start, as after a failed copy.
+fn is_blocked(pod: &Value) -> bool {
+    let statuses = pod.items("status.initContainerStatuses").iter().chain(pod.items("status.containerStatuses"));
+    let reasons = Vec::from_iter(statuses.map(|status| status.text("state.waiting.reason")));
+    reasons.contains(&"CreateContainerConfigError") && !reasons.contains(&"")
+}
+
 /// A new volume must be on a node that suits the claim's workloads, and that has the other claims of their pods.
 fn place(spec: &mut Value, (namespace, claim): (&str, &str), cluster: &Inventory) {
     let workloads = cluster.of_kinds(&pods::WORKLOADS).filter(|one| {
@@ -108,8 +115,10 @@ impl Placeholder {
         let has_claim = |pod: &&Value| objects::storage::claims_of(pod).iter().any(|used| used.claim.name == name);
         let (earlier, users): (Vec<_>, Vec<_>) =
             cluster.all("Pod", namespace).filter(has_claim).partition(|pod| is_placeholder(pod));
-        let user = users.into_iter().find(|pod| !pods::has_finished(pod) && !hold::is_held(pod));
-        if let (Some(pod), false) = (user, transfer.may_be_in_use) {
+        let users = Vec::from_iter(users.into_iter().filter(|pod| !pods::has_finished(pod) && !hold::is_held(pod)));
+        if !transfer.may_be_in_use
+            && let Some(pod) = users.iter().find(|pod| !is_blocked(pod))
+        {
             bail!("the pod {} uses the claim; stop its workload, or pass --in-use", pod.text("metadata.name"));
         }
         for pod in earlier {
@@ -122,7 +131,7 @@ impl Placeholder {
             }
             target::remove(&rest, pod).await.context("cannot cancel an earlier copy")?;
         }
-        let body = pod(claim, transfer.command, user, &cluster).to_string().into();
+        let body = pod(claim, transfer.command, users.first().copied(), &cluster).to_string().into();
         let response =
             rest.send(http::Method::POST, &inventory::resource("Pod").path(namespace, ""), JSON, body).await?;
         let pod = rest::document(&response).context("cannot create the pod that holds the claim")?;

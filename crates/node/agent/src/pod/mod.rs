@@ -552,6 +552,7 @@ impl Task<'_> {
             tracing::warn!(%error, path = %dir.display(), "removing the volumes of a pod failed");
             self.note("Warning", "FailedUnmount", format!("Failed to remove the pod's volumes: {error}"), "");
         }
+        volumes::transfers::clean_up(&self.shared.volumes, &self.assignment.pod);
         self.shared.volumes.mounts.wake();
     }
 

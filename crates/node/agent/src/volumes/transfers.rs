@@ -105,6 +105,14 @@ impl Offers {
     }
 }
 
+/// Removes the cgroup of a copy whose worker was killed.
+pub(crate) fn clean_up(state: &State, pod: &Value) {
+    let is_placeholder = objects::resources::containers(pod).any(|container| container.text("image") == COPY_IMAGE);
+    if is_placeholder && let Some(jobs) = state.options.runtime.cgroup_of_jobs() {
+        runtime::cgroup::remove_if_empty(&format!("{jobs}/{}", pod.text("metadata.uid")));
+    }
+}
+
 /// The copy that an `exec` asks for.
 pub(crate) fn command_of(open: &pb::OpenStream) -> Option<CopyCommand> {
     CopyCommand::parse(param(open, "command")?)
