@@ -117,7 +117,12 @@ impl Host {
                 Route::Bridge => format!("dev {BRIDGE}"),
             };
             // Adding fails, and is reported, if another program has a route to the same network.
-            let verb = if present.contains_key(cidr) { "replace" } else { "add" };
+            let mut verb = if present.contains_key(cidr) { "replace" } else { "add" };
+            if present.contains_key(cidr) && *route == Route::Tunnel && cidr.addr().is_ipv6() {
+                // Linux rejects an IPv6 `onlink` gateway that the old route reaches through another device.
+                commands.push(format!("route del {cidr} proto {ROUTE_PROTOCOL}"));
+                verb = "add";
+            }
             commands.push(format!("route {verb} {cidr} {way} proto {ROUTE_PROTOCOL}"));
         }
         commands

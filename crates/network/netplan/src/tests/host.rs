@@ -50,3 +50,9 @@ fn a_node_that_does_not_see_this_one_on_its_link_is_reached_through_the_tunnel()
         assert_eq!(host::plan(&worker.cluster, "n1", &links).tunnel.is_some(), has_tunnel, "{link}");
     }
 }
+
+#[test]
+fn a_direct_ipv6_route_is_deleted_before_it_moves_to_the_tunnel() {
+    let commands = planned(&[3]).route_commands("fd00:244:0:3::/64 via 2001:db8::3 dev eth0").join("\n");
+    assert!(commands.contains("route del fd00:244:0:3::/64 proto 98\nroute add fd00:244:0:3::/64 via"), "{commands}");
+}
