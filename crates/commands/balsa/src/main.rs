@@ -20,6 +20,7 @@ mod top;
 mod trust;
 mod user;
 mod verbs;
+mod version;
 
 use clap::{CommandFactory, Parser, Subcommand};
 use master::{backup, recover, rejoin};
@@ -36,7 +37,7 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// A highly available container orchestrator in one binary.
 #[derive(Parser)]
-#[command(name = "balsa", version, max_term_width = 80)]
+#[command(name = "balsa", version = version::TEXT, max_term_width = 80)]
 struct Cli {
     #[command(subcommand)]
     command: Command,
@@ -136,7 +137,7 @@ enum Command {
     /// Every host must run `balsa upgrade agent`. A member that does not return healthy is rolled back. Run the same
     /// command again to resume. See docs/operations/upgrading.md.
     #[command(after_help = "Examples:\n  \
-        balsa upgrade balsa-0.2.0-linux-x86_64.tar.gz --checksums SHA256SUMS\n  \
+        balsa upgrade balsa-0.5.0-linux-x86_64.tar.gz --checksums SHA256SUMS\n  \
         balsa upgrade finish")]
     Upgrade(upgrade::Args),
     /// Manage development clusters on this host.
@@ -154,6 +155,13 @@ enum Command {
     Hollow(hollow::Args),
     #[command(flatten)]
     User(Box<verbs::Verb>),
+    /// Print this program's version, commit and feature level.
+    #[command(after_help = "Examples:\n  balsa version\n  balsa version -o json")]
+    Version {
+        /// Output format.
+        #[arg(short, long, value_enum, default_value_t)]
+        output: cli_support::output::Format,
+    },
     /// Print a script that completes commands in a shell.
     #[command(after_help = "Examples:\n  source <(balsa completion bash)")]
     Completion {
@@ -269,6 +277,10 @@ fn run() -> u8 {
         Command::Join(args) => install::setup::join(&args),
         Command::Doctor(args) => install::doctor::run(&args),
         Command::Encryption(verb) => install::encryption::run(&verb),
+        Command::Version { output } => {
+            version::print(output);
+            Ok(())
+        }
         Command::Completion { shell } => {
             let mut script = Vec::new();
             clap_complete::generate(shell, &mut Cli::command(), "balsa", &mut script);

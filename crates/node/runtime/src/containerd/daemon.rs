@@ -32,8 +32,9 @@ const STEADY_AFTER: Duration = Duration::from_secs(60);
 const LOG_BYTES_MAX: u64 = 10 << 20;
 /// The worker and containerd are killed last when the host runs out of memory. Guaranteed pods have -997.
 const OOM_SCORE: i32 = -999;
-/// The sandbox image; it holds `PAUSE_PROGRAM` and the libraries that it needs.
-pub const PAUSE_IMAGE: &str = concat!("registry.local/balsa-pause:", env!("CARGO_PKG_VERSION"));
+/// The sandbox image; it holds `PAUSE_PROGRAM` and the libraries that it needs. The tag changes only with that program,
+/// because the configuration of an external containerd can name it.
+pub const PAUSE_IMAGE: &str = "registry.local/balsa-pause:0.1.0";
 const PAUSE_PROGRAM: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/balsa-pause"));
 
 #[derive(Clone, Debug)]

@@ -194,7 +194,7 @@ fn the_hosts_containerd_has_limits_metrics_and_fencing(lab: &Lab) -> Result<Stri
     let config = [
         "version = 2".to_string(),
         format!("[{cri}]"),
-        format!("sandbox_image = \"registry.local/balsa-pause:{}\"", env!("CARGO_PKG_VERSION")),
+        "sandbox_image = \"registry.local/balsa-pause:0.1.0\"".to_string(),
         "cni.bin_dir = \"/usr/lib/cni\"".into(),
         "containerd.runtimes.runc.runtime_type = \"io.containerd.runc.v2\"".into(),
         "containerd.runtimes.runc.options.SystemdCgroup = true".into(),
