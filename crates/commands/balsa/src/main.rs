@@ -22,7 +22,7 @@ mod user;
 mod verbs;
 mod version;
 
-use clap::{CommandFactory, Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use master::{backup, recover, rejoin};
 use std::path::PathBuf;
 
@@ -219,6 +219,25 @@ enum Command {
 /// The exit code of a `balsa chaos` that came to no verdict: nothing is concluded.
 const INCONCLUSIVE: u8 = 2;
 
+/// The command without its internal subcommands, which clap would suggest and complete although they are hidden.
+fn public_command() -> clap::Command {
+    let all = Cli::command();
+    clap::Command::new("balsa")
+        .version(version::TEXT)
+        .about(all.get_about().cloned().unwrap_or_default())
+        .max_term_width(80)
+        .subcommand_required(true)
+        .arg_required_else_help(true)
+        .subcommands(all.get_subcommands().filter(|command| !command.is_hide_set()).cloned())
+}
+
+fn parse() -> Cli {
+    let all = Cli::command();
+    let is_known = std::env::args_os().nth(1).is_some_and(|word| all.find_subcommand(word).is_some());
+    let command = if is_known { all } else { public_command() };
+    Cli::from_arg_matches(&command.get_matches()).unwrap_or_else(|error| error.exit())
+}
+
 fn main() {
     leave(run());
 }
@@ -257,7 +276,7 @@ fn run() -> u8 {
     pki::tls::install_provider();
     panics::install_hook();
     front::prepare_low_priority_threads(arena::isolate_thread);
-    let cli = Cli::parse();
+    let cli = parse();
     let daemon = matches!(
         cli.command,
         Command::Master { .. } | Command::Worker { .. } | Command::Balancer { .. } | Command::Edge { .. }
@@ -283,7 +302,7 @@ fn run() -> u8 {
         }
         Command::Completion { shell } => {
             let mut script = Vec::new();
-            clap_complete::generate(shell, &mut Cli::command(), "balsa", &mut script);
+            clap_complete::generate(shell, &mut public_command(), "balsa", &mut script);
             cli_support::output::bytes(&script);
             Ok(())
         }
@@ -346,5 +365,12 @@ mod tests {
             }
             pending.extend(command.get_subcommands());
         }
+    }
+
+    #[test]
+    fn an_internal_subcommand_is_not_suggested() {
+        let error = |word| super::public_command().try_get_matches_from(["balsa", word]).unwrap_err().to_string();
+        assert!(error("statsu").contains("'status'"));
+        assert!(!error("balance").contains("balancer") && !error("edg").contains("edge"));
     }
 }
