@@ -185,6 +185,7 @@ const CONTROLLERS: &[Definition] = &[
     cluster::pods::CONTROLLER,
     network::endpoints::CONTROLLER,
     network::system_services::CONTROLLER,
+    network::ingress_address::CONTROLLER,
     network::load_balancer::CONTROLLER,
     network::ingress::CONTROLLER,
     network::capabilities::CONTROLLER,

@@ -191,11 +191,13 @@ impl Daemon {
             pods.iter().flat_map(|(name, local)| local.pod.addresses.iter().map(|ip| (*ip, name.0.to_string())));
         self.settings.namespaces = namespaces.collect();
         let (bridge_is_filtered, has_tunnel) = (self.options.bridge_is_filtered, self.host.tunnel.is_some());
+        let ingress_ports = [(80, self.options.ingress.http_port), (443, self.options.ingress.https_port)];
         let local = Local {
             node: self.node.clone(),
             bridge_is_filtered,
             has_tunnel,
             masters: self.options.masters.clone(),
+            ingress_ports: ingress_ports.into_iter().filter(|(_, configured)| *configured != 0).collect(),
             pods,
         };
         Update(self.planner.update(cluster, &local, dirty))

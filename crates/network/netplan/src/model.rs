@@ -125,6 +125,9 @@ pub struct External {
     /// The Service is the address of a Gateway. Its traffic goes to the local proxy, which listens on the node ports.
     #[serde(skip_serializing_if = "is_default")]
     pub is_gateway: bool,
+    /// In addition, the node ports 80 and 443 stand for the proxy's configured ports.
+    #[serde(skip_serializing_if = "is_default")]
+    pub is_ingress: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -23,6 +23,8 @@ pub struct Local {
     pub has_tunnel: bool,
     /// The addresses at which this worker reaches the masters. A name that was not resolved has the unspecified address.
     pub masters: Vec<SocketAddr>,
+    /// The proxy's configured ports, by the ports 80 and 443 that they serve.
+    pub ingress_ports: BTreeMap<u16, u16>,
     /// The pods that have a network of their own here, by namespace and uid.
     pub pods: BTreeMap<Name, LocalPod>,
 }

@@ -9,6 +9,8 @@ use std::str::FromStr;
 
 /// On the Service that the gateway controller creates for a Gateway with its own address.
 pub const GATEWAY_ANNOTATION: &str = "balsa.dev/gateway";
+/// The value of that annotation on the Service that holds the address of all Ingresses. No Gateway can have this name.
+pub const INGRESS_GATEWAY: &str = "balsa.dev/ingress";
 /// On a Service: the namespaces for which the proxy may connect to it despite NetworkPolicies, or `*`.
 pub const PROXY_GUESTS_ANNOTATION: &str = "balsa.dev/allow-proxy-from";
 const ZONE: &str = "topology.kubernetes.io/zone";
@@ -62,11 +64,18 @@ pub fn service(object: &Value) -> model::Service {
         local: spec.text("externalTrafficPolicy") == "Local",
         health_port: number(spec.at("healthCheckNodePort")),
         is_gateway: object.annotation(GATEWAY_ANNOTATION).is_some(),
+        is_ingress: object.annotation(GATEWAY_ANNOTATION) == Some(INGRESS_GATEWAY)
+            && object.text("metadata.namespace") == network::NAMESPACE,
     };
+    let mut ports: Vec<Port> = typed(spec.items("ports"));
+    if external.is_ingress {
+        // A worker of feature level 4 then sends the traffic to the proxy's default ports.
+        ports.iter_mut().for_each(|port| port.node_port = Some(port.port));
+    }
     model::Service {
         cluster_ips: service::cluster_ips(object),
         external_name: (spec.text("type") == "ExternalName").then(|| spec.text("externalName").into()),
-        ports: typed(spec.items("ports")),
+        ports,
         selector: Deserialize::deserialize(spec.at("selector")).unwrap_or_default(),
         affinity_seconds: number(spec.at("sessionAffinityConfig.clientIP.timeoutSeconds")),
         internal_local: spec.text("internalTrafficPolicy") == "Local",

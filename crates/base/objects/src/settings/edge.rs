@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 use std::net::IpAddr;
 
 const NAME: &str = "balsa-edge";
-const KEYS: [&str; 6] = ["accessLog", "acmeCA", "acmeDirectory", "acmeEmail", "proxyProtocol", "trustedProxies"];
+const KEYS: [&str; 7] =
+    ["accessLog", "acmeCA", "acmeDirectory", "acmeEmail", "ingressAddress", "proxyProtocol", "trustedProxies"];
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -17,6 +18,31 @@ pub struct Settings {
     pub trusted_proxies: Vec<IpNet>,
     /// Connections from `trusted_proxies` start with a PROXY protocol header.
     pub proxy_protocol: bool,
+}
+
+/// Where Ingresses are published.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum IngressAddress {
+    /// At the address of every worker.
+    Workers,
+    /// At one address of the pool, which can be chosen.
+    Pool(Option<IpAddr>),
+}
+
+impl IngressAddress {
+    fn parse(text: &str) -> Result<IngressAddress, String> {
+        match (text, text.parse()) {
+            ("", _) => Ok(IngressAddress::Workers),
+            ("pool", _) => Ok(IngressAddress::Pool(None)),
+            (_, Ok(address)) => Ok(IngressAddress::Pool(Some(address))),
+            (_, Err(_)) => Err("must be \"pool\", or an address of loadBalancerPool".into()),
+        }
+    }
+
+    pub fn of(objects: &dyn Objects) -> IngressAddress {
+        let stored = objects.get(&key()).map(|record| record.value()).unwrap_or_default();
+        IngressAddress::parse(stored.text("data.ingressAddress").trim()).unwrap_or(IngressAddress::Workers)
+    }
 }
 
 pub fn key() -> Key {
@@ -63,6 +89,7 @@ impl Settings {
                 "accessLog" => flag(text).map(|is_on| settings.access_log = is_on),
                 "proxyProtocol" => flag(text).map(|is_on| settings.proxy_protocol = is_on),
                 "trustedProxies" => networks(text).map(|networks| settings.trusted_proxies = networks),
+                "ingressAddress" => IngressAddress::parse(text).map(drop),
                 "acmeCA" | "acmeDirectory" | "acmeEmail" => check_acme_setting(key, text),
                 _ => {
                     errors.unsupported(path, &json!(key), &KEYS);

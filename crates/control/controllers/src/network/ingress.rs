@@ -46,7 +46,10 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
     let is_restricted = edge_config::nginx::read(&object, view).options.is_some_and(|options| options.restricts());
     let needed = if is_restricted { CAPABILITY_ROUTES } else { CAPABILITY_INGRESS };
     let published = Vec::from_iter(object.items("status.loadBalancer.ingress").iter().map(|entry| entry.text("ip")));
-    let addresses = exposure::proxy_addresses(view, needed, &[80, 443], &published);
+    let mut addresses = super::ingress_address::assigned(view);
+    if addresses.is_empty() {
+        addresses = exposure::proxy_addresses(view, needed, &[80, 443], &published);
+    }
     let entries: Vec<Value> = addresses.into_iter().map(|ip| json!({"ip": ip})).collect();
     let mut warnings = Vec::new();
     if ingress_class::is_served(&object, view) {

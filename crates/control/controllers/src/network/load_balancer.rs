@@ -20,6 +20,7 @@ pub(crate) const CONTROLLER: Definition = Definition {
     primary: Some(registry::SERVICE),
     watches: &[
         (registry::NODE, |event, view| all_if(exposure::changes_entry(event), view)),
+        (registry::NODE, super::ingress_address::if_proxy_changed),
         (registry::CONFIG_MAP, |event, view| all_if(event.key == network::key(), view)),
         (registry::INGRESS, |event, view| all_if(event.old.is_none() || event.new.is_none(), view)),
         (registry::SERVICE, |event, view| all_if(frees_something(event), view)),
@@ -92,6 +93,12 @@ fn candidates<'a>(key: &Key, service: &Value, view: &'a View) -> Vec<(&'a str, V
     if service.annotation(netplan::project::GATEWAY_ANNOTATION).is_some() {
         let has_proxy = |node: &Record| node::Summary::of(node).has_capability(node::CAPABILITY_ROUTES);
         nodes.retain(|(name, _)| view.get(&Key::new(registry::NODE, "", name)).is_some_and(|node| has_proxy(node)));
+        if service.annotation(netplan::project::GATEWAY_ANNOTATION) == Some(netplan::project::INGRESS_GATEWAY) {
+            // Another program can have the ports of a node. The current node stays during a restart of its worker.
+            let open = exposure::proxy_addresses(view, node::CAPABILITY_ROUTES, &[80, 443], &[]);
+            let current = service.annotation(ANNOUNCED_BY);
+            nodes.retain(|(name, addresses)| current == Some(name) || addresses.iter().any(|one| open.contains(one)));
+        }
     } else if service.text("spec.externalTrafficPolicy") == "Local" {
         let slices: Vec<Value> = view.slices_of(&key.namespace, &key.name).map(|slice| slice.value()).collect();
         let nodes_with = |is_usable: fn(&Value) -> bool| -> BTreeSet<&str> {

@@ -8,6 +8,7 @@ pub(crate) mod gateway;
 mod gateway_service;
 pub(crate) mod hosts;
 pub(crate) mod ingress;
+pub(crate) mod ingress_address;
 pub(crate) mod load_balancer;
 pub(crate) mod service_cidrs;
 pub(crate) mod slices;

@@ -245,3 +245,36 @@ fn a_service_cidr_adds_addresses_and_stays_while_they_are_used() {
     cluster.remove(&service);
     assert!(cluster.jump(20_000).get(&more).is_none());
 }
+
+#[test]
+fn ingresses_can_share_an_address_that_moves_to_a_node_with_a_proxy() {
+    let mut cluster = Cluster::with_services(json!({"loadBalancerPool": "192.0.2.200-192.0.2.209"}));
+    cluster.state.raise(5);
+    cluster.poll();
+    let add_node = |cluster: &mut Cluster, n, ports: &[u32]| {
+        let key = cluster.entry_node(n);
+        cluster.change(&key, |node| {
+            let capabilities = format!("feed,network,ingress,{}", objects::kinds::node::CAPABILITY_ROUTES);
+            node.set("metadata.annotations", json!({"balsa.dev/capabilities": capabilities}));
+            edge_config::ports::set(node, ports);
+        });
+    };
+    add_node(&mut cluster, 1, &[80, 443]);
+    let spec = json!({"defaultBackend": {"service": {"name": "web", "port": {"number": 80}}}});
+    cluster.create(registry::INGRESS, json!({"metadata": {"name": "web", "namespace": "default"}, "spec": spec}));
+    let metadata = json!({"namespace": "kube-system", "name": "balsa-edge"});
+    cluster.create(registry::CONFIG_MAP, json!({"metadata": metadata, "data": {"ingressAddress": "192.0.2.205"}}));
+    let ingress = Key::new(registry::INGRESS, "default", "web");
+    let service = Key::new(registry::SERVICE, "kube-system", "balsa-ingress");
+    assert_eq!(cluster.balanced_at(&ingress), ["192.0.2.205"]);
+
+    add_node(&mut cluster, 2, &[]);
+    add_node(&mut cluster, 3, &[80, 443]);
+    cluster.silent_ms.insert("n1".into(), 1);
+    assert_eq!(cluster.jump(60_000).settle().get(&service).unwrap().annotation(ANNOUNCED_BY), Some("n3"));
+    assert_eq!(cluster.balanced_at(&ingress), ["192.0.2.205"]);
+
+    cluster.remove(&objects::edge::key());
+    assert_eq!(cluster.balanced_at(&ingress), ["192.0.2.3"]);
+    assert_eq!(cluster.get(&service), None);
+}

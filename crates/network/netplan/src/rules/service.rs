@@ -144,9 +144,11 @@ pub(crate) fn plan(context: Context, name: &Name, service: &Service, out: &mut C
 
 impl<'a> Balanced<'a> {
     fn new(context: Context<'a>, name: &'a Name, service: &'a Service, port: &'a Port, family: Family) -> Balanced<'a> {
-        if service.external.as_ref().is_some_and(|external| external.is_gateway) {
+        if let Some(external) = service.external.as_ref().filter(|external| external.is_gateway) {
+            let target =
+                if external.is_ingress { context.local.ingress_ports.get(&port.port).copied() } else { port.node_port };
             let own = context.node.addresses.iter().find(|address| Family::of(**address) == family);
-            let proxy = Vec::from_iter(own.zip(port.node_port).map(|(address, port)| SocketAddr::new(*address, port)));
+            let proxy = Vec::from_iter(own.zip(target).map(|(address, port)| SocketAddr::new(*address, port)));
             return Balanced { context, name, service, port, family, cluster: proxy.clone(), local: proxy };
         }
         let all = context.cluster.endpoints(name, port).filter(|(endpoint, _)| Family::of(endpoint.address) == family);

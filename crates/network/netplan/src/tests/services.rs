@@ -145,3 +145,19 @@ fn all_ports_lead_to_the_healthy_endpoints_or_else_to_any() {
         assert!(script.contains(&format!("all_ports_1 {{ 10.96.0.20 . 0 : 10.244.2.{host} }}")), "{script}");
     }
 }
+
+#[test]
+fn the_address_of_ingresses_leads_to_the_configured_port_of_the_proxy() {
+    let script = |namespace: &str| {
+        let mut worker = Worker::new();
+        worker.local.ingress_ports.insert(80, 8_081);
+        let service = json!({
+            "metadata": {"namespace": namespace, "annotations": {"balsa.dev/gateway": "balsa.dev/ingress"}},
+            "spec": web(json!({})), "status": {"loadBalancer": {"ingress": [{"ip": "192.0.2.200"}]}},
+        });
+        worker.set(&format!("service/{namespace}/balsa-ingress"), crate::project::service(&service));
+        nft::script(&worker.update().rules)
+    };
+    assert!(script("kube-system").contains("192.0.2.200 . tcp . 80 . 0 : 192.0.2.1 . 8081"));
+    assert!(!script("shop").contains("8081"));
+}
