@@ -1,5 +1,6 @@
 //! Connects a subcommand to a cluster, and makes the gRPC calls that several subcommands share.
 
+use crate::default_kubeconfig::Candidates;
 use crate::kubeconfig;
 use anyhow::{Result, bail};
 use client::{Access, Client, Patience};
@@ -15,7 +16,8 @@ use tonic::transport::Channel;
 
 #[derive(clap::Args, Clone)]
 pub struct Where {
-    /// Path to the kubeconfig. Defaults to the kubeconfig in --dir, then $KUBECONFIG, then .balsa/kubeconfig.
+    /// Path to the kubeconfig. Defaults to the kubeconfig in --dir, then $KUBECONFIG, .balsa/kubeconfig, the one that
+    /// `balsa init` wrote on this host, and ~/.kube/config if its current context is a Balsa cluster.
     #[arg(long)]
     kubeconfig: Option<PathBuf>,
     /// Directory of the development cluster to connect to.
@@ -35,7 +37,7 @@ impl Where {
         let listed = std::env::var_os("KUBECONFIG").unwrap_or_default();
         Ok(match self.kubeconfig.clone().or_else(|| self.dir.as_deref().map(of)) {
             Some(path) => path,
-            None => first_of(&listed)?.unwrap_or_else(|| of(Path::new(".balsa"))),
+            None => first_of(&listed)?.map_or_else(|| Candidates::of_host().find(), Ok)?,
         })
     }
 }

@@ -4,6 +4,7 @@
 pub mod output;
 
 pub mod connection;
+mod default_kubeconfig;
 pub mod discovery;
 pub mod kubeconfig;
 pub mod manifests;
