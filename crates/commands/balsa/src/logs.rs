@@ -1,5 +1,6 @@
 //! `balsa logs`: the log of one container, or a search across pods.
 
+use crate::pod_choice;
 use crate::user::{self, Scope};
 use anyhow::{Result, bail};
 use cli_support::connection::cluster;
@@ -15,7 +16,7 @@ const RECONNECT_FOR: Duration = Duration::from_secs(60);
 pub(crate) struct Args {
     #[command(flatten)]
     scope: Scope,
-    /// Pod name. Optional with --selector, --all-namespaces, --grep or --since.
+    /// Pod name, or a workload such as deployment/NAME. Optional with --selector, --all-namespaces, --grep or --since.
     #[arg(required_unless_present_any = ["selector", "all_namespaces", "grep", "since"])]
     pod: Option<String>,
     /// Container name. Optional if the pod has only one container; a search covers all containers by default.
@@ -103,11 +104,16 @@ async fn search(args: &Args, pod: String) -> Result<()> {
     }
 }
 
-pub(crate) fn run(args: Args) -> Result<()> {
-    let pod = args.pod.as_deref().map(|pod| user::pod_name("logs", pod)).transpose()?.unwrap_or_default();
+pub(crate) fn run(mut args: Args) -> Result<()> {
+    let word = args.pod.take().unwrap_or_default();
     if args.selector.is_some() || args.all_namespaces || args.grep.is_some() || args.since.is_some() {
+        // A search covers all pods of a workload.
+        let of_workload = pod_choice::selector(&args.scope, &word)?;
+        let pod = if of_workload.is_some() { String::new() } else { user::pod_name("logs", &word)? };
+        args.selector = Some(Vec::from_iter(of_workload.into_iter().chain(args.selector)).join(","));
         return tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(search(&args, pod));
     }
+    let pod = pod_choice::resolve(&args.scope, "logs", &word)?;
     let Args { scope, container, follow, previous, tail, timestamps, .. } = args;
     user::logs(
         &scope,

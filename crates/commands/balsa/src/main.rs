@@ -13,6 +13,7 @@ mod members;
 mod panics;
 mod pause;
 mod placement;
+mod pod_choice;
 #[cfg(test)]
 mod reference;
 mod rollout;

@@ -212,7 +212,7 @@ pub(crate) fn list(access: &Access, kind: &Kind, namespace: &str, selector: &str
     list.items.iter().map(|item| Ok(serde_json::from_slice(&item.json)?)).collect()
 }
 
-fn get_one(access: &Access, kind: &Kind, namespace: &str, name: &str) -> Result<Value> {
+pub(crate) fn get_one(access: &Access, kind: &Kind, namespace: &str, name: &str) -> Result<Value> {
     let request = pb::GetRequest { key: Some(key(kind, namespace, name)), ..Default::default() };
     let object = call(access, async |channel| objects_client(channel).get(request.clone()).await)?;
     Ok(serde_json::from_slice(&object.json)?)
@@ -499,8 +499,8 @@ mod tests {
         for word in ["web", "pod/web", "pods/web", "po/web"] {
             assert_eq!(pod_name("logs", word).unwrap(), "web");
         }
-        let why = "deploy/web: logs requires a pod name; run `balsa get pods` to list the pods";
-        assert_eq!(pod_name("logs", "deploy/web").unwrap_err().to_string(), why);
+        let why = "node/web: logs requires a pod name; run `balsa get pods` to list the pods";
+        assert_eq!(pod_name("logs", "node/web").unwrap_err().to_string(), why);
         assert!(pod_name("exec", "pod/").is_err());
     }
 

@@ -123,7 +123,7 @@ pub(crate) enum Verb {
     Rollout(crate::rollout::Verb),
     /// Print the logs of a container, or search the logs of many pods.
     #[command(
-        after_help = "Examples:\n  balsa logs web-1\n  balsa logs web-1 -c app --follow --tail 20\n  balsa logs -l app=web --grep 'error|panic' --since 10m -f"
+        after_help = "Examples:\n  balsa logs deployment/web\n  balsa logs web-1 -c app --follow --tail 20\n  balsa logs -l app=web --grep 'error|panic' --since 10m -f"
     )]
     Logs(crate::logs::Args),
     /// Show the CPU and memory usage of containers, and recommend requests.
@@ -150,11 +150,13 @@ pub(crate) enum Verb {
         no_browser: bool,
     },
     /// Run a command in a container, and exit with the command's exit code.
-    #[command(after_help = "Examples:\n  balsa exec web-1 -- ls /etc\n  balsa exec -i web-1 -c app -- sh < script.sh")]
+    #[command(
+        after_help = "Examples:\n  balsa exec deployment/web -- ls /etc\n  balsa exec -i web-1 -c app -- sh < script.sh"
+    )]
     Exec {
         #[command(flatten)]
         scope: Scope,
-        /// Pod name.
+        /// Pod name, or a workload such as deployment/NAME.
         pod: String,
         /// Container name. Optional if the pod has only one container.
         #[arg(short, long, default_value = "", hide_default_value = true)]
@@ -208,7 +210,7 @@ pub(crate) fn run(verb: Verb) -> Result<()> {
         Verb::Logs(args) => crate::logs::run(args),
         Verb::Ui { at, port, no_browser } => dashboard::run(at.access()?, port, !no_browser),
         Verb::Exec { scope, pod, container, stdin, command } => {
-            user::exec(&scope, &user::pod_name("exec", &pod)?, &container, stdin, &command)
+            user::exec(&scope, &crate::pod_choice::resolve(&scope, "exec", &pod)?, &container, stdin, &command)
         }
     }
 }

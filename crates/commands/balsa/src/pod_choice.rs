@@ -1,0 +1,62 @@
+//! The pod that `balsa logs` and `balsa exec` use for an argument such as `deployment/web`.
+
+use crate::user::{self, Scope};
+use anyhow::{Context, Result, ensure};
+use objects::{Value, ValueExt, registry};
+
+const WITH_SELECTOR: [objects::KindId; 5] =
+    [registry::DEPLOYMENT, registry::STATEFUL_SET, registry::DAEMON_SET, registry::REPLICA_SET, registry::JOB];
+
+/// The label selector of the workload that `word` names. `None` if it names anything else.
+pub(crate) fn selector(scope: &Scope, word: &str) -> Result<Option<String>> {
+    let Some((kind, name)) = word.split_once('/') else { return Ok(None) };
+    let Some(kind) = registry::by_alias(kind).filter(|kind| WITH_SELECTOR.contains(&kind.id)) else { return Ok(None) };
+    ensure!(!name.is_empty(), "{word}: specify a name after the slash");
+    let access = scope.at.access()?;
+    let selector = kind.scale_selector(&user::get_one(&access, kind, scope.namespace(&access), name)?);
+    ensure!(!selector.is_empty(), "{word} has no selector; specify a pod");
+    Ok(Some(selector))
+}
+
+/// Prefers a pod that is not terminating, then a ready one, a started one, and the newest.
+fn best(pods: &[Value]) -> Option<&Value> {
+    let is_ready = |condition: &Value| (condition.text("type"), condition.text("status")) == ("Ready", "True");
+    pods.iter().max_by_key(|pod| {
+        (
+            pod.at("metadata.deletionTimestamp").is_null(),
+            pod.items("status.conditions").iter().any(is_ready),
+            pod.text("status.phase") != "Pending",
+            pod.text("metadata.creationTimestamp"),
+        )
+    })
+}
+
+pub(crate) fn resolve(scope: &Scope, subcommand: &str, word: &str) -> Result<String> {
+    let Some(selector) = selector(scope, word)? else { return user::pod_name(subcommand, word) };
+    let access = scope.at.access()?;
+    let pods = user::list(&access, registry::must(registry::POD), scope.namespace(&access), &selector)?;
+    let pod = best(&pods).with_context(|| format!("{word} has no pods; run `balsa describe {word}`"))?;
+    let name = pod.text("metadata.name");
+    if pods.len() > 1 {
+        eprintln!("Found {} pods, using pod/{name}", pods.len());
+    }
+    Ok(name.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use objects::json;
+
+    #[test]
+    fn a_ready_pod_that_stays_is_preferred() {
+        let ready = json!({"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]});
+        let pods = [
+            json!({"status": ready}),
+            json!({"status": {"phase": "Running"}}),
+            json!({"status": {"phase": "Pending"}}),
+            json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}, "status": ready}),
+        ];
+        (0..=4).for_each(|first| assert_eq!(best(&pods[first..]), pods.get(first)));
+    }
+}
