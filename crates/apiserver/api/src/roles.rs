@@ -60,6 +60,11 @@ fn gateway_rules(rank: Rank) -> [Value; 2] {
     ]
 }
 
+/// In the built-in registry, `get` pulls and `create` pushes.
+fn image_rule(verbs: &[&str]) -> Value {
+    json!({"apiGroups": [objects::images::GROUP], "resources": [objects::images::RESOURCE], "verbs": verbs})
+}
+
 /// `cluster-admin`, and `view`, `edit` and `admin`, each after the role that holds its built-in rules.
 pub fn defaults() -> Vec<Value> {
     let everything = json!([
@@ -72,6 +77,11 @@ pub fn defaults() -> Vec<Value> {
     roles.push(json!({"metadata": {"name": "system:monitoring"}, "rules": scraping}));
     let reviews = [("authentication.k8s.io", "tokenreviews"), ("authorization.k8s.io", "subjectaccessreviews")];
     roles.push(json!({"metadata": {"name": "system:auth-delegator"}, "rules": reviews.map(|(group, resource)| json!({"apiGroups": [group], "resources": [resource], "verbs": ["create"]}))}));
+    for (name, verbs) in
+        [("balsa:image-puller", &["get", "list"][..]), ("balsa:image-pusher", &["get", "list", "create"])]
+    {
+        roles.push(json!({"metadata": {"name": name}, "rules": [image_rule(verbs)]}));
+    }
     let label = |name: &str| json!({format!("{AGGREGATE_TO}{name}"): "true"});
     for (name, rank, above) in [("view", Rank::View, "edit"), ("edit", Rank::Edit, "admin"), ("admin", Rank::Admin, "")]
     {
@@ -94,6 +104,7 @@ pub fn defaults() -> Vec<Value> {
             }
         }
         rules.extend(gateway_rules(rank));
+        rules.push(image_rule(if rank >= Rank::Edit { &["get", "list", "create", "delete"] } else { &["list"] }));
         roles.push(json!({"metadata": {"name": format!("{BUILT_IN}{name}"), "labels": label(name)}, "rules": rules}));
         let rule = json!({"clusterRoleSelectors": [{"matchLabels": label(name)}]});
         let mut role = json!({"metadata": {"name": name}, "aggregationRule": rule});
@@ -204,5 +215,10 @@ mod tests {
         assert_eq!(reconciled(&role, &view), role);
         stored["metadata"] = json!({"annotations": {AUTO_UPDATE: "false"}});
         assert_eq!(reconciled(&stored, &view), stored);
+    }
+
+    #[test]
+    fn view_lists_images_and_cannot_pull_them() {
+        assert_eq!(["view", "edit"].map(|role| verbs(&built_in(role), "images")), ["list", "get list create delete"]);
     }
 }

@@ -1,7 +1,7 @@
 //! The table of certificate roles: which role may call what. The one place that says so.
 
 use crate::{Attributes, Identity};
-use objects::{Value, json, registry};
+use objects::{Value, images, json, registry};
 
 /// A role is an organization (O) in the certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -148,7 +148,10 @@ const READS: [&str; 3] = ["get", "list", "watch"];
 /// stand for those too.
 fn is_readable(attributes: &Attributes) -> bool {
     let (resource, subresource) = attributes.resource.split_once('/').unwrap_or((&attributes.resource, ""));
+    // Pulling an image reveals its files.
+    let is_pull = (attributes.group, resource, attributes.verb) == (images::GROUP, images::RESOURCE, "get");
     resource != "secrets"
+        && !is_pull
         && ["", "status", "scale", "log", "metrics", "stats"].contains(&subresource)
         && !attributes.resource.contains('*')
         && attributes.group != "*"

@@ -4,6 +4,7 @@
 //! is bound to such a node anyway is kept from its worker.
 
 use crate::compose::{COPY_IMAGE, DECLARED_VOLUMES, FILL_FROM_IMAGE, USER};
+use crate::images::is_built_in;
 use crate::kinds::unrunnable::contexts;
 use crate::strategy::Objects;
 use crate::{Key, Value, ValueExt, registry};
@@ -27,6 +28,8 @@ pub enum Feature {
     ImageContents,
     /// The pod holds a claim for `balsa volume copy`.
     VolumeCopies,
+    /// An image of the built-in registry.
+    BuiltInImages,
     /// The handler of the pod's RuntimeClass.
     Handler(String),
     /// The name of a RuntimeClass that does not exist. No node has this feature.
@@ -48,6 +51,7 @@ impl Feature {
             Feature::VolumeDrivers => crate::kinds::node::CAPABILITY_VOLUME_DRIVERS.into(),
             Feature::ImageContents => "image-contents".into(),
             Feature::VolumeCopies => "volume-copies".into(),
+            Feature::BuiltInImages => "built-in-images".into(),
             Feature::Handler(name) => format!("handler/{name}").into(),
             Feature::MissingClass(name) => format!("missing-class/{name}").into(),
         }
@@ -72,6 +76,9 @@ impl fmt::Display for Feature {
                 f.write_str("users and volumes from the image (needs a current worker with containerd)")
             }
             Feature::VolumeCopies => f.write_str("balsa volume copy (needs a current worker with containerd)"),
+            Feature::BuiltInImages => f.write_str(
+                "images from balsa.internal (needs a current worker with containerd; run `balsa doctor` there)",
+            ),
             Feature::Handler(name) => write!(f, "the runtime handler {name:?}"),
             Feature::MissingClass(name) => write!(f, "the RuntimeClass {name:?}, which does not exist"),
         }
@@ -112,6 +119,11 @@ pub fn of_spec(pod: &Value) -> Vec<Feature> {
             [USER, FILL_FROM_IMAGE, DECLARED_VOLUMES].iter().any(|key| pod.annotation(key).is_some()),
         ),
         (Feature::VolumeCopies, containers().any(|container| container.text("image") == COPY_IMAGE)),
+        (
+            Feature::BuiltInImages,
+            containers().any(|container| is_built_in(container.text("image")))
+                || spec.items("volumes").iter().any(|volume| is_built_in(volume.text("image.reference"))),
+        ),
         (Feature::StopSignal, containers().any(|container| !container.text("lifecycle.stopSignal").is_empty())),
     ];
     uses.into_iter().filter(|(_, is_used)| *is_used).map(|(feature, _)| feature).collect()
@@ -149,6 +161,7 @@ mod tests {
         for (spec, expected) in [
             (json!({"resources": {"limits": {"cpu": "1"}}}), Feature::PodResources),
             (container(json!({"image": COPY_IMAGE})), Feature::VolumeCopies),
+            (container(json!({"image": "balsa.internal/a/b"})), Feature::BuiltInImages),
             (json!({"hostUsers": false}), Feature::UserNamespaces),
             (json!({"volumes": [{"image": {"reference": "a"}}]}), Feature::ImageVolumes),
             (container(json!({"volumeMounts": [{"recursiveReadOnly": "Enabled"}]})), Feature::RecursiveReadOnly),

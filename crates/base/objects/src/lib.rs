@@ -13,6 +13,7 @@ pub mod fence;
 pub mod field_error;
 pub mod fields;
 pub mod ignored;
+pub mod images;
 pub mod indexes;
 pub mod json;
 mod json_path;

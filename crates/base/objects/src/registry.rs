@@ -228,6 +228,7 @@ pub const VOLUME_ATTRIBUTES_CLASS: KindId = KindId(51);
 pub const SERVICE_CIDR: KindId = KindId(54);
 pub const MUTATING_POLICY: KindId = KindId(59);
 pub const MUTATING_POLICY_BINDING: KindId = KindId(60);
+pub const IMAGE_RECORD: KindId = KindId(63);
 // 46 to 61 are in `kinds::inert`, and `KindId::CUSTOM` is the range of custom resources.
 
 // Questions. They are never stored, so their numbers are in no log.
@@ -705,6 +706,7 @@ pub static KINDS: &[Kind] = &[
     kinds::definition::KIND,
     kinds::claim::KIND_ID_CLAIM,
     kinds::claim::SUBNET_CLAIM,
+    crate::images::RECORD,
     kinds::admission::MUTATING_WEBHOOKS,
     kinds::admission::VALIDATING_WEBHOOKS,
     kinds::admission::POLICY,

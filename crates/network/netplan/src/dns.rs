@@ -123,7 +123,7 @@ impl Zone {
     pub fn lookup(&self, name: &str) -> Lookup<'_> {
         let Some(prefix) = name.strip_suffix(CLUSTER_DOMAIN).filter(|rest| rest.is_empty() || rest.ends_with('.'))
         else {
-            return Lookup::Foreign;
+            return if objects::images::is_reserved_host(name) { Lookup::NoSuchName } else { Lookup::Foreign };
         };
         let key = reversed(name);
         if let Some(records) = self.records.get(&Key::Name(key.as_str().into())) {

@@ -75,3 +75,10 @@ fn a_pod_in_several_services_resolves_back_to_its_host_name() {
     let expected = Record::Pointer("db-0.db.shop.svc.cluster.local".into());
     assert_eq!(zone.lookup_address("10.244.1.2".parse().unwrap()), Lookup::Found(vec![expected].into()));
 }
+
+#[test]
+fn the_name_of_the_registry_is_not_forwarded() {
+    let zone = zone();
+    let found = ["balsa.internal", "a.balsa.internal", "other.internal"].map(|name| zone.lookup(name));
+    assert_eq!(found, [Lookup::NoSuchName, Lookup::NoSuchName, Lookup::Foreign]);
+}
