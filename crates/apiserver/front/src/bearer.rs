@@ -1,11 +1,11 @@
 //! Authenticates the requests, REST or gRPC, that carry a bearer token instead of a certificate.
 
 use crate::Front;
-use crate::listen::{Caller, Peer};
+use crate::listen::{Caller, Peer, is_registry_path};
 use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::Response;
-use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
+use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD, Engine};
 use http::header::{AUTHORIZATION, SEC_WEBSOCKET_PROTOCOL};
 use http::{HeaderMap, HeaderValue};
 use objects::Value;
@@ -50,6 +50,16 @@ fn token_in_header(headers: &HeaderMap) -> Option<String> {
     scheme.eq_ignore_ascii_case("bearer").then(|| token.trim().to_string())
 }
 
+/// `docker login` sends a token as the password. The user name is ignored.
+fn token_as_password(headers: &HeaderMap) -> Option<String> {
+    let (scheme, encoded) = headers.get(AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
+    if !scheme.eq_ignore_ascii_case("basic") {
+        return None;
+    }
+    let login = String::from_utf8(BASE64_STANDARD.decode(encoded.trim()).ok()?).ok()?;
+    Some(login.split_once(':')?.1.trim().into())
+}
+
 /// Takes the token out of the offered WebSocket protocols, so that it never reaches a proxied server.
 fn take_token_from_protocols(headers: &mut HeaderMap) -> Option<String> {
     let lists: Vec<&str> =
@@ -68,7 +78,8 @@ fn take_token_from_protocols(headers: &mut HeaderMap) -> Option<String> {
 pub async fn authenticate(State(front): State<Front>, mut request: Request, next: Next) -> Response {
     let is_known = request.extensions().get::<Caller>().is_some_and(|caller| caller.0.is_some());
     let in_protocols = take_token_from_protocols(request.headers_mut());
-    let token = if is_known { None } else { token_in_header(request.headers()).or(in_protocols) };
+    let password = if is_registry_path(request.uri().path()) { token_as_password(request.headers()) } else { None };
+    let token = if is_known { None } else { token_in_header(request.headers()).or(in_protocols).or(password) };
     if let Some(token) = token {
         match front.review_token(&token, &[]).await {
             Ok(status) => {
@@ -105,5 +116,11 @@ mod tests {
         assert_eq!(take(&format!("{TOKEN_PROTOCOL}YS5i, v4.channel.k8s.io")), (Some("a.b".into()), v4()));
         assert_eq!(take(&format!("{TOKEN_PROTOCOL}!")), (None, None));
         assert_eq!(take("v4.channel.k8s.io"), (None, v4()));
+    }
+
+    #[test]
+    fn a_password_is_a_token() {
+        let of = |value: &str| token_as_password(&HeaderMap::from_iter([(AUTHORIZATION, value.parse().unwrap())]));
+        assert_eq!(["Basic dTphLmI=", "Basic YQ==", "Digest dTphLmI="].map(of), [Some("a.b".into()), None, None]);
     }
 }

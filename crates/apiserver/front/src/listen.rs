@@ -4,6 +4,7 @@ use crate::gathered::Gathered;
 use crate::revocable::Revocable;
 use authz::Identity;
 use axum::Router;
+use futures::future::BoxFuture;
 use hyper_util::rt::TokioIo;
 use pki::{Presented, Standing};
 use std::net::{IpAddr, SocketAddr};
@@ -13,10 +14,11 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Handle;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::ServerConfig;
 use tokio_rustls::server::TlsStream;
+use tokio_util::task::AbortOnDropHandle;
 use tower::Service;
 
 /// A client that does not finish its TLS handshake by then is dropped.
@@ -82,8 +84,16 @@ pub struct Served {
     /// The threads for requests. The connections of users with a certificate move there. With it, each connection is
     /// also a panic boundary. `None` for the Raft listener.
     pub requests: Option<Handle>,
+    /// The threads for image transfers. A connection moves there with its first request to the registry, so that its
+    /// encryption delays neither heartbeats nor other requests.
+    pub transfers: Option<Handle>,
     /// It must change after the TLS configuration does.
     pub standing: watch::Receiver<Arc<Standing>>,
+}
+
+/// Whether a path belongs to the image registry.
+pub fn is_registry_path(path: &str) -> bool {
+    path == "/v2" || path.starts_with("/v2/")
 }
 
 /// An extension of a request whose connection is served by the listener's own threads.
@@ -157,8 +167,11 @@ pub async fn serve(listener: TcpListener, tls: watch::Receiver<Arc<ServerConfig>
                 let (_slot, mut leaving) = (slot, ends.leaving);
                 // A listener of both families shows an IPv4 address mapped into IPv6.
                 let own = stream.get_ref().0.get_ref().local_addr().map(|address| address.ip().to_canonical()).ok();
+                let (transfers, is_transferring) = (served.transfers.clone(), Arc::new(Notify::new()));
+                let client = Client { peer, presented, on_listener, is_transferring: is_transferring.clone() };
+                let connection = connection(stream, client, served, ends.stop);
                 tokio::select! {
-                    () = connection(stream, Client { peer, presented, on_listener }, served, ends.stop) => {}
+                    () = move_when(&is_transferring, transfers, Box::pin(connection)) => {}
                     () = left(&mut leaving, own) => tracing::debug!(%peer, "address is moving; connection closed"),
                     () = displaced => tracing::debug!(%peer, "too many connections without a certificate; closed one"),
                 }
@@ -179,6 +192,17 @@ struct Client {
     peer: SocketAddr,
     presented: Option<Arc<Presented>>,
     on_listener: bool,
+    is_transferring: Arc<Notify>,
+}
+
+/// Runs `work` in this task until `signal`, and then on `runtime`.
+async fn move_when(signal: &Notify, runtime: Option<Handle>, mut work: BoxFuture<'static, ()>) {
+    let Some(runtime) = runtime else { return work.await };
+    tokio::select! {
+        biased;
+        () = &mut work => {}
+        () = signal.notified() => drop(AbortOnDropHandle::new(runtime.spawn(crate::contained(work))).await),
+    }
 }
 
 /// Makes the threads of `runtime` wait for the socket, which saves a wake-up for each request.
@@ -216,7 +240,7 @@ async fn handshake(
 }
 
 async fn connection(stream: Stream, client: Client, served: Served, mut stop: watch::Receiver<bool>) {
-    let (Served { router, intake, requests, standing }, peer) = (served, client.peer);
+    let (Served { router, intake, requests, standing, .. }, peer) = (served, client.peer);
     let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2");
     let stream = Revocable::new(stream, client.presented.clone(), &standing);
     let service = hyper::service::service_fn(move |mut request: hyper::Request<hyper::body::Incoming>| {
@@ -227,6 +251,9 @@ async fn connection(stream: Stream, client: Client, served: Served, mut stop: wa
         request.extensions_mut().insert(Peer(peer.ip().to_canonical()));
         if client.on_listener {
             request.extensions_mut().insert(OnListener);
+        }
+        if is_registry_path(request.uri().path()) {
+            client.is_transferring.notify_one();
         }
         router.clone().call(request)
     });
@@ -275,4 +302,24 @@ async fn left(leaving: &mut watch::Receiver<Option<IpAddr>>, own: Option<IpAddr>
 /// Returns once `stop` is true, or its sender is gone.
 async fn stopped(stop: &mut watch::Receiver<bool>) {
     drop(stop.wait_for(|stop| *stop).await);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn work_continues_on_the_other_runtime_after_the_signal() {
+        let other = tokio::runtime::Builder::new_multi_thread().worker_threads(1).thread_name("other").build().unwrap();
+        let (signal, (sender, threads)) = (Notify::new(), std::sync::mpsc::channel());
+        signal.notify_one();
+        let work = async move {
+            for _ in 0..2 {
+                sender.send(std::thread::current().name() == Some("other")).unwrap();
+                tokio::task::yield_now().await;
+            }
+        };
+        other.block_on(move_when(&signal, Some(other.handle().clone()), Box::pin(work)));
+        assert_eq!(Vec::from_iter(threads), [false, true]);
+    }
 }

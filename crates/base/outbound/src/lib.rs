@@ -2,6 +2,7 @@
 
 mod pinned;
 mod pool;
+pub mod streaming;
 
 pub use pool::Pool;
 

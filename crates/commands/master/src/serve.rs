@@ -307,8 +307,13 @@ impl Consensus {
             .layer(axum::middleware::from_fn(guard));
         let listener = bind(config, config.peer_port).await?.into_std()?;
         let (stop, stopped) = watch::channel(false);
-        let served =
-            listen::Served { router: routes, intake: Intake::PEERS, requests: None, standing: tls.standing.clone() };
+        let served = listen::Served {
+            router: routes,
+            intake: Intake::PEERS,
+            requests: None,
+            transfers: None,
+            standing: tls.standing.clone(),
+        };
         let peer_tls = tls.peers.clone();
         runtime.spawn(async move {
             match TcpListener::from_std(listener) {
@@ -388,6 +393,7 @@ impl Api {
             router,
             intake: Intake::CLIENTS,
             requests: Some(tokio::runtime::Handle::current()),
+            transfers: Some(threads.transfers.clone()),
             standing: tls.standing.clone(),
         };
         let (leaving, left) = watch::channel(None);

@@ -20,6 +20,8 @@ pub(crate) struct Threads {
     pub(crate) control: Handle,
     /// The controllers of the reserved lane.
     pub(crate) reserved: Handle,
+    /// The image registry.
+    pub(crate) transfers: Handle,
 }
 
 /// Whatever comes to an idle thread from elsewhere wakes a second one, to look for more. On two processors that one has only
@@ -41,20 +43,29 @@ fn raft_runtime(n_workers: usize) -> Result<Runtime> {
     Ok(builder.worker_threads(n_workers).thread_name("raft").on_thread_start(set_priority).enable_all().build()?)
 }
 
+/// Transfers can use all the CPU that they get, so they have the priority of an ordinary process.
+fn transfer_runtime() -> Result<Runtime> {
+    let set_priority = || _ = setpriority_process(None, 0);
+    let mut builder = Builder::new_multi_thread();
+    Ok(builder.worker_threads(2).thread_name("transfers").on_thread_start(set_priority).enable_all().build()?)
+}
+
 impl Threads {
     /// The caller shuts the runtimes down.
-    pub(crate) fn start() -> Result<(Threads, [Runtime; 4])> {
+    pub(crate) fn start() -> Result<(Threads, [Runtime; 5])> {
         let raft = raft_runtime(raft_threads())?;
         let sessions = cli_support::multi_thread("sessions", raft_threads())?;
         let control = cli_support::multi_thread("control", 2)?;
         let reserved = cli_support::multi_thread("reserved", 1)?;
+        let transfers = transfer_runtime()?;
         let threads = Threads {
+            transfers: transfers.handle().clone(),
             reserved: reserved.handle().clone(),
             raft: raft.handle().clone(),
             sessions: sessions.handle().clone(),
             control: control.handle().clone(),
         };
-        Ok((threads, [raft, sessions, control, reserved]))
+        Ok((threads, [raft, sessions, control, reserved, transfers]))
     }
 }
 
