@@ -4,8 +4,9 @@ use expect_test::expect_file;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-const BRAINS: [&str; 17] = [
+const BRAINS: [&str; 18] = [
     "edge-config",
+    "oci",
     "volume-steps",
     "gateway",
     "expression",

@@ -3,6 +3,8 @@
 //!
 //! Grammar: github.com/distribution/reference.
 
+use oci::{is_component, is_tag};
+
 /// Characters of a name without its tag.
 const NAME_MAX: usize = 255;
 const TAG_MAX: usize = 128;
@@ -95,18 +97,6 @@ fn is_domain(domain: &str) -> bool {
         !label.is_empty() && label.chars().all(inner) && !label.starts_with('-') && !label.ends_with('-')
     };
     host.split('.').all(is_label) && port.is_none_or(|port| port.parse::<u16>().is_ok())
-}
-
-/// Lower-case letters and digits, in runs joined by one '.', one or two '_', or any number of '-'.
-fn is_component(component: &str) -> bool {
-    let is_run = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
-    let is_joint = |joint: &str| matches!(joint, "" | "." | "_" | "__") || joint.chars().all(|c| c == '-');
-    component.starts_with(is_run) && component.ends_with(is_run) && component.split(is_run).all(is_joint)
-}
-
-fn is_tag(tag: &str) -> bool {
-    let inner = |c: char| c.is_ascii_alphanumeric() || "_.-".contains(c);
-    !tag.is_empty() && tag.len() <= TAG_MAX && tag.chars().all(inner) && !tag.starts_with(['.', '-'])
 }
 
 #[cfg(test)]
