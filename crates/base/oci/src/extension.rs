@@ -14,6 +14,9 @@ pub const POD_HEADER: &str = "balsa-pod";
 #[serde(rename_all = "camelCase")]
 pub struct Listing {
     pub images: Vec<ListedImage>,
+    /// The parameter `last`, with the last name, returns the next page.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_more: bool,
     /// The size of the layers, and the limit of the namespace or of the registry.
     pub bytes: u64,
     pub bytes_max: u64,

@@ -1,0 +1,44 @@
+//! The images that the cluster's objects use.
+//!
+//! A custom resource can have a pod template anywhere, and an operator can get an image in a variable or an argument. So
+//! every occurrence of a name counts, in any field. That includes the digest that a pod's status reports for its tag.
+
+use objects::images::DOMAIN;
+use objects::{Key, KindId, Record, registry};
+use oci::{Image, Reference, Repository};
+use state::View;
+use std::collections::BTreeMap;
+
+/// A repository, a tag and a digest.
+const NAME_BYTES_MAX: usize = 255 + 129 + 72;
+
+/// One of the objects that use each image.
+pub(crate) type Users = BTreeMap<Repository, BTreeMap<Reference, Key>>;
+
+pub(crate) fn images_in(record: &Record) -> impl Iterator<Item = Image> {
+    let is_of_name = |byte: &&u8| byte.is_ascii_alphanumeric() || b"._-/:@".contains(byte);
+    let mut end = 0;
+    memchr::memmem::find_iter(&record.json, DOMAIN).filter_map(move |start| {
+        if start < end {
+            return None;
+        }
+        end = start + record.json[start..].iter().take(NAME_BYTES_MAX).take_while(is_of_name).count();
+        str::from_utf8(&record.json[start..end]).ok()?.parse().ok()
+    })
+}
+
+/// Ignores the repositories that `is_wanted` rejects.
+pub(crate) fn users(view: &View, is_wanted: impl Fn(&Repository) -> bool) -> Users {
+    let with_template = objects::kinds().iter().filter(|kind| !kind.template.is_empty()).map(|kind| kind.id);
+    let kinds = with_template.chain([registry::POD_TEMPLATE, registry::CONTROLLER_REVISION, registry::POD]);
+    let first_custom = Key::new(KindId(KindId::CUSTOM.start), "", "");
+    let mut users = Users::new();
+    for record in
+        kinds.flat_map(|kind| view.list(kind, "", None)).chain(view.state().records_after(Some(&first_custom)))
+    {
+        for image in images_in(record).filter(|image| is_wanted(&image.repository)) {
+            users.entry(image.repository).or_default().entry(image.reference).or_insert_with(|| record.key.clone());
+        }
+    }
+    users
+}

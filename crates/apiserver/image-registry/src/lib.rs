@@ -1,0 +1,7 @@
+//! The built-in image registry.
+
+mod catalog;
+mod error;
+
+pub use catalog::Catalog;
+pub use error::Error;
