@@ -1,0 +1,65 @@
+//! The rights of users, pods and workers.
+
+use super::*;
+
+/// Gives the service account `b/ci` rights in a namespace.
+fn grant(cluster: &Cluster, namespace: &str, verbs: &[&str], names: &[&str]) -> Key {
+    let rule = json!({"apiGroups": ["balsa.dev"], "resources": ["images"], "verbs": verbs, "resourceNames": names});
+    cluster.create(registry::ROLE, namespace, "images", json!({"rules": [rule]}));
+    let subject = json!({"kind": "ServiceAccount", "namespace": "b", "name": "ci"});
+    let binding = json!({"roleRef": {"kind": "Role", "name": "images"}, "subjects": [subject]});
+    cluster.create(registry::ROLE_BINDING, namespace, "images", binding)
+}
+
+#[test]
+fn knowing_a_digest_gives_no_access_to_a_layer() {
+    let cluster = Cluster::new(1, LIMITS);
+    cluster.at(1).push("a/web", "1", &["secret"]);
+    cluster.at(1).push("a/base", "1", &["shared"]);
+    grant(&cluster, "b", &["*"], &[]);
+    grant(&cluster, "a", &["get"], &["base"]);
+    let tenant = Client { identity: Some(Identity::service_account("b", "ci")), ..cluster.at(1) };
+    let mount =
+        |content, from| tenant.send("POST", &format!("b/web/blobs/uploads/?mount={}&from={from}", digest(content)), "");
+    mount("shared", "a/base").is(201, "");
+    mount("secret", "a/base").is(202, "");
+    let upload = mount("secret", "a/web").is(202, "").location();
+    tenant.send("PUT", &format!("{upload}?digest={}", digest("secret")), "").is(400, "DIGEST_INVALID");
+    tenant.put("b/web", "1", &manifest(&["secret"])).is(400, "MANIFEST_BLOB_UNKNOWN");
+    assert_eq!(
+        ["a/web", "a/base", "b/web"].map(|repository| tenant.layer("GET", repository, "secret").code),
+        [403, 404, 404]
+    );
+    tenant.send("GET", &format!("_balsa/layers/{}", digest("secret")), "").is(403, "only masters");
+    tenant.upload("a/base", "x").is(403, "cannot create");
+    tenant.send("GET", "_catalog", "").is(200, r#"["b/web"]"#);
+    tenant.send("GET", "_balsa/images", "").is(403, "cluster scope");
+    tenant.send("POST", "_balsa/prune?namespace=a", "").is(403, "cannot delete");
+    Client { header: Some(("impersonate-user", "nobody")), ..cluster.at(1) }
+        .layer("GET", "a/web", "secret")
+        .is(403, "nobody");
+}
+
+#[test]
+fn a_worker_pulls_with_the_rights_of_its_pods() {
+    let cluster = Cluster::new(1, LIMITS);
+    cluster.at(1).push("a/web", "1", &["x"]);
+    let pull = |node: &str, uid: Option<&'static str>| {
+        let identity = Some(with_role(Role::Worker, &format!("system:node:{node}")));
+        Client { identity, header: uid.map(|uid| ("balsa-pod", uid)), ..cluster.at(1) }.send(
+            "GET",
+            "a/web/manifests/1",
+            "",
+        )
+    };
+    let pod = json!({"spec": {"nodeName": "n", "serviceAccountName": "ci", "containers": [{"image": "balsa.internal/a/web:1"}]}});
+    cluster.create(registry::POD, "b", "guest", pod.clone());
+    pull("n", None).is(403, "--serviceaccount b:ci");
+    cluster.create(registry::POD, "a", "own", pod);
+    assert_eq!([None, Some("own"), Some("guest"), Some("")].map(|uid| pull("n", uid).code), [200, 200, 403, 403]);
+    pull("other", Some("own")).is(403, "no pod on node other");
+    let binding = grant(&cluster, "a", &["get"], &[]);
+    pull("n", Some("guest")).is(200, "");
+    cluster.remove(binding);
+    pull("n", Some("guest")).is(403, "");
+}

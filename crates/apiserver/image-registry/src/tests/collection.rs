@@ -1,0 +1,66 @@
+//! What is collected, and what is not.
+
+use super::*;
+use crate::collection::{Candidates, GRACE};
+use std::time::Instant;
+
+#[test]
+fn an_image_stays_while_any_pod_template_or_revision_names_it() {
+    let cluster = Cluster::new(1, LIMITS);
+    let (client, custom) = (cluster.at(1), KindId(KindId::CUSTOM.start));
+    for kind in [registry::POD, registry::REPLICA_SET, registry::CRON_JOB, registry::CONTROLLER_REVISION, custom] {
+        let old = client.push("a/web", "1", &["old"]);
+        let user = cluster.create(kind, "a", "user", json!({"anywhere": format!("balsa.internal/a/web@{old}")}));
+        client.push("a/web", "1", &["new"]);
+        client.prune();
+        client.send("DELETE", &format!("a/web/manifests/{old}"), "").is(405, "/a/user");
+        client.layer("DELETE", "a/web", "old").is(405, "delete that image first");
+        assert_eq!(cluster.files(1), ["new", "old"]);
+        cluster.remove(user);
+        client.prune();
+        assert_eq!(cluster.files(1), ["new"]);
+    }
+    cluster.create(registry::POD, "b", "user", json!({"image": "balsa.internal/a/web:1"}));
+    client.send("DELETE", "a/web/manifests/1", "").is(405, "another namespace");
+    client.send("DELETE", "a/web/manifests/1?force=true", "").is(202, "");
+}
+
+#[test]
+fn a_slow_push_keeps_what_it_has_sent_or_found() {
+    let cluster = Cluster::new(1, LIMITS);
+    let client = cluster.at(1);
+    client.push("a/web", "1", &["found"]);
+    client.layer("HEAD", "a/web", "found").is(200, "");
+    client.upload("a/web", "sent").is(201, "");
+    client.upload("a/abandoned", "lost").is(201, "");
+    let slow = client.send("POST", "a/web/blobs/uploads/", "").location();
+    client.send("DELETE", "a/web/manifests/1", "").is(202, "");
+    for _ in 0..4 {
+        cluster.advance(40);
+        cluster.run(cluster.master(1).tidy(Instant::now()));
+        client.prune();
+    }
+    client.send("PUT", &format!("{slow}?digest={}", digest("slow")), "slow").is(201, "");
+    client.put("a/web", "2", &manifest(&["found", "sent", "slow"])).is(201, "");
+    assert_eq!(cluster.files(1), ["found", "sent", "slow"]);
+}
+
+#[test]
+fn a_signature_is_collected_with_its_image_after_the_grace_period() {
+    let cluster = Cluster::new(1, LIMITS);
+    let (client, image) = (cluster.at(1), cluster.at(1).push("a/web", "1", &["image"]));
+    let signature =
+        manifest(&["signature"]).replacen('{', &format!(r#"{{"subject": {{"digest": "{image}", "size": 1}},"#), 1);
+    client.upload("a/web", "signature");
+    client.put("a/web", digest(&signature), &signature).is(201, "");
+    cluster.advance(61);
+    client.prune();
+    client.send("GET", &format!("a/web/referrers/{image}"), "").is(200, &digest(&signature).to_string());
+    client.send("DELETE", "a/web/manifests/1", "").is(202, "");
+    let (start, mut candidates) = (Instant::now(), Candidates::new());
+    for (now, n_files) in [(start, 2), (start + GRACE / 2, 2), (start + GRACE, 0)] {
+        candidates = cluster.run(cluster.master(1).collect(&candidates, now));
+        cluster.catch_up(1);
+        assert_eq!(cluster.files(1).len(), n_files);
+    }
+}
