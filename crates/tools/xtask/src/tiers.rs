@@ -15,6 +15,7 @@ const DAEMONS: &str = "binary_id(tests::it) | (package(runtime) & test(/_keeps_t
 
 /// The long tier: a Cargo package, and the start of the names of its tests.
 const LONG: &[(&str, &str)] = &[
+    ("image-registry", "tests::generated::fresh_"),
     ("import", "compose::tests::generated::more_"),
     ("oddity", "fuzz::more_"),
     ("oddity", "growth::all_"),

@@ -3,6 +3,7 @@
 mod access;
 mod collection;
 mod copies;
+mod generated;
 mod protocol;
 
 use crate::{Limits, Masters, Member, Registry};
