@@ -265,6 +265,33 @@ fn other_routes() -> Vec<Route> {
         Route::get("/balsa.objects.v1.Objects/Get"),
         Route::send("POST", "/balsa.raft.v1.Raft/Propose", &json!({})),
     ]);
+    routes.extend(registry_routes());
+    routes
+}
+
+/// The registry has no dry runs. Its writes here can be repeated, or concern what does not exist.
+fn registry_routes() -> Vec<Route> {
+    let (repository, config) = (format!("/v2/{NAMESPACE}/x"), json!({}));
+    let (digest, absent) = (oci::Digest::of(b"{}"), oci::Digest([0; 32]));
+    let manifest =
+        json!({"schemaVersion": 2, "mediaType": oci::manifest::IMAGE, "config": {"digest": digest, "size": 2}});
+    let empty = |method, path: &str| Route::send(method, path.replace("~", &repository), &Value::Null);
+    let mut routes = vec![
+        Route::get("/v2/"),
+        Route::send("POST", format!("{repository}/blobs/uploads/?digest={digest}"), &config),
+        Route::send("PUT", format!("{repository}/manifests/1"), &manifest),
+        empty("POST", &format!("~/blobs/uploads/?mount={digest}&from={NAMESPACE}/x")),
+        empty("POST", "~/blobs/uploads/"),
+    ];
+    routes.extend(["GET", "PATCH", "PUT", "DELETE"].map(|method| empty(method, "~/blobs/uploads/none")));
+    for path in ["~/manifests/1", &format!("~/blobs/{digest}"), &format!("/v2/_balsa/layers/{digest}")] {
+        routes.extend(["GET", "HEAD"].map(|method| empty(method, path)));
+    }
+    let lists =
+        ["~/tags/list", &format!("~/referrers/{absent}"), "/v2/_catalog", "/v2/_balsa/images", "/v2/_balsa/layers"];
+    routes.extend(lists.map(|path| empty("GET", path)));
+    routes.extend([empty("DELETE", "~/manifests/none"), empty("DELETE", &format!("~/blobs/{absent}"))]);
+    routes.extend([empty("POST", "/v2/_balsa/prune"), Route::send("POST", "/v2/_balsa/layers", &json!([]))]);
     routes
 }
 

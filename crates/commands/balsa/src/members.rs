@@ -58,6 +58,9 @@ pub(crate) enum Verb {
     Remove {
         /// Name or ID of the member.
         name: String,
+        /// Continue even if the member may have the last copy of an image layer.
+        #[arg(long)]
+        discard_layers: bool,
         #[command(flatten)]
         at: Where,
         /// Output format.
@@ -74,6 +77,9 @@ pub(crate) enum Verb {
         /// Replace the voter even if it is still reachable.
         #[arg(long)]
         force: bool,
+        /// Continue even if the member may have the last copy of an image layer.
+        #[arg(long)]
+        discard_layers: bool,
         #[command(flatten)]
         at: Where,
         /// Output format.
@@ -199,23 +205,24 @@ pub(crate) fn run(verb: Verb) -> Result<()> {
             })?;
             tell(output, &format!("{name} is now a voter"), &done.warning)
         }
-        Verb::Remove { name, at, output } => {
+        Verb::Remove { name, discard_layers, at, output } => {
             let done = change(
                 &at.access()?,
                 |members| !named(members, &name),
                 async |channel| {
-                    ClusterClient::new(channel).remove_member(pb::RemoveMemberRequest { name: name.clone() }).await
+                    let request = pb::RemoveMemberRequest { name: name.clone() };
+                    ClusterClient::new(channel).remove_member(master::images::removal(request, discard_layers)).await
                 },
             )?;
             let done_so =
                 format!("{name} was removed from the cluster; delete its data directory after its process exits");
             tell(output, &done_so, &done.warning)
         }
-        Verb::Replace { old, new, force, at, output } => {
+        Verb::Replace { old, new, force, discard_layers, at, output } => {
             let is_done = |members: &[pb::Member]| !named(members, &old) && named(members, &new);
             let done = change(&at.access()?, is_done, async |channel| {
                 let request = pb::ReplaceMemberRequest { old: old.clone(), new: new.clone(), force };
-                ClusterClient::new(channel).replace_member(request).await
+                ClusterClient::new(channel).replace_member(master::images::removal(request, discard_layers)).await
             })?;
             tell(output, &format!("{new} replaced {old} as a voter"), &done.warning)
         }

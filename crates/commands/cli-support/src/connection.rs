@@ -76,7 +76,11 @@ pub fn status_json(status: &pb::StatusResponse) -> Value {
         json!({"by": b.by, "lastAtMs": b.last_at_ms, "lastFile": b.last_file, "failure": b.failure,
                 "intervalMs": b.interval_ms, "overdue": is_overdue(b, crate::now())})
     });
+    let registry = status.registry.map(|r| {
+        json!({"layers": r.layers, "bytes": r.bytes, "bytesMax": r.bytes_max, "underReplicated": r.under_replicated, "missing": r.missing})
+    });
     json!({
+        "registry": registry,
         "epoch": status.epoch, "featureLevel": status.feature_level, "backup": backup, "margin": status.margin,
         "clusterId": status.cluster_id, "leader": status.leader, "term": status.term, "revision": status.revision,
         "lastIndex": status.last_index, "appliedIndex": status.applied_index, "answeredBy": status.answered_by,

@@ -1,6 +1,6 @@
 //! The Cluster service: members, backups and join tokens.
 
-use crate::backup;
+use crate::{backup, images};
 use authz::Identity;
 use dispatch::addresses;
 use front::Front;
@@ -21,6 +21,7 @@ use trust::Trust;
 pub(crate) struct ClusterService {
     pub(crate) node: Node,
     pub(crate) front: Front,
+    pub(crate) images: Arc<image_registry::Registry>,
     pub(crate) cluster_id: String,
     pub(crate) epoch: u64,
     pub(crate) name: String,
@@ -200,6 +201,7 @@ impl Cluster for ClusterService {
             members: self.members(),
             epoch: self.epoch,
             backup: backup::schedule::told(&view),
+            registry: images::status(&self.images),
             margin: Some(raft_node::margin(&status.members)),
         }))
     }
@@ -266,9 +268,12 @@ impl Cluster for ClusterService {
         &self,
         request: Request<pb::RemoveMemberRequest>,
     ) -> Result<Response<pb::RemoveMemberResponse>, Status> {
-        let request = request.into_inner();
+        let (discards_layers, request) = (images::discards_layers(&request), request.into_inner());
         if let Some(mut leader) = self.leader().await? {
-            return leader.remove_member(request).await;
+            return leader.remove_member(images::removal(request, discards_layers)).await;
+        }
+        if !discards_layers {
+            images::require_other_copies(&self.images, &self.members(), &request.name).await?;
         }
         let warning = self.changes.remove(&request.name).await.map_err(refused)?;
         Ok(Response::new(pb::RemoveMemberResponse { warning }))
@@ -278,9 +283,12 @@ impl Cluster for ClusterService {
         &self,
         request: Request<pb::ReplaceMemberRequest>,
     ) -> Result<Response<pb::ReplaceMemberResponse>, Status> {
-        let request = request.into_inner();
+        let (discards_layers, request) = (images::discards_layers(&request), request.into_inner());
         if let Some(mut leader) = self.leader().await? {
-            return leader.replace_member(request).await;
+            return leader.replace_member(images::removal(request, discards_layers)).await;
+        }
+        if !discards_layers {
+            images::require_other_copies(&self.images, &self.members(), &request.old).await?;
         }
         let warning = self.changes.replace(&request.old, &request.new, request.force).await.map_err(refused)?;
         Ok(Response::new(pb::ReplaceMemberResponse { warning }))

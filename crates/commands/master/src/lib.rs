@@ -9,6 +9,7 @@ pub mod backup;
 mod cluster_service;
 mod credentials;
 mod fitness;
+pub mod images;
 mod level_hold;
 mod manifests;
 mod metrics;

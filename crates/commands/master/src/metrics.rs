@@ -155,8 +155,15 @@ fn add_namespaces(all: &BTreeMap<String, NamespaceUsage>, is_leader: bool, scrap
     }
 }
 
-pub(crate) fn scrape(node: &Node, hub: &Hub, dir: &DataDir, front: &Front) -> String {
+pub(crate) fn scrape(
+    node: &Node,
+    hub: &Hub,
+    dir: &DataDir,
+    front: &Front,
+    images: &image_registry::Registry,
+) -> String {
     let mut scrape = Scrape::default();
+    crate::images::add_metrics(images, &mut scrape);
     add_raft(node, &mut scrape);
     scrape.add("balsa_clock_timestamp_seconds", "This master's clock.", &[], front.now().0 as f64 / 1e3);
     let is_leader = node.store().leadership().borrow().active.is_some();

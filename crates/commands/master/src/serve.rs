@@ -350,7 +350,9 @@ impl Api {
         front.services = crate::services::services(config)?;
         let credential_dir = dir.clone();
         let own_credential = dir.credential("master")?;
+        let images = crate::images::open(config, dir, node, &front, &threads.transfers)?;
         let cluster = Arc::new(ClusterService {
+            images: images.clone(),
             node: node.clone(),
             front: front.clone(),
             cluster_id: start.identity.cluster_id.clone(),
@@ -385,9 +387,11 @@ impl Api {
             .into_axum_router();
         let leadership = store.leadership();
         let ready = Arc::new(move || leadership.borrow().leader.is_some());
-        let scraped = (node.clone(), hub.clone(), dir.clone(), front.clone());
-        let metrics = Arc::new(move || crate::metrics::scrape(&scraped.0, &scraped.1, &scraped.2, &scraped.3));
-        let router = faces(&front, grpc, api_rest::router(front.clone(), config.api_addr(), ready, metrics));
+        let scraped = (node.clone(), hub.clone(), dir.clone(), front.clone(), images.clone());
+        let metrics =
+            Arc::new(move || crate::metrics::scrape(&scraped.0, &scraped.1, &scraped.2, &scraped.3, &scraped.4));
+        let rest = api_rest::router(front.clone(), config.api_addr(), ready, metrics);
+        let router = faces(&front, grpc, crate::images::route(&images, rest));
         let listener = bind(config, config.api_port).await?.into_std()?;
         let served = listen::Served {
             router,
@@ -497,6 +501,7 @@ fn begin_work(
         let (data, identity) = (config.data_dir.clone(), start.identity.clone());
         tokio::spawn(backup::schedule::keep(backup, data, front.clone(), node.clone(), identity));
     }
+    api.cluster.images.start();
     tokio::spawn(raft_node::end_changes(node.clone(), store.clone()));
     let api_address = std::net::ToSocketAddrs::to_socket_addrs(&config.api_addr()).ok().and_then(|mut all| all.next());
     let plane = ControlPlane {

@@ -49,6 +49,16 @@ pub struct Limits {
     pub concurrent_requests: Option<u16>,
     /// Further requests of that user that wait for up to 5 s. The rest get status 429. Default: 256.
     pub queued_requests: Option<u16>,
+    /// Total size of the image layers in the built-in registry. Every master stores all of them. Default: `40Gi`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub registry_size: Option<String>,
+    /// Size of the layers of one namespace. Default: a quarter of `registrySize`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub registry_namespace_size: Option<String>,
+    /// Space that layers leave free on the disk of `dataDir`, in addition to twice the size of the cluster state. Default:
+    /// 12 % of the disk, and at least `1Gi`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub registry_keep_free: Option<String>,
 }
 
 fn bytes(field: &str, text: &str) -> Result<usize> {
@@ -96,7 +106,23 @@ impl Audit {
 }
 
 impl Limits {
+    pub fn registry_bytes(&self) -> Result<u64> {
+        Ok(bytes("limits.registrySize", self.registry_size.as_deref().unwrap_or("40Gi"))? as u64)
+    }
+
+    pub fn registry_namespace_bytes(&self) -> Result<u64> {
+        let default = self.registry_bytes()? / 4;
+        self.registry_namespace_size
+            .as_ref()
+            .map_or(Ok(default), |text| Ok(bytes("limits.registryNamespaceSize", text)? as u64))
+    }
+
+    pub fn registry_keep_free_bytes(&self) -> Result<Option<u64>> {
+        self.registry_keep_free.as_ref().map(|text| Ok(bytes("limits.registryKeepFree", text)? as u64)).transpose()
+    }
+
     pub(crate) fn checked(&self) -> Result<front::protection::Limits> {
+        self.registry_namespace_bytes().and(self.registry_keep_free_bytes())?;
         let defaults = front::protection::Limits::default();
         ensure!(self.concurrent_requests != Some(0), "limits.concurrentRequests: must be at least 1");
         Ok(front::protection::Limits {

@@ -234,6 +234,15 @@ async fn earn(
     Ok(issued)
 }
 
+/// A client for the masters' API port. Each connection uses the member's current certificate.
+pub fn streaming_client(dir: &DataDir, role: Role) -> outbound::streaming::Client {
+    let dir = dir.clone();
+    let trust = move || -> Result<outbound::Trust> {
+        Ok(outbound::Trust(pki::tls::client(&dir.credential(role.name())?, &dir.ca()?, "http/1.1")?.into()))
+    };
+    outbound::streaming::Client::new(move || trust().map_err(std::io::Error::other), Some("localhost"))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -6,7 +6,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 /// What a file system brings, and what an operator preloads.
-const EXPECTED: [&str; 6] = ["lost+found", ".snapshot", ".snapshots", ".zfs", "image-archives", "manifests"];
+const EXPECTED: [&str; 7] =
+    ["lost+found", ".snapshot", ".snapshots", ".zfs", "image-archives", "image-layers", "manifests"];
 /// What an interrupted setup of a master leaves next to its lock, also with `.new`.
 const OF_SETUP: [&str; 10] = [
     "lock",
