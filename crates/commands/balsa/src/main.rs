@@ -6,6 +6,7 @@ extern crate cli_support;
 
 mod arena;
 mod credentials;
+mod image;
 mod kinds;
 mod logs;
 mod margin;

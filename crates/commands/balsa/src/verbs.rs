@@ -118,6 +118,9 @@ pub(crate) enum Verb {
         #[arg(long)]
         grace_period: Option<i64>,
     },
+    /// Use the built-in image registry.
+    #[command(subcommand, after_help = "Examples:\n  balsa image login\n  balsa image list -A")]
+    Image(crate::image::Verb),
     /// Show, promote or abort the rollout of a Deployment.
     #[command(subcommand, after_help = "Examples:\n  balsa rollout status web\n  balsa rollout promote web")]
     Rollout(crate::rollout::Verb),
@@ -186,6 +189,9 @@ pub(crate) fn run(verb: Verb) -> Result<()> {
             print_members(&status, None);
             crate::margin::lines(&status, cli_support::now()).iter().for_each(|line| println!("{line}"));
             println!("feature level {}{}", status.feature_level, waiting(&status));
+            if let Some(registry) = &status.registry {
+                println!("{}", crate::image::status_line(registry));
+            }
             if let Some(backup) = &status.backup {
                 println!("{}", backup_line(backup, cli_support::now()));
             }
@@ -201,6 +207,7 @@ pub(crate) fn run(verb: Verb) -> Result<()> {
         Verb::Get { scope, what, all_namespaces, selector, output } => {
             user::get(&scope, &what, all_namespaces, &selector, output)
         }
+        Verb::Image(verb) => crate::image::run(verb),
         Verb::Rollout(verb) => crate::rollout::run(verb),
         Verb::Describe { scope, what } => user::describe(&scope, &what),
         Verb::Delete { scope, what, file, grace_period } => user::delete(&scope, &what, &file, grace_period),

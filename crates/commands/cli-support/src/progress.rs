@@ -45,3 +45,8 @@ impl Drop for Progress {
         self.0.finish_and_clear();
     }
 }
+
+/// A size such as `1.50 MiB`.
+pub fn size(n_bytes: u64) -> String {
+    indicatif::HumanBytes(n_bytes).to_string()
+}

@@ -26,7 +26,7 @@ pub struct Rest {
 pub fn message(response: &Response<Bytes>) -> String {
     let status: Value = serde_json::from_slice(response.body()).unwrap_or_default();
     match status.text("message") {
-        "" => response.status().to_string(),
+        "" => oci::extension::Errors::message(response.body()).unwrap_or_else(|| response.status().to_string()),
         message => message.into(),
     }
 }

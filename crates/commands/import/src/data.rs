@@ -62,7 +62,7 @@ pub(crate) struct Tools {
     pub(crate) image: String,
 }
 
-pub(crate) fn quote(text: &str) -> String {
+pub fn quote(text: &str) -> String {
     if !text.is_empty() && text.chars().all(|letter| letter.is_ascii_alphanumeric() || "-_./:=@".contains(letter)) {
         return text.into();
     }

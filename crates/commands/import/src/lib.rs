@@ -27,7 +27,7 @@ use anyhow::{Context, Result, bail, ensure};
 use cli_support::connection::Where;
 use cli_support::rest::Rest;
 use cli_support::{eprintln, println};
-use data::quote;
+pub use data::quote;
 use inventory::Inventory;
 use report::{Category, Outcome, Report};
 use source::Source;
