@@ -3,6 +3,7 @@
 //! The `catalog` of tags and manifests is in Raft. Layers are `files` on each master, which `replication` copies.
 
 mod access;
+pub mod archive;
 mod catalog;
 mod census;
 mod collection;

@@ -35,6 +35,9 @@ pub struct Manifest {
     /// Where their APIs were, as host:port; in the same order. Earlier builds did not say.
     #[serde(default)]
     pub addresses: Vec<String>,
+    /// The layers of the image registry follow the trailer, in the format of `image_registry::archive`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_layers: bool,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -202,6 +205,11 @@ impl<R: Read> Reader<R> {
         self.digest
     }
 
+    /// The layers, if the backup has any and its trailer has been reached. The caller must verify them.
+    pub fn layers(&mut self) -> Option<&mut R> {
+        (self.manifest.has_layers && self.digest.is_some()).then_some(&mut self.source)
+    }
+
     fn fill(&mut self, into: &mut [u8]) -> Result<(), Error> {
         let items = self.n_items;
         self.source.read_exact(into).map_err(|error| match error.kind() {
@@ -221,7 +229,7 @@ impl<R: Read> Reader<R> {
         if n_bytes == TRAILER {
             let mut told = [0; 32];
             self.fill(&mut told)?;
-            if self.source.read(&mut [0; 1])? != 0 {
+            if !self.manifest.has_layers && self.source.read(&mut [0; 1])? != 0 {
                 return Err(Error::Trailing);
             }
             let digest: [u8; 32] = self.hash.clone().finalize().into();
@@ -305,6 +313,7 @@ mod tests {
             taken_at_ms: 6_000,
             members: vec!["m1".into()],
             addresses: vec!["10.0.0.1:6443".into()],
+            has_layers: false,
         }
     }
 

@@ -320,7 +320,13 @@ fn run() -> u8 {
         Command::Volume(verb) => import::copy::run(verb),
         Command::Upgrade(args) => {
             let save = |file, at| {
-                backup::run(backup::Verb::Save { file, recipient: Vec::new(), at, output: Default::default() })
+                backup::run(backup::Verb::Save {
+                    file,
+                    recipient: Vec::new(),
+                    images: false,
+                    at,
+                    output: Default::default(),
+                })
             };
             upgrade::run(args, &save)
         }

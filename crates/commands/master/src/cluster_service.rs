@@ -308,10 +308,11 @@ impl Cluster for ClusterService {
 
     type BackupStream = backup::service::Stream;
 
-    async fn backup(&self, _: Request<pb::BackupRequest>) -> Result<Response<Self::BackupStream>, Status> {
+    async fn backup(&self, request: Request<pb::BackupRequest>) -> Result<Response<Self::BackupStream>, Status> {
         let view = self.front.store.read().await.map_err(unavailable)?;
         let manifest = backup::manifest(&self.cluster_id, self.epoch, &self.node, self.front.now());
-        Ok(backup::service::stream(view, manifest))
+        let images = images::has_flag(&request, backup::WITH_IMAGES).then(|| self.images.clone());
+        Ok(backup::service::stream(backup::Contents { view, manifest, images }))
     }
 
     async fn join_tokens(&self, _: Request<pb::JoinTokensRequest>) -> Result<Response<pb::JoinTokensResponse>, Status> {

@@ -499,7 +499,14 @@ fn begin_work(
     let store = node.store();
     if let Some(backup) = config.backup.clone() {
         let (data, identity) = (config.data_dir.clone(), start.identity.clone());
-        tokio::spawn(backup::schedule::keep(backup, data, front.clone(), node.clone(), identity));
+        tokio::spawn(backup::schedule::keep(
+            backup,
+            data,
+            front.clone(),
+            node.clone(),
+            identity,
+            api.cluster.images.clone(),
+        ));
     }
     api.cluster.images.start();
     tokio::spawn(raft_node::end_changes(node.clone(), store.clone()));

@@ -100,6 +100,9 @@ pub struct Backup {
     /// S3-compatible storage that receives a copy of each backup, and keeps as many. Needs `recipients`. Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub s3: Option<S3>,
+    /// Whether each backup also contains the layers of the built-in image registry. Default: false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub images: bool,
 }
 
 /// The `backup.s3` section of a master's configuration.
@@ -806,8 +809,14 @@ mod tests {
     #[test]
     fn an_interval_has_a_unit() {
         let period = |interval: &str| {
-            let backup =
-                Backup { directory: "/b".into(), interval: interval.into(), keep: 1, recipients: Vec::new(), s3: None };
+            let backup = Backup {
+                directory: "/b".into(),
+                interval: interval.into(),
+                keep: 1,
+                recipients: Vec::new(),
+                s3: None,
+                images: false,
+            };
             backup.period().map(|period| period.as_secs()).map_err(|error| error.to_string())
         };
         assert_eq!(

@@ -1,6 +1,7 @@
 //! Registries in one process. They share a store, and reach each other through a network that can lose masters.
 
 mod access;
+mod backup;
 mod collection;
 mod copies;
 mod generated;

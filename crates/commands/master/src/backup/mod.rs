@@ -1,11 +1,13 @@
 //! `balsa backup`: saves the whole state of a cluster to one file, tells of one, restores one.
 
+mod contents;
 mod encryption;
 mod restore;
 mod s3;
 pub(crate) mod schedule;
 pub(crate) mod service;
 
+pub(crate) use contents::{Contents, WITH_IMAGES};
 pub(crate) use restore::{fresh, settle, unchanged};
 
 use anyhow::{Context, Result, bail};
@@ -44,6 +46,9 @@ pub enum Verb {
         /// Encrypt the backup to this public `age` key. Can be repeated.
         #[arg(short, long)]
         recipient: Vec<String>,
+        /// Include the layers of the built-in image registry.
+        #[arg(long)]
+        images: bool,
         #[command(flatten)]
         at: Where,
         /// Output format.
@@ -98,8 +103,8 @@ pub enum Verb {
 
 pub fn run(verb: Verb) -> Result<()> {
     match verb {
-        Verb::Save { file, recipient, at, output } => {
-            save(&file, &Envelope::new(&recipient).context("--recipient")?, &at, output)
+        Verb::Save { file, recipient, images, at, output } => {
+            save(&file, &Envelope::new(&recipient).context("--recipient")?, images, &at, output)
         }
         Verb::Inspect { file, identity, output } => inspect(&file, identity.as_deref(), output),
         Verb::Restore { file, identity, config, skip_revisions, epoch_above, force, output } => restore::run(
@@ -247,7 +252,7 @@ async fn interrupted<T>() -> Result<T> {
     bail!("interrupted; no backup was saved")
 }
 
-fn save(file: &Path, envelope: &Envelope, at: &Where, output: Format) -> Result<()> {
+fn save(file: &Path, envelope: &Envelope, with_images: bool, at: &Where, output: Format) -> Result<()> {
     let to_stdout = file == Path::new("-");
     if !to_stdout {
         refuse_others(file)?;
@@ -263,7 +268,7 @@ fn save(file: &Path, envelope: &Envelope, at: &Where, output: Format) -> Result<
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let progress = Progress::bytes("Saving the backup");
     let saving = async {
-        let n_bytes = receive(&access, envelope.writer(Box::new(progress.writer(out)) as _)?).await?;
+        let n_bytes = receive(&access, with_images, envelope.writer(Box::new(progress.writer(out)) as _)?).await?;
         progress.step("Verifying the backup");
         if to_stdout {
             return Ok((n_bytes, None));
@@ -293,6 +298,7 @@ fn save(file: &Path, envelope: &Envelope, at: &Where, output: Format) -> Result<
         ((_, Some(summary)), Format::Json) => println!("{}", serde_json::to_string_pretty(&summary.json())?),
         ((_, Some(summary)), Format::Text) => {
             println!("saved {}: {}; cluster {}", file.display(), summary.line(), summary.manifest.cluster_id);
+            summary.print_incomplete();
         }
     }
     Ok(())
@@ -300,11 +306,15 @@ fn save(file: &Path, envelope: &Envelope, at: &Where, output: Format) -> Result<
 
 /// Writes what a master sends, on a thread of its own: where it goes may take its time, and the connection must stay
 /// alive meanwhile. Returns how many bytes it was.
-async fn receive(access: &Access, mut out: encryption::Writer<Box<dyn Write + Send>>) -> Result<u64> {
+async fn receive(
+    access: &Access,
+    with_images: bool,
+    mut out: encryption::Writer<Box<dyn Write + Send>>,
+) -> Result<u64> {
     let cluster = connection::cluster(access);
     let begun = cluster.call(async |channel| {
         let mut client = ClusterClient::new(channel).max_decoding_message_size(service::PIECE_BYTES_MAX * 2);
-        client.backup(pb::BackupRequest {}).await
+        client.backup(crate::images::with_flag(pb::BackupRequest {}, WITH_IMAGES, with_images)).await
     });
     let mut stream = begun.await?;
     let (pieces, mut received) = mpsc::channel::<Vec<u8>>(WAITING_MAX);
@@ -333,16 +343,32 @@ struct Summary {
     sha256: String,
     n_bytes: u64,
     by_kind: BTreeMap<&'static str, u64>,
+    n_layers: usize,
+    /// The images of which the backup lacks a layer.
+    incomplete: Vec<String>,
 }
 
 impl Summary {
+    fn print_incomplete(&self) {
+        if self.manifest.has_layers {
+            println!("It contains {} image layers.", self.n_layers);
+            contents::print_incomplete("No reachable master had all layers of these images:", &self.incomplete);
+        } else if !self.incomplete.is_empty() {
+            println!(
+                "It lacks the layers of {} images; `balsa backup save --images` includes them.",
+                self.incomplete.len()
+            );
+        }
+    }
+
     fn line(&self) -> String {
         let m = &self.manifest;
         format!("{} objects at revision {} ({} bytes), verified", m.n_objects, m.revision, self.n_bytes)
     }
 
     fn json(&self) -> Value {
-        json!({"manifest": self.manifest, "sha256": self.sha256, "bytes": self.n_bytes, "objects": self.by_kind})
+        json!({"manifest": self.manifest, "sha256": self.sha256, "bytes": self.n_bytes, "objects": self.by_kind,
+            "layers": self.n_layers, "imagesWithoutLayers": self.incomplete})
     }
 }
 
@@ -365,8 +391,9 @@ fn read_all(source: impl Read) -> Result<Summary> {
     let mut reader = Reader::open(&mut counted)?;
     // Of a head that a restore would refuse nothing is verified.
     reader.stamp()?;
-    let mut by_kind = BTreeMap::new();
+    let (mut by_kind, mut catalog) = (BTreeMap::new(), image_registry::Catalog::default());
     while let Some(row) = reader.next_row()? {
+        catalog.add(&row.record)?;
         // A newer build may have written the file.
         let other =
             if row.record.key.kind.is_custom() { "customresources" } else { "of kinds that this build does not know" };
@@ -375,7 +402,10 @@ fn read_all(source: impl Read) -> Result<Summary> {
     }
     let sha256 = pki::token::hex(&reader.digest().unwrap_or_default());
     let manifest = reader.manifest().clone();
-    Ok(Summary { manifest, sha256, n_bytes: counted.n_bytes, by_kind })
+    let layers =
+        reader.layers().map(|source| image_registry::archive::read(source, None)).transpose()?.unwrap_or_default();
+    let incomplete = catalog.images_with(|digest| !layers.contains(&digest));
+    Ok(Summary { manifest, sha256, n_bytes: counted.n_bytes, by_kind, n_layers: layers.len(), incomplete })
 }
 
 fn open(file: &Path) -> Result<Box<dyn Read>> {
@@ -403,6 +433,7 @@ fn inspect(file: &Path, identity: Option<&Path>, output: Format) -> Result<()> {
             for (kind, n) in &summary.by_kind {
                 println!("{n:>9} {kind}");
             }
+            summary.print_incomplete();
         }
     }
     Ok(())

@@ -9,6 +9,7 @@ use anyhow::{Context, Result, bail};
 use authz::Role;
 use cli_support::output::Format;
 use cli_support::progress::Progress;
+use image_registry::archive;
 use member::authority::{authority, secret_key};
 use member::config::MasterConfig;
 use member::encryption::{KeyFile, Stored};
@@ -75,7 +76,7 @@ pub(super) fn run(
         drop(progress);
         looks_around(&dir, &config, &identity, &manifest, knows.force)
     };
-    make(&dir, &config, reader, begins, &identity, alone).with_context(told).inspect_err(|_| {
+    let incomplete = make(&dir, &config, reader, begins, &identity, alone).with_context(told).inspect_err(|_| {
         // What there is of it holds every secret, and is of no use without an identity.
         let removed = dir.remove_unborn().and_then(|()| match dir.identity()? {
             None => dir.remove_raft(&identity.raft_dir()).and_then(|()| dir.remove("admin.kubeconfig")),
@@ -86,7 +87,7 @@ pub(super) fn run(
         }
     })?;
     site.reset();
-    tell(&config.name, &identity, begins, &dir.path("admin.kubeconfig"), &manifest, output)
+    tell(&config.name, &identity, begins, &dir.path("admin.kubeconfig"), &manifest, &incomplete, output)
 }
 
 /// Asks the masters that the backup knows, with the certificate that has just come of it, whether they live. Refused where who
@@ -169,7 +170,7 @@ fn serves_without(told: &[pb::StatusResponse], peer_addr: &str) -> Option<String
     told.iter().find(leads_without).map(|told| told.leader.clone())
 }
 
-/// Makes the group, and last of all the identity.
+/// Makes the group, and last of all the identity. Returns the images that lack a layer.
 fn make(
     dir: &DataDir,
     config: &MasterConfig,
@@ -177,25 +178,32 @@ fn make(
     begins: Revision,
     identity: &Identity,
     alone: impl FnOnce() -> Result<()>,
-) -> Result<()> {
+) -> Result<Vec<String>> {
     let unchanged = || unchanged(dir);
     let disk = fresh(dir, &config.key_file())?;
     let mut founding = Founding::on(disk.clone());
     let secret_key = secret_key();
-    let mut secret = None;
+    let (mut secret, mut catalog) = (None, image_registry::Catalog::default());
     while let Some(row) = reader.next_row()? {
+        catalog.add(&row.record)?;
         if row.record.key == secret_key {
             secret = Some(row.record.value());
         }
         founding.row(&row.record.key, row.bytes).with_context(unchanged)?;
     }
     let secret = secret.context("the backup does not contain the cluster's CA (Secret kube-system/balsa-cluster)")?;
+    // The state has its own checksum, so the cluster can be restored even if the layers are damaged or do not fit.
+    if let Some(Err(error)) = reader.layers().map(|source| archive::read(source, Some(&dir.0))) {
+        eprintln!("warning: not all image layers were restored: {error}");
+    }
+    let layers = archive::stored_in(&dir.0)?;
     let own = config.member();
     founding.finish(identity.node_id, own, reader.head_at(begins)?).with_context(unchanged)?;
     settle(dir, disk, identity, || {
         join::first_credentials(dir, config, &authority(&secret), &trust::Trust::read(&secret).bundle())?;
         alone()
-    })
+    })?;
+    Ok(catalog.images_with(|digest| !layers.contains(&digest)))
 }
 
 /// Sees to it that nothing is overwritten; what an interrupted restore left goes, on which no master has run.
@@ -227,12 +235,13 @@ fn tell(
     begins: Revision,
     admin: &Path,
     manifest: &Manifest,
+    incomplete: &[String],
     output: Format,
 ) -> Result<()> {
     if output == Format::Json {
         let told = json!({
             "name": name, "epoch": identity.epoch, "revision": begins.0, "kubeconfig": admin.display().to_string(),
-            "manifest": manifest,
+            "manifest": manifest, "imagesWithoutLayers": incomplete,
         });
         println!("{}", serde_json::to_string_pretty(&told)?);
         return Ok(());
@@ -251,6 +260,9 @@ fn tell(
     println!("  add masters       join them with empty data directories and the existing token (`balsa token`);");
     println!("                    restoring the backup on a second host creates a second cluster");
     println!("  workers           connect by themselves, unless the CA was rotated after the backup");
+    let heading = "These images lack layers. Running pods continue, but other nodes cannot pull them. Push them again, or \
+        copy image-layers from an old data directory before you start the master:";
+    super::contents::print_incomplete(heading, incomplete);
     Ok(())
 }
 

@@ -3,18 +3,19 @@
 //! What became of the last try stands in the replicated state (ConfigMap kube-system/balsa-backups), so
 //! that every master and every leader after this one can tell.
 
-use super::{PART, beside, create_private, manifest, publish};
+use super::{Contents, PART, beside, create_private, manifest, publish};
 use anyhow::{Context, Result, bail};
 use front::Front;
+use image_registry::Registry;
 use member::config::Backup;
 use member::files::{FIRST_EPOCH, Identity};
 use objects::{Key, Timestamp, Value, ValueExt, json, registry};
 use protos::cluster as pb;
 use raft_node::Node;
-use state::backup::{Manifest, Pieces};
 use state::{Outcome, Txn, View};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
 
@@ -157,16 +158,14 @@ fn tidy(config: &Backup, series: &str) -> Result<()> {
 }
 
 /// Writes one, under its name only once it is whole and verified, as long as more than `spared` bytes are free.
-fn write(config: &Backup, spared: u64, series: &str, view: View, manifest: Manifest) -> Result<PathBuf> {
-    let pieces = Pieces::of(view, manifest);
-    let told = pieces.manifest();
-    let taken = Taken { revision: told.revision, at: Timestamp(told.taken_at_ms) };
+fn write(config: &Backup, spared: u64, series: &str, contents: Contents) -> Result<PathBuf> {
+    let taken = Taken { revision: contents.view.revision().0, at: Timestamp(contents.manifest.taken_at_ms) };
     let path = config.directory.join(file_name(series, taken));
     let part = beside(&path);
     let written = (|| -> Result<()> {
         let (file, envelope) = (create_private(&part)?, super::Envelope::new(&config.recipients)?);
         let mut out = envelope.writer(&file)?;
-        for piece in pieces {
+        for piece in contents.pieces() {
             if spared > 0 && free(&config.directory)? < spared {
                 let why = format!(
                     "the backup directory is on the same disk as this master's data directory, where {} MiB must \
@@ -175,7 +174,7 @@ fn write(config: &Backup, spared: u64, series: &str, view: View, manifest: Manif
                 );
                 return Err(std::io::Error::new(std::io::ErrorKind::StorageFull, why).into());
             }
-            out.write_all(&piece).with_context(|| format!("writing {}", part.display()))?;
+            out.write_all(&piece?).with_context(|| format!("writing {}", part.display()))?;
         }
         out.finish().with_context(|| format!("writing {}", part.display()))?;
         file.sync_all().with_context(|| format!("syncing {}", part.display()))?;
@@ -189,7 +188,14 @@ fn write(config: &Backup, spared: u64, series: &str, view: View, manifest: Manif
 }
 
 /// Runs for ever; works while this master leads. What it needs itself lies in `data`.
-pub(crate) async fn keep(config: Backup, data: PathBuf, front: Front, node: Node, identity: Identity) {
+pub(crate) async fn keep(
+    config: Backup,
+    data: PathBuf,
+    front: Front,
+    node: Node,
+    identity: Identity,
+    images: Arc<Registry>,
+) {
     let Ok(interval) = config.period() else { return };
     let series = series_of(&identity);
     let mut leadership = front.store.leadership();
@@ -212,7 +218,7 @@ pub(crate) async fn keep(config: Backup, data: PathBuf, front: Front, node: Node
         }
         let mut outcome = match attempt.upload_only {
             Some(taken) => Ok(config.directory.join(file_name(&series, taken))),
-            None => take(&config, &data, &series, &front, &node, &identity).await,
+            None => take(&config, &data, &series, &front, &node, &identity, &images).await,
         };
         let mut tidied = Ok(());
         if let (Some(s3), Ok(path)) = (&config.s3, &outcome) {
@@ -251,11 +257,13 @@ async fn take(
     front: &Front,
     node: &Node,
     identity: &Identity,
+    images: &Arc<Registry>,
 ) -> Result<PathBuf> {
     let view = front.store.read().await?;
     let manifest = manifest(&identity.cluster_id, identity.epoch, node, front.now());
+    let contents = Contents { view, manifest, images: config.images.then(|| images.clone()) };
     let (config, data, series) = (config.clone(), data.to_path_buf(), series.to_string());
-    aside(TAKES_MAX, move || write_with_room(&config, &data, &series, &view, &manifest)).await
+    aside(TAKES_MAX, move || write_with_room(&config, &data, &series, &contents)).await
 }
 
 /// So many bytes stay free where the folder is on the disk of the master's own data, as when a mount is missing: without
@@ -263,14 +271,14 @@ async fn take(
 const SPARED: u64 = 256 << 20;
 
 /// A folder without room for one more gives the oldest up before the new one is there.
-fn write_with_room(config: &Backup, data: &Path, series: &str, view: &View, manifest: &Manifest) -> Result<PathBuf> {
+fn write_with_room(config: &Backup, data: &Path, series: &str, contents: &Contents) -> Result<PathBuf> {
     let folder = &config.directory;
     let disk_of = |path: &Path| {
         let found = std::fs::metadata(path).with_context(|| format!("checking {}", path.display()))?;
         anyhow::Ok(found.dev())
     };
     let spared = if disk_of(folder)? == disk_of(data)? { SPARED } else { 0 };
-    let write = || write(config, spared, series, view.clone(), manifest.clone());
+    let write = || write(config, spared, series, contents.clone());
     let written = write();
     if !written.as_ref().is_err_and(is_full) {
         return written;
@@ -460,6 +468,7 @@ mod tests {
             keep: 1,
             recipients: Vec::new(),
             s3: None,
+            images: false,
         };
         let name = |revision| file_name("c", taken(revision, 60));
         // A folder is no file, and stays.

@@ -1,8 +1,7 @@
 //! The server's side of a backup: a view, encoded piece by piece beside everything else.
 
+use super::Contents;
 use protos::cluster as pb;
-use state::View;
-use state::backup::{Manifest, Pieces};
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
@@ -20,14 +19,17 @@ pub(crate) const PIECE_BYTES_MAX: usize = 1 << 20;
 const READER_PATIENCE: Duration = Duration::from_secs(300);
 
 /// Holds the view while it is read out; what is written meanwhile goes to newer ones.
-pub(crate) fn stream(view: View, manifest: Manifest) -> Response<Stream> {
+pub(crate) fn stream(contents: Contents) -> Response<Stream> {
     let (sender, receiver) = mpsc::channel(PIECES_MAX + 1);
     // There is room for the last word: a stream that merely ends is taken for a whole one.
     let last_word = sender.clone().try_reserve_owned();
     let runtime = tokio::runtime::Handle::current();
     tokio::task::spawn_blocking(move || {
-        for piece in Pieces::of(view, manifest) {
-            let mut rest = bytes::Bytes::from(piece);
+        for piece in contents.pieces() {
+            let mut rest = match piece {
+                Ok(piece) => bytes::Bytes::from(piece),
+                Err(error) => return drop(last_word.map(|room| room.send(Err(Status::internal(error.to_string()))))),
+            };
             while !rest.is_empty() {
                 let data = rest.split_to(rest.len().min(PIECE_BYTES_MAX));
                 let sent = async { timeout(READER_PATIENCE, sender.send(Ok(pb::BackupPiece { data }))).await };
