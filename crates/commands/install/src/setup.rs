@@ -264,11 +264,6 @@ pub fn join(args: &JoinArgs) -> Result<()> {
                 draft.fields["name"]
             );
         }
-        if masters.len() < 3 && vip.is_none() {
-            eprintln!(
-                "warning: the worker will know only today's masters; add later ones to `masters` in its configuration"
-            );
-        }
         for address in [server, cluster.vip] {
             masters.extend((!address.is_empty() && !masters.contains(&address)).then_some(address));
         }

@@ -151,13 +151,19 @@ impl Told {
 /// and publishes the step that its files are at in `held`.
 pub async fn keep_worker(
     dir: DataDir,
-    config: WorkerConfig,
+    mut config: WorkerConfig,
+    session_master: watch::Receiver<String>,
     mut announced: watch::Receiver<u64>,
     held: watch::Sender<u64>,
 ) {
     let mut told = Told::default();
     loop {
         let wanted = *announced.borrow_and_update();
+        // All configured masters may have been replaced.
+        let current = session_master.borrow().clone();
+        if !config.masters.contains(&current) {
+            config.masters.insert(0, current);
+        }
         let outcome = of_worker(&dir, &config, wanted).await;
         if outcome.is_ok()
             && let Ok(ca) = dir.ca()

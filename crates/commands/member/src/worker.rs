@@ -308,7 +308,14 @@ async fn serve(
     let ca = dir.ca()?;
     let (announced, held) = (tokio::sync::watch::Sender::new(0), tokio::sync::watch::Sender::new(0));
     let rotation = agent::Rotation { announced: announced.clone(), held: held.subscribe() };
-    tokio::spawn(renewal::keep_worker(dir.clone(), config.clone(), announced.subscribe(), held));
+    let session_master = tokio::sync::watch::Sender::new(config.masters.first().cloned().unwrap_or_default());
+    tokio::spawn(renewal::keep_worker(
+        dir.clone(),
+        config.clone(),
+        session_master.subscribe(),
+        announced.subscribe(),
+        held,
+    ));
     let containers = containers(&config, &dir).await.map_err(|error| {
         if dir.is_read_only() { error.context(Rejection::ReadOnly { dir: dir.0.clone() }) } else { error }
     })?;
@@ -362,6 +369,7 @@ async fn serve(
         },
         node,
         addresses: config.masters,
+        session_master: Some(session_master),
         masters: Arc::new(TonicMasters::new(tls)),
         dir: dir.0.clone(),
         keys,

@@ -52,6 +52,8 @@ pub struct Options {
     pub host: HostOptions,
     /// host:port of each known master.
     pub addresses: Vec<String>,
+    /// Receives the address of each session's master, which can be a learned one. With `None`, only `addresses` are used.
+    pub session_master: Option<watch::Sender<String>>,
     /// How they are reached.
     pub masters: Arc<dyn Masters>,
     /// State: assignments, volumes, logs.

@@ -1,5 +1,6 @@
 //! The one session with a master: any of them; the next one when it ends.
 
+use crate::connection::candidates::{Candidates, learned};
 use crate::connection::inbox::Inbox;
 use crate::pod::assignments::accept;
 use crate::volumes::calls::Reply;
@@ -34,11 +35,12 @@ const ROUNDS_MAX: usize = 10;
 pub(crate) async fn keep(shared: &Arc<Shared>, mut up: mpsc::Receiver<from_worker::Message>) {
     // Start at a different master on each worker, so that sessions spread.
     let n_masters = shared.options.addresses.len().max(1);
-    let mut turn = shared.options.boot_id.bytes().map(usize::from).sum::<usize>() % n_masters;
+    let first_turn = shared.options.boot_id.bytes().map(usize::from).sum::<usize>() % n_masters;
+    let mut candidates = Candidates::new(&shared.options.addresses, first_turn);
     let mut n_failures = 0;
     for session in 1.. {
-        let master = shared.options.addresses[turn % n_masters].clone();
-        turn += 1;
+        let others = shared.options.session_master.as_ref().map(|_| learned(&shared.network.feed.lock().cluster));
+        let master = candidates.next(n_failures, others.unwrap_or_default());
         match hold(shared, &master, session, &mut up).await {
             Ok(()) => {
                 n_failures = 0;
@@ -118,6 +120,9 @@ async fn hold(
         .map_err(|_| tonic::Status::unavailable("the worker is stopping"))?
         .map_err(|_| tonic::Status::deadline_exceeded(format!("no session within {} s", OPEN_MAX.as_secs())))??;
     tracing::info!(%master, "session opened");
+    if let Some(current) = &shared.options.session_master {
+        current.send_replace(master.into());
+    }
     let mut beats = tokio::time::interval(BEAT);
     let progress = watch::Sender::new(Instant::now());
     let _heartbeats =

@@ -136,7 +136,8 @@ async fn review(state: &State, master: &str, token: &HeaderValue, subresource: &
 }
 
 async fn authorize(state: &State, token: &HeaderValue, subresource: &str) -> Result<(), Refusal> {
-    for master in &state.options.addresses {
+    let current = state.options.session_master.as_ref().map(|master| master.borrow().clone());
+    for master in current.iter().chain(&state.options.addresses) {
         let Ok(response) = review(state, master, token, subresource).await else { continue };
         if response.status() == StatusCode::UNAUTHORIZED {
             return Err((StatusCode::UNAUTHORIZED, "the bearer token is not valid".into()));
