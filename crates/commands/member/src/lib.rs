@@ -11,6 +11,7 @@ pub mod encryption;
 pub mod exit;
 pub mod files;
 mod host;
+pub mod image_source;
 pub mod join;
 #[cfg(test)]
 mod reference;

@@ -4,6 +4,7 @@ use crate::auto_runtime;
 use crate::config::{Join, WorkerConfig};
 use crate::encryption::Stored;
 use crate::files::{BOOT_ID, DUPLICATE, DataDir, Identity};
+use crate::image_source;
 use crate::join;
 use crate::renewal;
 use crate::startup::{Found, Rejection, Site};
@@ -114,6 +115,8 @@ struct Containers {
     /// The containerd of our own, to be kept alive.
     daemon: Option<(Daemon, netd::cni::Server)>,
     guard: Option<Arc<dyn Guard>>,
+    /// The runtime reads the settings that `image_source` writes.
+    pulls_built_in: bool,
     /// What was repaired.
     notice: Option<(&'static str, String)>,
 }
@@ -164,7 +167,14 @@ async fn containers(config: &WorkerConfig, dir: &DataDir) -> Result<Containers> 
         let runtime = process_runtime(config, dir)?;
         tracing::warn!("the process runtime provides no isolation: containers run as ordinary host processes");
         runtime.healthy().await?;
-        return Ok(Containers { runtime: Arc::new(runtime), network: None, daemon: None, guard: None, notice: None });
+        return Ok(Containers {
+            runtime: Arc::new(runtime),
+            network: None,
+            daemon: None,
+            guard: None,
+            pulls_built_in: false,
+            notice: None,
+        });
     }
     if !nix::unistd::geteuid().is_root() {
         bail!("runtime: containerd requires root; run the worker as root, or set `runtime: process`");
@@ -198,7 +208,7 @@ async fn containers(config: &WorkerConfig, dir: &DataDir) -> Result<Containers> 
                 cni_conf: network.cni_conf.clone(),
                 cni_socket: state.join("cni.sock"),
                 oci_runtime: config.oci_runtime.clone(),
-                registries: config.registries.clone(),
+                registries: Some(image_source::directory(dir)?),
                 stream_address: "127.0.0.1".into(),
                 selinux: config.selinux,
             };
@@ -208,6 +218,10 @@ async fn containers(config: &WorkerConfig, dir: &DataDir) -> Result<Containers> 
             Some((daemon, cni))
         }
     };
+    let pulls_built_in = external.as_ref().is_none_or(|external| {
+        let paths = external.registries.clone().unwrap_or_else(|| vec![image_source::HOST_DIRECTORY.into()]);
+        paths.iter().any(|path| image_source::is_linked(path, dir))
+    });
     let cgroup_parent = external.map_or(cgroup.clone(), |external| external.cgroup_parent(&cgroup));
     let guard = ProcessGuard::new(&state, &Machine::here(&dir.0).boot_id, cgroup_parent.clone());
     let uses_systemd = cgroup_parent != cgroup;
@@ -233,7 +247,7 @@ async fn containers(config: &WorkerConfig, dir: &DataDir) -> Result<Containers> 
         );
     }
     let guard = can_fence.then(|| Arc::new(guard) as Arc<dyn Guard>);
-    Ok(Containers { runtime: Arc::new(runtime), network: Some(network), daemon, guard, notice })
+    Ok(Containers { runtime: Arc::new(runtime), network: Some(network), daemon, guard, pulls_built_in, notice })
 }
 
 /// `None` if the port is disabled, or the worker's address is a host name.
@@ -360,6 +374,11 @@ async fn serve(
         logs.host_dir = None;
     }
     let host = if has_containers { config.host()? } else { agent::HostOptions::default() };
+    let mut image_source: Option<Arc<dyn agent::ImageSource>> = None;
+    if containers.pulls_built_in {
+        let started = image_source::Source::start(&dir, config.registries.as_deref(), session_master.subscribe()).await;
+        image_source = Some(Arc::new(started.context("listening on loopback for pulls from the built-in registry")?));
+    }
     let options = agent::Options {
         host: agent::HostOptions {
             checks_fitness: true,
@@ -380,6 +399,7 @@ async fn serve(
             min_age_ms: i64::from(config.images.min_age_seconds) * 1000,
         },
         registry_auth: config.registry_auth_file,
+        image_source,
         can_mount: containers.network.is_some(),
         protection: containers.network.is_some().then_some(config.eviction.protection()?),
         guard: containers.guard,

@@ -16,6 +16,7 @@ mod tasks;
 mod volumes;
 
 pub use connection::masters::{Incoming, Masters, TonicMasters};
+pub use images::built_in::{ImageAccess, ImageSource};
 pub use images::logins::read_auth_file;
 pub use logs::Options as LogOptions;
 pub use logs::shipping::Collector;
@@ -65,6 +66,8 @@ pub struct Options {
     pub images: podlife::Thresholds,
     /// A Docker `config.json` with registry credentials for all pods. It is read before each pull.
     pub registry_auth: Option<PathBuf>,
+    /// `None` if the runtime cannot pull from the built-in registry.
+    pub image_source: Option<Arc<dyn ImageSource>>,
     /// The process runtime cannot mount; pods are warned instead.
     pub can_mount: bool,
     /// Where pods have a network of their own; without it they share the node's.

@@ -296,6 +296,8 @@ pub struct SandboxInfo {
 pub struct Image {
     /// Who its processes run as, unless the pod says otherwise: a number, or a name.
     pub user: String,
+    /// Its tags and digests, in full.
+    pub names: Vec<String>,
 }
 
 /// An image on the disk.

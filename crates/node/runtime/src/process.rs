@@ -252,7 +252,7 @@ impl Runtime for ProcessRuntime {
     }
 
     async fn image(&self, _: &str) -> Result<Option<Image>, Error> {
-        Ok(Some(Image { user: nix::unistd::geteuid().to_string() }))
+        Ok(Some(Image { user: nix::unistd::geteuid().to_string(), ..Image::default() }))
     }
 
     async fn pull_image(&self, _: &str, _: Option<&crate::Login>) -> Result<(), Error> {

@@ -255,6 +255,7 @@ impl Workers {
             runtime: Arc::new(hollow),
             images: podlife::Thresholds::default(),
             registry_auth: None,
+            image_source: None,
             session_master: None,
             can_mount: false,
             network: None,

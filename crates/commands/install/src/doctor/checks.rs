@@ -35,6 +35,7 @@ pub(super) fn all(config: &Config) -> Vec<Finding> {
             findings.extend(own().map(|one| port(&worker.address, one, is_serving)));
             findings.extend(dns_port(netplan::DNS_PORT, is_serving));
             findings.push(runtime(worker));
+            findings.extend(built_in_registry(worker));
             findings.extend(disk_pressure(worker));
             if worker.runtime != "process" {
                 findings.push(cgroups());
@@ -51,6 +52,31 @@ pub(super) fn all(config: &Config) -> Vec<Finding> {
         }
     }
     findings
+}
+
+/// The worker configures its own containerd.
+fn built_in_registry(worker: &WorkerConfig) -> Option<Finding> {
+    use member::image_source::{HOST_DIRECTORY, directory, is_linked};
+    worker.runtime_socket.as_ref()?;
+    let dir = DataDir(worker.data_dir.clone());
+    let setting = format!("config_path = {HOST_DIRECTORY:?} in the registry table of containerd's CRI plugin");
+    if is_linked(Path::new(HOST_DIRECTORY), &dir) {
+        return Some(Finding::ok(
+            "registry",
+            format!("the settings for balsa.internal are linked; they need {setting}"),
+        ));
+    }
+    let remedy = format!(
+        "Set {setting}, run `mkdir -p {HOST_DIRECTORY} && ln -sfn {}/balsa.internal {HOST_DIRECTORY}/`, and restart \
+         containerd and the worker.",
+        directory(&dir).ok()?.display()
+    );
+    Some(Finding::new(
+        Level::Warning,
+        "registry",
+        format!("{HOST_DIRECTORY} has no settings for balsa.internal"),
+        remedy,
+    ))
 }
 
 /// Reads /proc/locks, because taking the lock could make a starting member fail.
@@ -402,5 +428,15 @@ mod tests {
     fn a_program_on_the_dns_port_is_reported() {
         let socket = std::net::UdpSocket::bind("0.0.0.0:0").unwrap();
         assert_eq!(dns_port(socket.local_addr().unwrap().port(), false).unwrap().level, Level::Error);
+    }
+
+    #[test]
+    fn an_external_containerd_needs_a_setting_for_the_built_in_registry() {
+        let check = |socket: Option<&str>| {
+            let config = serde_json::json!({"name": "", "dataDir": "/none", "address": "", "masters": [], "runtimeSocket": socket});
+            built_in_registry(&serde_json::from_value(config).unwrap())
+        };
+        assert!(check(None).is_none());
+        assert!(check(Some("/s")).unwrap().remedy.starts_with("Set config_path = \"/etc/containerd/certs.d\""));
     }
 }

@@ -1,5 +1,6 @@
 //! Images: got as a container's pull policy says, and removed when the disk fills up.
 
+pub(crate) mod built_in;
 pub(crate) mod logins;
 pub(crate) mod pull;
 
@@ -67,8 +68,13 @@ impl Task<'_> {
         for problem in problems {
             self.note("Warning", "FailedToRetrieveImagePullSecret", problem, "");
         }
-        let image = image.to_string();
+        let (image, source) = (image.to_string(), self.shared.options.image_source.clone());
         tokio::spawn(crate::tasks::of_pod(async move {
+            if let Some(source) = source
+                && let Err(error) = source.configure().await
+            {
+                return drop(pulled.send((image, Err(format!("cannot configure the registries: {error}")))).await);
+            }
             let attempts = crate::images::pull::with_logins(&*runtime, &image, &logins);
             let result = crate::images::pull::unless_stalled(attempts, || runtime.pull_progress()).await;
             drop(pulled.send((image, result)).await);
@@ -90,7 +96,11 @@ impl Task<'_> {
             self.note("Warning", "InspectFailed", message.clone(), name);
             return Err(("InvalidImageName", message));
         }
-        let present = self.inspect(image).await?.is_some();
+        if self.pulls.get(image).is_some_and(|pull| pull.result.is_none()) {
+            return Err((PULLING, String::new()));
+        }
+        let present = self.has_usable_copy(name, image).await;
+        let present = present.inspect_err(|(_, why)| self.note("Warning", "Failed", why.clone(), name))?;
         match (policy, present) {
             ("Never", false) => {
                 let message = format!("Container image {image:?} is not present with pull policy of Never");

@@ -253,7 +253,7 @@ pub(crate) fn proxy_ports(state: &State) -> Vec<u32> {
 }
 
 /// The features that a pod with this runtime handler can use.
-pub(crate) fn features(runtime: &runtime::Features, handler: &str) -> Vec<Feature> {
+pub(crate) fn features(options: &crate::Options, runtime: &runtime::Features, handler: &str) -> Vec<Feature> {
     let all = [
         (Feature::PodResources, runtime.resizing),
         (Feature::UserNamespaces, runtime.handler(handler).user_namespaces),
@@ -265,6 +265,7 @@ pub(crate) fn features(runtime: &runtime::Features, handler: &str) -> Vec<Featur
         (Feature::StopSignal, runtime.stop_signals),
         (Feature::ImageContents, runtime.copies),
         (Feature::VolumeCopies, runtime.copies),
+        (Feature::BuiltInImages, options.image_source.is_some()),
     ];
     let handlers = runtime.handlers.keys().filter(|name| !name.is_empty()).map(|name| Feature::Handler(name.clone()));
     all.into_iter().filter(|(_, has)| *has).map(|(feature, _)| feature).chain(handlers).collect()
@@ -298,7 +299,7 @@ pub(crate) fn capabilities(options: &crate::Options, runtime: &runtime::Features
             network.is_some_and(|network| network.ingress.http_port.max(network.ingress.https_port) > 0),
         ),
     ];
-    let of_runtime = features(runtime, "").into_iter().map(|feature| feature.capability().into_owned());
+    let of_runtime = features(options, runtime, "").into_iter().map(|feature| feature.capability().into_owned());
     all.into_iter().filter(|(_, has)| *has).map(|(name, _)| name.to_string()).chain(of_runtime).collect()
 }
 

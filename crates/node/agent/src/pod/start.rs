@@ -35,7 +35,7 @@ impl Task<'_> {
 
     /// A runtime ignores a field that it does not know, so a pod must not reach a runtime that lacks one of its features.
     fn check_features(&self, handler: &str) -> Result<(), String> {
-        let supported = node::features(&self.shared.node.features.borrow(), handler);
+        let supported = node::features(&self.shared.options, &self.shared.node.features.borrow(), handler);
         let mut needed = objects::features::of_spec(&self.assignment.pod);
         // The worker provides this one, and not the runtime.
         needed.retain(|feature| *feature != Feature::VolumeDrivers);

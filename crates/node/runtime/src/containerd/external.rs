@@ -20,6 +20,8 @@ pub struct External {
     pub cni_conf: PathBuf,
     cni_bins: Vec<PathBuf>,
     uses_systemd: bool,
+    /// The directories with the settings of registries. containerd 2 does not report them.
+    pub registries: Option<Vec<PathBuf>>,
 }
 
 impl External {
@@ -59,6 +61,7 @@ impl External {
         External {
             cni_conf: path(config.at("cni.confDir")).unwrap_or_else(|| "/etc/cni/net.d".into()),
             cni_bins,
+            registries: config.at("registry.configPath").as_str().map(|list| std::env::split_paths(list).collect()),
             uses_systemd: runtime.at("options.SystemdCgroup") == true || config.at("systemdCgroup") == true,
         }
     }

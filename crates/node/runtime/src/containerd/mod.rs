@@ -501,6 +501,7 @@ impl Runtime for ContainerdRuntime {
                 (None, "") => "0".into(),
                 (None, name) => name.into(),
             },
+            names: [image.repo_tags, image.repo_digests].concat(),
         }))
     }
 
