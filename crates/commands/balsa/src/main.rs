@@ -66,11 +66,13 @@ enum Command {
     /// Run this once, on the first master only. It detects the host's address, writes the configuration, and prints the
     /// commands that start the master and join other hosts.
     #[command(
-        after_help = "Examples:\n  balsa init\n  balsa init --vip 10.0.0.100\n  balsa init --config master-1.yaml"
+        after_help = "Examples:\n  balsa init --worker\n  balsa init --vip 10.0.0.100\n  balsa init --config master-1.yaml"
     )]
     Init(install::setup::InitArgs),
     /// Configure this host as a master or worker of an existing cluster.
-    #[command(after_help = "Examples:\n  balsa join 10.0.0.100 --token TOKEN")]
+    #[command(
+        after_help = "Examples:\n  balsa join 10.0.0.100 --token TOKEN\n  balsa join 10.0.0.1 --worker --token MASTER_TOKEN"
+    )]
     Join(install::setup::JoinArgs),
     /// Check this host and its configuration, and print a remedy for each problem.
     ///

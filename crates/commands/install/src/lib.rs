@@ -3,6 +3,7 @@
 #[macro_use]
 extern crate cli_support;
 
+mod administrator;
 pub mod doctor;
 pub mod encryption;
 mod host;

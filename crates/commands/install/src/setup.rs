@@ -17,7 +17,7 @@ use std::time::Duration;
 const API_PORT: u16 = 6443;
 const JOIN_TIMEOUT: Duration = Duration::from_secs(20);
 
-#[derive(clap::Args)]
+#[derive(Clone, clap::Args)]
 pub struct HostArgs {
     /// Name of this member. Default: the host name.
     #[arg(long)]
@@ -34,6 +34,26 @@ pub struct HostArgs {
     /// File for the key that encrypts the data directory. Default: next to the configuration.
     #[arg(long)]
     key_file: Option<PathBuf>,
+    /// Make this host a worker as well as a master. The worker's paths are those of --data-dir and --key-file, followed by
+    /// `-worker`.
+    #[arg(long)]
+    worker: bool,
+}
+
+impl HostArgs {
+    /// For the worker on a master's host.
+    fn of_worker(&self) -> HostArgs {
+        let own = |path: &PathBuf| {
+            let mut name = path.components().as_path().as_os_str().to_owned();
+            name.push("-worker");
+            PathBuf::from(name)
+        };
+        HostArgs {
+            data_dir: self.data_dir.as_ref().map(own),
+            key_file: self.key_file.as_ref().map(own),
+            ..self.clone()
+        }
+    }
 }
 
 #[derive(clap::Args)]
@@ -142,6 +162,10 @@ impl Draft {
         Config::load(&self.path).and_then(set_up).inspect_err(|_| _ = std::fs::remove_file(&self.path))
     }
 
+    fn write_with_key(&self) -> Result<()> {
+        self.write(|config| config.key_file().keys_for(&Stored::Nothing).map(drop))
+    }
+
     fn print_start(&self) {
         let (role, path) = (self.role.name(), self.path.display());
         let text = |field: &Value| field.as_str().unwrap_or_default().to_string();
@@ -178,19 +202,41 @@ pub fn init(args: &InitArgs) -> Result<()> {
             draft.fields[key] = value.as_str().into();
         }
     }
-    let (bootstrap, server, kubeconfig) = draft.write(|config| match config {
-        Config::Master(config) => {
+    let create = || {
+        draft.write(|config| {
+            let Config::Master(config) = config else { bail!("the configuration is not a master's") };
             host::check_pod_network(&config.pod_network, &config.address)?;
             Ok((member::join::create_cluster(config)?, config.server(), config.data_dir.join("admin.kubeconfig")))
+        })
+    };
+    let mut worker = args.host.worker.then(|| Draft::new(Role::Worker, &args.host.of_worker())).transpose()?;
+    let (bootstrap, server, kubeconfig) = match &mut worker {
+        None => create()?,
+        Some(worker) => {
+            let own = host_port(draft.fields["address"].as_str().unwrap_or_default(), API_PORT);
+            (worker.fields["address"], worker.fields["masters"]) = (draft.fields["address"].clone(), json!([own]));
+            // The worker is checked before the cluster is created, and then gets the cluster's token.
+            let created = worker.write(|_| create())?;
+            worker.fields["token"] = created.0.worker_token.as_str().into();
+            worker.write_with_key()?;
+            created
         }
-        Config::Worker(_) => bail!("the configuration is not a master's"),
-    })?;
+    };
     println!("Created a new cluster.");
-    draft.print_start();
+    print_starts(&draft, worker.as_ref());
     println!("\nUse the cluster:\n  export KUBECONFIG={}", kubeconfig.display());
-    println!("\nOn each additional master:\n  balsa join {server} --token {}", bootstrap.master_token);
+    let (master, flag) = if args.host.worker { ("host with both roles", " --worker") } else { ("master", "") };
+    println!("\nOn each additional {master}:\n  balsa join {server}{flag} --token {}", bootstrap.master_token);
     println!("\nThen, on each worker:\n  balsa join {server} --token {}", bootstrap.worker_token);
     Ok(())
+}
+
+fn print_starts(first: &Draft, worker: Option<&Draft>) {
+    first.print_start();
+    if let Some(worker) = worker {
+        println!("\nThis host is also a worker.");
+        worker.print_start();
+    }
 }
 
 /// Adds the default port to an address that has none.
@@ -205,18 +251,54 @@ fn with_port(address: &str) -> Result<String> {
 }
 
 pub fn join(args: &JoinArgs) -> Result<()> {
-    let (role, server) = (Token::parse(&args.token).context("--token")?.role, with_port(&args.server)?);
-    let mut draft = Draft::new(role, &args.host)?;
-    let (via, name) =
-        (Join::new(server.clone(), args.token.trim().into()), draft.fields["name"].as_str().unwrap_or_default());
-    // This certificate only proves the token. The member requests its own when it starts.
-    let (scratch, progress) = (tempfile::tempdir()?, Progress::start("Contacting the cluster"));
+    let (server, scratch) = (with_port(&args.server)?, tempfile::tempdir()?);
     let scratch_dir = DataDir(scratch.path().into());
+    let (draft, cluster_id) = draft_joining(&args.host, server.clone(), &args.token, &scratch_dir)?;
+    let worker =
+        if args.host.worker { Some(join_with_worker(&draft, &args.host, server, &scratch_dir)?) } else { None };
+    if worker.is_none() {
+        draft.write_with_key()?;
+    }
+    println!("Configured this host as a {} of cluster {cluster_id}.", draft.role.name());
+    print_starts(&draft, worker.as_ref());
+    Ok(())
+}
+
+/// Writes both configurations or neither, and a kubeconfig as `init` does. `scratch` has a master's certificate.
+fn join_with_worker(master: &Draft, host: &HostArgs, server: String, scratch: &DataDir) -> Result<Draft> {
+    if master.role != Role::Master {
+        bail!(
+            "--worker adds a worker to a master, so it needs the master token; omit it for a host that is only a worker"
+        );
+    }
+    let admin = crate::administrator::Administrator::issue(&server, scratch)?;
+    let (mut worker, _) = draft_joining(&host.of_worker(), server, &admin.worker_token()?, scratch)?;
+    master.write(|config| {
+        let Config::Master(config) = config else { bail!("the configuration is not a master's") };
+        config.key_file().keys_for(&Stored::Nothing)?;
+        if let Some(masters) = worker.fields["masters"].as_array_mut() {
+            masters.retain(|known| *known != config.api_addr());
+            masters.insert(0, config.api_addr().into());
+        }
+        admin.write_kubeconfig(config)?;
+        worker.write_with_key()
+    })?;
+    Ok(worker)
+}
+
+/// Returns the configuration and the cluster's ID. The certificate that this writes to `scratch_dir` only proves the token.
+/// The member requests its own when it starts.
+fn draft_joining(host: &HostArgs, server: String, token: &str, scratch_dir: &DataDir) -> Result<(Draft, String)> {
+    let role = Token::parse(token).context("--token")?.role;
+    let mut draft = Draft::new(role, host)?;
+    let (via, name) =
+        (Join::new(server.clone(), token.trim().into()), draft.fields["name"].as_str().unwrap_or_default());
+    let progress = Progress::start("Contacting the cluster");
     let asked = async {
         // The first master may still be starting.
         let started = std::time::Instant::now();
         loop {
-            match member::join::within(JOIN_TIMEOUT, member::join::join(&scratch_dir, &via, role, name, &[]))
+            match member::join::within(JOIN_TIMEOUT, member::join::join(scratch_dir, &via, role, name, &[]))
                 .await
                 .flatten()
             {
@@ -235,7 +317,7 @@ pub fn join(args: &JoinArgs) -> Result<()> {
     drop(progress);
     let vip = cluster.vip.parse::<SocketAddr>().ok();
     let peer = server.to_socket_addrs()?.next().with_context(|| format!("{server} has no address"))?;
-    draft.locate(&args.host, vip.map(|vip| vip.ip()), peer)?;
+    draft.locate(host, vip.map(|vip| vip.ip()), peer)?;
     let mut masters = cluster.api_addresses.clone();
     if role == Role::Master {
         let own =
@@ -269,10 +351,7 @@ pub fn join(args: &JoinArgs) -> Result<()> {
         }
         (draft.fields["masters"], draft.fields["token"]) = (masters.into(), via.token.into());
     }
-    draft.write(|config| config.key_file().keys_for(&Stored::Nothing))?;
-    println!("Configured this host as a {} of cluster {}.", role.name(), cluster.cluster_id);
-    draft.print_start();
-    Ok(())
+    Ok((draft, cluster.cluster_id))
 }
 
 #[cfg(test)]
@@ -290,5 +369,29 @@ mod tests {
             assert_eq!(with_port(given).unwrap(), expected);
         }
         assert!(with_port("m1:http").is_err() && with_port("a b:1").is_err());
+    }
+
+    #[test]
+    fn init_sets_up_both_roles_or_neither() {
+        pki::tls::install_provider();
+        let dir = tempfile::tempdir().unwrap();
+        let (name, address, path) = (Some("one".into()), Some("127.0.0.1".into()), |name: &str| dir.path().join(name));
+        let host = HostArgs {
+            name,
+            address,
+            data_dir: Some(path("data/")),
+            config_dir: Some(path("etc")),
+            key_file: None,
+            worker: true,
+        };
+        let args =
+            InitArgs { config: None, host, vip: None, profile: None, pod_network: None, load_balancer_pool: None };
+        DataDir::create(&path("data-worker")).unwrap().write("photo.jpg", "").unwrap();
+        assert!(init(&args).is_err() && !path("data").exists() && !path("etc/worker.yaml").exists());
+        std::fs::remove_file(path("data-worker/photo.jpg")).unwrap();
+        init(&args).unwrap();
+        let worker = member::config::WorkerConfig::load(&path("etc/worker.yaml")).unwrap();
+        assert_eq!(Token::parse(&worker.token.unwrap()).unwrap().role, Role::Worker);
+        assert!(worker.masters == ["127.0.0.1:6443"] && path("data/admin.kubeconfig").exists());
     }
 }
