@@ -39,14 +39,17 @@ pub fn document(response: &Response<Bytes>) -> Result<Value> {
     serde_json::from_slice(response.body()).context("the response is not JSON")
 }
 
+/// The kubeconfig's CA and certificate.
+pub fn trust(access: &Access) -> Result<outbound::Trust> {
+    let credential = access.identity.clone().map(|own| pki::Credential { certificate: own.certificate, key: own.key });
+    let system = if access.ca.is_empty() { rustls_native_certs::load_native_certs().certs } else { Vec::new() };
+    Ok(outbound::Trust(Arc::new(pki::tls::user_client(credential.as_ref(), &access.ca, system)?)))
+}
+
 impl Rest {
     /// `timeout` applies to each server.
     pub fn new(access: &Access, login: Option<Login>, timeout: Duration) -> Result<Rest> {
-        let credential =
-            access.identity.clone().map(|own| pki::Credential { certificate: own.certificate, key: own.key });
-        let system = if access.ca.is_empty() { rustls_native_certs::load_native_certs().certs } else { Vec::new() };
-        let tls = pki::tls::user_client(credential.as_ref(), &access.ca, system)?;
-        let trust = Some(outbound::Trust(Arc::new(tls)));
+        let trust = Some(trust(access)?);
         Ok(Rest {
             servers: access.servers.iter().map(|server| server.address.clone()).collect(),
             login,
