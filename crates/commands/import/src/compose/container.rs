@@ -224,7 +224,8 @@ fn lifecycle(container: &mut Value, fields: &mut Fields, unsupported: &mut Vec<S
 pub(super) fn container(fields: &mut Fields, deploy: &mut Fields, parts: &mut Parts) -> Result<Value> {
     let (name, unsupported) = (&parts.name, &mut parts.unsupported);
     let is_built = !fields.take("build").is_null();
-    let image = fields.text("image").context("it has no image; build and push one, and name it in `image`")?;
+    let image =
+        fields.text("image").context("it has no image; build it with `balsa deploy`, or name one in `image`")?;
     if is_built {
         unsupported.push(format!("build is not run; {image} must be in a registry or an image archive"));
     }

@@ -32,7 +32,7 @@ pub(super) fn is_true(value: &Value) -> bool {
 }
 
 /// A valid name for a Service, a container or a volume.
-pub(super) fn label(name: &str) -> String {
+pub(crate) fn label(name: &str) -> String {
     const LENGTH_MAX: usize = 50;
     let plain = name
         .to_lowercase()

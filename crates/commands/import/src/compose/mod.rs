@@ -1,5 +1,6 @@
 //! Translates a Compose project. Format: github.com/compose-spec/compose-spec.
 
+pub(crate) mod builds;
 mod claims;
 mod container;
 mod fields;
@@ -10,12 +11,15 @@ mod network;
 mod placement;
 mod pod;
 mod ports;
+pub(crate) mod release;
+pub(crate) mod routes;
 mod running;
 mod service;
 #[cfg(test)]
 mod tests;
 mod words;
 
+pub(crate) use fields::label;
 pub(crate) use load::{Model, is_project};
 
 use crate::data::{Location, Volume};
@@ -24,7 +28,7 @@ use crate::pods;
 use crate::report::{Category, Entry, Report};
 use anyhow::{Result, ensure};
 use claims::{Claims, Origin};
-use fields::{Fields, is_true, label};
+use fields::{Fields, is_true};
 use objects::compose::{Condition, WorkloadKind};
 use objects::features::Feature;
 use objects::kinds::net::texts;
@@ -264,6 +268,16 @@ impl Project<'_> {
 }
 
 pub(crate) fn translate(model: &Model, cluster: &Inventory, options: &Options) -> Result<Report> {
+    translate_with(model, cluster, options, |_| {})
+}
+
+/// `adjust` changes each service after it is placed.
+fn translate_with(
+    model: &Model,
+    cluster: &Inventory,
+    options: &Options,
+    adjust: impl FnMut(&mut Translated),
+) -> Result<Report> {
     let mut left_out = Vec::new();
     let services = &enabled_services(model, options, &mut left_out)?;
     let awaited =
@@ -293,6 +307,7 @@ pub(crate) fn translate(model: &Model, cluster: &Inventory, options: &Options) -
         }
     }
     placement::place(&mut translated, &model.namespace, cluster, options);
+    translated.iter_mut().for_each(adjust);
     let mut report = project.report(translated, cluster, options);
     report.entries.extend(left_out);
     Ok(report)

@@ -105,6 +105,33 @@ fn extra_hosts(written: Value) -> Value {
     all.into()
 }
 
+/// In `build`: the default context, which is the directory of the file.
+pub(in crate::compose) const DEFAULT_CONTEXT: &str = "x-default-context";
+
+/// Whether a build context is a URL or an image, and not a path.
+pub(in crate::compose) fn is_remote(context: &str) -> bool {
+    context.contains("://") || context.starts_with("git@")
+}
+
+fn build(written: Value, base: Base) -> Result<Value> {
+    let mut build = scalar(&written).map_or(written, |context| json!({"context": context}));
+    ensure!(build.is_object(), "must be a path or a mapping");
+    for key in ["args", "labels", "additional_contexts", "ssh"] {
+        if let Some(pairs) = build.get_mut(key).filter(|pairs| pairs.is_array()) {
+            *pairs = json!(Fields::of("", json!({key: pairs})).pairs(key));
+        }
+    }
+    let rebase = |context: &mut Value| {
+        if let Some(path) = context.as_str().filter(|path| !is_remote(path) && !path.starts_with("service:")) {
+            *context = base.path(path).into();
+        }
+    };
+    build.get_mut("context").into_iter().for_each(rebase);
+    build.object("additional_contexts").values_mut().for_each(rebase);
+    build.set(DEFAULT_CONTEXT, base.path("."));
+    Ok(build)
+}
+
 fn long_form(key: &str, written: Value, base: Base) -> Result<Value> {
     let is_list = written.is_array();
     let has_only_texts = written.as_array().is_some_and(|items| items.iter().all(|item| scalar(item).is_some()));
@@ -125,6 +152,7 @@ fn long_form(key: &str, written: Value, base: Base) -> Result<Value> {
         "volumes" | "secrets" | "configs" | "env_file" | "label_file" | "dns" | "dns_opt" | "dns_search" | "tmpfs" => {
             fields.list(key).into_iter().map(|written| entry(key, written, base)).collect::<Result<_>>()?
         }
+        "build" => build(fields.take(key), base)?,
         "extra_hosts" => extra_hosts(fields.take(key)),
         _ => fields.take(key),
     })

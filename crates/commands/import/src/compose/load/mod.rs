@@ -12,7 +12,7 @@ use super::fields::Fields;
 use anyhow::{Context, Result, bail, ensure};
 use cli_support::manifests::decode;
 use document::Document;
-pub(super) use long_syntax::Base;
+pub(super) use long_syntax::{Base, DEFAULT_CONTEXT, is_remote};
 use objects::{Value, ValueExt, json};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -28,7 +28,7 @@ const READS_MAX: usize = 2_000;
 
 pub(crate) struct Model {
     /// As Docker writes it.
-    pub(super) name: String,
+    pub(crate) name: String,
     pub(crate) namespace: String,
     pub(super) directory: PathBuf,
     pub(super) files: Vec<PathBuf>,
@@ -97,6 +97,16 @@ impl Model {
     /// `source` is a directory, or a file. The first file of its directory's project stands for that project.
     pub(crate) fn read(source: &Path) -> Result<Model> {
         Model::read_with(source, Variables::of_process())
+    }
+
+    /// A project of one service, which is named after the directory of its Dockerfile.
+    pub(crate) fn of_dockerfile(file: &Path) -> Result<Model> {
+        let file = long_syntax::cleaned(&std::path::absolute(file)?);
+        let directory = file.parent().unwrap_or(&file).to_path_buf();
+        let name = super::fields::label(&directory.file_name().unwrap_or_default().to_string_lossy());
+        let service = json!({"build": {"context": ".", "dockerfile": file.to_string_lossy()}, "restart": "always"});
+        let (document, variables) = (json!({"services": {&name: service}}), Variables::of_process());
+        Ok(Model { namespace: name.clone(), name, directory, files: Vec::new(), variables, document })
     }
 
     pub(super) fn read_with(source: &Path, mut variables: Variables) -> Result<Model> {

@@ -1,6 +1,7 @@
 //! Translations of small projects.
 
 mod behavior;
+mod deploying;
 mod generated;
 mod keys;
 

@@ -1,0 +1,196 @@
+//! What `balsa deploy` adds to the translation, so that an update fails no request and can be rolled back. Pure.
+
+use super::builds::ARCHITECTURES;
+use super::routes::{Route, only, tcp_ports};
+use super::service::Translated;
+use super::{Model, NAME, Options, label, object, running};
+use crate::inventory::Inventory;
+use crate::report::Report;
+use anyhow::Result;
+use objects::compose::{Condition, DEPENDS_ON, Dependency, WorkloadKind};
+use objects::{Value, ValueExt, json};
+use oci::Digest;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// On the objects of a service: its name in the file.
+pub(crate) const SERVICE: &str = "deploy.balsa.dev/service";
+/// On a pod template: a digest of the rest of it.
+pub(crate) const VERSION: &str = "deploy.balsa.dev/version";
+/// A pod without a probe must run this long before it counts as working.
+pub(crate) const UNPROBED_SECONDS: u64 = 3;
+/// A stopping pod keeps serving until every node has withdrawn its endpoint.
+const DRAIN_SECONDS: u32 = 2;
+
+pub(crate) struct Release {
+    pub(crate) report: Report,
+    /// What each workload waits for, by its name. The command waits, and not the pods, so that a failed database does not
+    /// keep other services from moving to another node.
+    pub(crate) dependencies: BTreeMap<String, Vec<Dependency>>,
+}
+
+fn short_digest(value: &Value) -> String {
+    format!("{:.10}", Digest::of(value.to_string().as_bytes()).hex())
+}
+
+fn routed_ports(routes: &[Route], service: &str) -> BTreeSet<u16> {
+    routes.iter().filter(|route| route.service == service).map(|route| route.port).collect()
+}
+
+/// The Service of a route, and the name of its port. Names let the old and the new version listen on different ports.
+pub(crate) fn backend(routes: &[Route], route: &Route) -> (String, String) {
+    let position = routed_ports(routes, &route.service).range(..route.port).count();
+    (
+        format!("{}-ingress", label(&route.service)),
+        if position == 0 { "http".into() } else { format!("http-{position}") },
+    )
+}
+
+/// Without `restart`, a service that shows no sign of being a server runs once, as in Docker.
+fn mark_servers(model: &mut Model, routes: &[Route]) {
+    let is_only_dockerfile = model.files.is_empty();
+    let services = model.document.object("services");
+    let awaited =
+        services.values().flat_map(running::awaited_by).filter(|(_, condition)| *condition != Condition::Complete);
+    let needed = BTreeSet::from_iter(awaited.map(|(name, _)| name.to_string()));
+    for (name, service) in services {
+        let is_routed = !routed_ports(routes, name).is_empty();
+        let is_server = !tcp_ports(service).is_empty()
+            || !service.at("healthcheck.test").is_null()
+            || (needed.contains(name) && service.at("command").is_null() && service.at("entrypoint").is_null());
+        if is_routed || (is_server && service.text("restart") != "no") {
+            service.set("restart", "always");
+        }
+        if is_only_dockerfile && !is_routed {
+            service
+                .set("ports", Value::from_iter(tcp_ports(service).iter().map(|port| format!("{0}:{0}", port.target))));
+        }
+    }
+}
+
+/// Whether two versions of a pod must not run at once.
+pub(crate) fn is_exclusive(spec: &Value) -> bool {
+    let mounts = crate::pods::containers(spec).flat_map(|container| container.items("volumeMounts"));
+    let written =
+        BTreeSet::from_iter(mounts.filter(|mount| mount.at("readOnly") != true).map(|mount| mount.text("name")));
+    let volumes = Vec::from_iter(spec.items("volumes").iter().filter(|volume| written.contains(volume.text("name"))));
+    spec.at("hostNetwork") == true || !super::placement::data_of(&json!({"volumes": volumes})).is_empty()
+}
+
+fn take_dependencies(template: &mut Value) -> Vec<Dependency> {
+    template.remove_at("spec.schedulingGates");
+    template.object("metadata.labels").remove(DEPENDS_ON);
+    let listed = template.object("metadata.annotations").remove(DEPENDS_ON);
+    listed.and_then(|listed| serde_json::from_str(listed.as_str()?).ok()).unwrap_or_default()
+}
+
+/// Names each Secret after its content, so that an old version keeps its own environment and files.
+fn version_secrets(service: &mut Translated, container: &mut Value) {
+    for secret in service.parts.objects.iter_mut().filter(|object| object.text("kind") == "Secret") {
+        let name = json!(format!("{}-{}", secret.text("metadata.name"), short_digest(secret.at("data"))));
+        let volumes = service.workload.pointer_mut("/spec/template/spec/volumes").and_then(Value::as_array_mut);
+        let mounted = volumes.into_iter().flatten().filter_map(|volume| volume.pointer_mut("/secret/secretName"));
+        let references = mounted.chain(container.pointer_mut("/envFrom/0/secretRef/name"));
+        references.filter(|old| **old == *secret.at("metadata.name")).for_each(|old| *old = name.clone());
+        secret.set("metadata.name", name);
+    }
+}
+
+/// `present` is the published Service in the cluster. The pods of an import have no names for their ports.
+fn name_ports(service: &mut Translated, container: &mut Value, routes: &[Route], present: Option<&Value>) {
+    let (mut named, mut routed) = (Vec::new(), Vec::new());
+    let own = routes.iter().filter(|route| route.service == service.parts.service);
+    let backends = BTreeMap::from_iter(own.map(|route| (backend(routes, route), route.port)));
+    for (number, ((_, name), port)) in (80..).zip(&backends) {
+        named.push(json!({"name": name, "containerPort": port}));
+        routed.push(json!({"name": name, "port": number, "targetPort": name}));
+    }
+    let has_numbers =
+        present.is_some_and(|old| old.items("spec.ports").iter().any(|port| port.at("targetPort").is_number()));
+    let published = service.parts.objects.iter_mut().find(|object| object.text("spec.type") == "LoadBalancer");
+    if let (Some(Value::Array(ports)), false) =
+        (published.and_then(|object| object.pointer_mut("/spec/ports")), has_numbers)
+    {
+        for port in ports {
+            named.push(json!({"name": port.at("name"), "containerPort": port.at("targetPort"), "protocol": port.at("protocol")}));
+            port.set("targetPort", port.at("name").clone());
+        }
+    }
+    if let Some((name, _)) = backends.keys().next() {
+        service.parts.objects.push(object(
+            "v1",
+            "Service",
+            name,
+            json!({"selector": {NAME: service.parts.name}, "ports": routed}),
+        ));
+    }
+    container.set("ports", named);
+}
+
+fn set_strategy(service: &mut Translated, container: &mut Value, port: Option<u16>) {
+    let workload = &mut service.workload;
+    if container.at("readinessProbe").is_null() {
+        match port {
+            Some(port) => container.set(
+                "startupProbe",
+                json!({"tcpSocket": {"port": port}, "periodSeconds": 1, "failureThreshold": i32::MAX}),
+            ),
+            None => workload.set("spec.minReadySeconds", UNPROBED_SECONDS),
+        }
+    }
+    if !is_exclusive(workload.at("spec.template.spec")) {
+        let field = if service.kind == WorkloadKind::DaemonSet { "spec.updateStrategy" } else { "spec.strategy" };
+        workload
+            .set(field, json!({"type": "RollingUpdate", "rollingUpdate": {"maxUnavailable": 0, "maxSurge": "25%"}}));
+        workload.remove_at("spec.template.spec.affinity.podAntiAffinity");
+        if container.at("lifecycle.preStop").is_null() {
+            const GRACE: &str = "spec.template.spec.terminationGracePeriodSeconds";
+            container.set("lifecycle.preStop.sleep.seconds", DRAIN_SECONDS);
+            workload.set(GRACE, workload.at(GRACE).as_u64().unwrap_or(10).saturating_add(DRAIN_SECONDS.into()));
+        }
+    }
+}
+
+fn adjust(service: &mut Translated, model: &Model, routes: &[Route], cluster: &Inventory) {
+    let definition = model.document.at("services").get(&service.parts.service).unwrap_or(&Value::Null);
+    let mut container = service.workload.items("spec.template.spec.containers").first().cloned().unwrap_or_default();
+    version_secrets(service, &mut container);
+    let published = cluster.get("Service", &model.namespace, &format!("{}-published", service.parts.name));
+    name_ports(service, &mut container, routes, published);
+    if service.kind != WorkloadKind::Job {
+        let routed = routed_ports(routes, &service.parts.service).pop_first();
+        set_strategy(service, &mut container, routed.or(only(tcp_ports(definition).iter().map(|port| port.target))));
+    }
+    let workload = &mut service.workload;
+    workload.set("spec.template.spec.containers", vec![container]);
+    if let Some(architectures) = definition.get(ARCHITECTURES) {
+        let term =
+            json!({"matchExpressions": [{"key": "kubernetes.io/arch", "operator": "In", "values": architectures}]});
+        let required = "spec.template.spec.affinity.nodeAffinity.requiredDuringSchedulingIgnoredDuringExecution";
+        workload.set(required, json!({"nodeSelectorTerms": [term]}));
+    }
+    // A Dockerfile cannot state the replicas, so `kubectl scale` lasts.
+    if model.files.is_empty() {
+        workload.remove_at("spec.replicas");
+    }
+    let version = short_digest(workload.at("spec.template"));
+    workload.object("spec.template.metadata.annotations").insert(VERSION.into(), version.into());
+    for object in service.parts.objects.iter_mut().chain([workload]) {
+        object.object("metadata.annotations").insert(SERVICE.into(), service.parts.service.as_str().into());
+    }
+}
+
+pub(crate) fn translate(
+    model: &mut Model,
+    routes: &[Route],
+    cluster: &Inventory,
+    options: &Options,
+) -> Result<Release> {
+    mark_servers(model, routes);
+    let mut dependencies = BTreeMap::new();
+    let report = super::translate_with(model, cluster, options, |service| {
+        let awaited = service.workload.pointer_mut("/spec/template").map(take_dependencies).unwrap_or_default();
+        dependencies.insert(service.parts.name.clone(), awaited);
+        adjust(service, model, routes, cluster);
+    })?;
+    Ok(Release { report, dependencies })
+}
