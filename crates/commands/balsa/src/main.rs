@@ -120,6 +120,15 @@ enum Command {
     /// "Damaged disks" in docs/operations/runbooks.md.
     #[command(after_help = "Examples:\n  balsa rejoin --config master-3.yaml 10.0.0.1:6443")]
     Rejoin(rejoin::Args),
+    /// Build a Dockerfile or a Compose project, and run it in the cluster.
+    ///
+    /// Pushes the images to the built-in registry, waits for the rollout, and prints the URL. A service that is no longer in
+    /// the file is deleted, and its volumes stay. Exits with 1 if a service does not become ready.
+    #[command(after_help = "Examples:\n  \
+        balsa deploy --host shop.example.com\n  \
+        balsa deploy --dry-run\n  \
+        balsa deploy compose.prod.yaml -n staging --host api.example.com=api:8080")]
+    Deploy(import::deploy::Args),
     /// Import applications from another cluster, from manifests or from a Compose file.
     ///
     /// Prints a report, and changes nothing unless you pass --apply. The source is only read, and the command can be
@@ -317,6 +326,7 @@ fn run() -> u8 {
         Command::Backup(verb) => backup::run(verb),
         Command::Recover(args) => recover::run(&args),
         Command::Rejoin(args) => rejoin::run(&args),
+        Command::Deploy(args) => import::deploy::run(&args),
         Command::Import(args) => import::run(&args),
         Command::Start(args) => import::start::run(&args),
         Command::Volume(verb) => import::copy::run(verb),

@@ -24,7 +24,7 @@ const EXTERNAL_DRIVERS: [&str; 13] = [
 /// tar also ends its archive after an error. The word after that end makes the copy fail.
 const TAR: &str = r#"sh -c 'tar -C "$0" -cf - . || echo failed'"#;
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) enum Location {
     DockerVolume(String),
     /// An anonymous volume.
@@ -45,7 +45,7 @@ pub(crate) enum Location {
     },
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Volume {
     pub(crate) namespace: String,
     pub(crate) claim: String,

@@ -2,7 +2,7 @@
 //!
 //! A source yields objects, and `classify` or `compose` decides what happens to each. `target` checks them with dry runs,
 //! and `requirements` checks what they depend on. After `target` has written them, `readiness` checks the result.
-//! `copy` and `start` are the commands that follow an import.
+//! `copy` and `start` are the commands that follow an import. `deploy` builds a project, and uses the same translation.
 
 mod add_ons;
 mod classes;
@@ -11,6 +11,7 @@ mod clean;
 mod compose;
 pub mod copy;
 mod data;
+pub mod deploy;
 mod hold;
 mod ingress;
 mod inventory;

@@ -68,6 +68,9 @@ pub(crate) struct Entry {
     pub(crate) name: String,
     pub(crate) category: Category,
     pub(crate) notes: Vec<String>,
+    /// The notes of the category `Limited`.
+    #[serde(skip)]
+    pub(crate) limits: Vec<String>,
     /// `None` without a target.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) action: Option<Action>,
@@ -101,6 +104,7 @@ impl Entry {
             name,
             category,
             notes: Vec::new(),
+            limits: Vec::new(),
             action: None,
             outcome: None,
             object: Some(object),
@@ -113,6 +117,7 @@ impl Entry {
         self.category = self.category.max(category);
         let note = note.into();
         if !self.notes.iter().any(|earlier| earlier.contains(&note)) {
+            self.limits.extend((category == Category::Limited).then(|| note.clone()));
             self.notes.push(note);
         }
         if self.category > Category::Limited {

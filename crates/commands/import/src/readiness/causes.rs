@@ -181,7 +181,7 @@ fn of_route(route: &Value) -> Cause {
 }
 
 /// `None` for an object that works.
-pub(super) fn of(object: &Value, cluster: &Inventory) -> Cause {
+pub(crate) fn of(object: &Value, cluster: &Inventory) -> Cause {
     match object.text("kind") {
         "PersistentVolumeClaim" => of_claim(object, cluster),
         "Ingress" => of_ingress(object, cluster),

@@ -1,0 +1,88 @@
+//! The Ingress of each host, and the state of its certificate. Pure.
+
+use crate::compose::release::backend;
+use crate::compose::routes::{Host, Route};
+use crate::inventory::Inventory;
+use edge_config::acme::{ANNOTATION, ISSUER_ANNOTATION};
+use objects::{Value, ValueExt, json};
+
+/// On an Ingress: the value of `--host` that created it.
+pub(super) const HOST: &str = "deploy.balsa.dev/host";
+pub(super) const REDIRECT: &str = "nginx.ingress.kubernetes.io/ssl-redirect";
+pub(super) const CA_STEP: &str = "The cluster has no CA, so this is plain HTTP. To use Let's Encrypt, which accepts its terms of \
+    service, run this and deploy again:\n  echo '{\"apiVersion\": \"v1\", \"kind\": \"ConfigMap\", \"metadata\": {\"name\": \"balsa-edge\"}, \
+    \"data\": {\"acmeDirectory\": \"https://acme-v02.api.letsencrypt.org/directory\"}}' | kubectl -n kube-system apply --server-side \
+    --field-manager acme -f -";
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Ca {
+    Configured,
+    Absent,
+    /// The user may not read the setting.
+    Unknown,
+}
+
+pub(super) fn secret<'a>(host: &str, namespace: &str, cluster: &'a Inventory) -> Option<&'a Value> {
+    cluster.get("Secret", namespace, &format!("{host}-tls"))
+}
+
+/// HTTP is redirected only once there is a certificate, so that the site works meanwhile.
+pub(super) fn ingress(host: &Host, routes: &[Route], namespace: &str, ca: Ca, cluster: &Inventory) -> Value {
+    let path = |route: &Route| {
+        let (service, port) = backend(routes, route);
+        json!({"path": route.path, "pathType": "Prefix", "backend": {"service": {"name": service, "port": {"name": port}}}})
+    };
+    let paths = Value::from_iter(routes.iter().filter(|route| route.host == host.name).map(path));
+    let present =
+        cluster.get("Ingress", namespace, &host.name).and_then(|old| old.at("metadata.annotations").as_object());
+    // An annotation that the user added can restrict access.
+    let mut annotations = present.cloned().unwrap_or_default();
+    annotations.retain(|key, _| ![ANNOTATION, REDIRECT, crate::target::DIGEST].contains(&key.as_str()));
+    annotations.insert(HOST.into(), host.written.as_str().into());
+    let secret = secret(&host.name, namespace, cluster);
+    let is_ordered = ca != Ca::Absent && secret.is_none_or(|secret| secret.annotation(ISSUER_ANNOTATION).is_some());
+    for (key, is_set) in [(ANNOTATION, is_ordered), (REDIRECT, secret.is_some())] {
+        annotations.extend(is_set.then(|| (key.into(), "true".into())));
+    }
+    let mut ingress = json!({
+        "apiVersion": "networking.k8s.io/v1", "kind": "Ingress",
+        "metadata": {"namespace": namespace, "name": host.name, "annotations": annotations},
+        "spec": {"ingressClassName": objects::kinds::ingress_class::BUILT_IN, "rules": [{"host": host.name, "http": {"paths": paths}}]},
+    });
+    if is_ordered || secret.is_some() {
+        ingress.set("spec.tls", json!([{"hosts": [host.name], "secretName": format!("{}-tls", host.name)}]));
+    }
+    ingress
+}
+
+/// The message of the latest event of an object with this reason.
+pub(super) fn event<'a>(object: &Value, reason: &str, cluster: &'a Inventory) -> Option<&'a str> {
+    let events = cluster.all("Event", object.text("metadata.namespace"));
+    let own = events
+        .filter(|event| event.at("involvedObject.uid") == object.at("metadata.uid") && event.text("reason") == reason);
+    own.max_by_key(|event| event.text("lastTimestamp")).map(|event| event.text("message"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_certificate_is_ordered_only_from_a_configured_ca_and_never_replaces_the_users() {
+        let check = |ca, secret: Option<Value>| {
+            let metadata = |name, annotations| json!({"namespace": "n", "name": name, "annotations": annotations});
+            let secret =
+                secret.map(|annotations| json!({"kind": "Secret", "metadata": metadata("a.test-tls", annotations)}));
+            let present =
+                json!({"kind": "Ingress", "metadata": metadata("a.test", json!({"own": "kept", REDIRECT: "true"}))});
+            let made =
+                ingress(&"a.test".parse().unwrap(), &[], "n", ca, &secret.into_iter().chain([present]).collect());
+            assert_eq!(made.annotation("own"), Some("kept"));
+            [made.at("spec.tls").is_array(), made.annotation(ANNOTATION).is_some(), made.annotation(REDIRECT).is_some()]
+        };
+        assert_eq!(check(Ca::Absent, None), [false; 3]);
+        assert_eq!(check(Ca::Configured, None), [true, true, false]);
+        assert_eq!(check(Ca::Unknown, Some(json!({ISSUER_ANNOTATION: "x"}))), [true; 3]);
+        assert_eq!(check(Ca::Configured, Some(json!({}))), [true, false, true]);
+    }
+}

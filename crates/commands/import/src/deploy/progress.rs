@@ -1,0 +1,173 @@
+//! Decides whether the version that was written works. Pure.
+
+use crate::compose::release::{VERSION, is_exclusive};
+use crate::inventory::Inventory;
+use crate::pods;
+use crate::readiness::causes::{self, State};
+use objects::compose::Condition;
+use objects::kinds::node::condition;
+use objects::{Value, ValueExt};
+
+/// On a ReplicaSet that a run saw working.
+pub(super) const WORKED: &str = "deploy.balsa.dev/worked";
+/// With the back-off, a program has then had about half a minute to wait for its database.
+const RESTARTS_MAX: u64 = 3;
+
+#[derive(Clone, Debug, PartialEq)]
+pub(super) enum Progress {
+    /// With a warning.
+    Done(Option<String>),
+    Waiting(String),
+    Failed(String),
+}
+
+pub(super) fn version(workload: &Value) -> Option<&str> {
+    workload.at("spec.template").annotation(VERSION)
+}
+
+fn current_pods<'a>(workload: &'a Value, cluster: &'a Inventory) -> impl Iterator<Item = &'a Value> {
+    cluster.all("Pod", workload.text("metadata.namespace")).filter(|pod| {
+        pods::selects(workload.at("spec.selector"), pod)
+            && pod.annotation(VERSION) == version(workload)
+            && pod.at("metadata.deletionTimestamp").is_null()
+    })
+}
+
+fn restarts(pod: &Value) -> u64 {
+    pod.items("status.containerStatuses")
+        .iter()
+        .filter_map(|status| status.at("restartCount").as_u64())
+        .max()
+        .unwrap_or(0)
+}
+
+/// The pod of the current version that best explains a failure.
+pub(super) fn worst_pod<'a>(workload: &'a Value, cluster: &'a Inventory) -> Option<&'a Value> {
+    current_pods(workload, cluster).max_by_key(|pod| (condition(pod, "Ready") != "True", restarts(pod)))
+}
+
+/// A Job's `Ready` means that it runs or has completed.
+pub(super) fn of(wanted: &Value, needed: Condition, cluster: &Inventory) -> Progress {
+    let [kind, namespace, name] = ["kind", "metadata.namespace", "metadata.name"].map(|path| wanted.text(path));
+    let Some(present) = cluster.get(kind, namespace, name) else {
+        let is_known = cluster.knows(kind, namespace);
+        return if is_known {
+            Progress::Failed("it was deleted".into())
+        } else {
+            Progress::Waiting("it cannot be read".into())
+        };
+    };
+    if version(present) != version(wanted) {
+        return Progress::Failed("another command has replaced this version".into());
+    }
+    let has_started = || current_pods(present, cluster).any(|pod| pod.text("status.phase") == "Running");
+    if condition(present, "Complete") == "True" || (needed == Condition::Started && has_started()) {
+        return Progress::Done(None);
+    }
+    let count = |field: &str| present.at("status").at(field).as_u64().unwrap_or(0);
+    let is_available = count("availableReplicas") >= count("replicas")
+        && count("numberAvailable").min(count("updatedNumberScheduled")) >= count("desiredNumberScheduled");
+    let is_crashing = |pod: &Value| {
+        restarts(pod) >= RESTARTS_MAX
+            && pod.items("status.containerStatuses").iter().all(|one| one.at("state.running").is_null())
+    };
+    match causes::of(present, cluster) {
+        Some((State::Failed | State::Stopped, why)) => Progress::Failed(why),
+        Some((State::Waiting, why)) => match worst_pod(present, cluster) {
+            Some(pod) if condition(pod, "Ready") != "True" && !pods::has_finished(pod) => {
+                let why = causes::of_pod(pod, cluster).unwrap_or("its pods are starting".into());
+                if is_crashing(pod) { Progress::Failed(why) } else { Progress::Waiting(why) }
+            }
+            _ => Progress::Waiting(why),
+        },
+        _ if needed == Condition::Complete => Progress::Waiting("it is running".into()),
+        _ if !is_available => Progress::Waiting("its pods are starting".into()),
+        warning => Progress::Done(warning.map(|(_, text)| text)),
+    }
+}
+
+pub(super) fn replica_sets<'a>(workload: &'a Value, cluster: &'a Inventory) -> impl Iterator<Item = &'a Value> {
+    let is_owned = |set: &&Value| {
+        set.items("metadata.ownerReferences").iter().any(|owner| owner.at("uid") == workload.at("metadata.uid"))
+    };
+    cluster.all("ReplicaSet", workload.text("metadata.namespace")).filter(is_owned)
+}
+
+/// What has become of the previous version of a failed workload, and how to return to it.
+pub(super) fn rollback(workload: &Value, cluster: &Inventory) -> Option<String> {
+    let [kind, namespace, name] = ["kind", "metadata.namespace", "metadata.name"].map(|path| workload.text(path));
+    let command = format!("kubectl -n {namespace} rollout undo {}/{name}", kind.to_lowercase());
+    match kind {
+        "Job" => {
+            return Some("A Job has no earlier version. Correct the files, or revert them, and deploy again.".into());
+        }
+        "DaemonSet" => return Some(format!("To return to the previous version, run:\n  {command}")),
+        _ => {}
+    }
+    let earlier = Vec::from_iter(replica_sets(workload, cluster).filter(|set| version(set) != version(workload)));
+    let rank = |set: &&Value| {
+        Some((set.label(WORKED).is_some(), set.annotation("deployment.kubernetes.io/revision")?.parse::<u64>().ok()?))
+    };
+    let (_, revision) = earlier.iter().filter_map(rank).max()?;
+    let state = if earlier.iter().any(|set| set.at("status.readyReplicas").as_u64() > Some(0)) {
+        "The previous version is still serving."
+    } else if is_exclusive(workload.at("spec.template.spec")) {
+        "The previous version was stopped first, because two versions must not share its volume or ports."
+    } else {
+        "No earlier version is ready."
+    };
+    Some(format!("{state} To roll back, run:\n  {command} --to-revision={revision}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use objects::json;
+
+    fn workload(kind: &str, version: &str, status: Value) -> Value {
+        let template = json!({"metadata": {"annotations": {VERSION: version}}});
+        json!({"apiVersion": "apps/v1", "kind": kind, "metadata": {"namespace": "n", "name": "web", "uid": "u"}, "spec": {"replicas": 1, "selector": {}, "template": template}, "status": status})
+    }
+
+    #[test]
+    fn only_the_new_versions_crashes_end_the_wait() {
+        let deployment = workload("Deployment", "new", json!({}));
+        let progress = |version: &str, n_restarts: u8| {
+            let status =
+                json!({"containerStatuses": [{"restartCount": n_restarts, "state": {"terminated": {"exitCode": 2}}}]});
+            let pod = json!({"kind": "Pod", "metadata": {"namespace": "n", "annotations": {VERSION: version}}, "status": status});
+            of(&deployment, Condition::Ready, &Inventory::from_iter([deployment.clone(), pod]))
+        };
+        assert!(matches!(progress("new", 3), Progress::Failed(why) if why.contains("exited with 2")));
+        assert!(matches!([progress("new", 2), progress("old", 9)], [Progress::Waiting(_), Progress::Waiting(_)]));
+    }
+
+    #[test]
+    fn a_ready_workload_is_done_once_it_is_available_in_this_version() {
+        let progress = |version, available: u8| {
+            let status =
+                json!({"replicas": 1, "updatedReplicas": 1, "readyReplicas": 1, "availableReplicas": available});
+            of(
+                &workload("Deployment", "new", Value::Null),
+                Condition::Ready,
+                &Inventory::from_iter([workload("Deployment", version, status)]),
+            )
+        };
+        let found = [progress("new", 1), progress("new", 0), progress("old", 1)];
+        assert!(matches!(found, [Progress::Done(None), Progress::Waiting(_), Progress::Failed(_)]), "{found:?}");
+    }
+
+    #[test]
+    fn a_rollback_skips_the_versions_that_never_worked() {
+        let set = |(revision, worked): (&str, Option<&str>)| {
+            let mut set = workload("ReplicaSet", revision, Value::Null);
+            let annotations = json!({"deployment.kubernetes.io/revision": revision});
+            set["metadata"] = json!({"namespace": "n", "name": revision, "ownerReferences": [{"uid": "u"}], "annotations": annotations, "labels": {WORKED: worked}});
+            set
+        };
+        let cluster =
+            Inventory::from_iter([("1", Some("true")), ("2", Some("true")), ("3", None), ("4", None)].map(set));
+        let advice = rollback(&workload("Deployment", "4", Value::Null), &cluster).unwrap();
+        assert!(advice.ends_with("kubectl -n n rollout undo deployment/web --to-revision=2"), "{advice}");
+    }
+}
