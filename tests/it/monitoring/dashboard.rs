@@ -63,6 +63,31 @@ fn a_shell_runs_commands(browser: &mut Browser) {
     browser.run("document.querySelector('#shell').close()");
 }
 
+fn the_front_page_lists_broken_routes_and_backups(cluster: &Cluster, browser: &mut Browser) {
+    let rules = json!([{"host": "a.example"}]);
+    let login =
+        json!({"nginx.ingress.kubernetes.io/auth-type": "basic", "nginx.ingress.kubernetes.io/auth-secret": "none"});
+    cluster.put("Ingress", "closed", json!({"metadata": {"annotations": login}, "spec": {"rules": rules}}));
+    cluster.put("Ingress", "plain", json!({"spec": {"rules": rules, "tls": [{"secretName": "absent"}]}}));
+    cluster.put("Service", "empty", json!({"spec": {"selector": {"app": "none"}, "ports": [{"port": 80}]}}));
+    cluster.put("Service", "pending", json!({"spec": {"type": "LoadBalancer", "ports": [{"port": 22}]}}));
+    let failed = json!({"metadata": {"namespace": "kube-system"}, "data": {"by": "master-1", "failure": "disk full"}});
+    cluster.put("ConfigMap", "balsa-backups", failed);
+    open(browser, "cluster", "master-1: disk full");
+    for (name, status) in [
+        ("closed", "Closed"),
+        ("plain", "No certificate"),
+        ("empty", "No endpoints"),
+        ("pending", "No address"),
+        ("crashing", "All pods fail"),
+    ] {
+        browser.wait_until(&format!(
+            "[...document.querySelectorAll('tr')].some((row) => row.textContent.includes('default/{name}{status}'))"
+        ));
+    }
+    browser.capture("problems");
+}
+
 pub(super) fn shows_and_changes_the_cluster(cluster: &Cluster) {
     cluster.put(
         "Deployment",
@@ -138,6 +163,7 @@ pub(super) fn shows_and_changes_the_cluster(cluster: &Cluster) {
     a_previous_log_is_two_clicks_from_the_front_page(browser);
     a_secret_is_hidden_until_asked_for(browser);
     a_shell_runs_commands(browser);
+    the_front_page_lists_broken_routes_and_backups(cluster, browser);
 
     browser.run("location.hash = '#/cluster'");
     let old = cluster.leader();

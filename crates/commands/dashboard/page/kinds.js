@@ -124,8 +124,9 @@ const KINDS = new Map(Object.entries(/** @type {Record<string, [string, Columns]
     Address: (service) => [service.spec.clusterIP ?? service.spec.externalName, external(service)].filter(Boolean).join(", "),
     Ports: ({ spec }) => (spec.ports ?? []).map((/** @type {Item} */ port) => `${port.port}${port.nodePort ? ":" + port.nodePort : ""}/${port.protocol}`).join(", "),
     Endpoints: endpoints,
+    Status: status,
   }],
-  ingresses: ["Ingresses", { Rules: ingressRules, Address: external }],
+  ingresses: ["Ingresses", { Rules: ingressRules, Address: external, Status: status }],
   gateways: ["Gateways", { Status: status, Address: external }],
   httproutes: ["HTTPRoutes", ROUTE], grpcroutes: ["GRPCRoutes", ROUTE], tlsroutes: ["TLSRoutes", ROUTE], tcproutes: ["TCPRoutes", ROUTE], udproutes: ["UDPRoutes", ROUTE],
   persistentvolumeclaims: ["Claims", {

@@ -12,7 +12,7 @@ import { age, element, link, muted, section, state, table, tiles } from "./view.
 
 const PROBLEMS_PER_KIND = 15;
 /** The kinds whose problems the front page lists. */
-const WATCHED = { nodes: "Node", deployments: "Deployment", statefulsets: "StatefulSet", daemonsets: "DaemonSet", jobs: "Job", pods: "Pod", persistentvolumeclaims: "Claim", secrets: "Secret" };
+const WATCHED = { nodes: "Node", deployments: "Deployment", statefulsets: "StatefulSet", daemonsets: "DaemonSet", jobs: "Job", pods: "Pod", services: "Service", ingresses: "Ingress", persistentvolumeclaims: "Claim", secrets: "Secret" };
 
 /** The resources of each tab. The first is shown even if it has no objects. @type {Map<string, string[]>} */
 export const TABS = new Map(Object.entries({
@@ -33,14 +33,26 @@ async function problemsOf(resource, kind, filter) {
   return { kind, resource, listed: await Promise.all(listed), nMore: page.total - page.rows.length };
 }
 
-/** @param {Filter} filter */
-async function problems(filter) {
+/** What the masters report of backups and image layers. @param {Item} status */
+function clusterProblems({ backup, registry }) {
+  const all = [
+    [backup?.failure, "Scheduled backups", "Backup failed", `${backup?.by}: ${backup?.failure}`],
+    [backup?.overdue, "Scheduled backups", "Backup overdue", "the last one is older than twice the interval"],
+    [registry?.missing, "Image registry", "Layers missing", `no reachable master has ${registry?.missing} layers; see balsa image list -A`],
+    [registry?.underReplicated, "Image registry", "Too few copies", `${registry?.underReplicated} layers are not on a majority of the masters`],
+  ];
+  return all.filter(([isFound]) => isFound).map(([, name, label, reason]) => ({ kind: "Cluster", name, shown: state("bad", label), reason, object: /** @type {Item} */ ({ metadata: {} }) }));
+}
+
+/** @param {Filter} filter @param {Item} status */
+async function problems(filter, status) {
   const watched = Object.entries(WATCHED);
   const results = await Promise.allSettled(watched.map(([resource, kind]) => problemsOf(resource, kind, filter)));
   const found = results.flatMap((result) => (result.status === "fulfilled" ? [result.value] : []));
   const unchecked = watched.filter((_, at) => results[at].status === "rejected").map(([resource]) => resource);
-  const [listed, total] = [found.flatMap((one) => one.listed), found.reduce((sum, one) => sum + one.listed.length + one.nMore, 0)];
-  const more = found.filter((one) => one.nMore).map(({ kind, resource, nMore }) => element("a", { href: `#/${resource}?${resource}.sort=Status` }, `${nMore} more ${kind}s`));
+  const listed = [...clusterProblems(status), ...found.flatMap((one) => one.listed)];
+  const total = found.reduce((sum, one) => sum + one.nMore, listed.length);
+  const more = found.filter((one) => one.nMore).map(({ kind, resource, nMore }) => element("a", { href: `#/${resource}?${resource}.sort=Status` }, `${nMore} more ${kind === "Ingress" ? "Ingresses" : `${kind}s`}`));
   const content = total === 0 ? (unchecked.length ? state("warn", "The check is incomplete") : state("good", "No problems found")) : table(listed, {
     Kind: (one) => one.kind, Name: (one) => one.name, Status: (one) => one.shown, Reason: (one) => one.reason, Age: (one) => age(one.object.metadata.creationTimestamp),
   });
@@ -68,7 +80,7 @@ async function cluster(filter) {
   if (!("error" in status) && !status.leader) return [tiles({ Leader: state("bad", "None"), Term: status.term }), section("Masters", masters(status))];
   /** @param {string} resource */
   const ready = (resource) => rows(resource, { namespace: filter.namespace, limit: "0" }).then(({ good, total }) => link(`${good}/${total}`, resource), () => "Unknown");
-  const [found, nodes, pods, nodeList] = await Promise.all([problems(filter), ready("nodes"), ready("pods"), listing("nodes", { search: filter.search }, true)]);
+  const [found, nodes, pods, nodeList] = await Promise.all([problems(filter, status), ready("nodes"), ready("pods"), listing("nodes", { search: filter.search }, true)]);
   const raft = "error" in status ? undefined : { Leader: status.leader, Term: status.term, Revision: status.revision, "Masters that may fail": status.margin === null ? "Unknown" : Math.max(status.margin, 0) };
   return [tiles({ ...raft, "Nodes ready": nodes, "Pods ready": pods }), found, section("Masters", masters(status)), ...nodeList];
 }

@@ -4,6 +4,7 @@
 //! the fragment of its URL and sends in a header that no other origin may set.
 
 mod mirror;
+mod related;
 mod rows;
 mod shell;
 mod summary;
@@ -111,7 +112,12 @@ impl Dashboard {
             Err(error) => return failure(StatusCode::BAD_GATEWAY, &format!("{error:#}")),
         };
         let group = object.text("apiVersion").rsplit_once('/').map_or("", |(group, _)| group);
-        let summary = summary::of(group, path.rsplit('/').nth(1).unwrap_or(""), &object);
+        let resource = path.rsplit('/').nth(1).unwrap_or("");
+        let related = self.mirrors.related(group, resource, object.text("metadata.namespace")).await;
+        let summary = match (related, rows::Row::of(group, resource, object.to_string().as_bytes())) {
+            (Some(related), Ok(row)) => related.summary(resource, &row),
+            _ => summary::of(group, resource, &object),
+        };
         object.remove_at("metadata.managedFields");
         if (object.text("apiVersion"), object.text("kind")) == ("v1", "Secret") {
             rows::hide_values(&mut object);

@@ -1,5 +1,6 @@
 //! Copies of the kinds that the page shows. Each follows a watch, so a refresh costs the masters nothing.
 
+use crate::related::{self, Related};
 use crate::rows::{Query, Row};
 use cli_support::connection::{cluster, objects_client};
 use client::Access;
@@ -167,15 +168,38 @@ impl Mirrors {
         health.unwrap_or(Ok(())).map(|()| mirror)
     }
 
-    /// One page as JSON. A user who cannot list all namespaces gets a mirror of the chosen one.
-    pub(crate) async fn page(&self, kind: Kind, query: &Query) -> Result<String, Failure> {
-        let mirror = match self.ready(kind.clone()).await {
-            Err(failure) if failure.code == Code::PermissionDenied && !query.namespace.is_empty() => {
-                self.ready(Kind { namespace: query.namespace.clone(), ..kind }).await?
+    /// A user who cannot list all namespaces gets a mirror of the chosen one.
+    async fn ready_in(&self, kind: Kind, namespace: &str) -> Result<Arc<Mirror>, Failure> {
+        match self.ready(kind.clone()).await {
+            Err(failure) if failure.code == Code::PermissionDenied && !namespace.is_empty() => {
+                self.ready(Kind { namespace: namespace.into(), ..kind }).await
             }
-            other => other?,
-        };
-        let rows = mirror.rows.lock();
+            other => other,
+        }
+    }
+
+    /// `None` if the summaries of the resource depend on no other.
+    pub(crate) async fn related(&self, group: &str, resource: &str, namespace: &str) -> Option<Related> {
+        let mut found = None;
+        for &(group, resource) in related::needed_by(group, resource) {
+            let kind =
+                Kind { group: group.into(), version: "v1".into(), resource: resource.into(), namespace: String::new() };
+            let related = found.get_or_insert_with(Related::default);
+            if let Ok(mirror) = self.ready_in(kind, namespace).await {
+                related.add(resource, mirror.rows.lock().values());
+            }
+        }
+        found
+    }
+
+    /// One page as JSON.
+    pub(crate) async fn page(&self, kind: Kind, query: &Query) -> Result<String, Failure> {
+        let mirror = self.ready_in(kind.clone(), &query.namespace).await?;
+        let related = self.related(&kind.group, &kind.resource, &query.namespace).await;
+        let mut rows = mirror.rows.lock();
+        if let Some(related) = related {
+            rows.values_mut().for_each(|row| row.summary = related.summary(&kind.resource, row));
+        }
         Ok(serde_json::to_string(&query.run(rows.values(), cli_support::now())).unwrap_or_default())
     }
 }

@@ -1,10 +1,12 @@
 //! Searches and sorts the objects of one kind, so that the browser receives only one page of them. Pure.
 
 use crate::summary::{self, Summary, Tone};
-use objects::{Timestamp, Value, ValueExt};
-use serde::Serialize;
+use objects::selector::{Labels, Selector};
+use objects::{Key, Record, Revision, Timestamp, Value, ValueExt, registry};
+use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use std::cmp::Ordering;
+use std::sync::Arc;
 
 const PAGE_MAX: usize = 500;
 
@@ -23,7 +25,15 @@ pub(crate) struct Row {
     /// In lower case.
     #[serde(skip)]
     searched: String,
-    summary: Summary,
+    #[serde(skip)]
+    pub(crate) labels: Arc<Labels>,
+    /// A Secret or an IngressClass, complete, for reading Ingresses as the proxy does.
+    #[serde(skip)]
+    pub(crate) record: Option<Arc<Record>>,
+    /// The summary without what `related` adds.
+    #[serde(skip)]
+    pub(crate) own: Summary,
+    pub(crate) summary: Summary,
     object: Box<RawValue>,
 }
 
@@ -36,6 +46,10 @@ pub(crate) fn hide_values(secret: &mut Value) {
 }
 
 impl Row {
+    pub(crate) fn value(&self) -> Value {
+        serde_json::from_str(self.object.get()).unwrap_or_default()
+    }
+
     pub(crate) fn of(group: &str, resource: &str, json: &[u8]) -> serde_json::Result<Row> {
         let mut object: Value = serde_json::from_slice(json)?;
         let summary = summary::of(group, resource, &object);
@@ -60,7 +74,18 @@ impl Row {
         let time = ["lastTimestamp", "eventTime", "metadata.creationTimestamp"]
             .iter()
             .find_map(|path| object.at(path).as_str());
+        let kind = match (group, resource) {
+            ("", "secrets") => Some(registry::SECRET),
+            ("networking.k8s.io", "ingressclasses") => Some(registry::INGRESS_CLASS),
+            _ => None,
+        };
+        let record = kind.and_then(|kind| {
+            Record::restore(Key::new(kind, &namespace, &name), Revision(0), json.to_vec().into()).ok()
+        });
         Ok(Row {
+            labels: Labels::deserialize(object.at("metadata.labels")).unwrap_or_default().into(),
+            record: record.map(Arc::new),
+            own: summary.clone(),
             searched: format!(
                 "{namespace}/{name} {node} {} {} {}",
                 object.text("status.podIP"),
@@ -95,6 +120,8 @@ pub(crate) struct Query {
     words: Vec<String>,
     node: String,
     parents: Vec<String>,
+    /// An invalid selector matches nothing.
+    selector: Option<Result<Selector, String>>,
     only_problems: bool,
     sort: Sort,
     is_reversed: bool,
@@ -119,6 +146,7 @@ impl Query {
                 ("search", _) => query.words = value.to_lowercase().split_whitespace().map(String::from).collect(),
                 ("node", _) => query.node = value.into(),
                 ("parents", _) => query.parents = value.split(',').map(String::from).collect(),
+                ("selector", _) => query.selector = Some(Selector::parse(&value)),
                 ("problems", "true") => query.only_problems = true,
                 ("reverse", "true") => query.is_reversed = true,
                 ("sort", "Status") => query.sort = Sort::Status,
@@ -138,6 +166,7 @@ impl Query {
             && (self.node.is_empty() || row.node == self.node)
             && (!self.only_problems || row.summary.problem_from.is_some_and(|from| from <= now))
             && (self.parents.is_empty() || row.parents.iter().any(|parent| self.parents.contains(parent)))
+            && self.selector.as_ref().is_none_or(|parsed| parsed.as_ref().is_ok_and(|one| one.matches(&row.labels)))
             && self.words.iter().all(|word| row.searched.contains(word))
     }
 

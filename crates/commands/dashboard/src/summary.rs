@@ -34,9 +34,14 @@ pub(crate) struct Summary {
 }
 
 impl Summary {
-    fn of(tone: Tone, status: &str, reason: &str) -> Summary {
+    pub(crate) fn of(tone: Tone, status: &str, reason: &str) -> Summary {
         let problem_from = (tone == Tone::Bad).then_some(Timestamp(0));
         Summary { tone, status: status.into(), reason: reason.into(), problem_from, ..Summary::default() }
+    }
+
+    /// A problem that can end by itself.
+    pub(crate) fn waiting(status: &str, reason: &str) -> Summary {
+        Summary { problem_from: Some(Timestamp(0)), ..Summary::of(Tone::Warn, status, reason) }
     }
 
     /// A state that is a problem only if it lasts.
@@ -93,7 +98,7 @@ fn pod(pod: &Value) -> Summary {
     } else if phase == "Failed" {
         Summary::of(Tone::Bad, phase, pod.text("status.message"))
     } else if let Some(waiting) = condition(pod, "PodScheduled", "False") {
-        Summary { problem_from: Some(Timestamp(0)), ..Summary::of(Tone::Warn, "Pending", waiting.text("message")) }
+        Summary::waiting("Pending", waiting.text("message"))
     } else if condition(pod, "Ready", "True").is_some() {
         Summary::of(Tone::Good, "Running", "")
     } else if phase == "Running" {
@@ -159,11 +164,29 @@ fn node(node: &Value) -> Summary {
 }
 
 fn claim(claim: &Value) -> Summary {
+    let backup = objects::volumes::backup::Status::of(claim);
     match claim.text("status.phase") {
+        "Bound" if !backup.error.is_empty() => Summary::of(Tone::Bad, "Backup failed", &backup.error),
+        "Bound" if !backup.check_error.is_empty() => Summary::of(Tone::Bad, "Backup check failed", &backup.check_error),
         "Bound" => Summary::of(Tone::Good, "Bound", ""),
         "Lost" => Summary::of(Tone::Bad, "Lost", "its volume no longer exists"),
-        _ => Summary { problem_from: Some(Timestamp(0)), ..Summary::of(Tone::Warn, "Unbound", "") },
+        _ => Summary::waiting("Unbound", ""),
     }
+}
+
+/// `related` checks the endpoints of a Service that is `Good`.
+fn service(service: &Value) -> Summary {
+    let (ty, selector) = (service.text("spec.type"), service.at("spec.selector").as_object());
+    if ty == "LoadBalancer" && service.items("status.loadBalancer.ingress").is_empty() {
+        return Summary::waiting("No address", "");
+    }
+    let has_pods = ty != "ExternalName" && selector.is_some_and(|labels| !labels.is_empty());
+    Summary::of(if has_pods { Tone::Good } else { Tone::Muted }, "", "")
+}
+
+fn endpoint_slice(slice: &Value) -> Summary {
+    let is_ready = slice.items("endpoints").iter().any(|endpoint| endpoint.at("conditions.ready") != false);
+    Summary::of(if is_ready { Tone::Good } else { Tone::Muted }, "", "")
 }
 
 fn certificate(secret: &Value) -> Option<Summary> {
@@ -194,6 +217,8 @@ pub(crate) fn of(group: &str, resource: &str, object: &Value) -> Summary {
         ("", "pods") => pod(object),
         ("", "nodes") => node(object),
         ("", "persistentvolumeclaims") => claim(object),
+        ("", "services") => service(object),
+        ("discovery.k8s.io", "endpointslices") => endpoint_slice(object),
         ("", "secrets") => certificate(object).unwrap_or_default(),
         ("", "events") => {
             let tone = if object.text("type") == "Warning" { Tone::Warn } else { Tone::Muted };
@@ -251,5 +276,12 @@ mod tests {
         let expected = format!("Certificate: valid until 1970-01-05T00:00:00Z Some({})", 3 * 86_400);
         assert_eq!(check("secrets", &format!("data: {{tls.crt: {pem}}}")), expected);
         assert_eq!(check("secrets", "data: {tls.crt: AAAA}"), ":  None");
+    }
+
+    #[test]
+    fn a_failed_backup_is_a_problem_of_its_claim() {
+        let claim =
+            r#"{metadata: {annotations: {balsa.dev/backup-status: '{"error": "denied"}'}}, status: {phase: Bound}}"#;
+        assert_eq!(check("persistentvolumeclaims", claim), "Backup failed: denied Some(0)");
     }
 }
