@@ -88,6 +88,17 @@ fn the_front_page_lists_broken_routes_and_backups(cluster: &Cluster, browser: &m
     browser.capture("problems");
 }
 
+fn a_pod_is_deleted_from_the_page_of_its_service(cluster: &Cluster, browser: &mut Browser) {
+    let pods = || cluster.json(&["get", "pods", "-l", "app=web"]).to_string();
+    open(browser, "services/default/web", "app=web");
+    let questions = browser.run("[...document.querySelectorAll('button[title^=Delete]')].map((one) => one.title)");
+    let [Value::String(question)] = &questions.as_array().unwrap()[..] else { panic!("{questions}") };
+    let name = question.trim_start_matches("Delete the pod default/").trim_end_matches('?');
+    assert!(pods().contains(name), "{question}");
+    press(browser, question, 0);
+    cluster.wait("the pod to be deleted", PATIENCE, || !pods().contains(name));
+}
+
 pub(super) fn shows_and_changes_the_cluster(cluster: &Cluster) {
     cluster.put(
         "Deployment",
@@ -163,6 +174,7 @@ pub(super) fn shows_and_changes_the_cluster(cluster: &Cluster) {
     a_previous_log_is_two_clicks_from_the_front_page(browser);
     a_secret_is_hidden_until_asked_for(browser);
     a_shell_runs_commands(browser);
+    a_pod_is_deleted_from_the_page_of_its_service(cluster, browser);
     the_front_page_lists_broken_routes_and_backups(cluster, browser);
 
     browser.run("location.hash = '#/cluster'");

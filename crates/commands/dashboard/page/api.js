@@ -86,6 +86,12 @@ function patch(resource, { metadata }, body, type = "merge-patch", subresource =
 /** @param {string} resource @param {Item} item @param {number} replicas */
 export const scale = (resource, item, replicas) => patch(resource, item, { spec: { replicas } }, "merge-patch", "/scale");
 
+/** The UID protects a replacement with the same name. @param {Item} pod */
+export function deletePod({ metadata }) {
+  const options = { method: "DELETE", body: JSON.stringify({ preconditions: { uid: metadata.uid } }) };
+  return text(url("pods", metadata.namespace, metadata.name), options, { "content-type": "application/json" });
+}
+
 /** @param {Item} node @param {boolean} unschedulable */
 export const cordon = (node, unschedulable) => patch("nodes", node, { spec: { unschedulable } });
 

@@ -92,6 +92,13 @@ async function workload(resource, item) {
   return [...(await owned("pods", [item, ...all])), section("Revisions", shown)];
 }
 
+/** @type {Parts} */
+async function service(_, { metadata, spec }) {
+  const selector = Object.entries(spec.selector ?? {}).map(([key, value]) => `${key}=${value}`).join(",");
+  if (!selector) return [section("Selector", muted("None"))];
+  return [section("Selector", selector), ...(await listing("pods", { namespace: metadata.namespace, selector }))];
+}
+
 /** @param {string} encoded */
 const decode = (encoded) => new TextDecoder().decode(Uint8Array.from(atob(encoded), (letter) => letter.charCodeAt(0)));
 /** @param {[string, string][]} entries */
@@ -108,7 +115,7 @@ async function secret(resource, { metadata, data }) {
 
 /** @type {Map<string, Parts>} */
 const PARTS = new Map(Object.entries(/** @type {Record<string, Parts>} */ ({
-  pods: pod, deployments: workload, statefulsets: workload, daemonsets: workload, secrets: secret,
+  pods: pod, deployments: workload, statefulsets: workload, daemonsets: workload, secrets: secret, services: service,
   replicasets: (_, item) => owned("pods", [item]),
   jobs: (_, item) => owned("pods", [item]),
   cronjobs: (_, item) => owned("jobs", [item]),

@@ -1,7 +1,7 @@
 // @ts-check
 // The title, the columns and the actions of each kind.
 
-import { cordon, keyOf, resourceOf, restart, rollBack, rows, scale, usage } from "./api.js";
+import { cordon, deletePod, keyOf, resourceOf, restart, rollBack, rows, scale, usage } from "./api.js";
 import { age, buttons, chart, element, lines, link, muted, progress, quantity, state } from "./view.js";
 
 /** @typedef {import("./api.js").Item} Item */
@@ -103,7 +103,10 @@ const KINDS = new Map(Object.entries(/** @type {Record<string, [string, Columns]
       return buttons({ [verb]: { question: `${verb} ${node.metadata.name}?`, run: () => cordon(node, !node.spec.unschedulable) } });
     },
   }],
-  pods: ["Pods", { Status: status, Restarts: (_, { summary }) => summary.restarts, Node: ({ spec }) => objectLink("nodes", "", spec.nodeName), ...charts("pods") }],
+  pods: ["Pods", {
+    Status: status, Restarts: (_, { summary }) => summary.restarts, Node: ({ spec }) => objectLink("nodes", "", spec.nodeName), ...charts("pods"),
+    "": (pod) => buttons({ Delete: { question: `Delete the pod ${keyOf(pod)}?${pod.metadata.ownerReferences?.length ? "" : " No controller replaces it."}`, run: () => deletePod(pod) } }),
+  }],
   deployments: ["Deployments", workload("deployments")],
   statefulsets: ["StatefulSets", workload("statefulsets")],
   daemonsets: ["DaemonSets", workload("daemonsets")],

@@ -91,7 +91,8 @@ impl Dashboard {
         ([(header::CONTENT_TYPE, "application/json")], document.to_string()).into_response()
     }
 
-    /// Every change that the page makes is an idempotent patch, so any request can be repeated on the next server.
+    /// Every change that the page makes is an idempotent patch or a deletion by UID, so any request can be repeated
+    /// on the next server.
     async fn forward(&self, request: Request<Body>, path: &str) -> Response {
         let (head, body) = request.into_parts();
         let Ok(body) = axum::body::to_bytes(body, PATCH_BYTES_MAX).await else {
@@ -172,6 +173,7 @@ impl Dashboard {
                 (PLAIN, json!({"namespace": self.access.namespace}).to_string()).into_response()
             }
             (&Method::GET | &Method::PATCH, "/cluster") => self.forward(request, path).await,
+            (&Method::DELETE, "/cluster") if is_pod(path) => self.forward(request, path).await,
             (&Method::GET, "/object") => self.object(path).await,
             (&Method::GET, "/rows") => {
                 let (kind, query) = path.split_once('?').unwrap_or((path, ""));
@@ -181,6 +183,12 @@ impl Dashboard {
             _ => failure(StatusCode::NOT_FOUND, "not found"),
         }
     }
+}
+
+/// The page deletes only single pods.
+fn is_pod(path: &str) -> bool {
+    let segments = Vec::from_iter(path.split('/'));
+    !path.contains('?') && matches!(segments[..], ["", "api", "v1", "namespaces", _, "pods", name] if !name.is_empty())
 }
 
 /// The first three segments of an absolute path.
