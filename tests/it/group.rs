@@ -213,6 +213,10 @@ impl Group {
         self.log(name)
     }
 
+    pub(crate) fn pid(&self, name: &str) -> u32 {
+        self.processes.lock().unwrap()[name].id()
+    }
+
     pub(crate) fn wipe(&self, name: &str) {
         std::fs::remove_dir_all(self.path(name)).unwrap();
     }

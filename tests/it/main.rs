@@ -16,6 +16,7 @@ mod group;
 mod grpc;
 mod hosts;
 mod house;
+mod images;
 mod kills;
 mod kubectl;
 mod lifecycle;

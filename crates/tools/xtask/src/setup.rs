@@ -111,7 +111,7 @@ fn has_python_grpc() -> bool {
 fn missing(purpose: Purpose) -> Vec<(Purpose, &'static str)> {
     let busybox = || Path::new("/bin/busybox").exists();
     let has = |path: &str| Path::new(path).exists();
-    let table: [(Purpose, bool, &[&str]); 26] = [
+    let table: [(Purpose, bool, &[&str]); 27] = [
         (Purpose::Build, has_libclang(), &["libclang-dev"]),
         (Purpose::Build, exists("g++"), &["g++"]),
         (Purpose::Run, exists("containerd") && exists("ctr"), &["containerd"]),
@@ -147,6 +147,7 @@ fn missing(purpose: Purpose) -> Vec<(Purpose, &'static str)> {
         (Purpose::Test, exists("prometheus") && exists("promtool"), &["prometheus"]),
         (Purpose::Test, exists("restic") && has("/usr/sbin/mkfs.xfs"), &["restic", "xfsprogs", "e2fsprogs"]),
         (Purpose::Test, exists("pebble"), &["pebble"]),
+        (Purpose::Test, exists("buildah") && exists("skopeo") && exists("openssl"), &["buildah", "skopeo", "openssl"]),
         (Purpose::Test, exists("faketime") && exists("jq"), &["faketime", "jq"]),
         (Purpose::Test, exists("systemd-analyze"), &["systemd"]),
         (Purpose::Test, exists("curl") && exists("man"), &["curl", "man-db"]),
