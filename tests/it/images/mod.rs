@@ -1,5 +1,6 @@
 //! The built-in registry and `balsa deploy`, with skopeo, buildah and curl.
 
+mod deploy;
 mod masters;
 mod pods;
 

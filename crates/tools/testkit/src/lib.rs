@@ -45,3 +45,33 @@ pub fn is_soak() -> bool {
 pub fn repetitions<T>(short: T, soak: T) -> T {
     if is_soak() { soak } else { short }
 }
+
+/// Writes the build context of an image that serves `page` on port 8080.
+pub fn write_site(directory: &std::path::Path, page: &str) -> std::io::Result<()> {
+    const DOCKERFILE: &str = r#"FROM scratch
+COPY busybox /
+EXPOSE 8080
+CMD ["/busybox", "sh", "-c", "trap exit TERM; echo started; /busybox httpd -f -p 8080 -h /www & wait"]
+COPY index.html /www/
+"#;
+    if !directory.join("busybox").exists() {
+        std::fs::create_dir_all(directory)?;
+        std::fs::copy("/bin/busybox", directory.join("busybox"))?;
+    }
+    std::fs::write(directory.join("Dockerfile"), DOCKERFILE)?;
+    std::fs::write(directory.join("index.html"), page)
+}
+
+/// The environment with which `balsa deploy` uses buildah, and buildah keeps its images in `directory`.
+pub fn builder_environment(directory: &std::path::Path) -> std::io::Result<[(&'static str, String); 3]> {
+    let (root, config) = (directory.display(), directory.join("storage.conf"));
+    std::fs::write(
+        &config,
+        format!("[storage]\ndriver = 'vfs'\ngraphroot = '{root}/images'\nrunroot = '{root}/images/run'\n"),
+    )?;
+    Ok([
+        ("BALSA_BUILDER", "buildah".into()),
+        ("BUILDAH_ISOLATION", "chroot".into()),
+        ("CONTAINERS_STORAGE_CONF", config.display().to_string()),
+    ])
+}

@@ -44,6 +44,7 @@ const LONG: &[(&str, &str)] = &[
     ("tests", "grpc::the_go_example"),
     ("tests", "grpc::the_python_example"),
     ("tests", "hosts::"),
+    ("tests", "images::deploy"),
     ("tests", "images::masters"),
     ("tests", "kills::"),
     ("tests", "lifecycle::a_cluster_is_filled"),
