@@ -25,7 +25,8 @@ for word; do case $word in *.deb) dpkg-deb --fsys-tarfile "$word" | tar -x --kee
 /// Stands in for systemd: runs a unit's ExecStart, and stops it as KillMode=process does.
 const SYSTEMCTL: &str = r#"#!/bin/sh
 set -e
-for unit; do :; done
+verb=$1; shift
+if [ "$1" = --now ]; then verb="$verb --now"; shift; fi
 running() { kill -0 "$(cat "/run/$unit.pid" 2>/dev/null)" 2>/dev/null; }
 stop() {
     if running; then kill "$(cat "/run/$unit.pid")"; fi
@@ -36,12 +37,14 @@ start() {
     $(sed -n 's/^ExecStart=//p' "/usr/lib/systemd/system/$unit.service") >>"$HOME/$unit.log" 2>&1 </dev/null &
     echo $! >"/run/$unit.pid"
 }
-case "$*" in
-    "start $unit" | "enable --now $unit") start;;
-    "stop $unit" | "disable --now $unit") stop;;
-    "restart $unit") stop; start;;
-    *) exit 2;;
-esac
+for unit; do
+    case $verb in
+        start | "enable --now") start;;
+        stop | "disable --now") stop;;
+        restart) stop; start;;
+        *) exit 2;;
+    esac
+done
 "#;
 
 pub(super) struct Host {

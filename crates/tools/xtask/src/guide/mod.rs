@@ -1,6 +1,7 @@
 //! Runs docs/operations/deploying.md block by block, from the .deb, on hosts whose firewalls allow only the guide's port table.
 //! The runbooks then run on the same cluster.
 
+mod first_project;
 mod hosts;
 mod runbooks;
 
@@ -136,12 +137,17 @@ fn check(dir: &Path, hosts: &mut Vec<Host>, switch: &Host) -> Result<()> {
 
 #[test]
 fn the_deployment_guide_and_runbooks_work() {
-    if !testkit::wanted("the_deployment_guide_and_runbooks_work") {
+    on_hosts("the_deployment_guide_and_runbooks_work", check);
+}
+
+/// Gives `check` a directory and a switch, and removes the hosts that it boots.
+fn on_hosts(test: &str, check: fn(&Path, &mut Vec<Host>, &Host) -> Result<()>) {
+    if !testkit::wanted(test) {
         return;
     }
     if output(std::process::Command::new("sh").args(["-ec", "command -v containerd; unshare --net true"]), "").is_err()
     {
-        return testkit::skip("the_deployment_guide_and_runbooks_work", "needs root and containerd");
+        return testkit::skip(test, "needs root and containerd");
     }
     let (dir, mut hosts) = (setup::new_temp_dir("guide").unwrap(), Vec::new());
     let result = Host::boot(&dir, "switch").and_then(|switch| check(&dir, &mut hosts, &switch));
