@@ -15,7 +15,7 @@ const SYSROOT: &str = "/usr/aarch64-linux-gnu";
 
 pub(crate) fn build(architecture: &str) -> Result<Target> {
     ensure!(architecture == "arm64", "--arch: {architecture} cannot be cross-built; use arm64");
-    setup::prepare_cross(&[("aarch64-linux-gnu-g++", "g++-aarch64-linux-gnu"), ("qemu-aarch64", "qemu-user")])?;
+    setup::prepare_programs(&[("aarch64-linux-gnu-g++", "g++-aarch64-linux-gnu"), ("qemu-aarch64", "qemu-user")])?;
     let libraries = output(Command::new("rustc").args(["--print", "target-libdir", "--target", TRIPLE]), "")?;
     if !Path::new(libraries.trim()).exists() {
         step("installing Rust's arm64 library", "seconds", Command::new("rustup").args(["target", "add", TRIPLE]))?;

@@ -110,11 +110,18 @@ impl Dev {
     /// Runs `work` on a new cluster in a temporary directory, and removes the cluster, also after a failure. The workers
     /// have no upstream DNS server.
     pub(crate) fn temporary<T>(name: &str, work: impl FnOnce(&Dev) -> Result<T>) -> Result<T> {
+        Dev::temporary_with(name, &[], work)
+    }
+
+    /// The same with flags for `dev up`.
+    pub(crate) fn temporary_with<T>(name: &str, flags: &[&str], work: impl FnOnce(&Dev) -> Result<T>) -> Result<T> {
         let parent = crate::setup::new_temp_dir(name)?;
         let (dev, resolv_conf) = (Dev { dir: parent.join("cluster") }, parent.join("resolv.conf"));
         eprintln!("if this is interrupted: {} dev down --dir {}", binary().display(), dev.dir.display());
         std::fs::write(&resolv_conf, "")?;
-        let result = dev.run(&["dev", "up", "--resolv-conf", &resolv_conf.to_string_lossy()]).and_then(|_| work(&dev));
+        let result = dev
+            .run(&[&["dev", "up", "--resolv-conf", &resolv_conf.to_string_lossy()], flags].concat())
+            .and_then(|_| work(&dev));
         let removed = dev.run(&["dev", "down"]).and_then(|_| Ok(std::fs::remove_dir_all(&parent)?));
         result.and_then(|value| removed.map(|()| value))
     }

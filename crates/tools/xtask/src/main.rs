@@ -16,6 +16,7 @@ mod fields;
 #[cfg(test)]
 mod guide;
 mod idle;
+mod images;
 mod kills;
 mod lint;
 mod network;
@@ -72,6 +73,8 @@ cargo xtask bench network [--only PART,...]
                             Services, Ingress and DNS, compared with kube-proxy,
                             nginx, HAProxy and dnsmasq (about 10 min, as root);
                             fails when a target is missed
+cargo xtask bench images    pushes and pulls, compared with docker-registry, and
+                            the time from a changed file to its page (2 min)
 cargo xtask bench storage   writes to a `sized` volume, compared with a plain
                             directory (as root); fails when a target is missed
 cargo xtask bench controllers [--no-kubernetes]
@@ -133,6 +136,7 @@ fn main() -> Result<()> {
         ["bench", "--check", flags @ ..] => check::bench(flags),
         ["bench", "idle"] => idle::bench(),
         ["bench", "network", flags @ ..] => network::bench(flags),
+        ["bench", "images"] => images::bench(),
         ["bench", "storage"] => storage::bench(),
         ["bench", "kills"] => kills::bench("30"),
         ["bench", "kills", n] => kills::bench(n),

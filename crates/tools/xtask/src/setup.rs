@@ -50,8 +50,8 @@ pub(crate) fn prepare(purpose: Purpose) -> Result<Setup> {
     Ok(Setup { rocksdb: None })
 }
 
-/// Installs the packages of a cross build, each given with a program that it contains.
-pub(crate) fn prepare_cross(tools: &[(&str, &str)]) -> Result<()> {
+/// Installs the packages of a cross build or a benchmark, each given with a program that it contains.
+pub(crate) fn prepare_programs(tools: &[(&str, &str)]) -> Result<()> {
     packages(Purpose::Build)?;
     let names: Vec<&str> = tools.iter().filter(|(program, _)| !exists(program)).map(|(_, package)| *package).collect();
     if names.is_empty() {
