@@ -10,6 +10,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
 
 const PROXY_PORTS: [u16; 2] = [80, 443];
+/// The customary names of Traefik's entry points for those ports.
+const PUBLIC_ENTRY_POINTS: [&str; 5] = ["web", "websecure", "web-secure", "http", "https"];
 
 /// `NAME[=SERVICE[:PORT]]`.
 #[derive(Clone, Debug)]
@@ -103,12 +105,24 @@ fn path_of(rule: &str) -> Result<String> {
     Ok(path.unwrap_or("/").into())
 }
 
-/// A route without its login or its list of addresses would be open to all.
-fn require_no_middleware(service: &Value, services: &Services) -> Result<()> {
+fn is_public(entry_point: &str, services: &Services) -> bool {
+    let mut commands =
+        services.values().filter(|one| is_traefik(one)).map(|proxy| proxy.at("command").to_string().to_lowercase());
+    let flags = PROXY_PORTS.map(|port| format!("--entrypoints.{entry_point}.address=:{port}"));
+    PUBLIC_ENTRY_POINTS.contains(&entry_point)
+        || commands.any(|command| command.split(['"', ' ', '\\']).any(|word| flags.iter().any(|flag| flag == word)))
+}
+
+/// A route without its login, its list of addresses or its private port would be open to all.
+fn require_no_restriction(service: &Value, services: &Services) -> Result<()> {
     let defined = Vec::from_iter(services.values().flat_map(|one| traefik_labels(one).into_keys()));
     for (key, names) in traefik_labels(service) {
         let is_restriction = key.starts_with("frontend.") || key.ends_with(".tls.options");
         ensure!(!is_restriction, "the label traefik.{key} cannot be applied");
+        if key.starts_with("http.") && key.ends_with(".entrypoints") {
+            let has_public = names.to_lowercase().split(',').any(|name| is_public(name.trim(), services));
+            ensure!(has_public, "Traefik's entry point {names} may be private");
+        }
         if !key.ends_with(".middlewares") {
             continue;
         }
@@ -180,7 +194,7 @@ fn routes_of(host: &Host, services: &Services) -> Result<BTreeSet<Route>> {
             rules.retain(|rule| names_host(rule, host));
         }
         let paths =
-            require_no_middleware(service, services).and_then(|()| rules.iter().map(|rule| path_of(rule)).collect());
+            require_no_restriction(service, services).and_then(|()| rules.iter().map(|rule| path_of(rule)).collect());
         let mut paths: Vec<String> = paths.map_err(|why| {
             anyhow::anyhow!("services.{name}: {why}; remove that, or deploy with --no-host and write an Ingress with the same effect")
         })?;

@@ -59,6 +59,12 @@ fn a_host_leads_to_the_evident_service_or_is_rejected() {
         ("api: {build: .}, web: {build: .}", "a.test", "could lead to api, web"),
         ("api: {build: .}, web: {build: .}", "a.test=web b.test=api:9", "/ web:8080, / api:9"),
         ("web: {image: n, ports: ['443:8443']}", "a.test", "--host a.test=web:PORT"),
+        ("web: {build: ., labels: [traefik.http.routers.r.entrypoints=inner]}", "a.test", "inner may be private"),
+        (
+            "web: {build: ., labels: [traefik.http.routers.r.entrypoints=in]}, t: {image: traefik, command: ['--entryPoints.in.address=:80']}",
+            "a.test",
+            "/ web:8080",
+        ),
         ("web: {build: .}", "https://a.test", "without a scheme"),
         ("web: {build: .}", "a.test a.test", "two services for one path"),
         (
