@@ -81,6 +81,16 @@ fn traefik_labels(service: &Value) -> BTreeMap<String, String> {
         .collect()
 }
 
+/// Splits a rule at each `||` outside parentheses.
+fn alternatives(rule: &str) -> Vec<String> {
+    let mut depth = 0_i64;
+    let parts = rule.split(|letter| {
+        depth += i64::from(letter == '(') - i64::from(letter == ')');
+        depth == 0 && letter == '|'
+    });
+    parts.filter(|part| !part.is_empty()).map(String::from).collect()
+}
+
 fn rules(service: &Value) -> Vec<String> {
     let labels = traefik_labels(service);
     if labels.get("enable").is_some_and(|flag| !is_true(&flag.as_str().into())) {
@@ -89,7 +99,7 @@ fn rules(service: &Value) -> Vec<String> {
     labels
         .into_iter()
         .filter(|(key, _)| key.starts_with("http.routers.") && key.ends_with(".rule"))
-        .map(|(_, rule)| rule)
+        .flat_map(|(_, rule)| alternatives(&rule))
         .collect()
 }
 
@@ -148,6 +158,10 @@ fn names_host(rule: &str, host: &Host) -> bool {
     rule.split(['`', '"']).any(|word| word.eq_ignore_ascii_case(&host.name))
 }
 
+fn is_built_server(service: &Value) -> bool {
+    !service.at(ARCHITECTURES).is_null() && !tcp_ports(service).is_empty()
+}
+
 /// The services behind a host. Only Traefik's rules can give it several.
 fn choose<'a>(host: &Host, services: &'a Services) -> Result<Vec<(&'a String, &'a Value)>> {
     let having = |is_it: &dyn Fn(&Value) -> bool| {
@@ -161,14 +175,17 @@ fn choose<'a>(host: &Host, services: &'a Services) -> Result<Vec<(&'a String, &'
     if !named.is_empty() {
         return Ok(named);
     }
-    let signs: [fn(&Value) -> bool; 5] = [
-        |service| !rules(service).is_empty(),
-        |service| publishes(service, |port| port == 80),
+    let signs: [fn(&Value) -> bool; 4] = [
+        |service| !rules(service).is_empty() || publishes(service, |port| port == 80),
         |service| !service.at(ARCHITECTURES).is_null() && publishes(service, |_| true),
-        |service| !service.at(ARCHITECTURES).is_null() && !tcp_ports(service).is_empty(),
+        is_built_server,
         |_| true,
     ];
-    let found = signs.iter().map(|sign| having(sign)).find(|found| !found.is_empty()).unwrap_or_default();
+    let mut found = signs.iter().map(|sign| having(sign)).find(|found| !found.is_empty()).unwrap_or_default();
+    // A stock image with a rule for another host can be a tool, such as a database console.
+    if found.iter().all(|(_, one)| !rules(one).is_empty() && !is_built_server(one)) {
+        found.extend(having(&is_built_server));
+    }
     let names = Vec::from_iter(found.iter().map(|(name, _)| name.as_str())).join(", ");
     ensure!(found.len() == 1, "it could lead to {names}; choose one with --host {}=SERVICE", host.name);
     Ok(found)
@@ -246,6 +263,9 @@ impl Model {
         ensure!(
             places.len() == routes.len(),
             "--host: a name has two services for one path; specify --host NAME=SERVICE once"
+        );
+        notes.extend(
+            routes.iter().map(|Route { host, path, service, port }| format!("{host}{path} leads to {service}:{port}")),
         );
         let (services, proxies) =
             (self.document.object("services"), Vec::from_iter(enabled.iter().filter(|(_, one)| is_traefik(one))));

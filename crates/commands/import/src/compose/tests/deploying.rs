@@ -65,6 +65,13 @@ fn a_host_leads_to_the_evident_service_or_is_rejected() {
             "a.test",
             "/ web:8080",
         ),
+        ("web: {image: n, ports: ['80:80']}, tool: {image: t, labels: [RULE']}", "b.test", "could lead to tool, web"),
+        ("web: {build: .}, tool: {image: t, labels: [RULE']}", "b.test", "could lead to tool, web"),
+        (
+            "web: {build: ., labels: [RULE || (Host(`b.test`) && PathPrefix(`/v1`))']}",
+            "a.test b.test",
+            "/ web:8080, /v1 web:8080",
+        ),
         ("web: {build: .}", "https://a.test", "without a scheme"),
         ("web: {build: .}", "a.test a.test", "two services for one path"),
         (
