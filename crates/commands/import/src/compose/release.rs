@@ -3,7 +3,7 @@
 use super::builds::ARCHITECTURES;
 use super::routes::{Route, only, tcp_ports};
 use super::service::Translated;
-use super::{Model, NAME, Options, label, object, running};
+use super::{Model, NAME, Options, earlier_workload, label, object, running};
 use crate::inventory::Inventory;
 use crate::report::Report;
 use anyhow::Result;
@@ -16,6 +16,8 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(crate) const SERVICE: &str = "deploy.balsa.dev/service";
 /// On a pod template: a digest of the rest of it.
 pub(crate) const VERSION: &str = "deploy.balsa.dev/version";
+/// On the workload of a lone Dockerfile that has had a host. Removing the host does not publish its ports.
+const UNPUBLISHED: &str = "deploy.balsa.dev/unpublished";
 /// A pod without a probe must run this long before it counts as working.
 pub(crate) const UNPROBED_SECONDS: u64 = 3;
 /// A stopping pod keeps serving until every node has withdrawn its endpoint.
@@ -45,9 +47,14 @@ pub(crate) fn backend(routes: &[Route], route: &Route) -> (String, String) {
     )
 }
 
+fn is_unpublished(model: &Model, routes: &[Route], cluster: &Inventory) -> bool {
+    let earlier = earlier_workload(cluster, &model.namespace, &model.name);
+    !routes.is_empty() || earlier.is_some_and(|workload| workload.annotation(UNPUBLISHED).is_some())
+}
+
 /// Without `restart`, a service that shows no sign of being a server runs once, as in Docker.
-fn mark_servers(model: &mut Model, routes: &[Route]) {
-    let is_only_dockerfile = model.files.is_empty();
+fn mark_servers(model: &mut Model, routes: &[Route], cluster: &Inventory) {
+    let publishes_exposed = model.files.is_empty() && !is_unpublished(model, routes, cluster);
     let services = model.document.object("services");
     let awaited =
         services.values().flat_map(running::awaited_by).filter(|(_, condition)| *condition != Condition::Complete);
@@ -60,7 +67,7 @@ fn mark_servers(model: &mut Model, routes: &[Route]) {
         if is_routed || (is_server && service.text("restart") != "no") {
             service.set("restart", "always");
         }
-        if is_only_dockerfile && !is_routed {
+        if publishes_exposed {
             service
                 .set("ports", Value::from_iter(tcp_ports(service).iter().map(|port| format!("{0}:{0}", port.target))));
         }
@@ -171,6 +178,9 @@ fn adjust(service: &mut Translated, model: &Model, routes: &[Route], cluster: &I
     // A Dockerfile cannot state the replicas, so `kubectl scale` lasts.
     if model.files.is_empty() {
         workload.remove_at("spec.replicas");
+        if is_unpublished(model, routes, cluster) {
+            workload.object("metadata.annotations").insert(UNPUBLISHED.into(), "true".into());
+        }
     }
     let version = short_digest(workload.at("spec.template"));
     workload.object("spec.template.metadata.annotations").insert(VERSION.into(), version.into());
@@ -185,7 +195,7 @@ pub(crate) fn translate(
     cluster: &Inventory,
     options: &Options,
 ) -> Result<Release> {
-    mark_servers(model, routes);
+    mark_servers(model, routes, cluster);
     let mut dependencies = BTreeMap::new();
     let report = super::translate_with(model, cluster, options, |service| {
         let awaited = service.workload.pointer_mut("/spec/template").map(take_dependencies).unwrap_or_default();

@@ -9,9 +9,26 @@ fn model(files: &[(&str, &str)]) -> Model {
     Model::read_with(&dir.path().join("shop"), Variables::default()).unwrap()
 }
 
-/// Each built image declares the port 8080 and these volumes. Returns the routes as text.
+fn project(services: &str) -> Model {
+    model(&[("compose.yaml", &format!("services: {{{services}}}"))])
+}
+
 fn deployed(services: &str, host: &str, volumes: Value) -> Result<(String, Release)> {
-    let (mut model, options) = (model(&[("compose.yaml", &format!("services: {{{services}}}"))]), Options::default());
+    deployed_to(&Inventory::default(), project(services), host, volumes)
+}
+
+/// Deploys over an earlier release, whose claims are bound by then.
+fn after(earlier: &Release, model: Model) -> Release {
+    let mut objects = Vec::from_iter(earlier.report.entries.iter().filter_map(|entry| entry.object.clone()));
+    for claim in objects.iter_mut().filter(|object| object["kind"] == "PersistentVolumeClaim") {
+        claim.object("metadata.annotations").insert(objects::storage::SELECTED_NODE.into(), "n".into());
+    }
+    deployed_to(&objects.into_iter().collect(), model, "", Value::Null).unwrap().1
+}
+
+/// Each built image declares the port 8080 and these volumes. Returns the routes as text.
+fn deployed_to(cluster: &Inventory, mut model: Model, host: &str, volumes: Value) -> Result<(String, Release)> {
+    let options = Options::default();
     let settings = serde_json::from_value(json!({"ExposedPorts": {"8080/tcp": {}}, "Volumes": volumes}))?;
     for build in model.builds(&options)? {
         model.use_image(&build.service, "built", &settings, &["linux/aarch64".into()]);
@@ -19,7 +36,7 @@ fn deployed(services: &str, host: &str, volumes: Value) -> Result<(String, Relea
     let hosts = host.split_whitespace().map(str::parse).collect::<Result<Vec<_>>>()?;
     let routes = model.route(&hosts, &options, &mut Vec::new())?;
     let shown = Vec::from_iter(routes.iter().map(|route| format!("{} {}:{}", route.path, route.service, route.port)));
-    Ok((shown.join(", "), release::translate(&mut model, &routes, &Inventory::default(), &options)?))
+    Ok((shown.join(", "), release::translate(&mut model, &routes, cluster, &options)?))
 }
 
 fn find(release: &Release, kind: &str, name: &str) -> Value {
@@ -146,4 +163,14 @@ fn each_version_has_its_own_secret_and_no_pod_waits_for_another() {
         [WorkloadKind::Deployment, WorkloadKind::Job]
     );
     assert_eq!(find(&new, "Job", "seed")["spec"]["template"]["spec"]["containers"][0]["image"], "built");
+}
+
+#[test]
+fn removing_the_host_of_a_dockerfile_publishes_no_port() {
+    let model = || Model::of_dockerfile("/shop/Dockerfile".as_ref()).unwrap();
+    for (host, is_published) in [("", true), ("a.test", false)] {
+        let (_, first) = deployed_to(&Inventory::default(), model(), host, Value::Null).unwrap();
+        let third = after(&after(&first, model()), model());
+        assert_eq!(find(&third, "Service", "shop-published").is_object(), is_published);
+    }
 }
