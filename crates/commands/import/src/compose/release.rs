@@ -133,6 +133,15 @@ fn name_ports(service: &mut Translated, container: &mut Value, routes: &[Route],
     container.set("ports", named);
 }
 
+/// The old Services and Ingresses stay until every workload is ready, and must reach the new pods meanwhile.
+fn keep_port_names(container: &mut Value, earlier: &Value) {
+    let mut ports = container.items("ports").to_vec();
+    let names = BTreeSet::from_iter(container.items("ports").iter().map(|port| port.text("name")).chain([""]));
+    let old = earlier.items("spec.template.spec.containers").iter().take(1).flat_map(|one| one.items("ports"));
+    ports.extend(old.filter(|port| !names.contains(port.text("name"))).cloned());
+    container.set("ports", ports);
+}
+
 fn set_strategy(service: &mut Translated, container: &mut Value, port: Option<u16>) {
     let workload = &mut service.workload;
     if container.at("readinessProbe").is_null() {
@@ -163,6 +172,9 @@ fn adjust(service: &mut Translated, model: &Model, routes: &[Route], cluster: &I
     version_secrets(service, &mut container);
     let published = cluster.get("Service", &model.namespace, &format!("{}-published", service.parts.name));
     name_ports(service, &mut container, routes, published);
+    if let Some(earlier) = earlier_workload(cluster, &model.namespace, &service.parts.name) {
+        keep_port_names(&mut container, earlier);
+    }
     if service.kind != WorkloadKind::Job {
         let routed = routed_ports(routes, &service.parts.service).pop_first();
         set_strategy(service, &mut container, routed.or(only(tcp_ports(definition).iter().map(|port| port.target))));

@@ -174,3 +174,12 @@ fn removing_the_host_of_a_dockerfile_publishes_no_port() {
         assert_eq!(find(&third, "Service", "shop-published").is_object(), is_published);
     }
 }
+
+#[test]
+fn the_old_published_port_reaches_the_new_version() {
+    let (_, first) = deployed("web: {build: ., ports: ['81:8080']}", "", Value::Null).unwrap();
+    let changed = || project("web: {build: ., ports: ['82:8080']}");
+    let second = after(&first, changed());
+    assert!(find(&second, "Deployment", "web").to_string().contains("tcp-81"));
+    assert_eq!(find(&after(&second, changed()), "Deployment", "web"), find(&second, "Deployment", "web"));
+}
