@@ -166,6 +166,13 @@ fn set_strategy(service: &mut Translated, container: &mut Value, port: Option<u1
     }
 }
 
+/// An image can expose ports on which nothing listens, but a Compose file names its main port first.
+fn main_port(definition: &Value, model: &Model) -> Option<u16> {
+    let ports = tcp_ports(definition);
+    let first = ports.iter().find(|port| !model.files.is_empty() && port.published.is_some() && port.target != 443);
+    only(ports.iter().map(|port| port.target)).or(first.map(|port| port.target))
+}
+
 fn adjust(service: &mut Translated, model: &Model, routes: &[Route], cluster: &Inventory) {
     let definition = model.document.at("services").get(&service.parts.service).unwrap_or(&Value::Null);
     let mut container = service.workload.items("spec.template.spec.containers").first().cloned().unwrap_or_default();
@@ -177,7 +184,7 @@ fn adjust(service: &mut Translated, model: &Model, routes: &[Route], cluster: &I
     }
     if service.kind != WorkloadKind::Job {
         let routed = routed_ports(routes, &service.parts.service).pop_first();
-        set_strategy(service, &mut container, routed.or(only(tcp_ports(definition).iter().map(|port| port.target))));
+        set_strategy(service, &mut container, routed.or(main_port(definition, model)));
     }
     let workload = &mut service.workload;
     workload.set("spec.template.spec.containers", vec![container]);

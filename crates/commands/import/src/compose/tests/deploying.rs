@@ -183,3 +183,10 @@ fn the_old_published_port_reaches_the_new_version() {
     assert!(find(&second, "Deployment", "web").to_string().contains("tcp-81"));
     assert_eq!(find(&after(&second, changed()), "Deployment", "web"), find(&second, "Deployment", "web"));
 }
+
+#[test]
+fn the_first_of_several_published_ports_is_probed() {
+    let (_, release) = deployed("web: {build: ., ports: ['443:443', '81:3000', '82:9229']}", "", Value::Null).unwrap();
+    let pod = &find(&release, "Deployment", "web")["spec"]["template"]["spec"];
+    assert_eq!(pod["containers"][0]["startupProbe"]["tcpSocket"]["port"], 3000);
+}
