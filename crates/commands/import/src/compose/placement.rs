@@ -85,6 +85,15 @@ fn new_node(group: &Group, cluster: &Inventory, options: &Options) -> Option<Str
         .or_else(|| Some(cluster.all("Node", "").filter(fits).min_by_key(rank)?.text("metadata.name").into()))
 }
 
+/// Whether a user who cannot read the nodes has placed the group before. Its claims keep it on their node, and naming that
+/// node would only restart it.
+fn keeps_affinity(group: &Group, namespace: &str, cluster: &Inventory) -> bool {
+    let mut earlier = group.services.iter().map(|one| earlier_workload(cluster, namespace, &one.parts.name));
+    cluster.all("Node", "").next().is_none()
+        && !group.data.contains(&Data::Host)
+        && earlier.all(|one| one.is_some_and(|one| one.at("spec.template.spec.affinity.podAffinity").is_object()))
+}
+
 pub(super) fn place(services: &mut [Translated], namespace: &str, cluster: &Inventory, options: &Options) {
     // The scheduler keeps a single service with its claims.
     for group in
@@ -93,10 +102,11 @@ pub(super) fn place(services: &mut [Translated], namespace: &str, cluster: &Inve
         let present = BTreeSet::from_iter(group.services.iter().flat_map(|one| present_nodes(one, namespace, cluster)));
         let common = present.first().cloned().or_else(|| new_node(&group, cluster, options));
         let names = BTreeSet::from_iter(group.services.iter().map(|service| service.parts.name.clone()));
+        let keeps_affinity = options.node.is_none() && present.len() < 2 && keeps_affinity(&group, namespace, cluster);
         for service in group.services {
             let node = present_nodes(service, namespace, cluster).pop_first().or(common.clone());
             let Translated { workload, parts, .. } = service;
-            let Some(node) = node else {
+            let (Some(node), false) = (node, keeps_affinity) else {
                 let selector = json!({"matchExpressions": [{"key": NAME, "operator": "In", "values": names}]});
                 let path = "spec.template.spec.affinity.podAffinity.requiredDuringSchedulingIgnoredDuringExecution";
                 workload.set(path, json!([{"labelSelector": selector, "topologyKey": HOSTNAME}]));

@@ -190,3 +190,10 @@ fn the_first_of_several_published_ports_is_probed() {
     let pod = &find(&release, "Deployment", "web")["spec"]["template"]["spec"];
     assert_eq!(pod["containers"][0]["startupProbe"]["tcpSocket"]["port"], 3000);
 }
+
+#[test]
+fn a_tenants_second_run_does_not_restart_services_that_share_a_volume() {
+    let services = "a: {build: ., volumes: ['v:/v']}, b: {build: ., volumes: ['v:/v']}";
+    let (_, first) = deployed(services, "", Value::Null).unwrap();
+    assert_eq!(find(&after(&first, project(services)), "Deployment", "a"), find(&first, "Deployment", "a"));
+}
