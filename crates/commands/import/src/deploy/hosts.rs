@@ -26,17 +26,27 @@ pub(super) fn secret<'a>(host: &str, namespace: &str, cluster: &'a Inventory) ->
     cluster.get("Secret", namespace, &format!("{host}-tls"))
 }
 
+fn is_other_host(ingress: &Value, paths: &[Value]) -> bool {
+    const SERVICE: &str = "backend.service.name";
+    let mut served = ingress.items("spec.rules").iter().flat_map(|rule| rule.items("http.paths"));
+    ingress.annotation(HOST).is_some() && served.any(|old| paths.iter().any(|new| new.at(SERVICE) == old.at(SERVICE)))
+}
+
 /// HTTP is redirected only once there is a certificate, so that the site works meanwhile.
 pub(super) fn ingress(host: &Host, routes: &[Route], namespace: &str, ca: Ca, cluster: &Inventory) -> Value {
     let path = |route: &Route| {
         let (service, port) = backend(routes, route);
         json!({"path": route.path, "pathType": "Prefix", "backend": {"service": {"name": service, "port": {"name": port}}}})
     };
-    let paths = Value::from_iter(routes.iter().filter(|route| route.host == host.name).map(path));
-    let present =
-        cluster.get("Ingress", namespace, &host.name).and_then(|old| old.at("metadata.annotations").as_object());
-    // An annotation that the user added can restrict access.
-    let mut annotations = present.cloned().unwrap_or_default();
+    let paths = Vec::from_iter(routes.iter().filter(|route| route.host == host.name).map(path));
+    // An annotation that the user added can restrict access, so a new host gets those of its services' other hosts.
+    let earlier = match cluster.get("Ingress", namespace, &host.name) {
+        Some(present) => vec![present],
+        None => cluster.all("Ingress", namespace).filter(|other| is_other_host(other, &paths)).collect(),
+    };
+    let mut annotations = serde_json::Map::from_iter(
+        earlier.iter().filter_map(|old| old.at("metadata.annotations").as_object().cloned()).flatten(),
+    );
     annotations.retain(|key, _| ![ANNOTATION, REDIRECT, crate::target::DIGEST].contains(&key.as_str()));
     annotations.insert(HOST.into(), host.written.as_str().into());
     let secret = secret(&host.name, namespace, cluster);
@@ -84,5 +94,21 @@ mod tests {
         assert_eq!(check(Ca::Configured, None), [true, true, false]);
         assert_eq!(check(Ca::Unknown, Some(json!({ISSUER_ANNOTATION: "x"}))), [true; 3]);
         assert_eq!(check(Ca::Configured, Some(json!({}))), [true, false, true]);
+    }
+
+    #[test]
+    fn a_new_host_of_a_service_has_the_restrictions_of_the_old_one() {
+        let made = |host: &str, service: &str, cluster: &Inventory| {
+            let route = Route { host: host.into(), path: "/".into(), service: service.into(), port: 80 };
+            ingress(&host.parse().unwrap(), &[route], "n", Ca::Absent, cluster)
+        };
+        let mut old = made("a.test", "web", &Inventory::default());
+        old.set("metadata.annotations.restriction", "yes");
+        let cluster = Inventory::from_iter([old]);
+        assert_eq!(
+            made("b.test", "web", &cluster)["metadata"]["annotations"],
+            json!({HOST: "b.test", "restriction": "yes"})
+        );
+        assert_eq!(made("b.test", "api", &cluster).annotation("restriction"), None);
     }
 }
