@@ -39,6 +39,9 @@ pub struct Args {
     /// Remove the project's hosts.
     #[arg(long, conflicts_with = "host")]
     no_host: bool,
+    /// Also delete the project's services that were deployed from a file with another name.
+    #[arg(long)]
+    remove_orphans: bool,
     /// Build the images, and print the changes without making them.
     #[arg(long)]
     dry_run: bool,

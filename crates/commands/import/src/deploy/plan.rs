@@ -19,6 +19,8 @@ use std::collections::BTreeMap;
 
 /// What is deleted with its service, in this order. Claims stay, and Secrets stay while a revision uses them.
 pub(super) const REMOVED_KINDS: [&str; 6] = ["Ingress", "Service", "Deployment", "DaemonSet", "Job", "NetworkPolicy"];
+/// On a workload: the name of its file. All files of a directory have the same project name by default.
+const FILE: &str = "deploy.balsa.dev/file";
 
 pub(super) struct Plan {
     pub(super) project: String,
@@ -94,6 +96,18 @@ fn differences(path: &str, wanted: &Value, present: &Value, lines: &mut Vec<Stri
     }
 }
 
+fn require_same_file(removed: &[Value], file: &str) -> Result<()> {
+    for workload in removed {
+        let other = workload.annotation(FILE).unwrap_or(file);
+        ensure!(
+            other == file,
+            "{} is from {other:?}, and {file:?} lacks it; pass --remove-orphans to delete it, or use another --namespace",
+            workload.text("metadata.name")
+        );
+    }
+    Ok(())
+}
+
 impl Plan {
     pub(super) async fn of(
         args: &Args,
@@ -121,10 +135,16 @@ impl Plan {
         report.entries.retain(|entry| entry.kind != "Namespace" || cluster.get("Namespace", "", &namespace).is_none());
         for object in report.entries.iter_mut().filter_map(|entry| entry.object.as_mut()) {
             object.object("metadata.annotations").insert(PROJECT.into(), project.as_str().into());
+            if pods::spec(object).is_some() {
+                object.object("metadata.annotations").insert(FILE.into(), model.file_name().into());
+            }
         }
         target::check(rest, &cluster, &mut report).await?;
         let mut plan = Plan { project, namespace, report, dependencies, removed: Vec::new(), ca, cluster };
         plan.removed = plan.leftovers();
+        if !args.remove_orphans {
+            require_same_file(&plan.removed, &model.file_name())?;
+        }
         let obstacles = Vec::from_iter(plan.report.entries.iter().filter_map(|entry| plan.obstacle(entry)));
         ensure!(obstacles.is_empty(), "the project cannot be deployed:\n  {}", obstacles.join("\n  "));
         if plan.report.entries.iter().any(|entry| entry.kind == "Ingress" && entry.action == Some(Action::Create)) {
@@ -312,5 +332,12 @@ mod tests {
             ["Update Deployment n/web", r#"    spec.template.spec.containers[0].image: "a" -> "b""#]
         );
         assert_eq!(changes("b"), ["No changes."]);
+    }
+
+    #[test]
+    fn another_file_of_the_directory_deletes_no_service() {
+        let removed = [json!({"metadata": {"name": "db", "annotations": {FILE: "compose.yaml"}}})];
+        assert!(require_same_file(&removed, "compose.yaml").is_ok());
+        assert!(require_same_file(&removed, "Dockerfile").unwrap_err().to_string().contains("--remove-orphans"));
     }
 }

@@ -109,6 +109,11 @@ impl Model {
         Ok(Model { namespace: name.clone(), name, directory, files: Vec::new(), variables, document })
     }
 
+    pub(crate) fn file_name(&self) -> String {
+        let name = self.files.first().and_then(|file| file.file_name());
+        name.map_or("Dockerfile".into(), |name| name.to_string_lossy().into())
+    }
+
     pub(super) fn read_with(source: &Path, mut variables: Variables) -> Result<Model> {
         let source = long_syntax::cleaned(&std::path::absolute(source)?);
         let start = if source.is_dir() { &source } else { source.parent().unwrap_or(&source) };
