@@ -69,8 +69,11 @@ impl Project<'_> {
     fn change(&self) {
         self.in_store("echo kept > /data/file");
         self.some_runs_change_nothing();
+        let taken = ["-n", "shop", "create", "ingress", "taken", "--rule=taken.test/*=shop:8080"];
+        self.cluster.kubectl(&taken, "");
         let updated = self.deploy(&[WEB, STORE], &[], 0);
         assert!(updated.contains("KiB sent") && !updated.contains("MiB sent"), "{updated}");
+        assert!(self.deploy(&[WEB, STORE], &["--host", "taken.test"], 1).contains("taken.test is not served"));
         self.a_broken_version_is_explained_and_rolled_back();
         assert!(self.deploy(&[WEB], &[], 0).contains("Deleted Deployment default/store; its data stays in data"));
         assert_eq!(self.cluster.object("service", "store"), Value::Null);

@@ -236,6 +236,24 @@ impl<'a> Rollout<'a> {
         if failures.is_empty() { Ok(()) } else { Err(anyhow!(failures.join("\n\n"))) }
     }
 
+    /// Deletes a new Ingress whose host belongs to another namespace, while the old hosts still exist.
+    async fn require_own_hosts(&mut self) -> Result<()> {
+        for (entry, object) in
+            self.entries().filter(|(entry, _)| entry.kind == "Ingress" && entry.action == Some(Action::Create))
+        {
+            let present = self.target.rest.get(&path(object)).await?.context("the Ingress was deleted")?;
+            let check = |cluster: &Inventory| match hosts::event(&present, "HostnameConflict", cluster) {
+                Some(why) => Progress::Failed(why.into()),
+                None => Progress::Done(None),
+            };
+            if let (_, Err(why)) = self.poll(&entry.name, &["Event"], 2 * SETTLE, check).await {
+                self.remove([&present]).await?;
+                bail!("{} is not served: {why}", entry.name);
+            }
+        }
+        Ok(())
+    }
+
     /// Waits for the certificate, and then adds the redirect. Returns whether the host has HTTPS.
     async fn secure(&mut self, entry: &Entry, wanted: &Value, present: &Value) -> Result<bool> {
         let (host, is_ordered) = (entry.name.as_str(), wanted.annotation(edge_config::acme::ANNOTATION).is_some());
@@ -243,7 +261,6 @@ impl<'a> Rollout<'a> {
         let check = |cluster: &Inventory| {
             let event = |reason: &str| hosts::event(present, reason, cluster).map(String::from);
             match (event("HostnameConflict"), event("CertificateFailed"), event("CertificateNotOrdered")) {
-                (Some(why), ..) if entry.action == Some(Action::Create) => Progress::Failed(why),
                 // The event outlasts the conflict.
                 (Some(why), ..) => Progress::Done(Some(why)),
                 _ if has_secret(cluster) || !is_ordered => Progress::Done(None),
@@ -252,14 +269,10 @@ impl<'a> Rollout<'a> {
                 (.., why) => Progress::Waiting(why.unwrap_or("its certificate is being ordered".into())),
             }
         };
-        let steady = if self.plan.action(entry).is_some() { SETTLE } else { Duration::ZERO };
+        let steady = if self.plan.action(entry) == Some(Action::Update) { SETTLE } else { Duration::ZERO };
         let (cluster, result) = self.poll(host, &["Secret", "Event"], steady, check).await;
         match result {
             Ok(warning) => warning.iter().for_each(|warning| warn(warning)),
-            Err(why) if hosts::event(present, "HostnameConflict", &cluster).is_some() => {
-                self.remove([present]).await?;
-                bail!("{host} is not served: {why}")
-            }
             Err(why) => bail!(
                 "{host} has no certificate, so it is served over plain HTTP: {why}\nThe name must resolve to {}, with port 80 open \
                  to the CA. Deploy again to add the redirect to HTTPS.",
@@ -334,6 +347,7 @@ impl<'a> Rollout<'a> {
         self.write_all(|entry| entry.kind != "Namespace" && !is_workload(entry) && !has_entrance(entry)).await?;
         self.update_workloads(&mut removed).await?;
         self.write_all(has_entrance).await?;
+        self.require_own_hosts().await?;
         if !removed.is_empty() {
             tokio::time::sleep(SETTLE).await;
         }
