@@ -250,6 +250,12 @@ fn unpublish(service: &mut Value) -> bool {
 }
 
 impl Model {
+    /// The names of the workloads that the ingress proxy replaces.
+    pub(crate) fn proxies(&self) -> Vec<String> {
+        let services = self.document.at("services").as_object().into_iter().flatten();
+        services.filter(|(_, service)| is_traefik(service)).map(|(name, _)| super::label(name)).collect()
+    }
+
     /// Adds a note for each change to the project.
     pub(crate) fn route(&mut self, hosts: &[Host], options: &Options, notes: &mut Vec<String>) -> Result<Vec<Route>> {
         if hosts.is_empty() {

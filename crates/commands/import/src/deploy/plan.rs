@@ -122,6 +122,7 @@ impl Plan {
             bail!("--node: the cluster has no node {node:?}");
         }
         let (hosts, mut notes) = (hosts_of(args, model, &cluster)?, Vec::new());
+        let proxies = if hosts.is_empty() { Vec::new() } else { model.proxies() };
         let routes = model.route(&hosts, options, &mut notes)?;
         let Release { mut report, dependencies } = release::translate(model, &routes, &cluster, options)?;
         let (project, namespace, mut ca) = (model.name.clone(), model.namespace.clone(), Ca::Absent);
@@ -141,7 +142,7 @@ impl Plan {
         }
         target::check(rest, &cluster, &mut report).await?;
         let mut plan = Plan { project, namespace, report, dependencies, removed: Vec::new(), ca, cluster };
-        plan.removed = plan.leftovers();
+        plan.removed = plan.leftovers(&proxies);
         if !args.remove_orphans {
             require_same_file(&plan.removed, &model.file_name())?;
         }
@@ -151,6 +152,7 @@ impl Plan {
             notes.iter().for_each(|note| cli_support::eprintln!("{}", printable(note)));
         }
         plan.warnings().iter().for_each(|warning| warn(warning));
+        plan.defer_replacements();
         Ok(plan)
     }
 
@@ -172,7 +174,7 @@ impl Plan {
     }
 
     /// The project's objects that the file no longer has. A service whose profile is not enabled is still in the file.
-    fn leftovers(&self) -> Vec<Value> {
+    fn leftovers(&self, proxies: &[String]) -> Vec<Value> {
         let keeps = |entry: &Entry, object: &Value| {
             (entry.object.is_some() && entry.kind == object.text("kind") && entry.name == object.text("metadata.name"))
                 || entry.replaces.contains(object)
@@ -180,15 +182,30 @@ impl Plan {
         };
         // The Service of an earlier import can hold the ports of the proxy.
         let is_adopted = |object: &Value| {
-            let service = object.text("metadata.name").strip_suffix("-published");
+            let name = object.text("metadata.name");
+            let service = if object.text("kind") == "Service" { name.strip_suffix("-published") } else { None };
             let is_imported = object.annotation(target::DIGEST).is_some() && object.annotation(PROJECT).is_none();
-            object.text("kind") == "Service"
-                && is_imported
-                && service.is_some_and(|name| self.dependencies.contains_key(name))
+            let is_of_proxy = proxies.iter().any(|proxy| proxy == service.unwrap_or(name));
+            is_imported && (is_of_proxy || service.is_some_and(|name| self.dependencies.contains_key(name)))
         };
         let present = REMOVED_KINDS.iter().flat_map(|kind| self.cluster.all(kind, &self.namespace));
         let own = present.filter(|object| self.is_own(object) || is_adopted(object));
         own.filter(|object| !self.report.entries.iter().any(|entry| keeps(entry, object))).cloned().collect()
+    }
+
+    /// A stateless server that changes its kind, such as an imported Job, serves until its successor is ready.
+    fn defer_replacements(&mut self) {
+        for entry in self.report.entries.iter_mut().filter(|entry| entry.kind != "Job") {
+            let may_overlap = |old: &mut Value| {
+                old.text("kind") != entry.kind
+                    && !crate::hold::is_held(old)
+                    && !release::is_exclusive(old.at("spec.template.spec"))
+            };
+            self.removed.extend(entry.replaces.extract_if(.., may_overlap));
+            if entry.action == Some(Action::Replace) && entry.replaces.is_empty() {
+                entry.action = Some(Action::Create);
+            }
+        }
     }
 
     /// A Service of another project that receives the ports 80 or 443 of the addresses where Ingresses are served.
@@ -311,7 +328,7 @@ mod tests {
         let entries =
             vec![Entry::of(present[0].clone()), Entry::about("Compose service", "off", Category::Skipped, "")];
         let plan = plan(entries, present.iter().cloned().chain([object("PersistentVolumeClaim", "gone", Some("p"))]));
-        assert_eq!(plan.leftovers(), present[1..2]);
+        assert_eq!(plan.leftovers(&[]), present[1..2]);
         assert_eq!(plan.obstacle(&plan.report.entries[0]), None);
         assert!(plan.obstacle(&Entry::of(present[3].clone())).unwrap().contains("belongs to the project q"));
     }
@@ -339,5 +356,18 @@ mod tests {
         let removed = [json!({"metadata": {"name": "db", "annotations": {FILE: "compose.yaml"}}})];
         assert!(require_same_file(&removed, "compose.yaml").is_ok());
         assert!(require_same_file(&removed, "Dockerfile").unwrap_err().to_string().contains("--remove-orphans"));
+    }
+
+    #[test]
+    fn the_proxy_and_the_stateless_jobs_of_an_import_are_deleted_last() {
+        let present = [("Service", "proxy-published"), ("Deployment", "proxy"), ("Job", "web"), ("Job", "other")].map(|(kind, name)| {
+        json!({"kind": kind, "metadata": {"namespace": "n", "name": name, "annotations": {target::DIGEST: "1"}}})
+    });
+        let successor =
+            Entry { replaces: vec![present[2].clone()], ..Entry::of(object("Deployment", "web", Some("p"))) };
+        let mut plan = plan(vec![successor], present.clone());
+        plan.removed = plan.leftovers(&["proxy".into()]);
+        plan.defer_replacements();
+        assert_eq!((&plan.removed[..], plan.report.entries[0].replaces.len()), (&present[..3], 0));
     }
 }

@@ -352,7 +352,8 @@ impl<'a> Rollout<'a> {
             tokio::time::sleep(SETTLE).await;
         }
         self.remove(removed).await?;
-        for gone in plan.removed.iter().filter(|object| pods::spec(object).is_some()) {
+        let has_successor = |old: &Value| plan.dependencies.contains_key(old.text("metadata.name"));
+        for gone in plan.removed.iter().filter(|object| pods::spec(object).is_some() && !has_successor(object)) {
             if let Err(error) = remote.delete(&images::tag(&plan.namespace, gone.text("metadata.name"))).await {
                 warn(&format!("the image of a removed service stays: {error:#}"));
             }
