@@ -180,6 +180,7 @@ async fn plan(args: &Args, target: Option<&Target>) -> Result<Report> {
     if let Some(target) = target {
         report.target = Some(target.address.clone());
         load_referents(&target.rest, &report, &mut cluster).await;
+        deploy::protect(&mut report, &cluster);
         target::check(&target.rest, &cluster, &mut report).await?;
     }
     requirements::check(&mut report, &cluster);

@@ -12,7 +12,7 @@ mod rollout;
 use crate::compose::routes::Host;
 use crate::compose::{self, Model};
 use crate::inventory::{Inventory, resource};
-use crate::report::printable;
+use crate::report::{Category, Report, printable};
 use crate::{REQUEST_MAX, Target, readiness, target};
 use anyhow::{Context, Result, ensure};
 use cli_support::connection::Where;
@@ -69,6 +69,17 @@ pub struct Args {
 
 fn warn(text: &str) {
     eprintln!("warning: {}", printable(text));
+}
+
+/// Keeps an import from rewriting a deployed project, whose Services and Ingresses need the names of its ports.
+pub(crate) fn protect(report: &mut Report, cluster: &Inventory) {
+    let Some(namespace) = &report.project_namespace else { return };
+    for entry in &mut report.entries {
+        let mut present = plan::REMOVED_KINDS.iter().filter_map(|kind| cluster.get(kind, namespace, &entry.name));
+        if entry.kind != "Namespace" && present.any(|object| object.annotation(PROJECT).is_some()) {
+            entry.note(Category::Unsupported, "`balsa deploy` manages it; use that command");
+        }
+    }
 }
 
 fn read_model(source: &Path) -> Result<Model> {
@@ -131,4 +142,20 @@ async fn deploy(args: &Args) -> Result<()> {
 
 pub fn run(args: &Args) -> Result<()> {
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(deploy(args))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_import_does_not_rewrite_a_deployed_service() {
+        let objects = [("web", Some("p")), ("db", None)].map(|(name, project)| {
+            objects::json!({"kind": "Deployment", "metadata": {"namespace": "n", "name": name, "annotations": {PROJECT: project}}})
+        });
+        let entries = objects.clone().map(crate::report::Entry::of).into();
+        let mut report = Report { entries, project_namespace: Some("n".into()), ..Report::default() };
+        protect(&mut report, &objects.into_iter().collect());
+        assert_eq!(Vec::from_iter(report.entries.iter().map(|entry| entry.object.is_some())), [false, true]);
+    }
 }

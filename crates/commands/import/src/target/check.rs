@@ -158,6 +158,9 @@ fn follow_project(report: &mut Report, namespace: &str, cluster: &Inventory) {
                 report.entries.push(Entry::about(kind, name, Category::Leftover, note));
                 continue;
             };
+            if entry.object.is_none() {
+                continue;
+            }
             if entry.kind != kind || entry.object.as_ref().is_some_and(|wanted| needs_replacement(wanted, present)) {
                 let effect = if kind == "Service" {
                     "its address changes"
