@@ -115,12 +115,27 @@ impl Registry {
         health
     }
 
+    /// Makes the other masters check their copies, and replace the damaged ones, while the member that leaves still responds.
+    /// The removal of a lost member does not wait for that.
+    async fn check_copies_beside(&self, id: u64) -> Result<(), Error> {
+        let (Copies(inventories), members) = (self.count_copies().await, self.masters.members());
+        let mut checks = Vec::new();
+        for other in members.iter().filter(|member| member.id != id && inventories.contains_key(&id)) {
+            checks.extend(inventories.get(&other.id).map(|inventory| self.fetch_on(other, &inventory.digests)));
+        }
+        let checked = tokio::time::timeout(QUICK, futures::future::join_all(checks)).await;
+        checked
+            .map(drop)
+            .map_err(|_| Error::Unavailable("the other masters are verifying their image layers; try again".into()))
+    }
+
     /// The images with a layer that no other reachable master has, and that the member has or may have.
     pub async fn images_only_on(&self, id: u64) -> Result<Vec<String>, Error> {
         let catalog = self.compute("", || Catalog::of(&self.front.store.view(), "")).await?;
         if catalog.0.is_empty() {
             return Ok(Vec::new());
         }
+        self.check_copies_beside(id).await?;
         let copies = self.count_copies().await;
         let is_last = |digest: Digest| match copies.has(id, digest) {
             Some(has) => has && copies.count(digest) == 1,

@@ -147,7 +147,7 @@ impl Registry {
         Ok(())
     }
 
-    async fn fetch_on(&self, voter: &Member, digests: &BTreeSet<Digest>) -> Result<(), Error> {
+    pub(crate) async fn fetch_on(&self, voter: &Member, digests: &BTreeSet<Digest>) -> Result<(), Error> {
         if voter.id == self.masters.own_id() {
             return self.fetch_all(digests).await;
         }

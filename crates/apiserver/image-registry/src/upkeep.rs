@@ -86,10 +86,14 @@ impl Registry {
         }
     }
 
-    /// Ends abandoned uploads, and renews the holds of the pushes that still upload.
+    /// Checks changed files, ends abandoned uploads, and renews the holds of the pushes that still upload.
     pub(crate) async fn tidy(&self, now: Instant) -> Result<(), Error> {
         let files = self.files.clone();
-        let mut result = blocking(move || Ok(files.scan()?)).await;
+        let changed = blocking(move || Ok(files.scan()?)).await;
+        for digest in changed.as_deref().unwrap_or_default() {
+            self.open_layer(*digest, SCRUB_EVERY).await;
+        }
+        let mut result = changed.map(drop);
         for repository in tokio::task::block_in_place(|| self.uploads.expire(now)) {
             let renewed = self.change(&repository, |view| {
                 let (contents, now) = (Contents::of(view, &repository)?, self.front.now());

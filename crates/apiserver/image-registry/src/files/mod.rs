@@ -136,22 +136,27 @@ impl Files {
         self.entries()?.into_iter().filter(is_partial).try_for_each(|entry| std::fs::remove_file(entry.path()))
     }
 
-    /// Notices the files that were added or removed by hand.
-    pub(crate) fn scan(&self) -> io::Result<()> {
+    /// Notices the files that were added or removed by hand, and returns those that changed after their last check.
+    pub(crate) fn scan(&self) -> io::Result<Vec<Digest>> {
         let _naming = self.naming.lock();
         let mut found = BTreeMap::new();
         for entry in self.entries()? {
             if let Ok(digest) = Digest::from_hex(&entry.file_name().to_string_lossy())
                 && entry.file_type()?.is_file()
             {
-                found.insert(digest, entry.metadata()?.len());
+                found.insert(digest, Version::of(&entry.metadata()?));
             }
         }
         let mut state = self.state.lock();
+        let checked = state.known.iter().filter_map(|(digest, known)| Some((*digest, known.verified?.1)));
+        let changed = checked
+            .filter(|(digest, old)| found.get(digest).is_some_and(|new| new != old))
+            .map(|(digest, _)| digest)
+            .collect();
         let gone = Vec::from_iter(state.known.keys().copied().filter(|digest| found.remove(digest).is_none()));
         gone.into_iter().for_each(|digest| state.forget(digest));
-        found.into_iter().for_each(|(digest, size)| state.insert(digest, size, None));
-        Ok(())
+        found.into_iter().for_each(|(digest, version)| state.insert(digest, version.size, None));
+        Ok(changed)
     }
 
     pub(crate) fn has(&self, digest: Digest) -> bool {
@@ -175,7 +180,7 @@ impl Files {
     pub(crate) fn open(&self, digest: Digest, age_max: Duration) -> io::Result<Option<LayerFile>> {
         let Some(verified) = self.state.lock().known.get(&digest).map(|known| known.verified) else { return Ok(None) };
         let file = match File::open(self.path(digest)) {
-            Err(error) if error.kind() == ErrorKind::NotFound => return self.scan().map(|()| None),
+            Err(error) if error.kind() == ErrorKind::NotFound => return self.scan().map(|_| None),
             opened => opened?,
         };
         let version = Version::of(&file.metadata()?);
@@ -234,7 +239,7 @@ mod tests {
         drop(pin);
         files.sweep(&BTreeMap::new(), read_at).unwrap();
         assert!(files.path(digest).exists());
-        files.scan().and_then(|()| files.sweep(&BTreeMap::new(), Instant::now() + Duration::from_secs(1))).unwrap();
+        files.scan().and_then(|_| files.sweep(&BTreeMap::new(), Instant::now() + Duration::from_secs(1))).unwrap();
         assert_eq!(Vec::from_iter(files.entries().unwrap().iter().map(|entry| entry.file_name())), ["notes"]);
     }
 }

@@ -55,3 +55,16 @@ fn a_damaged_layer_is_replaced_by_a_copy_or_a_push() {
     cluster.at(1).push("a/web", "1", &["x"]);
     assert_eq!(cluster.files(2), ["x"]);
 }
+
+#[test]
+fn a_truncated_file_does_not_count_as_a_copy() {
+    let cluster = Cluster::new(2, LIMITS);
+    cluster.at(1).push("a/web", "1", &["x"]);
+    let truncate = || std::fs::write(cluster.layers_dir(2).join(digest("x").hex()), "").unwrap();
+    truncate();
+    assert!(cluster.run(cluster.master(1).images_only_on(1)).is_empty());
+    assert_eq!(cluster.files(2), ["x"]);
+    truncate();
+    cluster.run(cluster.master(2).tidy(std::time::Instant::now()));
+    assert_eq!(health(&cluster, 1), (1, 0));
+}
