@@ -81,11 +81,13 @@ fn read_array<const N: usize>(source: &mut impl Read) -> Result<[u8; N], Error> 
     source.read_exact(&mut bytes).map(|()| bytes).map_err(damaged)
 }
 
-/// Verifies an archive, and returns its digests. With `data_dir`, it also stores the layers for that master.
+/// Verifies an archive, and returns its digests. With `data_dir`, it also stores the layers for that master, including those
+/// after a damaged one.
 pub fn read(source: &mut impl Read, data_dir: Option<&Path>) -> Result<BTreeSet<Digest>, Error> {
     let room = Room { share_left: u64::MAX, total: u64::MAX, keep_free: Some(KEEP_FREE_BYTES), for_raft: 0 };
     let files = data_dir.map(|dir| Files::new(&dir.join(DIRECTORY)));
     let (mut digests, mut buffer) = (BTreeSet::new(), vec![0; CHUNK_BYTES]);
+    let mut wrong = None;
     loop {
         let size = u64::from_le_bytes(read_array(source)?);
         if size == END {
@@ -101,12 +103,16 @@ pub fn read(source: &mut impl Read, data_dir: Option<&Path>) -> Result<BTreeSet<
                 None => hasher.update(chunk),
             }
         }
-        match partial {
-            Some(file) => drop(file.commit(digest)?),
+        match partial.map(|file| file.commit(digest)) {
+            Some(Ok(_)) => {}
             None if hasher.digest() == digest => {}
-            None => return Err(damaged(format!("{digest} has another digest"))),
+            None | Some(Err(Error::WrongDigest { .. })) => wrong = Some(digest),
+            Some(Err(error)) => return Err(error),
         }
         digests.insert(digest);
+    }
+    if let Some(digest) = wrong {
+        return Err(damaged(format!("{digest} has another digest")));
     }
     if u64::from_le_bytes(read_array(source)?) != digests.len() as u64 || source.read(&mut [0]).map_err(damaged)? != 0 {
         return Err(damaged("the end does not match"));

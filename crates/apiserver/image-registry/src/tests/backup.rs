@@ -22,3 +22,14 @@ fn an_archive_has_the_layers_of_other_masters_and_detects_any_damage() {
         );
     }
 }
+
+#[test]
+fn the_layers_after_a_damaged_one_are_restored() {
+    let (cluster, dir) = (Cluster::new(1, LIMITS), tempfile::tempdir().unwrap());
+    cluster.at(1).push("a/web", "1", &["x", "y", "z"]);
+    let pieces = archive::Pieces::of(&cluster.master(1), &cluster.front.store.view()).unwrap();
+    let mut bytes: Vec<u8> = pieces.flat_map(Result::unwrap).collect();
+    bytes[8 + 32] ^= 1;
+    archive::read(&mut &bytes[..], Some(dir.path())).unwrap_err();
+    assert_eq!(archive::stored_in(dir.path()).unwrap().len(), 2);
+}
