@@ -173,4 +173,18 @@ fn backups_have_the_layers_on_request(group: &Group, image: &Image) {
     }
     image.push(group, "m1").unwrap();
     assert_eq!(copies(group), [1, 0]);
+    an_incomplete_backup_replaces_no_other(group, &whole);
+}
+
+fn an_incomplete_backup_replaces_no_other(group: &Group, whole: &str) {
+    assert!(group.refused(&["backup", "save", whole, "--images"]).contains("specify another file"));
+    let directory = group.path("backups");
+    std::fs::create_dir(&directory).unwrap();
+    group.stop("m1");
+    let backup = json!({"directory": directory, "interval": "10s", "keep": 1, "images": true});
+    group.configure_with("m1", json!({}), json!({"backup": backup}));
+    group.start("m1");
+    group.leader();
+    group.wait("three backups", || std::fs::read_dir(&directory).unwrap().count() >= 3);
+    assert!(group.ok(&["status"]).contains("the last backup lacks image layers"));
 }

@@ -115,6 +115,11 @@ impl Registry {
         health
     }
 
+    /// Asks every master first.
+    pub async fn n_missing(&self) -> Result<u64, Error> {
+        self.take_census(true).await.map(|()| self.health().missing)
+    }
+
     /// Makes the other masters check their copies, and replace the damaged ones, while the member that leaves still responds.
     /// The removal of a lost member does not wait for that.
     async fn check_copies_beside(&self, id: u64) -> Result<(), Error> {

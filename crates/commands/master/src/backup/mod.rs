@@ -214,6 +214,15 @@ fn publish(part: &Path, path: &Path, envelope: &Envelope) -> Result<Summary> {
             path.display()
         );
     }
+    if let Some(image) = summary.incomplete.first()
+        && summary.manifest.has_layers
+        && path.try_exists()?
+    {
+        bail!(
+            "cannot overwrite {}: it may have layers of {image} that no reachable master has; specify another file",
+            path.display()
+        );
+    }
     std::fs::rename(part, path).with_context(|| format!("renaming {} to {}", part.display(), path.display()))?;
     let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
     std::fs::File::open(folder)?.sync_all().with_context(|| format!("syncing {}", folder.display()))?;

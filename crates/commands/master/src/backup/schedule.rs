@@ -221,8 +221,15 @@ pub(crate) async fn keep(
             None => take(&config, &data, &series, &front, &node, &identity, &images).await,
         };
         let mut tidied = Ok(());
+        let may_rotate = !config.images || matches!(images.n_missing().await, Ok(0));
+        if !may_rotate {
+            tidied = Err(anyhow::anyhow!(
+                "the last backup lacks image layers that older ones may have; push or delete the images that `balsa image list` shows without copies"
+            ));
+        }
         if let (Some(s3), Ok(path)) = (&config.s3, &outcome) {
             match super::s3::upload(s3, path).await {
+                Ok(()) if !may_rotate => {}
                 Ok(()) => tidied = super::s3::delete(s3, |names| surplus(&series, names, config.keep)).await,
                 Err(error) => outcome = Err(error.context(format!("{} was written, but not uploaded", path.display()))),
             }
@@ -235,7 +242,7 @@ pub(crate) async fn keep(
             }
         }
         // While uploads fail, the local files may be the only copies. `write_with_room` still frees a full disk.
-        if outcome.is_ok() || config.s3.is_none() {
+        if may_rotate && (outcome.is_ok() || config.s3.is_none()) {
             let (folder, of) = (config.clone(), series.clone());
             tidied = aside(HANGS_AFTER, move || tidy(&folder, &of)).await.and(tidied);
         }
