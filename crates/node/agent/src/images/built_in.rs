@@ -63,6 +63,15 @@ fn as_cached(image: oci::Image, cached: Option<&Image>) -> oci::Image {
     found.unwrap_or(image)
 }
 
+/// containerd reports any of the names of a cached image. The collector needs the one in the pod's own repository.
+pub(crate) fn image_id(image: &str, reported: &str) -> String {
+    match (image.parse::<oci::Image>(), reported.split_once('@')) {
+        (Ok(image), Some(_)) if matches!(image.reference, Reference::Digest(_)) => image.to_string(),
+        (Ok(image), Some((_, digest))) => format!("{}/{}@{digest}", objects::images::DOMAIN, image.repository),
+        _ => reported.into(),
+    }
+}
+
 impl Task<'_> {
     fn has_run(&self, container: &str, image: &str) -> bool {
         let sandboxes = self.shared.worlds.borrow();
@@ -124,5 +133,11 @@ mod tests {
         let cached = Image { names, ..Image::default() };
         assert_eq!(as_cached("balsa.internal/a/web:1".parse().unwrap(), Some(&cached)).to_string(), own);
         assert_eq!(["redis", "ab12", "sha256:ab12"].map(|name| is_found_by_id(name, &cached)), [false, true, true]);
+    }
+
+    #[test]
+    fn a_pods_image_id_is_in_its_own_repository() {
+        assert_eq!(image_id("balsa.internal/b/web:1", "balsa.internal/a/x@sha256:1"), "balsa.internal/b/web@sha256:1");
+        assert_eq!(image_id("b/web", "docker.io/b/web@sha256:1"), "docker.io/b/web@sha256:1");
     }
 }

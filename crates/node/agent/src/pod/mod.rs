@@ -366,7 +366,7 @@ impl Task<'_> {
                 attempt: info.attempt,
                 id: info.id.clone(),
                 image: info.image.clone(),
-                image_id: info.image_id.clone(),
+                image_id: crate::images::built_in::image_id(&info.image, &info.image_id),
                 state,
             });
         }
