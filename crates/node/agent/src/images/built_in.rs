@@ -18,6 +18,16 @@ pub enum ImageAccess {
     Unknown(String),
 }
 
+impl ImageAccess {
+    /// A refusal stays in effect while no master responds.
+    fn or(self, earlier: Option<ImageAccess>) -> ImageAccess {
+        match (self, earlier) {
+            (ImageAccess::Unknown(_), Some(refusal @ (ImageAccess::NotFound | ImageAccess::Denied(_)))) => refusal,
+            (access, _) => access,
+        }
+    }
+}
+
 /// The port to the built-in registry.
 #[async_trait]
 pub trait ImageSource: Send + Sync + 'static {
@@ -81,7 +91,7 @@ impl Task<'_> {
     }
 
     /// Whether the node has a copy of the image that this pod may use. Fails if the pod may not pull it either.
-    pub(super) async fn has_usable_copy(&self, container: &str, name: &str) -> Result<bool, Refused> {
+    pub(super) async fn has_usable_copy(&mut self, container: &str, name: &str) -> Result<bool, Refused> {
         let cached = self.inspect(name).await?;
         if !is_built_in(name) {
             if cached.as_ref().is_some_and(|cached| is_found_by_id(name, cached)) {
@@ -104,6 +114,8 @@ impl Task<'_> {
             is_restart: self.has_run(container, name),
         };
         let access = source.access(&self.uid, &as_cached(image, cached.as_ref())).await;
+        let access = access.or(self.image_access.remove(name));
+        self.image_access.insert(name.into(), access.clone());
         Ok(may_use_cache(access, start).map_err(|why| ("ErrImagePull", why))? && cached.is_some())
     }
 }
@@ -139,5 +151,11 @@ mod tests {
     fn a_pods_image_id_is_in_its_own_repository() {
         assert_eq!(image_id("balsa.internal/b/web:1", "balsa.internal/a/x@sha256:1"), "balsa.internal/b/web@sha256:1");
         assert_eq!(image_id("b/web", "docker.io/b/web@sha256:1"), "docker.io/b/web@sha256:1");
+    }
+
+    #[test]
+    fn only_a_master_ends_a_refusal() {
+        assert_eq!(ImageAccess::Unknown(String::new()).or(Some(ImageAccess::NotFound)), ImageAccess::NotFound);
+        assert_eq!(ImageAccess::Granted.or(Some(ImageAccess::NotFound)), ImageAccess::Granted);
     }
 }

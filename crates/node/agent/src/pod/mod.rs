@@ -87,6 +87,8 @@ pub(crate) struct Task<'a> {
     /// By image. A pull may take minutes, in which the pod must still be probed, and stopped.
     pub(crate) pulls: BTreeMap<String, Pull>,
     pub(crate) pulled: mpsc::Sender<(String, Result<(), String>)>,
+    /// The last response of a master about each built-in image.
+    pub(crate) image_access: BTreeMap<String, crate::images::built_in::ImageAccess>,
     /// The image volumes whose image is here, by name.
     pub(crate) image_volumes: std::collections::BTreeSet<String>,
     /// What ended containers left to be read, by id.
@@ -156,6 +158,7 @@ pub(crate) async fn live(shared: &Arc<Shared>, mut assigned: watch::Receiver<Ass
         retries: retries::Retries::default(),
         pulls: BTreeMap::new(),
         pulled,
+        image_access: BTreeMap::new(),
         image_volumes: Default::default(),
         last_words: BTreeMap::new(),
         measured,
