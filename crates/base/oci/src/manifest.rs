@@ -35,7 +35,8 @@ pub struct Manifest {
     /// The manifest that this one describes, for example as its signature.
     pub subject: Option<Digest>,
     pub artifact_type: Option<String>,
-    pub annotations: BTreeMap<String, String>,
+    /// As JSON, because a map of short entries takes ten times as much memory.
+    pub annotations: Option<String>,
 }
 
 type Others = BTreeMap<String, IgnoredAny>;
@@ -125,7 +126,7 @@ impl Manifest {
             children: raw.manifests.into_iter().flatten().map(|child| child.checked(true)).collect::<Result<_, _>>()?,
             subject: raw.subject.map(|subject| subject.digest),
             artifact_type,
-            annotations: raw.annotations.unwrap_or_default(),
+            annotations: raw.annotations.and_then(|all| serde_json::to_string(&all).ok()),
         })
     }
 }

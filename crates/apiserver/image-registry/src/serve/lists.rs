@@ -54,8 +54,8 @@ fn referrers(call: &Call, contents: &Contents, subject: Digest) -> Result<Respon
         if let Some(artifact_type) = &manifest.artifact_type {
             descriptor["artifactType"] = json!(artifact_type);
         }
-        if !manifest.annotations.is_empty() {
-            descriptor["annotations"] = json!(manifest.annotations);
+        if let Some(annotations) = &manifest.annotations {
+            descriptor["annotations"] = serde_json::from_str(annotations).map_err(Error::internal)?;
         }
         found.push(descriptor);
         (n_bytes, last) = (n_bytes + stored.size, Some(*digest));

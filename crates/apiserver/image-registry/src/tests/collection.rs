@@ -49,13 +49,19 @@ fn a_slow_push_keeps_what_it_has_sent_or_found() {
 fn a_signature_is_collected_with_its_image_after_the_grace_period() {
     let cluster = Cluster::new(1, LIMITS);
     let (client, image) = (cluster.at(1), cluster.at(1).push("a/web", "1", &["image"]));
-    let signature =
-        manifest(&["signature"]).replacen('{', &format!(r#"{{"subject": {{"digest": "{image}", "size": 1}},"#), 1);
+    let signature = manifest(&["signature"]).replacen(
+        '{',
+        &format!(r#"{{"annotations": {{"a": "b"}}, "subject": {{"digest": "{image}", "size": 1}},"#),
+        1,
+    );
     client.upload("a/web", "signature");
     client.put("a/web", digest(&signature), &signature).is(201, "");
     cluster.advance(61);
     client.prune();
-    client.send("GET", &format!("a/web/referrers/{image}"), "").is(200, &digest(&signature).to_string());
+    client
+        .send("GET", &format!("a/web/referrers/{image}"), "")
+        .is(200, &digest(&signature).to_string())
+        .is(200, r#""annotations":{"a":"b"}"#);
     client.send("DELETE", "a/web/manifests/1", "").is(202, "");
     let (start, mut candidates) = (Instant::now(), Candidates::new());
     for (now, n_files) in [(start, 2), (start + GRACE / 2, 2), (start + GRACE, 0)] {
