@@ -60,6 +60,9 @@ pub(super) fn of(wanted: &Value, needed: Condition, cluster: &Inventory) -> Prog
     if version(present) != version(wanted) {
         return Progress::Failed("another command has replaced this version".into());
     }
+    if present.at("spec.replicas") == 0 && wanted.at("spec.replicas") != 0 && !crate::hold::is_held(present) {
+        return Progress::Done(Some("it was scaled to 0 replicas; start it with `kubectl scale`".into()));
+    }
     let has_started = || current_pods(present, cluster).any(|pod| pod.text("status.phase") == "Running");
     if condition(present, "Complete") == "True" || (needed == Condition::Started && has_started()) {
         return Progress::Done(None);
@@ -169,5 +172,13 @@ mod tests {
             Inventory::from_iter([("1", Some("true")), ("2", Some("true")), ("3", None), ("4", None)].map(set));
         let advice = rollback(&workload("Deployment", "4", Value::Null), &cluster).unwrap();
         assert!(advice.ends_with("kubectl -n n rollout undo deployment/web --to-revision=2"), "{advice}");
+    }
+
+    #[test]
+    fn a_service_that_was_scaled_to_zero_gets_a_warning() {
+        let wanted = workload("Deployment", "new", Value::Null);
+        let mut present = wanted.clone();
+        present.set("spec.replicas", 0);
+        assert!(matches!(of(&wanted, Condition::Ready, &Inventory::from_iter([present])), Progress::Done(Some(_))));
     }
 }
