@@ -59,6 +59,19 @@ impl Registry {
         Ok(())
     }
 
+    /// Ends this master's uploads, and releases the holds of all unfinished pushes.
+    pub(crate) async fn cancel_pushes(&self, namespace: &str) -> Result<(), Error> {
+        tokio::task::block_in_place(|| self.uploads.cancel(namespace));
+        let view = self.front.store.read().await?;
+        for (repository, contents) in self.compute(namespace, || Catalog::of(&view, namespace)).await?.0 {
+            let held = Vec::from_iter(contents.held(self.front.now()));
+            for digests in held.chunks(CHANGES_MAX) {
+                self.change(&repository, |_| Ok(Changes::removing(digests.iter().copied().map(Name::Hold)))).await?;
+            }
+        }
+        Ok(())
+    }
+
     /// Collects without the grace period.
     pub(crate) async fn prune(&self, namespace: &str) -> Result<Pruned, Error> {
         let mut pruned = Pruned::default();

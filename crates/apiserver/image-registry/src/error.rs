@@ -41,9 +41,7 @@ pub enum Error {
     Range(String),
     #[error("{0}")]
     InUse(String),
-    #[error(
-        "the namespace's share of the registry is full, counting the unfinished pushes of the last hour; {FREE_SPACE}, or raise limits.registryNamespaceSize"
-    )]
+    #[error("the namespace's share of the registry is full; {FREE_SPACE}, or raise limits.registryNamespaceSize")]
     ShareFull,
     #[error("the namespace has too many tags, manifests and layers; {FREE_SPACE}")]
     TooManyRecords,
@@ -63,7 +61,7 @@ pub enum Error {
     Internal(String),
 }
 
-const FREE_SPACE: &str = "delete images and run `balsa image prune`";
+const FREE_SPACE: &str = "delete images and run `balsa image prune`, with --unfinished after a failed push";
 
 impl Error {
     /// Clients repeat a request after a status of 500 or more, and may hide its message, so a full registry is `DENIED`.

@@ -179,6 +179,9 @@ impl Registry {
             Route::Prune => {
                 let namespace = call.parameter("namespace").unwrap_or_default();
                 authorize(&self.front.store.read().await?, &call.identity, "delete", &namespace, "")?;
+                if call.parameter("unfinished").as_deref() == Some("true") {
+                    self.cancel_pushes(&namespace).await?;
+                }
                 Ok(json(&self.prune(&namespace).await?))
             }
             Route::Peer(asked) => self.serve_peer(call, asked, body).await,

@@ -45,6 +45,13 @@ impl Uploads {
         self.open.lock().keys().any(|(to, _)| to == repository)
     }
 
+    /// A request in progress finishes first. An empty namespace stands for all. This blocks.
+    pub(crate) fn cancel(&self, namespace: &str) {
+        let is_meant = |to: &Repository| namespace.is_empty() || to.namespace == namespace;
+        let cancelled = Vec::from_iter(self.open.lock().extract_if(.., |(to, _), _| is_meant(to)));
+        drop(cancelled);
+    }
+
     /// Removes idle uploads, and returns the repositories of the others. This blocks.
     pub(crate) fn expire(&self, now: Instant) -> BTreeSet<Repository> {
         let is_idle =

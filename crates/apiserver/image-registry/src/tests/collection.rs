@@ -70,3 +70,17 @@ fn a_signature_is_collected_with_its_image_after_the_grace_period() {
         assert_eq!(cluster.files(1).len(), n_files);
     }
 }
+
+#[test]
+fn the_space_of_a_failed_push_is_freed_on_request() {
+    let cluster = Cluster::new(1, LIMITS);
+    let client = cluster.at(1);
+    client.push("a/web", "1", &["tagged"]);
+    for repository in ["a/web", "b/web"] {
+        client.upload(repository, repository).is(201, "");
+        let open = client.send("POST", &format!("{repository}/blobs/uploads/"), "").location();
+        client.send("PATCH", &open, "half").is(202, "");
+    }
+    client.send("POST", "_balsa/prune?namespace=a&unfinished=true", "").is(200, "");
+    assert_eq!(cluster.files(1), ["b/web", "half", "tagged"]);
+}

@@ -42,7 +42,13 @@ pub(crate) enum Verb {
     },
     /// Remove now what no tag, pod, template, revision or push in progress needs.
     #[command(after_help = "Examples:\n  balsa image prune -n shop")]
-    Prune(Selection),
+    Prune {
+        #[command(flatten)]
+        selection: Selection,
+        /// Also remove the layers of unfinished pushes. A push in progress then fails.
+        #[arg(long)]
+        unfinished: bool,
+    },
 }
 
 #[derive(clap::Args)]
@@ -70,16 +76,21 @@ fn send(access: &Access, method: Method, path: &str) -> Result<Vec<u8>> {
 }
 
 impl Selection {
-    fn send(&self, method: Method, path: &str, last: &str) -> Result<Vec<u8>> {
+    fn send(&self, method: Method, path: &str, query: &str) -> Result<Vec<u8>> {
         let access = self.scope.at.access()?;
         let namespace = if self.all_namespaces { "" } else { self.scope.namespace(&access) };
         ensure!(self.all_namespaces || oci::is_component(namespace), "--namespace: {namespace:?} is not a valid name");
-        send(&access, method, &format!("{path}?namespace={namespace}&last={last}"))
+        send(&access, method, &format!("{path}?namespace={namespace}&{query}"))
     }
 
     fn list(&self) -> Result<()> {
-        let page =
-            |last: &str| anyhow::Ok(serde_json::from_slice::<Listing>(&self.send(Method::GET, IMAGES_PATH, last)?)?);
+        let page = |last: &str| {
+            anyhow::Ok(serde_json::from_slice::<Listing>(&self.send(
+                Method::GET,
+                IMAGES_PATH,
+                &format!("last={last}"),
+            )?)?)
+        };
         let mut listing = page("")?;
         while let (true, Some(last)) = (listing.has_more, listing.images.last()) {
             let next = page(&last.name)?;
@@ -101,8 +112,9 @@ impl Selection {
         Ok(())
     }
 
-    fn prune(&self) -> Result<()> {
-        let pruned: Pruned = serde_json::from_slice(&self.send(Method::POST, PRUNE_PATH, "")?)?;
+    fn prune(&self, unfinished: bool) -> Result<()> {
+        let pruned: Pruned =
+            serde_json::from_slice(&self.send(Method::POST, PRUNE_PATH, &format!("unfinished={unfinished}"))?)?;
         match self.output {
             Format::Json => println!("{}", serde_json::to_string(&pruned)?),
             Format::Text => println!("removed {} manifests and {} layers", pruned.manifests, pruned.layers),
@@ -130,7 +142,7 @@ pub(crate) fn run(verb: Verb) -> Result<()> {
         Verb::Login(args) => login::run(&args),
         Verb::List(selection) => selection.list(),
         Verb::Delete { scope, images, force } => delete(&scope, &images, force),
-        Verb::Prune(selection) => selection.prune(),
+        Verb::Prune { selection, unfinished } => selection.prune(unfinished),
     }
 }
 
