@@ -8,6 +8,7 @@ pub(crate) use partial::{End, Partial, Room, SILENCE_MAX};
 
 use oci::{Digest, Hasher};
 use parking_lot::Mutex;
+use rustix::io::{ReadWriteFlags, preadv2};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{File, Metadata};
 use std::io::{self, ErrorKind};
@@ -102,6 +103,13 @@ impl LayerFile {
     pub(crate) fn chunk(&self, offset: u64, end: u64) -> io::Result<Vec<u8>> {
         let mut chunk = vec![0; (end - offset).min(CHUNK_BYTES as u64) as usize];
         self.file.read_exact_at(&mut chunk, offset).map(|()| chunk)
+    }
+
+    /// Like `chunk`, if all of it is in the page cache. This does not block.
+    pub(crate) fn cached_chunk(&self, offset: u64, end: u64) -> Option<Vec<u8>> {
+        let mut chunk = vec![0; (end - offset).min(CHUNK_BYTES as u64) as usize];
+        let read = preadv2(&self.file, &mut [io::IoSliceMut::new(&mut chunk)], offset, ReadWriteFlags::NOWAIT);
+        if read == Ok(chunk.len()) { Some(chunk) } else { None }
     }
 
     fn digest(&self) -> io::Result<Digest> {

@@ -39,7 +39,12 @@ fn body(layer: LayerFile, range: Range<u64>) -> Body {
     let (layer, end) = (Arc::new(layer), range.end);
     let read = move |offset: u64| {
         let layer = layer.clone();
-        blocking(move || Ok(layer.chunk(offset, end)?))
+        async move {
+            match layer.cached_chunk(offset, end) {
+                Some(chunk) => Ok(chunk),
+                None => blocking(move || Ok(layer.chunk(offset, end)?)).await,
+            }
+        }
     };
     Body::from_stream(futures::stream::iter(range.step_by(CHUNK_BYTES)).then(read))
 }
