@@ -9,11 +9,12 @@ use oci::{Digest, Hasher};
 use std::fs::File;
 use std::io::{self, Write};
 use std::sync::Arc;
+use std::thread::JoinHandle;
 use std::time::Duration;
 use tempfile::NamedTempFile;
 
 /// A sync of the Raft log can have to wait for the dirty pages of other files. Writeback starts after the first amount,
-/// and the writer waits for it after the second.
+/// and a sync after the second. The writer is at most one sync ahead of the disk.
 const WRITEBACK_BYTES: u64 = 1 << 20;
 const SYNC_BYTES: u64 = 8 << 20;
 /// A sender that is silent for this long has failed.
@@ -58,6 +59,7 @@ pub(crate) struct Partial {
     file: NamedTempFile,
     hasher: Hasher,
     charge: Charge,
+    syncing: Option<JoinHandle<io::Result<()>>>,
 }
 
 /// How a body has ended.
@@ -92,6 +94,7 @@ impl Partial {
         Ok(Partial {
             file,
             hasher: Hasher::default(),
+            syncing: None,
             charge: Charge { files: files.clone(), namespace: namespace.into(), bytes: 0 },
         })
     }
@@ -116,6 +119,11 @@ impl Partial {
         if available < reserve.saturating_add(more) { Err(Error::DiskFull(reserve)) } else { Ok(()) }
     }
 
+    /// Linux reports a failed write to only one sync of an open file, so no result may be dropped.
+    fn finish_sync(&mut self) -> io::Result<()> {
+        self.syncing.take().map_or(Ok(()), |sync| sync.join().expect("a sync does not panic"))
+    }
+
     /// This blocks.
     pub(crate) fn write(mut self, bytes: &[u8], room: &Room) -> Result<Partial, Error> {
         let (before, more) = (self.size(), bytes.len() as u64);
@@ -125,7 +133,9 @@ impl Partial {
         self.hasher.update(bytes);
         self.file.write_all(bytes)?;
         if before / SYNC_BYTES != self.size() / SYNC_BYTES {
-            self.file.as_file().sync_data()?;
+            self.finish_sync()?;
+            let file = self.file.as_file().try_clone()?;
+            self.syncing = Some(std::thread::Builder::new().spawn(move || file.sync_data())?);
         } else if before / WRITEBACK_BYTES != self.size() / WRITEBACK_BYTES {
             // Linux starts to write the dirty pages of the range, and keeps them in its cache. It is only a hint.
             let (start, length) = (before - before % WRITEBACK_BYTES, WRITEBACK_BYTES);
@@ -158,7 +168,8 @@ impl Partial {
     }
 
     /// This blocks.
-    pub(crate) fn commit(self, stated: Digest) -> Result<Pin, Error> {
+    pub(crate) fn commit(mut self, stated: Digest) -> Result<Pin, Error> {
+        self.finish_sync()?;
         let (files, found) = (&self.charge.files, self.hasher.digest());
         if found != stated {
             return Err(Error::WrongDigest { stated, found });
