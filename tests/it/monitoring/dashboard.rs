@@ -70,7 +70,8 @@ fn the_front_page_lists_broken_routes_and_backups(cluster: &Cluster, browser: &m
     cluster.put("Ingress", "closed", json!({"metadata": {"annotations": login}, "spec": {"rules": rules}}));
     cluster.put("Ingress", "plain", json!({"spec": {"rules": rules, "tls": [{"secretName": "absent"}]}}));
     cluster.put("Service", "empty", json!({"spec": {"selector": {"app": "none"}, "ports": [{"port": 80}]}}));
-    cluster.put("Service", "pending", json!({"spec": {"type": "LoadBalancer", "ports": [{"port": 22}]}}));
+    let spec = json!({"type": "LoadBalancer", "loadBalancerClass": "example.com/absent", "ports": [{"port": 80}]});
+    cluster.put("Service", "pending", json!({"spec": spec}));
     let failed = json!({"metadata": {"namespace": "kube-system"}, "data": {"by": "master-1", "failure": "disk full"}});
     cluster.put("ConfigMap", "balsa-backups", failed);
     open(browser, "cluster", "master-1: disk full");
