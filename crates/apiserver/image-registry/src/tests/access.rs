@@ -35,9 +35,9 @@ fn knowing_a_digest_gives_no_access_to_a_layer() {
     tenant.send("GET", "_catalog", "").is(200, r#"["b/web"]"#);
     tenant.send("GET", "_balsa/images", "").is(403, "cluster scope");
     tenant.send("POST", "_balsa/prune?namespace=a", "").is(403, "cannot delete");
-    Client { header: Some(("impersonate-user", "nobody")), ..cluster.at(1) }
+    Client { header: Some(("impersonate-user", "unprivileged")), ..cluster.at(1) }
         .layer("GET", "a/web", "secret")
-        .is(403, "nobody");
+        .is(403, "unprivileged");
 }
 
 #[test]

@@ -79,9 +79,9 @@ impl World {
             return self.disturb(None);
         };
         let is_lost = self.below(2) == 0;
-        if is_lost {
+        if is_lost && self.cluster.layers_dir(id).exists() {
             #[expect(clippy::disallowed_methods, reason = "the test's own directory has no mounts")]
-            let _ = std::fs::remove_dir_all(self.cluster.layers_dir(id));
+            std::fs::remove_dir_all(self.cluster.layers_dir(id)).unwrap();
         }
         self.cluster.start(id);
         if is_lost {

@@ -74,7 +74,10 @@ fn the_share_the_total_and_the_disk_limit_a_push() {
 fn one_namespace_cannot_take_all_uploads() {
     let cluster = Cluster::new(1, LIMITS);
     let start = |repository: &str| cluster.at(1).send("POST", &format!("{repository}/blobs/uploads/"), "");
-    assert_eq!((0..300).filter(|_| start("a/web").code == 202).count(), 256);
+    for _ in 0..256 {
+        start("a/web").is(202, "");
+    }
+    start("a/web").is(429, "uploads");
     start("b/web").is(202, "");
 }
 
