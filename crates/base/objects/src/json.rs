@@ -142,6 +142,7 @@ pub fn parse_noting_duplicates(bytes: &[u8]) -> Result<(Value, Vec<String>), Par
 
 /// The same for JSON that is a part of a larger input.
 pub fn parse_within(bytes: &[u8], room: &mut Budget) -> Result<(Value, Vec<String>), ParseError> {
+    crate::passes::Pass::Tree.count();
     let mut duplicates = Vec::new();
     let mut deserializer = serde_json::Deserializer::from_slice(bytes);
     let mut path = String::new();

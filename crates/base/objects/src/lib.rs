@@ -21,6 +21,7 @@ pub mod key;
 pub mod kinds;
 pub mod meaning;
 pub mod needs;
+pub mod passes;
 pub mod patch;
 pub mod quantity;
 pub mod record;

@@ -1,5 +1,6 @@
 //! The record of truth: a small typed header and the compact JSON the client will be sent.
 
+use crate::passes::Pass;
 use crate::{Key, Revision, Timestamp, ValueExt, registry};
 use bytes::Bytes;
 use compact_str::CompactString;
@@ -81,6 +82,7 @@ const REVISION_START: &[u8] = b"\"resourceVersion\":\"";
 
 /// The bytes of an object without resourceVersion, metadata first, ready for `Record::seal`.
 pub fn encode(object: &Value) -> Bytes {
+    Pass::Encoding.count();
     let mut metadata = object.at("metadata").as_object().cloned().unwrap_or_default();
     metadata.remove("resourceVersion");
     let mut out = Vec::with_capacity(1024);
@@ -127,6 +129,7 @@ impl Record {
 
     /// The record of `key` from complete bytes, as a snapshot holds them.
     pub fn restore(key: Key, revision: Revision, mut json: Bytes) -> Result<Record, Error> {
+        Pass::Skim.count();
         let line = memchr::memrchr(b'\n', &json).filter(|at| json[*at..].starts_with(CREATOR_START));
         let creator = line.map(|at| CompactString::from_utf8_lossy(&json[at + CREATOR_START.len()..]));
         json.truncate(line.unwrap_or(json.len()));
@@ -174,6 +177,7 @@ impl Record {
     }
 
     pub fn value(&self) -> Value {
+        Pass::Tree.count();
         serde_json::from_slice(&self.json).expect("stored JSON was parsed when it was sealed")
     }
 
@@ -191,6 +195,7 @@ impl Record {
         let Ok(Contents { mut metadata, spec, status }) = serde_json::from_slice(&self.json) else {
             return self.value();
         };
+        Pass::Tree.count();
         metadata.remove("managedFields");
         let metadata = metadata.into_iter().map(|(key, raw)| (key, raw.get().parse::<Value>().unwrap_or_default()));
         Value::from_iter([("metadata", metadata.collect()), ("spec", spec), ("status", status)])
@@ -198,6 +203,7 @@ impl Record {
 
     /// The typed form; fields the struct does not know are dropped, so never write it back.
     pub fn decode<T: serde::de::DeserializeOwned>(&self) -> Result<T, serde_json::Error> {
+        Pass::Skim.count();
         serde_json::from_slice(&self.json)
     }
 }
