@@ -1,16 +1,37 @@
-//! What a new session would be sent, for generated tests.
+//! The steps of a session without its connection, for generated tests and the cost gate.
 
 use crate::assigned::Assigned;
 use crate::feed::Feed;
 use crate::tokens::Issuer;
+use front::Front;
+use objects::Status;
 use protos::dispatch as pb;
 use state::View;
 
-/// The assignments of a worker of this version, without tokens.
-pub fn assignments(view: &View, node: &str) -> Vec<pb::Assignments> {
-    let mut assigned = Assigned::in_epoch(node, 1);
-    assigned.can_share = true;
-    assigned.due(view, Issuer { authenticator: None, now: view.stamp() }).into_parts(pb::Assignments::default())
+/// The master's side of the session with a worker of this version. It issues no tokens.
+pub struct Session {
+    node: String,
+    assigned: Assigned,
+}
+
+impl Session {
+    pub fn new(node: &str) -> Session {
+        let mut assigned = Assigned::in_epoch(node, 1);
+        assigned.can_share = true;
+        Session { node: node.into(), assigned }
+    }
+
+    /// The assignments that have changed since the last call.
+    pub fn assignments(&mut self, view: &View) -> Vec<pb::Assignments> {
+        self.assigned
+            .due(view, Issuer { authenticator: None, now: view.stamp() })
+            .into_parts(pb::Assignments::default())
+    }
+
+    /// Stores the status of a pod.
+    pub async fn report(&self, front: &Front, hello: &pb::Hello, report: &pb::PodStatus) -> Result<(), Status> {
+        crate::intake::pod_status(front, &self.node, hello, report).await
+    }
 }
 
 /// The entries of the feed, in the order in which a worker applies them.

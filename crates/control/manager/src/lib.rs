@@ -15,6 +15,7 @@ mod placing;
 mod plans;
 mod proposals;
 mod queue;
+pub mod rehearsal;
 mod slow;
 
 #[cfg(test)]

@@ -156,7 +156,7 @@ impl Cluster {
     }
 
     fn assign(&mut self) {
-        for part in dispatch::rehearsal::assignments(&self.view(), NODE) {
+        for part in dispatch::rehearsal::Session::new(NODE).assignments(&self.view()) {
             drop(part.encode_to_vec());
         }
     }
