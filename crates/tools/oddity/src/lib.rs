@@ -5,6 +5,7 @@
 
 #![cfg(test)]
 
+mod allocator;
 mod consumers;
 mod expressions;
 mod fuzz;
@@ -12,3 +13,4 @@ mod growth;
 mod mutate;
 mod values;
 mod world;
+mod write_path;

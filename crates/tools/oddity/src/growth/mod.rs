@@ -3,7 +3,6 @@
 //! Cost is measured in allocated bytes, which are deterministic. `BALSA_GROWTH_FIELD` selects the fields whose
 //! description contains it.
 
-mod allocator;
 mod annotations;
 mod fields;
 mod pairs;

@@ -1,6 +1,6 @@
 //! Runs requests through every stage of a small cluster, and counts the bytes that each stage allocates.
 
-use super::allocator::{allocated, held};
+use crate::allocator::{allocated, held};
 use crate::world::World;
 use api::{Body, Request, Step, Verb};
 use controllers::{Controller, Facts};

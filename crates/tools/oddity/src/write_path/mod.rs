@@ -1,0 +1,8 @@
+//! Pins the results and the costs of the write path.
+//!
+//! Both tests run on one thread, with a fixed time and seed. `UPDATE_EXPECT=1` rewrites their files.
+
+mod cluster;
+mod golden;
+mod meter;
+mod samples;
