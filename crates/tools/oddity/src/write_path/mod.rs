@@ -3,6 +3,7 @@
 //! Both tests run on one thread, with a fixed time and seed. `UPDATE_EXPECT=1` rewrites their files.
 
 mod cluster;
+mod costs;
 mod golden;
 mod meter;
 mod samples;
