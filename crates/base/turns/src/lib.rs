@@ -6,12 +6,16 @@
 //! | [`Slots`] | Connections, and work that cannot wait | Large holders are rejected first. |
 //! | [`Cache`] | Values that can be computed again | The largest holder loses its values. |
 //! | [`Unauthenticated`] | Connections whose tenant is not known yet | The largest holder loses its oldest. |
+//!
+//! [`Batcher`] shares a fixed cost among concurrent requests.
 
+mod batcher;
 mod cache;
 mod queue;
 mod slots;
 mod unauthenticated;
 
+pub use batcher::{Batcher, Outstanding};
 pub use cache::Cache;
 pub use queue::{Turn, Turns};
 pub use slots::{Slot, Slots};
