@@ -1,8 +1,8 @@
 //! Forwarding of proposals to the leader: what waits while one message is on its way shares the next.
 
+use crate::node::backlog::{COMMIT_TIME, is_large};
 use crate::node::{Attempt, TRY};
 use crate::transport::{Lane, PeerReply, PeerRequest, Transport, TransportError};
-use crate::types::Command;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use protos::raft as pb;
@@ -55,21 +55,15 @@ impl Forwarder {
         Forwarder { cluster_id, transport, queues: Mutex::default() }
     }
 
-    /// Proposes at the leader `id`, and returns what became of it there.
-    pub(crate) async fn propose(self: &Arc<Self>, id: u64, addr: String, command: &Command) -> Attempt {
-        let (answer, answered) = oneshot::channel();
-        let starts = {
-            let mut queues = self.queues.lock();
-            let queue = queues.entry(id).or_default();
-            queue.waiting.push_back((command.forwarded(), answer));
-            let starts = queue.n_senders < MESSAGES_MAX;
-            queue.n_senders += usize::from(starts);
-            starts
-        };
-        if starts {
+    /// Sends a batch to the leader `id`.
+    pub(crate) fn propose(self: &Arc<Self>, id: u64, addr: String, batch: Vec<Waiting>) {
+        let mut queues = self.queues.lock();
+        let queue = queues.entry(id).or_default();
+        queue.waiting.extend(batch);
+        if queue.n_senders < MESSAGES_MAX {
+            queue.n_senders += 1;
             tokio::spawn(self.clone().send(id, addr));
         }
-        answered.await.unwrap_or_else(|_| Attempt::Unknown("this master is stopping".into()))
     }
 
     /// Sends what waits for the leader `id`, message by message, until nothing does.
@@ -83,10 +77,32 @@ impl Forwarder {
                     PeerRequest::ProposeBatch(pb::ProposeBatchRequest { to, txns })
                 }
             };
+            let sent = tokio::time::Instant::now();
             let reply = self.transport.call(Lane::Client, &addr, request, TRY).await;
+            if sent.elapsed() > COMMIT_TIME / 2 {
+                self.reject_large(id);
+            }
             for (i, (_, answer)) in taken.into_iter().enumerate() {
                 // Who asked may have given up meanwhile.
                 drop(answer.send(attempt(&reply, i)));
+            }
+        }
+    }
+
+    /// Rejects the large proposals that wait for a slow leader. In a long queue, each would be sent just before its deadline.
+    fn reject_large(&self, id: u64) {
+        let mut queues = self.queues.lock();
+        let Some(queue) = queues.get_mut(&id) else { return };
+        let mut n_bytes = 0;
+        // The newest proposals have the most time left, and one message of them stays.
+        for (txn, result) in std::mem::take(&mut queue.waiting).into_iter().rev() {
+            if n_bytes >= BYTES_MAX && is_large(txn.len()) {
+                drop(result.send(Attempt::NotAppended(
+                    "too many large writes wait for the leader; send fewer at a time".into(),
+                )));
+            } else {
+                n_bytes += txn.len();
+                queue.waiting.push_front((txn, result));
             }
         }
     }

@@ -7,6 +7,7 @@ mod leadership;
 mod levels;
 mod margin;
 mod members;
+mod pacing;
 mod peers;
 mod proposals;
 mod read_index;
@@ -148,6 +149,7 @@ struct Inner {
     machine: Machine,
     transport: Arc<dyn Transport>,
     forwarder: Arc<Forwarder>,
+    batcher: Arc<turns::Batcher<pacing::Proposal>>,
     /// Read indexes asked of the quorum, as leader.
     confirmed: Rounds<Result<u64, String>>,
     /// Read indexes asked of a leader. A new leader's callers do not wait for what the old one owes.
@@ -265,6 +267,7 @@ impl Node {
             machine,
             transport: options.transport,
             forwarder: Arc::new(forwarder),
+            batcher: Arc::default(),
             confirmed: Rounds::default(),
             fetched: Mutex::default(),
             clock: options.clock,
@@ -293,7 +296,8 @@ impl Node {
         let trim = tokio::spawn(keep_within_bounds(inner.log.clone(), inner.raft.clone(), options.checkpoints));
         let keep_off = tokio::spawn(stall::keep_off(Arc::downgrade(&inner)));
         let greet = tokio::spawn(greetings::keep(Arc::downgrade(&inner)));
-        inner.tasks.lock().extend([follow, keep, trim, keep_off, greet]);
+        let pace = tokio::spawn(pacing::run(Arc::downgrade(&inner), inner.batcher.clone()));
+        inner.tasks.lock().extend([follow, keep, trim, keep_off, greet, pace]);
         Ok(Node(inner))
     }
 

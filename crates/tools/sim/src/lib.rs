@@ -34,6 +34,8 @@ mod network;
 mod office;
 mod onlookers;
 pub mod points;
+#[cfg(test)]
+mod rounds;
 mod services;
 mod tenants;
 mod trace;

@@ -1,5 +1,6 @@
 //! What this master answers its peers: appends, votes, snapshots, forwarded proposals and reads.
 
+use super::pacing::Source;
 use super::proposals::DEADLINE;
 use super::{Attempt, Error, Failure, Inner, Node};
 use crate::aside::aside;
@@ -99,21 +100,12 @@ impl Node {
                 PeerReply::TransferLeader(pb::TransferLeaderResponse { refusal })
             }
             PeerRequest::Propose(request) => {
-                let attempt = match inner.out_of_breath() {
-                    Some(refusal) => refusal,
-                    None => {
-                        let command = Command::from_peer(&request.txn).map_err(Error::Storage)?;
-                        let written = tokio::time::timeout(DEADLINE, inner.propose_here(command)).await;
-                        written.unwrap_or_else(|_| Attempt::too_late())
-                    }
-                };
-                PeerReply::Propose(attempt.to_pb())
+                let command = Command::from_peer(&request.txn).map_err(Error::Storage)?;
+                let written = tokio::time::timeout(DEADLINE, inner.propose_paced(command, Source::Peer)).await;
+                PeerReply::Propose(written.unwrap_or_else(|_| Attempt::too_late()).to_pb())
             }
             PeerRequest::ProposeBatch(request) => {
-                let attempts = match inner.out_of_breath() {
-                    Some(refusal) => vec![refusal; request.txns.len()],
-                    None => inner.propose_batch_here(&request.txns).await,
-                };
+                let attempts = inner.propose_batch_here(&request.txns).await;
                 let answers = attempts.iter().map(Attempt::to_pb).collect();
                 PeerReply::ProposeBatch(pb::ProposeBatchResponse { answers })
             }

@@ -1,5 +1,6 @@
 //! Proposals and linearizable reads: tried with one leader after the other until one answers or the time is over.
 
+use super::pacing::{Proposal, Source, result_of};
 use super::{Attempt, Inner, attempt};
 use crate::types::{Command, LogId};
 use async_trait::async_trait;
@@ -8,7 +9,7 @@ use state::{Outcome, Refusal, RequestId, Txn};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use store::{Error as StoreError, Leadership, Proposer, Route};
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 
 /// A write or read that has not been answered by then fails: a healthy failover takes 0.35 s, and a
 /// cluster without a quorum must say so within 2 s.
@@ -17,62 +18,27 @@ pub(super) const DEADLINE: Duration = Duration::from_millis(1800);
 pub(super) const IN_FLIGHT_MAX: usize = 1024;
 /// Bytes that a leader has appended and not applied, beyond which it appends no more: what is written at once, and as
 /// much that waits meanwhile. On a disk of 5 MB/s they take as long as a proposal waits.
-const BACKLOG_MAX: u64 = 8 << 20;
+pub(super) const BACKLOG_MAX: u64 = 8 << 20;
 /// One try is given up after this, so that a leader that died with our request does not hold it for
 /// the whole deadline: the next leader answers the retry.
 pub(crate) const TRY: Duration = Duration::from_millis(600);
 
 impl Inner {
-    pub(super) async fn propose_here(&self, command: Command) -> Attempt {
-        Attempt::of(self.raft.client_write(command).await.map(|response| response.data))
-    }
-
-    /// Appends the transactions together and waits for each; within `DEADLINE` all are answered. One that
-    /// cannot be read is refused alone.
+    /// Appends a follower's batch at once, and returns its results within `DEADLINE`. An unreadable transaction is
+    /// rejected alone.
     pub(super) async fn propose_batch_here(&self, txns: &[bytes::Bytes]) -> Vec<Attempt> {
         let until = tokio::time::Instant::now() + DEADLINE;
-        let commands: Vec<_> = txns.iter().map(Command::from_peer).collect();
-        let readable: Vec<Command> = commands.iter().filter_map(|command| command.as_ref().ok().cloned()).collect();
-        let n_readable = readable.len();
-        let written = match readable.is_empty() {
-            true => futures::stream::empty().boxed(),
-            false => match self.raft.client_write_many(readable).await {
-                Ok(written) => written.map(Attempt::of_many).boxed(),
-                Err(error) => return txns.iter().map(|_| Attempt::Unknown(error.to_string())).collect(),
-            },
-        };
-        let mut answers = attempt::in_time(written, n_readable, until).await.into_iter();
-        let answer = |command: &std::io::Result<Command>| match command {
-            Err(error) => Attempt::Done(Outcome::Refused(Refusal::Malformed(error.to_string()))),
-            Ok(_) => answers.next().expect("each that could be read has an answer"),
-        };
-        commands.iter().map(answer).collect()
-    }
-
-    /// The refusal of a leader that has appended more than can be written and committed in time. A follower that is refused at
-    /// once asks again later; one that waits in vain asks again as well, and the leader has the entry twice. The leader's own
-    /// plans are few, and are not refused.
-    pub(super) fn out_of_breath(&self) -> Option<Attempt> {
-        let applied = self.machine.applied().borrow().map_or(0, |log_id| log_id.index);
-        (self.log.n_bytes_open(applied) > BACKLOG_MAX).then(|| {
-            let mib = BACKLOG_MAX >> 20;
-            Attempt::NotAppended(format!(
-                "the leader already has more than {mib} MiB waiting to be written or committed; send fewer writes at a \
-                 time"
-            ))
-        })
-    }
-
-    async fn propose_once(&self, command: &Command, route: Route) -> Attempt {
-        match self.leader() {
-            None => Attempt::NotAppended(self.leaderless().into()),
-            Some((id, _)) if id == self.id => match self.out_of_breath() {
-                Some(refusal) if route != Route::Here => refusal,
-                Some(_) | None => self.propose_here(command.clone()).await,
-            },
-            Some(_) if route == Route::Here => Attempt::NotAppended("this master is not the leader".into()),
-            Some((id, member)) => self.forwarder.propose(id, member.peer_addr, command).await,
+        let (mut batch, mut receivers) = (Vec::new(), Vec::new());
+        for txn in txns {
+            let (result, receiver) = oneshot::channel();
+            receivers.push(receiver);
+            match Command::from_peer(txn) {
+                Ok(command) => batch.push(Proposal { command, source: Source::Peer, result }),
+                Err(error) => drop(result.send(Attempt::Done(Outcome::Refused(Refusal::Malformed(error.to_string()))))),
+            }
         }
+        self.append(batch).await;
+        attempt::in_time(futures::stream::iter(receivers).then(result_of).boxed(), txns.len(), until).await
     }
 
     /// Waits for news of a leader, or a moment: whichever comes first.
@@ -95,6 +61,7 @@ impl Proposer for Inner {
         if let Err(error) = command.fits() {
             return Ok(Outcome::Refused(Refusal::Malformed(error.to_string())));
         }
+        let source = if route == Route::Here { Source::Manager } else { Source::Request };
         let mut ambiguous = None;
         let mut why = String::from("timed out before the first attempt");
         loop {
@@ -106,7 +73,7 @@ impl Proposer for Inner {
                 });
             }
             let patience = left.min(TRY);
-            match tokio::time::timeout(patience, self.propose_once(&command, route)).await {
+            match tokio::time::timeout(patience, self.propose_paced(command.clone(), source)).await {
                 Ok(Attempt::Done(outcome)) => return Ok(outcome),
                 Ok(Attempt::NotAppended(reason)) if route == Route::Here && ambiguous.is_none() => {
                     return Err(StoreError::Unavailable(reason));
