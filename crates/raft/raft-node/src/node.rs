@@ -1,6 +1,7 @@
 //! One master's consensus: starts openraft, tells how it is, ends it. What it does meanwhile is in the modules.
 
 mod attempt;
+pub(crate) mod backlog;
 mod beats;
 mod greetings;
 mod leadership;
@@ -149,6 +150,7 @@ struct Inner {
     machine: Machine,
     transport: Arc<dyn Transport>,
     forwarder: Arc<Forwarder>,
+    backlog_limit: Arc<Mutex<backlog::BacklogLimit>>,
     batcher: Arc<turns::Batcher<pacing::Proposal>>,
     /// Read indexes asked of the quorum, as leader.
     confirmed: Rounds<Result<u64, String>>,
@@ -267,6 +269,7 @@ impl Node {
             machine,
             transport: options.transport,
             forwarder: Arc::new(forwarder),
+            backlog_limit: Arc::default(),
             batcher: Arc::default(),
             confirmed: Rounds::default(),
             fetched: Mutex::default(),

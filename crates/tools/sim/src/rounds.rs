@@ -3,11 +3,11 @@
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::join_all;
-use objects::Timestamp;
+use objects::{Key, Timestamp, json, record, registry};
 use parking_lot::Mutex;
 use raft_node::{Batch, Changes, Disk, Joiner, Lane, Member, MemoryDisk, Node, Options, Origin, Row};
 use raft_node::{PeerReply, PeerRequest, Transport, TransportError};
-use state::Txn;
+use state::{Op, Txn};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -154,4 +154,23 @@ async fn a_lone_client_waits_only_for_the_disk() {
         }
         assert_eq!(started.elapsed(), 20 * MILLISECOND);
     }
+}
+
+/// The load of `disk-full.yaml`, on disks that can store 16 of its 50 writes per second.
+#[tokio::test(start_paused = true)]
+async fn retrying_clients_do_not_collapse_an_overloaded_cluster() {
+    let masters = Masters::start(2 << 10).await;
+    let object = record::encode(&json!({"data": {"a": "x".repeat(128 << 10)}}));
+    let (started, n_acknowledged) = (Instant::now(), AtomicU64::new(0));
+    let client = async |i: usize| {
+        sleep(20 * i as u32 * MILLISECOND).await;
+        let op = Op::Create { key: Key::new(registry::CONFIG_MAP, "a", &i.to_string()), object: object.clone() };
+        let (store, txn) = (masters.node(i % 3).store(), Txn { ops: vec![op], ..Txn::default() });
+        while store.propose(txn.clone()).await.is_err() {}
+        n_acknowledged.fetch_add((started.elapsed() > Duration::from_secs(5)).into(), Relaxed);
+    };
+    timeout(Duration::from_secs(10), join_all((0..500).map(client))).await.unwrap_err();
+    let rate = n_acknowledged.into_inner() / 5;
+    println!("{rate} writes per second");
+    assert!(rate >= 11, "{rate} writes per second");
 }

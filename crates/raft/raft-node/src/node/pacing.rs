@@ -70,8 +70,8 @@ impl Inner {
         let applied = self.machine.applied().borrow().map_or(0, |log_id| log_id.index);
         let (mut backlog, mut commands, mut results) = (self.log.n_bytes_open(applied), Vec::new(), Vec::new());
         for proposal in batch {
-            let n_bytes = proposal.command.txn.len() as u64;
-            let limit = super::proposals::BACKLOG_MAX;
+            let n_bytes = proposal.command.txn.len();
+            let limit = self.backlog_limit.lock().for_write(n_bytes);
             if backlog > limit && proposal.source != Source::Manager {
                 proposal.reject(&format!(
                     "the leader already has more than {} KiB waiting to be written or committed; send fewer writes at a time",
@@ -79,7 +79,7 @@ impl Inner {
                 ));
                 continue;
             }
-            backlog += n_bytes;
+            backlog += n_bytes as u64;
             commands.push(proposal.command);
             results.push(proposal.result);
         }
@@ -88,11 +88,13 @@ impl Inner {
         }
         // Consensus has stopped if this fails, which the dropped senders report.
         let Ok(written) = self.raft.client_write_many(commands).await else { return };
+        let (limit, appended) = (self.backlog_limit.clone(), tokio::time::Instant::now());
         tokio::spawn(async move {
             let mut written = written.zip(futures::stream::iter(results));
             while let Some((written, result)) = written.next().await {
                 drop(result.send(Attempt::of_many(written)));
             }
+            limit.lock().observe(backlog, appended.elapsed());
         });
     }
 }

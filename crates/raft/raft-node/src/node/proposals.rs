@@ -1,5 +1,6 @@
 //! Proposals and linearizable reads: tried with one leader after the other until one answers or the time is over.
 
+use super::backlog::{COMMIT_TIME, is_large};
 use super::pacing::{Proposal, Source, result_of};
 use super::{Attempt, Inner, attempt};
 use crate::types::{Command, LogId};
@@ -16,12 +17,10 @@ use tokio::sync::{oneshot, watch};
 pub(super) const DEADLINE: Duration = Duration::from_millis(1800);
 /// Proposals in flight from this master; well inside the deduplication window.
 pub(super) const IN_FLIGHT_MAX: usize = 1024;
-/// Bytes that a leader has appended and not applied, beyond which it appends no more: what is written at once, and as
-/// much that waits meanwhile. On a disk of 5 MB/s they take as long as a proposal waits.
-pub(super) const BACKLOG_MAX: u64 = 8 << 20;
 /// One try is given up after this, so that a leader that died with our request does not hold it for
 /// the whole deadline: the next leader answers the retry.
 pub(crate) const TRY: Duration = Duration::from_millis(600);
+const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 impl Inner {
     /// Appends a follower's batch at once, and returns its results within `DEADLINE`. An unreadable transaction is
@@ -41,11 +40,26 @@ impl Inner {
         attempt::in_time(futures::stream::iter(receivers).then(result_of).boxed(), txns.len(), until).await
     }
 
+    /// Makes one attempt within `left`. It keeps waiting for the same leader, at which a second entry would commit later.
+    async fn attempt(&self, command: &Command, source: Source, mut left: Duration) -> Attempt {
+        let leadership = self.leadership.borrow().clone();
+        let mut attempt = std::pin::pin!(self.propose_paced(command.clone(), source));
+        loop {
+            if let Ok(attempt) = tokio::time::timeout(left.min(TRY), &mut attempt).await {
+                return attempt;
+            }
+            left = left.saturating_sub(TRY);
+            if left.is_zero() || *self.leadership.borrow() != leadership {
+                return Attempt::Unknown("the leader did not respond in time".into());
+            }
+        }
+    }
+
     /// Waits for news of a leader, or a moment: whichever comes first.
-    async fn settle(&self) {
+    async fn settle(&self, pause: Duration) {
         let mut leadership = self.leadership.subscribe();
         leadership.mark_unchanged();
-        let news = tokio::time::timeout(Duration::from_millis(20), leadership.changed());
+        let news = tokio::time::timeout(pause, leadership.changed());
         let _: Result<_, tokio::time::error::Elapsed> = news.await;
     }
 }
@@ -62,27 +76,29 @@ impl Proposer for Inner {
             return Ok(Outcome::Refused(Refusal::Malformed(error.to_string())));
         }
         let source = if route == Route::Here { Source::Manager } else { Source::Request };
+        // A large write that is appended too late only delays the others.
+        let time_needed = if is_large(command.txn.len()) { COMMIT_TIME } else { Duration::ZERO };
         let mut ambiguous = None;
         let mut why = String::from("timed out before the first attempt");
         loop {
             let left = DEADLINE.saturating_sub(started.elapsed());
-            if left.is_zero() {
+            if left <= time_needed {
                 return Err(match ambiguous {
                     Some(why) => StoreError::Unknown(why),
                     None => StoreError::Unavailable(why),
                 });
             }
-            let patience = left.min(TRY);
-            match tokio::time::timeout(patience, self.propose_paced(command.clone(), source)).await {
-                Ok(Attempt::Done(outcome)) => return Ok(outcome),
-                Ok(Attempt::NotAppended(reason)) if route == Route::Here && ambiguous.is_none() => {
+            match self.attempt(&command, source, left).await {
+                Attempt::Done(outcome) => return Ok(outcome),
+                Attempt::NotAppended(reason) if route == Route::Here && ambiguous.is_none() => {
                     return Err(StoreError::Unavailable(reason));
                 }
-                Ok(Attempt::NotAppended(reason)) => why = reason,
-                Ok(Attempt::Unknown(reason)) => ambiguous = Some(reason),
-                Err(_) => ambiguous = Some("the leader did not respond in time".into()),
+                Attempt::NotAppended(reason) => why = reason,
+                Attempt::Unknown(reason) => ambiguous = Some(reason),
             }
-            self.settle().await;
+            // Forwarding a large write again takes the leader's time, even if it is rejected.
+            let pause = RETRY_PAUSE * (1 + command.txn.len() as u32 / (32 << 10)).min(10);
+            self.settle(pause.min(DEADLINE.saturating_sub(started.elapsed()))).await;
         }
     }
 
@@ -114,7 +130,7 @@ impl Proposer for Inner {
                 Ok(Err(reason)) => why = reason,
                 Err(_) => why = "the leader did not respond in time".into(),
             }
-            self.settle().await;
+            self.settle(RETRY_PAUSE).await;
         }
     }
 
