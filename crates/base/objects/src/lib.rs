@@ -7,6 +7,7 @@
 
 pub mod budget;
 pub mod compose;
+mod derived;
 pub mod destination;
 pub mod features;
 pub mod fence;

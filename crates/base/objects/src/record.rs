@@ -1,5 +1,6 @@
 //! The record of truth: a small typed header and the compact JSON the client will be sent.
 
+use crate::derived::Derived;
 use crate::passes::Pass;
 use crate::{Key, Revision, Timestamp, ValueExt, registry};
 use bytes::Bytes;
@@ -9,7 +10,7 @@ use serde_json::Value;
 use std::any::Any;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 /// One reference of `metadata.ownerReferences`, as far as the machinery needs it.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
@@ -65,7 +66,7 @@ pub struct Record {
     /// The client that created the object and is its only writer, for the first server-side apply. Clients do not see
     /// it. See `with_creator`.
     pub creator: Option<CompactString>,
-    derived: OnceLock<Arc<dyn Any + Send + Sync>>,
+    pub(crate) derived: Derived,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -158,7 +159,7 @@ impl Record {
             phase: parsed.status.and_then(|status| status.phase),
             ..extra
         };
-        Ok(Record { key, header, json, creator, derived: OnceLock::new() })
+        Ok(Record { key, header, json, creator, derived: Derived::default() })
     }
 
     /// The bytes from which `restore` makes this record again.
@@ -166,9 +167,9 @@ impl Record {
         self.creator.as_ref().map_or_else(|| self.json.clone(), |name| with_creator(&self.json, name))
     }
 
-    /// A value that is computed from this record once, and kept with it. Only the first type that is asked for is kept.
+    /// A value that is computed from this record once, and kept with it. The type identifies the value.
     pub fn derived<T: Any + Send + Sync>(&self, compute: impl Fn() -> T) -> Arc<T> {
-        self.derived.get_or_init(|| Arc::new(compute())).clone().downcast().unwrap_or_else(|_| Arc::new(compute()))
+        self.derived.shared(compute)
     }
 
     /// `value`, parsed once. It is for the few objects that many requests read.
