@@ -21,6 +21,10 @@ impl Derived {
         if slot.ty == ty { slot.value.get_or_init(|| Arc::new(compute())) } else { slot.next.find(compute) }
     }
 
+    pub(crate) fn borrowed<T: Any + Send + Sync>(&self, compute: impl FnOnce() -> T) -> &T {
+        self.find(compute).downcast_ref().expect("the slot has this type")
+    }
+
     pub(crate) fn shared<T: Any + Send + Sync>(&self, compute: impl FnOnce() -> T) -> Arc<T> {
         self.find(compute).clone().downcast().expect("the slot has this type")
     }

@@ -40,15 +40,16 @@ pub fn depth(value: &Value) -> usize {
     }
 }
 
+/// In a small map, comparing lengths first is faster than the ordered search.
+pub(crate) fn child<'a>(value: &'a Value, field: &str) -> Option<&'a Value> {
+    match value.as_object()? {
+        fields if fields.len() > 11 => fields.get(field),
+        fields => fields.iter().find_map(|(name, inner)| (name == field).then_some(inner)),
+    }
+}
+
 impl ValueExt for Value {
     fn at(&self, path: &str) -> &Value {
-        // In a small map, comparing lengths first is faster than the ordered search.
-        fn child<'a>(value: &'a Value, field: &str) -> Option<&'a Value> {
-            match value.as_object()? {
-                fields if fields.len() > 11 => fields.get(field),
-                fields => fields.iter().find_map(|(name, inner)| (name == field).then_some(inner)),
-            }
-        }
         let (mut here, mut rest) = (self, path);
         while let Some(dot) = rest.bytes().position(|byte| byte == b'.') {
             let Some(inner) = child(here, &rest[..dot]) else { return &NULL };

@@ -43,6 +43,7 @@ pub mod strategy;
 pub mod time;
 pub mod token;
 pub mod validate;
+pub mod views;
 pub mod volumes;
 
 pub use field_error::{FieldError, FieldErrors};

@@ -1,0 +1,57 @@
+//! Views of stored bytes agree with views of trees, on generated objects.
+
+use super::*;
+use crate::{Key, KindId, Record, Revision, Value, json, record};
+use stdx::Rng;
+
+const NAMES: [&str; 8] = ["a", "ab", "", "é", "a\"", "a\\", "}:,", "z\n"];
+
+fn name(rng: &mut Rng) -> &'static str {
+    NAMES[rng.below(NAMES.len() as u64) as usize]
+}
+
+fn generate(rng: &mut Rng, depth: usize) -> Value {
+    let n = rng.below(6);
+    match rng.below(if depth == 0 { 5 } else { 10 }) {
+        0 => [Value::Null, true.into(), false.into(), 1.5.into(), u64::MAX.into(), 0.into()][n as usize].clone(),
+        1 => (rng.next_u64() as i64 >> (10 * n)).into(),
+        2..5 => String::from_iter((0..n * n).map(|_| name(rng))).into(),
+        5 => (0..n).map(|_| generate(rng, depth - 1)).collect(),
+        _ => (0..n).map(|_| (name(rng), generate(rng, depth - 1))).collect(),
+    }
+}
+
+fn seal(object: &Value) -> Record {
+    Record::seal(Key::new(KindId(KindId::CUSTOM.start), "", "a"), Revision(7), &record::encode(object)).unwrap()
+}
+
+/// Every tenth is large enough to keep an index.
+fn generate_record(seed: u64, rng: &mut Rng) -> Record {
+    let padding = "x".repeat(if seed.is_multiple_of(10) { 20_000 } else { 0 });
+    seal(&json!({"metadata": {"a": generate(rng, 2)}, "a": generate(rng, 4), "b": padding, "é": generate(rng, 4)}))
+}
+
+fn assert_reads_as(json: Json, value: &Value, seed: u64) {
+    let scalars = (json.is_set(), json.as_str(), json.as_i64(), json.as_bool());
+    assert_eq!(scalars, (!value.is_null(), value.as_str(), value.as_i64(), value.as_bool()), "seed {seed}");
+    assert_eq!(json.to_value(), *value, "seed {seed}");
+    assert_eq!(json.elements().count(), value.as_array().map_or(0, Vec::len), "seed {seed}");
+    assert_eq!(json.members().count(), value.as_object().map_or(0, |members| members.len()), "seed {seed}");
+    NAMES.iter().for_each(|name| assert_eq!(json.member(name).to_value(), value[name], "seed {seed}"));
+    json.elements().enumerate().for_each(|(i, item)| assert_reads_as(item, &value[i], seed));
+    json.members().for_each(|(name, member)| assert_reads_as(member, &value[name], seed));
+}
+
+#[test]
+fn stored_bytes_read_like_their_tree() {
+    for seed in 0..300 {
+        let record = generate_record(seed, &mut Rng::new(seed));
+        let value = record.value();
+        let spaced = Record::restore(record.key.clone(), Revision(7), format!("{value:#}").into()).unwrap();
+        assert_reads_as(Json::of(&value), &value, seed);
+        for record in [record, spaced] {
+            assert_reads_as(Json::stored(&record), &value, seed);
+            assert_reads_as(Indexed::new(&record).json(), &value, seed);
+        }
+    }
+}
