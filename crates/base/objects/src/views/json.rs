@@ -1,5 +1,6 @@
 //! The untyped value below every view.
 
+use super::FromJson;
 use super::cursor::{Children, Cursor, Index};
 use crate::passes::Pass;
 use crate::{Record, Value};
@@ -36,8 +37,8 @@ impl Indexed<'_> {
         Indexed { record, index: Index::of(&record.json) }
     }
 
-    pub fn json(&self) -> Json<'_> {
-        Json(Source::Stored(Cursor::new(self.record, Some(&self.index))))
+    pub fn view<'a, T: FromJson<'a>>(&'a self) -> T {
+        T::from_json(Json(Source::Stored(Cursor::new(self.record, Some(&self.index)))))
     }
 }
 

@@ -1,8 +1,23 @@
-//! Typed views of Kubernetes objects.
+//! Typed views of Kubernetes objects. A view only borrows its object, so unknown fields survive.
+//!
+//! | To read | Use |
+//! | --- | --- |
+//! | A few fields of a record | `record.view::<Pod>()` |
+//! | Many fields of a record | `Indexed::new(record).view::<Pod>()` |
+//! | A tree | `Pod::of(&value)` |
+//!
+//! The view of an absent struct has only absent fields, and its `is_set` is false.
 
 mod cursor;
+mod enums;
+mod generated;
 mod json;
+mod shortcuts;
 #[cfg(test)]
 mod tests;
+mod values;
 
+pub use enums::*;
+pub use generated::*;
 pub use json::{Indexed, Items, Json};
+pub use values::{Amount, Entries, FromJson, Iter, List};

@@ -51,7 +51,27 @@ fn stored_bytes_read_like_their_tree() {
         assert_reads_as(Json::of(&value), &value, seed);
         for record in [record, spaced] {
             assert_reads_as(Json::stored(&record), &value, seed);
-            assert_reads_as(Indexed::new(&record).json(), &value, seed);
+            assert_reads_as(Indexed::new(&record).view(), &value, seed);
         }
+    }
+}
+
+#[test]
+fn fields_have_types() {
+    let record = seal(&json!({
+        "metadata": {"name": "a", "annotations": {"a.b/c": "\"d\""}},
+        "spec": {"hostIPC": true, "priority": "high", "restartPolicy": "Later", "overhead": {"cpu": 0.5}, "volumes": [{"emptyDir": {}}]},
+        "status": {"phase": "Running", "podIPs": [{"ip": "10.0.0.1"}], "startTime": "1970-01-01T00:00:01Z"},
+    }));
+    for pod in [record.view::<Pod>(), Pod::of(&record.value())] {
+        let (spec, status) = (pod.spec(), pod.status());
+        assert_eq!((pod.name(), pod.namespace(), pod.annotation("a.b/c")), ("a", "", Some("\"d\"")));
+        assert_eq!((spec.host_ipc(), spec.host_users(), spec.priority()), (true, None, None));
+        assert_eq!((spec.restart_policy(), spec.dns_policy()), (RestartPolicy::Other("Later"), DnsPolicy::Unset));
+        assert_eq!(spec.overhead().get("cpu").unwrap().quantity().unwrap().milli(), 500);
+        assert!(spec.volumes().first().unwrap().empty_dir().is_set());
+        assert!(!spec.affinity().node_affinity().required().is_set());
+        assert_eq!((status.phase(), status.start_time()), (PodPhase::Running, Some(crate::Timestamp(1_000))));
+        assert_eq!(Vec::from_iter(status.pod_ips().iter().map(PodIP::ip)), ["10.0.0.1"]);
     }
 }
