@@ -1,6 +1,6 @@
 //! The string fields that have a fixed set of values. `types.txt` assigns them.
 
-use super::{FromJson, Json};
+use super::{Accepts, FromJson, Json};
 use std::fmt;
 
 macro_rules! enums {
@@ -30,6 +30,12 @@ macro_rules! enums {
                     "" => Self::Unset,
                     other => Self::Other(other),
                 }
+            }
+        }
+
+        impl Accepts<$name<'_>> for $name<'_> {
+            fn encode(value: $name<'_>) -> crate::Value {
+                value.as_str().into()
             }
         }
 

@@ -1,7 +1,7 @@
 //! The views that `build.rs` generates. Each field has a method, named in snake case.
 
 use super::enums::*;
-use super::{Amount, Entries, FromJson, Json, List};
+use super::{Amount, Edit, Entries, FromJson, Json, List};
 use crate::{Record, Timestamp, Value};
 
 /// A view dereferences to its base, which is `Object` if the type has metadata.
@@ -17,9 +17,21 @@ macro_rules! view {
                 Self($base::of(value))
             }
 
+            #[inline]
+            pub fn edit(value: &mut Value) -> Edit<'_, Self> {
+                Edit::new(value)
+            }
+
             $(#[inline]
             pub fn $method(self) -> $ty {
                 FromJson::from_json(self.member($field))
+            })*
+        }
+
+        impl<'e, 'a> Edit<'e, $name<'a>> {
+            $(#[inline]
+            pub fn $method(self) -> Edit<'e, $ty> {
+                self.field($field)
             })*
         }
 

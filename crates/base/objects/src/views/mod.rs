@@ -7,8 +7,12 @@
 //! | A tree | `Pod::of(&value)` |
 //!
 //! The view of an absent struct has only absent fields, and its `is_set` is false.
+//!
+//! `Pod::edit(&mut value)` changes a tree, and `record.draft::<Pod>().edit()` changes stored bytes.
 
 mod cursor;
+mod draft;
+mod edit;
 mod enums;
 mod generated;
 mod json;
@@ -17,6 +21,8 @@ mod shortcuts;
 mod tests;
 mod values;
 
+pub use draft::Draft;
+pub use edit::{Accepts, Edit};
 pub use enums::*;
 pub use generated::*;
 pub use json::{Indexed, Items, Json};

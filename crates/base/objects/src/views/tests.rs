@@ -75,3 +75,40 @@ fn fields_have_types() {
         assert_eq!(Vec::from_iter(status.pod_ips().iter().map(PodIP::ip)), ["10.0.0.1"]);
     }
 }
+
+#[test]
+fn a_draft_encodes_like_its_changed_tree() {
+    for seed in 0..1_000 {
+        let rng = &mut Rng::new(seed);
+        let record = generate_record(seed, rng);
+        let (mut draft, mut tree) = (record.draft::<Object>(), record.value());
+        for _ in 0..rng.below(6) {
+            let mut path = if rng.chance(1, 4) { vec!["metadata", "a"] } else { vec![name(rng)] };
+            path.extend((0..rng.below(3)).map(|_| name(rng)));
+            let (operation, value) = (rng.below(3), generate(rng, 2));
+            let change = |target: &mut dyn edit::Target| match operation {
+                0 => target.take(&path),
+                1 => target.find_mut(&path).map(|old| std::mem::replace(old, value.clone())),
+                _ => {
+                    target.put(&path, value.clone());
+                    None
+                }
+            };
+            assert_eq!(change(&mut draft.root), change(&mut tree), "seed {seed}");
+        }
+        assert_eq!(draft.encode(), record::encode(&tree), "seed {seed}");
+    }
+}
+
+#[test]
+fn an_edit_changes_only_its_field() {
+    let mut pod = json!({"spec": {"unknown": 1, "priority": 2}});
+    Pod::edit(&mut pod).status().phase().remove();
+    Pod::edit(&mut pod).spec().priority().set_default(3);
+    Pod::edit(&mut pod).spec().restart_policy().set_default(RestartPolicy::Never);
+    Pod::edit(&mut pod).metadata().labels().insert("a.b", "c");
+    Pod::edit(&mut pod).metadata().annotations().remove_key("a");
+    Pod::edit(&mut pod).metadata().finalizers().push("f");
+    let spec = json!({"unknown": 1, "priority": 2, "restartPolicy": "Never"});
+    assert_eq!(pod, json!({"metadata": {"labels": {"a.b": "c"}, "finalizers": ["f"]}, "spec": spec}));
+}
