@@ -10,6 +10,7 @@
 //!
 //! `Pod::edit(&mut value)` changes a tree, and `record.draft::<Pod>().edit()` changes stored bytes.
 
+mod conditions;
 mod cursor;
 mod draft;
 mod edit;
@@ -21,6 +22,7 @@ mod shortcuts;
 mod tests;
 mod values;
 
+pub use conditions::{Conditions, NewCondition};
 pub use draft::Draft;
 pub use edit::{Accepts, Edit};
 pub use enums::*;
