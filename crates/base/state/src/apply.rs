@@ -21,7 +21,7 @@ pub struct State {
     /// (node name, pod key) of every pod that is bound.
     pub(crate) pods_by_node: OrdSet<(CompactString, Key)>,
     /// (owner uid, key) of every object with owners.
-    pub(crate) by_owner: OrdSet<(CompactString, Key)>,
+    pub(crate) by_owner: OrdMap<(CompactString, Key), Arc<Record>>,
     pub(crate) by_label: OrdSet<crate::labels::Entry>,
     /// The JSON of all objects.
     pub(crate) n_bytes: usize,
@@ -172,18 +172,23 @@ impl State {
         let size = |record: &Option<Arc<Record>>| record.as_ref().map_or(0, |record| record.json.len());
         self.n_bytes = self.n_bytes + size(&new) - size(&old);
         crate::labels::update(&mut self.by_label, old.as_deref(), new.as_deref());
-        for (record, present) in [(&old, false), (&new, true)] {
-            let Some(record) = record else { continue };
-            let owners = record.header.owners.iter().map(|owner| (owner.uid.clone(), key.clone()));
-            match present {
-                true => self.by_owner.extend(owners),
-                false => owners.for_each(|entry| drop(self.by_owner.remove(&entry))),
+        let node = |record: &Option<Arc<Record>>| record.as_ref()?.header.node_name.clone();
+        if key.kind == registry::POD && node(&old) != node(&new) {
+            if let Some(node) = node(&old) {
+                self.pods_by_node.remove(&(node, key.clone()));
             }
-            if let Some(node) = record.header.node_name.clone().filter(|_| key.kind == registry::POD) {
-                match present {
-                    true => drop(self.pods_by_node.insert((node, key.clone()))),
-                    false => drop(self.pods_by_node.remove(&(node, key.clone()))),
-                }
+            self.pods_by_node.extend(node(&new).map(|node| (node, key.clone())));
+        }
+        if let Some(old) = &old
+            && new.as_ref().is_none_or(|new| new.header.owners != old.header.owners)
+        {
+            for owner in &old.header.owners {
+                self.by_owner.remove(&(owner.uid.clone(), key.clone()));
+            }
+        }
+        if let Some(new) = &new {
+            for owner in &new.header.owners {
+                self.by_owner.insert((owner.uid.clone(), key.clone()), new.clone());
             }
         }
         old

@@ -86,8 +86,8 @@ impl View {
     /// The objects that name `uid` as an owner.
     pub fn owned_by<'a>(&'a self, uid: &'a str) -> impl Iterator<Item = &'a Arc<Record>> {
         let first = (CompactString::from(uid), Key::new(KindId(0), "", ""));
-        let owned = self.0.by_owner.range(first..).take_while(move |(owner, _)| *owner == uid);
-        owned.filter_map(|(_, key)| self.get(key))
+        let owned = self.0.by_owner.range(first..).take_while(move |((owner, _), _)| *owner == uid);
+        owned.map(|(_, record)| record)
     }
 
     /// The events of a kind after `revision`, oldest first.
