@@ -23,6 +23,7 @@ pub struct State {
     /// (owner uid, key) of every object with owners.
     pub(crate) by_owner: OrdMap<(CompactString, Key), Arc<Record>>,
     pub(crate) by_label: OrdSet<crate::labels::Entry>,
+    pub(crate) counts: crate::counts::Counts,
     /// The JSON of all objects.
     pub(crate) n_bytes: usize,
     pub(crate) dedup: Dedup,
@@ -171,6 +172,7 @@ impl State {
         };
         let size = |record: &Option<Arc<Record>>| record.as_ref().map_or(0, |record| record.json.len());
         self.n_bytes = self.n_bytes + size(&new) - size(&old);
+        self.counts.update(key.kind, old.is_some(), new.is_some());
         crate::labels::update(&mut self.by_label, old.as_deref(), new.as_deref());
         let node = |record: &Option<Arc<Record>>| record.as_ref()?.header.node_name.clone();
         if key.kind == registry::POD && node(&old) != node(&new) {

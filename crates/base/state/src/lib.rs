@@ -6,6 +6,7 @@
 
 mod apply;
 pub mod backup;
+mod counts;
 mod dedup;
 mod history;
 mod labels;

@@ -36,7 +36,7 @@ impl View {
     }
 
     pub fn get(&self, key: &Key) -> Option<&Arc<Record>> {
-        self.0.objects.get(key)
+        if self.0.counts.may_have(key.kind) { self.0.objects.get(key) } else { None }
     }
 
     pub fn n_objects(&self) -> usize {
@@ -68,9 +68,10 @@ impl View {
         let first = Key::new(kind, namespace, "");
         let skip = start.filter(|start| **start >= first).cloned();
         let from = skip.clone().unwrap_or(first);
-        self.0
-            .objects
-            .range(from..)
+        let range = if self.0.counts.may_have(kind) { Some(self.0.objects.range(from..)) } else { None };
+        range
+            .into_iter()
+            .flatten()
             .take_while(move |(key, _)| key.kind == kind && (namespace.is_empty() || key.namespace == namespace))
             .filter(move |(key, _)| Some(*key) != skip.as_ref())
             .map(|(_, record)| record)
