@@ -100,9 +100,12 @@ pub fn concluded(request: &Request, pending: Pending, outcome: Outcome) -> Resul
                 return Ok(Reply::Value { value, created: pending.created, warnings: pending.warnings });
             }
             let written = pending.written.unwrap_or_default();
-            let sealed = Record::seal(pending.key, revision, &written);
-            let record = sealed.map_err(|error| Status::internal(error.to_string()))?;
-            let json = read::in_served_form(&request.served, &record);
+            let json = match request.served.convert {
+                None => objects::record::with_revision(&written, revision),
+                Some(_) => Record::seal(pending.key, revision, &written)
+                    .map(|record| read::in_served_form(&request.served, &record)),
+            };
+            let json = json.map_err(|error| Status::internal(error.to_string()))?;
             Ok(Reply::Object { json, created: pending.created, warnings: pending.warnings })
         }
         Outcome::Refused(refusal) => Err(match refusal {

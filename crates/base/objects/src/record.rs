@@ -4,8 +4,8 @@ use crate::derived::Derived;
 use crate::passes::Pass;
 use crate::{Key, Revision, Timestamp, ValueExt, registry};
 use bytes::Bytes;
-use compact_str::CompactString;
-use serde::Deserialize;
+use compact_str::{CompactString, ToCompactString};
+use serde::{Deserialize, Serializer};
 use serde_json::Value;
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -83,20 +83,31 @@ const REVISION_START: &[u8] = b"\"resourceVersion\":\"";
 
 /// The bytes of an object without resourceVersion, metadata first, ready for `Record::seal`.
 pub fn encode(object: &Value) -> Bytes {
+    fn except<'a>(object: &'a Value, omitted: &str) -> impl Iterator<Item = (&'a String, &'a Value)> {
+        object.as_object().into_iter().flatten().filter(move |(field, _)| *field != omitted)
+    }
     Pass::Encoding.count();
-    let mut metadata = object.at("metadata").as_object().cloned().unwrap_or_default();
-    metadata.remove("resourceVersion");
     let mut out = Vec::with_capacity(1024);
     out.extend_from_slice(b"{\"metadata\":");
-    out.extend_from_slice(&serde_json::to_vec(&metadata).expect("a JSON map serialises"));
-    for (field, value) in object.as_object().into_iter().flatten().filter(|(field, _)| *field != "metadata") {
+    let metadata = except(object.at("metadata"), "resourceVersion");
+    serde_json::Serializer::new(&mut out).collect_map(metadata).expect("a JSON map serialises");
+    for (field, value) in except(object, "metadata") {
         out.push(b',');
-        out.extend_from_slice(&serde_json::to_vec(field).expect("a string serialises"));
+        serde_json::to_writer(&mut out, field).expect("a string serialises");
         out.push(b':');
-        out.extend_from_slice(&serde_json::to_vec(value).expect("a JSON value serialises"));
+        serde_json::to_writer(&mut out, value).expect("a JSON value serialises");
     }
     out.push(b'}');
     out.into()
+}
+
+/// `encode`d bytes with their resourceVersion, as clients receive them.
+pub fn with_revision(encoded: &[u8], revision: Revision) -> Result<Bytes, Error> {
+    let rest = encoded.strip_prefix(METADATA_START).ok_or(Error::NoMetadata)?;
+    let digits = revision.0.to_compact_string();
+    let end: &[u8] = if rest.first() == Some(&b'}') { b"\"" } else { b"\"," };
+    // To the byte: `Bytes` takes a full buffer as it is.
+    Ok([METADATA_START, REVISION_START, digits.as_bytes(), end, rest].concat().into())
 }
 
 /// An object's bytes in the log or a checkpoint, followed by a line with the name of its creator. Compact JSON has no line
@@ -120,12 +131,7 @@ impl Record {
     /// Makes the record of `key` at `revision` from `encode`d bytes: parses the header and splices
     /// the resourceVersion in.
     pub fn seal(key: Key, revision: Revision, encoded: &[u8]) -> Result<Record, Error> {
-        let rest = encoded.strip_prefix(METADATA_START).ok_or(Error::NoMetadata)?;
-        let digits = revision.to_string();
-        let end: &[u8] = if rest.first() == Some(&b'}') { b"\"" } else { b"\"," };
-        let pieces = [METADATA_START, REVISION_START, digits.as_bytes(), end, rest];
-        // To the byte: `Bytes` takes a full buffer as it is.
-        Record::restore(key, revision, pieces.concat().into())
+        Record::restore(key, revision, with_revision(encoded, revision)?)
     }
 
     /// The record of `key` from complete bytes, as a snapshot holds them.
@@ -232,8 +238,8 @@ struct PartialMetadata {
     labels: Option<BTreeMap<CompactString, CompactString>>,
     owner_references: Option<Vec<OwnerRef>>,
     finalizers: Option<Vec<CompactString>>,
-    creation_timestamp: Option<String>,
-    deletion_timestamp: Option<String>,
+    creation_timestamp: Option<CompactString>,
+    deletion_timestamp: Option<CompactString>,
 }
 
 #[derive(Deserialize)]
