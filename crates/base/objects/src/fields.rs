@@ -144,7 +144,7 @@ pub fn by_schema(schema: &str) -> Option<&'static Type> {
 
 /// The name of a type in the table. `group` is the first word of the API group.
 pub fn name_of(group: &str, version: &str, name: &str) -> String {
-    format!("{group}{}.{name}", if version == "v2" { "2" } else { "" })
+    [group, if version == "v2" { "2." } else { "." }, name].concat()
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use crate::budget::Budget;
 use serde::de::{DeserializeSeed, Deserializer, Error as _, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Value};
-use std::fmt;
+use std::fmt::{self, Write};
 
 /// Dotted-path access: `pod.at("spec.nodeName")`. Paths never hold label or annotation keys,
 /// which contain dots themselves; use `label` and `annotation` for those.
@@ -83,7 +83,11 @@ impl ValueExt for Value {
     fn object(&mut self, path: &str) -> &mut Map<String, Value> {
         let mut here = self;
         for step in path.split('.').filter(|step| !step.is_empty()) {
-            here = as_object(here).entry(step).or_insert(Value::Null);
+            let fields = as_object(here);
+            if !fields.contains_key(step) {
+                fields.insert(step.into(), Value::Null);
+            }
+            here = &mut fields[step];
         }
         as_object(here)
     }
@@ -146,7 +150,7 @@ pub fn parse_within(bytes: &[u8], room: &mut Budget) -> Result<(Value, Vec<Strin
     crate::passes::Pass::Tree.count();
     let mut duplicates = Vec::new();
     let mut deserializer = serde_json::Deserializer::from_slice(bytes);
-    let mut path = String::new();
+    let mut path = String::with_capacity(128);
     let seed = NotingSeed { path: &mut path, duplicates: &mut duplicates, room: &mut *room };
     let value = match seed.deserialize(&mut deserializer) {
         Err(_) if room.is_exhausted() => return Err(ParseError::TooMany { path: told(&path, 0).unwrap_or_default() }),
@@ -224,7 +228,7 @@ impl<'de> Visitor<'de> for NotingSeed<'_> {
         let NotingSeed { path, duplicates, room } = self;
         let (mut items, len) = (Vec::new(), path.len());
         loop {
-            path.push_str(&format!("[{}]", items.len()));
+            write!(path, "[{}]", items.len()).map_err(A::Error::custom)?;
             let next =
                 seq.next_element_seed(NotingSeed { path: &mut *path, duplicates: &mut *duplicates, room: &mut *room })?;
             path.truncate(len);

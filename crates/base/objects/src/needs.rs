@@ -7,7 +7,8 @@
 
 use crate::resources::PodResources;
 use crate::selector::{Labels, Requirement, from_expression};
-use crate::{Quantity, Value, ValueExt};
+use crate::views::{Amount, Entries};
+use crate::{Value, ValueExt};
 use compact_str::CompactString;
 use std::collections::BTreeMap;
 
@@ -42,15 +43,21 @@ impl Side {
     }
 }
 
-fn amount(resource: &str, value: &Value) -> i64 {
-    let text = value.as_str().map_or_else(|| value.to_string(), ToString::to_string);
-    let quantity = Quantity::parse(&text).unwrap_or_default();
+fn amount(resource: &str, value: Amount) -> i64 {
+    let quantity = value.quantity().unwrap_or_default();
     if resource == "cpu" { quantity.milli() } else { quantity.value() }
 }
 
 /// The amounts of a `ResourceList`.
 pub fn amounts(list: &Value) -> Resources {
-    list.as_object().into_iter().flatten().map(|(name, value)| (name.as_str().into(), amount(name, value))).collect()
+    amounts_in(Entries::of(list))
+}
+
+pub fn amounts_in<'a>(list: Entries<'a, Amount<'a>>) -> Resources {
+    // Collecting would sort the entries in a vector first.
+    let mut amounts = Resources::new();
+    amounts.extend(list.iter().map(|(name, value)| (name.into(), amount(name, value))));
+    amounts
 }
 
 pub fn add(total: &mut Resources, more: &Resources) {

@@ -22,7 +22,7 @@ impl Timestamp {
 
     /// Kubernetes' `Time`: whole seconds, UTC.
     pub fn rfc3339(self) -> String {
-        self.instant().strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
+        jiff::fmt::temporal::DateTimePrinter::new().precision(Some(0)).timestamp_to_string(&self.instant())
     }
 
     /// Kubernetes' `MicroTime`, used by leases and new events.

@@ -128,10 +128,9 @@ pub fn dns_label(value: &Value, path: &str, errors: &mut FieldErrors) {
 
 /// What keeps `text` from being `[prefix/]name`.
 pub fn qualified_name_problems(text: &str) -> Vec<String> {
-    let parts: Vec<&str> = text.split('/').collect();
-    let (prefix, name) = match parts.as_slice() {
-        [name] => (None, *name),
-        [prefix, name] => (Some(*prefix), *name),
+    let (prefix, name) = match text.split_once('/') {
+        None => (None, text),
+        Some((prefix, name)) if !name.contains('/') => (Some(prefix), name),
         _ => {
             let with = "with an optional DNS subdomain prefix and '/' (e.g. 'example.com/MyName')";
             return vec![format!("a qualified name {NAME_PART_MESSAGE} {with}")];
@@ -170,7 +169,9 @@ pub fn label_value(value: &Value, path: &str, errors: &mut FieldErrors) {
 pub fn labels(labels: &Value, path: &str, errors: &mut FieldErrors) {
     for (key, value) in labels.as_object().into_iter().flatten() {
         qualified_name(key, path, errors);
-        label_value(value, &format!("{path}[{key}]"), errors);
+        if !is_label_value(value.as_str().unwrap_or("")) {
+            label_value(value, &format!("{path}[{key}]"), errors);
+        }
     }
 }
 
@@ -282,7 +283,9 @@ pub fn metadata(object: &Value, kind: &Kind, errors: &mut FieldErrors) {
 /// What an update may do to metadata: the system's fields stay as they are.
 pub fn metadata_update(new: &Value, old: &Value, errors: &mut FieldErrors) {
     for field in ["name", "namespace", "uid", "creationTimestamp", "deletionTimestamp", "deletionGracePeriodSeconds"] {
-        immutable(new, old, &format!("metadata.{field}"), errors);
+        if new.at("metadata").at(field) != old.at("metadata").at(field) {
+            immutable(new, old, &format!("metadata.{field}"), errors);
+        }
     }
     if old.at("metadata.deletionTimestamp").is_null() {
         return;
@@ -332,7 +335,7 @@ pub fn immutable(new: &Value, old: &Value, path: &str, errors: &mut FieldErrors)
 }
 
 pub fn join(base: &str, path: &str) -> String {
-    if base.is_empty() { path.into() } else { format!("{base}.{path}") }
+    if base.is_empty() { path.into() } else { [base, ".", path].concat() }
 }
 
 #[cfg(test)]

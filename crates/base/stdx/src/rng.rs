@@ -32,8 +32,14 @@ impl Rng {
     pub fn uuid(&mut self) -> String {
         let bits = (u128::from(self.next_u64()) << 64) | u128::from(self.next_u64());
         let bits = (bits & !(0xF << 76) & !(0x3 << 62)) | (0x4 << 76) | (0x2 << 62);
-        let hex = format!("{bits:032x}");
-        format!("{}-{}-{}-{}-{}", &hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..])
+        let mut text = String::with_capacity(36);
+        for i in 0..32 {
+            if matches!(i, 8 | 12 | 16 | 20) {
+                text.push('-');
+            }
+            text.push(b"0123456789abcdef"[(bits >> (124 - 4 * i)) as usize & 0xF].into());
+        }
+        text
     }
 
     /// `len` characters that cannot spell a word: Kubernetes' alphabet for generated name suffixes.

@@ -3,12 +3,17 @@
 
 use crate::request::too_many;
 use objects::budget::{Budget, Exhausted};
+use objects::views::Pod;
 use objects::{Status, Value, ValueExt, json};
 
 const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
 
 pub(super) fn merge(pod: &mut Value) -> Result<(), Status> {
+    let spec = Pod::of(pod).spec();
+    if !spec.affinity().is_set() && spec.topology_spread_constraints().is_empty() {
+        return Ok(());
+    }
     let (labels, mut budget) = (pod.at("metadata.labels").clone(), Budget::default());
     // Each list, and the pointer from one of its items to the term.
     let mut lists = vec![("/spec/topologySpreadConstraints".to_string(), "")];

@@ -237,7 +237,7 @@ fn admit_new(served: &Served, object: &mut Value, view: &View, context: &mut Con
         )));
     }
     for field in ["deletionTimestamp", "deletionGracePeriodSeconds", "selfLink"] {
-        object.remove_at(&format!("metadata.{field}"));
+        object.object("metadata").remove(field);
     }
     object.set("metadata.uid", context.rng.uuid());
     object.set("metadata.creationTimestamp", context.now.rfc3339());

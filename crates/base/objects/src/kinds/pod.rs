@@ -208,7 +208,7 @@ pub fn validate_spec(spec: &Value, base: &str, errors: &mut FieldErrors) {
     }
     container::host_names(spec, base, errors);
     container::name_resolution(spec, base, errors);
-    placement::affinity(spec.at("affinity"), &format!("{base}.affinity"), errors);
+    placement::affinity(spec.at("affinity"), &validate::join(base, "affinity"), errors);
     placement::tolerations(spec, base, errors);
     placement::topology_spread(spec, base, errors);
     placement::scheduling_gates(spec, base, errors);
