@@ -169,13 +169,11 @@ pub(crate) fn mount(pod: &mut Value, account: &Value, view: &View, rng: &mut std
         return;
     }
     let volume = token::volume_of(pod).cloned().unwrap_or_else(|| {
-        let namespace = json!({"path": "namespace", "fieldRef": {"apiVersion": "v1", "fieldPath": "metadata.namespace"}});
-        let sources = json!([
+        json!({"name": ([VOLUME_PREFIX, &rng.suffix(5)].concat()), "projected": {"defaultMode": 420, "sources": [
             {"serviceAccountToken": {"expirationSeconds": 3_607, "path": "token"}},
             {"configMap": {"name": "kube-root-ca.crt", "items": [{"key": "ca.crt", "path": "ca.crt"}]}},
-            {"downwardAPI": {"items": [namespace]}},
-        ]);
-        json!({"name": format!("{VOLUME_PREFIX}{}", rng.suffix(5)), "projected": {"defaultMode": 420, "sources": sources}})
+            {"downwardAPI": {"items": [{"path": "namespace", "fieldRef": {"apiVersion": "v1", "fieldPath": "metadata.namespace"}}]}},
+        ]}})
     });
     token::mount_everywhere(pod, &volume, |_| true);
 }

@@ -9,6 +9,7 @@ pub mod quota;
 
 use authz::{Attributes, Identity, Verdict};
 use objects::resources::sizes;
+use objects::views::{Pod, PriorityClass};
 use objects::{Key, Kind, Status, Value, ValueExt, json, registry};
 use state::View;
 
@@ -352,9 +353,7 @@ fn complete_pod(pod: &mut Value, view: &View, rng: &mut stdx::Rng) -> Result<(),
             let toleration = json!({
                 "key": key, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": DEFAULT_TOLERATION_S,
             });
-            pod.default_to("spec.tolerations", json!([]));
-            let list = pod.get_mut("spec").and_then(|spec| spec.get_mut("tolerations")).and_then(Value::as_array_mut);
-            list.into_iter().for_each(|list| list.push(toleration.clone()));
+            Pod::edit(pod).spec().tolerations().push(toleration);
         }
     }
     Ok(())
@@ -413,6 +412,26 @@ fn admit_features(pod: &Value, view: &View) -> Result<(), Status> {
     }
 }
 
+/// A PriorityClass, read once for each revision.
+struct Priority {
+    value: Option<i64>,
+    is_default: bool,
+    preemption_policy: String,
+}
+
+impl Priority {
+    fn of(record: &objects::Record) -> std::sync::Arc<Priority> {
+        record.derived(|| {
+            let class = record.view::<PriorityClass>();
+            Priority {
+                value: class.value(),
+                is_default: class.global_default(),
+                preemption_policy: class.preemption_policy().into(),
+            }
+        })
+    }
+}
+
 /// Resolves the priority class to a number, as the Priority admission plugin does.
 fn admit_priority(pod: &mut Value, view: &View) -> Result<(), Status> {
     let forbidden = |pod: &Value, field: &str, why: &str| {
@@ -420,18 +439,17 @@ fn admit_priority(pod: &mut Value, view: &View) -> Result<(), Status> {
     };
     let class = pod.text("spec.priorityClassName").to_string();
     let (priority, policy) = if class.is_empty() {
-        let default = view.list(registry::PRIORITY_CLASS, "", None).map(|record| record.value());
-        let default = default.filter(|class| class.at("globalDefault") == true).max_by_key(|c| c.at("value").as_i64());
-        match default {
-            Some(class) => {
-                pod.set("spec.priorityClassName", class.text("metadata.name"));
-                (class.at("value").as_i64().unwrap_or(0), class.text("preemptionPolicy").to_string())
+        let classes = view.list(registry::PRIORITY_CLASS, "", None).map(|record| (record, Priority::of(record)));
+        match classes.filter(|(_, class)| class.is_default).max_by_key(|(_, class)| class.value) {
+            Some((record, class)) => {
+                pod.set("spec.priorityClassName", record.key.name.as_str());
+                (class.value.unwrap_or(0), class.preemption_policy.clone())
             }
             None => (0, String::new()),
         }
     } else if let Some(record) = view.get(&Key::new(registry::PRIORITY_CLASS, "", &class)) {
-        let class = record.value();
-        (class.at("value").as_i64().unwrap_or(0), class.text("preemptionPolicy").to_string())
+        let class = Priority::of(record);
+        (class.value.unwrap_or(0), class.preemption_policy.clone())
     } else if let Some((_, priority)) = crate::system_objects::PRIORITIES.iter().find(|(name, _)| *name == class) {
         (*priority, String::new())
     } else {
