@@ -13,6 +13,7 @@ pub use set::FieldSet;
 pub use shape::Shape;
 
 use merge::{claimed, compare, everything};
+use objects::views::Object;
 use objects::{FieldError, FieldErrors, Status, Value, ValueExt, json};
 
 pub const PATH: &str = "metadata.managedFields";
@@ -294,4 +295,20 @@ pub fn keep_times(old: &Value, new: &mut Value) {
 pub fn merged(shape: Shape, live: &Value, config: &Value) -> Result<Value, String> {
     claimed(shape, config).map_err(|why| format!("the configuration cannot be applied: {why}"))?;
     Ok(merge::merge(shape, live, config))
+}
+
+/// A copy of an object without its managed fields, which can be half of it.
+pub fn without_entries(object: &Value) -> Value {
+    let mut copy = copy_except(object, "metadata");
+    if let Some(metadata) = object.get("metadata") {
+        Object::edit(&mut copy).metadata().set(copy_except(metadata, "managedFields"));
+    }
+    copy
+}
+
+fn copy_except(object: &Value, omitted: &str) -> Value {
+    let Some(fields) = object.as_object() else { return object.clone() };
+    let mut copy = objects::Map::new();
+    copy.extend(fields.iter().filter(|(name, _)| *name != omitted).map(|(name, value)| (name.clone(), value.clone())));
+    copy.into()
 }

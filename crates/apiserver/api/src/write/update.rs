@@ -23,15 +23,17 @@ fn misplaced_ephemeral(pod: &str) -> Status {
 
 /// The object an update or patch asks for, made from the present one.
 fn desired(request: &Request, view: &View, old: &Value, context: &Context) -> Result<(Value, Vec<String>), Status> {
-    let mut base = old.clone();
-    if let Some((to, _)) = request.served.convert {
-        to(&mut base);
-    }
     let is_scale = request.subresource == "scale";
-    let start = if is_scale { scale_of(request.served.kind, &base) } else { base };
+    let start = || {
+        let mut base = old.clone();
+        if let Some((to, _)) = request.served.convert {
+            to(&mut base);
+        }
+        if is_scale { scale_of(request.served.kind, &base) } else { base }
+    };
     let asked = match (request.verb, request.patch) {
         (Verb::Patch, Some(kind)) => {
-            let mut object = start;
+            let mut object = if kind == Patch::Apply { Value::Null } else { start() };
             let body = &request.body.value;
             let applied = match kind {
                 Patch::Apply => return apply::applied(request, view, old, context),
@@ -81,7 +83,7 @@ fn of_result(request: &Request, status: Status) -> Status {
 
 /// The stored object as this version would write it. Earlier versions kept zero values, and had fewer defaults.
 fn in_current_form(kind: &Kind, stored: &Value) -> Value {
-    let mut object = stored.clone();
+    let mut object = managed::without_entries(stored);
     objects::schema::schemas().normalize(kind.schema, &mut object);
     (kind.default)(&mut object);
     object
