@@ -48,8 +48,8 @@ struct Entry {
 /// `None` if an entry is malformed.
 fn entries_of(object: &Value) -> Option<Vec<Entry>> {
     let entry = |entry: &Value| {
-        let mut head = entry.clone();
-        let fields = head.remove_at("fieldsV1").map_or(Some(FieldSet::default()), |fields| FieldSet::parse(&fields))?;
+        let head = copy_except(entry, "fieldsV1");
+        let fields = entry.get("fieldsV1").map_or(Some(FieldSet::default()), FieldSet::parse)?;
         ["Apply", "Update"]
             .contains(&head.text("operation"))
             .then_some(Entry { head, fields: FieldSet { is_member: false, ..fields } })
@@ -207,12 +207,13 @@ impl Writer<'_> {
             .map_err(|why| Status::bad_request(format!("the configuration cannot be applied: {why}")))?;
         let mut entries =
             entries_of(live).filter(|entries| !entries.is_empty()).unwrap_or_else(|| self.first_entries(live));
-        let (released, mut merged) = (self.take("Apply", &mut entries), merge::merge(self.shape, live, config));
+        let (released, mut merged) = (self.take("Apply", &mut entries), without_entries(live));
+        merge::merge(self.shape, &mut merged, config);
         if !released.is_empty() {
             let mut owned = wanted.clone();
             entries.iter().for_each(|entry| owned.add(entry.fields.clone()));
             owned.put("f:metadata".into(), FieldSet::MEMBER);
-            merged = merge::prune(self.shape, &merged, &released, &owned);
+            merge::prune(self.shape, &mut merged, &released, &owned);
         }
         // They are written again below.
         merged.remove_at(PATH);
@@ -294,7 +295,9 @@ pub fn keep_times(old: &Value, new: &mut Value) {
 /// Merges a configuration into an object as an apply does, without managers.
 pub fn merged(shape: Shape, live: &Value, config: &Value) -> Result<Value, String> {
     claimed(shape, config).map_err(|why| format!("the configuration cannot be applied: {why}"))?;
-    Ok(merge::merge(shape, live, config))
+    let mut merged = live.clone();
+    merge::merge(shape, &mut merged, config);
+    Ok(merged)
 }
 
 /// A copy of an object without its managed fields, which can be half of it.

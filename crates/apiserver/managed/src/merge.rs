@@ -1,7 +1,8 @@
 //! Operations on values that follow a shape: listing fields, comparing, merging and pruning.
 
 use crate::FieldSet;
-use crate::shape::{Part, Shape};
+use crate::shape::{Part, Shape, field_step};
+use compact_str::CompactString;
 use objects::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -33,10 +34,26 @@ pub(crate) fn compare(shape: Shape, old: &Value, new: &Value) -> (FieldSet, Fiel
     if old == new {
         return (changed, removed);
     }
+    if let (Value::Object(before), Value::Object(after), false) = (old, new, shape.is_atomic_map()) {
+        // Most fields are equal, and need no step.
+        for (name, value) in after {
+            let (more, fewer) = match before.get(name) {
+                Some(earlier) if earlier == value => continue,
+                Some(earlier) => compare(shape.field(name).0, earlier, value),
+                None => (everything(shape.field(name).0, value), FieldSet::default()),
+            };
+            changed.put(field_step(name), more);
+            removed.put(field_step(name), fewer);
+        }
+        for (name, value) in before.iter().filter(|(name, _)| !after.contains_key(*name)) {
+            removed.put(field_step(name), everything(shape.field(name).0, value));
+        }
+        return (changed, removed);
+    }
     let (Some(before), Some(after)) = (shape.parts(old), shape.parts(new)) else {
         return (everything(shape, new), FieldSet { is_member: false, ..everything(shape, old) });
     };
-    let mut before: BTreeMap<String, Part> = before.into_iter().map(|part| (part.step.clone(), part)).collect();
+    let mut before: BTreeMap<CompactString, Part> = before.into_iter().map(|part| (part.step.clone(), part)).collect();
     for part in after {
         let (more, fewer) = match before.remove(&part.step) {
             Some(earlier) => compare(part.shape, earlier.value, part.value),
@@ -49,54 +66,73 @@ pub(crate) fn compare(shape: Shape, old: &Value, new: &Value) -> (FieldSet, Fiel
     (changed, removed)
 }
 
-fn assemble<'s>(like: &Value, parts: impl IntoIterator<Item = (&'s str, Value)>) -> Value {
-    match like {
-        Value::Array(_) => parts.into_iter().map(|(_, value)| value).collect(),
-        _ => parts.into_iter().map(|(step, value)| (&step[2..], value)).collect(),
+/// The steps of the items of a list; `None` if the value is managed as a whole.
+fn steps(shape: Shape, list: &Value) -> Option<Vec<CompactString>> {
+    Some(shape.parts(list)?.into_iter().map(|part| part.step).collect())
+}
+
+/// Merges a configuration into `live`.
+pub(crate) fn merge(shape: Shape, live: &mut Value, config: &Value) {
+    if live == config || (config.is_null() && shape.parts(live).is_some()) {
+        return;
+    }
+    let present = if live.is_array() && config.is_array() { steps(shape, live) } else { None };
+    match (live, config, present) {
+        (Value::Object(fields), Value::Object(wanted), _) if !shape.is_atomic_map() => {
+            for (name, value) in wanted {
+                match fields.get_mut(name) {
+                    Some(field) => merge(shape.field(name).0, field, value),
+                    None => drop(fields.insert(name.clone(), value.clone())),
+                }
+            }
+        }
+        (Value::Array(items), _, Some(present)) => {
+            *items = merge_items(items, &present, &shape.parts(config).unwrap_or_default());
+        }
+        (live, ..) => *live = config.clone(),
     }
 }
 
-/// The items of the configuration keep its order. Other items stay in front of the item that they preceded.
-pub(crate) fn merge(shape: Shape, live: &Value, config: &Value) -> Value {
-    if live == config {
-        return live.clone();
-    }
-    let (Some(present), Some(wanted)) =
-        (shape.parts(live), shape.parts(config).filter(|_| live.is_array() == config.is_array()))
-    else {
-        return if config.is_null() && shape.parts(live).is_some() { live } else { config }.clone();
-    };
+/// The items of the configuration keep its order. Other items stay in front of the item that they preceded. `claimed` has
+/// checked that no wanted item is repeated.
+fn merge_items(items: &mut [Value], present: &[CompactString], wanted: &[Part]) -> Vec<Value> {
     let named: BTreeSet<&str> = wanted.iter().map(|part| part.step.as_str()).collect();
     let places: BTreeMap<&str, usize> =
-        present.iter().enumerate().rev().map(|(at, part)| (part.step.as_str(), at)).collect();
-    let mut others = present.iter().enumerate().filter(|(_, part)| !named.contains(part.step.as_str())).peekable();
+        present.iter().enumerate().rev().map(|(at, step)| (step.as_str(), at)).collect();
+    let mut others = (0..present.len()).filter(|at| !named.contains(present[*at].as_str())).peekable();
     let mut next_shared = wanted.iter().filter_map(|part| places.get(part.step.as_str())).peekable();
     let mut merged = Vec::new();
-    for part in &wanted {
+    for part in wanted {
         let end = next_shared.peek().map_or(usize::MAX, |at| **at);
-        merged.extend(
-            std::iter::from_fn(|| others.next_if(|(at, _)| *at < end))
-                .map(|(_, other)| (other.step.as_str(), other.value.clone())),
-        );
+        merged.extend(std::iter::from_fn(|| others.next_if(|at| *at < end)).map(|at| items[at].take()));
         let earlier = places.get(part.step.as_str()).and_then(|_| next_shared.next());
-        merged.push((
-            &part.step,
-            earlier.map_or_else(|| part.value.clone(), |at| merge(part.shape, present[*at].value, part.value)),
-        ));
+        let mut item = earlier.map(|at| items[*at].take()).unwrap_or_default();
+        merge(part.shape, &mut item, part.value);
+        merged.push(item);
     }
-    merged.extend(others.map(|(_, other)| (other.step.as_str(), other.value.clone())));
-    assemble(config, merged)
+    merged.extend(others.map(|at| items[at].take()));
+    merged
 }
 
 /// Removes what a manager `released`, unless it is still `owned`. A declared field counts as owned with any part of it.
-pub(crate) fn prune(shape: Shape, value: &Value, released: &FieldSet, owned: &FieldSet) -> Value {
-    let Some(parts) = shape.parts(value) else { return value.clone() };
+pub(crate) fn prune(shape: Shape, value: &mut Value, released: &FieldSet, owned: &FieldSet) {
     let nothing = FieldSet::default();
-    let keep = |part: &Part| {
-        let Some(released) = released.children.get(&part.step) else { return Some(part.value.clone()) };
-        let owned = owned.children.get(&part.step).unwrap_or(&nothing);
-        let covers = |set: &FieldSet| set.is_member || (part.is_declared && !set.is_empty());
-        (!covers(released) || covers(owned)).then(|| prune(part.shape, part.value, released, owned))
+    let prune_part = |step: &str, (shape, is_declared): (Shape, bool), part: &mut Value| {
+        let Some(released) = released.children.get(step) else { return true };
+        let owned = owned.children.get(step).unwrap_or(&nothing);
+        let covers = |set: &FieldSet| set.is_member || (is_declared && !set.is_empty());
+        prune(shape, part, released, owned);
+        !covers(released) || covers(owned)
     };
-    assemble(value, parts.iter().filter_map(|part| Some((part.step.as_str(), keep(part)?))))
+    let present = if value.is_array() { steps(shape, value) } else { None };
+    match (value, present) {
+        (Value::Object(fields), _) if !shape.is_atomic_map() => {
+            fields.retain(|name, field| prune_part(&field_step(name), shape.field(name), field));
+        }
+        (Value::Array(items), Some(present)) => {
+            let mut present = present.iter();
+            items.retain_mut(|item| present.next().is_none_or(|step| prune_part(step, (shape.item(), false), item)));
+        }
+        _ => {}
+    }
 }

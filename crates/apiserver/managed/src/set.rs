@@ -1,5 +1,6 @@
 //! A set of field paths as a tree, and its form in `fieldsV1`.
 
+use compact_str::{CompactString, format_compact};
 use objects::{Map, Value};
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -9,7 +10,7 @@ use std::collections::btree_map::Entry;
 pub struct FieldSet {
     pub(crate) is_member: bool,
     /// No child is empty.
-    pub(crate) children: BTreeMap<String, FieldSet>,
+    pub(crate) children: BTreeMap<CompactString, FieldSet>,
 }
 
 impl FieldSet {
@@ -19,7 +20,7 @@ impl FieldSet {
         !self.is_member && self.children.is_empty()
     }
 
-    pub(crate) fn put(&mut self, step: String, child: FieldSet) {
+    pub(crate) fn put(&mut self, step: CompactString, child: FieldSet) {
         if !child.is_empty() {
             match self.children.entry(step) {
                 Entry::Vacant(place) => _ = place.insert(child),
@@ -57,8 +58,8 @@ impl FieldSet {
         let mut set = FieldSet { is_member: fields.is_empty() || fields.contains_key("."), ..FieldSet::default() };
         for (step, inner) in fields.iter().filter(|(step, _)| *step != ".") {
             let step = match step.split_at_checked(2)? {
-                (prefix @ ("k:" | "v:"), json) => format!("{prefix}{}", json.parse::<Value>().ok()?),
-                ("f:" | "i:", _) => step.clone(),
+                (prefix @ ("k:" | "v:"), json) => format_compact!("{prefix}{}", json.parse::<Value>().ok()?),
+                ("f:" | "i:", _) => step.into(),
                 _ => return None,
             };
             set.put(step, FieldSet::parse(inner)?);
@@ -67,8 +68,8 @@ impl FieldSet {
     }
 
     pub fn to_json(&self) -> Value {
-        let mut fields: Map<String, Value> =
-            self.children.iter().map(|(step, child)| (step.clone(), child.to_json())).collect();
+        let mut fields = Map::new();
+        fields.extend(self.children.iter().map(|(step, child)| (step.as_str().into(), child.to_json())));
         if self.is_member && !fields.is_empty() {
             fields.insert(".".into(), Map::new().into());
         }

@@ -1,5 +1,6 @@
 //! How a value is divided into parts that can have different managers.
 
+use compact_str::{CompactString, format_compact};
 use custom::Schema;
 use objects::fields::{self, Field, Type};
 use objects::{Map, Value};
@@ -15,11 +16,17 @@ pub enum Shape<'a> {
 
 /// A part of a value.
 pub(crate) struct Part<'a, 'v> {
-    pub(crate) step: String,
+    pub(crate) step: CompactString,
     pub(crate) value: &'v Value,
     pub(crate) shape: Shape<'a>,
     /// It is a field that the schema names, and not an entry of a map or list.
     pub(crate) is_declared: bool,
+}
+
+pub(crate) fn field_step(name: &str) -> CompactString {
+    let mut step = CompactString::const_new("f:");
+    step.push_str(name);
+    step
 }
 
 impl<'a> Shape<'a> {
@@ -27,7 +34,7 @@ impl<'a> Shape<'a> {
         fields::by_schema(schema).map_or(Shape::Any, Shape::Type)
     }
 
-    fn item(self) -> Shape<'a> {
+    pub(crate) fn item(self) -> Shape<'a> {
         match self {
             Shape::Field(field) => field.inner().map_or(Shape::Any, Shape::Type),
             Shape::Custom(schema) => schema.inner.as_deref().map_or(Shape::Any, Shape::Custom),
@@ -49,7 +56,7 @@ impl<'a> Shape<'a> {
         }
     }
 
-    fn is_atomic_map(self) -> bool {
+    pub(crate) fn is_atomic_map(self) -> bool {
         match self {
             Shape::Any => false,
             Shape::Type(ty) => ty.is_atomic,
@@ -90,19 +97,19 @@ impl<'a> Shape<'a> {
             Value::Object(fields) if !self.is_atomic_map() => {
                 let part = |(name, value): (&String, &'v Value)| {
                     let (shape, is_declared) = self.field(name);
-                    Part { step: format!("f:{name}"), value, shape, is_declared }
+                    Part { step: field_step(name), value, shape, is_declared }
                 };
                 Some(fields.iter().map(part).collect())
             }
             Value::Array(items) => {
                 let keys = self.keys()?;
                 let step = |item: &Value| match keys.is_empty() {
-                    true => format!("v:{item}"),
+                    true => format_compact!("v:{item}"),
                     false => {
                         let present = keys.iter().filter_map(|(key, default)| {
                             Some((key.to_string(), item.get(key).or(default.as_ref())?.clone()))
                         });
-                        format!("k:{}", Value::from(present.collect::<Map<String, Value>>()))
+                        format_compact!("k:{}", Value::from(present.collect::<Map<String, Value>>()))
                     }
                 };
                 Some(
