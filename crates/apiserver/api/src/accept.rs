@@ -4,7 +4,7 @@
 
 use crate::{OBJECT_BYTES_MAX, Patch, Request, conversion};
 use bytes::Bytes;
-use objects::json::{DEPTH_MAX, depth};
+use objects::json::{DEPTH_MAX, depth, has_null};
 use objects::registry::api_version;
 use objects::schema::{self, Findings, OBJECT_META, schemas};
 use objects::{FieldErrors, Served, Status, Value, ValueExt, json, record};
@@ -130,6 +130,9 @@ fn shaped(
     if let Some(version) = definition.and_then(|definition| definition.version(expected.version)) {
         return shape_custom(version.schema(), expected, &mut object).map(|findings| (object, findings));
     }
+    if schemas().conform(expected.schema, &mut object) {
+        return Ok((object, Findings::default()));
+    }
     let findings = schemas().check(expected.schema, &object);
     if !findings.mistyped.is_empty() {
         return Err(mistyped(expected, &findings, &object));
@@ -194,14 +197,6 @@ fn unknown(request: &Request, expected: &Expected, findings: &Findings) -> Resul
         }
         "Ignore" => Ok(Vec::new()),
         _ => Ok(told),
-    }
-}
-
-fn has_null(value: &Value) -> bool {
-    match value {
-        Value::Object(fields) => fields.values().any(has_null),
-        Value::Array(items) => items.iter().any(has_null),
-        other => other.is_null(),
     }
 }
 

@@ -94,14 +94,17 @@ impl Type {
     }
 }
 
-/// Removes the zero values that Kubernetes does not store, so that objects that mean the same are equal.
-pub fn drop_zeros(ty: &Type, value: &mut Value) {
-    let is_zero = |value: &Value| match value {
+pub(crate) fn is_zero(value: &Value) -> bool {
+    match value {
         Value::String(text) => text.is_empty(),
         Value::Array(items) => items.is_empty(),
         Value::Object(entries) => entries.is_empty(),
         other => *other == false || other.as_i64() == Some(0),
-    };
+    }
+}
+
+/// Removes the zero values that Kubernetes does not store, so that objects that mean the same are equal.
+pub fn drop_zeros(ty: &Type, value: &mut Value) {
     match value {
         Value::Array(items) => items.iter_mut().for_each(|item| drop_zeros(ty, item)),
         Value::Object(entries) => entries.retain(|name, inner| {

@@ -31,6 +31,14 @@ static NULL: Value = Value::Null;
 /// Levels that a stored object may have: whoever reads it takes 127, with what is around it.
 pub const DEPTH_MAX: usize = 100;
 
+pub fn has_null(value: &Value) -> bool {
+    match value {
+        Value::Object(fields) => fields.values().any(has_null),
+        Value::Array(items) => items.iter().any(has_null),
+        other => other.is_null(),
+    }
+}
+
 /// The levels of a value; 0 of one that holds no other.
 pub fn depth(value: &Value) -> usize {
     match value {

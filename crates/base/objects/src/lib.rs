@@ -7,6 +7,7 @@
 
 pub mod budget;
 pub mod compose;
+mod conform;
 mod derived;
 pub mod destination;
 pub mod features;

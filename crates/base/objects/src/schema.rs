@@ -32,8 +32,8 @@ pub enum Shape {
 /// All types reachable from the registered kinds.
 #[derive(Debug)]
 pub struct Schemas {
-    types: Vec<Shape>,
-    index: BTreeMap<String, usize>,
+    pub(crate) types: Vec<Shape>,
+    pub(crate) index: BTreeMap<String, usize>,
 }
 
 /// Adds a kind's schema, and the schemas that it refers to, to the definitions.
@@ -125,7 +125,7 @@ pub struct Findings {
 const NULL_ITEMS_MAX: usize = 1_000;
 
 /// Times of which clients written in Go read no other form than that with six digits of a second.
-const MICRO_TIMES: [&str; 4] = ["acquireTime", "renewTime", "eventTime", "lastObservedTime"];
+pub(crate) const MICRO_TIMES: [&str; 4] = ["acquireTime", "renewTime", "eventTime", "lastObservedTime"];
 
 impl Schemas {
     /// Checks `object` against the type named `name` (e.g. `io.k8s.api.core.v1.Pod`).
