@@ -205,7 +205,7 @@ impl Front {
     fn weigh(request: &Request, n_bytes: usize, view: &View) -> Weight {
         let (kind, weight) = (request.served.kind, Weight::of_bytes(n_bytes));
         let has_expressions =
-            kind.id.is_custom() || kind.id == objects::registry::DEFINITION || api::hooks::are_configured(view);
+            kind.id.is_custom() || kind.id == objects::registry::DEFINITION || api::hooks::may_apply(view, kind);
         if has_expressions { weight.max(Weight::Slow) } else { weight }
     }
 

@@ -90,7 +90,8 @@ impl Prepared {
             return prepared;
         }
         let (view, mut follows_single) = (front.store.view(), false);
-        let has_hooks = api::hooks::are_configured(&view);
+        let has_hooks =
+            |place: &Key| custom::kind_by_id(&view, place.kind).is_none_or(|kind| api::hooks::may_apply(&view, kind));
         for action in actions {
             let (is_event, place) = (action.kind() == registry::EVENT, place_of(&action));
             if std::mem::take(&mut follows_single) && is_event {
@@ -107,7 +108,7 @@ impl Prepared {
                 follows_single = true;
                 continue;
             }
-            let kept = if place.is_some() && has_hooks { Some(action.clone()) } else { None };
+            let kept = if place.as_ref().is_some_and(has_hooks) { Some(action.clone()) } else { None };
             match (decide(front, action, front.draw(), &Responses::default()), kept) {
                 (Err(_), Some(kept)) => {
                     prepared.add_single(kept);

@@ -56,7 +56,7 @@ pub(crate) fn delete(request: &Request, view: &View, context: &mut Context) -> R
         );
     }
     let mut warnings = Vec::new();
-    if request.subresource.is_empty() && hooks::are_configured(view) {
+    if request.subresource.is_empty() && hooks::may_apply(view, request.served.kind) {
         warnings = Attempt { request, view, operation: "DELETE", old: &conversion::working_form(request, view, old)? }
             .check(&Value::Null)?;
     }

@@ -338,7 +338,7 @@ pub fn reviewed_creation(
     context: &mut Context,
     responses: &Responses,
 ) -> Result<(Op, Vec<Check>), Stop> {
-    if kind.id == registry::EVENT || !crate::hooks::are_configured(view) {
+    if kind.id == registry::EVENT || !crate::hooks::may_apply(view, kind) {
         return created(object, kind, view, context, None);
     }
     let request = controller_request(Verb::Create, kind, &object, responses);

@@ -10,7 +10,7 @@ use state::View;
 /// The resize must be allowed both as an update of `pods/resize` and as a new pod. Creating a pod is enough to opt in to
 /// resizing, so a rule that checks only creations must hold too.
 pub fn review_resize(resized: &Value, old: &Value, view: &View, responses: &Responses) -> Result<(), Stop> {
-    if !crate::hooks::are_configured(view) {
+    if !crate::hooks::may_apply(view, registry::must(registry::POD)) {
         return Ok(());
     }
     let kind = registry::must(registry::POD);

@@ -5,9 +5,11 @@
 mod expressions;
 mod mutations;
 mod policies;
+mod reach;
 mod webhooks;
 
 pub(crate) use expressions::check_expressions;
+pub use reach::may_apply;
 
 use crate::{Request, Stop, conversion};
 use objects::selector::{Labels, Selector};
@@ -32,13 +34,6 @@ fn has_any(view: &View, kind: KindId) -> bool {
     view.list(kind, "", None).next().is_some()
 }
 
-pub fn are_configured(view: &View) -> bool {
-    [registry::MUTATING_WEBHOOKS, registry::VALIDATING_WEBHOOKS, registry::ADMISSION_POLICY_BINDING]
-        .into_iter()
-        .any(|kind| has_any(view, kind))
-        || mutations::are_configured(view)
-}
-
 pub(crate) fn review_version(accepted: &[Value]) -> &str {
     accepted.iter().filter_map(Value::as_str).find(|version| ["v1", "v1beta1"].contains(version)).unwrap_or("v1")
 }
@@ -60,7 +55,7 @@ impl Attempt<'_> {
     }
 
     pub(crate) fn may_be_mutated(&self) -> bool {
-        !self.is_exempt() && (has_any(self.view, registry::MUTATING_WEBHOOKS) || mutations::are_configured(self.view))
+        !self.is_exempt() && reach::may_mutate(self.view, self.request.served.kind)
     }
 
     /// Applies the mutating policies and calls the mutating webhooks. `object` is null for a deletion.
@@ -88,7 +83,7 @@ impl Attempt<'_> {
     }
 
     pub(crate) fn validate(&self, object: &Value, warnings: &mut Vec<String>) -> Result<(), Stop> {
-        if self.is_exempt() {
+        if self.is_exempt() || !reach::may_validate(self.view, self.request.served.kind) {
             return Ok(());
         }
         policies::validate(self, object, warnings)?;
