@@ -49,6 +49,9 @@ pub(crate) fn accept(request: &Request, expected: &Expected, object: Value) -> R
 /// The same for an object of the request's own kind, which may be a custom one.
 pub(crate) fn accept_own(request: &Request, view: &View, mut object: Value) -> Result<(Value, Vec<String>), Status> {
     let (expected, definition) = (Expected::of(&request.served), conversion::definition(request.served.kind, view)?);
+    if let Some(definition) = &definition {
+        definition.measure();
+    }
     count_containers(request, &object)?;
     if definition.is_some() && !["", expected.kind].contains(&object.text("kind")) {
         let mut errors = FieldErrors::default();

@@ -21,6 +21,7 @@ pub struct Definition {
     pub versions: Vec<Version>,
     /// `spec.conversion.webhook`; null if versions differ only in name.
     pub webhook: Value,
+    passes_max: OnceLock<Option<usize>>,
 }
 
 pub struct Version {
@@ -90,6 +91,16 @@ fn interned(id: KindId, crd: &Value, version: &Value) -> &'static Kind {
 }
 
 impl Definition {
+    /// Computes `passes_max`. The first call compiles the schemas.
+    pub fn measure(&self) {
+        self.passes_max.get_or_init(|| self.versions.iter().map(|version| version.schema().passes_max()).sum());
+    }
+
+    /// The passes over an object that a write can cost. `None` if there is no bound, and before `measure`.
+    pub fn passes_max(&self) -> Option<usize> {
+        *self.passes_max.get()?
+    }
+
     pub fn of(record: &Record) -> Definition {
         let (crd, id) = (record.value(), id_of(&record.header.uid));
         let version = |(at, version): (usize, &Value)| {
@@ -118,6 +129,7 @@ impl Definition {
             generation: record.header.generation,
             revision: record.header.revision,
             versions,
+            passes_max: OnceLock::new(),
             webhook: crd.at("spec.conversion.webhook").clone(),
         }
     }

@@ -3,6 +3,7 @@
 //! Rules: kubernetes.io/docs/tasks/extend-kubernetes/custom-resources/custom-resource-definitions.
 
 mod check;
+mod cost;
 mod kind;
 #[cfg(test)]
 mod rule_tests;

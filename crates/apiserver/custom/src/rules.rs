@@ -60,6 +60,14 @@ impl Rule {
         validate::one_of(&self.source, path, "reason", &REASONS, errors);
     }
 
+    /// See `Expression::n_linear_nodes`. Long literals count too.
+    pub(crate) fn n_linear_nodes(&self) -> Option<usize> {
+        if self.message().is_some() {
+            return None;
+        }
+        Some(self.condition().as_ref().ok()?.n_linear_nodes()? + self.source.to_string().len() / 64)
+    }
+
     pub(crate) fn is_transition(&self) -> bool {
         self.condition().as_ref().is_ok_and(|condition| condition.uses("oldSelf"))
     }

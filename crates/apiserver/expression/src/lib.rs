@@ -156,6 +156,24 @@ impl Expression {
         Err(format!("the expression must evaluate to a {}, not {}", expected.name(), found.name()))
     }
 
+    /// The number of its nodes, if each reads the variables at most once: it only selects fields and compares values.
+    pub fn n_linear_nodes(&self) -> Option<usize> {
+        const LINEAR: [&str; 11] =
+            ["_&&_", "_||_", "!_", "_?_:_", "_==_", "_!=_", "_<_", "_<=_", "_>_", "_>=_", "size"];
+        fn count(node: &IdedExpr) -> Option<usize> {
+            let below = match &node.expr {
+                Expr::Ident(_) | Expr::Literal(_) => 0,
+                Expr::Select(select) => count(&select.operand)?,
+                Expr::Call(call) if LINEAR.contains(&call.func_name.as_str()) => {
+                    call.target.as_deref().into_iter().chain(&call.args).map(count).sum::<Option<usize>>()?
+                }
+                _ => return None,
+            };
+            Some(1 + below)
+        }
+        count(&self.tree)
+    }
+
     pub fn uses(&self, variable: &str) -> bool {
         self.used.contains(variable)
     }

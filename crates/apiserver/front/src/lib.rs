@@ -201,12 +201,15 @@ impl Front {
         request.body.n_bytes + view.get(key).map_or(0, |record| record.json.len())
     }
 
-    /// The weight of a write, from its size and from whether it can evaluate CEL.
+    /// The weight of a write, from its size and from the schemas and expressions that it can run.
     fn weigh(request: &Request, n_bytes: usize, view: &View) -> Weight {
         let (kind, weight) = (request.served.kind, Weight::of_bytes(n_bytes));
-        let has_expressions =
-            kind.id.is_custom() || kind.id == objects::registry::DEFINITION || api::hooks::may_apply(view, kind);
-        if has_expressions { weight.max(Weight::Slow) } else { weight }
+        let passes = custom::definition_of(view, kind).map_or(Some(1), |definition| definition.passes_max());
+        let is_light = passes.is_some_and(|passes| Weight::of_bytes(n_bytes.saturating_mul(passes)) == Weight::Light)
+            && kind.id != objects::registry::DEFINITION
+            && kind.group != objects::kinds::admission::GROUP
+            && !api::hooks::may_apply(view, kind);
+        if is_light { weight } else { weight.max(Weight::Slow) }
     }
 
     /// Buffer space for a request body.
