@@ -16,6 +16,9 @@ const SAME: [&str; 8] = [
     "message",
 ];
 
+/// A large ReplicaSet has a normal event for each of its pods, so only the newest are searched for a repetition.
+const NORMAL_SEARCHED_MAX: usize = 100;
+
 /// FNV-1a: eight digits tell the events of one object apart.
 fn mark(event: &Value) -> String {
     let step = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
@@ -31,9 +34,11 @@ pub fn fold(view: &View, event: &mut Value, now: Timestamp) -> Option<Arc<Record
     let about: String = event.text("involvedObject.name").chars().take(233).collect();
     let (prefix, mark) = (format!("{about}."), mark(event));
     let start = Key::new(registry::EVENT, &namespace, &prefix);
-    let of_it = view.list(registry::EVENT, &namespace, Some(&start));
-    let mut of_it = of_it.take_while(|record| record.key.name.starts_with(&prefix));
-    if let Some(record) = of_it.find(|record| record.key.name.ends_with(&mark)) {
+    let n_searched = if event.text("type") == "Normal" { NORMAL_SEARCHED_MAX } else { usize::MAX };
+    // The slash follows the dot in ASCII.
+    let end = Key::new(registry::EVENT, &namespace, &[&about, "/"].concat());
+    if let Some(record) = view.range(start..end).rev().take(n_searched).find(|record| record.key.name.ends_with(&mark))
+    {
         let mut stored = record.value();
         stored.set("count", stored.at("count").as_i64().unwrap_or(1) + 1);
         stored.set("lastTimestamp", now.rfc3339());

@@ -77,6 +77,11 @@ impl View {
             .map(|(_, record)| record)
     }
 
+    /// The objects with these keys, in key order.
+    pub fn range(&self, keys: std::ops::Range<Key>) -> impl DoubleEndedIterator<Item = &Arc<Record>> {
+        self.0.objects.range(keys).map(|(_, record)| record)
+    }
+
     /// The pods bound to a node, in key order.
     pub fn pods_of_node<'a>(&'a self, node: &'a str) -> impl Iterator<Item = &'a Arc<Record>> {
         let first = (CompactString::from(node), Key::new(registry::POD, "", ""));
