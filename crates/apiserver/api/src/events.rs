@@ -1,7 +1,8 @@
 //! Events for people: the same word about the same thing is one object that counts.
 
-use objects::{Key, Record, Timestamp, Value, ValueExt, registry};
-use state::View;
+use objects::views::Object;
+use objects::{FieldErrors, Key, Record, Status, Timestamp, Value, ValueExt, registry};
+use state::{Check, Op, View};
 use std::sync::Arc;
 
 /// What makes two events the same word about the same thing.
@@ -47,4 +48,21 @@ pub fn fold(view: &View, event: &mut Value, now: Timestamp) -> Option<Arc<Record
     }
     event.set("metadata.name", format!("{prefix}{:011x}{mark}", now.0.max(0)));
     None
+}
+
+/// The creation of an Event that the control plane has built. Only its name can be invalid, so it needs no other admission.
+pub fn creation(mut event: Value, context: &mut crate::Context) -> Result<(Op, Check), Status> {
+    let (kind, mut errors) = (registry::must(registry::EVENT), FieldErrors::default());
+    let key = Key::new(kind.id, Object::of(&event).namespace(), Object::of(&event).name());
+    objects::validate::name(kind.name_rule, event.at("metadata.name"), "metadata.name", &mut errors);
+    if !errors.is_empty() {
+        return Err(Status::invalid(kind, &key.name, errors));
+    }
+    Object::edit(&mut event).api_version().set(kind.version);
+    Object::edit(&mut event).kind().set(kind.kind);
+    Object::edit(&mut event).metadata().uid().set(context.rng.uuid());
+    Object::edit(&mut event).metadata().creation_timestamp().set(context.now);
+    (kind.default)(&mut event);
+    let check = Check::NamespaceActive(key.namespace.clone());
+    Ok((Op::Create { key, object: crate::accept::encoded(&event)? }, check))
 }

@@ -26,6 +26,7 @@ pub fn event(
 ) -> Action {
     let kind = custom::kind_by_id(view, about.key.kind).unwrap_or(&registry::CUSTOM);
     let namespace = if about.key.namespace.is_empty() { "default" } else { about.key.namespace.as_str() };
+    let time = now.rfc3339();
     let mut object = json!({
         "metadata": {"namespace": namespace},
         "involvedObject": {
@@ -35,7 +36,7 @@ pub fn event(
         },
         "reason": reason, "message": message, "type": ty, "count": 1,
         "source": {"component": component}, "reportingComponent": component, "reportingInstance": "",
-        "firstTimestamp": now.rfc3339(), "lastTimestamp": now.rfc3339(),
+        "firstTimestamp": time, "lastTimestamp": time,
     });
     match api::events::fold(view, &mut object, now) {
         Some(record) => Action::Update { record, object },

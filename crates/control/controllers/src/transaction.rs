@@ -32,6 +32,11 @@ fn add(
     txn: &mut Txn,
 ) -> Result<(), Stop> {
     let op = match action {
+        Action::Create { kind: registry::EVENT, object } => {
+            let (op, check) = api::events::creation(object, context)?;
+            txn.checks.push(check);
+            Some(op)
+        }
         Action::Create { kind, object } => {
             let (op, checks) = api::reviewed_creation(
                 object,
