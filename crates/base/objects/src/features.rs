@@ -5,9 +5,9 @@
 
 use crate::compose::{COPY_IMAGE, DECLARED_VOLUMES, FILL_FROM_IMAGE, USER};
 use crate::images::is_built_in;
-use crate::kinds::unrunnable::contexts;
 use crate::strategy::Objects;
-use crate::{Key, Value, ValueExt, registry};
+use crate::views::{Pod, RuntimeClass, VolumeMount};
+use crate::{Key, registry};
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::fmt;
@@ -86,63 +86,63 @@ impl fmt::Display for Feature {
 }
 
 /// The key of the RuntimeClass that a pod names.
-pub fn runtime_class(pod: &Value) -> Option<Key> {
-    let name = pod.text("spec.runtimeClassName");
+pub fn runtime_class(pod: Pod) -> Option<Key> {
+    let name = pod.spec().runtime_class_name();
     (!name.is_empty()).then(|| Key::new(registry::RUNTIME_CLASS, "", name))
 }
 
 /// The features that a pod needs, apart from its runtime handler.
-pub fn of_spec(pod: &Value) -> Vec<Feature> {
-    let spec = pod.at("spec");
-    let containers =
-        || ["containers", "initContainers", "ephemeralContainers"].into_iter().flat_map(|list| spec.items(list));
-    let has_labels = |context: &Value| context.at("seLinuxOptions").as_object().is_some_and(|set| !set.is_empty());
-    let mounts = || containers().flat_map(|container| container.items("volumeMounts"));
-    let images = spec.items("volumes").iter().filter(|volume| !volume.at("image").is_null());
-    let images: BTreeSet<&str> = images.map(|volume| volume.text("name")).collect();
-    let has_sub_path = |mount: &Value| !mount.text("subPath").is_empty() || !mount.text("subPathExpr").is_empty();
+pub fn of_spec(pod: Pod) -> Vec<Feature> {
+    let (spec, annotations) = (pod.spec(), pod.metadata().annotations());
+    let (containers, volumes) = (Vec::from_iter(spec.all_containers()), Vec::from_iter(spec.volumes()));
+    let mounts = Vec::from_iter(containers.iter().flat_map(|container| container.volume_mounts()));
+    let images =
+        BTreeSet::from_iter(volumes.iter().filter(|volume| volume.image().is_set()).map(|volume| volume.name()));
+    let has_sub_path = |mount: &VolumeMount| !mount.sub_path().is_empty() || !mount.sub_path_expr().is_empty();
+    let labels = containers.iter().map(|container| container.security_context().se_linux_options());
+    let mut labels = labels.chain([spec.security_context().se_linux_options()]).flat_map(|options| options.members());
     let uses = [
         (Feature::PodResources, crate::resources::has_pod_level(spec)),
-        (Feature::UserNamespaces, spec.at("hostUsers") == false),
+        (Feature::UserNamespaces, spec.host_users() == Some(false)),
         (Feature::ImageVolumes, !images.is_empty()),
-        (Feature::ImageSubPaths, mounts().any(|mount| images.contains(mount.text("name")) && has_sub_path(mount))),
-        (Feature::RecursiveReadOnly, mounts().any(|mount| mount.text("recursiveReadOnly") == "Enabled")),
-        (Feature::StrictGroups, spec.text("securityContext.supplementalGroupsPolicy") == "Strict"),
-        (Feature::SeLinux, contexts(pod).any(|(_, context)| has_labels(context))),
+        (Feature::ImageSubPaths, mounts.iter().any(|mount| images.contains(mount.name()) && has_sub_path(mount))),
+        (Feature::RecursiveReadOnly, mounts.iter().any(|mount| mount.recursive_read_only() == "Enabled")),
+        (Feature::StrictGroups, spec.security_context().supplemental_groups_policy() == "Strict"),
+        (Feature::SeLinux, labels.next().is_some()),
         (
             Feature::VolumeDrivers,
-            spec.items("volumes").iter().any(|volume| !volume.at("csi").is_null())
-                || containers().any(|container| !container.items("volumeDevices").is_empty()),
+            volumes.iter().any(|volume| volume.csi().is_set())
+                || containers.iter().any(|container| !container.volume_devices().is_empty()),
         ),
         (
             Feature::ImageContents,
-            [USER, FILL_FROM_IMAGE, DECLARED_VOLUMES].iter().any(|key| pod.annotation(key).is_some()),
+            [USER, FILL_FROM_IMAGE, DECLARED_VOLUMES].iter().any(|key| annotations.get(key).is_some()),
         ),
-        (Feature::VolumeCopies, containers().any(|container| container.text("image") == COPY_IMAGE)),
+        (Feature::VolumeCopies, containers.iter().any(|container| container.image() == COPY_IMAGE)),
         (
             Feature::BuiltInImages,
-            containers().any(|container| is_built_in(container.text("image")))
-                || spec.items("volumes").iter().any(|volume| is_built_in(volume.text("image.reference"))),
+            containers.iter().any(|container| is_built_in(container.image()))
+                || volumes.iter().any(|volume| is_built_in(volume.image().reference())),
         ),
-        (Feature::StopSignal, containers().any(|container| !container.text("lifecycle.stopSignal").is_empty())),
+        (Feature::StopSignal, containers.iter().any(|container| !container.lifecycle().stop_signal().is_empty())),
     ];
     uses.into_iter().filter(|(_, is_used)| *is_used).map(|(feature, _)| feature).collect()
 }
 
 /// All features that a pod needs.
-pub fn needed(pod: &Value, objects: &dyn Objects) -> Vec<Feature> {
+pub fn needed(pod: Pod, objects: &dyn Objects) -> Vec<Feature> {
     let handler = runtime_class(pod).map(|key| match objects.get(&key) {
-        Some(class) => Feature::Handler(class.parsed().text("handler").into()),
+        Some(class) => Feature::Handler(class.view::<RuntimeClass>().handler().into()),
         None => Feature::MissingClass(key.name.to_string()),
     });
     handler.into_iter().chain(of_spec(pod)).collect()
 }
 
 /// The features that a bound pod needs and its node lacks.
-pub fn lacking(pod: &Value, objects: &dyn Objects) -> Vec<Feature> {
+pub fn lacking(pod: Pod, objects: &dyn Objects) -> Vec<Feature> {
     let mut needed = needed(pod, objects);
     if !needed.is_empty()
-        && let Some(node) = objects.get(&Key::new(registry::NODE, "", pod.text("spec.nodeName")))
+        && let Some(node) = objects.get(&Key::new(registry::NODE, "", pod.spec().node_name()))
     {
         let node = crate::kinds::node::Summary::of(node);
         needed.retain(|feature| !node.has_capability(&feature.capability()));
@@ -153,6 +153,7 @@ pub fn lacking(pod: &Value, objects: &dyn Objects) -> Vec<Feature> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::Value;
     use crate::json;
 
     #[test]
@@ -169,10 +170,10 @@ mod tests {
             (container(json!({"securityContext": {"seLinuxOptions": {"level": "s0"}}})), Feature::SeLinux),
             (container(json!({"lifecycle": {"stopSignal": "SIGQUIT"}})), Feature::StopSignal),
         ] {
-            assert_eq!(of_spec(&json!({"spec": spec})), [expected]);
+            assert_eq!(of_spec(Pod::of(&json!({"spec": spec}))), [expected]);
         }
-        assert_eq!(of_spec(&json!({"metadata": {"annotations": {USER: "app"}}})), [Feature::ImageContents]);
+        assert_eq!(of_spec(Pod::of(&json!({"metadata": {"annotations": {USER: "app"}}}))), [Feature::ImageContents]);
         let plain = json!({"hostUsers": true, "resources": {}, "securityContext": {"seLinuxOptions": {}}});
-        assert_eq!(of_spec(&json!({"spec": plain})), []);
+        assert_eq!(of_spec(Pod::of(&json!({"spec": plain}))), []);
     }
 }

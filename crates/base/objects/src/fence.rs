@@ -3,6 +3,7 @@
 //! The worker holds a lease for the pod, and its guard kills the pod when the lease expires. Masters renew the lease
 //! unless the pod has the mark. So the pod is dead one lease period after the mark was committed.
 
+use crate::views::Pod;
 use crate::{FieldErrors, Value, ValueExt, json, time};
 
 /// The lease period, such as `20s`.
@@ -12,7 +13,7 @@ pub const MARK: &str = "balsa.dev/fenced";
 /// A lease is renewed every second, and must outlast an election and a change of master.
 const PERIOD_MS: std::ops::RangeInclusive<i64> = 5_000..=86_400_000;
 
-pub fn period_ms(pod: &Value) -> Option<i64> {
+pub fn period_ms(pod: Pod) -> Option<i64> {
     time::parse_duration_ms(pod.annotation(AFTER)?).filter(|ms| PERIOD_MS.contains(ms))
 }
 
@@ -23,7 +24,7 @@ pub fn wait_ms(period_ms: i64) -> i64 {
 
 /// `path` is that of the metadata of a pod or template.
 pub(crate) fn validate(pod: &Value, path: &str, errors: &mut FieldErrors) {
-    if let Some(text) = pod.annotation(AFTER).filter(|_| period_ms(pod).is_none()) {
+    if let Some(text) = pod.annotation(AFTER).filter(|_| period_ms(Pod::of(pod)).is_none()) {
         errors.invalid(
             format!("{path}.annotations[{AFTER}]"),
             &json!(text),

@@ -7,15 +7,13 @@
 
 use crate::resources::PodResources;
 use crate::selector::{Labels, Requirement, from_expression};
-use crate::views::{Amount, Entries};
+use crate::views::{Amount, ContainerPort, Entries, Pod, PodSpec};
 use crate::{Value, ValueExt};
 use compact_str::CompactString;
 use std::collections::BTreeMap;
 
 /// Amounts by resource name: CPU in thousandths, everything else in whole units.
 pub type Resources = BTreeMap<CompactString, i64>;
-
-const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 
 /// More than any node has, and so little that the sum over a node's pods is one.
 pub(crate) const AMOUNT_MAX: i64 = 1 << 50;
@@ -75,12 +73,12 @@ pub fn subtract(total: &mut Resources, less: &Resources) {
 
 /// The requests or limits in the spec of a pod.
 pub fn stated(pod: &Value, side: Side) -> Resources {
-    PodResources::of(pod).desired(side)
+    PodResources::of(Pod::of(pod)).desired(side)
 }
 
 /// What a pod takes from its node; itself counts as one of the node's pods.
 pub fn requests(pod: &Value) -> Resources {
-    PodResources::of(pod).node_requests()
+    PodResources::of(Pod::of(pod)).node_requests()
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -102,13 +100,13 @@ impl HostPort {
 }
 
 /// Ports of the node that the pod takes: its containers' and its sidecars'.
-pub fn host_ports(spec: &Value) -> Vec<HostPort> {
-    let sidecars = spec.items("initContainers").iter().filter(|init| init.text("restartPolicy") == "Always");
-    let ports = spec.items("containers").iter().chain(sidecars).flat_map(|container| container.items("ports"));
-    let host_port = |port: &Value| {
-        let number = port.at("hostPort").as_i64().filter(|number| *number > 0)?;
-        let protocol = if port.text("protocol").is_empty() { "TCP" } else { port.text("protocol") };
-        Some(HostPort { ip: port.text("hostIP").into(), protocol: protocol.into(), port: number })
+pub fn host_ports(spec: PodSpec) -> Vec<HostPort> {
+    let sidecars = spec.init_containers().iter().filter(|init| init.is_sidecar());
+    let ports = spec.containers().iter().chain(sidecars).flat_map(|container| container.ports());
+    let host_port = |port: ContainerPort| {
+        let number = port.host_port().filter(|number| *number > 0)?;
+        let protocol = if port.protocol().is_empty() { "TCP" } else { port.protocol() };
+        Some(HostPort { ip: port.host_ip().into(), protocol: protocol.into(), port: number })
     };
     ports.filter_map(host_port).collect()
 }
@@ -150,12 +148,10 @@ pub struct NodeChoice {
 }
 
 impl NodeChoice {
-    pub fn of(spec: &Value) -> NodeChoice {
-        let selected = spec.at("nodeSelector").as_object().into_iter().flatten();
-        let selector =
-            selected.map(|(key, value)| Requirement::In(key.clone(), vec![value.as_str().unwrap_or("").into()]));
-        let required = spec.at("affinity.nodeAffinity").at(REQUIRED);
-        let terms = || required.items("nodeSelectorTerms").iter().map(NodeTerm::of).collect();
+    pub fn of(spec: PodSpec) -> NodeChoice {
+        let selector = spec.node_selector().iter().map(|(key, value)| Requirement::In(key.into(), vec![value.into()]));
+        let required = spec.affinity().node_affinity().required();
+        let terms = || required.node_selector_terms().iter().map(|term| NodeTerm::of(&term.tree())).collect();
         NodeChoice { selector: selector.collect(), terms: required.is_object().then(terms) }
     }
 

@@ -4,6 +4,7 @@
 //! reports the epoch for which it has stopped those. Until all have, a pod that must be unique is assigned together
 //! with an object of the kind `WAIT_KIND`, and its worker does not start it.
 
+use crate::views::Pod;
 use crate::{Value, ValueExt, storage};
 
 /// On a Node: the newest epoch for which its worker has stopped the pods that the masters do not know.
@@ -26,7 +27,7 @@ pub fn exclusive_claims(pod: &Value, objects: &[Value]) -> Vec<String> {
     };
     let mut names: Vec<String> =
         objects.iter().filter(is_exclusive).map(|claim| claim.text("metadata.name").into()).collect();
-    let used = storage::claims_of(pod);
+    let used = storage::claims_of(Pod::of(pod));
     names.retain(|name| used.iter().any(|one| one.claim.name == name.as_str()));
     names
 }

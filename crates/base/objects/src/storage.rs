@@ -7,6 +7,7 @@ use crate::kinds::net::texts;
 use crate::needs::NodeTerm;
 use crate::selector::{Labels, Requirement, Selector};
 use crate::strategy::Objects;
+use crate::views::Pod;
 use crate::{Key, Quantity, Record, Value, ValueExt, registry, volumes};
 
 /// The built-in provisioner, and the CSI driver name of its volumes: directories on one node.
@@ -71,27 +72,27 @@ pub struct ClaimUse {
     pub owner: Option<String>,
 }
 
-/// Whether a pod can have claims. Most have none, and need not be parsed.
+/// Whether a claim backs any volume of a pod.
 pub fn may_have_claims(pod: &Record) -> bool {
-    str::from_utf8(&pod.json)
-        .is_ok_and(|json| json.contains("\"claimName\"") || json.contains("\"volumeClaimTemplate\""))
+    pod.view::<Pod>().spec().volumes().iter().any(has_claim)
 }
 
-pub fn claims_of(pod: &Value) -> Vec<ClaimUse> {
-    let claim = |volume: &Value| {
-        let is_ephemeral = !volume.at("ephemeral").is_null();
-        let name = match is_ephemeral {
-            true => format!("{}-{}", pod.text("metadata.name"), volume.text("name")),
-            false => volume.at("persistentVolumeClaim.claimName").as_str()?.into(),
+fn has_claim(volume: crate::views::Volume) -> bool {
+    volume.ephemeral().is_set() || volume.persistent_volume_claim().is_set()
+}
+
+pub fn claims_of(pod: Pod) -> Vec<ClaimUse> {
+    let claim = |volume: crate::views::Volume| {
+        let is_ephemeral = volume.ephemeral().is_set();
+        let name = if is_ephemeral {
+            format!("{}-{}", pod.name(), volume.name())
+        } else {
+            volume.persistent_volume_claim().claim_name().into()
         };
-        let claim = Key::new(registry::PERSISTENT_VOLUME_CLAIM, pod.text("metadata.namespace"), &name);
-        Some(ClaimUse {
-            volume: volume.text("name").into(),
-            claim,
-            owner: is_ephemeral.then(|| pod.text("metadata.uid").into()),
-        })
+        let claim = Key::new(registry::PERSISTENT_VOLUME_CLAIM, pod.namespace(), &name);
+        ClaimUse { volume: volume.name().into(), claim, owner: is_ephemeral.then(|| pod.uid().into()) }
     };
-    pod.items("spec.volumes").iter().filter_map(claim).collect()
+    pod.spec().volumes().iter().filter(|volume| has_claim(*volume)).map(claim).collect()
 }
 
 /// Whether the data of a volume is on one node's disk.
@@ -107,7 +108,11 @@ pub fn is_node_local(volume: &Value) -> bool {
 pub fn is_pinned(pod: &Value, get: impl Fn(&Key) -> Option<Value>) -> bool {
     let volume =
         |used: &ClaimUse| get(&Key::new(registry::PERSISTENT_VOLUME, "", get(&used.claim)?.text("spec.volumeName")));
-    claims_of(pod).iter().filter(|used| used.owner.is_none()).filter_map(volume).any(|volume| is_node_local(&volume))
+    claims_of(Pod::of(pod))
+        .iter()
+        .filter(|used| used.owner.is_none())
+        .filter_map(volume)
+        .any(|volume| is_node_local(&volume))
 }
 
 #[derive(Clone, Debug, PartialEq)]

@@ -4,6 +4,7 @@
 use crate::intake;
 use crate::tokens::Issuer;
 use objects::settling::WAIT_KIND;
+use objects::views::Pod;
 use objects::{Key, Record, Revision, Timestamp, Value, ValueExt, json, registry};
 use protos::dispatch as pb;
 use state::View;
@@ -151,7 +152,7 @@ impl Known {
         due: &mut Due,
     ) -> Option<Known> {
         let pod = record.value();
-        if known.is_none() && !objects::kinds::unrunnable::withheld(&pod, view).is_empty() {
+        if known.is_none() && !objects::kinds::unrunnable::withheld(Pod::of(&pod), view).is_empty() {
             return None;
         }
         let objects: Vec<(Key, Option<&Arc<Record>>)> =
@@ -209,8 +210,8 @@ fn references(pod: &Value, view: &View) -> BTreeSet<Key> {
             .iter()
             .map(|secret| Key::new(registry::SECRET, namespace, secret.text("name"))),
     );
-    keys.extend(objects::features::runtime_class(pod));
-    for used in objects::storage::claims_of(pod) {
+    keys.extend(objects::features::runtime_class(Pod::of(pod)));
+    for used in objects::storage::claims_of(Pod::of(pod)) {
         let claim =
             view.get(&used.claim).map(|claim| claim.value()).filter(|claim| claim.text("status.phase") == "Bound");
         let volume = claim.map(|claim| Key::new(registry::PERSISTENT_VOLUME, "", claim.text("spec.volumeName")));

@@ -1,6 +1,7 @@
 //! Finds the node for which a pod must wait after a restore. `objects::settling` describes the protocol.
 
 use objects::kinds::node::Summary;
+use objects::views::Pod;
 use objects::{Key, Record, Value, ValueExt, registry, settling, storage};
 use state::View;
 use std::sync::Arc;
@@ -21,7 +22,7 @@ pub(crate) fn awaited<'a>(pod: &Value, view: &'a View, epoch: u64) -> Option<&'a
         return None;
     }
     let get = |key: &Key| view.get(key).map(|record| record.value());
-    let mut claims: Vec<Value> = storage::claims_of(pod).iter().filter_map(|used| get(&used.claim)).collect();
+    let mut claims: Vec<Value> = storage::claims_of(Pod::of(pod)).iter().filter_map(|used| get(&used.claim)).collect();
     claims.iter_mut().for_each(|claim| claim.set("kind", "PersistentVolumeClaim"));
     let is_unique = settling::has_identity(pod) || !settling::exclusive_claims(pod, &claims).is_empty();
     // A twin of a pinned pod is on the same worker, which waits for it.

@@ -8,6 +8,7 @@ use objects::needs::{HostPort, NodeChoice, NodeTerm, Resources, host_ports};
 use objects::resources::PodResources;
 use objects::scheduling::{Gang, REBALANCE};
 use objects::selector::{Labels, Requirement, Selector};
+use objects::views::{Pod, PodSpec};
 use objects::{Key, Record, Value, ValueExt, registry};
 use std::collections::BTreeSet;
 use std::ops::Deref;
@@ -191,15 +192,15 @@ impl PodInfo {
         };
         let images = spec.items("containers").iter().chain(spec.items("initContainers"));
         let set = record.header.controller().and_then(|owner| Some((registry::by_kind_name(&owner.kind)?.id, owner)));
-        let sizes = PodResources::of(&pod);
+        let sizes = PodResources::of(Pod::of(&pod));
         let demand = Demand {
             priority: spec.at("priority").as_i64().unwrap_or(0),
             requests: sizes.node_requests(),
             scored: resources::scored(&sizes),
-            host_ports: host_ports(spec),
+            host_ports: host_ports(PodSpec::of(spec)),
             tolerations: spec.items("tolerations").iter().map(toleration).collect(),
-            node_choice: NodeChoice::of(spec),
-            features: features::needed(&pod, view),
+            node_choice: NodeChoice::of(PodSpec::of(spec)),
+            features: features::needed(Pod::of(&pod), view),
             node_preferences: node
                 .items(PREFERRED)
                 .iter()
@@ -217,7 +218,7 @@ impl PodInfo {
             preferences: [preferred(near, 1), preferred(apart, -1)].concat(),
             spread: spec.items("topologySpreadConstraints").iter().map(|c| spread(c, labels)).collect(),
             set: set.map(|(kind, owner)| Key::new(kind, &record.key.namespace, &owner.name)),
-            gang: Gang::of(&pod),
+            gang: Gang::of(Pod::of(&pod)),
             may_preempt: spec.text("preemptionPolicy") != "Never",
             may_move: pod.annotation(REBALANCE) == Some("true"),
             demand,
@@ -225,7 +226,7 @@ impl PodInfo {
         PodInfo {
             key: record.key.clone(),
             created: record.header.created.map_or(0, |at| at.0),
-            claims: objects::storage::claims_of(&pod),
+            claims: objects::storage::claims_of(Pod::of(&pod)),
             owner: record.header.controller().map(|owner| owner.uid.clone()),
             gated: !spec.items("schedulingGates").is_empty(),
             nominated: pod.at("status.nominatedNodeName").as_str().map(Into::into),

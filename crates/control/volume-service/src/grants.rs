@@ -3,6 +3,7 @@
 use super::{Changes, secret, transact};
 use front::Front;
 use objects::storage::{self, bytes};
+use objects::views::Pod;
 use objects::volumes::holders::{self, Hold, Holders};
 use objects::volumes::protocol::{Grant, PodVolume, Texts};
 use objects::{Key, Record, Value, ValueExt, json, registry, token, volumes};
@@ -22,7 +23,7 @@ fn pod_of<'a>(view: &'a View, node: &str, wanted: &PodVolume) -> Result<&'a Arc<
 /// The claim and the PersistentVolume behind a volume of a pod.
 fn bound<'a>(view: &'a View, pod: &Value, name: &str) -> Result<(&'a Arc<Record>, &'a Arc<Record>), String> {
     let find = || {
-        let claim = view.get(&storage::claims_of(pod).into_iter().find(|used| used.volume == name)?.claim)?;
+        let claim = view.get(&storage::claims_of(Pod::of(pod)).into_iter().find(|used| used.volume == name)?.claim)?;
         let volume = view.get(&Key::new(registry::PERSISTENT_VOLUME, "", claim.value().text("spec.volumeName")))?;
         if volume.value().text("spec.claimRef.uid") == claim.header.uid { Some((claim, volume)) } else { None }
     };

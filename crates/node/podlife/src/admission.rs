@@ -6,6 +6,7 @@
 
 use objects::needs::{HostPort, NodeChoice, Resources, add, host_ports, requests};
 use objects::selector::Labels;
+use objects::views::PodSpec;
 use objects::{Timestamp, Value, ValueExt, json};
 
 /// The node as its worker knows it.
@@ -36,7 +37,7 @@ pub fn admit<'a>(pod: &Value, others: impl Iterator<Item = &'a Value>, node: &No
     let (mut used, mut taken) = (Resources::new(), Vec::<HostPort>::new());
     for other in others {
         add(&mut used, &requests(other));
-        taken.extend(host_ports(other.at("spec")));
+        taken.extend(host_ports(PodSpec::of(other.at("spec"))));
     }
     let asked = requests(pod);
     // The number of pods first, then by name: the reason is the first that fails.
@@ -60,11 +61,11 @@ pub fn admit<'a>(pod: &Value, others: impl Iterator<Item = &'a Value>, node: &No
         reason: predicate.into(),
         message: format!("Predicate {predicate} failed: {why}"),
     };
-    let choice = NodeChoice::of(pod.at("spec"));
+    let choice = NodeChoice::of(PodSpec::of(pod.at("spec")));
     if node.labels.as_ref().is_some_and(|labels| !choice.allows(&node.name, labels)) {
         return Err(failed("NodeAffinity", "node(s) didn't match Pod's node affinity/selector"));
     }
-    let ports = host_ports(pod.at("spec"));
+    let ports = host_ports(PodSpec::of(pod.at("spec")));
     if ports.iter().any(|port| taken.iter().any(|other| other.clashes(port))) {
         return Err(failed("NodePorts", "node(s) didn't have free ports for the requested pod ports"));
     }

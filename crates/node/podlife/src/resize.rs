@@ -7,6 +7,7 @@ use crate::{Action, Memory, Node, Note, Observed, Step, World, must_be_stopped, 
 use objects::kinds::pod_resources::restarts_for;
 use objects::needs::{self, Side, amounts};
 use objects::resources::{self, COMPUTE, INFEASIBLE, Limits, RESIZE_IN_PROGRESS, RESIZE_PENDING, has_pod_level};
+use objects::views::PodSpec;
 use objects::{Timestamp, Value, ValueExt, json};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -124,7 +125,7 @@ pub(crate) fn run(pod: &Value, world: &World, memory: &mut Memory, now: Timestam
         let changed = sizes.changed(pod, container, attempt);
         if changed.iter().any(|resource| restarts_for(container, resource)) {
             sizes.replaced.insert(attempt.id.clone());
-        } else if !changed.is_empty() || (pod_changed && has_pod_level(pod.at("spec"))) {
+        } else if !changed.is_empty() || (pod_changed && has_pod_level(PodSpec::of(pod.at("spec")))) {
             containers.push(attempt.name.clone());
         }
     }
@@ -179,7 +180,7 @@ pub(crate) fn describe(pod: &Value, container: &Value, world: &World, memory: &M
 pub(crate) fn describe_pod(pod: &Value, world: &World, memory: &Memory, now: Timestamp, status: &mut Value) {
     let sizes = &memory.sizes;
     let pod_lags = sizes.failure.is_some() || sizes.pod.is_some_and(|limits| limits != Limits::of_pod(pod));
-    if has_pod_level(pod.at("spec")) {
+    if has_pod_level(PodSpec::of(pod.at("spec"))) {
         let is_old = pod_lags && pod.at("status.resources").is_object();
         status.set("resources", pod.at(if is_old { "status.resources" } else { "spec.resources" }).clone());
         status.set("allocatedResources", Side::Requests.of(pod.at("spec")).as_object().cloned().unwrap_or_default());

@@ -363,7 +363,8 @@ fn complete_pod(pod: &mut Value, view: &View, rng: &mut stdx::Rng) -> Result<(),
 fn admit_exclusive_claims(pod: &Value, view: &View) -> Result<(), Status> {
     use objects::storage::{Claim, claims_of, may_have_claims};
     let is_exclusive = |key: &Key| view.get(key).is_some_and(|claim| Claim::of(claim).has_only("ReadWriteOncePod"));
-    for used in claims_of(pod).iter().filter(|used| !pod.text("spec.nodeName").is_empty() && is_exclusive(&used.claim))
+    for used in
+        claims_of(Pod::of(pod)).iter().filter(|used| !pod.text("spec.nodeName").is_empty() && is_exclusive(&used.claim))
     {
         let mut others = view.list(registry::POD, &used.claim.namespace, None).filter(|other| {
             other.header.node_name.is_some()
@@ -371,7 +372,7 @@ fn admit_exclusive_claims(pod: &Value, view: &View) -> Result<(), Status> {
                 && may_have_claims(other)
         });
         if let Some(other) =
-            others.find(|other| claims_of(&other.value()).iter().any(|theirs| theirs.claim == used.claim))
+            others.find(|other| claims_of(other.view()).iter().any(|theirs| theirs.claim == used.claim))
         {
             let why = format!("the ReadWriteOncePod claim {} is in use by pod {}", used.claim.name, other.key.name);
             return Err(
@@ -387,7 +388,7 @@ fn admit_runtime_class(pod: &mut Value, view: &View) -> Result<(), Status> {
     let rejected = |(field, why): (&str, String)| {
         Status::forbidden(registry::must(registry::POD), &name, &format!("pod rejected: {why}")).at(field)
     };
-    let class = match objects::features::runtime_class(pod) {
+    let class = match objects::features::runtime_class(Pod::of(pod)) {
         Some(key) => {
             let missing = || rejected(("spec.runtimeClassName", format!("RuntimeClass {:?} not found", key.name)));
             view.get(&key).ok_or_else(missing)?.value()
@@ -401,7 +402,7 @@ fn admit_runtime_class(pod: &mut Value, view: &View) -> Result<(), Status> {
 /// other features.
 fn admit_features(pod: &Value, view: &View) -> Result<(), Status> {
     use objects::features::{Feature, of_spec};
-    match of_spec(pod).iter().find(|feature| {
+    match of_spec(Pod::of(pod)).iter().find(|feature| {
         !matches!(
             feature,
             Feature::UserNamespaces | Feature::ImageVolumes | Feature::ImageSubPaths | Feature::VolumeDrivers

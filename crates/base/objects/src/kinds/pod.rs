@@ -7,6 +7,7 @@ use super::{age, node, or_none, placement, security, volume};
 use crate::json::differences;
 use crate::meaning::meaning;
 use crate::validate::{in_range, non_negative, one_of};
+use crate::views::PodSpec;
 use crate::{FieldErrors, Map, Quantity, Timestamp, Value, ValueExt, json, time, validate};
 use std::collections::BTreeSet;
 
@@ -148,7 +149,7 @@ pub fn default_pod(pod: &mut Value) {
 /// `Guaranteed`, `Burstable` or `BestEffort`, from the pod's own requests and limits, or else those of all containers.
 pub fn qos_class(spec: &Value) -> &'static str {
     // A worker calls this for each container, so it allocates nothing.
-    let sized: [&[Value]; 2] = if crate::resources::has_pod_level(spec) {
+    let sized: [&[Value]; 2] = if crate::resources::has_pod_level(PodSpec::of(spec)) {
         [std::slice::from_ref(spec), &[]]
     } else {
         [spec.items("containers"), spec.items("initContainers")]

@@ -9,6 +9,7 @@ use crate::needs::{Side, amounts};
 use crate::resources::{COMPUTE, LISTS, PodResources, has_pod_level};
 use crate::strategy::restore;
 use crate::validate::one_of;
+use crate::views::{Pod, PodSpec};
 use crate::{FieldErrors, Value, ValueExt, json};
 use std::collections::BTreeSet;
 
@@ -18,7 +19,7 @@ pub(super) fn default(pod: &mut Value) {
     if limits.as_object().is_none_or(|limits| limits.is_empty()) {
         return;
     }
-    let requested = PodResources::of(pod).desired_by_containers(Side::Requests);
+    let requested = PodResources::of(Pod::of(pod)).desired_by_containers(Side::Requests);
     for resource in COMPUTE {
         let summed = requested.get(resource).map(|amount| Value::from(text(resource, *amount)));
         if let Some(request) = summed.or_else(|| limits.get(resource).cloned()) {
@@ -44,7 +45,7 @@ pub(super) fn validate(spec: &Value, base: &str, errors: &mut FieldErrors) {
             }
         }
     }
-    let requested = PodResources::of(&json!({"spec": spec})).desired_by_containers(Side::Requests);
+    let requested = PodResources::of(Pod::of(&json!({"spec": spec}))).desired_by_containers(Side::Requests);
     let (requests, limits) = (amounts(Side::Requests.of(spec)), amounts(Side::Limits.of(spec)));
     for resource in COMPUTE {
         if let (Some(request), Some(sum)) = (requests.get(resource), requested.get(resource))
@@ -155,7 +156,7 @@ pub fn validate_resize(new: &Value, old: &Value, errors: &mut FieldErrors) {
     if qos_class(new.at("spec")) != class {
         errors.invalid("spec", &json!(class), "Pod QOS Class may not change as a result of resizing");
     }
-    if has_pod_level(new.at("spec")) && !has_pod_level(old.at("spec")) {
+    if has_pod_level(PodSpec::of(new.at("spec"))) && !has_pod_level(PodSpec::of(old.at("spec"))) {
         errors.forbidden("spec.resources", "pod-level resources cannot be added on resize");
     }
     validate_change(new.at("spec"), old.at("spec"), "spec", errors);

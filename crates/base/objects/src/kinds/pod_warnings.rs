@@ -2,6 +2,7 @@
 
 use super::security::APP_ARMOR;
 use super::unrunnable;
+use crate::views::Pod;
 use crate::{Quantity, Value, ValueExt, validate};
 use std::collections::BTreeSet;
 
@@ -35,8 +36,10 @@ pub fn of_template(template: &Value, base: &str) -> Vec<String> {
     let (spec, mut warnings) = (template.at("spec"), Vec::new());
     annotations(template, &mut warnings);
     node_labels(spec, &mut warnings);
-    warnings.extend(unrunnable::fields(template).iter().map(|why| format!("{why} (the pod will stay Pending)")));
-    for (path, context) in unrunnable::contexts(template) {
+    warnings
+        .extend(unrunnable::fields(Pod::of(template)).iter().map(|why| format!("{why} (the pod will stay Pending)")));
+    for (path, context) in unrunnable::contexts(Pod::of(template)) {
+        let context = context.tree();
         if context.at("windowsOptions").as_object().is_some_and(|options| !options.is_empty()) {
             warnings.push(format!("{path}.windowsOptions: has no effect; workers run Linux"));
         }

@@ -8,6 +8,7 @@ use crate::registry::{self, BASE, Kind, TEXT, column};
 use crate::resources::PodResources;
 use crate::selector::from_expression;
 use crate::strategy::Tier;
+use crate::views::Pod;
 use crate::{FieldErrors, Quantity, Timestamp, Value, ValueExt, quantity, schema, validate};
 
 const COUNTED: [&str; 7] =
@@ -109,7 +110,7 @@ pub fn usage(kind: &Kind, object: &Value) -> Resources {
     }
     match kind.id {
         registry::POD => {
-            let resources = PodResources::of(object);
+            let resources = PodResources::of(Pod::of(object));
             for side in needs::Side::BOTH {
                 for (name, amount) in resources.held(side) {
                     count(format!("{}.{name}", side.name()), amount);

@@ -6,23 +6,23 @@
 use super::security::APP_ARMOR;
 use super::volume::SOURCES;
 use crate::strategy::Objects;
-use crate::{Value, ValueExt};
+use crate::views::{FromJson, Pod, SecurityContext};
 
 /// Lists the unimplemented fields of a pod or pod template, each as `FIELD: REASON`.
-pub fn fields(pod: &Value) -> Vec<String> {
+pub fn fields(pod: Pod) -> Vec<String> {
     const PROFILE: &str = "Localhost AppArmor profiles are not supported; use RuntimeDefault or Unconfined";
     let mut found = Vec::new();
-    for (key, profile) in pod.at("metadata.annotations").as_object().into_iter().flatten() {
-        if key.starts_with(APP_ARMOR) && profile.as_str().is_some_and(|name| name.starts_with("localhost/")) {
+    for (key, profile) in pod.metadata().annotations().iter() {
+        if key.starts_with(APP_ARMOR) && profile.starts_with("localhost/") {
             found.push(format!("metadata.annotations[{key}]: {PROFILE}"));
         }
     }
-    for (path, _) in contexts(pod).filter(|(_, context)| context.text("appArmorProfile.type") == "Localhost") {
+    for (path, _) in contexts(pod).filter(|(_, context)| context.app_armor_profile().type_() == "Localhost") {
         found.push(format!("{path}.appArmorProfile: {PROFILE}"));
     }
-    for (i, volume) in pod.items("spec.volumes").iter().enumerate() {
-        for (field, source) in volume.as_object().into_iter().flatten() {
-            if field != "name" && !source.is_null() && !SOURCES.contains(&field.as_str()) {
+    for (i, volume) in pod.spec().volumes().iter().enumerate() {
+        for (field, source) in volume.members() {
+            if field != "name" && source.is_set() && !SOURCES.contains(&field) {
                 let supported = SOURCES.join(", ");
                 found.push(format!(
                     "spec.volumes[{i}].{field}: this volume type is not supported; use one of {supported}"
@@ -34,25 +34,31 @@ pub fn fields(pod: &Value) -> Vec<String> {
 }
 
 /// Why a bound pod must be kept from its worker; empty if it need not be. A pod that has started keeps running.
-pub fn withheld(pod: &Value, objects: &dyn Objects) -> Vec<String> {
-    if !pod.at("status.startTime").is_null() || !pod.at("metadata.deletionTimestamp").is_null() {
+pub fn withheld(pod: Pod, objects: &dyn Objects) -> Vec<String> {
+    if pod.status().start_time().is_some() || pod.metadata().deletion_timestamp().is_some() {
         return Vec::new();
     }
     let lacking = crate::features::lacking(pod, objects).into_iter();
-    let node = pod.text("spec.nodeName");
+    let node = pod.spec().node_name();
     fields(pod).into_iter().chain(lacking.map(|feature| format!("node {node} does not support {feature}"))).collect()
 }
 
-/// The security contexts of a pod and of its containers, with their paths.
-pub(crate) fn contexts(pod: &Value) -> impl Iterator<Item = (String, &Value)> {
-    let of_containers = ["initContainers", "containers", "ephemeralContainers"].into_iter().flat_map(|list| {
-        let containers = pod.at("spec").items(list).iter().enumerate();
-        containers.filter_map(move |(i, one)| {
-            one.get("securityContext").map(|context| (format!("spec.{list}[{i}].securityContext"), context))
-        })
+/// The security contexts of a pod and of its containers, with their paths. The pod's is read by the fields that both share.
+pub(crate) fn contexts(pod: Pod<'_>) -> impl Iterator<Item = (String, SecurityContext<'_>)> {
+    let spec = pod.spec();
+    let lists = [
+        ("initContainers", spec.init_containers()),
+        ("containers", spec.containers()),
+        ("ephemeralContainers", spec.ephemeral_containers()),
+    ];
+    let of_containers = lists.into_iter().flat_map(|(list, containers)| {
+        let contexts =
+            containers.iter().map(|one| one.security_context()).enumerate().filter(|(_, context)| context.is_set());
+        contexts.map(move |(i, context)| (format!("spec.{list}[{i}].securityContext"), context))
     });
-    let of_pod = pod.at("spec").get("securityContext").map(|context| ("spec.securityContext".to_string(), context));
-    of_pod.into_iter().chain(of_containers)
+    [("spec.securityContext".into(), SecurityContext::from_json(*spec.security_context()))]
+        .into_iter()
+        .chain(of_containers)
 }
 
 #[cfg(test)]
@@ -74,7 +80,7 @@ mod tests {
             ),
         ] {
             let pod = json!({"spec": spec});
-            assert!(matches!(&fields(&pod)[..], [only] if only.starts_with(field)), "{pod}");
+            assert!(matches!(&fields(Pod::of(&pod))[..], [only] if only.starts_with(field)), "{pod}");
         }
     }
 }

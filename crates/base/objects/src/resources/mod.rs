@@ -8,6 +8,7 @@ mod view;
 pub use view::{ContainerResources, PodResources, Role, Size, Sizes};
 
 use crate::needs::{self, Side, amounts};
+use crate::views::PodSpec;
 use crate::{Value, ValueExt};
 
 /// The resources that can be resized, and that a pod can state as a whole.
@@ -40,9 +41,9 @@ fn positive(list: &Value, resource: &str) -> Option<i64> {
 }
 
 /// Whether a pod states requests or limits as a whole.
-pub fn has_pod_level(spec: &Value) -> bool {
-    let is_set = |side: Side| side.of(spec).as_object().is_some_and(|list| !list.is_empty());
-    is_set(Side::Requests) || is_set(Side::Limits)
+pub fn has_pod_level(spec: PodSpec) -> bool {
+    let resources = spec.resources();
+    !resources.requests().is_empty() || !resources.limits().is_empty()
 }
 
 impl Limits {

@@ -3,8 +3,8 @@
 //! Rules: kubernetes.io/docs/concepts/workloads/pods/sidecar-containers, …/scheduling-eviction/pod-overhead.
 
 use super::{INFEASIBLE, RESIZE_PENDING};
-use crate::needs::{AMOUNT_MAX, Resources, Side, add, amounts};
-use crate::{Value, ValueExt};
+use crate::needs::{AMOUNT_MAX, Resources, Side, add, amounts_in};
+use crate::views::{Amount, Container, Entries, Pod, ResourceRequirements};
 use std::collections::BTreeMap;
 
 /// A `resources` field.
@@ -50,9 +50,8 @@ pub struct PodResources<'a> {
 }
 
 impl Size {
-    /// `owner` is a container, a pod spec or one of their statuses.
-    fn of(owner: &Value) -> Size {
-        Size { requests: amounts(Side::Requests.of(owner)), limits: amounts(Side::Limits.of(owner)) }
+    fn of(resources: ResourceRequirements) -> Size {
+        Size { requests: amounts_in(resources.requests()), limits: amounts_in(resources.limits()) }
     }
 
     pub fn side(&self, side: Side) -> &Resources {
@@ -64,11 +63,15 @@ impl Size {
 }
 
 impl Sizes {
-    fn of(spec: &Value, status: &Value) -> Sizes {
+    fn of<'a>(
+        desired: ResourceRequirements,
+        allocated: Entries<'a, Amount<'a>>,
+        in_effect: ResourceRequirements,
+    ) -> Sizes {
         Sizes {
-            desired: Size::of(spec),
-            allocated: amounts(status.at("allocatedResources")),
-            in_effect: status.at("resources").is_object().then(|| Size::of(status)),
+            desired: Size::of(desired),
+            allocated: amounts_in(allocated),
+            in_effect: in_effect.is_object().then(|| Size::of(in_effect)),
         }
     }
 
@@ -93,25 +96,28 @@ impl Sizes {
 
 impl<'a> PodResources<'a> {
     /// `pod` may also be a pod template.
-    pub fn of(pod: &'a Value) -> PodResources<'a> {
-        let statuses = pod.items("status.containerStatuses").iter().chain(pod.items("status.initContainerStatuses"));
-        let statuses: BTreeMap<&str, &Value> = statuses.map(|status| (status.text("name"), status)).collect();
-        let read = |container: &'a Value, role: Role| {
-            let name = container.text("name");
-            let status = statuses.get(name).copied().unwrap_or(&Value::Null);
-            ContainerResources { name, role, sizes: Sizes::of(container, status) }
+    pub fn of(pod: Pod<'a>) -> PodResources<'a> {
+        let (spec, status) = (pod.spec(), pod.status());
+        let statuses = status.container_statuses().iter().chain(status.init_container_statuses());
+        let statuses: BTreeMap<&str, _> = statuses.map(|status| (status.name(), status)).collect();
+        let read = |container: Container<'a>, role: Role| {
+            let name = container.name();
+            let status = statuses.get(name).copied().unwrap_or_default();
+            ContainerResources {
+                name,
+                role,
+                sizes: Sizes::of(container.resources(), status.allocated_resources(), status.resources()),
+            }
         };
-        let mut containers: Vec<_> = pod.items("spec.containers").iter().map(|app| read(app, Role::App)).collect();
-        for init in pod.items("spec.initContainers") {
-            containers.push(read(init, if crate::kinds::pod::is_sidecar(init) { Role::Sidecar } else { Role::Init }));
+        let mut containers: Vec<_> = spec.containers().iter().map(|app| read(app, Role::App)).collect();
+        for init in spec.init_containers() {
+            containers.push(read(init, if init.is_sidecar() { Role::Sidecar } else { Role::Init }));
         }
-        let is_infeasible = pod.items("status.conditions").iter().any(|condition| {
-            condition.text("type") == RESIZE_PENDING
-                && condition.text("reason") == INFEASIBLE
-                && condition.at("observedGeneration") == pod.at("metadata.generation")
-        });
-        let (pod_level, overhead) = (Sizes::of(pod.at("spec"), pod.at("status")), amounts(pod.at("spec.overhead")));
-        PodResources { containers, pod_level, overhead, is_infeasible }
+        let pending = status.conditions().find(RESIZE_PENDING);
+        let is_infeasible =
+            pending.reason() == INFEASIBLE && pending.observed_generation() == pod.metadata().generation();
+        let pod_level = Sizes::of(spec.resources(), status.allocated_resources(), status.resources());
+        PodResources { containers, pod_level, overhead: amounts_in(spec.overhead()), is_infeasible }
     }
 
     /// The requests or limits of the whole pod, according to its spec.
@@ -214,6 +220,7 @@ fn raise(total: &mut Resources, to: &Resources) {
 mod tests {
     use super::*;
     use crate::json;
+    use crate::{Value, ValueExt};
 
     fn container(name: &str, cpu: &str) -> Value {
         json!({"name": name, "resources": {"requests": {"cpu": cpu}}})
@@ -224,7 +231,8 @@ mod tests {
         let cpu = |desired: &str, in_effect: &str, conditions: Value| {
             let status = json!({"containerStatuses": [container("c", in_effect)], "conditions": conditions});
             let spec = json!({"containers": [container("c", desired)]});
-            PodResources::of(&json!({"metadata": {"generation": 2}, "spec": spec, "status": status})).node_requests()["cpu"]
+            PodResources::of(Pod::of(&json!({"metadata": {"generation": 2}, "spec": spec, "status": status})))
+                .node_requests()["cpu"]
         };
         let infeasible =
             |generation: i64| json!([{"type": RESIZE_PENDING, "reason": INFEASIBLE, "observedGeneration": generation}]);
@@ -236,8 +244,9 @@ mod tests {
     fn utilization_is_measured_against_the_pod_level_request_if_there_is_one() {
         let spec = json!({"containers": [container("a", "1"), {"name": "b"}], "initContainers": [container("i", "9")]});
         let mut pod = json!({"spec": spec});
-        let requests =
-            |pod: &Value| [None, Some("a")].map(|name| PodResources::of(pod).request_for_utilization("cpu", name));
+        let requests = |pod: &Value| {
+            [None, Some("a")].map(|name| PodResources::of(Pod::of(pod)).request_for_utilization("cpu", name))
+        };
         assert_eq!(requests(&pod), [None, Some(1_000)]);
         pod["spec"]["containers"][1] = container("b", "2");
         assert_eq!(requests(&pod), [Some(3_000), Some(1_000)]);
@@ -248,6 +257,6 @@ mod tests {
     #[test]
     fn utilization_is_measured_against_the_request_in_effect() {
         let pod = json!({"spec": {"containers": [container("c", "99")]}, "status": {"containerStatuses": [container("c", "1")]}});
-        assert_eq!(PodResources::of(&pod).request_for_utilization("cpu", None), Some(1_000));
+        assert_eq!(PodResources::of(Pod::of(&pod)).request_for_utilization("cpu", None), Some(1_000));
     }
 }

@@ -2,6 +2,7 @@
 //! the gang and rebalancing metadata of pods.
 
 use crate::strategy::Objects;
+use crate::views::Pod;
 use crate::{FieldErrors, Key, Value, ValueExt, json, registry, time};
 use std::collections::BTreeMap;
 
@@ -128,7 +129,7 @@ pub struct Gang {
 }
 
 impl Gang {
-    pub fn of(pod: &Value) -> Option<Gang> {
+    pub fn of(pod: Pod) -> Option<Gang> {
         let size = pod.annotation(GANG_SIZE)?.parse().ok().filter(|size| (1..=GANG_SIZE_MAX).contains(size))?;
         let timeout_ms = pod.annotation(GANG_TIMEOUT).and_then(time::parse_duration_ms).filter(|ms| *ms > 0);
         Some(Gang { name: pod.label(GANG)?.into(), size, timeout_ms })
@@ -139,7 +140,7 @@ impl Gang {
 pub(crate) fn validate(pod: &Value, path: &str, errors: &mut FieldErrors) {
     let mut invalid =
         |key: &str, why: &str| errors.invalid(format!("{path}.annotations[{key}]"), &json!(pod.annotation(key)), why);
-    match Gang::of(pod) {
+    match Gang::of(Pod::of(pod)) {
         None if pod.label(GANG).or(pod.annotation(GANG_SIZE)).or(pod.annotation(GANG_TIMEOUT)).is_some() => {
             invalid(GANG_SIZE, &format!("a gang needs the label {GANG} and a size from 1 to {GANG_SIZE_MAX}"));
         }

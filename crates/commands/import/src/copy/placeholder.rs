@@ -8,6 +8,7 @@ use anyhow::{Context, Result, bail, ensure};
 use cli_support::rest::{self, JSON, Rest};
 use objects::compose::{COPY_IMAGE, CopyCommand};
 use objects::storage::SELECTED_NODE;
+use objects::views::Pod;
 use objects::{Value, ValueExt, json};
 use std::collections::BTreeSet;
 
@@ -112,7 +113,8 @@ impl Placeholder {
         ensure!(claim.text("spec.volumeMode") != "Block", "the claim is a block volume; copy it with dd in a pod");
         let is_bound = !claim.text("spec.volumeName").is_empty();
         ensure!(is_bound || transfer.command != CopyCommand::Read, "the claim has no volume yet, and so no data");
-        let has_claim = |pod: &&Value| objects::storage::claims_of(pod).iter().any(|used| used.claim.name == name);
+        let has_claim =
+            |pod: &&Value| objects::storage::claims_of(Pod::of(pod)).iter().any(|used| used.claim.name == name);
         let (earlier, users): (Vec<_>, Vec<_>) =
             cluster.all("Pod", namespace).filter(has_claim).partition(|pod| is_placeholder(pod));
         let users = Vec::from_iter(users.into_iter().filter(|pod| !pods::has_finished(pod) && !hold::is_held(pod)));

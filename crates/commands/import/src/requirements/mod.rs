@@ -13,6 +13,7 @@ use crate::report::{Action, Category, Entry, Report};
 use objects::kinds::ingress_class::{self, class_of};
 use objects::kinds::net::texts;
 use objects::storage::{DEFAULT_CLASS, NO_PROVISIONER};
+use objects::views::Pod;
 use objects::{Value, ValueExt, json};
 use references::Reference;
 use std::collections::BTreeSet;
@@ -84,7 +85,7 @@ impl Checker<'_> {
                 }),
             );
         }
-        for feature in objects::features::of_spec(&json!({"spec": spec})) {
+        for feature in objects::features::of_spec(Pod::of(&json!({"spec": spec}))) {
             notes.extend(self.node_with(&feature.to_string(), |node| {
                 objects::kinds::node::has_capability(node, &feature.capability())
             }));

@@ -7,6 +7,7 @@ use crate::workloads::workload::set_annotation;
 use crate::{Context, Definition, Plan};
 use objects::fence::{self, MARK};
 use objects::kinds::node::{CAPABILITY_FENCING, condition, has_capability};
+use objects::views::Pod;
 use objects::{Key, Record, ValueExt, registry, storage};
 use std::sync::Arc;
 
@@ -35,7 +36,7 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
     let Some(record) = view.get(key).filter(|pod| pod.header.deletion.is_some()) else { return plan };
     let mut pod = record.value();
     let node = view.get(&Key::new(registry::NODE, "", pod.text("spec.nodeName")));
-    let (Some(period_ms), Some(node)) = (fence::period_ms(&pod), node) else { return plan };
+    let (Some(period_ms), Some(node)) = (fence::period_ms(Pod::of(&pod)), node) else { return plan };
     let (machine, wait_ms) = (node.value(), fence::wait_ms(period_ms));
     if pod.at("metadata.deletionGracePeriodSeconds") == 0
         || !has_capability(&machine, CAPABILITY_FENCING)

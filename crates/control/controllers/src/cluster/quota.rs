@@ -4,6 +4,7 @@ use crate::wakes::keys_of;
 use crate::{ANY_KIND, Context, Definition, Plan};
 use objects::needs::Side;
 use objects::resources::PodResources;
+use objects::views::Pod;
 use objects::{Key, Record, registry};
 use state::{Event, View};
 
@@ -36,7 +37,7 @@ fn quotas_of(event: &Event, view: &View) -> Vec<Key> {
 fn has_finished_a_resize(old: &Record, new: &Record) -> bool {
     let held = |record: &Record| {
         let pod = record.value();
-        let resources = PodResources::of(&pod);
+        let resources = PodResources::of(Pod::of(&pod));
         Side::BOTH.map(|side| resources.held(side))
     };
     new.header.generation > 1 && held(old) != held(new)

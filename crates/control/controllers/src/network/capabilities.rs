@@ -6,6 +6,7 @@ use objects::kinds::node::{CAPABILITY_FENCING, CAPABILITY_NETWORK_POLICY, CAPABI
 use objects::kinds::pod::is_sidecar;
 use objects::kinds::unrunnable;
 use objects::selector::Selector;
+use objects::views::Pod;
 use objects::{Key, Record, Value, ValueExt, registry};
 use state::{Event, View};
 
@@ -71,7 +72,7 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
     let node = pod.header.node_name.as_ref().and_then(|name| view.get(&Key::new(registry::NODE, "", name)));
     let Some((name, node)) = node.map(|node| (&node.key.name, Summary::of(node))) else { return plan };
     let object = pod.value();
-    let withheld = unrunnable::withheld(&object, view);
+    let withheld = unrunnable::withheld(Pod::of(&object), view);
     if !withheld.is_empty() {
         let message = format!("The pod cannot start: {}", withheld.join("; "));
         plan.tell(pod, COMPONENT, ("Warning", "FeatureNotSupported", &message), context);
@@ -82,7 +83,7 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
         let message = format!("The worker on node {name} does not support {feature}; upgrade it");
         plan.tell(pod, COMPONENT, ("Warning", "FeatureNotSupported", &message), context);
     }
-    if !node.has_capability(CAPABILITY_FENCING) && objects::fence::period_ms(&object).is_some() {
+    if !node.has_capability(CAPABILITY_FENCING) && objects::fence::period_ms(Pod::of(&object)).is_some() {
         let message =
             format!("The worker on node {name} cannot fence pods: that needs a current worker with containerd");
         plan.tell(pod, COMPONENT, ("Warning", "FeatureNotSupported", &message), context);

@@ -12,6 +12,7 @@ use objects::kinds::daemon_set::TEMPLATE_GENERATION;
 use objects::kinds::workload::scaled;
 use objects::needs::NodeChoice;
 use objects::selector::Selector;
+use objects::views::PodSpec;
 use objects::{Key, Record, Value, ValueExt, json, registry};
 use serde::Deserialize;
 use state::{Event, View};
@@ -139,9 +140,9 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
 
     let mut by_node: BTreeMap<String, Vec<Arc<Record>>> = BTreeMap::new();
     pods.into_iter().for_each(|pod| by_node.entry(node_of(&pod)).or_default().push(pod));
-    let (choice, mut slots, mut surplus) = (NodeChoice::of(template.at("spec")), Vec::new(), Vec::new());
+    let (choice, mut slots, mut surplus) = (NodeChoice::of(PodSpec::of(template.at("spec"))), Vec::new(), Vec::new());
     let predicted = predicted_pod(&template, record, context);
-    let predicted_choice = NodeChoice::of(predicted.at("spec"));
+    let predicted_choice = NodeChoice::of(PodSpec::of(predicted.at("spec")));
     for node in view.list(registry::NODE, "", None) {
         let repelled = taints(node)
             .into_iter()

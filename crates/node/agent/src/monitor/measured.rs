@@ -112,7 +112,7 @@ fn pod(state: &State, sandbox: &SandboxInfo, report: &Report) -> Option<Pod> {
     if !sandbox.ips.contains(&state.options.node.address) {
         interface = first.cgroup.as_ref().and_then(|group| statistics::interface(&group.path));
     }
-    let used: Vec<(String, String)> = objects::storage::claims_of(&assignment.borrow().pod)
+    let used: Vec<(String, String)> = objects::storage::claims_of(objects::views::Pod::of(&assignment.borrow().pod))
         .into_iter()
         .map(|used| (used.claim.name.to_string(), used.volume.to_string()))
         .collect();

@@ -3,6 +3,7 @@
 use crate::assigned::Pods;
 use crate::assigned::assignment::Assignment;
 use crate::{Base, Options, Worlds};
+use objects::views::Pod;
 use objects::{Key, ValueExt, fence, registry, storage};
 use parking_lot::Mutex;
 use protos::dispatch as pb;
@@ -48,7 +49,7 @@ fn period_ms(assignment: &Assignment) -> Option<i64> {
             .find(|object| object.text("kind") == kind && object.text("metadata.name") == key.name)
             .cloned()
     };
-    let period_ms = fence::period_ms(&assignment.pod)?;
+    let period_ms = fence::period_ms(Pod::of(&assignment.pod))?;
     if storage::is_pinned(&assignment.pod, find) { None } else { Some(period_ms) }
 }
 
@@ -111,8 +112,9 @@ pub(crate) async fn keep(state: &State, started_ms: i64) {
                     None => {}
                 }
             }
-            let is_pinned =
-                |uid: &str| state.pods.lock().get(uid).is_some_and(|pod| fence::period_ms(&pod.borrow().pod).is_some());
+            let is_pinned = |uid: &str| {
+                state.pods.lock().get(uid).is_some_and(|pod| fence::period_ms(Pod::of(&pod.borrow().pod)).is_some())
+            };
             for uid in leases.keys().filter(|uid| !periods.contains_key(*uid) && (is_pinned(uid) || !runs(uid))) {
                 guard.clear(uid);
                 state.leases.lock().remove(uid);

@@ -7,6 +7,7 @@ use crate::volumes::Place;
 use crate::{network::names, node, pod::environment, pod::last_words, pod::specs, volumes, volumes::claims};
 use objects::features::Feature;
 use objects::resources::Limits;
+use objects::views::Pod;
 use objects::{Value, ValueExt};
 use podlife::World;
 use runtime::cgroup_tree::Settings;
@@ -36,7 +37,7 @@ impl Task<'_> {
     /// A runtime ignores a field that it does not know, so a pod must not reach a runtime that lacks one of its features.
     fn check_features(&self, handler: &str) -> Result<(), String> {
         let supported = node::features(&self.shared.options, &self.shared.node.features.borrow(), handler);
-        let mut needed = objects::features::of_spec(&self.assignment.pod);
+        let mut needed = objects::features::of_spec(Pod::of(&self.assignment.pod));
         // The worker provides this one, and not the runtime.
         needed.retain(|feature| *feature != Feature::VolumeDrivers);
         needed.extend((!handler.is_empty()).then(|| Feature::Handler(handler.into())));

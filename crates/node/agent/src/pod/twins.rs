@@ -4,6 +4,7 @@
 
 use crate::Shared;
 use crate::assigned::assignment::Assignment;
+use objects::views::Pod;
 use objects::{Value, ValueExt, settling, storage};
 use runtime::{ContainerState, SandboxInfo};
 use std::sync::Arc;
@@ -36,7 +37,9 @@ fn obstacle(own: &Assignment, sandboxes: &[SandboxInfo], pod_of: impl Fn(&str) -
             else {
                 return true;
             };
-            storage::claims_of(&known).iter().any(|one| claims.iter().any(|name| one.claim.name == name.as_str()))
+            storage::claims_of(Pod::of(&known))
+                .iter()
+                .any(|one| claims.iter().any(|name| one.claim.name == name.as_str()))
         };
         other.uid != pod.text("metadata.uid")
             && other.namespace == pod.text("metadata.namespace")

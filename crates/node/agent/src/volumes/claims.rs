@@ -9,6 +9,7 @@ use crate::{volumes, volumes::ownership};
 use objects::kinds::net::texts;
 use objects::kinds::persistent_volume::unmountable;
 use objects::storage::{self, LOCAL_DRIVER};
+use objects::views::Pod;
 use objects::{Value, ValueExt};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -41,7 +42,7 @@ fn nfs(spec: &Value, options: Vec<&str>) -> Backing {
 
 /// The claim and the PersistentVolume behind a volume of the pod, if they are bound to each other.
 pub(super) fn bound<'a>(sources: &'a Sources, name: &str) -> Result<(&'a Value, &'a Value), Missing> {
-    let used = storage::claims_of(&sources.assignment.pod).into_iter().find(|used| used.volume == name);
+    let used = storage::claims_of(Pod::of(&sources.assignment.pod)).into_iter().find(|used| used.volume == name);
     let used = used.ok_or_else(|| format!("volume {name:?} names no claim"))?;
     let claim_name = used.claim.name.as_str();
     let claim = sources
@@ -67,7 +68,7 @@ pub(super) fn bound<'a>(sources: &'a Sources, name: &str) -> Result<(&'a Value, 
 
 /// Whether one of the pod's claims is still being created or provisioned.
 pub(crate) fn is_any_pending(sources: &Sources) -> bool {
-    storage::claims_of(&sources.assignment.pod).iter().any(|used| {
+    storage::claims_of(Pod::of(&sources.assignment.pod)).iter().any(|used| {
         match sources.find("PersistentVolumeClaim", used.claim.name.as_str()) {
             Some(claim) => claim.text("status.phase") == "Pending",
             // The claim of an ephemeral volume is created after its pod.

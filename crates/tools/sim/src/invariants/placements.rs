@@ -37,7 +37,7 @@ pub(super) fn gangs(chronicle: &Chronicle) -> Vec<String> {
                 .new
                 .iter()
                 .filter(|pod| was_unbound && pod.header.node_name.is_some())
-                .filter_map(|pod| Gang::of(&pod.value())),
+                .filter_map(|pod| Gang::of(pod.view())),
         );
         for gang in bound.extract_if(.., |_| event.revision == event.txn_end) {
             let n = placed.at(now_ms).filter(|pod| pod.header.labels[GANG] == gang.name).count();

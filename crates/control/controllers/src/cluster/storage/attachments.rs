@@ -40,7 +40,7 @@ fn volumes_of(pod: &Record, view: &View) -> Vec<Key> {
     if !storage::may_have_claims(pod) {
         return Vec::new();
     }
-    storage::claims_of(&pod.value()).iter().filter_map(|used| Some(volume_of(view.get(&used.claim)?))).collect()
+    storage::claims_of(pod.view()).iter().filter_map(|used| Some(volume_of(view.get(&used.claim)?))).collect()
 }
 
 fn mentioning<'a>(view: &'a View, text: &'a str) -> impl Iterator<Item = &'a Arc<Record>> {

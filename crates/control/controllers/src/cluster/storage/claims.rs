@@ -10,6 +10,7 @@ use crate::{Context, Definition, Plan};
 use objects::storage::{
     self, CLAIM_PROTECTION, Claim, Class, LOCAL_DRIVER, NO_PROVISIONER, SELECTED_NODE, Volume, bytes,
 };
+use objects::views::Pod;
 use objects::volumes::{self, SIZED_DRIVER};
 use objects::{Key, Record, Value, ValueExt, json, registry};
 use state::{Event, View};
@@ -34,7 +35,7 @@ const RETRY_MS: i64 = 5_000;
 
 fn claims_of_pod(event: &Event, _: &View) -> Vec<Key> {
     let pod = versions(event).last().filter(|pod| storage::may_have_claims(pod));
-    pod.into_iter().flat_map(|pod| storage::claims_of(&pod.value())).map(|used| used.claim).collect()
+    pod.into_iter().flat_map(|pod| storage::claims_of(pod.view())).map(|used| used.claim).collect()
 }
 
 fn unbound(view: &View) -> Vec<Key> {
@@ -58,7 +59,7 @@ pub(super) fn users<'a>(claim: &'a Key, view: &'a View) -> impl Iterator<Item = 
         .filter(|record| {
             let pod = record.value();
             pod.at("metadata.deletionGracePeriodSeconds") != 0
-                && storage::claims_of(&pod).iter().any(|used| used.claim == *claim)
+                && storage::claims_of(Pod::of(&pod)).iter().any(|used| used.claim == *claim)
         })
 }
 

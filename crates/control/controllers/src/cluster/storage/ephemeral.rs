@@ -5,6 +5,7 @@
 use crate::workloads::claim::is_controlled_by;
 use crate::workloads::replicaset::is_active;
 use crate::{Context, Definition, Plan, workloads::workload};
+use objects::views::Pod;
 use objects::{Key, Record, ValueExt, registry, storage};
 use std::sync::Arc;
 
@@ -35,7 +36,7 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
     let (view, mut plan) = (context.view, Plan::default());
     let Some(record) = view.get(key).filter(|pod| is_active(pod)) else { return plan };
     let pod = record.value();
-    for used in storage::claims_of(&pod).into_iter().filter(|used| used.owner.is_some()) {
+    for used in storage::claims_of(Pod::of(&pod)).into_iter().filter(|used| used.owner.is_some()) {
         let volume = pod.items("spec.volumes").iter().find(|volume| volume.text("name") == used.volume);
         match (view.get(&used.claim), volume) {
             (Some(claim), _) if !is_controlled_by(claim, record) => {

@@ -72,7 +72,8 @@ fn read(record: &Record, source: &Value, history: &History, now: Timestamp) -> (
         .chain(pod.items("spec.initContainers").iter().filter(|init| is_sidecar(init)));
     let containers: Vec<&Value> =
         all.filter(|one| ["", one.text("name")].contains(&source.text("container"))).collect();
-    let request = PodResources::of(&pod).request_for_utilization(source.text("name"), source.at("container").as_str());
+    let request = PodResources::of(objects::views::Pod::of(&pod))
+        .request_for_utilization(source.text("name"), source.at("container").as_str());
     let request = request.map(|amount| if is_cpu { amount as f64 / 1000.0 } else { amount as f64 });
     let measured =
         record.header.node_name.as_deref().and_then(|node| history.latest(node, now)).and_then(|(report, at)| {

@@ -5,6 +5,7 @@
 use crate::tasks::blocking;
 use crate::volumes::State;
 use anyhow::{Context, Result, bail};
+use objects::views::Pod;
 use objects::volumes::backup::{AFTER, BEFORE, CONTAINER};
 use objects::{Value, ValueExt, storage};
 use runtime::ContainerState;
@@ -55,7 +56,7 @@ async fn hook(state: &State, pod: &Value, annotation: &str) -> Result<()> {
 pub(super) fn users(state: &State, claim: &Subject) -> Vec<(Value, String)> {
     let user = |assignment: &tokio::sync::watch::Sender<crate::Assignment>| {
         let pod = &assignment.borrow().pod;
-        let mut used = storage::claims_of(pod).into_iter();
+        let mut used = storage::claims_of(Pod::of(pod)).into_iter();
         let used = used.find(|used| used.claim.namespace == claim.namespace && used.claim.name == claim.name)?;
         if pod.text("status.phase") == "Running" { Some((pod.clone(), used.volume)) } else { None }
     };
