@@ -11,6 +11,7 @@ use crate::{NodeInfo, PodInfo};
 use compact_str::CompactString;
 use objects::scheduling::{self, Profile, Settings};
 use objects::selector::Selector;
+use objects::views::Pod;
 use objects::{Key, KindId, Record, Revision, registry};
 use state::View;
 use std::collections::{BTreeMap, BTreeSet};
@@ -107,18 +108,14 @@ pub(crate) fn is_finished(pod: &Record) -> bool {
 
 /// Whether an update of a pod, such as a new status, leaves its projection as it is.
 fn is_same_pod(old: &Record, new: &Record) -> bool {
-    let ((a, b), annotations) = ((&old.header, &new.header), |record: &Record| {
-        let json = str::from_utf8(&record.json).unwrap_or("");
-        json.find(scheduling::REBALANCE)
-            .and_then(|at| json.as_bytes().get(at + scheduling::REBALANCE.len() + 3).copied())
-    });
+    let (a, b) = (&old.header, &new.header);
     // After a change of the spec, which may be a resize, the requests also depend on the status.
-    let is_nominated = |pod: &Record| memchr::memmem::find(&pod.json, b"nominatedNodeName").is_some();
+    let is_nominated = |pod: &Record| pod.view::<Pod>().status().nominated_node_name().is_some();
     (b.node_name.is_some() || !(is_nominated(old) || is_nominated(new)))
         && b.generation == 1
         && (&a.uid, a.generation, &a.labels, &a.owners, a.deletion.is_some())
             == (&b.uid, b.generation, &b.labels, &b.owners, b.deletion.is_some())
-        && annotations(old) == annotations(new)
+        && old.annotation(scheduling::REBALANCE) == new.annotation(scheduling::REBALANCE)
 }
 
 /// Stores or removes an entry, and returns whether that changed the map.

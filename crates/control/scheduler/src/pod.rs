@@ -8,7 +8,7 @@ use objects::needs::{HostPort, NodeChoice, NodeTerm, Resources, host_ports};
 use objects::resources::PodResources;
 use objects::scheduling::{Gang, REBALANCE};
 use objects::selector::{Labels, Requirement, Selector};
-use objects::views::{Pod, PodSpec};
+use objects::views::{self, Indexed, Pod};
 use objects::{Key, Record, Value, ValueExt, registry};
 use std::collections::BTreeSet;
 use std::ops::Deref;
@@ -168,46 +168,47 @@ fn spread(constraint: &Value, labels: &Labels) -> Spread {
     }
 }
 
-fn toleration(toleration: &Value) -> Toleration {
+fn toleration(toleration: views::Toleration) -> Toleration {
     Toleration {
-        key: toleration.text("key").into(),
-        exists: toleration.text("operator") == "Exists",
-        value: toleration.text("value").into(),
-        effect: toleration.text("effect").into(),
+        key: toleration.key().into(),
+        exists: toleration.operator() == "Exists",
+        value: toleration.value().into(),
+        effect: toleration.effect().into(),
     }
 }
 
 impl PodInfo {
     pub fn of(record: &Record, view: &state::View) -> PodInfo {
-        let pod = record.contents();
-        let spec = pod.at("spec");
+        let indexed = Indexed::new(record);
+        let pod = indexed.view::<Pod>();
+        let (spec, affinity) = (pod.spec(), pod.spec().affinity().tree());
         let labels = &record.header.labels;
-        let node = spec.at("affinity.nodeAffinity");
-        let (near, apart) = (spec.at("affinity.podAffinity"), spec.at("affinity.podAntiAffinity"));
+        let node = affinity.at("nodeAffinity");
+        let (near, apart) = (affinity.at("podAffinity"), affinity.at("podAntiAffinity"));
         let weight = |item: &Value| item.at("weight").as_i64().unwrap_or(0);
         let required = |family: &Value| family.items(REQUIRED).iter().map(|term| pod_term(term, record)).collect();
         let preferred = |family: &Value, sign: i64| -> Vec<(i64, PodTerm)> {
             let term = |item: &Value| (sign * weight(item), pod_term(item.at("podAffinityTerm"), record));
             family.items(PREFERRED).iter().map(term).collect()
         };
-        let images = spec.items("containers").iter().chain(spec.items("initContainers"));
+        let images = spec.containers().iter().chain(spec.init_containers());
         let set = record.header.controller().and_then(|owner| Some((registry::by_kind_name(&owner.kind)?.id, owner)));
-        let sizes = PodResources::of(Pod::of(&pod));
+        let sizes = PodResources::of(pod);
         let demand = Demand {
-            priority: spec.at("priority").as_i64().unwrap_or(0),
+            priority: spec.priority().unwrap_or(0),
             requests: sizes.node_requests(),
             scored: resources::scored(&sizes),
-            host_ports: host_ports(PodSpec::of(spec)),
-            tolerations: spec.items("tolerations").iter().map(toleration).collect(),
-            node_choice: NodeChoice::of(PodSpec::of(spec)),
-            features: features::needed(Pod::of(&pod), view),
+            host_ports: host_ports(spec),
+            tolerations: spec.tolerations().iter().map(toleration).collect(),
+            node_choice: NodeChoice::of(spec),
+            features: features::needed(pod, view),
             node_preferences: node
                 .items(PREFERRED)
                 .iter()
                 .map(|item| (weight(item), NodeTerm::of(item.at("preference"))))
                 .collect(),
-            images: images.map(|container| container.text("image").to_string()).collect(),
-            scheduler: spec.text("schedulerName").into(),
+            images: images.map(|container| container.image().to_string()).collect(),
+            scheduler: spec.scheduler_name().into(),
         };
         let template = Template {
             labels: labels.clone(),
@@ -216,20 +217,20 @@ impl PodInfo {
             affinity: required(near),
             anti_affinity: required(apart),
             preferences: [preferred(near, 1), preferred(apart, -1)].concat(),
-            spread: spec.items("topologySpreadConstraints").iter().map(|c| spread(c, labels)).collect(),
+            spread: spec.topology_spread_constraints().iter().map(|c| spread(&c.tree(), labels)).collect(),
             set: set.map(|(kind, owner)| Key::new(kind, &record.key.namespace, &owner.name)),
-            gang: Gang::of(Pod::of(&pod)),
-            may_preempt: spec.text("preemptionPolicy") != "Never",
+            gang: Gang::of(pod),
+            may_preempt: spec.preemption_policy() != "Never",
             may_move: pod.annotation(REBALANCE) == Some("true"),
             demand,
         };
         PodInfo {
             key: record.key.clone(),
             created: record.header.created.map_or(0, |at| at.0),
-            claims: objects::storage::claims_of(Pod::of(&pod)),
+            claims: objects::storage::claims_of(pod),
             owner: record.header.controller().map(|owner| owner.uid.clone()),
-            gated: !spec.items("schedulingGates").is_empty(),
-            nominated: pod.at("status.nominatedNodeName").as_str().map(Into::into),
+            gated: !spec.scheduling_gates().is_empty(),
+            nominated: pod.status().nominated_node_name().map(Into::into),
             template: Arc::new(template),
         }
     }
