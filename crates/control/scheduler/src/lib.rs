@@ -157,6 +157,11 @@ fn place_one(model: &mut Model, pod: &PodInfo) -> Decision {
     let before = held.map(|_| model.news.clone());
     let nominated = held.map(|slot| model.columns.places[slot].name.clone()).or(pod.nominated.clone());
     model.stand(&key, None, Standing::Stored);
+    if nominated.is_none()
+        && let Some(slot) = model.best_for_plain_pod(pod)
+    {
+        return Decision::Bind { node: model.assume_on(&key, slot), pod: key };
+    }
     let ranking = model.rank(pod);
     let freed = nominated
         .as_ref()

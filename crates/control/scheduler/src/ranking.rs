@@ -61,6 +61,26 @@ impl Model {
         result
     }
 
+    /// The best node in one pass, for a pod whose scores depend on each node alone. `None` means that `rank` must decide.
+    pub(crate) fn best_for_plain_pod(&mut self, pod: &PodInfo) -> Option<Slot> {
+        if pod.has_affinity() || !pod.spread.is_empty() || !pod.claims.is_empty() || pod.set.is_some() {
+            return None;
+        }
+        self.consider(pod, |model, terms, pass| {
+            if !terms.is_empty() || !pass.preferences.is_empty() || pass.dislikes(&model.columns, &[]).is_some() {
+                return None;
+            }
+            let (mut best, mut best_key) = (None, 0);
+            for (slot, (base, rank)) in pass.bases.iter().zip(&model.columns.ranks).enumerate() {
+                let key = base + RANK_MAX - u64::from(*rank);
+                if key >= best_key && pass.fits[slot] == Fit::Yes {
+                    (best, best_key) = (Some(slot), key);
+                }
+            }
+            best
+        })
+    }
+
     pub(crate) fn rank(&mut self, pod: &PodInfo) -> Ranking {
         self.consider(pod, |model, terms, pass| {
             let (mut slots, mut explanation) = (Vec::with_capacity(pass.fits.len()), Explanation::default());

@@ -23,6 +23,15 @@ pub(crate) struct Terms {
 }
 
 impl Terms {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.hard.is_empty()
+            && self.soft.is_empty()
+            && self.wanted.is_none()
+            && self.unwanted.is_empty()
+            && self.preferred.is_empty()
+            && self.opinions.is_empty()
+    }
+
     /// Also has the model keep the counts and columns that they need.
     pub(crate) fn prepare(model: &mut Model, pod: &PodInfo) -> Terms {
         let select = |constraint: Spread| {
