@@ -2,7 +2,8 @@
 
 use crate::proposals::{propose, transaction};
 use front::Front;
-use objects::{Key, Record, Served, Value, ValueExt, json, record, registry};
+use objects::views::{Draft, NewCondition, Pod, PodPhase};
+use objects::{Key, Record, Served, registry};
 use state::{LeaderId, Op, Txn, View};
 use std::sync::Arc;
 
@@ -14,8 +15,8 @@ pub(crate) struct Verdict {
     pub(crate) nominated: Option<String>,
 }
 
-fn update(record: &Record, object: &Value) -> Op {
-    Op::Update { key: record.key.clone(), assumed: record.header.revision, object: record::encode(object) }
+fn update(record: &Record, draft: Draft<Pod>) -> Op {
+    Op::Update { key: record.key.clone(), assumed: record.header.revision, object: draft.encode() }
 }
 
 /// A write with the event that tells of it.
@@ -32,34 +33,26 @@ fn txn(ops: impl IntoIterator<Item = Op>) -> Txn {
 /// Every pod is in the view that it was placed by.
 pub(crate) fn bindings(front: &Front, view: &View, all: &[(Key, String)]) -> Txn {
     let bind = |(record, node): (&Arc<Record>, &String)| {
-        let (mut object, pod) = (record.value(), &record.key);
-        api::bind_object(&mut object, node, front.now());
+        let (mut draft, pod) = (record.draft(), &record.key);
+        api::bind_object(draft.edit(), node, front.now());
         let message = format!("Successfully assigned {}/{} to {node}", pod.namespace, pod.name);
-        told(front, view, record, Some(update(record, &object)), ("Normal", "Scheduled", &message))
+        told(front, view, record, Some(update(record, draft)), ("Normal", "Scheduled", &message))
     };
     txn(all.iter().filter_map(|(pod, node)| Some((view.get(pod)?, node))).flat_map(bind))
 }
 
 /// `None` if the pod says so already.
 fn unscheduled(front: &Front, record: &Record, reason: &str, verdict: &Verdict) -> Option<Op> {
-    let mut object = record.value();
-    let same = object
-        .items("status.conditions")
-        .iter()
-        .find(|c| c.text("type") == "PodScheduled" && c.text("status") == "False");
-    if same.is_some_and(|c| c.text("message") == verdict.message)
-        && object.at("status.nominatedNodeName").as_str() == verdict.nominated.as_deref()
-    {
+    let (status, nominated) = (record.view::<Pod>().status(), verdict.nominated.as_deref());
+    let new = NewCondition::new("PodScheduled", false, reason, &verdict.message);
+    let old = status.conditions().find(new.ty);
+    if old.status() == new.status && old.message() == new.message && status.nominated_node_name() == nominated {
         return None;
     }
-    let since = same.map_or_else(|| front.now().rfc3339(), |c| c.text("lastTransitionTime").to_string());
-    api::set_condition(
-        &mut object,
-        json!({"type": "PodScheduled", "status": "False", "reason": reason, "message": verdict.message, "lastTransitionTime": since}),
-    );
-    object.remove_at("status.nominatedNodeName");
-    verdict.nominated.as_deref().inspect(|node| object.set("status.nominatedNodeName", *node));
-    Some(update(record, &object))
+    let mut draft = record.draft::<Pod>();
+    draft.edit().status().conditions().update(new, front.now());
+    draft.edit().status().nominated_node_name().set_or_remove(nominated);
+    Some(update(record, draft))
 }
 
 pub(crate) fn verdict(front: &Front, view: &View, record: &Record, verdict: &Verdict) -> Option<Txn> {
@@ -81,13 +74,11 @@ pub(crate) fn preemption(front: &Front, view: &View, pod: &Key, why: &Verdict, v
     let message =
         format!("Preempted by pod {} on node {}", preemptor.header.uid, why.nominated.as_deref().unwrap_or(""));
     for record in victims.iter().filter_map(|victim| view.get(victim)) {
-        let (mut object, context) = (record.value(), api::Context { now: front.now(), rng: &mut front.rng() });
+        let (mut draft, context) = (record.draft::<Pod>(), api::Context { now: front.now(), rng: &mut front.rng() });
         let explanation = format!("{}: preempting to accommodate a higher priority pod", scheduler::NAME);
-        api::set_condition(
-            &mut object,
-            json!({"type": "DisruptionTarget", "status": "True", "reason": "PreemptionByScheduler", "message": explanation, "lastTransitionTime": context.now.rfc3339()}),
-        );
-        let marked = Record::seal(record.key.clone(), record.header.revision, &record::encode(&object));
+        let target = NewCondition::new("DisruptionTarget", true, "PreemptionByScheduler", &explanation);
+        draft.edit().status().conditions().replace(target.since(context.now));
+        let marked = Record::seal(record.key.clone(), record.header.revision, &draft.encode());
         let deletion = api::deletion(marked.as_ref().unwrap_or(record), None, "Background", &context);
         all.ops.extend(told(front, view, record, deletion, ("Normal", "Preempted", &message)));
     }
@@ -106,11 +97,11 @@ pub(crate) fn throttled(front: &Front, view: &View, pod: &Key) -> Option<Txn> {
 
 pub(crate) fn gang_timeout(front: &Front, view: &View, pod: &Key) -> Option<Txn> {
     let (record, message) = (view.get(pod)?, "The pod's gang could not be placed within its time-out");
-    let mut object = record.value();
-    [("status.phase", "Failed"), ("status.reason", "GangTimeout"), ("status.message", message)]
-        .into_iter()
-        .for_each(|(path, value)| object.set(path, value));
-    Some(txn(told(front, view, record, Some(update(record, &object)), ("Warning", "GangTimeout", message))))
+    let mut draft = record.draft::<Pod>();
+    draft.edit().status().phase().set(PodPhase::Failed);
+    draft.edit().status().reason().set("GangTimeout");
+    draft.edit().status().message().set(message);
+    Some(txn(told(front, view, record, Some(update(record, draft)), ("Warning", "GangTimeout", message))))
 }
 
 /// Evicts a pod as `kubectl drain` would, so that its disruption budget decides.

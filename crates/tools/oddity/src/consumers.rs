@@ -4,6 +4,7 @@ use crate::fuzz::attempt;
 use crate::values::pick;
 use crate::world::{World, show};
 use netplan::{Cluster, Dirty, Local, LocalPod, Planner, project};
+use objects::views::Pod;
 use objects::{Key, Record, Timestamp, Value, ValueExt, registry};
 use podlife::{Action, Answer, Memory, Observed, Sandbox, State};
 use runtime::containerd::{ContainerdOptions, ContainerdRuntime};
@@ -87,7 +88,7 @@ impl Consumers {
             };
             for (record, node) in bindings.into_iter().filter_map(|(pod, node)| Some((view.get(&pod)?, node))) {
                 let mut pod = record.value();
-                api::bind_object(&mut pod, &node, world.now);
+                api::bind_object(Pod::edit(&mut pod), &node, world.now);
                 write(world, record, pod);
             }
         }

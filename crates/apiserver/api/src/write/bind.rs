@@ -5,7 +5,8 @@ use crate::accept::{self, accept};
 use crate::outcome::{Pending, Step};
 use crate::read::find;
 use crate::{Context, Request};
-use objects::{FieldErrors, Status, Value, ValueExt, json, record};
+use objects::views::{Edit, NewCondition, Object, Pod};
+use objects::{FieldErrors, Status, Value, ValueExt, record};
 use state::{Op, Txn, View};
 
 pub(crate) fn bind(request: &Request, view: &View, _: &mut Context) -> Result<Step, crate::Stop> {
@@ -52,7 +53,7 @@ pub(crate) fn bind(request: &Request, view: &View, _: &mut Context) -> Result<St
     if !errors.is_empty() {
         return Err(Status::invalid(kind, &request.name, errors).into());
     }
-    bind_object(&mut pod, target.text("name"), view.stamp());
+    bind_object(Pod::edit(&mut pod), target.text("name"), view.stamp());
     let op = Op::Update { key: old.key.clone(), assumed: old.header.revision, object: record::encode(&pod) };
     let pending = Pending {
         key: old.key.clone(),
@@ -66,18 +67,13 @@ pub(crate) fn bind(request: &Request, view: &View, _: &mut Context) -> Result<St
 }
 
 /// Binds a pod: the node's name and the PodScheduled condition.
-pub fn bind_object(pod: &mut Value, node: &str, now: objects::Timestamp) {
-    pod.set("spec.nodeName", node);
-    pod.remove_at("status.nominatedNodeName");
-    set_condition(pod, json!({"type": "PodScheduled", "status": "True", "lastTransitionTime": now.rfc3339()}));
+pub fn bind_object(mut pod: Edit<Pod>, node: &str, now: objects::Timestamp) {
+    pod.by_ref().spec().node_name().set(node);
+    pod.by_ref().status().nominated_node_name().remove();
+    pod.status().conditions().replace(NewCondition::new("PodScheduled", true, "", "").since(now));
 }
 
 /// Replaces the condition of the same type in `status.conditions`, or adds it.
 pub fn set_condition(object: &mut Value, condition: Value) {
-    let mut conditions = object.items("status.conditions").to_vec();
-    match conditions.iter_mut().find(|c| c.text("type") == condition.text("type")) {
-        Some(present) => *present = condition,
-        None => conditions.push(condition),
-    }
-    object.set("status.conditions", conditions);
+    Object::edit(object).status().conditions().replace(condition);
 }

@@ -5,6 +5,7 @@ use crate::world::World;
 use api::{Body, Request, Step, Verb};
 use controllers::{Controller, Facts};
 use netplan::{Dirty, Local, LocalPod, Planner};
+use objects::views::Pod;
 use objects::{Key, KindId, Served, Status, Timestamp, Value, ValueExt, json, registry};
 use prost::Message;
 use scheduler::{Decision, Model};
@@ -148,7 +149,7 @@ impl Cluster {
             let Decision::Bind { pod, node } = decision else { continue };
             let record = view.get(&pod).unwrap();
             let mut object = record.value();
-            api::bind_object(&mut object, &node, self.now);
+            api::bind_object(Pod::edit(&mut object), &node, self.now);
             let address = format!("10.1.0.{}", 2 + self.state.revision().0 % 250);
             object["status"]["podIPs"] = json!([{"ip": address}]);
             self.apply(Txn { ops: Vec::from_iter(api::change(record, object)), ..Txn::default() });
