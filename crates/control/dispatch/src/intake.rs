@@ -10,6 +10,7 @@ use objects::kinds::node::Summary;
 pub(crate) use objects::kinds::pod::OBSERVATION;
 use objects::resources::{RESIZE_IN_PROGRESS, RESIZE_PENDING};
 use objects::schema::schemas;
+use objects::views::{Condition, Indexed, Object, Pod, PodStatus};
 use objects::{Key, Record, Status, Value, ValueExt, json, registry};
 use protos::dispatch as pb;
 use state::{Op, Outcome, Txn, View};
@@ -105,7 +106,7 @@ pub(crate) async fn hello(
     }
     update(front, &key, |_, record| {
         let mut node = record.value();
-        if last_session(&node, hello).is_some_and(|last| last > hello.session) {
+        if last_session(Object::of(&node), hello).is_some_and(|last| last > hello.session) {
             return Ok(None);
         }
         for (label, value) in reported.at("metadata.labels").as_object().into_iter().flatten() {
@@ -160,7 +161,7 @@ fn session_of(hello: &pb::Hello) -> String {
 }
 
 /// The last session that a Node knows of; none where it tells of another start of its worker than `hello` does.
-fn last_session(node: &Value, hello: &pb::Hello) -> Option<u64> {
+fn last_session(node: Object, hello: &pb::Hello) -> Option<u64> {
     let last =
         node.annotation(SESSION).and_then(|text| text.strip_prefix(&hello.boot_id)?.strip_prefix('/')?.parse().ok());
     (node.annotation(BOOT_ID) == Some(&hello.boot_id)).then_some(last.unwrap_or(0))
@@ -232,7 +233,7 @@ pub(crate) async fn node_status(
     let key = Key::new(registry::NODE, "", name);
     let updated = update(front, &key, |_, record| {
         let mut node = record.value();
-        if last_session(&node, hello).is_none_or(|last| last > hello.session) {
+        if last_session(Object::of(&node), hello).is_none_or(|last| last > hello.session) {
             return Ok(None);
         }
         merge_node_status(&mut node, &status);
@@ -254,7 +255,7 @@ pub(crate) fn is_boot(view: &View, node: &str, boot_id: &str) -> bool {
 
 fn is_superseded(view: &View, node: &str, hello: &pb::Hello) -> bool {
     let Some(record) = view.get(&Key::new(registry::NODE, "", node)) else { return true };
-    last_session(&record.parsed(), hello).is_some_and(|last| last > hello.session)
+    last_session(record.view(), hello).is_some_and(|last| last > hello.session)
 }
 
 fn remove_observation(pod: &mut Value) {
@@ -269,6 +270,27 @@ fn rewrite(record: &Record) -> Op {
     let mut object = record.value();
     object.remove_at("metadata.resourceVersion");
     Op::Update { key: record.key.clone(), assumed: record.header.revision, object: objects::record::encode(&object) }
+}
+
+/// A reported status with the conditions of the scheduler and of other controllers.
+fn with_foreign_conditions(reported: &Value, stored: PodStatus) -> Value {
+    let (mut status, reported) = (reported.clone(), PodStatus::of(reported));
+    for condition in stored.conditions() {
+        let ty = condition.type_();
+        // The worker clears the conditions of a resize by omitting them.
+        let is_workers = reported.conditions().find(ty).is_set() || [RESIZE_PENDING, RESIZE_IN_PROGRESS].contains(&ty);
+        if is_workers && ty != "PodScheduled" {
+            continue;
+        }
+        let mut kept = condition.to_value();
+        if ty == "PodScheduled"
+            && let Some(generation) = reported.observed_generation()
+        {
+            Condition::edit(&mut kept).observed_generation().set(generation);
+        }
+        PodStatus::edit(&mut status).conditions().replace(kept);
+    }
+    status
 }
 
 /// Stores a pod's status, or removes the pod once it has stopped. An error means: not stored, the
@@ -291,12 +313,29 @@ pub(crate) async fn pod_status(
         if !is_boot(view, node, boot_id) {
             return Err(store::Error::Unavailable(format!("the worker on node {node} has restarted")));
         }
+        let is_unnumbered = view.state().feature_level() >= UNNUMBERED_SINCE;
+        // Within a session, a pod's reports arrive one at a time.
+        if is_unnumbered && is_superseded(view, node, hello) {
+            return Err(store::Error::Unavailable(format!("the worker on node {node} has a newer session")));
+        }
+        let indexed = Indexed::new(record);
+        let stored = indexed.view::<Pod>();
+        let status = with_foreign_conditions(&status, stored.status());
+        let changes_only_status = is_unnumbered
+            && record.header.deletion.is_none()
+            && stored.annotation(OBSERVATION).is_none()
+            && stored.spec().readiness_gates().is_empty();
+        if changes_only_status {
+            let mut draft = record.draft::<Pod>();
+            draft.edit().status().set(status);
+            return Ok(Some(Op::Update {
+                key: record.key.clone(),
+                assumed: record.header.revision,
+                object: draft.encode(),
+            }));
+        }
         let mut pod = record.value();
-        if view.state().feature_level() >= UNNUMBERED_SINCE {
-            // Within a session, a pod's reports arrive one at a time.
-            if is_superseded(view, node, hello) {
-                return Err(store::Error::Unavailable(format!("the worker on node {node} has a newer session")));
-            }
+        if is_unnumbered {
             remove_observation(&mut pod);
         } else {
             // An older report of the same worker process, come late through another session.
@@ -313,19 +352,7 @@ pub(crate) async fn pod_status(
                 return Ok(Some(Op::Delete { key: record.key.clone(), assumed: record.header.revision }));
             }
         }
-        // What others say of the pod stays: the scheduler, and whoever disrupts it.
-        let is_reported = |ty: &str| status.items("conditions").iter().any(|c| c.text("type") == ty);
-        let mut kept = pod.items("status.conditions").to_vec();
-        kept.retain(|c| c.text("type") == "PodScheduled" || !is_reported(c.text("type")));
-        // The worker clears these by leaving them out.
-        kept.retain(|c| ![RESIZE_PENDING, RESIZE_IN_PROGRESS].contains(&c.text("type")));
-        for condition in kept.iter_mut().filter(|c| c.text("type") == "PodScheduled") {
-            if let Some(generation) = status.get("observedGeneration") {
-                condition.set("observedGeneration", generation.clone());
-            }
-        }
-        pod.set("status", status.clone());
-        kept.into_iter().for_each(|condition| api::set_condition(&mut pod, condition));
+        pod.set("status", status);
         if !pod.items("spec.readinessGates").is_empty() {
             objects::kinds::lifecycle::apply_readiness_gates(&mut pod, &record.value(), Some(front.now().rfc3339()));
         }
