@@ -1,12 +1,13 @@
 //! What a worker has been sent of its pods, and what is due to it: a function of what the masters hold, without a
-//! channel. Of the worker's pods only those that changed are parsed.
+//! channel. Of the worker's pods only those that changed are read.
 
 use crate::intake;
 use crate::tokens::Issuer;
 use objects::settling::WAIT_KIND;
-use objects::views::Pod;
-use objects::{Key, Record, Revision, Timestamp, Value, ValueExt, json, registry};
+use objects::views::{ClaimPhase, Indexed, PersistentVolumeClaim, Pod, PodPhase};
+use objects::{Key, Record, Revision, Timestamp, json, registry};
 use protos::dispatch as pb;
+use sha2::{Digest, Sha256};
 use state::View;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -36,7 +37,7 @@ struct Known {
     revision: Revision,
     /// What it refers to, there or not, and the revision of what is there.
     references: Vec<(Key, Option<Revision>)>,
-    fingerprint: String,
+    fingerprint: [u8; 32],
     /// When its tokens must be replaced.
     renewal: Option<Timestamp>,
 }
@@ -151,19 +152,20 @@ impl Known {
         issuer: &Issuer,
         due: &mut Due,
     ) -> Option<Known> {
-        let pod = record.value();
-        if known.is_none() && !objects::kinds::unrunnable::withheld(Pod::of(&pod), view).is_empty() {
+        let indexed = Indexed::new(record);
+        let pod = indexed.view::<Pod>();
+        if known.is_none() && !objects::kinds::unrunnable::withheld(pod, view).is_empty() {
             return None;
         }
         let objects: Vec<(Key, Option<&Arc<Record>>)> =
-            references(&pod, view).into_iter().map(|key| (key.clone(), view.get(&key))).collect();
-        let awaited = crate::settling::awaited(&pod, view, epoch);
-        let inputs = issuer.inputs(&pod).into_iter().chain(awaited.map(|node| node.key.clone()));
+            references(pod, view).into_iter().map(|key| (key.clone(), view.get(&key))).collect();
+        let awaited = crate::settling::awaited(pod, view, epoch);
+        let inputs = issuer.inputs(pod).into_iter().chain(awaited.map(|node| node.key.clone()));
         let inputs = inputs.map(|key| (key.clone(), revision_of(view.get(&key))));
         let mut now = Known {
             revision: record.header.revision,
             references: objects.iter().map(|(key, object)| (key.clone(), revision_of(*object))).chain(inputs).collect(),
-            fingerprint: fingerprint(&pod),
+            fingerprint: fingerprint(pod),
             renewal: known.as_ref().and_then(|known| known.renewal),
         };
         if known.is_none_or(|known| !known.is_sent_as(&now)) {
@@ -174,7 +176,7 @@ impl Known {
             due.objects.extend(shared.iter().map(|object| (object.header.revision.0, object.json.clone())));
             let shared = shared.iter().map(|object| object.header.revision.0).collect();
             let objects = own.iter().map(|object| object.json.clone());
-            let (json, tokens) = issuer.assign(record, &pod, view);
+            let (json, tokens) = issuer.assign(record, pod, view);
             let wait = awaited
                 .map(|node| json!({"kind": WAIT_KIND, "metadata": {"name": &*node.key.name}}).to_string().into());
             due.changed.push(pb::Assignment {
@@ -182,7 +184,7 @@ impl Known {
                 objects: objects.chain(tokens).chain(wait).collect(),
                 shared,
             });
-            now.renewal = issuer.renewal(&pod);
+            now.renewal = issuer.renewal(pod);
         }
         Some(now)
     }
@@ -202,26 +204,26 @@ fn revision_of(record: Option<&Arc<Record>>) -> Option<Revision> {
 }
 
 /// The objects that a pod refers to: ConfigMaps, Secrets, its RuntimeClass, claims, and the volumes of those claims.
-fn references(pod: &Value, view: &View) -> BTreeSet<Key> {
-    let namespace = pod.text("metadata.namespace");
-    let mut keys = objects::references::configuration(namespace, pod.at("spec"));
+fn references(pod: Pod, view: &View) -> BTreeSet<Key> {
+    let namespace = pod.namespace();
+    let mut keys = objects::references::configuration(namespace, pod.spec());
     keys.extend(
-        pod.items("spec.imagePullSecrets")
-            .iter()
-            .map(|secret| Key::new(registry::SECRET, namespace, secret.text("name"))),
+        pod.spec().image_pull_secrets().iter().map(|secret| Key::new(registry::SECRET, namespace, secret.name())),
     );
-    keys.extend(objects::features::runtime_class(Pod::of(pod)));
-    for used in objects::storage::claims_of(Pod::of(pod)) {
-        let claim =
-            view.get(&used.claim).map(|claim| claim.value()).filter(|claim| claim.text("status.phase") == "Bound");
-        let volume = claim.map(|claim| Key::new(registry::PERSISTENT_VOLUME, "", claim.text("spec.volumeName")));
+    keys.extend(objects::features::runtime_class(pod));
+    for used in objects::storage::claims_of(pod) {
+        let claim = view
+            .get(&used.claim)
+            .map(|claim| claim.view::<PersistentVolumeClaim>())
+            .filter(|claim| claim.status().phase() == ClaimPhase::Bound);
+        let volume = claim.map(|claim| Key::new(registry::PERSISTENT_VOLUME, "", claim.spec().volume_name()));
         // A pod that names its node has bypassed the scheduler's check of the volume's node affinity.
-        let node = view.get(&Key::new(registry::NODE, "", pod.text("spec.nodeName")));
+        let node = view.get(&Key::new(registry::NODE, "", pod.spec().node_name()));
         let is_elsewhere = |key: &Key| {
             let allows = |(volume, node): (&Arc<Record>, &Arc<Record>)| {
                 objects::storage::Volume::of(volume).allows(&node.key.name, &node.header.labels)
             };
-            pod.text("status.phase") == "Pending" && !view.get(key).zip(node).is_none_or(allows)
+            pod.status().phase() == PodPhase::Pending && !view.get(key).zip(node).is_none_or(allows)
         };
         keys.extend(volume.filter(|key| !is_elsewhere(key)));
         keys.insert(used.claim);
@@ -231,10 +233,14 @@ fn references(pod: &Value, view: &View) -> BTreeSet<Key> {
 
 /// What the worker depends on of a pod: everything but its status, which is the worker's own, and the number of the
 /// report that the status is from.
-fn fingerprint(pod: &Value) -> String {
-    let metadata = pod.at("metadata");
-    let annotations = metadata.at("annotations").as_object().into_iter().flatten();
-    let annotations: Vec<(&String, &Value)> = annotations.filter(|(key, _)| *key != intake::OBSERVATION).collect();
-    let ending = ["deletionTimestamp", "deletionGracePeriodSeconds"].map(|field| metadata.at(field));
-    format!("{}{}{}{}{annotations:?}", pod.at("spec"), ending[0], ending[1], metadata.at("labels"))
+fn fingerprint(pod: Pod) -> [u8; 32] {
+    let (metadata, mut hash) = (pod.metadata(), Sha256::new());
+    hash.update(pod.spec().encoded());
+    hash.update(metadata.labels().encoded());
+    hash.update(format!("{:?}", (metadata.deletion_timestamp(), metadata.deletion_grace_period_seconds())));
+    for (key, value) in metadata.annotations().members().filter(|(key, _)| *key != intake::OBSERVATION) {
+        hash.update(key);
+        hash.update(value.encoded());
+    }
+    hash.finalize().into()
 }

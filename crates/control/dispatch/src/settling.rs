@@ -17,18 +17,19 @@ fn is_unsettled(node: &Record, epoch: u64) -> bool {
 }
 
 /// Another node that can still run a pod with the same identity or the same exclusive claim.
-pub(crate) fn awaited<'a>(pod: &Value, view: &'a View, epoch: u64) -> Option<&'a Arc<Record>> {
+pub(crate) fn awaited<'a>(pod: Pod, view: &'a View, epoch: u64) -> Option<&'a Arc<Record>> {
     if epoch <= 1 {
         return None;
     }
     let get = |key: &Key| view.get(key).map(|record| record.value());
-    let mut claims: Vec<Value> = storage::claims_of(Pod::of(pod)).iter().filter_map(|used| get(&used.claim)).collect();
+    let mut claims: Vec<Value> = storage::claims_of(pod).iter().filter_map(|used| get(&used.claim)).collect();
     claims.iter_mut().for_each(|claim| claim.set("kind", "PersistentVolumeClaim"));
-    let is_unique = settling::has_identity(pod) || !settling::exclusive_claims(pod, &claims).is_empty();
+    let tree = pod.tree();
+    let is_unique = settling::has_identity(&tree) || !settling::exclusive_claims(&tree, &claims).is_empty();
     // A twin of a pinned pod is on the same worker, which waits for it.
-    if !is_unique || storage::is_pinned(pod, get) {
+    if !is_unique || storage::is_pinned(&tree, get) {
         return None;
     }
     view.list(registry::NODE, "", None)
-        .find(|node| node.key.name != pod.text("spec.nodeName") && is_unsettled(node, epoch))
+        .find(|node| node.key.name != pod.spec().node_name() && is_unsettled(node, epoch))
 }

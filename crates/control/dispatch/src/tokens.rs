@@ -2,7 +2,8 @@
 
 use authn::Authenticator;
 use bytes::Bytes;
-use objects::{Key, Record, Timestamp, Value, ValueExt, json, registry, token};
+use objects::views::{Pod, ServiceAccountTokenProjection};
+use objects::{Key, Record, Timestamp, Value, json, registry, token};
 use state::View;
 use std::collections::BTreeMap;
 
@@ -17,18 +18,18 @@ pub(crate) struct Issuer<'a> {
     pub(crate) now: Timestamp,
 }
 
-/// The distinct token sources of a pod.
-fn sources(pod: &Value) -> BTreeMap<String, &Value> {
-    let all = pod.items("spec.volumes").iter().flat_map(|volume| volume.items("projected.sources"));
-    all.filter_map(|source| source.get(SOURCE)).map(|source| (token::assigned_name(source), source)).collect()
+/// The token sources of a pod.
+fn sources(pod: Pod<'_>) -> impl Iterator<Item = ServiceAccountTokenProjection<'_>> {
+    let all = pod.spec().volumes().iter().flat_map(|volume| volume.projected().sources());
+    all.map(|source| source.service_account_token()).filter(|source| source.is_set())
 }
 
-fn lifetime_s(source: &Value) -> i64 {
-    source.at("expirationSeconds").as_i64().unwrap_or(token::DEFAULT_S)
+fn lifetime_s(source: ServiceAccountTokenProjection) -> i64 {
+    source.expiration_seconds().unwrap_or(token::DEFAULT_S)
 }
 
-fn account_of(pod: &Value) -> Key {
-    Key::new(registry::SERVICE_ACCOUNT, pod.text("metadata.namespace"), pod.text("spec.serviceAccountName"))
+fn account_of(pod: Pod) -> Key {
+    Key::new(registry::SERVICE_ACCOUNT, pod.namespace(), pod.spec().service_account_name())
 }
 
 /// Whether a renewal is still to come. One that is further away than any is planned, a clock that was ahead has planned,
@@ -39,8 +40,8 @@ pub(crate) fn is_pending(renewal: Timestamp, now: Timestamp) -> bool {
 
 impl Issuer<'_> {
     /// The objects whose change makes new tokens necessary. They are not sent.
-    pub(crate) fn inputs(&self, pod: &Value) -> Vec<Key> {
-        if self.authenticator.is_none() || sources(pod).is_empty() {
+    pub(crate) fn inputs(&self, pod: Pod) -> Vec<Key> {
+        if self.authenticator.is_none() || sources(pod).next().is_none() {
             Vec::new()
         } else {
             vec![account_of(pod), token::signing_secret()]
@@ -48,19 +49,19 @@ impl Issuer<'_> {
     }
 
     /// When tokens that are issued now must be replaced: at half of the shortest lifetime.
-    pub(crate) fn renewal(&self, pod: &Value) -> Option<Timestamp> {
-        let shortest = self.authenticator.and(sources(pod).into_values().map(lifetime_s).min())?;
+    pub(crate) fn renewal(&self, pod: Pod) -> Option<Timestamp> {
+        let shortest = self.authenticator.and(sources(pod).map(lifetime_s).min())?;
         Some(self.now.plus_secs((shortest / 2).min(RENEW_AFTER_MAX_S)))
     }
 
     /// The pod as this worker gets it, and its tokens.
-    pub(crate) fn assign(&self, record: &Record, pod: &Value, view: &View) -> (Bytes, Vec<Bytes>) {
-        let sources = sources(pod);
+    pub(crate) fn assign(&self, record: &Record, pod: Pod, view: &View) -> (Bytes, Vec<Bytes>) {
+        let sources = BTreeMap::from_iter(sources(pod).map(|source| (token::assigned_name(&source.tree()), source)));
         let Some(authenticator) = self.authenticator else {
-            return (if sources.is_empty() { record.json.clone() } else { without_tokens(pod.clone()) }, Vec::new());
+            return (if sources.is_empty() { record.json.clone() } else { without_tokens(pod.to_value()) }, Vec::new());
         };
-        let issue = |(name, source): (String, &Value)| {
-            let audience = Vec::from_iter(source.get("audience").filter(|audience| *audience != "").cloned());
+        let issue = |(name, source): (String, ServiceAccountTokenProjection)| {
+            let audience = if source.audience().is_empty() { Vec::new() } else { vec![source.audience().into()] };
             let claims = api::tokens::claims(
                 view,
                 view.get(&account_of(pod))?,

@@ -6,6 +6,7 @@ use crate::workloads::workload::{remove_annotation, set_annotation};
 use crate::{Context, Plan};
 use objects::references::configuration;
 use objects::rollout::{CONFIG_HASH, ON_CONFIG_CHANGE, Policy};
+use objects::views::PodSpec;
 use objects::{Key, Value, ValueExt, registry};
 use sha2::{Digest, Sha256};
 use state::{Event, View};
@@ -18,7 +19,7 @@ pub(crate) fn deployments_of(event: &Event, view: &View) -> Vec<Key> {
     let opted_in =
         view.list(registry::DEPLOYMENT, &event.key.namespace, None).filter(|one| mentions(one, ON_CONFIG_CHANGE));
     let refers = |deployment: &Value| {
-        configuration(&event.key.namespace, deployment.at("spec.template.spec")).contains(&event.key)
+        configuration(&event.key.namespace, PodSpec::of(deployment.at("spec.template.spec"))).contains(&event.key)
     };
     opted_in.filter(|one| refers(&one.value())).map(|one| one.key.clone()).collect()
 }
@@ -56,7 +57,7 @@ pub(super) fn trigger(
         .filter_map(|entry| entry.split_once('='))
         .collect();
     let (mut hashes, mut changed) = (Vec::new(), Vec::new());
-    for key in configuration(&rollout.record.key.namespace, rollout.value.at("spec.template.spec")) {
+    for key in configuration(&rollout.record.key.namespace, PodSpec::of(rollout.value.at("spec.template.spec"))) {
         let name = format!("{}/{}", registry::must(key.kind).singular, key.name);
         let known = stored.get(name.as_str()).copied();
         // New pods could not start without a deleted object, so a deletion starts no rollout.
