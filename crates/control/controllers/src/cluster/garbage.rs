@@ -29,12 +29,17 @@ const WAITING_OWNERS_MAX: usize = 1_000;
 fn related(event: &state::Event, view: &View) -> Vec<Key> {
     let mut keys: Vec<Key> =
         crate::wakes::versions(event).flat_map(|record| crate::wakes::owners(record, view)).collect();
+    keys.retain(|owner| view.get(owner).is_some_and(|owner| owner.header.deletion.is_some()));
     let leaving = event.new.as_ref().is_none_or(|new| new.header.deletion.is_some());
     if let Some(record) = event.old.as_ref().or(event.new.as_ref()).filter(|_| leaving) {
         keys.extend(view.owned_by(&record.header.uid).map(|dependent| dependent.key.clone()));
     }
-    let is_bound_pod = |new: &Record| new.key.kind == registry::POD && new.header.node_name.is_some();
-    if event.new.as_ref().is_some_and(|new| leaving || !new.header.owners.is_empty() || is_bound_pod(new)) {
+    // The later deletion of an owner or of the node wakes the object again.
+    let lacks_owner = |new: &Record| new.header.owners.iter().any(|owner| fate(view, new, owner) != Fate::Lives);
+    let lacks_node = |new: &Record| {
+        new.header.node_name.as_ref().is_some_and(|node| view.get(&Key::new(registry::NODE, "", node)).is_none())
+    };
+    if event.new.as_ref().is_some_and(|new| leaving || lacks_owner(new) || lacks_node(new)) {
         keys.push(event.key.clone());
     }
     if event.key.kind == registry::NODE && event.new.is_none() {
