@@ -3,11 +3,10 @@
 use crate::wakes::keys_of;
 use crate::{Context, Definition, Plan};
 use objects::kinds::node::{CAPABILITY_FENCING, CAPABILITY_NETWORK_POLICY, CAPABILITY_POD_FEATURES, Summary};
-use objects::kinds::pod::is_sidecar;
 use objects::kinds::unrunnable;
 use objects::selector::Selector;
-use objects::views::Pod;
-use objects::{Key, Record, Value, ValueExt, registry};
+use objects::views::{Container, Indexed, NetworkPolicy, Pod};
+use objects::{Key, Record, registry};
 use state::{Event, View};
 
 pub(crate) const CONTROLLER: Definition = Definition {
@@ -23,17 +22,29 @@ pub(crate) const CONTROLLER: Definition = Definition {
 
 const COMPONENT: &str = "capability-controller";
 
-fn if_newly_bound(event: &Event, _: &View) -> Vec<Key> {
-    let Some(new) = event.new.as_ref().map(|new| &new.header).filter(|new| new.node_name.is_some()) else {
+/// A larger pod is left to `reconcile`, whose time is charged to its namespace.
+const CHECKED_BYTES_MAX: usize = 8 << 10;
+
+fn if_newly_bound(event: &Event, view: &View) -> Vec<Key> {
+    let Some((pod, node)) = event.new.as_ref().and_then(|new| Some((new, new.header.node_name.as_ref()?))) else {
         return Vec::new();
     };
-    let changed =
-        event.old.as_ref().is_none_or(|old| old.header.node_name.is_none() || old.header.labels != new.labels);
-    Vec::from_iter(changed.then(|| event.key.clone()))
+    if event.old.as_ref().is_some_and(|old| old.header.node_name.is_some() && old.header.labels == pod.header.labels) {
+        return Vec::new();
+    }
+    let Some(node) = view.get(&Key::new(registry::NODE, "", node)).map(|node| Summary::of(node)) else {
+        return Vec::new();
+    };
+    let ignores_policies = !node.has_capability(CAPABILITY_NETWORK_POLICY)
+        && view.list(registry::NETWORK_POLICY, &pod.key.namespace, None).next().is_some();
+    let may_report =
+        ignores_policies || pod.json.len() > CHECKED_BYTES_MAX || !unsupported(pod, &node, view).is_empty();
+    Vec::from_iter(may_report.then(|| event.key.clone()))
 }
 
 fn selects(policy: &Record, pod: &Record) -> bool {
-    let selector = policy.derived(|| Selector::from_object(policy.value().at("spec.podSelector")));
+    let selector =
+        policy.derived(|| Selector::from_object(&policy.view::<NetworkPolicy>().spec().pod_selector().tree()));
     selector.as_ref().as_ref().is_some_and(|selector| selector.matches(&pod.header.labels))
 }
 
@@ -51,19 +62,38 @@ fn pods_if_lacking(node: &str, view: &View) -> Vec<Key> {
 }
 
 /// The first feature of a pod that workers of feature level 1 do not implement.
-fn newer_feature(pod: &Value) -> Option<&'static str> {
-    let all = || pod.items("spec.initContainers").iter().chain(pod.items("spec.containers"));
-    let has_grpc = |one: &Value| {
-        ["livenessProbe", "readinessProbe", "startupProbe"].iter().any(|probe| !one.at(probe).at("grpc").is_null())
+fn newer_feature(pod: Pod) -> Option<&'static str> {
+    let all = || pod.spec().init_containers().iter().chain(pod.spec().containers());
+    let has_grpc = |one: Container| {
+        [one.liveness_probe(), one.readiness_probe(), one.startup_probe()].iter().any(|probe| probe.grpc().is_set())
     };
-    let has_expression =
-        |one: &Value| one.items("volumeMounts").iter().any(|mount| !mount.text("subPathExpr").is_empty());
+    let has_expression = |one: Container| one.volume_mounts().iter().any(|mount| !mount.sub_path_expr().is_empty());
     let features = [
-        ("sidecar containers", all().any(is_sidecar)),
+        ("sidecar containers", all().any(Container::is_sidecar)),
         ("gRPC probes", all().any(has_grpc)),
         ("subPathExpr", all().any(has_expression)),
     ];
     features.into_iter().find(|(_, is_used)| *is_used).map(|(name, _)| name)
+}
+
+/// A message for each kind of feature that a pod uses and its node lacks.
+fn unsupported(record: &Record, node: &Summary, view: &View) -> Vec<String> {
+    let (indexed, mut messages) = (Indexed::new(record), Vec::new());
+    let pod = indexed.view::<Pod>();
+    let (name, withheld) = (pod.spec().node_name(), unrunnable::withheld(pod, view));
+    if !withheld.is_empty() {
+        messages.push(format!("The pod cannot start: {}", withheld.join("; ")));
+    }
+    if !node.has_capability(CAPABILITY_POD_FEATURES)
+        && let Some(feature) = newer_feature(pod)
+    {
+        messages.push(format!("The worker on node {name} does not support {feature}; upgrade it"));
+    }
+    if !node.has_capability(CAPABILITY_FENCING) && objects::fence::period_ms(pod).is_some() {
+        messages
+            .push(format!("The worker on node {name} cannot fence pods: that needs a current worker with containerd"));
+    }
+    messages
 }
 
 fn reconcile(key: &Key, context: &mut Context) -> Plan {
@@ -71,21 +101,7 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
     let Some(pod) = view.get(key).filter(|pod| pod.header.deletion.is_none()) else { return plan };
     let node = pod.header.node_name.as_ref().and_then(|name| view.get(&Key::new(registry::NODE, "", name)));
     let Some((name, node)) = node.map(|node| (&node.key.name, Summary::of(node))) else { return plan };
-    let object = pod.value();
-    let withheld = unrunnable::withheld(Pod::of(&object), view);
-    if !withheld.is_empty() {
-        let message = format!("The pod cannot start: {}", withheld.join("; "));
-        plan.tell(pod, COMPONENT, ("Warning", "FeatureNotSupported", &message), context);
-    }
-    if !node.has_capability(CAPABILITY_POD_FEATURES)
-        && let Some(feature) = newer_feature(&object)
-    {
-        let message = format!("The worker on node {name} does not support {feature}; upgrade it");
-        plan.tell(pod, COMPONENT, ("Warning", "FeatureNotSupported", &message), context);
-    }
-    if !node.has_capability(CAPABILITY_FENCING) && objects::fence::period_ms(Pod::of(&object)).is_some() {
-        let message =
-            format!("The worker on node {name} cannot fence pods: that needs a current worker with containerd");
+    for message in unsupported(pod, &node, view) {
         plan.tell(pod, COMPONENT, ("Warning", "FeatureNotSupported", &message), context);
     }
     if !node.has_capability(CAPABILITY_NETWORK_POLICY) {
