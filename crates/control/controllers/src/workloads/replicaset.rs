@@ -6,6 +6,7 @@ use crate::workloads::burst;
 use crate::workloads::claim::{claim, is_controlled_by};
 use crate::{Context, Definition, Plan};
 use objects::selector::Selector;
+use objects::views::{ConditionStatus, Pod};
 use objects::{Key, Record, Timestamp, Value, ValueExt, json, registry};
 use state::View;
 use std::cmp::Reverse;
@@ -15,7 +16,7 @@ use std::sync::Arc;
 pub(crate) const CONTROLLER: Definition = Definition {
     name: "replicaset",
     primary: Some(registry::REPLICA_SET),
-    owns: &[registry::POD],
+    watches: &[(registry::POD, owners_if_counted)],
     adopts: &[registry::POD],
     reconcile,
     ..Definition::BASE
@@ -25,6 +26,8 @@ pub(crate) const CONTROLLER: Definition = Definition {
 pub(crate) const REPLICATION_CONTROLLER: Definition = Definition {
     name: "replicationcontroller",
     primary: Some(registry::REPLICATION_CONTROLLER),
+    owns: &[registry::POD],
+    watches: &[],
     since: 2,
     ..CONTROLLER
 };
@@ -35,15 +38,29 @@ const BURST_MAX: usize = 500;
 const REFUSED_RETRY_MS: i64 = 5_000;
 const COMPONENT: &str = "replicaset-controller";
 
+/// It is kept with a ready pod whose owner has `minReadySeconds`.
+struct ReadySince(Timestamp);
+
 /// A pod that counts: neither finished nor leaving.
 pub(crate) fn is_active(pod: &Record) -> bool {
     pod.header.deletion.is_none() && !matches!(pod.header.phase.as_deref(), Some("Succeeded" | "Failed"))
 }
 
-pub(crate) fn ready_since(pod: &Value) -> Option<Timestamp> {
-    let conditions = pod.items("status.conditions");
-    let ready = conditions.iter().find(|c| c.text("type") == "Ready" && c.text("status") == "True")?;
-    Some(Timestamp::parse(ready.text("lastTransitionTime")).unwrap_or_default())
+pub(crate) fn ready_since(pod: Pod) -> Option<Timestamp> {
+    let ready = pod.status().conditions().find("Ready");
+    (ready.status() == ConditionStatus::True).then(|| ready.last_transition_time().unwrap_or_default())
+}
+
+/// The owners of a pod, unless its change affects none of their counts. A binding is such a change.
+fn owners_if_counted(event: &state::Event, view: &View) -> Vec<Key> {
+    if let (Some(old), Some(new)) = (&event.old, &event.new) {
+        let (a, b) = (&old.header, &new.header);
+        if is_active(old) && is_active(new) && !a.ready && !b.ready && a.labels == b.labels && a.owners == b.owners {
+            return Vec::new();
+        }
+    }
+    let owners = crate::wakes::versions(event).flat_map(|pod| crate::wakes::owners(pod, view));
+    owners.filter(|owner| owner.kind == registry::REPLICA_SET).collect()
 }
 
 /// The pods that a ReplicaSet controls, in key order.
@@ -152,7 +169,7 @@ fn to_delete(record: &Record, active: &[Arc<Record>], context: &Context) -> Vec<
     let mut ranked: Vec<_> = active
         .iter()
         .map(|record| {
-            let pod = record.value();
+            let pod = record.view::<Pod>();
             let node = record.header.node_name.as_deref();
             let phase = match record.header.phase.as_deref() {
                 Some("Pending") => 0,
@@ -160,8 +177,8 @@ fn to_delete(record: &Record, active: &[Arc<Record>], context: &Context) -> Vec<
                 _ => 1,
             };
             let cost = pod.annotation("controller.kubernetes.io/pod-deletion-cost").and_then(|c| c.parse().ok());
-            let ready = ready_since(&pod);
-            let restarts = pod.items("status.containerStatuses").iter().filter_map(|c| c.at("restartCount").as_i64());
+            let ready = ready_since(pod);
+            let restarts = pod.status().container_statuses().iter().filter_map(|c| c.restart_count());
             let age_ms = context.now.since_ms(record.header.created.unwrap_or_default());
             let rank = (
                 node.is_some(),
@@ -193,8 +210,12 @@ fn write_status(
     let template = Selector::from_object(&json!({"matchLabels": set.at("spec.template.metadata.labels")}));
     let labeled = |pod: &&Arc<Record>| template.as_ref().is_none_or(|t| t.matches(&pod.header.labels));
     let (mut ready, mut available) = (0, 0);
-    for pod in active {
-        let Some(since) = ready_since(&pod.value()) else { continue };
+    for pod in active.iter().filter(|pod| pod.header.ready) {
+        let since = if min_ready_ms == 0 {
+            context.now
+        } else {
+            pod.derived(|| ReadySince(ready_since(pod.view()).unwrap_or_default())).0
+        };
         ready += 1;
         let age = context.now.since_ms(since);
         if min_ready_ms == 0 || age >= min_ready_ms || crate::clock::is_future(since, context.now) {

@@ -88,7 +88,7 @@ pub(crate) fn is_available(pod: &Record, owner: &Value, now: Timestamp, plan: &m
     if !pod.header.ready || !crate::workloads::replicaset::is_active(pod) {
         return false;
     }
-    let since = (min_ready_ms > 0).then(|| ready_since(&pod.value()).unwrap_or(now));
+    let since = (min_ready_ms > 0).then(|| ready_since(pod.view()).unwrap_or(now));
     let left_ms = since.filter(|at| !crate::clock::is_future(*at, now)).map_or(0, |at| min_ready_ms - now.since_ms(at));
     if left_ms > 0 {
         plan.wake_after(left_ms);

@@ -144,3 +144,13 @@ fn a_planted_parse_is_found() {
     let found = rises(BASELINE, &rows("pod", counts));
     assert!(found.iter().any(|line| line.starts_with("pod binding trees")), "{found:?}");
 }
+
+#[test]
+fn a_status_costs_no_more_allocations_in_a_large_replica_set() {
+    let allocations = |replicas: usize| {
+        report_statuses(&mut Cluster::new(), "a", replicas);
+        parse(&rows("report", meter::take()))["report controllers allocations"]
+    };
+    let (small, large) = (allocations(N), allocations(10 * N));
+    assert!(large < 1.1 * small, "{small} and {large}");
+}

@@ -96,7 +96,10 @@ fn read(record: &Record, source: &Value, history: &History, now: Timestamp) -> (
         None if is_between_restarts(&pod) => Reading::Unready,
         None => Reading::Missing,
         Some((_, since))
-            if is_cpu && is_new && (!record.header.ready || ready_since(&pod).is_some_and(|ready| ready > since)) =>
+            if is_cpu
+                && is_new
+                && (!record.header.ready
+                    || ready_since(objects::views::Pod::of(&pod)).is_some_and(|ready| ready > since)) =>
         {
             Reading::Unready
         }
