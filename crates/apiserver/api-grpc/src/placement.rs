@@ -3,6 +3,7 @@
 use crate::Sender;
 use authz::Attributes;
 use front::Front;
+use objects::views::ResourceQuota;
 use objects::{Key, Kind, KindId, Status, Value, ValueExt, json, registry};
 use protos::observe as pb;
 use scheduler::{Decision, Model};
@@ -257,9 +258,9 @@ fn rehearse(view: &View, request: &pb::PlanRequest, context: api::Context) -> Re
     let (view, mut model, mut outcomes) = (rehearsal.view(), Model::default(), BTreeMap::new());
     model.sync(&view);
     for quota in view.list(registry::RESOURCE_QUOTA, "", None) {
-        let (hard, used) = (quota.value(), api::quota::used(&quota.value(), &view));
+        let (hard, used) = (quota.view::<ResourceQuota>().spec().hard(), api::quota::used(quota, &view));
         let is_exceeded = |name: &str, amount: i64| {
-            objects::kinds::quota::amounts_of(hard.at("spec.hard")).get(name).is_some_and(|hard| amount > *hard)
+            objects::kinds::quota::amounts_of(hard).get(name).is_some_and(|hard| amount > *hard)
         };
         if rehearsal.pods.iter().any(|pod| pod.namespace == quota.key.namespace)
             && let Some((name, _)) = used.iter().find(|(name, amount)| is_exceeded(name, **amount))

@@ -3,6 +3,7 @@
 use super::{controller_request, creation};
 use crate::hooks::Attempt;
 use crate::{Context, Responses, Stop, Verb, admission};
+use objects::views::Pod;
 use objects::{Kind, Status, Value, ValueExt, registry};
 use state::{Op, View};
 
@@ -25,7 +26,7 @@ pub fn rejection(object: Value, kind: &'static Kind, view: &View, context: &mut 
     }
     // A webhook can add what a namespace requires of a pod, but it cannot make room in a quota.
     let (op, _) = super::created(object.clone(), kind, view, context, None).ok()?;
-    if kind.id == registry::POD && crate::quota::lacks_sizes(&object, view) {
+    if kind.id == registry::POD && crate::quota::lacks_sizes(Pod::of(&object), view) {
         return None;
     }
     crate::quota::charge(&mut state::Txn { ops: vec![op], ..state::Txn::default() }, view).err()

@@ -3,12 +3,15 @@
 //! Rules: kubernetes.io/docs/concepts/policy/resource-quotas.
 
 use super::age;
-use crate::needs::{self, Resources, amounts};
+use crate::needs::{self, Resources, amounts_in};
 use crate::registry::{self, BASE, Kind, TEXT, column};
 use crate::resources::PodResources;
 use crate::selector::from_expression;
 use crate::strategy::Tier;
-use crate::views::Pod;
+use crate::views::{
+    Amount, Entries, FromJson, Json, PersistentVolumeClaim, Pod, PodAffinityTerm, PodSpec, ResourceQuota,
+    ScopedResourceSelectorRequirement, Service, ServiceType,
+};
 use crate::{FieldErrors, Quantity, Timestamp, Value, ValueExt, quantity, schema, validate};
 
 const COUNTED: [&str; 7] =
@@ -37,12 +40,11 @@ pub const KIND: Kind = Kind {
 };
 
 /// The amounts in a quota's list. CPU is in thousandths under each of its names.
-pub fn amounts_of(list: &Value) -> Resources {
-    let amount = |name: &str, value: &Value| {
-        Quantity::parse(value.as_str().unwrap_or(""))
-            .map_or(0, |amount| if is_cpu(name) { amount.milli() } else { amount.value() })
+pub fn amounts_of<'a>(list: Entries<'a, Amount<'a>>) -> Resources {
+    let amount = |name: &str, value: Amount| {
+        value.quantity().map_or(0, |amount| if is_cpu(name) { amount.milli() } else { amount.value() })
     };
-    list.as_object().into_iter().flatten().map(|(name, value)| (name.as_str().into(), amount(name, value))).collect()
+    list.iter().map(|(name, value)| (name.into(), amount(name, value))).collect()
 }
 
 fn is_cpu(name: &str) -> bool {
@@ -63,25 +65,32 @@ pub fn text(name: &str, amount: i64) -> String {
 }
 
 /// Whether a quota's scopes include an object.
-pub fn covers(quota: &Value, kind: &Kind, object: &Value) -> bool {
-    let spec = object.at("spec");
+pub fn covers(quota: ResourceQuota, kind: &Kind, object: Json) -> bool {
+    let (scopes, terms) = (quota.spec().scopes(), quota.spec().scope_selector().match_expressions());
+    if scopes.is_empty() && terms.is_empty() {
+        return true;
+    }
+    let spec = Pod::from_json(object).spec();
+    let is_best_effort = std::cell::LazyCell::new(|| super::pod::qos_class(&spec.tree()) == "BestEffort");
     let has = |scope: &str| match scope {
-        "Terminating" | "NotTerminating" => spec.at("activeDeadlineSeconds").is_null() == scope.starts_with("Not"),
-        "BestEffort" | "NotBestEffort" => (super::pod::qos_class(spec) == "BestEffort") != scope.starts_with("Not"),
-        "PriorityClass" => !spec.text("priorityClassName").is_empty(),
-        _ => ["\"namespaces\":", "\"namespaceSelector\":"]
-            .iter()
-            .any(|field| spec.at("affinity").to_string().contains(field)),
+        "Terminating" | "NotTerminating" => spec.active_deadline_seconds().is_none() == scope.starts_with("Not"),
+        "BestEffort" | "NotBestEffort" => *is_best_effort != scope.starts_with("Not"),
+        "PriorityClass" => !spec.priority_class_name().is_empty(),
+        _ => affinity_terms(spec).any(|term| term.namespaces().is_set() || term.namespace_selector().is_set()),
     };
-    let matches = |term: &Value| {
-        let scope = term.text("scopeName");
-        let labels = has(scope).then(|| (scope.into(), spec.text("priorityClassName").into())).into_iter().collect();
-        from_expression(&crate::json!({"key": scope, "operator": term.at("operator"), "values": term.at("values")}))
+    let matches = |term: ScopedResourceSelectorRequirement| {
+        let scope = term.scope_name();
+        let labels = has(scope).then(|| (scope.into(), spec.priority_class_name().into())).into_iter().collect();
+        from_expression(&crate::json!({"key": scope, "operator": term.operator(), "values": term.values()}))
             .is_some_and(|requirement| requirement.matches(&labels))
     };
-    let (scopes, terms) = (quota.items("spec.scopes"), quota.items("spec.scopeSelector.matchExpressions"));
-    (scopes.is_empty() && terms.is_empty())
-        || (kind.id == registry::POD && scopes.iter().filter_map(Value::as_str).all(has) && terms.iter().all(matches))
+    kind.id == registry::POD && scopes.iter().all(has) && terms.iter().all(matches)
+}
+
+fn affinity_terms(spec: PodSpec<'_>) -> impl Iterator<Item = PodAffinityTerm<'_>> {
+    let (near, apart) = (spec.affinity().pod_affinity(), spec.affinity().pod_anti_affinity());
+    let preferred = near.preferred().iter().chain(apart.preferred()).map(|weighted| weighted.pod_affinity_term());
+    preferred.chain(near.required()).chain(apart.required())
 }
 
 /// Whether a quota on this resource depends on objects of a kind.
@@ -99,9 +108,9 @@ pub fn concerns(resource: &str, kind: &Kind) -> bool {
 }
 
 /// What an object counts, by the names that quotas use.
-pub fn usage(kind: &Kind, object: &Value) -> Resources {
+pub fn usage(kind: &Kind, object: Json) -> Resources {
     let mut usage = Resources::from([(format!("count/{}", kind.resource()).into(), 1)]);
-    if kind.id == registry::POD && ["Succeeded", "Failed"].contains(&object.text("status.phase")) {
+    if kind.id == registry::POD && Pod::from_json(object).status().phase().is_finished() {
         return usage;
     }
     let mut count = |name: String, amount: i64| usage.insert(name.into(), amount);
@@ -110,7 +119,7 @@ pub fn usage(kind: &Kind, object: &Value) -> Resources {
     }
     match kind.id {
         registry::POD => {
-            let resources = PodResources::of(Pod::of(object));
+            let resources = PodResources::of(Pod::from_json(object));
             for side in needs::Side::BOTH {
                 for (name, amount) in resources.held(side) {
                     count(format!("{}.{name}", side.name()), amount);
@@ -121,14 +130,19 @@ pub fn usage(kind: &Kind, object: &Value) -> Resources {
             }
         }
         registry::SERVICE => {
-            count("services.loadbalancers".into(), (object.text("spec.type") == "LoadBalancer").into());
+            let spec = Service::from_json(object).spec();
+            count("services.loadbalancers".into(), (spec.type_() == ServiceType::LoadBalancer).into());
             count(
                 "services.nodeports".into(),
-                object.items("spec.ports").iter().filter(|port| port.get("nodePort").is_some()).count() as i64,
+                spec.ports().iter().filter(|port| port.node_port().is_some()).count() as i64,
             );
         }
         registry::PERSISTENT_VOLUME_CLAIM => {
-            let request = amounts(object.at("spec.resources.requests")).get("storage").copied().unwrap_or(0);
+            let request = amounts_in(PersistentVolumeClaim::from_json(object).spec().resources().requests())
+                .get("storage")
+                .copied()
+                .unwrap_or(0);
+            let object = &object.tree();
             let bytes = crate::volumes::charged_bytes(object, request);
             let class = format!("{}.storageclass.storage.k8s.io", crate::storage::class_name(object));
             count("requests.storage".into(), bytes);

@@ -4,7 +4,7 @@ use crate::wakes::keys_of;
 use crate::{ANY_KIND, Context, Definition, Plan};
 use objects::needs::Side;
 use objects::resources::PodResources;
-use objects::views::Pod;
+use objects::views::ResourceQuota;
 use objects::{Key, Record, registry};
 use state::{Event, View};
 
@@ -36,8 +36,7 @@ fn quotas_of(event: &Event, view: &View) -> Vec<Key> {
 /// The pod holds its old size until its status reports the new one. A pod of the first generation was never resized.
 fn has_finished_a_resize(old: &Record, new: &Record) -> bool {
     let held = |record: &Record| {
-        let pod = record.value();
-        let resources = PodResources::of(Pod::of(&pod));
+        let resources = PodResources::of(record.view());
         Side::BOTH.map(|side| resources.held(side))
     };
     new.header.generation > 1 && held(old) != held(new)
@@ -47,8 +46,7 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
     let mut plan = Plan::default();
     let Some(record) = context.view.get(key) else { return plan };
     let mut quota = record.value();
-    let used = api::quota::used(&quota, context.view);
-    api::quota::set_used(&mut quota, &used);
+    ResourceQuota::edit(&mut quota).status().set(api::quota::status(record, &api::quota::used(record, context.view)));
     plan.put(key.kind, Some(record), quota);
     plan
 }

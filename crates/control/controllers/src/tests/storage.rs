@@ -170,7 +170,10 @@ fn a_quota_charges_a_sized_claim_its_real_size_under_its_real_class() {
     let charged = |cluster: &mut Cluster, name: &str, more: Value| {
         let claim = json!({"spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1"}}}});
         let key = cluster.add(registry::PERSISTENT_VOLUME_CLAIM, name, claim, more);
-        let usage = objects::kinds::quota::usage(registry::must(key.kind), &cluster.get(&key).unwrap());
+        let usage = objects::kinds::quota::usage(
+            registry::must(key.kind),
+            objects::views::Json::of(&cluster.get(&key).unwrap()),
+        );
         ["requests.storage", "sized.storageclass.storage.k8s.io/requests.storage"].map(|name| usage.get(name).copied())
     };
     let by_annotation = json!({"metadata": {"annotations": {"volume.beta.kubernetes.io/storage-class": "sized"}}});
