@@ -148,6 +148,7 @@ impl State {
     }
 
     fn perform(&mut self, txn: &Txn, records: Vec<Option<Arc<Record>>>) -> Applied {
+        let txn_start = Revision(self.revision.0 + 1);
         let txn_end = Revision(self.revision.0 + records.len() as u64);
         let mut revisions = Vec::with_capacity(records.len());
         let mut events = Vec::with_capacity(records.len());
@@ -156,7 +157,8 @@ impl State {
             revisions.push(self.revision);
             let old = self.put(op.key(), new.clone());
             let key = op.key().clone();
-            let event = Event { revision: self.revision, txn_end, key, old, new, parting: Default::default() };
+            let event =
+                Event { revision: self.revision, txn_start, txn_end, key, old, new, parting: Default::default() };
             let event = Arc::new(event);
             self.history.push(event.clone(), self.stamp);
             events.push(event);

@@ -34,6 +34,8 @@ pub enum EventKind {
 #[derive(Clone, Debug)]
 pub struct Event {
     pub revision: Revision,
+    /// The first revision of the same `Txn`.
+    pub txn_start: Revision,
     /// The last revision of the same `Txn`: only there does a watch say how far it has come.
     pub txn_end: Revision,
     pub key: Key,
