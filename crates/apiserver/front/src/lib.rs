@@ -13,6 +13,7 @@ mod outgoing;
 pub mod pod_connection;
 mod pool;
 pub mod protection;
+mod quotas;
 mod revocable;
 pub mod turns;
 pub mod withdrawal;
@@ -88,8 +89,7 @@ pub struct Services {
     pool: pool::Pool,
     webhooks: Gates,
     webhook_namespaces: Gates,
-    /// Writes in a namespace with a quota all update the quota, so they take turns instead of conflicting.
-    quotas: Gates,
+    quotas: quotas::Quotas,
     /// With the time and the step of the CA rotation at which it was issued.
     proxy_credential: Mutex<Option<(Timestamp, pki::Credential, u64)>>,
     /// To webhooks.
@@ -105,7 +105,7 @@ impl Services {
             pool: pool::Pool::new(),
             webhooks: Gates::new(WEBHOOK_CALLS_MAX),
             webhook_namespaces: Gates::new(WEBHOOK_NAMESPACE_CALLS_MAX),
-            quotas: Gates::new(1),
+            quotas: quotas::Quotas::new(),
             proxy_credential: Mutex::default(),
             connections: outbound::Pool::default(),
             limits,
@@ -234,14 +234,6 @@ impl Front {
     /// Waits for the caller's turn.
     pub async fn admit(&self, identity: &Identity) -> Result<Seat, Status> {
         self.services.fairness.admit(identity).await
-    }
-
-    /// Held from deciding a write until it is applied, if the namespace has a quota.
-    pub async fn quota_turn(&self, key: &objects::Key) -> Option<tokio::sync::OwnedSemaphorePermit> {
-        if !api::quota::applies(&self.store.view(), key) {
-            return None;
-        }
-        self.services.quotas.wait(&key.namespace).await
     }
 
     /// The view a read is to be answered from, by what its resourceVersion asks.
@@ -399,7 +391,6 @@ impl Front {
             if write_turn.is_none() {
                 write_turn = Some(self.services.fairness.write_turn(&request.identity, &key, n_bytes).await?);
             }
-            let turn = finish::unless_abandoned(self.quota_turn(&key)).await?;
             let view = if fresh { self.store.read().await.map_err(unavailable)? } else { self.store.view() };
             let weight = Front::weigh(&request, n_bytes, &view);
             let step = match self.compute(weight, &request.identity, || self.step(&request, &view, drawn)).await? {
@@ -412,7 +403,7 @@ impl Front {
             drop(view);
             match step {
                 Step::Call(calls) => {
-                    drop((turn, write_turn.take()));
+                    write_turn = None;
                     seat.step_aside();
                     self.make_calls(calls, &mut request.to_mut().responses).await;
                     n_calls += 1;
@@ -438,9 +429,8 @@ impl Front {
 
     async fn conclude(&self, request: &Request, txn: Txn, pending: Pending) -> Result<Reply, Option<Status>> {
         let timer = metrics::COMMIT_DURATION.start_timer();
-        let outcome = trace::span(|| "raft commit".into(), self.store.propose(txn))
-            .await
-            .map_err(|error| Some(unavailable(error)))?;
+        let outcome =
+            trace::span(|| "raft commit".into(), self.propose(txn)).await.map_err(|error| Some(unavailable(error)))?;
         timer.observe_duration();
         // A retry may have overtaken its first attempt's answer: then what was applied is that attempt's
         // object, not the one decided here.

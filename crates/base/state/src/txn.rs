@@ -56,6 +56,17 @@ pub struct Txn {
     pub fence: Option<LeaderId>,
 }
 
+impl Txn {
+    /// The size of the objects that it writes.
+    pub fn object_bytes(&self) -> usize {
+        let bytes = |op: &Op| match op {
+            Op::Create { object, .. } | Op::Update { object, .. } => object.len(),
+            Op::Delete { .. } => 0,
+        };
+        self.ops.iter().map(bytes).sum()
+    }
+}
+
 /// What became of a committed `Txn`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Outcome {

@@ -1,8 +1,8 @@
 //! Carries out a controller's plan. Most actions are proposed in batches. A creation that a webhook reviews, or that
-//! draws on a quota, is proposed by itself.
+//! draws on a quota, is admitted later, in growing groups.
 
 use crate::Meter;
-use crate::proposals::{Failure, decide, n_bytes, propose, propose_all, transaction};
+use crate::proposals::{Failure, applied, decide, propose_all, transaction};
 use crate::slow::SlowThread;
 use api::{Responses, Stop};
 use controllers::Action;
@@ -40,18 +40,16 @@ fn note(result: &mut Result<(), Failure>, error: Failure) {
     }
 }
 
-/// Admits and proposes one creation. Adds the CPU time of its admission to `cost`.
-async fn create(
+/// Admits one creation. Adds the CPU time of its admission to `cost`.
+async fn admit(
     front: &Front,
-    leader: LeaderId,
     action: &Action,
     (meter, thread): (Meter, Option<&SlowThread>),
     cost: &mut Duration,
-) -> Result<(), Failure> {
+) -> Result<Option<Txn>, Failure> {
     let (drawn, mut responses) = (front.draw(), Responses::default());
-    let Some(place) = place_of(action) else { return Ok(()) };
+    let Some(place) = place_of(action) else { return Ok(None) };
     loop {
-        let turn = front.quota_turn(&place).await;
         let admit = {
             let (front, action, responses, place) = (front.clone(), action.clone(), responses.clone(), place.clone());
             move || {
@@ -65,15 +63,28 @@ async fn create(
         };
         *cost += spent;
         match decided {
-            Ok(Some(txn)) => return propose(front, leader, txn).await,
-            Ok(None) => return Ok(()),
+            Ok(txn) => return Ok(txn),
             Err(Stop::Fail(status)) => return Err(status.into()),
             Err(Stop::Call(calls)) => {
-                drop(turn);
                 front.make_calls(calls, &mut responses).await;
             }
         }
     }
+}
+
+/// The result of each creation, in their order.
+async fn propose_admitted(
+    front: &Front,
+    leader: LeaderId,
+    admitted: Vec<Result<Option<Txn>, Failure>>,
+) -> Vec<Result<(), Failure>> {
+    let txns = admitted.iter().flatten().flatten().cloned().collect();
+    let mut proposed = front.propose_charged_as(leader, txns).await.into_iter();
+    let result = |admitted: Result<Option<Txn>, Failure>| match admitted? {
+        Some(_) => applied(proposed.next().expect("each transaction has a result")?),
+        None => Ok(()),
+    };
+    admitted.into_iter().map(result).collect()
 }
 
 fn rejection_event(front: &Front, action: &Action, failure: &Failure) -> Option<Txn> {
@@ -102,7 +113,7 @@ impl Prepared {
                 prepared.is_partial = true;
                 break;
             }
-            // It is admitted when its quota has counted the previous one.
+            // It is admitted when its quota has counted the previous group.
             if place.as_ref().is_some_and(|place| api::quota::applies(&view, place)) {
                 prepared.add_single(action);
                 follows_single = true;
@@ -115,7 +126,7 @@ impl Prepared {
                     follows_single = true;
                 }
                 (Ok(txn), _) => {
-                    prepared.n_bytes += txn.as_ref().map_or(0, n_bytes);
+                    prepared.n_bytes += txn.as_ref().map_or(0, Txn::object_bytes);
                     prepared.batched.extend(txn.map(|txn| (txn, !is_event)));
                 }
                 (Err(Stop::Fail(status)), _) if !is_event => note(&mut prepared.result, status.into()),
@@ -160,9 +171,8 @@ impl Prepared {
         let mut costs = vec![Duration::ZERO; single.len()];
         while done.len() < single.len() && done.iter().all(Result::is_ok) {
             let next = single.iter().zip(&mut costs).skip(done.len()).take(done.len().clamp(1, REVIEWS_MAX));
-            let creations =
-                Vec::from_iter(next.map(|(action, cost)| create(front, leader, action, (meter, thread), cost)));
-            done.extend(futures::future::join_all(creations).await);
+            let creations = Vec::from_iter(next.map(|(action, cost)| admit(front, action, (meter, thread), cost)));
+            done.extend(propose_admitted(front, leader, futures::future::join_all(creations).await).await);
         }
         let confirmed = reports.into_iter().filter(|(at, _)| done.get(*at).is_some_and(Result::is_ok));
         batched.extend(confirmed.filter_map(|(_, event)| Some((transaction(front, event).ok()??, false))));

@@ -7,7 +7,7 @@ use front::protection::{Writer, check_size};
 use futures::StreamExt;
 use futures::future::join_all;
 use objects::{Key, Timestamp};
-use state::{LeaderId, Op, Outcome, Refusal, Txn};
+use state::{LeaderId, Outcome, Refusal, Txn};
 use std::collections::BTreeSet;
 use stdx::contain::{self, Unit};
 
@@ -54,18 +54,14 @@ impl Failure {
 }
 
 pub(crate) async fn propose(front: &Front, leader: LeaderId, txn: Txn) -> Result<(), Failure> {
-    match front.store.propose_as(leader, txn).await? {
+    applied(front.store.propose_as(leader, txn).await?)
+}
+
+pub(crate) fn applied(outcome: Outcome) -> Result<(), Failure> {
+    match outcome {
         Outcome::Applied(_) => Ok(()),
         Outcome::Refused(refusal) => Err(Failure::Refused(refusal)),
     }
-}
-
-pub(crate) fn n_bytes(txn: &Txn) -> usize {
-    let bytes = |op: &Op| match op {
-        Op::Create { object, .. } | Op::Update { object, .. } => object.len(),
-        Op::Delete { .. } => 0,
-    };
-    txn.ops.iter().map(bytes).sum()
 }
 
 /// Packs transactions that may share a proposal: no key twice, and not too much.
@@ -73,7 +69,7 @@ fn pack(txns: Vec<Txn>) -> Vec<Vec<Txn>> {
     let mut batches: Vec<Vec<Txn>> = Vec::new();
     let (mut keys, mut ops, mut bytes): (BTreeSet<Key>, usize, usize) = Default::default();
     for txn in txns {
-        let (n_ops, size) = (txn.ops.len(), n_bytes(&txn));
+        let (n_ops, size) = (txn.ops.len(), txn.object_bytes());
         let clashes = txn.ops.iter().any(|op| keys.contains(op.key()));
         if batches.is_empty() || clashes || ops + n_ops > OPS_MAX || bytes + size > BYTES_MAX {
             batches.push(Vec::new());

@@ -13,6 +13,7 @@ use scheduler::{Decision, Model};
 use state::{Event, LeaderId, Outcome, State, Txn, View};
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use stdx::Rng;
 use store::{Leadership, Published, Route, Store};
 use tokio::sync::watch;
@@ -28,11 +29,15 @@ struct Masters {
     states: [Arc<Published>; N_MASTERS],
     events: Mutex<Vec<Arc<Event>>>,
     leadership: watch::Sender<Leadership>,
+    has_latency: AtomicBool,
 }
 
 #[async_trait::async_trait]
 impl store::Proposer for Masters {
     async fn propose(&self, txn: Txn, _: Route) -> Result<Outcome, store::Error> {
+        if self.has_latency.load(Ordering::Relaxed) {
+            tokio::time::sleep(std::time::Duration::from_millis(2)).await;
+        }
         let txn = Txn { stamp: NOW, ..txn };
         meter::count_entry(within(None, || postcard::to_stdvec(&txn).unwrap().len()));
         let apply = |master: &Arc<Published>| master.change(|state| state.apply(LEADER, &txn));
@@ -51,7 +56,7 @@ impl store::Proposer for Masters {
 }
 
 pub(super) struct Cluster {
-    runtime: tokio::runtime::Runtime,
+    pub(super) runtime: tokio::runtime::Runtime,
     masters: Arc<Masters>,
     front: Front,
     models: [Model; N_MASTERS],
@@ -67,6 +72,7 @@ impl Cluster {
             states: std::array::from_fn(|_| Published::new(state.clone())),
             events: Mutex::default(),
             leadership: watch::Sender::default(),
+            has_latency: false.into(),
         });
         let store = Store::new(masters.states[0].clone(), masters.clone());
         let mut cluster = Cluster {
@@ -93,6 +99,12 @@ impl Cluster {
         let mut front = Front::new(store, workers, Arc::new(|| NOW), self.view().revision().0);
         front.services = self.front.services.clone();
         front
+    }
+
+    /// The API of a further master. From now on, a proposal takes time.
+    pub(super) fn front_with_latency(&self, seed: u64) -> Front {
+        self.masters.has_latency.store(true, Ordering::Relaxed);
+        Front::new(self.front.store.clone(), self.front.workers.clone(), Arc::new(|| NOW), seed)
     }
 
     /// An administrator's request for an object, with a field manager and without a body.

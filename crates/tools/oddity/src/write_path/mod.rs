@@ -7,4 +7,5 @@ mod costs;
 mod golden;
 mod meter;
 mod one_pass;
+mod quotas;
 mod samples;

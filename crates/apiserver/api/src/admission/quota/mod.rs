@@ -1,6 +1,10 @@
 //! Enforces ResourceQuotas. A write adds its usage to the quota's status in its own transaction, so concurrent writes
 //! cannot exceed a quota together. The quota controller subtracts what is released.
 
+mod batch;
+
+pub use batch::{Batch, Charged};
+
 use objects::kinds::quota::{amounts_of, concerns, covers, text, usage};
 use objects::needs::{self, Resources};
 use objects::views::{FromJson, Indexed, Json, Object, Pod, ResourceQuota, ResourceRequirements};
