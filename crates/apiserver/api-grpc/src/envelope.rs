@@ -3,7 +3,6 @@
 use crate::status::with_details;
 use axum::body::Body;
 use axum::extract::Request;
-use axum::middleware::Next;
 use axum::response::Response;
 use http::HeaderMap;
 use http_body_util::BodyExt;
@@ -11,14 +10,14 @@ use std::time::Duration;
 use tonic::Status;
 
 /// Wraps the router of the services, and the guard before them.
-pub async fn envelope(request: Request, next: Next) -> Response {
+pub async fn enveloped<F: Future<Output = Response>>(request: Request, serve: impl FnOnce(Request) -> F) -> Response {
     let content_type = request.headers().get(http::header::CONTENT_TYPE);
     if !content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc")) {
-        return next.run(request).await;
+        return serve(request).await;
     }
     let response = match deadline(request.uri().path(), request.headers()) {
-        None => next.run(request).await,
-        Some(limit) => match tokio::time::timeout(limit, next.run(request)).await {
+        None => serve(request).await,
+        Some(limit) => match tokio::time::timeout(limit, serve(request)).await {
             Ok(response) => response,
             Err(_) => {
                 let why = format!("no response within {limit:?}; the outcome of a write is unknown");

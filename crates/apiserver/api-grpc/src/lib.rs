@@ -22,7 +22,7 @@ use protos::objects::objects_server::{Objects, ObjectsServer};
 use sha2::{Digest, Sha256};
 use tonic::{Response, Status};
 
-pub use envelope::envelope;
+pub use envelope::enveloped;
 pub use observe::ObserveService;
 pub use status::{invalid, required, to_tonic};
 

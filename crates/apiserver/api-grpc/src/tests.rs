@@ -1,6 +1,6 @@
 //! The face over its real wire, on an in-memory store.
 
-use crate::{ObjectsService, ObserveService, envelope};
+use crate::{ObjectsService, ObserveService};
 use async_trait::async_trait;
 use authz::Identity;
 use expect_test::{Expect, expect};
@@ -573,4 +573,8 @@ fn the_document_names_the_roles_of_the_table() {
         }
     }
     assert!(found > 10, "the document was read");
+}
+
+async fn envelope(request: axum::extract::Request, next: axum::middleware::Next) -> axum::response::Response {
+    crate::enveloped(request, |request| next.run(request)).await
 }

@@ -2,9 +2,7 @@
 
 use crate::Front;
 use crate::listen::{Caller, Peer, is_registry_path};
-use axum::extract::{Request, State};
-use axum::middleware::Next;
-use axum::response::Response;
+use axum::extract::Request;
 use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD, Engine};
 use http::header::{AUTHORIZATION, SEC_WEBSOCKET_PROTOCOL};
 use http::{HeaderMap, HeaderValue};
@@ -75,13 +73,13 @@ fn take_token_from_protocols(headers: &mut HeaderMap) -> Option<String> {
 }
 
 /// A certificate takes precedence. With an invalid token the caller stays anonymous.
-pub async fn authenticate(State(front): State<Front>, mut request: Request, next: Next) -> Response {
+pub async fn authenticate(front: &Front, request: &mut Request) {
     let is_known = request.extensions().get::<Caller>().is_some_and(|caller| caller.0.is_some());
     let in_protocols = take_token_from_protocols(request.headers_mut());
     let password = if is_registry_path(request.uri().path()) { token_as_password(request.headers()) } else { None };
     let token = if is_known { None } else { token_in_header(request.headers()).or(in_protocols).or(password) };
     if let Some(token) = token {
-        match front.review_token(&token, &[]).await {
+        match Box::pin(front.review_token(&token, &[])).await {
             Ok(status) => {
                 request.extensions_mut().insert(Caller(Some(authn::identity_in(&status))));
                 request.extensions_mut().insert(api::BearerToken(token.into()));
@@ -98,7 +96,6 @@ pub async fn authenticate(State(front): State<Front>, mut request: Request, next
             }
         }
     }
-    next.run(request).await
 }
 
 #[cfg(test)]

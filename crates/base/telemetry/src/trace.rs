@@ -17,7 +17,7 @@ static PER_MILLION: AtomicU32 = AtomicU32::new(0);
 static FINISHED: Mutex<Vec<Value>> = Mutex::new(Vec::new());
 
 /// (trace ID, span ID). The span ID of a trace that starts here is 0.
-type Parent = (u128, u64);
+pub type Parent = (u128, u64);
 
 tokio::task_local! {
     static CURRENT: Parent;
