@@ -3,6 +3,7 @@
 use api::Reply;
 use api::table::{self, Include};
 use objects::{Value, ValueExt};
+use serde::Deserialize;
 use serde_json::value::RawValue;
 use std::collections::BTreeMap;
 
@@ -23,8 +24,12 @@ pub(crate) fn metadata_only(reply: Reply) -> Reply {
 
 /// A line of a watch. The metadata is copied as text, which is several times faster than building a `Value`.
 pub(crate) fn event_line(ty: &str, json: &[u8]) -> String {
-    let fields: BTreeMap<String, &RawValue> = serde_json::from_slice(json).expect("stored objects are JSON");
-    let metadata = fields.get("metadata").map_or("null", |raw| raw.get());
+    // The metadata comes first, except in the last state of a deleted object.
+    let metadata = match json.strip_prefix(b"{\"metadata\":") {
+        Some(rest) => <Option<&RawValue>>::deserialize(&mut serde_json::Deserializer::from_slice(rest)),
+        None => serde_json::from_slice::<BTreeMap<String, &RawValue>>(json).map(|mut fields| fields.remove("metadata")),
+    };
+    let metadata = metadata.expect("stored objects are JSON").map_or("null", RawValue::get);
     let object = format!(r#"{{"apiVersion":"meta.k8s.io/v1","kind":"PartialObjectMetadata","metadata":{metadata}}}"#);
     format!("{{\"type\":\"{ty}\",\"object\":{object}}}\n")
 }
