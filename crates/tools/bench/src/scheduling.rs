@@ -8,6 +8,7 @@ use crate::placement::{self, CASES, node, pod};
 use crate::process::{Folder, until_quiet};
 use crate::{At, show};
 use anyhow::{Context, Result, bail};
+use objects::views::{List, Node};
 use objects::{Value, ValueExt, json};
 use std::time::{Duration, Instant};
 
@@ -21,8 +22,6 @@ const PREEMPTORS: usize = 1_000;
 const SPEED_UP_MIN: f64 = 25.0;
 const KEPT_MIN: f64 = 0.8;
 const CASE_MAX: Duration = Duration::from_secs(200);
-/// Balsa marks a Node without a worker as silent after 4 s.
-const MARKED_AFTER: Duration = Duration::from_secs(5);
 
 /// Create pods with 32 clients and wait until they are bound, on three masters and on Kubernetes with three etcd
 /// members. The nodes are Node objects without workers. Fails if a target is missed.
@@ -60,12 +59,23 @@ async fn rates(api: &Api, namespaces: Namespaces, cases: &[&str], n: usize) -> R
     Ok(rates)
 }
 
+/// Balsa marks each Node without a worker as silent. Those writes must not fall into a timed case.
+async fn until_marked(api: &Api) -> Result<()> {
+    loop {
+        tokio::time::sleep(Duration::from_secs(3)).await;
+        let list: Value = serde_json::from_slice(&api.get("/api/v1/nodes").await?)?;
+        if List::<Node>::of(&list["items"]).iter().all(|node| node.status().conditions().find("Ready").is_set()) {
+            return Ok(());
+        }
+    }
+}
+
 async fn cluster(options: &Options, root: &Folder, name: &str, n_nodes: usize, cpu: &str) -> Result<(Balsa, Api)> {
     let balsa = Balsa::start(&options.at.balsa, &root.0.join(name)).await?;
     let api = Api::connect(balsa.access(), balsa.api()).await?;
     api.create_all("/api/v1/nodes", n_nodes, |i| node(i, cpu)).await?;
     options.namespaces.create(&api).await?;
-    tokio::time::sleep(MARKED_AFTER).await;
+    tokio::time::timeout(CASE_MAX, until_marked(&api)).await.context("the nodes were not marked as silent")??;
     until_quiet(&balsa.pids()).await?;
     Ok((balsa, api))
 }
