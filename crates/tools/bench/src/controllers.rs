@@ -11,7 +11,7 @@ use objects::{Value, json};
 use std::time::{Duration, Instant};
 
 const REPLICAS: usize = 10;
-const SPEED_UP_MIN: f64 = 10.0;
+const SPEED_UP_MIN: f64 = 15.0;
 /// The most that ten times the objects may cost.
 const GROWTH_MAX: f64 = 12.0;
 const RUN_MAX: Duration = Duration::from_secs(400);

@@ -47,7 +47,7 @@ impl What {
     }
 
     /// What is aimed at. Raw transactions: at least 2 x etcd's puts at 64 and 1,000 clients, one client no slower.
-    /// Admitted objects: at least 1.2 x etcd's raw puts, and read-index reads: at least 1.5 x, both at 64 and 1,000
+    /// Admitted objects: at least 1.5 x etcd's raw puts, and read-index reads: at least 1.5 x, both at 64 and 1,000
     /// clients. Batched streams: at least 4 x, reported apart. p99: no worse. Memory, no larger, is judged where
     /// the table ends. Design adds the CPU of a write, at most 0.6 x at 64 and 1,000 clients: it is judged of raw
     /// transactions, as they do what a put does, and of batches.
@@ -55,7 +55,7 @@ impl What {
         let rate = match (self, n_clients) {
             (What::Raw, 1) => Some(1.0),
             (What::Raw, 64 | 1000) => Some(2.0),
-            (What::Admitted, 64 | 1000) => Some(1.2),
+            (What::Admitted, 64 | 1000) => Some(1.5),
             (What::Read, 64 | 1000) => Some(1.5),
             (What::Batched, _) => Some(4.0),
             (What::Raw | What::Admitted | What::Read, _) => None,

@@ -148,7 +148,7 @@ fn only_what_design_names_has_a_target() {
         (What::Raw, 1000, Some(2.0)),
         (What::Raw, 16, None),
         (What::Admitted, 1, None),
-        (What::Admitted, 1000, Some(1.2)),
+        (What::Admitted, 1000, Some(1.5)),
         (What::Read, 1, None),
         (What::Read, 64, Some(1.5)),
         (What::Batched, 1024, Some(4.0)),

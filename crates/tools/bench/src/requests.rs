@@ -10,6 +10,7 @@ use objects::{Value, json};
 use std::time::{Duration, Instant};
 
 const SPEED_UP_MIN: f64 = 5.0;
+const WRITE_SPEED_UP_MIN: f64 = 7.0;
 const MEMORY_SHARE_MAX: f64 = 1.0 / 3.0;
 const N_LISTS: usize = 24;
 /// With 32 at once, kube-apiserver ends lists after its time limit of one minute.
@@ -110,7 +111,7 @@ pub(crate) async fn run(options: &Options) -> Result<()> {
         };
         let rates: String = rows.iter().map(|(name, ours, theirs)| line(name, *ours, *theirs)).collect();
         format!(
-            "{:<26}{:>10}{:>12}{:>8}\n{rates}{}\nMemory is the largest master, and kube-apiserver {version} with its largest etcd member.\nTargets: {SPEED_UP_MIN} times each rate, and a third of the memory.\n",
+            "{:<26}{:>10}{:>12}{:>8}\n{rates}{}\nMemory is the largest master, and kube-apiserver {version} with its largest etcd member.\nTargets: {WRITE_SPEED_UP_MIN} times the rate of writes, {SPEED_UP_MIN} times that of reads, and a third of the memory.\n",
             "requests per second",
             "Balsa",
             "Kubernetes",
@@ -119,7 +120,10 @@ pub(crate) async fn run(options: &Options) -> Result<()> {
         )
     };
     show(&options.at, text, || json!({"objects": options.objects, "rates": rows, "memoryMiB": [our_mib, their_mib]}))?;
-    if rows.iter().any(|(_, ours, theirs)| *ours < SPEED_UP_MIN * theirs) || our_mib > MEMORY_SHARE_MAX * their_mib {
+    let targets = [WRITE_SPEED_UP_MIN, SPEED_UP_MIN].into_iter().cycle();
+    if rows.iter().zip(targets).any(|((_, ours, theirs), target)| *ours < target * theirs)
+        || our_mib > MEMORY_SHARE_MAX * their_mib
+    {
         bail!("a target was missed");
     }
     Ok(())

@@ -19,7 +19,8 @@ const PLACED: usize = 100_000;
 /// Pods in each case. Kubernetes gets fewer, so that the run ends within minutes.
 const N_PODS: [usize; 2] = [5_000, 1_000];
 const PREEMPTORS: usize = 1_000;
-const SPEED_UP_MIN: f64 = 25.0;
+const PLAIN_SPEED_UP_MIN: f64 = 25.0;
+const SPEED_UP_MIN: f64 = 30.0;
 const KEPT_MIN: f64 = 0.8;
 const CASE_MAX: Duration = Duration::from_secs(200);
 
@@ -148,7 +149,9 @@ pub(crate) async fn run(options: &Options) -> Result<()> {
             report.compare(
                 &format!("{NODES} nodes, {case}"),
                 ours[i],
-                theirs.get(i).map(|rate| (peer.as_str(), *rate, SPEED_UP_MIN)),
+                theirs
+                    .get(i)
+                    .map(|rate| (peer.as_str(), *rate, if i == 0 { PLAIN_SPEED_UP_MIN } else { SPEED_UP_MIN })),
             );
         }
         report.compare(
