@@ -7,6 +7,7 @@ mod churn;
 mod controllers;
 mod etcd;
 mod fleet;
+mod guards;
 mod kubernetes;
 mod load;
 mod namespaces;

@@ -2,6 +2,7 @@
 
 use crate::api::Api;
 use crate::balsa::Balsa;
+use crate::guards::{self, Kept};
 use crate::kubernetes::{Kubernetes, Programs};
 use crate::process::{Folder, largest_rss_mib};
 use crate::{At, show};
@@ -16,13 +17,13 @@ const N_LISTS: usize = 24;
 /// With 32 at once, kube-apiserver ends lists after its time limit of one minute.
 const LISTS_AT_ONCE: usize = 4;
 const ROWS: [&str; 4] = ["create", "get", "apply", "list"];
-const KINDS: [(&str, &str); 2] = [
+pub(crate) const KINDS: [(&str, &str); 2] = [
     ("pods", "/api/v1/namespaces/default/pods"),
     ("custom resources", "/apis/bench.example/v1/namespaces/default/widgets"),
 ];
 
 /// Create, get, apply and list pods and custom resources with 32 clients, on three masters and on kube-apiserver with
-/// three etcd members. Fails if a target is missed.
+/// three etcd members. Also compares the writes with a quota, and with a webhook for another kind. Fails if a target is missed.
 #[derive(clap::Args)]
 pub(crate) struct Options {
     #[command(flatten)]
@@ -49,7 +50,7 @@ fn definition() -> Value {
 }
 
 /// An apply of the second `edition` changes a label.
-fn object(kind: &str, i: usize, edition: &str) -> String {
+pub(crate) fn object(kind: &str, i: usize, edition: &str) -> String {
     let metadata = json!({"name": format!("o-{i}"), "labels": {"app": "bench", edition: "true"}});
     let env: Value =
         (0..4).map(|n| json!({"name": format!("VARIABLE_{n}"), "value": "a value of ordinary length"})).collect();
@@ -89,11 +90,13 @@ async fn measure(api: &Api, n: usize) -> Result<Vec<f64>> {
 
 pub(crate) async fn run(options: &Options) -> Result<()> {
     let root = Folder::create(options.at.dir.join(format!("bench-api-{}", std::process::id())))?;
-    let (ours, our_mib) = {
+    let (ours, our_mib, kept) = {
         let balsa = Balsa::start(&options.at.balsa, &root.0.join("balsa")).await?;
+        let api = Api::connect(balsa.access(), balsa.api()).await?;
         (
-            measure(&Api::connect(balsa.access(), balsa.api()).await?, options.objects).await?,
+            measure(&api, options.objects).await?,
             largest_rss_mib(&balsa.pids())?,
+            guards::measure(&api, options.objects.div_ceil(5)).await?,
         )
     };
     let (mut theirs, mut their_mib, mut version) = (Vec::new(), f64::NAN, String::new());
@@ -117,12 +120,17 @@ pub(crate) async fn run(options: &Options) -> Result<()> {
             "Kubernetes",
             "ratio",
             line("memory (MiB)", our_mib, their_mib)
-        )
+        ) + &kept.each_ref().map(Kept::line).concat()
     };
-    show(&options.at, text, || json!({"objects": options.objects, "rates": rows, "memoryMiB": [our_mib, their_mib]}))?;
+    show(
+        &options.at,
+        text,
+        || json!({"objects": options.objects, "rates": rows, "kept": kept.each_ref().map(Kept::json), "memoryMiB": [our_mib, their_mib]}),
+    )?;
     let targets = [WRITE_SPEED_UP_MIN, SPEED_UP_MIN].into_iter().cycle();
     if rows.iter().zip(targets).any(|((_, ours, theirs), target)| *ours < target * theirs)
         || our_mib > MEMORY_SHARE_MAX * their_mib
+        || kept.iter().any(Kept::is_missed)
     {
         bail!("a target was missed");
     }
