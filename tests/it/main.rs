@@ -27,6 +27,7 @@ mod ops;
 mod placing;
 mod pods;
 mod refusals;
+mod rounds;
 mod scheduling;
 mod storage;
 mod upgrade;

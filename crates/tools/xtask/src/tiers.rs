@@ -61,6 +61,7 @@ const LONG: &[(&str, &str)] = &[
     ("tests", "ops::two_survivors"),
     ("tests", "placing::"),
     ("tests", "refusals::"),
+    ("tests", "rounds::"),
     ("tests", "storage::data_is_kept"),
     ("tests", "upgrade::"),
     ("tests", "vip6::"),
