@@ -90,7 +90,7 @@ impl Action {
         let Action::Update { record, object } = self else { return None };
         let is_resize = record.key.kind == objects::registry::POD
             && workloads::auto_resize::may_have_policy(record)
-            && sizes(&record.parsed()) != sizes(object);
+            && sizes(&record.value()) != sizes(object);
         if is_resize { Some((record, object)) } else { None }
     }
 

@@ -27,7 +27,7 @@ pub(crate) const CONTROLLER: Definition = Definition {
 const COMPONENT: &str = "fencing-controller";
 
 fn terminating<'a>(pods: impl Iterator<Item = &'a Arc<Record>>) -> Vec<Key> {
-    let may_opt_in = |pod: &Record| str::from_utf8(&pod.json).is_ok_and(|json| json.contains(fence::AFTER));
+    let may_opt_in = |pod: &Record| pod.annotation(fence::AFTER).is_some();
     pods.filter(|pod| pod.header.deletion.is_some() && may_opt_in(pod)).map(|pod| pod.key.clone()).collect()
 }
 

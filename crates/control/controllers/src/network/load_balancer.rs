@@ -54,8 +54,7 @@ fn frees_something(event: &Event) -> bool {
 fn reconcile(key: &Key, context: &mut Context) -> Plan {
     let (view, mut plan) = (context.view, Plan::default());
     let Some(record) = view.get(key) else { return plan };
-    if !exposure::may_be_balanced(record) && !str::from_utf8(&record.json).is_ok_and(|json| json.contains(ANNOUNCED_BY))
-    {
+    if !exposure::may_be_balanced(record) && record.annotation(ANNOUNCED_BY).is_none() {
         return plan;
     }
     let old = record.value();

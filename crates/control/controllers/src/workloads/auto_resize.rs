@@ -34,9 +34,8 @@ const PERIOD_MS: i64 = 15_000;
 /// A request that is within a tenth of the recommendation stays.
 const TOLERANCE: i64 = 10;
 
-/// Most pods have no policy, and are not parsed.
 pub(crate) fn may_have_policy(pod: &Record) -> bool {
-    str::from_utf8(&pod.json).is_ok_and(|json| json.contains(AUTO_RESIZE))
+    pod.annotation(AUTO_RESIZE).is_some()
 }
 
 fn if_opted_in(event: &Event, _: &View) -> Vec<Key> {

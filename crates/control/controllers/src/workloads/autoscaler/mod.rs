@@ -17,6 +17,7 @@ use formula::Tolerance;
 use metrics::{Subject, describe};
 use objects::kinds::autoscaler::{amount, default_behavior};
 use objects::selector::Selector;
+use objects::views::HorizontalPodAutoscaler;
 use objects::{Key, Kind, Record, Timestamp, Value, ValueExt, json, registry};
 use state::View;
 use std::sync::Arc;
@@ -62,10 +63,8 @@ fn target<'a>(record: &Record, reference: &Value, view: &'a View) -> Result<(&'s
         .find(|one| one.kind == kind && one.has_scale && group.is_none_or(|group| group == one.group));
     let found = found.ok_or_else(|| format!("{kind} has no scale subresource"))?;
     let is_rival = |other: &&Arc<Record>| {
-        other.key != record.key && str::from_utf8(&other.json).is_ok_and(|json| json.contains(name)) && {
-            let other = other.value();
-            (other.text("spec.scaleTargetRef.kind"), other.text("spec.scaleTargetRef.name")) == (kind, name)
-        }
+        let target = other.view::<HorizontalPodAutoscaler>().spec().scale_target_ref();
+        other.key != record.key && (target.kind(), target.name()) == (kind, name)
     };
     if let Some(rival) = view.list(registry::AUTOSCALER, &record.key.namespace, None).find(is_rival) {
         return Err(format!("{kind} {name:?} is also scaled by the autoscaler {}; delete one of them", rival.key.name));

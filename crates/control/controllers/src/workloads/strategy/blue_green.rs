@@ -18,30 +18,27 @@ pub(crate) const UNPIN: Definition = Definition {
     name: "blue-green-unpin",
     primary: Some(registry::SERVICE),
     watches: &[(registry::DEPLOYMENT, |event, view| {
-        let was_switching = event.old.as_ref().is_some_and(|old| mentions(old, BLUE_GREEN));
+        let was_switching = event.old.as_ref().is_some_and(|old| old.annotation(BLUE_GREEN).is_some());
         let services = view.list(registry::SERVICE, &event.key.namespace, None).take_while(|_| was_switching);
-        services.filter(|service| mentions(service, PINNED_BY)).map(|service| service.key.clone()).collect()
+        services.filter(|service| service.annotation(PINNED_BY).is_some()).map(|service| service.key.clone()).collect()
     })],
     since: 2,
     reconcile: unpin,
     ..Definition::BASE
 };
 
-pub(super) fn mentions(record: &Record, text: &str) -> bool {
-    str::from_utf8(&record.json).is_ok_and(|json| json.contains(text))
-}
-
 pub(crate) fn deployments_of_service(event: &Event, view: &View) -> Vec<Key> {
-    let switching = view.list(registry::DEPLOYMENT, &event.key.namespace, None).filter(|one| mentions(one, BLUE_GREEN));
-    switching
-        .filter(|one| one.value().annotation(BLUE_GREEN) == Some(&event.key.name))
+    view.list(registry::DEPLOYMENT, &event.key.namespace, None)
+        .filter(|one| one.annotation(BLUE_GREEN) == Some(&event.key.name))
         .map(|one| one.key.clone())
         .collect()
 }
 
 fn unpin(key: &Key, context: &mut Context) -> Plan {
     let mut plan = Plan::default();
-    let Some(record) = context.view.get(key).filter(|service| mentions(service, PINNED_BY)) else { return plan };
+    let Some(record) = context.view.get(key).filter(|service| service.annotation(PINNED_BY).is_some()) else {
+        return plan;
+    };
     let mut service = record.value();
     let Some(name) = service.annotation(PINNED_BY) else { return plan };
     let deployment = context.view.get(&Key::new(registry::DEPLOYMENT, &key.namespace, name));

@@ -1,6 +1,5 @@
 //! Starts a rollout when a ConfigMap or Secret that the pod template refers to changes.
 
-use super::blue_green::mentions;
 use crate::workloads::deployment::{COMPONENT, Rollout};
 use crate::workloads::workload::{remove_annotation, set_annotation};
 use crate::{Context, Plan};
@@ -16,8 +15,9 @@ use std::collections::BTreeMap;
 pub(super) const VERSION: &str = "balsa.dev/config-version";
 
 pub(crate) fn deployments_of(event: &Event, view: &View) -> Vec<Key> {
-    let opted_in =
-        view.list(registry::DEPLOYMENT, &event.key.namespace, None).filter(|one| mentions(one, ON_CONFIG_CHANGE));
+    let opted_in = view
+        .list(registry::DEPLOYMENT, &event.key.namespace, None)
+        .filter(|one| one.annotation(ON_CONFIG_CHANGE).is_some());
     let refers = |deployment: &Value| {
         configuration(&event.key.namespace, PodSpec::of(deployment.at("spec.template.spec"))).contains(&event.key)
     };

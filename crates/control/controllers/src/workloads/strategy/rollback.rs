@@ -6,6 +6,7 @@ use crate::workloads::deployment::{Rollout, bare_template};
 use crate::workloads::replicaset::{is_active, pods_of};
 use crate::workloads::workload::remove_annotation;
 use objects::rollout::{ABORT, COMPLETED, Policy, STEP};
+use objects::views::Pod;
 use objects::{Key, Record, Value, ValueExt, registry};
 use state::{Event, View};
 
@@ -15,7 +16,7 @@ const FATAL: [&str; 4] = ["CrashLoopBackOff", "ImagePullBackOff", "InvalidImageN
 const PROBATION_MS: i64 = 120_000;
 
 fn may_be_failing(pod: &Record) -> bool {
-    !pod.header.ready && str::from_utf8(&pod.json).is_ok_and(|json| FATAL.iter().any(|reason| json.contains(reason)))
+    !pod.header.ready && failure(pod, &FATAL).is_some()
 }
 
 pub(crate) fn owner_of_failing_pod(event: &Event, view: &View) -> Vec<Key> {
@@ -28,15 +29,10 @@ pub(crate) fn owner_of_failing_pod(event: &Event, view: &View) -> Vec<Key> {
 }
 
 fn failure(record: &Record, fatal: &[&str]) -> Option<String> {
-    let pod = record.value();
-    let mut statuses = pod.items("status.initContainerStatuses").iter().chain(pod.items("status.containerStatuses"));
-    let status = statuses.find(|status| fatal.contains(&status.text("state.waiting.reason")))?;
-    Some(format!(
-        "container {} of pod {} is in {}",
-        status.text("name"),
-        record.key.name,
-        status.text("state.waiting.reason")
-    ))
+    let pod = record.view::<Pod>().status();
+    let mut statuses = pod.init_container_statuses().iter().chain(pod.container_statuses());
+    let status = statuses.find(|status| fatal.contains(&status.state().waiting().reason()))?;
+    Some(format!("container {} of pod {} is in {}", status.name(), record.key.name, status.state().waiting().reason()))
 }
 
 /// The reason and message of the rollback that is due, if any.
