@@ -9,6 +9,7 @@ use crate::workloads::claim::owner_reference;
 use crate::{Context, Definition, Plan};
 use objects::kinds::endpoint_slice::SERVICE_NAME;
 use objects::kinds::net::texts;
+use objects::views::Pod;
 use objects::{Key, Record, Value, ValueExt, json, network, registry};
 use state::{Event, View};
 use std::collections::BTreeMap;
@@ -152,19 +153,6 @@ fn target_ports(service: &Value, pod: &Value) -> Vec<Value> {
 }
 
 /// The fields of a pod that its endpoint depends on and that its header lacks.
-#[derive(Default, serde::Deserialize)]
-#[serde(default)]
-struct Naming {
-    spec: NamingSpec,
-}
-
-#[derive(Default, serde::Deserialize)]
-#[serde(default)]
-struct NamingSpec {
-    hostname: String,
-    subdomain: String,
-}
-
 fn selected(service: &Value, pods: &[&Arc<Record>], view: &View) -> Groups {
     let families = texts(service, "spec.ipFamilies");
     let has_named_ports = service.items("spec.ports").iter().any(|port| port.at("targetPort").is_string());
@@ -185,12 +173,9 @@ fn selected(service: &Value, pods: &[&Arc<Record>], view: &View) -> Groups {
                 endpoint["zone"] = zone.as_str().into();
             }
         }
-        // Most pods have no subdomain, and are not parsed.
-        if str::from_utf8(&pod.json).is_ok_and(|json| json.contains("\"subdomain\":")) {
-            let NamingSpec { hostname, subdomain } = pod.decode::<Naming>().unwrap_or_default().spec;
-            if subdomain == service.text("metadata.name") && !hostname.is_empty() {
-                endpoint["hostname"] = hostname.into();
-            }
+        let spec = pod.view::<Pod>().spec();
+        if spec.subdomain() == service.text("metadata.name") && !spec.hostname().is_empty() {
+            endpoint["hostname"] = spec.hostname().into();
         }
         // A worker that runs pods as plain processes may report a loopback address, which no endpoint may have.
         let addresses = header.pod_ips.iter().filter(|address| !address.is_loopback());

@@ -5,6 +5,7 @@ use edge_config::ports::open_on;
 use objects::kinds::node::{CAPABILITY_NETWORK, condition, has_capability};
 use objects::kinds::service::{LOAD_BALANCER_CLASS, pool_addresses};
 use objects::kinds::{ingress_class, node};
+use objects::views::{Service, ServiceType};
 use objects::{Key, Record, Timestamp, Value, ValueExt, registry};
 use state::{Event, View};
 use std::net::IpAddr;
@@ -61,9 +62,8 @@ pub(crate) fn changes_entry(event: &Event) -> bool {
     event.old.as_deref().and_then(entry_addresses) != event.new.as_deref().and_then(entry_addresses)
 }
 
-/// Whether a Service may be of type LoadBalancer, without parsing it.
-pub(crate) fn may_be_balanced(record: &Record) -> bool {
-    str::from_utf8(&record.json).is_ok_and(|json| json.contains("\"LoadBalancer\""))
+pub(crate) fn is_load_balancer(record: &Record) -> bool {
+    record.view::<Service>().spec().type_() == ServiceType::LoadBalancer
 }
 
 pub(crate) fn is_ours(service: &Value) -> bool {
@@ -73,7 +73,7 @@ pub(crate) fn is_ours(service: &Value) -> bool {
 
 /// The LoadBalancer Services of the built-in load balancer.
 pub(crate) fn balanced(view: &View) -> impl Iterator<Item = (&Arc<Record>, Value)> {
-    let candidates = view.list(registry::SERVICE, "", None).filter(|record| may_be_balanced(record));
+    let candidates = view.list(registry::SERVICE, "", None).filter(|record| is_load_balancer(record));
     candidates.map(|record| (record, record.value())).filter(|(_, service)| is_ours(service))
 }
 

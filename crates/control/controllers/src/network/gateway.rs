@@ -5,6 +5,7 @@ use crate::wakes::versions;
 use crate::{ANY_KIND, Context, Definition, Plan};
 use netplan::gateway::Gateway;
 use objects::kinds::node::{CAPABILITY_NETWORK, CAPABILITY_ROUTES};
+use objects::views::ConfigMap;
 use objects::{Key, Value, ValueExt, json, registry};
 use state::{Event, View};
 use std::net::IpAddr;
@@ -27,7 +28,7 @@ fn key() -> Key {
 }
 
 fn may_have_ca(config_map: &objects::Record) -> bool {
-    str::from_utf8(&config_map.json).is_ok_and(|json| json.contains("\"ca.crt\""))
+    config_map.view::<ConfigMap>().data().member("ca.crt").is_set()
 }
 
 fn matters(event: &Event, view: &View) -> bool {

@@ -22,7 +22,7 @@ pub(crate) const CONTROLLER: Definition = Definition {
             let is_first = || view.list(registry::NETWORK_POLICY, &event.key.namespace, None).nth(1).is_none();
             all_if(view, || event.old.is_none() && is_first())
         }),
-        (registry::SERVICE, |event, view| all_if(view, || versions(event).any(exposure::may_be_balanced))),
+        (registry::SERVICE, |event, view| all_if(view, || versions(event).any(exposure::is_load_balancer))),
     ],
     since: 2,
     reconcile,

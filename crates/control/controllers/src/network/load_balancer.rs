@@ -45,7 +45,7 @@ fn frees_something(event: &Event) -> bool {
         let has_address = !service.items("status.loadBalancer.ingress").is_empty();
         has_address.then(|| (service::pool_addresses(&service), ports))
     };
-    versions(event).any(exposure::may_be_balanced) && {
+    versions(event).any(exposure::is_load_balancer) && {
         let (old, new) = (event.old.as_deref().and_then(held), event.new.as_deref().and_then(held));
         old != new && (old.is_some() || new.is_some_and(|(_, ports)| ports.is_some()))
     }
@@ -54,7 +54,7 @@ fn frees_something(event: &Event) -> bool {
 fn reconcile(key: &Key, context: &mut Context) -> Plan {
     let (view, mut plan) = (context.view, Plan::default());
     let Some(record) = view.get(key) else { return plan };
-    if !exposure::may_be_balanced(record) && record.annotation(ANNOUNCED_BY).is_none() {
+    if !exposure::is_load_balancer(record) && record.annotation(ANNOUNCED_BY).is_none() {
         return plan;
     }
     let old = record.value();
