@@ -7,8 +7,8 @@ use crate::cluster::node::OUT_OF_SERVICE;
 use crate::wakes::versions;
 use crate::workloads::workload::is_finished;
 use crate::{Context, Definition, Plan};
-use objects::kinds::node::condition;
 use objects::storage::{self, Claim, Volume};
+use objects::views::{Node, PersistentVolume};
 use objects::volumes::holders::{self, Hold, Holders};
 use objects::{Key, Record, Value, ValueExt, json, registry, volumes};
 use state::{Event, View};
@@ -23,7 +23,9 @@ pub(crate) const CONTROLLER: Definition = Definition {
         (registry::PERSISTENT_VOLUME_CLAIM, |event, _| versions(event).map(volume_of).collect()),
         (registry::VOLUME_ATTACHMENT, volumes_of_attachment),
         (registry::NODE, volumes_of_node),
-        (registry::CSI_DRIVER, |event, view| mentioning(view, &event.key.name).map(|one| one.key.clone()).collect()),
+        (registry::CSI_DRIVER, |event, view| {
+            volumes_where(view, |one| one.spec().csi().driver() == event.key.name).map(|one| one.key.clone()).collect()
+        }),
     ],
     since: 4,
     reconcile,
@@ -43,9 +45,8 @@ fn volumes_of(pod: &Record, view: &View) -> Vec<Key> {
     storage::claims_of(pod.view()).iter().filter_map(|used| Some(volume_of(view.get(&used.claim)?))).collect()
 }
 
-fn mentioning<'a>(view: &'a View, text: &'a str) -> impl Iterator<Item = &'a Arc<Record>> {
-    let volumes = view.list(registry::PERSISTENT_VOLUME, "", None);
-    volumes.filter(move |volume| str::from_utf8(&volume.json).is_ok_and(|json| json.contains(text)))
+fn volumes_where(view: &View, is_wanted: impl Fn(PersistentVolume) -> bool) -> impl Iterator<Item = &Arc<Record>> {
+    view.list(registry::PERSISTENT_VOLUME, "", None).filter(move |volume| is_wanted(volume.view()))
 }
 
 fn volumes_of_attachment(event: &Event, _: &View) -> Vec<Key> {
@@ -57,12 +58,9 @@ fn volumes_of_attachment(event: &Event, _: &View) -> Vec<Key> {
 /// Whether nothing runs on a node any more, by the word of an operator.
 fn is_abandoned(node: Option<&Record>) -> bool {
     node.is_none_or(|record| {
-        if !str::from_utf8(&record.json).is_ok_and(|json| json.contains(OUT_OF_SERVICE)) {
-            return false;
-        }
-        let node = record.value();
-        condition(&node, "Ready") != "True"
-            && node.items("spec.taints").iter().any(|taint| taint.text("key") == OUT_OF_SERVICE)
+        let node = record.view::<Node>();
+        node.spec().taints().iter().any(|taint| taint.key() == OUT_OF_SERVICE)
+            && !node.status().conditions().is_true("Ready")
     })
 }
 
@@ -70,7 +68,8 @@ fn volumes_of_node(event: &Event, view: &View) -> Vec<Key> {
     if is_abandoned(event.old.as_deref()) == is_abandoned(event.new.as_deref()) {
         return Vec::new();
     }
-    let held = mentioning(view, holders::ANNOTATION).map(|volume| volume.key.clone());
+    let held =
+        volumes_where(view, |one| one.annotation(holders::ANNOTATION).is_some()).map(|volume| volume.key.clone());
     held.chain(view.pods_of_node(&event.key.name).flat_map(|pod| volumes_of(pod, view))).collect()
 }
 
@@ -105,7 +104,7 @@ pub(crate) fn revoke(pod: &Record, view: &View, plan: &mut Plan) {
 
 /// Whether another PersistentVolume with the same handle, and so with the same VolumeAttachment, needs it.
 fn is_shared(volume: &Value, node: &str, view: &View) -> bool {
-    let others = mentioning(view, volume.text("spec.csi.volumeHandle"))
+    let others = volumes_where(view, |one| one.spec().csi().volume_handle() == volume.text("spec.csi.volumeHandle"))
         .filter(|one| one.key.name != volume.text("metadata.name"));
     others.map(|other| other.value()).any(|other| {
         let is_unused = |holders: Holders| holders.get(node).is_none_or(|hold| *hold == Hold::Leaving);

@@ -61,8 +61,7 @@ fn due_at(policy: &Policy, status: &Status, created: Option<Timestamp>, now: Tim
 
 fn reconcile(key: &Key, context: &mut Context) -> Plan {
     let (view, mut plan, now) = (context.view, Plan::default(), context.now);
-    let may_opt_in =
-        |record: &Record| str::from_utf8(&record.json).is_ok_and(|json| json.contains(SECRET) || json.contains(JOB));
+    let may_opt_in = |record: &Record| record.annotation(SECRET).is_some() || record.header.labels.contains_key(JOB);
     let Some(record) = view.get(key).filter(|record| may_opt_in(record)) else { return plan };
     let (mut object, claim) = (record.value(), Claim::of(record));
     let policy = if claim.is_bound && !claim.is_deleting { Policy::of(&object) } else { None };

@@ -6,6 +6,7 @@ use crate::Context;
 use crate::workloads::workload::{set_annotation, set_label};
 use objects::kinds::node::{CAPABILITY_VOLUME_DRIVERS, has_capability};
 use objects::storage::{Claim, DataSource, LOCAL_DRIVER, SELECTED_NODE, TASK, Volume, bytes};
+use objects::views::PersistentVolume;
 use objects::volumes::protocol::Source;
 use objects::volumes::{JOB, JOB_NODE, RESIZE_PENDING, SIZED_DRIVER, SIZED_RESOURCE, SOURCE, backup};
 use objects::{Key, Record, Value, ValueExt, json, registry};
@@ -73,9 +74,9 @@ pub(super) fn source(record: &Record, claim: &Claim, view: &View) -> Result<Loca
 
 fn check_space(node: &Record, more: i64, view: &View) -> Result<(), String> {
     let is_sized =
-        |volume: &&std::sync::Arc<Record>| str::from_utf8(&volume.json).is_ok_and(|json| json.contains(SIZED_DRIVER));
+        |volume: &&std::sync::Arc<Record>| volume.view::<PersistentVolume>().spec().csi().driver() == SIZED_DRIVER;
     let volumes = view.list(registry::PERSISTENT_VOLUME, "", None).filter(is_sized).map(|volume| Volume::of(volume));
-    let own = volumes.filter(|volume| volume.driver == SIZED_DRIVER && volume.node.as_deref() == Some(&node.key.name));
+    let own = volumes.filter(|volume| volume.node.as_deref() == Some(&node.key.name));
     let free = own
         .fold(bytes(&node.value().at("status.capacity")[SIZED_RESOURCE]), |free, one| free.saturating_sub(one.bytes));
     if more > free {

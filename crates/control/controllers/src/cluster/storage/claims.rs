@@ -10,7 +10,7 @@ use crate::{Context, Definition, Plan};
 use objects::storage::{
     self, CLAIM_PROTECTION, Claim, Class, LOCAL_DRIVER, NO_PROVISIONER, SELECTED_NODE, Volume, bytes,
 };
-use objects::views::Pod;
+use objects::views::{PersistentVolume, Pod};
 use objects::volumes::{self, SIZED_DRIVER};
 use objects::{Key, Record, Value, ValueExt, json, registry};
 use state::{Event, View};
@@ -116,8 +116,7 @@ fn find_volume(record: &Arc<Record>, claim: &Claim, context: &Context, plan: &mu
     let node = node.and_then(|name| view.get(&Key::new(registry::NODE, "", name)));
     // Only volumes that name this claim or no claim are parsed.
     let may_match = |volume: &&Arc<Record>| {
-        str::from_utf8(&volume.json)
-            .is_ok_and(|json| !json.contains("\"claimRef\"") || json.contains(&format!("\"{}\"", claim.key.name)))
+        ["", &claim.key.name].contains(&volume.view::<PersistentVolume>().spec().claim_ref().name())
     };
     let volumes: Vec<Volume> =
         view.list(registry::PERSISTENT_VOLUME, "", None).filter(may_match).map(|volume| Volume::of(volume)).collect();

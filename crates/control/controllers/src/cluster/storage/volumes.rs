@@ -8,6 +8,7 @@ use crate::workloads::workload::{remove_annotation, set_annotation, set_label, w
 use crate::{Context, Definition, Plan};
 use objects::kinds::persistent_volume::unmountable;
 use objects::storage::{Claim, LOCAL_DRIVER, SELECTED_NODE, TASK, VOLUME_PROTECTION, Volume};
+use objects::views::PersistentVolume;
 use objects::volumes::{self, JOB, JOB_NODE, holders};
 use objects::{Key, Record, Timestamp, Value, ValueExt, json, registry};
 use state::{Event, View};
@@ -27,9 +28,8 @@ fn volumes_of_claim(event: &Event, view: &View) -> Vec<Key> {
     let names: Vec<String> = versions(event).map(|claim| Claim::of(claim).volume).collect();
     let mut keys: Vec<Key> = names.iter().map(|name| Key::new(registry::PERSISTENT_VOLUME, "", name)).collect();
     if let Some(old) = event.old.as_ref().filter(|_| event.new.is_none() || names.first() != names.last()) {
-        let mentions = |volume: &&Arc<Record>| {
-            str::from_utf8(&volume.json).is_ok_and(|json| json.contains(old.header.uid.as_str()))
-        };
+        let mentions =
+            |volume: &&Arc<Record>| volume.view::<PersistentVolume>().spec().claim_ref().uid() == old.header.uid;
         keys.extend(view.list(registry::PERSISTENT_VOLUME, "", None).filter(mentions).map(|volume| volume.key.clone()));
     }
     keys
