@@ -4,6 +4,7 @@ use crate::{Authenticator, decoded, keys};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use objects::kinds::node::condition;
 use objects::kinds::signing_request::{self, CLIENT_SIGNER};
+use objects::views::Secret;
 use objects::{Key, Record, Value, ValueExt, json, registry, token};
 use state::{Op, View};
 use std::time::Duration;
@@ -29,8 +30,10 @@ pub fn signing_key(view: &View, context: &mut api::Context) -> Option<Op> {
 
 /// Fills a Secret of the token type with a token that is valid as long as the Secret and its account exist.
 pub fn token_secret(record: &Record, view: &View, authenticator: &Authenticator) -> Option<Op> {
-    let may_be_one = str::from_utf8(&record.json).is_ok_and(|json| json.contains(token::SECRET_TYPE));
-    let mut secret = may_be_one.then(|| record.value()).filter(|secret| secret.text("type") == token::SECRET_TYPE)?;
+    if record.view::<Secret>().type_() != token::SECRET_TYPE {
+        return None;
+    }
+    let mut secret = record.value();
     let account =
         view.get(&Key::new(registry::SERVICE_ACCOUNT, &record.key.namespace, secret.annotation(ACCOUNT_NAME)?));
     let uid = secret.annotation(ACCOUNT_UID);

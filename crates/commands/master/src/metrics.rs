@@ -79,9 +79,8 @@ fn add_cluster(view: &View, scrape: &mut Scrape) {
             (condition(&node.value(), "Ready") == "True").into(),
         );
     }
-    let may_have_backups = |claim: &&std::sync::Arc<objects::Record>| {
-        str::from_utf8(&claim.json).is_ok_and(|json| json.contains(objects::volumes::backup::SECRET))
-    };
+    let may_have_backups =
+        |claim: &&std::sync::Arc<objects::Record>| claim.annotation(objects::volumes::backup::SECRET).is_some();
     for record in view.list(objects::registry::PERSISTENT_VOLUME_CLAIM, "", None).filter(may_have_backups) {
         let claim = record.value();
         let status = objects::volumes::backup::Status::of(&claim);

@@ -32,7 +32,7 @@ pub(crate) struct Requests {
 type Name = (String, String);
 
 fn is_annotated(record: &Record) -> bool {
-    record.header.deletion.is_none() && str::from_utf8(&record.json).is_ok_and(|json| json.contains(ANNOTATION))
+    record.header.deletion.is_none() && record.annotation(ANNOTATION).is_some()
 }
 
 fn of_ingress(ingress: &Value) -> Vec<Name> {

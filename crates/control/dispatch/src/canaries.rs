@@ -9,12 +9,10 @@ use std::collections::{BTreeMap, BTreeSet};
 #[derive(Default)]
 pub(crate) struct Canaries(BTreeMap<String, BTreeMap<String, u8>>);
 
-fn mentions(record: &Record, annotation: &str) -> bool {
-    str::from_utf8(&record.json).is_ok_and(|json| json.contains(annotation))
-}
-
 fn has_steps(record: &Record) -> bool {
-    mentions(record, if record.key.kind == registry::DEPLOYMENT { rollout::CANARY } else { rollout::PROGRESS })
+    record
+        .annotation(if record.key.kind == registry::DEPLOYMENT { rollout::CANARY } else { rollout::PROGRESS })
+        .is_some()
 }
 
 fn in_namespace(view: &View, namespace: &str) -> BTreeMap<String, u8> {

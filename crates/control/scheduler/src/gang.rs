@@ -6,7 +6,8 @@ use crate::queue::Cure;
 use crate::{Decision, Model, PodInfo};
 use compact_str::CompactString;
 use objects::scheduling::{GANG, GANG_SIZE_MAX, Gang};
-use objects::{Key, Record, Timestamp, ValueExt};
+use objects::views::Job;
+use objects::{Key, Record, Timestamp};
 use std::cmp::Reverse;
 use std::sync::Arc;
 
@@ -27,12 +28,10 @@ pub(crate) struct Progress {
 }
 
 impl Progress {
-    /// `None` if the Job runs no gang, or no member has succeeded. Most Jobs are not parsed.
+    /// `None` if the Job runs no gang, or no member has succeeded.
     pub(crate) fn of(job: &Record) -> Option<Progress> {
-        if !str::from_utf8(&job.json).is_ok_and(|json| json.contains(GANG)) {
-            return None;
-        }
-        let n_succeeded = job.value().at("status.succeeded").as_u64()? as usize;
+        job.view::<Job>().spec().template().label(GANG)?;
+        let n_succeeded = job.view::<Job>().status().succeeded()?.try_into().ok()?;
         Some(Progress { uid: job.header.uid.clone(), n_succeeded })
     }
 }

@@ -42,9 +42,7 @@ pub fn nodes_of(record: &Record) -> Vec<String> {
     if record.header.labels.contains_key(JOB) {
         return Vec::from_iter(record.value().annotation(JOB_NODE).map(String::from));
     }
-    if record.key.kind != registry::PERSISTENT_VOLUME
-        || !str::from_utf8(&record.json).is_ok_and(|json| json.contains("unwanted"))
-    {
+    if record.key.kind != registry::PERSISTENT_VOLUME || record.annotation(holders::ANNOTATION).is_none() {
         return Vec::new();
     }
     // A node is not asked to release a volume whose holders are unknown.
