@@ -31,8 +31,8 @@ fn parse_field(text: &'static str) -> Option<Field> {
 }
 
 fn snake_case(name: &str) -> String {
-    if name == "type" {
-        return "type_".into();
+    if ["type", "continue"].contains(&name) {
+        return format!("{name}_");
     }
     let name = name.trim_end_matches("DuringSchedulingIgnoredDuringExecution");
     let name = ABBREVIATIONS.iter().fold(name.to_string(), |name, (from, to)| name.replace(from, to));
@@ -60,7 +60,7 @@ impl Table {
                 [name, ref fields @ ..] => {
                     let known = table.types.entry(name).or_default();
                     for field in fields.iter().copied().filter_map(parse_field) {
-                        known.retain(|other| other.name != field.name);
+                        known.retain(|other| other.name != field.name || field.name == "^");
                         known.push(field);
                     }
                 }
@@ -81,10 +81,15 @@ impl Table {
         self.replacements.get(ty).unwrap_or(&ty)
     }
 
-    /// It includes the fields of embedded types.
+    /// It includes the fields of embedded types. Of two fields with one name, the first counts.
     fn fields(&self, name: &str) -> Vec<Field> {
         let own = self.types.get(name).unwrap_or_else(|| panic!("types.txt: the type {name} is not defined"));
-        own.iter().flat_map(|field| if field.name == "^" { self.fields(field.ty) } else { vec![*field] }).collect()
+        let mut all = Vec::from_iter(
+            own.iter().flat_map(|field| if field.name == "^" { self.fields(field.ty) } else { vec![*field] }),
+        );
+        let mut names = BTreeSet::new();
+        all.retain(|field| names.insert(field.name));
+        all
     }
 
     /// A name that several groups use gets the group as a prefix, except in `core`.

@@ -6,7 +6,7 @@
 use super::security::APP_ARMOR;
 use super::volume::SOURCES;
 use crate::strategy::Objects;
-use crate::views::{FromJson, Pod, SecurityContext};
+use crate::views::{Pod, SecurityContext};
 
 /// Lists the unimplemented fields of a pod or pod template, each as `FIELD: REASON`.
 pub fn fields(pod: Pod) -> Vec<String> {
@@ -43,7 +43,7 @@ pub fn withheld(pod: Pod, objects: &dyn Objects) -> Vec<String> {
     fields(pod).into_iter().chain(lacking.map(|feature| format!("node {node} does not support {feature}"))).collect()
 }
 
-/// The security contexts of a pod and of its containers, with their paths. The pod's is read by the fields that both share.
+/// The security contexts of a pod and of its containers, with their paths.
 pub(crate) fn contexts(pod: Pod<'_>) -> impl Iterator<Item = (String, SecurityContext<'_>)> {
     let spec = pod.spec();
     let lists = [
@@ -56,9 +56,7 @@ pub(crate) fn contexts(pod: Pod<'_>) -> impl Iterator<Item = (String, SecurityCo
             containers.iter().map(|one| one.security_context()).enumerate().filter(|(_, context)| context.is_set());
         contexts.map(move |(i, context)| (format!("spec.{list}[{i}].securityContext"), context))
     });
-    [("spec.securityContext".into(), SecurityContext::from_json(*spec.security_context()))]
-        .into_iter()
-        .chain(of_containers)
+    [("spec.securityContext".into(), spec.security_context())].into_iter().chain(of_containers)
 }
 
 #[cfg(test)]

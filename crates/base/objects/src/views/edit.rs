@@ -93,7 +93,7 @@ impl<'e, T> Edit<'e, T> {
         Edit { target, names: [""; DEPTH_MAX], depth: 0, ty: PhantomData }
     }
 
-    pub(super) fn field<F>(self, name: &'static str) -> Edit<'e, F> {
+    pub(super) fn select<F>(self, name: &'static str) -> Edit<'e, F> {
         let mut names = self.names;
         names[self.depth] = name;
         Edit { target: self.target, names, depth: self.depth + 1, ty: PhantomData }

@@ -31,7 +31,7 @@ macro_rules! view {
         impl<'e, 'a> Edit<'e, $name<'a>> {
             $(#[inline]
             pub fn $method(self) -> Edit<'e, $ty> {
-                self.field($field)
+                self.select($field)
             })*
         }
 

@@ -1,6 +1,6 @@
 //! The methods of views that are not fields.
 
-use super::{Container, Object, PodSpec, RestartPolicy};
+use super::{Amount, Container, Entries, Object, PodSpec, RestartPolicy};
 use crate::Record;
 
 impl Record {
@@ -42,5 +42,11 @@ impl Container<'_> {
     /// Whether an init container keeps running.
     pub fn is_sidecar(self) -> bool {
         self.restart_policy() == RestartPolicy::Always
+    }
+}
+
+impl<'a> Entries<'a, Amount<'a>> {
+    pub fn storage(self) -> Amount<'a> {
+        self.get("storage").unwrap_or_default()
     }
 }
