@@ -4,6 +4,7 @@
 //! every occurrence of a name counts, in any field. That includes the digest that a pod's status reports for its tag.
 
 use objects::images::DOMAIN;
+use objects::views::Json;
 use objects::{Key, KindId, Record, registry};
 use oci::{Image, Reference, Repository};
 use state::View;
@@ -16,14 +17,24 @@ const NAME_BYTES_MAX: usize = 255 + 129 + 72;
 pub(crate) type Users = BTreeMap<Repository, BTreeMap<Reference, Key>>;
 
 pub(crate) fn images_in(record: &Record) -> impl Iterator<Item = Image> {
-    let is_of_name = |byte: &&u8| byte.is_ascii_alphanumeric() || b"._-/:@".contains(byte);
+    let mut images = Vec::new();
+    record.view::<Json>().each_string(&mut |text| {
+        if text.contains(DOMAIN) {
+            images.extend(images_in_text(text));
+        }
+    });
+    images.into_iter()
+}
+
+fn images_in_text(text: &str) -> impl Iterator<Item = Image> {
+    let is_of_name = |byte: &u8| byte.is_ascii_alphanumeric() || b"._-/:@".contains(byte);
     let mut end = 0;
-    memchr::memmem::find_iter(&record.json, DOMAIN).filter_map(move |start| {
+    text.match_indices(DOMAIN).filter_map(move |(start, _)| {
         if start < end {
             return None;
         }
-        end = start + record.json[start..].iter().take(NAME_BYTES_MAX).take_while(is_of_name).count();
-        str::from_utf8(&record.json[start..end]).ok()?.parse().ok()
+        end = start + text[start..].bytes().take(NAME_BYTES_MAX).take_while(is_of_name).count();
+        text[start..end].parse().ok()
     })
 }
 

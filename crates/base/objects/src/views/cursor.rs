@@ -96,6 +96,16 @@ fn skip_separators(json: &[u8], mut at: usize) -> usize {
     at
 }
 
+/// The position and the quoted form of each string.
+fn strings(json: &[u8]) -> impl Iterator<Item = (usize, &[u8])> {
+    let mut end = 0;
+    std::iter::from_fn(move || {
+        let start = end + json[end..].iter().position(|byte| *byte == b'"')?;
+        end = end_of_string(json, start);
+        Some((start, &json[start..end]))
+    })
+}
+
 impl Index {
     pub(super) fn of(json: &[u8]) -> Index {
         let mut index = Index { objects: Vec::with_capacity(32), keys: Vec::with_capacity(128) };
@@ -132,11 +142,10 @@ impl Index {
 
 impl Unescaped {
     fn of(json: &[u8]) -> Unescaped {
-        let (mut all, mut end) = (Unescaped { starts: Vec::new(), bounds: vec![0], text: String::new() }, 0);
-        while let Some(start) = memchr::memchr(b'"', &json[end..]).map(|offset| end + offset) {
-            end = end_of_string(json, start);
-            if json[start..end].contains(&b'\\')
-                && let Ok(text) = serde_json::from_slice::<String>(&json[start..end])
+        let mut all = Unescaped { starts: Vec::new(), bounds: vec![0], text: String::new() };
+        for (start, quoted) in strings(json) {
+            if quoted.contains(&b'\\')
+                && let Ok(text) = serde_json::from_slice::<String>(quoted)
             {
                 all.text += &text;
                 all.starts.push(start as u32);
@@ -182,6 +191,17 @@ impl<'a> Cursor<'a> {
             return self.record.derived.borrowed(|| Unescaped::of(&self.record.json)).get(self.start);
         }
         str::from_utf8(text).ok()
+    }
+
+    /// It keeps nothing with the record.
+    pub(super) fn each_string(self, visit: &mut dyn FnMut(&str)) {
+        for (_, quoted) in strings(self.bytes()) {
+            if quoted.contains(&b'\\') {
+                serde_json::from_slice::<String>(quoted).iter().for_each(|text| visit(text));
+            } else if let Ok(text) = str::from_utf8(quoted) {
+                visit(text.trim_matches('"'));
+            }
+        }
     }
 
     /// The value must be an array or an object.

@@ -120,6 +120,19 @@ impl<'a> Json<'a> {
         })
     }
 
+    /// Calls `visit` with each string in this value, including the keys.
+    pub fn each_string(self, visit: &mut dyn FnMut(&str)) {
+        if let Source::Stored(cursor) = self.0 {
+            return cursor.each_string(visit);
+        }
+        self.as_str().into_iter().for_each(&mut *visit);
+        self.elements().for_each(|item| item.each_string(visit));
+        for (name, member) in self.members() {
+            visit(name);
+            member.each_string(visit);
+        }
+    }
+
     /// The value for code that needs a tree. Of stored bytes, it parses only this part.
     pub fn tree(self) -> Cow<'a, Value> {
         match self.0 {

@@ -49,6 +49,12 @@ fn stored_bytes_read_like_their_tree() {
         let value = record.value();
         let spaced = Record::restore(record.key.clone(), Revision(7), format!("{value:#}").into()).unwrap();
         assert_reads_as(Json::of(&value), &value, seed);
+        let strings = |json: Json| {
+            let mut all = Vec::new();
+            json.member("a").each_string(&mut |text| all.push(text.to_string()));
+            all
+        };
+        assert_eq!(strings(record.view()), strings(Json::of(&value)), "seed {seed}");
         for record in [record, spaced] {
             assert_reads_as(Json::stored(&record), &value, seed);
             assert_reads_as(Indexed::new(&record).view(), &value, seed);
