@@ -10,6 +10,7 @@ pub mod compose;
 mod conform;
 mod derived;
 pub mod destination;
+mod event;
 pub mod features;
 pub mod fence;
 pub mod field_error;
@@ -47,6 +48,7 @@ pub mod validate;
 pub mod views;
 pub mod volumes;
 
+pub use event::{Event, EventType};
 pub use field_error::{FieldError, FieldErrors};
 pub use json::ValueExt;
 pub use key::{Key, KindId, Revision};

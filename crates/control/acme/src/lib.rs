@@ -14,7 +14,7 @@ mod writer;
 use edge_config::acme::{self, Issuer};
 use front::Front;
 use futures::future::{BoxFuture, select_all};
-use objects::{Key, KindId, Revision, Timestamp, registry};
+use objects::{Event, Key, KindId, Revision, Timestamp, registry};
 use progress::Progress;
 use requests::Requests;
 use selection::{Candidate, UNFINISHED_PER_NAMESPACE_MAX};
@@ -120,7 +120,7 @@ impl Leader {
             drop(self.shared.writer.delete(&order).await);
         }
         for (owner, problem) in found.problems.difference(&self.reported) {
-            self.shared.writer.tell(owner, ("Warning", "CertificateNotOrdered", problem)).await;
+            self.shared.writer.tell(owner, Event::warning("CertificateNotOrdered", problem)).await;
         }
         self.reported = found.problems;
         next

@@ -10,6 +10,7 @@ use edge_config::acme::{Challenge, ISSUER_ANNOTATION, Issuer};
 use instant_acme::{
     Account, AuthorizationStatus, ChallengeStatus, ChallengeType, Identifier, NewOrder, Order, OrderStatus,
 };
+use objects::Event;
 use objects::Timestamp;
 use rcgen::{CertificateParams, DistinguishedName, KeyPair, PublicKeyData};
 use std::sync::Arc;
@@ -36,8 +37,12 @@ struct Attempt {
 impl Attempt {
     async fn tell(&self, reason: &str, message: &str) {
         let message = format!("Secret {:?}: {message}", self.request.secret.name);
-        let ty = if reason == "CertificateFailed" { "Warning" } else { "Normal" };
-        self.shared.writer.tell(&self.request.owner, (ty, reason, &message)).await;
+        let event = if reason == "CertificateFailed" {
+            Event::warning(reason, message)
+        } else {
+            Event::normal(reason, message)
+        };
+        self.shared.writer.tell(&self.request.owner, event).await;
     }
 
     async fn store(&self) -> Result<objects::Revision> {

@@ -4,7 +4,7 @@ use anyhow::{Result, anyhow, bail};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use controllers::Action;
 use front::Front;
-use objects::{Key, KindId, Revision, Value, ValueExt, json, registry};
+use objects::{Event, Key, KindId, Revision, Value, ValueExt, json, registry};
 use state::{LeaderId, Op, Outcome, Txn, View};
 
 const COMPONENT: &str = "acme";
@@ -70,7 +70,7 @@ impl Writer {
         self.commit(Txn { ops, ..Txn::default() }).await.map(drop)
     }
 
-    fn event(&self, about: &Key, event: (&str, &str, &str)) -> Result<Txn> {
+    fn event(&self, about: &Key, event: Event) -> Result<Txn> {
         let view = self.front.store.view();
         match view.get(about).map(|about| controllers::events::event(&view, about, COMPONENT, event, self.front.now()))
         {
@@ -82,11 +82,11 @@ impl Writer {
         }
     }
 
-    pub(crate) async fn tell(&self, about: &Key, (ty, reason, message): (&str, &str, &str)) {
-        let message: String = message.chars().take(MESSAGE_CHARACTERS_MAX).collect();
-        let written = async { self.commit(self.event(about, (ty, reason, &message))?).await };
+    pub(crate) async fn tell(&self, about: &Key, event: Event) {
+        let event = event.truncated(MESSAGE_CHARACTERS_MAX);
+        let written = async { self.commit(self.event(about, event.clone())?).await };
         if let Err(error) = written.await {
-            tracing::warn!(%error, object = %about, message, "cannot write an event");
+            tracing::warn!(%error, object = %about, message = event.message, "cannot write an event");
         }
     }
 }

@@ -3,7 +3,7 @@
 //! Rules: kubernetes.io/docs/reference/kubernetes-api/cluster-resources/event-v1.
 
 use crate::{Action, Context, Definition, Plan};
-use objects::{Key, Record, Timestamp, Value, ValueExt, json, registry};
+use objects::{Event, Key, Record, Timestamp, Value, ValueExt, json, registry};
 use state::View;
 
 pub(crate) const CONTROLLER: Definition =
@@ -21,7 +21,7 @@ pub fn event(
     view: &View,
     about: &Record,
     component: &str,
-    (ty, reason, message): (&str, &str, &str),
+    Event { ty, reason, message }: Event,
     now: Timestamp,
 ) -> Action {
     let kind = custom::kind_by_id(view, about.key.kind).unwrap_or(&registry::CUSTOM);

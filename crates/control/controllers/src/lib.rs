@@ -148,8 +148,8 @@ impl Plan {
     }
 
     /// Writes an Event about `record` for people.
-    fn tell(&mut self, record: &Record, component: &str, (ty, reason, message): (&str, &str, &str), context: &Context) {
-        self.actions.push(event(context.view, record, component, (ty, reason, message), context.now));
+    fn tell(&mut self, record: &Record, component: &str, event: objects::Event, context: &Context) {
+        self.actions.push(events::event(context.view, record, component, event, context.now));
     }
 
     fn wake_after(&mut self, ms: i64) {

@@ -3,7 +3,7 @@
 use crate::Action;
 use crate::workloads::auto_resize;
 use api::{Responses, Stop};
-use objects::{Key, Timestamp, Value, ValueExt, registry};
+use objects::{Event, Key, Timestamp, Value, ValueExt, registry};
 use state::{Check, Txn, View};
 
 /// The transaction of an action; `None` if the action changes nothing.
@@ -63,7 +63,7 @@ fn add(
 pub fn rejection_event(action: &Action, why: &str, view: &View, now: Timestamp) -> Option<Action> {
     match action.resized() {
         Some((pod, _)) => {
-            Some(crate::event(view, pod, auto_resize::COMPONENT, ("Warning", auto_resize::FAILED, why), now))
+            Some(crate::event(view, pod, auto_resize::COMPONENT, Event::warning(auto_resize::FAILED, why), now))
         }
         None => failed_creation(action.created()?.1, why, view, now),
     }
@@ -85,7 +85,7 @@ fn failed_creation(object: &Value, why: &str, view: &View, now: Timestamp) -> Op
         view,
         owner,
         &format!("{}-controller", kind.singular),
-        ("Warning", "FailedCreate", &format!("Error creating: {why}")),
+        Event::warning("FailedCreate", format!("Error creating: {why}")),
         now,
     ))
 }

@@ -12,7 +12,7 @@ use front::accounting::Component;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
-use objects::{KindId, Revision};
+use objects::{Event, KindId, Revision};
 use state::{LeaderId, View};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -351,7 +351,7 @@ fn report_delay(front: &Front, planned: &mut Planned) {
     let view = front.store.view();
     let Some(record) = view.get(&planned.item.1) else { return };
     let event = contain::run(Unit::Reconcile, || {
-        let warning = ("Warning", "Throttled", &*slow::explanation(record, planned.cost));
+        let warning = Event::warning("Throttled", slow::explanation(record, planned.cost));
         controllers::event(&view, record, &component(&planned.item), warning, front.now())
     });
     if let Ok(event) = event {

@@ -3,6 +3,7 @@
 use crate::proposals::transaction;
 use controllers::Action;
 use front::Front;
+use objects::Event;
 use objects::Key;
 use state::Txn;
 use stdx::Backoff;
@@ -16,7 +17,7 @@ pub(crate) fn event(front: &Front, key: &Key, component: &str, panic: &Panic) ->
     tracing::error!(%key, component, "an object caused a panic and will be tried again later");
     let view = front.store.view();
     let record = view.get(key)?;
-    let warning = ("Warning", "InternalError", &*panic.to_string());
+    let warning = Event::warning("InternalError", panic.to_string());
     contain::run(Unit::Reconcile, || controllers::event(&view, record, component, warning, front.now())).ok()
 }
 

@@ -3,7 +3,7 @@
 use crate::proposals::{propose, transaction};
 use front::Front;
 use objects::views::{Draft, NewCondition, Pod, PodPhase};
-use objects::{Key, Record, Served, registry};
+use objects::{Event, Key, Record, Served, registry};
 use state::{LeaderId, Op, Txn, View};
 use std::sync::Arc;
 
@@ -20,8 +20,8 @@ fn update(record: &Record, draft: Draft<Pod>) -> Op {
 }
 
 /// A write with the event that tells of it.
-fn told(front: &Front, view: &View, about: &Record, op: Option<Op>, word: (&str, &str, &str)) -> Vec<Op> {
-    let event = transaction(front, controllers::event(view, about, scheduler::NAME, word, front.now()));
+fn told(front: &Front, view: &View, about: &Record, op: Option<Op>, event: Event) -> Vec<Op> {
+    let event = transaction(front, controllers::event(view, about, scheduler::NAME, event, front.now()));
     let event = event.inspect_err(|error| tracing::debug!(%error, "an event could not be written")).ok().flatten();
     op.into_iter().chain(event.into_iter().flat_map(|txn| txn.ops)).collect()
 }
@@ -36,7 +36,7 @@ pub(crate) fn bindings(front: &Front, view: &View, all: &[(Key, String)]) -> Txn
         let (mut draft, pod) = (record.draft(), &record.key);
         api::bind_object(draft.edit(), node, front.now());
         let message = format!("Successfully assigned {}/{} to {node}", pod.namespace, pod.name);
-        told(front, view, record, Some(update(record, draft)), ("Normal", "Scheduled", &message))
+        told(front, view, record, Some(update(record, draft)), Event::normal("Scheduled", &message))
     };
     txn(all.iter().filter_map(|(pod, node)| Some((view.get(pod)?, node))).flat_map(bind))
 }
@@ -57,7 +57,7 @@ fn unscheduled(front: &Front, record: &Record, reason: &str, verdict: &Verdict) 
 
 pub(crate) fn verdict(front: &Front, view: &View, record: &Record, verdict: &Verdict) -> Option<Txn> {
     let op = unscheduled(front, record, "Unschedulable", verdict)?;
-    Some(txn(told(front, view, record, Some(op), ("Warning", "FailedScheduling", &verdict.message))))
+    Some(txn(told(front, view, record, Some(op), Event::warning("FailedScheduling", &verdict.message))))
 }
 
 pub(crate) fn gate(front: &Front, view: &View, pod: &Key) -> Option<Txn> {
@@ -80,7 +80,7 @@ pub(crate) fn preemption(front: &Front, view: &View, pod: &Key, why: &Verdict, v
         draft.edit().status().conditions().replace(target.since(context.now));
         let marked = Record::seal(record.key.clone(), record.header.revision, &draft.encode());
         let deletion = api::deletion(marked.as_ref().unwrap_or(record), None, "Background", &context);
-        all.ops.extend(told(front, view, record, deletion, ("Normal", "Preempted", &message)));
+        all.ops.extend(told(front, view, record, deletion, Event::normal("Preempted", &message)));
     }
     all
 }
@@ -92,7 +92,7 @@ pub(crate) fn throttled(front: &Front, view: &View, pod: &Key) -> Option<Txn> {
          fewer affinity terms and spread constraints, or a smaller gang",
         scheduler::ROUND_BUDGET.as_millis()
     );
-    Some(txn(told(front, view, view.get(pod)?, None, ("Warning", "Throttled", &message))))
+    Some(txn(told(front, view, view.get(pod)?, None, Event::warning("Throttled", &message))))
 }
 
 pub(crate) fn gang_timeout(front: &Front, view: &View, pod: &Key) -> Option<Txn> {
@@ -101,7 +101,7 @@ pub(crate) fn gang_timeout(front: &Front, view: &View, pod: &Key) -> Option<Txn>
     draft.edit().status().phase().set(PodPhase::Failed);
     draft.edit().status().reason().set("GangTimeout");
     draft.edit().status().message().set(message);
-    Some(txn(told(front, view, record, Some(update(record, draft)), ("Warning", "GangTimeout", message))))
+    Some(txn(told(front, view, record, Some(update(record, draft)), Event::warning("GangTimeout", message))))
 }
 
 /// Evicts a pod as `kubectl drain` would, so that its disruption budget decides.
@@ -118,7 +118,7 @@ pub(crate) async fn rebalance(front: &Front, leader: LeaderId, pod: Arc<Record>,
                 &front.store.view(),
                 &pod,
                 None,
-                ("Normal", "Rebalanced", &format!("Evicted, because {why}")),
+                Event::normal("Rebalanced", format!("Evicted, because {why}")),
             );
             drop(propose(front, leader, txn(event)).await);
         }

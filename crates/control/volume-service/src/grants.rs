@@ -6,7 +6,7 @@ use objects::storage::{self, bytes};
 use objects::views::Pod;
 use objects::volumes::holders::{self, Hold, Holders};
 use objects::volumes::protocol::{Grant, PodVolume, Texts};
-use objects::{Key, Record, Value, ValueExt, json, registry, token, volumes};
+use objects::{Event, Key, Record, Value, ValueExt, json, registry, token, volumes};
 use state::View;
 use std::sync::Arc;
 use std::time::Duration;
@@ -162,6 +162,6 @@ pub(super) fn expanded(changes: &mut Changes, node: &str, wanted: &PodVolume, si
     claim.remove_at("status.allocatedResourceStatuses");
     volumes::remove_conditions(&mut claim, &[volumes::RESIZE_PENDING, "Resizing", "NodeResizeError"]);
     changes.update(record, claim);
-    changes.tell(record, ("Normal", "FileSystemResizeSuccessful", &format!("Resized to {size} on node {node}")));
+    changes.tell(record, Event::normal("FileSystemResizeSuccessful", format!("Resized to {size} on node {node}")));
     Ok(())
 }

@@ -6,7 +6,7 @@ use objects::volumes::backup::{self, Policy, Status};
 use objects::volumes::holders::{self, Hold};
 use objects::volumes::protocol::Source;
 use objects::volumes::{self, JOB, JOB_NODE, SIZED_DRIVER, SNAPSHOT_GROUP, SNAPSHOT_PROTECTION, SOURCE};
-use objects::{Key, KindId, Record, Value, ValueExt, json, registry};
+use objects::{Event, Key, KindId, Record, Value, ValueExt, json, registry};
 use protos::dispatch as pb;
 use state::{Op, View};
 use std::sync::Arc;
@@ -168,7 +168,7 @@ fn progress(changes: &mut Changes, node: &str, job: &Job, percent: u8) -> Result
         Status { percent, ..Status::of(&object) }.store(&mut object);
         changes.update(claim, object);
     } else {
-        changes.tell(claim, ("Normal", "Restoring", &format!("Restored {}%", percent / 10 * 10)));
+        changes.tell(claim, Event::normal("Restoring", format!("Restored {}%", percent / 10 * 10)));
     }
     Ok(())
 }
@@ -200,19 +200,19 @@ fn finish_backup(changes: &mut Changes, claim: &Record, result: &Result<Outcome,
     let status = match result {
         Ok(outcome @ Outcome { id, bytes, warning, check, .. }) => {
             let message = format!("Backup {id} of {} MiB is complete. {warning}", bytes >> 20);
-            let ty = if warning.is_empty() { "Normal" } else { "Warning" };
-            changes.tell(claim, (ty, "BackupCompleted", message.trim_end()));
+            let event = if warning.is_empty() { Event::normal } else { Event::warning };
+            changes.tell(claim, event("BackupCompleted", message.trim_end()));
             match check {
                 Some(Ok(())) => {
-                    changes.tell(claim, ("Normal", "BackupChecked", "A sample of the repository is intact"))
+                    changes.tell(claim, Event::normal("BackupChecked", "A sample of the repository is intact"))
                 }
-                Some(Err(why)) => changes.tell(claim, ("Warning", "BackupCheckFailed", why)),
+                Some(Err(why)) => changes.tell(claim, Event::warning("BackupCheckFailed", why)),
                 None => {}
             }
             completed(status, outcome)
         }
         Err(why) => {
-            changes.tell(claim, ("Warning", "BackupFailed", why));
+            changes.tell(claim, Event::warning("BackupFailed", why));
             // The pause before the next attempt counts from now.
             Status { error: shortened(why), started_ms: changes.front.now().0, ..status }
         }
@@ -250,7 +250,7 @@ fn finish(changes: &mut Changes, node: &str, job: &Job, result: &Result<Outcome,
             if let Source::Backup { claim, .. } = source {
                 changes.tell(
                     shown_on,
-                    ("Normal", "Restored", format!("Restored a backup of {claim} {}", outcome.id).trim_end()),
+                    Event::normal("Restored", format!("Restored a backup of {claim} {}", outcome.id).trim_end()),
                 );
             }
             object.object("metadata.labels").remove(if is_task(record) { TASK } else { JOB });
@@ -275,9 +275,9 @@ fn finish(changes: &mut Changes, node: &str, job: &Job, result: &Result<Outcome,
             object.object("metadata.labels").remove(JOB);
             changes.update(record, object);
         }
-        (Work::Create { .. }, Err(why)) => changes.tell(shown_on, ("Warning", "ProvisioningFailed", why)),
-        (Work::Delete, Err(why)) => changes.tell(shown_on, ("Warning", "VolumeFailedDelete", why)),
-        (Work::Release { .. }, Err(why)) => changes.tell(shown_on, ("Warning", "FailedUnmount", why)),
+        (Work::Create { .. }, Err(why)) => changes.tell(shown_on, Event::warning("ProvisioningFailed", why)),
+        (Work::Delete, Err(why)) => changes.tell(shown_on, Event::warning("VolumeFailedDelete", why)),
+        (Work::Release { .. }, Err(why)) => changes.tell(shown_on, Event::warning("FailedUnmount", why)),
     }
     Ok(())
 }

@@ -14,7 +14,7 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use controllers::Action;
 use front::Front;
 use objects::volumes::protocol::{Call, Texts};
-use objects::{Key, KindId, Record, Value, ValueExt, json, registry};
+use objects::{Event, Key, KindId, Record, Value, ValueExt, json, registry};
 use protos::dispatch as pb;
 use state::{Outcome, Txn, View};
 use stdx::contain::{self, Unit};
@@ -45,9 +45,9 @@ impl Changes<'_> {
         Ok(())
     }
 
-    fn tell(&mut self, about: &Record, (ty, reason, message): (&str, &str, &str)) {
-        let message: String = message.chars().take(MESSAGE_CHARACTERS_MAX).collect();
-        match controllers::events::event(self.view, about, "kubelet", (ty, reason, &message), self.front.now()) {
+    fn tell(&mut self, about: &Record, event: Event) {
+        let event = event.truncated(MESSAGE_CHARACTERS_MAX);
+        match controllers::events::event(self.view, about, "kubelet", event, self.front.now()) {
             // A namespace that is being deleted accepts no events.
             Action::Create { kind, object } => drop(self.create(kind, object)),
             Action::Update { record, object } => self.update(&record, object),

@@ -8,7 +8,7 @@ use crate::{Context, Definition, Plan};
 use objects::fence::{self, MARK};
 use objects::kinds::node::{CAPABILITY_FENCING, condition, has_capability};
 use objects::views::Pod;
-use objects::{Key, Record, ValueExt, registry, storage};
+use objects::{Event, Key, Record, ValueExt, registry, storage};
 use std::sync::Arc;
 
 pub(crate) const CONTROLLER: Definition = Definition {
@@ -56,7 +56,7 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
                 node.key.name,
                 (wait_ms + 999) / 1_000
             );
-            plan.tell(record, COMPONENT, ("Warning", "Fencing", &message), context);
+            plan.tell(record, COMPONENT, Event::warning("Fencing", &message), context);
         }
         Some(None) => set_annotation(&mut pod, MARK, format!("{:x}/{}", tenure.id, tenure.elapsed_ms)),
         Some(Some(since_ms)) if since_ms + wait_ms > tenure.elapsed_ms => {
@@ -74,7 +74,7 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
             plan.tell(
                 record,
                 COMPONENT,
-                ("Normal", "Fenced", "The pod's lease has expired, so it can be replaced"),
+                Event::normal("Fenced", "The pod's lease has expired, so it can be replaced"),
                 context,
             );
         }

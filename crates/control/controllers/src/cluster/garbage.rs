@@ -5,7 +5,7 @@
 //! …/overview/working-with-objects/owners-dependents.
 
 use crate::{Action, Context, Definition, Plan};
-use objects::{Key, OwnerRef, Record, ValueExt, registry};
+use objects::{Event, Key, OwnerRef, Record, ValueExt, registry};
 use state::View;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -112,7 +112,7 @@ fn as_dependent(record: &Arc<Record>, context: &mut Context, plan: &mut Plan) {
             plan.tell(
                 record,
                 "garbage-collector-controller",
-                ("Warning", "OwnerRefInvalidNamespace", message),
+                Event::warning("OwnerRefInvalidNamespace", message),
                 context,
             );
         }
@@ -141,7 +141,7 @@ fn as_dependent(record: &Arc<Record>, context: &mut Context, plan: &mut Plan) {
 
 /// Whether an event with this message stands already: it need not be counted at every look.
 fn plan_says(context: &Context, record: &Record, message: &str) -> bool {
-    let word = ("Warning", "OwnerRefInvalidNamespace", message);
+    let word = Event::warning("OwnerRefInvalidNamespace", message);
     let action = crate::event(context.view, record, "garbage-collector-controller", word, context.now);
     matches!(action, Action::Update { .. })
 }

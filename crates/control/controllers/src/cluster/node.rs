@@ -91,7 +91,7 @@ pub(crate) fn reconcile(key: &Key, context: &mut Context) -> Plan {
     if silent && condition(&node, "Ready") != "Unknown" {
         mark_silent(&mut node, context.now);
         let message = format!("Node {} status is now: NodeNotReady", key.name);
-        plan.tell(record, COMPONENT, ("Normal", "NodeNotReady", &message), context);
+        plan.tell(record, COMPONENT, objects::Event::normal("NodeNotReady", &message), context);
     }
     let ready = condition(&node, "Ready").to_string();
     set_taints(&mut node, &ready, context.now);
@@ -261,7 +261,7 @@ fn evict(node: &Record, (ready, taints): (&str, &[Value]), pods: &[&Arc<Record>]
             Some(_) => {
                 plan.delete(&disrupted(pod_record, pod, context.now), None);
                 let message = format!("Marking for deletion Pod {}/{}", pod_record.key.namespace, pod_record.key.name);
-                let word = ("Normal", "TaintManagerEviction", message.as_str());
+                let word = objects::Event::normal("TaintManagerEviction", message.as_str());
                 plan.tell(pod_record, "taint-eviction-controller", word, context);
             }
         }

@@ -102,7 +102,7 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
     let node = pod.header.node_name.as_ref().and_then(|name| view.get(&Key::new(registry::NODE, "", name)));
     let Some((name, node)) = node.map(|node| (&node.key.name, Summary::of(node))) else { return plan };
     for message in unsupported(pod, &node, view) {
-        plan.tell(pod, COMPONENT, ("Warning", "FeatureNotSupported", &message), context);
+        plan.tell(pod, COMPONENT, objects::Event::warning("FeatureNotSupported", &message), context);
     }
     if !node.has_capability(CAPABILITY_NETWORK_POLICY) {
         let mut policies = view.list(registry::NETWORK_POLICY, &key.namespace, None);
@@ -112,8 +112,8 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
                  and the kernel module br_netfilter",
                 policy.key.name
             );
-            plan.tell(pod, COMPONENT, ("Warning", "NetworkPolicyNotEnforced", &message), context);
-            plan.tell(policy, COMPONENT, ("Warning", "NetworkPolicyNotEnforced", &message), context);
+            plan.tell(pod, COMPONENT, objects::Event::warning("NetworkPolicyNotEnforced", &message), context);
+            plan.tell(policy, COMPONENT, objects::Event::warning("NetworkPolicyNotEnforced", &message), context);
         }
     }
     plan

@@ -71,7 +71,7 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
     plan.together(records, Vec::new());
     for (object, denied) in &hosts.denied {
         let (Some(record), Some(host)) = (view.get(object), denied.first()) else { continue };
-        let warning = ("Warning", "HostnameConflict", &*hosts::conflict(host));
+        let warning = objects::Event::warning("HostnameConflict", hosts::conflict(host));
         let event = crate::event(view, record, "ingress-controller", warning, context.now);
         if matches!(event, Action::Create { .. }) && record.header.deletion.is_none() && plan.actions.len() < EVENTS_MAX
         {

@@ -8,7 +8,7 @@ use edge_config::options::Options;
 use gateway::key_pair::KeyPair;
 use objects::kinds::node::{CAPABILITY_INGRESS, CAPABILITY_ROUTES};
 use objects::kinds::{ingress, ingress_class};
-use objects::{Key, Record, Value, ValueExt, json, registry};
+use objects::{Event, Key, Record, Value, ValueExt, json, registry};
 use state::View;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -74,7 +74,7 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
     match SETTLE_MS - context.now.since_ms(record.header.created.unwrap_or_default()) {
         _ if warnings.is_empty() => {}
         left_ms @ 1.. => plan.wake_after(left_ms.min(SETTLE_MS)),
-        _ => plan.tell(record, COMPONENT, ("Warning", "NotFullyServed", &warnings.join("; ")), context),
+        _ => plan.tell(record, COMPONENT, Event::warning("NotFullyServed", warnings.join("; ")), context),
     }
     if !belongs_to_another_controller(&object, view) {
         plan.put(registry::INGRESS, Some(record), object);

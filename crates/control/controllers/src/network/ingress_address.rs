@@ -56,7 +56,7 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
     let setting = IngressAddress::of(view);
     let (IngressAddress::Pool(requested), None) = (setting, obstacle) else {
         if let (IngressAddress::Pool(_), Some(why), Some(settings)) = (setting, obstacle, view.get(&edge::key())) {
-            plan.tell(settings, "ingress-controller", ("Warning", "AddressNotAssigned", why), context);
+            plan.tell(settings, "ingress-controller", objects::Event::warning("AddressNotAssigned", why), context);
         }
         if let Some(service) = own.filter(|service| service.header.deletion.is_none()) {
             plan.delete(service, None);

@@ -69,7 +69,7 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
             false => from_pool(&old, &pool, view),
         };
         let addresses = addresses.unwrap_or_else(|why| {
-            plan.tell(record, COMPONENT, ("Warning", "SyncLoadBalancerFailed", &why), context);
+            plan.tell(record, COMPONENT, objects::Event::warning("SyncLoadBalancerFailed", &why), context);
             Vec::new()
         });
         let entries: Vec<Value> = addresses.iter().map(|ip| json!({"ip": ip, "ipMode": "VIP"})).collect();
@@ -207,6 +207,11 @@ fn announce(record: &Record, old: &Value, service: &mut Value, nodes: &Nodes, co
     };
     service.object("metadata.annotations").insert(ANNOUNCED_BY.into(), node.into());
     if current.is_none() {
-        plan.tell(record, COMPONENT, ("Normal", "Announced", &format!("Announcing from node {node}")), context);
+        plan.tell(
+            record,
+            COMPONENT,
+            objects::Event::normal("Announced", format!("Announcing from node {node}")),
+            context,
+        );
     }
 }

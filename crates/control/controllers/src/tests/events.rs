@@ -6,7 +6,7 @@ use expect_test::expect;
 fn say(cluster: &mut Cluster, about: &Key, message: &str) {
     let view = cluster.view();
     let record = view.get(about).unwrap();
-    let action = event(&view, record, "test", ("Warning", "Odd", message), cluster.now);
+    let action = event(&view, record, "test", objects::Event::warning("Odd", message), cluster.now);
     assert!(cluster.perform(action));
 }
 

@@ -117,11 +117,11 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
             plan.tell(
                 record,
                 COMPONENT,
-                ("Normal", "AutoResized", &format!("Changed requests: {}", changes.join(", "))),
+                objects::Event::normal("AutoResized", format!("Changed requests: {}", changes.join(", "))),
                 context,
             );
         }
-        Err(why) => plan.tell(record, COMPONENT, ("Warning", FAILED, &why), context),
+        Err(why) => plan.tell(record, COMPONENT, objects::Event::warning(FAILED, &why), context),
     }
     plan
 }

@@ -12,7 +12,7 @@ use crate::{Action, Context, Definition, Plan, clock};
 use objects::kinds::cron_job::SCHEDULE_CHANGED_AT;
 use objects::kinds::job::outcome;
 use objects::schedule::Schedule;
-use objects::{Key, Record, Timestamp, Value, ValueExt, json, registry};
+use objects::{Event, Key, Record, Timestamp, Value, ValueExt, json, registry};
 use std::sync::Arc;
 
 pub(crate) const CONTROLLER: Definition = Definition {
@@ -49,7 +49,7 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
         set_annotation(&mut cron, SCHEDULE_CHANGED_AT, context.now.rfc3339());
         let message =
             "The last run has a time far in the future, so a clock was wrong. The schedule continues from now";
-        plan.tell(record, COMPONENT, ("Warning", "ScheduleReset", message), context);
+        plan.tell(record, COMPONENT, Event::warning("ScheduleReset", message), context);
     }
     for (ty, limit) in [("Complete", "spec.successfulJobsHistoryLimit"), ("Failed", "spec.failedJobsHistoryLimit")] {
         let finished =
@@ -64,7 +64,7 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
         let name = job.text("metadata.name");
         // A Job of that name can remain from an earlier CronJob, and stands for this tick.
         if view.get(&Key::new(registry::JOB, &key.namespace, name)).is_none() {
-            plan.tell(record, COMPONENT, ("Normal", "SuccessfulCreate", &format!("Created job {name}")), context);
+            plan.tell(record, COMPONENT, Event::normal("SuccessfulCreate", format!("Created job {name}")), context);
             together.create(registry::JOB, job);
         }
         cron.set("status.lastScheduleTime", tick.rfc3339());
@@ -103,7 +103,7 @@ fn report_future(record: &Record, last: Timestamp, context: &Context, plan: &mut
         last.rfc3339()
     );
     let event =
-        crate::event(context.view, record, COMPONENT, ("Warning", "LastScheduleInFuture", &message), context.now);
+        crate::event(context.view, record, COMPONENT, Event::warning("LastScheduleInFuture", &message), context.now);
     // The check repeats every few seconds, and one event is enough.
     if matches!(event, Action::Create { .. }) {
         plan.actions.push(event);
@@ -135,7 +135,7 @@ fn due(
         plan.tell(
             record,
             COMPONENT,
-            ("Warning", "MissSchedule", &format!("Missed scheduled time to start a job: {}", tick.rfc3339())),
+            Event::warning("MissSchedule", format!("Missed scheduled time to start a job: {}", tick.rfc3339())),
             context,
         );
         return None;
@@ -144,8 +144,7 @@ fn due(
         plan.tell(
             record,
             COMPONENT,
-            (
-                "Normal",
+            Event::normal(
                 "JobAlreadyActive",
                 "Not starting job because prior execution is running and concurrency policy is Forbid",
             ),

@@ -78,7 +78,7 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
         let message = format!(
             "The annotation {DEPENDS_ON} must be a JSON list of at most {DEPENDENCIES_MAX} objects with a kind, a name and a condition"
         );
-        plan.tell(record, COMPONENT, ("Warning", "InvalidDependencies", &message), context);
+        plan.tell(record, COMPONENT, objects::Event::warning("InvalidDependencies", &message), context);
         return plan;
     };
     let (age_ms, mut missing) = (context.now.since_ms(record.header.created.unwrap_or_default()), Vec::new());
@@ -99,7 +99,7 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
     }
     if !missing.is_empty() {
         let message = format!("The pod starts without workloads that do not exist: {}", missing.join(", "));
-        plan.tell(record, COMPONENT, ("Warning", "DependencyNotFound", &message), context);
+        plan.tell(record, COMPONENT, objects::Event::warning("DependencyNotFound", &message), context);
     }
     let mut released = record.value();
     let others = Vec::from_iter(pod.items("spec.schedulingGates").iter().filter(|gate| !is_ours(gate)).cloned());

@@ -11,7 +11,7 @@ use crate::{Context, Definition, Plan};
 use crate::{workloads::rollout, workloads::strategy};
 use objects::kinds::workload::scaled;
 use objects::selector::Selector;
-use objects::{Key, Record, Value, ValueExt, json, registry};
+use objects::{Event, Key, Record, Value, ValueExt, json, registry};
 use sha2::{Digest, Sha256};
 use std::sync::Arc;
 
@@ -286,7 +286,7 @@ fn tell_scaled(rollout: &Rollout, set: &str, from: i64, to: i64, context: &Conte
     if from != to {
         let way = if to > from { "up" } else { "down" };
         let message = format!("Scaled {way} replica set {set} from {from} to {to}");
-        plan.tell(&rollout.record, COMPONENT, ("Normal", "ScalingReplicaSet", &message), context);
+        plan.tell(&rollout.record, COMPONENT, Event::normal("ScalingReplicaSet", &message), context);
     }
 }
 

@@ -7,7 +7,7 @@ use crate::workloads::claim::{claim, is_controlled_by};
 use crate::{Context, Definition, Plan};
 use objects::selector::Selector;
 use objects::views::{ConditionStatus, Pod};
-use objects::{Key, Record, Timestamp, Value, ValueExt, json, registry};
+use objects::{Event, Key, Record, Timestamp, Value, ValueExt, json, registry};
 use state::View;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -111,7 +111,7 @@ fn scale(
             // The name was drawn for this try: with it, every try would be news.
             let why = status.to_string().replace(&drawn, &asked);
             let message = format!("Error creating: {why}");
-            plan.tell(record, COMPONENT, ("Warning", "FailedCreate", &message), context);
+            plan.tell(record, COMPONENT, Event::warning("FailedCreate", &message), context);
             plan.wake_after(REFUSED_RETRY_MS);
             return Some(why);
         }
@@ -120,14 +120,14 @@ fn scale(
         let pod = new_pod(record, set, context);
         let message = format!("Created pod: {}", pod.text("metadata.name"));
         plan.create(registry::POD, pod);
-        plan.tell(record, COMPONENT, ("Normal", "SuccessfulCreate", &message), context);
+        plan.tell(record, COMPONENT, Event::normal("SuccessfulCreate", &message), context);
     }
     if missing < 0 {
         let n_spare = (-missing) as usize;
         for pod in to_delete(record, active, context).into_iter().take(n_spare.min(BURST_MAX)) {
             plan.delete(&pod, None);
             let message = format!("Deleted pod: {}", pod.key.name);
-            plan.tell(record, COMPONENT, ("Normal", "SuccessfulDelete", &message), context);
+            plan.tell(record, COMPONENT, Event::normal("SuccessfulDelete", &message), context);
         }
     }
     None

@@ -3,7 +3,7 @@
 use crate::workloads::claim::owner_reference;
 use crate::workloads::replicaset::ready_since;
 use crate::{Context, Plan};
-use objects::{KindId, Record, Timestamp, Value, ValueExt, json, record, registry};
+use objects::{Event, KindId, Record, Timestamp, Value, ValueExt, json, record, registry};
 use std::sync::Arc;
 
 /// Pods that one plan creates or deletes. The changes wake the controller for the next plan.
@@ -120,7 +120,7 @@ pub(crate) fn is_admitted(
     // With the drawn name in it, every attempt would be a new event.
     let stable = object.at("metadata.generateName").as_str().unwrap_or(object.text("metadata.name"));
     let message = format!("Error creating: {}", status.message.replace(object.text("metadata.name"), stable));
-    plan.tell(owner, component, ("Warning", "FailedCreate", &message), context);
+    plan.tell(owner, component, Event::warning("FailedCreate", &message), context);
     plan.wake_after(REJECTED_RETRY_MS);
     false
 }
@@ -128,10 +128,10 @@ pub(crate) fn is_admitted(
 pub(crate) fn create_pod(pod: Value, (owner, component): (&Record, &str), context: &Context, plan: &mut Plan) {
     let message = format!("Created pod: {}", pod.text("metadata.name"));
     plan.create(registry::POD, pod);
-    plan.tell(owner, component, ("Normal", "SuccessfulCreate", &message), context);
+    plan.tell(owner, component, Event::normal("SuccessfulCreate", &message), context);
 }
 
 pub(crate) fn delete_pod(pod: &Arc<Record>, (owner, component): (&Record, &str), context: &Context, plan: &mut Plan) {
     plan.delete(pod, None);
-    plan.tell(owner, component, ("Normal", "SuccessfulDelete", &format!("Deleted pod: {}", pod.key.name)), context);
+    plan.tell(owner, component, Event::normal("SuccessfulDelete", format!("Deleted pod: {}", pod.key.name)), context);
 }

@@ -152,7 +152,7 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
     let mut holders = match holders::of(&volume) {
         Ok(holders) => holders,
         Err(error) => {
-            plan.tell(record, COMPONENT, ("Warning", "FailedAttachVolume", &error.to_string()), context);
+            plan.tell(record, COMPONENT, objects::Event::warning("FailedAttachVolume", error.to_string()), context);
             return plan;
         }
     };
@@ -179,8 +179,9 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
             Some((other, _)) => {
                 let message =
                     format!("Multi-Attach error for volume {:?}: it is still in use on node {other}", key.name);
-                pods.iter()
-                    .for_each(|pod| plan.tell(pod, COMPONENT, ("Warning", "FailedAttachVolume", &message), context));
+                pods.iter().for_each(|pod| {
+                    plan.tell(pod, COMPONENT, objects::Event::warning("FailedAttachVolume", &message), context)
+                });
             }
         }
     }

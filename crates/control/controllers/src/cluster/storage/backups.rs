@@ -7,7 +7,7 @@ use objects::kinds::node::{CAPABILITY_VOLUME_DRIVERS, Summary};
 use objects::storage::{Claim, Volume};
 use objects::volumes::backup::{NOW, Policy, SECRET, Status};
 use objects::volumes::{self, JOB, JOB_NODE};
-use objects::{Key, Record, Timestamp, ValueExt, registry};
+use objects::{Event, Key, Record, Timestamp, ValueExt, registry};
 use state::View;
 
 pub(crate) const CONTROLLER: Definition = Definition {
@@ -47,7 +47,7 @@ fn report_overdue(record: &Record, overdue_at: Timestamp, context: &Context, pla
         return plan.wake_after(overdue_at.since_ms(context.now));
     }
     let message = format!("No scheduled backup has succeeded by {}", overdue_at.rfc3339());
-    plan.tell(record, COMPONENT, ("Warning", "BackupOverdue", &message), context);
+    plan.tell(record, COMPONENT, Event::warning("BackupOverdue", &message), context);
 }
 
 /// When the next scheduled backup, or the next attempt at a failed one, starts. A time in the future counts as never.
@@ -80,7 +80,7 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
     if is_running {
         if !is_usable(object.annotation(JOB_NODE).unwrap_or(""), view) {
             status.error = "the node became unavailable during the backup".into();
-            plan.tell(record, COMPONENT, ("Warning", "BackupFailed", &status.error), context);
+            plan.tell(record, COMPONENT, Event::warning("BackupFailed", &status.error), context);
             status.store(&mut object);
             object.object("metadata.labels").remove(JOB);
             plan.update(record, object);
@@ -98,14 +98,14 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
     }
     match reader(&claim, view) {
         Ok(node) => {
-            plan.tell(record, COMPONENT, ("Normal", "BackupStarted", &format!("Backing up on node {node}")), context);
+            plan.tell(record, COMPONENT, Event::normal("BackupStarted", format!("Backing up on node {node}")), context);
             Status { started_ms: now.0, percent: 0, trigger, ..status }.store(&mut object);
             set_annotation(&mut object, JOB_NODE, node);
             set_label(&mut object, JOB, "backup");
             plan.update(record, object);
         }
         Err(why) => {
-            plan.tell(record, COMPONENT, ("Warning", "BackupWaiting", why), context);
+            plan.tell(record, COMPONENT, Event::warning("BackupWaiting", why), context);
             plan.wake_after(RETRY_MS);
         }
     }

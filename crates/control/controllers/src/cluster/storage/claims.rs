@@ -94,7 +94,7 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
             plan.tell(
                 record,
                 COMPONENT,
-                ("Warning", if claim.is_bound { "ClaimLost" } else { "VolumeMismatch" }, &message),
+                objects::Event::warning(if claim.is_bound { "ClaimLost" } else { "VolumeMismatch" }, &message),
                 context,
             );
             if claim.is_bound {
@@ -139,26 +139,29 @@ fn find_volume(record: &Arc<Record>, claim: &Claim, context: &Context, plan: &mu
         set_annotation(&mut pinned, SELECTED_NODE, holder);
         return plan.update(record, pinned);
     }
-    let (ty, reason, message) = match (class, node) {
-        (None, _) if !claim.class.is_empty() => {
-            ("Warning", "ProvisioningFailed", format!("storageclass.storage.k8s.io {:?} not found", claim.class))
-        }
-        (Some(_), _) if let Some(feature) = claim.unsupported_by(&provisioner) => {
-            ("Warning", "ProvisioningFailed", format!("the provisioner {provisioner} does not support {feature}"))
-        }
+    let event = match (class, node) {
+        (None, _) if !claim.class.is_empty() => objects::Event::warning(
+            "ProvisioningFailed",
+            format!("storageclass.storage.k8s.io {:?} not found", claim.class),
+        ),
+        (Some(_), _) if let Some(feature) = claim.unsupported_by(&provisioner) => objects::Event::warning(
+            "ProvisioningFailed",
+            format!("the provisioner {provisioner} does not support {feature}"),
+        ),
         (Some(_), None)
             if volumes::is_built_in(&provisioner)
                 && let Err(why) = built_in::source(record, claim, view) =>
         {
             plan.wake_after(RETRY_MS);
-            ("Warning", "ProvisioningFailed", why)
+            objects::Event::warning("ProvisioningFailed", why)
         }
         (_, None) if waits => {
-            ("Normal", "WaitForFirstConsumer", "waiting for first consumer to be created before binding".into())
+            objects::Event::normal("WaitForFirstConsumer", "waiting for first consumer to be created before binding")
         }
         (Some(class), Some(node)) if volumes::is_built_in(&provisioner) => {
             let name = built_in::volume_name(record);
-            let creating = ("Normal", "Provisioning", format!("Creating volume {name} on node {}", node.key.name));
+            let creating =
+                objects::Event::normal("Provisioning", format!("Creating volume {name} on node {}", node.key.name));
             if view.get(&Key::new(registry::PERSISTENT_VOLUME, "", &name)).is_some() {
                 creating
             } else {
@@ -172,7 +175,7 @@ fn find_volume(record: &Arc<Record>, claim: &Claim, context: &Context, plan: &mu
                     }
                     Err(why) => {
                         plan.wake_after(RETRY_MS);
-                        ("Warning", "ProvisioningFailed", why)
+                        objects::Event::warning("ProvisioningFailed", why)
                     }
                 }
             }
@@ -180,9 +183,9 @@ fn find_volume(record: &Arc<Record>, claim: &Claim, context: &Context, plan: &mu
         (Some(_), _) if provisioner != NO_PROVISIONER => {
             ask_provisioner(record, &provisioner, (consumer, node), context, plan)
         }
-        _ => ("Normal", "FailedBinding", "no persistent volume is available for this claim".into()),
+        _ => objects::Event::normal("FailedBinding", "no persistent volume is available for this claim"),
     };
-    plan.tell(record, COMPONENT, (ty, reason, &message), context);
+    plan.tell(record, COMPONENT, event, context);
 }
 
 /// Returns the type, reason and message of the claim's event.
@@ -192,13 +195,13 @@ fn ask_provisioner(
     (consumer, node): (Option<&Arc<Record>>, Option<&Arc<Record>>),
     context: &Context,
     plan: &mut Plan,
-) -> (&'static str, &'static str, String) {
+) -> objects::Event {
     let mut claim = record.value();
     if let Some(pod) = consumer {
         let rejected = |remedy: &str| {
             let (node, name) = (pod.header.node_name.as_deref().unwrap_or(""), &pod.key.name);
             let message = format!("Pod {name} cannot get a volume of {provisioner} on node {node}; {remedy}");
-            ("Warning", "NodeRejected", message)
+            objects::Event::warning("NodeRejected", message)
         };
         match placement::next(&claim, pod, context.now) {
             Next::Select => placement::record(&mut claim, pod, context.now),
@@ -216,7 +219,7 @@ fn ask_provisioner(
     }
     request_provisioning(record, claim, provisioner, node, plan);
     let message = format!("Waiting for the external provisioner '{provisioner}' to create a volume");
-    ("Normal", "ExternalProvisioning", message)
+    objects::Event::normal("ExternalProvisioning", message)
 }
 
 /// Sets the annotations that provisioners watch for.
@@ -254,19 +257,19 @@ fn bind(record: &Arc<Record>, stored: &Arc<Record>, context: &Context, plan: &mu
             plan.tell(
                 record,
                 COMPONENT,
-                ("Normal", "VolumeResizeSuccessful", &format!("Resized to {}", claim.text(REQUEST))),
+                objects::Event::normal("VolumeResizeSuccessful", format!("Resized to {}", claim.text(REQUEST))),
                 context,
             );
         } else if volume.text("spec.csi.driver") == SIZED_DRIVER {
             if let Err(why) = built_in::grow(&mut claim, &mut volume, context) {
-                plan.tell(record, COMPONENT, ("Warning", "VolumeResizeFailed", &why), context);
+                plan.tell(record, COMPONENT, objects::Event::warning("VolumeResizeFailed", &why), context);
                 plan.wake_after(RETRY_MS);
             }
         } else {
             plan.tell(
                 record,
                 COMPONENT,
-                ("Normal", "ExternalExpanding", "waiting for an external controller to expand the volume"),
+                objects::Event::normal("ExternalExpanding", "waiting for an external controller to expand the volume"),
                 context,
             );
         }

@@ -6,7 +6,7 @@ use crate::workloads::claim::is_controlled_by;
 use crate::workloads::replicaset::is_active;
 use crate::{Context, Definition, Plan, workloads::workload};
 use objects::views::Pod;
-use objects::{Key, Record, ValueExt, registry, storage};
+use objects::{Event, Key, Record, ValueExt, registry, storage};
 use std::sync::Arc;
 
 pub(crate) const CONTROLLER: Definition = Definition {
@@ -44,7 +44,7 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
                     "ephemeral volume {}: the claim {} was not created for this pod",
                     used.volume, used.claim.name
                 );
-                plan.tell(record, COMPONENT, ("Warning", "FailedBinding", &message), context);
+                plan.tell(record, COMPONENT, Event::warning("FailedBinding", &message), context);
             }
             (None, Some(volume)) => {
                 let mut claim = workload::from_template(volume.at("ephemeral.volumeClaimTemplate"), record);

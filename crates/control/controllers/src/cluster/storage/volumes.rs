@@ -52,7 +52,7 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
     let Some(record) = view.get(key) else { return plan };
     let mut volume = record.value();
     if let Some(why) = unmountable(&volume) {
-        plan.tell(record, COMPONENT, ("Warning", "VolumeNotSupported", &why), context);
+        plan.tell(record, COMPONENT, objects::Event::warning("VolumeNotSupported", &why), context);
     }
     // `reclaim` sets the task again if it is still due. The worker may not have received it yet.
     for label in [TASK, JOB] {
@@ -87,7 +87,7 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
     if is_deleting_data && !has_worker && record.header.deletion.is_none() && context.view.state().feature_level() >= 4
     {
         let message = "the volume's node was deleted; any data on its disk is left there";
-        plan.tell(record, COMPONENT, ("Warning", "NodeDeleted", message), context);
+        plan.tell(record, COMPONENT, objects::Event::warning("NodeDeleted", message), context);
         plan.delete(record, None);
         return plan;
     }
@@ -113,7 +113,7 @@ fn reclaim(record: &Record, volume: &mut Value, context: &Context, plan: &mut Pl
         let message = "no provisioner can delete this volume; remove its data and the PersistentVolume by hand";
         set_phase(volume, "Failed", context.now);
         volume.set("status.message", message);
-        return plan.tell(record, COMPONENT, ("Warning", "VolumeFailedDelete", message), context);
+        return plan.tell(record, COMPONENT, objects::Event::warning("VolumeFailedDelete", message), context);
     }
     set_phase(volume, "Released", context.now);
 }

@@ -18,7 +18,7 @@ use metrics::{Subject, describe};
 use objects::kinds::autoscaler::{amount, default_behavior};
 use objects::selector::Selector;
 use objects::views::HorizontalPodAutoscaler;
-use objects::{Key, Kind, Record, Timestamp, Value, ValueExt, json, registry};
+use objects::{Event, Key, Kind, Record, Timestamp, Value, ValueExt, json, registry};
 use state::View;
 use std::sync::Arc;
 
@@ -224,7 +224,7 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
                 together.tell(
                     record,
                     COMPONENT,
-                    ("Normal", "SuccessfulRescale", &format!("New size: {desired}; reason: {why}")),
+                    Event::normal("SuccessfulRescale", format!("New size: {desired}; reason: {why}")),
                     context,
                 );
                 report.set(
@@ -240,7 +240,7 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
     let is_new_failure =
         |one: &&Value| one.text("reason").starts_with("Failed") && !autoscaler.items("status.conditions").contains(one);
     for failure in report.object.items("status.conditions").iter().filter(is_new_failure) {
-        plan.tell(record, COMPONENT, ("Warning", failure.text("reason"), failure.text("message")), context);
+        plan.tell(record, COMPONENT, Event::warning(failure.text("reason"), failure.text("message")), context);
     }
     let mut unmeasured = report.object.clone();
     objects::strategy::restore(&mut unmeasured, &autoscaler, "status.currentMetrics");

@@ -16,7 +16,7 @@ use crate::{Action, Context, Definition, Plan};
 use objects::kinds::job::{BUILT_IN, outcome};
 use objects::kinds::node::condition;
 use objects::selector::Selector;
-use objects::{Key, Record, Timestamp, Value, ValueExt, json, registry};
+use objects::{Event, Key, Record, Timestamp, Value, ValueExt, json, registry};
 use policy::Verdict;
 use std::sync::Arc;
 use tally::Tally;
@@ -98,7 +98,7 @@ fn suspend_or_start(record: &Record, job: &mut Value, context: &Context, plan: &
     if job.at("spec.suspend") == true {
         if set_condition(job, ("Suspended", "True"), ("JobSuspended", "Job suspended"), context.now) {
             job.remove_at("status.startTime");
-            plan.tell(record, COMPONENT, ("Normal", "Suspended", "Job suspended"), context);
+            plan.tell(record, COMPONENT, Event::normal("Suspended", "Job suspended"), context);
         }
         return;
     }
@@ -108,7 +108,7 @@ fn suspend_or_start(record: &Record, job: &mut Value, context: &Context, plan: &
     job.default_to("status.startTime", context.now.rfc3339());
     if condition(job, "Suspended") == "True" {
         set_condition(job, ("Suspended", "False"), ("JobResumed", "Job resumed"), context.now);
-        plan.tell(record, COMPONENT, ("Normal", "Resumed", "Job resumed"), context);
+        plan.tell(record, COMPONENT, Event::normal("Resumed", "Job resumed"), context);
     }
 }
 
@@ -125,7 +125,8 @@ fn conclude(record: &Record, job: &mut Value, verdict: &Verdict, is_settled: boo
     if verdict.is_success {
         job.set("status.completionTime", context.now.rfc3339());
     }
-    let event = if verdict.is_success { ("Normal", "Completed", "Job completed") } else { ("Warning", why.0, why.1) };
+    let event =
+        if verdict.is_success { Event::normal("Completed", "Job completed") } else { Event::warning(why.0, why.1) };
     plan.tell(record, COMPONENT, event, context);
 }
 

@@ -164,7 +164,7 @@ impl Set<'_> {
         let name = format!("{}-{ordinal}", self.record.key.name);
         if context.view.get(&Key::new(registry::POD, &self.record.key.namespace, &name)).is_some() {
             let message = format!("Pod {name} exists and does not belong to this StatefulSet; delete it");
-            return plan.tell(self.record, COMPONENT, ("Warning", "FailedCreate", &message), context);
+            return plan.tell(self.record, COMPONENT, objects::Event::warning("FailedCreate", &message), context);
         }
         if claims::are_leaving(self, ordinal, context.view) {
             return;

@@ -71,7 +71,10 @@ pub(super) fn trigger(
         plan.tell(
             &rollout.record,
             COMPONENT,
-            ("Normal", "ConfigurationChanged", &format!("Starting a rollout, because {} changed", changed.join(", "))),
+            objects::Event::normal(
+                "ConfigurationChanged",
+                format!("Starting a rollout, because {} changed", changed.join(", ")),
+            ),
             context,
         );
     }

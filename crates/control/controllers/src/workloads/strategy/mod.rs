@@ -13,7 +13,7 @@ use crate::workloads::deployment::{COMPONENT, Rollout};
 use crate::workloads::workload::{remove_annotation, set_annotation};
 use crate::{Context, Plan};
 use objects::rollout::{ABORT, COMPLETED, CONDITION, Policy, SETTINGS, STEP};
-use objects::{Timestamp, Value, ValueExt};
+use objects::{Event, Timestamp, Value, ValueExt};
 
 pub(crate) use rollback::owner_of_failing_pod;
 
@@ -146,7 +146,7 @@ pub(crate) fn announce(rollout: &Rollout, context: &Context, plan: &mut Plan) {
         plan.tell(
             &rollout.record,
             COMPONENT,
-            (if *status == "False" { "Warning" } else { "Normal" }, reason, message),
+            if *status == "False" { Event::warning(reason, message) } else { Event::normal(reason, message) },
             context,
         );
     }
