@@ -33,6 +33,7 @@ pub use podlife::pressure::Threshold;
 use assigned::Pods;
 use assigned::assignment::Assignment;
 use connection::events::Events;
+use objects::Event;
 use objects::Timestamp;
 use protos::dispatch as pb;
 use runtime::{Runtime, SandboxInfo};
@@ -268,7 +269,7 @@ pub async fn run(options: Options, mut stop: watch::Receiver<bool>) -> Ended {
     shared.check_health().await;
     fitness::check(&shared.node).await;
     for (reason, message) in &shared.options.host.notices {
-        shared.events.about_node(("Warning", reason, message));
+        shared.events.about_node(Event::warning(reason, message));
     }
     pod::assignments::remember_epoch(&shared);
     let poll = {

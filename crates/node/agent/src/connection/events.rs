@@ -3,7 +3,7 @@
 use super::Up;
 use super::event_rate::EventRate;
 use crate::Options;
-use objects::{Value, ValueExt};
+use objects::{Event, Value, ValueExt};
 use podlife::Note;
 use protos::dispatch as pb;
 use protos::dispatch::from_worker;
@@ -37,11 +37,12 @@ impl Events {
 
     /// Tells something about a pod.
     pub(crate) fn tell(&self, pod: &Value, note: &Note) {
-        self.about_pod(pod, (note.ty, note.reason, &note.message), &note.container);
+        let event = if note.ty == "Warning" { Event::warning } else { Event::normal };
+        self.about_pod(pod, event(note.reason, &note.message), &note.container);
     }
 
-    /// Tells (type, reason, message) about a pod, or one of its containers.
-    pub(crate) fn about_pod(&self, pod: &Value, told: (&str, &str, &str), container: &str) {
+    /// Reports an event about a pod, or one of its containers.
+    pub(crate) fn about_pod(&self, pod: &Value, event: Event, container: &str) {
         let mut about = json!({
             "apiVersion": "v1", "kind": "Pod", "name": pod.at("metadata.name"),
             "namespace": pod.at("metadata.namespace"), "uid": pod.at("metadata.uid"),
@@ -49,19 +50,19 @@ impl Events {
         if let Some(path) = field_path(pod, container) {
             about.set("fieldPath", path);
         }
-        self.send(about, told);
+        self.send(about, event);
     }
 
-    /// Tells (type, reason, message) about this node.
-    pub(crate) fn about_node(&self, told: (&str, &str, &str)) {
+    /// Reports an event about this node.
+    pub(crate) fn about_node(&self, event: Event) {
         let name = self.options.node.name.as_str();
         // Kubernetes knows its nodes' events by their names.
-        self.send(json!({"apiVersion": "v1", "kind": "Node", "name": name, "uid": name}), told);
+        self.send(json!({"apiVersion": "v1", "kind": "Node", "name": name, "uid": name}), event);
     }
 
-    fn send(&self, about: Value, (ty, reason, message): (&str, &str, &str)) {
+    fn send(&self, about: Value, Event { ty, reason, message }: Event) {
         let now = self.options.now();
-        if about.text("kind") == "Pod" && !self.rate.lock().admits(about.text("uid"), reason, now) {
+        if about.text("kind") == "Pod" && !self.rate.lock().admits(about.text("uid"), &reason, now) {
             return;
         }
         let node = &self.options.node.name;
@@ -77,7 +78,7 @@ impl Events {
         });
         // Events are for people: with no session for long they are dropped, never waited for.
         if self.up.try_send(from_worker::Message::Event(pb::Event { event: event.to_string().into() })).is_err() {
-            tracing::debug!(reason, "an event was dropped");
+            tracing::debug!(%reason, "an event was dropped");
         }
     }
 }

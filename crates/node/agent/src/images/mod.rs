@@ -8,7 +8,7 @@ use crate::assigned::Pods;
 use crate::connection::events::Events;
 use crate::pod::{Refused, Task};
 use crate::{Base, Options, Worlds};
-use objects::{Timestamp, Value, ValueExt};
+use objects::{Event, Timestamp, Value, ValueExt};
 use parking_lot::Mutex;
 use podlife::{Collection, ImageMemory};
 use runtime::{Image, reference};
@@ -234,7 +234,9 @@ async fn look(state: &State, memory: &mut ImageMemory) -> Result<(), runtime::Er
             Ok(()) => tracing::info!(%id, names, "removing an unused image to free disk space"),
             Err(error) => {
                 tracing::warn!(%id, %error, "failed to remove an image");
-                state.events.about_node(("Warning", "ImageGCFailed", &format!("Failed to remove image {id}: {error}")));
+                state
+                    .events
+                    .about_node(Event::warning("ImageGCFailed", format!("Failed to remove image {id}: {error}")));
             }
         }
     }
@@ -244,7 +246,7 @@ async fn look(state: &State, memory: &mut ImageMemory) -> Result<(), runtime::Er
              {found} bytes eligible to free."
         );
         tracing::warn!(wanted, found, "disk usage is above the threshold and no unused images are left to remove");
-        state.events.about_node(("Warning", "FreeDiskSpaceFailed", &message));
+        state.events.about_node(Event::warning("FreeDiskSpaceFailed", &message));
     }
     Ok(())
 }

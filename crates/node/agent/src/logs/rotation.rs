@@ -3,6 +3,7 @@
 use super::Options;
 use super::State;
 use crate::assigned::paths;
+use objects::Event;
 use runtime::{ContainerState, SandboxInfo};
 use std::collections::BTreeMap;
 use std::io;
@@ -124,7 +125,7 @@ pub(crate) async fn keep(state: &State) {
                                 let message = format!("Failed to rotate the log: {error}");
                                 state.events.about_pod(
                                     &pod,
-                                    ("Warning", "FailedLogRotation", &message),
+                                    Event::warning("FailedLogRotation", &message),
                                     &container.name,
                                 );
                             }

@@ -5,7 +5,7 @@
 use super::State;
 use super::lines::Lines;
 use super::{blocking, retention};
-use objects::{Value, json};
+use objects::{Event, Value, json};
 use protos::observe::LogLine;
 use std::collections::BTreeMap;
 use std::io;
@@ -128,7 +128,7 @@ async fn deliver(state: &State, collector: &Collector, lines: &[LogLine]) {
         }
         if attempt % 10 == 0 {
             let message = format!("Cannot send logs to the collector, and retrying: {error}");
-            state.events.about_node(("Warning", "LogShippingFailed", &message));
+            state.events.about_node(Event::warning("LogShippingFailed", &message));
         }
         tokio::time::sleep(Duration::from_millis(RETRY.delay_ms(attempt))).await;
     }

@@ -16,7 +16,7 @@ use netd::Daemon;
 use netplan::model::{Name, Pod};
 use netplan::{HostPort, LocalPod, project};
 use objects::selector::Labels;
-use objects::{Value, ValueExt};
+use objects::{Event, Value, ValueExt};
 use parking_lot::Mutex;
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
@@ -231,7 +231,7 @@ impl Problems {
         let message = problem.to_string();
         if self.current.insert(message.clone()) && !self.previous.contains(&message) {
             tracing::warn!(%problem, "the node's network is not fully set up");
-            state.events.about_node(("Warning", "NetworkSetupFailed", &message));
+            state.events.about_node(Event::warning("NetworkSetupFailed", &message));
         }
     }
 

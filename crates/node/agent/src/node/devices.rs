@@ -6,7 +6,7 @@ use crate::assigned::assignment::{Allocated, Allocations};
 use crate::pod::Task;
 use objects::kinds::pod::is_sidecar;
 use objects::needs::{Side, amounts};
-use objects::{Value, ValueExt};
+use objects::{Event, Value, ValueExt};
 use parking_lot::Mutex;
 use plugins::{Devices, Grant, Notice, Wish};
 use runtime::{ContainerSpec, Mount};
@@ -144,18 +144,18 @@ fn report(state: &State, notice: &Notice) {
         Notice::Registered { resource } => tracing::info!(resource, "a device plugin has registered"),
         Notice::Lost { resource } => {
             let message = format!("The device plugin for {resource} has stopped. Running pods keep their devices");
-            state.events.about_node(("Warning", "DevicePluginLost", &message));
+            state.events.about_node(Event::warning("DevicePluginLost", &message));
         }
         Notice::Unhealthy { resource, ids } => {
             let message = format!("{} devices of {resource} have become unhealthy or are gone", ids.len());
-            state.events.about_node(("Warning", "DeviceUnhealthy", &message));
+            state.events.about_node(Event::warning("DeviceUnhealthy", &message));
             for assignment in state.pods.lock().values().map(|sender| sender.borrow()) {
                 for allocated in assignment.allocations.devices.iter().filter(|one| one.resource == *resource) {
                     if let Some(id) = allocated.grant.ids.iter().find(|id| ids.contains(*id)) {
                         let message = format!("Device {id} of {resource} is unhealthy");
                         state.events.about_pod(
                             &assignment.pod,
-                            ("Warning", "DeviceUnhealthy", &message),
+                            Event::warning("DeviceUnhealthy", &message),
                             &allocated.container,
                         );
                     }
@@ -194,7 +194,7 @@ pub(crate) async fn keep(state: &State) {
                 .to_string();
             if error != reported {
                 tracing::warn!(error, "device plugins cannot register");
-                state.events.about_node(("Warning", "DevicePluginsUnavailable", &error));
+                state.events.about_node(Event::warning("DevicePluginsUnavailable", &error));
             }
             reported = error;
             tokio::time::sleep(LISTEN_AGAIN).await;

@@ -6,7 +6,7 @@ use crate::connection::events::Events;
 use crate::{Base, Options, Worlds};
 use crate::{assigned::paths, volumes::usage};
 use crate::{images, logs};
-use objects::{Value, ValueExt};
+use objects::{Event, Value, ValueExt};
 use podlife::pressure::{self, Resource, Threshold, Usage};
 use runtime::cgroup;
 use std::collections::BTreeMap;
@@ -147,7 +147,7 @@ async fn measure(state: &State, is_wanted: fn(&Value) -> bool, resource: Resourc
 
 fn evict(state: &State, pod: &Value, evicted: Evicted) {
     tracing::warn!(pod = pod.text("metadata.name"), why = evicted.message, "evicting a pod");
-    state.events.about_pod(pod, ("Warning", "Evicted", &evicted.message), "");
+    state.events.about_pod(pod, Event::warning("Evicted", &evicted.message), "");
     if let Some(sender) = state.pods.lock().get(pod.text("metadata.uid")) {
         sender.send_modify(|assignment| assignment.evicted = Some(evicted));
     }
@@ -185,10 +185,9 @@ async fn relieve(state: &State, protection: Protection) {
         last_short.retain(|_, at| at.elapsed() < protection.transition);
         for (resource, ..) in &short {
             if last_short.insert(*resource, Instant::now()).is_none() {
-                state.events.about_node((
-                    "Warning",
+                state.events.about_node(Event::warning(
                     "EvictionThresholdMet",
-                    &format!("Attempting to reclaim {}", resource.name()),
+                    format!("Attempting to reclaim {}", resource.name()),
                 ));
             }
         }

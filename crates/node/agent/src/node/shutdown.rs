@@ -3,7 +3,7 @@
 //! systemd stops the worker before the network, the mounts and a local master, and waits for it to exit.
 
 use super::State;
-use objects::{Timestamp, Value};
+use objects::{Event, Timestamp, Value};
 use podlife::shutdown::{Halt, next_turn, priority};
 use runtime::ContainerState;
 use std::collections::BTreeSet;
@@ -61,7 +61,7 @@ pub(crate) async fn stop_pods_if_host_stops(state: &State, connection: &crate::c
         return;
     }
     tracing::info!(seconds = total_s, "the host is shutting down; stopping all pods");
-    state.events.about_node(("Normal", "Shutdown", "The host is shutting down; stopping all pods"));
+    state.events.about_node(Event::normal("Shutdown", "The host is shutting down; stopping all pods"));
     let (started, mut done) = (Instant::now(), None);
     loop {
         let left_s = (total_s - started.elapsed().as_secs() as i64).max(0);

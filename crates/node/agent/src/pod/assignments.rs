@@ -5,7 +5,7 @@ use crate::assigned::assignment::Assignment;
 use crate::assigned::kept::{self, Kept};
 use crate::connection::inbox::Inbox;
 use crate::{Shared, assigned::paths, connection::epoch, node, pod::broken, pod::sizes, volumes};
-use objects::{Value, ValueExt};
+use objects::{Event, Value, ValueExt};
 use protos::dispatch as pb;
 use serde_json::json;
 use std::sync::Arc;
@@ -32,7 +32,7 @@ pub(crate) fn resume(shared: &Arc<Shared>) {
             "Pod assignments stored on disk are corrupt: {why}. The affected pods are left untouched until a master \
              sends the assignments for this node"
         );
-        shared.events.about_node(("Warning", "AssignmentsDamaged", &message));
+        shared.events.about_node(Event::warning("AssignmentsDamaged", &message));
     }
     for assignment in assignments {
         take(shared, assignment);
@@ -86,7 +86,7 @@ fn take(shared: &Arc<Shared>, mut assignment: Assignment) -> bool {
         podlife::seal(&mut assignment.pod, &verdict, shared.now());
         if let Err(rejection) = verdict {
             tracing::info!(pod = assignment.pod.text("metadata.name"), why = rejection.message, "pod admission denied");
-            shared.events.about_pod(&assignment.pod, ("Warning", &rejection.reason, &rejection.message), "");
+            shared.events.about_pod(&assignment.pod, Event::warning(&rejection.reason, &rejection.message), "");
         }
     }
     let (sender, receiver) = watch::channel(assignment);
@@ -162,7 +162,7 @@ pub(crate) async fn accept(shared: &Arc<Shared>, message: pb::Assignments, inbox
             message.revision
         );
         tracing::error!(why, "following masters that have lost writes");
-        shared.events.about_node(("Warning", "MastersReverted", &why));
+        shared.events.about_node(Event::warning("MastersReverted", &why));
     }
     let is_new_epoch = message.epoch > epoch || is_reverted;
     {
@@ -190,7 +190,9 @@ pub(crate) async fn accept(shared: &Arc<Shared>, message: pb::Assignments, inbox
     let Heard { assignments, present, damaged } = hear(&message.changed, inbox);
     for what in &damaged {
         tracing::error!(what, "cannot decode an assignment; its running containers are left unchanged");
-        shared.events.about_node(("Warning", "AssignmentUnreadable", &format!("Cannot decode an assignment: {what}")));
+        shared
+            .events
+            .about_node(Event::warning("AssignmentUnreadable", format!("Cannot decode an assignment: {what}")));
     }
     // A set with an unreadable pod does not say which pods are not in it: nobody is taken to be gone.
     let whole = message.complete && damaged.is_empty();

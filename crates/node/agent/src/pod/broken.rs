@@ -3,7 +3,7 @@
 use crate::assigned::assignment::{Assignment, Evicted};
 use crate::{Shared, pod};
 use objects::kinds::pod::OBSERVATION;
-use objects::{Value, ValueExt, json};
+use objects::{Event, Value, ValueExt, json};
 use std::sync::Arc;
 use stdx::contain::{self, Unit};
 use tokio::sync::watch;
@@ -48,7 +48,7 @@ pub(crate) async fn live(shared: &Arc<Shared>, mut assigned: watch::Receiver<Ass
     let failing = async {
         let named = reduced(assigned.borrow().clone(), "", "");
         tracing::error!(pod = named.uid(), "a pod caused a panic and is being stopped");
-        shared.events.about_pod(&named.pod, ("Warning", REASON, &message), "");
+        shared.events.about_pod(&named.pod, Event::warning(REASON, &message), "");
         pod::live(shared, assigned.clone(), Some(&message)).await;
     };
     if contain::future(Unit::Pod, Box::pin(failing)).await.is_err() {

@@ -4,7 +4,7 @@ use crate::assigned::assignment::Assignment;
 use crate::{Shared, node};
 use objects::needs::{self, Side};
 use objects::resources::{Limits, set_sizes, sizes};
-use objects::{Value, ValueExt};
+use objects::{Event, Value, ValueExt};
 use runtime::NodeLimits;
 use runtime::cgroup_tree::Settings;
 use std::collections::BTreeMap;
@@ -36,7 +36,7 @@ pub(crate) fn decide(shared: &Shared, pods: &Pods, assignment: &mut Assignment) 
         Err(pending) => {
             if assignment.resize_pending.as_ref().is_none_or(|before| before.reason() != pending.reason()) {
                 let reason = format!("Resize{}", pending.reason());
-                shared.events.about_pod(&assignment.pod, ("Warning", &reason, &pending.message), "");
+                shared.events.about_pod(&assignment.pod, Event::warning(&reason, &pending.message), "");
             }
             assignment.resize_pending = Some(pending);
         }
@@ -94,7 +94,7 @@ pub(crate) async fn keep(shared: &Shared) {
                 Err(error) => {
                     reported = error.to_string();
                     tracing::warn!(%error, "failed to limit the cgroup of all pods");
-                    shared.events.about_node(("Warning", "FailedNodeAllocatableEnforcement", &reported));
+                    shared.events.about_node(Event::warning("FailedNodeAllocatableEnforcement", &reported));
                 }
             }
         }

@@ -10,7 +10,7 @@ use objects::kinds::net::texts;
 use objects::kinds::persistent_volume::unmountable;
 use objects::storage::{self, LOCAL_DRIVER};
 use objects::views::Pod;
-use objects::{Value, ValueExt};
+use objects::{Event, Value, ValueExt};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -194,7 +194,7 @@ pub(crate) async fn attach(sources: &Sources<'_>, dir: &Path, data: &Path, event
                 if let Some(group) = volumes::fs_group(pod).filter(|_| !is_read_only(sources, volume)) {
                     let only_on_mismatch = pod.text("spec.securityContext.fsGroupChangePolicy") == "OnRootMismatch";
                     if let Err(error) = blocking(|| ownership::give_to_group(&path, group, only_on_mismatch)) {
-                        events.about_pod(pod, ("Warning", ownership::REASON, &ownership::warning(name, &error)), "");
+                        events.about_pod(pod, Event::warning(ownership::REASON, ownership::warning(name, &error)), "");
                     }
                 }
                 path

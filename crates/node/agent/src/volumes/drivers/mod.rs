@@ -18,7 +18,7 @@ use crate::volumes::State;
 use crate::{Options, assigned::paths};
 use ledger::Ledger;
 use objects::volumes::SIZED_DRIVER;
-use objects::{Value, ValueExt};
+use objects::{Event, Value, ValueExt};
 use parking_lot::Mutex;
 use plugins::api::csi::StatsResponse;
 use runtime::ContainerState;
@@ -278,14 +278,14 @@ impl Attendant {
                     Ok(false) => false,
                     Err(why) => {
                         let message = format!("Volume {:?} of the pod with UID {}: {why}", self.user.1, self.user.0);
-                        state.events.about_node(("Warning", "FailedUnmount", &message));
+                        state.events.about_node(Event::warning("FailedUnmount", &message));
                         true
                     }
                 }
             } else if let Some((wanted, pod)) = wanted_by(&state, &self.user)
                 && let Err((reason, why)) = self.maintain(&wanted).await
             {
-                state.events.about_pod(&pod, ("Warning", reason, &format!("Volume {:?}: {why}", self.user.1)), "");
+                state.events.about_pod(&pod, Event::warning(reason, format!("Volume {:?}: {why}", self.user.1)), "");
                 true
             } else {
                 false
@@ -319,7 +319,7 @@ async fn unstage(state: Arc<State>, volume: VolumeId) -> VolumeId {
             }
             Err(why) => why,
         };
-        state.events.about_node(("Warning", "FailedUnmount", &format!("Volume {} of {}: {why}", volume.1, volume.0)));
+        state.events.about_node(Event::warning("FailedUnmount", format!("Volume {} of {}: {why}", volume.1, volume.0)));
         tokio::time::sleep(Duration::from_millis(RETRY.delay_ms(n_failures))).await;
     }
     volume

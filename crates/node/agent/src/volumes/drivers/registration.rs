@@ -4,6 +4,7 @@ use crate::Options;
 use crate::volumes::State;
 use crate::volumes::calls::call;
 use nix::mount::{MsFlags, mount};
+use objects::Event;
 use objects::volumes::protocol::{Call, NodeInfo};
 use std::collections::BTreeMap;
 use std::io;
@@ -60,11 +61,9 @@ pub(crate) async fn keep(state: &State) {
                 Err(why) => {
                     has_failed = true;
                     if std::mem::replace(&mut reported, why.clone()) != why {
-                        state.events.about_node((
-                            "Warning",
-                            "DriverNotRegistered",
-                            &format!("CSI driver {name}: {why}"),
-                        ));
+                        state
+                            .events
+                            .about_node(Event::warning("DriverNotRegistered", format!("CSI driver {name}: {why}")));
                     }
                 }
             }

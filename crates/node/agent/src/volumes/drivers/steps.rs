@@ -7,7 +7,7 @@ use crate::volumes::State;
 use crate::volumes::calls::call;
 use crate::volumes::{create_dir, faults, ownership};
 use objects::volumes::protocol::{Call, Grant, PodVolume};
-use objects::{ValueExt, json};
+use objects::{Event, ValueExt, json};
 use plugins::api::csi::capabilities::Type;
 use plugins::api::csi::expand_request::CapacityRange;
 use plugins::api::csi::{ExpandRequest, PublishRequest, StageRequest, StatsRequest, UnpublishRequest, UnstageRequest};
@@ -186,7 +186,11 @@ impl<'a> Publishing<'a> {
         if let Err(error) = given.ok_or("cannot apply fsGroup")? {
             let PodVolume { namespace, pod, uid, volume } = &self.wanted.user;
             let pod = json!({"metadata": {"namespace": namespace, "name": pod, "uid": uid}});
-            self.state.events.about_pod(&pod, ("Warning", ownership::REASON, &ownership::warning(volume, &error)), "");
+            self.state.events.about_pod(
+                &pod,
+                Event::warning(ownership::REASON, ownership::warning(volume, &error)),
+                "",
+            );
         }
         Ok(())
     }

@@ -7,7 +7,7 @@ use crate::volumes::State;
 use anyhow::{Context, Result, bail};
 use objects::views::Pod;
 use objects::volumes::backup::{AFTER, BEFORE, CONTAINER};
-use objects::{Value, ValueExt, storage};
+use objects::{Event, Value, ValueExt, storage};
 use runtime::ContainerState;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -82,7 +82,7 @@ pub(super) async fn run_after(state: &State, claim_uid: &str) -> Result<()> {
         if let Some(pod) = pod
             && let Err(error) = hook(state, &pod, AFTER).await
         {
-            state.events.about_pod(&pod, ("Warning", "BackupHookFailed", &format!("{error:#}")), "");
+            state.events.about_pod(&pod, Event::warning("BackupHookFailed", format!("{error:#}")), "");
         }
         blocking(|| std::fs::remove_file(owed_dir(&state.options.dir).join(format!("{claim_uid}.{uid}"))))?;
     }

@@ -1,6 +1,7 @@
 //! The jobs that the session's master has listed, and the requests about them, in the protocol of that master.
 
 use crate::volumes::{State, calls};
+use objects::Event;
 use parking_lot::Mutex;
 use protos::dispatch as pb;
 use tokio::sync::watch;
@@ -59,7 +60,7 @@ fn about_task(state: &State, task: &pb::VolumeTask, request: &Request) -> Result
         }
         Request::Finished(Err(why)) => {
             let reason = if task.delete { "VolumeFailedDelete" } else { "ProvisioningFailed" };
-            state.events.about_node(("Warning", reason, &format!("Volume {}: {why}", task.name)));
+            state.events.about_node(Event::warning(reason, format!("Volume {}: {why}", task.name)));
         }
         _ => {}
     }

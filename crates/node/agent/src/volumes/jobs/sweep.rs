@@ -8,6 +8,7 @@ use crate::volumes::{State, copies};
 use anyhow::{Context, Result, bail};
 use disks::{Scratch, Store};
 use futures::StreamExt;
+use objects::Event;
 use objects::volumes::SIZED_DRIVER;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -82,7 +83,7 @@ pub(super) async fn recover(state: &State, name: &str) -> Result<()> {
 fn report(state: &State, result: Result<()>) {
     if let Err(error) = result {
         tracing::warn!("{error:#}");
-        state.events.about_node(("Warning", "VolumeCleanupFailed", &format!("{error:#}")));
+        state.events.about_node(Event::warning("VolumeCleanupFailed", format!("{error:#}")));
     }
 }
 
