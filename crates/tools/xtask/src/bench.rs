@@ -8,7 +8,7 @@ use std::process::Command;
 
 /// `balsa-bench` of the release binary, with its data on the disk that this clone lies on.
 pub(crate) fn command(what: &str) -> Command {
-    let mut command = Command::new(binary().with_file_name("balsa-bench"));
+    let mut command = Command::new(crate::target_dir().join("release/balsa-bench"));
     command.arg(what).arg("--balsa").arg(binary()).arg("--dir").arg(root().join("target"));
     command
 }

@@ -21,13 +21,13 @@ pub(crate) fn build(architecture: &str) -> Result<Target> {
         step("installing Rust's arm64 library", "seconds", Command::new("rustup").args(["target", "add", TRIPLE]))?;
     }
     let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    command.args(["build", "--release", "--locked", "-p", "balsa", "--target", TRIPLE]);
+    command.args(["build", "--profile", "dist", "--locked", "-p", "balsa", "--target", TRIPLE]);
     command.env("CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER", "aarch64-linux-gnu-gcc");
     command.env("BINDGEN_EXTRA_CLANG_ARGS", format!("-I{SYSROOT}/include"));
     // jemalloc runs on pages up to the size that it was built for. Some arm64 kernels use 16 or 64 KiB.
     command.env("JEMALLOC_SYS_WITH_LG_PAGE", "16").env_remove("ROCKSDB_LIB_DIR").env_remove("ROCKSDB_STATIC");
     step("building for arm64", "over an hour the first time on 2 cores", &mut command)?;
-    let binary = target_dir().join(TRIPLE).join("release/balsa");
+    let binary = target_dir().join(TRIPLE).join("dist/balsa");
     let target = Target {
         binary,
         architecture: "aarch64".into(),

@@ -170,7 +170,7 @@ pub(crate) fn target_dir() -> PathBuf {
 /// Packages, benchmarks and the demo use only the release build.
 #[cfg(not(test))]
 pub(crate) fn binary() -> PathBuf {
-    target_dir().join("release/balsa")
+    std::env::var_os("BALSA_BINARY").map_or_else(|| target_dir().join("release/balsa"), PathBuf::from)
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! Builds the released versions that the upgrade tests start from, and keeps them in the cache.
 
-use crate::{binary, cargo, root, setup, step, target_dir};
+use crate::{cargo, root, setup, step, target_dir};
 use anyhow::Result;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -50,9 +50,10 @@ fn build(setup: &setup::Setup, level: u32, commit: &str) -> Result<PathBuf> {
     }
     step(&format!("building feature level {level}, once"), "2 to 15 min", &mut build)?;
     let partial = kept.with_extension("partial");
-    std::fs::copy(binary(), &partial)?;
+    let built = crate::target_dir().join("release/balsa");
+    std::fs::copy(&built, &partial)?;
     std::fs::rename(partial, &kept)?;
-    std::fs::remove_file(binary())?;
+    std::fs::remove_file(built)?;
     std::fs::remove_dir_all(&source)?;
     Ok(kept)
 }

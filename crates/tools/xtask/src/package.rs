@@ -2,7 +2,7 @@
 
 use crate::dev::output;
 use crate::setup::{self, Purpose};
-use crate::{binary, build_binaries, root};
+use crate::{cargo, root, step, target_dir};
 use anyhow::{Context, Result};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -47,10 +47,10 @@ impl Target {
 }
 
 pub(crate) fn run(architecture: Option<&str>) -> Result<()> {
-    let native = Target::native(&binary())?;
+    let native = Target::native(&target_dir().join("dist/balsa"))?;
     let target = match architecture {
         Some(name) if name != native.debian => crate::cross::build(name)?,
-        _ => build_binaries(&setup::prepare(Purpose::Build)?, &["balsa"]).map(|()| native)?,
+        _ => build_native().map(|()| native)?,
     };
     if run_tool("readelf", &[&"-d", &target.binary])?.contains("librocksdb") {
         eprintln!("warning: the binary loads RocksDB from ROCKSDB_LIB_DIR, so the packages work only on this host");
@@ -61,6 +61,12 @@ pub(crate) fn run(architecture: Option<&str>) -> Result<()> {
     }
     let sums = output(Command::new("sh").args(["-c", "sha256sum balsa[-_]*"]).current_dir(&out), "")?;
     write(&out.join("SHA256SUMS"), sums, 0o644)
+}
+
+fn build_native() -> Result<()> {
+    let mut command = cargo(&setup::prepare(Purpose::Build)?);
+    command.args(["build", "--profile", "dist", "--locked", "-p", "balsa"]);
+    step("the dist build", "about 45 min on 2 cores", &mut command)
 }
 
 fn run_tool(program: impl AsRef<std::ffi::OsStr>, arguments: &[&dyn AsRef<std::ffi::OsStr>]) -> Result<String> {
