@@ -1,6 +1,6 @@
 //! Typed changes to a tree or a draft, such as `Pod::edit(&mut pod).spec().node_name().set("a")`.
 
-use super::{Amount, Entries, List};
+use super::{Amount, Entries, Json, List};
 use crate::{Timestamp, Value, ValueExt};
 use std::marker::PhantomData;
 
@@ -72,6 +72,7 @@ accepts! {
     Option<&str>: &str, &String, String;
     Amount<'_>: &str, String;
     Option<i64>: i32, i64, u16, u32, u64, usize;
+    Json<'_>: i32, i64, &str;
     bool: bool;
     Option<bool>: bool;
 }

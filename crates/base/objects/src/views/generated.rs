@@ -17,6 +17,12 @@ macro_rules! view {
                 Self($base::of(value))
             }
 
+            /// `None` if the struct is absent.
+            #[inline]
+            pub fn present(self) -> Option<Self> {
+                if self.is_set() { Some(self) } else { None }
+            }
+
             #[inline]
             pub fn edit(value: &mut Value) -> Edit<'_, Self> {
                 Edit::new(value)

@@ -146,6 +146,18 @@ impl<'a> Json<'a> {
         }
     }
 
+    /// Reads the same value as another type, such as an `Object` whose kind is known.
+    pub fn cast<T: FromJson<'a>>(self) -> T {
+        T::from_json(self)
+    }
+
+    pub fn decode<T: serde::de::DeserializeOwned>(self) -> Result<T, serde_json::Error> {
+        match self.0 {
+            Source::Tree(value) => T::deserialize(value),
+            Source::Stored(cursor) => serde_json::from_slice(cursor.bytes()),
+        }
+    }
+
     pub fn to_value(self) -> Value {
         self.tree().into_owned()
     }
