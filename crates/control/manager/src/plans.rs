@@ -7,7 +7,8 @@ use crate::slow::SlowThread;
 use api::{Responses, Stop};
 use controllers::Action;
 use front::Front;
-use objects::{Key, ValueExt, record, registry};
+use objects::views::Object;
+use objects::{Key, record, registry};
 use state::{LeaderId, Txn};
 use std::time::Duration;
 
@@ -30,7 +31,7 @@ pub(crate) struct Prepared {
 }
 
 fn place_of(action: &Action) -> Option<Key> {
-    action.charged().map(|(kind, object)| Key::new(kind, object.text("metadata.namespace"), ""))
+    action.charged().map(|(kind, object)| Key::new(kind, Object::of(object).namespace(), ""))
 }
 
 /// Keeps the first failure, unless a later one ends all work.
