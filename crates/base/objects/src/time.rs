@@ -43,7 +43,8 @@ impl Timestamp {
 
 /// A time as `MicroTime`, of which clients written in Go read no other form.
 pub fn micro(text: &str) -> Option<String> {
-    let instant: jiff::Timestamp = text.parse().ok()?;
+    let earliest = Timestamp(i64::MIN).instant();
+    let instant = text.parse::<jiff::Timestamp>().ok()?.max(earliest);
     Some(instant.strftime("%Y-%m-%dT%H:%M:%S.%6fZ").to_string())
 }
 
@@ -90,6 +91,11 @@ pub fn age(text: Option<&str>, now: Timestamp) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_micro_time_has_a_year_of_four_digits() {
+        assert_eq!(micro("0000-01-01T00:00:00+01:00").unwrap(), "0000-01-01T00:00:00.000000Z");
+    }
 
     #[test]
     fn text_forms() {
