@@ -5,6 +5,8 @@ use crate::Schema;
 /// This many nodes of a rule, or names and bytes of a schema, cost about as much as one pass over a value.
 const NODES_PER_PASS: usize = 2;
 const NAMES_PER_PASS: usize = 16;
+/// A longer name counts as several.
+const NAME_BYTES: usize = 8;
 
 impl Schema {
     /// The passes over an object that its defaults and its validation can cost. `None` if the size of the object does not
@@ -14,7 +16,10 @@ impl Schema {
         if self.pattern.is_some() || has_nested_default {
             return None;
         }
-        let (mut n_names, mut below) = (self.required.len() + self.choices.len() + self.list_keys.len(), 0);
+        // An error message quotes these for each value.
+        let names = self.required.iter().chain(&self.list_keys).map(String::len);
+        let quoted = names.chain(self.choices.iter().map(|choice| choice.to_string().len()));
+        let (mut n_names, mut below) = (quoted.map(|n_bytes| 1 + n_bytes / NAME_BYTES).sum::<usize>(), 0);
         let properties = self.properties.iter().map(|(name, schema)| (name.len(), schema));
         for (name_bytes, schema) in properties.chain(self.inner.as_deref().map(|inner| (0, inner))) {
             n_names += 1 + schema.default.as_ref().map_or(0, |default| name_bytes + default.to_string().len());
@@ -40,6 +45,7 @@ mod tests {
         let with_rule = |rule: &str| passes(json!({"type": "string", "x-kubernetes-validations": [{"rule": rule}]}));
         assert_eq!(passes(json!({"type": "string"})), Some(2));
         assert_eq!(passes(json!({"type": "string", "default": "x".repeat(1_600)})), Some(102));
+        assert_eq!(passes(json!({"type": "string", "enum": ["x".repeat(12_800)]})), Some(102));
         assert_eq!(passes(json!({"type": "string", "pattern": "a"})), None);
         assert_eq!(passes(json!({"type": "object", "default": {}})), None);
         assert_eq!(with_rule("size(self) <= 3"), Some(4));
