@@ -26,7 +26,7 @@ use authz::Identity;
 use objects::{Status, Timestamp};
 use parking_lot::Mutex;
 use protection::{Fairness, Gates, Limits, Seat};
-use state::{Txn, View};
+use state::View;
 use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
@@ -400,20 +400,24 @@ impl Front {
                 }
                 step => step,
             };
-            drop(view);
             match step {
                 Step::Call(calls) => {
+                    drop(view);
                     write_turn = None;
                     seat.step_aside();
                     self.make_calls(calls, &mut request.to_mut().responses).await;
                     n_calls += 1;
                     continue;
                 }
-                Step::Propose(txn, pending) => match self.conclude(&request, txn, pending).await {
-                    Ok(reply) => return Ok(Answer::Reply(reply)),
-                    Err(Some(status)) if fresh || status.code >= 500 => return Err(status),
-                    Err(_) => drawn = self.draw(),
-                },
+                Step::Propose(txn, pending) => {
+                    let proposal = quotas::Proposal::of(txn, &view);
+                    drop(view);
+                    match self.conclude(&request, proposal, pending).await {
+                        Ok(reply) => return Ok(Answer::Reply(reply)),
+                        Err(Some(status)) if fresh || status.code >= 500 => return Err(status),
+                        Err(_) => drawn = self.draw(),
+                    }
+                }
                 Step::Answer(reply) if fresh => return Ok(Answer::Reply(reply)),
                 Step::Fail(status) if fresh => return Err(status),
                 Step::Worker(call) if fresh => return Ok(Answer::Worker(call)),
@@ -427,10 +431,16 @@ impl Front {
         Err(Status::conflict(request.served.kind, &request.name, "too many concurrent changes; try again"))
     }
 
-    async fn conclude(&self, request: &Request, txn: Txn, pending: Pending) -> Result<Reply, Option<Status>> {
+    async fn conclude(
+        &self,
+        request: &Request,
+        proposal: quotas::Proposal,
+        pending: Pending,
+    ) -> Result<Reply, Option<Status>> {
         let timer = metrics::COMMIT_DURATION.start_timer();
-        let outcome =
-            trace::span(|| "raft commit".into(), self.propose(txn)).await.map_err(|error| Some(unavailable(error)))?;
+        let outcome = trace::span(|| "raft commit".into(), self.propose(proposal))
+            .await
+            .map_err(|error| Some(unavailable(error)))?;
         timer.observe_duration();
         // A retry may have overtaken its first attempt's answer: then what was applied is that attempt's
         // object, not the one decided here.

@@ -3,11 +3,11 @@
 use crate::protection::Gates;
 use crate::{Front, REVISION_PATIENCE};
 use ::turns::Batcher;
-use api::quota::{Batch, Charged};
+use api::quota::{Batch, Charged, Specs};
 use futures::future::{Either, join_all};
 use objects::registry;
 use parking_lot::Mutex;
-use state::{LeaderId, Outcome, Refusal, Txn};
+use state::{LeaderId, Outcome, Refusal, Txn, View};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::oneshot::{self, error::TryRecvError};
@@ -21,6 +21,12 @@ type Proposed = Result<Outcome, store::Error>;
 pub(crate) struct Quotas {
     turns: Gates,
     batchers: Mutex<BTreeMap<String, Arc<Batcher<Write>>>>,
+}
+
+/// An admitted write. One that draws on quotas holds no copy of them while it waits.
+pub(crate) enum Proposal {
+    Plain(Txn),
+    Charged(Charged),
 }
 
 struct Write {
@@ -40,6 +46,13 @@ impl Quotas {
         }
         batchers.retain(|_, batcher| Arc::strong_count(batcher) > 1 || !batcher.is_idle());
         batchers.entry(namespace.into()).or_default().clone()
+    }
+}
+
+impl Proposal {
+    /// `view` is the one that admitted the transaction.
+    pub(crate) fn of(txn: Txn, view: &View) -> Proposal {
+        Charged::of(&txn, view).map_or(Proposal::Plain(txn), Proposal::Charged)
     }
 }
 
@@ -63,11 +76,10 @@ fn interrupted<E>(_: E) -> Proposed {
 
 impl Front {
     /// Proposes a request's write. If it draws on quotas, the first waiting request of the namespace proposes for all.
-    pub(crate) async fn propose(&self, txn: Txn) -> Proposed {
-        let charged = if txn.ops.len() > 1 { Charged::of(&txn, &self.store.view()) } else { None };
-        match charged {
-            Some(charged) => Box::pin(self.propose_in_batch(charged)).await,
-            None => self.store.propose(txn).await,
+    pub(crate) async fn propose(&self, proposal: Proposal) -> Proposed {
+        match proposal {
+            Proposal::Charged(charged) => Box::pin(self.propose_in_batch(charged)).await,
+            Proposal::Plain(txn) => self.store.propose(txn).await,
         }
     }
 
@@ -89,10 +101,15 @@ impl Front {
     }
 
     /// Proposes the writes of a controller's plan, which can draw on quotas. The results are in their order.
-    pub async fn propose_charged_as(&self, leader: LeaderId, txns: Vec<Txn>) -> Vec<Proposed> {
+    /// `specs` are the namespace's quotas from before the admission of the first.
+    pub async fn propose_charged_as(&self, leader: LeaderId, txns: Vec<Txn>, specs: &Specs) -> Vec<Proposed> {
+        let view = self.store.view();
+        if let Some(quota) = specs.changed(&view) {
+            return vec![Ok(Outcome::Refused(Refusal::Conflict(quota.clone()))); txns.len()];
+        }
         let (mut writes, mut results) = (Vec::new(), Vec::new());
         for txn in txns {
-            let Some(charged) = Charged::of(&txn, &self.store.view()) else {
+            let Some(charged) = Charged::of(&txn, &view) else {
                 results.push(Either::Left(self.store.propose_as(leader, txn)));
                 continue;
             };
@@ -100,6 +117,7 @@ impl Front {
             writes.push(Write { charged, result });
             results.push(Either::Right(async { receiver.await.unwrap_or_else(interrupted) }));
         }
+        drop(view);
         if let Some(first) = writes.first() {
             let _turn = self.services.quotas.turns.wait(&first.charged.quota().namespace).await;
             self.commit(writes, Some(leader)).await;

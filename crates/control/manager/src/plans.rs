@@ -4,6 +4,7 @@
 use crate::Meter;
 use crate::proposals::{Failure, applied, decide, propose_all, transaction};
 use crate::slow::SlowThread;
+use api::quota::Specs;
 use api::{Responses, Stop};
 use controllers::Action;
 use front::Front;
@@ -78,9 +79,10 @@ async fn propose_admitted(
     front: &Front,
     leader: LeaderId,
     admitted: Vec<Result<Option<Txn>, Failure>>,
+    specs: &Specs,
 ) -> Vec<Result<(), Failure>> {
     let txns = admitted.iter().flatten().flatten().cloned().collect();
-    let mut proposed = front.propose_charged_as(leader, txns).await.into_iter();
+    let mut proposed = front.propose_charged_as(leader, txns, specs).await.into_iter();
     let result = |admitted: Result<Option<Txn>, Failure>| match admitted? {
         Some(_) => applied(proposed.next().expect("each transaction has a result")?),
         None => Ok(()),
@@ -171,9 +173,11 @@ impl Prepared {
         let mut done: Vec<Result<(), Failure>> = Vec::new();
         let mut costs = vec![Duration::ZERO; single.len()];
         while done.len() < single.len() && done.iter().all(Result::is_ok) {
+            let namespace = single.iter().find_map(place_of).map(|place| place.namespace).unwrap_or_default();
+            let specs = Specs::of(&namespace, &front.store.view());
             let next = single.iter().zip(&mut costs).skip(done.len()).take(done.len().clamp(1, REVIEWS_MAX));
             let creations = Vec::from_iter(next.map(|(action, cost)| admit(front, action, (meter, thread), cost)));
-            done.extend(propose_admitted(front, leader, futures::future::join_all(creations).await).await);
+            done.extend(propose_admitted(front, leader, futures::future::join_all(creations).await, &specs).await);
         }
         let confirmed = reports.into_iter().filter(|(at, _)| done.get(*at).is_some_and(Result::is_ok));
         batched.extend(confirmed.filter_map(|(_, event)| Some((transaction(front, event).ok()??, false))));

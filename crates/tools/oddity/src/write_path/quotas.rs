@@ -66,3 +66,21 @@ fn masters_fill_a_quota_exactly() {
         race(seed, 3, true);
     }
 }
+
+#[test]
+fn a_write_from_before_a_further_quota_joins_no_batch() {
+    let mut cluster = Cluster::new();
+    cluster.create(&samples::quota(LIMIT));
+    cluster.settle();
+    let object = objects::record::encode(&samples::pod("early"));
+    let create = state::Op::Create { key: Key::new(registry::POD, "default", "early"), object };
+    let mut txn = state::Txn { ops: vec![create], ..state::Txn::default() };
+    api::quota::charge(&mut txn, &cluster.view()).unwrap();
+    let early = api::quota::Charged::of(&txn, &cluster.view()).unwrap();
+    cluster.create(&samples::pod("other"));
+    assert!(api::quota::Batch::new(&cluster.view()).add(&early), "a change of the usage does not matter");
+    let mut strict = samples::quota(1);
+    strict["metadata"]["name"] = "strict".into();
+    cluster.create(&strict);
+    assert!(!api::quota::Batch::new(&cluster.view()).add(&early));
+}

@@ -3,7 +3,7 @@
 
 mod batch;
 
-pub use batch::{Batch, Charged};
+pub use batch::{Batch, Charged, Specs};
 
 use objects::kinds::quota::{amounts_of, concerns, covers, text, usage};
 use objects::needs::{self, Resources};
@@ -141,10 +141,13 @@ impl Account<'_> {
     }
 }
 
+/// In the order of their names. An object without a namespace has none.
+pub fn of_namespace<'a>(namespace: &'a str, view: &'a View) -> impl Iterator<Item = &'a Arc<Record>> {
+    (!namespace.is_empty()).then(|| view.list(registry::RESOURCE_QUOTA, namespace, None)).into_iter().flatten()
+}
+
 pub fn applies(view: &View, key: &Key) -> bool {
-    !key.namespace.is_empty()
-        && key.kind != registry::EVENT
-        && view.list(registry::RESOURCE_QUOTA, &key.namespace, None).next().is_some()
+    key.kind != registry::EVENT && of_namespace(&key.namespace, view).next().is_some()
 }
 
 /// How many copies of a new object the quotas of its namespace allow, up to `wanted`.
