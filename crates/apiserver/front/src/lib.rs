@@ -16,6 +16,7 @@ pub mod protection;
 mod quotas;
 mod revocable;
 pub mod turns;
+mod weighing;
 pub mod withdrawal;
 pub mod workers;
 
@@ -196,22 +197,6 @@ impl Front {
         self.services.pool.run(weight, protection::tenant(&user.user), work).await
     }
 
-    /// The sizes of a write's body and of its stored object.
-    fn n_bytes(request: &Request, key: &objects::Key, view: &View) -> usize {
-        request.body.n_bytes + view.get(key).map_or(0, |record| record.json.len())
-    }
-
-    /// The weight of a write, from its size and from the schemas and expressions that it can run.
-    fn weigh(request: &Request, n_bytes: usize, view: &View) -> Weight {
-        let (kind, weight) = (request.served.kind, Weight::of_bytes(n_bytes));
-        let passes = custom::definition_of(view, kind).map_or(Some(1), |definition| definition.passes_max());
-        let is_light = passes.is_some_and(|passes| Weight::of_bytes(n_bytes.saturating_mul(passes)) == Weight::Light)
-            && kind.id != objects::registry::DEFINITION
-            && kind.group != objects::kinds::admission::GROUP
-            && !api::hooks::may_apply(view, kind);
-        if is_light { weight } else { weight.max(Weight::Slow) }
-    }
-
     /// Buffer space for a request body.
     pub fn reserve(&self, identity: &Identity) -> protection::Reservation {
         self.services.fairness.reserve(identity)
@@ -381,7 +366,7 @@ impl Front {
         // is held while a proposal is on its way: all that is applied meanwhile would be copied for it.
         let (mut request, mut drawn, mut fresh) = (Cow::Borrowed(request), self.draw(), false);
         let key = objects::Key::new(request.served.kind.id, &request.namespace, &request.name);
-        let (n_bytes, mut n_races, mut n_calls) = (Front::n_bytes(&request, &key, &self.store.view()), 0, 0);
+        let (n_bytes, mut n_races, mut n_calls) = (weighing::n_bytes(&request, &key, &self.store.view()), 0, 0);
         let mut write_turn = None;
         while n_races <= RACES_MAX && n_calls <= CALLS_MAX {
             // The first repetition only confirms a result on a linearizable read.
@@ -392,7 +377,7 @@ impl Front {
                 write_turn = Some(self.services.fairness.write_turn(&request.identity, &key, n_bytes).await?);
             }
             let view = if fresh { self.store.read().await.map_err(unavailable)? } else { self.store.view() };
-            let weight = Front::weigh(&request, n_bytes, &view);
+            let weight = weighing::weight(&request, n_bytes, &view);
             let step = match self.compute(weight, &request.identity, || self.step(&request, &view, drawn)).await? {
                 Step::Propose(txn, pending) if protection::may_grow(&request) => {
                     protection::check_size(&txn, &view, self.services.limits.state_bytes, protection::Writer::User)
