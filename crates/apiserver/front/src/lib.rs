@@ -367,7 +367,7 @@ impl Front {
         let (mut request, mut drawn, mut fresh) = (Cow::Borrowed(request), self.draw(), false);
         let key = objects::Key::new(request.served.kind.id, &request.namespace, &request.name);
         let (n_bytes, mut n_races, mut n_calls) = (weighing::n_bytes(&request, &key, &self.store.view()), 0, 0);
-        let mut write_turn = None;
+        let (mut write_turn, mut patch_turn) = (None, None);
         while n_races <= RACES_MAX && n_calls <= CALLS_MAX {
             // The first repetition only confirms a result on a linearizable read.
             if n_races > 1 {
@@ -375,6 +375,9 @@ impl Front {
             }
             if write_turn.is_none() {
                 write_turn = Some(self.services.fairness.write_turn(&request.identity, &key, n_bytes).await?);
+            }
+            if request.verb == Verb::Patch && patch_turn.is_none() {
+                patch_turn = self.services.fairness.patch_turn(&request.identity, &key, n_races > 1).await?;
             }
             let view = if fresh { self.store.read().await.map_err(unavailable)? } else { self.store.view() };
             let weight = weighing::weight(&request, n_bytes, &view);
@@ -388,7 +391,7 @@ impl Front {
             match step {
                 Step::Call(calls) => {
                     drop(view);
-                    write_turn = None;
+                    (write_turn, patch_turn) = (None, None);
                     seat.step_aside();
                     self.make_calls(calls, &mut request.to_mut().responses).await;
                     n_calls += 1;

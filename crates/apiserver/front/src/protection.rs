@@ -52,6 +52,10 @@ impl Gates {
         })
     }
 
+    fn is_in_use(&self, name: &str) -> bool {
+        self.open.lock().get(name).is_some_and(|gate| gate.strong_count() > 0)
+    }
+
     pub(crate) async fn wait(&self, name: &str) -> Option<OwnedSemaphorePermit> {
         self.get(name).acquire_owned().await.ok()
     }
@@ -94,6 +98,8 @@ pub(crate) struct Fairness {
     large: Arc<Semaphore>,
     /// Large writes to one object take turns, because each that loses a race has been replicated in vain.
     objects: Gates,
+    /// The objects whose patches keep losing races.
+    contended: Gates,
 }
 
 const BODY_UNIT_BYTES: usize = 64 << 10;
@@ -221,6 +227,7 @@ impl Fairness {
             administrators: share(64 * limits.concurrent_requests, 16 * limits.queued_requests, 4),
             large: Arc::new(Semaphore::new(LARGE_BODIES_MAX)),
             objects: Gates::new(1),
+            contended: Gates::new(1),
         }
     }
 
@@ -278,6 +285,21 @@ impl Fairness {
         Backlog(vec![own, share.lines.get(&identity.user), share.tenant_lines.get(tenant(&identity.user))])
     }
 
+    /// Once a patch has lost races, the patches of its object take turns. Of those in one Raft round, only one can win.
+    pub(crate) async fn patch_turn(
+        &self,
+        identity: &Identity,
+        key: &Key,
+        has_lost: bool,
+    ) -> Result<Option<OwnedSemaphorePermit>, Status> {
+        let name = gate_name(key);
+        if has_lost || self.contended.is_in_use(&name) {
+            queued(identity, self.contended.wait(&name)).await
+        } else {
+            Ok(None)
+        }
+    }
+
     /// Waits until a write of about `n_bytes` may be proposed. The name in `key` is empty for a creation.
     pub(crate) async fn write_turn(&self, identity: &Identity, key: &Key, n_bytes: usize) -> Result<WriteTurn, Status> {
         let n_units = (n_bytes / WRITE_UNIT_BYTES).min(WRITE_UNITS_MAX) as u32;
@@ -286,16 +308,16 @@ impl Fairness {
         }
         let Some(share) = self.share_of(identity) else { return Ok(WriteTurn::default()) };
         let turn = async {
-            let object = if key.name.is_empty() {
-                None
-            } else {
-                self.objects.wait(&format!("{}/{}/{}", key.kind.0, key.namespace, key.name)).await
-            };
+            let object = if key.name.is_empty() { None } else { self.objects.wait(&gate_name(key)).await };
             let bytes = share.writes.get(tenant(&identity.user)).acquire_many_owned(n_units).await.ok();
             WriteTurn { _object: object, _bytes: bytes }
         };
         queued(identity, turn).await
     }
+}
+
+fn gate_name(key: &Key) -> String {
+    format!("{}/{}/{}", key.kind.0, key.namespace, key.name)
 }
 
 /// Whether a request can add to the state. An eviction is a deletion.

@@ -7,5 +7,6 @@ mod costs;
 mod golden;
 mod meter;
 mod one_pass;
+mod patches;
 mod quotas;
 mod samples;
