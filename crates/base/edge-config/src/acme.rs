@@ -2,6 +2,7 @@
 
 use objects::edge as settings;
 use objects::strategy::Objects;
+use objects::views::ConfigMap;
 use objects::{Key, Value, ValueExt, registry};
 use serde::{Deserialize, Serialize};
 
@@ -38,9 +39,9 @@ pub struct Issuer {
 
 impl Issuer {
     pub fn of(objects: &dyn Objects) -> Option<Issuer> {
-        let stored = objects.get(&settings::key())?.value();
-        let [directory, email, roots] =
-            ["acmeDirectory", "acmeEmail", "acmeCA"].map(|key| stored.at("data").text(key).trim().to_string());
+        let stored = objects.get(&settings::key())?.view::<ConfigMap>();
+        let [directory, email, roots] = ["acmeDirectory", "acmeEmail", "acmeCA"]
+            .map(|key| stored.data().get(key).unwrap_or_default().trim().to_string());
         if directory.is_empty() { None } else { Some(Issuer { directory, email, roots }) }
     }
 }
