@@ -1,6 +1,7 @@
 //! The Ingress annotations of other controllers that the built-in proxy does not implement. See also `nginx`.
 
-use objects::{Value, ValueExt};
+use objects::Value;
+use objects::views::Ingress;
 
 /// Parts of the keys of other ingress controllers.
 const FOREIGN: [&str; 17] = [
@@ -67,9 +68,9 @@ const RESTRICTING: [&str; 30] = [
 const HARMLESS: [&str; 5] =
     ["limit-whitelist", "limit-allowlist", "ssl-policy", "referrer-policy", "content-security-policy"];
 
-fn foreign(ingress: &Value) -> impl Iterator<Item = (&str, &str)> {
-    let annotations = ingress.at("metadata.annotations").as_object().into_iter().flatten();
-    let annotations = annotations.map(|(key, value)| (key.as_str(), value.as_str().unwrap_or("").trim()));
+fn foreign(ingress: Ingress<'_>) -> impl Iterator<Item = (&str, &str)> {
+    let annotations = ingress.metadata().annotations().iter();
+    let annotations = annotations.map(|(key, value)| (key, value.trim()));
     annotations.filter(|(key, _)| is_foreign(key))
 }
 
@@ -94,12 +95,13 @@ fn may_restrict(key: &str, value: &str) -> bool {
 
 /// Whether the routes of an Ingress must not be served, because it asks for a restriction that is not applied.
 pub fn is_closed(ingress: &Value) -> bool {
-    foreign(ingress).any(|(key, value)| may_restrict(key, value))
+    foreign(Ingress::of(ingress)).any(|(key, value)| may_restrict(key, value))
 }
 
 /// One sentence for each annotation that is not applied. Those that close the Ingress come first.
 pub fn problems(ingress: &Value) -> Vec<String> {
-    let (closing, ignored): (Vec<_>, Vec<_>) = foreign(ingress).partition(|(key, value)| may_restrict(key, value));
+    let (closing, ignored): (Vec<_>, Vec<_>) =
+        foreign(Ingress::of(ingress)).partition(|(key, value)| may_restrict(key, value));
     let closing = closing.into_iter().map(|(key, _)| {
         format!("the annotation {key} can restrict access and is not supported, so all routes of this Ingress return 503; remove it to serve them without the restriction")
     });
