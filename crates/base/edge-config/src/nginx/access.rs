@@ -7,8 +7,8 @@ use crate::blob::Blob;
 use crate::options::{
     Access, BackendProtocol, BasicAuth, ClientAuth, ExternalAuth, Limits, Options, Roots, Verification,
 };
-use objects::ValueExt;
 use objects::edge::{flag, networks};
+use objects::views::Ingress;
 
 const BURST_MULTIPLIER: u32 = 5;
 /// A check takes about 0.3 s at this cost, and twice as long with each step.
@@ -147,8 +147,8 @@ fn external(reader: &mut Reader) -> Option<ExternalAuth> {
         return None;
     };
     let is_open = |host: &str| host.is_empty() || host.starts_with('*');
-    let has_open_host = reader.ingress.items("spec.rules").iter().any(|rule| is_open(rule.text("host")));
-    if auth.host.is_none() && (has_open_host || !reader.ingress.at("spec.defaultBackend").is_null()) {
+    let has_open_host = Ingress::of(reader.ingress).spec().rules().iter().any(|rule| is_open(rule.host()));
+    if auth.host.is_none() && (has_open_host || Ingress::of(reader.ingress).spec().default_backend().is_set()) {
         // The client would choose the server that authenticates it.
         reader.close("auth-url", "can use $host only if each rule has an exact host and there is no defaultBackend");
     }
