@@ -4,7 +4,8 @@ use super::access::is_affordable;
 use crate::blob::Blob;
 use crate::options::Private;
 use base64::Engine;
-use objects::{Record, Value, ValueExt};
+use objects::Record;
+use objects::views::Secret;
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
@@ -52,12 +53,12 @@ impl Users {
 
 impl Credentials {
     pub(super) fn of(secret: &Record) -> Arc<Credentials> {
-        let decode = |(key, value): (&String, &Value)| {
-            let bytes = base64::engine::general_purpose::STANDARD.decode(value.as_str()?).ok()?;
-            Some((key.clone(), String::from_utf8_lossy(&bytes).into_owned()))
+        let decode = |(key, value): (&str, &str)| {
+            let bytes = base64::engine::general_purpose::STANDARD.decode(value).ok()?;
+            Some((key.into(), String::from_utf8_lossy(&bytes).into_owned()))
         };
         secret.derived(|| {
-            let data = secret.value().at("data").as_object().into_iter().flatten().filter_map(decode).collect();
+            let data = secret.view::<Secret>().data().iter().filter_map(decode).collect();
             let (authorities, identity, users_of_file, users_of_map, problem) = Default::default();
             Credentials { data, authorities, identity, users_of_file, users_of_map, problem }
         })
