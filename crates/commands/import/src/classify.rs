@@ -9,6 +9,10 @@ use crate::requirements::addresses::{Addresses, service_of};
 use crate::target::webhooks;
 use crate::{add_ons, classes, clean, pods};
 use edge_config::nginx::PASSTHROUGH;
+use objects::views::{
+    APIService, Condition, ConditionStatus, CustomResourceDefinition, IngressClass, Object, PersistentVolume,
+    PersistentVolumeClaim, Pod, ReclaimPolicy, ReplicaSet, StatefulSet, StorageClass, VolumeMode,
+};
 use objects::{Value, ValueExt, json, registry};
 use std::collections::BTreeSet;
 
@@ -51,7 +55,8 @@ const ORDER: [&[&str]; 11] = [
 const UNLISTED: usize = 6;
 
 pub(crate) fn group_and_kind(object: &Value) -> (&str, &str) {
-    (object.text("apiVersion").rsplit_once('/').map_or("", |(group, _)| group), object.text("kind"))
+    let object = Object::of(object);
+    (object.api_version().rsplit_once('/').map_or("", |(group, _)| group), object.kind())
 }
 
 pub(crate) fn is_built_in(object: &Value) -> bool {
@@ -60,7 +65,10 @@ pub(crate) fn is_built_in(object: &Value) -> bool {
 }
 
 pub(crate) fn definition_of<'a>(object: &Value, mut all: impl Iterator<Item = &'a Value>) -> Option<&'a Value> {
-    all.find(|one| (one.text("spec.group"), one.text("spec.names.kind")) == group_and_kind(object))
+    all.find(|one| {
+        (CustomResourceDefinition::of(one).spec().group(), CustomResourceDefinition::of(one).spec().names().kind())
+            == group_and_kind(object)
+    })
 }
 
 fn rank(entry: &Entry) -> usize {
@@ -70,16 +78,16 @@ fn rank(entry: &Entry) -> usize {
 
 fn is_regenerated(object: &Value, source: &Inventory) -> bool {
     let (group, kind) = group_and_kind(object);
-    let (namespace, name) = (object.text("metadata.namespace"), object.text("metadata.name"));
-    if !object.at("metadata.deletionTimestamp").is_null() {
+    let (namespace, name) = (APIService::of(object).namespace(), APIService::of(object).name());
+    if APIService::of(object).metadata().deletion_timestamp().is_some() {
         return true;
     }
     if group.contains('.') && !group.ends_with(".k8s.io") {
         return false;
     }
-    let is_controlled = object.items("metadata.ownerReferences").iter().any(|owner| {
-        let is_workload = ["v1", "apps/v1", "batch/v1"].contains(&owner.text("apiVersion"));
-        is_workload && (WORKLOAD_OWNERS.contains(&owner.text("kind")) || owner.text("kind") == "Node")
+    let is_controlled = APIService::of(object).metadata().owner_references().iter().any(|owner| {
+        let is_workload = ["v1", "apps/v1", "batch/v1"].contains(&owner.api_version());
+        is_workload && (WORKLOAD_OWNERS.contains(&owner.kind()) || owner.kind() == "Node")
     });
     let is_api_service = (namespace, name) == ("default", "kubernetes");
     match kind {
@@ -88,7 +96,9 @@ fn is_regenerated(object: &Value, source: &Inventory) -> bool {
         "Service" => is_api_service,
         "Endpoints" => {
             is_api_service
-                || source.get("Service", namespace, name).is_some_and(|one| one.at("spec.selector").is_object())
+                || source
+                    .get("Service", namespace, name)
+                    .is_some_and(|one| ReplicaSet::of(one).spec().selector().is_object())
         }
         "EndpointSlice" => {
             is_api_service
@@ -106,12 +116,12 @@ fn is_regenerated(object: &Value, source: &Inventory) -> bool {
                 ["imagePullSecrets", "automountServiceAccountToken", "metadata.annotations", "metadata.labels"]
                     .iter()
                     .any(|path| !object.at(path).is_null());
-            let was_stored = !object.text("metadata.uid").is_empty();
+            let was_stored = !APIService::of(object).uid().is_empty();
             let is_controller = namespace == "kube-system" && was_stored && is_controller_account(name);
             !has_settings && (name == "default" || is_controller)
         }
         "PriorityClass" => name.starts_with("system-"),
-        "APIService" => object.at("spec.service").is_null(),
+        "APIService" => !APIService::of(object).spec().service().is_set(),
         _ => CLUSTER_STATE.contains(&kind) || object.label("kubernetes.io/bootstrapping") == Some("rbac-defaults"),
     }
 }
@@ -130,24 +140,26 @@ fn is_encrypted(object: &Value) -> bool {
     // An operator decrypts a custom resource.
     is_built_in(object)
         && (object.at("sops").is_object()
-            || (object.text("kind") == "Secret" && values.any(|one| one.as_str().is_some_and(is_ciphertext))))
+            || (Object::of(object).kind() == "Secret" && values.any(|one| one.as_str().is_some_and(is_ciphertext))))
 }
 
 fn has_finished(object: &Value) -> bool {
-    let is_final = |one: &Value| ["Complete", "Failed"].contains(&one.text("type")) && one.text("status") == "True";
+    let is_final =
+        |one: Condition| ["Complete", "Failed"].contains(&one.type_()) && one.status() == ConditionStatus::True;
     match group_and_kind(object) {
-        ("batch", "Job") => object.items("status.conditions").iter().any(is_final),
-        ("", "Pod") => ["Succeeded", "Failed"].contains(&object.text("status.phase")),
+        ("batch", "Job") => Pod::of(object).status().conditions().iter().any(is_final),
+        ("", "Pod") => ["Succeeded", "Failed"].contains(&Pod::of(object).status().phase().as_str()),
         _ => false,
     }
 }
 
 /// Where a volume's data is, such as `/srv/data on node-1`.
 fn location(volume: &Value) -> Option<String> {
-    let path = volume.at("spec.hostPath.path").as_str().or(volume.at("spec.local.path").as_str())?;
-    let terms = volume.items("spec.nodeAffinity.required.nodeSelectorTerms").iter();
-    let mut values = terms.flat_map(|term| term.items("matchExpressions")).flat_map(|one| one.items("values"));
-    Some(format!("{path} on {}", values.next().and_then(Value::as_str).unwrap_or("its node")))
+    let volume = PersistentVolume::of(volume);
+    let path = volume.spec().host_path().path().or(volume.spec().local().path())?;
+    let terms = volume.spec().node_affinity().required().node_selector_terms().iter();
+    let mut values = terms.flat_map(|term| term.match_expressions()).flat_map(|one| one.values());
+    Some(format!("{path} on {}", values.next().unwrap_or("its node")))
 }
 
 /// What a source has besides the objects to import.
@@ -172,7 +184,8 @@ struct Others {
 impl Others {
     /// Also completes `objects` with the classes and namespaces that they imply.
     fn of(objects: &mut Vec<Value>, surroundings: Surroundings) -> Others {
-        let is_known = |one: &Value| is_built_in(one) || ["HelmChartConfig", "TLSOption"].contains(&one.text("kind"));
+        let is_known =
+            |one: &Value| is_built_in(one) || ["HelmChartConfig", "TLSOption"].contains(&Object::of(one).kind());
         let mut source = Inventory::from_iter(objects.iter().cloned().chain(surroundings.objects).filter(is_known));
         let controllers =
             [classes::NGINX, classes::TRAEFIK].map(|name| Controller::find(name, &source, surroundings.is_partial));
@@ -209,11 +222,11 @@ impl Others {
             }
             _ => return None,
         };
-        self.controllers.iter().find(|one| one.name == class.text("spec.controller") && !one.stays)
+        self.controllers.iter().find(|one| one.name == IngressClass::of(class).spec().controller() && !one.stays)
     }
 
     fn translate_class(&self, class: &mut Value) -> Option<&'static str> {
-        if class.text("kind") == "IngressClass" {
+        if StorageClass::of(class).kind() == "IngressClass" {
             self.controller_of(class)?;
         }
         classes::translate(class, self.has_passthrough)
@@ -234,14 +247,15 @@ impl Others {
     /// Whether a PersistentVolume is left out, so that its claim gets a new one.
     fn is_replaced(&self, volume: &Value) -> bool {
         let is_provisioned = volume.annotation("pv.kubernetes.io/provisioned-by").is_some()
-            || (volume.at("spec.csi").is_object() && !volume.text("metadata.uid").is_empty())
-            || objects::volumes::is_built_in(volume.text("spec.csi.driver"));
+            || (PersistentVolume::of(volume).spec().csi().is_object()
+                && !PersistentVolume::of(volume).uid().is_empty())
+            || objects::volumes::is_built_in(PersistentVolume::of(volume).spec().csi().driver());
         is_provisioned && !self.is_external(volume)
     }
 
     fn omission(&self, object: &Value) -> Option<(Category, &'static str)> {
-        let is_k3s_definition = object.text("kind") == "CustomResourceDefinition"
-            && ["k3s.cattle.io", "helm.cattle.io"].contains(&object.text("spec.group"));
+        let is_k3s_definition = CustomResourceDefinition::of(object).kind() == "CustomResourceDefinition"
+            && ["k3s.cattle.io", "helm.cattle.io"].contains(&CustomResourceDefinition::of(object).spec().group());
         if is_regenerated(object, &self.source) || is_k3s_definition {
             Some((Category::Regenerated, "the cluster creates its own"))
         } else if let Some(note) = add_ons::replacement(object) {
@@ -255,7 +269,7 @@ impl Others {
             ))
         } else if has_finished(object) {
             Some((Category::Skipped, "has finished, and would run again"))
-        } else if object.text("kind") == "PersistentVolume" && self.is_replaced(object) {
+        } else if CustomResourceDefinition::of(object).kind() == "PersistentVolume" && self.is_replaced(object) {
             Some((Category::Regenerated, "its claim gets a new volume"))
         } else {
             None
@@ -264,8 +278,9 @@ impl Others {
 
     /// Unbinds a claim whose volume is not imported. Returns where its data stays behind.
     fn follow_claim(&self, claim: &mut Value) -> Option<Location> {
-        let volume = self.source.get("PersistentVolume", "", claim.text("spec.volumeName"));
-        let has_none = !claim.text("metadata.uid").is_empty() && claim.text("spec.volumeName").is_empty();
+        let volume = self.source.get("PersistentVolume", "", PersistentVolumeClaim::of(claim).spec().volume_name());
+        let has_none = !PersistentVolumeClaim::of(claim).uid().is_empty()
+            && PersistentVolumeClaim::of(claim).spec().volume_name().is_empty();
         if has_none || volume.is_some_and(|volume| self.is_external(volume)) {
             return None;
         }
@@ -276,7 +291,10 @@ impl Others {
             }
         }
         let place = volume.and_then(location).unwrap_or_else(|| "the source's volume".into());
-        Some(Location::Claim { place, is_block: claim.text("spec.volumeMode") == "Block" })
+        Some(Location::Claim {
+            place,
+            is_block: PersistentVolumeClaim::of(claim).spec().volume_mode() == VolumeMode::Block,
+        })
     }
 
     /// Lists the data that stays behind. Returns a note.
@@ -285,7 +303,8 @@ impl Others {
             ["kind", "metadata.namespace", "metadata.name"].map(|path| object.text(path).to_string());
         let paths = pods::spec(object).into_iter().flat_map(pods::host_paths);
         report.data_not_copied.extend(paths.map(|path| format!("{kind} {namespace}/{name}: the host path {path}")));
-        let mut claims = self.source.all("PersistentVolumeClaim", &namespace).map(|claim| claim.text("metadata.name"));
+        let mut claims =
+            self.source.all("PersistentVolumeClaim", &namespace).map(|claim| PersistentVolumeClaim::of(claim).name());
         match group_and_kind(object) {
             ("", "PersistentVolumeClaim") => {
                 report.volumes.push(Volume { location: self.follow_claim(object)?, namespace, claim: name });
@@ -298,7 +317,7 @@ impl Others {
                 Some("its storage is not known to be outside the source; provide it on the target's nodes")
             }
             ("apps", "StatefulSet")
-                if !object.items("spec.volumeClaimTemplates").is_empty()
+                if !StatefulSet::of(object).spec().volume_claim_templates().is_empty()
                     && claims.all(|claim| pods::claims_beside(object, claim).is_empty()) =>
             {
                 report.data_not_copied.push(format!("{kind} {namespace}/{name}: the claims of its pods start empty"));
@@ -339,12 +358,13 @@ impl Others {
 
     fn entry(&self, mut object: Value, report: &mut Report) -> Entry {
         if let Some((category, note)) = self.omission(&object) {
-            let is_orphan = category == Category::Regenerated && !["", "Bound"].contains(&object.text("status.phase"));
-            if is_orphan && object.text("kind") == "PersistentVolume" {
+            let is_orphan = category == Category::Regenerated
+                && !["", "Bound"].contains(&PersistentVolume::of(&object).status().phase().as_str());
+            if is_orphan && PersistentVolume::of(&object).kind() == "PersistentVolume" {
                 let place = location(&object).unwrap_or("the source".into());
                 report.data_not_copied.push(format!(
                     "PersistentVolume {} has no claim; its data is in {place}",
-                    object.text("metadata.name")
+                    PersistentVolume::of(&object).name()
                 ));
             }
             let mut entry = Entry::of(object);
@@ -359,8 +379,8 @@ impl Others {
             }
         }
         notes.extend(self.follow_controller(&mut object));
-        if group_and_kind(&object) == ("", "PersistentVolume") && !object.text("metadata.uid").is_empty() {
-            object.set("spec.persistentVolumeReclaimPolicy", "Retain");
+        if group_and_kind(&object) == ("", "PersistentVolume") && !PersistentVolume::of(&object).uid().is_empty() {
+            PersistentVolume::edit(&mut object).spec().persistent_volume_reclaim_policy().set(ReclaimPolicy::Retain);
             notes.push(
                 "names the same storage as in the source, with the policy Retain; stop its pods there first".into(),
             );
@@ -382,13 +402,13 @@ pub(crate) fn namespace(name: &str) -> Option<Value> {
 
 /// The well-known classes and the namespaces that objects name and the source does not define.
 fn implied(objects: &[Value]) -> Vec<Value> {
-    let name = |object: &Value| (object.text("kind").to_string(), object.text("metadata.name").to_string());
-    let mut defined: BTreeSet<(String, String)> = objects.iter().map(name).collect();
+    let name = |object: Object| (object.kind().to_string(), object.name().to_string());
+    let mut defined: BTreeSet<(String, String)> = objects.iter().map(Object::of).map(name).collect();
     let mut implied = Vec::new();
     for object in objects.iter() {
-        let own = namespace(object.text("metadata.namespace"));
+        let own = namespace(Object::of(object).namespace());
         let classes = classes::used_by(object).into_iter().filter_map(|(kind, name)| classes::well_known(kind, name));
-        implied.extend(classes.chain(own).filter(|one| defined.insert(name(one))));
+        implied.extend(classes.chain(own).filter(|one| defined.insert(name(Object::of(one)))));
     }
     implied
 }
@@ -407,7 +427,10 @@ pub(crate) fn all(mut objects: Vec<Value>, surroundings: Surroundings) -> Report
     }
     // An operator's own workloads precede the operator, which would otherwise create them first.
     report.entries.sort_by_cached_key(|entry| {
-        (rank(entry), entry.object.as_ref().is_none_or(|object| object.items("metadata.ownerReferences").is_empty()))
+        (
+            rank(entry),
+            entry.object.as_ref().is_none_or(|object| Object::of(object).metadata().owner_references().is_empty()),
+        )
     });
     webhooks::order(&mut report);
     report

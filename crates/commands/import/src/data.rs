@@ -2,6 +2,7 @@
 
 use crate::inventory::Inventory;
 use crate::report::Report;
+use objects::views::{PersistentVolume, PersistentVolumeClaim};
 use objects::{Value, ValueExt, json};
 use std::path::PathBuf;
 
@@ -73,7 +74,8 @@ pub fn quote(text: &str) -> String {
 pub(crate) fn is_external(volume: &Value, is_inside: impl Fn(&str) -> bool) -> bool {
     let servers = ["spec.nfs.server", "spec.csi.volumeAttributes.server", "spec.csi.volumeAttributes.source"];
     let mut hosts = servers.iter().filter_map(|path| volume.text(path).split('/').find(|part| !part.is_empty()));
-    (volume.at("spec.nfs").is_object() || EXTERNAL_DRIVERS.contains(&volume.text("spec.csi.driver")))
+    (PersistentVolume::of(volume).spec().nfs().is_object()
+        || EXTERNAL_DRIVERS.contains(&PersistentVolume::of(volume).spec().csi().driver()))
         && !hosts.any(is_inside)
 }
 
@@ -147,7 +149,7 @@ pub(crate) fn describe(report: &mut Report, cluster: &Inventory, tools: &Tools) 
             continue;
         }
         let present = cluster.get("PersistentVolumeClaim", &volume.namespace, &volume.claim);
-        let is_bound = present.is_some_and(|claim| !claim.text("spec.volumeName").is_empty());
+        let is_bound = present.is_some_and(|claim| !PersistentVolumeClaim::of(claim).spec().volume_name().is_empty());
         report.data_not_copied.push(volume.line(report.project_namespace.is_some(), is_bound));
         report.copy_commands.extend(volume.command(tools));
     }

@@ -1,6 +1,7 @@
 //! Keeps a workload from starting pods, and releases it again. Pure.
 
 use crate::pods;
+use objects::views::{Object, Pod, Workload};
 use objects::{Value, ValueExt, json};
 
 /// As an annotation, the earlier value of the field that holds the workload. Also a node label and a scheduling gate.
@@ -9,11 +10,12 @@ const STOPPED: &str = "import.balsa.dev/stopped";
 /// The field that holds a workload, and its value then.
 fn holding(object: &Value) -> Option<(&'static str, Value)> {
     let spec = pods::spec(object)?;
-    Some(match object.text("kind") {
+    Some(match Workload::of(object).kind() {
         "Job" | "CronJob" => ("spec.suspend", true.into()),
         "DaemonSet" => ("spec.template.spec.nodeSelector", json!({STOPPED: "true"})),
         "Pod" => {
-            let others = spec.items("schedulingGates").iter().filter(|gate| gate.text("name") != STOPPED).cloned();
+            let others =
+                spec.scheduling_gates().iter().filter(|gate| gate.name() != STOPPED).map(|item| item.to_value());
             ("spec.schedulingGates", others.chain([json!({"name": STOPPED})]).collect())
         }
         _ => ("spec.replicas", 0.into()),
@@ -29,13 +31,13 @@ pub(crate) fn is_held(object: &Value) -> bool {
 pub(crate) fn hold(object: &mut Value) {
     // A pod with a scheduling gate cannot name its node.
     if crate::classify::group_and_kind(object) == ("", "Pod")
-        && let Some(node) = object.remove_at("spec.nodeName").filter(Value::is_string)
+        && let Some(node) = Pod::edit(object).spec().node_name().take().filter(Value::is_string)
     {
-        object.object("spec.nodeSelector").insert(pods::HOSTNAME.into(), node);
+        Pod::edit(object).spec().node_selector().insert(pods::HOSTNAME, node);
     }
     if let Some((field, value)) = holding(object) {
         let earlier = object.at(field).to_string();
-        object.object("metadata.annotations").insert(STOPPED.into(), earlier.into());
+        Pod::edit(object).metadata().annotations().insert(STOPPED, earlier);
         object.set(field, value);
     }
 }
@@ -50,7 +52,7 @@ pub(crate) fn released(object: &Value) -> Option<Value> {
         Value::Null => drop(released.remove_at(field)),
         earlier => released.set(field, earlier),
     }
-    released.object("metadata.annotations").remove(STOPPED);
+    Object::edit(&mut released).metadata().annotations().members_mut().remove(STOPPED);
     Some(released)
 }
 

@@ -1,10 +1,13 @@
 //! Reads the pod of a workload. Pure.
 
 use crate::classify::group_and_kind;
+use objects::Value;
 use objects::needs::NodeTerm;
 use objects::selector::{Labels, Selector};
-use objects::{Value, ValueExt};
-use serde::Deserialize;
+use objects::views::{
+    Container, Entries, Node, NodeSelector, Object, ObjectMeta, Pod, PodPhase, PodSpec, PodTemplateSpec, Service,
+    StatefulSet, Workload,
+};
 use std::path::Path;
 
 pub(crate) const HOSTNAME: &str = "kubernetes.io/hostname";
@@ -15,30 +18,31 @@ const SYSTEM_PATHS: [&str; 7] =
     ["/etc/localtime", "/etc/timezone", "/usr/share/zoneinfo", "/proc", "/sys", "/lib/modules", "/dev/net/tun"];
 
 /// `None` for an object that is no workload.
-pub(crate) fn template(object: &Value) -> Option<&Value> {
+pub(crate) fn template(object: &Value) -> Option<PodTemplateSpec<'_>> {
+    let spec = Workload::of(object).spec();
     match group_and_kind(object) {
-        ("", "Pod") => Some(object),
-        ("batch", "CronJob") => Some(object.at("spec.jobTemplate.spec.template")),
-        ("" | "apps" | "batch", kind) if WORKLOADS.contains(&kind) => Some(object.at("spec.template")),
+        ("", "Pod") => Some(PodTemplateSpec::of(object)),
+        ("batch", "CronJob") => Some(spec.job_template().spec().template()),
+        ("" | "apps" | "batch", kind) if WORKLOADS.contains(&kind) => Some(spec.template()),
         _ => None,
     }
 }
 
-pub(crate) fn spec(object: &Value) -> Option<&Value> {
-    template(object).map(|template| template.at("spec"))
+pub(crate) fn spec(object: &Value) -> Option<PodSpec<'_>> {
+    template(object).map(PodTemplateSpec::spec)
 }
 
-pub(crate) fn containers(spec: &Value) -> impl Iterator<Item = &Value> {
-    spec.items("initContainers").iter().chain(spec.items("containers"))
+pub(crate) fn containers(spec: PodSpec<'_>) -> impl Iterator<Item = Container<'_>> {
+    spec.init_containers().iter().chain(spec.containers())
 }
 
-pub(crate) fn claims(spec: &Value) -> impl Iterator<Item = &str> {
-    spec.items("volumes").iter().filter_map(|volume| volume.at("persistentVolumeClaim.claimName").as_str())
+pub(crate) fn claims(spec: PodSpec<'_>) -> impl Iterator<Item = &str> {
+    spec.volumes().iter().map(|volume| volume.persistent_volume_claim().claim_name()).filter(|name| !name.is_empty())
 }
 
 /// The host paths whose contents differ between hosts.
-pub(crate) fn host_paths(spec: &Value) -> impl Iterator<Item = &str> {
-    let all = spec.items("volumes").iter().filter_map(|volume| volume.at("hostPath.path").as_str());
+pub(crate) fn host_paths(spec: PodSpec<'_>) -> impl Iterator<Item = &str> {
+    let all = spec.volumes().iter().filter_map(|volume| volume.host_path().path());
     all.filter(|path| !SYSTEM_PATHS.iter().any(|system| Path::new(path).starts_with(system)))
 }
 
@@ -46,14 +50,16 @@ pub(crate) fn host_paths(spec: &Value) -> impl Iterator<Item = &str> {
 pub(crate) fn claims_beside(workload: &Value, claim: &str) -> Vec<String> {
     let mut all = Vec::from_iter(spec(workload).into_iter().flat_map(claims).map(String::from));
     if let Some(ordinal) = claim.rsplit('-').next().and_then(|text| text.parse::<u32>().ok()) {
-        let name = |one: &Value| format!("{}-{}-{ordinal}", one.text("metadata.name"), workload.text("metadata.name"));
-        all.extend(workload.items("spec.volumeClaimTemplates").iter().map(name));
+        let set = StatefulSet::of(workload);
+        all.extend(
+            set.spec().volume_claim_templates().iter().map(|one| format!("{}-{}-{ordinal}", one.name(), set.name())),
+        );
     }
     if all.iter().any(|one| one == claim) { all } else { Vec::new() }
 }
 
 pub(crate) fn labels(object: &Value) -> Labels {
-    Labels::deserialize(object.at("metadata.labels")).unwrap_or_default()
+    Object::of(object).metadata().labels().decode().unwrap_or_default()
 }
 
 /// An absent selector selects nothing.
@@ -61,29 +67,31 @@ pub(crate) fn selects(selector: &Value, object: &Value) -> bool {
     Selector::from_object(selector).is_some_and(|selector| selector.matches(&labels(object)))
 }
 
-fn has_labels(object: &Value, wanted: &Value) -> bool {
-    wanted.as_object().into_iter().flatten().all(|(key, value)| object.label(key) == value.as_str())
+fn has_labels(metadata: ObjectMeta, wanted: Entries<&str>) -> bool {
+    wanted.iter().all(|(key, value)| metadata.labels().get(key) == Some(value))
 }
 
 /// Whether the pods of a workload are behind a Service.
 pub(crate) fn serves(workload: &Value, service: &Value) -> bool {
-    let selector = service.at("spec.selector");
-    workload.at("metadata.namespace") == service.at("metadata.namespace")
-        && selector.as_object().is_some_and(|labels| !labels.is_empty())
-        && template(workload).is_some_and(|pod| has_labels(pod, selector))
+    let service = Service::of(service);
+    let selector = service.spec().selector();
+    Object::of(workload).namespace() == service.namespace()
+        && !selector.is_empty()
+        && template(workload).is_some_and(|pod| has_labels(pod.metadata(), selector))
 }
 
-pub(crate) fn matches_terms(required: &Value, node: &Value) -> bool {
-    let terms = required.items("nodeSelectorTerms");
-    terms.is_empty() || terms.iter().any(|term| NodeTerm::of(term).matches(node.text("metadata.name"), &labels(node)))
+pub(crate) fn matches_terms(required: NodeSelector, node: &Value) -> bool {
+    let terms = required.node_selector_terms();
+    terms.is_empty()
+        || terms.iter().any(|term| NodeTerm::of(&term.tree()).matches(Node::of(node).name(), &labels(node)))
 }
 
-pub(crate) fn may_run_on(spec: &Value, node: &Value) -> bool {
-    ["", node.text("metadata.name")].contains(&spec.text("nodeName"))
-        && has_labels(node, spec.at("nodeSelector"))
-        && matches_terms(spec.at("affinity.nodeAffinity.requiredDuringSchedulingIgnoredDuringExecution"), node)
+pub(crate) fn may_run_on(spec: PodSpec, node: &Value) -> bool {
+    ["", Node::of(node).name()].contains(&spec.node_name())
+        && has_labels(Node::of(node).metadata(), spec.node_selector())
+        && matches_terms(spec.affinity().node_affinity().required(), node)
 }
 
 pub(crate) fn has_finished(pod: &Value) -> bool {
-    ["Succeeded", "Failed"].contains(&pod.text("status.phase"))
+    matches!(Pod::of(pod).status().phase(), PodPhase::Succeeded | PodPhase::Failed)
 }

@@ -15,6 +15,7 @@ use credentials::Credentials;
 use objects::edge as settings;
 use objects::kinds::{ingress, ingress_class};
 use objects::strategy::Objects;
+use objects::views::{Ingress, Object};
 use objects::{Key, Map, Value, ValueExt, json, registry};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -71,7 +72,7 @@ struct Reader<'a> {
 
 impl<'a> Reader<'a> {
     fn paths(&self) -> impl Iterator<Item = &'a str> + use<'a> {
-        self.ingress.items("spec.rules").iter().flat_map(|rule| rule.items("http.paths")).map(|path| path.text("path"))
+        Ingress::of(self.ingress).spec().rules().iter().flat_map(|rule| rule.http().paths()).map(|path| path.path())
     }
 
     fn text(&mut self, name: &str) -> Option<String> {
@@ -80,10 +81,8 @@ impl<'a> Reader<'a> {
 
     /// Replaces `$namespace` and `$ingress_name` in the annotations that can have variables.
     fn replace_constants(&mut self) {
-        let constants = [
-            ("namespace", self.ingress.text("metadata.namespace")),
-            ("ingress_name", self.ingress.text("metadata.name")),
-        ];
+        let constants =
+            [("namespace", Ingress::of(self.ingress).namespace()), ("ingress_name", Ingress::of(self.ingress).name())];
         for name in WITH_VARIABLES {
             if let Some(text) = self.unread.get_mut(name) {
                 *text = crate::template::with_constants(text, &constants);
@@ -130,7 +129,7 @@ impl<'a> Reader<'a> {
             self.close(name, "is required");
             return None;
         };
-        let own = self.ingress.text("metadata.namespace");
+        let own = Ingress::of(self.ingress).namespace();
         let (namespace, secret) = reference.split_once('/').unwrap_or((own, &reference));
         if namespace != own {
             self.close(name, "must name a Secret in the namespace of the Ingress");
@@ -171,14 +170,14 @@ fn header_value(text: &str) -> Result<String, String> {
     http::HeaderValue::try_from(text).map(|_| text.into()).map_err(|_| "must not have control characters".into())
 }
 
-fn annotations(object: &Value) -> impl Iterator<Item = (&String, &Value)> {
-    object.at("metadata.annotations").as_object().into_iter().flatten()
+fn annotations(object: Object<'_>) -> impl Iterator<Item = (&str, &str)> {
+    object.metadata().annotations().iter()
 }
 
 fn nginx_annotations(object: &Value) -> impl Iterator<Item = (String, String)> {
-    annotations(object).filter_map(|(key, value)| {
-        let name = if OWN.contains(&key.as_str()) { key } else { key.strip_prefix(PREFIX)? };
-        let text = value.as_str()?.trim();
+    annotations(Object::of(object)).filter_map(|(key, value)| {
+        let name = if OWN.contains(&key) { key } else { key.strip_prefix(PREFIX)? };
+        let text = value.trim();
         let current = RENAMED.iter().find(|(former, _)| *former == name).map(|(_, current)| *current);
         if current.is_some_and(|current| {
             object.annotation(&format!("{PREFIX}{current}")).is_some_and(|text| !text.is_empty())
@@ -200,7 +199,7 @@ pub fn read(ingress: &Value, objects: &dyn Objects) -> Reading {
     let unread: BTreeMap<String, String> = nginx_annotations(&class).chain(nginx_annotations(ingress)).collect();
     let mut reader = Reader { unread, ingress, objects, reading: Reading::default() };
     if !reader.unread.is_empty() {
-        let has_nginx_paths = annotations(&class).any(|(key, _)| key.starts_with(PREFIX));
+        let has_nginx_paths = annotations(Object::of(&class)).any(|(key, _)| key.starts_with(PREFIX));
         let mut options = Options { has_nginx_paths, ..Options::default() };
         reader.replace_constants();
         routing::read(&mut reader, &mut options);
@@ -209,8 +208,8 @@ pub fn read(ingress: &Value, objects: &dyn Objects) -> Reading {
         reader.reading.options = Some(options);
     }
     let Reader { unread, mut reading, .. } = reader;
-    let others = annotations(ingress).filter(|(key, _)| !key.starts_with(PREFIX) && !OWN.contains(&key.as_str()));
-    let mut rest: Map<String, Value> = others.map(|(key, value)| (key.clone(), value.clone())).collect();
+    let others = annotations(Object::of(ingress)).filter(|(key, _)| !key.starts_with(PREFIX) && !OWN.contains(key));
+    let mut rest: Map<String, Value> = others.map(|(key, value)| (key.into(), value.into())).collect();
     rest.extend(unread.into_iter().map(|(name, value)| (key_of(&name), value.into())));
     let rest = json!({"metadata": {"annotations": rest}});
     reading.is_closed |= foreign::is_closed(&rest);
@@ -229,7 +228,7 @@ fn unapplied(ingress: &Value) -> Reading {
 
 fn check_paths(reader: &mut Reader, options: &Options) {
     let (size, _) = super::blob::by_reference(|| serde_json::to_vec(options).map_or(0, |json| json.len()));
-    if size.saturating_mul(ingress::backends(reader.ingress).count()) > EXPANDED_BYTES_MAX {
+    if size.saturating_mul(ingress::backends(Ingress::of(reader.ingress)).count()) > EXPANDED_BYTES_MAX {
         reader.reading.is_closed = true;
         let why = "the annotations are too large for this many paths, so all routes return 503";
         return reader.reading.problems.push(format!("{why}; split the Ingress"));

@@ -7,6 +7,7 @@ use super::{age, net, or_none};
 use crate::registry::{self, BASE, Kind, TEXT, column};
 use crate::strategy::{Objects, Strategy, Tier};
 use crate::validate::{self, NameRule};
+use crate::views::{Ingress, IngressBackend};
 use crate::{FieldErrors, Status, Timestamp, Value, ValueExt, json, schema};
 use k8s_openapi::api::networking::v1;
 use stdx::Rng;
@@ -36,7 +37,7 @@ pub const KIND: Kind = Kind {
         column("Age", TEXT),
     ],
     row,
-    default: |ingress| ingress.default_to("status.loadBalancer", json!({})),
+    default: |ingress| Ingress::edit(ingress).status().load_balancer().set_default(json!({})),
     validate,
     validate_status: |new, _, errors| net::load_balancer_status(new, errors),
     generation_of: &["spec"],
@@ -55,9 +56,9 @@ pub fn timeout_seconds(ingress: &Value) -> u32 {
 }
 
 /// Every backend of an Ingress, the default one included.
-pub fn backends(ingress: &Value) -> impl Iterator<Item = &Value> {
-    let paths = ingress.items("spec.rules").iter().flat_map(|rule| rule.items("http.paths"));
-    paths.map(|path| path.at("backend")).chain([ingress.at("spec.defaultBackend")]).filter(|backend| !backend.is_null())
+pub fn backends(ingress: Ingress<'_>) -> impl Iterator<Item = IngressBackend<'_>> {
+    let paths = ingress.spec().rules().iter().flat_map(|rule| rule.http().paths());
+    paths.map(|path| path.backend()).chain([ingress.spec().default_backend()]).filter(|backend| backend.is_set())
 }
 
 /// A new Ingress without a class gets the default class.
@@ -65,17 +66,17 @@ fn admit(ingress: &mut Value, old: Option<&Value>, objects: &dyn Objects, _: &mu
     if old.is_some() {
         return Ok(());
     }
-    match (ingress.at("spec.ingressClassName").as_str(), ingress.annotation(CLASS_ANNOTATION)) {
+    match (Ingress::of(ingress).spec().ingress_class_name(), ingress.annotation(CLASS_ANNOTATION)) {
         (None, None) => {
             if let Some(class) = ingress_class::default_class(objects) {
-                ingress.set("spec.ingressClassName", class);
+                Ingress::edit(ingress).spec().ingress_class_name().set(class);
             }
         }
         (Some(field), Some(annotation)) if field != annotation => {
             let mut errors = FieldErrors::default();
             let why = "must match `ingressClassName` when both are specified";
             errors.invalid(format!("annotations.{CLASS_ANNOTATION}"), &json!(annotation), why);
-            return Err(Status::invalid(&KIND, ingress.text("metadata.name"), errors));
+            return Err(Status::invalid(&KIND, Ingress::of(ingress).name(), errors));
         }
         _ => {}
     }
@@ -180,13 +181,13 @@ fn backend(backend: &Value, base: &str, errors: &mut FieldErrors) {
 }
 
 fn row(ingress: &Value, now: Timestamp) -> Vec<Value> {
-    let hosts = ingress.items("spec.rules").iter().map(|rule| rule.text("host").to_string());
+    let hosts = Ingress::of(ingress).spec().rules().iter().map(|rule| rule.host().to_string());
     let hosts: Vec<String> = hosts.filter(|host| !host.is_empty()).collect();
     vec![
-        or_none(ingress.text("spec.ingressClassName")),
+        or_none(Ingress::of(ingress).spec().ingress_class_name().unwrap_or_default()),
         net::abbreviated(&hosts, "*"),
         net::load_balancer_addresses(ingress).join(",").into(),
-        if ingress.items("spec.tls").is_empty() { "80" } else { "80, 443" }.into(),
+        if Ingress::of(ingress).spec().tls().is_empty() { "80" } else { "80, 443" }.into(),
         age(ingress, now),
     ]
 }

@@ -32,6 +32,7 @@ use fields::{Fields, is_true};
 use objects::compose::{Condition, WorkloadKind};
 use objects::features::Feature;
 use objects::kinds::net::texts;
+use objects::views::{Deployment, MetricSource, MetricTarget, Object};
 use objects::{Value, ValueExt, json};
 use service::Translated;
 use std::collections::{BTreeMap, BTreeSet};
@@ -132,7 +133,7 @@ fn enabled_services(model: &Model, options: &Options, skipped: &mut Vec<Entry>) 
                 if mode == "ro" {
                     mount.set("read_only", true);
                 }
-                if mounts.iter().all(|own| own.at("target") != mount.at("target")) {
+                if mounts.iter().all(|own| MetricSource::of(own).target() != MetricTarget::of(mount.at("target"))) {
                     mounts.push(mount);
                 }
             }
@@ -234,9 +235,9 @@ impl Project<'_> {
         }
         objects.extend(translated.iter().flat_map(|one| one.parts.objects.clone()));
         let mut seen = BTreeSet::new();
-        objects.retain(|one| seen.insert((one.text("kind").to_string(), one.text("metadata.name").to_string())));
+        objects.retain(|one| seen.insert((Object::of(one).kind().to_string(), Object::of(one).name().to_string())));
         let entry = |mut object: Value| {
-            object.set("metadata.namespace", namespace);
+            Object::edit(&mut object).metadata().namespace().set(namespace);
             Entry { category: Category::Translated, ..Entry::of(object) }
         };
         if !translated.is_empty() {
@@ -245,8 +246,8 @@ impl Project<'_> {
         }
         report.entries.extend(objects.into_iter().map(entry));
         for Translated { workload, mut parts, .. } in translated {
-            let spec = workload.at("spec.template.spec");
-            let node = spec.at("nodeSelector").get(pods::HOSTNAME).and_then(Value::as_str).unwrap_or("the pod's node");
+            let spec = Deployment::of(&workload).spec().template().spec();
+            let node = spec.node_selector().get(pods::HOSTNAME).unwrap_or("the pod's node");
             let line =
                 |path: &str| format!("Service {}: the host path {path} is that of {node}; copy it there", parts.name);
             report.data_not_copied.extend(pods::host_paths(spec).map(line));

@@ -7,6 +7,7 @@ use super::service::Parts;
 use super::{Project, container};
 use anyhow::{Context, Result, bail, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine};
+use objects::views::{Volume, VolumeMount};
 use objects::{Map, Value, ValueExt, json};
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -52,7 +53,7 @@ impl<'a> Mounts<'a> {
         });
         let name = earlier.map_or_else(|| format!("volume-{}", self.volumes.len()), |one| one.text("name").into());
         if earlier.is_none() {
-            volume.set("name", name.as_str());
+            Volume::edit(&mut volume).name().set(name.as_str());
             self.volumes.push(volume);
         }
         self.mounts.push_mut(json!({"name": name, "mountPath": target, "readOnly": is_read_only}))
@@ -81,13 +82,13 @@ impl<'a> Mounts<'a> {
     }
 
     fn add_file(&mut self, file: Copied, target: &str) {
-        self.add_files(&[Copied { path: "file".into(), ..file }], target).set("subPath", "file");
+        VolumeMount::edit(self.add_files(&[Copied { path: "file".into(), ..file }], target)).sub_path().set("file");
     }
 
     fn host_path(&mut self, (source, target): (&str, &str), is_read_only: bool, options: &mut Fields) {
         let mut volume = json!({"hostPath": {"path": source}});
         if !options.flag_or("create_host_path", true) && Path::new(source).is_dir() {
-            volume.set("hostPath.type", "Directory");
+            Volume::edit(&mut volume).host_path().type_().set("Directory");
         }
         let is_privileged = self.parts.is_privileged;
         let mount = self.add(volume, target, is_read_only);
@@ -125,7 +126,7 @@ impl<'a> Mounts<'a> {
     fn tmpfs(&mut self, target: &str, size: Option<&str>) -> Result<()> {
         let mut volume = json!({"emptyDir": {"medium": "Memory"}});
         if let Some(size) = size {
-            volume.set("emptyDir.sizeLimit", container::bytes(size)?);
+            Volume::edit(&mut volume).empty_dir().size_limit().set(container::bytes(size)?);
         }
         self.add(volume, target, false);
         self.parts.notes.push(format!("the tmpfs at {target} keeps its files when the container restarts"));

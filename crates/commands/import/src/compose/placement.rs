@@ -5,6 +5,7 @@ use super::{NAME, Options, earlier_workload};
 use crate::inventory::Inventory;
 use crate::pods;
 use objects::storage::SELECTED_NODE;
+use objects::views::{Deployment, Node, Pod, PodSpec, Workload};
 use objects::{Value, ValueExt, json};
 use std::collections::BTreeSet;
 
@@ -24,15 +25,15 @@ struct Group<'a> {
 }
 
 pub(super) fn data_of(spec: &Value) -> BTreeSet<Data> {
-    let claims = pods::claims(spec).map(|claim| Data::Claim(claim.into()));
-    claims.chain(pods::host_paths(spec).map(|_| Data::Host)).collect()
+    let claims = pods::claims(PodSpec::of(spec)).map(|claim| Data::Claim(claim.into()));
+    claims.chain(pods::host_paths(PodSpec::of(spec)).map(|_| Data::Host)).collect()
 }
 
 fn groups(services: &mut [Translated]) -> Vec<Group<'_>> {
     let mut groups: Vec<Group> = Vec::new();
     for service in services {
-        let data = data_of(service.workload.at("spec.template.spec"));
-        if service.workload.text("kind") == "DaemonSet" {
+        let data = data_of(&Deployment::of(&service.workload).spec().template().spec().tree());
+        if Deployment::of(&service.workload).kind() == "DaemonSet" {
             if data.iter().any(|one| *one != Data::Host) {
                 service
                     .parts
@@ -53,15 +54,15 @@ fn groups(services: &mut [Translated]) -> Vec<Group<'_>> {
 
 /// The nodes that have a service's data since an earlier import.
 fn present_nodes(service: &Translated, namespace: &str, cluster: &Inventory) -> BTreeSet<String> {
-    let claims = pods::claims(service.workload.at("spec.template.spec"));
+    let claims = pods::claims(Deployment::of(&service.workload).spec().template().spec());
     let claims = claims.filter_map(|claim| cluster.get("PersistentVolumeClaim", namespace, claim));
     let mut nodes = BTreeSet::from_iter(claims.filter_map(|claim| claim.annotation(SELECTED_NODE)));
     let earlier = earlier_workload(cluster, namespace, &service.parts.name).map(|one| one.at("spec.template.spec"));
     if let Some(spec) = earlier.filter(|spec| nodes.is_empty() && !data_of(spec).is_empty()) {
         let own = cluster.all("Pod", namespace).filter(|pod| pod.label(NAME) == Some(&service.parts.name));
-        match spec.at("nodeSelector").get(HOSTNAME).and_then(Value::as_str) {
+        match PodSpec::of(spec).node_selector().get(HOSTNAME) {
             Some(node) => _ = nodes.insert(node),
-            None => nodes.extend(own.filter_map(|pod| pod.at("spec.nodeName").as_str())),
+            None => nodes.extend(own.filter_map(|pod| Pod::of(pod).spec().member("nodeName").as_str())),
         }
     }
     nodes.into_iter().map(String::from).collect()
@@ -69,20 +70,22 @@ fn present_nodes(service: &Translated, namespace: &str, cluster: &Inventory) -> 
 
 /// This host if it is a node, because it has the host paths. Otherwise, the node with the most memory.
 fn new_node(group: &Group, cluster: &Inventory, options: &Options) -> Option<String> {
-    let fits = |node: &&Value| {
-        objects::kinds::node::condition(node, "Ready") == "True"
-            && node.at("spec.unschedulable") != true
-            && node.items("spec.taints").iter().all(|taint| taint.text("effect") == "PreferNoSchedule")
-            && group.services.iter().all(|service| pods::may_run_on(service.workload.at("spec.template.spec"), node))
+    let fits = |node: &Node| {
+        objects::kinds::node::condition(&node.tree(), "Ready") == "True"
+            && !node.spec().unschedulable()
+            && node.spec().taints().iter().all(|taint| taint.effect() == "PreferNoSchedule")
+            && group.services.iter().all(|service| {
+                pods::may_run_on(Deployment::of(&service.workload).spec().template().spec(), &node.tree())
+            })
     };
-    let rank = |node: &&Value| {
-        let memory = objects::storage::bytes(node.at("status.allocatable.memory"));
-        std::cmp::Reverse((node.text("metadata.name") == options.host_name, memory))
+    let rank = |node: &Node| {
+        let memory = objects::storage::bytes(&node.status().allocatable().member("memory").tree());
+        std::cmp::Reverse((node.name() == options.host_name, memory))
     };
     options
         .node
         .clone()
-        .or_else(|| Some(cluster.all("Node", "").filter(fits).min_by_key(rank)?.text("metadata.name").into()))
+        .or_else(|| Some(cluster.all("Node", "").map(Node::of).filter(fits).min_by_key(rank)?.name().into()))
 }
 
 /// Whether a user who cannot read the nodes has placed the group before. Its claims keep it on their node, and naming that
@@ -91,7 +94,9 @@ fn keeps_affinity(group: &Group, namespace: &str, cluster: &Inventory) -> bool {
     let mut earlier = group.services.iter().map(|one| earlier_workload(cluster, namespace, &one.parts.name));
     cluster.all("Node", "").next().is_none()
         && !group.data.contains(&Data::Host)
-        && earlier.all(|one| one.is_some_and(|one| one.at("spec.template.spec.affinity.podAffinity").is_object()))
+        && earlier.all(|one| {
+            one.is_some_and(|one| Workload::of(one).spec().template().spec().affinity().pod_affinity().is_object())
+        })
 }
 
 pub(super) fn place(services: &mut [Translated], namespace: &str, cluster: &Inventory, options: &Options) {
@@ -125,7 +130,7 @@ pub(super) fn place(services: &mut [Translated], namespace: &str, cluster: &Inve
             }
             parts.notes.push(format!("it runs only on the node {node}, with its data"));
             let host_name = cluster.get("Node", "", &node).and_then(|node| node.label(HOSTNAME)).unwrap_or(&node);
-            workload.object("spec.template.spec.nodeSelector").insert(HOSTNAME.into(), host_name.into());
+            Deployment::edit(workload).spec().template().spec().node_selector().insert(HOSTNAME, host_name);
         }
     }
 }

@@ -8,6 +8,9 @@ use crate::inventory::Inventory;
 use crate::report::Report;
 use anyhow::Result;
 use objects::compose::{Condition, DEPENDS_ON, Dependency, WorkloadKind};
+use objects::views::{
+    Container, Deployment, Object, PodSpec, PodTemplateSpec, Secret, Service, ServicePort, ServiceType,
+};
 use objects::{Value, ValueExt, json};
 use oci::Digest;
 use std::collections::{BTreeMap, BTreeSet};
@@ -75,30 +78,29 @@ fn mark_servers(model: &mut Model, routes: &[Route], cluster: &Inventory) {
 }
 
 /// Whether two versions of a pod must not run at once.
-pub(crate) fn is_exclusive(spec: &Value) -> bool {
-    let mounts = crate::pods::containers(spec).flat_map(|container| container.items("volumeMounts"));
-    let written =
-        BTreeSet::from_iter(mounts.filter(|mount| mount.at("readOnly") != true).map(|mount| mount.text("name")));
-    let volumes = Vec::from_iter(spec.items("volumes").iter().filter(|volume| written.contains(volume.text("name"))));
-    spec.at("hostNetwork") == true || !super::placement::data_of(&json!({"volumes": volumes})).is_empty()
+pub(crate) fn is_exclusive(spec: PodSpec) -> bool {
+    let mounts = crate::pods::containers(spec).flat_map(|container| container.volume_mounts());
+    let written = BTreeSet::from_iter(mounts.filter(|mount| !mount.read_only()).map(|mount| mount.name()));
+    let volumes = Vec::from_iter(spec.volumes().iter().filter(|volume| written.contains(volume.name())));
+    spec.host_network() || !super::placement::data_of(&json!({"volumes": volumes})).is_empty()
 }
 
 fn take_dependencies(template: &mut Value) -> Vec<Dependency> {
-    template.remove_at("spec.schedulingGates");
-    template.object("metadata.labels").remove(DEPENDS_ON);
-    let listed = template.object("metadata.annotations").remove(DEPENDS_ON);
+    PodTemplateSpec::edit(template).spec().scheduling_gates().remove();
+    PodTemplateSpec::edit(template).metadata().labels().members_mut().remove(DEPENDS_ON);
+    let listed = PodTemplateSpec::edit(template).metadata().annotations().members_mut().remove(DEPENDS_ON);
     listed.and_then(|listed| serde_json::from_str(listed.as_str()?).ok()).unwrap_or_default()
 }
 
 /// Names each Secret after its content, so that an old version keeps its own environment and files.
 fn version_secrets(service: &mut Translated, container: &mut Value) {
-    for secret in service.parts.objects.iter_mut().filter(|object| object.text("kind") == "Secret") {
-        let name = json!(format!("{}-{}", secret.text("metadata.name"), short_digest(secret.at("data"))));
+    for secret in service.parts.objects.iter_mut().filter(|object| Object::of(object).kind() == "Secret") {
+        let name = json!(format!("{}-{}", Secret::of(secret).name(), short_digest(&Secret::of(secret).data().tree())));
         let volumes = service.workload.pointer_mut("/spec/template/spec/volumes").and_then(Value::as_array_mut);
         let mounted = volumes.into_iter().flatten().filter_map(|volume| volume.pointer_mut("/secret/secretName"));
         let references = mounted.chain(container.pointer_mut("/envFrom/0/secretRef/name"));
-        references.filter(|old| **old == *secret.at("metadata.name")).for_each(|old| *old = name.clone());
-        secret.set("metadata.name", name);
+        references.filter(|old| **old == *Secret::of(secret).name()).for_each(|old| *old = name.clone());
+        Secret::edit(secret).metadata().name().set(name);
     }
 }
 
@@ -111,15 +113,17 @@ fn name_ports(service: &mut Translated, container: &mut Value, routes: &[Route],
         named.push(json!({"name": name, "containerPort": port}));
         routed.push(json!({"name": name, "port": number, "targetPort": name}));
     }
-    let has_numbers =
-        present.is_some_and(|old| old.items("spec.ports").iter().any(|port| port.at("targetPort").is_number()));
-    let published = service.parts.objects.iter_mut().find(|object| object.text("spec.type") == "LoadBalancer");
+    let has_numbers = present
+        .is_some_and(|old| Service::of(old).spec().ports().iter().any(|port| port.target_port().as_i64().is_some()));
+    let published =
+        service.parts.objects.iter_mut().find(|object| Service::of(object).spec().type_() == ServiceType::LoadBalancer);
     if let (Some(Value::Array(ports)), false) =
         (published.and_then(|object| object.pointer_mut("/spec/ports")), has_numbers)
     {
         for port in ports {
-            named.push(json!({"name": port.at("name"), "containerPort": port.at("targetPort"), "protocol": port.at("protocol")}));
-            port.set("targetPort", port.at("name").clone());
+            named.push(json!({"name": ServicePort::of(port).name(), "containerPort": ServicePort::of(port).target_port(), "protocol": ServicePort::of(port).member("protocol")}));
+            let target_port = Value::from(ServicePort::of(port).name());
+            ServicePort::edit(port).target_port().set(target_port);
         }
     }
     if let Some((name, _)) = backends.keys().next() {
@@ -130,37 +134,36 @@ fn name_ports(service: &mut Translated, container: &mut Value, routes: &[Route],
             json!({"selector": {NAME: service.parts.name}, "ports": routed}),
         ));
     }
-    container.set("ports", named);
+    Container::edit(container).ports().set(named);
 }
 
 /// The old Services and Ingresses stay until every workload is ready, and must reach the new pods meanwhile.
-fn keep_port_names(container: &mut Value, earlier: &Value) {
-    let mut ports = container.items("ports").to_vec();
-    let names = BTreeSet::from_iter(container.items("ports").iter().map(|port| port.text("name")).chain([""]));
-    let old = earlier.items("spec.template.spec.containers").iter().take(1).flat_map(|one| one.items("ports"));
-    ports.extend(old.filter(|port| !names.contains(port.text("name"))).cloned());
-    container.set("ports", ports);
+fn keep_port_names(container: &mut Value, earlier: Deployment) {
+    let mut ports = Container::of(container).ports().to_vec();
+    let names = BTreeSet::from_iter(Container::of(container).ports().iter().map(|port| port.name()).chain([""]));
+    let old = earlier.spec().template().spec().containers().iter().take(1).flat_map(|one| one.ports());
+    ports.extend(old.filter(|port| !names.contains(port.name())).map(|item| item.to_value()));
+    Container::edit(container).ports().set(ports);
 }
 
 fn set_strategy(service: &mut Translated, container: &mut Value, port: Option<u16>) {
     let workload = &mut service.workload;
-    if container.at("readinessProbe").is_null() {
+    if !Container::of(container).readiness_probe().is_set() {
         match port {
-            Some(port) => container.set(
-                "startupProbe",
-                json!({"tcpSocket": {"port": port}, "periodSeconds": 1, "failureThreshold": i32::MAX}),
-            ),
-            None => workload.set("spec.minReadySeconds", UNPROBED_SECONDS),
+            Some(port) => Container::edit(container)
+                .startup_probe()
+                .set(json!({"tcpSocket": {"port": port}, "periodSeconds": 1, "failureThreshold": i32::MAX})),
+            None => Deployment::edit(workload).spec().min_ready_seconds().set(UNPROBED_SECONDS),
         }
     }
-    if !is_exclusive(workload.at("spec.template.spec")) {
+    if !is_exclusive(Deployment::of(workload).spec().template().spec()) {
         let field = if service.kind == WorkloadKind::DaemonSet { "spec.updateStrategy" } else { "spec.strategy" };
         workload
             .set(field, json!({"type": "RollingUpdate", "rollingUpdate": {"maxUnavailable": 0, "maxSurge": "25%"}}));
-        workload.remove_at("spec.template.spec.affinity.podAntiAffinity");
-        if container.at("lifecycle.preStop").is_null() {
+        Deployment::edit(workload).spec().template().spec().affinity().pod_anti_affinity().remove();
+        if !Container::of(container).lifecycle().pre_stop().is_set() {
             const GRACE: &str = "spec.template.spec.terminationGracePeriodSeconds";
-            container.set("lifecycle.preStop.sleep.seconds", DRAIN_SECONDS);
+            Container::edit(container).lifecycle().pre_stop().sleep().seconds().set(DRAIN_SECONDS);
             workload.set(GRACE, workload.at(GRACE).as_u64().unwrap_or(10).saturating_add(DRAIN_SECONDS.into()));
         }
     }
@@ -175,19 +178,20 @@ fn main_port(definition: &Value, model: &Model) -> Option<u16> {
 
 fn adjust(service: &mut Translated, model: &Model, routes: &[Route], cluster: &Inventory) {
     let definition = model.document.at("services").get(&service.parts.service).unwrap_or(&Value::Null);
-    let mut container = service.workload.items("spec.template.spec.containers").first().cloned().unwrap_or_default();
+    let mut container =
+        Deployment::of(&service.workload).spec().template().spec().containers().first().unwrap_or_default().to_value();
     version_secrets(service, &mut container);
     let published = cluster.get("Service", &model.namespace, &format!("{}-published", service.parts.name));
     name_ports(service, &mut container, routes, published);
     if let Some(earlier) = earlier_workload(cluster, &model.namespace, &service.parts.name) {
-        keep_port_names(&mut container, earlier);
+        keep_port_names(&mut container, Deployment::of(earlier));
     }
     if service.kind != WorkloadKind::Job {
         let routed = routed_ports(routes, &service.parts.service).pop_first();
         set_strategy(service, &mut container, routed.or(main_port(definition, model)));
     }
     let workload = &mut service.workload;
-    workload.set("spec.template.spec.containers", vec![container]);
+    Deployment::edit(workload).spec().template().spec().containers().set(vec![container]);
     if let Some(architectures) = definition.get(ARCHITECTURES) {
         let term =
             json!({"matchExpressions": [{"key": "kubernetes.io/arch", "operator": "In", "values": architectures}]});
@@ -196,15 +200,15 @@ fn adjust(service: &mut Translated, model: &Model, routes: &[Route], cluster: &I
     }
     // A Dockerfile cannot state the replicas, so `kubectl scale` lasts.
     if model.files.is_empty() {
-        workload.remove_at("spec.replicas");
+        Deployment::edit(workload).spec().replicas().remove();
         if is_unpublished(model, routes, cluster) {
-            workload.object("metadata.annotations").insert(UNPUBLISHED.into(), "true".into());
+            Deployment::edit(workload).metadata().annotations().insert(UNPUBLISHED, "true");
         }
     }
-    let version = short_digest(workload.at("spec.template"));
-    workload.object("spec.template.metadata.annotations").insert(VERSION.into(), version.into());
+    let version = short_digest(&Deployment::of(workload).spec().template().tree());
+    Deployment::edit(workload).spec().template().metadata().annotations().insert(VERSION, version);
     for object in service.parts.objects.iter_mut().chain([workload]) {
-        object.object("metadata.annotations").insert(SERVICE.into(), service.parts.service.as_str().into());
+        Object::edit(object).metadata().annotations().insert(SERVICE, service.parts.service.as_str());
     }
 }
 

@@ -8,7 +8,7 @@ use anyhow::{Context, Result, bail, ensure};
 use cli_support::rest::{self, JSON, Rest};
 use objects::compose::{COPY_IMAGE, CopyCommand};
 use objects::storage::SELECTED_NODE;
-use objects::views::Pod;
+use objects::views::{Container, LimitRange, Object, PersistentVolumeClaim, Pod, PodSpec, VolumeMode};
 use objects::{Value, ValueExt, json};
 use std::collections::BTreeSet;
 
@@ -24,13 +24,14 @@ pub(super) struct Placeholder {
 }
 
 pub(crate) fn is_placeholder(pod: &Value) -> bool {
-    pod.items("spec.containers").iter().any(|container| container.text("image") == COPY_IMAGE)
+    Pod::of(pod).spec().containers().iter().any(|container| container.image() == COPY_IMAGE)
 }
 
 /// No container of the pod can start, as after a failed copy.
 fn is_blocked(pod: &Value) -> bool {
-    let statuses = pod.items("status.initContainerStatuses").iter().chain(pod.items("status.containerStatuses"));
-    let reasons = Vec::from_iter(statuses.map(|status| status.text("state.waiting.reason")));
+    let pod = Pod::of(pod);
+    let statuses = pod.status().init_container_statuses().iter().chain(pod.status().container_statuses());
+    let reasons = Vec::from_iter(statuses.map(|status| status.state().waiting().reason()));
     reasons.contains(&"CreateContainerConfigError") && !reasons.contains(&"")
 }
 
@@ -38,7 +39,11 @@ fn is_blocked(pod: &Value) -> bool {
 fn place(spec: &mut Value, (namespace, claim): (&str, &str), cluster: &Inventory) {
     let workloads = cluster.of_kinds(&pods::WORKLOADS).filter(|one| {
         !is_placeholder(one)
-            && one.items("metadata.ownerReferences").iter().all(|owner| !pods::WORKLOADS.contains(&owner.text("kind")))
+            && Object::of(one)
+                .metadata()
+                .owner_references()
+                .iter()
+                .all(|owner| !pods::WORKLOADS.contains(&owner.kind()))
     });
     let workloads = Vec::from_iter(workloads.map(|one| hold::released(one).unwrap_or_else(|| one.clone())));
     let (mut pending, mut related) = (vec![claim.to_string()], BTreeSet::from([claim.to_string()]));
@@ -46,25 +51,28 @@ fn place(spec: &mut Value, (namespace, claim): (&str, &str), cluster: &Inventory
         for workload in &workloads {
             let beside = pods::claims_beside(workload, &name);
             let (Some(own), false) = (pods::spec(workload), beside.is_empty()) else { continue };
-            for field in ["nodeSelector", "affinity.nodeAffinity", "tolerations"]
-                .into_iter()
-                .filter(|field| !own.at(field).is_null())
-            {
-                spec.default_to(field, own.at(field).clone());
+            let placement = [
+                ("nodeSelector", *own.node_selector()),
+                ("affinity.nodeAffinity", *own.affinity().node_affinity()),
+                ("tolerations", *own.tolerations()),
+            ];
+            for (field, value) in placement.into_iter().filter(|(_, value)| value.is_set()) {
+                spec.default_to(field, value.to_value());
             }
             pending.extend(beside.into_iter().filter(|other| related.insert(other.clone())));
         }
     }
     if let Some(node) = related.iter().find_map(|name| cluster.get(CLAIM, namespace, name)?.annotation(SELECTED_NODE)) {
         let term = json!({"matchFields": [{"key": "metadata.name", "operator": "In", "values": [node]}]});
-        spec.set(
-            "affinity.nodeAffinity",
-            json!({"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [term]}}),
-        );
+        PodSpec::edit(spec)
+            .affinity()
+            .node_affinity()
+            .set(json!({"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [term]}}));
     }
 }
 
 fn pod(claim: &Value, command: CopyCommand, user: Option<&Value>, cluster: &Inventory) -> Value {
+    let claim = PersistentVolumeClaim::of(claim);
     let security = json!({
         "runAsNonRoot": true, "runAsUser": 65_535, "allowPrivilegeEscalation": false,
         "capabilities": {"drop": ["ALL"]}, "seccompProfile": {"type": "RuntimeDefault"},
@@ -73,27 +81,31 @@ fn pod(claim: &Value, command: CopyCommand, user: Option<&Value>, cluster: &Inve
         "name": "copy", "image": COPY_IMAGE, "imagePullPolicy": "Never", "securityContext": security,
         "volumeMounts": [{"name": "data", "mountPath": "/data", "readOnly": command == CopyCommand::Read}],
     });
-    let (namespace, name) = (claim.text("metadata.namespace"), claim.text("metadata.name"));
+    let (namespace, name) = (claim.namespace(), claim.name());
     // A quota can require limits. A LimitRange supplies them, and could reject these.
     for (resource, amount) in [("cpu", "100m"), ("memory", "32Mi")] {
-        let ranges = || cluster.all("LimitRange", namespace).flat_map(|range| range.items("spec.limits"));
-        let least = ranges().find_map(|range| range.at("defaultRequest").at(resource).as_str());
+        let ranges = || cluster.all("LimitRange", namespace).flat_map(|range| LimitRange::of(range).spec().limits());
+        let least = ranges().find_map(|range| range.default_request().member(resource).as_str());
         if cluster.all("ResourceQuota", namespace).count() > 0
-            && ranges().all(|range| range.at("default").at(resource).is_null())
+            && ranges().all(|range| range.default().get(resource).is_none())
         {
-            container.object("resources.limits").insert(resource.into(), least.unwrap_or(amount).into());
+            Container::edit(&mut container)
+                .resources()
+                .limits()
+                .members_mut()
+                .insert(resource.into(), least.unwrap_or(amount).into());
         }
     }
     let mut spec = json!({
         "containers": [container], "volumes": [{"name": "data", "persistentVolumeClaim": {"claimName": name}}],
         "restartPolicy": "Never", "automountServiceAccountToken": false, "activeDeadlineSeconds": LIFE_MAX_S,
     });
-    if claim.text("spec.volumeName").is_empty() {
+    if claim.spec().volume_name().is_empty() {
         place(&mut spec, (namespace, name), cluster);
     } else {
         // Data must also be able to leave a cordoned node.
-        spec.set("tolerations", json!([{"operator": "Exists", "effect": "NoSchedule"}]));
-        user.into_iter().for_each(|pod| spec.set("nodeName", pod.text("spec.nodeName")));
+        PodSpec::edit(&mut spec).tolerations().set(json!([{"operator": "Exists", "effect": "NoSchedule"}]));
+        user.into_iter().for_each(|pod| PodSpec::edit(&mut spec).node_name().set(Pod::of(pod).spec().node_name()));
     }
     json!({"metadata": {"generateName": "balsa-copy-"}, "spec": spec})
 }
@@ -110,8 +122,11 @@ impl Placeholder {
         let claim = cluster
             .get(CLAIM, namespace, name)
             .with_context(|| format!("the claim {namespace}/{name} does not exist"))?;
-        ensure!(claim.text("spec.volumeMode") != "Block", "the claim is a block volume; copy it with dd in a pod");
-        let is_bound = !claim.text("spec.volumeName").is_empty();
+        ensure!(
+            PersistentVolumeClaim::of(claim).spec().volume_mode() != VolumeMode::Block,
+            "the claim is a block volume; copy it with dd in a pod"
+        );
+        let is_bound = !PersistentVolumeClaim::of(claim).spec().volume_name().is_empty();
         ensure!(is_bound || transfer.command != CopyCommand::Read, "the claim has no volume yet, and so no data");
         let has_claim =
             |pod: &&Value| objects::storage::claims_of(Pod::of(pod)).iter().any(|used| used.claim.name == name);
@@ -121,15 +136,12 @@ impl Placeholder {
         if !transfer.may_be_in_use
             && let Some(pod) = users.iter().find(|pod| !is_blocked(pod))
         {
-            bail!("the pod {} uses the claim; stop its workload, or pass --in-use", pod.text("metadata.name"));
+            bail!("the pod {} uses the claim; stop its workload, or pass --in-use", Pod::of(pod).name());
         }
         for pod in earlier {
             let is_writing = pod.pointer("/spec/containers/0/volumeMounts/0/readOnly") != Some(&Value::Bool(true));
             if is_writing && transfer.command == CopyCommand::Read && !pods::has_finished(pod) {
-                bail!(
-                    "the pod {} holds the claim for a copy into it; wait, or delete that pod",
-                    pod.text("metadata.name")
-                );
+                bail!("the pod {} holds the claim for a copy into it; wait, or delete that pod", Pod::of(pod).name());
             }
             target::remove(&rest, pod).await.context("cannot cancel an earlier copy")?;
         }
@@ -137,12 +149,12 @@ impl Placeholder {
         let response =
             rest.send(http::Method::POST, &inventory::resource("Pod").path(namespace, ""), JSON, body).await?;
         let pod = rest::document(&response).context("cannot create the pod that holds the claim")?;
-        Ok(Placeholder { rest, name: pod.text("metadata.name").into(), claim: claim.clone(), pod })
+        Ok(Placeholder { rest, name: Pod::of(&pod).name().into(), claim: claim.clone(), pod })
     }
 
     /// Why the claim is not mounted.
     pub(super) async fn cause(&self) -> Option<String> {
-        let (mut cluster, namespace) = (Inventory::default(), self.pod.text("metadata.namespace"));
+        let (mut cluster, namespace) = (Inventory::default(), Pod::of(&self.pod).namespace());
         cluster.try_load(&self.rest, &["Pod", "Event"], namespace).await;
         causes::last_warning(&self.claim, &cluster)
             .or(causes::of_pod(cluster.get("Pod", namespace, &self.name)?, &cluster))

@@ -14,6 +14,7 @@ use cli_support::rest::{self, JSON, Rest};
 use http::{Method, StatusCode};
 use objects::compose::Dependency;
 use objects::kinds::service::pool_addresses;
+use objects::views::{ConfigMap, Deployment, Node, Object, Service, ServicePort, Workload};
 use objects::{Value, ValueExt};
 use std::collections::BTreeMap;
 
@@ -41,7 +42,15 @@ async fn read_ca(rest: &Rest) -> Result<Ca> {
     Ok(match response.status() {
         StatusCode::FORBIDDEN => Ca::Unknown,
         StatusCode::NOT_FOUND => Ca::Absent,
-        _ if rest::document(&response)?.text("data.acmeDirectory").trim().is_empty() => Ca::Absent,
+        _ if ConfigMap::of(&rest::document(&response)?)
+            .data()
+            .get("acmeDirectory")
+            .unwrap_or_default()
+            .trim()
+            .is_empty() =>
+        {
+            Ca::Absent
+        }
         _ => Ca::Configured,
     })
 }
@@ -58,11 +67,8 @@ fn hosts_of(args: &Args, model: &Model, cluster: &Inventory) -> Result<Vec<Host>
 /// Whether a rollback or `kubectl set image` has changed a workload since it was written.
 pub(super) fn has_drifted(wanted: &Value, present: &Value) -> bool {
     fn version(workload: &Value) -> (Option<&str>, Option<&str>) {
-        let template = workload.at("spec.template");
-        (
-            template.annotation(VERSION),
-            template.items("spec.containers").first().map(|container| container.text("image")),
-        )
+        let template = Deployment::of(workload).spec().template();
+        (template.annotation(VERSION), template.spec().containers().first().map(|container| container.image()))
     }
     version(wanted) != version(present)
 }
@@ -72,7 +78,7 @@ pub(super) fn share_data(a: &Value, b: &Value) -> bool {
     let (Some(a), Some(b)) = (pods::spec(a), pods::spec(b)) else { return false };
     pods::claims(a).any(|claim| pods::claims(b).any(|other| other == claim))
         || pods::host_paths(a).any(|path| pods::host_paths(b).any(|other| other == path))
-        || (a.at("hostNetwork") == true && b.at("hostNetwork") == true)
+        || (a.host_network() && b.host_network())
 }
 
 /// Adds a line for each field of `wanted` that differs. The API omits empty values.
@@ -102,7 +108,7 @@ fn require_same_file(removed: &[Value], file: &str) -> Result<()> {
         ensure!(
             other == file,
             "{} is from {other:?}, and {file:?} lacks it; pass --remove-orphans to delete it, or use another --namespace",
-            workload.text("metadata.name")
+            Deployment::of(workload).name()
         );
     }
     Ok(())
@@ -135,9 +141,9 @@ impl Plan {
             .extend(hosts.iter().map(|host| Entry::of(hosts::ingress(host, &routes, &namespace, ca, &cluster))));
         report.entries.retain(|entry| entry.kind != "Namespace" || cluster.get("Namespace", "", &namespace).is_none());
         for object in report.entries.iter_mut().filter_map(|entry| entry.object.as_mut()) {
-            object.object("metadata.annotations").insert(PROJECT.into(), project.as_str().into());
+            Object::edit(object).metadata().annotations().insert(PROJECT, project.as_str());
             if pods::spec(object).is_some() {
-                object.object("metadata.annotations").insert(FILE.into(), model.file_name().into());
+                Object::edit(object).metadata().annotations().insert(FILE, model.file_name());
             }
         }
         target::check(rest, &cluster, &mut report).await?;
@@ -175,31 +181,33 @@ impl Plan {
 
     /// The project's objects that the file no longer has. A service whose profile is not enabled is still in the file.
     fn leftovers(&self, proxies: &[String]) -> Vec<Value> {
-        let keeps = |entry: &Entry, object: &Value| {
-            (entry.object.is_some() && entry.kind == object.text("kind") && entry.name == object.text("metadata.name"))
-                || entry.replaces.contains(object)
+        let keeps = |entry: &Entry, object: Object| {
+            (entry.object.is_some() && entry.kind == object.kind() && entry.name == object.name())
+                || entry.replaces.contains(&object.tree())
                 || (entry.category == Category::Skipped && object.annotation(SERVICE) == Some(&entry.name))
         };
         // The Service of an earlier import can hold the ports of the proxy.
-        let is_adopted = |object: &Value| {
-            let name = object.text("metadata.name");
-            let service = if object.text("kind") == "Service" { name.strip_suffix("-published") } else { None };
+        let is_adopted = |object: Object| {
+            let name = object.name();
+            let service = if object.kind() == "Service" { name.strip_suffix("-published") } else { None };
             let is_imported = object.annotation(target::DIGEST).is_some() && object.annotation(PROJECT).is_none();
             let is_of_proxy = proxies.iter().any(|proxy| proxy == service.unwrap_or(name));
             is_imported && (is_of_proxy || service.is_some_and(|name| self.dependencies.contains_key(name)))
         };
         let present = REMOVED_KINDS.iter().flat_map(|kind| self.cluster.all(kind, &self.namespace));
-        let own = present.filter(|object| self.is_own(object) || is_adopted(object));
-        own.filter(|object| !self.report.entries.iter().any(|entry| keeps(entry, object))).cloned().collect()
+        let own = present.filter(|object| self.is_own(object) || is_adopted(Object::of(object)));
+        own.filter(|object| !self.report.entries.iter().any(|entry| keeps(entry, Object::of(object))))
+            .cloned()
+            .collect()
     }
 
     /// A stateless server that changes its kind, such as an imported Job, serves until its successor is ready.
     fn defer_replacements(&mut self) {
         for entry in self.report.entries.iter_mut().filter(|entry| entry.kind != "Job") {
             let may_overlap = |old: &mut Value| {
-                old.text("kind") != entry.kind
+                Workload::of(old).kind() != entry.kind
                     && !crate::hold::is_held(old)
-                    && !release::is_exclusive(old.at("spec.template.spec"))
+                    && !release::is_exclusive(Workload::of(old).spec().template().spec())
             };
             self.removed.extend(entry.replaces.extract_if(.., may_overlap));
             if entry.action == Some(Action::Replace) && entry.replaces.is_empty() {
@@ -210,17 +218,16 @@ impl Plan {
 
     /// A Service of another project that receives the ports 80 or 443 of the addresses where Ingresses are served.
     fn port_holder(&self) -> Option<&Value> {
-        let is_web =
-            |port: &Value| port.text("protocol") == "TCP" && [80, 443].iter().any(|web| port.at("port") == web);
+        let is_web = |port: ServicePort| port.protocol() == "TCP" && matches!(port.port(), Some(80 | 443));
         self.cluster.of_kinds(&["Service"]).find(|service| {
-            let is_on_nodes = service.items("status.loadBalancer.ingress").iter().any(|entry| {
-                let mut addresses = self.cluster.all("Node", "").flat_map(|node| node.items("status.addresses"));
-                addresses.any(|own| own.at("address") == entry.at("ip"))
+            let is_on_nodes = Service::of(service).status().load_balancer().ingress().iter().any(|entry| {
+                let mut addresses = self.cluster.all("Node", "").flat_map(|node| Node::of(node).status().addresses());
+                addresses.any(|own| own.address() == entry.ip())
             });
             let is_planned = |entry: &Entry| entry.object.is_some() && self.present(entry) == Some(service);
             is_on_nodes
                 && pool_addresses(service).is_empty()
-                && service.items("spec.ports").iter().any(is_web)
+                && Service::of(service).spec().ports().iter().any(is_web)
                 && !self.removed.contains(service)
                 && !self.report.entries.iter().any(is_planned)
         })
@@ -290,7 +297,12 @@ impl Plan {
             let (Some(action), Some(wanted)) = (self.action(entry), &entry.object) else { continue };
             lines.push(format!("{action:?} {}", entry.subject()));
             if let Some(present) = self.present(entry) {
-                differences("spec", wanted.at("spec"), present.at("spec"), &mut lines);
+                differences(
+                    "spec",
+                    &Workload::of(wanted).spec().tree(),
+                    &Workload::of(present).spec().tree(),
+                    &mut lines,
+                );
             }
         }
         lines.extend(self.removed.iter().map(|object| format!("Delete {}", Entry::of(object.clone()).subject())));

@@ -6,6 +6,7 @@ use crate::pods;
 use crate::readiness::causes::{self, State};
 use objects::compose::Condition;
 use objects::kinds::node::condition;
+use objects::views::{Deployment, Object, Pod, PodPhase, Workload};
 use objects::{Value, ValueExt};
 
 /// On a ReplicaSet that a run saw working.
@@ -22,21 +23,23 @@ pub(super) enum Progress {
 }
 
 pub(super) fn version(workload: &Value) -> Option<&str> {
-    workload.at("spec.template").annotation(VERSION)
+    Deployment::of(workload).spec().template().annotation(VERSION)
 }
 
 fn current_pods<'a>(workload: &'a Value, cluster: &'a Inventory) -> impl Iterator<Item = &'a Value> {
-    cluster.all("Pod", workload.text("metadata.namespace")).filter(|pod| {
-        pods::selects(workload.at("spec.selector"), pod)
+    cluster.all("Pod", Deployment::of(workload).namespace()).filter(|pod| {
+        pods::selects(&Deployment::of(workload).spec().selector().tree(), pod)
             && pod.annotation(VERSION) == version(workload)
-            && pod.at("metadata.deletionTimestamp").is_null()
+            && Pod::of(pod).metadata().deletion_timestamp().is_none()
     })
 }
 
 fn restarts(pod: &Value) -> u64 {
-    pod.items("status.containerStatuses")
+    Pod::of(pod)
+        .status()
+        .container_statuses()
         .iter()
-        .filter_map(|status| status.at("restartCount").as_u64())
+        .filter_map(|status| status.restart_count().and_then(|n| u64::try_from(n).ok()))
         .max()
         .unwrap_or(0)
 }
@@ -60,26 +63,31 @@ pub(super) fn of(wanted: &Value, needed: Condition, cluster: &Inventory) -> Prog
     if version(present) != version(wanted) {
         return Progress::Failed("another command has replaced this version".into());
     }
-    if present.at("spec.replicas") == 0 && wanted.at("spec.replicas") != 0 && !crate::hold::is_held(present) {
+    if Workload::of(present).spec().replicas() == Some(0)
+        && Workload::of(wanted).spec().replicas() != Some(0)
+        && !crate::hold::is_held(present)
+    {
         return Progress::Done(Some("it was scaled to 0 replicas; start it with `kubectl scale`".into()));
     }
-    let has_started = || current_pods(present, cluster).any(|pod| pod.text("status.phase") == "Running");
+    let has_started = || current_pods(present, cluster).any(|pod| Pod::of(pod).status().phase() == PodPhase::Running);
     if condition(present, "Complete") == "True" || (needed == Condition::Started && has_started()) {
         return Progress::Done(None);
     }
-    let count = |field: &str| present.at("status").at(field).as_u64().unwrap_or(0);
-    let is_available = count("availableReplicas") >= count("replicas")
-        && count("numberAvailable").min(count("updatedNumberScheduled")) >= count("desiredNumberScheduled");
-    let is_crashing = |pod: &Value| {
-        restarts(pod) >= RESTARTS_MAX
-            && pod.items("status.containerStatuses").iter().all(|one| one.at("state.running").is_null())
+    let status = Workload::of(present).status();
+    let count = |n: Option<i64>| n.unwrap_or(0);
+    let is_available = count(status.available_replicas()) >= count(status.replicas())
+        && count(status.number_available().min(status.updated_number_scheduled()))
+            >= count(status.desired_number_scheduled());
+    let is_crashing = |pod: Pod| {
+        restarts(&pod.tree()) >= RESTARTS_MAX
+            && pod.status().container_statuses().iter().all(|one| !one.state().running().is_set())
     };
     match causes::of(present, cluster) {
         Some((State::Failed | State::Stopped, why)) => Progress::Failed(why),
         Some((State::Waiting, why)) => match worst_pod(present, cluster) {
             Some(pod) if condition(pod, "Ready") != "True" && !pods::has_finished(pod) => {
                 let why = causes::of_pod(pod, cluster).unwrap_or("its pods are starting".into());
-                if is_crashing(pod) { Progress::Failed(why) } else { Progress::Waiting(why) }
+                if is_crashing(Pod::of(pod)) { Progress::Failed(why) } else { Progress::Waiting(why) }
             }
             _ => Progress::Waiting(why),
         },
@@ -90,10 +98,11 @@ pub(super) fn of(wanted: &Value, needed: Condition, cluster: &Inventory) -> Prog
 }
 
 pub(super) fn replica_sets<'a>(workload: &'a Value, cluster: &'a Inventory) -> impl Iterator<Item = &'a Value> {
-    let is_owned = |set: &&Value| {
-        set.items("metadata.ownerReferences").iter().any(|owner| owner.at("uid") == workload.at("metadata.uid"))
+    let workload = Deployment::of(workload);
+    let is_owned = move |set: &&Value| {
+        Object::of(set).metadata().owner_references().iter().any(|owner| owner.uid() == workload.uid())
     };
-    cluster.all("ReplicaSet", workload.text("metadata.namespace")).filter(is_owned)
+    cluster.all("ReplicaSet", workload.namespace()).filter(is_owned)
 }
 
 /// What has become of the previous version of a failed workload, and how to return to it.
@@ -112,9 +121,12 @@ pub(super) fn rollback(workload: &Value, cluster: &Inventory) -> Option<String> 
         Some((set.label(WORKED).is_some(), set.annotation("deployment.kubernetes.io/revision")?.parse::<u64>().ok()?))
     };
     let (_, revision) = earlier.iter().filter_map(rank).max()?;
-    let state = if earlier.iter().any(|set| set.at("status.readyReplicas").as_u64() > Some(0)) {
+    let state = if earlier
+        .iter()
+        .any(|set| Workload::of(set).status().ready_replicas().and_then(|n| u64::try_from(n).ok()) > Some(0))
+    {
         "The previous version is still serving."
-    } else if is_exclusive(workload.at("spec.template.spec")) {
+    } else if is_exclusive(Deployment::of(workload).spec().template().spec()) {
         "The previous version was stopped first, because two versions must not share its volume or ports."
     } else {
         "No earlier version is ready."

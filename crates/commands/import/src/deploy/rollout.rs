@@ -15,6 +15,7 @@ use cli_support::rest::JSON;
 use cli_support::{eprintln, println};
 use image_build::Remote;
 use objects::compose::Condition;
+use objects::views::{Namespace, Object, Pod, Secret, Service, ServiceType, Workload};
 use objects::{Value, ValueExt, json};
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -39,7 +40,8 @@ pub(super) struct Rollout<'a> {
 }
 
 fn path(object: &Value) -> String {
-    resource(object.text("kind")).path(object.text("metadata.namespace"), object.text("metadata.name"))
+    let object = Object::of(object);
+    resource(object.kind()).path(object.namespace(), object.name())
 }
 
 fn is_workload(entry: &Entry) -> bool {
@@ -48,11 +50,12 @@ fn is_workload(entry: &Entry) -> bool {
 
 /// Whether an object receives traffic from outside.
 fn is_entrance(object: &Value) -> bool {
-    object.text("kind") == "Ingress" || object.text("spec.type") == "LoadBalancer"
+    let object = Service::of(object);
+    object.kind() == "Ingress" || object.spec().type_() == ServiceType::LoadBalancer
 }
 
 fn addresses(object: &Value) -> Vec<&str> {
-    object.items("status.loadBalancer.ingress").iter().map(|entry| entry.text("ip")).collect()
+    Service::of(object).status().load_balancer().ingress().iter().map(|entry| entry.ip()).collect()
 }
 
 impl<'a> Rollout<'a> {
@@ -154,7 +157,7 @@ impl<'a> Rollout<'a> {
                 let lines = String::from_iter(
                     String::from_utf8_lossy(response.body()).lines().map(|line| format!("\n  {}", printable(line))),
                 );
-                return Some(format!("The last log lines of {}:{lines}", pod.text("metadata.name")));
+                return Some(format!("The last log lines of {}:{lines}", Pod::of(pod).name()));
             }
         }
         None
@@ -207,7 +210,7 @@ impl<'a> Rollout<'a> {
             }
             // A service that was renamed must not run twice on its volume.
             let is_in_the_way =
-                |old: &mut &Value| share_data(old, object) && is_exclusive(old.at("spec.template.spec"));
+                |old: &mut &Value| share_data(old, object) && is_exclusive(Workload::of(old).spec().template().spec());
             self.remove(Vec::from_iter(removed.extract_if(.., is_in_the_way))).await?;
             self.write(entry, object).await?;
         }
@@ -281,7 +284,7 @@ impl<'a> Rollout<'a> {
         }
         if has_secret(&cluster) && wanted.annotation(hosts::REDIRECT).is_none() {
             let mut redirecting = wanted.clone();
-            redirecting.object("metadata.annotations").insert(hosts::REDIRECT.into(), "true".into());
+            Object::edit(&mut redirecting).metadata().annotations().insert(hosts::REDIRECT, "true");
             self.write(&Entry { action: Some(Action::Update), ..Entry::of(redirecting.clone()) }, &redirecting).await?;
             tokio::time::sleep(SETTLE).await;
         }
@@ -302,8 +305,8 @@ impl<'a> Rollout<'a> {
                 lacks_ca |= !is_secure;
             } else if let Some(address) = addresses(&present).first() {
                 let host = if address.contains(':') { format!("[{address}]") } else { address.to_string() };
-                urls.extend(present.items("spec.ports").iter().map(|port| {
-                    match (port.text("protocol"), port.at("port")) {
+                urls.extend(Service::of(&present).spec().ports().iter().map(|port| {
+                    match (port.protocol(), port.port().unwrap_or(0)) {
                         ("TCP", number) => {
                             format!("{}://{host}:{number}", if number == 443 { "https" } else { "http" })
                         }
@@ -336,7 +339,7 @@ impl<'a> Rollout<'a> {
             revisions.map(|one| json!({"apiVersion": "apps/v1", "kind": "DaemonSet", "spec": one.at("data.spec")})),
         );
         for referent in cluster.of_kinds(&pods::WORKLOADS).chain(&revisions).flat_map(requirements::referents) {
-            unused.retain(|secret| referent.kind != "Secret" || referent.name != secret.text("metadata.name"));
+            unused.retain(|secret| referent.kind != "Secret" || referent.name != Secret::of(secret).name());
         }
         self.remove(unused).await
     }
@@ -352,9 +355,11 @@ impl<'a> Rollout<'a> {
             tokio::time::sleep(SETTLE).await;
         }
         self.remove(removed).await?;
-        let has_successor = |old: &Value| plan.dependencies.contains_key(old.text("metadata.name"));
-        for gone in plan.removed.iter().filter(|object| pods::spec(object).is_some() && !has_successor(object)) {
-            if let Err(error) = remote.delete(&images::tag(&plan.namespace, gone.text("metadata.name"))).await {
+        let has_successor = |old: Workload| plan.dependencies.contains_key(old.name());
+        for gone in
+            plan.removed.iter().filter(|object| pods::spec(object).is_some() && !has_successor(Workload::of(object)))
+        {
+            if let Err(error) = remote.delete(&images::tag(&plan.namespace, Namespace::of(gone).name())).await {
                 warn(&format!("the image of a removed service stays: {error:#}"));
             }
         }

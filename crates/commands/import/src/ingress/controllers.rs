@@ -7,7 +7,7 @@ use crate::report::{Category, Entry};
 use crate::{add_ons, pods};
 use edge_config::nginx::{PASSTHROUGH, PREFIX};
 use objects::kinds::ingress_class::class_of;
-use objects::kinds::net::texts;
+use objects::views::{ConfigMap, Deployment, Ingress, IngressClass, Namespace, Object, PodSpec, Service};
 use objects::{Value, ValueExt};
 
 /// The kinds in which a controller's settings are, whatever their namespace.
@@ -33,7 +33,7 @@ pub(crate) struct Controller {
 
 fn arguments(workload: &Value) -> impl Iterator<Item = &str> {
     let containers = pods::spec(workload).into_iter().flat_map(pods::containers);
-    containers.flat_map(|container| [texts(container, "command"), texts(container, "args")]).flatten()
+    containers.flat_map(|container| [Vec::from_iter(container.command()), Vec::from_iter(container.args())]).flatten()
 }
 
 fn flag<'a>(workload: &'a Value, name: &str) -> Option<&'a str> {
@@ -55,8 +55,8 @@ fn runs(workload: &Value, name: &str) -> bool {
             .and_then(|last| last.split([':', '@']).next())
             .is_some_and(|name| name.ends_with("traefik"))
     };
-    workload.text("metadata.name") == "traefik"
-        || pods::spec(workload).into_iter().flat_map(pods::containers).any(|one| is_traefik(one.text("image")))
+    Deployment::of(workload).name() == "traefik"
+        || pods::spec(workload).into_iter().flat_map(pods::containers).any(|one| is_traefik(one.image()))
 }
 
 fn watched_by(workload: &Value, source: &Inventory) -> Option<Vec<String>> {
@@ -64,13 +64,13 @@ fn watched_by(workload: &Value, source: &Inventory) -> Option<Vec<String>> {
     if let Some(selector) = set("--watch-namespace-selector").map(objects::selector::Selector::parse) {
         let is_selected = |one: &&Value| selector.as_ref().is_ok_and(|selector| selector.matches(&pods::labels(one)));
         return Some(
-            source.all("Namespace", "").filter(is_selected).map(|one| one.text("metadata.name").into()).collect(),
+            source.all("Namespace", "").filter(is_selected).map(|one| Namespace::of(one).name().into()).collect(),
         );
     }
     let names = set("--watch-namespace").or(set("--providers.kubernetesingress.namespaces"))?.split(',');
     Some(
         names
-            .map(|name| if name.starts_with('$') { workload.text("metadata.namespace") } else { name }.into())
+            .map(|name| if name.starts_with('$') { Deployment::of(workload).namespace() } else { name }.into())
             .collect(),
     )
 }
@@ -95,15 +95,15 @@ impl Controller {
             source.of_kinds(&["Service"]).filter(|service| workloads.iter().any(|one| pods::serves(one, service)));
         let services = Vec::from_iter(services);
         services.iter().for_each(|service| controller.settings.read_service(service));
-        let is_exposed = |service: &&Value| {
-            !["", "ClusterIP"].contains(&service.text("spec.type")) || !service.items("spec.externalIPs").is_empty()
+        let is_exposed = |service: Service| {
+            !["", "ClusterIP"].contains(&service.spec().type_().as_str()) || !service.spec().external_ips().is_empty()
         };
-        let is_on_host = |spec: &Value| {
-            spec.at("hostNetwork") == true
-                || pods::containers(spec).flat_map(|one| one.items("ports")).any(|port| port.at("hostPort").is_number())
+        let is_on_host = |spec: PodSpec| {
+            spec.host_network()
+                || pods::containers(spec).flat_map(|one| one.ports()).any(|port| port.host_port().is_some())
         };
         if !services.is_empty()
-            && !services.iter().any(is_exposed)
+            && !services.iter().copied().map(Service::of).any(is_exposed)
             && !workloads.iter().copied().filter_map(pods::spec).any(is_on_host)
         {
             controller.settings.closing.insert("no address outside the cluster".into());
@@ -119,7 +119,7 @@ impl Controller {
         for workload in workloads {
             if let Some((namespace, name)) = flag(workload, "--configmap").and_then(|text| text.split_once('/')) {
                 let namespace =
-                    if namespace.starts_with('$') { workload.text("metadata.namespace") } else { namespace };
+                    if namespace.starts_with('$') { Deployment::of(workload).namespace() } else { namespace };
                 match source.get("ConfigMap", namespace, name) {
                     Some(map) => maps.push(map),
                     None => {
@@ -139,20 +139,19 @@ impl Controller {
         }
         if maps.is_empty() {
             let is_main = |name: &str| name.ends_with("ingress-nginx-controller") || name == "nginx-configuration";
-            maps.extend(source.of_kinds(&["ConfigMap"]).filter(|map| is_main(map.text("metadata.name"))));
+            maps.extend(source.of_kinds(&["ConfigMap"]).filter(|map| is_main(ConfigMap::of(map).name())));
         }
         for map in maps {
             self.is_seen = true;
-            self.settings.read_nginx(map.at("data"));
+            self.settings.read_nginx(&ConfigMap::of(map).data().tree());
         }
     }
 
     fn read_traefik(&mut self, workloads: &[&Value], source: &Inventory) {
         for workload in workloads {
-            let variables =
-                pods::spec(workload).into_iter().flat_map(pods::containers).flat_map(|one| one.items("env"));
+            let variables = pods::spec(workload).into_iter().flat_map(pods::containers).flat_map(|one| one.env());
             arguments(workload)
-                .chain(variables.map(|one| one.text("name")))
+                .chain(variables.map(|one| one.name()))
                 .for_each(|line| self.settings.read_traefik(line));
         }
         // The workload has the result of these values.
@@ -162,7 +161,7 @@ impl Controller {
         }
         if source
             .of_kinds(&["TLSOption"])
-            .any(|one| one.text("metadata.name") == "default" && one.at("spec.clientAuth").is_object())
+            .any(|one| Object::of(one).name() == "default" && one.at("spec.clientAuth").is_object())
         {
             self.is_seen = true;
             self.settings.closing.insert("the client certificates of the default TLSOption".into());
@@ -216,7 +215,7 @@ impl Controller {
         if !closing.is_empty() && !is_class {
             added.insert(CLOSED.into(), closing.clone());
         }
-        let all = object.object("metadata.annotations");
+        let all = Object::edit(object).metadata().annotations().members_mut();
         all.remove(&format!("{PREFIX}enable-global-auth"));
         all.insert(INHERITED.into(), Vec::from_iter(added.keys().cloned()).join(",").into());
         all.extend(added.into_iter().map(|(key, value)| (key, value.into())));
@@ -245,16 +244,17 @@ pub(crate) fn assign_class(ingress: &mut Value, controllers: &[Controller], sour
     if class_of(ingress).is_some() {
         return;
     }
-    let name = |class: &Value| class.text("metadata.name").to_string();
+    let name = |class: &Value| IngressClass::of(class).name().to_string();
     let default = source.all("IngressClass", "").find(|class| crate::classes::serves(class, ingress)).map(name);
     let of_controller = controllers.iter().find(|one| one.serves_classless()).map(|controller| {
-        let class = source.all("IngressClass", "").find(|class| class.text("spec.controller") == controller.name);
+        let class =
+            source.all("IngressClass", "").find(|class| IngressClass::of(class).spec().controller() == controller.name);
         class.map_or(if controller.name == NGINX { "nginx" } else { "traefik" }.into(), name)
     });
     if let Some(class) = default.or(of_controller) {
-        ingress.set("spec.ingressClassName", class);
+        Ingress::edit(ingress).spec().ingress_class_name().set(class);
     } else if controllers.iter().any(|one| one.is_seen) {
-        ingress.object("metadata.annotations").insert(CLOSED.into(), "no controller is known to have served it".into());
+        Ingress::edit(ingress).metadata().annotations().insert(CLOSED, "no controller is known to have served it");
     }
 }
 
@@ -262,13 +262,13 @@ pub(crate) fn assign_class(ingress: &mut Value, controllers: &[Controller], sour
 pub(crate) fn keep_inherited(object: &mut Value, present: &Value) {
     let mut keys = Vec::new();
     if let (None, Some(inherited)) = (object.annotation(INHERITED), present.annotation(INHERITED)) {
-        let is_class = object.text("kind") == "IngressClass";
+        let is_class = Object::of(object).kind() == "IngressClass";
         keys.extend(inherited.split(',').filter(|key| is_class || object.annotation(key).is_none()).chain([INHERITED]));
     }
-    if object.text("kind") == "IngressClass" && present.annotation(PASSTHROUGH) == Some("true") {
+    if Object::of(object).kind() == "IngressClass" && present.annotation(PASSTHROUGH) == Some("true") {
         keys.push(PASSTHROUGH);
     }
     for (key, value) in keys.into_iter().filter_map(|key| Some((key, present.annotation(key)?))) {
-        object.object("metadata.annotations").insert(key.into(), value.into());
+        Object::edit(object).metadata().annotations().insert(key, value);
     }
 }

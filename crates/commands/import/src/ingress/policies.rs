@@ -4,7 +4,8 @@ use super::controllers::Controller;
 use crate::classes::NGINX;
 use crate::inventory::Inventory;
 use crate::pods;
-use objects::{Value, ValueExt, json};
+use objects::views::{Deployment, NetworkPolicyPeer, Object};
+use objects::{Value, json};
 
 const NAMESPACE_NAME: &str = "kubernetes.io/metadata.name";
 
@@ -22,16 +23,18 @@ pub(crate) fn pod(namespace: &str, labels: Value) -> Value {
 
 /// Whether a peer of a policy in the namespace `own` selects the pods of a workload.
 pub(crate) fn selects(peer: &Value, own: &str, workload: &Value, cluster: &Inventory) -> bool {
-    let (name, by_labels) = (workload.text("metadata.namespace"), peer.at("podSelector"));
-    if !by_labels.is_null() && !pods::template(workload).is_some_and(|pod| pods::selects(by_labels, pod)) {
+    let peer = NetworkPolicyPeer::of(peer);
+    let (name, by_labels) = (Deployment::of(workload).namespace(), peer.pod_selector());
+    if by_labels.is_set() && !pods::template(workload).is_some_and(|pod| pods::selects(&by_labels.tree(), &pod.tree()))
+    {
         return false;
     }
-    if peer.at("namespaceSelector").is_null() {
-        return name == own && !by_labels.is_null();
+    if !peer.namespace_selector().is_set() {
+        return name == own && by_labels.is_set();
     }
     let mut namespace = cluster.get("Namespace", "", name).cloned().unwrap_or(json!({}));
-    namespace.object("metadata.labels").insert(NAMESPACE_NAME.into(), name.into());
-    pods::selects(peer.at("namespaceSelector"), &namespace)
+    Object::edit(&mut namespace).metadata().labels().insert(NAMESPACE_NAME, name);
+    pods::selects(&peer.namespace_selector().tree(), &namespace)
 }
 
 /// The replaced pods of a controller, or else those of its default installation.
@@ -47,7 +50,7 @@ pub(crate) fn pods_of(controller: &Controller) -> Vec<Value> {
 
 /// Returns whether the policy has changed.
 pub(crate) fn admit_proxy(policy: &mut Value, controllers: &[Value], source: &Inventory) -> bool {
-    let (own, mut has_changed) = (policy.text("metadata.namespace").to_string(), false);
+    let (own, mut has_changed) = (Object::of(policy).namespace().to_string(), false);
     for rule in policy.pointer_mut("/spec/ingress").and_then(Value::as_array_mut).into_iter().flatten() {
         let Some(Value::Array(peers)) = rule.get_mut("from") else { continue };
         if !peers.contains(&proxy_peer())

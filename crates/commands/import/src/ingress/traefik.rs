@@ -1,6 +1,7 @@
 //! Traefik chooses TLS for a backend by the Service's port. The proxy reads `appProtocol`.
 
 use objects::kinds::ingress;
+use objects::views::{Ingress, ServicePort};
 use objects::{Value, ValueExt};
 use std::collections::BTreeSet;
 
@@ -10,10 +11,10 @@ const SCHEME: &str = "traefik.ingress.kubernetes.io/service.serversscheme";
 pub(crate) type Backend = (String, String, String);
 
 pub(crate) fn backends(ingress: &Value) -> impl Iterator<Item = Backend> {
-    ingress::backends(ingress).map(|backend| {
-        let port = backend.at("service.port");
-        let port = port.at("name").as_str().map_or_else(|| port.at("number").to_string(), String::from);
-        (ingress.text("metadata.namespace").into(), backend.text("service.name").into(), port)
+    ingress::backends(Ingress::of(ingress)).map(|backend| {
+        let port = backend.service().port();
+        let port = if port.name().is_empty() { port.number().unwrap_or(0).to_string() } else { port.name().into() };
+        (Ingress::of(ingress).namespace().into(), backend.service().name().into(), port)
     })
 }
 
@@ -27,7 +28,7 @@ pub(crate) fn translate(service: &mut Value, used: &BTreeSet<Backend>) -> Vec<St
     let [namespace, name] = ["metadata.namespace", "metadata.name"].map(|field| service.text(field).to_string());
     let (annotated, mut notes) = (service.annotation(SCHEME).map(String::from), Vec::new());
     for port in service.pointer_mut("/spec/ports").and_then(Value::as_array_mut).into_iter().flatten() {
-        let names = [port.text("name").to_string(), port.at("port").to_string()];
+        let names = [ServicePort::of(port).name().to_string(), ServicePort::of(port).port().unwrap_or(0).to_string()];
         let is_used = names.iter().any(|port| used.contains(&(namespace.clone(), name.clone(), port.clone())));
         let implied = if names.iter().any(|port| implies_tls(port)) { "https" } else { "http" };
         let protocol = match annotated.as_deref().unwrap_or(implied) {
@@ -35,9 +36,12 @@ pub(crate) fn translate(service: &mut Value, used: &BTreeSet<Backend>) -> Vec<St
             "h2c" => "kubernetes.io/h2c",
             _ => continue,
         };
-        if is_used && port.text("appProtocol").is_empty() {
-            notes.push(format!("port {} gets appProtocol: {protocol}, which Traefik used", port.at("port")));
-            port.set("appProtocol", protocol);
+        if is_used && ServicePort::of(port).app_protocol().is_empty() {
+            notes.push(format!(
+                "port {} gets appProtocol: {protocol}, which Traefik used",
+                ServicePort::of(port).port().unwrap_or(0)
+            ));
+            ServicePort::edit(port).app_protocol().set(protocol);
         }
     }
     notes

@@ -13,7 +13,10 @@ use crate::report::{Action, Category, Entry, Report};
 use objects::kinds::ingress_class::{self, class_of};
 use objects::kinds::net::texts;
 use objects::storage::{DEFAULT_CLASS, NO_PROVISIONER};
-use objects::views::Pod;
+use objects::views::{
+    ClusterRole, GatewayClass, HorizontalPodAutoscaler, IngressClass, NetworkPolicyPeer, Node, Object,
+    PersistentVolume, PersistentVolumeClaim, Pod, PodSpec, RuntimeClass, Secret, Service, ServiceType, StorageClass,
+};
 use objects::{Value, ValueExt, json};
 use references::Reference;
 use std::collections::BTreeSet;
@@ -63,27 +66,22 @@ impl Checker<'_> {
         Some(format!("no node of the target {state} {what}; prepare a node, or change the object"))
     }
 
-    fn nodes(&self, spec: &Value, notes: &mut Vec<String>) {
+    fn nodes(&self, spec: PodSpec, notes: &mut Vec<String>) {
         let plain = json!({"metadata": {"labels": {"kubernetes.io/os": "linux"}}});
         if !pods::may_run_on(spec, &plain) {
             notes.extend(self.node_with("the name or the labels that it selects", |node| pods::may_run_on(spec, node)));
         }
-        let spread = spec
-            .items("topologySpreadConstraints")
-            .iter()
-            .filter(|one| one.text("whenUnsatisfiable") == "DoNotSchedule");
-        let terms = spread.chain(spec.items("affinity.podAffinity.requiredDuringSchedulingIgnoredDuringExecution"));
-        for key in terms.map(|term| term.text("topologyKey")).filter(|key| *key != pods::HOSTNAME) {
+        let spread =
+            spec.topology_spread_constraints().iter().filter(|one| one.when_unsatisfiable() == "DoNotSchedule");
+        let of_affinity = spec.affinity().pod_affinity().required().iter().map(|term| term.topology_key());
+        for key in spread.map(|one| one.topology_key()).chain(of_affinity).filter(|key| *key != pods::HOSTNAME) {
             notes.extend(self.node_with(&format!("the label {key}"), |node| node.label(key).is_some()));
         }
-        let limits =
-            pods::containers(spec).filter_map(|one| one.at("resources.limits").as_object()).flat_map(|all| all.keys());
+        let limits = pods::containers(spec).flat_map(|one| one.resources().limits().keys());
         for name in limits.filter(|name| name.contains('/') || name.starts_with("hugepages-")) {
-            notes.extend(
-                self.node_with(&format!("the resource {name}"), |node| {
-                    node.at("status.allocatable").get(name).is_some()
-                }),
-            );
+            notes.extend(self.node_with(&format!("the resource {name}"), |node| {
+                Node::of(node).status().allocatable().get(name).is_some()
+            }));
         }
         for feature in objects::features::of_spec(Pod::of(&json!({"spec": spec}))) {
             notes.extend(self.node_with(&feature.to_string(), |node| {
@@ -92,11 +90,11 @@ impl Checker<'_> {
         }
     }
 
-    fn workload(&self, object: &Value, spec: &Value, notes: &mut Vec<String>) {
+    fn workload(&self, object: &Value, spec: PodSpec, notes: &mut Vec<String>) {
         self.nodes(spec, notes);
         for container in pods::containers(spec) {
-            let image = container.text("image");
-            if container.text("imagePullPolicy") == "Never"
+            let image = container.image();
+            if container.image_pull_policy() == "Never"
                 || ["localhost/", "localhost:", "127.0.0.1:"].iter().any(|start| image.starts_with(start))
             {
                 notes.push(format!(
@@ -111,46 +109,47 @@ impl Checker<'_> {
         notes.extend(pods::host_paths(spec).map(|path| {
             format!("needs {path} of its host; provide the same files, device or socket on the target's nodes")
         }));
-        let has_host_ports =
-            pods::containers(spec).flat_map(|one| one.items("ports")).any(|port| port.at("hostPort").is_number());
-        if has_host_ports || spec.at("hostNetwork") == true {
+        let has_host_ports = pods::containers(spec).flat_map(|one| one.ports()).any(|port| port.host_port().is_some());
+        if has_host_ports || spec.host_network() {
             notes.push(
                 "uses its node's address, which changes; update its clients, and check that its ports are free".into(),
             );
         }
-        if pods::containers(spec).chain([spec]).any(|one| {
-            ["seccompProfile", "appArmorProfile"]
-                .iter()
-                .any(|key| one.at("securityContext").at(key).text("type") == "Localhost")
-        }) {
+        let contexts = pods::containers(spec).map(|one| one.security_context()).chain([spec.security_context().cast()]);
+        if contexts
+            .flat_map(|one| [one.seccomp_profile().type_(), one.app_armor_profile().type_()])
+            .any(|ty| ty == "Localhost")
+        {
             notes.push("needs a security profile of its host; install it on the target's nodes".into());
         }
-        if !["", "default-scheduler"].contains(&spec.text("schedulerName")) {
-            notes.push(format!("needs the scheduler {}; run it in the target", spec.text("schedulerName")));
+        if !["", "default-scheduler"].contains(&spec.scheduler_name()) {
+            notes.push(format!("needs the scheduler {}; run it in the target", spec.scheduler_name()));
         }
         let mut volumes =
-            self.report.volumes.iter().filter(|volume| volume.namespace == object.text("metadata.namespace"));
+            self.report.volumes.iter().filter(|volume| volume.namespace == Object::of(object).namespace());
         if volumes.any(|volume| !pods::claims_beside(object, &volume.claim).is_empty()) {
             notes.push("its data stays behind; pass --stopped, run the commands below, and then `balsa start`".into());
         }
     }
 
     fn claim(&self, claim: &Value, notes: &mut Vec<String>) {
-        if !claim.text("spec.volumeName").is_empty() {
+        if !PersistentVolumeClaim::of(claim).spec().volume_name().is_empty() {
             return;
         }
-        let class = match claim.at("spec.storageClassName").as_str() {
+        let class = match PersistentVolumeClaim::of(claim).spec().storage_class_name() {
             Some(name) => self.future.get("StorageClass", "", name),
             None => self.future.all("StorageClass", "").find(|class| class.annotation(DEFAULT_CLASS) == Some("true")),
         };
         let is_shared = texts(claim, "spec.accessModes").iter().any(|mode| mode.ends_with("Many"));
         match class {
-            Some(class) if is_shared && objects::volumes::is_built_in(class.text("provisioner")) => {
+            Some(class) if is_shared && objects::volumes::is_built_in(StorageClass::of(class).provisioner()) => {
                 notes.push(
                     "its class has volumes for one node only; use ReadWriteOnce, or a class with shared storage".into(),
                 );
             }
-            None if claim.at("spec.storageClassName").is_null() && self.future.knows("StorageClass", "") => {
+            None if PersistentVolumeClaim::of(claim).spec().storage_class_name().is_none()
+                && self.future.knows("StorageClass", "") =>
+            {
                 notes.push("the target has no default StorageClass; mark one".into());
             }
             _ => {}
@@ -158,7 +157,7 @@ impl Checker<'_> {
     }
 
     fn policy(&self, policy: &Value, notes: &mut Vec<String>) {
-        let (own, (key, value)) = (policy.text("metadata.namespace"), netplan::PROXY_LABEL);
+        let (own, (key, value)) = (Object::of(policy).namespace(), netplan::PROXY_LABEL);
         let [dns, proxy] =
             [json!({"k8s-app": "kube-dns"}), json!({key: value})].map(|labels| policies::pod("kube-system", labels));
         for (rules, field, built_in) in [("spec.ingress", "from", &proxy), ("spec.egress", "to", &dns)] {
@@ -170,8 +169,8 @@ impl Checker<'_> {
                 for peer in peers {
                     let replaced = if admits_proxy { self.report.controller_pods.as_slice() } else { &[] };
                     let mut workloads = self.future.of_kinds(&pods::WORKLOADS).chain([built_in]).chain(replaced);
-                    if let Some(cidr) = peer.at("ipBlock.cidr").as_str() {
-                        if !cidr.ends_with("/0") || !peer.items("ipBlock.except").is_empty() {
+                    if let Some(cidr) = NetworkPolicyPeer::of(peer).ip_block().cidr() {
+                        if !cidr.ends_with("/0") || !NetworkPolicyPeer::of(peer).ip_block().except().is_empty() {
                             notes.push(format!(
                                 "nodes, pods and Services get other addresses; check the ipBlock {cidr}"
                             ));
@@ -185,29 +184,31 @@ impl Checker<'_> {
     }
 
     fn service(&self, service: &Value, notes: &mut Vec<String>) {
-        let is_exposed = ["LoadBalancer", "NodePort"].contains(&service.text("spec.type"))
-            || !service.items("spec.externalIPs").is_empty();
+        let is_exposed = ["LoadBalancer", "NodePort"].contains(&Service::of(service).spec().type_().as_str())
+            || !Service::of(service).spec().external_ips().is_empty();
         if is_exposed && self.report.project_namespace.is_none() {
             notes.push(
                 "its outside address is in the source; point its clients at the one in `kubectl get services`".into(),
             );
         }
-        if service.text("spec.type") == "LoadBalancer"
-            && service.items("spec.ports").iter().any(|one| one.at("port") == 80 || one.at("port") == 443)
+        if Service::of(service).spec().type_() == ServiceType::LoadBalancer
+            && Service::of(service).spec().ports().iter().any(|one| one.port() == Some(80) || one.port() == Some(443))
         {
             notes.push("without an address pool, it takes port 80 or 443 from the ingress proxy; use an Ingress if you need both".into());
         }
         let mut workloads =
-            pods::WORKLOADS.iter().flat_map(|kind| self.future.all(kind, service.text("metadata.namespace")));
-        if service.at("spec.selector").is_object() && !workloads.any(|workload| pods::serves(workload, service)) {
+            pods::WORKLOADS.iter().flat_map(|kind| self.future.all(kind, Service::of(service).namespace()));
+        if Service::of(service).spec().selector().is_object()
+            && !workloads.any(|workload| pods::serves(workload, service))
+        {
             notes.push("it selects no known pod in the target; import its workload, or check its selector".into());
         }
     }
 
     /// A controller is recognized by a role for its API group.
     fn custom_resource(&self, group: &str) -> Option<String> {
-        let mut rules = self.future.of_kinds(&["ClusterRole", "Role"]).flat_map(|role| role.items("rules"));
-        if group == GATEWAY_API || rules.any(|rule| texts(rule, "apiGroups").contains(&group)) {
+        let mut rules = self.future.of_kinds(&["ClusterRole", "Role"]).flat_map(|role| ClusterRole::of(role).rules());
+        if group == GATEWAY_API || rules.any(|rule| Vec::from_iter(rule.api_groups()).contains(&group)) {
             return None;
         }
         Some(format!("no controller for {group} is known in the target; install it if this object needs one"))
@@ -221,9 +222,9 @@ impl Checker<'_> {
             ("apps", "StatefulSet") => {
                 object.items("spec.volumeClaimTemplates").iter().for_each(|claim| self.claim(claim, notes))
             }
-            ("", "PersistentVolume") if object.at("spec.nodeAffinity").is_object() => {
+            ("", "PersistentVolume") if PersistentVolume::of(object).spec().node_affinity().is_object() => {
                 notes.extend(self.node_with("its node affinity", |node| {
-                    pods::matches_terms(object.at("spec.nodeAffinity.required"), node)
+                    pods::matches_terms(PersistentVolume::of(object).spec().node_affinity().required(), node)
                 }));
             }
             ("networking.k8s.io", "NetworkPolicy") => self.policy(object, notes),
@@ -235,41 +236,46 @@ impl Checker<'_> {
                     notes.push("it has no class, so the target's default class serves it; set spec.ingressClassName to its class in the source".into());
                 }
             }
-            ("networking.k8s.io", "IngressClass") if object.text("spec.controller") != ingress_class::CONTROLLER => {
-                notes.push(elsewhere("controller", object.text("spec.controller")));
+            ("networking.k8s.io", "IngressClass")
+                if IngressClass::of(object).spec().controller() != ingress_class::CONTROLLER =>
+            {
+                notes.push(elsewhere("controller", IngressClass::of(object).spec().controller()));
             }
-            (GATEWAY_API, "GatewayClass") if object.text("spec.controllerName") != GATEWAY_CONTROLLER => {
-                notes.push(elsewhere("controller", object.text("spec.controllerName")));
+            (GATEWAY_API, "GatewayClass")
+                if GatewayClass::of(object).spec().controller_name() != GATEWAY_CONTROLLER =>
+            {
+                notes.push(elsewhere("controller", GatewayClass::of(object).spec().controller_name()));
             }
             ("storage.k8s.io", "StorageClass") => {
-                let driver = object.text("provisioner");
+                let driver = StorageClass::of(object).provisioner();
                 if driver != NO_PROVISIONER && !objects::volumes::is_built_in(driver) {
                     notes.push(elsewhere("provisioner", driver));
                 }
             }
-            ("storage.k8s.io", "CSIDriver") => notes.push(elsewhere("driver", object.text("metadata.name"))),
+            ("storage.k8s.io", "CSIDriver") => notes.push(elsewhere("driver", Object::of(object).name())),
             ("node.k8s.io", "RuntimeClass") => {
-                let handler = objects::features::Feature::Handler(object.text("handler").into());
+                let handler = objects::features::Feature::Handler(RuntimeClass::of(object).handler().into());
                 notes.extend(self.node_with(&handler.to_string(), |node| {
                     objects::kinds::node::has_capability(node, &handler.capability())
                 }));
             }
             ("rbac.authorization.k8s.io", _) => {
-                let people = object
-                    .items("subjects")
-                    .iter()
-                    .filter(|one| one.text("kind") != "ServiceAccount" && !one.text("name").starts_with("system:"));
-                notes.extend(
-                    people.map(|one| {
-                        format!("{} needs a login for the target; see `balsa kubeconfig`", one.text("name"))
-                    }),
-                );
+                let people = object.items("subjects").iter().filter(|one| {
+                    Object::of(one).kind() != "ServiceAccount" && !Service::of(one).name().starts_with("system:")
+                });
+                notes.extend(people.map(|one| {
+                    format!("{} needs a login for the target; see `balsa kubeconfig`", Service::of(one).name())
+                }));
             }
-            ("", "Secret") if object.text("type") == "kubernetes.io/service-account-token" => {
+            ("", "Secret") if Secret::of(object).type_() == "kubernetes.io/service-account-token" => {
                 notes.push("it gets a new token; give that to the clients outside the cluster".into());
             }
             ("autoscaling", _)
-                if object.items("spec.metrics").iter().any(|one| !one.text("type").ends_with("Resource")) =>
+                if HorizontalPodAutoscaler::of(object)
+                    .spec()
+                    .metrics()
+                    .iter()
+                    .any(|one| !one.type_().ends_with("Resource")) =>
             {
                 notes.push(elsewhere("adapter", "of its custom or external metrics"));
             }

@@ -4,6 +4,7 @@ use crate::classify::group_and_kind;
 use crate::clean::ASSIGNED_ANNOTATIONS;
 use cli_support::rest::{JSON, MERGE_PATCH};
 use http::Method;
+use objects::views::{Object, Secret};
 use objects::{Value, ValueExt};
 
 pub(crate) struct Update {
@@ -15,7 +16,7 @@ pub(crate) struct Update {
 /// The cluster fills in fields of these kinds that can never change or be removed.
 fn has_assigned_fields(object: &Value) -> bool {
     match group_and_kind(object) {
-        ("", "Secret") => object.text("type") == "kubernetes.io/service-account-token",
+        ("", "Secret") => Secret::of(object).type_() == "kubernetes.io/service-account-token",
         ("", "Namespace" | "PersistentVolume" | "PersistentVolumeClaim" | "Pod") | ("batch", "Job") => true,
         _ => false,
     }
@@ -24,7 +25,7 @@ fn has_assigned_fields(object: &Value) -> bool {
 /// A move stops the workloads of the source cluster, which must not stop them in the target too. Returns whether
 /// `wanted` was changed for that.
 pub(super) fn keep_running(wanted: &mut Value, present: &Value) -> bool {
-    if crate::pods::spec(wanted).is_none() || wanted.text("metadata.uid").is_empty() {
+    if crate::pods::spec(wanted).is_none() || Object::of(wanted).uid().is_empty() {
         return false;
     }
     for (field, stopped) in [("spec.replicas", Value::from(0)), ("spec.suspend", Value::from(true))] {
@@ -38,7 +39,7 @@ pub(super) fn keep_running(wanted: &mut Value, present: &Value) -> bool {
 
 /// Replaces `present`, so that a field that the source has dropped is removed. What the target's controllers own stays.
 pub(crate) fn of(mut wanted: Value, present: &Value) -> Update {
-    wanted.remove_at("status");
+    Object::edit(&mut wanted).status().remove();
     if has_assigned_fields(&wanted) {
         return Update { method: Method::PATCH, content_type: MERGE_PATCH, body: wanted };
     }
@@ -50,9 +51,9 @@ pub(crate) fn of(mut wanted: Value, present: &Value) -> Update {
             wanted.set(path, present.at(path).clone());
         }
     }
-    for (key, value) in present.at("metadata.annotations").as_object().into_iter().flatten() {
-        if ASSIGNED_ANNOTATIONS.contains(&key.as_str()) || objects::rollout::STATE.contains(&key.as_str()) {
-            wanted.object("metadata.annotations").entry(key.clone()).or_insert_with(|| value.clone());
+    for (key, value) in Object::of(present).metadata().annotations().iter() {
+        if ASSIGNED_ANNOTATIONS.contains(&key) || objects::rollout::STATE.contains(&key) {
+            Object::edit(&mut wanted).metadata().annotations().members_mut().entry(key).or_insert_with(|| value.into());
         }
     }
     Update { method: Method::PUT, content_type: JSON, body: wanted }

@@ -8,7 +8,8 @@ use edge_config::options::Options;
 use gateway::key_pair::KeyPair;
 use objects::kinds::node::{CAPABILITY_INGRESS, CAPABILITY_ROUTES};
 use objects::kinds::{ingress, ingress_class};
-use objects::{Event, Key, Record, Value, ValueExt, json, registry};
+use objects::views::{self, Service, ServicePort, ServiceType};
+use objects::{Event, Key, Record, Value, json, registry};
 use state::View;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -45,7 +46,8 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
     // An older worker does not serve a route whose restrictions it cannot apply.
     let is_restricted = edge_config::nginx::read(&object, view).options.is_some_and(|options| options.restricts());
     let needed = if is_restricted { CAPABILITY_ROUTES } else { CAPABILITY_INGRESS };
-    let published = Vec::from_iter(object.items("status.loadBalancer.ingress").iter().map(|entry| entry.text("ip")));
+    let published =
+        Vec::from_iter(views::Ingress::of(&object).status().load_balancer().ingress().iter().map(|entry| entry.ip()));
     let mut addresses = super::ingress_address::assigned(view);
     if addresses.is_empty() {
         addresses = exposure::proxy_addresses(view, needed, &[80, 443], &published);
@@ -53,18 +55,22 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
     let entries: Vec<Value> = addresses.into_iter().map(|ip| json!({"ip": ip})).collect();
     let mut warnings = Vec::new();
     if ingress_class::is_served(&object, view) {
-        warnings = problems(&object, view);
+        warnings = problems(views::Ingress::of(&object), view);
         if entries.is_empty() {
             warnings.push(
                 "no Ready worker runs the ingress proxy; it needs root, the containerd runtime and free ports".into(),
             );
         }
-        object.set("status.loadBalancer", if entries.is_empty() { json!({}) } else { json!({"ingress": entries}) });
+        views::Ingress::edit(&mut object).status().load_balancer().set(if entries.is_empty() {
+            json!({})
+        } else {
+            json!({"ingress": entries})
+        });
     } else if let Some(class) = ingress_class::class_of(&object).map(String::from)
         && view.get(&Key::new(registry::INGRESS_CLASS, "", &class)).is_none()
     {
         // If the class exists, its controller owns the status.
-        object.set("status.loadBalancer", json!({}));
+        views::Ingress::edit(&mut object).status().load_balancer().set(json!({}));
         warnings.push(format!(
             "IngressClass {class:?} does not exist; use the class {:?}, or create {class:?} with the controller {}",
             ingress_class::BUILT_IN,
@@ -76,7 +82,7 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
         left_ms @ 1.. => plan.wake_after(left_ms.min(SETTLE_MS)),
         _ => plan.tell(record, COMPONENT, Event::warning("NotFullyServed", warnings.join("; ")), context),
     }
-    if !belongs_to_another_controller(&object, view) {
+    if !belongs_to_another_controller(views::Ingress::of(&object), view) {
         plan.put(registry::INGRESS, Some(record), object);
     }
     plan
@@ -84,9 +90,10 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
 
 /// Whether another controller writes the status of an Ingress that no IngressClass assigns. Both would otherwise
 /// overwrite each other without end. This controller's own writes leave no entry in `managedFields`.
-fn belongs_to_another_controller(object: &Value, view: &View) -> bool {
-    let class = ingress_class::class_of(object).and_then(|name| view.get(&Key::new(registry::INGRESS_CLASS, "", name)));
-    class.is_none() && object.items("metadata.managedFields").iter().any(|entry| entry.text("subresource") == "status")
+fn belongs_to_another_controller(object: views::Ingress, view: &View) -> bool {
+    let class =
+        ingress_class::class_of(&object.tree()).and_then(|name| view.get(&Key::new(registry::INGRESS_CLASS, "", name)));
+    class.is_none() && object.metadata().managed_fields().iter().any(|entry| entry.subresource() == Some("status"))
 }
 
 /// Why a TLS Secret cannot be used.
@@ -97,8 +104,8 @@ fn secret_problem(secret: Option<&std::sync::Arc<Record>>) -> Option<&'static st
 }
 
 /// The options that other objects keep from working.
-fn blocked(object: &Value, options: &Options, view: &View) -> Vec<String> {
-    let (namespace, mut found) = (object.text("metadata.namespace"), Vec::new());
+fn blocked(object: views::Ingress, options: &Options, view: &View) -> Vec<String> {
+    let (namespace, mut found) = (object.namespace(), Vec::new());
     let login = options.access.as_ref().and_then(|access| access.external.as_ref()?.host.as_ref());
     if let Some(host) = login.filter(|host| netplan::project::is_denied(host, namespace, view)) {
         found.push(format!(
@@ -107,14 +114,16 @@ fn blocked(object: &Value, options: &Options, view: &View) -> Vec<String> {
         ));
     }
     if options.is_passthrough {
-        let hosts = BTreeSet::from_iter(object.items("spec.rules").iter().map(|rule| rule.text("host")));
-        let restricts_a_host = |sibling: &Value| {
-            sibling.items("spec.rules").iter().any(|rule| hosts.contains(rule.text("host")))
-                && edge_config::nginx::read(sibling, view)
+        let hosts = BTreeSet::from_iter(object.spec().rules().iter().map(|rule| rule.host()));
+        let restricts_a_host = |sibling: views::Ingress| {
+            sibling.spec().rules().iter().any(|rule| hosts.contains(rule.host()))
+                && edge_config::nginx::read(&sibling.tree(), view)
                     .options
                     .is_some_and(|own| own.restricts() && !own.is_passthrough)
         };
-        let sibling = view.list(registry::INGRESS, namespace, None).find(|one| restricts_a_host(&one.parsed()));
+        let sibling = view
+            .list(registry::INGRESS, namespace, None)
+            .find(|one| restricts_a_host(views::Ingress::of(&one.parsed())));
         found.extend(sibling.map(|one| {
             format!("ssl-passthrough is off, because it would bypass the restrictions of the Ingress {}", one.key.name)
         }));
@@ -122,34 +131,38 @@ fn blocked(object: &Value, options: &Options, view: &View) -> Vec<String> {
     found
 }
 
-fn problems(object: &Value, view: &View) -> Vec<String> {
-    let find = |kind, name: &str| view.get(&Key::new(kind, object.text("metadata.namespace"), name));
+fn problems(object: views::Ingress, view: &View) -> Vec<String> {
+    let find = |kind, name: &str| view.get(&Key::new(kind, object.namespace(), name));
     let (mut problems, mut services) = (Vec::new(), BTreeMap::new());
     for backend in ingress::backends(object) {
-        let (name, port) = (backend.text("service.name"), backend.at("service.port"));
-        let is_it = |one: &Value| match port.text("name") {
-            "" => one.at("port") == port.at("number"),
-            named => one.text("name") == named,
+        let (name, port) = (backend.service().name(), backend.service().port());
+        let is_it = |one: ServicePort| match port.name() {
+            "" => one.port() == port.number(),
+            named => one.name() == named,
         };
         let service = services.entry(name).or_insert_with(|| find(registry::SERVICE, name).map(|found| found.value()));
         problems.extend(match service {
             _ if name.is_empty() => Some("resource backends are not supported".into()),
             None => Some(format!("Service {name:?} does not exist")),
-            Some(service) if service.text("spec.type") == "ExternalName" && port.text("name").is_empty() => None,
-            Some(service) if !service.items("spec.ports").iter().any(is_it) => {
-                Some(format!("Service {name:?} has no port {port}"))
+            Some(service)
+                if Service::of(service).spec().type_() == ServiceType::ExternalName && port.name().is_empty() =>
+            {
+                None
+            }
+            Some(service) if !Service::of(service).spec().ports().iter().any(is_it) => {
+                Some(format!("Service {name:?} has no port {}", port.tree()))
             }
             Some(_) => None,
         });
     }
-    for name in object.items("spec.tls").iter().map(|tls| tls.text("secretName")).filter(|name| !name.is_empty()) {
+    for name in object.spec().tls().iter().map(|tls| tls.secret_name()).filter(|name| !name.is_empty()) {
         problems.extend(secret_problem(find(registry::SECRET, name)).map(|why| format!("Secret {name:?} {why}")));
     }
     for port in INGRESS_PORTS {
         let holder = exposure::service_on_port(view, "TCP", port);
         problems.extend(holder.map(|holder| format!("port {port} of the nodes' addresses is used by {holder}")));
     }
-    let reading = edge_config::nginx::read(object, view);
+    let reading = edge_config::nginx::read(&object.tree(), view);
     problems.extend(reading.options.iter().flat_map(|options| blocked(object, options, view)));
     problems.extend(reading.problems.into_iter().chain(reading.unresolved));
     problems.dedup();
@@ -165,7 +178,7 @@ mod tests {
         let view = View::new(state::State::new());
         for (subresource, expected) in [("status", true), ("", false)] {
             let ingress = json!({"metadata": {"managedFields": [{"manager": "traefik", "subresource": subresource}]}});
-            assert_eq!(belongs_to_another_controller(&ingress, &view), expected);
+            assert_eq!(belongs_to_another_controller(objects::views::Ingress::of(&ingress), &view), expected);
         }
     }
 
@@ -181,7 +194,9 @@ mod tests {
             let op =
                 state::Op::Create { key: Key::new(kind, "sso", "login"), object: objects::record::encode(&object) };
             state.apply(state::LeaderId::default(), &state::Txn { ops: vec![op], ..state::Txn::default() });
-            problems(&ingress, &View::new(state.clone())).concat().contains("allow-proxy-from=shop")
+            problems(objects::views::Ingress::of(&ingress), &View::new(state.clone()))
+                .concat()
+                .contains("allow-proxy-from=shop")
         });
         assert_eq!(is_reported, [false, true]);
     }

@@ -1,6 +1,7 @@
 //! Data, restart policies and names, in a first import and in a later one.
 
 use super::*;
+use objects::views::PodSpec;
 
 /// Each line is `NAME: KEYS`. The cluster has two workers, and the objects in `present`.
 fn import(services: &str, present: &[Value]) -> Inventory {
@@ -19,7 +20,7 @@ fn pod<'a>(imported: &'a Inventory, name: &str) -> &'a Value {
 }
 
 fn claims(imported: &Inventory, name: &str) -> String {
-    Vec::from_iter(pods::claims(&pod(imported, name)["spec"])).join(" ")
+    Vec::from_iter(pods::claims(PodSpec::of(&pod(imported, name)["spec"]))).join(" ")
 }
 
 fn level_4_claim(name: &str) -> Value {
