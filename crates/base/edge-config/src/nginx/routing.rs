@@ -3,7 +3,8 @@
 use super::{HSTS, Reader, UNDERSCORES, header_value, list, number, token};
 use crate::options::{BackendProtocol, Canary, Cors, Options, Persistence};
 use crate::{Pattern, Template};
-use objects::{ValueExt, edge as settings};
+use objects::edge as settings;
+use objects::views::Ingress;
 
 const TIMEOUT_MAX_S: u32 = 86_400;
 const CORS_METHODS: &str = "GET, PUT, POST, DELETE, PATCH, OPTIONS";
@@ -18,7 +19,7 @@ pub(super) fn read(reader: &mut Reader, options: &mut Options) {
     options.redirect = redirect(reader, "temporal-redirect", 302).or(permanent);
     options.app_root = reader.optional("app-root", path);
     options.rewrite = reader.optional("rewrite-target", rewrite_target);
-    let has_default = !reader.ingress.at("spec.defaultBackend").is_null();
+    let has_default = Ingress::of(reader.ingress).spec().default_backend().is_set();
     if !reader.paths().chain(has_default.then_some("/")).any(|path| options.rewrites(path)) {
         options.rewrite = None;
     }
