@@ -1,6 +1,7 @@
 //! How a Node shows the ports that its worker's proxy has opened.
 
 use objects::kinds::node::{CAPABILITY_ROUTES, has_capability};
+use objects::views::Node;
 use objects::{Value, ValueExt};
 use std::collections::BTreeSet;
 
@@ -15,7 +16,7 @@ pub fn message(ports: &BTreeSet<u16>) -> String {
 }
 
 pub fn set(node: &mut Value, ports: &[u32]) {
-    let annotations = node.object("metadata.annotations");
+    let annotations = Node::edit(node).metadata().annotations().members_mut();
     if ports.is_empty() {
         annotations.remove(ANNOTATION);
     } else {
@@ -24,9 +25,9 @@ pub fn set(node: &mut Value, ports: &[u32]) {
 }
 
 /// Workers of commit 23cc3a5 report their ports only in the condition's message.
-fn in_message(node: &Value) -> Option<&str> {
-    let condition = node.items("status.conditions").iter().find(|one| one.text("type") == CONDITION)?;
-    condition.text("message").strip_prefix(PREFIX)
+fn in_message(node: Node<'_>) -> Option<&str> {
+    let condition = node.status().conditions().iter().find(|one| one.type_() == CONDITION)?;
+    condition.message().strip_prefix(PREFIX)
 }
 
 /// `None` for a worker that is too old to report them.
@@ -34,7 +35,7 @@ pub fn open_on(node: &Value) -> Option<BTreeSet<u16>> {
     if !has_capability(node, CAPABILITY_ROUTES) {
         return None;
     }
-    let listed = node.annotation(ANNOTATION).or_else(|| in_message(node)).unwrap_or("");
+    let listed = node.annotation(ANNOTATION).or_else(|| in_message(Node::of(node))).unwrap_or("");
     Some(listed.split(',').filter_map(|port| port.trim().parse().ok()).collect())
 }
 
