@@ -3,7 +3,8 @@
 use crate::world::World;
 use objects::network::Settings;
 use objects::strategy::Objects;
-use objects::{Key, Record, Value, ValueExt, registry};
+use objects::views::{Gateway, Service};
+use objects::{Key, Record, registry};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -27,17 +28,17 @@ pub struct OwnAddress {
 
 /// Whether a Gateway has its own address, or gets one. A Gateway that is already served on the workers' addresses
 /// stays there, unless it asks for an address.
-pub(crate) fn is_own(gateway: &Value, objects: &dyn Objects) -> bool {
-    if gateway.items("status.conditions").iter().any(|one| one.text("type") == CONDITION) {
+pub(crate) fn is_own(gateway: Gateway, objects: &dyn Objects) -> bool {
+    if gateway.status().conditions().iter().any(|one| one.type_() == CONDITION) {
         return true;
     }
-    let is_open = gateway.items("status.listeners").is_empty() || !gateway.items("spec.addresses").is_empty();
+    let is_open = gateway.status().listeners().is_empty() || !gateway.spec().addresses().is_empty();
     // An older master would serve the Gateway on the workers' addresses.
     is_open && objects.feature_level() >= 4 && !Settings::of(objects).load_balancer_pool.is_empty()
 }
 
-fn requested(gateway: &Value, objects: &dyn Objects) -> Result<Option<IpAddr>, String> {
-    let values = gateway.items("spec.addresses").iter().map(|address| address.text("value"));
+fn requested(gateway: Gateway, objects: &dyn Objects) -> Result<Option<IpAddr>, String> {
+    let values = gateway.spec().addresses().iter().map(|address| address.value());
     match values.filter(|value| !value.is_empty()).collect::<Vec<_>>()[..] {
         [] => Ok(None),
         [text] => {
@@ -62,15 +63,15 @@ impl OwnAddress {
             service_key,
             service,
             ports: BTreeSet::new(),
-            requested: requested(&gateway.parsed(), world.objects),
+            requested: requested(Gateway::of(&gateway.parsed()), world.objects),
         }
     }
 
     /// The node port that a port of the address is translated to.
     pub fn node_port(&self, protocol: &str, port: u16) -> Option<u16> {
         let service = self.service.as_ref()?.parsed();
-        let mut ports = service.items("spec.ports").iter();
-        let found = ports.find(|one| one.text("protocol") == protocol && one.at("port") == port)?;
-        found.at("nodePort").as_u64()?.try_into().ok()
+        let mut ports = Service::of(&service).spec().ports().iter();
+        let found = ports.find(|one| one.protocol() == protocol && one.port() == Some(port.into()))?;
+        found.node_port()?.try_into().ok()
     }
 }

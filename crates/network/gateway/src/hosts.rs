@@ -7,7 +7,8 @@ use crate::GROUP;
 use crate::listeners::admits_namespace;
 use objects::kinds::ingress_class::{self, CLASS_ANNOTATION};
 use objects::strategy::Objects;
-use objects::{Key, Record, Value, ValueExt, json, registry};
+use objects::views::{ConfigMap, Gateway, Ingress, Route};
+use objects::{Key, Record, Value, json, registry};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -50,11 +51,11 @@ struct Claim {
 }
 
 impl Claim {
-    fn of<'a>(object: &Value, hosts: impl Iterator<Item = &'a str>) -> Claim {
+    fn of<'a>(object: Ingress, hosts: impl Iterator<Item = &'a str>) -> Claim {
         let guests = object.annotation(SHARE_ANNOTATION).unwrap_or("").split(',');
         let class = json!({
             "metadata": {"annotations": {CLASS_ANNOTATION: object.annotation(CLASS_ANNOTATION)}},
-            "spec": {"ingressClassName": object.at("spec.ingressClassName")},
+            "spec": {"ingressClassName": object.spec().ingress_class_name()},
         });
         Claim {
             hosts: hosts.filter(|host| !host.is_empty()).map(String::from).collect(),
@@ -67,9 +68,9 @@ impl Claim {
 
     fn of_ingress(record: &Record) -> Claim {
         let ingress = record.value();
-        let routed = ingress.items("spec.rules").iter().map(|rule| rule.text("host"));
-        let secured = ingress.items("spec.tls").iter().flat_map(|tls| tls.items("hosts")).filter_map(Value::as_str);
-        Claim::of(&ingress, routed.chain(secured))
+        let routed = Ingress::of(&ingress).spec().rules().iter().map(|rule| rule.host());
+        let secured = Ingress::of(&ingress).spec().tls().iter().flat_map(|tls| tls.hosts());
+        Claim::of(Ingress::of(&ingress), routed.chain(secured))
     }
 }
 
@@ -86,17 +87,17 @@ fn admitting_names(
     objects: &dyn Objects,
 ) -> BTreeSet<String> {
     let mut names = BTreeSet::new();
-    for reference in route.parsed().items("spec.parentRefs") {
-        let field = |name: &str| reference.at(name).as_str();
+    for reference in Route::of(&route.parsed()).spec().parent_refs() {
+        let field = |name: &str| reference.member(name).as_str();
         let kind = field("kind").unwrap_or("Gateway");
         if field("group").unwrap_or(GROUP) != GROUP || !["Gateway", "ListenerSet"].contains(&kind) {
             continue;
         }
-        let name = (kind == "ListenerSet", field("namespace").unwrap_or(&route.key.namespace), reference.text("name"));
+        let name = (kind == "ListenerSet", field("namespace").unwrap_or(&route.key.namespace), reference.name());
         let Some(gateway) = parents.get(&name) else { continue };
-        for listener in gateway.parsed().items("spec.listeners") {
+        for listener in Gateway::of(&gateway.parsed()).spec().listeners() {
             if admits_namespace(listener, gateway, &route.key.namespace, objects) {
-                names.insert(listener.text("hostname").to_string());
+                names.insert(listener.hostname().to_string());
             }
         }
     }
@@ -112,10 +113,12 @@ fn gateway_claims<'a>(
     let (mut claims, mut by_name) = (Vec::new(), BTreeMap::new());
     for record in gateways {
         let gateway = record.parsed();
-        let claim =
-            Claim::of(&gateway, gateway.items("spec.listeners").iter().map(|listener| listener.text("hostname")));
+        let claim = Claim::of(
+            Ingress::of(&gateway),
+            Gateway::of(&gateway).spec().listeners().iter().map(|listener| listener.hostname()),
+        );
         claims.push((*record, Arc::new(Claim { is_deep: true, ..claim })));
-        let is_listener_set = gateway.at("spec.parentRef").is_object();
+        let is_listener_set = Gateway::of(&gateway).spec().parent_ref().is_object();
         by_name.insert((is_listener_set, record.key.namespace.as_str(), record.key.name.as_str()), record.as_ref());
     }
     for record in routes {
@@ -125,7 +128,7 @@ fn gateway_claims<'a>(
             !admitted_under.contains(*host)
                 && (admitted_under.contains("") || wildcards(host).any(|wildcard| admitted_under.contains(&wildcard)))
         };
-        let claim = Claim::of(&route, route.items("spec.hostnames").iter().filter_map(Value::as_str).filter(is_own));
+        let claim = Claim::of(Ingress::of(&route), Route::of(&route).spec().hostnames().iter().filter(is_own));
         claims.push((*record, Arc::new(Claim { admitted_under, ..claim })));
     }
     claims
@@ -187,8 +190,9 @@ impl Hosts {
         for (record, claim) in &claims {
             let namespace = record.key.namespace.as_str();
             let held = recorded.entry(namespace).or_insert_with(|| {
-                let stored = objects.get(&record_key(namespace)).map(|stored| stored.value()).unwrap_or_default();
-                stored.at("data").text(RECORD_KEY).lines().map(String::from).collect()
+                let stored: ConfigMap =
+                    objects.get(&record_key(namespace)).map(|stored| stored.view()).unwrap_or_default();
+                stored.data().get(RECORD_KEY).unwrap_or_default().lines().map(String::from).collect()
             });
             for host in claim.hosts.iter().filter(|host| !is_enforced || held.contains(*host)) {
                 let holding = hosts.holdings.entry(host.clone()).or_default();

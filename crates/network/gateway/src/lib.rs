@@ -20,7 +20,8 @@ use hosts::Hosts;
 use netplan::gateway::Gateway;
 use netplan::model::Name;
 use objects::strategy::Objects;
-use objects::{Key, KindId, Record, Value, ValueExt, json, registry};
+use objects::views::{self, Condition, ConditionStatus, GatewayClass};
+use objects::{Key, KindId, Record, Value, json, registry};
 use routes::RouteKind;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -67,7 +68,7 @@ fn condition(record: &Record, ty: &str, problem: Option<&Problem>) -> Value {
 /// A condition whose status `True` reports a problem or an exception.
 fn raised(record: &Record, ty: &str, problem: &Problem) -> Value {
     let mut raised = condition(record, ty, Some(problem));
-    raised.set("status", "True");
+    Condition::edit(&mut raised).status().set(ConditionStatus::True);
     raised
 }
 
@@ -92,8 +93,10 @@ impl<'a> Kinds<'a> {
             records
         };
         let [mut classes, mut gateways, listener_sets, grants, policies] = OTHER_PLURALS.map(all);
-        classes.retain(|class| class.parsed().text("spec.controllerName") == CONTROLLER);
-        gateways.retain(|one| classes.iter().any(|class| class.key.name == one.parsed().text("spec.gatewayClassName")));
+        classes.retain(|class| GatewayClass::of(&class.parsed()).spec().controller_name() == CONTROLLER);
+        gateways.retain(|one| {
+            classes.iter().any(|class| class.key.name == views::Gateway::of(&one.parsed()).spec().gateway_class_name())
+        });
         gateways.sort_by_key(|gateway| (gateway.header.created, gateway.header.uid.clone()));
         let of_kind = |kind: RouteKind| all(kind.plural()).into_iter().map(move |route| (kind, route));
         if objects.feature_level() < 4 {
@@ -108,7 +111,7 @@ impl<'a> Kinds<'a> {
     /// A Gateway with its own address competes for no host.
     fn hosts(&self, objects: &dyn Objects) -> Hosts {
         let mut shared = self.gateways.clone();
-        shared.retain(|gateway| !address::is_own(&gateway.parsed(), objects));
+        shared.retain(|gateway| !address::is_own(views::Gateway::of(&gateway.parsed()), objects));
         let is_attached =
             |set: &&Arc<Record>| shared.iter().any(|gateway| parent::admits_set(gateway, set, objects) == Some(true));
         let sets: Vec<_> = self.listener_sets.iter().copied().filter(is_attached).collect();
@@ -143,7 +146,7 @@ fn resolve_among<'a>(objects: &'a dyn Objects, kinds: Kinds<'a>) -> Resolution {
     };
     let mut resolution = Resolution::default();
     for class in kinds.classes {
-        let has_parameters = class.parsed().at("spec.parametersRef").is_object();
+        let has_parameters = GatewayClass::of(&class.parsed()).spec().parameters_ref().is_object();
         let problem = has_parameters.then(|| ("InvalidParameters", "this controller has no parameters".to_string()));
         let features: Value = features::SUPPORTED.iter().map(|name| json!({"name": name})).collect();
         let status =

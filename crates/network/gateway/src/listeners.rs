@@ -7,7 +7,8 @@ use edge_config::options::{ClientAuth, Verification};
 use netplan::gateway::{Listener, Protocol};
 use objects::selector::Selector;
 use objects::strategy::Objects;
-use objects::{Key, Record, Value, ValueExt, json, registry};
+use objects::views::{self, AllowedNamespaces, Gateway, Reference};
+use objects::{Key, Record, Value, json, registry};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -52,11 +53,11 @@ pub(crate) struct Slot<'a> {
 }
 
 /// Whether the `namespaces` field of `allowedRoutes` or `allowedListeners` includes a namespace.
-pub(crate) fn includes(rule: &Value, own: &str, namespace: &str, objects: &dyn Objects) -> bool {
+pub(crate) fn includes(rule: AllowedNamespaces, own: &str, namespace: &str, objects: &dyn Objects) -> bool {
     let is_selected = |(selector, namespace): (Selector, &Arc<Record>)| selector.matches(&namespace.header.labels);
-    match rule.text("from") {
+    match rule.from().unwrap_or_default() {
         "All" => true,
-        "Selector" => Selector::from_object(rule.at("selector"))
+        "Selector" => Selector::from_object(&rule.selector().tree())
             .zip(objects.get(&Key::new(registry::NAMESPACE, "", namespace)))
             .is_some_and(is_selected),
         "" | "Same" => namespace == own,
@@ -65,13 +66,18 @@ pub(crate) fn includes(rule: &Value, own: &str, namespace: &str, objects: &dyn O
 }
 
 /// Whether the `allowedRoutes` of a listener include a namespace.
-pub(crate) fn admits_namespace(listener: &Value, owner: &Record, namespace: &str, objects: &dyn Objects) -> bool {
-    includes(listener.at("allowedRoutes.namespaces"), &owner.key.namespace, namespace, objects)
+pub(crate) fn admits_namespace(
+    listener: views::Listener,
+    owner: &Record,
+    namespace: &str,
+    objects: &dyn Objects,
+) -> bool {
+    includes(listener.allowed_routes().namespaces(), &owner.key.namespace, namespace, objects)
 }
 
 impl<'a> Slot<'a> {
-    pub(crate) fn of(owner: &'a Arc<Record>, gateway: &Record, spec: &Value, world: &World) -> Slot<'a> {
-        let (family, protocol, is_terminated) = match (spec.text("protocol"), spec.text("tls.mode") == "Passthrough") {
+    pub(crate) fn of(owner: &'a Arc<Record>, gateway: &Record, spec: views::Listener, world: &World) -> Slot<'a> {
+        let (family, protocol, is_terminated) = match (spec.protocol(), spec.tls().mode() == "Passthrough") {
             ("HTTP", _) => (Some(Family::Http), Protocol::Http, false),
             ("HTTPS", false) => (Some(Family::Tls), Protocol::Http, true),
             _ if world.objects.feature_level() < 4 => (None, Protocol::Http, false),
@@ -80,7 +86,7 @@ impl<'a> Slot<'a> {
             ("UDP", _) => (Some(Family::Udp), Protocol::Udp, false),
             _ => (None, Protocol::Http, false),
         };
-        let port = spec.at("port").as_u64().and_then(|port| port.try_into().ok()).unwrap_or(0);
+        let port = spec.port().and_then(|port| port.try_into().ok()).unwrap_or(0);
         let supported = if world.objects.feature_level() < 4 {
             "HTTP or HTTPS; TLS, TCP and UDP need feature level 4"
         } else {
@@ -89,8 +95,8 @@ impl<'a> Slot<'a> {
         let unsupported = || ("UnsupportedProtocol", format!("the protocol must be {supported}"));
         let mut slot = Slot {
             owner,
-            spec: spec.clone(),
-            served: Listener { port, hostname: spec.text("hostname").into(), protocol, ..Listener::default() },
+            spec: spec.to_value(),
+            served: Listener { port, hostname: spec.hostname().into(), protocol, ..Listener::default() },
             routes: BTreeSet::new(),
             unaccepted: family.is_none().then(unsupported),
             family,
@@ -102,8 +108,8 @@ impl<'a> Slot<'a> {
             slot.read_certificate((owner, if owner.key == gateway.key { "Gateway" } else { "ListenerSet" }), world);
             slot.read_client_auth(gateway, world);
         }
-        let is_supported = |named: &Value| slot.kinds().iter().any(|kind| kind.is_named_by(named));
-        if !spec.items("allowedRoutes.kinds").iter().all(is_supported) {
+        let is_supported = |named: Reference| slot.kinds().iter().any(|kind| kind.is_named_by(named));
+        if !spec.allowed_routes().kinds().iter().all(is_supported) {
             slot.unresolved
                 .get_or_insert(("InvalidRouteKinds", "a kind in allowedRoutes does not fit the protocol".into()));
         }
@@ -111,11 +117,11 @@ impl<'a> Slot<'a> {
     }
 
     fn read_certificate(&mut self, owner: Referrer, world: &World) {
-        let reference = self.spec.items("tls.certificateRefs").first().unwrap_or(&Value::Null);
-        match world.certificate(owner, reference, "InvalidCertificateRef") {
+        let reference = views::Listener::of(&self.spec).tls().certificate_refs().first().unwrap_or_default();
+        match world.certificate(owner, &reference.tree(), "InvalidCertificateRef") {
             Ok(certificate) => {
                 if let Err(why) = certificate.pem {
-                    let message = format!("Secret {:?} {why}", reference.text("name"));
+                    let message = format!("Secret {:?} {why}", reference.name());
                     (self.unresolved, self.is_malformed) = (Some(("InvalidCertificateRef", message)), true);
                 }
                 self.served.certificate = Some(certificate.stored);
@@ -126,12 +132,14 @@ impl<'a> Slot<'a> {
 
     fn read_client_auth(&mut self, gateway: &Record, world: &World) {
         let object = gateway.parsed();
-        let of_port = object.items("spec.tls.frontend.perPort").iter().find(|one| one.at("port") == self.served.port);
-        let validation = of_port.map_or(object.at("spec.tls.frontend.default"), |one| one.at("tls")).at("validation");
-        if validation.is_null() {
+        let object = Gateway::of(&object);
+        let of_port =
+            object.spec().tls().frontend().per_port().iter().find(|one| one.port() == Some(self.served.port.into()));
+        let validation = of_port.map_or(object.spec().tls().frontend().default(), |one| one.tls()).validation();
+        if !validation.is_set() {
             return;
         }
-        let (authorities, problem) = world.authorities((gateway, "Gateway"), validation.items("caCertificateRefs"));
+        let (authorities, problem) = world.authorities((gateway, "Gateway"), validation.ca_certificate_refs());
         if let Some((reason, why)) = problem {
             self.unresolved
                 .get_or_insert((if reason == "InvalidKind" { "InvalidCACertificateKind" } else { reason }, why));
@@ -140,7 +148,7 @@ impl<'a> Slot<'a> {
             self.unaccepted
                 .get_or_insert(("NoValidCACertificate", "spec.tls.frontend has no valid CA certificate".into()));
         }
-        let is_lenient = validation.text("mode") == "AllowInsecureFallback";
+        let is_lenient = validation.mode() == "AllowInsecureFallback";
         let verification = if is_lenient { Verification::None } else { Verification::Required };
         self.served.client_auth = Some(ClientAuth { authorities, verification, ..ClientAuth::default() });
     }
@@ -196,7 +204,7 @@ impl<'a> Slot<'a> {
             Protocol::Tcp => &[RouteKind::Tcp],
             Protocol::Udp => &[RouteKind::Udp],
         };
-        let named = self.spec.items("allowedRoutes.kinds");
+        let named = views::Listener::of(&self.spec).allowed_routes().kinds();
         possible
             .iter()
             .copied()
@@ -205,7 +213,8 @@ impl<'a> Slot<'a> {
     }
 
     pub(crate) fn admits(&self, kind: RouteKind, namespace: &str, world: &World) -> bool {
-        self.kinds().contains(&kind) && admits_namespace(&self.spec, self.owner, namespace, world.objects)
+        self.kinds().contains(&kind)
+            && admits_namespace(views::Listener::of(&self.spec), self.owner, namespace, world.objects)
     }
 
     fn conflict(&self) -> Option<&Problem> {
@@ -225,6 +234,6 @@ impl<'a> Slot<'a> {
         let mut conditions = Vec::from(own.map(|(ty, problem)| condition(self.owner, ty, problem.as_ref())));
         conditions.extend(self.conflict().map(|problem| raised(self.owner, "Conflicted", problem)));
         let kinds: Value = self.kinds().iter().map(|kind| json!({"group": GROUP, "kind": kind.name()})).collect();
-        json!({"name": self.spec.at("name"), "supportedKinds": kinds, "attachedRoutes": self.routes.len(), "conditions": conditions})
+        json!({"name": views::Listener::of(&self.spec).name(), "supportedKinds": kinds, "attachedRoutes": self.routes.len(), "conditions": conditions})
     }
 }

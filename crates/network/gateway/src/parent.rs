@@ -8,6 +8,7 @@ use crate::{GROUP, Problem, condition, raised};
 use edge_config::options::{Private, Verification};
 use netplan::gateway::{Gateway, Protocol};
 use objects::strategy::Objects;
+use objects::views::{self, Condition, GatewayStatus};
 use objects::{Record, Value, ValueExt, json};
 use std::sync::Arc;
 
@@ -31,12 +32,15 @@ pub(crate) fn names(reference: &Value, from: &Record, (parent, kind): (&Record, 
 
 /// Whether a Gateway allows a ListenerSet; `None` if the set names another Gateway.
 pub(crate) fn admits_set(gateway: &Record, set: &Record, objects: &dyn Objects) -> Option<bool> {
-    if !names(set.parsed().at("spec.parentRef"), set, (gateway, "Gateway")) {
+    if !names(&views::Gateway::of(&set.parsed()).spec().parent_ref().tree(), set, (gateway, "Gateway")) {
         return None;
     }
     let object = gateway.parsed();
-    let rule = object.at("spec.allowedListeners.namespaces");
-    Some(!rule.text("from").is_empty() && includes(rule, &gateway.key.namespace, &set.key.namespace, objects))
+    let rule = views::Gateway::of(&object).spec().allowed_listeners().namespaces();
+    Some(
+        !rule.from().unwrap_or_default().is_empty()
+            && includes(rule, &gateway.key.namespace, &set.key.namespace, objects),
+    )
 }
 
 fn identity(gateway: &Record, reference: &Value, world: &World) -> Result<Private, Problem> {
@@ -44,9 +48,9 @@ fn identity(gateway: &Record, reference: &Value, world: &World) -> Result<Privat
     certificate.pem.map_err(|why| ("InvalidClientCertificateRef", format!("the Secret {why}")))
 }
 
-fn spec_problem(gateway: &Value, has_own_address: bool) -> Option<Problem> {
-    let addresses = gateway.items("spec.addresses");
-    if addresses.iter().any(|address| !["", "IPAddress"].contains(&address.text("type"))) {
+fn spec_problem(gateway: views::Gateway, has_own_address: bool) -> Option<Problem> {
+    let addresses = gateway.spec().addresses();
+    if addresses.iter().any(|address| !["", "IPAddress"].contains(&address.type_())) {
         return Some(("UnsupportedAddress", "spec.addresses: the type must be IPAddress".into()));
     }
     if !has_own_address && !addresses.is_empty() {
@@ -55,7 +59,7 @@ fn spec_problem(gateway: &Value, has_own_address: bool) -> Option<Problem> {
             "spec.addresses needs a loadBalancerPool and feature level 4; set a pool, or remove the field".into(),
         ));
     }
-    let has_parameters = gateway.at("spec.infrastructure.parametersRef").is_object();
+    let has_parameters = gateway.spec().infrastructure().parameters_ref().is_object();
     has_parameters.then(|| ("InvalidParameters", "this controller has no parameters".into()))
 }
 
@@ -71,14 +75,15 @@ impl<'a> Parent<'a> {
         shared: &mut Claims,
     ) -> Parent<'a> {
         let gateway = record.parsed();
-        let mut own_address = address::is_own(&gateway, world.objects).then(|| OwnAddress::of(record, world));
+        let mut own_address =
+            address::is_own(views::Gateway::of(&gateway), world.objects).then(|| OwnAddress::of(record, world));
         let sets: Vec<_> =
             sets.iter().filter_map(|set| Some((*set, admits_set(record, set, world.objects)?))).collect();
-        let problem = spec_problem(&gateway, own_address.is_some());
+        let problem = spec_problem(views::Gateway::of(&gateway), own_address.is_some());
         let (mut slots, mut claims) = (Vec::new(), Claims::default());
         let allowed_sets = sets.iter().filter(|(_, is_allowed)| *is_allowed).map(|(set, _)| *set);
         for owner in std::iter::once(record).chain(allowed_sets) {
-            for spec in owner.parsed().items("spec.listeners") {
+            for spec in views::Gateway::of(&owner.parsed()).spec().listeners() {
                 let mut slot = Slot::of(owner, record, spec, world);
                 let uses_workers = own_address.is_none() && problem.is_none();
                 slot.claim(&mut claims, uses_workers.then_some(&mut *shared), world);
@@ -90,8 +95,8 @@ impl<'a> Parent<'a> {
             }
         }
         let unaccepted = problem.or(slots.iter().all(|slot| slot.unaccepted.is_some()).then(no_valid_listener));
-        let reference = gateway.at("spec.tls.backend.clientCertificateRef");
-        let identity = reference.is_object().then(|| identity(record, reference, world));
+        let reference = views::Gateway::of(&gateway).spec().tls().backend().client_certificate_ref();
+        let identity = reference.is_object().then(|| identity(record, &reference.tree(), world));
         Parent { record, sets, slots, own_address, identity, unaccepted }
     }
 
@@ -125,8 +130,8 @@ impl<'a> Parent<'a> {
         let idle = is_idle.then(|| ("Invalid", "no listener is served".to_string()));
         let mut accepted = condition(record, "Accepted", self.unaccepted.as_ref());
         if self.unaccepted.is_none() && slots.iter().any(|slot| slot.unaccepted.is_some()) {
-            accepted.set("reason", "ListenersNotValid");
-            accepted.set("message", "some listeners are not valid");
+            Condition::edit(&mut accepted).reason().set("ListenersNotValid");
+            Condition::edit(&mut accepted).message().set("some listeners are not valid");
         }
         let mut conditions = vec![accepted, condition(record, "Programmed", idle.as_ref())];
         conditions.extend(self.identity.as_ref().map(|found| condition(record, "ResolvedRefs", found.as_ref().err())));
@@ -143,7 +148,7 @@ impl<'a> Parent<'a> {
         let n_sets = self.sets.iter().filter(|(set, is_allowed)| self.set_problem(set, *is_allowed).is_none()).count();
         let mut status = json!({"conditions": conditions, "listeners": listeners});
         if !self.sets.is_empty() {
-            status.set("attachedListenerSets", n_sets);
+            GatewayStatus::edit(&mut status).attached_listener_sets().set(n_sets);
         }
         status
     }

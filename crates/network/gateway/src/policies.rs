@@ -4,7 +4,8 @@ use crate::world::World;
 use crate::{CONTROLLER, GROUP, Problem, condition};
 use edge_config::options::{BackendTls, Roots};
 use netplan::model::Name;
-use objects::{Key, Record, Value, ValueExt, json, registry};
+use objects::views::{BackendTLSPolicy, Service, SubjectAltName};
+use objects::{Key, Record, Value, json, registry};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -28,9 +29,9 @@ pub(crate) struct Policies<'a> {
 
 fn read<'a>(record: &'a Arc<Record>, world: &World) -> Policy<'a> {
     let object = record.parsed();
-    let validation = object.at("spec.validation");
-    let (pem, unresolved) = world.authorities((record, "BackendTLSPolicy"), validation.items("caCertificateRefs"));
-    let roots = match validation.text("wellKnownCACertificates") {
+    let validation = BackendTLSPolicy::of(&object).spec().validation();
+    let (pem, unresolved) = world.authorities((record, "BackendTLSPolicy"), validation.ca_certificate_refs());
+    let roots = match validation.well_known_ca_certificates() {
         "System" => Ok(Roots::System),
         "" if pem.is_empty() => {
             Err(("NoValidCACertificate", "caCertificateRefs has no valid CA certificate".to_string()))
@@ -38,11 +39,11 @@ fn read<'a>(record: &'a Arc<Record>, world: &World) -> Policy<'a> {
         "" => Ok(Roots::Pem(pem)),
         _ => Err(("Invalid", "wellKnownCACertificates must be System".to_string())),
     };
-    let name = |one: &Value| one.text(if one.text("type") == "URI" { "uri" } else { "hostname" }).to_string();
+    let name = |one: SubjectAltName| if one.type_() == "URI" { one.uri() } else { one.hostname() }.to_string();
     let tls = roots.clone().ok().map(|roots| BackendTls {
-        server_name: validation.text("hostname").into(),
+        server_name: validation.hostname().into(),
         roots,
-        alternative_names: validation.items("subjectAltNames").iter().map(name).collect(),
+        alternative_names: validation.subject_alt_names().iter().map(name).collect(),
         identity: None,
     });
     Policy { record, tls, unaccepted: roots.err(), unresolved, gateways: BTreeSet::new() }
@@ -53,10 +54,14 @@ impl<'a> Policies<'a> {
         let mut policies = Policies { all: Vec::new(), targets: BTreeMap::new() };
         for (position, record) in records.iter().enumerate() {
             let (mut policy, object) = (read(record, world), record.parsed());
-            for target in object.items("spec.targetRefs").iter().filter(|target| target.text("kind") == "Service") {
-                let section = target.text("sectionName");
-                let others =
-                    policies.targets.entry((record.key.namespace.clone(), target.text("name").into())).or_default();
+            for target in BackendTLSPolicy::of(&object)
+                .spec()
+                .target_refs()
+                .iter()
+                .filter(|target| target.kind().unwrap_or_default() == "Service")
+            {
+                let section = target.section_name().unwrap_or_default();
+                let others = policies.targets.entry((record.key.namespace.clone(), target.name().into())).or_default();
                 if others.iter().any(|(taken, other)| taken == section && *other != position) {
                     policy.unaccepted = Some(("Conflicted", "an older policy has the same target".into()));
                 }
@@ -78,9 +83,9 @@ impl<'a> Policies<'a> {
         for (_, position) in targets {
             self.all[*position].gateways.insert(gateway.clone());
         }
-        let object = world.get(&Key::new(registry::SERVICE, &service.0, &service.1))?.value();
+        let object = world.get(&Key::new(registry::SERVICE, &service.0, &service.1))?.view::<Service>();
         let port_name =
-            object.items("spec.ports").iter().find(|one| one.at("port") == *port).map_or("", |one| one.text("name"));
+            object.spec().ports().iter().find(|one| one.port() == Some((*port).into())).map_or("", |one| one.name());
         let of_section = |name: &str| targets.iter().find(|(section, _)| section == name);
         let (_, position) = of_section(port_name).or_else(|| of_section(""))?;
         Some(self.all[*position].tls.clone())
@@ -89,8 +94,10 @@ impl<'a> Policies<'a> {
     /// The entries of other controllers are kept.
     pub(crate) fn statuses(&self) -> Vec<(Arc<Record>, Value)> {
         let status = |policy: &Policy| {
-            let mut entries = policy.record.parsed().items("status.ancestors").to_vec();
-            entries.retain(|entry| entry.text("controllerName") != CONTROLLER);
+            let ancestors = policy.record.view::<BackendTLSPolicy>().status().ancestors().iter();
+            let mut entries = Vec::from_iter(
+                ancestors.filter(|entry| entry.controller_name() != CONTROLLER).map(|entry| entry.to_value()),
+            );
             for gateway in policy.gateways.iter().take(ANCESTORS_MAX.saturating_sub(entries.len())) {
                 let reference =
                     json!({"group": GROUP, "kind": "Gateway", "namespace": gateway.namespace, "name": gateway.name});

@@ -9,6 +9,7 @@ use crate::world::World;
 use crate::{CONTROLLER, GROUP, Problem, condition, raised};
 use edge_config::options::BackendTls;
 use netplan::gateway::{Rule, WeightedBackend, covers};
+use objects::views::{self, Reference, StatusEntry};
 use objects::{Key, Record, Value, ValueExt, json};
 use std::collections::BTreeSet;
 
@@ -46,8 +47,8 @@ impl RouteKind {
     }
 
     /// Whether an entry of `allowedRoutes.kinds` names this kind.
-    pub(crate) fn is_named_by(self, entry: &Value) -> bool {
-        entry.text("kind") == self.name() && entry.at("group").as_str().is_none_or(|group| group == GROUP)
+    pub(crate) fn is_named_by(self, entry: Reference) -> bool {
+        entry.kind().unwrap_or_default() == self.name() && entry.group().is_none_or(|group| group == GROUP)
     }
 }
 
@@ -60,8 +61,8 @@ struct Route<'a> {
 }
 
 /// The names that both the route and the listener cover.
-fn shared_names(route: &Value, listener: &str) -> Vec<String> {
-    let names: Vec<&str> = route.items("spec.hostnames").iter().filter_map(Value::as_str).collect();
+fn shared_names(route: views::Route, listener: &str) -> Vec<String> {
+    let names: Vec<&str> = route.spec().hostnames().iter().collect();
     let narrower = |name: &&str| {
         if covers(listener, name) { Some(name.to_string()) } else { covers(name, listener).then(|| listener.into()) }
     };
@@ -100,7 +101,7 @@ fn attach_to(
     world: &World,
 ) -> Result<Option<String>, Problem> {
     let (object, namespace) = (route.record.parsed(), &route.record.key.namespace);
-    let names = parent.slots.iter().flat_map(|slot| shared_names(&object, &slot.served.hostname));
+    let names = parent.slots.iter().flat_map(|slot| shared_names(views::Route::of(&object), &slot.served.hostname));
     let denied: BTreeSet<String> = names.filter(|name| !parent.permits(route.kind, namespace, name, world)).collect();
     let rules = secured(route, parent, policies, world);
     let is_named = |slot: &&mut Slot| {
@@ -116,16 +117,17 @@ fn attach_to(
         let why = format!("no listener allows {}s from this namespace; see its allowedRoutes", route.kind.name());
         return Err(("NotAllowedByListeners", why));
     }
-    slots.retain(|slot| !shared_names(&object, &slot.served.hostname).is_empty());
+    slots.retain(|slot| !shared_names(views::Route::of(&object), &slot.served.hostname).is_empty());
     if slots.is_empty() {
         return Err(("NoMatchingListenerHostname", "no listener has one of the route's host names".into()));
     }
     let cost = Cost::of(route.record, &rules);
-    let costs = slots.iter().map(|slot| cost.with_hosts(shared_names(&object, &slot.served.hostname).len()));
+    let costs =
+        slots.iter().map(|slot| cost.with_hosts(shared_names(views::Route::of(&object), &slot.served.hostname).len()));
     world.budget.borrow_mut().spend(route.record, costs.sum())?;
     let (mut conflict, mut is_attached, is_newer) = (None, false, rules.iter().any(rules::is_newer));
     for slot in slots {
-        let mut hostnames = shared_names(&object, &slot.served.hostname);
+        let mut hostnames = shared_names(views::Route::of(&object), &slot.served.hostname);
         conflict = hostnames.extract_if(.., |name| denied.contains(name)).last().or(conflict);
         if hostnames.is_empty() {
             continue;
@@ -159,26 +161,26 @@ pub(crate) fn attach(
 ) -> Value {
     let (object, mut reader) =
         (record.parsed(), Reader { kind, route: record, world, unresolved: None, unreadable: None });
-    let rules = object.items("spec.rules").iter().map(|spec| reader.rule(spec)).collect();
+    let rules = views::Route::of(&object).spec().rules().iter().map(|spec| reader.rule(spec)).collect();
     let invalid =
         edge_config::routes::unsupported(&object).or(reader.unreadable.clone()).map(|why| ("UnsupportedValue", why));
-    let mut filters = object.items("spec.rules").iter().flat_map(edge_config::routes::filters);
-    let is_closed = reader.unreadable.is_some()
-        || filters.any(|filter| ["ExtensionRef", "ExternalAuth"].contains(&filter.text("type")));
+    let mut filters = views::Route::of(&object).spec().rules().iter().flat_map(edge_config::routes::filters);
+    let is_closed =
+        reader.unreadable.is_some() || filters.any(|filter| ["ExtensionRef", "ExternalAuth"].contains(&filter.type_()));
     let mut route = Route { kind, record, rules, is_closed };
     // Without its rules, a request would reach the backend through a broader route, past the filter.
     if is_closed {
         route.rules.iter_mut().for_each(|rule| (rule.backends, rule.filters) = Default::default());
     }
     world.budget.borrow_mut().add(record);
-    let mut entries = object.items("status.parents").to_vec();
-    entries.retain(|entry| entry.text("controllerName") != CONTROLLER);
-    for reference in object.items("spec.parentRefs") {
-        let found = parents.iter_mut().find_map(|parent| Some((owner(parent, reference, record)?, parent)));
+    let mut entries = views::Route::of(&object).status().parents().to_vec();
+    entries.retain(|entry| StatusEntry::of(entry).controller_name() != CONTROLLER);
+    for reference in views::Route::of(&object).spec().parent_refs() {
+        let found = parents.iter_mut().find_map(|parent| Some((owner(parent, &reference.tree(), record)?, parent)));
         let Some((owner, parent)) = found else { continue };
         let (mut unaccepted, mut conflict) = (invalid.clone(), None);
         if invalid.is_none() || is_closed {
-            match attach_to(parent, (&owner, reference), &route, policies, world) {
+            match attach_to(parent, (&owner, &reference.tree()), &route, policies, world) {
                 Ok(host) => conflict = host,
                 Err(problem) => unaccepted = unaccepted.or(Some(problem)),
             }

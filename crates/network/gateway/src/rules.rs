@@ -7,6 +7,9 @@ use edge_config::Pattern;
 use edge_config::options::Persistence;
 use netplan::gateway::{Filters, Match, Mirror, Pair, Retry, Rule, WeightedBackend};
 use objects::time::parse_duration_ms;
+use objects::views::{
+    List, Reference, RequestMirror, RouteFilter, RouteMatch, RouteRule, SessionPersistence, ValueMatch,
+};
 use objects::{Map, Record, Value, ValueExt, registry};
 use serde::Deserialize;
 
@@ -26,35 +29,34 @@ pub(crate) struct Reader<'a> {
     pub(crate) unreadable: Option<String>,
 }
 
-fn is_regular(test: &Value) -> bool {
-    test.text("type") == "RegularExpression"
+fn is_regular(test: ValueMatch) -> bool {
+    test.type_() == "RegularExpression"
 }
 
-fn pairs(tests: &[Value]) -> Vec<Pair> {
-    let pair = |test: &Value| Pair {
-        name: test.text("name").into(),
-        value: test.text("value").into(),
-        pattern: is_regular(test).then(|| Pattern::complete(test.text("value"))),
+fn pairs(tests: List<ValueMatch>) -> Vec<Pair> {
+    let pair = |test: ValueMatch| Pair {
+        name: test.name().into(),
+        value: test.value().unwrap_or_default().into(),
+        pattern: is_regular(test).then(|| Pattern::complete(test.value().unwrap_or_default())),
     };
     tests.iter().map(pair).collect()
 }
 
-fn http_match(spec: &Value) -> Match {
-    let path = spec.at("path.value").as_str().unwrap_or("/");
+fn http_match(spec: RouteMatch) -> Match {
+    let path = spec.path().value().unwrap_or("/");
     Match {
         path: path.into(),
-        exact: spec.text("path.type") == "Exact",
-        pattern: is_regular(spec.at("path")).then(|| Pattern::complete(path)),
-        method: spec.text("method").into(),
-        headers: pairs(spec.items("headers")),
-        query: pairs(spec.items("queryParams")),
+        exact: spec.path().type_() == "Exact",
+        pattern: is_regular(spec.path()).then(|| Pattern::complete(path)),
+        method: spec.method().as_str().unwrap_or_default().into(),
+        headers: pairs(spec.headers()),
+        query: pairs(spec.query_params()),
     }
 }
 
 /// A call of a gRPC method has the path `/SERVICE/METHOD`.
-fn grpc_match(spec: &Value) -> Match {
-    let (service, method, is_pattern) =
-        (spec.text("method.service"), spec.text("method.method"), is_regular(spec.at("method")));
+fn grpc_match(spec: RouteMatch) -> Match {
+    let (service, method, is_pattern) = (spec.method().service(), spec.method().method(), is_regular(spec.method()));
     let part = |text: &str| match text {
         "" => "[^/]+".to_string(),
         _ if is_pattern => format!("(?:{})", text.trim_start_matches('^').trim_end_matches('$')),
@@ -65,7 +67,7 @@ fn grpc_match(spec: &Value) -> Match {
         path: format!("/{service}/{method}"),
         exact: !needs_pattern && !method.is_empty(),
         pattern: needs_pattern.then(|| Pattern::complete(&format!("/{}/{}", part(service), part(method)))),
-        headers: pairs(spec.items("headers")),
+        headers: pairs(spec.headers()),
         ..Match::default()
     }
 }
@@ -74,20 +76,20 @@ fn duration_ms(spec: &Value, path: &str) -> Option<u64> {
     parse_duration_ms(spec.text(path)).map(i64::unsigned_abs)
 }
 
-fn persistence(spec: &Value) -> Persistence {
-    let lifetime_seconds = duration_ms(spec, "absoluteTimeout").map(|ms| ms.div_ceil(1_000));
+fn persistence(spec: SessionPersistence) -> Persistence {
+    let lifetime_seconds = duration_ms(&spec.tree(), "absoluteTimeout").map(|ms| ms.div_ceil(1_000));
     let attributes = match lifetime_seconds {
-        Some(seconds) if spec.text("cookieConfig.lifetimeType") == "Permanent" => {
+        Some(seconds) if spec.cookie_config().lifetime_type() == "Permanent" => {
             format!("; Path=/; Max-Age={seconds}")
         }
         _ => "; Path=/".into(),
     };
-    let name = spec.at("sessionName").as_str().unwrap_or("balsa-session").into();
-    Persistence { name, is_header: spec.text("type") == "Header", attributes, lifetime_seconds, has_rule_path: false }
+    let name = spec.session_name().unwrap_or("balsa-session").into();
+    Persistence { name, is_header: spec.type_() == "Header", attributes, lifetime_seconds, has_rule_path: false }
 }
 
 impl Reader<'_> {
-    fn backend(&mut self, reference: &Value) -> WeightedBackend {
+    fn backend(&mut self, reference: Reference) -> WeightedBackend {
         let key = self.world.referent((self.route, self.kind.name()), reference, registry::SERVICE);
         let problem = match &key {
             Ok(key) if self.world.get(key).is_none() => {
@@ -96,27 +98,33 @@ impl Reader<'_> {
             other => other.as_ref().err().cloned(),
         };
         self.unresolved = self.unresolved.take().or(problem);
-        let port = reference.at("port").as_u64().and_then(|port| port.try_into().ok());
-        let specs = reference.items("filters");
+        let port = reference.port().and_then(|port| port.try_into().ok());
+        let specs = reference.filters();
         WeightedBackend {
-            weight: reference.at("weight").as_u64().and_then(|weight| weight.try_into().ok()).unwrap_or(1),
+            weight: reference.weight().and_then(|weight| weight.try_into().ok()).unwrap_or(1),
             service: key.ok().map(|key| (key.namespace, key.name)).zip(port),
             tls: None,
             filters: (!specs.is_empty()).then(|| Box::new(self.filters(specs))),
         }
     }
 
-    fn mirror(&mut self, spec: &Value) -> Mirror {
-        let numerator = spec.at("fraction.numerator").as_u64().or(spec.at("percent").as_u64()).unwrap_or(100);
-        let denominator = spec.at("fraction.denominator").as_u64().unwrap_or(100).max(1);
+    fn mirror(&mut self, spec: RequestMirror) -> Mirror {
+        let numerator = spec
+            .fraction()
+            .numerator()
+            .and_then(|n| u64::try_from(n).ok())
+            .or(spec.percent().and_then(|n| u64::try_from(n).ok()))
+            .unwrap_or(100);
+        let denominator = spec.fraction().denominator().and_then(|n| u64::try_from(n).ok()).unwrap_or(100).max(1);
         let millionths = (numerator.saturating_mul(MILLION) / denominator).min(MILLION) as u32;
-        Mirror { backend: self.backend(spec.at("backendRef")), millionths }
+        Mirror { backend: self.backend(spec.backend_ref()), millionths }
     }
 
-    fn filters(&mut self, specs: &[Value]) -> Filters {
-        let fields = specs.iter().filter_map(Value::as_object).flatten();
-        let merged: Map<String, Value> = fields.map(|(name, value)| (name.clone(), value.clone())).collect();
-        let mirrors = specs.iter().filter_map(|spec| spec.get("requestMirror")).map(|spec| self.mirror(spec)).collect();
+    fn filters(&mut self, specs: List<RouteFilter>) -> Filters {
+        let fields = specs.iter().flat_map(|spec| spec.members());
+        let merged: Map<String, Value> = fields.map(|(name, value)| (name.into(), value.to_value())).collect();
+        let mirrors =
+            specs.iter().filter_map(|spec| spec.request_mirror().present()).map(|spec| self.mirror(spec)).collect();
         let parsed = Filters::deserialize(Value::Object(merged)).unwrap_or_else(|error| {
             self.unreadable.get_or_insert_with(|| format!("filters: {error}"));
             Filters::default()
@@ -125,9 +133,9 @@ impl Reader<'_> {
     }
 
     /// The rule without its host names.
-    pub(crate) fn rule(&mut self, spec: &Value) -> Rule {
+    pub(crate) fn rule(&mut self, spec: RouteRule) -> Rule {
         let timeouts @ [_, total_ms] =
-            ["timeouts.backendRequest", "timeouts.request"].map(|path| duration_ms(spec, path));
+            ["timeouts.backendRequest", "timeouts.request"].map(|path| duration_ms(&spec.tree(), path));
         // Zero means no timeout.
         let deadline_ms = timeouts.into_iter().flatten().filter(|ms| *ms > 0).min();
         let timeout_seconds = match deadline_ms {
@@ -135,25 +143,25 @@ impl Reader<'_> {
             None if self.kind == RouteKind::Http && timeouts == [None, None] => TIMEOUT_S,
             None => TIMEOUT_MAX_S,
         };
-        let retry = spec.get("retry").map(|retry| Retry {
-            codes: retry.items("codes").iter().filter_map(|code| code.as_u64()?.try_into().ok()).collect(),
-            attempts: retry.at("attempts").as_u64().unwrap_or(1).min(RETRIES_MAX.into()) as u32,
-            backoff_ms: duration_ms(retry, "backoff").unwrap_or(0),
+        let retry = spec.retry().present().map(|retry| Retry {
+            codes: retry.codes().iter().filter_map(|code| code?.try_into().ok()).collect(),
+            attempts: retry.attempts().and_then(|n| u64::try_from(n).ok()).unwrap_or(1).min(RETRIES_MAX.into()) as u32,
+            backoff_ms: duration_ms(&retry.tree(), "backoff").unwrap_or(0),
             total_ms: total_ms.filter(|ms| *ms > 0),
         });
         let is_grpc = self.kind == RouteKind::Grpc;
-        let matches = Some(spec.items("matches")).filter(|matches| !matches.is_empty()).unwrap_or(&[Value::Null]);
+        let matches = spec.matches().iter().chain(spec.matches().is_empty().then(RouteMatch::default));
         let key = &self.route.key;
         Rule {
             route: (self.route.header.created.unwrap_or_default().0, (key.namespace.clone(), key.name.clone())),
             hostnames: Vec::new(),
-            matches: matches.iter().map(if is_grpc { grpc_match } else { http_match }).collect(),
-            filters: self.filters(spec.items("filters")),
-            backends: spec.items("backendRefs").iter().map(|reference| self.backend(reference)).collect(),
+            matches: matches.map(if is_grpc { grpc_match } else { http_match }).collect(),
+            filters: self.filters(spec.filters()),
+            backends: spec.backend_refs().iter().map(|reference| self.backend(reference)).collect(),
             timeout_seconds,
             deadline_ms,
             retry,
-            persistence: spec.get("sessionPersistence").map(persistence),
+            persistence: spec.session_persistence().present().map(persistence),
             is_grpc,
         }
     }

@@ -3,6 +3,7 @@
 use super::*;
 use netplan::gateway::{Incoming, Pair, PathChange};
 use netplan::routes::Routes;
+use objects::ValueExt;
 
 struct Stored(Vec<Arc<Record>>);
 

@@ -6,7 +6,8 @@ use crate::key_pair::KeyPair;
 use crate::{GROUP, Problem};
 use edge_config::blob::Blob;
 use objects::strategy::Objects;
-use objects::{Key, KindId, Record, Value, ValueExt, registry};
+use objects::views::{ConfigMap, List, Reference, ReferenceGrant};
+use objects::{Key, KindId, Record, Value, registry};
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 use std::cell::RefCell;
@@ -36,8 +37,8 @@ pub(crate) struct Cache {
 }
 
 fn bundle(config_map: &Record) -> Option<Blob> {
-    let object = config_map.value();
-    let pem = object.at("data").get("ca.crt")?.as_str()?;
+    let object = config_map.view::<ConfigMap>();
+    let pem = object.data().get("ca.crt")?;
     CertificateDer::from_pem_slice(pem.as_bytes()).ok()?;
     Some(format!("{pem}\n").into())
 }
@@ -52,22 +53,30 @@ impl World<'_> {
     pub(crate) fn referent(
         &self,
         (from, from_kind): Referrer,
-        reference: &Value,
+        reference: Reference,
         kind: KindId,
     ) -> Result<Key, Problem> {
-        let (wanted, name) = (registry::must(kind).kind, reference.text("name"));
-        let namespace = reference.at("namespace").as_str().unwrap_or(&from.key.namespace);
-        if !reference.text("group").is_empty() || !["", wanted].contains(&reference.text("kind")) {
+        let (wanted, name) = (registry::must(kind).kind, reference.name());
+        let namespace = reference.namespace().unwrap_or(&from.key.namespace);
+        if !reference.group().unwrap_or_default().is_empty()
+            || !["", wanted].contains(&reference.kind().unwrap_or_default())
+        {
             return Err(("InvalidKind", format!("{name:?} is not a {wanted}")));
         }
-        let allows = |grant: &Value| {
-            grant.items("spec.from").iter().any(|one| {
-                [one.text("group"), one.text("kind"), one.text("namespace")] == [GROUP, from_kind, &from.key.namespace]
-            }) && grant.items("spec.to").iter().any(|one| {
-                [one.text("group"), one.text("kind")] == ["", wanted] && ["", name].contains(&one.text("name"))
+        let allows = |grant: ReferenceGrant| {
+            grant.spec().from().iter().any(|one| {
+                [one.group().unwrap_or_default(), one.kind().unwrap_or_default(), one.namespace().unwrap_or_default()]
+                    == [GROUP, from_kind, &from.key.namespace]
+            }) && grant.spec().to().iter().any(|one| {
+                [one.group().unwrap_or_default(), one.kind().unwrap_or_default()] == ["", wanted]
+                    && ["", name].contains(&one.name())
             })
         };
-        let is_granted = || self.grants.iter().any(|grant| grant.key.namespace == namespace && allows(&grant.parsed()));
+        let is_granted = || {
+            self.grants
+                .iter()
+                .any(|grant| grant.key.namespace == namespace && allows(ReferenceGrant::of(&grant.parsed())))
+        };
         if namespace == from.key.namespace || is_granted() {
             return Ok(Key::new(kind, namespace, name));
         }
@@ -84,7 +93,7 @@ impl World<'_> {
         reference: &Value,
         invalid: &'static str,
     ) -> Result<KeyPair, Problem> {
-        let key = self.referent(from, reference, registry::SECRET);
+        let key = self.referent(from, Reference::of(reference), registry::SECRET);
         let key = key.map_err(|(reason, why)| (if reason == "InvalidKind" { invalid } else { reason }, why))?;
         let read = || KeyPair::of(self.get(&key)?);
         let found = self.cache.borrow_mut().key_pairs.entry(key.clone()).or_insert_with(read).clone();
@@ -92,9 +101,9 @@ impl World<'_> {
     }
 
     /// The valid bundles among references to ConfigMaps as one PEM text, and the first problem.
-    pub(crate) fn authorities(&self, from: Referrer, references: &[Value]) -> (Blob, Option<Problem>) {
+    pub(crate) fn authorities(&self, from: Referrer, references: List<Reference>) -> (Blob, Option<Problem>) {
         let cache = &mut *self.cache.borrow_mut();
-        let resolve = |reference: &Value| {
+        let resolve = |reference: Reference| {
             let key = self.referent(from, reference, registry::CONFIG_MAP)?;
             let found = cache.bundles.entry(key.clone()).or_insert_with(|| bundle(self.get(&key)?)).clone();
             let why = || format!("ConfigMap {:?} does not exist, or has no PEM certificate in ca.crt", key.name);
