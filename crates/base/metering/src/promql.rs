@@ -5,8 +5,9 @@
 //!
 //! Rules: prometheus.io/docs/prometheus/latest/querying/basics.
 
+use objects::Value;
 use objects::monitoring::Settings;
-use objects::{Value, ValueExt};
+use objects::views::HorizontalPodAutoscaler;
 
 /// A list of labels follows these.
 const GROUPINGS: [&str; 6] = ["by", "without", "on", "ignoring", "group_left", "group_right"];
@@ -16,7 +17,7 @@ const OPERATORS: [&str; 5] = ["and", "or", "unless", "atan2", "offset"];
 /// The query that is sent for a metric of an autoscaler.
 pub fn query(settings: &Settings, autoscaler: &Value, metric: &Value) -> Result<String, String> {
     let query = objects::kinds::autoscaler::query(autoscaler, metric)?;
-    let namespace = autoscaler.text("metadata.namespace");
+    let namespace = HorizontalPodAutoscaler::of(autoscaler).namespace();
     if settings.unrestricted.iter().any(|name| name == namespace) {
         return Ok(query);
     }
