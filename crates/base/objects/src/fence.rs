@@ -45,8 +45,8 @@ pub(crate) fn keep_mark(pod: &mut Value, old: &Value, subresource: &str) {
     for key in [MARK].into_iter().chain((subresource == "status").then_some(AFTER)) {
         match old.annotation(key) {
             kept if kept == pod.annotation(key) => {}
-            Some(kept) => drop(pod.object("metadata.annotations").insert(key.into(), kept.into())),
-            None => drop(pod.object("metadata.annotations").remove(key)),
+            Some(kept) => drop(Pod::edit(pod).metadata().annotations().members_mut().insert(key.into(), kept.into())),
+            None => drop(Pod::edit(pod).metadata().annotations().members_mut().remove(key)),
         }
     }
 }
