@@ -2,6 +2,7 @@
 //! sets one is accepted with a warning. `kinds::pod_warnings` has those of pods.
 
 use crate::registry::{ENDPOINT_SLICE, ENDPOINTS, LEASE, NAMESPACE, NODE, SECRET, SERVICE, SERVICE_ACCOUNT};
+use crate::views::Object;
 use crate::{KindId, Value, ValueExt};
 
 enum Setting {
@@ -44,7 +45,7 @@ pub fn warnings(kind: KindId, object: &Value) -> Vec<String> {
     let warning = |(_, setting, why): &(KindId, Setting, &str)| {
         let found = match *setting {
             Annotation(prefix) => {
-                let mut keys = object.at("metadata.annotations").as_object()?.keys();
+                let mut keys = Object::of(object).metadata().annotations().keys();
                 keys.find(|key| key.starts_with(prefix)).map(|key| format!("metadata.annotations[{key}]"))
             }
             Label(key) => object.label(key).map(|_| format!("metadata.labels[{key}]")),
