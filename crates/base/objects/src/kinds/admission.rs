@@ -4,6 +4,10 @@ use super::{age, items_mut, require};
 use crate::registry::{self, BASE, INT, Kind, TEXT, column};
 use crate::selector::validate_label_selector;
 use crate::validate::{in_range, one_of};
+use crate::views::{
+    FailurePolicy, MatchResources, MutatingWebhook, MutatingWebhookConfiguration, NamedRuleWithOperations,
+    ServiceReference, ValidatingAdmissionPolicy, ValidatingAdmissionPolicyBinding,
+};
 use crate::{FieldErrors, Value, ValueExt, json, schema};
 use k8s_openapi::api::admissionregistration::v1;
 
@@ -20,7 +24,7 @@ pub const VALIDATING_WEBHOOKS: Kind = Kind {
     schema: "io.k8s.api.admissionregistration.v1.ValidatingWebhookConfiguration",
     define: schema::define::<v1::ValidatingWebhookConfiguration>,
     columns: &[column("Webhooks", INT), column("Age", TEXT)],
-    row: |object, now| vec![object.items("webhooks").len().into(), age(object, now)],
+    row: |object, now| vec![MutatingWebhookConfiguration::of(object).webhooks().len().into(), age(object, now)],
     default: |object| items_mut(object, "webhooks").for_each(default_webhook),
     validate: validate_webhooks,
     needs_revision: true,
@@ -39,7 +43,7 @@ pub const MUTATING_WEBHOOKS: Kind = Kind {
     default: |object| {
         for webhook in items_mut(object, "webhooks") {
             default_webhook(webhook);
-            webhook.default_to("reinvocationPolicy", "Never");
+            MutatingWebhook::edit(webhook).reinvocation_policy().set_default("Never");
         }
     },
     ..VALIDATING_WEBHOOKS
@@ -54,15 +58,21 @@ pub const POLICY: Kind = Kind {
     define: schema::define::<v1::ValidatingAdmissionPolicy>,
     has_status: true,
     columns: &[column("Validations", INT), column("ParamKind", TEXT), column("Age", TEXT)],
-    row: |policy, now| vec![policy.items("spec.validations").len().into(), parameter_kind(policy), age(policy, now)],
+    row: |policy, now| {
+        vec![
+            ValidatingAdmissionPolicy::of(policy).spec().validations().len().into(),
+            parameter_kind(policy),
+            age(policy, now),
+        ]
+    },
     default: |policy| {
-        policy.default_to("spec.failurePolicy", "Fail");
+        ValidatingAdmissionPolicy::edit(policy).spec().failure_policy().set_default(FailurePolicy::Fail);
         policy.pointer_mut("/spec/matchConstraints").into_iter().for_each(default_match);
     },
     validate: validate_policy,
     warn: |policy| {
         Vec::from_iter(
-            (!policy.items("spec.auditAnnotations").is_empty())
+            (!ValidatingAdmissionPolicy::of(policy).spec().audit_annotations().is_empty())
                 .then(|| "spec.auditAnnotations has no effect: the audit log records request metadata only".into()),
         )
     },
@@ -78,12 +88,14 @@ pub const BINDING: Kind = Kind {
     schema: "io.k8s.api.admissionregistration.v1.ValidatingAdmissionPolicyBinding",
     define: schema::define::<v1::ValidatingAdmissionPolicyBinding>,
     columns: &[column("PolicyName", TEXT), column("Age", TEXT)],
-    row: |binding, now| vec![binding.at("spec.policyName").clone(), age(binding, now)],
+    row: |binding, now| {
+        vec![ValidatingAdmissionPolicyBinding::of(binding).spec().policy_name().into(), age(binding, now)]
+    },
     default: |binding| binding.pointer_mut("/spec/matchResources").into_iter().for_each(default_match),
     validate: validate_binding,
     warn: |binding| {
         Vec::from_iter(
-            (binding.items("spec.validationActions") == ["Audit"])
+            (ValidatingAdmissionPolicyBinding::of(binding).spec().validation_actions().iter().eq(["Audit"]))
                 .then(|| "spec.validationActions: Audit has no effect; use Warn or Deny".into()),
         )
     },
@@ -95,26 +107,28 @@ const RULE_LISTS: [&str; 3] = ["rules", "resourceRules", "excludeResourceRules"]
 
 /// The table cell for a policy's `paramKind`.
 pub(super) fn parameter_kind(policy: &Value) -> Value {
-    match policy.at("spec").get("paramKind") {
-        Some(kind) => format!("{}/{}", kind.text("apiVersion"), kind.text("kind")).into(),
+    match ValidatingAdmissionPolicy::of(policy).spec().param_kind().present() {
+        Some(kind) => format!("{}/{}", kind.api_version(), kind.kind()).into(),
         None => "<unset>".into(),
     }
 }
 
 pub(super) fn default_client(config: &mut Value) {
-    config.get_mut("service").into_iter().for_each(|service| service.default_to("port", 443));
+    config.get_mut("service").into_iter().for_each(|service| ServiceReference::edit(service).port().set_default(443));
 }
 
 pub(super) fn default_match(criteria: &mut Value) {
-    criteria.default_to("matchPolicy", "Equivalent");
+    MatchResources::edit(criteria).match_policy().set_default("Equivalent");
     ["namespaceSelector", "objectSelector"].iter().for_each(|field| criteria.default_to(field, json!({})));
-    RULE_LISTS.iter().for_each(|list| items_mut(criteria, list).for_each(|rule| rule.default_to("scope", "*")));
+    RULE_LISTS.iter().for_each(|list| {
+        items_mut(criteria, list).for_each(|rule| NamedRuleWithOperations::edit(rule).scope().set_default("*"))
+    });
 }
 
 fn default_webhook(webhook: &mut Value) {
     default_match(webhook);
-    webhook.default_to("failurePolicy", "Fail");
-    webhook.default_to("timeoutSeconds", 10);
+    MutatingWebhook::edit(webhook).failure_policy().set_default(FailurePolicy::Fail);
+    MutatingWebhook::edit(webhook).timeout_seconds().set_default(10);
     webhook.get_mut("clientConfig").into_iter().for_each(default_client);
 }
 
