@@ -3,6 +3,7 @@
 use super::{age, require};
 use crate::registry::{self, BASE, Kind, TEXT, column};
 use crate::validate::{NameRule, in_range};
+use crate::views::{APIService, ConditionStatus};
 use crate::{FieldErrors, Timestamp, Value, ValueExt, schema};
 use k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1;
 
@@ -50,13 +51,14 @@ fn validate(object: &Value, errors: &mut FieldErrors) {
 }
 
 fn row(object: &Value, now: Timestamp) -> Vec<Value> {
-    let service = object
-        .at("spec")
-        .get("service")
-        .map_or("Local".into(), |service| format!("{}/{}", service.text("namespace"), service.text("name")));
-    let available = match object.items("status.conditions").first() {
-        Some(condition) if condition.text("status") == "True" => "True".into(),
-        Some(condition) => format!("False ({})", condition.text("reason")),
+    let service = APIService::of(object)
+        .spec()
+        .service()
+        .present()
+        .map_or("Local".into(), |service| format!("{}/{}", service.namespace(), service.name()));
+    let available = match APIService::of(object).status().conditions().first() {
+        Some(condition) if condition.status() == ConditionStatus::True => "True".into(),
+        Some(condition) => format!("False ({})", condition.reason()),
         None => "Unknown".into(),
     };
     vec![service.into(), available.into(), age(object, now)]
