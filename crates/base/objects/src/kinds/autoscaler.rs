@@ -7,6 +7,9 @@ use crate::registry::{self, BASE, INT, Kind, TEXT, column};
 use crate::selector::{Requirement, Selector, validate_label_selector};
 use crate::strategy::Tier;
 use crate::validate::{at_least, in_range, one_of};
+use crate::views::{
+    FromJson, HorizontalPodAutoscaler, HorizontalPodAutoscalerBehavior, MetricSource, MetricSpec, ResourceMetricStatus,
+};
 use crate::{FieldErrors, Quantity, Timestamp, Value, ValueExt, json, schema};
 
 /// The one `Object` metric, of an Ingress or a Service.
@@ -60,7 +63,7 @@ pub const KIND: Kind = Kind {
 
 /// The field that describes a metric, such as `resource`.
 pub fn source_field(metric: &Value) -> &'static str {
-    SOURCES.iter().find(|(ty, _)| *ty == metric.text("type")).map_or("resource", |(_, field)| field)
+    SOURCES.iter().find(|(ty, _)| *ty == MetricSpec::of(metric).type_()).map_or("resource", |(_, field)| field)
 }
 
 /// The field of a target that holds its amount, such as `averageValue`.
@@ -76,7 +79,7 @@ pub fn amount(value: &Value) -> Option<f64> {
 /// Fills in the default rules of both directions.
 pub fn default_behavior(behavior: &mut Value) {
     let policy = |ty: &str, value: i64| json!({"type": ty, "value": value, "periodSeconds": 15});
-    behavior.default_to("scaleUp.stabilizationWindowSeconds", 0);
+    HorizontalPodAutoscalerBehavior::edit(behavior).scale_up().stabilization_window_seconds().set_default(0);
     for (direction, policies) in [
         ("scaleUp", json!([policy("Pods", 4), policy("Percent", 100)])),
         ("scaleDown", json!([policy("Percent", 100)])),
@@ -91,17 +94,18 @@ pub(super) fn cpu_metric(percent: &Value) -> Value {
 }
 
 fn default(autoscaler: &mut Value) {
-    autoscaler.default_to("spec.minReplicas", 1);
-    if autoscaler.items("spec.metrics").is_empty() {
-        autoscaler.set("spec.metrics", json!([cpu_metric(&json!(80))]));
+    HorizontalPodAutoscaler::edit(autoscaler).spec().min_replicas().set_default(1);
+    if HorizontalPodAutoscaler::of(autoscaler).spec().metrics().is_empty() {
+        HorizontalPodAutoscaler::edit(autoscaler).spec().metrics().set(json!([cpu_metric(&json!(80))]));
     }
     autoscaler["spec"].get_mut("behavior").into_iter().for_each(default_behavior);
-    autoscaler.default_to("status.desiredReplicas", 0);
+    HorizontalPodAutoscaler::edit(autoscaler).status().desired_replicas().set_default(0);
 }
 
 /// The PromQL query of an `External` metric: its annotation, or else the sum of the series that it selects.
 pub fn query(autoscaler: &Value, metric: &Value) -> Result<String, String> {
-    let name = metric.text("external.metric.name");
+    let metric = MetricSpec::of(metric);
+    let name = metric.external().metric().name();
     if let Some(query) = autoscaler.annotation(&format!("{QUERY_PREFIX}{name}")) {
         return Ok(query.into());
     }
@@ -109,8 +113,9 @@ pub fn query(autoscaler: &Value, metric: &Value) -> Result<String, String> {
         text.starts_with(|c: char| !c.is_ascii_digit())
             && text.chars().all(|c| c.is_ascii_alphanumeric() || "_:".contains(c))
     };
-    let selector =
-        Selector::from_object(metric.at("external.metric.selector")).map(|selector| selector.0).unwrap_or_default();
+    let selector = Selector::from_object(&metric.external().metric().selector().tree())
+        .map(|selector| selector.0)
+        .unwrap_or_default();
     if let Some(bad) = selector.iter().map(Requirement::key).chain([name]).find(|name| !is_identifier(name)) {
         return Err(format!("{bad:?} is not a Prometheus name; set the annotation {QUERY_PREFIX}{name} to a query"));
     }
@@ -127,13 +132,14 @@ pub fn query(autoscaler: &Value, metric: &Value) -> Result<String, String> {
 
 /// Whether the autoscaler has a Prometheus query for an `External` metric.
 pub fn has_query(autoscaler: &Value, metric: &Value) -> bool {
-    autoscaler.annotation(&format!("{QUERY_PREFIX}{}", metric.text("external.metric.name"))).is_some()
+    autoscaler.annotation(&format!("{QUERY_PREFIX}{}", MetricSpec::of(metric).external().metric().name())).is_some()
 }
 
 /// Whether this is the `Object` metric that the ingress proxies measure.
 pub fn is_request_rate(metric: &Value) -> bool {
-    metric.text("object.metric.name") == REQUEST_RATE
-        && ["Ingress", "Service"].contains(&metric.text("object.describedObject.kind"))
+    let metric = MetricSpec::of(metric);
+    metric.object().metric().name() == REQUEST_RATE
+        && ["Ingress", "Service"].contains(&metric.object().described_object().kind())
 }
 
 fn require(object: &Value, base: &str, fields: &[&str], errors: &mut FieldErrors) {
@@ -239,38 +245,41 @@ fn validate(autoscaler: &Value, errors: &mut FieldErrors) {
 }
 
 fn row(autoscaler: &Value, now: Timestamp) -> Vec<Value> {
-    let target = |(i, metric): (usize, &Value)| {
-        let field = source_field(metric);
-        let (source, status) =
-            (metric.at(field), autoscaler.items("status.currentMetrics").get(i).unwrap_or(&Value::Null));
-        let amount = target_field(source.at("target"));
+    let autoscaler = HorizontalPodAutoscaler::of(autoscaler);
+    let target = |(i, metric): (usize, MetricSpec)| {
+        let field = source_field(&metric.tree());
+        let source = MetricSource::from_json(metric.member(field));
+        let status = ResourceMetricStatus::from_json(
+            autoscaler.status().current_metrics().get(i).unwrap_or_default().member(field),
+        );
+        let amount = target_field(&source.target().tree());
         let [current, wanted] =
-            [status.at(field).at("current"), source.at("target")].map(|side| match side.at(amount) {
+            [*status.current(), *source.target()].map(|side| match side.member(amount).to_value() {
                 Value::Null => "<unknown>".to_string(),
-                Value::String(text) => text.clone(),
+                Value::String(text) => text,
                 percent => format!("{percent}%"),
             });
-        match source.text("name") {
+        match source.name() {
             "" => {
                 format!("{current}/{wanted}{}", if amount == "averageValue" && field != "pods" { " (avg)" } else { "" })
             }
             name => format!("{name}: {current}/{wanted}"),
         }
     };
-    let spec = autoscaler.at("spec");
+    let spec = autoscaler.spec();
     const SHOWN_MAX: usize = 2;
-    let metrics = spec.items("metrics");
+    let metrics = spec.metrics();
     let mut targets = metrics.iter().enumerate().take(SHOWN_MAX).map(target).collect::<Vec<_>>().join(", ");
     if metrics.len() > SHOWN_MAX {
         targets += &format!(" + {} more...", metrics.len() - SHOWN_MAX);
     }
     vec![
-        format!("{}/{}", spec.text("scaleTargetRef.kind"), spec.text("scaleTargetRef.name")).into(),
+        format!("{}/{}", spec.scale_target_ref().kind(), spec.scale_target_ref().name()).into(),
         targets.into(),
-        spec.at("minReplicas").to_string().into(),
-        spec.at("maxReplicas").clone(),
-        autoscaler.at("status.currentReplicas").as_i64().unwrap_or(0).into(),
-        age(autoscaler, now),
+        spec.min_replicas().unwrap_or(1).to_string().into(),
+        spec.max_replicas().into(),
+        autoscaler.status().current_replicas().unwrap_or(0).into(),
+        age(&autoscaler.tree(), now),
     ]
 }
 
