@@ -2,6 +2,7 @@
 
 use super::autoscaler::cpu_metric;
 use crate::registry::{self, Served};
+use crate::views::{HorizontalPodAutoscaler, HorizontalPodAutoscalerSpec, MetricSpec, Object};
 use crate::{Value, ValueExt, json, schema};
 
 /// The fields of the v2 spec that v1 lacks, as JSON.
@@ -19,35 +20,40 @@ pub(crate) fn served() -> Served {
 }
 
 fn cpu_percent<'a>(metric: &'a Value, side: &str) -> Option<&'a Value> {
-    metric.at("resource").at(side).get("averageUtilization").filter(|_| metric.text("resource.name") == "cpu")
+    metric
+        .at("resource")
+        .at(side)
+        .get("averageUtilization")
+        .filter(|_| MetricSpec::of(metric).resource().name() == "cpu")
 }
 
 fn to_v1(object: &mut Value) {
-    object.set("apiVersion", "autoscaling/v1");
+    Object::edit(object).api_version().set("autoscaling/v1");
     let mut rest = json!({});
     for field in ["metrics", "behavior"] {
         rest[field] = object.remove_at(&format!("spec.{field}")).unwrap_or_default();
     }
     let target = rest.items("metrics").iter().find_map(|metric| cpu_percent(metric, "target")).cloned();
     if target.as_ref().is_none_or(|percent| rest != json!({"metrics": [cpu_metric(percent)], "behavior": null})) {
-        object.object("metadata.annotations").insert(REST.into(), rest.to_string().into());
+        Object::edit(object).metadata().annotations().insert(REST, rest.to_string());
     }
     target.into_iter().for_each(|percent| object.set(TARGET, percent));
-    let current = object.remove_at("status.currentMetrics").unwrap_or_default();
-    if let Some(percent) = current.as_array().into_iter().flatten().find_map(|metric| cpu_percent(metric, "current")) {
+    let current = HorizontalPodAutoscaler::of(object).status().current_metrics().to_vec();
+    HorizontalPodAutoscaler::edit(object).status().current_metrics().remove();
+    if let Some(percent) = current.iter().find_map(|metric| cpu_percent(metric, "current")) {
         object.set("status.currentCPUUtilizationPercentage", percent.clone());
     }
-    object.remove_at("status.conditions");
-    object.default_to("status.currentReplicas", 0);
+    HorizontalPodAutoscaler::edit(object).status().conditions().remove();
+    HorizontalPodAutoscaler::edit(object).status().current_replicas().set_default(0);
 }
 
 fn from_v1(object: &mut Value) {
-    object.set("apiVersion", "autoscaling/v2");
+    Object::edit(object).api_version().set("autoscaling/v2");
     object.remove_at("status.currentCPUUtilizationPercentage");
     let text =
         object["metadata"].get_mut("annotations").and_then(|annotations| annotations.as_object_mut()?.remove(REST));
-    if object.at("metadata.annotations") == &json!({}) {
-        object.remove_at("metadata.annotations");
+    if Object::of(object).metadata().annotations().is_empty() {
+        Object::edit(object).metadata().annotations().remove();
     }
     let is_well_typed = |rest: &Value| {
         let findings = schema::schemas().check("io.k8s.api.autoscaling.v2.HorizontalPodAutoscalerSpec", rest);
@@ -55,12 +61,13 @@ fn from_v1(object: &mut Value) {
     };
     let rest =
         text.and_then(|text| serde_json::from_str(text.as_str()?).ok()).filter(is_well_typed).unwrap_or_default();
-    let mut metrics = rest.items("metrics").to_vec();
+    let mut metrics = HorizontalPodAutoscalerSpec::of(&rest).metrics().to_vec();
     let at = metrics.iter().position(|metric| cpu_percent(metric, "target").is_some());
     metrics.splice(at.map_or(0..0, |at| at..at + 1), object.remove_at(TARGET).map(|percent| cpu_metric(&percent)));
-    object.set("spec.metrics", metrics);
-    if rest.at("behavior").is_object() {
-        object.set("spec.behavior", rest.at("behavior").clone());
+    HorizontalPodAutoscaler::edit(object).spec().metrics().set(metrics);
+    let behavior = HorizontalPodAutoscalerSpec::of(&rest).behavior();
+    if behavior.is_object() {
+        HorizontalPodAutoscaler::edit(object).spec().behavior().set(behavior.to_value());
     }
 }
 
