@@ -6,6 +6,7 @@
 use super::age;
 use crate::registry::{self, BASE, Kind, TEXT, column};
 use crate::validate::NameRule;
+use crate::views::IPAddress;
 use crate::{Key, Timestamp, Value, ValueExt, json, schema};
 use k8s_openapi::api::networking::v1;
 
@@ -87,14 +88,14 @@ pub fn is_held(key: &Key, objects: &dyn crate::strategy::Objects) -> bool {
     if key.kind != registry::IP_ADDRESS {
         return false;
     }
-    let Some(claim) = objects.get(key).map(|record| record.value()) else { return false };
-    let parent = claim.at("spec.parentRef");
-    let service = objects.get(&Key::new(registry::SERVICE, parent.text("namespace"), parent.text("name")));
+    let Some(claim) = objects.get(key).map(|record| record.view::<IPAddress>()) else { return false };
+    let parent = claim.spec().parent_ref();
+    let service = objects.get(&Key::new(registry::SERVICE, parent.namespace(), parent.name()));
     let claims = registry::must(registry::SERVICE).strategy.claims;
     service.zip(claims).is_some_and(|(service, claims)| claims(&service.value()).contains(key))
 }
 
 fn row(claim: &Value, _: Timestamp) -> Vec<Value> {
-    let parent = claim.at("spec.parentRef");
-    vec![format!("{}/{}/{}", parent.text("resource"), parent.text("namespace"), parent.text("name")).into()]
+    let parent = IPAddress::of(claim).spec().parent_ref();
+    vec![format!("{}/{}/{}", parent.resource(), parent.namespace(), parent.name()).into()]
 }
