@@ -5,6 +5,7 @@
 use super::{age, or_none};
 use crate::registry::{self, BASE, INT, Kind, TEXT, column};
 use crate::strategy::Tier;
+use crate::views::ControllerRevision;
 use crate::{FieldErrors, Timestamp, Value, ValueExt, schema, validate};
 
 pub const KIND: Kind = Kind {
@@ -17,7 +18,7 @@ pub const KIND: Kind = Kind {
     define: schema::define::<k8s_openapi::api::apps::v1::ControllerRevision>,
     columns: &[column("Controller", TEXT), column("Revision", INT), column("Age", TEXT)],
     row,
-    default: |revision| revision.default_to("revision", 0),
+    default: |revision| ControllerRevision::edit(revision).revision().set_default(0),
     validate,
     validate_update: |new, old, errors| validate::immutable(new, old, "data", errors),
     tier: Tier::Observed,
@@ -26,9 +27,13 @@ pub const KIND: Kind = Kind {
 };
 
 fn row(revision: &Value, now: Timestamp) -> Vec<Value> {
-    let owner = revision.items("metadata.ownerReferences").iter().find(|owner| owner.at("controller") == true);
-    let owner = owner.map(|owner| format!("{}.apps/{}", owner.text("kind").to_lowercase(), owner.text("name")));
-    vec![or_none(&owner.unwrap_or_default()), revision.at("revision").clone(), age(revision, now)]
+    let owner = ControllerRevision::of(revision)
+        .metadata()
+        .owner_references()
+        .iter()
+        .find(|owner| owner.controller() == Some(true));
+    let owner = owner.map(|owner| format!("{}.apps/{}", owner.kind().to_lowercase(), owner.name()));
+    vec![or_none(&owner.unwrap_or_default()), ControllerRevision::of(revision).revision().into(), age(revision, now)]
 }
 
 fn validate(revision: &Value, errors: &mut FieldErrors) {
