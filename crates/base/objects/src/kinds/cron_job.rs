@@ -6,6 +6,7 @@ use super::{age, job, or_none, pod_warnings, workload};
 use crate::registry::{self, BASE, INT, Kind, TEXT, column, wide};
 use crate::schedule::{self, Schedule};
 use crate::strategy::Tier;
+use crate::views::{ConcurrencyPolicy, CronJob, Object, Workload};
 use crate::{FieldErrors, Timestamp, Value, ValueExt, json, schema, time, validate};
 
 const TEMPLATE: &str = "spec.jobTemplate.spec.template";
@@ -54,30 +55,30 @@ pub fn note_schedule_change(new: &mut Value, old: &Value, now: Timestamp) {
     let changed_at =
         if is_changed { Some(now.rfc3339()) } else { old.annotation(SCHEDULE_CHANGED_AT).map(String::from) };
     if let Some(changed_at) = changed_at {
-        new.object("metadata.annotations").insert(SCHEDULE_CHANGED_AT.into(), changed_at.into());
+        Object::edit(new).metadata().annotations().insert(SCHEDULE_CHANGED_AT, changed_at);
     }
 }
 
 fn row(object: &Value, now: Timestamp) -> Vec<Value> {
-    let last = object.at("status.lastScheduleTime").as_str().map(|last| time::age(Some(last), now));
-    let suspend = if object.at("spec.suspend") == true { "True" } else { "False" };
+    let last = CronJob::of(object).status().member("lastScheduleTime").as_str().map(|last| time::age(Some(last), now));
+    let suspend = if CronJob::of(object).spec().suspend() == Some(true) { "True" } else { "False" };
     let cells = [
-        object.at("spec.schedule").clone(),
-        or_none(object.text("spec.timeZone")),
+        CronJob::of(object).spec().schedule().into(),
+        or_none(CronJob::of(object).spec().time_zone().unwrap_or_default()),
         suspend.into(),
-        object.items("status.active").len().into(),
+        CronJob::of(object).status().active().len().into(),
         or_none(&last.unwrap_or_default()),
         age(object, now),
     ];
-    cells.into_iter().chain(workload::wide_cells(object.at("spec.jobTemplate"))).collect()
+    cells.into_iter().chain(workload::wide_cells(&CronJob::of(object).spec().job_template().tree())).collect()
 }
 
 fn default(object: &mut Value) {
-    object.default_to("spec.concurrencyPolicy", "Allow");
-    object.default_to("spec.suspend", false);
-    object.default_to("spec.successfulJobsHistoryLimit", 3);
-    object.default_to("spec.failedJobsHistoryLimit", 1);
-    object.default_to("status", json!({}));
+    Workload::edit(object).spec().concurrency_policy().set_default(ConcurrencyPolicy::Allow);
+    Workload::edit(object).spec().suspend().set_default(false);
+    Workload::edit(object).spec().successful_jobs_history_limit().set_default(3);
+    Workload::edit(object).spec().failed_jobs_history_limit().set_default(1);
+    Workload::edit(object).status().set_default(json!({}));
     workload::default_template_at(object, TEMPLATE);
 }
 
