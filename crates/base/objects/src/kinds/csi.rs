@@ -6,6 +6,7 @@ use super::net::texts;
 use super::{age, require};
 use crate::registry::{self, BASE, Kind, TEXT, column};
 use crate::schema::define;
+use crate::views::{CSIDriver, CSINode, VolumeAttachment};
 use crate::{FieldErrors, Timestamp, Value, ValueExt, json, validate};
 use k8s_openapi::api as k;
 
@@ -18,20 +19,27 @@ fn immutable(new: &Value, old: &Value, paths: &[&str], errors: &mut FieldErrors)
 fn validate_driver(driver: &Value, errors: &mut FieldErrors) {
     const MODES: [&str; 2] = ["Ephemeral", "Persistent"];
     require(driver, "", &["spec"], errors);
-    validate::one_of(driver.at("spec"), "spec", "fsGroupPolicy", &["File", "None", "ReadWriteOnceWithFSType"], errors);
-    for (i, mode) in driver.items("spec.volumeLifecycleModes").iter().enumerate() {
-        if !MODES.iter().any(|known| mode == known) {
-            errors.unsupported(format!("spec.volumeLifecycleModes[{i}]"), mode, &MODES);
+    validate::one_of(
+        &CSIDriver::of(driver).spec().tree(),
+        "spec",
+        "fsGroupPolicy",
+        &["File", "None", "ReadWriteOnceWithFSType"],
+        errors,
+    );
+    for (i, mode) in CSIDriver::of(driver).spec().volume_lifecycle_modes().iter().enumerate() {
+        if !MODES.contains(&mode) {
+            errors.unsupported(format!("spec.volumeLifecycleModes[{i}]"), &mode.into(), &MODES);
         }
     }
-    for (i, request) in driver.items("spec.tokenRequests").iter().enumerate() {
-        crate::token::validate_lifetime(request, &format!("spec.tokenRequests[{i}]"), errors);
+    for (i, request) in CSIDriver::of(driver).spec().token_requests().iter().enumerate() {
+        crate::token::validate_lifetime(&request.tree(), &format!("spec.tokenRequests[{i}]"), errors);
     }
 }
 
 fn driver_row(driver: &Value, now: Timestamp) -> Vec<Value> {
-    let flag = |name: &str| Value::from(driver.at("spec").at(name) == true);
-    let audiences = Vec::from_iter(driver.items("spec.tokenRequests").iter().map(|request| request.text("audience")));
+    let flag = |name: &str| Value::from(CSIDriver::of(driver).spec().member(name).as_bool() == Some(true));
+    let audiences =
+        Vec::from_iter(CSIDriver::of(driver).spec().token_requests().iter().map(|request| request.audience()));
     vec![
         flag("attachRequired"),
         flag("podInfoOnMount"),
@@ -46,16 +54,19 @@ fn driver_row(driver: &Value, now: Timestamp) -> Vec<Value> {
 fn attachment_row(attachment: &Value, now: Timestamp) -> Vec<Value> {
     let names =
         ["spec.attacher", "spec.source.persistentVolumeName", "spec.nodeName"].map(|path| attachment.text(path).into());
-    names.into_iter().chain([(attachment.at("status.attached") == true).into(), age(attachment, now)]).collect()
+    names
+        .into_iter()
+        .chain([(VolumeAttachment::of(attachment).status().attached() == Some(true)).into(), age(attachment, now)])
+        .collect()
 }
 
 fn default_driver(driver: &mut Value) {
     ["podInfoOnMount", "requiresRepublish", "seLinuxMount", "storageCapacity"]
         .iter()
         .for_each(|field| driver.default_to(&format!("spec.{field}"), false));
-    driver.default_to("spec.attachRequired", true);
-    driver.default_to("spec.fsGroupPolicy", "ReadWriteOnceWithFSType");
-    driver.default_to("spec.volumeLifecycleModes", json!(["Persistent"]));
+    CSIDriver::edit(driver).spec().attach_required().set_default(true);
+    CSIDriver::edit(driver).spec().fs_group_policy().set_default("ReadWriteOnceWithFSType");
+    CSIDriver::edit(driver).spec().volume_lifecycle_modes().set_default(json!(["Persistent"]));
 }
 
 pub const CSI_DRIVER: Kind = Kind {
@@ -93,7 +104,7 @@ pub const CSI_NODE: Kind = Kind {
     schema: "io.k8s.api.storage.v1.CSINode",
     define: define::<k::storage::v1::CSINode>,
     columns: &[column("Drivers", TEXT), column("Age", TEXT)],
-    row: |node, now| vec![node.items("spec.drivers").len().into(), age(node, now)],
+    row: |node, now| vec![CSINode::of(node).spec().drivers().len().into(), age(node, now)],
     validate: |object, errors| require(object, "", &["spec"], errors),
     ..CLUSTER_WIDE
 };
