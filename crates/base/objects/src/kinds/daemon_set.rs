@@ -6,6 +6,7 @@ use super::workload::{self, number};
 use super::{age, or_none};
 use crate::registry::{self, BASE, INT, Kind, TEXT, column, wide};
 use crate::strategy::{Strategy, Tier};
+use crate::views::{DaemonSet, Object, UpdateStrategy};
 use crate::{FieldErrors, Timestamp, Value, ValueExt, json, schema, validate};
 
 /// Counts the changes to the template.
@@ -42,7 +43,9 @@ pub const KIND: Kind = Kind {
     warn: workload::warn,
     validate_update: workload::validate_selector_kept,
     validate_status: |new, _, errors| {
-        COUNTS.iter().for_each(|count| validate::non_negative(new.at("status"), "status", count, errors))
+        COUNTS
+            .iter()
+            .for_each(|count| validate::non_negative(&Object::of(new).status().tree(), "status", count, errors))
     },
     generation_of: &["spec"],
     template: "spec.template",
@@ -59,27 +62,29 @@ pub const KIND: Kind = Kind {
 };
 
 fn row(set: &Value, now: Timestamp) -> Vec<Value> {
-    let selector = workload::selector_text(&json!({"matchLabels": set.at("spec.template.spec.nodeSelector")}));
-    let counts = COUNTS.iter().map(|count| number(set.at("status"), count).into());
+    let selector =
+        workload::selector_text(&json!({"matchLabels": DaemonSet::of(set).spec().template().spec().node_selector()}));
+    let counts = COUNTS.iter().map(|count| number(&DaemonSet::of(set).status().tree(), count).into());
     counts.chain([or_none(&selector), age(set, now)]).chain(workload::wide_cells(set)).collect()
 }
 
 fn count_template(set: &mut Value, old: Option<&Value>) {
     let before: i64 = old.and_then(|old| old.annotation(TEMPLATE_GENERATION)?.parse().ok()).unwrap_or(0);
-    let changed = old.is_none_or(|old| old.at("spec.template") != set.at("spec.template"));
-    set.object("metadata.annotations")
-        .insert(TEMPLATE_GENERATION.into(), (before + i64::from(changed)).to_string().into());
+    let changed = old.is_none_or(|old| DaemonSet::of(old).spec().template() != DaemonSet::of(set).spec().template());
+    DaemonSet::edit(set)
+        .metadata()
+        .annotations()
+        .insert(TEMPLATE_GENERATION, (before + i64::from(changed)).to_string());
 }
 
 fn default(set: &mut Value) {
-    set.default_to("spec.revisionHistoryLimit", 10);
-    set.default_to("spec.updateStrategy.type", "RollingUpdate");
-    if set.text("spec.updateStrategy.type") == "RollingUpdate" {
-        set.default_to("spec.updateStrategy.rollingUpdate.maxUnavailable", 1);
-        set.default_to("spec.updateStrategy.rollingUpdate.maxSurge", 0);
+    DaemonSet::edit(set).spec().revision_history_limit().set_default(10);
+    DaemonSet::edit(set).spec().update_strategy().type_().set_default(UpdateStrategy::RollingUpdate);
+    if DaemonSet::of(set).spec().update_strategy().type_() == UpdateStrategy::RollingUpdate {
+        DaemonSet::edit(set).spec().update_strategy().rolling_update().max_unavailable().set_default(1);
+        DaemonSet::edit(set).spec().update_strategy().rolling_update().max_surge().set_default(0);
     }
-    set.default_to(
-        "status",
+    DaemonSet::edit(set).status().set_default(
         json!({"currentNumberScheduled": 0, "numberMisscheduled": 0, "desiredNumberScheduled": 0, "numberReady": 0}),
     );
     workload::default_template_at(set, "spec.template");
