@@ -5,6 +5,7 @@ use super::require;
 use crate::registry::{self, BASE, Kind, column};
 use crate::strategy::Strategy;
 use crate::validate::{self, NameRule, one_of};
+use crate::views::CustomResourceDefinition;
 use crate::{FieldErrors, Key, KindId, Value, ValueExt, json, schema};
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1;
 use std::cmp::Reverse;
@@ -27,7 +28,7 @@ pub const KIND: Kind = Kind {
     define: schema::define::<v1::CustomResourceDefinition>,
     has_status: true,
     columns: &[column("Created At", "date")],
-    row: |crd, _| vec![crd.at("metadata.creationTimestamp").clone()],
+    row: |crd, _| vec![CustomResourceDefinition::of(crd).metadata().member("creationTimestamp").to_value()],
     default,
     validate,
     validate_update: |new, old, errors| {
@@ -46,10 +47,12 @@ pub const KIND: Kind = Kind {
     generation_of: &["spec"],
     since: 2,
     strategy: Strategy {
-        claims: Some(|crd| vec![Key::new(registry::KIND_ID_CLAIM, "", &id_of(crd.text("metadata.uid")).0.to_string())]),
+        claims: Some(|crd| {
+            vec![Key::new(registry::KIND_ID_CLAIM, "", &id_of(CustomResourceDefinition::of(crd).uid()).0.to_string())]
+        }),
         prepare_delete: |crd| {
-            if !crd.items("metadata.finalizers").contains(&FINALIZER.into()) {
-                crd.set("metadata.finalizers", [crd.items("metadata.finalizers"), &[FINALIZER.into()]].concat());
+            if !CustomResourceDefinition::of(crd).metadata().finalizers().contains(FINALIZER) {
+                CustomResourceDefinition::edit(crd).metadata().finalizers().push(FINALIZER);
             }
         },
         ..Strategy::DEFAULT
@@ -76,22 +79,27 @@ pub fn version_order(name: &str) -> impl Ord + use<> {
     (numbers.unwrap_or((3, Reverse((0, 0)))), name.to_string())
 }
 
-fn storage_versions(crd: &Value) -> impl Iterator<Item = &Value> {
-    crd.items("spec.versions").iter().filter(|version| version.at("storage") == true).map(|version| version.at("name"))
+fn storage_versions(crd: CustomResourceDefinition<'_>) -> impl Iterator<Item = &str> {
+    crd.spec().versions().iter().filter(|version| version.storage() == Some(true)).map(|version| version.name())
 }
 
 fn default(crd: &mut Value) {
-    let kind = crd.text("spec.names.kind").to_string();
+    let kind = CustomResourceDefinition::of(crd).spec().names().kind().to_string();
     if !kind.is_empty() {
-        crd.default_to("spec.names.singular", kind.to_lowercase());
-        crd.default_to("spec.names.listKind", kind + "List");
+        CustomResourceDefinition::edit(crd).spec().names().singular().set_default(kind.to_lowercase());
+        CustomResourceDefinition::edit(crd).spec().names().list_kind().set_default(kind + "List");
     }
-    crd.default_to("spec.conversion.strategy", "None");
+    CustomResourceDefinition::edit(crd).spec().conversion().strategy().set_default("None");
     crd.pointer_mut("/spec/conversion/webhook/clientConfig").into_iter().for_each(default_client);
-    let mut stored = crd.items("status.storedVersions").to_vec();
-    stored.extend(storage_versions(crd).next().filter(|name| !stored.contains(name)).cloned());
-    crd.set("status.storedVersions", stored);
-    crd.default_to("status.acceptedNames", json!({"kind": "", "plural": ""}));
+    let mut stored = CustomResourceDefinition::of(crd).status().stored_versions().to_vec();
+    stored.extend(
+        storage_versions(CustomResourceDefinition::of(crd))
+            .next()
+            .map(Value::from)
+            .filter(|name| !stored.contains(name)),
+    );
+    CustomResourceDefinition::edit(crd).status().stored_versions().set(stored);
+    CustomResourceDefinition::edit(crd).status().accepted_names().set_default(json!({"kind": "", "plural": ""}));
 }
 
 const CA_BUNDLE: &str = "spec.conversion.webhook.clientConfig.caBundle";
@@ -112,7 +120,7 @@ fn validate_stored_versions(crd: &Value, errors: &mut FieldErrors) {
     {
         errors.invalid(format!("status.storedVersions[{i}]"), name, "must appear in spec.versions; rewrite the objects of that version, then remove it from status.storedVersions");
     }
-    if !storage_versions(crd).take(1).all(|name| stored.contains(name)) {
+    if !storage_versions(CustomResourceDefinition::of(crd)).take(1).all(|name| stored.contains(&name.into())) {
         errors.invalid("status.storedVersions", &json!(stored), "must have the storage version");
     }
 }
@@ -220,7 +228,10 @@ fn validate(crd: &Value, errors: &mut FieldErrors) {
         );
     }
     let version_names: std::collections::BTreeSet<&str> = versions.iter().map(|version| version.text("name")).collect();
-    if storage_versions(crd).count() != 1 || version_names.len() != versions.len() || versions.len() > VERSIONS_MAX {
+    if storage_versions(CustomResourceDefinition::of(crd)).count() != 1
+        || version_names.len() != versions.len()
+        || versions.len() > VERSIONS_MAX
+    {
         errors.invalid(
             "spec.versions",
             &json!(version_names),
