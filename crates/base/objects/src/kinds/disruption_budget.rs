@@ -6,6 +6,7 @@ use super::{age, workload};
 use crate::registry::{self, BASE, INT, Kind, TEXT, column};
 use crate::selector::validate_label_selector;
 use crate::strategy::Tier;
+use crate::views::PodDisruptionBudget;
 use crate::{FieldErrors, Timestamp, Value, ValueExt, json, schema, validate};
 
 const BOUNDS: [&str; 2] = ["spec.minAvailable", "spec.maxUnavailable"];
@@ -28,10 +29,9 @@ pub const KIND: Kind = Kind {
     ],
     row,
     default: |budget| {
-        budget.default_to(
-            "status",
-            json!({"disruptionsAllowed": 0, "currentHealthy": 0, "desiredHealthy": 0, "expectedPods": 0}),
-        )
+        PodDisruptionBudget::edit(budget)
+            .status()
+            .set_default(json!({"disruptionsAllowed": 0, "currentHealthy": 0, "desiredHealthy": 0, "expectedPods": 0}))
     },
     validate,
     generation_of: &["spec"],
