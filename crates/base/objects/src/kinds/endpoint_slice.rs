@@ -7,6 +7,7 @@ use super::net::{self, default_text, each};
 use crate::registry::{self, BASE, Kind, TEXT, column};
 use crate::strategy::Tier;
 use crate::validate::{self, NameRule};
+use crate::views::{DiscoveryEndpointPort, EndpointSlice, ServicePort};
 use crate::{FieldErrors, Timestamp, Value, ValueExt, network, schema};
 use k8s_openapi::api::discovery::v1;
 use std::collections::BTreeSet;
@@ -42,13 +43,13 @@ pub const KIND: Kind = Kind {
 
 fn default(slice: &mut Value) {
     for port in each(slice, "ports") {
-        port.default_to("name", "");
+        ServicePort::edit(port).name().set_default("");
         default_text(port, "protocol", "TCP");
     }
 }
 
 fn warn(slice: &Value) -> Vec<String> {
-    let is_names = slice.text("addressType") == "FQDN";
+    let is_names = EndpointSlice::of(slice).address_type() == "FQDN";
     Vec::from_iter(is_names.then(|| "addressType: FQDN endpoints are deprecated and receive no traffic".into()))
 }
 
@@ -107,10 +108,10 @@ fn validate_endpoint(endpoint: &Value, ty: &str, path: &str, errors: &mut FieldE
 }
 
 fn row(slice: &Value, now: Timestamp) -> Vec<Value> {
-    let port = |port: &Value| port.at("port").as_i64().map_or("*".into(), |number| number.to_string());
-    let ports: Vec<String> = slice.items("ports").iter().map(port).collect();
-    let addresses = slice.items("endpoints").iter().flat_map(|endpoint| net::texts(endpoint, "addresses"));
+    let port = |port: DiscoveryEndpointPort| port.port().map_or("*".into(), |number| number.to_string());
+    let ports: Vec<String> = EndpointSlice::of(slice).ports().iter().map(port).collect();
+    let addresses = EndpointSlice::of(slice).endpoints().iter().flat_map(|endpoint| endpoint.addresses());
     let addresses: Vec<String> = addresses.map(String::from).collect();
     let cell = |items: &[String]| net::abbreviated(items, "<unset>");
-    vec![slice.text("addressType").into(), cell(&ports), cell(&addresses), age(slice, now)]
+    vec![EndpointSlice::of(slice).address_type().into(), cell(&ports), cell(&addresses), age(slice, now)]
 }
