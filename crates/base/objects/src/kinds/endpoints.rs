@@ -7,6 +7,7 @@ use super::net::{self, default_text, each};
 use crate::registry::{self, BASE, Kind, TEXT, column};
 use crate::strategy::{Strategy, Tier};
 use crate::validate::{self, NameRule};
+use crate::views::Endpoints;
 use crate::{FieldErrors, Timestamp, Value, ValueExt, schema};
 use k8s_openapi::api::core::v1;
 
@@ -67,17 +68,17 @@ fn validate(endpoints: &Value, errors: &mut FieldErrors) {
 
 fn row(endpoints: &Value, now: Timestamp) -> Vec<Value> {
     let mut all = Vec::new();
-    for subset in endpoints.items("subsets") {
-        let addresses = || subset.items("addresses").iter().map(|address| address.text("ip"));
-        if subset.items("ports").is_empty() {
+    for subset in Endpoints::of(endpoints).subsets() {
+        let addresses = || subset.addresses().iter().map(|address| address.ip());
+        if subset.ports().is_empty() {
             all.extend(addresses().map(String::from));
         }
-        for port in subset.items("ports").iter().map(|port| port.at("port")) {
+        for port in subset.ports().iter().map(|port| port.port().unwrap_or(0)) {
             all.extend(
                 addresses().map(|ip| if ip.contains(':') { format!("[{ip}]:{port}") } else { format!("{ip}:{port}") }),
             );
         }
     }
-    let empty = if endpoints.items("subsets").is_empty() { "<none>" } else { "" };
+    let empty = if Endpoints::of(endpoints).subsets().is_empty() { "<none>" } else { "" };
     vec![net::abbreviated(&all, empty), age(endpoints, now)]
 }
