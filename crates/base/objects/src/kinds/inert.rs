@@ -3,7 +3,8 @@
 use super::require;
 use crate::registry::{BASE, Kind};
 use crate::schema::define;
-use crate::{KindId, Value, ValueExt};
+use crate::views::Object;
+use crate::{KindId, ValueExt};
 use k8s_openapi::api as k;
 
 const FLOWS: &str = "each user gets the same share of a master; see `limits` in the master's configuration";
@@ -11,8 +12,8 @@ const DEVICES: &str = "dynamic resource allocation is not supported";
 
 const INERT: Kind = Kind { namespaced: false, since: 2, ..BASE };
 
-fn warning(object: &Value, why: &str) -> Vec<String> {
-    vec![format!("{} is stored, but has no effect: {why}", object.text("kind"))]
+fn warning(object: Object, why: &str) -> Vec<String> {
+    vec![format!("{} is stored, but has no effect: {why}", object.kind())]
 }
 
 pub const FLOW_SCHEMA: Kind = Kind {
@@ -29,7 +30,7 @@ pub const FLOW_SCHEMA: Kind = Kind {
         require(object, "", &["spec.priorityLevelConfiguration.name"], errors);
         crate::validate::in_range(object, "", "spec.matchingPrecedence", (1, 10_000), errors);
     },
-    warn: |object| warning(object, FLOWS),
+    warn: |object| warning(Object::of(object), FLOWS),
     ..INERT
 };
 
@@ -46,7 +47,7 @@ pub const PRIORITY_LEVEL: Kind = Kind {
         require(object, "", &["spec.type"], errors);
         crate::validate::one_of(object, "", "spec.type", &["Exempt", "Limited"], errors);
     },
-    warn: |object| warning(object, FLOWS),
+    warn: |object| warning(Object::of(object), FLOWS),
     ..INERT
 };
 
@@ -59,7 +60,7 @@ pub const DEVICE_CLASS: Kind = Kind {
     schema: "io.k8s.api.resource.v1.DeviceClass",
     define: define::<k::resource::v1::DeviceClass>,
     validate: |object, errors| require(object, "", &["spec"], errors),
-    warn: |object| warning(object, DEVICES),
+    warn: |object| warning(Object::of(object), DEVICES),
     ..INERT
 };
 
@@ -74,7 +75,7 @@ pub const RESOURCE_CLAIM: Kind = Kind {
     schema: "io.k8s.api.resource.v1.ResourceClaim",
     define: define::<k::resource::v1::ResourceClaim>,
     validate: |object, errors| require(object, "", &["spec"], errors),
-    warn: |object| warning(object, DEVICES),
+    warn: |object| warning(Object::of(object), DEVICES),
     ..INERT
 };
 
@@ -88,7 +89,7 @@ pub const RESOURCE_CLAIM_TEMPLATE: Kind = Kind {
     schema: "io.k8s.api.resource.v1.ResourceClaimTemplate",
     define: define::<k::resource::v1::ResourceClaimTemplate>,
     validate: |object, errors| require(object, "", &["spec.spec"], errors),
-    warn: |object| warning(object, DEVICES),
+    warn: |object| warning(Object::of(object), DEVICES),
     ..INERT
 };
 
@@ -101,7 +102,7 @@ pub const RESOURCE_SLICE: Kind = Kind {
     schema: "io.k8s.api.resource.v1.ResourceSlice",
     define: define::<k::resource::v1::ResourceSlice>,
     validate: |object, errors| require(object, "", &["spec.driver", "spec.pool.name"], errors),
-    warn: |object| warning(object, DEVICES),
+    warn: |object| warning(Object::of(object), DEVICES),
     ..INERT
 };
 
