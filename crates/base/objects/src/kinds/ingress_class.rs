@@ -5,6 +5,7 @@
 use super::age;
 use crate::registry::{self, BASE, Kind, TEXT, column};
 use crate::strategy::Objects;
+use crate::views::{Ingress, IngressClass};
 use crate::{FieldErrors, Key, Timestamp, Value, ValueExt, schema, validate};
 use k8s_openapi::api::networking::v1;
 
@@ -46,24 +47,25 @@ pub fn default_class(objects: &dyn Objects) -> Option<String> {
 
 /// The class that an Ingress names.
 pub fn class_of(ingress: &Value) -> Option<&str> {
-    ingress.at("spec.ingressClassName").as_str().or_else(|| ingress.annotation(CLASS_ANNOTATION))
+    Ingress::of(ingress).spec().ingress_class_name().or_else(|| ingress.annotation(CLASS_ANNOTATION))
 }
 
 /// Whether the workers serve an Ingress. One without a class is served unless another controller's class is the default.
 pub fn is_served(ingress: &Value, objects: &dyn Objects) -> bool {
     let Some(name) = class_of(ingress).map(String::from).or_else(|| default_class(objects)) else { return true };
     let class = objects.get(&Key::new(registry::INGRESS_CLASS, "", &name));
-    class.is_some_and(|class| class.value().text("spec.controller") == CONTROLLER)
+    class.is_some_and(|class| class.view::<IngressClass>().spec().controller() == CONTROLLER)
 }
 
 fn default(class: &mut Value) {
-    if class.at("spec.parameters").is_object() {
-        class.default_to("spec.parameters.scope", "Cluster");
+    if IngressClass::of(class).spec().parameters().is_object() {
+        IngressClass::edit(class).spec().parameters().scope().set_default("Cluster");
     }
 }
 
 fn warn(class: &Value) -> Vec<String> {
-    let is_ignored = class.text("spec.controller") == CONTROLLER && class.at("spec.parameters").is_object();
+    let class = IngressClass::of(class);
+    let is_ignored = class.spec().controller() == CONTROLLER && class.spec().parameters().is_object();
     Vec::from_iter(is_ignored.then(|| format!("spec.parameters: the controller {CONTROLLER} has no parameters")))
 }
 
@@ -96,11 +98,11 @@ fn validate(class: &Value, errors: &mut FieldErrors) {
 }
 
 fn row(class: &Value, now: Timestamp) -> Vec<Value> {
-    let parameters = class.at("spec.parameters");
-    let shown = match (parameters.text("kind"), parameters.text("apiGroup")) {
+    let parameters = IngressClass::of(class).spec().parameters();
+    let shown = match (parameters.kind(), parameters.api_group()) {
         ("", _) => "<none>".into(),
-        (kind, "") => format!("{kind}/{}", parameters.text("name")),
-        (kind, group) => format!("{kind}.{group}/{}", parameters.text("name")),
+        (kind, "") => format!("{kind}/{}", parameters.name()),
+        (kind, group) => format!("{kind}.{group}/{}", parameters.name()),
     };
-    vec![class.text("spec.controller").into(), shown.into(), age(class, now)]
+    vec![IngressClass::of(class).spec().controller().into(), shown.into(), age(class, now)]
 }
