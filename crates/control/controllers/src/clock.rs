@@ -11,8 +11,3 @@ const AHEAD_MAX_MS: i64 = 6 * 3_600_000;
 pub fn is_future(at: Timestamp, now: Timestamp) -> bool {
     now >= EARLIEST && at.since_ms(now) > AHEAD_MAX_MS
 }
-
-/// The same for a field in RFC 3339 format.
-pub(crate) fn names_future(text: &str, now: Timestamp) -> bool {
-    Timestamp::parse(text).is_some_and(|at| is_future(at, now))
-}

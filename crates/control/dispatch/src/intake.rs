@@ -10,7 +10,7 @@ use objects::kinds::node::Summary;
 pub(crate) use objects::kinds::pod::OBSERVATION;
 use objects::resources::{RESIZE_IN_PROGRESS, RESIZE_PENDING};
 use objects::schema::schemas;
-use objects::views::{Condition, Indexed, Object, Pod, PodStatus};
+use objects::views::{Condition, Indexed, Node, Object, Pod, PodStatus};
 use objects::{Key, Record, Status, Value, ValueExt, json, registry};
 use protos::dispatch as pb;
 use state::{Op, Outcome, Txn, View};
@@ -192,7 +192,7 @@ fn merge_node_status(node: &mut Value, status: &Value) {
     {
         status.set("allocatable.pods", n_addresses.to_string());
     }
-    crate::node_status::keep_foreign(node, &mut status);
+    crate::node_status::keep_foreign(Node::of(node), &mut status);
     node.set("status", status);
 }
 
@@ -354,7 +354,7 @@ pub(crate) async fn pod_status(
         }
         pod.set("status", status);
         if !pod.items("spec.readinessGates").is_empty() {
-            objects::kinds::lifecycle::apply_readiness_gates(&mut pod, &record.value(), Some(front.now().rfc3339()));
+            objects::kinds::lifecycle::apply_readiness_gates(&mut pod, &record.value(), Some(front.now()));
         }
         // Also an unchanged status is written. The new revision voids an earlier report that is still being proposed.
         Ok(api::change(record, pod).or_else(|| Some(rewrite(record))))

@@ -1,7 +1,8 @@
 //! Merges a worker's report into the status of its Node, which other programs write too.
 
+use objects::Value;
 use objects::kinds::node::{CAPABILITY_CLOUD, RUNTIME_UNAVAILABLE, has_capability};
-use objects::{Value, ValueExt};
+use objects::views::{Condition, List, Node, NodeAddress, NodeStatus};
 
 /// A report clears these conditions by leaving them out.
 const OWN_CONDITIONS: [&str; 3] = [RUNTIME_UNAVAILABLE, edge_config::ports::CONDITION, "ClockSkew"];
@@ -9,46 +10,53 @@ const OWN_CONDITIONS: [&str; 3] = [RUNTIME_UNAVAILABLE, edge_config::ports::COND
 const OWN_FIELDS: [&str; 4] = ["daemonEndpoints", "features", "images", "runtimeHandlers"];
 
 /// Adds to the reported `status` what others have written in that of `node`.
-pub(crate) fn keep_foreign(node: &Value, status: &mut Value) {
-    let reported = status.items("conditions").to_vec();
-    let is_foreign = |condition: &&Value| {
-        let ty = condition.text("type");
-        !OWN_CONDITIONS.contains(&ty) && reported.iter().all(|one| one.text("type") != ty)
+pub(crate) fn keep_foreign(node: Node, status: &mut Value) {
+    let reported = NodeStatus::of(status).conditions().to_vec();
+    let is_foreign = |condition: &Condition| {
+        let ty = condition.type_();
+        !OWN_CONDITIONS.contains(&ty) && reported.iter().all(|one| Condition::of(one).type_() != ty)
     };
-    let foreign = Vec::from_iter(node.items("status.conditions").iter().filter(is_foreign).cloned());
+    let foreign = Vec::from_iter(node.status().conditions().iter().filter(is_foreign).map(|item| item.to_value()));
     if !foreign.is_empty() {
         // kubectl users expect Ready to be the last condition.
-        status.set("conditions", [foreign, reported].concat());
+        NodeStatus::edit(status).conditions().set([foreign, reported].concat());
     }
-    if has_capability(node, CAPABILITY_CLOUD) {
-        status.set("addresses", cloud_addresses(node.items("status.addresses"), status.items("addresses")));
+    if has_capability(&node.tree(), CAPABILITY_CLOUD) {
+        let addresses = cloud_addresses(node.status().addresses(), NodeStatus::of(status).addresses());
+        NodeStatus::edit(status).addresses().set(addresses);
     }
-    for (field, value) in node.at("status").as_object().into_iter().flatten() {
-        if status.get(field).is_none() && !OWN_FIELDS.contains(&field.as_str()) {
-            status[field.as_str()] = value.clone();
+    for (field, value) in node.status().members() {
+        if status.get(field).is_none() && !OWN_FIELDS.contains(&field) {
+            status[field] = value.to_value();
         }
     }
 }
 
 /// The cloud controller manager owns the addresses, but other workers must find this one at those that it reports.
-fn cloud_addresses(stored: &[Value], reported: &[Value]) -> Vec<Value> {
-    let is_internal = |address: &&Value| address.text("type") == "InternalIP";
+fn cloud_addresses(stored: List<NodeAddress>, reported: List<NodeAddress>) -> Vec<Value> {
+    let is_internal = |address: &NodeAddress| address.type_() == "InternalIP";
     if stored.is_empty() {
         return reported.to_vec();
     }
     if stored.iter().filter(is_internal).eq(reported.iter().filter(is_internal)) {
         return stored.to_vec();
     }
-    reported.iter().filter(is_internal).chain(stored.iter().filter(|address| !is_internal(address))).cloned().collect()
+    reported
+        .iter()
+        .filter(is_internal)
+        .chain(stored.iter().filter(|address| !is_internal(address)))
+        .map(|address| address.to_value())
+        .collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use objects::ValueExt;
     use objects::json;
 
     fn merged(node: &Value, mut status: Value) -> Value {
-        keep_foreign(node, &mut status);
+        keep_foreign(Node::of(node), &mut status);
         status
     }
 

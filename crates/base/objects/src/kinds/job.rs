@@ -8,6 +8,7 @@ use super::{age, job_policy};
 use crate::meaning::meaning;
 use crate::registry::{self, BASE, Kind, TEXT, column, wide};
 use crate::strategy::{Strategy, Tier};
+use crate::views::{CompletionMode, Condition, ConditionStatus, Job, Object};
 use crate::{FieldErrors, Timestamp, Value, ValueExt, json, schema, time, validate};
 
 const UID_LABEL: &str = "batch.kubernetes.io/controller-uid";
@@ -42,16 +43,16 @@ pub const KIND: Kind = Kind {
     warn: workload::warn,
     validate_update,
     validate_status: |new, old, errors| {
-        let time = new.at("status.completionTime");
-        if !time.is_null()
-            && time != old.at("status.completionTime")
+        let time = Object::of(new).status().member("completionTime");
+        if time.is_set()
+            && time != Object::of(old).status().member("completionTime")
             && super::node::condition(new, "Complete") != "True"
         {
-            errors.invalid("status.completionTime", time, "can be set only with the condition Complete=True");
+            errors.invalid("status.completionTime", &time.tree(), "can be set only with the condition Complete=True");
         }
         ["active", "succeeded", "failed"]
             .iter()
-            .for_each(|count| validate::non_negative(new.at("status"), "status", count, errors));
+            .for_each(|count| validate::non_negative(&Object::of(new).status().tree(), "status", count, errors));
     },
     generation_of: &["spec"],
     template: "spec.template",
@@ -62,23 +63,24 @@ pub const KIND: Kind = Kind {
 };
 
 /// The `Complete` or `Failed` condition of a Job that has finished.
-pub fn outcome(job: &Value) -> Option<&Value> {
-    let is_final = |one: &&Value| ["Complete", "Failed"].contains(&one.text("type")) && one.text("status") == "True";
-    job.items("status.conditions").iter().find(is_final)
+pub fn outcome(job: &Value) -> Option<Condition<'_>> {
+    let is_final =
+        |one: &Condition| ["Complete", "Failed"].contains(&one.type_()) && one.status() == ConditionStatus::True;
+    Job::of(job).status().conditions().iter().find(is_final)
 }
 
 fn row(job: &Value, now: Timestamp) -> Vec<Value> {
     let ongoing =
         ["Suspended", "FailureTarget", "SuccessCriteriaMet"].into_iter().find(|ty| condition(job, ty) == "True");
-    let deleting = (!job.at("metadata.deletionTimestamp").is_null()).then_some("Terminating");
-    let status = outcome(job).map(|one| one.text("type")).or(deleting).or(ongoing).unwrap_or("Running");
-    let completions = match (job.at("spec.completions").as_i64(), number(job, "spec.parallelism")) {
+    let deleting = (Job::of(job).metadata().deletion_timestamp().is_some()).then_some("Terminating");
+    let status = outcome(job).map(|one| one.type_()).or(deleting).or(ongoing).unwrap_or("Running");
+    let completions = match (Job::of(job).spec().completions(), number(job, "spec.parallelism")) {
         (Some(completions), _) => completions.to_string(),
         (None, ..=1) => "1".into(),
         (None, parallelism) => format!("1 of {parallelism}"),
     };
-    let end = outcome(job).and_then(|one| Timestamp::parse(one.text("lastTransitionTime"))).unwrap_or(now);
-    let duration = Timestamp::parse(job.text("status.startTime")).map(|start| time::human(end.since_ms(start)));
+    let end = outcome(job).and_then(|one| one.last_transition_time()).unwrap_or(now);
+    let duration = Job::of(job).status().start_time().map(|start| time::human(end.since_ms(start)));
     let cells = [
         status.into(),
         format!("{}/{completions}", number(job, "status.succeeded")).into(),
@@ -89,38 +91,50 @@ fn row(job: &Value, now: Timestamp) -> Vec<Value> {
 }
 
 fn generate_selector(job: &mut Value) {
-    if job.at("spec.manualSelector") == true {
+    if Job::of(job).spec().manual_selector() == Some(true) {
         return;
     }
-    let (name, uid) = (job.at("metadata.name").clone(), job.at("metadata.uid").clone());
+    let (name, uid) = (Value::from(Job::of(job).name()), Value::from(Job::of(job).uid()));
     for (label, value) in
         [("job-name", &name), ("batch.kubernetes.io/job-name", &name), ("controller-uid", &uid), (UID_LABEL, &uid)]
     {
-        job.object("spec.template.metadata.labels").entry(label).or_insert_with(|| value.clone());
+        Job::edit(job)
+            .spec()
+            .template()
+            .metadata()
+            .labels()
+            .members_mut()
+            .entry(label)
+            .or_insert_with(|| value.clone());
     }
-    job.object("spec.selector.matchLabels").entry(UID_LABEL).or_insert(uid);
+    Job::edit(job).spec().selector().match_labels().members_mut().entry(UID_LABEL).or_insert(uid);
 }
 
 fn default(job: &mut Value) {
-    if job.at("spec.parallelism").is_null() {
-        job.default_to("spec.completions", 1);
-        job.set("spec.parallelism", 1);
+    if Job::of(job).spec().parallelism().is_none() {
+        Job::edit(job).spec().completions().set_default(1);
+        Job::edit(job).spec().parallelism().set(1);
     }
-    job.default_to("spec.backoffLimit", if job.at("spec.backoffLimitPerIndex").is_null() { 6 } else { i32::MAX });
-    job.default_to("spec.completionMode", "NonIndexed");
-    job.default_to("spec.suspend", false);
-    job.default_to("spec.manualSelector", false);
-    let has_policy = !job.at("spec.podFailurePolicy").is_null();
-    job.default_to("spec.podReplacementPolicy", if has_policy { "Failed" } else { "TerminatingOrFailed" });
+    let backoff_limit = if Job::of(job).spec().backoff_limit_per_index().is_none() { 6 } else { i32::MAX };
+    Job::edit(job).spec().backoff_limit().set_default(backoff_limit);
+    Job::edit(job).spec().completion_mode().set_default(CompletionMode::NonIndexed);
+    Job::edit(job).spec().suspend().set_default(false);
+    Job::edit(job).spec().manual_selector().set_default(false);
+    let has_policy = Job::of(job).spec().pod_failure_policy().is_set();
+    Job::edit(job).spec().pod_replacement_policy().set_default(if has_policy {
+        "Failed"
+    } else {
+        "TerminatingOrFailed"
+    });
     for rule in super::net::each(job, "spec.podFailurePolicy.rules") {
         super::net::each(rule, "onPodConditions")
             .for_each(|pattern| super::net::default_text(pattern, "status", "True"));
     }
-    let labels = job.at("spec.template.metadata.labels").clone();
+    let labels = Job::of(job).spec().template().metadata().labels().to_value();
     if !labels.is_null() {
-        job.default_to("metadata.labels", labels);
+        Job::edit(job).metadata().labels().set_default(labels);
     }
-    job.default_to("status", json!({}));
+    Job::edit(job).status().set_default(json!({}));
     workload::default_template_at(job, "spec.template");
 }
 

@@ -1,38 +1,38 @@
 //! The strategies of Pods and Namespaces, and the rule for a pod's readiness gates.
 
-use super::node::condition;
 use crate::meaning::meaning;
 use crate::strategy::{Strategy, restore};
-use crate::{Value, ValueExt, json};
+use crate::views::{Condition, ConditionStatus, Namespace, Pod};
+use crate::{Timestamp, Value, json};
 
 const GATES_NOT_READY: &str = "ReadinessGatesNotReady";
 
 pub const POD: Strategy = Strategy {
     prepare_create: |pod| {
         crate::fence::keep_mark(pod, &Value::Null, "");
-        if !pod.items("spec.schedulingGates").is_empty() {
+        if !Pod::of(pod).spec().scheduling_gates().is_empty() {
             let gated = json!([{
                 "type": "PodScheduled", "status": "False", "reason": "SchedulingGated", "lastProbeTime": null,
                 "message": "Scheduling is blocked due to non-empty scheduling gates",
-                "lastTransitionTime": pod.at("metadata.creationTimestamp"),
+                "lastTransitionTime": Pod::of(pod).metadata().member("creationTimestamp"),
             }]);
-            pod.set("status.conditions", gated);
+            Pod::edit(pod).status().conditions().set(gated);
         }
     },
     prepare_update: prepare_pod_update,
     admit: |pod, old, _, _| {
-        if old.is_none() && !pod.items("spec.ephemeralContainers").is_empty() {
+        if old.is_none() && !Pod::of(pod).spec().ephemeral_containers().is_empty() {
             let mut errors = crate::FieldErrors::default();
             errors.forbidden("spec.ephemeralContainers", "cannot be set on create; use `kubectl debug`");
             return Err(crate::Status::invalid(
                 crate::registry::must(crate::registry::POD),
-                pod.text("metadata.name"),
+                Pod::of(pod).name(),
                 errors,
             ));
         }
         // A spec that means the same stays as its worker knows it.
-        if let Some(old) = old.filter(|old| old.at("spec") != pod.at("spec"))
-            && meaning(pod.at("spec")) == meaning(old.at("spec"))
+        if let Some(old) = old.filter(|old| Pod::of(old).spec() != Pod::of(pod).spec())
+            && meaning(&Pod::of(pod).spec().tree()) == meaning(&Pod::of(old).spec().tree())
         {
             restore(pod, old, "spec");
         }
@@ -46,10 +46,10 @@ pub const POD: Strategy = Strategy {
 pub const NAMESPACE: Strategy = Strategy {
     prepare_create: |namespace| {
         // Without this finalizer a namespace would be removed before its contents.
-        let mut finalizers = namespace.items("spec.finalizers").to_vec();
+        let mut finalizers = Namespace::of(namespace).spec().finalizers().to_vec();
         if !finalizers.iter().any(|name| name == "kubernetes") {
             finalizers.push("kubernetes".into());
-            namespace.set("spec.finalizers", finalizers);
+            Namespace::edit(namespace).spec().finalizers().set(finalizers);
         }
     },
     prepare_update: |namespace, old, subresource| {
@@ -57,8 +57,8 @@ pub const NAMESPACE: Strategy = Strategy {
             restore(namespace, old, "spec");
         }
     },
-    prepare_delete: |namespace| namespace.set("status.phase", "Terminating"),
-    is_held: |namespace| !namespace.items("spec.finalizers").is_empty(),
+    prepare_delete: |namespace| Namespace::edit(namespace).status().phase().set("Terminating"),
+    is_held: |namespace| !Namespace::of(namespace).spec().finalizers().is_empty(),
     deletes_collections: false,
     ..Strategy::DEFAULT
 };
@@ -79,32 +79,32 @@ fn prepare_pod_update(pod: &mut Value, old: &Value, subresource: &str) {
     for field in
         ["nodeName", "priority", "preemptionPolicy", "serviceAccountName", "serviceAccount", "tolerations", "overhead"]
     {
-        if pod.at("spec").get(field).is_none() {
+        if !Pod::of(pod).spec().member(field).is_set() {
             restore(pod, old, &format!("spec.{field}"));
         }
     }
 }
 
 fn pod_grace_period(pod: &Value, requested: Option<i64>) -> i64 {
-    if pod.text("spec.nodeName").is_empty() || ["Succeeded", "Failed"].contains(&pod.text("status.phase")) {
+    let pod = Pod::of(pod);
+    if pod.spec().node_name().is_empty() || ["Succeeded", "Failed"].contains(&pod.status().phase().as_str()) {
         return 0;
     }
-    requested.or(pod.at("spec.terminationGracePeriodSeconds").as_i64()).unwrap_or(30).max(0)
+    requested.or(pod.spec().termination_grace_period_seconds()).unwrap_or(30).max(0)
 }
 
 /// Makes the `Ready` condition of a pod whose containers are ready depend on its readiness gates.
 ///
 /// The masters apply this rule, because other controllers write the gates' conditions. A transition is dated `now`,
 /// or else by the newest transition of a gate.
-pub fn apply_readiness_gates(pod: &mut Value, old: &Value, now: Option<String>) {
-    let find = |pod: &Value, ty: &str| pod.items("status.conditions").iter().position(|c| c.text("type") == ty);
-    let gates: Vec<&str> = pod.items("spec.readinessGates").iter().map(|gate| gate.text("conditionType")).collect();
-    let Some(at) = find(pod, "Ready").filter(|_| !gates.is_empty()) else { return };
-    let current = &pod.items("status.conditions")[at];
-    if current.text("status") != "True" && current.text("reason") != GATES_NOT_READY {
+pub fn apply_readiness_gates(pod: &mut Value, old: &Value, now: Option<Timestamp>) {
+    let conditions = Pod::of(pod).status().conditions();
+    let gates: Vec<&str> = Pod::of(pod).spec().readiness_gates().iter().map(|gate| gate.condition_type()).collect();
+    let current = conditions.find("Ready");
+    if gates.is_empty() || (current.status() != ConditionStatus::True && current.reason() != GATES_NOT_READY) {
         return;
     }
-    let problem = |gate: &&str| match condition(pod, gate) {
+    let problem = |gate: &&str| match conditions.find(gate).status().as_str() {
         "True" => None,
         "" => Some(format!("corresponding condition of pod readiness gate {gate:?} does not exist.")),
         status => Some(format!("the status of pod readiness gate {gate:?} is not \"True\", but {status}")),
@@ -114,18 +114,21 @@ pub fn apply_readiness_gates(pod: &mut Value, old: &Value, now: Option<String>) 
         true => json!({"type": "Ready", "status": "True"}),
         false => json!({"type": "Ready", "status": "False", "reason": GATES_NOT_READY, "message": problems.join(", ")}),
     };
-    let since = |pod: &Value, at: usize| pod.items("status.conditions")[at].text("lastTransitionTime").to_string();
-    let unchanged = find(old, "Ready").filter(|_| condition(old, "Ready") == ready.text("status"));
-    let newest = || gates.iter().filter_map(|gate| find(pod, gate)).chain([at]).map(|at| since(pod, at)).max();
-    if let Some(time) = unchanged.map(|at| since(old, at)).or(now).or_else(newest).filter(|time| !time.is_empty()) {
-        ready.set("lastTransitionTime", time);
-    }
-    pod["status"]["conditions"][at] = ready;
+    let earlier = Pod::of(old).status().conditions().find("Ready");
+    let newest = || gates.iter().chain(&["Ready"]).filter_map(|ty| conditions.find(ty).last_transition_time()).max();
+    let since = if earlier.status() == problems.is_empty().into() {
+        earlier.last_transition_time()
+    } else {
+        now.or_else(newest)
+    };
+    Condition::edit(&mut ready).last_transition_time().set_or_remove(since);
+    Pod::edit(pod).status().conditions().replace(ready);
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::ValueExt;
 
     /// Applies the gates to a pod with these conditions and returns its `Ready` status and reason.
     fn ready(conditions: &[(&str, &str, &str)]) -> String {

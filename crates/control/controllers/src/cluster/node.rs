@@ -200,7 +200,7 @@ fn mark_pods(pods: &[&Arc<Record>], node_is_ready: bool, context: &Context, plan
             now.set("reason", MARK);
         }
         api::set_condition(&mut pod, now);
-        objects::kinds::lifecycle::apply_readiness_gates(&mut pod, &Value::Null, Some(context.now.rfc3339()));
+        objects::kinds::lifecycle::apply_readiness_gates(&mut pod, &Value::Null, Some(context.now));
         plan.update(record, pod);
     }
 }

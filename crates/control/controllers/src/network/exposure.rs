@@ -6,7 +6,7 @@ use objects::kinds::node::{CAPABILITY_NETWORK, condition, has_capability};
 use objects::kinds::service::{LOAD_BALANCER_CLASS, pool_addresses};
 use objects::kinds::{ingress_class, node};
 use objects::views::{Service, ServiceType};
-use objects::{Key, Record, Timestamp, Value, ValueExt, registry};
+use objects::{Key, Record, Timestamp, Value, registry};
 use state::{Event, View};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -66,25 +66,25 @@ pub(crate) fn is_load_balancer(record: &Record) -> bool {
     record.view::<Service>().spec().type_() == ServiceType::LoadBalancer
 }
 
-pub(crate) fn is_ours(service: &Value) -> bool {
-    service.text("spec.type") == "LoadBalancer"
-        && ["", LOAD_BALANCER_CLASS].contains(&service.text("spec.loadBalancerClass"))
+pub(crate) fn is_ours(service: Service) -> bool {
+    service.spec().type_() == ServiceType::LoadBalancer
+        && ["", LOAD_BALANCER_CLASS].contains(&service.spec().load_balancer_class())
 }
 
 /// The LoadBalancer Services of the built-in load balancer.
 pub(crate) fn balanced(view: &View) -> impl Iterator<Item = (&Arc<Record>, Value)> {
     let candidates = view.list(registry::SERVICE, "", None).filter(|record| is_load_balancer(record));
-    candidates.map(|record| (record, record.value())).filter(|(_, service)| is_ours(service))
+    candidates.map(|record| (record, record.value())).filter(|(_, service)| is_ours(Service::of(service)))
 }
 
 /// The Service that currently receives this port at the nodes' addresses. Of several, the oldest keeps it.
 pub(crate) fn service_on_port(view: &View, protocol: &str, port: i64) -> Option<Key> {
-    let holds = |service: &Value| {
-        !service.items("status.loadBalancer.ingress").is_empty()
-            && pool_addresses(service).is_empty()
-            && service.items("spec.ports").iter().any(|one| one.at("port") == port && one.text("protocol") == protocol)
+    let holds = |service: Service| {
+        !service.status().load_balancer().ingress().is_empty()
+            && pool_addresses(&service.tree()).is_empty()
+            && service.spec().ports().iter().any(|one| one.port() == Some(port) && one.protocol() == protocol)
     };
-    let holders = balanced(view).filter(|(_, service)| holds(service));
+    let holders = balanced(view).filter(|(_, service)| holds(Service::of(service)));
     holders.map(|(record, _)| (record.header.created, &record.key)).min().map(|(_, key)| key.clone())
 }
 

@@ -4,10 +4,10 @@
 use crate::network::exposure::{self, INGRESS_PORTS};
 use crate::wakes::versions;
 use crate::{Context, Definition, Plan};
-use objects::kinds::net::texts;
 use objects::kinds::node;
 use objects::kinds::service::{self, ANNOUNCED_BY, POOL_CONDITION};
 use objects::network::{self, AddressRange, Settings};
+use objects::views::{self, Endpoint, EndpointSlice, TrafficPolicy};
 use objects::{Key, Record, Value, ValueExt, json, registry};
 use sha2::{Digest, Sha256};
 use state::{Event, View};
@@ -41,8 +41,10 @@ fn all_if(condition: bool, view: &View) -> Vec<Key> {
 fn frees_something(event: &Event) -> bool {
     let held = |record: &Record| {
         let service = record.value();
-        let ports = service::pool_addresses(&service).is_empty().then(|| service.at("spec.ports").clone());
-        let has_address = !service.items("status.loadBalancer.ingress").is_empty();
+        let ports = service::pool_addresses(&service)
+            .is_empty()
+            .then(|| views::Service::of(&service).spec().ports().to_value());
+        let has_address = !views::Service::of(&service).status().load_balancer().ingress().is_empty();
         has_address.then(|| (service::pool_addresses(&service), ports))
     };
     versions(event).any(exposure::is_load_balancer) && {
@@ -60,20 +62,24 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
     let old = record.value();
     let mut service = old.clone();
     if service.annotation(ANNOUNCED_BY).is_some() {
-        service.object("metadata.annotations").remove(ANNOUNCED_BY);
+        views::Service::edit(&mut service).metadata().annotations().members_mut().remove(ANNOUNCED_BY);
     }
-    if exposure::is_ours(&old) {
-        let (pool, nodes) = (Settings::of(view).load_balancer_pool, candidates(key, &old, view));
+    if exposure::is_ours(views::Service::of(&old)) {
+        let (pool, nodes) = (Settings::of(view).load_balancer_pool, candidates(key, views::Service::of(&old), view));
         let addresses = match pool.is_empty() {
-            true => node_addresses(record, &old, &nodes, view),
-            false => from_pool(&old, &pool, view),
+            true => node_addresses(record, views::Service::of(&old), &nodes, view),
+            false => from_pool(views::Service::of(&old), &pool, view),
         };
         let addresses = addresses.unwrap_or_else(|why| {
             plan.tell(record, COMPONENT, objects::Event::warning("SyncLoadBalancerFailed", &why), context);
             Vec::new()
         });
         let entries: Vec<Value> = addresses.iter().map(|ip| json!({"ip": ip, "ipMode": "VIP"})).collect();
-        service.set("status.loadBalancer", if entries.is_empty() { json!({}) } else { json!({"ingress": entries}) });
+        views::Service::edit(&mut service).status().load_balancer().set(if entries.is_empty() {
+            json!({})
+        } else {
+            json!({"ingress": entries})
+        });
         if pool.is_empty() || addresses.is_empty() {
             service::remove_pool_condition(&mut service);
         } else {
@@ -87,7 +93,7 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
 type Nodes<'a> = [(&'a str, Vec<IpAddr>)];
 
 /// The nodes that may receive the Service's traffic.
-fn candidates<'a>(key: &Key, service: &Value, view: &'a View) -> Vec<(&'a str, Vec<IpAddr>)> {
+fn candidates<'a>(key: &Key, service: views::Service, view: &'a View) -> Vec<(&'a str, Vec<IpAddr>)> {
     let mut nodes = exposure::entry_nodes(view);
     if service.annotation(netplan::project::GATEWAY_ANNOTATION).is_some() {
         let has_proxy = |node: &Record| node::Summary::of(node).has_capability(node::CAPABILITY_ROUTES);
@@ -98,16 +104,19 @@ fn candidates<'a>(key: &Key, service: &Value, view: &'a View) -> Vec<(&'a str, V
             let current = service.annotation(ANNOUNCED_BY);
             nodes.retain(|(name, addresses)| current == Some(name) || addresses.iter().any(|one| open.contains(one)));
         }
-    } else if service.text("spec.externalTrafficPolicy") == "Local" {
+    } else if service.spec().external_traffic_policy() == TrafficPolicy::Local {
         let slices: Vec<Value> = view.slices_of(&key.namespace, &key.name).map(|slice| slice.value()).collect();
         let nodes_with = |is_usable: fn(&Value) -> bool| -> BTreeSet<&str> {
-            let endpoints = slices.iter().flat_map(|slice| slice.items("endpoints"));
-            endpoints.filter(|one| is_usable(one)).map(|one| one.text("nodeName")).collect()
+            let endpoints = slices.iter().flat_map(|slice| EndpointSlice::of(slice).endpoints());
+            endpoints.filter(|one| is_usable(&one.tree())).map(|one| one.node_name()).collect()
         };
-        let mut usable = nodes_with(|one| one.at("conditions.ready") != false);
+        let mut usable = nodes_with(|one| Endpoint::of(one).conditions().ready() != Some(false));
         if !nodes.iter().any(|(node, _)| usable.contains(node)) {
             // Workers send connections to terminating pods that still serve, so the address must stay reachable.
-            usable = nodes_with(|one| one.at("conditions.serving") == true && one.at("conditions.terminating") == true);
+            usable = nodes_with(|one| {
+                Endpoint::of(one).conditions().serving() == Some(true)
+                    && Endpoint::of(one).conditions().terminating() == Some(true)
+            });
         }
         nodes.retain(|(node, _)| usable.contains(node));
     }
@@ -121,16 +130,16 @@ fn spread(service: &Value, range: &AddressRange) -> Vec<IpAddr> {
     if service.annotation(netplan::project::GATEWAY_ANNOTATION).is_none() {
         return Vec::new();
     }
-    let digest = Sha256::digest(service.text("metadata.uid"));
+    let digest = Sha256::digest(views::Service::of(service).uid());
     let offset = |pair: &[u8]| pair.iter().fold(0, |number, byte| number << 8 | u64::from(*byte)) % range.size();
     digest.chunks(2).take(CANDIDATES).map(|pair| network::offset_address(range.first, offset(pair))).collect()
 }
 
-fn from_pool(service: &Value, pool: &[AddressRange], view: &View) -> Result<Vec<IpAddr>, String> {
-    let held = service::pool_addresses(service);
+fn from_pool(service: views::Service, pool: &[AddressRange], view: &View) -> Result<Vec<IpAddr>, String> {
+    let held = service::pool_addresses(&service.tree());
     let in_pool = |address: &IpAddr| pool.iter().any(|range| range.contains(*address));
     let is_free = |address: &IpAddr| held.contains(address) || view.get(&service::address_claim(*address)).is_none();
-    let requested = match service.text("spec.loadBalancerIP") {
+    let requested = match service.spec().load_balancer_ip() {
         "" => None,
         text => match text.parse::<IpAddr>().ok().filter(in_pool) {
             None => {
@@ -149,11 +158,11 @@ fn from_pool(service: &Value, pool: &[AddressRange], view: &View) -> Result<Vec<
         let known = requested.into_iter().chain(held.iter().copied().filter(in_pool));
         known
             .filter(|address| network::family(*address) == family)
-            .chain(ranges.clone().flat_map(|range| spread(service, range)))
+            .chain(ranges.clone().flat_map(|range| spread(&service.tree(), range)))
             .chain(ranges.flat_map(AddressRange::addresses))
             .find(is_free)
     };
-    let addresses: Vec<IpAddr> = texts(service, "spec.ipFamilies").into_iter().filter_map(pick).collect();
+    let addresses: Vec<IpAddr> = Vec::from_iter(service.spec().ip_families()).into_iter().filter_map(pick).collect();
     if addresses.is_empty() {
         return Err("the load balancer pool has no free address of the Service's IP family; add addresses to \
                     loadBalancerPool in the ConfigMap kube-system/balsa-network"
@@ -162,13 +171,13 @@ fn from_pool(service: &Value, pool: &[AddressRange], view: &View) -> Result<Vec<
     Ok(addresses)
 }
 
-fn node_addresses(record: &Record, service: &Value, nodes: &Nodes, view: &View) -> Result<Vec<IpAddr>, String> {
+fn node_addresses(record: &Record, service: views::Service, nodes: &Nodes, view: &View) -> Result<Vec<IpAddr>, String> {
     let remedy = "use another port, or set loadBalancerPool in the ConfigMap kube-system/balsa-network";
-    if !service.text("spec.loadBalancerIP").is_empty() {
+    if !service.spec().load_balancer_ip().is_empty() {
         return Err("spec.loadBalancerIP needs loadBalancerPool in the ConfigMap kube-system/balsa-network".into());
     }
-    for port in service.items("spec.ports") {
-        let (protocol, number) = (port.text("protocol"), port.at("port").as_i64().unwrap_or(0));
+    for port in service.spec().ports() {
+        let (protocol, number) = (port.protocol(), port.port().unwrap_or(0));
         let ingress_is_older =
             || exposure::oldest_ingress(view).is_some_and(|created| Some(created) <= record.header.created);
         let holder = match exposure::service_on_port(view, protocol, number) {
@@ -184,7 +193,7 @@ fn node_addresses(record: &Record, service: &Value, nodes: &Nodes, view: &View) 
         };
         return Err(format!("port {number}/{protocol} of the nodes' addresses is used by {holder}; {remedy}"));
     }
-    let families = texts(service, "spec.ipFamilies");
+    let families = Vec::from_iter(service.spec().ip_families());
     let addresses = nodes.iter().flat_map(|(_, addresses)| addresses).copied();
     Ok(addresses.filter(|address| families.contains(&network::family(*address))).collect())
 }
@@ -205,7 +214,7 @@ fn announce(record: &Record, old: &Value, service: &mut Value, nodes: &Nodes, co
     else {
         return;
     };
-    service.object("metadata.annotations").insert(ANNOUNCED_BY.into(), node.into());
+    views::Service::edit(service).metadata().annotations().insert(ANNOUNCED_BY, node);
     if current.is_none() {
         plan.tell(
             record,

@@ -50,10 +50,7 @@ impl Cluster {
     fn outcome(&self, job: &Key) -> String {
         let job = self.get(job).unwrap();
         let [succeeded, failed] = ["status.succeeded", "status.failed"].map(|path| job.at(path).as_i64().unwrap_or(0));
-        format!(
-            "{succeeded}/{failed} {}",
-            objects::kinds::job::outcome(&job).map_or("-", |outcome| outcome.text("reason"))
-        )
+        format!("{succeeded}/{failed} {}", objects::kinds::job::outcome(&job).map_or("-", |outcome| outcome.reason()))
     }
 }
 

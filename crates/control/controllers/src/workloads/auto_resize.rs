@@ -12,6 +12,7 @@ use objects::kinds::{items_mut, limit_range, quota};
 use objects::needs::{Side, amounts};
 use objects::resources::LISTS;
 use objects::sizing::{AUTO_RESIZE, Policy};
+use objects::views::{Container, Pod};
 use objects::{FieldErrors, Key, Record, Status, Value, ValueExt, registry};
 use state::{Event, Txn, View};
 use std::collections::BTreeMap;
@@ -45,10 +46,10 @@ fn if_opted_in(event: &Event, _: &View) -> Vec<Key> {
 
 /// Changes the requests of a pod, and returns the changes in words. In a Guaranteed pod, the limits change with them.
 fn resize(pod: &mut Value, policy: &Policy, recommended: &BTreeMap<String, Recommendation>) -> Vec<String> {
-    let (is_guaranteed, mut changes) = (qos_class(pod.at("spec")) == "Guaranteed", Vec::new());
+    let (is_guaranteed, mut changes) = (qos_class(&Pod::of(pod).spec().tree()) == "Guaranteed", Vec::new());
     for list in LISTS {
         for container in items_mut(pod, &format!("spec.{list}")) {
-            let name = container.text("name").to_string();
+            let name = Container::of(container).name().to_string();
             let is_running = list == "containers" || is_sidecar(container);
             let is_known =
                 |one: &&Recommendation| is_running && one.observed_s.saturating_mul(1_000) >= policy.after_ms;
@@ -104,7 +105,7 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
     plan.wake_after(PERIOD_MS);
     let recommended = {
         let usage = context.facts.usage.read();
-        let report = usage.latest(pod.text("spec.nodeName"), context.now);
+        let report = usage.latest(Pod::of(&pod).spec().node_name(), context.now);
         report.and_then(|(report, _)| report.recommendations.get(record.header.uid.as_str()).cloned())
     };
     let changes = resize(&mut pod, &policy, &recommended.unwrap_or_default());

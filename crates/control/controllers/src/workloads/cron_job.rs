@@ -12,6 +12,7 @@ use crate::{Action, Context, Definition, Plan, clock};
 use objects::kinds::cron_job::SCHEDULE_CHANGED_AT;
 use objects::kinds::job::outcome;
 use objects::schedule::Schedule;
+use objects::views::{ConcurrencyPolicy, CronJob, Job, Object};
 use objects::{Event, Key, Record, Timestamp, Value, ValueExt, json, registry};
 use std::sync::Arc;
 
@@ -44,30 +45,31 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
     let is_active = |job: &Value| outcome(job).is_none() && job.annotation(SCHEDULED_AT).is_some();
     let active: Vec<&Arc<Record>> = jobs.iter().filter(|(_, job)| is_active(job)).map(|(job, _)| *job).collect();
     write_status(&mut cron, &jobs, &active, context.now);
-    if counted_from(record, &cron).is_some_and(|last| clock::is_future(last, context.now)) {
-        cron.set("status.lastScheduleTime", context.now.rfc3339());
+    if counted_from(record, CronJob::of(&cron)).is_some_and(|last| clock::is_future(last, context.now)) {
+        CronJob::edit(&mut cron).status().last_schedule_time().set(context.now);
         set_annotation(&mut cron, SCHEDULE_CHANGED_AT, context.now.rfc3339());
         let message =
             "The last run has a time far in the future, so a clock was wrong. The schedule continues from now";
         plan.tell(record, COMPONENT, Event::warning("ScheduleReset", message), context);
     }
     for (ty, limit) in [("Complete", "spec.successfulJobsHistoryLimit"), ("Failed", "spec.failedJobsHistoryLimit")] {
-        let finished =
-            jobs.iter().rev().filter(|(_, job)| outcome(job).is_some_and(|outcome| outcome.text("type") == ty));
+        let finished = jobs.iter().rev().filter(|(_, job)| outcome(job).is_some_and(|outcome| outcome.type_() == ty));
         finished.skip(number(&cron, limit) as usize).for_each(|(job, _)| plan.delete(job, None));
     }
     let mut together = Plan::default();
-    if let Some((tick, job)) = due(record, &cron, !active.is_empty(), context, &mut plan) {
-        for job in active.iter().filter(|_| cron.text("spec.concurrencyPolicy") == "Replace") {
+    if let Some((tick, job)) = due(record, CronJob::of(&cron), !active.is_empty(), context, &mut plan) {
+        for job in
+            active.iter().filter(|_| CronJob::of(&cron).spec().concurrency_policy() == ConcurrencyPolicy::Replace)
+        {
             together.delete(job, None);
         }
-        let name = job.text("metadata.name");
+        let name = Job::of(&job).name();
         // A Job of that name can remain from an earlier CronJob, and stands for this tick.
         if view.get(&Key::new(registry::JOB, &key.namespace, name)).is_none() {
             plan.tell(record, COMPONENT, Event::normal("SuccessfulCreate", format!("Created job {name}")), context);
             together.create(registry::JOB, job);
         }
-        cron.set("status.lastScheduleTime", tick.rfc3339());
+        CronJob::edit(&mut cron).status().last_schedule_time().set(tick);
     }
     together.put(registry::CRON_JOB, Some(record), cron);
     plan.together(together, Vec::new());
@@ -77,22 +79,23 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
 fn write_status(cron: &mut Value, jobs: &[(&Arc<Record>, Value)], active: &[&Arc<Record>], now: Timestamp) {
     let reference = |job: &&Arc<Record>| json!({"apiVersion": "batch/v1", "kind": "Job", "namespace": job.key.namespace, "name": job.key.name, "uid": job.header.uid});
     match active.is_empty() {
-        true => drop(cron.remove_at("status.active")),
-        false => cron.set("status.active", active.iter().map(reference).collect::<Vec<_>>()),
+        true => CronJob::edit(cron).status().active().remove(),
+        false => CronJob::edit(cron).status().active().set(active.iter().map(reference).collect::<Vec<_>>()),
     }
-    if clock::names_future(cron.text("status.lastSuccessfulTime"), now) {
-        cron.remove_at("status.lastSuccessfulTime");
+    if CronJob::of(cron).status().last_successful_time().is_some_and(|at| clock::is_future(at, now)) {
+        CronJob::edit(cron).status().last_successful_time().remove();
     }
-    let times = jobs.iter().map(|(_, job)| job.text("status.completionTime"));
-    let completed = times.filter(|at| !clock::names_future(at, now)).max().unwrap_or("");
-    if completed > cron.text("status.lastSuccessfulTime") {
-        cron.set("status.lastSuccessfulTime", completed);
+    let times = jobs.iter().filter_map(|(_, job)| Job::of(job).status().completion_time());
+    if let Some(completed) = times.filter(|at| !clock::is_future(*at, now)).max()
+        && Some(completed) > CronJob::of(cron).status().last_successful_time()
+    {
+        CronJob::edit(cron).status().last_successful_time().set(completed);
     }
 }
 
 /// Only ticks after this time are started.
-fn counted_from(record: &Record, cron: &Value) -> Option<Timestamp> {
-    let last_tick = Timestamp::parse(cron.text("status.lastScheduleTime")).or(record.header.created);
+fn counted_from(record: &Record, cron: CronJob) -> Option<Timestamp> {
+    let last_tick = cron.status().last_schedule_time().or(record.header.created);
     last_tick.max(cron.annotation(SCHEDULE_CHANGED_AT).and_then(Timestamp::parse))
 }
 
@@ -113,14 +116,14 @@ fn report_future(record: &Record, last: Timestamp, context: &Context, plan: &mut
 /// The tick to start now, with its Job. Of several missed ticks only the latest is started.
 fn due(
     record: &Record,
-    cron: &Value,
+    cron: CronJob,
     has_active: bool,
     context: &mut Context,
     plan: &mut Plan,
 ) -> Option<(Timestamp, Value)> {
-    let schedule = Schedule::parse(cron.text("spec.schedule"), cron.at("spec.timeZone").as_str())
+    let schedule = Schedule::parse(cron.spec().schedule(), cron.spec().time_zone())
         .ok()
-        .filter(|_| cron.at("spec.suspend") != true)?;
+        .filter(|_| cron.spec().suspend() != Some(true))?;
     let (last, now) = (counted_from(record, cron)?, context.now);
     if last.since_ms(now) > SKEW_MAX_MS {
         report_future(record, last, context, plan);
@@ -131,7 +134,7 @@ fn due(
     );
     let tick = tick?;
     // A deadline of 0 would be missed by the milliseconds that waking up takes.
-    if cron.at("spec.startingDeadlineSeconds").as_i64().is_some_and(|seconds| now > tick.plus_secs(seconds.max(1))) {
+    if cron.spec().starting_deadline_seconds().is_some_and(|seconds| now > tick.plus_secs(seconds.max(1))) {
         plan.tell(
             record,
             COMPONENT,
@@ -140,7 +143,7 @@ fn due(
         );
         return None;
     }
-    if has_active && cron.text("spec.concurrencyPolicy") == "Forbid" {
+    if has_active && cron.spec().concurrency_policy() == ConcurrencyPolicy::Forbid {
         plan.tell(
             record,
             COMPONENT,
@@ -153,8 +156,8 @@ fn due(
         return None;
     }
     let unit_ms = if matches!(schedule, Schedule::Every(..60_000)) { 1_000 } else { 60_000 };
-    let mut job = workload::from_template(cron.at("spec.jobTemplate"), record);
-    job.set("metadata.name", format!("{}-{}", record.key.name, tick.0 / unit_ms));
+    let mut job = workload::from_template(cron.spec().job_template().cast(), record);
+    Job::edit(&mut job).metadata().name().set(format!("{}-{}", record.key.name, tick.0 / unit_ms));
     set_annotation(&mut job, SCHEDULED_AT, tick.rfc3339());
-    workload::is_admitted(registry::JOB, &job, (record, COMPONENT), context, plan).then_some((tick, job))
+    workload::is_admitted(registry::JOB, Object::of(&job), (record, COMPONENT), context, plan).then_some((tick, job))
 }

@@ -12,7 +12,7 @@ use objects::kinds::daemon_set::TEMPLATE_GENERATION;
 use objects::kinds::workload::scaled;
 use objects::needs::NodeChoice;
 use objects::selector::Selector;
-use objects::views::PodSpec;
+use objects::views::{DaemonSet, Json, Object, Pod, PodTemplateSpec, Taint, Toleration, UpdateStrategy};
 use objects::{Key, Record, Value, ValueExt, json, registry};
 use serde::Deserialize;
 use state::{Event, View};
@@ -70,7 +70,11 @@ fn all(_: &Event, view: &View) -> Vec<Key> {
 /// A pod of the template, with what admission will add to it. If admission rejects it, its creation reports why.
 fn predicted_pod(template: &Value, set: &Record, context: &mut Context) -> Value {
     let mut admission = api::Context { now: context.now, rng: context.rng };
-    let pod = api::predict::completed_pod(workload::from_template(template, set), context.view, &mut admission);
+    let pod = api::predict::completed_pod(
+        workload::from_template(PodTemplateSpec::of(template), set),
+        context.view,
+        &mut admission,
+    );
     pod.unwrap_or_else(|_| template.clone())
 }
 
@@ -86,22 +90,23 @@ fn all_if_placement_changes(event: &Event, view: &View) -> Vec<Key> {
 }
 
 fn with_tolerations(mut template: Value) -> Value {
-    let network = (template.at("spec.hostNetwork") == true).then_some(("network-unavailable", "NoSchedule"));
-    let mut tolerations = template.items("spec.tolerations").to_vec();
+    let network =
+        (PodTemplateSpec::of(&template).spec().host_network()).then_some(("network-unavailable", "NoSchedule"));
+    let mut tolerations = PodTemplateSpec::of(&template).spec().tolerations().to_vec();
     for (name, effect) in TOLERATED.into_iter().chain(network) {
         let key = format!("node.kubernetes.io/{name}");
-        tolerations.retain(|one| (one.text("key"), one.text("effect")) != (&key, effect));
+        tolerations.retain(|one| (Toleration::of(one).key(), Toleration::of(one).effect()) != (&key, effect));
         tolerations.push(json!({"key": key, "operator": "Exists", "effect": effect}));
     }
-    template.set("spec.tolerations", tolerations);
+    PodTemplateSpec::edit(&mut template).spec().tolerations().set(tolerations);
     template
 }
 
-fn tolerates(template: &Value, taint: &Value) -> bool {
-    template.items("spec.tolerations").iter().any(|one| {
-        ["", taint.text("effect")].contains(&one.text("effect"))
-            && ["", taint.text("key")].contains(&one.text("key"))
-            && (one.text("operator") == "Exists" || one.text("value") == taint.text("value"))
+fn tolerates(template: PodTemplateSpec, taint: Taint) -> bool {
+    template.spec().tolerations().iter().any(|one| {
+        ["", taint.effect()].contains(&one.effect())
+            && ["", taint.key()].contains(&one.key())
+            && (one.operator() == "Exists" || one.value() == taint.value())
     })
 }
 
@@ -127,7 +132,7 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
     let (view, mut plan) = (context.view, Plan::default());
     let Some(record) = view.get(key) else { return plan };
     let set = record.value();
-    let Some(selector) = Selector::from_object(set.at("spec.selector")) else { return plan };
+    let Some(selector) = Selector::from_object(&DaemonSet::of(&set).spec().selector().tree()) else { return plan };
     let pods = claim(record, &selector, registry::POD, |_| true, view, &mut plan);
     let Some(history) = History::of(record, &selector, context, &mut plan).filter(|_| plan.actions.is_empty()) else {
         return plan;
@@ -140,18 +145,19 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
 
     let mut by_node: BTreeMap<String, Vec<Arc<Record>>> = BTreeMap::new();
     pods.into_iter().for_each(|pod| by_node.entry(node_of(&pod)).or_default().push(pod));
-    let (choice, mut slots, mut surplus) = (NodeChoice::of(PodSpec::of(template.at("spec"))), Vec::new(), Vec::new());
+    let (choice, mut slots, mut surplus) =
+        (NodeChoice::of(PodTemplateSpec::of(&template).spec()), Vec::new(), Vec::new());
     let predicted = predicted_pod(&template, record, context);
-    let predicted_choice = NodeChoice::of(PodSpec::of(predicted.at("spec")));
+    let predicted_choice = NodeChoice::of(Pod::of(&predicted).spec());
     for node in view.list(registry::NODE, "", None) {
         let repelled = taints(node)
             .into_iter()
-            .filter(|taint| !tolerates(&predicted, taint))
-            .map(|taint| taint.text("effect").to_string())
+            .filter(|taint| !tolerates(PodTemplateSpec::of(&predicted), Taint::of(taint)))
+            .map(|taint| Taint::of(&taint).effect().to_string())
             .collect::<Vec<_>>();
         let name = node.key.name.as_str();
         if !choice.allows(name, &node.header.labels)
-            || !["", name].contains(&template.text("spec.nodeName"))
+            || !["", name].contains(&PodTemplateSpec::of(&template).spec().node_name())
             || repelled.iter().any(|effect| effect == "NoExecute")
         {
             continue;
@@ -187,17 +193,17 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
     }
     write_status(record, &set, &slots, by_node.len(), &mut plan);
     surplus.extend(by_node.into_values().flatten().filter(|pod| pod.header.deletion.is_none()));
-    let create = update(&set, &slots, &mut surplus);
+    let create = update(DaemonSet::of(&set), &slots, &mut surplus);
     surplus.iter().take(BURST_MAX).for_each(|pod| workload::delete_pod(pod, (record, COMPONENT), context, &mut plan));
     let mut n_new = create.len().min(BURST_MAX);
     for (i, node) in create.into_iter().enumerate() {
         if i == n_new {
             break;
         }
-        let mut pod = workload::from_template(&template, record);
+        let mut pod = workload::from_template(PodTemplateSpec::of(&template), record);
         workload::generate_name(&mut pod, &key.name, context);
         pod.set(TERMS, json!([{"matchFields": [{"key": "metadata.name", "operator": "In", "values": [node]}]}]));
-        if i == 0 && !workload::is_admitted(registry::POD, &pod, (record, COMPONENT), context, &mut plan) {
+        if i == 0 && !workload::is_admitted(registry::POD, Object::of(&pod), (record, COMPONENT), context, &mut plan) {
             break;
         }
         if i == 0 {
@@ -209,15 +215,16 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
 }
 
 /// Returns the nodes that get a new pod, and adds the pods that the update replaces to `delete`.
-fn update<'a>(set: &Value, slots: &[Slot<'a>], delete: &mut Vec<Arc<Record>>) -> Vec<&'a str> {
+fn update<'a>(set: DaemonSet, slots: &[Slot<'a>], delete: &mut Vec<Arc<Record>>) -> Vec<&'a str> {
     let wanted = || slots.iter().filter(|slot| slot.may_create);
     let is_up = |pod: &Option<(Arc<Record>, bool)>| pod.as_ref().is_some_and(|(_, is_available)| *is_available);
-    let limit =
-        |field: &str| scaled(set.at("spec.updateStrategy.rollingUpdate").at(field), wanted().count() as i64, true);
-    let (rolls, surge) = (set.text("spec.updateStrategy.type") == "RollingUpdate", limit("maxSurge"));
+    let limit = |amount: Json| scaled(&amount.tree(), wanted().count() as i64, true);
+    let rolling = set.spec().update_strategy().rolling_update();
+    let (rolls, surge) =
+        (set.spec().update_strategy().type_() == UpdateStrategy::RollingUpdate, limit(rolling.max_surge()));
     let mut room = match surge {
         0 => {
-            limit("maxUnavailable").max(1)
+            limit(rolling.max_unavailable()).max(1)
                 - wanted().filter(|slot| !is_up(&slot.new) && !is_up(&slot.old)).count() as i64
         }
         _ => surge - wanted().filter(|slot| slot.new.is_some() && !is_up(&slot.new)).count() as i64,

@@ -6,7 +6,7 @@ use crate::workloads::burst;
 use crate::workloads::claim::{claim, is_controlled_by};
 use crate::{Context, Definition, Plan};
 use objects::selector::Selector;
-use objects::views::{ConditionStatus, Pod};
+use objects::views::{ConditionStatus, Pod, PodTemplateSpec};
 use objects::{Event, Key, Record, Timestamp, Value, ValueExt, json, registry};
 use state::View;
 use std::cmp::Reverse;
@@ -134,7 +134,7 @@ fn scale(
 }
 
 fn new_pod(record: &Record, set: &Value, context: &mut Context) -> Value {
-    let mut pod = crate::workloads::workload::from_template(set.at("spec.template"), record);
+    let mut pod = crate::workloads::workload::from_template(PodTemplateSpec::of(set.at("spec.template")), record);
     crate::workloads::workload::generate_name(&mut pod, &record.key.name, context);
     pod
 }

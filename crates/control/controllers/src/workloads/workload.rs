@@ -3,6 +3,7 @@
 use crate::workloads::claim::owner_reference;
 use crate::workloads::replicaset::ready_since;
 use crate::{Context, Plan};
+use objects::views::{Object, Pod, PodTemplateSpec};
 use objects::{Event, KindId, Record, Timestamp, Value, ValueExt, json, record, registry};
 use std::sync::Arc;
 
@@ -22,14 +23,15 @@ pub(crate) fn is_finished(pod: &Record) -> bool {
 }
 
 /// A pod, Job or claim without a name.
-pub(crate) fn from_template(template: &Value, owner: &Record) -> Value {
+pub(crate) fn from_template(template: PodTemplateSpec, owner: &Record) -> Value {
     let mut pod = json!({
         "metadata": {"namespace": owner.key.namespace, "ownerReferences": [owner_reference(owner)]},
-        "spec": template.at("spec"),
+        "spec": template.spec(),
     });
     for field in ["labels", "annotations", "finalizers"] {
-        if let Some(value) = template.at("metadata").get(field) {
-            pod["metadata"][field] = value.clone();
+        let value = template.metadata().member(field);
+        if value.is_set() {
+            pod["metadata"][field] = value.to_value();
         }
     }
     pod
@@ -38,30 +40,30 @@ pub(crate) fn from_template(template: &Value, owner: &Record) -> Value {
 pub(crate) fn generate_name(pod: &mut Value, base: &str, context: &mut Context) {
     // 57 characters, a dash and 5 drawn ones make a DNS label of 63.
     let base: String = base.chars().take(57).collect();
-    pod.set("metadata.name", format!("{base}-{}", context.rng.suffix(5)));
-    pod.set("metadata.generateName", format!("{base}-"));
+    Pod::edit(pod).metadata().name().set(format!("{base}-{}", context.rng.suffix(5)));
+    Pod::edit(pod).metadata().generate_name().set(format!("{base}-"));
 }
 
 pub(crate) fn set_label(object: &mut Value, label: &str, value: impl ToString) {
-    object.object("metadata.labels").insert(label.into(), value.to_string().into());
+    Object::edit(object).metadata().labels().insert(label, value.to_string());
 }
 
 pub(crate) fn set_annotation(object: &mut Value, key: &str, value: impl ToString) {
-    object.object("metadata.annotations").insert(key.into(), value.to_string().into());
+    Object::edit(object).metadata().annotations().insert(key, value.to_string());
 }
 
 pub(crate) fn remove_annotation(object: &mut Value, key: &str) {
     if object.annotation(key).is_some() {
-        object.object("metadata.annotations").remove(key);
+        Object::edit(object).metadata().annotations().members_mut().remove(key);
     }
 }
 
 pub(crate) fn without_finalizer(mut object: Value, name: &str) -> Value {
-    let mut kept = object.items("metadata.finalizers").to_vec();
+    let mut kept = Object::of(&object).metadata().finalizers().to_vec();
     kept.retain(|finalizer| finalizer != name);
     match kept.is_empty() {
-        true => drop(object.remove_at("metadata.finalizers")),
-        false => object.set("metadata.finalizers", kept),
+        true => Object::edit(&mut object).metadata().finalizers().remove(),
+        false => Object::edit(&mut object).metadata().finalizers().set(kept),
     }
     object
 }
@@ -76,8 +78,8 @@ pub(crate) fn amended(stored: &Arc<Record>, object: &Value) -> Arc<Record> {
 pub(crate) fn set_counts(object: &mut Value, counts: &[(&str, i64)], required: &[&str]) {
     for (field, count) in counts {
         match *count == 0 && !required.contains(field) {
-            true => drop(object.object("status").remove(*field)),
-            false => drop(object.object("status").insert((*field).into(), (*count).into())),
+            true => drop(Object::edit(object).status().members_mut().remove(*field)),
+            false => drop(Object::edit(object).status().members_mut().insert((*field).into(), (*count).into())),
         }
     }
 }
@@ -107,26 +109,26 @@ pub(crate) fn replace_finished(pod: &Arc<Record>, now: Timestamp, plan: &mut Pla
 /// Whether admission accepts an object. If it does not, the owner gets an event and is reconciled again later.
 pub(crate) fn is_admitted(
     kind: KindId,
-    object: &Value,
+    object: Object,
     (owner, component): (&Record, &str),
     context: &mut Context,
     plan: &mut Plan,
 ) -> bool {
     let mut admission = api::Context { now: context.now, rng: context.rng };
-    let Some(status) = api::predict::rejection(object.clone(), registry::must(kind), context.view, &mut admission)
+    let Some(status) = api::predict::rejection(object.to_value(), registry::must(kind), context.view, &mut admission)
     else {
         return true;
     };
     // With the drawn name in it, every attempt would be a new event.
-    let stable = object.at("metadata.generateName").as_str().unwrap_or(object.text("metadata.name"));
-    let message = format!("Error creating: {}", status.message.replace(object.text("metadata.name"), stable));
+    let stable = object.metadata().generate_name().unwrap_or(object.name());
+    let message = format!("Error creating: {}", status.message.replace(object.name(), stable));
     plan.tell(owner, component, Event::warning("FailedCreate", &message), context);
     plan.wake_after(REJECTED_RETRY_MS);
     false
 }
 
 pub(crate) fn create_pod(pod: Value, (owner, component): (&Record, &str), context: &Context, plan: &mut Plan) {
-    let message = format!("Created pod: {}", pod.text("metadata.name"));
+    let message = format!("Created pod: {}", Pod::of(&pod).name());
     plan.create(registry::POD, pod);
     plan.tell(owner, component, Event::normal("SuccessfulCreate", &message), context);
 }

@@ -5,8 +5,8 @@
 use crate::workloads::claim::is_controlled_by;
 use crate::workloads::replicaset::is_active;
 use crate::{Context, Definition, Plan, workloads::workload};
-use objects::views::Pod;
-use objects::{Event, Key, Record, ValueExt, registry, storage};
+use objects::views::{Object, PersistentVolumeClaim, Pod};
+use objects::{Event, Key, Record, registry, storage};
 use std::sync::Arc;
 
 pub(crate) const CONTROLLER: Definition = Definition {
@@ -37,7 +37,7 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
     let Some(record) = view.get(key).filter(|pod| is_active(pod)) else { return plan };
     let pod = record.value();
     for used in storage::claims_of(Pod::of(&pod)).into_iter().filter(|used| used.owner.is_some()) {
-        let volume = pod.items("spec.volumes").iter().find(|volume| volume.text("name") == used.volume);
+        let volume = Pod::of(&pod).spec().volumes().iter().find(|volume| volume.name() == used.volume);
         match (view.get(&used.claim), volume) {
             (Some(claim), _) if !is_controlled_by(claim, record) => {
                 let message = format!(
@@ -47,9 +47,9 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
                 plan.tell(record, COMPONENT, Event::warning("FailedBinding", &message), context);
             }
             (None, Some(volume)) => {
-                let mut claim = workload::from_template(volume.at("ephemeral.volumeClaimTemplate"), record);
-                claim.set("metadata.name", used.claim.name.as_str());
-                if workload::is_admitted(used.claim.kind, &claim, (record, COMPONENT), context, &mut plan) {
+                let mut claim = workload::from_template(volume.ephemeral().volume_claim_template().cast(), record);
+                PersistentVolumeClaim::edit(&mut claim).metadata().name().set(used.claim.name.as_str());
+                if workload::is_admitted(used.claim.kind, Object::of(&claim), (record, COMPONENT), context, &mut plan) {
                     plan.create(used.claim.kind, claim);
                 }
             }

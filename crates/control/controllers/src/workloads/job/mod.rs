@@ -11,12 +11,13 @@ pub(crate) mod release;
 mod tally;
 
 use crate::workloads::claim::claim;
-use crate::workloads::workload::{number, set_counts};
+use crate::workloads::workload::set_counts;
 use crate::{Action, Context, Definition, Plan};
 use objects::kinds::job::{BUILT_IN, outcome};
 use objects::kinds::node::condition;
 use objects::selector::Selector;
-use objects::{Event, Key, Record, Timestamp, Value, ValueExt, json, registry};
+use objects::views::{Condition, Job};
+use objects::{Event, Key, Record, Timestamp, Value, json, registry};
 use policy::Verdict;
 use std::sync::Arc;
 use tally::Tally;
@@ -38,8 +39,8 @@ fn is_tracked(pod: &Record) -> bool {
     pod.header.finalizers.iter().any(|finalizer| finalizer == TRACKING)
 }
 
-fn is_ours(job: &Value) -> bool {
-    ["", BUILT_IN].contains(&job.text("spec.managedBy"))
+fn is_ours(job: Job) -> bool {
+    ["", BUILT_IN].contains(&job.spec().managed_by())
 }
 
 fn reconcile(key: &Key, context: &mut Context) -> Plan {
@@ -47,22 +48,26 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
     let Some(record) = view.get(key).filter(|job| job.header.deletion.is_none()) else { return plan };
     let mut job = record.value();
     if let Some(outcome) = outcome(&job) {
-        expire(record, &job, outcome, context.now, &mut plan);
+        expire(record, Job::of(&job), outcome, context.now, &mut plan);
         return plan;
     }
-    let Some(selector) = Selector::from_object(job.at("spec.selector")).filter(|_| is_ours(&job)) else { return plan };
+    let Some(selector) =
+        Selector::from_object(&Job::of(&job).spec().selector().tree()).filter(|_| is_ours(Job::of(&job)))
+    else {
+        return plan;
+    };
     let pods = claim(record, &selector, registry::POD, crate::workloads::replicaset::is_active, view, &mut plan);
     if !plan.actions.is_empty() {
         return plan;
     }
     suspend_or_start(record, &mut job, context, &mut plan);
-    let mut tally = Tally::of(&job, &pods);
-    let verdict = policy::verdict(&job, &tally, context.now, &mut plan);
+    let mut tally = Tally::of(Job::of(&job), &pods);
+    let verdict = policy::verdict(Job::of(&job), &tally, context.now, &mut plan);
     // The counts, the removed finalizers and the new pods are one transaction.
     let mut together = Plan::default();
     match &verdict {
         Some(verdict) => pods::stop_all(record, verdict, &mut tally, context, &mut plan),
-        None => pods::scale(record, &job, &mut tally, context, (&mut together, &mut plan)),
+        None => pods::scale(record, Job::of(&job), &mut tally, context, (&mut together, &mut plan)),
     }
     tally.write(&mut job, &mut together);
     let n_ready = tally.active.iter().filter(|pod| pod.header.ready).count();
@@ -95,17 +100,17 @@ fn set_condition(job: &mut Value, (ty, status): (&str, &str), (reason, message):
 
 /// `activeDeadlineSeconds` counts from the last time that the Job was resumed.
 fn suspend_or_start(record: &Record, job: &mut Value, context: &Context, plan: &mut Plan) {
-    if job.at("spec.suspend") == true {
+    if Job::of(job).spec().suspend() == Some(true) {
         if set_condition(job, ("Suspended", "True"), ("JobSuspended", "Job suspended"), context.now) {
-            job.remove_at("status.startTime");
+            Job::edit(job).status().start_time().remove();
             plan.tell(record, COMPONENT, Event::normal("Suspended", "Job suspended"), context);
         }
         return;
     }
-    if crate::clock::names_future(job.text("status.startTime"), context.now) {
-        job.remove_at("status.startTime");
+    if Job::of(job).status().start_time().is_some_and(|at| crate::clock::is_future(at, context.now)) {
+        Job::edit(job).status().start_time().remove();
     }
-    job.default_to("status.startTime", context.now.rfc3339());
+    Job::edit(job).status().start_time().set_default(context.now);
     if condition(job, "Suspended") == "True" {
         set_condition(job, ("Suspended", "False"), ("JobResumed", "Job resumed"), context.now);
         plan.tell(record, COMPONENT, Event::normal("Resumed", "Job resumed"), context);
@@ -123,7 +128,7 @@ fn conclude(record: &Record, job: &mut Value, verdict: &Verdict, is_settled: boo
     }
     set_condition(job, (last, "True"), why, context.now);
     if verdict.is_success {
-        job.set("status.completionTime", context.now.rfc3339());
+        Job::edit(job).status().completion_time().set(context.now);
     }
     let event =
         if verdict.is_success { Event::normal("Completed", "Job completed") } else { Event::warning(why.0, why.1) };
@@ -131,19 +136,19 @@ fn conclude(record: &Record, job: &mut Value, verdict: &Verdict, is_settled: boo
 }
 
 /// Deletes a finished Job after `ttlSecondsAfterFinished`.
-fn expire(record: &Arc<Record>, job: &Value, outcome: &Value, now: Timestamp, plan: &mut Plan) {
-    if job.at("spec.ttlSecondsAfterFinished").is_null() {
+fn expire(record: &Arc<Record>, job: Job, outcome: Condition, now: Timestamp, plan: &mut Plan) {
+    if job.spec().ttl_seconds_after_finished().is_none() {
         return;
     }
-    let finished = Timestamp::parse(outcome.text("lastTransitionTime")).unwrap_or(now);
+    let finished = outcome.last_transition_time().unwrap_or(now);
     if crate::clock::is_future(finished, now) {
-        let mut job = job.clone();
+        let mut job = job.to_value();
         for condition in job["status"]["conditions"].as_array_mut().into_iter().flatten() {
-            condition.set("lastTransitionTime", now.rfc3339());
+            Condition::edit(condition).last_transition_time().set(now);
         }
         return plan.update(record, job);
     }
-    match finished.plus_secs(number(job, "spec.ttlSecondsAfterFinished")).since_ms(now) {
+    match finished.plus_secs(job.spec().ttl_seconds_after_finished().unwrap_or(0)).since_ms(now) {
         left_ms @ 1.. => plan.wake_after(left_ms),
         _ => plan.actions.push(Action::Delete { record: record.clone(), grace: None, propagation: "Foreground" }),
     }

@@ -6,7 +6,8 @@ use super::{COMPONENT, TRACKING};
 use crate::workloads::burst;
 use crate::workloads::workload::{self, BURST_MAX, amended, number, set_annotation, set_label, without_finalizer};
 use crate::{Context, Plan};
-use objects::{Record, Timestamp, Value, ValueExt, json, registry};
+use objects::views::{Container, EnvVar, Job, Object, Pod};
+use objects::{Record, Timestamp, Value, json, registry};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use stdx::Backoff;
@@ -34,14 +35,14 @@ pub(super) fn stop_all(record: &Record, verdict: &Verdict, tally: &mut Tally, co
 
 pub(super) fn scale(
     record: &Record,
-    job: &Value,
+    job: Job,
     tally: &mut Tally,
     context: &mut Context,
     (together, plan): (&mut Plan, &mut Plan),
 ) {
-    let parallelism = number(job, "spec.parallelism");
-    let wanted = match job.at("spec.completions").as_i64() {
-        _ if job.at("spec.suspend") == true => 0,
+    let parallelism = job.spec().parallelism().unwrap_or(0);
+    let wanted = match job.spec().completions() {
+        _ if job.spec().suspend() == Some(true) => 0,
         Some(completions) => parallelism.min(completions - tally.succeeded - tally.failed_indexes.count()),
         None if tally.succeeded > 0 => parallelism.min(tally.active.len() as i64),
         None => parallelism,
@@ -51,31 +52,34 @@ pub(super) fn scale(
     ranked.sort_by_key(|pod| (pod.header.node_name.is_none(), !pod.header.ready, pod.header.created));
     let (mut taken, mut n_kept) = (BTreeSet::new(), 0);
     for pod in &ranked {
-        let is_needed =
-            !is_indexed(job) || index_of(pod).is_some_and(|index| tally.is_open(job, index) && taken.insert(index));
+        let is_needed = !is_indexed(job)
+            || index_of(pod).is_some_and(|index| tally.is_open(&job.tree(), index) && taken.insert(index));
         if is_needed && n_kept < wanted {
             n_kept += 1;
         } else if plan.actions.len() < BURST_MAX {
             discard(pod, record, context, plan);
         }
     }
-    if job.text("spec.podReplacementPolicy") == "Failed" {
+    if job.spec().pod_replacement_policy() == "Failed" {
         n_kept += tally.terminating.len() as i64;
         taken.extend(tally.terminating.iter().filter_map(|pod| index_of(pod)));
     }
-    let per_index = !job.at("spec.backoffLimitPerIndex").is_null();
+    let per_index = job.spec().backoff_limit_per_index().is_some();
     if n_kept >= wanted || tally.has_backlog || (!per_index && is_backed_off(last_failures(tally), context.now, plan)) {
         return;
     }
     let n_new = ((wanted - n_kept) as usize).min(BURST_MAX).min((CREATED_BYTES_MAX / record.json.len()).max(1));
     let mut sampling = Context { rng: &mut stdx::Rng::new(0), ..*context };
     let n_new = burst::size(&new_pod(record, job, None, None, &mut sampling), n_new, context);
-    let indexes =
-        if is_indexed(job) { next_indexes(job, tally, &taken, n_new, context.now, plan) } else { vec![None; n_new] };
+    let indexes = if is_indexed(job) {
+        next_indexes(&job.tree(), tally, &taken, n_new, context.now, plan)
+    } else {
+        vec![None; n_new]
+    };
     for (i, index) in indexes.into_iter().enumerate() {
         let failures = index.filter(|_| per_index).map(|index| tally.held.get(&index).map_or(0, |held| held.failures));
         let pod = new_pod(record, job, index, failures, context);
-        if i == 0 && !workload::is_admitted(registry::POD, &pod, (record, COMPONENT), context, plan) {
+        if i == 0 && !workload::is_admitted(registry::POD, Object::of(&pod), (record, COMPONENT), context, plan) {
             return;
         }
         workload::create_pod(pod, (record, COMPONENT), context, together);
@@ -108,8 +112,7 @@ fn next_indexes(
 
 fn finished_at(pod: &Record) -> Timestamp {
     let object = pod.value();
-    let finished =
-        statuses(&object).filter_map(|status| Timestamp::parse(status.text("state.terminated.finishedAt"))).max();
+    let finished = statuses(Pod::of(&object)).filter_map(|status| status.state().terminated().finished_at()).max();
     let deleted =
         pod.header.deletion.map(|deadline| deadline.plus_secs(-number(&object, "metadata.deletionGracePeriodSeconds")));
     finished.or(deleted).or(pod.header.created).unwrap_or_default()
@@ -133,8 +136,8 @@ fn is_backed_off(last: Option<(&Arc<Record>, i64)>, now: Timestamp, plan: &mut P
     left_ms.inspect(|left_ms| plan.wake_after(*left_ms)).is_some()
 }
 
-fn new_pod(record: &Record, job: &Value, index: Option<i64>, failures: Option<i64>, context: &mut Context) -> Value {
-    let mut pod = workload::from_template(job.at("spec.template"), record);
+fn new_pod(record: &Record, job: Job, index: Option<i64>, failures: Option<i64>, context: &mut Context) -> Value {
+    let mut pod = workload::from_template(job.spec().template(), record);
     objects::storage::add_finalizer(&mut pod, TRACKING);
     let Some(index) = index else {
         workload::generate_name(&mut pod, &record.key.name, context);
@@ -143,15 +146,15 @@ fn new_pod(record: &Record, job: &Value, index: Option<i64>, failures: Option<i6
     let suffix = format!("-{index}");
     let base: String = record.key.name.chars().take(57 - suffix.len()).collect();
     workload::generate_name(&mut pod, &format!("{base}{suffix}"), context);
-    pod.set("spec.hostname", format!("{}{suffix}", record.key.name));
+    Pod::edit(&mut pod).spec().hostname().set(format!("{}{suffix}", record.key.name));
     set_label(&mut pod, INDEX, index);
     set_annotation(&mut pod, INDEX, index);
     failures.into_iter().for_each(|failures| set_annotation(&mut pod, INDEX_FAILURES, failures));
     let source = json!({"fieldRef": {"apiVersion": "v1", "fieldPath": format!("metadata.labels['{INDEX}']")}});
     for list in ["initContainers", "containers"] {
         for container in pod["spec"].get_mut(list).and_then(Value::as_array_mut).into_iter().flatten() {
-            let mut env = container.items("env").to_vec();
-            if !env.iter().any(|variable| variable.text("name") == "JOB_COMPLETION_INDEX") {
+            let mut env = Container::of(container).env().to_vec();
+            if !env.iter().any(|variable| EnvVar::of(variable).name() == "JOB_COMPLETION_INDEX") {
                 env.push(json!({"name": "JOB_COMPLETION_INDEX", "valueFrom": source}));
                 container["env"] = env.into();
             }

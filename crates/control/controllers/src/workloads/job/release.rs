@@ -4,6 +4,7 @@ use super::{TRACKING, is_ours, is_tracked};
 use crate::workloads::workload::without_finalizer;
 use crate::{Context, Definition, Plan};
 use objects::kinds::job::outcome;
+use objects::views::Job;
 use objects::{Key, registry};
 use state::{Event, View};
 
@@ -39,7 +40,7 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
     });
     let will_count = job.is_some_and(|record| {
         let job = record.value();
-        !is_ours(&job) || (record.header.deletion.is_none() && outcome(&job).is_none())
+        !is_ours(Job::of(&job)) || (record.header.deletion.is_none() && outcome(&job).is_none())
     });
     if !will_count {
         plan.update(pod, without_finalizer(pod.value(), TRACKING));

@@ -5,6 +5,7 @@ use super::{TRACKING, is_tracked};
 use crate::Plan;
 use crate::workloads::workload::{is_finished, number, set_counts, without_finalizer};
 use objects::indexes::Indexes;
+use objects::views::{CompletionMode, Job, Pod};
 use objects::{Record, Value, ValueExt, json};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -45,27 +46,27 @@ pub(super) fn index_of(pod: &Record) -> Option<i64> {
     pod.header.labels.get(INDEX)?.parse().ok()
 }
 
-pub(super) fn is_indexed(job: &Value) -> bool {
-    job.text("spec.completionMode") == "Indexed"
+pub(super) fn is_indexed(job: Job) -> bool {
+    job.spec().completion_mode() == CompletionMode::Indexed
 }
 
 /// Whether the containers of a deleted pod have stopped, or its deletion was forced.
 fn is_gone(pod: &Record) -> bool {
-    pod.header.deletion.is_some() && pod.value().at("metadata.deletionGracePeriodSeconds") == 0
+    pod.header.deletion.is_some() && pod.view::<Pod>().metadata().deletion_grace_period_seconds() == Some(0)
 }
 
 impl Tally {
-    pub(super) fn of(job: &Value, pods: &[Arc<Record>]) -> Tally {
+    pub(super) fn of(job: Job, pods: &[Arc<Record>]) -> Tally {
         let indexes =
-            |path: &str| Indexes::parse(job.text(path)).unwrap_or_default().below(number(job, "spec.completions"));
+            |text: &str| Indexes::parse(text).unwrap_or_default().below(job.spec().completions().unwrap_or(0));
         let mut tally = Tally {
-            succeeded: number(job, "status.succeeded"),
-            failed: number(job, "status.failed"),
-            completed_indexes: indexes("status.completedIndexes"),
-            failed_indexes: indexes("status.failedIndexes"),
+            succeeded: job.status().succeeded().unwrap_or(0),
+            failed: job.status().failed().unwrap_or(0),
+            completed_indexes: indexes(job.status().completed_indexes()),
+            failed_indexes: indexes(job.status().failed_indexes()),
             ..Tally::default()
         };
-        let fails_when_deleted = job.text("spec.podReplacementPolicy") == "TerminatingOrFailed";
+        let fails_when_deleted = job.spec().pod_replacement_policy() == "TerminatingOrFailed";
         for pod in pods {
             let has_ended = is_finished(pod) || is_gone(pod);
             match (has_ended, pod.header.deletion) {
@@ -80,7 +81,8 @@ impl Tally {
                 }
             }
         }
-        let decided: Vec<i64> = tally.held.keys().copied().filter(|index| !tally.is_open(job, *index)).collect();
+        let decided: Vec<i64> =
+            tally.held.keys().copied().filter(|index| !tally.is_open(&job.tree(), *index)).collect();
         decided.into_iter().for_each(|index| tally.count_held(index));
         if is_indexed(job) {
             tally.succeeded = tally.completed_indexes.count();
@@ -95,12 +97,12 @@ impl Tally {
             && !self.failed_indexes.contains(index)
     }
 
-    fn count(&mut self, job: &Value, record: &Arc<Record>) {
+    fn count(&mut self, job: Job, record: &Arc<Record>) {
         // A server exits with 0 when it is asked to stop.
         if record.header.deletion.is_some() && job.annotation(objects::compose::REPLACE_DELETED_PODS) == Some("true") {
             return self.counted.push(record.clone());
         }
-        let index = index_of(record).filter(|index| is_indexed(job) && self.is_open(job, *index));
+        let index = index_of(record).filter(|index| is_indexed(job) && self.is_open(&job.tree(), *index));
         if record.header.phase.as_deref() == Some("Succeeded") {
             self.succeeded += 1;
             index.into_iter().for_each(|index| self.completed_indexes.insert(index));
@@ -109,7 +111,7 @@ impl Tally {
         let pod = record.value();
         let consequence = policy::consequence(job, &pod);
         let is_ignored = consequence == Consequence::Ignore;
-        if let (Some(index), Some(limit)) = (index, job.at("spec.backoffLimitPerIndex").as_i64()) {
+        if let (Some(index), Some(limit)) = (index, job.spec().backoff_limit_per_index()) {
             let failures =
                 pod.annotation(INDEX_FAILURES).and_then(|text| text.parse().ok()).unwrap_or(0) + i64::from(!is_ignored);
             if consequence == Consequence::FailIndex || failures > limit {
@@ -146,13 +148,13 @@ impl Tally {
     /// Writes the counts to the Job, and removes the finalizers of the pods that they now include.
     pub(super) fn write(&self, job: &mut Value, together: &mut Plan) {
         set_counts(job, &[("succeeded", self.succeeded), ("failed", self.failed)], &[]);
-        job.set("status.uncountedTerminatedPods", json!({}));
+        Job::edit(job).status().uncounted_terminated_pods().set(json!({}));
         match self.completed_indexes.count() {
-            0 => drop(job.remove_at("status.completedIndexes")),
-            _ => job.set("status.completedIndexes", self.completed_indexes.to_string()),
+            0 => Job::edit(job).status().completed_indexes().remove(),
+            _ => Job::edit(job).status().completed_indexes().set(self.completed_indexes.to_string()),
         }
-        if !job.at("spec.backoffLimitPerIndex").is_null() {
-            job.set("status.failedIndexes", self.failed_indexes.to_string());
+        if Job::of(job).spec().backoff_limit_per_index().is_some() {
+            Job::edit(job).status().failed_indexes().set(self.failed_indexes.to_string());
         }
         self.counted.iter().for_each(|pod| together.update(pod, without_finalizer(pod.value(), TRACKING)));
     }

@@ -4,7 +4,8 @@
 use super::{COMPONENT, Set};
 use crate::workloads::claim::{is_controlled_by, owner_reference};
 use crate::{Context, Plan, workloads::workload};
-use objects::{Key, Record, Value, ValueExt, json, registry};
+use objects::views::{Object, PersistentVolumeClaim, StatefulSet};
+use objects::{Key, Record, Value, json, registry};
 use state::View;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,15 +14,16 @@ pub(super) fn name(set: &Set, template: &str, ordinal: i64) -> String {
     format!("{template}-{}-{ordinal}", set.record.key.name)
 }
 
-fn templates<'a>(set: &'a Set, ordinal: i64) -> impl Iterator<Item = (&'a Value, Key)> {
-    set.value.items("spec.volumeClaimTemplates").iter().map(move |template| {
-        let name = name(set, template.text("metadata.name"), ordinal);
+fn templates<'a>(set: &'a Set, ordinal: i64) -> impl Iterator<Item = (PersistentVolumeClaim<'a>, Key)> {
+    StatefulSet::of(&set.value).spec().volume_claim_templates().iter().map(move |template| {
+        let name = name(set, template.name(), ordinal);
         (template, Key::new(registry::PERSISTENT_VOLUME_CLAIM, &set.record.key.namespace, &name))
     })
 }
 
 fn deletes(set: &Set, when: &str) -> bool {
-    set.value.at("spec.persistentVolumeClaimRetentionPolicy").text(when) == "Delete"
+    StatefulSet::of(&set.value).spec().persistent_volume_claim_retention_policy().member(when).as_str()
+        == Some("Delete")
 }
 
 /// Whether a claim of an ordinal without a pod is being deleted, or will be with an earlier pod.
@@ -41,16 +43,24 @@ pub(super) fn ensure(set: &Set, ordinal: i64, context: &mut Context, plan: &mut 
         match context.view.get(&key) {
             Some(_) => {}
             None => {
-                let mut claim = json!({"metadata": template.at("metadata"), "spec": template.at("spec")});
-                claim.set("metadata.name", key.name.as_str());
-                claim.set("metadata.namespace", key.namespace.as_str());
-                claim
-                    .object("metadata.labels")
-                    .extend(set.value.at("spec.selector.matchLabels").as_object().cloned().unwrap_or_default());
+                let mut claim = json!({"metadata": template.metadata(), "spec": template.spec()});
+                PersistentVolumeClaim::edit(&mut claim).metadata().name().set(key.name.as_str());
+                PersistentVolumeClaim::edit(&mut claim).metadata().namespace().set(key.namespace.as_str());
+                PersistentVolumeClaim::edit(&mut claim).metadata().labels().members_mut().extend(
+                    StatefulSet::of(&set.value)
+                        .spec()
+                        .selector()
+                        .match_labels()
+                        .iter()
+                        .map(|(key, value)| (key.into(), value.into())),
+                );
                 if deletes(set, "whenDeleted") {
-                    claim.set("metadata.ownerReferences", json!([owner_reference(set.record)]));
+                    PersistentVolumeClaim::edit(&mut claim)
+                        .metadata()
+                        .owner_references()
+                        .set(json!([owner_reference(set.record)]));
                 }
-                match workload::is_admitted(key.kind, &claim, (set.record, COMPONENT), context, plan) {
+                match workload::is_admitted(key.kind, Object::of(&claim), (set.record, COMPONENT), context, plan) {
                     true => plan.create(key.kind, claim),
                     false => usable = false,
                 }
@@ -80,12 +90,16 @@ pub(super) fn set_owners(set: &Set, view: &View, plan: &mut Plan) {
     for (claim, owner) in owners.into_values() {
         if claim.header.controller().map(|present| &present.uid) != owner.map(|owner| &owner.header.uid) {
             let mut object = claim.value();
-            let others =
-                object.items("metadata.ownerReferences").iter().filter(|reference| reference.at("controller") != true);
-            let references: Vec<Value> = others.cloned().chain(owner.map(|owner| owner_reference(owner))).collect();
+            let others = Object::of(&object)
+                .metadata()
+                .owner_references()
+                .iter()
+                .filter(|reference| reference.controller() != Some(true));
+            let references: Vec<Value> =
+                others.map(|item| item.to_value()).chain(owner.map(|owner| owner_reference(owner))).collect();
             match references.is_empty() {
-                true => drop(object.remove_at("metadata.ownerReferences")),
-                false => object.set("metadata.ownerReferences", references),
+                true => Object::edit(&mut object).metadata().owner_references().remove(),
+                false => Object::edit(&mut object).metadata().owner_references().set(references),
             }
             plan.update(claim, object);
         }

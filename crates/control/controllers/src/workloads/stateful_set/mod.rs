@@ -15,7 +15,8 @@ use crate::{Context, Definition, Plan};
 use objects::kinds::stateful_set::volumes;
 use objects::kinds::workload::scaled;
 use objects::selector::Selector;
-use objects::{Key, Record, Value, ValueExt, registry};
+use objects::views::{Object, Pod, PodManagementPolicy, PodTemplateSpec, StatefulSet, UpdateStrategy};
+use objects::{Key, Record, Value, registry};
 use state::{Event, View};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -76,7 +77,7 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
     let (view, mut plan) = (context.view, Plan::default());
     let Some(record) = view.get(key) else { return plan };
     let value = record.value();
-    let Some(selector) = Selector::from_object(value.at("spec.selector")) else { return plan };
+    let Some(selector) = Selector::from_object(&StatefulSet::of(&value).spec().selector().tree()) else { return plan };
     let pods =
         claim(record, &selector, registry::POD, |pod| ordinal(&key.name, &pod.key.name).is_some(), view, &mut plan);
     let Some(history) = History::of(record, &selector, context, &mut plan).filter(|_| plan.actions.is_empty()) else {
@@ -94,9 +95,9 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
             .map(|(at, _)| *at)
             .collect(),
         pods,
-        current: history.named(value.text("status.currentRevision")).unwrap_or(history.newest()),
+        current: history.named(StatefulSet::of(&value).status().current_revision()).unwrap_or(history.newest()),
         update: history.newest(),
-        is_ordered: value.text("spec.podManagementPolicy") == "OrderedReady",
+        is_ordered: StatefulSet::of(&value).spec().pod_management_policy() == PodManagementPolicy::OrderedReady,
         value,
     };
     // The owners of the claims are settled before any pod is deleted.
@@ -115,7 +116,7 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
 
 impl Set<'_> {
     fn rolls(&self) -> bool {
-        self.value.text("spec.updateStrategy.type") == "RollingUpdate"
+        StatefulSet::of(&self.value).spec().update_strategy().type_() == UpdateStrategy::RollingUpdate
     }
 
     /// The lowest ordinal that a rolling update reaches.
@@ -170,25 +171,26 @@ impl Set<'_> {
             return;
         }
         let revision = if self.rolls() && ordinal < self.partition() { self.current } else { self.update };
-        let mut pod = workload::from_template(&revision.template, self.record);
-        pod.set("metadata.name", name.as_str());
-        pod.set("metadata.generateName", format!("{}-", self.record.key.name));
+        let mut pod = workload::from_template(PodTemplateSpec::of(&revision.template), self.record);
+        Pod::edit(&mut pod).metadata().name().set(name.as_str());
+        Pod::edit(&mut pod).metadata().generate_name().set(format!("{}-", self.record.key.name));
         set_label(&mut pod, HASH_LABEL, revision.name());
         set_label(&mut pod, "statefulset.kubernetes.io/pod-name", &name);
         set_label(&mut pod, "apps.kubernetes.io/pod-index", ordinal);
-        pod.set("spec.hostname", name);
-        if let Some(service) = self.value.at("spec.serviceName").as_str().filter(|name| !name.is_empty()) {
-            pod.set("spec.subdomain", service);
+        Pod::edit(&mut pod).spec().hostname().set(name);
+        if let Some(service) = Some(StatefulSet::of(&self.value).spec().service_name()).filter(|name| !name.is_empty())
+        {
+            Pod::edit(&mut pod).spec().subdomain().set(service);
         }
         let volumes = volumes(&self.value, &revision.template, |template| claims::name(self, template, ordinal));
         if !volumes.is_empty() {
-            pod.set("spec.volumes", volumes);
+            Pod::edit(&mut pod).spec().volumes().set(volumes);
         }
         // The set's size also covers the templates of the claims.
         let wanted = if self.is_ordered { 1 } else { BURST_MAX };
         let left = room.unwrap_or_else(|| burst::size(&pod, wanted.min(burst::copies_max(&self.record.json)), context));
         *room = Some(left.saturating_sub(1));
-        if workload::is_admitted(registry::POD, &pod, (self.record, COMPONENT), context, plan)
+        if workload::is_admitted(registry::POD, Object::of(&pod), (self.record, COMPONENT), context, plan)
             && claims::ensure(self, ordinal, context, plan)
         {
             workload::create_pod(pod, (self.record, COMPONENT), context, plan);
@@ -215,7 +217,12 @@ impl Set<'_> {
             return;
         }
         let replicas = self.ordinals.end - self.ordinals.start;
-        let limit = scaled(self.value.at("spec.updateStrategy.rollingUpdate.maxUnavailable"), replicas, false).max(1);
+        let limit = scaled(
+            &StatefulSet::of(&self.value).spec().update_strategy().rolling_update().max_unavailable().tree(),
+            replicas,
+            false,
+        )
+        .max(1);
         let mut room = limit - (replicas - self.available.range(self.ordinals.clone()).count() as i64);
         // Pods that this update has taken down, or that have not become available since.
         let mut n_updating = 0;
@@ -248,9 +255,9 @@ impl Set<'_> {
             ("observedGeneration", self.record.header.generation),
         ];
         set_counts(&mut next, &counts, &["replicas", "availableReplicas"]);
-        next.default_to("status.collisionCount", 0);
-        next.set("status.currentRevision", current.name());
-        next.set("status.updateRevision", self.update.name());
+        StatefulSet::edit(&mut next).status().collision_count().set_default(0);
+        StatefulSet::edit(&mut next).status().current_revision().set(current.name());
+        StatefulSet::edit(&mut next).status().update_revision().set(self.update.name());
         plan.put(registry::STATEFUL_SET, Some(self.record), next);
     }
 }
