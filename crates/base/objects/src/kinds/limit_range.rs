@@ -8,6 +8,7 @@ use crate::json::FINDINGS_MAX;
 use crate::needs::{self, Resources, amounts};
 use crate::registry::{self, BASE, Kind, column};
 use crate::strategy::{Strategy, Tier};
+use crate::views::{LimitRange, LimitRangeItem, Object, PersistentVolumeClaim};
 use crate::{FieldErrors, Quantity, Value, ValueExt, schema, validate};
 
 const LISTS: [&str; 2] = ["spec.containers", "spec.initContainers"];
@@ -22,7 +23,7 @@ pub const KIND: Kind = Kind {
     define: schema::define::<k8s_openapi::api::core::v1::LimitRange>,
     tier: Tier::Observed,
     columns: &[column("Created At", "date")],
-    row: |range, _| vec![range.at("metadata.creationTimestamp").clone()],
+    row: |range, _| vec![Object::of(range).metadata().member("creationTimestamp").to_value()],
     default,
     validate,
     since: 2,
@@ -38,7 +39,7 @@ fn fill(object: &mut Value, path: &str, from: &Value) {
 }
 
 fn default(range: &mut Value) {
-    for limit in items_mut(range, "spec.limits").filter(|limit| limit.text("type") == "Container") {
+    for limit in items_mut(range, "spec.limits").filter(|limit| LimitRangeItem::of(limit).type_() == "Container") {
         for (to, from) in [("default", "max"), ("defaultRequest", "default"), ("defaultRequest", "min")] {
             let from = limit.at(from).clone();
             fill(limit, to, &from);
@@ -74,24 +75,24 @@ fn validate(range: &Value, errors: &mut FieldErrors) {
 
 /// Gives the containers of a new pod the default requests and limits.
 pub fn give_defaults(range: &Value, pod: &mut Value, budget: &mut Budget) -> Result<(), Exhausted> {
-    for limit in range.items("spec.limits") {
+    for limit in LimitRange::of(range).spec().limits() {
         for list in LISTS {
             for container in items_mut(pod, list) {
-                budget.spend_on_copy(limit.at("default"))?;
-                budget.spend_on_copy(limit.at("defaultRequest"))?;
-                fill(container, "resources.limits", limit.at("default"));
-                fill(container, "resources.requests", limit.at("defaultRequest"));
+                budget.spend_on_copy(&limit.default().tree())?;
+                budget.spend_on_copy(&limit.default_request().tree())?;
+                fill(container, "resources.limits", &limit.default().tree());
+                fill(container, "resources.requests", &limit.default_request().tree());
             }
         }
     }
     Ok(())
 }
 
-fn check(limit: &Value, [requests, limits]: &[Resources; 2], found: &mut Vec<String>) {
-    let (ty, shown) = (limit.text("type"), |name: &str, amount: Option<&i64>| {
+fn check(limit: LimitRangeItem, [requests, limits]: &[Resources; 2], found: &mut Vec<String>) {
+    let (ty, shown) = (limit.type_(), |name: &str, amount: Option<&i64>| {
         amount.map_or("not specified".into(), |amount| quota::text(name, *amount))
     });
-    for (name, least) in amounts(limit.at("min"))
+    for (name, least) in amounts(&limit.min().tree())
         .iter()
         .filter(|(name, least)| requests.get(*name).is_none_or(|request| request < least))
     {
@@ -103,7 +104,7 @@ fn check(limit: &Value, [requests, limits]: &[Resources; 2], found: &mut Vec<Str
     }
     let (word, capped) = if ty == "PersistentVolumeClaim" { ("request", requests) } else { ("limit", limits) };
     for (name, most) in
-        amounts(limit.at("max")).iter().filter(|(name, most)| capped.get(*name).is_none_or(|amount| amount > most))
+        amounts(&limit.max().tree()).iter().filter(|(name, most)| capped.get(*name).is_none_or(|amount| amount > most))
     {
         found.push(format!(
             "maximum {name} usage per {ty} is {}, but {word} is {}",
@@ -111,10 +112,11 @@ fn check(limit: &Value, [requests, limits]: &[Resources; 2], found: &mut Vec<Str
             shown(name, capped.get(name))
         ));
     }
-    for (name, text) in limit.at("maxLimitRequestRatio").as_object().into_iter().flatten() {
+    for (name, text) in limit.max_limit_request_ratio().iter() {
+        let text = text.tree();
         let (most, [request, cap]) = (
             Quantity::parse(text.as_str().unwrap_or("")).unwrap_or_default(),
-            [requests, limits].map(|list| list.get(name.as_str())),
+            [requests, limits].map(|list| list.get(name)),
         );
         if request
             .zip(cap)
@@ -132,8 +134,8 @@ fn check(limit: &Value, [requests, limits]: &[Resources; 2], found: &mut Vec<Str
 /// The bounds that a pod or claim exceeds.
 pub fn violations(range: &Value, kind: &Kind, object: &Value) -> Vec<String> {
     let (mut found, sides) = (Vec::new(), ["resources.requests", "resources.limits"]);
-    for limit in range.items("spec.limits") {
-        match (limit.text("type"), kind.id) {
+    for limit in LimitRange::of(range).spec().limits() {
+        match (limit.type_(), kind.id) {
             ("Container", registry::POD) => {
                 for container in LISTS.iter().flat_map(|list| object.items(list)) {
                     if found.len() < FINDINGS_MAX {
@@ -145,7 +147,8 @@ pub fn violations(range: &Value, kind: &Kind, object: &Value) -> Vec<String> {
                 check(limit, &needs::Side::BOTH.map(|side| needs::stated(object, side)), &mut found)
             }
             ("PersistentVolumeClaim", registry::PERSISTENT_VOLUME_CLAIM) => {
-                check(limit, &sides.map(|side| amounts(object.at("spec").at(side))), &mut found)
+                let resources = PersistentVolumeClaim::of(object).spec().resources();
+                check(limit, &[resources.requests(), resources.limits()].map(|side| amounts(&side.tree())), &mut found)
             }
             _ => {}
         }
