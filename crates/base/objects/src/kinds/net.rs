@@ -1,6 +1,7 @@
 //! Validation rules and table cells that the networking kinds share.
 
 use super::container::{PORT, port_name_problems};
+use crate::views::Service;
 use crate::{FieldErrors, Value, ValueExt, json, validate};
 use ipnet::IpNet;
 use std::net::IpAddr;
@@ -110,8 +111,8 @@ pub(super) fn host_name(value: &Value, path: &str, errors: &mut FieldErrors) {
 
 /// The addresses and host names in `status.loadBalancer`.
 pub(super) fn load_balancer_addresses(object: &Value) -> Vec<&str> {
-    let entries = object.items("status.loadBalancer.ingress").iter();
-    entries.map(|entry| if entry.text("ip").is_empty() { entry.text("hostname") } else { entry.text("ip") }).collect()
+    let entries = Service::of(object).status().load_balancer().ingress().iter();
+    entries.map(|entry| if entry.ip().is_empty() { entry.hostname() } else { entry.ip() }).collect()
 }
 
 /// A cell that shows the first three items and counts the rest.
