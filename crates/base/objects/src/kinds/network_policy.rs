@@ -7,6 +7,7 @@ use super::{age, or_none, workload};
 use crate::registry::{self, BASE, Kind, TEXT, column};
 use crate::selector::validate_label_selector;
 use crate::strategy::Tier;
+use crate::views::NetworkPolicy;
 use crate::{FieldErrors, Timestamp, Value, ValueExt, json, schema, validate};
 use k8s_openapi::api::networking::v1;
 
@@ -30,15 +31,19 @@ pub const KIND: Kind = Kind {
 };
 
 fn default(policy: &mut Value) {
-    policy.default_to("spec.podSelector", json!({}));
+    NetworkPolicy::edit(policy).spec().pod_selector().set_default(json!({}));
     for direction in ["spec.ingress", "spec.egress"] {
         for rule in each(policy, direction) {
             each(rule, "ports").for_each(|port| default_text(port, "protocol", "TCP"));
         }
     }
-    if policy.items("spec.policyTypes").is_empty() {
-        let has_egress = !policy.items("spec.egress").is_empty();
-        policy.set("spec.policyTypes", if has_egress { json!(["Ingress", "Egress"]) } else { json!(["Ingress"]) });
+    if NetworkPolicy::of(policy).spec().policy_types().is_empty() {
+        let has_egress = !NetworkPolicy::of(policy).spec().egress().is_empty();
+        NetworkPolicy::edit(policy).spec().policy_types().set(if has_egress {
+            json!(["Ingress", "Egress"])
+        } else {
+            json!(["Ingress"])
+        });
     }
 }
 
@@ -107,5 +112,5 @@ fn peer(peer: &Value, path: &str, errors: &mut FieldErrors) {
 }
 
 fn row(policy: &Value, now: Timestamp) -> Vec<Value> {
-    vec![or_none(&workload::selector_text(policy.at("spec.podSelector"))), age(policy, now)]
+    vec![or_none(&workload::selector_text(&NetworkPolicy::of(policy).spec().pod_selector().tree())), age(policy, now)]
 }
