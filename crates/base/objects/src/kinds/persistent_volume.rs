@@ -6,6 +6,7 @@ use super::{age, placement, volume, volume_claim};
 use crate::registry::{self, BASE, Kind, TEXT, column, wide};
 use crate::storage::{self, LOCAL_DRIVER};
 use crate::strategy::Strategy;
+use crate::views::{PersistentVolume, ReclaimPolicy, VolumeMode};
 use crate::{FieldErrors, Timestamp, Value, ValueExt, json, schema, validate};
 
 /// The fields of the spec that are not a volume source.
@@ -60,8 +61,8 @@ fn sources(volume: &Value) -> impl Iterator<Item = (&String, &Value)> {
 /// Why workers cannot mount this volume.
 pub fn unmountable(volume: &Value) -> Option<String> {
     match sources(volume).next()?.0.as_str() {
-        "csi" if volume.text("spec.csi.driver") != LOCAL_DRIVER => None,
-        "csi" | "hostPath" | "nfs" if volume.text("spec.volumeMode") == "Block" => {
+        "csi" if PersistentVolume::of(volume).spec().csi().driver() != LOCAL_DRIVER => None,
+        "csi" | "hostPath" | "nfs" if PersistentVolume::of(volume).spec().volume_mode() == VolumeMode::Block => {
             Some("spec.volumeMode: only CSI and local volumes can be raw block volumes".into())
         }
         "csi" | "local" | "hostPath" | "nfs" => None,
@@ -70,34 +71,37 @@ pub fn unmountable(volume: &Value) -> Option<String> {
 }
 
 fn row(volume: &Value, now: Timestamp) -> Vec<Value> {
-    let claim = volume.at("spec.claimRef");
-    let claim =
-        if claim.is_null() { String::new() } else { format!("{}/{}", claim.text("namespace"), claim.text("name")) };
-    let modes = volume_claim::short_modes(volume.at("spec"));
+    let claim = PersistentVolume::of(volume).spec().claim_ref();
+    let claim = if !claim.is_set() { String::new() } else { format!("{}/{}", claim.namespace(), claim.name()) };
+    let modes = volume_claim::short_modes(&PersistentVolume::of(volume).spec().tree());
     let cells = [
-        volume.text("spec.capacity.storage"),
+        PersistentVolume::of(volume).spec().capacity().storage().as_str().unwrap_or_default(),
         &modes,
-        volume.text("spec.persistentVolumeReclaimPolicy"),
+        PersistentVolume::of(volume).spec().persistent_volume_reclaim_policy().as_str(),
         volume_claim::shown_phase(volume),
         &claim,
         storage::class_name(volume),
         volume_claim::attributes_class(volume),
-        volume.text("status.reason"),
+        PersistentVolume::of(volume).status().reason(),
     ];
-    cells.into_iter().map(Value::from).chain([age(volume, now), volume.at("spec.volumeMode").clone()]).collect()
+    cells
+        .into_iter()
+        .map(Value::from)
+        .chain([age(volume, now), PersistentVolume::of(volume).spec().member("volumeMode").to_value()])
+        .collect()
 }
 
 fn prepare_create(volume: &mut Value) {
     storage::add_finalizer(volume, storage::VOLUME_PROTECTION);
-    volume
-        .set("status", json!({"phase": "Pending", "lastPhaseTransitionTime": volume.at("metadata.creationTimestamp")}));
+    let status = json!({"phase": "Pending", "lastPhaseTransitionTime": PersistentVolume::of(volume).metadata().member("creationTimestamp")});
+    PersistentVolume::edit(volume).status().set(status);
 }
 
 fn default(volume: &mut Value) {
-    volume.default_to("spec.persistentVolumeReclaimPolicy", "Retain");
-    volume.default_to("spec.volumeMode", "Filesystem");
-    if !volume.at("spec.hostPath").is_null() {
-        volume.default_to("spec.hostPath.type", "");
+    PersistentVolume::edit(volume).spec().persistent_volume_reclaim_policy().set_default(ReclaimPolicy::Retain);
+    PersistentVolume::edit(volume).spec().volume_mode().set_default(VolumeMode::Filesystem);
+    if PersistentVolume::of(volume).spec().host_path().is_set() {
+        PersistentVolume::edit(volume).spec().host_path().type_().set_default("");
     }
 }
 
@@ -149,10 +153,10 @@ fn validate(object: &Value, errors: &mut FieldErrors) {
 
 fn warn(volume: &Value) -> Vec<String> {
     let mut warnings = Vec::from_iter(unmountable(volume));
-    if volume.text("spec.persistentVolumeReclaimPolicy") == "Recycle" {
+    if PersistentVolume::of(volume).spec().persistent_volume_reclaim_policy() == ReclaimPolicy::Recycle {
         warnings.push("spec.persistentVolumeReclaimPolicy: Recycle is deprecated, and is treated as Retain".into());
     }
-    if !volume.items("spec.mountOptions").is_empty()
+    if !PersistentVolume::of(volume).spec().mount_options().is_empty()
         && ["spec.local", "spec.hostPath"].iter().any(|source| !volume.at(source).is_null())
     {
         warnings.push("spec.mountOptions: has no effect on local and hostPath volumes".into());
