@@ -9,13 +9,13 @@ use crate::needs::{Side, amounts};
 use crate::resources::{COMPUTE, LISTS, PodResources, has_pod_level};
 use crate::strategy::restore;
 use crate::validate::one_of;
-use crate::views::{Pod, PodSpec};
+use crate::views::{Container, Pod, PodSpec};
 use crate::{FieldErrors, Value, ValueExt, json};
 use std::collections::BTreeSet;
 
 /// A pod with limits and no request gets the sum of its containers' requests, or else its limit.
 pub(super) fn default(pod: &mut Value) {
-    let limits = Side::Limits.of(pod.at("spec")).clone();
+    let limits = Side::Limits.of(&Pod::of(pod).spec().tree()).clone();
     if limits.as_object().is_none_or(|limits| limits.is_empty()) {
         return;
     }
@@ -92,8 +92,8 @@ pub(super) fn validate_policy(container: &Value, spec: &Value, base: &str, error
 
 /// Whether a change of `resource` restarts a container.
 pub fn restarts_for(container: &Value, resource: &str) -> bool {
-    let policies = container.items("resizePolicy");
-    policies.iter().any(|one| one.text("resourceName") == resource && one.text("restartPolicy") == "RestartContainer")
+    let policies = Container::of(container).resize_policy();
+    policies.iter().any(|one| one.resource_name() == resource && one.restart_policy() == "RestartContainer")
 }
 
 fn names<'a>(pod: &'a Value, list: &str) -> Vec<&'a str> {
@@ -110,8 +110,9 @@ pub(super) fn keep_the_rest(pod: &mut Value, old: &Value) {
             restore(pod, &asked, &format!("spec.{list}"));
             continue;
         }
-        let containers = pod.object("spec").get_mut(list).and_then(Value::as_array_mut).into_iter().flatten();
-        for (container, asked) in containers.zip(asked.at("spec").items(list)) {
+        let containers =
+            Pod::edit(pod).spec().members_mut().get_mut(list).and_then(Value::as_array_mut).into_iter().flatten();
+        for (container, asked) in containers.zip(asked["spec"].items(list)) {
             restore(container, asked, "resources");
             restore(container, asked, "resizePolicy");
         }
