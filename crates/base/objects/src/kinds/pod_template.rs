@@ -5,7 +5,8 @@
 use super::{or_none, pod_warnings, workload};
 use crate::registry::{self, BASE, Kind, TEXT, column};
 use crate::strategy::{Strategy, Tier};
-use crate::{Timestamp, Value, ValueExt, json, schema};
+use crate::views::PodTemplate;
+use crate::{Timestamp, Value, json, schema};
 
 pub const KIND: Kind = Kind {
     id: registry::POD_TEMPLATE,
@@ -20,7 +21,7 @@ pub const KIND: Kind = Kind {
     validate: |object, errors| {
         workload::validate_template(object, "template", &["Always", "OnFailure", "Never"], errors)
     },
-    warn: |object| pod_warnings::of_template(object.at("template"), "template."),
+    warn: |object| pod_warnings::of_template(&PodTemplate::of(object).template().tree(), "template."),
     generation_of: &["template"],
     template: "template",
     tier: Tier::Application,
@@ -31,6 +32,7 @@ pub const KIND: Kind = Kind {
 
 fn row(object: &Value, _: Timestamp) -> Vec<Value> {
     let [containers, images, _] = workload::wide_cells(&json!({"spec": object}));
-    let labels = workload::selector_text(&json!({"matchLabels": object.at("template.metadata.labels")}));
+    let labels =
+        workload::selector_text(&json!({"matchLabels": PodTemplate::of(object).template().metadata().labels()}));
     vec![containers, images, or_none(&labels)]
 }
