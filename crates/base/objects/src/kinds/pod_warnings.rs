@@ -2,8 +2,8 @@
 
 use super::security::APP_ARMOR;
 use super::unrunnable;
-use crate::views::Pod;
-use crate::{Quantity, Value, ValueExt, validate};
+use crate::views::{Container, LabelSelector, Object, Pod, PodSpec};
+use crate::{Quantity, Value, validate};
 use std::collections::BTreeSet;
 
 /// Deprecated node labels, with their replacements.
@@ -23,7 +23,7 @@ pub fn of_pod(pod: &Value) -> Vec<String> {
 
 /// The name of a pod, or of an object after which pods are named, should be a valid host name.
 pub fn of_name(object: &Value) -> Option<String> {
-    let name = object.text("metadata.name");
+    let name = Object::of(object).name();
     (!name.is_empty() && !validate::is_dns_label(name)).then(|| {
         "metadata.name: this is used in Pod names and hostnames, which can result in surprising behavior; a DNS label \
          is recommended"
@@ -33,43 +33,49 @@ pub fn of_name(object: &Value) -> Option<String> {
 
 /// `base` is the path of the template, with a trailing dot; it is empty for a pod.
 pub fn of_template(template: &Value, base: &str) -> Vec<String> {
-    let (spec, mut warnings) = (template.at("spec"), Vec::new());
-    annotations(template, &mut warnings);
+    let (spec, mut warnings) = (Pod::of(template).spec(), Vec::new());
+    annotations(Pod::of(template), &mut warnings);
     node_labels(spec, &mut warnings);
     warnings
         .extend(unrunnable::fields(Pod::of(template)).iter().map(|why| format!("{why} (the pod will stay Pending)")));
     for (path, context) in unrunnable::contexts(Pod::of(template)) {
-        let context = context.tree();
-        if context.at("windowsOptions").as_object().is_some_and(|options| !options.is_empty()) {
+        if context.member("windowsOptions").members().next().is_some() {
             warnings.push(format!("{path}.windowsOptions: has no effect; workers run Linux"));
         }
     }
-    for (list, key) in [("imagePullSecrets", "name"), ("hostAliases", "ip")] {
-        for (i, value) in repeated(spec.items(list), key) {
-            warnings.push(format!("spec.{list}[{i}].{key}: duplicate {key} {value:?}"));
-        }
+    let secrets = || spec.image_pull_secrets().iter().map(|secret| secret.name());
+    for (i, name) in repeated(secrets()) {
+        warnings.push(format!("spec.imagePullSecrets[{i}].name: duplicate name {name:?}"));
     }
-    for (i, _) in spec.items("imagePullSecrets").iter().enumerate().filter(|(_, one)| one.text("name").is_empty()) {
+    for (i, ip) in repeated(spec.host_aliases().iter().map(|alias| alias.ip())) {
+        warnings.push(format!("spec.hostAliases[{i}].ip: duplicate ip {ip:?}"));
+    }
+    for (i, _) in secrets().enumerate().filter(|(_, name)| name.is_empty()) {
         warnings.push(format!("spec.imagePullSecrets[{i}].name: invalid empty name \"\""));
     }
     let mut ports = BTreeSet::new();
-    for list in ["initContainers", "containers"] {
-        for (i, one) in spec.items(list).iter().enumerate() {
+    for (list, containers) in [("initContainers", spec.init_containers()), ("containers", spec.containers())] {
+        for (i, one) in containers.iter().enumerate() {
             container(one, &format!("spec.{list}[{i}]"), &mut ports, &mut warnings);
         }
     }
     warnings.into_iter().map(|warning| format!("{base}{warning}")).collect()
 }
 
-/// The items whose `key` an earlier item has too.
-fn repeated<'a>(items: &'a [Value], key: &'a str) -> impl Iterator<Item = (usize, &'a str)> {
-    let mut seen = BTreeSet::new();
-    items.iter().map(|item| item.text(key)).enumerate().filter(move |(_, value)| !seen.insert(*value))
+/// The values that have occurred before, with their positions.
+fn repeated<'a>(values: impl Iterator<Item = &'a str>) -> Vec<(usize, &'a str)> {
+    let (mut seen, mut repeated) = (BTreeSet::new(), Vec::new());
+    for (i, value) in values.enumerate() {
+        if !seen.insert(value) {
+            repeated.push((i, value));
+        }
+    }
+    repeated
 }
 
-fn annotations(template: &Value, warnings: &mut Vec<String>) {
-    for (key, _) in template.at("metadata.annotations").as_object().into_iter().flatten() {
-        let why = match key.as_str() {
+fn annotations(template: Pod, warnings: &mut Vec<String>) {
+    for key in template.metadata().annotations().keys() {
+        let why = match key {
             "kubernetes.io/ingress-bandwidth" | "kubernetes.io/egress-bandwidth" => {
                 "has no effect; traffic is not shaped"
             }
@@ -87,57 +93,66 @@ fn annotations(template: &Value, warnings: &mut Vec<String>) {
     }
 }
 
-fn node_labels(spec: &Value, warnings: &mut Vec<String>) {
+fn node_labels(spec: PodSpec, warnings: &mut Vec<String>) {
     let mut label = |path: String, label: &str| {
         if let Some((_, new)) = DEPRECATED_LABELS.iter().find(|(old, _)| *old == label) {
             warnings.push(format!("{path}: {label} is deprecated, and workers do not set it; use {new:?} instead"));
         }
     };
-    for (key, _) in spec.at("nodeSelector").as_object().into_iter().flatten() {
+    for key in spec.node_selector().keys() {
         label(format!("spec.nodeSelector[{key}]"), key);
     }
-    let affinity = spec.at("affinity.nodeAffinity");
-    let required = affinity.items("requiredDuringSchedulingIgnoredDuringExecution.nodeSelectorTerms").iter();
-    let preferred = affinity.items("preferredDuringSchedulingIgnoredDuringExecution").iter();
-    for term in required.chain(preferred.map(|term| term.at("preference"))) {
-        for expression in term.items("matchExpressions") {
-            label("spec.affinity.nodeAffinity".into(), expression.text("key"));
+    let affinity = spec.affinity().node_affinity();
+    let preferred = affinity.preferred().iter().map(|term| term.preference());
+    for term in affinity.required().node_selector_terms().iter().chain(preferred) {
+        for expression in term.match_expressions() {
+            label("spec.affinity.nodeAffinity".into(), expression.key());
         }
     }
-    let constraints = || spec.items("topologySpreadConstraints").iter().enumerate();
+    let constraints = || spec.topology_spread_constraints().iter().enumerate();
     for (i, constraint) in constraints() {
-        label(format!("spec.topologySpreadConstraints[{i}].topologyKey"), constraint.text("topologyKey"));
+        label(format!("spec.topologySpreadConstraints[{i}].topologyKey"), constraint.topology_key());
     }
-    let mut selector = |path: String, term: &Value| {
-        if term.at("labelSelector").is_null() {
+    let mut selector = |path: String, selector: LabelSelector| {
+        if !selector.is_set() {
             warnings.push(format!("{path}.labelSelector: a null labelSelector results in matching no pod"));
         }
     };
-    constraints().for_each(|(i, constraint)| selector(format!("spec.topologySpreadConstraints[{i}]"), constraint));
-    for family in ["podAffinity", "podAntiAffinity"] {
-        for strength in ["required", "preferred"] {
-            let path = format!("affinity.{family}.{strength}DuringSchedulingIgnoredDuringExecution");
-            for (i, term) in spec.items(&path).iter().enumerate() {
-                selector(format!("spec.{path}[{i}]"), term.get("podAffinityTerm").unwrap_or(term));
-            }
+    for (i, constraint) in constraints() {
+        selector(format!("spec.topologySpreadConstraints[{i}]"), constraint.label_selector());
+    }
+    for (family, terms) in [
+        ("podAffinity", spec.affinity().pod_affinity()),
+        ("podAntiAffinity", spec.affinity().pod_anti_affinity().cast()),
+    ] {
+        let path = |strength: &str, i: usize| {
+            format!("spec.affinity.{family}.{strength}DuringSchedulingIgnoredDuringExecution[{i}]")
+        };
+        for (i, term) in terms.required().iter().enumerate() {
+            selector(path("required", i), term.label_selector());
+        }
+        for (i, term) in terms.preferred().iter().enumerate() {
+            selector(path("preferred", i), term.pod_affinity_term().label_selector());
         }
     }
 }
 
-fn container(container: &Value, path: &str, ports: &mut BTreeSet<String>, warnings: &mut Vec<String>) {
-    for (i, name) in repeated(container.items("env"), "name") {
+fn container(container: Container, path: &str, ports: &mut BTreeSet<String>, warnings: &mut Vec<String>) {
+    for (i, name) in repeated(container.env().iter().map(|variable| variable.name())) {
         // `PATH=$(PATH):/more` extends the earlier definition.
-        if !container.items("env")[i].text("value").contains(&format!("$({name})")) {
+        if !container.env().get(i).unwrap_or_default().value().contains(&format!("$({name})")) {
             warnings.push(format!(
                 "{path}.env[{i}]: hides previous definition of {name:?}, which may be dropped when using apply"
             ));
         }
     }
-    for list in ["limits", "requests"] {
-        for (resource, amount) in container.at("resources").at(list).as_object().into_iter().flatten() {
+    for (list, amounts) in [("limits", container.resources().limits()), ("requests", container.resources().requests())]
+    {
+        for (resource, amount) in amounts.iter() {
+            let amount = amount.tree();
             let is_fraction = amount.as_str().and_then(Quantity::parse).is_some_and(|amount| !amount.is_whole());
             let at = format!("{path}.resources.{list}[{resource}]");
-            if ["memory", "ephemeral-storage"].contains(&resource.as_str()) && is_fraction {
+            if ["memory", "ephemeral-storage"].contains(&resource) && is_fraction {
                 warnings.push(format!("{at}: fractional byte value {amount} is invalid, must be an integer"));
             }
             if list == "limits" && resource.starts_with("hugepages-") {
@@ -145,14 +160,9 @@ fn container(container: &Value, path: &str, ports: &mut BTreeSet<String>, warnin
             }
         }
     }
-    for (i, port) in container.items("ports").iter().enumerate() {
-        let protocol = port.at("protocol").as_str().unwrap_or("TCP");
-        if !ports.insert(format!(
-            "{protocol} {} {} {}",
-            port.at("containerPort"),
-            port.at("hostIP"),
-            port.at("hostPort")
-        )) {
+    for (i, port) in container.ports().iter().enumerate() {
+        let protocol = if port.protocol().is_empty() { "TCP" } else { port.protocol() };
+        if !ports.insert(format!("{protocol} {:?} {} {:?}", port.container_port(), port.host_ip(), port.host_port())) {
             warnings.push(format!("{path}.ports[{i}]: duplicate port definition"));
         }
     }
