@@ -203,14 +203,17 @@ fn validate(quota: &Value, errors: &mut FieldErrors) {
 
 fn row(quota: &Value, now: Timestamp) -> Vec<Value> {
     let cell = |of_limits: bool| {
-        let hard = quota
-            .at("status.hard")
-            .as_object()
-            .into_iter()
-            .flatten()
+        let hard = ResourceQuota::of(quota)
+            .status()
+            .hard()
+            .iter()
             .filter(|(name, _)| name.starts_with("limits.") == of_limits);
         hard.map(|(name, most)| {
-            format!("{name}: {}/{}", quota.at("status.used")[name].as_str().unwrap_or("0"), most.as_str().unwrap_or(""))
+            format!(
+                "{name}: {}/{}",
+                ResourceQuota::of(quota).status().used().member(name).as_str().unwrap_or("0"),
+                most.as_str().unwrap_or("")
+            )
         })
         .collect::<Vec<_>>()
         .join(", ")
