@@ -5,6 +5,7 @@
 use super::workload;
 use crate::registry::{self, BASE, INT, Kind, TEXT, column, wide};
 use crate::strategy::Tier;
+use crate::views::Workload;
 use crate::{Value, ValueExt, schema};
 
 pub const KIND: Kind = Kind {
@@ -41,7 +42,7 @@ pub const KIND: Kind = Kind {
 };
 
 fn default(controller: &mut Value) {
-    let labels = controller.at("spec.template.metadata.labels").clone();
+    let labels = Workload::of(controller).spec().template().metadata().labels().to_value();
     for path in ["spec.selector", "metadata.labels"].into_iter().filter(|_| !labels.is_null()) {
         controller.default_to(path, labels.clone());
     }
