@@ -5,6 +5,7 @@
 use super::{age, require};
 use crate::needs::amounts;
 use crate::registry::{self, BASE, Kind, TEXT, column};
+use crate::views::{Pod, RuntimeClass};
 use crate::{FieldErrors, Value, ValueExt, json, schema, validate};
 
 pub const KIND: Kind = Kind {
@@ -17,7 +18,7 @@ pub const KIND: Kind = Kind {
     define: schema::define::<k8s_openapi::api::node::v1::RuntimeClass>,
     namespaced: false,
     columns: &[column("Handler", TEXT), column("Age", TEXT)],
-    row: |class, now| vec![class.at("handler").clone(), age(class, now)],
+    row: |class, now| vec![RuntimeClass::of(class).handler().into(), age(class, now)],
     validate: validate_class,
     validate_update: |new, old, errors| validate::immutable(new, old, "handler", errors),
     since: 2,
@@ -36,20 +37,21 @@ fn validate_class(class: &Value, errors: &mut FieldErrors) {
 /// Gives a new pod the overhead, node selector and tolerations of its class. `class` is null if the pod names none.
 /// Calling this again changes nothing. An error has the field and the reason.
 pub fn apply(class: &Value, pod: &mut Value) -> Result<(), (&'static str, String)> {
-    let (overhead, own) = (class.at("overhead.podFixed"), amounts(pod.at("spec.overhead")));
-    if !own.is_empty() && own != amounts(overhead) {
-        let why = if overhead.is_null() {
+    let class = RuntimeClass::of(class);
+    let (overhead, own) = (class.overhead().pod_fixed(), amounts(&Pod::of(pod).spec().overhead().tree()));
+    if !own.is_empty() && own != amounts(&overhead.tree()) {
+        let why = if !overhead.is_set() {
             "Pod Overhead set without corresponding RuntimeClass defined Overhead"
         } else {
             "Pod's Overhead doesn't match RuntimeClass's defined Overhead"
         };
         return Err(("spec.overhead", why.into()));
     }
-    if !overhead.is_null() {
-        pod.set("spec.overhead", overhead.clone());
+    if overhead.is_set() {
+        Pod::edit(pod).spec().overhead().set(overhead.to_value());
     }
-    for (key, value) in class.at("scheduling.nodeSelector").as_object().into_iter().flatten() {
-        let own = pod.object("spec.nodeSelector").entry(key).or_insert_with(|| value.clone());
+    for (key, value) in class.scheduling().node_selector().iter() {
+        let own = Pod::edit(pod).spec().node_selector().members_mut().entry(key).or_insert_with(|| value.into());
         if own != value {
             let why = format!(
                 "conflict: runtimeClass.scheduling.nodeSelector[{key}] = {value}; pod.spec.nodeSelector[{key}] = {own}"
@@ -57,12 +59,12 @@ pub fn apply(class: &Value, pod: &mut Value) -> Result<(), (&'static str, String
             return Err(("spec.nodeSelector", why));
         }
     }
-    let wanted = class.items("scheduling.tolerations");
+    let wanted = class.scheduling().tolerations();
     if !wanted.is_empty() {
-        let mut all = pod.items("spec.tolerations").to_vec();
+        let mut all = Pod::of(pod).spec().tolerations().to_vec();
         let mut present: std::collections::BTreeSet<String> = all.iter().map(Value::to_string).collect();
-        all.extend(wanted.iter().filter(|toleration| present.insert(toleration.to_string())).cloned());
-        pod.set("spec.tolerations", all);
+        all.extend(wanted.to_vec().into_iter().filter(|toleration| present.insert(toleration.to_string())));
+        Pod::edit(pod).spec().tolerations().set(all);
     }
     Ok(())
 }
