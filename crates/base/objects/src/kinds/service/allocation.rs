@@ -8,15 +8,16 @@ use crate::kinds::net::{each, texts};
 use crate::kinds::node::internal_addresses;
 use crate::network::{self, AddressRange, Settings, offset_address};
 use crate::strategy::Objects;
+use crate::views::{Endpoints, Service, ServicePort, ServiceType};
 use crate::{FieldErrors, Key, Status, Value, ValueExt, json, registry};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use stdx::Rng;
 
-fn invalid(service: &Value, path: &str, value: &Value, why: &str) -> Status {
+fn invalid(service: Service, path: &str, value: &Value, why: &str) -> Status {
     let mut errors = FieldErrors::default();
     errors.invalid(path, value, why);
-    Status::invalid(&KIND, service.text("metadata.name"), errors)
+    Status::invalid(&KIND, service.name(), errors)
 }
 
 /// Completes `spec.ipFamilies` and `spec.ipFamilyPolicy` from the request and the cluster's families.
@@ -26,24 +27,28 @@ pub(super) fn choose_families(
     objects: &dyn Objects,
     _: &mut Rng,
 ) -> Result<(), Status> {
-    if service.text("spec.type") == "ExternalName" {
+    if Service::of(service).spec().type_() == ServiceType::ExternalName {
         return Ok(());
     }
     let configured: Vec<&str> =
         Settings::of(objects).service_cidrs.iter().map(|cidr| network::family(cidr.addr())).collect();
-    let has_selector = service.at("spec.selector").as_object().is_some_and(|labels| !labels.is_empty());
+    let has_selector = !Service::of(service).spec().selector().is_empty();
     // The endpoints of such a Service are the user's, so the cluster's families do not limit it.
-    let is_unlimited = is_headless(service) && !has_selector;
+    let is_unlimited = is_headless(Service::of(service)) && !has_selector;
     let available = if is_unlimited { [&configured[..], &["IPv4", "IPv6"]].concat() } else { configured };
-    if service.text("spec.ipFamilyPolicy").is_empty() {
-        service.set("spec.ipFamilyPolicy", if is_unlimited { "RequireDualStack" } else { "SingleStack" });
+    if Service::of(service).spec().ip_family_policy().is_empty() {
+        Service::edit(service).spec().ip_family_policy().set(if is_unlimited {
+            "RequireDualStack"
+        } else {
+            "SingleStack"
+        });
     }
-    let policy = service.at("spec.ipFamilyPolicy").clone();
+    let policy = Service::of(service).spec().member("ipFamilyPolicy").to_value();
     let mut families: Vec<String> = texts(service, "spec.ipFamilies").into_iter().map(String::from).collect();
     for (field, what) in [("spec.clusterIPs", "cluster IPs"), ("spec.ipFamilies", "IP families")] {
         if policy == "SingleStack" && service.items(field).len() == 2 {
             let why = format!("must be 'RequireDualStack' or 'PreferDualStack' when multiple {what} are specified");
-            return Err(invalid(service, "spec.ipFamilyPolicy", &policy, &why));
+            return Err(invalid(Service::of(service), "spec.ipFamilyPolicy", &policy, &why));
         }
     }
     let given = super::cluster_ips(service).into_iter().skip(families.len());
@@ -51,12 +56,12 @@ pub(super) fn choose_families(
     for (i, family) in families.iter().enumerate() {
         if ["IPv4", "IPv6"].contains(&family.as_str()) && !available.contains(&family.as_str()) {
             let path = format!("spec.ipFamilies[{i}]");
-            return Err(invalid(service, &path, &json!(family), "not configured on this cluster"));
+            return Err(invalid(Service::of(service), &path, &json!(family), "not configured on this cluster"));
         }
     }
     if policy == "RequireDualStack" && available.len() < 2 {
         let why = "this cluster is not configured for dual-stack services";
-        return Err(invalid(service, "spec.ipFamilyPolicy", &policy, why));
+        return Err(invalid(Service::of(service), "spec.ipFamilyPolicy", &policy, why));
     }
     let wanted = if policy == "SingleStack" { 1 } else { 2 };
     for family in available {
@@ -64,7 +69,7 @@ pub(super) fn choose_families(
             families.push(family.into());
         }
     }
-    service.set("spec.ipFamilies", families);
+    Service::edit(service).spec().ip_families().set(families);
     Ok(())
 }
 
@@ -93,9 +98,9 @@ pub(super) fn allocate(
     let mut allocator = Allocator { settings: Settings::of(objects), objects, own, rng };
     let is_unchanged = |field: &&str| old.is_some_and(|old| old.at(field) == service.at(field));
     if !["spec.externalIPs", "spec.ports"].iter().all(is_unchanged) {
-        allocator.check_external_ips(service)?;
+        allocator.check_external_ips(Service::of(service))?;
     }
-    if service.text("spec.type") != "ExternalName" && !is_headless(service) {
+    if Service::of(service).spec().type_() != ServiceType::ExternalName && !is_headless(Service::of(service)) {
         allocator.cluster_ips(service)?;
     }
     if has_node_ports(service) {
@@ -109,21 +114,22 @@ const PROTECTED_PORTS: [i64; 5] = [22, 80, 443, 6_443, 6_444];
 
 impl Allocator<'_> {
     /// An external IP must not capture the traffic of a load balancer, of a pod, or of the nodes' own servers (CVE-2020-8554).
-    fn check_external_ips(&self, service: &Value) -> Result<(), Status> {
-        let tcp = service.items("spec.ports").iter().filter(|port| port.text("protocol") == "TCP");
-        let protected = tcp.filter_map(|port| port_at(port, "port")).find(|port| PROTECTED_PORTS.contains(port));
+    fn check_external_ips(&self, service: Service) -> Result<(), Status> {
+        let tcp = service.spec().ports().iter().filter(|port| port.protocol() == "TCP");
+        let protected =
+            tcp.filter_map(|port| port_at(&port.tree(), "port")).find(|port| PROTECTED_PORTS.contains(port));
         let nodes = self.objects.all(registry::NODE);
-        let nodes = nodes.take_while(|_| protected.is_some() && !service.items("spec.externalIPs").is_empty());
+        let nodes = nodes.take_while(|_| protected.is_some() && !service.spec().external_ips().is_empty());
         let node_addresses: BTreeSet<IpAddr> = nodes.flat_map(|node| internal_addresses(&node.value())).collect();
         let masters =
             self.objects.get(&Key::new(registry::ENDPOINTS, "default", "kubernetes")).map(|stored| stored.parsed());
         let masters = masters
             .iter()
-            .flat_map(|endpoints| endpoints.items("subsets"))
-            .flat_map(|subset| subset.items("addresses"));
-        let masters: BTreeSet<IpAddr> = masters.filter_map(|address| address.text("ip").parse().ok()).collect();
-        for (i, entry) in service.items("spec.externalIPs").iter().enumerate() {
-            let Some(address) = entry.as_str().and_then(|text| text.trim().parse().ok()) else { continue };
+            .flat_map(|endpoints| Endpoints::of(endpoints).subsets())
+            .flat_map(|subset| subset.addresses());
+        let masters: BTreeSet<IpAddr> = masters.filter_map(|address| address.ip().parse().ok()).collect();
+        for (i, entry) in service.spec().external_ips().iter().enumerate() {
+            let Ok(address) = entry.trim().parse() else { continue };
             let why = match protected {
                 _ if self.settings.load_balancer_pool.iter().any(|range| range.contains(address)) => {
                     "is in the load balancer pool; use type LoadBalancer with spec.loadBalancerIP".into()
@@ -139,14 +145,14 @@ impl Allocator<'_> {
                 }
                 _ => continue,
             };
-            return Err(invalid(service, &format!("spec.externalIPs[{i}]"), entry, &why));
+            return Err(invalid(service, &format!("spec.externalIPs[{i}]"), &entry.into(), &why));
         }
         Ok(())
     }
 
     fn cluster_ips(&mut self, service: &mut Value) -> Result<(), Status> {
         let mut addresses = super::cluster_ips(service);
-        let name = (service.text("metadata.namespace"), service.text("metadata.name"));
+        let name = (Service::of(service).namespace(), Service::of(service).name());
         for (i, family) in texts(service, "spec.ipFamilies").into_iter().enumerate() {
             let Some(cidr) = self.settings.service_cidr(family) else { continue };
             let of_family = self.settings.open_cidrs().filter(|cidr| network::family(cidr.addr()) == family);
@@ -179,21 +185,26 @@ impl Allocator<'_> {
                 () => continue,
             };
             let why = format!("failed to allocate IP {address}: {problem}");
-            return Err(invalid(service, "spec.clusterIPs", service.at("spec.clusterIPs"), &why));
+            return Err(invalid(
+                Service::of(service),
+                "spec.clusterIPs",
+                &Service::of(service).spec().cluster_ips().tree(),
+                &why,
+            ));
         }
         let addresses: Vec<String> = addresses.iter().map(ToString::to_string).collect();
-        service.set("spec.clusterIP", addresses.first().cloned().unwrap_or_default());
-        service.set("spec.clusterIPs", addresses);
+        Service::edit(service).spec().cluster_ip().set(addresses.first().cloned().unwrap_or_default());
+        Service::edit(service).spec().cluster_ips().set(addresses);
         Ok(())
     }
 
     fn node_ports(&mut self, service: &mut Value) -> Result<(), Status> {
         let (mut used, mut by_port) = (BTreeSet::new(), BTreeMap::new());
-        for (i, port) in service.items("spec.ports").iter().enumerate() {
-            if let Some(number) = port_at(port, "nodePort") {
+        for (i, port) in Service::of(service).spec().ports().iter().enumerate() {
+            if let Some(number) = port_at(&port.tree(), "nodePort") {
                 self.check_port(service, &format!("spec.ports[{i}].nodePort"), number)?;
                 used.insert(number);
-                by_port.insert(port.at("port").as_i64(), number);
+                by_port.insert(port.port(), number);
             }
         }
         let health = port_at(service, "spec.healthCheckNodePort");
@@ -201,22 +212,22 @@ impl Allocator<'_> {
             self.check_port(service, "spec.healthCheckNodePort", number)?;
             if !used.insert(number) {
                 let why = "provided port is already allocated";
-                return Err(invalid(service, "spec.healthCheckNodePort", &json!(number), why));
+                return Err(invalid(Service::of(service), "spec.healthCheckNodePort", &json!(number), why));
             }
         }
-        if service.at("spec.allocateLoadBalancerNodePorts") != false {
+        if Service::of(service).spec().allocate_load_balancer_node_ports() != Some(false) {
             for port in each(service, "spec.ports").filter(|port| port_at(port, "nodePort").is_none()) {
                 // The same port over TCP and UDP shares one node port.
-                let number = match by_port.get(&port.at("port").as_i64()) {
+                let number = match by_port.get(&ServicePort::of(port).port()) {
                     Some(number) => *number,
                     None => self.draw_port(&mut used)?,
                 };
-                by_port.insert(port.at("port").as_i64(), number);
-                port.set("nodePort", number);
+                by_port.insert(ServicePort::of(port).port(), number);
+                ServicePort::edit(port).node_port().set(number);
             }
         }
-        if needs_health_check(service) && health.is_none() {
-            service.set("spec.healthCheckNodePort", self.draw_port(&mut used)?);
+        if needs_health_check(Service::of(service)) && health.is_none() {
+            Service::edit(service).spec().health_check_node_port().set(self.draw_port(&mut used)?);
         }
         Ok(())
     }
@@ -233,7 +244,7 @@ impl Allocator<'_> {
             () if self.objects.get(&claim).is_some() => "provided port is already allocated".into(),
             () => return Ok(()),
         };
-        Err(invalid(service, path, &json!(number), &why))
+        Err(invalid(Service::of(service), path, &json!(number), &why))
     }
 
     fn draw_port(&mut self, used: &mut BTreeSet<i64>) -> Result<i64, Status> {

@@ -10,6 +10,7 @@ use super::{age, or_none};
 use crate::registry::{self, BASE, Kind, TEXT, column, wide};
 use crate::strategy::{Strategy, Tier, restore};
 use crate::validate::NameRule;
+use crate::views::{Condition, LoadBalancerIngress, Service, ServicePort, TrafficPolicy};
 use crate::{Key, Timestamp, Value, ValueExt, json, schema};
 use k8s_openapi::api::core::v1;
 use std::net::IpAddr;
@@ -27,7 +28,9 @@ const SOURCE_RANGES: &str = "service.beta.kubernetes.io/load-balancer-source-ran
 
 /// The entries of the source ranges annotation, if it applies.
 pub fn annotated_source_ranges(service: &Value) -> Vec<Value> {
-    let text = service.annotation(SOURCE_RANGES).filter(|_| service.items("spec.loadBalancerSourceRanges").is_empty());
+    let text = service
+        .annotation(SOURCE_RANGES)
+        .filter(|_| Service::of(service).spec().load_balancer_source_ranges().is_empty());
     text.filter(|text| !text.trim().is_empty()).into_iter().flat_map(|text| text.split(',')).map(Value::from).collect()
 }
 
@@ -73,24 +76,24 @@ pub const KIND: Kind = Kind {
     ..BASE
 };
 
-fn service_type(service: &Value) -> &str {
-    Some(service.text("spec.type")).filter(|ty| !ty.is_empty()).unwrap_or("ClusterIP")
+fn service_type(service: Service<'_>) -> &str {
+    Some(service.spec().type_().as_str()).filter(|ty| !ty.is_empty()).unwrap_or("ClusterIP")
 }
 
-fn is_headless(service: &Value) -> bool {
-    service.text("spec.clusterIP") == "None"
+fn is_headless(service: Service) -> bool {
+    service.spec().cluster_ip() == "None"
 }
 
 fn has_node_ports(service: &Value) -> bool {
-    ["NodePort", "LoadBalancer"].contains(&service_type(service))
+    ["NodePort", "LoadBalancer"].contains(&service_type(Service::of(service)))
 }
 
-fn is_external(service: &Value) -> bool {
-    has_node_ports(service) || service_type(service) == "ClusterIP" && !service.items("spec.externalIPs").is_empty()
+fn is_external(service: Service) -> bool {
+    has_node_ports(&service.tree()) || service_type(service) == "ClusterIP" && !service.spec().external_ips().is_empty()
 }
 
-fn needs_health_check(service: &Value) -> bool {
-    service_type(service) == "LoadBalancer" && service.text("spec.externalTrafficPolicy") == "Local"
+fn needs_health_check(service: Service) -> bool {
+    service_type(service) == "LoadBalancer" && service.spec().external_traffic_policy() == TrafficPolicy::Local
 }
 
 /// A port number that is set. Zero means unset.
@@ -120,7 +123,7 @@ fn port_claim(port: i64) -> Key {
 }
 
 fn claims(service: &Value) -> Vec<Key> {
-    let ports = service.items("spec.ports").iter().filter_map(|port| port_at(port, "nodePort"));
+    let ports = Service::of(service).spec().ports().iter().filter_map(|port| port_at(&port.tree(), "nodePort"));
     let ports = ports.chain(port_at(service, "spec.healthCheckNodePort")).map(port_claim);
     cluster_ips(service).into_iter().chain(pool_addresses(service)).map(address_claim).chain(ports).collect()
 }
@@ -128,90 +131,102 @@ fn claims(service: &Value) -> Vec<Key> {
 fn default(service: &mut Value) {
     default_text(service, "spec.type", "ClusterIP");
     default_text(service, "spec.sessionAffinity", "None");
-    match service.text("spec.sessionAffinity") {
+    match Service::of(service).spec().session_affinity() {
         "ClientIP" => service.default_to(AFFINITY_TIMEOUT, 10_800),
-        _ => drop(service.remove_at("spec.sessionAffinityConfig")),
+        _ => Service::edit(service).spec().session_affinity_config().remove(),
     }
     for port in each(service, "spec.ports") {
         default_text(port, "protocol", "TCP");
-        if port.at("targetPort").as_str().map_or(port_at(port, "targetPort").is_none(), str::is_empty) {
-            port.set("targetPort", port.at("port").as_i64().unwrap_or(0));
+        if ServicePort::of(port).target_port().as_str().map_or(port_at(port, "targetPort").is_none(), str::is_empty) {
+            let target_port = ServicePort::of(port).port().unwrap_or(0);
+            ServicePort::edit(port).target_port().set(target_port);
         }
         if port_at(port, "nodePort").is_none() {
-            port.remove_at("nodePort");
+            ServicePort::edit(port).node_port().remove();
         }
     }
-    if is_external(service) {
+    if is_external(Service::of(service)) {
         default_text(service, "spec.externalTrafficPolicy", "Cluster");
     }
-    if service_type(service) != "ExternalName" {
+    if service_type(Service::of(service)) != "ExternalName" {
         default_text(service, "spec.internalTrafficPolicy", "Cluster");
     }
-    if service_type(service) == "LoadBalancer" {
-        service.default_to("spec.allocateLoadBalancerNodePorts", true);
+    if service_type(Service::of(service)) == "LoadBalancer" {
+        Service::edit(service).spec().allocate_load_balancer_node_ports().set_default(true);
     }
-    match service.text("spec.clusterIP").to_string() {
-        address if address.is_empty() => drop(service.remove_at("spec.clusterIP")),
-        address if service.items("spec.clusterIPs").is_empty() => service.set("spec.clusterIPs", json!([address])),
+    match Service::of(service).spec().cluster_ip().to_string() {
+        address if address.is_empty() => Service::edit(service).spec().cluster_ip().remove(),
+        address if Service::of(service).spec().cluster_ips().is_empty() => {
+            Service::edit(service).spec().cluster_ips().set(json!([address]))
+        }
         _ => {}
     }
-    service.default_to("status.loadBalancer", json!({}));
+    Service::edit(service).status().load_balancer().set_default(json!({}));
 }
 
 fn prepare_update(new: &mut Value, old: &Value, subresource: &str) {
     if subresource == "status" {
-        new.default_to("status.loadBalancer", json!({}));
-        for entry in each(new, "status.loadBalancer.ingress").filter(|entry| !entry.text("ip").is_empty()) {
+        Service::edit(new).status().load_balancer().set_default(json!({}));
+        for entry in
+            each(new, "status.loadBalancer.ingress").filter(|entry| !LoadBalancerIngress::of(entry).ip().is_empty())
+        {
             default_text(entry, "ipMode", "VIP");
         }
         return;
     }
-    keep_allocated(new, old);
-    drop_obsolete(new, old);
+    keep_allocated(new, Service::of(old));
+    drop_obsolete(new, Service::of(old));
 }
 
 /// An update that leaves allocated values out keeps them.
-fn keep_allocated(new: &mut Value, old: &Value) {
-    if service_type(new) != "ExternalName" && service_type(old) != "ExternalName" {
-        if new.text("spec.clusterIP").is_empty() {
-            restore(new, old, "spec.clusterIP");
+fn keep_allocated(new: &mut Value, old: Service) {
+    if service_type(Service::of(new)) != "ExternalName" && service_type(old) != "ExternalName" {
+        if Service::of(new).spec().cluster_ip().is_empty() {
+            restore(new, &old.tree(), "spec.clusterIP");
         }
-        let address_changed = new.at("spec.clusterIP") != old.at("spec.clusterIP");
-        if address_changed && new.at("spec.clusterIPs") == old.at("spec.clusterIPs") {
-            new.set("spec.clusterIPs", json!([new.text("spec.clusterIP")]));
+        let address_changed = Service::of(new).spec().cluster_ip() != old.spec().cluster_ip();
+        if address_changed && Service::of(new).spec().cluster_ips() == old.spec().cluster_ips() {
+            let cluster_ips = json!([Service::of(new).spec().cluster_ip()]);
+            Service::edit(new).spec().cluster_ips().set(cluster_ips);
         }
         for field in ["spec.clusterIPs", "spec.ipFamilies"] {
             if new.items(field).is_empty() && !address_changed {
-                restore(new, old, field);
+                restore(new, &old.tree(), field);
             }
-            let is_downgrade = new.text("spec.ipFamilyPolicy") == "SingleStack"
-                && old.text("spec.ipFamilyPolicy") != "SingleStack"
-                && new.at(field) == old.at(field);
-            if let ([first, _], true) = (old.items(field), is_downgrade) {
+            let is_downgrade = Service::of(new).spec().ip_family_policy() == "SingleStack"
+                && old.spec().ip_family_policy() != "SingleStack"
+                && new.at(field) == old.tree().at(field);
+            if let ([first, _], true) = (old.tree().items(field), is_downgrade) {
                 new.set(field, json!([first]));
             }
         }
-        if new.text("spec.ipFamilyPolicy").is_empty() {
-            restore(new, old, "spec.ipFamilyPolicy");
+        if Service::of(new).spec().ip_family_policy().is_empty() {
+            restore(new, &old.tree(), "spec.ipFamilyPolicy");
         }
     }
-    if has_node_ports(new) && has_node_ports(old) {
-        let used: Vec<i64> = new.items("spec.ports").iter().filter_map(|port| port_at(port, "nodePort")).collect();
+    if has_node_ports(new) && has_node_ports(&old.tree()) {
+        let used: Vec<i64> =
+            Service::of(new).spec().ports().iter().filter_map(|port| port_at(&port.tree(), "nodePort")).collect();
         for port in each(new, "spec.ports").filter(|port| port_at(port, "nodePort").is_none()) {
-            let before = old.items("spec.ports").iter().find(|before| before.text("name") == port.text("name"));
-            if let Some(number) = before.and_then(|before| port_at(before, "nodePort")).filter(|n| !used.contains(n)) {
-                port.set("nodePort", number);
+            let before = old.spec().ports().iter().find(|before| before.name() == ServicePort::of(port).name());
+            if let Some(number) =
+                before.and_then(|before| port_at(&before.tree(), "nodePort")).filter(|n| !used.contains(n))
+            {
+                ServicePort::edit(port).node_port().set(number);
             }
         }
     }
-    if needs_health_check(new) && needs_health_check(old) && port_at(new, "spec.healthCheckNodePort").is_none() {
-        restore(new, old, "spec.healthCheckNodePort");
+    if needs_health_check(Service::of(new))
+        && needs_health_check(old)
+        && port_at(new, "spec.healthCheckNodePort").is_none()
+    {
+        restore(new, &old.tree(), "spec.healthCheckNodePort");
     }
 }
 
 /// Removes the unchanged fields that the old type needed and the new type forbids.
-fn drop_obsolete(new: &mut Value, old: &Value) {
-    type Applies = fn(&Value) -> bool;
+fn drop_obsolete(new: &mut Value, old: Service) {
+    type Applies = fn(Service) -> bool;
     let internal = ["clusterIP", "clusterIPs", "ipFamilies", "ipFamilyPolicy", "internalTrafficPolicy"];
     let dependent: [(Applies, &[&str]); 4] = [
         (|service| service_type(service) != "ExternalName", &internal),
@@ -221,47 +236,48 @@ fn drop_obsolete(new: &mut Value, old: &Value) {
     ];
     for (applies, fields) in dependent {
         for field in fields.iter().filter(|_| applies(old)) {
-            if !applies(new) && new.at("spec").at(field) == old.at("spec").at(field) {
-                new.object("spec").remove(*field);
+            if !applies(Service::of(new)) && Service::of(new).spec().member(field) == old.spec().member(field) {
+                Service::edit(new).spec().members_mut().remove(*field);
             }
         }
     }
-    if has_node_ports(old) && !has_node_ports(new) {
-        let was_allocated =
-            |port: &Value| old.items("spec.ports").iter().any(|o| o.at("nodePort") == port.at("nodePort"));
-        each(new, "spec.ports").filter(|port| was_allocated(port)).for_each(|port| drop(port.remove_at("nodePort")));
+    if has_node_ports(&old.tree()) && !has_node_ports(new) {
+        let was_allocated = |port: ServicePort| old.spec().ports().iter().any(|o| o.node_port() == port.node_port());
+        each(new, "spec.ports")
+            .filter(|port| was_allocated(ServicePort::of(port)))
+            .for_each(|port| ServicePort::edit(port).node_port().remove());
     }
-    if service_type(new) != "LoadBalancer" {
-        new.set("status.loadBalancer", json!({}));
+    if service_type(Service::of(new)) != "LoadBalancer" {
+        Service::edit(new).status().load_balancer().set(json!({}));
         remove_pool_condition(new);
     }
 }
 
 pub fn remove_pool_condition(service: &mut Value) {
-    let mut conditions = service.items("status.conditions").to_vec();
-    conditions.retain(|condition| condition.text("type") != POOL_CONDITION);
+    let mut conditions = Service::of(service).status().conditions().to_vec();
+    conditions.retain(|condition| Condition::of(condition).type_() != POOL_CONDITION);
     match conditions.is_empty() {
-        true => drop(service.remove_at("status.conditions")),
-        false => service.set("status.conditions", conditions),
+        true => Service::edit(service).status().conditions().remove(),
+        false => Service::edit(service).status().conditions().set(conditions),
     }
 }
 
 fn row(service: &Value, now: Timestamp) -> Vec<Value> {
     let addresses = [net::load_balancer_addresses(service), texts(service, "spec.externalIPs")].concat().join(",");
-    let external = match service_type(service) {
-        "ExternalName" => service.text("spec.externalName").into(),
+    let external = match service_type(Service::of(service)) {
+        "ExternalName" => Service::of(service).spec().external_name().into(),
         "LoadBalancer" if addresses.is_empty() => "<pending>".into(),
         _ => or_none(&addresses),
     };
-    let port = |port: &Value| match port_at(port, "nodePort") {
-        Some(node_port) => format!("{}:{node_port}/{}", port.at("port"), port.text("protocol")),
-        None => format!("{}/{}", port.at("port"), port.text("protocol")),
+    let port = |port: ServicePort| match port_at(&port.tree(), "nodePort") {
+        Some(node_port) => format!("{}:{node_port}/{}", port.port().unwrap_or(0), port.protocol()),
+        None => format!("{}/{}", port.port().unwrap_or(0), port.protocol()),
     };
-    let ports: Vec<String> = service.items("spec.ports").iter().map(port).collect();
-    let selector = super::workload::selector_text(&json!({"matchLabels": service.at("spec.selector")}));
+    let ports: Vec<String> = Service::of(service).spec().ports().iter().map(port).collect();
+    let selector = super::workload::selector_text(&json!({"matchLabels": Service::of(service).spec().selector()}));
     vec![
-        service_type(service).into(),
-        or_none(service.text("spec.clusterIP")),
+        service_type(Service::of(service)).into(),
+        or_none(Service::of(service).spec().cluster_ip()),
         external,
         or_none(&ports.join(",")),
         age(service, now),

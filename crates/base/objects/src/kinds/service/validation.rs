@@ -3,6 +3,7 @@
 use super::{AFFINITY_TIMEOUT, is_external, is_headless, needs_health_check, port_at, service_type};
 use crate::kinds::net::{self, texts};
 use crate::validate::{self, NameRule, one_of};
+use crate::views::Service;
 use crate::{FieldErrors, Value, ValueExt, json, network};
 use std::collections::BTreeSet;
 
@@ -13,7 +14,7 @@ pub(super) fn validate(service: &Value, errors: &mut FieldErrors) {
     for range in super::annotated_source_ranges(service) {
         net::cidr(&range, &format!("metadata.annotations[{}]", super::SOURCE_RANGES), errors);
     }
-    let (spec, ty) = (service.at("spec"), service_type(service));
+    let (spec, ty) = (service.at("spec"), service_type(Service::of(service)));
     one_of(spec, "spec", "type", &["ClusterIP", "NodePort", "LoadBalancer", "ExternalName"], errors);
     ports(service, errors);
     match ty {
@@ -33,8 +34,8 @@ pub(super) fn validate(service: &Value, errors: &mut FieldErrors) {
 }
 
 fn ports(service: &Value, errors: &mut FieldErrors) {
-    let (ports, ty) = (service.items("spec.ports"), service_type(service));
-    if ports.is_empty() && !is_headless(service) && ty != "ExternalName" {
+    let (ports, ty) = (service.items("spec.ports"), service_type(Service::of(service)));
+    if ports.is_empty() && !is_headless(Service::of(service)) && ty != "ExternalName" {
         errors.required("spec.ports", "");
     }
     if ports.len() > PORTS_MAX {
@@ -99,12 +100,12 @@ fn cluster_ips(service: &Value, errors: &mut FieldErrors) {
         }
     }
     one_of(service, "", "spec.ipFamilyPolicy", &["SingleStack", "PreferDualStack", "RequireDualStack"], errors);
-    if is_headless(service) {
+    if is_headless(Service::of(service)) {
         if addresses.len() > 1 {
             errors.invalid("spec.clusterIPs", list, "'None' must be the first and only value");
         }
-        if service_type(service) != "ClusterIP" {
-            let why = format!("may not be set to 'None' for {} services", service_type(service));
+        if service_type(Service::of(service)) != "ClusterIP" {
+            let why = format!("may not be set to 'None' for {} services", service_type(Service::of(service)));
             errors.invalid("spec.clusterIPs[0]", &json!("None"), &why);
         }
         return;
@@ -144,12 +145,12 @@ fn load_balancer(spec: &Value, ty: &str, errors: &mut FieldErrors) {
 
 fn traffic_policies(service: &Value, errors: &mut FieldErrors) {
     let external = "spec.externalTrafficPolicy";
-    if is_external(service) {
+    if is_external(Service::of(service)) {
         one_of(service, "", external, &["Cluster", "Local"], errors);
     } else if !service.text(external).is_empty() {
         errors.invalid(external, service.at(external), "may only be set for externally-accessible services");
     }
-    if port_at(service, "spec.healthCheckNodePort").is_some() && !needs_health_check(service) {
+    if port_at(service, "spec.healthCheckNodePort").is_some() && !needs_health_check(Service::of(service)) {
         let why = "may only be set when `type` is 'LoadBalancer' and `externalTrafficPolicy` is 'Local'";
         errors.invalid("spec.healthCheckNodePort", service.at("spec.healthCheckNodePort"), why);
     }
@@ -158,10 +159,14 @@ fn traffic_policies(service: &Value, errors: &mut FieldErrors) {
 }
 
 pub(super) fn validate_update(new: &Value, old: &Value, errors: &mut FieldErrors) {
-    let types = [service_type(new), service_type(old)];
+    let types = [service_type(Service::of(new)), service_type(Service::of(old))];
     if !types.contains(&"ExternalName") {
         // The families of a headless Service select addresses and allocate nothing.
-        let fields = if is_headless(new) && is_headless(old) { &[][..] } else { &["clusterIPs", "ipFamilies"] };
+        let fields = if is_headless(Service::of(new)) && is_headless(Service::of(old)) {
+            &[][..]
+        } else {
+            &["clusterIPs", "ipFamilies"]
+        };
         for field in fields {
             let (now, before) = (new.at("spec").items(field), old.at("spec").items(field));
             if let Some(i) = now.iter().zip(before).position(|(now, before)| now != before) {
@@ -176,13 +181,14 @@ pub(super) fn validate_update(new: &Value, old: &Value, errors: &mut FieldErrors
         errors.invalid("spec.loadBalancerClass", new.at("spec.loadBalancerClass"), "may not change once set");
     }
     let health = "spec.healthCheckNodePort";
-    if needs_health_check(new) && needs_health_check(old) && new.at(health) != old.at(health) {
+    if needs_health_check(Service::of(new)) && needs_health_check(Service::of(old)) && new.at(health) != old.at(health)
+    {
         errors.forbidden(health, "field is immutable");
     }
 }
 
 pub(super) fn validate_status(new: &Value, _: &Value, errors: &mut FieldErrors) {
-    if service_type(new) != "LoadBalancer" && !new.items("status.loadBalancer.ingress").is_empty() {
+    if service_type(Service::of(new)) != "LoadBalancer" && !new.items("status.loadBalancer.ingress").is_empty() {
         return errors.forbidden("status.loadBalancer.ingress", "may only be used when `spec.type` is 'LoadBalancer'");
     }
     net::load_balancer_status(new, errors);
@@ -192,18 +198,19 @@ pub(super) fn warn(service: &Value) -> Vec<String> {
     let hints = ["service.kubernetes.io/topology-mode", "service.kubernetes.io/topology-aware-hints"];
     let enabled =
         hints.into_iter().filter(|name| service.annotation(name).is_some_and(|mode| mode.eq_ignore_ascii_case("auto")));
-    let is_headless = service.text("spec.clusterIP") == "None";
+    let is_headless = Service::of(service).spec().cluster_ip() == "None";
     let unused = [
         (
-            is_headless && service.text("spec.sessionAffinity") == "ClientIP",
+            is_headless && Service::of(service).spec().session_affinity() == "ClientIP",
             "spec.sessionAffinity is ignored for headless services",
         ),
         (
-            is_headless && !service.text("spec.loadBalancerIP").is_empty(),
+            is_headless && !Service::of(service).spec().load_balancer_ip().is_empty(),
             "spec.loadBalancerIP is ignored for headless services",
         ),
         (
-            service_type(service) != "ExternalName" && !service.text("spec.externalName").is_empty(),
+            service_type(Service::of(service)) != "ExternalName"
+                && !Service::of(service).spec().external_name().is_empty(),
             "spec.externalName is ignored unless spec.type is \"ExternalName\"",
         ),
     ];
