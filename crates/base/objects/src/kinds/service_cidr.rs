@@ -5,6 +5,7 @@
 use super::age;
 use super::net::texts;
 use crate::registry::{self, BASE, Kind, TEXT, column};
+use crate::views::{Condition, Object, ServiceCIDR};
 use crate::{FieldErrors, Value, ValueExt, schema};
 use ipnet::IpNet;
 
@@ -27,8 +28,12 @@ pub const KIND: Kind = Kind {
     row: |range, now| vec![texts(range, "spec.cidrs").join(",").into(), age(range, now)],
     validate,
     validate_update: |new, old, errors| {
-        if !new.items("spec.cidrs").starts_with(old.items("spec.cidrs")) {
-            errors.invalid("spec.cidrs", new.at("spec.cidrs"), "field is immutable, except to add a second IP family");
+        if !ServiceCIDR::of(new).spec().cidrs().to_vec().starts_with(&ServiceCIDR::of(old).spec().cidrs().to_vec()) {
+            errors.invalid(
+                "spec.cidrs",
+                &ServiceCIDR::of(new).spec().cidrs().tree(),
+                "field is immutable, except to add a second IP family",
+            );
         }
     },
     since: 2,
@@ -45,8 +50,8 @@ pub fn cidrs(range: &Value) -> Vec<IpNet> {
 }
 
 /// The condition `Ready`, or null.
-pub fn readiness(range: &Value) -> &Value {
-    range.items("status.conditions").iter().find(|one| one.text("type") == "Ready").unwrap_or(&Value::Null)
+pub fn readiness(range: &Value) -> Condition<'_> {
+    Object::of(range).status().conditions().find("Ready")
 }
 
 fn validate(range: &Value, errors: &mut FieldErrors) {

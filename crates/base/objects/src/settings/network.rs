@@ -2,6 +2,7 @@
 
 use crate::kinds::service_cidr;
 use crate::strategy::Objects;
+use crate::views::{ConditionStatus, ConfigMap};
 use crate::{FieldErrors, Key, Value, ValueExt, json, registry};
 use ipnet::IpNet;
 use std::collections::BTreeMap;
@@ -277,12 +278,12 @@ impl Settings {
     /// The stored settings; the defaults while the ConfigMap does not exist.
     pub fn of(objects: &dyn Objects) -> Settings {
         let stored = objects.get(&key()).map(|record| record.value()).unwrap_or_default();
-        let mut settings = Settings::parse(stored.at("data"), &mut FieldErrors::default());
+        let mut settings = Settings::parse(&ConfigMap::of(&stored).data().tree(), &mut FieldErrors::default());
         for record in objects.all(registry::SERVICE_CIDR).filter(|record| record.key.name != service_cidr::DEFAULT_NAME)
         {
             let range = record.parsed();
             let ready = service_cidr::readiness(&range);
-            if ready.text("status") == "True" || ready.text("reason") == service_cidr::TERMINATING {
+            if ready.status() == ConditionStatus::True || ready.reason() == service_cidr::TERMINATING {
                 let is_terminating = record.header.deletion.is_some();
                 settings
                     .added_ranges

@@ -6,7 +6,8 @@ use ipnet::IpNet;
 use objects::kinds::node::internal_addresses;
 use objects::kinds::service_cidr::{DEFAULT_NAME, TERMINATING, cidrs, readiness};
 use objects::network::{self, Settings};
-use objects::{Key, Record, Value, ValueExt, json, registry};
+use objects::views::{ConditionStatus, Endpoints, ServiceCIDR};
+use objects::{Key, Record, Value, json, registry};
 use state::{Event, View};
 use std::net::IpAddr;
 
@@ -45,9 +46,9 @@ fn conflict(cidr: &IpNet, settings: &Settings, view: &View) -> Option<String> {
     }
     let api = view.get(&Key::new(registry::ENDPOINTS, network::API_SERVICE.0, network::API_SERVICE.1));
     let api = api.map(|record| record.value()).unwrap_or_default();
-    let masters = api.items("subsets").iter().flat_map(|subset| subset.items("addresses"));
+    let masters = Endpoints::of(&api).subsets().iter().flat_map(|subset| subset.addresses());
     let nodes = view.list(registry::NODE, "", None).flat_map(|node| internal_addresses(&node.value()));
-    let mut hosts = masters.filter_map(|master| master.text("ip").parse::<IpAddr>().ok()).chain(nodes);
+    let mut hosts = masters.filter_map(|master| master.ip().parse::<IpAddr>().ok()).chain(nodes);
     hosts.find(|host| cidr.contains(host)).map(|host| format!("{cidr} contains {host}, the address of a member"))
 }
 
@@ -61,7 +62,7 @@ fn is_needed(own: &[IpNet], settings: &Settings, view: &View) -> bool {
 
 fn set_ready(range: &mut Value, (status, reason, message): (&str, &str, &str), context: &Context) {
     let old = readiness(range);
-    if (old.text("status"), old.text("message")) != (status, message) {
+    if (old.status().as_str(), old.message()) != (status, message) {
         let now = context.now.rfc3339();
         let ready =
             json!({"type": "Ready", "status": status, "reason": reason, "message": message, "lastTransitionTime": now});
@@ -71,7 +72,7 @@ fn set_ready(range: &mut Value, (status, reason, message): (&str, &str, &str), c
 
 fn retire(record: &Record, settings: &Settings, context: &Context, plan: &mut Plan) -> Value {
     let mut range = record.value();
-    let was_used = readiness(&range).text("status") == "True" || readiness(&range).text("reason") == TERMINATING;
+    let was_used = readiness(&range).status() == ConditionStatus::True || readiness(&range).reason() == TERMINATING;
     let is_recent = record
         .header
         .deletion
@@ -97,7 +98,7 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
     let mut range = record.value();
     let ready = ("True", "Ready", "Kubernetes Service CIDR is ready");
     if is_default {
-        range.set("spec.cidrs", configured);
+        ServiceCIDR::edit(&mut range).spec().cidrs().set(configured);
         set_ready(&mut range, ready, context);
     } else if record.header.deletion.is_some() {
         range = retire(record, &settings, context, &mut plan);
