@@ -7,6 +7,7 @@ use super::{age, require};
 use crate::registry::{self, BASE, Kind, TEXT, column};
 use crate::strategy::{Strategy, restore};
 use crate::validate::{NameRule, at_least};
+use crate::views::{CertificateSigningRequest, Condition, Object};
 use crate::{FieldErrors, Timestamp, Value, ValueExt, schema};
 use base64::prelude::{BASE64_STANDARD, Engine};
 
@@ -33,7 +34,7 @@ pub const KIND: Kind = Kind {
     validate,
     validate_status,
     warn: |request| {
-        let signer = request.text("spec.signerName");
+        let signer = CertificateSigningRequest::of(request).spec().signer_name();
         Vec::from_iter(
             (signer.starts_with("kubernetes.io/") && signer != CLIENT_SIGNER)
                 .then(|| format!("spec.signerName: the masters sign only for {CLIENT_SIGNER}")),
@@ -46,20 +47,29 @@ pub const KIND: Kind = Kind {
 
 /// The request as PEM.
 pub fn pem(request: &Value) -> String {
-    String::from_utf8(BASE64_STANDARD.decode(request.text("spec.request")).unwrap_or_default()).unwrap_or_default()
+    String::from_utf8(
+        BASE64_STANDARD.decode(CertificateSigningRequest::of(request).spec().request()).unwrap_or_default(),
+    )
+    .unwrap_or_default()
 }
 
 /// Only `approval` decides, and only `status` sets the certificate.
 fn prepare_update(request: &mut Value, old: &Value, subresource: &str) {
     restore(request, old, "spec");
-    let is_decision = |condition: &&Value| DECISIONS.contains(&condition.text("type"));
+    let is_decision = |condition: &Condition| DECISIONS.contains(&condition.type_());
     match subresource {
         "approval" => restore(request, old, "status.certificate"),
         "status" => {
-            let others = request.items("status.conditions").iter().filter(|condition| !is_decision(condition));
-            let conditions: Vec<Value> =
-                old.items("status.conditions").iter().filter(is_decision).chain(others).cloned().collect();
-            request.set("status.conditions", conditions);
+            let others = Object::of(request).status().conditions().iter().filter(|condition| !is_decision(condition));
+            let conditions: Vec<Value> = Object::of(old)
+                .status()
+                .conditions()
+                .iter()
+                .filter(is_decision)
+                .chain(others)
+                .map(|item| item.to_value())
+                .collect();
+            Object::edit(request).status().conditions().set(conditions);
         }
         _ => {}
     }
@@ -102,7 +112,12 @@ fn validate_status(new: &Value, old: &Value, errors: &mut FieldErrors) {
 fn row(request: &Value, now: Timestamp) -> Vec<Value> {
     let mut states: Vec<&str> =
         ["Approved", "Denied", "Failed"].into_iter().filter(|ty| condition(request, ty) == "True").collect();
-    states.extend((!request.text("status.certificate").is_empty()).then_some("Issued"));
+    states.extend((!CertificateSigningRequest::of(request).status().certificate().is_empty()).then_some("Issued"));
     let state = if states.is_empty() { "Pending".into() } else { states.join(",") };
-    vec![age(request, now), request.text("spec.signerName").into(), request.text("spec.username").into(), state.into()]
+    vec![
+        age(request, now),
+        CertificateSigningRequest::of(request).spec().signer_name().into(),
+        CertificateSigningRequest::of(request).spec().username().into(),
+        state.into(),
+    ]
 }
