@@ -8,6 +8,7 @@ use super::{age, volume_claim};
 use crate::registry::{self, BASE, Kind, TEXT, column, wide};
 use crate::strategy::Tier;
 use crate::validate::{self, NameRule};
+use crate::views::{Object, PodManagementPolicy, PodTemplateSpec, StatefulSet, UpdateStrategy};
 use crate::{FieldErrors, Timestamp, Value, ValueExt, json, schema};
 
 pub const KIND: Kind = Kind {
@@ -58,35 +59,42 @@ fn row(set: &Value, now: Timestamp) -> Vec<Value> {
 }
 
 fn default(set: &mut Value) {
-    set.default_to("spec.replicas", 1);
-    set.default_to("spec.revisionHistoryLimit", 10);
-    set.default_to("spec.podManagementPolicy", "OrderedReady");
-    set.default_to("spec.serviceName", "");
-    if set.at("spec.updateStrategy.type").is_null() {
-        set.set("spec.updateStrategy.type", "RollingUpdate");
-        set.default_to("spec.updateStrategy.rollingUpdate", json!({}));
+    StatefulSet::edit(set).spec().replicas().set_default(1);
+    StatefulSet::edit(set).spec().revision_history_limit().set_default(10);
+    StatefulSet::edit(set).spec().pod_management_policy().set_default(PodManagementPolicy::OrderedReady);
+    StatefulSet::edit(set).spec().service_name().set_default("");
+    if !StatefulSet::of(set).spec().update_strategy().member("type").is_set() {
+        StatefulSet::edit(set).spec().update_strategy().type_().set(UpdateStrategy::RollingUpdate);
+        StatefulSet::edit(set).spec().update_strategy().rolling_update().set_default(json!({}));
     }
-    if !set.at("spec.updateStrategy.rollingUpdate").is_null() {
-        set.default_to("spec.updateStrategy.rollingUpdate.partition", 0);
+    if StatefulSet::of(set).spec().update_strategy().rolling_update().is_set() {
+        StatefulSet::edit(set).spec().update_strategy().rolling_update().partition().set_default(0);
     }
     RETENTION.iter().for_each(|path| set.default_to(path, "Retain"));
     for claim in each(set, "spec.volumeClaimTemplates") {
-        claim.set("apiVersion", "v1");
-        claim.set("kind", "PersistentVolumeClaim");
+        Object::edit(claim).api_version().set("v1");
+        Object::edit(claim).kind().set("PersistentVolumeClaim");
         volume_claim::default(claim);
     }
-    set.default_to("status", json!({"replicas": 0, "availableReplicas": 0}));
+    StatefulSet::edit(set).status().set_default(json!({"replicas": 0, "availableReplicas": 0}));
     workload::default_template_at(set, "spec.template");
 }
 
 /// The volumes of a pod: one for each claim template, named by `claim_name`, and the other volumes of the pod template.
 pub fn volumes(set: &Value, template: &Value, claim_name: impl Fn(&str) -> String) -> Vec<Value> {
     let names: Vec<&str> =
-        set.items("spec.volumeClaimTemplates").iter().map(|claim| claim.text("metadata.name")).collect();
+        StatefulSet::of(set).spec().volume_claim_templates().iter().map(|claim| claim.name()).collect();
     let claims =
         names.iter().map(|name| json!({"name": name, "persistentVolumeClaim": {"claimName": claim_name(name)}}));
     claims
-        .chain(template.items("spec.volumes").iter().filter(|volume| !names.contains(&volume.text("name"))).cloned())
+        .chain(
+            PodTemplateSpec::of(template)
+                .spec()
+                .volumes()
+                .iter()
+                .filter(|volume| !names.contains(&volume.name()))
+                .map(|item| item.to_value()),
+        )
         .collect()
 }
 
