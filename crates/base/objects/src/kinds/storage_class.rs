@@ -6,6 +6,7 @@ use super::age;
 use crate::registry::{self, BASE, Kind, TEXT, column};
 use crate::storage::{self, LOCAL_DRIVER};
 use crate::strategy::Strategy;
+use crate::views::{BindingMode, ReclaimPolicy, StorageClass};
 use crate::{FieldErrors, Timestamp, Value, ValueExt, schema, validate, volumes};
 
 pub const KIND: Kind = Kind {
@@ -38,14 +39,18 @@ pub const KIND: Kind = Kind {
 fn row(class: &Value, now: Timestamp) -> Vec<Value> {
     let mut cells: Vec<Value> =
         ["provisioner", "reclaimPolicy", "volumeBindingMode"].map(|field| class.at(field).clone()).into();
-    cells.extend([(class.at("allowVolumeExpansion") == true).into(), age(class, now)]);
+    cells.extend([(StorageClass::of(class).allow_volume_expansion() == Some(true)).into(), age(class, now)]);
     cells
 }
 
 fn default(class: &mut Value) {
-    class.default_to("reclaimPolicy", "Delete");
-    let is_local = volumes::is_built_in(class.text("provisioner"));
-    class.default_to("volumeBindingMode", if is_local { storage::WAIT } else { "Immediate" });
+    StorageClass::edit(class).reclaim_policy().set_default(ReclaimPolicy::Delete);
+    let is_local = volumes::is_built_in(StorageClass::of(class).provisioner());
+    StorageClass::edit(class).volume_binding_mode().set_default(if is_local {
+        BindingMode::WaitForFirstConsumer
+    } else {
+        BindingMode::Immediate
+    });
 }
 
 fn validate(class: &Value, errors: &mut FieldErrors) {
@@ -87,7 +92,7 @@ fn validate_sized(class: &Value, errors: &mut FieldErrors) {
 fn warn(class: &Value) -> Vec<String> {
     let unused = ["parameters", "mountOptions"]
         .into_iter()
-        .filter(|field| class.text("provisioner") == LOCAL_DRIVER && !class.at(field).is_null());
+        .filter(|field| StorageClass::of(class).provisioner() == LOCAL_DRIVER && !class.at(field).is_null());
     unused.map(|field| format!("{field}: has no effect with the provisioner {LOCAL_DRIVER}")).collect()
 }
 
