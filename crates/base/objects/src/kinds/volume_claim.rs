@@ -8,6 +8,7 @@ use crate::registry::{self, BASE, Kind, TEXT, column, wide};
 use crate::selector::validate_label_selector;
 use crate::storage::{self, bytes};
 use crate::strategy::{Objects, Strategy, Tier};
+use crate::views::{ClaimPhase, PersistentVolumeClaim, StorageClass, TypedObjectReference, VolumeMode};
 use crate::volumes::backup::RESTORE_FROM;
 use crate::volumes::{PROVISIONER, SIZED_DRIVER};
 use crate::{FieldErrors, Key, Status, Timestamp, Value, ValueExt, schema, validate};
@@ -43,7 +44,7 @@ pub const KIND: Kind = Kind {
         mirror_data_source(claim);
     },
     validate: |claim, errors| {
-        validate_spec(claim.at("spec"), "spec", errors);
+        validate_spec(&PersistentVolumeClaim::of(claim).spec().tree(), "spec", errors);
         crate::volumes::backup::Policy::read(claim, errors);
     },
     validate_update,
@@ -64,38 +65,50 @@ pub(super) fn short_modes(holder: &Value) -> String {
 }
 
 pub(super) fn shown_phase(object: &Value) -> &str {
-    if object.at("metadata.deletionTimestamp").is_null() { object.text("status.phase") } else { "Terminating" }
+    let object = PersistentVolumeClaim::of(object);
+    if object.metadata().deletion_timestamp().is_none() { object.status().phase().as_str() } else { "Terminating" }
 }
 
 pub(super) fn attributes_class(object: &Value) -> &str {
-    object.at("spec.volumeAttributesClassName").as_str().filter(|name| !name.is_empty()).unwrap_or("<unset>")
+    PersistentVolumeClaim::of(object)
+        .spec()
+        .volume_attributes_class_name()
+        .filter(|name| !name.is_empty())
+        .unwrap_or("<unset>")
 }
 
 fn row(claim: &Value, now: Timestamp) -> Vec<Value> {
-    let modes = short_modes(claim.at("status"));
+    let modes = short_modes(&PersistentVolumeClaim::of(claim).status().tree());
     let cells = [
         shown_phase(claim),
-        claim.text("spec.volumeName"),
-        claim.text("status.capacity.storage"),
+        PersistentVolumeClaim::of(claim).spec().volume_name(),
+        PersistentVolumeClaim::of(claim).status().capacity().storage().as_str().unwrap_or_default(),
         &modes,
         storage::class_name(claim),
         attributes_class(claim),
     ];
-    cells.into_iter().map(Value::from).chain([age(claim, now), claim.at("spec.volumeMode").clone()]).collect()
+    cells
+        .into_iter()
+        .map(Value::from)
+        .chain([age(claim, now), PersistentVolumeClaim::of(claim).spec().member("volumeMode").to_value()])
+        .collect()
 }
 
 pub(super) fn default(claim: &mut Value) {
-    claim.default_to("spec.volumeMode", "Filesystem");
-    claim.default_to("status.phase", "Pending");
+    PersistentVolumeClaim::edit(claim).spec().volume_mode().set_default(VolumeMode::Filesystem);
+    PersistentVolumeClaim::edit(claim).status().phase().set_default(ClaimPhase::Pending);
 }
 
 /// `dataSource` and `dataSourceRef` name the same object, unless that is in another namespace.
 fn mirror_data_source(claim: &mut Value) {
-    let (source, reference) = (claim.at("spec.dataSource").clone(), claim.at("spec.dataSourceRef").clone());
+    let (source, reference) = (
+        PersistentVolumeClaim::of(claim).spec().data_source().to_value(),
+        PersistentVolumeClaim::of(claim).spec().data_source_ref().to_value(),
+    );
     if reference.is_null() && !source.is_null() {
-        claim.set("spec.dataSourceRef", source);
-    } else if source.is_null() && !reference.is_null() && reference.text("namespace").is_empty() {
-        claim.set("spec.dataSource", reference);
+        PersistentVolumeClaim::edit(claim).spec().data_source_ref().set(source);
+    } else if source.is_null() && !reference.is_null() && TypedObjectReference::of(&reference).namespace().is_empty() {
+        PersistentVolumeClaim::edit(claim).spec().data_source().set(reference);
     }
 }
 
@@ -103,9 +116,9 @@ fn mirror_data_source(claim: &mut Value) {
 fn mark_sized(claim: &mut Value, old: Option<&Value>, objects: &dyn Objects) {
     let class = objects.get(&Key::new(registry::STORAGE_CLASS, "", storage::class_name(claim)));
     if old.is_some_and(|old| old.annotation(PROVISIONER) == Some(SIZED_DRIVER))
-        || class.is_some_and(|class| class.value().text("provisioner") == SIZED_DRIVER)
+        || class.is_some_and(|class| class.view::<StorageClass>().provisioner() == SIZED_DRIVER)
     {
-        claim.object("metadata.annotations").insert(PROVISIONER.into(), SIZED_DRIVER.into());
+        PersistentVolumeClaim::edit(claim).metadata().annotations().insert(PROVISIONER, SIZED_DRIVER);
     }
 }
 
@@ -118,15 +131,20 @@ fn admit(claim: &mut Value, old: Option<&Value>, objects: &dyn Objects) -> Resul
     };
     mark_sized(claim, Some(old), objects);
     let class = objects.get(&Key::new(registry::STORAGE_CLASS, "", storage::class_name(old)));
-    let grows = old.text("status.phase") == "Bound" && bytes(claim.at(REQUEST)) > bytes(old.at(REQUEST));
-    if grows && class.is_none_or(|class| class.value().at("allowVolumeExpansion") != true) {
+    let grows = PersistentVolumeClaim::of(old).status().phase() == ClaimPhase::Bound
+        && bytes(claim.at(REQUEST)) > bytes(old.at(REQUEST));
+    if grows && class.is_none_or(|class| class.view::<StorageClass>().allow_volume_expansion() != Some(true)) {
         let why = "only dynamically provisioned pvc can be resized and the storageclass that provisions the pvc must support resize";
-        return Err(Status::forbidden(registry::must(KIND.id), claim.text("metadata.name"), why).at(REQUEST));
+        return Err(
+            Status::forbidden(registry::must(KIND.id), PersistentVolumeClaim::of(claim).name(), why).at(REQUEST)
+        );
     }
-    let is_built_in = class.is_some_and(|class| crate::volumes::is_built_in(class.value().text("provisioner")));
+    let is_built_in =
+        class.is_some_and(|class| crate::volumes::is_built_in(class.view::<StorageClass>().provisioner()));
     if is_built_in && ![old.text(ATTRIBUTES_CLASS), ""].contains(&claim.text(ATTRIBUTES_CLASS)) {
         let why = "built-in volumes have no attributes; remove spec.volumeAttributesClassName, or use a CSI driver";
-        return Err(Status::forbidden(registry::must(KIND.id), claim.text("metadata.name"), why).at(ATTRIBUTES_CLASS));
+        return Err(Status::forbidden(registry::must(KIND.id), PersistentVolumeClaim::of(claim).name(), why)
+            .at(ATTRIBUTES_CLASS));
     }
     Ok(())
 }
@@ -135,7 +153,7 @@ fn admit(claim: &mut Value, old: Option<&Value>, objects: &dyn Objects) -> Resul
 pub fn sharing_warning(claim: &Value, objects: &dyn Objects) -> Option<String> {
     let class = objects.get(&Key::new(registry::STORAGE_CLASS, "", storage::class_name(claim)))?;
     if !texts(claim, "spec.accessModes").contains(&"ReadWriteMany")
-        || class.value().text("provisioner") != storage::LOCAL_DRIVER
+        || class.view::<StorageClass>().provisioner() != storage::LOCAL_DRIVER
     {
         return None;
     }
