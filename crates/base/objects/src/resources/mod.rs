@@ -8,7 +8,7 @@ mod view;
 pub use view::{ContainerResources, PodResources, Role, Size, Sizes};
 
 use crate::needs::{self, Side, amounts};
-use crate::views::PodSpec;
+use crate::views::{Pod, PodSpec};
 use crate::{Value, ValueExt};
 
 /// The resources that can be resized, and that a pod can state as a whole.
@@ -50,7 +50,8 @@ impl Limits {
     /// A container without a limit of its own gets that of its pod.
     pub fn of_container(pod: &Value, container: &Value) -> Limits {
         let limit = |resource: &str| {
-            positive(Side::Limits.of(container), resource).or(positive(Side::Limits.of(pod.at("spec")), resource))
+            positive(Side::Limits.of(container), resource)
+                .or(positive(Side::Limits.of(&Pod::of(pod).spec().tree()), resource))
         };
         let request = amounts(Side::Requests.of(container)).get("cpu").copied();
         Limits {
@@ -64,7 +65,7 @@ impl Limits {
     pub fn of_pod(pod: &Value) -> Limits {
         let totals = needs::stated(pod, Side::Limits);
         let limit = |resource: &str| {
-            let is_limited = positive(Side::Limits.of(pod.at("spec")), resource).is_some()
+            let is_limited = positive(Side::Limits.of(&Pod::of(pod).spec().tree()), resource).is_some()
                 || containers(pod).all(|container| positive(Side::Limits.of(container), resource).is_some());
             if is_limited { totals.get(resource).copied() } else { None }
         };
