@@ -1,6 +1,7 @@
 //! The annotations with which a Deployment opts in to automatic rollback, canary steps, blue-green rollouts and
 //! rollouts on configuration changes.
 
+use crate::views::{Deployment, Object, ReplicaSet};
 use crate::{FieldErrors, Value, ValueExt, json, time, validate};
 
 pub const AUTO_ROLLBACK: &str = "balsa.dev/auto-rollback";
@@ -147,7 +148,7 @@ pub fn canary_percent(deployment: &Value, set: &Value) -> Option<u8> {
     let policy = Some(Policy::of(deployment)).filter(|policy| policy.service.is_none())?;
     let Some(current) = deployment.annotation(STEP) else {
         let step: usize = set.annotation(PROGRESS)?.split('/').nth(1)?.parse().ok()?;
-        let has_pods = set.at("status.replicas").as_i64().is_some_and(|replicas| replicas > 0);
+        let has_pods = ReplicaSet::of(set).status().replicas().is_some_and(|replicas| replicas > 0);
         let is_aborted = step < policy.steps.len() && set.annotation(COMPLETED).is_none();
         return if is_aborted && has_pods { Some(0) } else { None };
     };
@@ -158,7 +159,7 @@ pub fn canary_percent(deployment: &Value, set: &Value) -> Option<u8> {
 
 /// Warns of misspelled and misplaced annotations.
 pub(crate) fn warnings(deployment: &Value) -> Vec<String> {
-    let keys = deployment.at("metadata.annotations").as_object().into_iter().flatten().map(|(key, _)| key.as_str());
+    let keys = Deployment::of(deployment).metadata().annotations().iter().map(|(key, _)| key);
     let others = [crate::fence::AFTER, "balsa.dev/last-applied-configuration"];
     let is_known = |key: &&str| SETTINGS.contains(key) || STATE.contains(key) || others.contains(key);
     let unknown = keys.filter(|key| key.starts_with("balsa.dev/") && !is_known(key));
@@ -170,10 +171,11 @@ pub(crate) fn warnings(deployment: &Value) -> Vec<String> {
 
 /// Warns of these annotations on a pod template, or on a workload other than a Deployment.
 pub(crate) fn misplaced(workload: &Value) -> Vec<String> {
-    let own = (!["Deployment", "ReplicaSet"].contains(&workload.text("kind"))).then_some(("", workload));
-    let places = own.into_iter().chain([("spec.template.", workload.at("spec.template"))]);
+    let own = (!["Deployment", "ReplicaSet"].contains(&Deployment::of(workload).kind()))
+        .then_some(("", Object::of(workload)));
+    let places = own.into_iter().chain([("spec.template.", *Deployment::of(workload).spec().template())]);
     let found = places.flat_map(|(path, object)| {
-        SETTINGS.iter().filter(|key| object.annotation(key).is_some()).map(move |key| (path, key))
+        SETTINGS.iter().filter(move |key| object.annotation(key).is_some()).map(move |key| (path, key))
     });
     found
         .map(|(path, key)| {
