@@ -1,6 +1,7 @@
 //! The cluster's settings for the ingress proxy, which are stored in the ConfigMap `kube-system/balsa-edge`.
 
 use crate::strategy::Objects;
+use crate::views::ConfigMap;
 use crate::{FieldErrors, Key, Value, ValueExt, json, registry};
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
@@ -41,7 +42,8 @@ impl IngressAddress {
 
     pub fn of(objects: &dyn Objects) -> IngressAddress {
         let stored = objects.get(&key()).map(|record| record.value()).unwrap_or_default();
-        IngressAddress::parse(stored.text("data.ingressAddress").trim()).unwrap_or(IngressAddress::Workers)
+        IngressAddress::parse(ConfigMap::of(&stored).data().get("ingressAddress").unwrap_or_default().trim())
+            .unwrap_or(IngressAddress::Workers)
     }
 }
 
@@ -112,7 +114,7 @@ impl Settings {
             return Settings::default();
         }
         let stored = objects.get(&key()).map(|record| record.value()).unwrap_or_default();
-        Settings::parse(stored.at("data"), &mut FieldErrors::default())
+        Settings::parse(&ConfigMap::of(&stored).data().tree(), &mut FieldErrors::default())
     }
 
     pub fn trusts(&self, peer: IpAddr) -> bool {
