@@ -1,6 +1,7 @@
 //! The cluster's monitoring settings, which are stored in the ConfigMap `kube-system/balsa-monitoring`.
 
 use crate::strategy::Objects;
+use crate::views::ConfigMap;
 use crate::{FieldErrors, Key, Value, ValueExt, json, registry};
 
 pub const NAME: &str = "balsa-monitoring";
@@ -55,7 +56,7 @@ impl Settings {
             .get(&Key::new(registry::CONFIG_MAP, "kube-system", NAME))
             .map(|record| record.value())
             .unwrap_or_default();
-        Settings::parse(stored.at("data"), &mut FieldErrors::default())
+        Settings::parse(&ConfigMap::of(&stored).data().tree(), &mut FieldErrors::default())
     }
 }
 
