@@ -2,7 +2,7 @@
 //! the gang and rebalancing metadata of pods.
 
 use crate::strategy::Objects;
-use crate::views::Pod;
+use crate::views::{ConfigMap, Pod};
 use crate::{FieldErrors, Key, Value, ValueExt, json, registry, time};
 use std::collections::BTreeMap;
 
@@ -106,7 +106,7 @@ impl Settings {
 
     pub fn of(objects: &dyn Objects) -> Settings {
         Settings::parse(
-            objects.get(&key()).map(|record| record.value()).unwrap_or_default().at("data"),
+            &ConfigMap::of(&objects.get(&key()).map(|record| record.value()).unwrap_or_default()).data().tree(),
             &mut FieldErrors::default(),
         )
     }
