@@ -4,8 +4,8 @@
 //! reports the epoch for which it has stopped those. Until all have, a pod that must be unique is assigned together
 //! with an object of the kind `WAIT_KIND`, and its worker does not start it.
 
-use crate::views::Pod;
-use crate::{Value, ValueExt, storage};
+use crate::views::{PersistentVolumeClaim, Pod};
+use crate::{Value, storage};
 
 /// On a Node: the newest epoch for which its worker has stopped the pods that the masters do not know.
 pub const SETTLED_EPOCH: &str = "balsa.dev/settled-epoch";
@@ -16,17 +16,16 @@ pub const WAIT_KIND: &str = "UnsettledNode";
 
 /// Whether the name of the pod is an identity that only one process may have.
 pub fn has_identity(pod: &Value) -> bool {
-    pod.items("metadata.ownerReferences").iter().any(|owner| owner.text("kind") == "StatefulSet")
+    Pod::of(pod).metadata().owner_references().iter().any(|owner| owner.kind() == "StatefulSet")
 }
 
 /// The names of the pod's `ReadWriteOncePod` claims. `objects` has its claims, among others.
 pub fn exclusive_claims(pod: &Value, objects: &[Value]) -> Vec<String> {
-    let is_exclusive = |object: &&Value| {
-        object.text("kind") == "PersistentVolumeClaim"
-            && object.items("spec.accessModes").iter().any(|mode| mode == "ReadWriteOncePod")
+    let is_exclusive = |object: &PersistentVolumeClaim| {
+        object.kind() == "PersistentVolumeClaim" && object.spec().access_modes().contains("ReadWriteOncePod")
     };
     let mut names: Vec<String> =
-        objects.iter().filter(is_exclusive).map(|claim| claim.text("metadata.name").into()).collect();
+        objects.iter().map(PersistentVolumeClaim::of).filter(is_exclusive).map(|claim| claim.name().into()).collect();
     let used = storage::claims_of(Pod::of(pod));
     names.retain(|name| used.iter().any(|one| one.claim.name == name.as_str()));
     names
