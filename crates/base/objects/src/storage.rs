@@ -7,7 +7,10 @@ use crate::kinds::net::texts;
 use crate::needs::NodeTerm;
 use crate::selector::{Labels, Requirement, Selector};
 use crate::strategy::Objects;
-use crate::views::Pod;
+use crate::views::{
+    ClaimPhase, FromJson, Object, ObjectReference, PersistentVolume, PersistentVolumeClaim, Pod, StorageClass,
+    TopologySelectorLabelRequirement, TopologySelectorTerm, TypedObjectReference, VolumeMode,
+};
 use crate::{Key, Quantity, Record, Value, ValueExt, registry, volumes};
 
 /// The built-in provisioner, and the CSI driver name of its volumes: directories on one node.
@@ -31,16 +34,18 @@ pub fn bytes(quantity: &Value) -> i64 {
 }
 
 pub fn add_finalizer(object: &mut Value, name: &str) {
-    let mut finalizers = object.items("metadata.finalizers").to_vec();
+    let mut finalizers = Object::of(object).metadata().finalizers().to_vec();
     if !finalizers.iter().any(|present| present == name) {
         finalizers.push(name.into());
-        object.set("metadata.finalizers", finalizers);
+        Object::edit(object).metadata().finalizers().set(finalizers);
     }
 }
 
 /// The class of a claim or volume; empty if it has none.
 pub fn class_name(object: &Value) -> &str {
-    object.annotation(BETA_CLASS).unwrap_or(object.text("spec.storageClassName"))
+    object
+        .annotation(BETA_CLASS)
+        .unwrap_or(PersistentVolumeClaim::of(object).spec().storage_class_name().unwrap_or_default())
 }
 
 /// The newest class that is marked as the default.
@@ -59,7 +64,7 @@ pub fn assign_default_class(claim: &mut Value, objects: &dyn Objects) {
     if claim.annotation(BETA_CLASS).is_none()
         && let Some(class) = default_class(objects)
     {
-        claim.default_to("spec.storageClassName", class.key.name.as_str());
+        PersistentVolumeClaim::edit(claim).spec().storage_class_name().set_default(class.key.name.as_str());
     }
 }
 
@@ -97,17 +102,20 @@ pub fn claims_of(pod: Pod) -> Vec<ClaimUse> {
 
 /// Whether the data of a volume is on one node's disk.
 pub fn is_node_local(volume: &Value) -> bool {
-    let spec = volume.at("spec");
-    !spec.at("nodeAffinity").is_null()
-        && (!spec.at("local").is_null()
-            || !spec.at("hostPath").is_null()
-            || volumes::is_built_in(spec.text("csi.driver")))
+    let spec = PersistentVolume::of(volume).spec();
+    spec.node_affinity().is_set()
+        && (spec.local().is_set() || spec.host_path().is_set() || volumes::is_built_in(spec.csi().driver()))
 }
 
 /// Whether a pod cannot run on another node, because one of its volumes that outlives it is local. `get` finds objects.
 pub fn is_pinned(pod: &Value, get: impl Fn(&Key) -> Option<Value>) -> bool {
-    let volume =
-        |used: &ClaimUse| get(&Key::new(registry::PERSISTENT_VOLUME, "", get(&used.claim)?.text("spec.volumeName")));
+    let volume = |used: &ClaimUse| {
+        get(&Key::new(
+            registry::PERSISTENT_VOLUME,
+            "",
+            PersistentVolumeClaim::of(&get(&used.claim)?).spec().volume_name(),
+        ))
+    };
     claims_of(Pod::of(pod))
         .iter()
         .filter(|used| used.owner.is_none())
@@ -145,11 +153,13 @@ pub enum DataSource {
 }
 
 impl DataSource {
-    fn of(claim: &Value) -> Option<DataSource> {
-        let source = claim.at("spec").get("dataSourceRef").or(claim.at("spec").get("dataSource"))?;
-        let (name, is_local) =
-            (source.text("name").into(), ["", claim.text("metadata.namespace")].contains(&source.text("namespace")));
-        Some(match (source.text("apiGroup"), source.text("kind")) {
+    fn of(claim: PersistentVolumeClaim) -> Option<DataSource> {
+        let spec = claim.spec();
+        // The older field has the same members, except the namespace.
+        let source =
+            spec.data_source_ref().present().or(TypedObjectReference::from_json(*spec.data_source()).present())?;
+        let (name, is_local) = (source.name().into(), ["", claim.namespace()].contains(&source.namespace()));
+        Some(match (source.api_group(), source.kind()) {
             ("", "PersistentVolumeClaim") if is_local => DataSource::Claim(name),
             (volumes::SNAPSHOT_GROUP, "VolumeSnapshot") if is_local => DataSource::Snapshot(name),
             _ => DataSource::Other,
@@ -164,18 +174,22 @@ impl Claim {
             key: record.key.clone(),
             uid: record.header.uid.to_string(),
             class: class_name(&claim).into(),
-            volume: claim.text("spec.volumeName").into(),
-            is_bound: claim.text("status.phase") == "Bound",
+            volume: PersistentVolumeClaim::of(&claim).spec().volume_name().into(),
+            is_bound: PersistentVolumeClaim::of(&claim).status().phase() == ClaimPhase::Bound,
             is_deleting: record.header.deletion.is_some(),
             controller: record.header.controller().map(|owner| owner.uid.to_string()),
             selected_node: claim.annotation(SELECTED_NODE).map(String::from),
             modes: texts(&claim, "spec.accessModes").into_iter().map(String::from).collect(),
-            bytes: bytes(claim.at("spec.resources.requests.storage")),
-            is_block: claim.text("spec.volumeMode") == "Block",
-            selector: Selector::from_object(claim.at("spec.selector")),
-            source: DataSource::of(&claim),
+            bytes: bytes(&PersistentVolumeClaim::of(&claim).spec().resources().requests().storage().tree()),
+            is_block: PersistentVolumeClaim::of(&claim).spec().volume_mode() == VolumeMode::Block,
+            selector: Selector::from_object(&PersistentVolumeClaim::of(&claim).spec().selector().tree()),
+            source: DataSource::of(PersistentVolumeClaim::of(&claim)),
             is_restore: claim.annotation(volumes::backup::RESTORE_FROM).is_some(),
-            attributes_class: claim.text("spec.volumeAttributesClassName").into(),
+            attributes_class: PersistentVolumeClaim::of(&claim)
+                .spec()
+                .volume_attributes_class_name()
+                .unwrap_or_default()
+                .into(),
         }
     }
 
@@ -228,26 +242,30 @@ pub struct Volume {
 impl Volume {
     pub fn of(record: &Record) -> Volume {
         let volume = record.value();
-        let reference = |claim: &Value| {
-            (
-                Key::new(registry::PERSISTENT_VOLUME_CLAIM, claim.text("namespace"), claim.text("name")),
-                claim.text("uid").into(),
-            )
+        let reference = |claim: ObjectReference| {
+            (Key::new(registry::PERSISTENT_VOLUME_CLAIM, claim.namespace(), claim.name()), claim.uid().into())
         };
         Volume {
             name: record.key.name.to_string(),
-            claim: volume.at("spec").get("claimRef").map(reference),
-            driver: volume.text("spec.csi.driver").into(),
+            claim: PersistentVolume::of(&volume).spec().claim_ref().present().map(reference),
+            driver: PersistentVolume::of(&volume).spec().csi().driver().into(),
             node: volume.annotation(SELECTED_NODE).map(String::from),
             class: class_name(&volume).into(),
-            attributes_class: volume.text("spec.volumeAttributesClassName").into(),
-            bytes: bytes(volume.at("spec.capacity.storage")),
+            attributes_class: PersistentVolume::of(&volume).spec().volume_attributes_class_name().into(),
+            bytes: bytes(&PersistentVolume::of(&volume).spec().capacity().storage().tree()),
             modes: texts(&volume, "spec.accessModes").into_iter().map(String::from).collect(),
-            is_block: volume.text("spec.volumeMode") == "Block",
+            is_block: PersistentVolume::of(&volume).spec().volume_mode() == VolumeMode::Block,
             is_available: record.header.deletion.is_none()
                 && ![TASK, volumes::JOB].iter().any(|label| record.header.labels.contains_key(*label)),
             labels: record.header.labels.clone(),
-            terms: volume.items("spec.nodeAffinity.required.nodeSelectorTerms").iter().map(NodeTerm::of).collect(),
+            terms: PersistentVolume::of(&volume)
+                .spec()
+                .node_affinity()
+                .required()
+                .node_selector_terms()
+                .iter()
+                .map(|term| NodeTerm::of(&term.tree()))
+                .collect(),
         }
     }
 
@@ -300,15 +318,16 @@ pub struct Class {
 
 impl Class {
     pub fn of(record: &Record) -> Class {
-        let class = record.value();
-        let requirement = |one: &Value| {
-            Requirement::In(one.text("key").into(), texts(one, "values").into_iter().map(String::from).collect())
+        let class = record.view::<StorageClass>();
+        let requirement = |one: TopologySelectorLabelRequirement| {
+            Requirement::In(one.key().into(), Vec::from_iter(one.values()).into_iter().map(String::from).collect())
         };
-        let topology = |term: &Value| Selector(term.items("matchLabelExpressions").iter().map(requirement).collect());
+        let topology =
+            |term: TopologySelectorTerm| Selector(term.match_label_expressions().iter().map(requirement).collect());
         Class {
-            provisioner: class.text("provisioner").into(),
-            waits: class.text("volumeBindingMode") == WAIT,
-            topologies: class.items("allowedTopologies").iter().map(topology).collect(),
+            provisioner: class.provisioner().into(),
+            waits: class.volume_binding_mode().as_str() == WAIT,
+            topologies: class.allowed_topologies().iter().map(topology).collect(),
         }
     }
 
