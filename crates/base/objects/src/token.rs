@@ -1,5 +1,6 @@
 //! What masters and workers share about service account tokens.
 
+use crate::views::{Container, Pod, ServiceAccountTokenProjection};
 use crate::{FieldErrors, Key, Value, ValueExt, registry};
 
 pub const DEFAULT_S: i64 = 3_600;
@@ -19,7 +20,8 @@ pub fn signing_secret() -> Key {
 
 /// The same for two `serviceAccountToken` sources that can share a token.
 pub fn assigned_name(source: &Value) -> String {
-    format!("{}/{}", source.at("expirationSeconds"), source.text("audience"))
+    let source = ServiceAccountTokenProjection::of(source);
+    format!("{}/{}", Value::from(source.expiration_seconds()), source.audience())
 }
 
 pub fn validate_lifetime(source: &Value, path: &str, errors: &mut FieldErrors) {
@@ -36,8 +38,8 @@ pub fn volume_of(pod: &Value) -> Option<&Value> {
     pod.items("spec.volumes").iter().find(|volume| volume.text("name").starts_with(VOLUME_PREFIX))
 }
 
-fn has_mount(container: &Value) -> bool {
-    container.items("volumeMounts").iter().any(|mount| mount.text("mountPath") == MOUNT_PATH)
+fn has_mount(container: Container) -> bool {
+    container.volume_mounts().iter().any(|mount| mount.mount_path() == MOUNT_PATH)
 }
 
 /// Mounts the volume into each `wanted` container that has nothing at the path, and adds it to the pod if it is used.
@@ -45,15 +47,15 @@ pub fn mount_everywhere(pod: &mut Value, volume: &Value, wanted: impl Fn(&Value)
     let (mount, mut is_used) =
         (crate::json!({"name": volume["name"], "mountPath": MOUNT_PATH, "readOnly": true}), false);
     for list in LISTS {
-        for container in
-            crate::kinds::items_mut(pod, list).filter(|container| !has_mount(container) && wanted(container))
+        for container in crate::kinds::items_mut(pod, list)
+            .filter(|container| !has_mount(Container::of(container)) && wanted(container))
         {
-            container["volumeMounts"] = container.items("volumeMounts").iter().chain([&mount]).cloned().collect();
+            Container::edit(container).volume_mounts().push(mount.clone());
             is_used = true;
         }
     }
     if is_used && volume_of(pod).is_none() {
-        pod["spec"]["volumes"] = pod.items("spec.volumes").iter().chain([volume]).cloned().collect();
+        Pod::edit(pod).spec().volumes().push(volume.clone());
     }
 }
 
@@ -63,7 +65,7 @@ pub(crate) fn keep_volume(pod: &mut Value, old: &Value) {
         LISTS
             .iter()
             .flat_map(|list| old.items(list))
-            .any(|earlier| earlier["name"] == container["name"] && has_mount(earlier))
+            .any(|earlier| earlier["name"] == container["name"] && has_mount(Container::of(earlier)))
     };
     volume_of(old).inspect(|volume| mount_everywhere(pod, volume, had_it));
 }
