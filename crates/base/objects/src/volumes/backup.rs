@@ -2,6 +2,7 @@
 
 use super::protocol::{Source, Texts};
 use crate::schedule::Schedule;
+use crate::views::PersistentVolumeClaim;
 use crate::{FieldErrors, Timestamp, Value, ValueExt, json, validate};
 use serde::{Deserialize, Serialize};
 
@@ -89,12 +90,12 @@ impl Status {
     }
 
     pub fn store(&self, claim: &mut Value) {
-        claim.object("metadata.annotations").insert(STATUS.into(), json!(self).to_string().into());
+        PersistentVolumeClaim::edit(claim).metadata().annotations().insert(STATUS, json!(self).to_string());
     }
 
     /// The time from which the schedule counts.
-    fn since(&self, claim: &Value) -> Timestamp {
-        Timestamp(self.succeeded_ms).max(Timestamp::parse(claim.text("metadata.creationTimestamp")).unwrap_or_default())
+    fn since(&self, claim: PersistentVolumeClaim) -> Timestamp {
+        Timestamp(self.succeeded_ms).max(claim.metadata().creation_timestamp().unwrap_or_default())
     }
 }
 
@@ -135,13 +136,13 @@ impl Policy {
 
     /// The first scheduled time after the last successful backup.
     pub fn due_at(&self, claim: &Value) -> Option<Timestamp> {
-        self.schedule.as_ref()?.next(Status::of(claim).since(claim))
+        self.schedule.as_ref()?.next(Status::of(claim).since(PersistentVolumeClaim::of(claim)))
     }
 
     /// Whether the running backup must check its repository. After a failed check, every backup does.
     pub fn is_check_due(&self, claim: &Value) -> bool {
         let (Some(schedule), status) = (&self.check_schedule, Status::of(claim)) else { return false };
-        let created = Timestamp::parse(claim.text("metadata.creationTimestamp")).unwrap_or_default();
+        let created = PersistentVolumeClaim::of(claim).metadata().creation_timestamp().unwrap_or_default();
         let (last, started) = (status.checked_ms.map_or(created, Timestamp), Timestamp(status.started_ms));
         // A check in the future was made while a clock was ahead.
         !status.check_error.is_empty() || last > started || schedule.next(last).is_some_and(|due| due <= started)
