@@ -9,6 +9,7 @@
 //!    A token that was replaced in the meantime has no effect.
 //! 4. The controller sets `Leaving` and deletes the VolumeAttachment. When that is gone, it removes the node.
 
+use crate::views::PersistentVolume;
 use crate::{Value, ValueExt};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -48,8 +49,8 @@ pub fn of(volume: &Value) -> Result<Holders, Unreadable> {
 
 pub fn store(volume: &mut Value, holders: &Holders) {
     if !holders.is_empty() {
-        volume.object("metadata.annotations").insert(ANNOTATION.into(), crate::json!(holders).to_string().into());
+        PersistentVolume::edit(volume).metadata().annotations().insert(ANNOTATION, crate::json!(holders).to_string());
     } else if volume.annotation(ANNOTATION).is_some() {
-        volume.object("metadata.annotations").remove(ANNOTATION);
+        PersistentVolume::edit(volume).metadata().annotations().members_mut().remove(ANNOTATION);
     }
 }
