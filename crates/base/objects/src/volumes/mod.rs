@@ -6,6 +6,7 @@ pub mod protocol;
 
 use crate::storage::LOCAL_DRIVER;
 use crate::strategy::Objects;
+use crate::views::{CSIDriverSpec, Condition, PersistentVolume, PersistentVolumeClaim, VolumeSnapshotContent};
 use crate::{Key, Value, ValueExt, registry};
 use sha2::{Digest, Sha256};
 
@@ -45,7 +46,7 @@ pub fn image_bytes(capacity: u64) -> u64 {
 
 /// The node and the handle of the existing `sized` snapshot that a VolumeSnapshotContent names.
 pub fn imported_snapshot(content: &Value) -> Option<(&str, &str)> {
-    let (node, handle) = content.text("spec.source.snapshotHandle").split_once('/')?;
+    let (node, handle) = VolumeSnapshotContent::of(content).spec().source().snapshot_handle().split_once('/')?;
     // The deletion of the content deletes this handle, so it must not be a volume's.
     if handle.starts_with("snapshot-") && crate::validate::is_dns_subdomain(handle) {
         Some((node, handle))
@@ -60,7 +61,7 @@ pub fn is_built_in(driver: &str) -> bool {
 
 /// The driver of a PersistentVolume, unless it is built in.
 pub fn csi_driver(volume: &Value) -> Option<&str> {
-    Some(volume.text("spec.csi.driver")).filter(|driver| !driver.is_empty() && !is_built_in(driver))
+    Some(PersistentVolume::of(volume).spec().csi().driver()).filter(|driver| !driver.is_empty() && !is_built_in(driver))
 }
 
 pub fn digest(text: &str) -> String {
@@ -69,7 +70,8 @@ pub fn digest(text: &str) -> String {
 
 /// The VolumeAttachment of a volume on a node, under the name that Kubernetes gives it.
 pub fn attachment_key(volume: &Value, node: &str) -> Key {
-    let text = format!("{}{}{node}", volume.text("spec.csi.volumeHandle"), volume.text("spec.csi.driver"));
+    let volume = PersistentVolume::of(volume);
+    let text = format!("{}{}{node}", volume.spec().csi().volume_handle(), volume.spec().csi().driver());
     Key::new(registry::VOLUME_ATTACHMENT, "", &format!("csi-{}", digest(&text)))
 }
 
@@ -79,30 +81,35 @@ pub fn driver_spec(objects: &dyn Objects, driver: &str) -> Value {
 }
 
 pub fn needs_attachment(objects: &dyn Objects, driver: &str) -> bool {
-    driver_spec(objects, driver).at("attachRequired") != false
+    CSIDriverSpec::of(&driver_spec(objects, driver)).attach_required() != Some(false)
 }
 
 /// Whether a PersistentVolume can be used on several nodes at once.
 pub fn is_multi_node(volume: &Value) -> bool {
-    volume.items("spec.accessModes").iter().any(|mode| mode == "ReadWriteMany" || mode == "ReadOnlyMany")
+    PersistentVolume::of(volume)
+        .spec()
+        .access_modes()
+        .iter()
+        .any(|mode| mode == "ReadWriteMany" || mode == "ReadOnlyMany")
 }
 
 /// Whether a node must still grow the file system or the device of a claim's volume.
 pub fn needs_node_expansion(claim: &Value, volume: &Value) -> bool {
-    let is_pending = claim.items("status.conditions").iter().any(|one| one.text("type") == RESIZE_PENDING)
-        || claim.text("status.allocatedResourceStatuses.storage").starts_with("NodeResize");
+    let claim = PersistentVolumeClaim::of(claim);
+    let is_pending = claim.status().conditions().iter().any(|one| one.type_() == RESIZE_PENDING)
+        || claim.status().allocated_resource_statuses().get("storage").unwrap_or_default().starts_with("NodeResize");
     is_pending
-        && crate::storage::bytes(volume.at("spec.capacity.storage"))
-            > crate::storage::bytes(claim.at("status.capacity.storage"))
+        && crate::storage::bytes(&PersistentVolume::of(volume).spec().capacity().storage().tree())
+            > crate::storage::bytes(&claim.status().capacity().storage().tree())
 }
 
 pub fn remove_conditions(claim: &mut Value, types: &[&str]) {
-    let mut conditions = claim.items("status.conditions").to_vec();
-    conditions.retain(|condition| !types.contains(&condition.text("type")));
+    let mut conditions = PersistentVolumeClaim::of(claim).status().conditions().to_vec();
+    conditions.retain(|condition| !types.contains(&Condition::of(condition).type_()));
     if conditions.is_empty() {
-        claim.remove_at("status.conditions");
+        PersistentVolumeClaim::edit(claim).status().conditions().remove();
     } else {
-        claim.set("status.conditions", conditions);
+        PersistentVolumeClaim::edit(claim).status().conditions().set(conditions);
     }
 }
 
