@@ -5,6 +5,7 @@
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use objects::strategy::Objects;
+use objects::views::Secret;
 use objects::{FieldErrors, Key, Timestamp, Value, ValueExt, registry};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -85,13 +86,13 @@ pub fn key() -> Key {
     Key::new(registry::SECRET, NAMESPACE, NAME)
 }
 
-fn decoded(secret: &Value, key: &str) -> String {
-    let text = secret.at("data").get(key).and_then(Value::as_str).unwrap_or("");
+fn decoded(secret: Secret, key: &str) -> String {
+    let text = secret.data().get(key).unwrap_or("");
     String::from_utf8(BASE64_STANDARD.decode(text).unwrap_or_default()).unwrap_or_default()
 }
 
-fn extras(secret: &Value) -> serde_json::Result<Extras> {
-    if secret.at("data").get(EXTRAS).is_none() {
+fn extras(secret: Secret) -> serde_json::Result<Extras> {
+    if secret.data().get(EXTRAS).is_none() {
         return Ok(Extras::default());
     }
     serde_json::from_str(&decoded(secret, EXTRAS))
@@ -100,7 +101,7 @@ fn extras(secret: &Value) -> serde_json::Result<Extras> {
 /// Keeps an edit from dropping the revocations by accident.
 pub fn validate(secret: &Value, errors: &mut FieldErrors) {
     if (secret.text("metadata.namespace"), secret.text("metadata.name")) == (NAMESPACE, NAME)
-        && let Err(error) = extras(secret)
+        && let Err(error) = extras(Secret::of(secret))
     {
         errors
             .told(format!("data[{EXTRAS}]"), format!("Invalid value: {error}; change it only with the balsa command"));
@@ -120,11 +121,14 @@ impl Trust {
 
     pub fn read(secret: &Value) -> Trust {
         Trust {
-            signer: Ca { certificate: decoded(secret, "ca.crt"), key: decoded(secret, "ca.key") },
-            master_token: decoded(secret, "master-token"),
-            worker_token: decoded(secret, "worker-token"),
+            signer: Ca {
+                certificate: decoded(Secret::of(secret), "ca.crt"),
+                key: decoded(Secret::of(secret), "ca.key"),
+            },
+            master_token: decoded(Secret::of(secret), "master-token"),
+            worker_token: decoded(Secret::of(secret), "worker-token"),
             // `validate` has parsed it.
-            extras: extras(secret).unwrap_or_default(),
+            extras: extras(Secret::of(secret)).unwrap_or_default(),
         }
     }
 
@@ -137,7 +141,7 @@ impl Trust {
             (EXTRAS, &serde_json::to_string(&self.extras)?),
         ];
         for (key, text) in entries {
-            secret.object("data").insert(key.into(), BASE64_STANDARD.encode(text).into());
+            Secret::edit(secret).data().insert(key, BASE64_STANDARD.encode(text));
         }
         Ok(())
     }
