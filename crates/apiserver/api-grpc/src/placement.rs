@@ -3,7 +3,7 @@
 use crate::Sender;
 use authz::Attributes;
 use front::Front;
-use objects::views::ResourceQuota;
+use objects::views::{Object, Pod, ResourceQuota, StatefulSet};
 use objects::{Key, Kind, KindId, Status, Value, ValueExt, json, registry};
 use protos::observe as pb;
 use scheduler::{Decision, Model};
@@ -76,20 +76,20 @@ pub(crate) async fn explain(
             let scores = one.scores.into_iter().map(|(plugin, points)| (plugin.to_string(), points)).collect();
             pb::NodeReport { node: one.node, filter: one.filter.into(), reasons: one.reasons, scores, total: one.total }
         };
-        let scheduled = pod.items("status.conditions").iter().find(|one| one.text("type") == "PodScheduled");
+        let scheduled = Pod::of(&pod).status().conditions().iter().find(|one| one.type_() == "PodScheduled");
         let message =
-            other_scheduler(&pod, &model).unwrap_or_else(|| scheduled.map_or("", |one| one.text("message")).into());
+            other_scheduler(Pod::of(&pod), &model).unwrap_or_else(|| scheduled.map_or("", |one| one.message()).into());
         Ok(pb::Explanation {
             nodes: reports.into_iter().map(report).collect(),
-            bound_to: pod.text("spec.nodeName").into(),
+            bound_to: Pod::of(&pod).spec().node_name().into(),
             message,
         })
     })
     .await
 }
 
-fn other_scheduler(pod: &Value, model: &Model) -> Option<String> {
-    let name = pod.text("spec.schedulerName");
+fn other_scheduler(pod: Pod, model: &Model) -> Option<String> {
+    let name = pod.spec().scheduler_name();
     (!model.settings.profiles.contains_key(name))
         .then(|| format!("no profile is named {name:?}, so the pod is left to another scheduler"))
 }
@@ -120,8 +120,8 @@ impl Rehearsal<'_> {
 
     /// Adds an object in the place of the one of its name, and returns it with its defaults.
     fn put(&mut self, kind: &'static Kind, object: Value) -> Result<(Key, Value), Status> {
-        self.remove(&Key::new(kind.id, object.text("metadata.namespace"), object.text("metadata.name")));
-        let namespace = Key::new(registry::NAMESPACE, "", object.text("metadata.namespace"));
+        self.remove(&Key::new(kind.id, Object::of(&object).namespace(), Object::of(&object).name()));
+        let namespace = Key::new(registry::NAMESPACE, "", Object::of(&object).namespace());
         if kind.namespaced && self.view().get(&namespace).is_none() {
             return Err(Status::not_found(registry::must(namespace.kind), &namespace.name));
         }
@@ -144,14 +144,14 @@ impl Rehearsal<'_> {
 
     fn add_workload(&mut self, kind: &'static Kind, object: Value) -> Result<(), Status> {
         let view = self.view();
-        let old = view.get(&Key::new(kind.id, object.text("metadata.namespace"), object.text("metadata.name")));
+        let old = view.get(&Key::new(kind.id, Object::of(&object).namespace(), Object::of(&object).name()));
         let children: Vec<_> = old.iter().flat_map(|old| view.owned_by(&old.header.uid)).collect();
         let replaced =
             children.iter().flat_map(|child| view.owned_by(&child.header.uid)).chain(children.iter().copied());
         replaced.filter(|child| child.key.kind == registry::POD).for_each(|pod| self.remove(&pod.key));
         let (key, workload) = self.put(kind, object)?;
         let selector = objects::kinds::workload::selector_of(&workload);
-        let (mut owner, mut pod) = (workload.clone(), workload.at("spec.template").clone());
+        let (mut owner, mut pod) = (workload.clone(), StatefulSet::of(&workload).spec().template().to_value());
         if kind.id == registry::DEPLOYMENT {
             let metadata = json!({"namespace": key.namespace, "name": key.name});
             pod.set("metadata.labels.pod-template-hash", format!("plan{}", self.pods.len()));
@@ -160,8 +160,8 @@ impl Rehearsal<'_> {
                 json!({"metadata": metadata, "spec": {"selector": selector, "template": pod}}),
             )?;
         }
-        pod.set("metadata.namespace", key.namespace.as_str());
-        pod.set("metadata.ownerReferences", json!([{"apiVersion": owner["apiVersion"], "kind": owner["kind"], "name": key.name, "uid": owner.at("metadata.uid"), "controller": true}]));
+        Pod::edit(&mut pod).metadata().namespace().set(key.namespace.as_str());
+        Pod::edit(&mut pod).metadata().owner_references().set( json!([{"apiVersion": owner["apiVersion"], "kind": owner["kind"], "name": key.name, "uid": Object::of(&owner).uid(), "controller": true}]));
         let counts = ["spec.replicas", "spec.parallelism", "spec.completions"]
             .iter()
             .filter_map(|path| workload.at(path).as_u64());
@@ -174,15 +174,20 @@ impl Rehearsal<'_> {
             {
                 name += "-new";
             }
-            pod.set("metadata.name", name);
-            for template in workload.items("spec.volumeClaimTemplates") {
-                let (volume, mut claim) = (template.text("metadata.name"), template.clone());
+            Pod::edit(&mut pod).metadata().name().set(name);
+            for template in StatefulSet::of(&workload).spec().volume_claim_templates() {
+                let (volume, mut claim) = (template.name(), template.to_value());
                 let name = format!("{volume}-{}-{i}", key.name);
                 claim["metadata"] = json!({"namespace": key.namespace, "name": name});
                 if view.get(&Key::new(registry::PERSISTENT_VOLUME_CLAIM, &key.namespace, &name)).is_none() {
                     self.put(registry::must(registry::PERSISTENT_VOLUME_CLAIM), claim)?;
                 }
-                let others = pod.items("spec.volumes").iter().filter(|other| other.text("name") != volume).cloned();
+                let others = Pod::of(&pod)
+                    .spec()
+                    .volumes()
+                    .iter()
+                    .filter(|other| other.name() != volume)
+                    .map(|item| item.to_value());
                 pod["spec"]["volumes"] =
                     others.chain([json!({"name": volume, "persistentVolumeClaim": {"claimName": name}})]).collect();
             }
@@ -194,8 +199,8 @@ impl Rehearsal<'_> {
 
 fn parse(json: &[u8], namespace: &str) -> Result<Option<(&'static Kind, Value)>, Status> {
     let mut object = api::Body::parse(json)?.value;
-    let Some(kind) =
-        registry::by_kind_name(object.text("kind")).filter(|kind| kind.api_version() == object.text("apiVersion"))
+    let Some(kind) = registry::by_kind_name(Object::of(&object).kind())
+        .filter(|kind| kind.api_version() == Object::of(&object).api_version())
     else {
         return Ok(None);
     };
@@ -203,13 +208,13 @@ fn parse(json: &[u8], namespace: &str) -> Result<Option<(&'static Kind, Value)>,
         return Err(Status::bad_request(format!(
             "{} {}: {path}: Invalid value: expected {expected}",
             kind.kind,
-            object.text("metadata.name")
+            Object::of(&object).name()
         ))
         .at(path));
     }
     match kind.namespaced {
-        true => object.default_to("metadata.namespace", namespace),
-        false => drop(object.remove_at("metadata.namespace")),
+        true => Object::edit(&mut object).metadata().namespace().set_default(namespace),
+        false => Object::edit(&mut object).metadata().namespace().remove(),
     }
     Ok(Some((kind, object)))
 }
@@ -237,7 +242,7 @@ fn rehearse(view: &View, request: &pb::PlanRequest, context: api::Context) -> Re
         .collect::<Result<_, _>>()?;
     objects.sort_by_key(|(kind, _)| CONTEXT.iter().position(|id| *id == kind.id).unwrap_or(CONTEXT.len()));
     for (kind, object) in objects {
-        let key = Key::new(kind.id, object.text("metadata.namespace"), object.text("metadata.name"));
+        let key = Key::new(kind.id, Object::of(&object).namespace(), Object::of(&object).name());
         match kind.id {
             id if CONTEXT.contains(&id) && view.get(&key).is_none() => drop(rehearsal.put(kind, object)?),
             registry::POD => rehearsal.add_pod(object)?,
@@ -296,10 +301,11 @@ fn rehearse(view: &View, request: &pb::PlanRequest, context: api::Context) -> Re
     let placement = |key: &Key| {
         let undecided = || {
             let pod = view.get(key).map(|record| record.value()).unwrap_or_default();
-            match pod.text("spec.nodeName") {
-                "" => {
-                    pb::Placement { message: other_scheduler(&pod, &model).unwrap_or_default(), ..Default::default() }
-                }
+            match Pod::of(&pod).spec().node_name() {
+                "" => pb::Placement {
+                    message: other_scheduler(Pod::of(&pod), &model).unwrap_or_default(),
+                    ..Default::default()
+                },
                 node => on_named_node(&mut model, key, node),
             }
         };
