@@ -9,7 +9,8 @@ use front::workers::{Frame, STDIN, STDOUT, WorkerStream};
 use futures::FutureExt;
 use metering::merge::{END, Merge};
 use objects::selector::Selector;
-use objects::{Status, ValueExt, registry};
+use objects::views::{self};
+use objects::{Status, registry};
 use prost::Message;
 use protos::observe::{LogBatch, LogLine, SearchLogsRequest};
 use std::collections::BTreeSet;
@@ -63,10 +64,11 @@ impl Source {
         let batch = match tokio::time::timeout(SILENCE_MAX, stream.from_worker.recv()).await {
             Ok(Some(Frame { channel: STDOUT, data })) => LogBatch::decode(data).map_err(|error| error.to_string())?,
             Ok(Some(frame)) => {
-                return Err(serde_json::from_slice::<objects::Value>(&frame.data)
-                    .unwrap_or_default()
-                    .text("message")
-                    .into());
+                return Err(views::Status::of(
+                    &serde_json::from_slice::<objects::Value>(&frame.data).unwrap_or_default(),
+                )
+                .message()
+                .into());
             }
             _ => return Err("the stream was interrupted".into()),
         };
