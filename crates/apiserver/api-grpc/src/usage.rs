@@ -7,15 +7,16 @@ use front::accounting::NamespaceUsage;
 use metering::History;
 use objects::needs::{Side, amounts};
 use objects::selector::Selector;
-use objects::{Record, Status, Timestamp, ValueExt, registry, resources};
+use objects::views::Container;
+use objects::{Record, Status, Timestamp, registry, resources};
 use protos::observe as pb;
 
 fn of_pod(record: &Record, history: &History, now: Timestamp) -> Option<Vec<pb::ContainerUsage>> {
     let (report, _) = history.latest(record.header.node_name.as_deref()?, now)?;
     let (uid, pod) = (record.header.uid.as_str(), record.value());
     let measured = report.pods.get(uid)?;
-    let of_container = |container: &objects::Value| {
-        let (name, requests) = (container.text("name"), amounts(Side::Requests.of(container)));
+    let of_container = |container: Container| {
+        let (name, requests) = (container.name(), amounts(Side::Requests.of(&container.tree())));
         let used = measured.get(name)?;
         let recommended = report.recommendations.get(uid).and_then(|containers| containers.get(name));
         let requested = |resource: &str| requests.get(resource).copied().unwrap_or(0);
@@ -29,7 +30,7 @@ fn of_pod(record: &Record, history: &History, now: Timestamp) -> Option<Vec<pb::
             observed_seconds: recommended.map_or(0, |one| one.observed_s),
         })
     };
-    Some(resources::containers(&pod).filter_map(of_container).collect())
+    Some(resources::containers(&pod).map(Container::of).filter_map(of_container).collect())
 }
 
 pub(crate) async fn usage(
