@@ -8,7 +8,8 @@ use axum::response::Response;
 use front::Front;
 use front::withdrawal::Withdrawal;
 use http::{HeaderValue, Method};
-use objects::{Key, Status, Value, ValueExt, json, registry};
+use objects::views::{APIService, APIServiceSpec};
+use objects::{Key, Status, Value, json, registry};
 use state::View;
 use std::collections::BTreeMap;
 use std::io;
@@ -22,16 +23,18 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 pub(crate) fn server_of(view: &View, parts: &[&str]) -> Option<Value> {
     let ["apis", group, version, ..] = parts else { return None };
     let object = view.get(&Key::new(registry::API_SERVICE, "", &format!("{version}.{group}")))?.parsed();
-    object.at("spec.service").is_object().then(|| object["spec"].clone())
+    APIService::of(&object).spec().service().is_object().then(|| object["spec"].clone())
 }
 
 /// The discovery entries of the groups that such servers provide.
 pub(crate) fn groups(view: &View) -> Vec<Value> {
     let all = view.list(registry::API_SERVICE, "", None).map(|record| record.parsed());
-    let mut remote: Vec<_> = all.filter(|object| object.at("spec.service").is_object()).collect();
-    remote.sort_by_key(|object| std::cmp::Reverse(object.at("spec.versionPriority").as_i64()));
+    let mut remote: Vec<_> = all.filter(|object| APIService::of(object).spec().service().is_object()).collect();
+    remote.sort_by_key(|object| std::cmp::Reverse(APIService::of(object).spec().version_priority()));
     let mut groups: BTreeMap<&str, Vec<Value>> = BTreeMap::new();
-    for (group, version) in remote.iter().map(|object| (object.text("spec.group"), object.text("spec.version"))) {
+    for (group, version) in
+        remote.iter().map(|object| (APIService::of(object).spec().group(), APIService::of(object).spec().version()))
+    {
         groups
             .entry(group)
             .or_default()
@@ -84,11 +87,11 @@ fn until(withdrawal: Withdrawal, mut server: impl AsyncRead + AsyncWrite + Unpin
 async fn send(
     front: &Front,
     identity: &Identity,
-    spec: &Value,
+    spec: APIServiceSpec<'_>,
     mut raw: RawRequest,
     withdrawal: Withdrawal,
 ) -> io::Result<Response> {
-    let (host, port, trust) = front.extension_server(spec)?;
+    let (host, port, trust) = front.extension_server(&spec.tree())?;
     let headers = raw.headers_mut();
     while let Some(name) = headers.keys().find(|name| name.as_str().starts_with("x-remote-")).cloned() {
         headers.remove(name);
@@ -102,7 +105,7 @@ async fn send(
     for (name, value) in groups.chain([("x-remote-user", identity.user.as_str())]) {
         headers.append(name, HeaderValue::from_str(value).map_err(io::Error::other)?);
     }
-    let stream = front.connect_service(spec.text("service.namespace"), spec.text("service.name"), port).await?;
+    let stream = front.connect_service(spec.service().namespace(), spec.service().name(), port).await?;
     let stream = until(withdrawal, stream);
     let stream =
         tokio_rustls::TlsConnector::from(trust.0).connect(host.try_into().map_err(io::Error::other)?, stream).await?;
@@ -113,7 +116,7 @@ async fn send(
 pub(crate) async fn forward(
     front: &Front,
     (identity, origin): (&Identity, &api::Origin),
-    spec: &Value,
+    spec: APIServiceSpec<'_>,
     raw: RawRequest,
 ) -> Result<Response, Status> {
     let (path, query) =
@@ -135,8 +138,8 @@ pub(crate) async fn forward(
         sent.map_err(|error| {
             Status::unavailable(format!(
                 "the server of the APIService {}.{} is unavailable: {error}",
-                spec.text("version"),
-                spec.text("group")
+                spec.version(),
+                spec.group()
             ))
         })
     };

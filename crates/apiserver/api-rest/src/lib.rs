@@ -35,6 +35,7 @@ use front::listen::Caller;
 use front::{Answer, Front, Weight};
 use futures::StreamExt;
 use http::{HeaderMap, Method, StatusCode, header};
+use objects::views::APIServiceSpec;
 use objects::{Status, Value, ValueExt, json};
 use path::Target;
 use std::sync::Arc;
@@ -135,7 +136,7 @@ impl Rest {
         let parts: Vec<&str> = path.split('/').filter(|part| !part.is_empty()).collect();
         let extension = aggregation::server_of(&self.front.store.view(), &parts);
         if let Some(spec) = extension {
-            return aggregation::forward(&self.front, (&identity, &origin), &spec, request).await;
+            return aggregation::forward(&self.front, (&identity, &origin), APIServiceSpec::of(&spec), request).await;
         }
         if [authn::DISCOVERY_PATH, authn::KEYS_PATH].contains(&path.trim_end_matches('/')) {
             return document(self.front.services.authenticator.document(
