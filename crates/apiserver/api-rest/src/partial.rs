@@ -2,7 +2,8 @@
 
 use api::Reply;
 use api::table::{self, Include};
-use objects::{Value, ValueExt};
+use objects::Value;
+use objects::views::Object;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use std::collections::BTreeMap;
@@ -15,7 +16,7 @@ fn partial(json: &[u8]) -> Value {
 pub(crate) fn metadata_only(reply: Reply) -> Reply {
     match reply {
         Reply::Object { json, created, warnings } => Reply::Value { value: partial(&json), created, warnings },
-        Reply::Value { value, created, warnings } if value.text("kind") != "Status" => {
+        Reply::Value { value, created, warnings } if Object::of(&value).kind() != "Status" => {
             Reply::Value { value: table::carried(&value, Include::Metadata), created, warnings }
         }
         other @ (Reply::List(_) | Reply::Value { .. }) => other,
