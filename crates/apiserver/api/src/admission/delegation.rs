@@ -1,6 +1,7 @@
 //! Some annotations make Balsa act for their writer. The writer must be allowed to do the same directly.
 
 use authz::{Attributes, Identity, Verdict};
+use objects::views::Object;
 use objects::volumes::backup;
 use objects::{Kind, KindId, Status, Value, ValueExt, registry, rollout, sizing};
 use state::View;
@@ -51,7 +52,7 @@ const fn on_pod(annotation: &'static str, verb: &'static str, resource: &'static
 pub(crate) fn check(
     identity: &Identity,
     kind: &Kind,
-    object: &Value,
+    object: Object,
     old: Option<&Value>,
     view: &View,
 ) -> Result<(), Status> {
@@ -64,11 +65,11 @@ pub(crate) fn check(
         if is_exempt {
             continue;
         }
-        let own_name = object.text("metadata.name");
+        let own_name = object.name();
         let needed = Attributes {
             verb: rule.verb,
             resource: rule.resource.into(),
-            namespace: object.text("metadata.namespace"),
+            namespace: object.namespace(),
             name: if rule.target == Target::Named { value } else { own_name },
             ..Attributes::default()
         };

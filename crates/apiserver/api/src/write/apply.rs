@@ -3,6 +3,7 @@
 use crate::accept::{SCALE, accept, accept_own};
 use crate::{Context, Request, Verb, conversion};
 use managed::{Shape, Writer};
+use objects::views::{Object, Workload};
 use objects::{Key, Kind, Status, Value, ValueExt, json, record};
 use state::{Op, View};
 use std::borrow::Cow;
@@ -61,8 +62,9 @@ pub(super) fn applied(
     }
     if request.subresource == "scale" {
         let scale = accept(request, &SCALE, config.into_owned())?.0;
-        config = Cow::Owned(json!({"metadata": scale.at("metadata")}));
-        config.to_mut().set(kind.scale_paths[0], scale.at("spec.replicas").as_i64().unwrap_or(0));
+        let scale = Workload::of(&scale);
+        config = Cow::Owned(json!({"metadata": scale.metadata()}));
+        config.to_mut().set(kind.scale_paths[0], scale.spec().replicas().unwrap_or(0));
     }
     request.served.convert.filter(|_| !live.is_null()).inspect(|(to, _)| to(live.to_mut()));
     let accept = |merged: Value| {
@@ -132,15 +134,17 @@ pub(super) fn track(
 }
 
 /// The same for a controller. Its writes of the status are not recorded.
-pub(super) fn track_controller(kind: &Kind, old: &Value, new: &mut Value) {
-    if !old.at(managed::PATH).is_null() && ["spec", "metadata"].iter().any(|part| old.at(part) != new.at(part)) {
+pub(super) fn track_controller(kind: &Kind, old: Object, new: &mut Value) {
+    if old.metadata().managed_fields().is_set()
+        && ["spec", "metadata"].iter().any(|part| old.member(part) != Object::of(new).member(part))
+    {
         let (shape, api_version) = (
             Shape::built_in(if kind.id.is_custom() {
                 "io.k8s.apimachinery.pkg.apis.meta.v1.PartialObjectMetadata"
             } else {
                 kind.schema
             }),
-            old.text("apiVersion"),
+            old.api_version(),
         );
         Writer {
             manager: "kube-controller-manager",
@@ -151,6 +155,6 @@ pub(super) fn track_controller(kind: &Kind, old: &Value, new: &mut Value) {
             has_status: true,
             creator: None,
         }
-        .update(old, new);
+        .update(&old.tree(), new);
     }
 }

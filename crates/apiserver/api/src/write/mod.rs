@@ -24,6 +24,7 @@ use crate::accept::{accept_own, encoded};
 use crate::hooks::Attempt;
 use crate::outcome::{Pending, Reply, Step};
 use crate::{Context, Patch, Request, Responses, Stop, Verb, admission, conversion};
+use objects::views::Object;
 use objects::{
     FieldError, FieldErrors, Key, Kind, Revision, Served, Status, Value, ValueExt, json, registry, validate,
 };
@@ -155,7 +156,7 @@ pub(crate) fn create(request: &Request, view: &View, context: &mut Context) -> R
     admission::may_read_parameters(&request.identity, kind, &object, view)?;
     warnings.extend(crate::admission::pod_security::review(kind, &object, None, view)?);
     admission::no_escalation(&request.identity, &object, None, kind, view)?;
-    admission::delegation::check(&request.identity, kind, &object, None, view)?;
+    admission::delegation::check(&request.identity, kind, Object::of(&object), None, view)?;
     let key = Key::new(kind.id, &request.namespace, object.text("metadata.name"));
     if view.get(&key).is_some() && !generates_name(request) {
         return Err(Status::already_exists(kind, &key.name).into());

@@ -7,6 +7,7 @@ use crate::hooks::Attempt;
 use crate::outcome::{Pending, Reply, Step};
 use crate::read::{find, scale_of};
 use crate::{Context, Patch, Request, Stop, Verb, admission, conversion};
+use objects::views::Object;
 use objects::{
     FieldError, FieldErrors, Kind, Record, Status, Value, ValueExt, json, patch, record, registry, validate,
 };
@@ -298,7 +299,7 @@ pub(crate) fn update(request: &Request, view: &View, context: &mut Context) -> R
         (kind.strategy.allocate)(&mut object, Some(&old_object), view, context.rng)?;
     }
     admission::no_escalation(&request.identity, &object, Some(&old_object), kind, view)?;
-    admission::delegation::check(&request.identity, kind, &object, Some(&old_object), view)?;
+    admission::delegation::check(&request.identity, kind, Object::of(&object), Some(&old_object), view)?;
     let is_new_generation = !writes_status(request) && is_new_generation(kind, &object, &old_object);
     if is_new_generation {
         object.set("metadata.generation", old.header.generation + 1);
@@ -400,7 +401,7 @@ pub fn change(old: &Record, mut object: Value) -> Option<Op> {
     }
     object.remove_at("metadata.resourceVersion");
     before.remove_at("metadata.resourceVersion");
-    apply::track_controller(kind, &before, &mut object);
+    apply::track_controller(kind, Object::of(&before), &mut object);
     let (key, assumed) = (old.key.clone(), old.header.revision);
     match () {
         () if object == before => None,
