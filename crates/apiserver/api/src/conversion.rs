@@ -5,6 +5,7 @@
 use crate::{Call, Request, Responses, Stop};
 use bytes::Bytes;
 use custom::Definition;
+use objects::views::{Object, ReviewResponse, WebhookConversion};
 use objects::{Kind, Record, Status, Value, ValueExt, json, record};
 use state::View;
 use std::sync::Arc;
@@ -23,25 +24,26 @@ pub fn definition(kind: &Kind, view: &View) -> Result<Option<Arc<Definition>>, S
 
 /// Prunes an object and adds the defaults, by the schema of its own version.
 pub(crate) fn conform(definition: &Definition, object: &mut Value) {
-    if let Some(version) = object.text("apiVersion").rsplit('/').next().and_then(|name| definition.version(name)) {
+    if let Some(version) = Object::of(object).api_version().rsplit('/').next().and_then(|name| definition.version(name))
+    {
         version.schema().prune(object, &mut String::new(), &mut Vec::new());
         version.schema().fill(object);
     }
 }
 
 /// Of the metadata, a webhook may change only labels and annotations.
-fn take_converted(object: &mut Value, converted: &Value, api_version: &str) -> Result<(), String> {
-    if converted.text("apiVersion") != api_version
-        || ["kind", "metadata.name", "metadata.uid"].iter().any(|path| converted.at(path) != object.at(path))
+fn take_converted(object: &mut Value, converted: Object, api_version: &str) -> Result<(), String> {
+    if converted.api_version() != api_version
+        || ["kind", "metadata.name", "metadata.uid"].iter().any(|path| converted.tree().at(path) != object.at(path))
     {
         return Err(format!(
             "a converted object must have the apiVersion {api_version}, and keep its kind, name and UID"
         ));
     }
-    let mut metadata = std::mem::replace(object, converted.clone())["metadata"].take();
+    let mut metadata = std::mem::replace(object, converted.to_value())["metadata"].take();
     ["labels", "annotations"]
         .iter()
-        .for_each(|field| objects::strategy::restore(&mut metadata, converted.at("metadata"), field));
+        .for_each(|field| objects::strategy::restore(&mut metadata, &converted.metadata().tree(), field));
     let problems = objects::schema::schemas().check(objects::schema::OBJECT_META, &metadata).mistyped;
     object["metadata"] = metadata;
     problems.first().map_or(Ok(()), |(path, expected)| Err(format!("metadata.{path} must be of type {expected}")))
@@ -55,22 +57,29 @@ pub(crate) fn convert(
 ) -> Result<(), Stop> {
     let api_version = to.api_version();
     let mut others: Vec<&mut Value> =
-        objects.iter_mut().filter(|object| object.text("apiVersion") != api_version).collect();
+        objects.iter_mut().filter(|object| Object::of(object).api_version() != api_version).collect();
     if definition.webhook.is_null() {
-        others.iter_mut().for_each(|object| object.set("apiVersion", api_version.as_str()));
+        others.iter_mut().for_each(|object| Object::edit(object).api_version().set(api_version.as_str()));
     } else if !others.is_empty() {
-        let version = crate::hooks::review_version(definition.webhook.items("conversionReviewVersions"));
+        let version =
+            crate::hooks::review_version(WebhookConversion::of(&definition.webhook).conversion_review_versions());
         let review = json!({"apiVersion": format!("apiextensions.k8s.io/{version}"), "kind": "ConversionReview", "request": {"desiredAPIVersion": api_version, "objects": others}});
         let failed = |why: &str| Status::internal(format!("conversion webhook for {} failed: {why}", to.resource()));
         let response = responses
-            .get(Call::Webhook { config: definition.webhook.at("clientConfig").clone(), timeout_s: TIMEOUT_S, review })?
+            .get(Call::Webhook {
+                config: WebhookConversion::of(&definition.webhook).client_config().to_value(),
+                timeout_s: TIMEOUT_S,
+                review,
+            })?
             .as_ref()
             .map_err(|why| failed(why))?;
-        let converted = response.items("convertedObjects");
-        if response.text("result.status") != "Success" || converted.len() != others.len() {
-            return Err(
-                failed(response.at("result.message").as_str().unwrap_or("it did not return every object")).into()
-            );
+        let response = ReviewResponse::of(response);
+        let converted = response.converted_objects();
+        if response.result().status() != "Success" || converted.len() != others.len() {
+            return Err(failed(
+                response.result().member("message").as_str().unwrap_or("it did not return every object"),
+            )
+            .into());
         }
         others
             .iter_mut()

@@ -3,6 +3,7 @@
 use super::Attempt;
 use authz::{Attributes, Identity, Verdict};
 use expression::{Budget, Error, Expression, Type, Val};
+use objects::views::{EnvVar, ValidatingAdmissionPolicy, ValidatingAdmissionPolicySpec, Validation};
 use objects::{FieldErrors, Kind, Record, Value, ValueExt, registry};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,10 +27,10 @@ fn sources(object: &Value) -> Vec<(String, &str)> {
     for (base, holder) in webhooks.chain([("spec".into(), object.at("spec"))]) {
         for list in ["matchConditions", "variables", "validations"] {
             for (i, item) in holder.items(list).iter().enumerate() {
-                found.push((format!("{base}.{list}[{i}].expression"), item.text("expression")));
+                found.push((format!("{base}.{list}[{i}].expression"), Validation::of(item).expression()));
                 found.extend(
-                    item.at("messageExpression")
-                        .as_str()
+                    Validation::of(item)
+                        .message_expression()
                         .map(|source| (format!("{base}.{list}[{i}].messageExpression"), source)),
                 );
             }
@@ -42,10 +43,9 @@ fn sources(object: &Value) -> Vec<(String, &str)> {
     found
 }
 
-fn compile(object: &Value, source: &str) -> Result<Expression, String> {
-    let n_declared =
-        if object.at("spec").is_null() { 4 } else { 6 + usize::from(object.at("spec.paramKind").is_object()) };
-    let types: &[&str] = if object.at("spec.mutations").is_null() { &[] } else { &["Object", "JSONPatch"] };
+fn compile(object: ValidatingAdmissionPolicy, source: &str) -> Result<Expression, String> {
+    let n_declared = if !object.spec().is_set() { 4 } else { 6 + usize::from(object.spec().param_kind().is_object()) };
+    let types: &[&str] = if !object.spec().mutations().is_set() { &[] } else { &["Object", "JSONPatch"] };
     Expression::compile(source, &[&VARIABLES[..n_declared], types].concat())
 }
 
@@ -54,7 +54,7 @@ struct VariableNames<'a>(&'a [Value]);
 
 impl expression::Fields for VariableNames<'_> {
     fn type_of(&self, name: &str) -> Option<Type<'_>> {
-        self.0.iter().any(|variable| variable.text("name") == name).then_some(Type::Dyn)
+        self.0.iter().any(|variable| EnvVar::of(variable).name() == name).then_some(Type::Dyn)
     }
 }
 
@@ -80,7 +80,7 @@ pub(crate) fn check_expressions(kind: &Kind, object: &Value, errors: &mut FieldE
             _ => Type::Dyn,
         };
         let names = VariableNames(object.items("spec.variables"));
-        compile(object, source)
+        compile(ValidatingAdmissionPolicy::of(object), source)
             .and_then(|compiled| compiled.check_types(&[("variables", Type::Object(&names))], &expected))
             .err()
             .inspect(|why| errors.invalid(path, &source.into(), &format!("compilation failed: {why}")));
@@ -94,7 +94,7 @@ impl Compiled {
             Compiled {
                 expressions: sources(&object)
                     .into_iter()
-                    .map(|(_, source)| (source.into(), compile(&object, source)))
+                    .map(|(_, source)| (source.into(), compile(ValidatingAdmissionPolicy::of(&object), source)))
                     .collect(),
                 object,
             }
@@ -155,19 +155,19 @@ impl<'a> Scope<'a> {
     }
 
     /// Adds what a policy sees besides the request: the namespace, its parameters and its variables.
-    pub(super) fn enter(&mut self, policy: &Value, parameters: &Value) {
+    pub(super) fn enter(&mut self, policy: ValidatingAdmissionPolicySpec, parameters: &Value) {
         let namespace =
             self.attempt.namespace().map_or(Val::Null, |namespace| expression::from_json(&namespace.parsed()));
         self.variables.truncate(N_REQUEST_VARIABLES);
         self.variables.extend([("namespaceObject", namespace), ("params", expression::from_json(parameters))]);
         let mut defined = expression::map([]);
-        for variable in policy.items("variables") {
+        for variable in policy.variables() {
             self.variables.push(("variables", defined.clone()));
-            let value = self.evaluate(variable.text("expression"));
+            let value = self.evaluate(variable.expression());
             self.variables.pop();
             // A variable that fails is an error only for the expressions that use it.
             if let Ok(value) = value {
-                defined = expression::with_entry(defined, variable.text("name"), value);
+                defined = expression::with_entry(defined, variable.name(), value);
             }
         }
         self.variables.push(("variables", defined));
@@ -185,20 +185,20 @@ impl<'a> Scope<'a> {
         compiled.evaluate(&self.variables, Some(&|check| is_allowed(self.attempt, check)), &mut self.budget)
     }
 
-    pub(super) fn holds(&mut self, item: &Value) -> Result<bool, String> {
-        match self.evaluate(item.text("expression")) {
+    pub(super) fn holds(&mut self, item: Validation) -> Result<bool, String> {
+        match self.evaluate(item.expression()) {
             Ok(Val::Bool(holds)) => Ok(holds),
             other => Err(format!(
                 "expression '{}' resulted in error: {}",
-                item.text("expression"),
+                item.expression(),
                 other.err().map_or("the result is not a bool".into(), |error| error.to_string())
             )),
         }
     }
 
     /// A condition that is false decides, even if another one fails.
-    pub(super) fn meets_conditions(&mut self, holder: &Value) -> Result<bool, String> {
-        let results: Vec<_> = holder.items("matchConditions").iter().map(|condition| self.holds(condition)).collect();
+    pub(super) fn meets_conditions(&mut self, holder: ValidatingAdmissionPolicySpec) -> Result<bool, String> {
+        let results: Vec<_> = holder.match_conditions().iter().map(|condition| self.holds(condition.cast())).collect();
         if results.contains(&Ok(false)) {
             Ok(false)
         } else {

@@ -13,7 +13,10 @@ pub use reach::may_apply;
 
 use crate::{Request, Stop, conversion};
 use objects::selector::{Labels, Selector};
-use objects::{Key, KindId, Served, Value, ValueExt, json, registry};
+use objects::views::{
+    List, MatchResources, MutatingWebhook, MutatingWebhookConfiguration, NamedRuleWithOperations, Object,
+};
+use objects::{Key, KindId, Served, Value, json, registry};
 use state::View;
 
 /// The user under which webhooks and policies see the creations of controllers.
@@ -34,12 +37,12 @@ fn has_any(view: &View, kind: KindId) -> bool {
     view.list(kind, "", None).next().is_some()
 }
 
-pub(crate) fn review_version(accepted: &[Value]) -> &str {
-    accepted.iter().filter_map(Value::as_str).find(|version| ["v1", "v1beta1"].contains(version)).unwrap_or("v1")
+pub(crate) fn review_version<'a>(accepted: List<'a, &'a str>) -> &'a str {
+    accepted.iter().find(|version| ["v1", "v1beta1"].contains(version)).unwrap_or("v1")
 }
 
-fn labels_of(object: &Value) -> Labels {
-    serde::Deserialize::deserialize(object.at("metadata.labels")).unwrap_or_default()
+fn labels_of(object: Object) -> Labels {
+    object.metadata().labels().decode().unwrap_or_default()
 }
 
 /// An absent selector matches everything.
@@ -78,7 +81,10 @@ impl Attempt<'_> {
     pub(crate) fn matches_mutating_webhook(&self, object: &Value) -> bool {
         self.view.list(registry::MUTATING_WEBHOOKS, "", None).any(|configuration| {
             let configuration = configuration.parsed();
-            configuration.items("webhooks").iter().any(|webhook| self.matched(webhook, "rules", object).is_some())
+            MutatingWebhookConfiguration::of(&configuration)
+                .webhooks()
+                .iter()
+                .any(|webhook| self.matched(webhook.cast(), "rules", object).is_some())
         })
     }
 
@@ -97,46 +103,50 @@ impl Attempt<'_> {
         self.validate(object, &mut warnings).map(|()| warnings)
     }
 
-    fn fits(&self, rule: &Value, served: &Served) -> bool {
+    fn fits(&self, rule: NamedRuleWithOperations, served: &Served) -> bool {
         let (request, kind) = (self.request, served.kind);
-        let lists = |field: &str, wanted: &str| rule.items(field).iter().any(|item| item == "*" || item == wanted);
+        fn lists<'a>(names: List<'a, &'a str>, wanted: &str) -> bool {
+            names.contains("*") || names.contains(wanted)
+        }
         let is_resource = |pattern: &str| {
             let (resource, subresource) = pattern.split_once('/').unwrap_or((pattern, ""));
             ["*", kind.plural].contains(&resource) && ["*", &request.subresource].contains(&subresource)
         };
-        lists("operations", self.operation)
-            && lists("apiGroups", served.group)
-            && lists("apiVersions", served.version)
-            && rule.items("resources").iter().filter_map(Value::as_str).any(is_resource)
-            && rule.text("scope") != if kind.namespaced { "Cluster" } else { "Namespaced" }
-            && (rule.items("resourceNames").is_empty()
-                || rule.items("resourceNames").iter().any(|name| name == request.object_name()))
+        lists(rule.operations(), self.operation)
+            && lists(rule.api_groups(), served.group)
+            && lists(rule.api_versions(), served.version)
+            && rule.resources().iter().any(is_resource)
+            && rule.scope() != if kind.namespaced { "Cluster" } else { "Namespaced" }
+            && (rule.resource_names().is_empty()
+                || rule.resource_names().iter().any(|name| name == request.object_name()))
     }
 
     /// The version in which a webhook or policy sees this attempt, if its criteria match. `rules` names their list.
-    fn matched(&self, criteria: &Value, rules: &str, object: &Value) -> Option<Served> {
-        let (own, rules) = (self.request.served, criteria.items(rules));
+    fn matched(&self, criteria: MatchResources, rules: &str, object: &Value) -> Option<Served> {
+        let (own, rules) = (self.request.served, criteria.member(rules).cast::<List<NamedRuleWithOperations>>());
         let others = custom::definition_of(self.view, own.kind).map_or_else(
             || registry::served().filter(|other| other.kind.id == own.kind.id).collect(),
             |definition| definition.served().collect::<Vec<_>>(),
         );
         let forms =
-            || std::iter::once(own).chain(others.iter().copied().filter(|_| criteria.text("matchPolicy") != "Exact"));
+            || std::iter::once(own).chain(others.iter().copied().filter(|_| criteria.match_policy() != "Exact"));
         let served = forms()
             .find(|served| rules.iter().any(|rule| self.fits(rule, served)))
-            .or((rules.is_empty() && criteria.get("clientConfig").is_none()).then_some(own))?;
+            .or((rules.is_empty() && !criteria.cast::<MutatingWebhook>().client_config().is_set()).then_some(own))?;
         let is_excluded =
-            criteria.items("excludeResourceRules").iter().any(|rule| forms().any(|served| self.fits(rule, &served)));
+            criteria.exclude_resource_rules().iter().any(|rule| forms().any(|served| self.fits(rule, &served)));
         let namespace = match own.kind.id {
-            registry::NAMESPACE => Some(labels_of(if object.is_null() { self.old } else { object })),
+            registry::NAMESPACE => {
+                Some(labels_of(if object.is_null() { Object::of(self.old) } else { Object::of(object) }))
+            }
             _ => self.namespace().map(|namespace| namespace.header.labels.clone()),
         };
         let is_selected = [object, self.old]
             .iter()
-            .any(|side| !side.is_null() && selects(criteria.at("objectSelector"), &labels_of(side)));
+            .any(|side| !side.is_null() && selects(&criteria.object_selector().tree(), &labels_of(Object::of(side))));
         (!is_excluded
             && is_selected
-            && namespace.is_none_or(|labels| selects(criteria.at("namespaceSelector"), &labels)))
+            && namespace.is_none_or(|labels| selects(&criteria.namespace_selector().tree(), &labels)))
         .then_some(served)
     }
 
@@ -146,7 +156,7 @@ impl Attempt<'_> {
 
     /// Converts between the form that the write works on and `served`. Scales and options have one form only.
     fn translate(&self, object: &mut Value, served: &Served, is_outgoing: bool) -> Result<(), Stop> {
-        if object.text("kind") != served.kind.kind {
+        if Object::of(object).kind() != served.kind.kind {
             return Ok(());
         }
         served.convert.inspect(|(to, from)| if is_outgoing { to(object) } else { from(object) });
@@ -164,9 +174,10 @@ impl Attempt<'_> {
         let (request, own, mut sides) = (self.request, &self.request.served, [object.clone(), self.old.clone()]);
         sides.iter_mut().try_for_each(|side| self.translate(side, served, true))?;
         let shown = if object.is_null() { &sides[1] } else { &sides[0] };
-        let (group, version) = shown.text("apiVersion").split_once('/').unwrap_or(("", shown.text("apiVersion")));
-        let kind = json!({"group": group, "version": version, "kind": shown.at("kind")});
-        let asked = if shown.text("kind") == own.kind.kind {
+        let (group, version) =
+            Object::of(shown).api_version().split_once('/').unwrap_or(("", Object::of(shown).api_version()));
+        let kind = json!({"group": group, "version": version, "kind": Object::of(shown).kind()});
+        let asked = if Object::of(shown).kind() == own.kind.kind {
             json!({"group": own.group, "version": own.version, "kind": own.kind.kind})
         } else {
             kind.clone()
@@ -178,7 +189,7 @@ impl Attempt<'_> {
             .find(|(operation, _)| *operation == self.operation);
         Ok(json!({
             "kind": kind, "resource": resource(served), "subResource": request.subresource, "requestKind": asked, "requestResource": resource(own), "requestSubResource": request.subresource,
-            "name": if request.name.is_empty() { shown.text("metadata.name") } else { &request.name }, "namespace": request.namespace, "operation": self.operation,
+            "name": if request.name.is_empty() { Object::of(shown).name() } else { &request.name }, "namespace": request.namespace, "operation": self.operation,
             "userInfo": crate::review::user_info(&request.identity), "dryRun": request.options.dry_run,
             "options": options.map(|(_, kind)| json!({"apiVersion": "meta.k8s.io/v1", "kind": kind})), "object": sides[0], "oldObject": sides[1],
         }))

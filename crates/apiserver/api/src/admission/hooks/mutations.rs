@@ -8,6 +8,10 @@ use crate::{Stop, conversion};
 use expression::Budget;
 use managed::Shape;
 use objects::kinds::mutating_policy::{EVALUATED_SINCE, expression_field};
+use objects::views::{
+    FailurePolicy, Mutation, ReviewRequest, ValidatingAdmissionPolicy, ValidatingAdmissionPolicyBinding,
+    ValidatingAdmissionPolicySpec,
+};
 use objects::{Key, Record, Served, Status, Value, ValueExt, registry};
 use state::View;
 use std::sync::Arc;
@@ -40,11 +44,11 @@ impl From<Stop> for Failure {
 fn patch(
     attempt: &Attempt,
     served: &Served,
-    mutation: &Value,
+    mutation: Mutation,
     result: &Value,
     object: &mut Value,
 ) -> Result<(), String> {
-    if mutation.text("patchType") != "JSONPatch" {
+    if mutation.patch_type() != "JSONPatch" {
         if !result.is_object() {
             return Err("the result must be an Object".into());
         }
@@ -80,7 +84,7 @@ fn mutated(
     object: &Value,
 ) -> Result<Value, Failure> {
     let mut changed = object.clone();
-    let change = |object: &mut Value| patch(attempt, served, mutation, result, object);
+    let change = |object: &mut Value| patch(attempt, served, Mutation::of(mutation), result, object);
     let unknown = webhooks::apply_change(attempt, served, &mut changed, change)?.map_err(Failure::Policy)?;
     match unknown.first() {
         Some(path) => Err(Failure::Policy(format!("the mutation sets the unknown field {path:?}"))),
@@ -89,12 +93,12 @@ fn mutated(
 }
 
 impl Bound {
-    fn policy(&self) -> &Value {
-        self.compiled.object.at("spec")
+    fn policy(&self) -> ValidatingAdmissionPolicySpec<'_> {
+        ValidatingAdmissionPolicy::of(&self.compiled.object).spec()
     }
 
     fn ignores_failures(&self) -> bool {
-        self.policy().text("failurePolicy") == "Ignore"
+        self.policy().failure_policy() == FailurePolicy::Ignore
     }
 
     /// Each mutation sees the result of the one before. A failure that is ignored skips only its own mutation.
@@ -106,21 +110,24 @@ impl Bound {
         object: &mut Value,
         budget: &mut Budget,
     ) -> Result<(), Failure> {
-        for (i, mutation) in self.policy().items("mutations").iter().enumerate() {
+        for (i, mutation) in self.policy().mutations().iter().enumerate() {
             let left = budget.0.checked_sub((object.to_string().len() / BYTES_PER_COST) as u64);
             budget.0 = left.ok_or_else(|| Failure::Policy("the cost budget of the request is used up".into()))?;
-            let mut scope = Scope::new(attempt, &self.compiled, &attempt.described(object, served)?);
+            let mut scope =
+                Scope::new(attempt, &self.compiled, &ReviewRequest::of(&attempt.described(object, served)?).tree());
             scope.budget.0 = budget.0;
             scope.enter(self.policy(), parameters);
             let applies = if i == 0 { scope.meets_conditions(self.policy()) } else { Ok(true) };
-            let result = (applies == Ok(true)).then(|| scope.evaluate(mutation.text(expression_field(mutation))));
+            let result =
+                (applies == Ok(true)).then(|| scope.evaluate(mutation.tree().text(expression_field(&mutation.tree()))));
             budget.0 = scope.budget.0;
             let Some(result) = result else { return applies.map(drop).map_err(Failure::Policy) };
             let result = result
                 .map_err(|error| error.to_string())
                 .and_then(|result| expression::to_json(&result).ok_or_else(|| "the result is not JSON".into()));
-            let changed =
-                result.map_err(Failure::Policy).and_then(|result| mutated(attempt, served, mutation, &result, object));
+            let changed = result
+                .map_err(Failure::Policy)
+                .and_then(|result| mutated(attempt, served, &mutation.tree(), &result, object));
             match changed {
                 Ok(changed) => *object = changed,
                 Err(Failure::Policy(_)) if self.ignores_failures() => {}
@@ -131,14 +138,24 @@ impl Bound {
     }
 
     fn mutate(&self, attempt: &Attempt, object: &mut Value, budget: &mut Budget) -> Result<(), Stop> {
-        let (binding, constraints) = (self.binding.parsed(), self.policy().at("matchConstraints"));
-        let is_bound = !constraints.items("resourceRules").is_empty()
-            && attempt.matched(binding.at("spec.matchResources"), "resourceRules", object).is_some();
+        let (binding, constraints) = (self.binding.parsed(), self.policy().match_constraints());
+        let is_bound = !constraints.resource_rules().is_empty()
+            && attempt
+                .matched(
+                    ValidatingAdmissionPolicyBinding::of(&binding).spec().match_resources(),
+                    "resourceRules",
+                    object,
+                )
+                .is_some();
         let (true, Some(served)) = (is_bound, attempt.matched(constraints, "resourceRules", object)) else {
             return Ok(());
         };
-        let parameters =
-            policies::parameters(attempt, self.policy(), binding.at("spec.paramRef")).map_err(Failure::Policy);
+        let parameters = policies::parameters(
+            attempt,
+            self.policy(),
+            ValidatingAdmissionPolicyBinding::of(&binding).spec().param_ref(),
+        )
+        .map_err(Failure::Policy);
         let outcome = parameters.and_then(|all| {
             all.iter().try_for_each(|parameters| self.mutate_with(attempt, &served, parameters, object, budget))
         });
@@ -147,7 +164,8 @@ impl Bound {
             Err(Failure::Stop(stop)) => return Err(stop),
             Err(Failure::Policy(_)) if self.ignores_failures() => {}
             Err(Failure::Policy(why)) => {
-                let (policy, binding) = (binding.text("spec.policyName"), &self.binding.key.name);
+                let (policy, binding) =
+                    (ValidatingAdmissionPolicyBinding::of(&binding).spec().policy_name(), &self.binding.key.name);
                 let why = format!("policy '{policy}' with binding '{binding}' denied request: {why}");
                 let mut status = Status::forbidden(served.kind, attempt.request.object_name(), &why);
                 // kubectl prints only the causes of an invalid object.
@@ -167,11 +185,15 @@ pub(super) fn mutate<'a>(
     let (mut budget, mut repeatable) = (Budget::default(), Vec::new());
     let applies = are_configured(attempt.view) && ["CREATE", "UPDATE"].contains(&attempt.operation);
     for binding in attempt.view.list(registry::MUTATING_POLICY_BINDING, "", None).take_while(|_| applies) {
-        let key = Key::new(registry::MUTATING_POLICY, "", binding.parsed().text("spec.policyName"));
+        let key = Key::new(
+            registry::MUTATING_POLICY,
+            "",
+            ValidatingAdmissionPolicyBinding::of(&binding.parsed()).spec().policy_name(),
+        );
         let Some(policy) = attempt.view.get(&key) else { continue };
         let bound = Bound { binding: binding.clone(), compiled: Compiled::of(policy) };
         bound.mutate(attempt, object, &mut budget)?;
-        if bound.policy().text("reinvocationPolicy") == "IfNeeded" {
+        if bound.policy().reinvocation_policy() == "IfNeeded" {
             repeatable.push((bound, object.clone()));
         }
     }

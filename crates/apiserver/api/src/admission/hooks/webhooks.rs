@@ -6,6 +6,7 @@ use crate::{Call, Stop};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use objects::budget::Exhausted;
 use objects::json::ParseError;
+use objects::views::{MutatingWebhook, MutatingWebhookConfiguration, Object, ReviewResponse};
 use objects::{KindId, Served, Status, Value, ValueExt, json, registry};
 use std::sync::Arc;
 
@@ -16,18 +17,18 @@ fn configurations(attempt: &Attempt, kind: KindId) -> Vec<Arc<Compiled>> {
     attempt.view.list(kind, "", None).map(|record| Compiled::of(record)).collect()
 }
 
-fn each(configurations: &[Arc<Compiled>]) -> impl Iterator<Item = (&Compiled, &Value)> {
-    configurations
-        .iter()
-        .flat_map(|compiled| compiled.object.items("webhooks").iter().map(move |webhook| (&**compiled, webhook)))
+fn each(configurations: &[Arc<Compiled>]) -> impl Iterator<Item = (&Compiled, MutatingWebhook<'_>)> {
+    configurations.iter().flat_map(|compiled| {
+        MutatingWebhookConfiguration::of(&compiled.object).webhooks().iter().map(move |webhook| (&**compiled, webhook))
+    })
 }
 
-fn failure(webhook: &Value, why: &str) -> Result<(), Status> {
-    match webhook.text("failurePolicy") {
+fn failure(webhook: MutatingWebhook, why: &str) -> Result<(), Status> {
+    match webhook.failure_policy().as_str() {
         "Ignore" => Ok(()),
         _ => Err(Status::internal(format!(
             "Internal error occurred: failed calling webhook {:?}: {why}",
-            webhook.text("name")
+            webhook.name()
         ))),
     }
 }
@@ -35,25 +36,25 @@ fn failure(webhook: &Value, why: &str) -> Result<(), Status> {
 /// The call to a webhook, if it applies to this attempt.
 fn call(
     attempt: &Attempt,
-    (compiled, webhook): (&Compiled, &Value),
+    (compiled, webhook): (&Compiled, MutatingWebhook),
     object: &Value,
 ) -> Result<Option<(Served, Call)>, Stop> {
-    let Some(served) = attempt.matched(webhook, "rules", object) else { return Ok(None) };
+    let Some(served) = attempt.matched(webhook.cast(), "rules", object) else { return Ok(None) };
     let described = attempt.described(object, &served)?;
-    let applies = if webhook.items("matchConditions").is_empty() {
+    let applies = if webhook.match_conditions().is_empty() {
         Ok(true)
     } else {
-        Scope::new(attempt, compiled, &described).meets_conditions(webhook)
+        Scope::new(attempt, compiled, &described).meets_conditions(webhook.cast())
     };
     if !applies.or_else(|why| failure(webhook, &why).map(|()| false))? {
         return Ok(None);
     }
-    let review = json!({"apiVersion": format!("admission.k8s.io/{}", super::review_version(webhook.items("admissionReviewVersions"))), "kind": "AdmissionReview", "request": described});
+    let review = json!({"apiVersion": format!("admission.k8s.io/{}", super::review_version(webhook.admission_review_versions())), "kind": "AdmissionReview", "request": described});
     Ok(Some((
         served,
         Call::Webhook {
-            config: webhook.at("clientConfig").clone(),
-            timeout_s: webhook.at("timeoutSeconds").as_u64().unwrap_or(10),
+            config: webhook.client_config().to_value(),
+            timeout_s: webhook.timeout_seconds().and_then(|n| u64::try_from(n).ok()).unwrap_or(10),
             review,
         },
     )))
@@ -61,7 +62,7 @@ fn call(
 
 /// The response if it allows the request; `None` for a failure that is ignored.
 fn allowing<'a>(
-    webhook: &Value,
+    webhook: MutatingWebhook,
     response: &'a Result<Value, String>,
     warnings: &mut Vec<String>,
 ) -> Result<Option<&'a Value>, Status> {
@@ -70,17 +71,21 @@ fn allowing<'a>(
         Err(why) => return failure(webhook, why).map(|()| None),
     };
     warnings.extend(
-        response
-            .items("warnings")
+        ReviewResponse::of(response)
+            .warnings()
             .iter()
-            .filter_map(Value::as_str)
             .take(WARNINGS_MAX)
             .map(|text| text.chars().take(WARNING_CHARS_MAX).collect()),
     );
-    if response.at("allowed") == true {
+    if ReviewResponse::of(response).allowed() {
         return Ok(Some(response));
     }
-    let code = response.at("status.code").as_u64().filter(|code| (400..600).contains(code)).unwrap_or(400) as u16;
+    let code = ReviewResponse::of(response)
+        .status()
+        .code()
+        .and_then(|n| u64::try_from(n).ok())
+        .filter(|code| (400..600).contains(code))
+        .unwrap_or(400) as u16;
     let reason = [(403, "Forbidden"), (409, "Conflict"), (422, "Invalid"), (500, "InternalError")]
         .into_iter()
         .find(|(known, _)| *known == code)
@@ -89,24 +94,25 @@ fn allowing<'a>(
         .iter()
         .find_map(|path| response.at(path).as_str())
         .map_or(" without explanation".into(), |why| format!(": {why}"));
-    Err(Status::new(code, reason, format!("admission webhook {:?} denied the request{why}", webhook.text("name"))))
+    Err(Status::new(code, reason, format!("admission webhook {:?} denied the request{why}", webhook.name())))
 }
 
 fn invoke(
     attempt: &Attempt,
-    (compiled, webhook): (&Compiled, &Value),
+    (compiled, webhook): (&Compiled, MutatingWebhook),
     object: &mut Value,
     warnings: &mut Vec<String>,
 ) -> Result<(), Stop> {
     let Some((served, call)) = call(attempt, (compiled, webhook), object)? else { return Ok(()) };
     let response = allowing(webhook, attempt.request.responses.get(call)?, warnings)?;
-    let Some(patch) =
-        response.map(|response| response.text("patch")).filter(|patch| !patch.is_empty() && !object.is_null())
+    let Some(patch) = response
+        .map(|response| ReviewResponse::of(response).patch().unwrap_or_default())
+        .filter(|patch| !patch.is_empty() && !object.is_null())
     else {
         return Ok(());
     };
     let invalid = |why: String| {
-        Status::internal(format!("admission webhook {:?} returned an invalid patch: {why}", webhook.text("name")))
+        Status::internal(format!("admission webhook {:?} returned an invalid patch: {why}", webhook.name()))
     };
     let json = BASE64_STANDARD.decode(patch).unwrap_or_default();
     let patch = match objects::json::parse_noting_duplicates(&json) {
@@ -132,7 +138,10 @@ pub(super) fn apply_change(
     change: impl FnOnce(&mut Value) -> Result<(), String>,
 ) -> Result<Result<Vec<String>, String>, Stop> {
     attempt.translate(object, served, true)?;
-    let identity = |object: &Value| ["apiVersion", "kind", "metadata.namespace"].map(|path| object.at(path).clone());
+    let identity = |object: &Value| {
+        let object = Object::of(object);
+        [object.api_version(), object.kind(), object.namespace()].map(String::from)
+    };
     let before = identity(object);
     if let Err(why) = change(object) {
         return Ok(Err(why));
@@ -141,14 +150,14 @@ pub(super) fn apply_change(
         return Ok(Err("it changes the kind or the namespace".into()));
     }
     let mut unknown = Vec::new();
-    if object.text("kind") == served.kind.kind {
+    if Object::of(object).kind() == served.kind.kind {
         match crate::accept::mutated(served, attempt.view, object.take()) {
             Ok(accepted) => (*object, unknown) = accepted,
             Err(status) => return Ok(Err(status.message)),
         }
     }
     attempt.translate(object, served, false)?;
-    if object.text("kind") == served.kind.kind && attempt.request.subresource != "status" {
+    if Object::of(object).kind() == served.kind.kind && attempt.request.subresource != "status" {
         (served.kind.default)(object);
     }
     Ok(Ok(unknown))
@@ -158,7 +167,7 @@ pub(super) fn mutate(attempt: &Attempt, object: &mut Value, warnings: &mut Vec<S
     let (configurations, mut repeatable) = (configurations(attempt, registry::MUTATING_WEBHOOKS), Vec::new());
     for webhook in each(&configurations) {
         invoke(attempt, webhook, object, warnings)?;
-        repeatable.extend((webhook.1.text("reinvocationPolicy") == "IfNeeded").then(|| (webhook, object.clone())));
+        repeatable.extend((webhook.1.reinvocation_policy() == "IfNeeded").then(|| (webhook, object.clone())));
     }
     for (webhook, as_it_left_it) in repeatable {
         if as_it_left_it != *object {
