@@ -3,7 +3,7 @@
 
 use crate::request::too_many;
 use objects::budget::{Budget, Exhausted};
-use objects::views::Pod;
+use objects::views::{Pod, PodAffinityTerm};
 use objects::{Status, Value, ValueExt, json};
 
 const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
@@ -14,7 +14,7 @@ pub(super) fn merge(pod: &mut Value) -> Result<(), Status> {
     if !spec.affinity().is_set() && spec.topology_spread_constraints().is_empty() {
         return Ok(());
     }
-    let (labels, mut budget) = (pod.at("metadata.labels").clone(), Budget::default());
+    let (labels, mut budget) = (Pod::of(pod).metadata().labels().to_value(), Budget::default());
     // Each list, and the pointer from one of its items to the term.
     let mut lists = vec![("/spec/topologySpreadConstraints".to_string(), "")];
     for family in ["podAffinity", "podAntiAffinity"] {
@@ -43,9 +43,9 @@ fn merge_term(term: &mut Value, labels: &Value, budget: &mut Budget) -> Result<(
         }
     }
     if !added.is_empty() {
-        let mut expressions = term.items("labelSelector.matchExpressions").to_vec();
+        let mut expressions = PodAffinityTerm::of(term).label_selector().match_expressions().to_vec();
         expressions.append(&mut added);
-        term.set("labelSelector.matchExpressions", expressions);
+        PodAffinityTerm::edit(term).label_selector().match_expressions().set(expressions);
     }
     Ok(())
 }
