@@ -2,6 +2,7 @@
 //!
 //! Such a master would start a pod without its block device, or provision an empty volume instead of restoring one.
 
+use objects::views::{Container, PersistentVolumeClaim, PodSpec, StatefulSet};
 use objects::volumes::{SIZED_DRIVER, backup};
 use objects::{Kind, Status, Value, ValueExt, registry};
 use state::View;
@@ -33,8 +34,8 @@ fn fields(kind: &Kind, object: &Value) -> Vec<String> {
         }
         registry::STORAGE_CLASS => sized_driver(object, "provisioner", &mut found),
         _ => {
-            for template in object.items("spec.volumeClaimTemplates") {
-                of_claim(template, &mut found);
+            for template in StatefulSet::of(object).spec().volume_claim_templates() {
+                of_claim(&template.tree(), &mut found);
             }
             for path in POD_SPECS {
                 of_pod_spec(object.at(path), &mut found);
@@ -46,12 +47,12 @@ fn fields(kind: &Kind, object: &Value) -> Vec<String> {
 
 fn of_pod_spec(spec: &Value, found: &mut Vec<String>) {
     for list in CONTAINER_LISTS {
-        if spec.items(list).iter().any(|container| !container.items("volumeDevices").is_empty()) {
+        if spec.items(list).iter().any(|container| !Container::of(container).volume_devices().is_empty()) {
             found.push(format!("{list}[].volumeDevices"));
         }
     }
-    for volume in spec.items("volumes") {
-        of_claim(volume.at("ephemeral.volumeClaimTemplate"), found);
+    for volume in PodSpec::of(spec).volumes() {
+        of_claim(&volume.ephemeral().volume_claim_template().tree(), found);
     }
 }
 
@@ -65,7 +66,7 @@ fn of_claim(claim: &Value, found: &mut Vec<String>) {
 }
 
 fn attributes_class(object: &Value, found: &mut Vec<String>) {
-    if !object.text("spec.volumeAttributesClassName").is_empty() {
+    if !PersistentVolumeClaim::of(object).spec().volume_attributes_class_name().unwrap_or_default().is_empty() {
         found.push("spec.volumeAttributesClassName".into());
     }
 }
