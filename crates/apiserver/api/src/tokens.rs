@@ -8,6 +8,7 @@ use crate::{Call, Context, Reply, Request, Step, Stop};
 use authz::Identity;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use objects::token::{self, VOLUME_PREFIX};
+use objects::views::{AuthenticationTokenRequest, BoundObjectReference, Pod, Secret, ServiceAccount};
 use objects::{FieldErrors, Key, KindId, Record, Status, Timestamp, Value, ValueExt, json, registry};
 use state::View;
 
@@ -27,7 +28,7 @@ const TOKEN_REQUEST: Expected = Expected {
 /// A value of the signing Secret.
 pub fn setting(view: &View, name: &str) -> Option<String> {
     String::from_utf8(
-        BASE64_STANDARD.decode(view.get(&token::signing_secret())?.parsed().at("data").get(name)?.as_str()?).ok()?,
+        BASE64_STANDARD.decode(Secret::of(&view.get(&token::signing_secret())?.parsed()).data().get(name)?).ok()?,
     )
     .ok()
 }
@@ -105,19 +106,19 @@ pub fn review(view: &View, claims: &Value, audiences: &[String], now: Timestamp)
     Ok(json!({"authenticated": true, "user": user, "audiences": shared}))
 }
 
-fn bound_object<'a>(request: &Request, reference: &Value, view: &'a View) -> Result<&'a Record, Status> {
-    let (name, kinds) = (reference.text("name"), BOUND.map(|(_, kind)| registry::must(kind)));
+fn bound_object<'a>(request: &Request, reference: BoundObjectReference, view: &'a View) -> Result<&'a Record, Status> {
+    let (name, kinds) = (reference.name(), BOUND.map(|(_, kind)| registry::must(kind)));
     let unknown =
         || Status::bad_request("a token can be bound to a Pod, a Secret or a Node").at("spec.boundObjectRef.kind");
-    let kind = kinds.into_iter().find(|kind| kind.kind == reference.text("kind")).ok_or_else(unknown)?;
+    let kind = kinds.into_iter().find(|kind| kind.kind == reference.kind()).ok_or_else(unknown)?;
     let record = view
         .get(&Key::new(kind.id, if kind.namespaced { &request.namespace } else { "" }, name))
         .ok_or_else(|| Status::not_found(kind, name))?;
-    if kind.id == registry::POD && record.value().text("spec.serviceAccountName") != request.name {
+    if kind.id == registry::POD && record.view::<Pod>().spec().service_account_name() != request.name {
         return Err(Status::bad_request(format!("pod {name:?} runs with another service account"))
             .at("spec.boundObjectRef.name"));
     }
-    match reference.text("uid") {
+    match reference.uid() {
         uid if uid.is_empty() || uid == record.header.uid => Ok(record),
         uid => Err(Status::conflict(
             kind,
@@ -131,8 +132,8 @@ fn bound_object<'a>(request: &Request, reference: &Value, view: &'a View) -> Res
 pub(crate) fn issue(request: &Request, view: &View, context: &mut Context) -> Result<Step, Stop> {
     let (mut asked, mut warnings) = accept(request, &TOKEN_REQUEST, request.body.value.clone())?;
     let (account, mut errors) = (crate::read::find(request, view)?, FieldErrors::default());
-    asked.default_to("spec.expirationSeconds", token::DEFAULT_S);
-    token::validate_lifetime(asked.at("spec"), "spec", &mut errors);
+    AuthenticationTokenRequest::edit(&mut asked).spec().expiration_seconds().set_default(token::DEFAULT_S);
+    token::validate_lifetime(&AuthenticationTokenRequest::of(&asked).spec().tree(), "spec", &mut errors);
     if !errors.is_empty() {
         return Err(Status::invalid(
             &objects::Kind { kind: TOKEN_REQUEST.kind, group: TOKEN_REQUEST.group, ..registry::CUSTOM },
@@ -144,11 +145,21 @@ pub(crate) fn issue(request: &Request, view: &View, context: &mut Context) -> Re
     asked["metadata"] =
         json!({"name": request.name, "namespace": request.namespace, "creationTimestamp": context.now.rfc3339()});
     warnings.extend(Attempt { request, view, operation: "CREATE", old: &Value::Null }.check(&asked)?);
-    let bound =
-        asked.at("spec").get("boundObjectRef").map(|reference| bound_object(request, reference, view)).transpose()?;
-    let seconds = asked.at("spec.expirationSeconds").as_i64().unwrap_or(0);
-    let claims = claims(view, account, bound, asked.items("spec.audiences"), Some((context.now, seconds)));
-    asked.set("spec.audiences", claims["aud"].clone());
+    let bound = AuthenticationTokenRequest::of(&asked)
+        .spec()
+        .bound_object_ref()
+        .present()
+        .map(|reference| bound_object(request, reference, view))
+        .transpose()?;
+    let seconds = AuthenticationTokenRequest::of(&asked).spec().expiration_seconds().unwrap_or(0);
+    let claims = claims(
+        view,
+        account,
+        bound,
+        &AuthenticationTokenRequest::of(&asked).spec().audiences().to_vec(),
+        Some((context.now, seconds)),
+    );
+    AuthenticationTokenRequest::edit(&mut asked).spec().audiences().set(claims["aud"].clone());
     let signed = if request.options.dry_run {
         "".into()
     } else {
@@ -159,11 +170,11 @@ pub(crate) fn issue(request: &Request, view: &View, context: &mut Context) -> Re
 }
 
 /// Mounts a token, the CA and the namespace into every container of a new pod, unless the pod or its account opts out.
-pub(crate) fn mount(pod: &mut Value, account: &Value, view: &View, rng: &mut stdx::Rng) {
-    let is_wanted = pod
-        .at("spec.automountServiceAccountToken")
-        .as_bool()
-        .or(account.at("automountServiceAccountToken").as_bool())
+pub(crate) fn mount(pod: &mut Value, account: ServiceAccount, view: &View, rng: &mut stdx::Rng) {
+    let is_wanted = Pod::of(pod)
+        .spec()
+        .automount_service_account_token()
+        .or(account.automount_service_account_token())
         .unwrap_or(true);
     if !is_wanted || view.get(&token::signing_secret()).is_none() {
         return;

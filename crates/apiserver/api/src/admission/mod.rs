@@ -9,7 +9,7 @@ pub mod quota;
 
 use authz::{Attributes, Identity, Verdict};
 use objects::resources::sizes;
-use objects::views::{Pod, PriorityClass};
+use objects::views::{Pod, PriorityClass, ServiceAccount};
 use objects::{Key, Kind, Status, Value, ValueExt, json, registry};
 use state::View;
 
@@ -49,7 +49,7 @@ pub(crate) fn complete(kind: &Kind, object: &mut Value, view: &View, rng: &mut s
 pub(crate) fn admit(kind: &Kind, object: &mut Value, view: &View, rng: &mut stdx::Rng) -> Result<(), Status> {
     match kind.id {
         registry::POD => {
-            crate::admission::pod_security::enforce(object, view)?;
+            crate::admission::pod_security::enforce(Pod::of(object), view)?;
             admit_exclusive_claims(object, view)?;
             admit_features(object, view)?;
             label_keys::merge(object)
@@ -341,7 +341,7 @@ fn complete_pod(pod: &mut Value, view: &View, rng: &mut stdx::Rng) -> Result<(),
     if pod.items("spec.imagePullSecrets").is_empty() && !account.items("imagePullSecrets").is_empty() {
         pod.set("spec.imagePullSecrets", account.at("imagePullSecrets").clone());
     }
-    crate::tokens::mount(pod, &account, view, rng);
+    crate::tokens::mount(pod, ServiceAccount::of(&account), view, rng);
     admit_priority(pod, view)?;
     admit_runtime_class(pod, view)?;
     for key in ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"] {

@@ -4,6 +4,7 @@
 
 mod standards;
 
+use objects::views::{Object, Pod};
 use objects::{FieldErrors, Key, Kind, Status, Value, ValueExt, json, registry};
 use standards::{Level, violations};
 use state::View;
@@ -22,44 +23,45 @@ fn label<'a>(namespace: &'a Value, name: &str) -> Option<&'a str> {
 fn problems(pod: &Value, namespace: &Value, mode: &str) -> Option<String> {
     // An invalid label that an earlier version stored counts as the strictest level.
     let name = label(namespace, mode)?;
-    let found = violations(pod, Level::parse(name).unwrap_or(Level::Restricted));
+    let found = violations(Pod::of(pod), Level::parse(name).unwrap_or(Level::Restricted));
     let version = label(namespace, &format!("{mode}-version")).unwrap_or("latest");
     (!found.is_empty()).then(|| format!("\"{name}:{version}\": {}", found.join(", ")))
 }
 
-fn namespace_of(object: &Value, view: &View) -> std::sync::Arc<Value> {
-    let key = Key::new(registry::NAMESPACE, "", object.text("metadata.namespace"));
+fn namespace_of(object: Object, view: &View) -> std::sync::Arc<Value> {
+    let key = Key::new(registry::NAMESPACE, "", object.namespace());
     view.get(&key).map(|record| record.parsed()).unwrap_or_default()
 }
 
 /// The annotations of a pod that select an AppArmor profile.
-fn profiles(pod: &Value) -> impl Iterator<Item = (&String, &Value)> {
-    let annotations = pod.at("metadata.annotations").as_object().into_iter().flatten();
+fn profiles(pod: Pod<'_>) -> impl Iterator<Item = (&str, &str)> {
+    let annotations = pod.metadata().annotations().iter();
     annotations.filter(|(key, _)| key.starts_with("container.apparmor.security.beta.kubernetes.io/"))
 }
 
-pub(crate) fn enforce(pod: &Value, view: &View) -> Result<(), Status> {
-    let Some(problems) = problems(pod, &namespace_of(pod, view), "enforce") else { return Ok(()) };
+pub(crate) fn enforce(pod: Pod, view: &View) -> Result<(), Status> {
+    let Some(problems) = problems(&pod.tree(), &namespace_of(*pod, view), "enforce") else { return Ok(()) };
     let why = format!("violates PodSecurity {problems}");
-    Err(Status::forbidden(registry::must(registry::POD), pod.text("metadata.name"), &why))
+    Err(Status::forbidden(registry::must(registry::POD), pod.name(), &why))
 }
 
 /// Checks a user's write, and returns its warnings. A new pod has passed `enforce` already.
 pub(crate) fn review(kind: &Kind, object: &Value, old: Option<&Value>, view: &View) -> Result<Vec<String>, Status> {
     if kind.id == registry::NAMESPACE {
-        return review_namespace(kind, object, old.unwrap_or(&Value::Null), view);
+        return review_namespace(kind, Object::of(object), old.unwrap_or(&Value::Null), view);
     }
     let pod = if kind.id == registry::POD { object } else { object.at(kind.template) };
     let is_unchanged = |old: &Value| match kind.id {
         registry::POD => {
             let lists = ["spec.containers", "spec.initContainers", "spec.ephemeralContainers"];
             if lists.iter().all(|list| old.at(list) == object.at(list)) {
-                return profiles(old).eq(profiles(object));
+                return profiles(Pod::of(old)).eq(profiles(Pod::of(object)));
             }
             // A resize does not change the privileges of a pod.
             let mut resized = old.clone();
             objects::resources::set_sizes(&mut resized, &objects::resources::sizes(object));
-            lists.iter().all(|list| resized.at(list) == object.at(list)) && profiles(old).eq(profiles(object))
+            lists.iter().all(|list| resized.at(list) == object.at(list))
+                && profiles(Pod::of(old)).eq(profiles(Pod::of(object)))
         }
         _ => old.at(kind.template) == pod,
     };
@@ -67,18 +69,18 @@ pub(crate) fn review(kind: &Kind, object: &Value, old: Option<&Value>, view: &Vi
         return Ok(Vec::new());
     }
     if kind.id == registry::POD && old.is_some() {
-        enforce(pod, view)?;
+        enforce(Pod::of(pod), view)?;
     }
-    let namespace = namespace_of(object, view);
+    let namespace = namespace_of(Object::of(object), view);
     let found = problems(pod, &namespace, "enforce").or_else(|| problems(pod, &namespace, "warn"));
     Ok(Vec::from_iter(found.map(|problems| format!("would violate PodSecurity {problems}"))))
 }
 
-fn review_namespace(kind: &Kind, namespace: &Value, old: &Value, view: &View) -> Result<Vec<String>, Status> {
+fn review_namespace(kind: &Kind, namespace: Object, old: &Value, view: &View) -> Result<Vec<String>, Status> {
     let (mut errors, mut warnings) = (FieldErrors::default(), Vec::new());
-    let name = namespace.text("metadata.name");
-    for (key, value) in namespace.at("metadata.labels").as_object().into_iter().flatten() {
-        let text = value.as_str().unwrap_or("");
+    let name = namespace.name();
+    for (key, value) in namespace.metadata().labels().iter() {
+        let text = value;
         let Some(setting) = key.strip_prefix(PREFIX).filter(|_| old.label(key) != Some(text)) else { continue };
         let is_version = text == "latest" || text.strip_prefix("v1.").is_some_and(|minor| minor.parse::<u8>().is_ok());
         let mut invalid = |why: &str| errors.invalid(format!("metadata.labels[{key}]"), &json!(text), why);
@@ -90,7 +92,7 @@ fn review_namespace(kind: &Kind, namespace: &Value, old: &Value, view: &View) ->
             None if setting == "audit" => warnings.push(format!("{key}: has no effect, because there is no audit log")),
             None if setting == "enforce" => {
                 let pods = view.list(registry::POD, name, None).take(CHECKED_MAX);
-                let told = pods.filter_map(|pod| Some((pod, problems(&pod.value(), namespace, "enforce")?)));
+                let told = pods.filter_map(|pod| Some((pod, problems(&pod.value(), &namespace.tree(), "enforce")?)));
                 warnings.extend(told.take(NAMED_MAX).map(|(pod, problems)| {
                     format!("the existing pod {} violates PodSecurity {problems}", pod.key.name)
                 }));

@@ -2,6 +2,7 @@
 //!
 //! Rules: kubernetes.io/docs/concepts/security/pod-security-standards.
 
+use objects::views::{Container, Pod, PodSpec, SecurityContext, Sysctl};
 use objects::{Value, ValueExt};
 
 #[derive(Clone, Copy, PartialEq, PartialOrd)]
@@ -80,27 +81,28 @@ impl Checks<'_> {
     fn containers(&mut self, control: &str, remedy: &str, violates: impl Fn(&Value) -> bool) {
         let all =
             ["initContainers", "containers", "ephemeralContainers"].into_iter().flat_map(|list| self.spec.items(list));
-        let names: Vec<String> = all.filter(|one| violates(one)).map(|one| format!("{:?}", one.text("name"))).collect();
+        let names: Vec<String> =
+            all.filter(|one| violates(one)).map(|one| format!("{:?}", Container::of(one).name())).collect();
         let noun = if names.len() == 1 { "container" } else { "containers" };
         self.found.extend((!names.is_empty()).then(|| format!("{control} ({noun} {} {remedy})", names.join(", "))));
     }
 
     /// A control on the security context of the pod and of each container.
     fn contexts(&mut self, control: &str, remedy: &str, violates: impl Fn(&Value) -> bool) {
-        self.pod(violates(self.spec.at("securityContext")), control, remedy);
-        self.containers(control, remedy, |one| violates(one.at("securityContext")));
+        self.pod(violates(&PodSpec::of(self.spec).security_context().tree()), control, remedy);
+        self.containers(control, remedy, |one| violates(&Container::of(one).security_context().tree()));
     }
 }
 
-fn adds_other_than(container: &Value, allowed: &[&str]) -> bool {
-    container.items("securityContext.capabilities.add").iter().any(|name| !allowed.iter().any(|one| name == one))
+fn adds_other_than(container: Container, allowed: &[&str]) -> bool {
+    container.security_context().capabilities().add().iter().any(|name| !allowed.contains(&name))
 }
 
 /// What a pod or a pod template violates, each with its remedy.
-pub(super) fn violations(pod: &Value, level: Level) -> Vec<String> {
-    let mut checks = Checks { spec: pod.at("spec"), found: Vec::new() };
+pub(super) fn violations(pod: Pod, level: Level) -> Vec<String> {
+    let mut checks = Checks { spec: &pod.spec().tree(), found: Vec::new() };
     if level >= Level::Baseline {
-        baseline(&mut checks, pod.at("metadata.annotations"));
+        baseline(&mut checks, &pod.metadata().annotations().tree());
     }
     if level >= Level::Restricted {
         restricted(&mut checks);
@@ -113,11 +115,11 @@ fn baseline(checks: &mut Checks, annotations: &Value) {
     for field in ["hostNetwork", "hostPID", "hostIPC"] {
         checks.pod(spec.at(field) == true, "host namespaces", &format!("must not set {field}=true"));
     }
-    let has_host_path = spec.items("volumes").iter().any(|volume| !volume.at("hostPath").is_null());
+    let has_host_path = PodSpec::of(spec).volumes().iter().any(|volume| volume.host_path().is_set());
     checks.pod(has_host_path, "hostPath volumes", "must not use hostPath volumes");
-    let is_unsafe = |sysctl: &Value| !SAFE_SYSCTLS.contains(&sysctl.text("name"));
+    let is_unsafe = |sysctl: Sysctl| !SAFE_SYSCTLS.contains(&sysctl.name());
     checks.pod(
-        spec.items("securityContext.sysctls").iter().any(is_unsafe),
+        PodSpec::of(spec).security_context().sysctls().iter().any(is_unsafe),
         "forbidden sysctls",
         "must set only safe sysctls",
     );
@@ -130,13 +132,13 @@ fn baseline(checks: &mut Checks, annotations: &Value) {
     });
     checks.pod(is_unconfined, "forbidden AppArmor profile", "must not set a forbidden profile in an annotation");
     checks.containers("privileged", "must not set securityContext.privileged=true", |one| {
-        one.at("securityContext.privileged") == true
+        Container::of(one).security_context().privileged() == Some(true)
     });
     checks.containers("non-default capabilities", "must not add non-default capabilities", |one| {
-        adds_other_than(one, &BASELINE_CAPABILITIES)
+        adds_other_than(Container::of(one), &BASELINE_CAPABILITIES)
     });
     checks.containers("hostPort", "must not set hostPort", |one| {
-        one.items("ports").iter().any(|port| port.at("hostPort").as_i64().is_some_and(|number| number != 0))
+        Container::of(one).ports().iter().any(|port| port.host_port().is_some_and(|number| number != 0))
     });
     checks.containers("probe or lifecycle host", "must not set host in a probe or hook", |one| {
         HANDLERS
@@ -144,7 +146,7 @@ fn baseline(checks: &mut Checks, annotations: &Value) {
             .any(|name| ["httpGet.host", "tcpSocket.host"].iter().any(|host| !one.at(name).text(host).is_empty()))
     });
     checks.containers("procMount", "must not set securityContext.procMount", |one| {
-        !["", "Default"].contains(&one.text("securityContext.procMount"))
+        !["", "Default"].contains(&Container::of(one).security_context().proc_mount())
     });
     for (control, field) in
         [("forbidden AppArmor profile", "appArmorProfile.type"), ("seccompProfile", "seccompProfile.type")]
@@ -153,41 +155,40 @@ fn baseline(checks: &mut Checks, annotations: &Value) {
         checks.contexts(control, &remedy, |context| context.text(field) == "Unconfined");
     }
     checks.contexts("hostProcess", "must not set securityContext.windowsOptions.hostProcess=true", |context| {
-        context.at("windowsOptions.hostProcess") == true
+        SecurityContext::of(context).windows_options().host_process() == Some(true)
     });
     checks.contexts("seLinuxOptions", "must not set a user, a role or a custom type", |context| {
-        let options = context.at("seLinuxOptions");
-        !SELINUX_TYPES.contains(&options.text("type"))
-            || !options.text("user").is_empty()
-            || !options.text("role").is_empty()
+        let options = SecurityContext::of(context).se_linux_options();
+        !SELINUX_TYPES.contains(&options.type_()) || !options.user().is_empty() || !options.role().is_empty()
     });
 }
 
 fn restricted(checks: &mut Checks) {
-    let (spec, shared) = (checks.spec, checks.spec.at("securityContext"));
-    let sources = spec.items("volumes").iter().filter_map(Value::as_object).flatten();
-    let mut types =
-        sources.filter(|(field, source)| *field != "name" && !source.is_null()).map(|(field, _)| field.as_str());
+    let (spec, shared) = (checks.spec, PodSpec::of(checks.spec).security_context());
+    let sources = PodSpec::of(spec).volumes().iter().flat_map(|volume| volume.members());
+    let mut types = sources.filter(|(field, source)| *field != "name" && source.is_set()).map(|(field, _)| field);
     let remedy = format!("must use only {}", RESTRICTED_VOLUMES.join(", "));
     checks.pod(types.any(|ty| !RESTRICTED_VOLUMES.contains(&ty)), "restricted volume types", &remedy);
     checks.containers(
         "allowPrivilegeEscalation != false",
         "must set securityContext.allowPrivilegeEscalation=false",
-        |one| one.at("securityContext.allowPrivilegeEscalation") != false,
+        |one| Container::of(one).security_context().allow_privilege_escalation() != Some(false),
     );
     let remedy = "must set securityContext.capabilities.drop=[\"ALL\"] and add only NET_BIND_SERVICE";
     checks.containers("unrestricted capabilities", remedy, |one| {
-        !one.items("securityContext.capabilities.drop").iter().any(|name| name == "ALL")
-            || adds_other_than(one, &["NET_BIND_SERVICE"])
+        !Container::of(one).security_context().capabilities().drop().contains("ALL")
+            || adds_other_than(Container::of(one), &["NET_BIND_SERVICE"])
     });
     let (control, remedy) = ("runAsNonRoot != true", "must set securityContext.runAsNonRoot=true");
-    checks.pod(shared.at("runAsNonRoot") == false, control, remedy);
+    checks.pod(shared.run_as_non_root() == Some(false), control, remedy);
     checks.containers(control, remedy, |one| {
-        one.at("securityContext.runAsNonRoot").as_bool().or(shared.at("runAsNonRoot").as_bool()) != Some(true)
+        Container::of(one).security_context().run_as_non_root().or(shared.run_as_non_root()) != Some(true)
     });
-    checks.contexts("runAsUser=0", "must not set runAsUser=0", |context| context.at("runAsUser") == 0);
+    checks.contexts("runAsUser=0", "must not set runAsUser=0", |context| {
+        SecurityContext::of(context).run_as_user() == Some(0)
+    });
     let remedy = "must set securityContext.seccompProfile.type to \"RuntimeDefault\" or \"Localhost\"";
     checks.containers("seccompProfile", remedy, |one| {
-        one.at("securityContext.seccompProfile").is_null() && shared.at("seccompProfile").is_null()
+        !Container::of(one).security_context().seccomp_profile().is_set() && !shared.seccomp_profile().is_set()
     });
 }
