@@ -3,7 +3,8 @@
 use crate::Request;
 use crate::outcome::{Step, WorkerCall};
 use crate::read::find;
-use objects::{Key, Record, Status, Value, ValueExt, registry};
+use objects::views::{EndpointSlice, Pod, Service, ServicePort};
+use objects::{Key, Record, Status, Value, registry};
 use state::View;
 
 fn call(request: &Request, pod: &Record, port: Option<i64>) -> Result<Step, Status> {
@@ -55,14 +56,12 @@ pub(crate) fn proxy(request: &Request, view: &View) -> Result<Step, Status> {
     if record.header.pod_ips.is_empty() {
         return Err(Status::bad_request(format!("pod {} has no IP address yet", record.key.name)));
     }
-    let pod = record.value();
-    let mut declared = pod.items("spec.containers").iter().flat_map(|container| container.items("ports"));
+    let pod = record.view::<Pod>();
+    let mut declared = pod.spec().containers().iter().flat_map(|container| container.ports());
     let number = match port.parse::<u16>() {
         Ok(number) => Some(number.into()),
-        Err(_) if port.is_empty() => {
-            Some(declared.next().and_then(|first| first.at("containerPort").as_i64()).unwrap_or(80))
-        }
-        Err(_) => declared.find(|one| one.text("name") == port).and_then(|one| one.at("containerPort").as_i64()),
+        Err(_) if port.is_empty() => Some(declared.next().and_then(|first| first.container_port()).unwrap_or(80)),
+        Err(_) => declared.find(|one| one.name() == port).and_then(|one| one.container_port()),
     };
     let unknown = || Status::bad_request(format!("pod {} has no port {port:?}", record.key.name));
     call(request, record, Some(number.ok_or_else(unknown)?))
@@ -71,19 +70,21 @@ pub(crate) fn proxy(request: &Request, view: &View) -> Result<Step, Status> {
 /// A ready pod behind a Service port, and its target port. Endpoints that are not pods of the Service's namespace
 /// are not used: the permission to proxy covers only that namespace.
 fn ready_endpoint<'a>(service: &Record, port: &str, view: &'a View) -> Result<(&'a Record, i64), Status> {
-    let (namespace, name, object) = (&service.key.namespace, &service.key.name, service.value());
-    let ports = object.items("spec.ports");
-    let is_asked = |one: &&Value| one.text("name") == port || port.parse().ok() == one.at("port").as_i64();
+    let (namespace, name, object) = (&service.key.namespace, &service.key.name, service.view::<Service>());
+    let ports = object.spec().ports();
+    let is_asked = |one: &ServicePort| one.name() == port || port.parse().ok() == one.port();
     let only = ports.first().filter(|_| port.is_empty() && ports.len() == 1);
     let Some(asked) = ports.iter().find(is_asked).or(only) else {
         return Err(Status::unavailable(format!("no service port {port:?} found for service {name:?}")));
     };
     for slice in view.slices_of(namespace, name).map(|slice| slice.value()) {
-        let target = slice.items("ports").iter().find(|one| one.text("name") == asked.text("name"));
-        let Some(number) = target.and_then(|target| target.at("port").as_i64()) else { continue };
-        for endpoint in slice.items("endpoints").iter().filter(|endpoint| endpoint.at("conditions.ready") != false) {
-            let pod = view.get(&Key::new(registry::POD, namespace, endpoint.text("targetRef.name")));
-            let address = endpoint.items("addresses").first().and_then(|address| address.as_str()?.parse().ok());
+        let target = EndpointSlice::of(&slice).ports().iter().find(|one| one.name() == asked.name());
+        let Some(number) = target.and_then(|target| target.port()) else { continue };
+        for endpoint in
+            EndpointSlice::of(&slice).endpoints().iter().filter(|endpoint| endpoint.conditions().ready() != Some(false))
+        {
+            let pod = view.get(&Key::new(registry::POD, namespace, endpoint.target_ref().name()));
+            let address = endpoint.addresses().first().and_then(|address| address.parse().ok());
             if let Some(pod) = pod.filter(|pod| address.is_some_and(|address| pod.header.pod_ips.contains(&address))) {
                 return Ok((pod, number));
             }
