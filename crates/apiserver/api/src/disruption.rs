@@ -7,6 +7,7 @@
 
 use objects::kinds::workload::scaled;
 use objects::selector::Selector;
+use objects::views::PodDisruptionBudget;
 use objects::{FieldError, Key, Record, Status, Timestamp, Value, ValueExt, json, record, registry};
 use state::{Op, View};
 use std::collections::BTreeMap;
@@ -33,7 +34,7 @@ fn is_healthy(pod: &Record) -> bool {
 /// The budgets that select a pod.
 pub fn budgets_of<'a>(pod: &'a Record, view: &'a View) -> impl Iterator<Item = &'a Arc<Record>> {
     let selects = |budget: &&Arc<Record>| {
-        Selector::from_object(budget.value().at("spec.selector"))
+        Selector::from_object(&budget.view::<PodDisruptionBudget>().spec().selector().tree())
             .is_some_and(|selector| selector.matches(&pod.header.labels))
     };
     view.list(registry::POD_DISRUPTION_BUDGET, &pod.key.namespace, None).filter(selects)
@@ -64,17 +65,19 @@ fn expected_replicas(pods: &[&Arc<Record>], view: &View) -> Result<i64, String> 
         .sum())
 }
 
-fn count(budget: &Value, view: &View) -> Counts {
-    let selector = Selector::from_object(budget.at("spec.selector"));
-    let pods =
-        selector.map(|selector| view.pods_selected(budget.text("metadata.namespace"), &selector)).unwrap_or_default();
+fn count(budget: PodDisruptionBudget, view: &View) -> Counts {
+    let selector = Selector::from_object(&budget.spec().selector().tree());
+    let pods = selector.map(|selector| view.pods_selected(budget.namespace(), &selector)).unwrap_or_default();
     let healthy = pods.iter().filter(|pod| is_healthy(pod)).count() as i64;
-    let (least, most) = (budget.at("spec.minAvailable"), budget.at("spec.maxUnavailable"));
+    let (least, most) = (budget.spec().min_available(), budget.spec().max_unavailable());
     let expected =
-        if least.is_string() || !most.is_null() { expected_replicas(&pods, view) } else { Ok(pods.len() as i64) };
+        if least.as_str().is_some() || most.is_set() { expected_replicas(&pods, view) } else { Ok(pods.len() as i64) };
     let (expected, problem) = (*expected.as_ref().unwrap_or(&0), expected.err());
-    let desired =
-        if most.is_null() { scaled(least, expected, true) } else { (expected - scaled(most, expected, true)).max(0) };
+    let desired = if !most.is_set() {
+        scaled(&least.tree(), expected, true)
+    } else {
+        (expected - scaled(&most.tree(), expected, true)).max(0)
+    };
     Counts { expected, desired, healthy, problem }
 }
 
@@ -84,9 +87,9 @@ fn write(budget: &mut Value, counts: &Counts, now: Timestamp) {
         (None, 0) => ("False", "InsufficientPods"),
         _ => ("True", "SufficientPods"),
     };
-    let same = budget.items("status.conditions").iter().find(|old| old.text("status") == status);
-    let since = same.map_or_else(|| now.rfc3339(), |old| old.text("lastTransitionTime").into());
-    let generation = budget.at("metadata.generation").clone();
+    let same = PodDisruptionBudget::of(budget).status().conditions().iter().find(|old| old.status().as_str() == status);
+    let since = same.and_then(|old| old.last_transition_time()).unwrap_or(now).rfc3339();
+    let generation = PodDisruptionBudget::of(budget).metadata().generation();
     budget["status"] = json!({
         "observedGeneration": generation, "disruptionsAllowed": counts.allowed(), "currentHealthy": counts.healthy,
         "desiredHealthy": counts.desired, "expectedPods": counts.expected,
@@ -98,7 +101,7 @@ fn write(budget: &mut Value, counts: &Counts, now: Timestamp) {
 /// The budget with its current status.
 pub fn with_status(budget: &Record, view: &View, now: Timestamp) -> Value {
     let mut budget = budget.value();
-    let counts = count(&budget, view);
+    let counts = count(PodDisruptionBudget::of(&budget), view);
     write(&mut budget, &counts, now);
     budget
 }
@@ -119,9 +122,11 @@ pub(crate) fn charge(pod: &Record, view: &View, now: Timestamp) -> Result<Option
         }
     };
     let mut budget = record.value();
-    let mut counts = count(&budget, view);
+    let mut counts = count(PodDisruptionBudget::of(&budget), view);
     let is_met = counts.problem.is_none() && counts.healthy >= counts.desired;
-    if !is_healthy(pod) && (is_met || budget.text("spec.unhealthyPodEvictionPolicy") == "AlwaysAllow") {
+    if !is_healthy(pod)
+        && (is_met || PodDisruptionBudget::of(&budget).spec().unhealthy_pod_eviction_policy() == "AlwaysAllow")
+    {
         return Ok(None);
     }
     if counts.allowed() == 0 {
