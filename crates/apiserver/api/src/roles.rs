@@ -3,6 +3,7 @@
 //! Rules: kubernetes.io/docs/reference/access-authn-authz/rbac#user-facing-roles.
 
 use objects::strategy::Tier;
+use objects::views::{ClusterRole, PolicyRule};
 use objects::{Key, Served, Value, ValueExt, json, registry};
 use state::View;
 
@@ -109,7 +110,7 @@ pub fn defaults() -> Vec<Value> {
         let rule = json!({"clusterRoleSelectors": [{"matchLabels": label(name)}]});
         let mut role = json!({"metadata": {"name": name}, "aggregationRule": rule});
         if !above.is_empty() {
-            role.set("metadata.labels", label(above));
+            ClusterRole::edit(&mut role).metadata().labels().set(label(above));
         }
         roles.push(role);
     }
@@ -124,41 +125,50 @@ pub fn needs_migration(view: &View) -> bool {
 /// Prepares a role of such a version for aggregation. Returns the changed role, and a new role that it selects and that
 /// holds the rules that aggregation would overwrite.
 pub fn migrated(stored: &Value) -> Option<(Value, Value)> {
-    let (defaults, name) = (defaults(), stored.text("metadata.name"));
-    let find = |name: &str| defaults.iter().find(|role| role.text("metadata.name") == name);
-    let (mut role, mut rules) = (stored.clone(), stored.items("rules").to_vec());
-    let mut selectors = stored.items("aggregationRule.clusterRoleSelectors").to_vec();
+    let (defaults, name) = (defaults(), ClusterRole::of(stored).name());
+    let find = |name: &str| defaults.iter().find(|role| ClusterRole::of(role).name() == name);
+    let (mut role, mut rules) = (stored.clone(), ClusterRole::of(stored).rules().to_vec());
+    let mut selectors = ClusterRole::of(stored).aggregation_rule().cluster_role_selectors().to_vec();
     if let (Some(default), Some(built_in)) = (find(name), find(&format!("{BUILT_IN}{name}")))
         && stored.annotation(AUTO_UPDATE) != Some("false")
     {
-        selectors.extend_from_slice(default.items("aggregationRule.clusterRoleSelectors"));
-        role.object("metadata.labels").extend(default.at("metadata.labels").as_object().cloned().unwrap_or_default());
-        rules.retain(|rule| !built_in.items("rules").contains(rule));
+        selectors.extend(ClusterRole::of(default).aggregation_rule().cluster_role_selectors().to_vec());
+        ClusterRole::edit(&mut role)
+            .metadata()
+            .labels()
+            .members_mut()
+            .extend(ClusterRole::of(default).metadata().labels().iter().map(|(key, value)| (key.into(), value.into())));
+        rules.retain(|rule| !ClusterRole::of(built_in).rules().iter().any(|own| own == PolicyRule::of(rule)));
     }
     if selectors.is_empty() {
         return None;
     }
-    let labels = json!({"balsa.dev/aggregate-to": stored.text("metadata.uid")});
+    let labels = json!({"balsa.dev/aggregate-to": ClusterRole::of(stored).uid()});
     selectors.extend((!rules.is_empty()).then(|| json!({"matchLabels": labels})));
     selectors.dedup();
-    role.set("aggregationRule.clusterRoleSelectors", selectors);
+    ClusterRole::edit(&mut role).aggregation_rule().cluster_role_selectors().set(selectors);
     Some((role, json!({"metadata": {"name": format!("{name}:own-rules"), "labels": labels}, "rules": rules})))
 }
 
 /// The stored role with the default rules that it lacks. Rules that an administrator added are kept.
 pub fn reconciled(stored: &Value, default: &Value) -> Value {
+    let default = ClusterRole::of(default);
     let mut role = stored.clone();
-    if stored.annotation(AUTO_UPDATE) == Some("false") || default.at("rules").is_null() {
+    if stored.annotation(AUTO_UPDATE) == Some("false") || !default.rules().is_set() {
         return role;
     }
-    let covers = |rule: &Value, wanted: &Value| {
-        let has = |field: &str| wanted.items(field).iter().all(|item| rule.items(field).contains(item));
-        (rule.items("resourceNames").is_empty() || rule.at("resourceNames") == wanted.at("resourceNames"))
+    let covers = |rule: PolicyRule, wanted: PolicyRule| {
+        let has = |field: &str| {
+            wanted.member(field).elements().all(|item| rule.member(field).elements().any(|own| own == item))
+        };
+        (rule.resource_names().is_empty() || rule.resource_names() == wanted.resource_names())
             && ["apiGroups", "resources", "nonResourceURLs", "verbs"].into_iter().all(has)
     };
-    let rules = stored.items("rules");
-    let missing = default.items("rules").iter().filter(|wanted| !rules.iter().any(|rule| covers(rule, wanted)));
-    role.set("rules", rules.iter().chain(missing).cloned().collect::<Vec<_>>());
+    let rules = ClusterRole::of(stored).rules();
+    let missing = default.rules().iter().filter(|wanted| !rules.iter().any(|rule| covers(rule, *wanted)));
+    ClusterRole::edit(&mut role)
+        .rules()
+        .set(rules.iter().chain(missing).map(|item| item.to_value()).collect::<Vec<_>>());
     role
 }
 
