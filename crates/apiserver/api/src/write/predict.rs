@@ -3,8 +3,8 @@
 use super::{controller_request, creation};
 use crate::hooks::Attempt;
 use crate::{Context, Responses, Stop, Verb, admission};
-use objects::views::Pod;
-use objects::{Kind, Status, Value, ValueExt, registry};
+use objects::views::{Object, Pod};
+use objects::{Kind, Status, Value, registry};
 use state::{Op, View};
 
 /// The operation that would create an object, after the mutating policies and the built-in admission.
@@ -53,8 +53,8 @@ fn apply_policies(object: &mut Value, kind: &'static Kind, view: &View, context:
     if !attempt.may_be_mutated() {
         return Ok(());
     }
-    object.set("apiVersion", kind.api_version());
-    object.set("kind", kind.kind);
+    Object::edit(object).api_version().set(kind.api_version());
+    Object::edit(object).kind().set(kind.kind);
     (kind.default)(object);
     admission::complete(kind, object, view, context.rng)?;
     match attempt.apply_policies(object) {
