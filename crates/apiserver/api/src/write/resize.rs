@@ -4,7 +4,8 @@ use super::controller_request;
 use crate::hooks::Attempt;
 use crate::{Request, Responses, Stop, Verb};
 use objects::resources::sizes;
-use objects::{Status, Value, ValueExt, registry};
+use objects::views::Pod;
+use objects::{Status, Value, registry};
 use state::View;
 
 /// The resize must be allowed both as an update of `pods/resize` and as a new pod. Creating a pod is enough to opt in to
@@ -27,7 +28,7 @@ pub fn review_resize(resized: &Value, old: &Value, view: &View, responses: &Resp
     let mut creation = controller_request(Verb::Create, kind, resized, responses);
     creation.options.dry_run = true;
     let mut as_new = resized.clone();
-    as_new.remove_at("spec.nodeName");
-    as_new.remove_at("spec.ephemeralContainers");
+    Pod::edit(&mut as_new).spec().node_name().remove();
+    Pod::edit(&mut as_new).spec().ephemeral_containers().remove();
     Attempt { request: &creation, view, operation: "CREATE", old: &Value::Null }.validate(&as_new, &mut Vec::new())
 }
