@@ -2,7 +2,8 @@
 
 use jsonwebtoken::jwk::{Jwk, PublicKeyUse, ThumbprintHash};
 use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header, Validation};
-use objects::{Record, Revision, Value, ValueExt, json};
+use objects::views::Secret;
+use objects::{Record, Revision, Value, json};
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 use std::collections::HashMap;
@@ -45,8 +46,8 @@ pub(crate) fn claims_of(token: &str, key: &DecodingKey, algorithm: Algorithm) ->
 
 impl Keys {
     pub(crate) fn of(secret: &Record) -> Keys {
-        let object = secret.value();
-        let entries = object.at("data").as_object().into_iter().flatten().filter(|(name, _)| name.ends_with(".key"));
+        let object = secret.view::<Secret>();
+        let entries = object.data().iter().filter(|(name, _)| name.ends_with(".key"));
         let pairs = entries.filter_map(|(name, value)| pair(name, &crate::decoded(value))).collect();
         Keys { revision: secret.header.revision, pairs, verified: Mutex::default() }
     }

@@ -10,7 +10,8 @@ pub mod upkeep;
 
 use authz::Identity;
 use keys::Keys;
-use objects::{Timestamp, Value, ValueExt, json};
+use objects::views::TokenReviewStatus;
+use objects::{Timestamp, Value, json};
 use parking_lot::Mutex;
 use state::View;
 use std::sync::Arc;
@@ -134,14 +135,14 @@ impl Authenticator {
 
 /// The identity in the `status` of a TokenReview.
 pub fn identity_in(status: &Value) -> Identity {
-    let groups =
-        status.items("user.groups").iter().filter_map(Value::as_str).filter(|group| *group != "system:authenticated");
-    Identity { user: status.text("user.username").into(), groups: groups.map(String::from).collect() }
+    let status = TokenReviewStatus::of(status);
+    let groups = status.user().groups().iter().filter(|group| *group != "system:authenticated");
+    Identity { user: status.user().username().into(), groups: groups.map(String::from).collect() }
 }
 
-fn decoded(value: &Value) -> String {
+fn decoded(text: &str) -> String {
     use base64::prelude::{BASE64_STANDARD, Engine};
-    String::from_utf8(BASE64_STANDARD.decode(value.as_str().unwrap_or("")).unwrap_or_default()).unwrap_or_default()
+    String::from_utf8(BASE64_STANDARD.decode(text).unwrap_or_default()).unwrap_or_default()
 }
 
 /// The cluster's certificate authority.

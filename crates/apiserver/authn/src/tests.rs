@@ -1,6 +1,7 @@
 //! Tokens from signing to rejection.
 
 use super::*;
+use objects::ValueExt;
 use objects::{Key, registry};
 use state::{LeaderId, Op, State, Txn};
 
