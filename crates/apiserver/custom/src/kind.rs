@@ -5,7 +5,8 @@ use bytes::Bytes;
 use objects::kinds::definition::{id_of, version_order};
 use objects::kinds::node::condition;
 use objects::registry::{self, Column};
-use objects::{FieldErrors, Kind, KindId, Record, Revision, Served, Value, ValueExt, json};
+use objects::views::{CustomResourceColumnDefinition, CustomResourceDefinition, CustomResourceDefinitionVersion};
+use objects::{FieldErrors, Kind, KindId, Record, Revision, Served, Value, json};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
@@ -39,47 +40,58 @@ fn leaked(text: &str) -> &'static str {
 }
 
 /// Kinds are `'static`, so each distinct one is allocated once and kept: a few hundred bytes, without the schema.
-fn interned(id: KindId, crd: &Value, version: &Value) -> &'static Kind {
+fn interned(id: KindId, crd: &Value, version: CustomResourceDefinitionVersion) -> &'static Kind {
     static KINDS: Mutex<BTreeMap<String, &'static Kind>> = Mutex::new(BTreeMap::new());
-    let names = if crd.text("status.acceptedNames.kind").is_empty() {
-        crd.at("spec.names")
+    let names = if CustomResourceDefinition::of(crd).status().accepted_names().kind().is_empty() {
+        CustomResourceDefinition::of(crd).spec().names()
     } else {
-        crd.at("status.acceptedNames")
+        CustomResourceDefinition::of(crd).status().accepted_names()
     };
-    let parts = ["name", "subresources", "additionalPrinterColumns", "selectableFields"].map(|field| version.at(field));
-    let signature = json!([id.0, crd.at("spec.group"), crd.at("spec.scope"), names, parts]).to_string();
-    let texts =
-        |list: &[Value], text: fn(&Value) -> &str| &*Vec::leak(list.iter().map(|item| leaked(text(item))).collect());
-    let column = |column: &Value| Column {
-        name: leaked(column.text("name")),
-        ty: leaked(column.text("type")),
-        priority: column.at("priority").as_u64().map_or(0, |priority| priority.min(1) as u8),
-        path: leaked(column.text("jsonPath")),
+    let parts =
+        ["name", "subresources", "additionalPrinterColumns", "selectableFields"].map(|field| version.member(field));
+    let signature = json!([
+        id.0,
+        CustomResourceDefinition::of(crd).spec().group(),
+        CustomResourceDefinition::of(crd).spec().scope(),
+        names,
+        parts
+    ])
+    .to_string();
+
+    let column = |column: CustomResourceColumnDefinition| Column {
+        name: leaked(column.name()),
+        ty: leaked(column.type_()),
+        priority: u8::from(column.priority() > Some(0)),
+        path: leaked(column.json_path()),
     };
     let (has_status, scale, columns) = (
-        version.at("subresources.status").is_object(),
-        version.at("subresources.scale"),
-        version.items("additionalPrinterColumns"),
+        version.subresources().status().is_object(),
+        version.subresources().scale(),
+        version.additional_printer_columns(),
     );
     KINDS.lock().entry(signature).or_insert_with(|| {
         Box::leak(Box::new(Kind {
             id,
-            group: leaked(crd.text("spec.group")),
-            version: leaked(version.text("name")),
-            kind: leaked(names.text("kind")),
-            list_kind: leaked(names.text("listKind")),
-            plural: leaked(crd.text("spec.names.plural")),
-            singular: leaked(names.text("singular")),
-            short_names: texts(names.items("shortNames"), |name| name.as_str().unwrap_or("")),
-            categories: texts(names.items("categories"), |name| name.as_str().unwrap_or("")),
-            namespaced: crd.text("spec.scope") == "Namespaced",
+            group: leaked(CustomResourceDefinition::of(crd).spec().group()),
+            version: leaked(version.name()),
+            kind: leaked(names.kind()),
+            list_kind: leaked(names.list_kind()),
+            plural: leaked(CustomResourceDefinition::of(crd).spec().names().plural()),
+            singular: leaked(names.singular()),
+            short_names: Vec::leak(names.short_names().iter().map(leaked).collect()),
+            categories: Vec::leak(names.categories().iter().map(leaked).collect()),
+            namespaced: CustomResourceDefinition::of(crd).spec().scope() == "Namespaced",
             has_status,
             has_scale: scale.is_object(),
-            scale_paths: ["specReplicasPath", "statusReplicasPath", "labelSelectorPath"]
-                .map(|path| leaked(scale.text(path).trim_start_matches('.'))),
-            selectable: texts(version.items("selectableFields"), |field| {
-                field.text("jsonPath").trim_start_matches('.')
-            }),
+            scale_paths: [scale.spec_replicas_path(), scale.status_replicas_path(), scale.label_selector_path()]
+                .map(|path| leaked(path.trim_start_matches('.'))),
+            selectable: Vec::leak(
+                version
+                    .selectable_fields()
+                    .iter()
+                    .map(|field| leaked(field.json_path().trim_start_matches('.')))
+                    .collect(),
+            ),
             columns: if columns.is_empty() {
                 registry::CUSTOM.columns
             } else {
@@ -103,24 +115,25 @@ impl Definition {
 
     pub fn of(record: &Record) -> Definition {
         let (crd, id) = (record.value(), id_of(&record.header.uid));
-        let version = |(at, version): (usize, &Value)| {
+        let version = |(at, version): (usize, CustomResourceDefinitionVersion)| {
             let kind = interned(id, &crd, version);
             let warning = || {
                 version
-                    .at("deprecationWarning")
+                    .member("deprecationWarning")
                     .as_str()
                     .map_or_else(|| format!("{} {} is deprecated", kind.api_version(), kind.kind), String::from)
             };
             Version {
                 kind,
-                is_served: version.at("served") == true,
-                is_storage: version.at("storage") == true,
-                deprecation: (version.at("deprecated") == true).then(warning),
+                is_served: version.served() == Some(true),
+                is_storage: version.storage() == Some(true),
+                deprecation: (version.deprecated()).then(warning),
                 source: (record.json.clone(), at),
                 schema: OnceLock::new(),
             }
         };
-        let mut versions: Vec<Version> = crd.items("spec.versions").iter().enumerate().map(version).collect();
+        let mut versions: Vec<Version> =
+            CustomResourceDefinition::of(&crd).spec().versions().iter().enumerate().map(version).collect();
         versions.sort_by_key(|version| version_order(version.kind.version));
         Definition {
             id,
@@ -130,7 +143,7 @@ impl Definition {
             revision: record.header.revision,
             versions,
             passes_max: OnceLock::new(),
-            webhook: crd.at("spec.conversion.webhook").clone(),
+            webhook: CustomResourceDefinition::of(&crd).spec().conversion().webhook().to_value(),
         }
     }
 
@@ -152,7 +165,14 @@ impl Version {
     /// The `openAPIV3Schema`, as the CRD has it.
     pub fn document(&self) -> Value {
         let crd: Value = serde_json::from_slice(&self.source.0).unwrap_or_default();
-        crd.at("spec.versions")[self.source.1].at("schema.openAPIV3Schema").clone()
+        CustomResourceDefinition::of(&crd)
+            .spec()
+            .versions()
+            .get(self.source.1)
+            .unwrap_or_default()
+            .schema()
+            .open_api_v3_schema()
+            .to_value()
     }
 
     /// Compiled on first use. It was checked when the CRD was written.
