@@ -5,7 +5,8 @@
 use crate::{Answer, Front};
 use api::{Origin, Reply, Request, Verb};
 use authz::Identity;
-use objects::{Status, Value, ValueExt, json};
+use objects::views::Object;
+use objects::{Status, Value, json};
 use std::fs::File;
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
@@ -160,7 +161,7 @@ impl Front {
             created.filter(|_| request.object_name().is_empty()).and_then(|json| serde_json::from_slice(json).ok());
         let target = request.target_name();
         let named = if target.is_empty() { request.object_name() } else { &target };
-        let name = generated.as_ref().map_or(named, |object| object.text("metadata.name"));
+        let name = generated.as_ref().map_or(named, |object| Object::of(object).name());
         let mut event = json!({
             "verb": request.verb.name(), "requestURI": uri_of(request), "responseStatus": {"code": code},
             "objectRef": {"apiGroup": served.group, "apiVersion": served.version, "resource": served.kind.plural, "subresource": request.subresource, "namespace": format!("{:.253}", request.namespace), "name": format!("{name:.253}")},
