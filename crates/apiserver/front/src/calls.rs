@@ -4,7 +4,8 @@ use crate::Front;
 use api::{Call, Reply, Request, Responses, Stop, conversion};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
-use objects::{Kind, Status, Value, ValueExt};
+use objects::views::{Object, Review, WebhookClientConfig};
+use objects::{Kind, Status, Value};
 use std::time::Duration;
 use telemetry::trace;
 
@@ -12,33 +13,38 @@ use telemetry::trace;
 const CONVERSION_BATCH: usize = 100;
 const RESPONSE_BYTES_MAX: usize = 64 << 20;
 
-fn url_of(config: &Value) -> String {
-    let service = config.at("service");
-    match config.text("url") {
+fn url_of(config: WebhookClientConfig) -> String {
+    let service = config.service();
+    match config.url() {
         "" => format!(
             "https://{}.{}.svc:{}{}",
-            service.text("name"),
-            service.text("namespace"),
-            service.at("port"),
-            service.text("path")
+            service.name(),
+            service.namespace(),
+            service.port().unwrap_or(443),
+            service.path()
         ),
         url => url.into(),
     }
 }
 
 impl Front {
-    async fn call_webhook(&self, config: &Value, timeout: Duration, review: &Value) -> std::io::Result<Value> {
+    async fn call_webhook(
+        &self,
+        config: WebhookClientConfig<'_>,
+        timeout: Duration,
+        review: &Value,
+    ) -> std::io::Result<Value> {
         let (url, uid, mut review) = (url_of(config), self.rng().uuid(), review.clone());
-        let bundle = BASE64_STANDARD.decode(config.text("caBundle")).map_err(std::io::Error::other)?;
+        let bundle = BASE64_STANDARD.decode(config.ca_bundle()).map_err(std::io::Error::other)?;
         let trust = (!bundle.is_empty()).then(|| outbound::Trust::bundle(&bundle)).transpose()?;
-        review.set("request.uid", uid.as_str());
+        Review::edit(&mut review).request().uid().set(uid.as_str());
         let request = outbound::post(outbound::parse_url(&url)?, "application/json", review.to_string());
         let sent = async {
-            let share = format!("{url} {}", review.text("request.namespace"));
+            let share = format!("{url} {}", Review::of(&review).request().namespace());
             let _share = self.services.webhook_namespaces.wait(&share).await;
             let _turn = self.services.webhooks.wait(&url).await;
             let call = outbound::Call { trust, timeout, response_bytes_max: RESPONSE_BYTES_MAX };
-            self.send_pooled(&call, config.text("caBundle"), request).await
+            self.send_pooled(&call, config.ca_bundle(), request).await
         };
         let late = |_| std::io::Error::other(format!("no response within {timeout:?}"));
         let response = tokio::time::timeout(timeout, sent).await.map_err(late)??;
@@ -46,12 +52,12 @@ impl Front {
             return Err(std::io::Error::other(format!("the server responded with {}", response.status())));
         }
         // A conversion returns many objects, each of which has been stored.
-        let mut body: Value = if review.text("kind") == "ConversionReview" {
+        let mut body: Value = if Review::of(&review).kind() == "ConversionReview" {
             serde_json::from_slice(response.body())?
         } else {
             objects::json::parse_noting_duplicates(response.body()).map_err(std::io::Error::other)?.0
         };
-        match body.text("response.uid") == uid {
+        match Review::of(&body).response().uid() == uid {
             true => Ok(body["response"].take()),
             false => Err(std::io::Error::other("response.uid does not match request.uid")),
         }
@@ -60,10 +66,11 @@ impl Front {
     async fn make(&self, call: &Call) -> Result<Value, String> {
         match call {
             Call::Webhook { config, timeout_s, review } => {
-                let called = self.call_webhook(config, Duration::from_secs(*timeout_s), review);
+                let called =
+                    self.call_webhook(WebhookClientConfig::of(config), Duration::from_secs(*timeout_s), review);
                 trace::span(|| "webhook".into(), called).await.map_err(|error| {
-                    tracing::debug!(%error, url = url_of(config), "a webhook call failed");
-                    format!("Post {:?}: {error}", url_of(config))
+                    tracing::debug!(%error, url = url_of(WebhookClientConfig::of(config)), "a webhook call failed");
+                    format!("Post {:?}: {error}", url_of(WebhookClientConfig::of(config)))
                 })
             }
             Call::Sign(claims) => self.services.authenticator.sign(&self.store.view(), claims).map(Value::from),
@@ -110,7 +117,7 @@ impl Front {
         match reply {
             Reply::Object { json, .. } => self.present(kind, std::iter::once(json)).await,
             Reply::List(list) => self.present(kind, list.items.iter_mut()).await,
-            Reply::Value { value, .. } if value.text("kind") == kind.kind => {
+            Reply::Value { value, .. } if Object::of(value).kind() == kind.kind => {
                 let mut json = Bytes::from(value.to_string());
                 self.present(kind, std::iter::once(&mut json)).await?;
                 *value = serde_json::from_slice(&json).unwrap_or_default();
