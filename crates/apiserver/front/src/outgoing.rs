@@ -6,14 +6,15 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use objects::destination::service_of;
 use objects::kinds::api_service::PROXY_USER;
-use objects::{Served, Value, ValueExt, registry};
+use objects::views::{APIServiceSpec, WebhookClientConfig};
+use objects::{Served, Value, registry};
 use std::io;
 use std::time::Duration;
 use trust::Trust;
 
 /// The `caBundle` of an APIService. It is empty only if the field is: the cluster's CA must not stand in for a bad one.
-fn ca_bundle(spec: &Value) -> io::Result<String> {
-    let decoded = BASE64_STANDARD.decode(spec.text("caBundle")).ok().and_then(|bytes| String::from_utf8(bytes).ok());
+fn ca_bundle(spec: WebhookClientConfig) -> io::Result<String> {
+    let decoded = BASE64_STANDARD.decode(spec.ca_bundle()).ok().and_then(|bytes| String::from_utf8(bytes).ok());
     decoded.ok_or_else(|| io::Error::other("spec.caBundle must be PEM certificates, encoded in base64"))
 }
 
@@ -85,13 +86,17 @@ impl Front {
                     .1
             }
         };
-        let bundle = ca_bundle(spec)?;
-        let config = match spec.at("insecureSkipTLSVerify") == true {
+        let bundle = ca_bundle(WebhookClientConfig::of(spec))?;
+        let config = match APIServiceSpec::of(spec).insecure_skip_tls_verify() {
             true => pki::tls::unverified_client_as(credential),
             false => pki::tls::client(credential, if bundle.is_empty() { &own_bundle } else { &bundle }, "http/1.1"),
         };
-        let host = format!("{}.{}.svc", spec.text("service.name"), spec.text("service.namespace"));
-        let port = spec.at("service.port").as_u64().and_then(|port| port.try_into().ok()).unwrap_or(443);
+        let host = format!(
+            "{}.{}.svc",
+            APIServiceSpec::of(spec).service().name(),
+            APIServiceSpec::of(spec).service().namespace()
+        );
+        let port = APIServiceSpec::of(spec).service().port().and_then(|port| port.try_into().ok()).unwrap_or(443);
         Ok((host, port, outbound::Trust(config.map_err(io::Error::other)?.into())))
     }
 }
@@ -102,7 +107,7 @@ mod tests {
 
     #[test]
     fn an_undecodable_bundle_is_an_error() {
-        let bundle = |text: &str| ca_bundle(&objects::json!({"caBundle": text})).ok();
+        let bundle = |text: &str| ca_bundle(WebhookClientConfig::of(&objects::json!({"caBundle": text}))).ok();
         assert_eq!(["", "YQ==", "/w==", "?"].map(bundle), [Some(String::new()), Some("a".into()), None, None]);
     }
 }
