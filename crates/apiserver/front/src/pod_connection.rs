@@ -4,7 +4,8 @@ use crate::Front;
 use crate::workers::{CLOSE, ERROR, Frame, STDIN, STDOUT, WorkerStream};
 use api::WorkerCall;
 use bytes::Bytes;
-use objects::{Status, Value, ValueExt};
+use objects::views::{self};
+use objects::{Status, Value};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::sync::mpsc;
@@ -18,7 +19,7 @@ pub async fn receive(from_worker: &mut mpsc::Receiver<Frame>) -> Result<Option<B
     match from_worker.recv().await {
         Some(Frame { channel: STDOUT, data }) => Ok(Some(data)),
         Some(Frame { channel: ERROR, data }) => {
-            Err(serde_json::from_slice::<Value>(&data).unwrap_or_default().text("message").into())
+            Err(views::Status::of(&serde_json::from_slice::<Value>(&data).unwrap_or_default()).message().into())
         }
         Some(_) => Ok(None),
         None => Err("the connection to the pod's worker was lost".into()),
