@@ -3,8 +3,9 @@
 use crate::Error;
 use crate::catalog::references::images_in;
 use authz::{Attributes, Identity, Verdict};
+use objects::Record;
 use objects::images::{GROUP, RESOURCE};
-use objects::{Record, ValueExt};
+use objects::views::Pod;
 use oci::Repository;
 use state::View;
 
@@ -30,7 +31,8 @@ fn authorize_pod(view: &View, pod: &Record, repository: &Repository) -> Result<(
         return Ok(());
     }
     let pod = pod.contents();
-    let account = Some(pod.text("spec.serviceAccountName")).filter(|name| !name.is_empty()).unwrap_or("default");
+    let account =
+        Some(Pod::of(&pod).spec().service_account_name()).filter(|name| !name.is_empty()).unwrap_or("default");
     authorize(view, &Identity::service_account(own, account), "get", other, &repository.name).map_err(|_| {
         Error::Denied(format!(
             "the service account {own}/{account} may not pull from {repository}. To allow it, run: kubectl -n {other} \
