@@ -13,7 +13,7 @@ pub use set::FieldSet;
 pub use shape::Shape;
 
 use merge::{claimed, compare, everything};
-use objects::views::Object;
+use objects::views::{ManagedFieldsEntry, Object, Pod, Toleration};
 use objects::{FieldError, FieldErrors, Status, Value, ValueExt, json};
 
 pub const PATH: &str = "metadata.managedFields";
@@ -51,7 +51,7 @@ fn entries_of(object: &Value) -> Option<Vec<Entry>> {
         let head = copy_except(entry, "fieldsV1");
         let fields = entry.get("fieldsV1").map_or(Some(FieldSet::default()), FieldSet::parse)?;
         ["Apply", "Update"]
-            .contains(&head.text("operation"))
+            .contains(&ManagedFieldsEntry::of(&head).operation())
             .then_some(Entry { head, fields: FieldSet { is_member: false, ..fields } })
     };
     object.items(PATH).iter().map(entry).collect()
@@ -62,7 +62,7 @@ fn store(mut entries: Vec<Entry>, object: &mut Value) {
     entries.sort_by_cached_key(|entry| {
         ["operation", "time", "manager", "apiVersion", "subresource"].map(|field| entry.head.text(field).to_string())
     });
-    let first = entries.partition_point(|entry| entry.head.text("operation") == "Apply");
+    let first = entries.partition_point(|entry| ManagedFieldsEntry::of(&entry.head).operation() == "Apply");
     while entries.len() - first > UPDATERS_MAX {
         let merged = entries.remove(first + 1);
         entries[first].fields.add(merged.fields);
@@ -79,18 +79,18 @@ fn store(mut entries: Vec<Entry>, object: &mut Value) {
 }
 
 /// The fields of an object that its creator manages. Those that admission adds to a pod have no manager.
-fn created(shape: Shape, object: &Value) -> FieldSet {
-    let mut fields = everything(shape, object);
-    let is_pod = (object.text("apiVersion"), object.text("kind")) == ("v1", "Pod");
+fn created(shape: Shape, object: Pod) -> FieldSet {
+    let mut fields = everything(shape, &object.tree());
+    let is_pod = (object.api_version(), object.kind()) == ("v1", "Pod");
     let Some(spec) = fields.children.get_mut("f:spec").filter(|_| is_pod) else { return fields };
-    let is_default = |toleration: &Value| {
-        ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"].contains(&toleration.text("key"))
+    let is_default = |toleration: Toleration| {
+        ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"].contains(&toleration.key())
     };
     spec.is_member = false;
     spec.children.retain(|step, child| match step.as_str() {
         "f:priority" | "f:preemptionPolicy" => false,
-        "f:serviceAccount" | "f:serviceAccountName" => object.text("spec.serviceAccountName") != "default",
-        "f:tolerations" => !object.items("spec.tolerations").iter().all(is_default),
+        "f:serviceAccount" | "f:serviceAccountName" => object.spec().service_account_name() != "default",
+        "f:tolerations" => !object.spec().tolerations().iter().all(is_default),
         "f:containers" => {
             child.is_member = false;
             true
@@ -103,15 +103,17 @@ fn created(shape: Shape, object: &Value) -> FieldSet {
 fn conflict(conflicts: Vec<(&Value, FieldSet)>) -> Status {
     let mut causes = FieldErrors::default();
     for (head, fields) in conflicts {
-        let subresource =
-            head.at("subresource").as_str().map(|name| format!(" with subresource {name:?}")).unwrap_or_default();
-        let version = if head.text("operation") == "Update" {
-            format!(" using {}", head.text("apiVersion"))
+        let subresource = ManagedFieldsEntry::of(head)
+            .subresource()
+            .map(|name| format!(" with subresource {name:?}"))
+            .unwrap_or_default();
+        let version = if ManagedFieldsEntry::of(head).operation() == "Update" {
+            format!(" using {}", Object::of(head).api_version())
         } else {
             String::new()
         };
         let (message, mut paths) =
-            (format!("conflict with {:?}{subresource}{version}", head.text("manager")), Vec::new());
+            (format!("conflict with {:?}{subresource}{version}", ManagedFieldsEntry::of(head).manager()), Vec::new());
         fields.paths("", &mut paths);
         causes.0.extend(paths.into_iter().map(|path| FieldError {
             path,
@@ -145,7 +147,7 @@ impl Writer<'_> {
         let is_own = |entry: &Entry| {
             ["manager", "operation", "subresource"].map(|field| entry.head.text(field))
                 == [self.manager, operation, self.subresource]
-                && (operation == "Apply" || entry.head.text("apiVersion") == self.api_version)
+                && (operation == "Apply" || Object::of(&entry.head).api_version() == self.api_version)
         };
         entries.iter().position(is_own).map(|at| entries.remove(at).fields).unwrap_or_default()
     }
@@ -178,9 +180,14 @@ impl Writer<'_> {
 
     /// The managers of an object that has never been applied. kubectl later takes over the entry of client-side apply,
     /// so that entry must not include fields that others have set.
-    fn first_entries(&self, live: &Value) -> Vec<Entry> {
-        let main = Writer { subresource: "", time: live.text("metadata.creationTimestamp"), ..*self };
-        let (kubectl, mut rest) = (main.client_side(live).unwrap_or_default(), main.scoped(created(self.shape, live)));
+    fn first_entries(&self, live: Object) -> Vec<Entry> {
+        let main = Writer {
+            subresource: "",
+            time: live.metadata().member("creationTimestamp").as_str().unwrap_or_default(),
+            ..*self
+        };
+        let (kubectl, mut rest) =
+            (main.client_side(&live.tree()).unwrap_or_default(), main.scoped(created(self.shape, live.cast())));
         rest.remove(&kubectl);
         vec![
             Entry { head: Writer { manager: "kubectl-client-side-apply", ..main }.head("Update"), fields: kubectl },
@@ -205,8 +212,9 @@ impl Writer<'_> {
         }
         let wanted = claimed(self.shape, config)
             .map_err(|why| Status::bad_request(format!("the configuration cannot be applied: {why}")))?;
-        let mut entries =
-            entries_of(live).filter(|entries| !entries.is_empty()).unwrap_or_else(|| self.first_entries(live));
+        let mut entries = entries_of(live)
+            .filter(|entries| !entries.is_empty())
+            .unwrap_or_else(|| self.first_entries(Object::of(live)));
         let (released, mut merged) = (self.take("Apply", &mut entries), without_entries(live));
         merge::merge(self.shape, &mut merged, config);
         if !released.is_empty() {
@@ -225,7 +233,7 @@ impl Writer<'_> {
         let mut contested = changed.clone();
         if let Some(own) = self.client_side(live).filter(|_| self.manager == "kubectl") {
             contested.remove(&own);
-            object.object("metadata.annotations").insert(LAST_APPLIED.into(), format!("{config}\n").into());
+            Object::edit(&mut object).metadata().annotations().insert(LAST_APPLIED, format!("{config}\n"));
         }
         let conflicts: Vec<_> = entries
             .iter()
@@ -247,7 +255,7 @@ impl Writer<'_> {
 
     /// Gives all fields of a new object to its creator.
     pub fn create(&self, object: &mut Value) {
-        let fields = self.scoped(created(self.shape, object));
+        let fields = self.scoped(created(self.shape, Pod::of(object)));
         store(vec![Entry { head: self.head("Update"), fields }], object);
     }
 
@@ -278,14 +286,14 @@ impl Writer<'_> {
 pub fn keep_times(old: &Value, new: &mut Value) {
     let timeless = |object: &Value| {
         let mut entries = object.items(PATH).to_vec();
-        entries.iter_mut().for_each(|entry| drop(entry.remove_at("time")));
+        entries.iter_mut().for_each(|entry| ManagedFieldsEntry::edit(entry).time().remove());
         entries.sort_by_cached_key(Value::to_string);
         entries
     };
     fn without<'a>(object: &'a Value, field: &'a str) -> impl Iterator<Item = (&'a String, &'a Value)> {
         object.as_object().into_iter().flatten().filter(move |(name, _)| *name != field)
     }
-    let is_rest_equal = without(old.at("metadata"), "managedFields").eq(without(new.at("metadata"), "managedFields"))
+    let is_rest_equal = without(&old["metadata"], "managedFields").eq(without(&new["metadata"], "managedFields"))
         && without(old, "metadata").eq(without(new, "metadata"));
     if is_rest_equal && old.at(PATH) != new.at(PATH) && timeless(old) == timeless(new) {
         objects::strategy::restore(new, old, PATH);
