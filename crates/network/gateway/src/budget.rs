@@ -3,7 +3,8 @@
 
 use crate::Problem;
 use netplan::gateway::{Match, Rule};
-use objects::{Record, ValueExt};
+use objects::Record;
+use objects::views::Route;
 use std::collections::BTreeMap;
 
 /// A namespace may use this much, and `BYTES_PER_STORED_BYTE` for each byte of its routes.
@@ -24,7 +25,7 @@ pub(crate) struct Cost {
 
 /// The status must not count, because it reports whether the route fits.
 fn spec_bytes(route: &Record) -> usize {
-    route.parsed().at("spec").to_string().len()
+    route.view::<Route>().spec().encoded().len()
 }
 
 impl Cost {
