@@ -13,7 +13,7 @@ use crate::planner::Contribution;
 use crate::{BRIDGE, Changes};
 use ipnet::IpNet;
 use objects::selector::{Labels, Selector};
-use objects::{Value, ValueExt};
+use objects::views::LabelSelector;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use stdx::contain::{self, Unit};
@@ -69,9 +69,9 @@ const ELEMENTS_MAX: usize = 500_000;
 const PARSE_COST: usize = 64;
 
 /// How many ordinary selectors a large one counts for, beyond the first.
-fn extra_weight(selector: &Value) -> usize {
-    let n_labels = selector.at("matchLabels").as_object().map_or(0, |labels| labels.len());
-    let expressions = selector.items("matchExpressions").iter().map(|expression| 1 + expression.items("values").len());
+fn extra_weight(selector: LabelSelector) -> usize {
+    let n_labels = selector.match_labels().keys().count();
+    let expressions = selector.match_expressions().iter().map(|expression| 1 + expression.values().len());
     (n_labels + expressions.sum::<usize>()) / 4
 }
 
@@ -168,7 +168,7 @@ impl<'a> Compiler<'a> {
                 return false;
             }
             if spent.matches <= MATCHES_MAX {
-                spent.matches += PARSE_COST * extra_weight(&policy.pod_selector);
+                spent.matches += PARSE_COST * extra_weight(LabelSelector::of(&policy.pod_selector));
             }
             // Past the budget, a policy selects every pod and allows nothing.
             spent.matches > MATCHES_MAX
@@ -226,8 +226,10 @@ impl<'a> Compiler<'a> {
         if is_new {
             let n_networks: usize =
                 rule.peers.iter().filter_map(|peer| peer.ip_block.as_ref()).map(|block| 1 + block.except.len()).sum();
-            let weigh =
-                |peer: &PolicyPeer| 1 + extra_weight(&peer.pod_selector) + extra_weight(&peer.namespace_selector);
+            let weigh = |peer: &PolicyPeer| {
+                1 + extra_weight(LabelSelector::of(&peer.pod_selector))
+                    + extra_weight(LabelSelector::of(&peer.namespace_selector))
+            };
             let n_selectors: usize = rule.peers.iter().filter(|peer| peer.ip_block.is_none()).map(weigh).sum();
             let n_names = rule.ports.iter().filter(|port| port.port.is_string()).count();
             spent.rules += n_networks / ELEMENTS_PER_RULE;
