@@ -64,7 +64,7 @@ async fn read_or_create(
     let builder = Account::builder_with_http(Box::new(transport));
     let owner = owner(&shared.writer.front.store.view(), namespace).context("the namespace has been deleted")?;
     let key = key_of(issuer, &owner);
-    let stored = shared.writer.front.store.view().get(&key).and_then(|one| decoded(&one.value(), CREDENTIALS));
+    let stored = shared.writer.front.store.view().get(&key).and_then(|one| decoded(one.view(), CREDENTIALS));
     if let Some(credentials) = stored.and_then(|json| serde_json::from_slice::<AccountCredentials>(&json).ok()) {
         drop(alone);
         return builder.from_credentials(credentials).await.context("cannot read acmeDirectory");

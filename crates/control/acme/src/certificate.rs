@@ -3,6 +3,7 @@
 use crate::requests::Request;
 use crate::writer::decoded;
 use edge_config::acme::{ISSUER_ANNOTATION, Issuer};
+use objects::views::Secret;
 use objects::{Timestamp, Value, ValueExt};
 use x509_parser::extensions::GeneralName;
 
@@ -44,7 +45,7 @@ impl Leaf {
 /// When the certificate in a Secret must be ordered. The time is in the past if the Secret is missing or unusable.
 pub(crate) fn due_at(secret: Option<&Value>, request: &Request, issuer: &Issuer) -> Timestamp {
     let secret = secret.filter(|secret| secret.annotation(ISSUER_ANNOTATION) == Some(&issuer.directory));
-    let leaf = secret.and_then(|secret| Leaf::parse(&decoded(secret, "tls.crt")?));
+    let leaf = secret.and_then(|secret| Leaf::parse(&decoded(Secret::of(secret), "tls.crt")?));
     leaf.filter(|leaf| leaf.covers(request)).map_or(Timestamp(0), |leaf| leaf.renew_at())
 }
 

@@ -42,7 +42,7 @@ pub(crate) fn key(secret: &Key) -> Key {
 impl Progress {
     pub(crate) fn read(view: &View, request: &Request, issuer: &Issuer) -> Progress {
         let fingerprint = fingerprint(request, issuer);
-        let stored = view.get(&key(&request.secret)).and_then(|record| decoded(&record.value(), STATE));
+        let stored = view.get(&key(&request.secret)).and_then(|record| decoded(record.view(), STATE));
         let stored = stored.and_then(|json| serde_json::from_slice::<Progress>(&json).ok());
         stored
             .filter(|stored| stored.fingerprint == fingerprint)

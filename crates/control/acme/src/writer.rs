@@ -4,7 +4,8 @@ use anyhow::{Result, anyhow, bail};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use controllers::Action;
 use front::Front;
-use objects::{Event, Key, KindId, Revision, Value, ValueExt, json, registry};
+use objects::views::Secret;
+use objects::{Event, Key, KindId, Revision, Value, json, registry};
 use state::{LeaderId, Op, Outcome, Txn, View};
 
 const COMPONENT: &str = "acme";
@@ -17,8 +18,8 @@ pub(crate) struct Writer {
 }
 
 /// The bytes under a key of a Secret.
-pub(crate) fn decoded(secret: &Value, key: &str) -> Option<Vec<u8>> {
-    BASE64_STANDARD.decode(secret.at("data").get(key)?.as_str()?).ok()
+pub(crate) fn decoded(secret: Secret, key: &str) -> Option<Vec<u8>> {
+    BASE64_STANDARD.decode(secret.data().get(key)?).ok()
 }
 
 impl Writer {
@@ -53,9 +54,9 @@ impl Writer {
             if view.get(key).is_some() {
                 check(&secret).map_err(anyhow::Error::msg)?;
             }
-            secret.object("metadata.annotations").insert(annotation.into(), text.into());
+            Secret::edit(&mut secret).metadata().annotations().insert(annotation, text);
             let encoded = data.iter().map(|(key, text)| (key.to_string(), BASE64_STANDARD.encode(text).into()));
-            secret.object("data").extend(encoded);
+            Secret::edit(&mut secret).data().members_mut().extend(encoded);
             match view.get(key) {
                 Some(stored) => Txn { ops: Vec::from_iter(api::change(stored, secret)), ..Txn::default() },
                 None => self.creation(registry::SECRET, secret, &view)?,
