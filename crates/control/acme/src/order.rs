@@ -12,6 +12,7 @@ use instant_acme::{
 };
 use objects::Event;
 use objects::Timestamp;
+use objects::views::Secret;
 use rcgen::{CertificateParams, DistinguishedName, KeyPair, PublicKeyData};
 use std::sync::Arc;
 use std::time::Duration;
@@ -161,7 +162,11 @@ impl Attempt {
         self.progress.url = url;
         let (writer, data) = (&self.shared.writer, [("tls.crt", chain), ("tls.key", self.progress.key.clone())]);
         let annotation = (ISSUER_ANNOTATION, self.issuer.directory.as_str());
-        writer.put(&self.request.secret, "kubernetes.io/tls", annotation, &data, check_secret).await?;
+        writer
+            .put(&self.request.secret, "kubernetes.io/tls", annotation, &data, |secret| {
+                check_secret(Secret::of(secret))
+            })
+            .await?;
         self.progress.url = None;
         writer.delete(&progress::key(&self.request.secret)).await?;
         let (until, renewal) = (leaf.not_after.rfc3339(), leaf.renew_at().rfc3339());

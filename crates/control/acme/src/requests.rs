@@ -4,6 +4,7 @@ use edge_config::acme::{self, ANNOTATION, ISSUER_ANNOTATION};
 use gateway::hosts::Hosts;
 use objects::kinds::ingress_class;
 use objects::strategy::Objects;
+use objects::views::{Gateway, Ingress, Secret};
 use objects::{Key, Record, Value, ValueExt, registry};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,33 +36,33 @@ fn is_annotated(record: &Record) -> bool {
     record.header.deletion.is_none() && record.annotation(ANNOTATION).is_some()
 }
 
-fn of_ingress(ingress: &Value) -> Vec<Name> {
+fn of_ingress(ingress: Ingress) -> Vec<Name> {
     let mut names = Vec::new();
-    for tls in ingress.items("spec.tls") {
-        let mut hosts: Vec<&str> = tls.items("hosts").iter().filter_map(Value::as_str).collect();
+    for tls in ingress.spec().tls() {
+        let mut hosts: Vec<&str> = tls.hosts().iter().collect();
         if hosts.is_empty() {
             hosts.push("");
         }
-        names.extend(hosts.into_iter().map(|host| (tls.text("secretName").to_string(), host.to_string())));
+        names.extend(hosts.into_iter().map(|host| (tls.secret_name().to_string(), host.to_string())));
     }
     names
 }
 
-fn of_gateway(gateway: &Value) -> Vec<Name> {
+fn of_gateway(gateway: Gateway) -> Vec<Name> {
     let mut names = Vec::new();
-    for listener in gateway.items("spec.listeners") {
-        let Some(reference) = listener.items("tls.certificateRefs").first() else { continue };
-        let is_local = ["", gateway.text("metadata.namespace")].contains(&reference.text("namespace"));
-        let is_secret = ["", "Secret"].contains(&reference.text("kind"));
-        let secret = if is_local && is_secret { reference.text("name") } else { "" };
-        names.push((secret.to_string(), listener.text("hostname").to_string()));
+    for listener in gateway.spec().listeners() {
+        let Some(reference) = listener.tls().certificate_refs().first() else { continue };
+        let is_local = ["", gateway.namespace()].contains(&reference.namespace().unwrap_or_default());
+        let is_secret = ["", "Secret"].contains(&reference.kind().unwrap_or_default());
+        let secret = if is_local && is_secret { reference.name() } else { "" };
+        names.push((secret.to_string(), listener.hostname().to_string()));
     }
     names
 }
 
 /// Whether Balsa may replace what a Secret holds.
-pub(crate) fn check_secret(secret: &Value) -> Result<(), String> {
-    let name = secret.text("metadata.name");
+pub(crate) fn check_secret(secret: Secret) -> Result<(), String> {
+    let name = secret.name();
     if secret.annotation("cert-manager.io/certificate-name").is_some() {
         return Err(format!("Secret {name:?} belongs to cert-manager; name another Secret"));
     }
@@ -70,7 +71,7 @@ pub(crate) fn check_secret(secret: &Value) -> Result<(), String> {
             "Secret {name:?} was not issued by Balsa; delete it, or annotate it with {ISSUER_ANNOTATION}=replace"
         ));
     }
-    if secret.at("immutable") == true {
+    if secret.immutable() == Some(true) {
         return Err(format!("Secret {name:?} is immutable; delete it"));
     }
     Ok(())
@@ -108,7 +109,7 @@ impl Collector<'_> {
         }
         let key = Key::new(registry::SECRET, &owner.namespace, &secret);
         if let Some(stored) = self.objects.get(&key) {
-            check_secret(&stored.value())?;
+            check_secret(stored.view())?;
         }
         let first = || Request { secret: key.clone(), owner: owner.clone(), hosts: BTreeMap::new() };
         let request = self.by_secret.entry(key.clone()).or_insert_with(first);
@@ -162,7 +163,7 @@ impl Collector<'_> {
                 Some(80)
             };
             match port {
-                Some(port) => self.add(&record.key, of_gateway(&record.value()), port),
+                Some(port) => self.add(&record.key, of_gateway(record.view()), port),
                 None => {
                     let problem = "waiting for an HTTP listener on port 80, which the CA connects to";
                     self.problems.insert((record.key.clone(), problem.into()));
@@ -188,7 +189,7 @@ impl Requests {
         for record in annotated(registry::INGRESS) {
             let ingress = record.value();
             if ingress_class::is_served(&ingress, objects) && collector.is_requested(record, &ingress) {
-                collector.add(&record.key, of_ingress(&ingress), 80);
+                collector.add(&record.key, of_ingress(Ingress::of(&ingress)), 80);
             }
         }
         collector.add_gateways();
