@@ -5,6 +5,7 @@
 
 use authz::Role;
 use objects::kinds::node::{self, CAPABILITY_CA_ROTATION, CAPABILITY_DETACHED, TRUST_STEP};
+use objects::views::{ContainerStatus, Node, Pod, Volume};
 use objects::{Timestamp, Value, ValueExt};
 use pki::{Authority, Credential, join_tokens};
 use trust::{Ca, Trust};
@@ -25,7 +26,7 @@ impl Worker {
             return None;
         }
         Some(Worker {
-            name: node.text("metadata.name").into(),
+            name: Node::of(node).name().into(),
             can_follow: node::has_capability(node, CAPABILITY_CA_ROTATION),
             step: node.annotation(TRUST_STEP).and_then(|text| text.parse().ok()).unwrap_or(0),
         })
@@ -60,21 +61,16 @@ pub fn advance(trust: &mut Trust, step: u64, now: Timestamp) -> Result<(), pki::
 
 /// The running pods that mount the CA, with a container that started before `time`, as `NAMESPACE/NAME`.
 pub fn pods_before(pods: &[Value], time: Timestamp) -> Vec<String> {
-    let has_ca = |volume: &Value| {
-        let mut sources = volume.items("projected.sources").iter().chain([volume]);
-        sources.any(|source| source.text("configMap.name") == "kube-root-ca.crt")
+    let has_ca = |volume: Volume| {
+        let projected = volume.projected().sources().iter().map(|source| source.config_map().name());
+        projected.chain([volume.config_map().name()]).any(|name| name == "kube-root-ca.crt")
     };
-    let is_older =
-        |status: &Value| Timestamp::parse(status.text("state.running.startedAt")).is_some_and(|at| at <= time);
-    let is_affected = |pod: &&Value| {
-        let mut statuses =
-            pod.items("status.containerStatuses").iter().chain(pod.items("status.initContainerStatuses"));
-        pod.items("spec.volumes").iter().any(has_ca) && statuses.any(is_older)
+    let is_older = |status: ContainerStatus| status.state().running().started_at().is_some_and(|at| at <= time);
+    let is_affected = |pod: &Pod| {
+        let mut statuses = pod.status().container_statuses().iter().chain(pod.status().init_container_statuses());
+        pod.spec().volumes().iter().any(has_ca) && statuses.any(is_older)
     };
-    pods.iter()
-        .filter(is_affected)
-        .map(|pod| format!("{}/{}", pod.text("metadata.namespace"), pod.text("metadata.name")))
-        .collect()
+    pods.iter().map(Pod::of).filter(is_affected).map(|pod| format!("{}/{}", pod.namespace(), pod.name())).collect()
 }
 
 #[cfg(test)]
