@@ -4,7 +4,8 @@
 
 use crate::{Context, Definition, Plan};
 use objects::selector::Selector;
-use objects::{Key, Record, Value, ValueExt, registry};
+use objects::views::ClusterRole;
+use objects::{Key, Record, Value, registry};
 use state::View;
 use std::collections::BTreeSet;
 
@@ -25,15 +26,15 @@ fn reconcile(_: &Key, context: &mut Context) -> Plan {
     let mut plan = Plan::default();
     for record in context.view.list(registry::CLUSTER_ROLE, "", None) {
         let mut role = record.value();
-        if role.at("aggregationRule").is_null() {
+        if !ClusterRole::of(&role).aggregation_rule().is_set() {
             continue;
         }
         let mut rules = Vec::new();
         collect(record, context.view, &mut BTreeSet::new(), &mut rules);
         let mut seen = BTreeSet::new();
         rules.retain(|rule| seen.insert(rule.to_string()));
-        if role.items("rules") != rules {
-            role.set("rules", rules);
+        if ClusterRole::of(&role).rules().to_vec() != rules {
+            ClusterRole::edit(&mut role).rules().set(rules);
             plan.update(record, role);
         }
     }
@@ -47,11 +48,15 @@ fn collect(record: &Record, view: &View, visited: &mut BTreeSet<Key>, rules: &mu
         if !visited.insert(record.key.clone()) {
             continue;
         }
-        let role = record.value();
-        if role.at("aggregationRule").is_null() {
-            rules.extend_from_slice(role.items("rules"));
+        let role = record.view::<ClusterRole>();
+        if !role.aggregation_rule().is_set() {
+            rules.extend(role.rules().to_vec());
         }
-        let selectors = role.items("aggregationRule.clusterRoleSelectors").iter().filter_map(Selector::from_object);
+        let selectors = role
+            .aggregation_rule()
+            .cluster_role_selectors()
+            .iter()
+            .filter_map(|selector| Selector::from_object(&selector.tree()));
         let selected = |selector: Selector| {
             view.list(registry::CLUSTER_ROLE, "", None).filter(move |other| selector.matches(&other.header.labels))
         };
