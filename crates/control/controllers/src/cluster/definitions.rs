@@ -4,7 +4,8 @@ use crate::wakes::keys_of;
 use crate::workloads::workload::{BURST_MAX, amended, without_finalizer};
 use crate::{ANY_KIND, Context, Definition, Plan};
 use objects::kinds::definition::{FINALIZER, id_of};
-use objects::{Key, Kind, KindId, Record, Timestamp, Value, ValueExt, json, registry};
+use objects::views::{CustomResourceDefinition, NewCondition, Object};
+use objects::{Key, Kind, KindId, Record, Timestamp, Value, registry};
 use state::{Event, View};
 use std::collections::BTreeSet;
 
@@ -44,7 +45,7 @@ pub(crate) const ORPHANS: Definition = Definition {
         let is_orphaned = view.list(registry::DEFINITION, "", None).all(|record| id_of(&record.header.uid) != key.kind);
         for record in view.list(key.kind, "", None).take(if is_orphaned { BURST_MAX } else { 0 }) {
             let mut object = record.value();
-            object.remove_at("metadata.finalizers");
+            Object::edit(&mut object).metadata().finalizers().remove();
             match record.header.deletion {
                 Some(_) => plan.update(record, object),
                 None => plan.delete(&amended(record, &object), None),
@@ -67,8 +68,8 @@ fn terminating_of(event: &Event, view: &View) -> Vec<Key> {
 }
 
 /// The first name in `spec.names` that another definition of the group has. Of two new ones, the older has it.
-fn conflict(record: &Record, crd: &Value, view: &View) -> Option<(&'static str, String)> {
-    let (names, group) = (crd.at("spec.names"), crd.text("spec.group"));
+fn conflict(record: &Record, crd: CustomResourceDefinition, view: &View) -> Option<(&'static str, String)> {
+    let (names, group) = (crd.spec().names(), crd.spec().group());
     let others = view
         .list(registry::DEFINITION, "", None)
         .filter(|other| other.key != record.key && other.key.name.split_once('.').is_some_and(|(_, own)| own == group));
@@ -76,7 +77,7 @@ fn conflict(record: &Record, crd: &Value, view: &View) -> Option<(&'static str, 
         .map(|other| (other, custom::declared_in(other)))
         .filter(|(other, definition)| definition.is_established || other.header.revision < record.header.revision);
     let kinds: Vec<&Kind> = holders.filter_map(|(_, definition)| Some(definition.versions.first()?.kind)).collect();
-    let short = names.items("shortNames").iter().filter_map(Value::as_str).map(|name| ("ShortNamesConflict", name));
+    let short = names.short_names().iter().map(|name| ("ShortNamesConflict", name));
     let fields = [
         ("PluralConflict", "plural"),
         ("SingularConflict", "singular"),
@@ -89,7 +90,7 @@ fn conflict(record: &Record, crd: &Value, view: &View) -> Option<(&'static str, 
         })
     };
     let (reason, name) = fields
-        .map(|(reason, field)| (reason, names.text(field)))
+        .map(|(reason, field)| (reason, names.member(field).as_str().unwrap_or_default()))
         .into_iter()
         .chain(short)
         .find(|(_, name)| is_taken(name))?;
@@ -98,21 +99,15 @@ fn conflict(record: &Record, crd: &Value, view: &View) -> Option<(&'static str, 
 
 /// Sets a condition. Its transition time changes only with its status.
 pub(crate) fn report(object: &mut Value, (ty, holds, reason, message): (&str, bool, &str, &str), now: Timestamp) {
-    let status = if holds { "True" } else { "False" };
-    let old =
-        object.items("status.conditions").iter().find(|old| old.text("type") == ty && old.text("status") == status);
-    let since = old.map_or_else(|| now.rfc3339(), |old| old.text("lastTransitionTime").into());
-    api::set_condition(
-        object,
-        json!({"type": ty, "status": status, "reason": reason, "message": message, "lastTransitionTime": since}),
-    );
+    Object::edit(object).status().conditions().update(NewCondition::new(ty, holds, reason, message), now);
 }
 
 fn reconcile(key: &Key, context: &mut Context) -> Plan {
     let (view, now, mut plan) = (context.view, context.now, Plan::default());
     let Some(record) = view.get(key) else { return plan };
     let (mut crd, id) = (record.value(), id_of(&record.header.uid));
-    let is_accepted = crd.at("status.acceptedNames") == crd.at("spec.names");
+    let is_accepted = CustomResourceDefinition::of(&crd).status().accepted_names()
+        == CustomResourceDefinition::of(&crd).spec().names();
     if record.header.deletion.is_some() {
         view.list(id, "", None)
             .filter(|object| object.header.deletion.is_none())
@@ -126,13 +121,16 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
             ),
             None => crd = without_finalizer(crd, FINALIZER),
         }
-    } else if let Some((reason, message)) = conflict(record, &crd, view).filter(|_| !is_accepted) {
+    } else if let Some((reason, message)) =
+        conflict(record, CustomResourceDefinition::of(&crd), view).filter(|_| !is_accepted)
+    {
         report(&mut crd, ("NamesAccepted", false, reason, &message), now);
         if !custom::declared_in(record).is_established {
             report(&mut crd, ("Established", false, "NotAccepted", "not all names are accepted"), now);
         }
     } else {
-        crd.set("status.acceptedNames", crd.at("spec.names").clone());
+        let accepted_names = CustomResourceDefinition::of(&crd).spec().names().to_value();
+        CustomResourceDefinition::edit(&mut crd).status().accepted_names().set(accepted_names);
         report(&mut crd, ("NamesAccepted", true, "NoConflicts", "no conflicts found"), now);
         report(&mut crd, ("Established", true, "InitialNamesAccepted", "the initial names have been accepted"), now);
     }
