@@ -35,10 +35,10 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
     let (view, mut plan, tenure) = (context.view, Plan::default(), context.facts.tenure);
     let Some(record) = view.get(key).filter(|pod| pod.header.deletion.is_some()) else { return plan };
     let mut pod = record.value();
-    let node = view.get(&Key::new(registry::NODE, "", pod.text("spec.nodeName")));
+    let node = view.get(&Key::new(registry::NODE, "", Pod::of(&pod).spec().node_name()));
     let (Some(period_ms), Some(node)) = (fence::period_ms(Pod::of(&pod)), node) else { return plan };
     let (machine, wait_ms) = (node.value(), fence::wait_ms(period_ms));
-    if pod.at("metadata.deletionGracePeriodSeconds") == 0
+    if Pod::of(&pod).metadata().deletion_grace_period_seconds() == Some(0)
         || !has_capability(&machine, CAPABILITY_FENCING)
         || storage::is_pinned(&pod, |key| view.get(key).map(|found| found.value()))
     {
