@@ -1,7 +1,8 @@
 //! Acknowledges each generation of a ValidatingAdmissionPolicy. Tools wait for this before they rely on a policy.
 
 use crate::{Context, Definition, Plan};
-use objects::{Key, ValueExt, registry};
+use objects::views::Object;
+use objects::{Key, registry};
 
 pub(crate) const CONTROLLER: Definition = Definition {
     name: "admission-policy",
@@ -15,7 +16,7 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
     let mut plan = Plan::default();
     if let Some(record) = context.view.get(key) {
         let mut policy = record.value();
-        policy.set("status.observedGeneration", record.header.generation);
+        Object::edit(&mut policy).status().observed_generation().set(record.header.generation);
         plan.put(key.kind, Some(record), policy);
     }
     plan
