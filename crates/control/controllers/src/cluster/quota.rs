@@ -68,7 +68,8 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
     let mut plan = Plan::default();
     let Some(record) = context.view.get(key) else { return plan };
     let mut quota = record.value();
-    ResourceQuota::edit(&mut quota).status().set(api::quota::status(record, &api::quota::used(record, context.view)));
+    let status = api::quota::status(record, &api::quota::used(record, context.view));
+    ResourceQuota::edit(&mut quota).status().set(status);
     plan.put(key.kind, Some(record), quota);
     plan
 }
