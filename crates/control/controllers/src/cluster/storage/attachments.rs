@@ -8,9 +8,9 @@ use crate::wakes::versions;
 use crate::workloads::workload::is_finished;
 use crate::{Context, Definition, Plan};
 use objects::storage::{self, Claim, Volume};
-use objects::views::{Node, PersistentVolume};
+use objects::views::{Node, PersistentVolume, VolumeAttachment};
 use objects::volumes::holders::{self, Hold, Holders};
-use objects::{Key, Record, Value, ValueExt, json, registry, volumes};
+use objects::{Key, Record, json, registry, volumes};
 use state::{Event, View};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -50,8 +50,13 @@ fn volumes_where(view: &View, is_wanted: impl Fn(PersistentVolume) -> bool) -> i
 }
 
 fn volumes_of_attachment(event: &Event, _: &View) -> Vec<Key> {
-    let key =
-        |one: &Record| Key::new(registry::PERSISTENT_VOLUME, "", one.value().text("spec.source.persistentVolumeName"));
+    let key = |one: &Record| {
+        Key::new(
+            registry::PERSISTENT_VOLUME,
+            "",
+            one.view::<VolumeAttachment>().spec().source().persistent_volume_name(),
+        )
+    };
     versions(event).map(key).collect()
 }
 
@@ -103,12 +108,12 @@ pub(crate) fn revoke(pod: &Record, view: &View, plan: &mut Plan) {
 }
 
 /// Whether another PersistentVolume with the same handle, and so with the same VolumeAttachment, needs it.
-fn is_shared(volume: &Value, node: &str, view: &View) -> bool {
-    let others = volumes_where(view, |one| one.spec().csi().volume_handle() == volume.text("spec.csi.volumeHandle"))
-        .filter(|one| one.key.name != volume.text("metadata.name"));
+fn is_shared(volume: PersistentVolume, node: &str, view: &View) -> bool {
+    let others = volumes_where(view, |one| one.spec().csi().volume_handle() == volume.spec().csi().volume_handle())
+        .filter(|one| one.key.name != volume.name());
     others.map(|other| other.value()).any(|other| {
         let is_unused = |holders: Holders| holders.get(node).is_none_or(|hold| *hold == Hold::Leaving);
-        volumes::attachment_key(&other, node) == volumes::attachment_key(volume, node)
+        volumes::attachment_key(&other, node) == volumes::attachment_key(&volume.tree(), node)
             && !holders::of(&other).is_ok_and(is_unused)
     })
 }
@@ -122,16 +127,16 @@ fn next(hold: Hold, is_needed: bool, is_abandoned: bool) -> Hold {
 }
 
 /// Creates and deletes the attachments of the holders, and removes the holders that have left.
-fn attach(volume: &Value, driver: &str, holders: &mut Holders, view: &View, plan: &mut Plan) {
+fn attach(volume: PersistentVolume, driver: &str, holders: &mut Holders, view: &View, plan: &mut Plan) {
     let is_required = volumes::needs_attachment(view, driver);
     holders.retain(|node, hold| {
-        let key = volumes::attachment_key(volume, node);
+        let key = volumes::attachment_key(&volume.tree(), node);
         match (*hold, view.get(&key)) {
             (Hold::Leaving, None) => return false,
             (Hold::Leaving, Some(_)) if is_shared(volume, node, view) => return false,
             (Hold::Leaving, Some(attachment)) if attachment.header.deletion.is_none() => plan.delete(attachment, None),
             (_, None) if is_required => {
-                let source = json!({"persistentVolumeName": volume.at("metadata.name")});
+                let source = json!({"persistentVolumeName": volume.name()});
                 let spec = json!({"attacher": driver, "nodeName": node, "source": source});
                 plan.create(
                     key.kind,
@@ -186,7 +191,7 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
         }
     }
     let mut together = Plan::default();
-    attach(&volume, &driver, &mut holders, view, &mut together);
+    attach(PersistentVolume::of(&volume), &driver, &mut holders, view, &mut together);
     holders::store(&mut volume, &holders);
     together.put(key.kind, Some(record), volume);
     plan.together(together, vec![record.clone()]);
