@@ -5,6 +5,7 @@ use crate::workloads::workload::{set_annotation, set_label};
 use crate::{Context, Definition, Plan};
 use objects::kinds::node::{CAPABILITY_VOLUME_DRIVERS, Summary};
 use objects::storage::{Claim, Volume};
+use objects::views::Object;
 use objects::volumes::backup::{NOW, Policy, SECRET, Status};
 use objects::volumes::{self, JOB, JOB_NODE};
 use objects::{Event, Key, Record, Timestamp, ValueExt, registry};
@@ -69,7 +70,7 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
     let is_running = object.label(JOB).is_some();
     let Some(policy) = policy else {
         if is_running {
-            object.object("metadata.labels").remove(JOB);
+            Object::edit(&mut object).metadata().labels().members_mut().remove(JOB);
             plan.update(record, object);
         }
         return plan;
@@ -82,7 +83,7 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
             status.error = "the node became unavailable during the backup".into();
             plan.tell(record, COMPONENT, Event::warning("BackupFailed", &status.error), context);
             status.store(&mut object);
-            object.object("metadata.labels").remove(JOB);
+            Object::edit(&mut object).metadata().labels().members_mut().remove(JOB);
             plan.update(record, object);
         }
         plan.wake_after(RETRY_MS);
