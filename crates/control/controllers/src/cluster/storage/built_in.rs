@@ -6,7 +6,9 @@ use crate::Context;
 use crate::workloads::workload::{set_annotation, set_label};
 use objects::kinds::node::{CAPABILITY_VOLUME_DRIVERS, has_capability};
 use objects::storage::{Claim, DataSource, LOCAL_DRIVER, SELECTED_NODE, TASK, Volume, bytes};
-use objects::views::PersistentVolume;
+use objects::views::{
+    Node, PersistentVolume, PersistentVolumeClaim, StorageClass, VolumeMode, VolumeSnapshot, VolumeSnapshotContent,
+};
 use objects::volumes::protocol::Source;
 use objects::volumes::{JOB, JOB_NODE, RESIZE_PENDING, SIZED_DRIVER, SIZED_RESOURCE, SOURCE, backup};
 use objects::{Key, Record, Value, ValueExt, json, registry};
@@ -23,14 +25,21 @@ fn clone_source(claim: &Claim, name: &str, view: &View) -> Result<Located, Strin
     let original = view.get(&Key::new(registry::PERSISTENT_VOLUME_CLAIM, &claim.key.namespace, name));
     let original = Claim::of(original.ok_or_else(|| format!("the data source, claim {name:?}, does not exist"))?);
     let volume = view.get(&Key::new(registry::PERSISTENT_VOLUME, "", &original.volume)).map(|volume| volume.value());
-    let volume = volume.filter(|volume| volume.text("spec.claimRef.uid") == original.uid).unwrap_or_default();
-    if !original.is_bound || volume.text("spec.csi.driver") != SIZED_DRIVER {
+    let volume = volume
+        .filter(|volume| PersistentVolume::of(volume).spec().claim_ref().uid() == original.uid)
+        .unwrap_or_default();
+    if !original.is_bound || PersistentVolume::of(&volume).spec().csi().driver() != SIZED_DRIVER {
         return Err(format!("the data source, claim {name:?}, must be bound to a volume of {SIZED_DRIVER}"));
     }
-    if original.is_block != claim.is_block || claim.bytes < bytes(volume.at("spec.capacity.storage")) {
+    if original.is_block != claim.is_block
+        || claim.bytes < bytes(&PersistentVolume::of(&volume).spec().capacity().storage().tree())
+    {
         return Err(format!("the claim needs the volumeMode and at least the size of its data source {name:?}"));
     }
-    Ok((Source::Image(volume.text("spec.csi.volumeHandle").into()), volume.annotation(SELECTED_NODE).map(String::from)))
+    Ok((
+        Source::Image(PersistentVolume::of(&volume).spec().csi().volume_handle().into()),
+        volume.annotation(SELECTED_NODE).map(String::from),
+    ))
 }
 
 fn snapshot_source(claim: &Claim, name: &str, view: &View) -> Result<Located, String> {
@@ -39,19 +48,22 @@ fn snapshot_source(claim: &Claim, name: &str, view: &View) -> Result<Located, St
     };
     let snapshot = get("volumesnapshots", &claim.key.namespace, name);
     let snapshot = snapshot.ok_or_else(|| format!("the data source, VolumeSnapshot {name:?}, does not exist"))?;
-    let content = get("volumesnapshotcontents", "", snapshot.text("status.boundVolumeSnapshotContentName"));
-    let content = content.filter(|content| content.at("spec.volumeSnapshotRef.uid") == snapshot.at("metadata.uid"));
-    let content = content.filter(|content| content.at("status.readyToUse") == true);
+    let snapshot = VolumeSnapshot::of(&snapshot);
+    let content = get("volumesnapshotcontents", "", snapshot.status().bound_volume_snapshot_content_name());
+    let content = content
+        .filter(|content| VolumeSnapshotContent::of(content).spec().volume_snapshot_ref().uid() == snapshot.uid());
+    let content = content.filter(|content| VolumeSnapshotContent::of(content).status().ready_to_use());
     let content = content.ok_or_else(|| format!("the data source, VolumeSnapshot {name:?}, is not ready"))?;
-    let location = content.text("status.snapshotHandle").split_once('/');
+    let content = VolumeSnapshotContent::of(&content);
+    let location = content.status().snapshot_handle().split_once('/');
     let Some((node, handle)) =
-        location.filter(|(_, handle)| content.text("spec.driver") == SIZED_DRIVER && !handle.is_empty())
+        location.filter(|(_, handle)| content.spec().driver() == SIZED_DRIVER && !handle.is_empty())
     else {
         return Err(format!("the data source, VolumeSnapshot {name:?}, is not a snapshot of {SIZED_DRIVER}"));
     };
     // A user who wrote a block device must not have the kernel mount it.
-    let is_block = content.text("spec.sourceVolumeMode") != "Filesystem";
-    let least = content.at("status.restoreSize").as_u64().unwrap_or(0);
+    let is_block = content.spec().source_volume_mode() != VolumeMode::Filesystem;
+    let least = content.status().restore_size().and_then(|n| u64::try_from(n).ok()).unwrap_or(0);
     if is_block != claim.is_block || objects::volumes::image_bytes(claim.bytes.unsigned_abs()) < least {
         return Err(format!(
             "the claim needs the volumeMode and at least the size of its data source {name:?}, {least} bytes"
@@ -77,8 +89,9 @@ fn check_space(node: &Record, more: i64, view: &View) -> Result<(), String> {
         |volume: &&std::sync::Arc<Record>| volume.view::<PersistentVolume>().spec().csi().driver() == SIZED_DRIVER;
     let volumes = view.list(registry::PERSISTENT_VOLUME, "", None).filter(is_sized).map(|volume| Volume::of(volume));
     let own = volumes.filter(|volume| volume.node.as_deref() == Some(&node.key.name));
-    let free = own
-        .fold(bytes(&node.value().at("status.capacity")[SIZED_RESOURCE]), |free, one| free.saturating_sub(one.bytes));
+    let free = own.fold(bytes(&node.view::<Node>().status().capacity().member(SIZED_RESOURCE).tree()), |free, one| {
+        free.saturating_sub(one.bytes)
+    });
     if more > free {
         return Err(format!(
             "node {} has {} MiB left for sized volumes, and {} MiB are needed",
@@ -94,18 +107,18 @@ fn check_space(node: &Record, more: i64, view: &View) -> Result<(), String> {
 pub(super) fn new_volume(
     record: &Record,
     claim: &Claim,
-    class: &Value,
+    class: StorageClass,
     node: &Record,
     view: &View,
 ) -> Result<Value, String> {
-    let (object, name, driver) = (record.value(), volume_name(record), class.text("provisioner"));
+    let (object, name, driver) = (record.value(), volume_name(record), class.provisioner());
     let term = json!({"matchFields": [{"key": "metadata.name", "operator": "In", "values": [node.key.name]}]});
     let mut volume = json!({
         "metadata": {"name": name, "annotations": {PROVISIONED_BY: driver, SELECTED_NODE: node.key.name}},
         "spec": {
-            "accessModes": object.at("spec.accessModes"), "capacity": {"storage": object.at(REQUEST)}, "claimRef": reference(record),
+            "accessModes": PersistentVolumeClaim::of(&object).spec().access_modes(), "capacity": {"storage": object.at(REQUEST)}, "claimRef": reference(record),
             "csi": {"driver": driver, "volumeHandle": name}, "nodeAffinity": {"required": {"nodeSelectorTerms": [term]}},
-            "persistentVolumeReclaimPolicy": class.at("reclaimPolicy"), "storageClassName": class.at("metadata.name"),
+            "persistentVolumeReclaimPolicy": class.member("reclaimPolicy"), "storageClassName": class.name(),
         },
     });
     let (source, holder) = source(record, claim, view)?;
@@ -124,12 +137,15 @@ pub(super) fn new_volume(
     }
     if driver == SIZED_DRIVER {
         check_space(node, claim.bytes, view)?;
-        volume.set("spec.volumeMode", object.at("spec.volumeMode").clone());
+        PersistentVolume::edit(&mut volume)
+            .spec()
+            .volume_mode()
+            .set(PersistentVolumeClaim::of(&object).spec().member("volumeMode").to_value());
         for (to, value) in
-            [("spec.csi.fsType", class.at("parameters.fsType")), ("spec.mountOptions", class.at("mountOptions"))]
+            [("spec.csi.fsType", class.parameters().member("fsType")), ("spec.mountOptions", *class.mount_options())]
         {
-            if !value.is_null() {
-                volume.set(to, value.clone());
+            if value.is_set() {
+                volume.set(to, value.to_value());
             }
         }
     }
@@ -142,9 +158,9 @@ pub(super) fn new_volume(
 /// Gives a `sized` volume the size of its claim, and asks its worker to follow.
 pub(super) fn grow(claim: &mut Value, volume: &mut Value, context: &Context) -> Result<(), String> {
     let node = context.view.get(&Key::new(registry::NODE, "", volume.annotation(SELECTED_NODE).unwrap_or("")));
-    let more = bytes(claim.at(REQUEST)) - bytes(volume.at("spec.capacity.storage"));
+    let more = bytes(claim.at(REQUEST)) - bytes(&PersistentVolume::of(volume).spec().capacity().storage().tree());
     check_space(node.ok_or("the volume's node does not exist")?, more, context.view)?;
-    volume.set("spec.capacity.storage", claim.at(REQUEST).clone());
+    PersistentVolume::edit(volume).spec().capacity().insert("storage", claim.at(REQUEST).clone());
     let message = "The volume grows as soon as a pod uses it.";
     api::set_condition(
         claim,

@@ -10,7 +10,7 @@ use crate::{Context, Definition, Plan};
 use objects::storage::{
     self, CLAIM_PROTECTION, Claim, Class, LOCAL_DRIVER, NO_PROVISIONER, SELECTED_NODE, Volume, bytes,
 };
-use objects::views::{PersistentVolume, Pod};
+use objects::views::{ClaimPhase, PersistentVolume, PersistentVolumeClaim, Pod};
 use objects::volumes::{self, SIZED_DRIVER};
 use objects::{Key, Record, Value, ValueExt, json, registry};
 use state::{Event, View};
@@ -58,7 +58,7 @@ pub(super) fn users<'a>(claim: &'a Key, view: &'a View) -> impl Iterator<Item = 
         .filter(|pod| pod.header.node_name.is_some() && storage::may_have_claims(pod))
         .filter(|record| {
             let pod = record.value();
-            pod.at("metadata.deletionGracePeriodSeconds") != 0
+            Pod::of(&pod).metadata().deletion_grace_period_seconds() != Some(0)
                 && storage::claims_of(Pod::of(&pod)).iter().any(|used| used.claim == *claim)
         })
 }
@@ -165,7 +165,7 @@ fn find_volume(record: &Arc<Record>, claim: &Claim, context: &Context, plan: &mu
             if view.get(&Key::new(registry::PERSISTENT_VOLUME, "", &name)).is_some() {
                 creating
             } else {
-                match built_in::new_volume(record, claim, &class.value(), node, view) {
+                match built_in::new_volume(record, claim, class.view(), node, view) {
                     Ok(volume) => {
                         let mut together = Plan::default();
                         together.create(registry::PERSISTENT_VOLUME, volume);
@@ -244,23 +244,23 @@ pub(super) fn reference(claim: &Record) -> Value {
 /// Binds the two, or keeps them bound. A `local` volume is a directory, so it grows as soon as its claim does.
 fn bind(record: &Arc<Record>, stored: &Arc<Record>, context: &Context, plan: &mut Plan) {
     let (mut claim, mut volume) = (record.value(), stored.value());
-    if volume.at("spec.claimRef").is_null() {
+    if !PersistentVolume::of(&volume).spec().claim_ref().is_set() {
         set_annotation(&mut volume, BOUND_BY_CONTROLLER, "yes");
     }
-    if volume.text("spec.claimRef.uid").is_empty() {
-        volume.set("spec.claimRef", reference(record));
+    if PersistentVolume::of(&volume).spec().claim_ref().uid().is_empty() {
+        PersistentVolume::edit(&mut volume).spec().claim_ref().set(reference(record));
     }
     super::volumes::set_phase(&mut volume, "Bound", context.now);
-    if bytes(claim.at(REQUEST)) > bytes(volume.at("spec.capacity.storage")) {
-        if volume.text("spec.csi.driver") == LOCAL_DRIVER {
-            volume.set("spec.capacity.storage", claim.at(REQUEST).clone());
+    if bytes(claim.at(REQUEST)) > bytes(&PersistentVolume::of(&volume).spec().capacity().storage().tree()) {
+        if PersistentVolume::of(&volume).spec().csi().driver() == LOCAL_DRIVER {
+            PersistentVolume::edit(&mut volume).spec().capacity().insert("storage", claim.at(REQUEST).clone());
             plan.tell(
                 record,
                 COMPONENT,
                 objects::Event::normal("VolumeResizeSuccessful", format!("Resized to {}", claim.text(REQUEST))),
                 context,
             );
-        } else if volume.text("spec.csi.driver") == SIZED_DRIVER {
+        } else if PersistentVolume::of(&volume).spec().csi().driver() == SIZED_DRIVER {
             if let Err(why) = built_in::grow(&mut claim, &mut volume, context) {
                 plan.tell(record, COMPONENT, objects::Event::warning("VolumeResizeFailed", &why), context);
                 plan.wake_after(RETRY_MS);
@@ -274,21 +274,30 @@ fn bind(record: &Arc<Record>, stored: &Arc<Record>, context: &Context, plan: &mu
             );
         }
     }
-    if claim.text("spec.volumeName").is_empty() {
-        claim.set("spec.volumeName", stored.key.name.as_str());
+    if PersistentVolumeClaim::of(&claim).spec().volume_name().is_empty() {
+        PersistentVolumeClaim::edit(&mut claim).spec().volume_name().set(stored.key.name.as_str());
         set_annotation(&mut claim, BOUND_BY_CONTROLLER, "yes");
     }
     set_annotation(&mut claim, "pv.kubernetes.io/bind-completed", "yes");
     // Once a driver's volume is bound, the resizer and the workers report its size.
-    let has_driver = !["", LOCAL_DRIVER].contains(&volume.text("spec.csi.driver"));
-    if !has_driver || claim.text("status.phase") != "Bound" {
-        claim.set("status.capacity", volume.at("spec.capacity").clone());
-        if !volume.text("spec.volumeAttributesClassName").is_empty() {
-            claim.set("status.currentVolumeAttributesClassName", volume.at("spec.volumeAttributesClassName").clone());
+    let has_driver = !["", LOCAL_DRIVER].contains(&PersistentVolume::of(&volume).spec().csi().driver());
+    if !has_driver || PersistentVolumeClaim::of(&claim).status().phase() != ClaimPhase::Bound {
+        PersistentVolumeClaim::edit(&mut claim)
+            .status()
+            .capacity()
+            .set(PersistentVolume::of(&volume).spec().capacity().to_value());
+        if !PersistentVolume::of(&volume).spec().volume_attributes_class_name().is_empty() {
+            PersistentVolumeClaim::edit(&mut claim)
+                .status()
+                .current_volume_attributes_class_name()
+                .set(PersistentVolume::of(&volume).spec().member("volumeAttributesClassName").to_value());
         }
     }
-    claim.set("status.phase", "Bound");
-    claim.set("status.accessModes", volume.at("spec.accessModes").clone());
+    PersistentVolumeClaim::edit(&mut claim).status().phase().set(ClaimPhase::Bound);
+    PersistentVolumeClaim::edit(&mut claim)
+        .status()
+        .access_modes()
+        .set(PersistentVolume::of(&volume).spec().access_modes().to_value());
     let mut together = Plan::default();
     together.put(stored.key.kind, Some(stored), volume);
     together.put(record.key.kind, Some(record), claim);
