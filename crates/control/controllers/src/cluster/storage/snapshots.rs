@@ -4,8 +4,9 @@
 use crate::workloads::workload::{set_annotation, set_label, without_finalizer};
 use crate::{ANY_KIND, Context, Definition, Plan};
 use objects::storage::SELECTED_NODE;
+use objects::views::{ReclaimPolicy, VolumeSnapshotContent};
 use objects::volumes::{JOB, JOB_NODE, SIZED_DRIVER, SNAPSHOT_GROUP, SNAPSHOT_PROTECTION, imported_snapshot};
-use objects::{Key, KindId, Value, ValueExt, json, registry};
+use objects::{Key, KindId, ValueExt, json, registry};
 use state::View;
 
 pub(crate) const CONTROLLER: Definition = Definition {
@@ -37,16 +38,17 @@ fn all(view: &View) -> Vec<Key> {
 }
 
 /// The node that has the data to copy, or the retained snapshot to import.
-fn node_of_source(content: &Value, view: &View) -> Result<String, String> {
-    if !content.text("spec.source.snapshotHandle").is_empty() {
+fn node_of_source(content: VolumeSnapshotContent, view: &View) -> Result<String, String> {
+    if !content.spec().source().snapshot_handle().is_empty() {
         let malformed = "spec.source.snapshotHandle must be the status.snapshotHandle of a snapshot: NODE/snapshot-UID";
-        let (node, _) = imported_snapshot(content).ok_or(malformed)?;
+        let content_tree = content.tree();
+        let (node, _) = imported_snapshot(&content_tree).ok_or(malformed)?;
         view.get(&Key::new(registry::NODE, "", node))
             .ok_or_else(|| format!("spec.source.snapshotHandle names node {node}, which does not exist"))?;
         return Ok(node.into());
     }
     // A built-in volume has its handle as its name.
-    let volume = view.get(&Key::new(registry::PERSISTENT_VOLUME, "", content.text("spec.source.volumeHandle")));
+    let volume = view.get(&Key::new(registry::PERSISTENT_VOLUME, "", content.spec().source().volume_handle()));
     let node = volume.and_then(|volume| volume.value().annotation(SELECTED_NODE).map(String::from));
     node.ok_or_else(|| format!("spec.source.volumeHandle must name a volume of {SIZED_DRIVER}"))
 }
@@ -55,28 +57,33 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
     let (view, mut plan) = (context.view, Plan::default());
     let Some(record) = view.get(key) else { return plan };
     let mut content = record.value();
-    if content.text("spec.driver") != SIZED_DRIVER {
+    if VolumeSnapshotContent::of(&content).spec().driver() != SIZED_DRIVER {
         return plan;
     }
     let has_worker =
         content.annotation(JOB_NODE).is_some_and(|node| view.get(&Key::new(registry::NODE, "", node)).is_some());
-    let is_released =
-        content.annotation(BEING_DELETED).is_some() || content.text("spec.volumeSnapshotRef.uid").is_empty();
+    let is_released = content.annotation(BEING_DELETED).is_some()
+        || VolumeSnapshotContent::of(&content).spec().volume_snapshot_ref().uid().is_empty();
     if record.header.deletion.is_some() && is_released {
         let is_protected = record.header.finalizers.iter().any(|name| name == SNAPSHOT_PROTECTION);
-        if is_protected && has_worker && content.text("spec.deletionPolicy") == "Delete" {
+        if is_protected
+            && has_worker
+            && VolumeSnapshotContent::of(&content).spec().deletion_policy() == ReclaimPolicy::Delete
+        {
             set_label(&mut content, JOB, "delete");
         } else {
             content = without_finalizer(content, SNAPSHOT_PROTECTION);
         }
-    } else if content.at("status.readyToUse") != true && content.label(JOB).is_none() {
-        match node_of_source(&content, view) {
+    } else if !VolumeSnapshotContent::of(&content).status().ready_to_use() && content.label(JOB).is_none() {
+        match node_of_source(VolumeSnapshotContent::of(&content), view) {
             Ok(node) => {
                 set_annotation(&mut content, JOB_NODE, node);
                 set_label(&mut content, JOB, "create");
             }
             Err(message) => {
-                content.set("status", json!({"readyToUse": false, "error": {"message": message}}));
+                VolumeSnapshotContent::edit(&mut content)
+                    .status()
+                    .set(json!({"readyToUse": false, "error": {"message": message}}));
             }
         }
     }
