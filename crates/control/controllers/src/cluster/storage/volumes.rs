@@ -8,7 +8,7 @@ use crate::workloads::workload::{remove_annotation, set_annotation, set_label, w
 use crate::{Context, Definition, Plan};
 use objects::kinds::persistent_volume::unmountable;
 use objects::storage::{Claim, LOCAL_DRIVER, SELECTED_NODE, TASK, VOLUME_PROTECTION, Volume};
-use objects::views::PersistentVolume;
+use objects::views::{PersistentVolume, ReclaimPolicy};
 use objects::volumes::{self, JOB, JOB_NODE, holders};
 use objects::{Key, Record, Timestamp, Value, ValueExt, json, registry};
 use state::{Event, View};
@@ -42,7 +42,7 @@ fn waiting_if_deleted(event: &Event, view: &View) -> Vec<Key> {
 }
 
 pub(super) fn set_phase(volume: &mut Value, phase: &str, now: Timestamp) {
-    if volume.text("status.phase") != phase {
+    if PersistentVolume::of(volume).status().phase().as_str() != phase {
         volume["status"] = json!({"phase": phase, "lastPhaseTransitionTime": now.rfc3339()});
     }
 }
@@ -57,7 +57,7 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
     // `reclaim` sets the task again if it is still due. The worker may not have received it yet.
     for label in [TASK, JOB] {
         if volume.label(label) == Some("delete") {
-            volume.object("metadata.labels").remove(label);
+            PersistentVolume::edit(&mut volume).metadata().labels().members_mut().remove(label);
         }
     }
     let has_worker =
@@ -73,8 +73,8 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
             }
             Some(_) if volume.annotation(PROVISIONED_BY).is_none() => {
                 match volume.annotation(BOUND_BY_CONTROLLER) {
-                    Some(_) => volume.remove_at("spec.claimRef"),
-                    None => volume.remove_at("spec.claimRef.uid"),
+                    Some(_) => PersistentVolume::edit(&mut volume).spec().claim_ref().take(),
+                    None => PersistentVolume::edit(&mut volume).spec().claim_ref().uid().take(),
                 };
                 remove_annotation(&mut volume, BOUND_BY_CONTROLLER);
             }
@@ -99,10 +99,13 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
 }
 
 fn reclaim(record: &Record, volume: &mut Value, context: &Context, plan: &mut Plan) {
-    let is_built_in =
-        volumes::is_built_in(volume.text("spec.csi.driver")) && volume.annotation(SELECTED_NODE).is_some();
-    let deletes = volume.text("spec.persistentVolumeReclaimPolicy") == "Delete";
-    if deletes && is_built_in && volume.text("spec.csi.driver") == LOCAL_DRIVER && volume.annotation(JOB_NODE).is_none()
+    let is_built_in = volumes::is_built_in(PersistentVolume::of(volume).spec().csi().driver())
+        && volume.annotation(SELECTED_NODE).is_some();
+    let deletes = PersistentVolume::of(volume).spec().persistent_volume_reclaim_policy() == ReclaimPolicy::Delete;
+    if deletes
+        && is_built_in
+        && PersistentVolume::of(volume).spec().csi().driver() == LOCAL_DRIVER
+        && volume.annotation(JOB_NODE).is_none()
     {
         set_label(volume, TASK, "delete");
     } else if deletes && is_built_in {
@@ -112,7 +115,7 @@ fn reclaim(record: &Record, volume: &mut Value, context: &Context, plan: &mut Pl
     } else if deletes && volume.annotation(PROVISIONED_BY).is_none() {
         let message = "no provisioner can delete this volume; remove its data and the PersistentVolume by hand";
         set_phase(volume, "Failed", context.now);
-        volume.set("status.message", message);
+        PersistentVolume::edit(volume).status().message().set(message);
         return plan.tell(record, COMPONENT, objects::Event::warning("VolumeFailedDelete", message), context);
     }
     set_phase(volume, "Released", context.now);
