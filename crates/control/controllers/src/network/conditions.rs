@@ -1,5 +1,6 @@
 //! Merges the conditions of a new Gateway API status with those of the stored one.
 
+use objects::views::{Condition, StatusEntry};
 use objects::{Timestamp, Value, ValueExt};
 use std::collections::BTreeMap;
 
@@ -11,13 +12,13 @@ const CONDITIONS_MAX: usize = 8;
 
 /// Gives each condition in `status` its transition time, and keeps the conditions that other controllers wrote.
 pub(super) fn carry_over(status: &mut Value, old: &Value, now: Timestamp) {
-    merge(status, old, now);
+    merge(status, StatusEntry::of(old), now);
     for field in ["listeners", "parents", "ancestors"] {
         let old_entries: BTreeMap<String, &Value> =
             old.items(field).iter().map(|entry| (identity(entry), entry)).collect();
         for entry in status.get_mut(field).and_then(Value::as_array_mut).into_iter().flatten() {
             let old_entry = old_entries.get(&identity(entry)).copied().unwrap_or(&Value::Null);
-            merge(entry, old_entry, now);
+            merge(entry, StatusEntry::of(old_entry), now);
         }
     }
 }
@@ -27,18 +28,21 @@ fn identity(entry: &Value) -> String {
     ["name", "controllerName", "parentRef", "ancestorRef"].map(|field| entry.at(field).to_string()).join(" ")
 }
 
-fn merge(owner: &mut Value, old_owner: &Value, now: Timestamp) {
+fn merge(owner: &mut Value, old_owner: StatusEntry, now: Timestamp) {
     let Some(conditions) = owner.get_mut("conditions").and_then(Value::as_array_mut) else { return };
-    let old = old_owner.items("conditions");
+    let old = old_owner.conditions();
     for condition in conditions.iter_mut() {
-        let is_same =
-            |one: &&Value| one.at("type") == condition.at("type") && one.at("status") == condition.at("status");
-        let since = old.iter().find(is_same).and_then(|one| one.get("lastTransitionTime")).cloned();
-        condition.default_to("lastTransitionTime", since.unwrap_or_else(|| now.rfc3339().into()));
+        let is_same = |one: &Condition| {
+            one.type_() == Condition::of(condition).type_() && one.status() == Condition::of(condition).status()
+        };
+        let since = old.iter().find(is_same).and_then(|one| one.last_transition_time());
+        Condition::edit(condition).last_transition_time().set_default(since.unwrap_or(now));
     }
-    for foreign in old.iter().filter(|one| !OWN_TYPES.contains(&one.text("type"))) {
-        if conditions.len() < CONDITIONS_MAX && !conditions.iter().any(|one| one.at("type") == foreign.at("type")) {
-            conditions.push(foreign.clone());
+    for foreign in old.iter().filter(|one| !OWN_TYPES.contains(&one.type_())) {
+        if conditions.len() < CONDITIONS_MAX
+            && !conditions.iter().any(|one| Condition::of(one).type_() == foreign.type_())
+        {
+            conditions.push(foreign.to_value());
         }
     }
 }
