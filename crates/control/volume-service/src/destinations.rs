@@ -7,7 +7,8 @@ use netplan::project;
 use netplan::reach::{self, Party};
 use objects::destination::service_of;
 use objects::selector::Labels;
-use objects::{Key, Record, ValueExt, network, registry};
+use objects::views::Node;
+use objects::{Key, Record, network, registry};
 use state::View;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -73,7 +74,7 @@ fn node_with(view: &View, address: IpAddr) -> Option<String> {
         // The first address of a node's pod range is that of its bridge.
         node.links.iter().any(|link| link.addr() == address)
             || node.pod_cidrs.iter().any(|range| range.hosts().find(|host| *host != range.network()) == Some(address))
-            || object.items("status.addresses").iter().any(|listed| listed.text("address").parse() == Ok(address))
+            || Node::of(&object).status().addresses().iter().any(|listed| listed.address().parse() == Ok(address))
     };
     view.list(registry::NODE, "", None).find(|node| has_address(node)).map(|node| node.key.name.to_string())
 }
@@ -106,8 +107,8 @@ fn behind_host_ports(view: &View, node: &str, port: u16) -> Vec<SocketAddr> {
     for record in view.pods_of_node(node) {
         let Some(pod) = project::pod(record) else { continue };
         let object = record.value();
-        for declared in project::container_ports(&object).filter(|declared| *declared.at("hostPort") == port) {
-            let number = declared.at("containerPort").as_u64().and_then(|number| u16::try_from(number).ok());
+        for declared in project::container_ports(&object).filter(|declared| declared.host_port() == Some(port.into())) {
+            let number = declared.container_port().and_then(|number| u16::try_from(number).ok());
             targets.extend(
                 number.into_iter().flat_map(|number| pod.addresses.iter().map(move |ip| SocketAddr::new(*ip, number))),
             );
@@ -161,6 +162,7 @@ fn check_pods(view: &View, namespace: &str, targets: BTreeSet<SocketAddr>) -> Re
 #[cfg(test)]
 mod tests {
     use super::*;
+    use objects::ValueExt;
     use objects::kinds::endpoint_slice::SERVICE_NAME;
     use objects::{Value, json};
     use state::{LeaderId, Op, State, Txn};

@@ -3,8 +3,14 @@
 use crate::model::{self, Backend, Certificate, Endpoint, External, IngressPath, Port};
 use objects::kinds::endpoint_slice::SERVICE_NAME;
 use objects::kinds::{ingress, service};
+use objects::views::{
+    self, EndpointSlice, Ingress, IngressBackend, Json, NetworkPolicy, Node, Pod, Secret, Service, ServiceType,
+    TrafficPolicy,
+};
 use objects::{Record, Value, ValueExt, network};
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use std::ops::Deref;
 use std::str::FromStr;
 
 /// On the Service that the gateway controller creates for a Gateway with its own address.
@@ -15,16 +21,16 @@ pub const INGRESS_GATEWAY: &str = "balsa.dev/ingress";
 pub const PROXY_GUESTS_ANNOTATION: &str = "balsa.dev/allow-proxy-from";
 const ZONE: &str = "topology.kubernetes.io/zone";
 
-fn parsed<'a, T: FromStr>(texts: impl IntoIterator<Item = &'a Value>) -> Vec<T> {
-    texts.into_iter().filter_map(|text| text.as_str()?.trim().parse().ok()).collect()
+fn parsed<'a, T: FromStr>(texts: impl IntoIterator<Item = &'a str>) -> Vec<T> {
+    texts.into_iter().filter_map(|text| text.trim().parse().ok()).collect()
 }
 
-fn typed<'a, T: Deserialize<'a>>(values: impl IntoIterator<Item = &'a Value>) -> Vec<T> {
-    values.into_iter().filter_map(|value| T::deserialize(value).ok()).collect()
+fn typed<'a, T: DeserializeOwned>(views: impl IntoIterator<Item: Deref<Target = Json<'a>>>) -> Vec<T> {
+    views.into_iter().filter_map(|view| view.decode().ok()).collect()
 }
 
-fn number<T: TryFrom<i64>>(value: &Value) -> Option<T> {
-    value.as_i64().filter(|number| *number != 0)?.try_into().ok()
+fn number<T: TryFrom<i64>>(value: Option<i64>) -> Option<T> {
+    value.filter(|number| *number != 0)?.try_into().ok()
 }
 
 pub fn settings(settings: &network::Settings, has_services: bool) -> model::Settings {
@@ -43,43 +49,46 @@ pub fn node(node: &Value) -> model::Node {
     model::Node {
         addresses: objects::kinds::node::internal_addresses(node),
         links: links.split(',').filter_map(|link| link.parse().ok()).collect(),
-        pod_cidrs: parsed(node.items("spec.podCIDRs")),
+        pod_cidrs: parsed(Node::of(node).spec().pod_cidrs()),
         zone: node.label(ZONE).unwrap_or("").into(),
         marks_proxy: objects::kinds::node::has_capability(node, crate::PROXY_PEER_CAPABILITY),
     }
 }
 
 pub fn service(object: &Value) -> model::Service {
-    let spec = object.at("spec");
+    let spec = Service::of(object).spec();
     // With the mode `Proxy`, traffic must pass through the external load balancer.
-    let balanced = object.items("status.loadBalancer.ingress").iter().filter(|entry| entry.text("ipMode") != "Proxy");
+    let balanced =
+        Service::of(object).status().load_balancer().ingress().iter().filter(|entry| entry.ip_mode() != "Proxy");
     let is_pooled = !service::pool_addresses(object).is_empty();
     let external = External {
-        external_ips: parsed(spec.items("externalIPs")),
-        load_balancer_ips: parsed(balanced.map(|entry| entry.at("ip"))),
+        external_ips: parsed(spec.external_ips()),
+        load_balancer_ips: parsed(balanced.map(|entry| entry.ip())),
         announcer: is_pooled.then(|| object.annotation(service::ANNOUNCED_BY).unwrap_or("").into()),
         source_ranges: parsed(
-            spec.items("loadBalancerSourceRanges").iter().chain(&service::annotated_source_ranges(object)),
+            spec.load_balancer_source_ranges()
+                .iter()
+                .chain(service::annotated_source_ranges(object).iter().filter_map(Value::as_str)),
         ),
-        local: spec.text("externalTrafficPolicy") == "Local",
-        health_port: number(spec.at("healthCheckNodePort")),
+        local: spec.external_traffic_policy() == TrafficPolicy::Local,
+        health_port: number(spec.health_check_node_port()),
         is_gateway: object.annotation(GATEWAY_ANNOTATION).is_some(),
         is_ingress: object.annotation(GATEWAY_ANNOTATION) == Some(INGRESS_GATEWAY)
-            && object.text("metadata.namespace") == network::NAMESPACE,
+            && Service::of(object).namespace() == network::NAMESPACE,
     };
-    let mut ports: Vec<Port> = typed(spec.items("ports"));
+    let mut ports: Vec<Port> = typed(spec.ports());
     if external.is_ingress {
         // A worker of feature level 4 then sends the traffic to the proxy's default ports.
         ports.iter_mut().for_each(|port| port.node_port = Some(port.port));
     }
     model::Service {
         cluster_ips: service::cluster_ips(object),
-        external_name: (spec.text("type") == "ExternalName").then(|| spec.text("externalName").into()),
+        external_name: (spec.type_() == ServiceType::ExternalName).then(|| spec.external_name().into()),
         ports,
-        selector: Deserialize::deserialize(spec.at("selector")).unwrap_or_default(),
-        affinity_seconds: number(spec.at("sessionAffinityConfig.clientIP.timeoutSeconds")),
-        internal_local: spec.text("internalTrafficPolicy") == "Local",
-        preference: Deserialize::deserialize(spec.at("trafficDistribution")).unwrap_or_default(),
+        selector: spec.selector().decode().unwrap_or_default(),
+        affinity_seconds: number(spec.session_affinity_config().client_ip().timeout_seconds()),
+        internal_local: spec.internal_traffic_policy() == TrafficPolicy::Local,
+        preference: Deserialize::deserialize(Value::from(spec.traffic_distribution())).unwrap_or_default(),
         external: (external != External::default()).then(|| Box::new(external)),
         proxy_guests: object.annotation(PROXY_GUESTS_ANNOTATION).unwrap_or("").into(),
         all_ports: object.annotation(objects::compose::ALL_PORTS) == Some("true"),
@@ -94,23 +103,24 @@ pub fn slice(slice: &Value) -> Option<model::Slice> {
 
 /// `canary_of` receives the name of a pod.
 pub fn slice_with_canaries(slice: &Value, canary_of: impl Fn(&str) -> Option<model::Canary>) -> Option<model::Slice> {
-    let endpoint = |endpoint: &Value| {
-        let condition = |name: &str| endpoint.at("conditions").at(name).as_bool();
-        let ready = condition("ready").unwrap_or(true);
+    let slice = EndpointSlice::of(slice);
+    let endpoint = |endpoint: views::Endpoint| {
+        let conditions = endpoint.conditions();
+        let ready = conditions.ready().unwrap_or(true);
         Some(Endpoint {
-            address: endpoint.items("addresses").first()?.as_str()?.parse().ok()?,
+            address: endpoint.addresses().first()?.parse().ok()?,
             ready,
-            serving: condition("serving").unwrap_or(ready),
-            terminating: condition("terminating").unwrap_or(false),
-            hostname: endpoint.text("hostname").into(),
-            node: endpoint.text("nodeName").into(),
-            zone: endpoint.text("zone").into(),
-            canary: canary_of(endpoint.text("targetRef.name")).map(Box::new),
+            serving: conditions.serving().unwrap_or(ready),
+            terminating: conditions.terminating().unwrap_or(false),
+            hostname: endpoint.hostname().into(),
+            node: endpoint.node_name().into(),
+            zone: endpoint.zone().into(),
+            canary: canary_of(endpoint.target_ref().name()).map(Box::new),
         })
     };
-    let mut ports: Vec<Port> = typed(slice.items("ports"));
+    let mut ports: Vec<Port> = typed(slice.ports());
     ports.retain(|port| port.port != 0);
-    let endpoints = slice.items("endpoints").iter().filter(|_| slice.text("addressType") != "FQDN");
+    let endpoints = slice.endpoints().iter().filter(|_| slice.address_type() != "FQDN");
     Some(model::Slice {
         service: slice.label(SERVICE_NAME)?.into(),
         ports,
@@ -121,23 +131,23 @@ pub fn slice_with_canaries(slice: &Value, canary_of: impl Fn(&str) -> Option<mod
 pub fn ingress(record: &Record, object: &Value, objects: &dyn objects::strategy::Objects) -> model::Ingress {
     let edge_config::nginx::Reading { options, is_closed, .. } = edge_config::nginx::read(object, objects);
     let is_restricted = is_closed || options.as_ref().is_some_and(|options| options.restricts());
-    let backend = |backend: &Value| Backend {
-        service: if is_restricted { "" } else { backend.text("service.name") }.into(),
-        newer_service: if is_restricted && !is_closed { backend.text("service.name") } else { "" }.into(),
-        port_name: backend.text("service.port.name").into(),
-        port: number(backend.at("service.port.number")).unwrap_or(0),
+    let backend = |backend: IngressBackend| Backend {
+        service: if is_restricted { "" } else { backend.service().name() }.into(),
+        newer_service: if is_restricted && !is_closed { backend.service().name() } else { "" }.into(),
+        port_name: backend.service().port().name().into(),
+        port: number(backend.service().port().number()).unwrap_or(0),
     };
     let (mut paths, mut bare_hosts) = (Vec::new(), Vec::new());
-    for rule in object.items("spec.rules") {
-        if rule.items("http.paths").is_empty() && !rule.text("host").is_empty() {
-            bare_hosts.push(rule.text("host").into());
+    for rule in Ingress::of(object).spec().rules() {
+        if rule.http().paths().is_empty() && !rule.host().is_empty() {
+            bare_hosts.push(rule.host().into());
         }
-        paths.extend(rule.items("http.paths").iter().map(|path| IngressPath {
-            host: rule.text("host").into(),
-            path: path.text("path").into(),
-            exact: path.text("pathType") == "Exact",
-            is_unspecified: path.text("pathType") == "ImplementationSpecific",
-            backend: backend(path.at("backend")),
+        paths.extend(rule.http().paths().iter().map(|path| IngressPath {
+            host: rule.host().into(),
+            path: path.path().into(),
+            exact: path.path_type() == "Exact",
+            is_unspecified: path.path_type() == "ImplementationSpecific",
+            backend: backend(path.backend()),
         }));
     }
     let created = record.header.created.unwrap_or_default().0;
@@ -170,22 +180,22 @@ pub fn ingress(record: &Record, object: &Value, objects: &dyn objects::strategy:
         canary_paths: Vec::new(),
         waits: !is_closed && object.annotation(ingress::WAIT_ANNOTATION) == Some("true"),
         is_closed,
-        default_backend: object.get("spec").and_then(|spec| spec.get("defaultBackend")).map(backend),
+        default_backend: Ingress::of(object).spec().default_backend().present().map(backend),
         bare_hosts,
         paths,
-        tls: typed(object.items("spec.tls")),
+        tls: typed(Ingress::of(object).spec().tls()),
     }
 }
 
 /// `None` unless the Secret has both a certificate and a key. No other data of the Secret is sent to workers.
 pub fn certificate(secret: &Value) -> Option<Certificate> {
-    let field = |name: &str| Some(secret.at("data").get(name)?.as_str()?.into());
+    let field = |name: &str| Some(Secret::of(secret).data().get(name)?.into());
     Some(Certificate { chain: field("tls.crt")?, key: field("tls.key")? })
 }
 
 /// A spec that cannot be read isolates the whole namespace, because ignoring it would allow too much.
 pub fn policy(policy: &Value) -> model::Policy {
-    Deserialize::deserialize(policy.at("spec")).unwrap_or_else(|_| model::Policy {
+    NetworkPolicy::of(policy).spec().decode().unwrap_or_else(|_| model::Policy {
         pod_selector: objects::json!({}),
         policy_types: vec!["Ingress".into(), "Egress".into()],
         ..model::Policy::default()
@@ -206,13 +216,13 @@ pub fn is_denied(host: &str, from: &str, view: &dyn objects::strategy::Objects) 
     !crate::destinations::allows_service(&cluster, from, namespace, &service(&target.value()))
 }
 
-pub fn container_ports(pod: &Value) -> impl Iterator<Item = &Value> {
-    let sidecars = pod.items("spec.initContainers").iter().filter(|init| objects::kinds::pod::is_sidecar(init));
-    pod.items("spec.containers").iter().chain(sidecars).flat_map(|container| container.items("ports"))
+pub fn container_ports(pod: &Value) -> impl Iterator<Item = views::ContainerPort<'_>> {
+    let sidecars = Pod::of(pod).spec().init_containers().iter().filter(|init| init.is_sidecar());
+    Pod::of(pod).spec().containers().iter().chain(sidecars).flat_map(|container| container.ports())
 }
 
 pub fn named_ports(pod: &Value) -> Vec<Port> {
-    typed(container_ports(pod).filter(|port| !port.text("name").is_empty()))
+    typed(container_ports(pod).filter(|port| !port.name().is_empty()))
 }
 
 /// `None` for a pod that has no address of its own.
@@ -222,7 +232,7 @@ pub fn pod(record: &Record) -> Option<model::Pod> {
         return None;
     }
     let pod = record.value();
-    (pod.at("spec.hostNetwork") != true).then(|| model::Pod {
+    (!Pod::of(&pod).spec().host_network()).then(|| model::Pod {
         labels: header.labels.clone(),
         addresses: header.pod_ips.to_vec(),
         named_ports: named_ports(&pod),

@@ -8,8 +8,7 @@ use crate::wakes::versions;
 use crate::workloads::claim::owner_reference;
 use crate::{Context, Definition, Plan};
 use objects::kinds::endpoint_slice::SERVICE_NAME;
-use objects::kinds::net::texts;
-use objects::views::Pod;
+use objects::views::{Endpoint, Endpoints, Pod, Service, ServicePort, ServiceType};
 use objects::{Key, Record, Value, ValueExt, json, network, registry};
 use state::{Event, View};
 use std::collections::BTreeMap;
@@ -101,25 +100,28 @@ fn wanted(key: &Key, view: &state::View) -> Plan {
     }
     let service = record.value();
     let mut labels = json!(record.header.labels);
-    if service.text("spec.clusterIP") == "None" {
+    if Service::of(&service).spec().cluster_ip() == "None" {
         labels["service.kubernetes.io/headless"] = "".into();
     }
     match &record.header.selector {
-        Some(selector) if service.text("spec.type") != "ExternalName" => {
-            let groups = selected(&service, &view.pods_labelled(&key.namespace, selector), view);
+        Some(selector) if Service::of(&service).spec().type_() != ServiceType::ExternalName => {
+            let groups = selected(Service::of(&service), &view.pods_labelled(&key.namespace, selector), view);
             slices::delete_all(key, &[MIRROR_CONTROLLER], view, &mut plan);
             slices::reconcile(record, owner_reference(record), (SLICE_CONTROLLER, &labels), &groups, view, &mut plan);
-            write_endpoints(&service, labels, &groups, stored, &mut plan);
+            write_endpoints(Service::of(&service), labels, &groups, stored, &mut plan);
         }
         _ => {
             slices::delete_all(key, &[SLICE_CONTROLLER], view, &mut plan);
             let is_mirrored = |one: &&Arc<Record>| {
                 one.header.deletion.is_none() && one.header.labels.get(SKIP_MIRROR).is_none_or(|skip| skip != "true")
             };
-            match stored.filter(is_mirrored).filter(|_| service.text("spec.type") != "ExternalName") {
+            match stored
+                .filter(is_mirrored)
+                .filter(|_| Service::of(&service).spec().type_() != ServiceType::ExternalName)
+            {
                 Some(endpoints) => {
                     let (owner, labels) = (owner_reference(endpoints), json!(endpoints.header.labels));
-                    let groups = mirrored(&endpoints.value());
+                    let groups = mirrored(endpoints.view());
                     slices::reconcile(endpoints, owner, (MIRROR_CONTROLLER, &labels), &groups, view, &mut plan);
                 }
                 None => slices::delete_all(key, &[MIRROR_CONTROLLER], view, &mut plan),
@@ -130,38 +132,37 @@ fn wanted(key: &Key, view: &state::View) -> Plan {
 }
 
 /// A port as slices and Endpoints list it.
-fn port_entry(port: &Value, number: &Value) -> Value {
-    let mut entry = json!({"name": port.text("name"), "protocol": port.text("protocol"), "port": number});
-    if let Some(protocol) = port.get("appProtocol") {
-        entry["appProtocol"] = protocol.clone();
+fn port_entry(port: ServicePort, number: Option<i64>) -> Value {
+    let mut entry = json!({"name": port.name(), "protocol": port.protocol(), "port": number});
+    if !port.app_protocol().is_empty() {
+        ServicePort::edit(&mut entry).app_protocol().set(port.app_protocol());
     }
     entry
 }
 
 /// The ports of a Service as a pod serves them. A named target port that the pod lacks is left out.
-fn target_ports(service: &Value, pod: &Value) -> Vec<Value> {
-    let resolve = |port: &Value| match port.at("targetPort") {
-        Value::String(name) => {
+fn target_ports(service: Service, pod: &Value) -> Vec<Value> {
+    let resolve = |port: ServicePort| match port.target_port().as_str() {
+        Some(name) => {
             let mut declared = netplan::project::container_ports(pod);
-            let named =
-                declared.find(|one| one.text("name") == name && one.text("protocol") == port.text("protocol"))?;
-            Some(port_entry(port, named.at("containerPort")))
+            let named = declared.find(|one| one.name() == name && one.protocol() == port.protocol())?;
+            Some(port_entry(port, named.container_port()))
         }
-        number => Some(port_entry(port, number)),
+        None => Some(port_entry(port, port.target_port().as_i64())),
     };
-    service.items("spec.ports").iter().filter_map(resolve).collect()
+    service.spec().ports().iter().filter_map(resolve).collect()
 }
 
 /// The fields of a pod that its endpoint depends on and that its header lacks.
-fn selected(service: &Value, pods: &[&Arc<Record>], view: &View) -> Groups {
-    let families = texts(service, "spec.ipFamilies");
-    let has_named_ports = service.items("spec.ports").iter().any(|port| port.at("targetPort").is_string());
+fn selected(service: Service, pods: &[&Arc<Record>], view: &View) -> Groups {
+    let families = Vec::from_iter(service.spec().ip_families());
+    let has_named_ports = service.spec().ports().iter().any(|port| port.target_port().as_str().is_some());
     let mut groups = Groups::new();
     for pod in pods.iter().filter(|pod| !matches!(pod.header.phase.as_deref(), Some("Succeeded" | "Failed"))) {
         let header = &pod.header;
         let ports = target_ports(service, &if has_named_ports { pod.value() } else { Value::Null });
         let terminating = header.deletion.is_some();
-        let ready = service.at("spec.publishNotReadyAddresses") == true || header.ready && !terminating;
+        let ready = service.spec().publish_not_ready_addresses() || header.ready && !terminating;
         let mut endpoint = json!({
             "conditions": {"ready": ready, "serving": header.ready, "terminating": terminating},
             "targetRef": {"kind": "Pod", "namespace": pod.key.namespace, "name": pod.key.name, "uid": header.uid},
@@ -174,7 +175,7 @@ fn selected(service: &Value, pods: &[&Arc<Record>], view: &View) -> Groups {
             }
         }
         let spec = pod.view::<Pod>().spec();
-        if spec.subdomain() == service.text("metadata.name") && !spec.hostname().is_empty() {
+        if spec.subdomain() == service.name() && !spec.hostname().is_empty() {
             endpoint["hostname"] = spec.hostname().into();
         }
         // A worker that runs pods as plain processes may report a loopback address, which no endpoint may have.
@@ -193,16 +194,16 @@ fn selected(service: &Value, pods: &[&Arc<Record>], view: &View) -> Groups {
     groups
 }
 
-fn mirrored(endpoints: &Value) -> Groups {
+fn mirrored(endpoints: Endpoints) -> Groups {
     let mut groups = Groups::new();
-    for subset in endpoints.items("subsets") {
-        let ports: Vec<Value> = subset.items("ports").iter().map(|port| port_entry(port, port.at("port"))).collect();
-        let listed = |list: &str, ready: bool| subset.items(list).iter().map(move |address| (address, ready));
-        for (address, ready) in listed("addresses", true).chain(listed("notReadyAddresses", false)).take(ADDRESSES_MAX)
-        {
-            let Ok(ip) = address.text("ip").parse::<IpAddr>() else { continue };
+    for subset in endpoints.subsets() {
+        let ports: Vec<Value> = subset.ports().iter().map(|port| port_entry(port.cast(), port.port())).collect();
+        let ready = subset.addresses().iter().map(|address| (address, true));
+        let not_ready = subset.not_ready_addresses().iter().map(|address| (address, false));
+        for (address, ready) in ready.chain(not_ready).take(ADDRESSES_MAX) {
+            let Ok(ip) = address.ip().parse::<IpAddr>() else { continue };
             let mut endpoint = json!({"addresses": [ip], "conditions": {"ready": ready}});
-            copy_identity(address, &mut endpoint);
+            copy_identity(&address.tree(), &mut endpoint);
             Group::of(&mut groups, network::family(ip), &ports).push(endpoint);
         }
     }
@@ -218,15 +219,21 @@ fn copy_identity(from: &Value, to: &mut Value) {
 }
 
 /// Writes the Endpoints object: the first family only, and no terminating pods unless they are published as ready.
-fn write_endpoints(service: &Value, mut labels: Value, groups: &Groups, stored: Option<&Arc<Record>>, plan: &mut Plan) {
-    let family = texts(service, "spec.ipFamilies").first().copied().unwrap_or("IPv4");
+fn write_endpoints(
+    service: Service,
+    mut labels: Value,
+    groups: &Groups,
+    stored: Option<&Arc<Record>>,
+    plan: &mut Plan,
+) {
+    let family = Vec::from_iter(service.spec().ip_families()).first().copied().unwrap_or("IPv4");
     let (mut subsets, mut n_addresses) = (Vec::new(), 0);
     for group in groups.values().filter(|group| group.family == family) {
         let mut lists: BTreeMap<&str, Vec<Value>> = BTreeMap::new();
         for endpoint in &group.endpoints {
-            let ready = endpoint.at("conditions.ready") == true;
-            let lacks_ports = group.ports.is_empty() && !service.items("spec.ports").is_empty();
-            if lacks_ports || !ready && endpoint.at("conditions.terminating") == true {
+            let ready = Endpoint::of(endpoint).conditions().ready() == Some(true);
+            let lacks_ports = group.ports.is_empty() && !service.spec().ports().is_empty();
+            if lacks_ports || !ready && Endpoint::of(endpoint).conditions().terminating() == Some(true) {
                 continue;
             }
             n_addresses += 1;
@@ -238,23 +245,26 @@ fn write_endpoints(service: &Value, mut labels: Value, groups: &Groups, stored: 
         }
         if !lists.is_empty() {
             let mut ports = group.ports.clone();
-            ports.iter_mut().filter(|port| port.text("name").is_empty()).for_each(|port| drop(port.remove_at("name")));
+            ports
+                .iter_mut()
+                .filter(|port| ServicePort::of(port).name().is_empty())
+                .for_each(|port| ServicePort::edit(port).name().remove());
             lists.extend((!ports.is_empty()).then_some(("ports", ports)));
             subsets.push(json!(lists));
         }
     }
-    let metadata = json!({"name": service.at("metadata.name"), "namespace": service.at("metadata.namespace")});
+    let metadata = json!({"name": service.name(), "namespace": service.namespace()});
     let mut object = stored.map_or_else(|| json!({"metadata": metadata}), |stored| stored.value());
     labels[MANAGED.0] = MANAGED.1.into();
-    object.set("metadata.labels", labels);
+    Endpoints::edit(&mut object).metadata().labels().set(labels);
     match subsets.is_empty() {
-        true => drop(object.remove_at("subsets")),
-        false => object.set("subsets", subsets),
+        true => Endpoints::edit(&mut object).subsets().remove(),
+        false => Endpoints::edit(&mut object).subsets().set(subsets),
     }
     if n_addresses > ADDRESSES_MAX {
-        object.object("metadata.annotations").insert(OVER_CAPACITY.into(), "truncated".into());
+        Endpoints::edit(&mut object).metadata().annotations().insert(OVER_CAPACITY, "truncated");
     } else if object.annotation(OVER_CAPACITY).is_some() {
-        object.object("metadata.annotations").remove(OVER_CAPACITY);
+        Endpoints::edit(&mut object).metadata().annotations().members_mut().remove(OVER_CAPACITY);
     }
     plan.put(registry::ENDPOINTS, stored, object);
 }

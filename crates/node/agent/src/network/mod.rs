@@ -16,6 +16,7 @@ use netd::Daemon;
 use netplan::model::{Name, Pod};
 use netplan::{HostPort, LocalPod, project};
 use objects::selector::Labels;
+use objects::views::ContainerPort;
 use objects::{Event, Value, ValueExt};
 use parking_lot::Mutex;
 use serde::Deserialize;
@@ -85,13 +86,13 @@ pub(crate) fn labels(pod: &Value) -> Labels {
 }
 
 fn host_ports(pod: &Value) -> Vec<HostPort> {
-    let host_port = |port: &Value| {
-        let number = |field: &str| port.at(field).as_i64().and_then(|n| u16::try_from(n).ok()).filter(|n| *n > 0);
+    let host_port = |port: ContainerPort| {
+        let number = |n: Option<i64>| n.and_then(|n| u16::try_from(n).ok()).filter(|n| *n > 0);
         Some(HostPort {
-            protocol: Deserialize::deserialize(port.at("protocol")).unwrap_or_default(),
-            host_ip: port.text("hostIP").parse().ok().filter(|ip: &std::net::IpAddr| !ip.is_unspecified()),
-            host_port: number("hostPort")?,
-            pod_port: number("containerPort")?,
+            protocol: port.member("protocol").decode().unwrap_or_default(),
+            host_ip: port.host_ip().parse().ok().filter(|ip: &std::net::IpAddr| !ip.is_unspecified()),
+            host_port: number(port.host_port())?,
+            pod_port: number(port.container_port())?,
         })
     };
     project::container_ports(pod).filter_map(host_port).collect()
