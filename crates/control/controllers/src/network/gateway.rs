@@ -5,8 +5,8 @@ use crate::wakes::versions;
 use crate::{ANY_KIND, Context, Definition, Plan};
 use netplan::gateway::Gateway;
 use objects::kinds::node::{CAPABILITY_NETWORK, CAPABILITY_ROUTES};
-use objects::views::ConfigMap;
-use objects::{Key, Value, ValueExt, json, registry};
+use objects::views::{self, ConfigMap, GatewayStatus};
+use objects::{Key, Value, json, registry};
 use state::{Event, View};
 use std::net::IpAddr;
 
@@ -28,7 +28,7 @@ fn key() -> Key {
 }
 
 fn may_have_ca(config_map: &objects::Record) -> bool {
-    config_map.view::<ConfigMap>().data().member("ca.crt").is_set()
+    config_map.view::<ConfigMap>().data().get("ca.crt").is_some()
 }
 
 fn matters(event: &Event, view: &View) -> bool {
@@ -46,11 +46,15 @@ fn matters(event: &Event, view: &View) -> bool {
 }
 
 /// The addresses of the workers that serve a Gateway without an address of its own.
-fn shared_addresses(object: &Value, served: &Gateway, view: &View) -> Result<Vec<IpAddr>, (&'static str, String)> {
+fn shared_addresses(
+    object: views::Gateway,
+    served: &Gateway,
+    view: &View,
+) -> Result<Vec<IpAddr>, (&'static str, String)> {
     let is_newer = !served.newer_listeners.is_empty() || served.listeners.iter().any(|one| !one.newer_rules.is_empty());
     let capability = if is_newer { CAPABILITY_ROUTES } else { CAPABILITY_NETWORK };
     let ports = Vec::from_iter(served.listeners.iter().chain(&served.newer_listeners).map(|listener| listener.port));
-    let published = Vec::from_iter(object.items("status.addresses").iter().map(|address| address.text("value")));
+    let published = Vec::from_iter(object.status().addresses().iter().map(|address| address.value()));
     let mut addresses = exposure::proxy_addresses(view, capability, &ports, &published);
     if addresses.is_empty() {
         let why = "no Ready worker runs the proxy; it needs root, the containerd runtime and free ports";
@@ -79,23 +83,25 @@ fn reconcile(_: &Key, context: &mut Context) -> Plan {
                 Some(own) => gateway_service::reconcile(&record, own, &mut node_ports, &mut plan),
                 None => {
                     let served = resolution.gateways.get(&(record.key.namespace.clone(), record.key.name.clone()));
-                    shared_addresses(&object, served.unwrap_or(&Gateway::default()), view)
+                    shared_addresses(views::Gateway::of(&object), served.unwrap_or(&Gateway::default()), view)
                 }
             };
             let entries: Value =
                 addresses.iter().flatten().map(|ip| json!({"type": "IPAddress", "value": ip})).collect();
-            status.set("addresses", entries);
+            GatewayStatus::edit(&mut status).addresses().set(entries);
             if let Err((reason, why)) = addresses {
                 [("status", "False"), ("reason", reason), ("message", &why)]
                     .into_iter()
                     .for_each(|(field, value)| status["conditions"][1][field] = value.into());
             }
         }
-        let is_empty = |list: &str| status == json!({list: []}) && object.at("status").items(list).is_empty();
+        let is_empty = |list: &str| {
+            status == json!({list: []}) && views::Gateway::of(&object).status().member(list).elements().next().is_none()
+        };
         if is_empty("parents") || is_empty("ancestors") {
             continue;
         }
-        conditions::carry_over(&mut status, object.at("status"), context.now);
+        conditions::carry_over(&mut status, &views::Gateway::of(&object).status().tree(), context.now);
         object["status"] = status;
         plan.put(record.key.kind, Some(&record), object);
     }
