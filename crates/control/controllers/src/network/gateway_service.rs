@@ -5,6 +5,7 @@ use gateway::address::OwnAddress;
 use netplan::project::GATEWAY_ANNOTATION;
 use objects::kinds::service::pool_addresses;
 use objects::network::Settings;
+use objects::views::{Gateway, Service};
 use objects::{Key, Record, Value, ValueExt, json, registry};
 use state::View;
 use std::collections::BTreeSet;
@@ -61,19 +62,20 @@ pub(super) fn reconcile(
     let new = || json!({"metadata": {"name": key.name, "namespace": key.namespace, "ownerReferences": [owner]}, "spec": {"type": "LoadBalancer"}});
     let mut service: Value = own.service.as_ref().map_or_else(new, |stored| stored.value());
     for field in ["labels", "annotations"] {
-        let wanted = object.at("spec.infrastructure").at(field).as_object().cloned().unwrap_or_default();
+        let wanted =
+            Gateway::of(&object).spec().infrastructure().member(field).tree().as_object().cloned().unwrap_or_default();
         if !wanted.is_empty() {
             service.object(&format!("metadata.{field}")).extend(wanted);
         }
     }
     if gateway.key.name.len() <= LABEL_BYTES_MAX {
-        service.object("metadata.labels").insert(NAME_LABEL.into(), gateway.key.name.as_str().into());
+        Service::edit(&mut service).metadata().labels().insert(NAME_LABEL, gateway.key.name.as_str());
     }
-    service.object("metadata.annotations").insert(GATEWAY_ANNOTATION.into(), gateway.key.name.as_str().into());
-    service.set("spec.ports", ports);
+    Service::edit(&mut service).metadata().annotations().insert(GATEWAY_ANNOTATION, gateway.key.name.as_str());
+    Service::edit(&mut service).spec().ports().set(ports);
     match requested {
-        Some(address) => service.set("spec.loadBalancerIP", address.to_string()),
-        None => drop(service.remove_at("spec.loadBalancerIP")),
+        Some(address) => Service::edit(&mut service).spec().load_balancer_ip().set(address.to_string()),
+        None => Service::edit(&mut service).spec().load_balancer_ip().remove(),
     }
     let addresses = pool_addresses(&service);
     plan.put(registry::SERVICE, own.service.as_ref(), service);
