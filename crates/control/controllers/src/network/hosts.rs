@@ -4,7 +4,8 @@
 
 use crate::{ANY_KIND, Action, Context, Definition, Plan};
 use gateway::hosts::{self, RECORD, RECORD_KEY, RECORD_NAMESPACE};
-use objects::{Key, ValueExt, json, registry};
+use objects::views::ConfigMap;
+use objects::{Key, json, registry};
 use state::{Event, View};
 
 pub(crate) const CONTROLLER: Definition = Definition {
@@ -51,7 +52,7 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
             || json!({"metadata": {"name": own.name, "namespace": own.namespace}}),
             |stored| stored.value(),
         );
-        object.set("data", json!({RECORD_KEY: text}));
+        ConfigMap::edit(&mut object).data().set(json!({RECORD_KEY: text}));
         records.put(own.kind, stored, object);
     }
     for record in view.list(registry::CONFIG_MAP, RECORD_NAMESPACE, None) {
