@@ -6,6 +6,7 @@ use crate::{Context, Definition, Plan};
 use netplan::project::{GATEWAY_ANNOTATION, INGRESS_GATEWAY};
 use objects::edge::{self, IngressAddress};
 use objects::kinds::service::pool_addresses;
+use objects::views::Service;
 use objects::{Key, Value, ValueExt, json, network, registry};
 use state::{Event, View};
 use std::net::IpAddr;
@@ -72,8 +73,8 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
     });
     let mut service = own.map_or(new, |stored| stored.value());
     match requested {
-        Some(address) => service.set("spec.loadBalancerIP", address.to_string()),
-        None => drop(service.remove_at("spec.loadBalancerIP")),
+        Some(address) => Service::edit(&mut service).spec().load_balancer_ip().set(address.to_string()),
+        None => Service::edit(&mut service).spec().load_balancer_ip().remove(),
     }
     plan.put(registry::SERVICE, own, service);
     plan
