@@ -2,7 +2,8 @@
 
 use crate::{Action, Plan};
 use objects::kinds::endpoint_slice::{MANAGED_BY, SERVICE_NAME};
-use objects::{Key, Record, Value, ValueExt, json, registry};
+use objects::views::{Endpoint, EndpointSlice};
+use objects::{Key, Record, Value, json, registry};
 use state::View;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -44,8 +45,8 @@ pub(crate) fn delete_all(service: &Key, managers: &[&str], view: &View, plan: &m
     managed(service, managers, view).for_each(|slice| plan.delete(slice, None));
 }
 
-fn identity(endpoint: &Value) -> (String, String) {
-    (endpoint.at("addresses").to_string(), endpoint.text("targetRef.uid").into())
+fn identity(endpoint: Endpoint) -> (String, String) {
+    (endpoint.addresses().tree().to_string(), endpoint.target_ref().uid().into())
 }
 
 /// Plans the slices that `manager` keeps for `source`, a Service or its Endpoints. The changes are applied in one
@@ -68,15 +69,17 @@ pub(crate) fn reconcile(
     // Groups first take the slices that match them; only then are the others reused.
     let mut filled = Vec::new();
     for (key, group) in groups {
-        let own =
-            unused.extract_if(.., |(_, slice)| group_key(slice.text("addressType"), slice.items("ports")) == *key);
+        let own = unused.extract_if(.., |(_, slice)| {
+            group_key(EndpointSlice::of(slice).address_type(), &EndpointSlice::of(slice).ports().to_vec()) == *key
+        });
         filled.push((group, own.collect::<Vec<_>>()));
     }
     for (group, own) in filled {
-        let mut missing: BTreeMap<_, &Value> = group.endpoints.iter().map(|one| (identity(one), one)).collect();
+        let mut missing: BTreeMap<_, &Value> =
+            group.endpoints.iter().map(|one| (identity(Endpoint::of(one)), one)).collect();
         let mut slices: Vec<(Option<&Arc<Record>>, Vec<&Value>)> = Vec::new();
         for (record, slice) in &own {
-            let kept = slice.items("endpoints").iter().filter_map(|old| missing.remove(&identity(old)));
+            let kept = EndpointSlice::of(slice).endpoints().iter().filter_map(|old| missing.remove(&identity(old)));
             slices.push((Some(record), kept.collect()));
         }
         let mut missing = missing.into_values().peekable();
@@ -84,7 +87,7 @@ pub(crate) fn reconcile(
             endpoints.extend(missing.by_ref().take(ENDPOINTS_PER_SLICE.saturating_sub(endpoints.len())));
         }
         while missing.peek().is_some() || slices.is_empty() {
-            let spare = unused.iter().position(|(_, slice)| slice.text("addressType") == group.family);
+            let spare = unused.iter().position(|(_, slice)| EndpointSlice::of(slice).address_type() == group.family);
             slices.push((spare.map(|at| unused.remove(at).0), missing.by_ref().take(ENDPOINTS_PER_SLICE).collect()));
         }
         for (i, (record, endpoints)) in slices.into_iter().enumerate() {
@@ -95,10 +98,10 @@ pub(crate) fn reconcile(
             let metadata = json!({"generateName": format!("{}-", source.key.name), "namespace": source.key.namespace});
             let mut slice =
                 record.map_or_else(|| json!({"metadata": metadata, "addressType": group.family}), |one| one.value());
-            slice.set("metadata.labels", labels.clone());
-            slice.set("metadata.ownerReferences", json!([owner]));
-            slice.set("ports", group.ports.clone());
-            slice.set("endpoints", json!(endpoints));
+            EndpointSlice::edit(&mut slice).metadata().labels().set(labels.clone());
+            EndpointSlice::edit(&mut slice).metadata().owner_references().set(json!([owner]));
+            EndpointSlice::edit(&mut slice).ports().set(group.ports.clone());
+            EndpointSlice::edit(&mut slice).endpoints().set(json!(endpoints));
             changes.put(registry::ENDPOINT_SLICE, record, slice);
         }
     }
