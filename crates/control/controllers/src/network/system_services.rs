@@ -4,7 +4,8 @@
 use crate::{Context, Definition, Plan};
 use objects::kinds::{ingress_class, service};
 use objects::network::{self, API_SERVICE, DNS_SERVICE, Settings};
-use objects::{Key, Value, ValueExt, json, registry};
+use objects::views::Endpoints;
+use objects::{Key, Value, json, registry};
 use state::{Event, View};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -58,7 +59,7 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
         let stored = view.get(&Key::new(registry::ENDPOINTS, API_SERVICE.0, API_SERVICE.1));
         let new = || json!({"metadata": {"namespace": API_SERVICE.0, "name": API_SERVICE.1}});
         let mut endpoints = stored.map_or_else(new, |stored| stored.value());
-        endpoints.set("subsets", by_port.into_iter().map(subset).collect::<Vec<_>>());
+        Endpoints::edit(&mut endpoints).subsets().set(by_port.into_iter().map(subset).collect::<Vec<_>>());
         plan.put(registry::ENDPOINTS, stored, endpoints);
     }
     plan.wake_after(POLL_MS);
