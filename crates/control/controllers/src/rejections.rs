@@ -3,7 +3,8 @@
 //! The rejected pods are the only record of earlier attempts, so the back-off survives a change of leader.
 
 use crate::Plan;
-use objects::{Record, Timestamp, ValueExt};
+use objects::views::Pod;
+use objects::{Record, Timestamp};
 use std::cmp::Reverse;
 use std::sync::Arc;
 
@@ -16,7 +17,8 @@ fn is_rejected(pod: &Record) -> bool {
     pod.header.deletion.is_none()
         && pod.header.phase.as_deref() == Some("Failed")
         && Some(pod.value()).is_some_and(|pod| {
-            pod.text("status.message").starts_with("Pod was rejected") || pod.text("status.reason") == "GangTimeout"
+            Pod::of(&pod).status().message().starts_with("Pod was rejected")
+                || Pod::of(&pod).status().reason() == "GangTimeout"
         })
 }
 
