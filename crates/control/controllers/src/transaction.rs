@@ -3,7 +3,8 @@
 use crate::Action;
 use crate::workloads::auto_resize;
 use api::{Responses, Stop};
-use objects::{Event, Key, Timestamp, Value, ValueExt, registry};
+use objects::views::Object;
+use objects::{Event, Key, Timestamp, registry};
 use state::{Check, Txn, View};
 
 /// The transaction of an action; `None` if the action changes nothing.
@@ -65,22 +66,19 @@ pub fn rejection_event(action: &Action, why: &str, view: &View, now: Timestamp) 
         Some((pod, _)) => {
             Some(crate::event(view, pod, auto_resize::COMPONENT, Event::warning(auto_resize::FAILED, why), now))
         }
-        None => failed_creation(action.created()?.1, why, view, now),
+        None => failed_creation(Object::of(action.created()?.1), why, view, now),
     }
 }
 
 /// The event that tells an object's owner why the object was rejected.
-fn failed_creation(object: &Value, why: &str, view: &View, now: Timestamp) -> Option<Action> {
-    let owner = object.items("metadata.ownerReferences").first()?;
-    let kind = custom::kind_named(view, owner.text("apiVersion"), owner.text("kind"))?;
-    let owner = view.get(&Key::new(kind.id, object.text("metadata.namespace"), owner.text("name")))?;
+fn failed_creation(object: Object, why: &str, view: &View, now: Timestamp) -> Option<Action> {
+    let owner = object.metadata().owner_references().first()?;
+    let kind = custom::kind_named(view, owner.api_version(), owner.kind())?;
+    let owner = view.get(&Key::new(kind.id, object.namespace(), owner.name()))?;
     // With the drawn name in it, every attempt would be a new event.
-    let name = object.text("metadata.name");
-    let why = if name.is_empty() {
-        why.into()
-    } else {
-        why.replace(name, object.at("metadata.generateName").as_str().unwrap_or(name))
-    };
+    let name = object.name();
+    let why =
+        if name.is_empty() { why.into() } else { why.replace(name, object.metadata().generate_name().unwrap_or(name)) };
     Some(crate::event(
         view,
         owner,
