@@ -5,7 +5,8 @@
 use objects::kinds::autoscaler::{self, source_field};
 use objects::monitoring::Settings;
 use objects::selector::{Requirement, Selector};
-use objects::{Key, Value, ValueExt, registry};
+use objects::views::{CrossVersionObjectReference, HorizontalPodAutoscaler, MetricSource, MetricSpec};
+use objects::{Key, Value, registry};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use state::View;
 
@@ -40,17 +41,17 @@ fn selector_text(selector: &Value) -> String {
     Selector::from_object(selector).iter().flat_map(|selector| &selector.0).map(term).collect::<Vec<_>>().join(",")
 }
 
-fn kind_of(reference: &Value, view: &View) -> Result<&'static objects::Kind, String> {
-    let group = reference.text("apiVersion").split_once('/').map(|(group, _)| group);
+fn kind_of(reference: CrossVersionObjectReference, view: &View) -> Result<&'static objects::Kind, String> {
+    let group = reference.api_version().split_once('/').map(|(group, _)| group);
     custom::kinds(view)
-        .find(|kind| kind.kind == reference.text("kind") && group.is_none_or(|group| group == kind.group))
-        .ok_or_else(|| format!("the kind {} is not served", reference.text("kind")))
+        .find(|kind| kind.kind == reference.kind() && group.is_none_or(|group| group == kind.group))
+        .ok_or_else(|| format!("the kind {} is not served", reference.kind()))
 }
 
-fn target_selector(autoscaler: &Value, view: &View) -> Result<String, String> {
-    let reference = autoscaler.at("spec.scaleTargetRef");
+fn target_selector(autoscaler: HorizontalPodAutoscaler, view: &View) -> Result<String, String> {
+    let reference = autoscaler.spec().scale_target_ref();
     let kind = kind_of(reference, view)?;
-    let target = view.get(&Key::new(kind.id, autoscaler.text("metadata.namespace"), reference.text("name")));
+    let target = view.get(&Key::new(kind.id, autoscaler.namespace(), reference.name()));
     Ok(kind.scale_selector(&target.ok_or("the target does not exist")?.value()))
 }
 
@@ -66,7 +67,7 @@ pub fn adapter_request(autoscaler: &Value, metric: &Value, view: &View) -> Optio
     let installed = |names: &[&'static str]| {
         names.iter().copied().find(|name| view.get(&Key::new(registry::API_SERVICE, "", name)).is_some())
     };
-    let server = match metric.text("type") {
+    let server = match MetricSpec::of(metric).type_() {
         "External" if !is_query(autoscaler, metric, view) => installed(&EXTERNAL)?,
         "Object" if autoscaler::is_request_rate(metric) => return None,
         "Object" | "Pods" => match installed(&CUSTOM) {
@@ -75,29 +76,30 @@ pub fn adapter_request(autoscaler: &Value, metric: &Value, view: &View) -> Optio
         },
         _ => return None,
     };
-    Some(path(server, autoscaler, metric, view).map(|path| AdapterRequest { server, path }))
+    Some(
+        path(server, HorizontalPodAutoscaler::of(autoscaler), MetricSpec::of(metric), view)
+            .map(|path| AdapterRequest { server, path }),
+    )
 }
 
-fn path(server: &str, autoscaler: &Value, metric: &Value, view: &View) -> Result<String, String> {
-    let source = metric.at(source_field(metric));
-    let (name, own_selector) = (segment(source.text("metric.name"))?, selector_text(source.at("metric.selector")));
-    let object = source.at("describedObject");
-    let (rest, parameters) = match metric.text("type") {
+fn path(server: &str, autoscaler: HorizontalPodAutoscaler, metric: MetricSpec, view: &View) -> Result<String, String> {
+    let source: MetricSource = metric.member(source_field(&metric.tree())).cast();
+    let (name, own_selector) = (segment(source.metric().name())?, selector_text(&source.metric().selector().tree()));
+    let object = source.described_object();
+    let (rest, parameters) = match metric.type_() {
         "External" => (name, vec![("labelSelector", own_selector)]),
         "Pods" => (
             format!("pods/*/{name}"),
             vec![("labelSelector", target_selector(autoscaler, view)?), ("metricLabelSelector", own_selector)],
         ),
-        _ if object.text("kind") == "Namespace" => {
-            (format!("metrics/{name}"), vec![("metricLabelSelector", own_selector)])
-        }
+        _ if object.kind() == "Namespace" => (format!("metrics/{name}"), vec![("metricLabelSelector", own_selector)]),
         _ => (
-            format!("{}/{}/{name}", kind_of(object, view)?.resource(), segment(object.text("name"))?),
+            format!("{}/{}/{name}", kind_of(object, view)?.resource(), segment(object.name())?),
             vec![("metricLabelSelector", own_selector)],
         ),
     };
     let (version, group) = server.split_once('.').unwrap_or_default();
-    let mut path = format!("/apis/{group}/{version}/namespaces/{}/{rest}", autoscaler.text("metadata.namespace"));
+    let mut path = format!("/apis/{group}/{version}/namespaces/{}/{rest}", autoscaler.namespace());
     for (i, (key, value)) in parameters.iter().filter(|(_, value)| !value.is_empty()).enumerate() {
         path += &format!("{}{key}={}", if i == 0 { '?' } else { '&' }, utf8_percent_encode(value, ESCAPED));
     }
