@@ -2,8 +2,7 @@
 //!
 //! Rules: kubernetes.io/docs/concepts/workloads/autoscaling/horizontal-pod-autoscale#configurable-scaling-behavior.
 
-use crate::workloads::workload::number;
-use objects::{Value, ValueExt};
+use objects::views::{HPAScalingPolicy, HPAScalingRules, HorizontalPodAutoscalerBehavior};
 
 const DOWN_WINDOW_S: i64 = 300;
 /// The longest window or period that validation allows.
@@ -38,7 +37,13 @@ impl Memory {
     }
 
     /// Records a recommendation, and returns the change that all recent ones support.
-    pub(super) fn stabilize(&mut self, behavior: &Value, current: i64, recommended: i64, now_ms: i64) -> i64 {
+    pub(super) fn stabilize(
+        &mut self,
+        behavior: HorizontalPodAutoscalerBehavior,
+        current: i64,
+        recommended: i64,
+        now_ms: i64,
+    ) -> i64 {
         self.recommended.insert(recommended, now_ms);
         let within = |seconds: i64| {
             self.recommended
@@ -46,24 +51,25 @@ impl Memory {
                 .filter(move |(_, at)| now_ms - **at < seconds * 1_000)
                 .map(|(replicas, _)| *replicas)
         };
-        let up = within(number(behavior, "scaleUp.stabilizationWindowSeconds")).fold(recommended, i64::min);
-        let down = within(behavior.at("scaleDown.stabilizationWindowSeconds").as_i64().unwrap_or(DOWN_WINDOW_S))
+        let up = within(behavior.scale_up().stabilization_window_seconds().unwrap_or(0)).fold(recommended, i64::min);
+        let down = within(behavior.scale_down().stabilization_window_seconds().unwrap_or(DOWN_WINDOW_S))
             .fold(recommended, i64::max);
         current.max(up).min(down)
     }
 
     /// The furthest that the policies of one direction allow now. `sign` is 1 for up and -1 for down.
-    pub(super) fn limit(&self, rules: &Value, sign: i64, current: i64, now_ms: i64) -> i64 {
-        let step = |policy: &Value| {
-            let recent = self.changes.iter().filter(|(at, _)| now_ms - at < number(policy, "periodSeconds") * 1_000);
-            let (start, value) = (current - recent.map(|(_, change)| change).sum::<i64>(), number(policy, "value"));
+    pub(super) fn limit(&self, rules: HPAScalingRules, sign: i64, current: i64, now_ms: i64) -> i64 {
+        let step = |policy: HPAScalingPolicy| {
+            let recent =
+                self.changes.iter().filter(|(at, _)| now_ms - at < policy.period_seconds().unwrap_or(0) * 1_000);
+            let (start, value) = (current - recent.map(|(_, change)| change).sum::<i64>(), policy.value().unwrap_or(0));
             // A percentage of zero replicas would never allow the first one.
             let allowed =
-                if policy.text("type") == "Pods" { value } else { (start.max(1).saturating_mul(value) + 99) / 100 };
+                if policy.type_() == "Pods" { value } else { (start.max(1).saturating_mul(value) + 99) / 100 };
             (sign * (start - current) + allowed).max(0)
         };
-        let steps = rules.items("policies").iter().map(step);
-        let step = match rules.text("selectPolicy") {
+        let steps = rules.policies().iter().map(step);
+        let step = match rules.select_policy() {
             "Disabled" => None,
             "Min" => steps.min(),
             _ => steps.max(),
@@ -84,12 +90,18 @@ mod tests {
         for now_ms in (0..=180_000).step_by(30_000) {
             let current = replicas[replicas.len() - 1];
             memory.observe(current, now_ms);
-            replicas.push(memory.limit(&json!({"policies": policies}), -1, current, now_ms));
+            replicas.push(memory.limit(HPAScalingRules::of(&json!({"policies": policies})), -1, current, now_ms));
             memory.plan(current, replicas[replicas.len() - 1], now_ms);
         }
         assert_eq!(replicas, [80, 72, 72, 64, 64, 57, 57, 51]);
-        let limit =
-            |select: &str| Memory::default().limit(&json!({"policies": policies, "selectPolicy": select}), -1, 20, 0);
+        let limit = |select: &str| {
+            Memory::default().limit(
+                HPAScalingRules::of(&json!({"policies": policies, "selectPolicy": select})),
+                -1,
+                20,
+                0,
+            )
+        };
         assert_eq!(["Max", "Min", "Disabled"].map(limit), [16, 18, 20]);
     }
 
@@ -99,7 +111,12 @@ mod tests {
         memory.observe(10, 0);
         let steps = [(100, 6), (299, 2), (300, 2), (400, 2), (401, 12)];
         assert_eq!(
-            steps.map(|(s, recommended)| memory.stabilize(&json!({}), 10, recommended, s * 1_000)),
+            steps.map(|(s, recommended)| memory.stabilize(
+                HorizontalPodAutoscalerBehavior::of(&json!({})),
+                10,
+                recommended,
+                s * 1_000
+            )),
             [10, 10, 6, 2, 12]
         );
     }

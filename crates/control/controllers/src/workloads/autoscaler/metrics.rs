@@ -9,6 +9,9 @@ use objects::kinds::autoscaler::{amount, source_field, target_field};
 use objects::kinds::node::{CAPABILITY_INGRESS, condition, has_capability};
 use objects::kinds::pod::is_sidecar;
 use objects::resources::PodResources;
+use objects::views::{
+    self, ContainerStatus, CrossVersionObjectReference, HorizontalPodAutoscaler, MetricSource, MetricSpec, PodPhase,
+};
 use objects::{Key, Record, Timestamp, Value, ValueExt, json, registry};
 use std::sync::Arc;
 
@@ -57,30 +60,32 @@ fn quantity(value: f64) -> String {
 
 pub(super) fn describe(metric: &Value) -> String {
     let source = metric.at(source_field(metric));
-    match source.text("name") {
-        "" => format!("metric {}", source.text("metric.name")),
+    let source = MetricSource::of(source);
+    match source.name() {
+        "" => format!("metric {}", source.metric().name()),
         name => format!("{name} resource"),
     }
 }
 
 /// A pod's reading in cores or bytes, and the request against which it is measured.
-fn read(record: &Record, source: &Value, history: &History, now: Timestamp) -> (Reading, Option<f64>) {
-    let (pod, is_cpu) = (record.value(), source.text("name") == "cpu");
-    let all = pod
-        .items("spec.containers")
+fn read(record: &Record, source: MetricSource, history: &History, now: Timestamp) -> (Reading, Option<f64>) {
+    let (pod, is_cpu) = (record.value(), source.name() == "cpu");
+    let all = views::Pod::of(&pod)
+        .spec()
+        .containers()
         .iter()
-        .chain(pod.items("spec.initContainers").iter().filter(|init| is_sidecar(init)));
-    let containers: Vec<&Value> =
-        all.filter(|one| ["", one.text("name")].contains(&source.text("container"))).collect();
-    let request = PodResources::of(objects::views::Pod::of(&pod))
-        .request_for_utilization(source.text("name"), source.at("container").as_str());
+        .chain(views::Pod::of(&pod).spec().init_containers().iter().filter(|init| is_sidecar(&init.tree())));
+    let containers: Vec<_> =
+        all.filter(|one| ["", one.name()].contains(&source.container().unwrap_or_default())).collect();
+    let request =
+        PodResources::of(objects::views::Pod::of(&pod)).request_for_utilization(source.name(), source.container());
     let request = request.map(|amount| if is_cpu { amount as f64 / 1000.0 } else { amount as f64 });
     let measured =
         record.header.node_name.as_deref().and_then(|node| history.latest(node, now)).and_then(|(report, at)| {
             let usage = report.pods.get(record.header.uid.as_str()).filter(|_| !containers.is_empty())?;
             let total: metering::Amount = containers
                 .iter()
-                .map(|one| usage.get(one.text("name")).copied())
+                .map(|one| usage.get(one.name()).copied())
                 .collect::<Option<Vec<_>>>()?
                 .into_iter()
                 .sum();
@@ -89,11 +94,11 @@ fn read(record: &Record, source: &Value, history: &History, now: Timestamp) -> (
                 at.plus_ms(-report.window_ms),
             ))
         });
-    let is_new = Timestamp::parse(pod.text("status.startTime"))
-        .is_none_or(|start| now.since_ms(start).abs() < INITIALIZATION_MS);
+    let is_new =
+        views::Pod::of(&pod).status().start_time().is_none_or(|start| now.since_ms(start).abs() < INITIALIZATION_MS);
     let reading = match measured {
-        _ if pod.text("status.phase") == "Pending" => Reading::Unready,
-        None if is_between_restarts(&pod) => Reading::Unready,
+        _ if views::Pod::of(&pod).status().phase() == PodPhase::Pending => Reading::Unready,
+        None if is_between_restarts(views::Pod::of(&pod)) => Reading::Unready,
         None => Reading::Missing,
         Some((_, since))
             if is_cpu
@@ -109,22 +114,21 @@ fn read(record: &Record, source: &Value, history: &History, now: Timestamp) -> (
 }
 
 /// The usage of a crashed container is not unknown, so it does not block a scale-down.
-fn is_between_restarts(pod: &Value) -> bool {
-    let is_down = |status: &Value| status.at("state.running").is_null();
+fn is_between_restarts(pod: views::Pod) -> bool {
+    let is_down = |status: ContainerStatus| !status.state().running().is_set();
     let sidecars: Vec<&str> =
-        pod.items("spec.initContainers").iter().filter(|init| is_sidecar(init)).map(|init| init.text("name")).collect();
-    let of_sidecars =
-        pod.items("status.initContainerStatuses").iter().filter(|status| sidecars.contains(&status.text("name")));
-    pod.items("status.containerStatuses").iter().chain(of_sidecars).any(is_down)
+        pod.spec().init_containers().iter().filter(|init| is_sidecar(&init.tree())).map(|init| init.name()).collect();
+    let of_sidecars = pod.status().init_container_statuses().iter().filter(|status| sidecars.contains(&status.name()));
+    pod.status().container_statuses().iter().chain(of_sidecars).any(is_down)
 }
 
 fn of_pods(
     subject: &Subject,
-    source: &Value,
+    source: MetricSource,
     target: f64,
     read: impl Fn(&Record) -> (Reading, Option<f64>),
 ) -> Result<Proposal, String> {
-    let is_utilization = target_field(source.at("target")) == "averageUtilization";
+    let is_utilization = target_field(&source.target().tree()) == "averageUtilization";
     let (mut pods, mut used, mut requested, mut n_read) = (Vec::new(), 0.0, 0.0, 0.0);
     for record in subject.pods.iter().filter(|pod| is_active(pod)) {
         let (reading, request) = read(record);
@@ -134,11 +138,7 @@ fn of_pods(
                 Pod { reading, target: request * target / 100.0, fallback: request * target.max(100.0) / 100.0 }
             }
             None => {
-                return Err(format!(
-                    "missing request for {} in a container of Pod {}",
-                    source.text("name"),
-                    record.key.name
-                ));
+                return Err(format!("missing request for {} in a container of Pod {}", source.name(), record.key.name));
             }
         };
         if let Reading::Value(value) = reading {
@@ -149,7 +149,7 @@ fn of_pods(
     if n_read == 0.0 {
         return Err("did not receive metrics for any ready pod".into());
     }
-    let average = if source.text("name") == "memory" { (used / n_read).round() } else { used / n_read };
+    let average = if source.name() == "memory" { (used / n_read).round() } else { used / n_read };
     let mut status = json!({"averageValue": quantity(average)});
     if is_utilization {
         status["averageUtilization"] = ((100.0 * used / requested) as i64).min(i32::MAX.into()).into();
@@ -162,16 +162,15 @@ fn of_pods(
 /// The requests per second for an Ingress or a Service, and a node whose share is unknown.
 fn request_rate(
     namespace: &str,
-    object: &Value,
+    object: CrossVersionObjectReference,
     history: &History,
     context: &Context,
 ) -> Result<(f64, Option<String>), String> {
-    let (kind, name) =
-        (if object.text("kind") == "Ingress" { registry::INGRESS } else { registry::SERVICE }, object.text("name"));
+    let (kind, name) = (if object.kind() == "Ingress" { registry::INGRESS } else { registry::SERVICE }, object.name());
     context
         .view
         .get(&Key::new(kind, namespace, name))
-        .ok_or_else(|| format!("{} {name:?} not found", object.text("kind")))?;
+        .ok_or_else(|| format!("{} {name:?} not found", object.kind()))?;
     let (mut total, mut gap) = (None, None);
     for node in context.view.list(registry::NODE, "", None) {
         match history.latest(&node.key.name, context.now) {
@@ -196,25 +195,31 @@ fn request_rate(
 
 fn of_one_value(
     subject: &Subject,
-    metric: &Value,
+    metric: MetricSpec,
     target: f64,
     (history, adapted): (&History, Option<&Adapted>),
     context: &Context,
 ) -> Result<Proposal, Unread> {
-    let source = metric.at(source_field(metric));
-    let (value, gap) = match metric.text("type") {
+    let source: MetricSource = metric.member(source_field(&metric.tree())).cast();
+    let (value, gap) = match metric.type_() {
         _ if let Some(values) = adapted => (values.values().sum(), None),
-        "Object" => {
-            request_rate(subject.autoscaler.text("metadata.namespace"), source.at("describedObject"), history, context)?
-        }
+        "Object" => request_rate(
+            HorizontalPodAutoscaler::of(subject.autoscaler).namespace(),
+            source.described_object(),
+            history,
+            context,
+        )?,
         _ => {
-            let query =
-                metering::promql::query(&objects::monitoring::Settings::of(context.view), subject.autoscaler, metric)?;
+            let query = metering::promql::query(
+                &objects::monitoring::Settings::of(context.view),
+                subject.autoscaler,
+                &metric.tree(),
+            )?;
             (*latest(history.queries.get(&query), context.now)?, None)
         }
     };
     let n_ready = subject.pods.iter().filter(|pod| is_active(pod) && pod.header.ready).count() as i64;
-    let (replicas, status) = match target_field(source.at("target")) {
+    let (replicas, status) = match target_field(&source.target().tree()) {
         "value" => (
             formula::of_value(subject.current, n_ready, value / target, subject.tolerance),
             json!({"value": quantity(value)}),
@@ -242,21 +247,26 @@ fn adapted_reading(pod: &Record, values: &Adapted) -> Reading {
     values.get(pod.key.name.as_str()).map_or(Reading::Missing, |value| Reading::Value(*value))
 }
 
-pub(super) fn propose(subject: &Subject, metric: &Value, context: &Context) -> Result<Proposal, Unread> {
-    unsupported(subject.autoscaler, metric).map_or(Ok(()), Err)?;
-    let (field, history) = (source_field(metric), context.facts.usage.read());
-    let mut source = metric.at(field).clone();
-    let target = amount(source.at("target").at(target_field(source.at("target")))).ok_or("the target has no value")?;
-    let request = super::adapter_request(subject.autoscaler, metric, context.view).transpose()?;
+pub(super) fn propose(subject: &Subject, metric: MetricSpec, context: &Context) -> Result<Proposal, Unread> {
+    unsupported(subject.autoscaler, &metric.tree()).map_or(Ok(()), Err)?;
+    let (field, history) = (source_field(&metric.tree()), context.facts.usage.read());
+    let mut source = metric.member(field).to_value();
+    let target = MetricSource::of(&source).target();
+    let target = amount(&target.member(target_field(&target.tree())).tree()).ok_or("the target has no value")?;
+    let request = super::adapter_request(subject.autoscaler, &metric.tree(), context.view).transpose()?;
     let adapted = request.map(|request| latest(history.adapted.get(&request.path), context.now)).transpose()?;
-    let proposal = match (metric.text("type"), adapted) {
+    let proposal = match (metric.type_(), adapted) {
         ("Object" | "External", _) => of_one_value(subject, metric, target, (&history, adapted), context)?,
-        (_, Some(values)) => of_pods(subject, &source, target, |pod| (adapted_reading(pod, values), None))?,
-        (_, None) => of_pods(subject, &source, target, |pod| read(pod, &source, &history, context.now))?,
+        (_, Some(values)) => {
+            of_pods(subject, MetricSource::of(&source), target, |pod| (adapted_reading(pod, values), None))?
+        }
+        (_, None) => of_pods(subject, MetricSource::of(&source), target, |pod| {
+            read(pod, MetricSource::of(&source), &history, context.now)
+        })?,
     };
-    source.remove_at("target");
+    MetricSource::edit(&mut source).target().remove();
     source["current"] = proposal.status;
-    Ok(Proposal { status: json!({"type": metric.at("type"), field: source}), ..proposal })
+    Ok(Proposal { status: json!({"type": metric.type_(), field: source}), ..proposal })
 }
 
 #[cfg(test)]
@@ -269,7 +279,10 @@ mod tests {
             let status = json!({"initContainerStatuses": [{"name": "s", "state": {"waiting": {}}}]});
             json!({"spec": {"initContainers": [{"name": "s", "restartPolicy": policy}]}, "status": status})
         };
-        assert!(is_between_restarts(&pod("Always".into())) && !is_between_restarts(&pod(Value::Null)));
+        assert!(
+            is_between_restarts(objects::views::Pod::of(&pod("Always".into())))
+                && !is_between_restarts(objects::views::Pod::of(&pod(Value::Null)))
+        );
     }
 
     #[test]

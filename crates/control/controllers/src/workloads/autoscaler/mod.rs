@@ -17,7 +17,10 @@ use formula::Tolerance;
 use metrics::{Subject, describe};
 use objects::kinds::autoscaler::{amount, default_behavior};
 use objects::selector::Selector;
-use objects::views::HorizontalPodAutoscaler;
+use objects::views::{
+    Condition, CrossVersionObjectReference, HorizontalPodAutoscaler, HorizontalPodAutoscalerBehavior, NewCondition,
+    Object,
+};
 use objects::{Event, Key, Kind, Record, Timestamp, Value, ValueExt, json, registry};
 use state::View;
 use std::sync::Arc;
@@ -41,24 +44,19 @@ struct Report {
 }
 
 impl Report {
-    fn set(&mut self, ty: &str, holds: bool, reason: &str, message: &str) {
-        let status = if holds { "True" } else { "False" };
-        let same = self
-            .object
-            .items("status.conditions")
-            .iter()
-            .find(|one| one.text("type") == ty && one.text("status") == status);
-        let since = same.map_or_else(|| self.now.rfc3339(), |same| same.text("lastTransitionTime").into());
-        api::set_condition(
-            &mut self.object,
-            json!({"type": ty, "status": status, "reason": reason, "message": message, "lastTransitionTime": since}),
-        );
+    fn set_condition(&mut self, ty: &str, holds: bool, reason: &str, message: &str) {
+        let condition = NewCondition::new(ty, holds, reason, message);
+        Object::edit(&mut self.object).status().conditions().update(condition, self.now);
     }
 }
 
-fn target<'a>(record: &Record, reference: &Value, view: &'a View) -> Result<(&'static Kind, &'a Arc<Record>), String> {
-    let (kind, name) = (reference.text("kind"), reference.text("name"));
-    let group = reference.text("apiVersion").split_once('/').map(|(group, _)| group);
+fn target<'a>(
+    record: &Record,
+    reference: CrossVersionObjectReference,
+    view: &'a View,
+) -> Result<(&'static Kind, &'a Arc<Record>), String> {
+    let (kind, name) = (reference.kind(), reference.name());
+    let group = reference.api_version().split_once('/').map(|(group, _)| group);
     let found = custom::kinds(view)
         .find(|one| one.kind == kind && one.has_scale && group.is_none_or(|group| group == one.group));
     let found = found.ok_or_else(|| format!("{kind} has no scale subresource"))?;
@@ -77,32 +75,32 @@ fn target<'a>(record: &Record, reference: &Value, view: &'a View) -> Result<(&'s
 /// The largest proposal of the metrics, the metric that made it, and why a scale-down would be unfounded.
 fn recommend(subject: &Subject, context: &Context, report: &mut Report) -> Option<(i64, String, Option<String>)> {
     let (mut best, mut statuses, mut gap, mut failure) = (None, Vec::new(), None, None);
-    for metric in subject.autoscaler.items("spec.metrics") {
+    for metric in HorizontalPodAutoscaler::of(subject.autoscaler).spec().metrics() {
         match metrics::propose(subject, metric, context) {
             Ok(proposal) => {
-                best = best.max(Some((proposal.replicas, describe(metric))));
+                best = best.max(Some((proposal.replicas, describe(&metric.tree()))));
                 gap = gap.or(proposal.gap);
                 statuses.push(proposal.status);
             }
             Err(metrics::Unread::Pending) => {
-                gap = Some(format!("the {} has not been read yet", describe(metric)));
+                gap = Some(format!("the {} has not been read yet", describe(&metric.tree())));
                 statuses.push(json!({"type": ""}));
             }
             Err(metrics::Unread::Failed(why)) => {
                 failure.get_or_insert((
-                    format!("FailedGet{}Metric", metric.text("type")),
-                    format!("cannot read the {}: {why}", describe(metric)),
+                    format!("FailedGet{}Metric", metric.type_()),
+                    format!("cannot read the {}: {why}", describe(&metric.tree())),
                 ));
                 statuses.push(json!({"type": ""}));
             }
         }
     }
-    report.object.set("status.currentMetrics", statuses);
+    HorizontalPodAutoscaler::edit(&mut report.object).status().current_metrics().set(statuses);
     match (&failure, &best) {
         (Some((reason, message)), _) if best.as_ref().is_none_or(|(replicas, _)| *replicas < subject.current) => {
-            report.set("ScalingActive", false, reason, message)
+            report.set_condition("ScalingActive", false, reason, message)
         }
-        (_, Some((_, metric))) => report.set(
+        (_, Some((_, metric))) => report.set_condition(
             "ScalingActive",
             true,
             "ValidMetricFound",
@@ -115,18 +113,18 @@ fn recommend(subject: &Subject, context: &Context, report: &mut Report) -> Optio
 
 /// The replicas that the target should have now, and why.
 fn decide(
-    autoscaler: &Value,
+    autoscaler: HorizontalPodAutoscaler,
     (kind, workload): (&Kind, &Value),
     memory: &mut Memory,
     context: &Context,
     report: &mut Report,
 ) -> (i64, String) {
     let (current, now_ms) = (number(workload, kind.scale_paths[0]), context.facts.tenure.elapsed_ms);
-    let (least, most) = (number(autoscaler, "spec.minReplicas"), number(autoscaler, "spec.maxReplicas"));
+    let (least, most) = (autoscaler.spec().min_replicas().unwrap_or(0), autoscaler.spec().max_replicas().unwrap_or(0));
     memory.observe(current, now_ms);
-    report.set("AbleToScale", true, "ReadyForNewScale", "the recommended size matches the current size");
+    report.set_condition("AbleToScale", true, "ReadyForNewScale", "the recommended size matches the current size");
     if current == 0 && least > 0 {
-        report.set(
+        report.set_condition(
             "ScalingActive",
             false,
             "ScalingDisabled",
@@ -140,31 +138,39 @@ fn decide(
             "the current number of replicas is outside minReplicas and maxReplicas".into(),
         );
     }
-    let mut behavior = autoscaler.at("spec.behavior").as_object().map_or(json!({}), |fields| fields.clone().into());
+    let mut behavior = autoscaler.spec().behavior().present().map_or(json!({}), |behavior| behavior.to_value());
     default_behavior(&mut behavior);
     let [down, up] =
         ["scaleDown.tolerance", "scaleUp.tolerance"].map(|path| amount(behavior.at(path)).unwrap_or(TOLERANCE));
     let selector = Some(kind.scale_selector(workload))
         .filter(|text| !text.is_empty())
         .and_then(|text| Selector::parse(&text).ok());
-    let pods = selector
-        .map(|selector| context.view.pods_selected(autoscaler.text("metadata.namespace"), &selector))
-        .unwrap_or_default();
-    let subject = Subject { autoscaler, pods, current, tolerance: Tolerance { down, up } };
+    let pods =
+        selector.map(|selector| context.view.pods_selected(autoscaler.namespace(), &selector)).unwrap_or_default();
+    let tree = autoscaler.tree();
+    let subject = Subject { autoscaler: &tree, pods, current, tolerance: Tolerance { down, up } };
     let Some((mut recommended, metric, gap)) = recommend(&subject, context, report) else {
-        return (memory.stabilize(&behavior, current, current, now_ms), String::new());
+        return (
+            memory.stabilize(HorizontalPodAutoscalerBehavior::of(&behavior), current, current, now_ms),
+            String::new(),
+        );
     };
     if let Some(why) = gap.filter(|_| recommended < current) {
-        report.set("AbleToScale", true, "MetricsIncomplete", &format!("not scaling down: {why}"));
+        report.set_condition("AbleToScale", true, "MetricsIncomplete", &format!("not scaling down: {why}"));
         recommended = current;
     }
-    if waking::is_awaited(autoscaler, context.now) {
+    if waking::is_awaited(&autoscaler.tree(), context.now) {
         recommended = recommended.max(1);
     }
-    let stable = memory.stabilize(&behavior, current, recommended.clamp(least - 1, most + 1), now_ms);
+    let stable = memory.stabilize(
+        HorizontalPodAutoscalerBehavior::of(&behavior),
+        current,
+        recommended.clamp(least - 1, most + 1),
+        now_ms,
+    );
     if stable.clamp(least, most) != recommended.clamp(least, most) {
         let reason = if recommended < stable { "ScaleDownStabilized" } else { "ScaleUpStabilized" };
-        report.set(
+        report.set_condition(
             "AbleToScale",
             true,
             reason,
@@ -172,8 +178,8 @@ fn decide(
         );
     }
     let (floor, ceiling) = (
-        memory.limit(behavior.at("scaleDown"), -1, current, now_ms),
-        memory.limit(behavior.at("scaleUp"), 1, current, now_ms),
+        memory.limit(HorizontalPodAutoscalerBehavior::of(&behavior).scale_down(), -1, current, now_ms),
+        memory.limit(HorizontalPodAutoscalerBehavior::of(&behavior).scale_up(), 1, current, now_ms),
     );
     let (is_limited, reason, message) = match stable {
         _ if stable > most && most <= ceiling => {
@@ -190,7 +196,7 @@ fn decide(
         }
         _ => (false, "DesiredWithinRange", "the desired count is within the acceptable range"),
     };
-    report.set("ScalingLimited", is_limited, reason, message);
+    report.set_condition("ScalingLimited", is_limited, reason, message);
     let why = if stable > current { format!("{metric} above target") } else { "All metrics below target".into() };
     (stable.clamp(floor.max(least), ceiling.min(most)), why)
 }
@@ -204,13 +210,13 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
     };
     let (autoscaler, memory) = (record.value(), memories.entry(key.clone()).or_default());
     let (mut report, mut together) = (Report { object: autoscaler.clone(), now: context.now }, Plan::default());
-    match target(record, autoscaler.at("spec.scaleTargetRef"), view) {
-        Err(why) => report.set("AbleToScale", false, "FailedGetScale", &why),
+    match target(record, HorizontalPodAutoscaler::of(&autoscaler).spec().scale_target_ref(), view) {
+        Err(why) => report.set_condition("AbleToScale", false, "FailedGetScale", &why),
         Ok((kind, target)) => {
             let mut workload = target.value();
             let (current, (desired, why)) = (
                 number(&workload, kind.scale_paths[0]),
-                decide(&autoscaler, (kind, &workload), memory, context, &mut report),
+                decide(HorizontalPodAutoscaler::of(&autoscaler), (kind, &workload), memory, context, &mut report),
             );
             set_counts(
                 &mut report.object,
@@ -227,20 +233,22 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
                     Event::normal("SuccessfulRescale", format!("New size: {desired}; reason: {why}")),
                     context,
                 );
-                report.set(
+                report.set_condition(
                     "AbleToScale",
                     true,
                     "SucceededRescale",
                     &format!("the scale of the target was set to {desired}"),
                 );
-                report.object.set("status.lastScaleTime", context.now.rfc3339());
+                HorizontalPodAutoscaler::edit(&mut report.object).status().last_scale_time().set(context.now);
             }
         }
     }
-    let is_new_failure =
-        |one: &&Value| one.text("reason").starts_with("Failed") && !autoscaler.items("status.conditions").contains(one);
-    for failure in report.object.items("status.conditions").iter().filter(is_new_failure) {
-        plan.tell(record, COMPONENT, Event::warning(failure.text("reason"), failure.text("message")), context);
+    let is_new_failure = |one: &Condition| {
+        one.reason().starts_with("Failed")
+            && !HorizontalPodAutoscaler::of(&autoscaler).status().conditions().iter().any(|old| old == *one)
+    };
+    for failure in HorizontalPodAutoscaler::of(&report.object).status().conditions().iter().filter(is_new_failure) {
+        plan.tell(record, COMPONENT, Event::warning(failure.reason(), failure.message()), context);
     }
     let mut unmeasured = report.object.clone();
     objects::strategy::restore(&mut unmeasured, &autoscaler, "status.currentMetrics");
