@@ -4,6 +4,7 @@
 
 use crate::{Context, Definition, Plan};
 use objects::compose::{Condition, DEPENDENCIES_MAX, DEPENDS_ON, Dependency, WorkloadKind};
+use objects::views::{Pod, PodSchedulingGate, Workload};
 use objects::{Key, Record, Value, ValueExt, registry};
 use state::{Event, View};
 
@@ -41,23 +42,26 @@ fn has_running_pod(uid: &str, view: &View) -> bool {
 }
 
 fn is_met(dependency: &Dependency, record: &Record, view: &View) -> bool {
-    let workload = record.parsed();
-    let count = |field: &str| workload.at("status").at(field).as_i64().unwrap_or(0);
-    let is_observed = workload.at("status.observedGeneration") == workload.at("metadata.generation");
+    let workload: Workload = record.view();
+    let (status, count) = (workload.status(), |n: Option<i64>| n.unwrap_or(0));
+    let is_observed = status.observed_generation() == workload.metadata().generation();
     let (is_current, n_ready) = match dependency.kind {
-        WorkloadKind::Deployment => (is_observed && count("updatedReplicas") > 0, count("readyReplicas")),
-        WorkloadKind::DaemonSet => (is_observed, count("numberReady")),
-        WorkloadKind::Job => (true, count("ready")),
+        WorkloadKind::Deployment => {
+            (is_observed && count(status.updated_replicas()) > 0, count(status.ready_replicas()))
+        }
+        WorkloadKind::DaemonSet => (is_observed, count(status.number_ready())),
+        WorkloadKind::Job => (true, count(status.ready())),
     };
     if !is_current || record.header.deletion.is_some() {
         return false;
     }
-    let is_complete = objects::kinds::node::condition(&workload, "Complete") == "True";
+    let is_complete = status.conditions().is_true("Complete");
     match dependency.condition {
         Condition::Complete => is_complete,
         Condition::Ready => is_complete || n_ready > 0,
         Condition::Started => {
-            n_ready + count("succeeded") + count("failed") > 0 || has_running_pod(&record.header.uid, view)
+            n_ready + count(status.succeeded()) + count(status.failed()) > 0
+                || has_running_pod(&record.header.uid, view)
         }
     }
 }
@@ -70,8 +74,8 @@ fn dependencies(pod: &Value) -> Option<Vec<Dependency>> {
 fn reconcile(key: &Key, context: &mut Context) -> Plan {
     let (view, mut plan) = (context.view, Plan::default());
     let Some(record) = view.get(key).filter(|pod| may_wait(pod)) else { return plan };
-    let (pod, is_ours) = (record.parsed(), |gate: &Value| gate.text("name") == DEPENDS_ON);
-    if !pod.items("spec.schedulingGates").iter().any(is_ours) {
+    let (pod, is_ours) = (record.parsed(), |gate: PodSchedulingGate| gate.name() == DEPENDS_ON);
+    if !Pod::of(&pod).spec().scheduling_gates().iter().any(is_ours) {
         return plan;
     }
     let Some(dependencies) = dependencies(&pod) else {
@@ -102,10 +106,12 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
         plan.tell(record, COMPONENT, objects::Event::warning("DependencyNotFound", &message), context);
     }
     let mut released = record.value();
-    let others = Vec::from_iter(pod.items("spec.schedulingGates").iter().filter(|gate| !is_ours(gate)).cloned());
-    released.remove_at("spec.schedulingGates");
+    let others = Vec::from_iter(
+        Pod::of(&pod).spec().scheduling_gates().iter().filter(|gate| !is_ours(*gate)).map(|item| item.to_value()),
+    );
+    Pod::edit(&mut released).spec().scheduling_gates().remove();
     if !others.is_empty() {
-        released.set("spec.schedulingGates", others);
+        Pod::edit(&mut released).spec().scheduling_gates().set(others);
     }
     plan.update(record, released);
     plan
