@@ -6,6 +6,7 @@ use crate::workloads::workload::{number, set_label};
 use crate::{Context, Plan};
 use objects::meaning::meaning;
 use objects::selector::Selector;
+use objects::views::{ControllerRevision, Object, PodTemplateSpec, Workload};
 use objects::{Key, Record, Value, ValueExt, json, registry};
 use std::sync::Arc;
 
@@ -44,22 +45,26 @@ impl History {
         }
         let mut revisions: Vec<Revision> = records.into_iter().map(Revision::of).collect();
         revisions.sort_by_key(|revision| revision.number);
-        let (wanted, next) = (meaning(object.at("spec.template")), revisions.last().map_or(1, |last| last.number + 1));
+        let (wanted, next) = (
+            meaning(&Workload::of(&object).spec().template().tree()),
+            revisions.last().map_or(1, |last| last.number + 1),
+        );
         match revisions.iter().rposition(|revision| meaning(&revision.template) == wanted) {
             Some(at) if at + 1 == revisions.len() => return Some(History(revisions)),
             // A rollback.
             Some(at) => {
                 let mut revision = revisions[at].record.value();
-                revision.set("revision", next);
+                ControllerRevision::edit(&mut revision).revision().set(next);
                 plan.update(&revisions[at].record, revision);
             }
             None => {
-                let revision = new_revision(owner, &object, next);
-                let key = Key::new(registry::CONTROLLER_REVISION, &owner.key.namespace, revision.text("metadata.name"));
+                let revision = new_revision(owner, Workload::of(&object), next);
+                let key = Key::new(registry::CONTROLLER_REVISION, &owner.key.namespace, Object::of(&revision).name());
                 if context.view.get(&key).is_none() {
                     plan.create(registry::CONTROLLER_REVISION, revision);
                 } else {
-                    object.set("status.collisionCount", number(&object, "status.collisionCount") + 1);
+                    let collision_count = number(&object, "status.collisionCount") + 1;
+                    Workload::edit(&mut object).status().collision_count().set(collision_count);
                     plan.update(owner, object);
                 }
             }
@@ -84,14 +89,14 @@ impl History {
 }
 
 /// `data` is the strategic merge patch that `kubectl rollout undo` applies.
-fn new_revision(owner: &Record, object: &Value, revision: i64) -> Value {
-    let mut template = object.at("spec.template").clone();
-    let hash = template_hash(&template, number(object, "status.collisionCount"));
+fn new_revision(owner: &Record, object: Workload, revision: i64) -> Value {
+    let mut template = object.spec().template().to_value();
+    let hash = template_hash(&template, object.status().collision_count().unwrap_or(0));
     // The name becomes a label value, of at most 63 characters.
     let base: String = owner.key.name.chars().take(62 - hash.len()).collect();
     let mut metadata = json!({
         "name": format!("{}-{hash}", base.trim_end_matches(['.', '-'])), "namespace": owner.key.namespace,
-        "labels": template.at("metadata.labels"), "ownerReferences": [owner_reference(owner)],
+        "labels": PodTemplateSpec::of(&template).metadata().labels(), "ownerReferences": [owner_reference(owner)],
     });
     if let Some(cause) = object.annotation("kubernetes.io/change-cause") {
         metadata["annotations"] = json!({"kubernetes.io/change-cause": cause});
