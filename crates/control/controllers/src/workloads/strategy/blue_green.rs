@@ -6,6 +6,7 @@ use crate::workloads::deployment::{HASH_LABEL, Rollout};
 use crate::workloads::workload::{remove_annotation, set_annotation};
 use crate::{Context, Definition, Plan};
 use objects::rollout::{BLUE_GREEN, Policy};
+use objects::views::{Deployment, Object, Service};
 use objects::{Key, Record, Value, ValueExt, registry};
 use state::{Event, View};
 use std::sync::Arc;
@@ -46,7 +47,7 @@ fn unpin(key: &Key, context: &mut Context) -> Plan {
     let exists = |name: &str| context.view.get(&Key::new(registry::SERVICE, &key.namespace, name)).is_some();
     let wanted = deployment.and_then(|deployment| Policy::of(&deployment.value()).service);
     if wanted.is_none_or(|wanted| wanted != key.name && exists(&wanted)) {
-        service.object("spec.selector").remove(HASH_LABEL);
+        Service::edit(&mut service).spec().selector().members_mut().remove(HASH_LABEL);
         remove_annotation(&mut service, PINNED_BY);
         plan.update(record, service);
     }
@@ -63,7 +64,7 @@ fn usable<'a>(name: &str, rollout: &Rollout, view: &'a View) -> Result<&'a Arc<R
         .filter(|(label, _)| *label != HASH_LABEL)
         .peekable();
     if terms.peek().is_none()
-        || !terms.all(|(label, value)| rollout.value.at("spec.template").label(label) == Some(value))
+        || !terms.all(|(label, value)| Deployment::of(&rollout.value).spec().template().label(label) == Some(value))
     {
         return Err("does not select the pod template".into());
     }
@@ -75,9 +76,10 @@ fn usable<'a>(name: &str, rollout: &Rollout, view: &'a View) -> Result<&'a Arc<R
 
 fn pin(service: &Arc<Record>, set: usize, rollout: &Rollout, plan: &mut Plan) {
     let mut object = service.value();
-    object
-        .object("spec.selector")
-        .insert(HASH_LABEL.into(), rollout.sets[set].value.label(HASH_LABEL).unwrap_or("").into());
+    Service::edit(&mut object)
+        .spec()
+        .selector()
+        .insert(HASH_LABEL, rollout.sets[set].value.label(HASH_LABEL).unwrap_or(""));
     set_annotation(&mut object, PINNED_BY, &rollout.record.key.name);
     plan.put(registry::SERVICE, Some(service), object);
 }
@@ -111,7 +113,7 @@ pub(super) fn guide(
         return serving.is_none();
     };
     if Some(active) == rollout.newest {
-        if rollout.value.items("status.conditions").iter().any(|one| one.text("reason") == "ServiceNotUsable") {
+        if Object::of(&rollout.value).status().conditions().iter().any(|one| one.reason() == "ServiceNotUsable") {
             rollout.guidance.report =
                 Some(("True", "Completed", format!("Service {name} selects revision {}", rollout.revision())));
         }
