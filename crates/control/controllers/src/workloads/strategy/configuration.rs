@@ -5,7 +5,7 @@ use crate::workloads::workload::{remove_annotation, set_annotation};
 use crate::{Context, Plan};
 use objects::references::configuration;
 use objects::rollout::{CONFIG_HASH, ON_CONFIG_CHANGE, Policy};
-use objects::views::PodSpec;
+use objects::views::{ConfigMap, Deployment};
 use objects::{Key, Value, ValueExt, registry};
 use sha2::{Digest, Sha256};
 use state::{Event, View};
@@ -18,10 +18,10 @@ pub(crate) fn deployments_of(event: &Event, view: &View) -> Vec<Key> {
     let opted_in = view
         .list(registry::DEPLOYMENT, &event.key.namespace, None)
         .filter(|one| one.annotation(ON_CONFIG_CHANGE).is_some());
-    let refers = |deployment: &Value| {
-        configuration(&event.key.namespace, PodSpec::of(deployment.at("spec.template.spec"))).contains(&event.key)
+    let refers = |deployment: Deployment| {
+        configuration(&event.key.namespace, deployment.spec().template().spec()).contains(&event.key)
     };
-    opted_in.filter(|one| refers(&one.value())).map(|one| one.key.clone()).collect()
+    opted_in.filter(|one| refers(one.view())).map(|one| one.key.clone()).collect()
 }
 
 fn short_hash(text: &str) -> String {
@@ -30,9 +30,9 @@ fn short_hash(text: &str) -> String {
 
 /// The hash of an object's data. The UID salts that of a Secret, so that a reader of the Deployment cannot guess values.
 fn content_hash(key: &Key, view: &View) -> Option<String> {
-    let object = view.get(key)?.value();
-    let salt = if key.kind == registry::SECRET { object.text("metadata.uid") } else { "" };
-    Some(short_hash(&format!("{salt}{}{}", object.at("data"), object.at("binaryData"))))
+    let object = view.get(key)?.view::<ConfigMap>();
+    let salt = if key.kind == registry::SECRET { object.uid() } else { "" };
+    Some(short_hash(&format!("{salt}{}{}", object.data().tree(), object.binary_data().tree())))
 }
 
 /// Records the hashes, and changes the template if one of them changed. Returns whether it did.
@@ -57,7 +57,7 @@ pub(super) fn trigger(
         .filter_map(|entry| entry.split_once('='))
         .collect();
     let (mut hashes, mut changed) = (Vec::new(), Vec::new());
-    for key in configuration(&rollout.record.key.namespace, PodSpec::of(rollout.value.at("spec.template.spec"))) {
+    for key in configuration(&rollout.record.key.namespace, Deployment::of(&rollout.value).spec().template().spec()) {
         let name = format!("{}/{}", registry::must(key.kind).singular, key.name);
         let known = stored.get(name.as_str()).copied();
         // New pods could not start without a deleted object, so a deletion starts no rollout.
@@ -67,7 +67,12 @@ pub(super) fn trigger(
     }
     set_annotation(next, CONFIG_HASH, hashes.join(","));
     if !changed.is_empty() {
-        next.object("spec.template.metadata.annotations").insert(VERSION.into(), short_hash(&hashes.join(",")).into());
+        Deployment::edit(next)
+            .spec()
+            .template()
+            .metadata()
+            .annotations()
+            .insert(VERSION, short_hash(&hashes.join(",")));
         plan.tell(
             &rollout.record,
             COMPONENT,
