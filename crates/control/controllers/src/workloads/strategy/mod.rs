@@ -13,6 +13,7 @@ use crate::workloads::deployment::{COMPONENT, Rollout};
 use crate::workloads::workload::{remove_annotation, set_annotation};
 use crate::{Context, Plan};
 use objects::rollout::{ABORT, COMPLETED, CONDITION, Policy, SETTINGS, STEP};
+use objects::views::{Condition, ConditionStatus, Object};
 use objects::{Event, Timestamp, Value, ValueExt};
 
 pub(crate) use rollback::owner_of_failing_pod;
@@ -70,16 +71,15 @@ fn share_settings(rollout: &mut Rollout) {
     }
 }
 
-fn stored_report(rollout: &Rollout) -> &Value {
-    let conditions = rollout.value.items("status.conditions");
-    conditions.iter().find(|one| one.text("type") == CONDITION).unwrap_or(&Value::Null)
+fn stored_report<'a>(rollout: &'a Rollout) -> Condition<'a> {
+    Object::of(&rollout.value).status().conditions().find(CONDITION)
 }
 
 /// Whether a user has just returned to an earlier template. The return that a rollback makes keeps its report.
 fn is_report_superseded(rollout: &Rollout) -> bool {
     let left = rollout.olds().max_by_key(|set| rollout.sets[*set].revision());
-    let is_rollback =
-        stored_report(rollout).text("status") == "False" && left.is_some_and(|left| completed(rollout, left).is_none());
+    let is_rollback = stored_report(rollout).status() == ConditionStatus::False
+        && left.is_some_and(|left| completed(rollout, left).is_none());
     !is_rollback && rollout.newest.is_some_and(|newest| !rollout.has_revision(newest))
 }
 
@@ -124,7 +124,10 @@ pub(crate) fn guide(rollout: &mut Rollout, next: &mut Value, context: &Context, 
             && rollout.is_complete()
             && rollout.replicas > 0
     }) {
-        if completed(rollout, newest).is_none() || is_superseded || stored_report(rollout).text("status") == "Unknown" {
+        if completed(rollout, newest).is_none()
+            || is_superseded
+            || stored_report(rollout).status() == ConditionStatus::Unknown
+        {
             rollout.guidance.report = Some((
                 "True",
                 "Completed",
@@ -141,7 +144,7 @@ pub(crate) fn guide(rollout: &mut Rollout, next: &mut Value, context: &Context, 
 /// Writes an event if the report differs from the stored condition.
 pub(crate) fn announce(rollout: &Rollout, context: &Context, plan: &mut Plan) {
     if let Some((status, reason, message)) = &rollout.guidance.report
-        && stored_report(rollout).text("message") != message
+        && stored_report(rollout).message() != message
     {
         plan.tell(
             &rollout.record,
