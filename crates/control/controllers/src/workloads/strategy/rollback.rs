@@ -6,7 +6,7 @@ use crate::workloads::deployment::{Rollout, bare_template};
 use crate::workloads::replicaset::{is_active, pods_of};
 use crate::workloads::workload::remove_annotation;
 use objects::rollout::{ABORT, COMPLETED, Policy, STEP};
-use objects::views::Pod;
+use objects::views::{Condition, Deployment, Object, Pod};
 use objects::{Key, Record, Value, ValueExt, registry};
 use state::{Event, View};
 
@@ -44,7 +44,9 @@ pub(super) fn reason(
 ) -> Option<(&'static str, String)> {
     let newest = rollout.newest.filter(|newest| rollout.has_revision(*newest))?;
     let (revision, set) = (rollout.revision(), &rollout.sets[newest]);
-    let version = |set: usize| rollout.sets[set].value.at("spec.template").annotation(super::configuration::VERSION);
+    let version = |set: usize| {
+        Deployment::of(&rollout.sets[set].value).spec().template().annotation(super::configuration::VERSION)
+    };
     let advice = match version(newest) == version(stable) {
         true => "",
         false => {
@@ -75,13 +77,12 @@ pub(super) fn reason(
     if !policy.auto_rollback || rollout.paused || is_proven {
         return None;
     }
-    let is_late = |one: &Value| {
-        one.text("reason") == "ProgressDeadlineExceeded"
-            && one.text("message").contains(&format!("{:?}", set.record.key.name))
+    let is_late = |one: Condition| {
+        one.reason() == "ProgressDeadlineExceeded" && one.message().contains(&format!("{:?}", set.record.key.name))
     };
-    let late = rollout
-        .value
-        .items("status.conditions")
+    let late = Object::of(&rollout.value)
+        .status()
+        .conditions()
         .iter()
         .any(is_late)
         .then(|| "it exceeded its progress deadline".to_string());
@@ -91,9 +92,12 @@ pub(super) fn reason(
 }
 
 pub(super) fn perform(rollout: &mut Rollout, stable: usize, next: &mut Value) {
-    next.set("spec.template", bare_template(rollout.sets[stable].value.at("spec.template")));
+    Deployment::edit(next)
+        .spec()
+        .template()
+        .set(bare_template(&Deployment::of(&rollout.sets[stable].value).spec().template().tree()));
     // A paused Deployment would keep the pods of the aborted revision.
-    next.remove_at("spec.paused");
+    Deployment::edit(next).spec().paused().take();
     match rollout.sets[stable].value.annotation("kubernetes.io/change-cause") {
         Some(cause) => crate::workloads::workload::set_annotation(next, "kubernetes.io/change-cause", cause),
         None => remove_annotation(next, "kubernetes.io/change-cause"),
