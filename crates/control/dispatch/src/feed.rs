@@ -10,7 +10,8 @@ use bytes::Bytes;
 use edge_config::acme;
 use netplan::{Cluster, project};
 use objects::kinds::ingress_class;
-use objects::{Key, KindId, Record, ValueExt, network, registry};
+use objects::views::{Ingress, Secret};
+use objects::{Key, KindId, Record, network, registry};
 use protos::dispatch as pb;
 use serde::Serialize;
 use state::View;
@@ -67,7 +68,10 @@ fn entry(key: &Key, value: Bytes) -> pb::FeedEntry {
 }
 
 fn challenges(order: &Record) -> Option<Vec<acme::Challenge>> {
-    serde_json::from_slice(&BASE64_STANDARD.decode(order.value().at("data").text(acme::CHALLENGES)).ok()?).ok()
+    serde_json::from_slice(
+        &BASE64_STANDARD.decode(order.view::<Secret>().data().get(acme::CHALLENGES).unwrap_or_default()).ok()?,
+    )
+    .ok()
 }
 
 impl Feed {
@@ -202,8 +206,8 @@ impl Feed {
         self.annotated_secrets.retain(|(_, referrer)| referrer != ingress);
         let annotated = object.iter().flat_map(|object| edge_config::nginx::read(object, view).secrets);
         self.annotated_secrets.extend(annotated.map(|secret| (secret, ingress.clone())));
-        for tls in object.iter().flat_map(|object| object.items("spec.tls")) {
-            let secret = Key::new(registry::SECRET, &ingress.namespace, tls.text("secretName"));
+        for tls in object.iter().flat_map(|object| Ingress::of(object).spec().tls()) {
+            let secret = Key::new(registry::SECRET, &ingress.namespace, tls.secret_name());
             self.secrets.insert((secret.clone(), ingress.clone()));
             keys.insert(secret);
         }
