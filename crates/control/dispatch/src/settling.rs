@@ -1,8 +1,8 @@
 //! Finds the node for which a pod must wait after a restore. `objects::settling` describes the protocol.
 
 use objects::kinds::node::Summary;
-use objects::views::Pod;
-use objects::{Key, Record, Value, ValueExt, registry, settling, storage};
+use objects::views::{Object, Pod};
+use objects::{Key, Record, Value, registry, settling, storage};
 use state::View;
 use std::sync::Arc;
 
@@ -23,7 +23,7 @@ pub(crate) fn awaited<'a>(pod: Pod, view: &'a View, epoch: u64) -> Option<&'a Ar
     }
     let get = |key: &Key| view.get(key).map(|record| record.value());
     let mut claims: Vec<Value> = storage::claims_of(pod).iter().filter_map(|used| get(&used.claim)).collect();
-    claims.iter_mut().for_each(|claim| claim.set("kind", "PersistentVolumeClaim"));
+    claims.iter_mut().for_each(|claim| Object::edit(claim).kind().set("PersistentVolumeClaim"));
     let tree = pod.tree();
     let is_unique = settling::has_identity(&tree) || !settling::exclusive_claims(&tree, &claims).is_empty();
     // A twin of a pinned pod is on the same worker, which waits for it.
