@@ -8,7 +8,8 @@ use crate::relations::Rules;
 use crate::{Model, PodInfo, volumes};
 use compact_str::CompactString;
 use objects::selector::Selector;
-use objects::{Key, Record, ValueExt};
+use objects::views::PodDisruptionBudget;
+use objects::{Key, Record};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,10 +25,10 @@ pub(crate) struct Budget {
 
 impl Budget {
     pub(crate) fn of(record: &Record) -> Budget {
-        let budget = record.value();
+        let budget = record.view::<PodDisruptionBudget>();
         Budget {
-            selector: Selector::from_object(budget.at("spec.selector")),
-            allowed: budget.at("status.disruptionsAllowed").as_i64().unwrap_or(0),
+            selector: Selector::from_object(&budget.spec().selector().tree()),
+            allowed: budget.status().disruptions_allowed().unwrap_or(0),
         }
     }
 }
