@@ -3,7 +3,8 @@
 use crate::Model;
 use crate::relations::Terms;
 use crate::tallies::Stance;
-use objects::{Key, ValueExt};
+use objects::Key;
+use objects::views::Workload;
 use state::View;
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -33,7 +34,8 @@ fn is_at_rest(pod: &Key, view: &View) -> bool {
 
 /// Whether a replacement would bypass the scheduler, and return to the same node.
 fn is_pinned(set: Option<&Key>, view: &View) -> bool {
-    set.and_then(|set| view.get(set)).is_some_and(|set| !set.value().text("spec.template.spec.nodeName").is_empty())
+    set.and_then(|set| view.get(set))
+        .is_some_and(|set| !set.view::<Workload>().spec().template().spec().node_name().is_empty())
 }
 
 impl Model {
