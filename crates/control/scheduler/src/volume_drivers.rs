@@ -3,7 +3,8 @@
 use crate::NodeInfo;
 use objects::selector::Selector;
 use objects::storage::{Claim, bytes};
-use objects::{Key, Record, ValueExt, registry};
+use objects::views::{CSIDriver, CSINode, CSINodeDriver, CSIStorageCapacity};
+use objects::{Key, Record, registry};
 use std::collections::BTreeMap;
 
 /// A CSIStorageCapacity.
@@ -26,17 +27,16 @@ pub(crate) struct Drivers {
 }
 
 fn limits(record: &Record) -> BTreeMap<String, Option<usize>> {
-    let limit =
-        |driver: &objects::Value| driver.at("allocatable.count").as_u64().and_then(|count| count.try_into().ok());
-    record.value().items("spec.drivers").iter().map(|driver| (driver.text("name").into(), limit(driver))).collect()
+    let limit = |driver: CSINodeDriver| driver.allocatable().count().and_then(|count| count.try_into().ok());
+    record.view::<CSINode>().spec().drivers().iter().map(|driver| (driver.name().into(), limit(driver))).collect()
 }
 
 fn capacity(record: &Record) -> Capacity {
     let object = record.value();
     Capacity {
-        class: object.text("storageClassName").into(),
-        nodes: Selector::from_object(object.at("nodeTopology")),
-        bytes: bytes(object.get("maximumVolumeSize").unwrap_or(object.at("capacity"))),
+        class: CSIStorageCapacity::of(&object).storage_class_name().into(),
+        nodes: Selector::from_object(&CSIStorageCapacity::of(&object).node_topology().tree()),
+        bytes: bytes(object.get("maximumVolumeSize").unwrap_or(&CSIStorageCapacity::of(&object).capacity().tree())),
     }
 }
 
@@ -45,9 +45,11 @@ impl Drivers {
     pub(crate) fn update(&mut self, key: &Key, record: Option<&Record>) -> bool {
         use crate::volumes::update;
         match key.kind {
-            registry::CSI_DRIVER => {
-                update(&mut self.tracks_capacity, key, record.map(|one| one.value().at("spec.storageCapacity") == true))
-            }
+            registry::CSI_DRIVER => update(
+                &mut self.tracks_capacity,
+                key,
+                record.map(|one| one.view::<CSIDriver>().spec().storage_capacity() == Some(true)),
+            ),
             registry::CSI_NODE => update(&mut self.nodes, key, record.map(limits)),
             _ => update(&mut self.capacities, key, record.map(capacity)),
         }
