@@ -5,6 +5,7 @@ use controllers::{AdapterRequest, adapter_request};
 use front::Front;
 use metering::Adapted;
 use objects::kinds::autoscaler::amount;
+use objects::views::{APIService, HorizontalPodAutoscaler, ObjectList, Status};
 use objects::{Key, Value, ValueExt, registry};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -17,9 +18,10 @@ fn needed(front: &Front) -> BTreeMap<AdapterRequest, String> {
     let (mut requests, view) = (BTreeMap::new(), front.store.view());
     if front.store.leadership().borrow().active.is_some() {
         for autoscaler in view.list(registry::AUTOSCALER, "", None).map(|record| record.value()) {
-            let metrics = autoscaler.items("spec.metrics").iter();
-            let own = metrics.filter_map(|metric| adapter_request(&autoscaler, metric, &view)?.ok());
-            requests.extend(own.map(|request| (request, autoscaler.text("metadata.namespace").to_string())));
+            let metrics = HorizontalPodAutoscaler::of(&autoscaler).spec().metrics().iter();
+            let own = metrics.filter_map(|metric| adapter_request(&autoscaler, &metric.tree(), &view)?.ok());
+            requests
+                .extend(own.map(|request| (request, HorizontalPodAutoscaler::of(&autoscaler).namespace().to_string())));
         }
     }
     let paths: BTreeSet<&String> = requests.keys().map(|request| &request.path).collect();
@@ -28,9 +30,9 @@ fn needed(front: &Front) -> BTreeMap<AdapterRequest, String> {
 }
 
 /// Reads a MetricValueList or an ExternalMetricValueList.
-fn values_of(list: &Value) -> Result<Adapted> {
+fn values_of(list: ObjectList) -> Result<Adapted> {
     let mut values = Adapted::new();
-    for item in list.items("items") {
+    for item in list.items().iter().map(|item| item.tree()) {
         let value = amount(item.at("value")).filter(|value| *value >= 0.0);
         *values.entry(item.text("describedObject.name").into()).or_default() +=
             value.context("a value is not a quantity of at least 0")?;
@@ -43,8 +45,8 @@ fn values_of(list: &Value) -> Result<Adapted> {
 
 async fn read(front: &Front, request: &AdapterRequest) -> Result<Adapted> {
     let key = Key::new(registry::API_SERVICE, "", request.server);
-    let server = front.store.view().get(&key).context("its APIService was deleted")?.value();
-    let (host, port, trust) = front.extension_server(server.at("spec"))?;
+    let server = front.store.view().get(&key).context("its APIService was deleted")?.clone();
+    let (host, port, trust) = front.extension_server(&server.view::<APIService>().spec().tree())?;
     let get = http::Request::get(format!("https://{host}:{port}{}", request.path))
         .header("accept", "application/json")
         .header("x-remote-user", api::system_objects::AUTOSCALER_USER)
@@ -53,9 +55,9 @@ async fn read(front: &Front, request: &AdapterRequest) -> Result<Adapted> {
     let response = front.send(&call, get.body(bytes::Bytes::new())?).await?;
     let body: Value = serde_json::from_slice(response.body()).unwrap_or_default();
     if !response.status().is_success() {
-        bail!("it responded with {}: {:.300}", response.status(), body.text("message"));
+        bail!("it responded with {}: {:.300}", response.status(), Status::of(&body).message());
     }
-    values_of(&body)
+    values_of(ObjectList::of(&body))
 }
 
 async fn refresh(front: Front, request: AdapterRequest) {
@@ -75,8 +77,11 @@ mod tests {
     #[test]
     fn values_are_kept_by_object_and_summed_without_one() {
         let of_pod = json!({"describedObject": {"name": "a"}, "value": "1500m"});
-        let values = values_of(&json!({"items": [of_pod, {"value": "2"}, {"value": "1k"}]})).unwrap();
+        let values = values_of(ObjectList::of(&json!({"items": [of_pod, {"value": "2"}, {"value": "1k"}]}))).unwrap();
         assert_eq!(values, [("a".to_string(), 1.5), (String::new(), 1002.0)].into());
-        assert!(values_of(&json!({"items": []})).is_err() && values_of(&json!({"items": [{"value": "x"}]})).is_err());
+        assert!(
+            values_of(ObjectList::of(&json!({"items": []}))).is_err()
+                && values_of(ObjectList::of(&json!({"items": [{"value": "x"}]}))).is_err()
+        );
     }
 }
