@@ -5,7 +5,8 @@ use crate::supervise;
 use anyhow::Result;
 use authn::upkeep;
 use front::Front;
-use objects::{KindId, Record, Revision, Value, ValueExt, json, registry};
+use objects::views::{APIService, APIServiceSpec, NewCondition};
+use objects::{KindId, Record, Revision, registry};
 use state::{LeaderId, Op, Outcome, Txn, View};
 use std::sync::Arc;
 use std::time::Duration;
@@ -80,10 +81,9 @@ async fn issue_credentials(front: Front) {
     }
 }
 
-async fn probe(front: &Front, spec: &Value) -> Result<()> {
-    let (host, port, trust) = front.extension_server(spec)?;
-    let request =
-        http::Request::get(format!("https://{host}:{port}/apis/{}/{}", spec.text("group"), spec.text("version")));
+async fn probe(front: &Front, spec: APIServiceSpec<'_>) -> Result<()> {
+    let (host, port, trust) = front.extension_server(&spec.tree())?;
+    let request = http::Request::get(format!("https://{host}:{port}/apis/{}/{}", spec.group(), spec.version()));
     let request = request
         .header("x-remote-user", objects::kinds::api_service::PROXY_USER)
         .header("x-remote-group", "system:authenticated");
@@ -95,16 +95,17 @@ async fn probe(front: &Front, spec: &Value) -> Result<()> {
 
 async fn report_availability(front: &Front, leader: LeaderId, record: Arc<Record>) {
     let mut object = record.value();
-    let (status, reason, message) = match object.at("spec.service").is_null() {
+    let (status, reason, message) = match !APIService::of(&object).spec().service().is_set() {
         true => ("True", "Local", "Local APIServices are always available".into()),
-        false => match probe(front, object.at("spec")).await {
+        false => match probe(front, APIService::of(&object).spec()).await {
             Ok(()) => ("True", "Passed", "all checks passed".into()),
             Err(error) => ("False", "FailedDiscoveryCheck", error.to_string()),
         },
     };
-    let old = object.items("status.conditions").first().filter(|old| old.text("status") == status);
-    let since = old.map_or_else(|| front.now().rfc3339(), |old| old.text("lastTransitionTime").into());
-    object.set("status.conditions", json!([{"type": "Available", "status": status, "reason": reason, "message": message, "lastTransitionTime": since}]));
+    let available = NewCondition::new("Available", status == "True", reason, &message);
+    let old = APIService::of(&object).status().conditions().first().filter(|old| old.status().as_str() == status);
+    let since = old.and_then(|old| old.last_transition_time()).unwrap_or_else(|| front.now());
+    APIService::edit(&mut object).status().conditions().set(vec![available.since(since)]);
     if let Some(op) = api::change(&record, object) {
         write(front, leader, op).await;
     }
