@@ -2,6 +2,7 @@
 
 use super::Changes;
 use objects::kinds::node::is_restricted_label;
+use objects::views::{CSINode, CSINodeDriver, Node, Object};
 use objects::volumes::protocol::{NodeInfo, Texts};
 use objects::{FieldErrors, Key, Record, Value, ValueExt, json, registry, validate};
 
@@ -23,18 +24,18 @@ fn update_node(node: &Record, driver: &str, info: Option<&NodeInfo>) -> Result<V
             if let Some(present) = object.label(key).filter(|present| present != value) {
                 return Err(format!("the driver reports {key}={value}, but the node has the label value {present}"));
             }
-            object.object("metadata.labels").insert(key.clone(), value.as_str().into());
+            Object::edit(&mut object).metadata().labels().members_mut().insert(key.clone(), value.as_str().into());
         }
         ids.insert(driver.into(), info.node_id.clone());
     }
-    object.object("metadata.annotations").insert(NODE_IDS.into(), json!(ids).to_string().into());
+    Object::edit(&mut object).metadata().annotations().insert(NODE_IDS, json!(ids).to_string());
     Ok(object)
 }
 
 /// The drivers that the node's CSINode lists.
 pub(super) fn registered(view: &state::View, node: &str) -> Vec<String> {
     let Some(stored) = view.get(&Key::new(registry::CSI_NODE, "", node)) else { return Vec::new() };
-    stored.value().items("spec.drivers").iter().map(|driver| driver.text("name").into()).collect()
+    stored.view::<CSINode>().spec().drivers().iter().map(|driver| driver.name().into()).collect()
 }
 
 pub(super) fn register(changes: &mut Changes, name: &str, driver: &str, info: Option<&NodeInfo>) -> Result<(), String> {
@@ -43,22 +44,22 @@ pub(super) fn register(changes: &mut Changes, name: &str, driver: &str, info: Op
     changes.update(node, update_node(node, driver, info)?);
     let stored = view.get(&Key::new(registry::CSI_NODE, "", name));
     let mut object = stored.map_or_else(|| json!({"metadata": {"name": name}}), |stored| stored.value());
-    let mut drivers = object.items("spec.drivers").to_vec();
-    drivers.retain(|listed| listed.text("name") != driver);
+    let mut drivers = CSINode::of(&object).spec().drivers().to_vec();
+    drivers.retain(|listed| Node::of(listed).name() != driver);
     if let Some(info) = info {
         let mut entry =
             json!({"name": driver, "nodeID": info.node_id, "topologyKeys": Vec::from_iter(info.topology.keys())});
         if info.volumes_max > 0 {
-            entry.set("allocatable.count", info.volumes_max.min(i32::MAX.into()));
+            CSINodeDriver::edit(&mut entry).allocatable().count().set(info.volumes_max.min(i32::MAX.into()));
         }
         drivers.push(entry);
     }
-    drivers.sort_by(|a, b| a.text("name").cmp(b.text("name")));
-    object.set("spec.drivers", drivers);
-    object.set(
-        "metadata.ownerReferences",
-        json!([{"apiVersion": "v1", "kind": "Node", "name": name, "uid": node.header.uid}]),
-    );
+    drivers.sort_by(|a, b| Node::of(a).name().cmp(Node::of(b).name()));
+    CSINode::edit(&mut object).spec().drivers().set(drivers);
+    CSINode::edit(&mut object)
+        .metadata()
+        .owner_references()
+        .set(json!([{"apiVersion": "v1", "kind": "Node", "name": name, "uid": node.header.uid}]));
     match stored {
         Some(stored) => changes.update(stored, object),
         None => changes.create(registry::CSI_NODE, object)?,
