@@ -2,11 +2,14 @@
 
 use crate::{Changes, MESSAGE_CHARACTERS_MAX, destinations, repositories};
 use objects::storage::{SELECTED_NODE, TASK, Volume, bytes};
+use objects::views::{
+    Object, PersistentVolume, PersistentVolumeClaim, ReclaimPolicy, VolumeMode, VolumePhase, VolumeSnapshotContent,
+};
 use objects::volumes::backup::{self, Policy, Status};
 use objects::volumes::holders::{self, Hold};
 use objects::volumes::protocol::Source;
 use objects::volumes::{self, JOB, JOB_NODE, SIZED_DRIVER, SNAPSHOT_GROUP, SNAPSHOT_PROTECTION, SOURCE};
-use objects::{Event, Key, KindId, Record, Value, ValueExt, json, registry};
+use objects::{Event, Key, KindId, Record, ValueExt, json, registry};
 use protos::dispatch as pb;
 use state::{Op, View};
 use std::sync::Arc;
@@ -28,10 +31,10 @@ pub(crate) fn is_task(record: &Record) -> bool {
 }
 
 /// The label alone is not enough: it can be left over from before a change of the policy, or be set by hand.
-fn is_reclaimed(volume: &Value) -> bool {
-    volume.text("spec.persistentVolumeReclaimPolicy") == "Delete"
-        && volume.text("status.phase") == "Released"
-        && !volume.text("spec.claimRef.uid").is_empty()
+fn is_reclaimed(volume: PersistentVolume) -> bool {
+    volume.spec().persistent_volume_reclaim_policy() == ReclaimPolicy::Delete
+        && volume.status().phase() == VolumePhase::Released
+        && !volume.spec().claim_ref().uid().is_empty()
 }
 
 /// The nodes for which an object may have a job.
@@ -54,17 +57,17 @@ pub fn nodes_of(record: &Record) -> Vec<String> {
         .collect()
 }
 
-fn work_of_volume(volume: &Value, node: &str) -> Option<Work> {
-    if !volumes::is_built_in(volume.text("spec.csi.driver")) {
-        let Hold::Unwanted(token) = *holders::of(volume).ok()?.get(node)? else { return None };
+fn work_of_volume(volume: PersistentVolume, node: &str) -> Option<Work> {
+    if !volumes::is_built_in(volume.spec().csi().driver()) {
+        let Hold::Unwanted(token) = *holders::of(&volume.tree()).ok()?.get(node)? else { return None };
         return Some(Work::Release { token });
     }
     match volume.label(JOB)? {
         "delete" if is_reclaimed(volume) => Some(Work::Delete),
         "create" => Some(Work::Create {
-            bytes: bytes(volume.at("spec.capacity.storage")).unsigned_abs(),
-            fs_type: volume.text("spec.csi.fsType").into(),
-            is_block: volume.text("spec.volumeMode") == "Block",
+            bytes: bytes(&volume.spec().capacity().storage().tree()).unsigned_abs(),
+            fs_type: volume.spec().csi().fs_type().into(),
+            is_block: volume.spec().volume_mode() == VolumeMode::Block,
             source: serde_json::from_str(volume.annotation(SOURCE)?).ok()?,
         }),
         _ => None,
@@ -78,9 +81,10 @@ pub(crate) fn job_of(view: &View, record: &Record, node: &str) -> Option<Job> {
     let (object, key) = (record.value(), &record.key);
     let (name, uid) = (key.name.to_string(), record.header.uid.to_string());
     if is_task(record) {
-        let (delete, handle) = (object.label(TASK) == Some("delete"), object.text("spec.csi.volumeHandle").into());
+        let (delete, handle) =
+            (object.label(TASK) == Some("delete"), PersistentVolume::of(&object).spec().csi().volume_handle().into());
         let job = level4::job_of_task(&pb::VolumeTask { name, uid, handle, delete });
-        return if delete && !is_reclaimed(&object) { None } else { Some(job) };
+        return if delete && !is_reclaimed(PersistentVolume::of(&object)) { None } else { Some(job) };
     }
     let job = |driver: &str, handle: &str, work| Job {
         subject: Subject {
@@ -94,18 +98,37 @@ pub(crate) fn job_of(view: &View, record: &Record, node: &str) -> Option<Job> {
         work,
     };
     let on_volume =
-        |volume: &Value, work| job(volume.text("spec.csi.driver"), volume.text("spec.csi.volumeHandle"), work);
+        |volume: PersistentVolume, work| job(volume.spec().csi().driver(), volume.spec().csi().volume_handle(), work);
     match key.kind {
-        registry::PERSISTENT_VOLUME => Some(on_volume(&object, work_of_volume(&object, node)?)),
-        registry::PERSISTENT_VOLUME_CLAIM => {
-            let volume = view.get(&Key::new(registry::PERSISTENT_VOLUME, "", object.text("spec.volumeName")))?.value();
-            let work = Work::Backup { started_ms: Status::of(&object).started_ms, keep: Policy::of(&object)?.keep };
-            if volume.text("spec.claimRef.uid") == record.header.uid { Some(on_volume(&volume, work)) } else { None }
+        registry::PERSISTENT_VOLUME => {
+            Some(on_volume(PersistentVolume::of(&object), work_of_volume(PersistentVolume::of(&object), node)?))
         }
-        kind if Some(kind) == snapshot_kind(view) && object.text("spec.driver") == SIZED_DRIVER => {
+        registry::PERSISTENT_VOLUME_CLAIM => {
+            let volume = view
+                .get(&Key::new(
+                    registry::PERSISTENT_VOLUME,
+                    "",
+                    PersistentVolumeClaim::of(&object).spec().volume_name(),
+                ))?
+                .value();
+            let work = Work::Backup { started_ms: Status::of(&object).started_ms, keep: Policy::of(&object)?.keep };
+            if PersistentVolume::of(&volume).spec().claim_ref().uid() == record.header.uid {
+                Some(on_volume(PersistentVolume::of(&volume), work))
+            } else {
+                None
+            }
+        }
+        kind if Some(kind) == snapshot_kind(view)
+            && VolumeSnapshotContent::of(&object).spec().driver() == SIZED_DRIVER =>
+        {
             let work = match object.label(JOB)? {
-                "create" => Work::Snapshot { of: object.text("spec.source.volumeHandle").into() },
-                "delete" if record.header.deletion.is_some() && object.text("spec.deletionPolicy") == "Delete" => {
+                "create" => {
+                    Work::Snapshot { of: VolumeSnapshotContent::of(&object).spec().source().volume_handle().into() }
+                }
+                "delete"
+                    if record.header.deletion.is_some()
+                        && VolumeSnapshotContent::of(&object).spec().deletion_policy() == ReclaimPolicy::Delete =>
+                {
                     Work::Delete
                 }
                 _ => return None,
@@ -218,7 +241,7 @@ fn finish_backup(changes: &mut Changes, claim: &Record, result: &Result<Outcome,
         }
     };
     status.store(&mut object);
-    object.object("metadata.labels").remove(JOB);
+    Object::edit(&mut object).metadata().labels().members_mut().remove(JOB);
     changes.update(claim, object);
 }
 
@@ -253,13 +276,17 @@ fn finish(changes: &mut Changes, node: &str, job: &Job, result: &Result<Outcome,
                     Event::normal("Restored", format!("Restored a backup of {claim} {}", outcome.id).trim_end()),
                 );
             }
-            object.object("metadata.labels").remove(if is_task(record) { TASK } else { JOB });
+            Object::edit(&mut object).metadata().labels().members_mut().remove(if is_task(record) {
+                TASK
+            } else {
+                JOB
+            });
             changes.update(record, object);
         }
         (Work::Snapshot { .. }, Ok(outcome)) => {
             let (handle, created_ns) = (format!("{node}/{}", job.handle), now.0.saturating_mul(1_000_000));
             object["status"] = json!({"snapshotHandle": handle, "readyToUse": true, "restoreSize": outcome.bytes, "creationTime": created_ns});
-            object.object("metadata.labels").remove(JOB);
+            Object::edit(&mut object).metadata().labels().members_mut().remove(JOB);
             changes.update(record, object);
         }
         (Work::Snapshot { .. }, Err(why)) => {
@@ -271,8 +298,8 @@ fn finish(changes: &mut Changes, node: &str, job: &Job, result: &Result<Outcome,
         }
         (Work::Delete, Ok(_)) => {
             let kept = Vec::from_iter(record.header.finalizers.iter().filter(|name| *name != SNAPSHOT_PROTECTION));
-            object.set("metadata.finalizers", json!(kept));
-            object.object("metadata.labels").remove(JOB);
+            Object::edit(&mut object).metadata().finalizers().set(json!(kept));
+            Object::edit(&mut object).metadata().labels().members_mut().remove(JOB);
             changes.update(record, object);
         }
         (Work::Create { .. }, Err(why)) => changes.tell(shown_on, Event::warning("ProvisioningFailed", why)),
