@@ -13,8 +13,9 @@ pub use list::Sent;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use controllers::Action;
 use front::Front;
+use objects::views::Secret;
 use objects::volumes::protocol::{Call, Texts};
-use objects::{Event, Key, KindId, Record, Value, ValueExt, json, registry};
+use objects::{Event, Key, KindId, Record, Value, json, registry};
 use protos::dispatch as pb;
 use state::{Outcome, Txn, View};
 use stdx::contain::{self, Unit};
@@ -83,12 +84,12 @@ async fn transact<T>(front: &Front, decide: impl Fn(&mut Changes) -> Result<T, S
 
 fn secret(view: &View, namespace: &str, name: &str) -> Result<Texts, String> {
     let record = view.get(&Key::new(registry::SECRET, namespace, name));
-    let secret = record.ok_or_else(|| format!("secret {namespace}/{name} not found"))?.value();
-    let decode = |(key, value): (&String, &Value)| {
-        let bytes = BASE64_STANDARD.decode(value.as_str().unwrap_or("")).unwrap_or_default();
-        (key.clone(), String::from_utf8_lossy(&bytes).into_owned())
+    let secret = record.ok_or_else(|| format!("secret {namespace}/{name} not found"))?.view::<Secret>();
+    let decode = |(key, value): (&str, &str)| {
+        let bytes = BASE64_STANDARD.decode(value).unwrap_or_default();
+        (key.to_string(), String::from_utf8_lossy(&bytes).into_owned())
     };
-    Ok(secret.at("data").as_object().into_iter().flatten().map(decode).collect())
+    Ok(secret.data().iter().map(decode).collect())
 }
 
 async fn perform(front: &Front, node: &str, call: Call) -> Result<Value, String> {
