@@ -2,6 +2,7 @@
 
 use crate::jobs::{claim_of, subject};
 use crate::{Changes, secret};
+use objects::views::Lease;
 use objects::volumes::backup::{self, Status};
 use objects::volumes::protocol::Texts;
 use objects::{Key, Record, Timestamp, ValueExt, json, registry};
@@ -30,12 +31,15 @@ fn leases(view: &View) -> impl Iterator<Item = &Arc<Record>> {
 }
 
 fn has_expired(lease: &Record, now: Timestamp) -> bool {
-    Timestamp::parse(lease.value().text("spec.renewTime"))
+    lease
+        .view::<Lease>()
+        .spec()
+        .renew_time()
         .is_none_or(|at| at.plus_ms(TURN_MS) < now || controllers::clock::is_future(at, now))
 }
 
 fn is_held_by(lease: &Record, job: &Job) -> bool {
-    lease.value().text("spec.holderIdentity") == job.subject.uid
+    lease.view::<Lease>().spec().holder_identity() == job.subject.uid
 }
 
 /// Grants one claim at a time the right to create a repository, through one of 256 Leases.
@@ -61,10 +65,9 @@ pub(crate) fn take_turn(changes: &mut Changes, node: &str, job: &Job) -> Result<
     }
     let new = || json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": {"namespace": LEASE_NAMESPACE, "name": name}});
     let mut lease = stored.map_or_else(new, |record| record.value());
-    lease.object("metadata.labels").insert(HELD_FOR.into(), namespace.into());
+    Lease::edit(&mut lease).metadata().labels().insert(HELD_FOR, namespace);
     let holder = &job.subject.uid;
-    lease.set(
-        "spec",
+    Lease::edit(&mut lease).spec().set(
         json!({"holderIdentity": holder, "leaseDurationSeconds": TURN_MS / 1_000, "renewTime": now.rfc3339_micro()}),
     );
     match stored {
