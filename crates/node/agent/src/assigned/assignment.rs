@@ -1,6 +1,7 @@
 //! A pod that is assigned to this worker, with the objects that it refers to.
 
-use objects::{Value, ValueExt};
+use objects::Value;
+use objects::views::{Object, Pod};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
@@ -72,13 +73,13 @@ pub(crate) struct Evicted {
 
 impl Assignment {
     pub(crate) fn uid(&self) -> String {
-        self.pod.text("metadata.uid").to_string()
+        Pod::of(&self.pod).uid().to_string()
     }
 
     /// An object that the pod refers to.
     pub(crate) fn find(&self, kind: &str, name: &str) -> Option<&Value> {
         let mut all = self.objects.iter().chain(self.shared.iter().map(|object| &*object.value));
-        all.find(|object| object.text("kind") == kind && object.text("metadata.name") == name)
+        all.find(|object| Object::of(object).kind() == kind && Object::of(object).name() == name)
     }
 
     /// Whether it takes a place that another pod cannot have.
