@@ -3,8 +3,8 @@
 
 use crate::pod::{Refused, Task};
 use async_trait::async_trait;
-use objects::ValueExt;
 use objects::images::is_built_in;
+use objects::views::Pod;
 use oci::Reference;
 use runtime::{Image, reference};
 
@@ -110,7 +110,7 @@ impl Task<'_> {
             ));
         };
         let start = Start {
-            is_own_namespace: image.repository.namespace == self.assignment.pod.text("metadata.namespace"),
+            is_own_namespace: image.repository.namespace == Pod::of(&self.assignment.pod).namespace(),
             is_restart: self.has_run(container, name),
         };
         let access = source.access(&self.uid, &as_cached(image, cached.as_ref())).await;
