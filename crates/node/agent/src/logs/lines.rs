@@ -2,7 +2,7 @@
 
 use super::cursor::Cursor;
 use super::retention::Log;
-use objects::ValueExt;
+use objects::views::Pod;
 use protos::observe::LogLine;
 use std::io;
 
@@ -19,7 +19,7 @@ pub(super) struct Lines {
 
 impl Lines {
     pub(super) fn open(log: &Log) -> io::Result<Lines> {
-        let (namespace, pod) = (log.pod.text("metadata.namespace").into(), log.pod.text("metadata.name").into());
+        let (namespace, pod) = (Pod::of(&log.pod).namespace().into(), Pod::of(&log.pod).name().into());
         let origin = LogLine { namespace, pod, container: log.container.clone(), ..LogLine::default() };
         Ok(Lines { cursor: Cursor::at_start(&log.path)?, origin, partial: Default::default() })
     }
