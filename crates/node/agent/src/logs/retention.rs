@@ -2,7 +2,8 @@
 
 use super::State;
 use crate::assigned::paths;
-use objects::{Value, ValueExt, json};
+use objects::views::Pod;
+use objects::{Value, json};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,8 +15,8 @@ const CHECK_EVERY: Duration = Duration::from_secs(10);
 const PODS_MAX: u64 = 200;
 const BYTES_MAX: u64 = 256 << 20;
 
-fn identity(pod: &Value) -> Value {
-    json!({"metadata": {"namespace": pod.at("metadata.namespace"), "name": pod.at("metadata.name"), "labels": pod.at("metadata.labels")}})
+fn identity(pod: Pod) -> Value {
+    json!({"metadata": {"namespace": pod.namespace(), "name": pod.name(), "labels": pod.metadata().labels()}})
 }
 
 pub(crate) fn is_retained(dir: &Path) -> bool {
@@ -23,8 +24,8 @@ pub(crate) fn is_retained(dir: &Path) -> bool {
 }
 
 /// Marks the logs of a deleted pod. Returns `false` if they must be removed now.
-pub(crate) fn retain(state: &State, pod: &Value) -> bool {
-    let dir = paths::log_dir(&state.options.dir, pod.text("metadata.uid"));
+pub(crate) fn retain(state: &State, pod: Pod) -> bool {
+    let dir = paths::log_dir(&state.options.dir, pod.uid());
     !state.options.logs.retention.is_zero()
         && (is_retained(&dir) || runtime::files::replace(&dir.join(MARKER), identity(pod).to_string()).is_ok())
 }
@@ -47,7 +48,7 @@ pub(super) struct Log {
 pub(super) fn all(state: &State, is_wanted: impl Fn(&Value) -> bool) -> Vec<Log> {
     let mut logs = Vec::new();
     for (uid, dir) in children(&paths::logs_dir(&state.options.dir)) {
-        let live = state.pods.lock().get(&uid).map(|pod| identity(&pod.borrow().pod));
+        let live = state.pods.lock().get(&uid).map(|pod| identity(Pod::of(&pod.borrow().pod)));
         let Some(pod) =
             live.or_else(|| serde_json::from_slice(&std::fs::read(dir.join(MARKER)).ok()?).ok()).filter(&is_wanted)
         else {
@@ -86,7 +87,7 @@ fn remove_expired(state: &State, age_max: Duration) -> bool {
     let (expired, young) = retained.split_at(retained.partition_point(|(age, _)| *age >= age_max));
     let namespace = |uid: &str| {
         let pod: Value = serde_json::from_slice(&std::fs::read(logs.join(uid).join(MARKER)).ok()?).ok()?;
-        Some(pod.text("metadata.namespace").to_string())
+        Some(Pod::of(&pod).namespace().to_string())
     };
     let namespaces = Vec::from_iter(young.iter().map(|(_, uid)| namespace(uid).unwrap_or_default()));
     // The final dot follows the link to the host's log directory.

@@ -3,7 +3,7 @@
 use super::State;
 use super::measured::{Node, Pod};
 use metering::Page;
-use objects::ValueExt;
+use objects::views::{self};
 use std::collections::BTreeMap;
 use telemetry::Scrape;
 
@@ -19,7 +19,12 @@ pub(super) fn scrape(state: &State, now: &Node, page: Page) -> String {
         state.health.borrow().is_none().into(),
     );
     for phase in ["Pending", "Running", "Succeeded", "Failed"] {
-        let n = state.pods.lock().values().filter(|pod| pod.borrow().pod.text("status.phase") == phase).count();
+        let n = state
+            .pods
+            .lock()
+            .values()
+            .filter(|pod| views::Pod::of(&pod.borrow().pod).status().phase().as_str() == phase)
+            .count();
         scrape.add("balsa_worker_pods", "Pods that are assigned to this worker.", &[("phase", phase)], n as f64);
     }
     let certificate = std::fs::read_to_string(state.options.dir.join("worker.crt")).unwrap_or_default();

@@ -3,9 +3,8 @@
 //! Rules: kubernetes.io/docs/concepts/services-networking/dns-pod-service#pod-s-dns-policy.
 
 use netd::resolv::Resolver;
-use objects::kinds::net::texts;
 use objects::network::CLUSTER_DOMAIN;
-use objects::{Value, ValueExt};
+use objects::views::Pod;
 use runtime::Dns;
 use std::net::IpAddr;
 
@@ -22,14 +21,14 @@ fn append_new(list: &mut Vec<String>, more: impl IntoIterator<Item = impl ToStri
 }
 
 /// `cluster` is the address of the cluster's DNS server, if this worker runs one.
-pub(crate) fn dns(pod: &Value, node: &Resolver, cluster: Option<IpAddr>) -> Dns {
-    let (policy, on_host) = (pod.text("spec.dnsPolicy"), pod.at("spec.hostNetwork") == true);
+pub(crate) fn dns(pod: Pod, node: &Resolver, cluster: Option<IpAddr>) -> Dns {
+    let (policy, on_host) = (pod.spec().dns_policy().as_str(), pod.spec().host_network());
     let wants_cluster = policy == "ClusterFirstWithHostNet" || ["", "ClusterFirst"].contains(&policy) && !on_host;
     let mut dns = Dns::default();
     match cluster.filter(|_| wants_cluster) {
         _ if policy == "None" => {}
         Some(server) => {
-            let namespace = pod.text("metadata.namespace");
+            let namespace = pod.namespace();
             dns.servers.push(server.to_string());
             dns.searches = vec![
                 format!("{namespace}.svc.{CLUSTER_DOMAIN}"),
@@ -50,16 +49,12 @@ pub(crate) fn dns(pod: &Value, node: &Resolver, cluster: Option<IpAddr>) -> Dns 
             (dns.searches, dns.options) = (node.searches.clone(), node.options.clone());
         }
     }
-    append_new(&mut dns.servers, texts(pod, "spec.dnsConfig.nameservers"), SERVERS_MAX);
-    append_new(&mut dns.searches, texts(pod, "spec.dnsConfig.searches"), SEARCHES_MAX);
-    for option in pod.items("spec.dnsConfig.options") {
-        let name = option.text("name");
+    append_new(&mut dns.servers, Vec::from_iter(pod.spec().dns_config().nameservers()), SERVERS_MAX);
+    append_new(&mut dns.searches, Vec::from_iter(pod.spec().dns_config().searches()), SEARCHES_MAX);
+    for option in pod.spec().dns_config().options() {
+        let name = option.name();
         dns.options.retain(|other| other.split(':').next() != Some(name));
-        dns.options.push(if option.text("value").is_empty() {
-            name.into()
-        } else {
-            format!("{name}:{}", option.text("value"))
-        });
+        dns.options.push(if option.value().is_empty() { name.into() } else { format!("{name}:{}", option.value()) });
     }
     dns
 }
@@ -67,6 +62,7 @@ pub(crate) fn dns(pod: &Value, node: &Resolver, cluster: Option<IpAddr>) -> Dns 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use objects::Value;
     use serde_json::json;
 
     const NODE: &str = "nameserver 10.0.0.2 # main\nsearch a.example.\noptions ndots:2 edns0\n";
@@ -75,7 +71,7 @@ mod tests {
 
     fn check(spec: Value, node: &str, expected: &str) {
         let dns = dns(
-            &json!({"metadata": {"namespace": "d"}, "spec": spec}),
+            Pod::of(&json!({"metadata": {"namespace": "d"}, "spec": spec})),
             &Resolver::parse(node),
             "10.96.0.10".parse().ok(),
         );

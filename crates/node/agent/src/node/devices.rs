@@ -4,9 +4,9 @@ use super::State;
 use crate::Options;
 use crate::assigned::assignment::{Allocated, Allocations};
 use crate::pod::Task;
-use objects::kinds::pod::is_sidecar;
 use objects::needs::{Side, amounts};
-use objects::{Event, Value, ValueExt};
+use objects::views::{Container, NodeStatus, Pod};
+use objects::{Event, Value};
 use parking_lot::Mutex;
 use plugins::{Devices, Grant, Notice, Wish};
 use runtime::{ContainerSpec, Mount};
@@ -40,17 +40,23 @@ impl Manager {
 /// Adds the devices to the status of the node.
 pub(crate) fn describe(state: &State, status: &mut Value) {
     for (resource, inventory) in state.devices.plugins.inventories.borrow().iter() {
-        status.object("capacity").insert(resource.clone(), inventory.all.len().to_string().into());
-        status.object("allocatable").insert(resource.clone(), inventory.healthy.len().to_string().into());
+        NodeStatus::edit(status)
+            .capacity()
+            .members_mut()
+            .insert(resource.clone(), inventory.all.len().to_string().into());
+        NodeStatus::edit(status)
+            .allocatable()
+            .members_mut()
+            .insert(resource.clone(), inventory.healthy.len().to_string().into());
     }
 }
 
 /// An init container shares devices with the containers that never run at the same time.
-fn wish(pod: &Value, (container, resource): (&str, &str), own: &Allocations, others: &[Allocations]) -> Wish {
-    let init = |name: &str| pod.items("spec.initContainers").iter().find(|init| init.text("name") == name);
-    let is_brief = |name: &str| init(name).is_some_and(|init| !is_sidecar(init));
+fn wish(pod: Pod, (container, resource): (&str, &str), own: &Allocations, others: &[Allocations]) -> Wish {
+    let init = |name: &str| pod.spec().init_containers().iter().find(|init| init.name() == name);
+    let is_brief = |name: &str| init(name).is_some_and(|init| !init.is_sidecar());
     let overlaps = |other: &str| {
-        let runs_with_inits = init(other).is_some_and(is_sidecar);
+        let runs_with_inits = init(other).is_some_and(Container::is_sidecar);
         other != container && !is_brief(other) && (!is_brief(container) || runs_with_inits)
     };
     let mut wish = Wish { resource: resource.into(), ..Wish::default() };
@@ -101,7 +107,7 @@ impl Task<'_> {
         let _turn = turn.lock().await;
         let mut wanted = Wish::default();
         shared.pods.allocate(&self.uid, |own, others| {
-            wanted = Wish { count, ..wish(&self.assignment.pod, (container, resource), own, others) };
+            wanted = Wish { count, ..wish(Pod::of(&self.assignment.pod), (container, resource), own, others) };
         });
         let grant = shared.node.devices.plugins.allocate(&wanted).await?;
         let allocated = Allocated {
@@ -118,9 +124,9 @@ impl Task<'_> {
     }
 
     /// The devices of a container that is about to start. It keeps them for the life of its pod.
-    pub(crate) async fn devices(&mut self, container: &Value) -> Result<Vec<Grant>, String> {
+    pub(crate) async fn devices(&mut self, container: Container<'_>) -> Result<Vec<Grant>, String> {
         let mut grants = Vec::new();
-        for (resource, count) in amounts(Side::Limits.of(container)) {
+        for (resource, count) in amounts(Side::Limits.of(&container.tree())) {
             // An extended resource without a plugin is only counted.
             let has_plugin = self.shared.node.devices.plugins.inventories.borrow().contains_key(resource.as_str());
             let Ok(count @ 1..) = usize::try_from(count) else { continue };
@@ -128,7 +134,7 @@ impl Task<'_> {
                 continue;
             }
             let failed = |error: plugins::Error| format!("cannot allocate {resource}: {error}");
-            let grant = self.grant(container.text("name"), &resource, count).await.map_err(failed)?;
+            let grant = self.grant(container.name(), &resource, count).await.map_err(failed)?;
             let grant = usable(grant, self.shared.node.features.borrow().cdi).ok_or_else(|| {
                 format!("the plugin for {resource} uses CDI, which needs containerd 1.7 with enable_cdi")
             })?;
@@ -222,7 +228,7 @@ mod tests {
             Allocations { devices: containers.iter().map(allocated).collect(), ..Allocations::default() }
         };
         let taken = |name: &str| {
-            Vec::from_iter(wish(&pod, (name, "r"), &with(&["side", "init", "a"]), &[with(&["other"])]).taken)
+            Vec::from_iter(wish(Pod::of(&pod), (name, "r"), &with(&["side", "init", "a"]), &[with(&["other"])]).taken)
         };
         assert_eq!(taken("b"), ["a", "other", "side"]);
         assert_eq!(taken("a"), ["other", "side"]);

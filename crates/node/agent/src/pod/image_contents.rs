@@ -4,6 +4,7 @@ use crate::assigned::sources::{Missing, Sources};
 use crate::pod::{Task, environment};
 use crate::volumes::{self, claims, transfers};
 use objects::compose::{DECLARED_VOLUMES, FILL_FROM_IMAGE, UNKEPT_VOLUME, USER};
+use objects::views::{Container, Pod, Volume};
 use objects::{Value, ValueExt, json};
 use runtime::copy::{Staging, has_data};
 use runtime::{ContainerSpec, Fill, Mount};
@@ -24,13 +25,12 @@ pub(super) fn set_user(pod: &Value, container: &Value, spec: &mut ContainerSpec)
 }
 
 /// A mount of `volume` for each declared path at which the container mounts nothing.
-fn declared_mounts(container: &Value, volume: &str, declared: &[String]) -> Result<Vec<Value>, Missing> {
+fn declared_mounts(container: Container, volume: &str, declared: &[String]) -> Result<Vec<Value>, Missing> {
     if declared.len() > DECLARED_MAX {
         return Err(format!("the image declares more than {DECLARED_MAX} volumes"));
     }
     let absolute = |path: &str| -> PathBuf { Path::new("/").join(path).components().collect() };
-    let mut taken =
-        BTreeSet::from_iter(container.items("volumeMounts").iter().map(|one| absolute(one.text("mountPath"))));
+    let mut taken = BTreeSet::from_iter(container.volume_mounts().iter().map(|one| absolute(one.mount_path())));
     let mut mounts = Vec::new();
     for path in declared.iter().map(|path| absolute(path)) {
         if path.parent().is_none() || path.components().any(|part| part == Component::ParentDir) {
@@ -38,9 +38,7 @@ fn declared_mounts(container: &Value, volume: &str, declared: &[String]) -> Resu
         }
         let flat = path.to_string_lossy().replace('%', "%25").replace('/', "%2F");
         if taken.insert(path.clone()) {
-            mounts.push(
-                json!({"name": volume, "mountPath": path, "subPath": format!("{}/{flat}", container.text("name"))}),
-            );
+            mounts.push(json!({"name": volume, "mountPath": path, "subPath": format!("{}/{flat}", container.name())}));
         }
     }
     Ok(mounts)
@@ -57,11 +55,12 @@ fn needs_files(volume: &Path) -> std::io::Result<bool> {
 impl Task<'_> {
     /// `None` if the volume has data. This blocks.
     fn fill(&self, sources: &Sources, name: &str, mount: &Mount) -> Result<Option<Fill>, Missing> {
-        let is_writable = |volume: &Value| {
-            let is_data = ["emptyDir", "persistentVolumeClaim", "ephemeral"].iter().any(|ty| volume.at(ty).is_object());
-            volume.text("name") == name && is_data && !claims::is_read_only(sources, volume)
+        let is_writable = |volume: Volume| {
+            let is_data =
+                volume.empty_dir().is_set() || volume.persistent_volume_claim().is_set() || volume.ephemeral().is_set();
+            volume.name() == name && is_data && !claims::is_read_only(sources, volume)
         };
-        if !sources.assignment.pod.items("spec.volumes").iter().any(is_writable) {
+        if !Pod::of(&sources.assignment.pod).spec().volumes().iter().any(is_writable) {
             return Err(format!(
                 "volume {name:?} cannot be filled from the image; use a writable claim or an emptyDir"
             ));
@@ -78,15 +77,15 @@ impl Task<'_> {
     pub(super) async fn add_image_contents(
         &self,
         sources: &Sources<'_>,
-        container: &Value,
+        container: Container<'_>,
         spec: &mut ContainerSpec,
     ) -> Result<(), Missing> {
         let pod = &self.assignment.pod;
         let filled =
             BTreeSet::from_iter(pod.annotation(FILL_FROM_IMAGE).into_iter().flat_map(|names| names.split(',')));
-        for (asked, mount) in container.items("volumeMounts").iter().zip(&spec.mounts) {
-            if filled.contains(asked.text("name")) {
-                spec.fills.extend(crate::tasks::blocking(|| self.fill(sources, asked.text("name"), mount))?);
+        for (asked, mount) in container.volume_mounts().iter().zip(&spec.mounts) {
+            if filled.contains(asked.name()) {
+                spec.fills.extend(crate::tasks::blocking(|| self.fill(sources, asked.name(), mount))?);
             }
         }
         let Some(name) = pod.annotation(DECLARED_VOLUMES) else { return Ok(()) };
@@ -94,10 +93,10 @@ impl Task<'_> {
         let mounts = declared_mounts(container, name, &declared.map_err(|error| error.to_string())?)?;
         // A container's name has no dot.
         let (holder, dir) = (json!({"name": format!("{}.image", spec.name), "volumeMounts": mounts}), self.volumes());
-        let is_temporary = |volume: &Value| volume.text("name") == name && volume.at("emptyDir").is_object();
+        let is_temporary = |volume: Volume| volume.name() == name && volume.empty_dir().is_object();
         for mount in crate::tasks::blocking(|| volumes::mounts(sources, &holder, &self.place(&dir)))? {
             spec.fills.extend(crate::tasks::blocking(|| self.fill(sources, name, &mount))?);
-            if spec.attempt == 0 && pod.items("spec.volumes").iter().any(is_temporary) {
+            if spec.attempt == 0 && Pod::of(pod).spec().volumes().iter().any(is_temporary) {
                 let message = format!("The image's VOLUME {} lasts only as long as this pod", mount.container);
                 self.note("Warning", UNKEPT_VOLUME, message + "; mount a volume there to keep it", &spec.name);
             }
@@ -125,8 +124,9 @@ mod tests {
     #[test]
     fn a_declared_volume_yields_to_a_mount_at_its_path() {
         let container = json!({"name": "c", "volumeMounts": [{"mountPath": "/a/"}]});
-        let mounts = declared_mounts(&container, "v", &["/a".into(), "a//b".into(), "/a/b/".into()]).unwrap();
+        let mounts =
+            declared_mounts(Container::of(&container), "v", &["/a".into(), "a//b".into(), "/a/b/".into()]).unwrap();
         assert_eq!(mounts, [json!({"name": "v", "mountPath": "/a/b", "subPath": "c/%2Fa%2Fb"})]);
-        assert!(declared_mounts(&container, "v", &["/../x".into()]).is_err());
+        assert!(declared_mounts(Container::of(&container), "v", &["/../x".into()]).is_err());
     }
 }

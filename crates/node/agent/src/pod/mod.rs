@@ -21,6 +21,7 @@ use crate::pod::stop::Stop;
 use crate::{Assignment, Shared, logs, node, probes::hook, probes::probe, tasks, volumes, volumes::usage};
 use objects::kinds::pod::OBSERVATION;
 use objects::resources::{Limits, sizes};
+use objects::views::Pod;
 use objects::{Timestamp, Value, ValueExt};
 use podlife::{Action, Answer, Failure, HookKind, Memory, Note, Observed, ProbeKind, Sandbox, State, Step, World};
 use protos::dispatch as pb;
@@ -521,7 +522,7 @@ impl Task<'_> {
         drop(tasks::blocking(|| runtime::tree::remove(&messages_dir(&self.shared.options.dir).join(&self.uid))));
         let logs = log_dir(&self.shared.options.dir, &self.uid);
         if self.assignment.pod.text("status.reason") != "Evicted"
-            && logs::retention::retain(&self.shared.logs, &self.assignment.pod)
+            && logs::retention::retain(&self.shared.logs, Pod::of(&self.assignment.pod))
         {
             return;
         }
@@ -555,7 +556,7 @@ impl Task<'_> {
             tracing::warn!(%error, path = %dir.display(), "removing the volumes of a pod failed");
             self.note("Warning", "FailedUnmount", format!("Failed to remove the pod's volumes: {error}"), "");
         }
-        volumes::transfers::clean_up(&self.shared.volumes, &self.assignment.pod);
+        volumes::transfers::clean_up(&self.shared.volumes, Pod::of(&self.assignment.pod));
         self.shared.volumes.mounts.wake();
     }
 

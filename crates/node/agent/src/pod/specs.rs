@@ -5,49 +5,50 @@ use crate::assigned::paths::log_file;
 use crate::assigned::sources::{Missing, Sources};
 use crate::network::{names, resolver};
 use crate::pod::environment;
+use objects::Value;
 use objects::resources::Limits;
-use objects::{Value, ValueExt};
+use objects::views::{Container, List, Pod, Sysctl, Volume};
 use runtime::cgroup_tree::{Qos, Settings};
 use runtime::{ContainerSpec, Dns, SandboxSpec};
 use std::path::{Path, PathBuf};
 
 /// A start that hangs blocks the shim, with all its pods. An outside volume can hang, and so can a named pipe that the pod
 /// has put where the runtime reads /etc/passwd.
-fn may_hang(pod: &Value, volume: &Value) -> bool {
-    if volume.at("emptyDir").is_object() {
-        let containers = pod.items("spec.containers").iter().chain(pod.items("spec.initContainers"));
-        let mut mounts = containers.flat_map(|container| container.items("volumeMounts"));
-        return mounts.any(|mount| mount.at("name") == volume.at("name") && mount.text("mountPath").contains("etc"));
+fn may_hang(pod: Pod, volume: Volume) -> bool {
+    if volume.empty_dir().is_object() {
+        let containers = pod.spec().containers().iter().chain(pod.spec().init_containers());
+        let mut mounts = containers.flat_map(|container| container.volume_mounts());
+        return mounts.any(|mount| mount.name() == volume.name() && mount.mount_path().contains("etc"));
     }
-    !["configMap", "secret", "projected", "downwardAPI"].iter().any(|source| volume.at(source).is_object())
+    !["configMap", "secret", "projected", "downwardAPI"].iter().any(|source| volume.member(source).is_object())
 }
 
-pub(crate) fn sandbox(pod: &Value, attempt: u32, log_dir: PathBuf, dns: Dns) -> Result<SandboxSpec, Missing> {
-    let privileged = |container: &Value| container.at("securityContext").at("privileged") == true;
-    let all = || pod.items("spec.containers").iter().chain(pod.items("spec.initContainers"));
-    let sysctl = |item: &Value| (item.text("name").to_string(), item.text("value").to_string());
+pub(crate) fn sandbox(pod: Pod, attempt: u32, log_dir: PathBuf, dns: Dns) -> Result<SandboxSpec, Missing> {
+    let privileged = |container: Container| container.security_context().privileged() == Some(true);
+    let all = || pod.spec().containers().iter().chain(pod.spec().init_containers());
+    let sysctl = |item: Sysctl| (item.name().to_string(), item.value().to_string());
     Ok(SandboxSpec {
-        uid: pod.text("metadata.uid").into(),
-        name: pod.text("metadata.name").into(),
-        namespace: pod.text("metadata.namespace").into(),
+        uid: pod.uid().into(),
+        name: pod.name().into(),
+        namespace: pod.namespace().into(),
         attempt,
-        hostname: names::hostname(pod)?,
-        host_network: pod.at("spec.hostNetwork") == true,
-        host_pid: pod.at("spec.hostPID") == true,
-        host_ipc: pod.at("spec.hostIPC") == true,
-        share_pid: pod.at("spec.shareProcessNamespace") == true,
+        hostname: names::hostname(&pod.tree())?,
+        host_network: pod.spec().host_network(),
+        host_pid: pod.spec().host_pid(),
+        host_ipc: pod.spec().host_ipc(),
+        share_pid: pod.spec().share_process_namespace() == Some(true),
         privileged: all().any(privileged),
-        shares_shim: !pod.items("spec.volumes").iter().any(|volume| may_hang(pod, volume)),
+        shares_shim: !pod.spec().volumes().iter().any(|volume| may_hang(pod, volume)),
         log_dir,
         dns,
-        sysctls: pod.items("spec.securityContext.sysctls").iter().map(sysctl).collect(),
-        qos: match objects::kinds::pod::qos_class(pod.at("spec")) {
+        sysctls: pod.spec().security_context().sysctls().iter().map(sysctl).collect(),
+        qos: match objects::kinds::pod::qos_class(&pod.spec().tree()) {
             "Guaranteed" => Qos::Guaranteed,
             "BestEffort" => Qos::BestEffort,
             _ => Qos::Burstable,
         },
-        cgroup: Settings { limits: Limits::of_pod(pod), pids: None },
-        selinux: environment::selinux(pod.at("spec.securityContext.seLinuxOptions")),
+        cgroup: Settings { limits: Limits::of_pod(&pod.tree()), pids: None },
+        selinux: environment::selinux(&pod.spec().security_context().se_linux_options().tree()),
         ..SandboxSpec::default()
     })
 }
@@ -61,31 +62,30 @@ pub(crate) struct Host<'a> {
 /// The specification without its mounts, and without what depends on the image or on other containers.
 pub(crate) fn container(
     pod: &Value,
-    container: &Value,
+    container: Container,
     attempt: u32,
     env: Vec<(String, String)>,
     host: &Host,
 ) -> Result<ContainerSpec, Missing> {
-    let (name, mut scope) = (container.text("name"), environment::Scope::of(&env));
-    let mut words = |field: &str| -> Result<Vec<String>, Missing> {
-        container.items(field).iter().map(|word| scope.expand(word.as_str().unwrap_or(""))).collect()
-    };
+    let (name, mut scope) = (container.name(), environment::Scope::of(&env));
+    let mut words =
+        |list: List<&str>| -> Result<Vec<String>, Missing> { list.iter().map(|word| scope.expand(word)).collect() };
     Ok(ContainerSpec {
         name: name.into(),
         attempt,
-        image: container.text("image").into(),
-        command: words("command")?,
-        args: words("args")?,
-        working_dir: container.text("workingDir").into(),
+        image: container.image().into(),
+        command: words(container.command())?,
+        args: words(container.args())?,
+        working_dir: container.working_dir().into(),
         log_file: log_file(name, attempt),
-        limits: Limits::of_container(pod, container),
-        stop_signal: objects::signal::number(container.text("lifecycle.stopSignal")),
-        oom_score_adj: environment::oom_score(pod, container, host.memory_bytes),
-        tty: container.at("tty") == true,
-        stdin: container.at("stdin") == true,
-        stdin_once: container.at("stdinOnce") == true,
+        limits: Limits::of_container(pod, &container.tree()),
+        stop_signal: objects::signal::number(container.lifecycle().stop_signal()),
+        oom_score_adj: environment::oom_score(pod, &container.tree(), host.memory_bytes),
+        tty: container.tty(),
+        stdin: container.stdin(),
+        stdin_once: container.stdin_once(),
         env,
-        ..environment::security(pod, container, host.seccomp_profiles)?
+        ..environment::security(pod, &container.tree(), host.seccomp_profiles)?
     })
 }
 
@@ -97,13 +97,15 @@ pub fn rehearse(pod: Value, objects: Vec<Value>) -> Result<(SandboxSpec, Vec<Con
         Sources { assignment: &assignment, host_ip: "10.0.0.1", pod_ip: "10.1.0.2", allocatable: &allocatable };
     let host = Host { seccomp_profiles: Path::new("/seccomp"), memory_bytes: 4 << 30 };
     let mut containers = Vec::new();
-    for mut one in pod.items("spec.initContainers").iter().chain(pod.items("spec.containers")).cloned() {
+    for mut one in
+        Pod::of(pod).spec().init_containers().iter().chain(Pod::of(pod).spec().containers()).map(|item| item.to_value())
+    {
         let env = environment::variables_after(Vec::new(), &sources, &one)?;
         environment::expand_sub_paths(&mut one, &env)?;
-        containers.push(container(pod, &one, 0, env, &host)?);
+        containers.push(container(pod, Container::of(&one), 0, env, &host)?);
     }
-    let dns = resolver::dns(pod, &netd::resolv::Resolver::default(), Some([10, 96, 0, 10].into()));
-    Ok((sandbox(pod, 0, PathBuf::new(), dns)?, containers))
+    let dns = resolver::dns(Pod::of(pod), &netd::resolv::Resolver::default(), Some([10, 96, 0, 10].into()));
+    Ok((sandbox(Pod::of(pod), 0, PathBuf::new(), dns)?, containers))
 }
 
 #[cfg(test)]

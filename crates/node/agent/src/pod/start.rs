@@ -7,7 +7,7 @@ use crate::volumes::Place;
 use crate::{network::names, node, pod::environment, pod::last_words, pod::specs, volumes, volumes::claims};
 use objects::features::Feature;
 use objects::resources::Limits;
-use objects::views::Pod;
+use objects::views::{Container, Pod};
 use objects::{Value, ValueExt};
 use podlife::World;
 use runtime::cgroup_tree::Settings;
@@ -71,7 +71,12 @@ impl Task<'_> {
             cgroup: self.cgroup(),
             handler: self.handler().unwrap_or("").into(),
             first_host_id: self.assignment.allocations.first_host_id,
-            ..specs::sandbox(&self.assignment.pod, attempt, log_dir(&self.shared.options.dir, &self.uid), self.dns())?
+            ..specs::sandbox(
+                Pod::of(&self.assignment.pod),
+                attempt,
+                log_dir(&self.shared.options.dir, &self.uid),
+                self.dns(),
+            )?
         })
     }
 
@@ -92,7 +97,7 @@ impl Task<'_> {
         let node =
             netd::resolv::Resolver::read(network.map_or(Path::new("/etc/resolv.conf"), |network| &network.resolv_conf));
         let cluster = network.and_then(|_| self.shared.network.feed.lock().cluster.settings.dns);
-        crate::network::resolver::dns(&self.assignment.pod, &node, cluster)
+        crate::network::resolver::dns(Pod::of(&self.assignment.pod), &node, cluster)
     }
 
     pub(crate) fn place<'a>(&self, dir: &'a Path) -> Place<'a> {
@@ -147,7 +152,12 @@ impl Task<'_> {
     ) -> Result<Option<Vec<Mount>>, Missing> {
         let (pod, dir) = (&self.assignment.pod, self.volumes());
         if container.text("image") == objects::compose::COPY_IMAGE {
-            self.shared.volumes.offers.add(pod, container, &self.mounts(sources, container, attempt)?, &dir)?;
+            self.shared.volumes.offers.add(
+                Pod::of(pod),
+                Container::of(container),
+                &self.mounts(sources, container, attempt)?,
+                &dir,
+            )?;
             return Ok(None);
         }
         volumes::transfers::require_finished(pod, &dir)?;
@@ -203,7 +213,7 @@ impl Task<'_> {
         if self.shared.options.can_mount && claims::is_any_pending(&sources) {
             return Err((crate::images::PULLING, String::new()));
         }
-        let block_devices = claims::devices(&sources, &container, &self.volumes()).map_err(config)?;
+        let block_devices = claims::devices(&sources, Container::of(&container), &self.volumes()).map_err(config)?;
         if self.shared.options.can_mount {
             let attached =
                 claims::attach(&sources, &self.volumes(), &self.shared.options.dir, &self.shared.events).await;
@@ -218,7 +228,8 @@ impl Task<'_> {
         let Some(mounts) = mounts else { return Err((crate::images::PULLING, String::new())) };
         let profiles = self.shared.options.dir.join("seccomp");
         let host = specs::Host { seccomp_profiles: &profiles, memory_bytes: node.machine.memory_bytes };
-        let mut spec = specs::container(&self.assignment.pod, &container, attempt, env, &host).map_err(config)?;
+        let mut spec =
+            specs::container(&self.assignment.pod, Container::of(&container), attempt, env, &host).map_err(config)?;
         self.volume_images(name).await?;
         self.image(name, &image, container.text("imagePullPolicy")).await?;
         self.set_user(&container, &mut spec).await?;
@@ -227,10 +238,10 @@ impl Task<'_> {
         (spec.mounts, spec.process_namespace_of) = (mounts, running.map(|target| target.id.clone()));
         let sources =
             Sources { assignment: &self.assignment, host_ip: &address, pod_ip: &ip, allocatable: &allocatable };
-        self.add_image_contents(&sources, &container, &mut spec).await.map_err(config)?;
+        self.add_image_contents(&sources, Container::of(&container), &mut spec).await.map_err(config)?;
         spec.devices.extend(block_devices);
         spec.keeps_projects = volumes::drivers::has_project_quota(&self.shared.volumes, &self.uid).map_err(config)?;
-        for grant in self.devices(&container).await.map_err(config)? {
+        for grant in self.devices(Container::of(&container)).await.map_err(config)? {
             crate::node::devices::add_to(&mut spec, grant);
         }
         let pod = self.sandbox_spec(sandbox.attempt).map_err(config)?;

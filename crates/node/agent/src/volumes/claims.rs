@@ -9,8 +9,11 @@ use crate::{volumes, volumes::ownership};
 use objects::kinds::net::texts;
 use objects::kinds::persistent_volume::unmountable;
 use objects::storage::{self, LOCAL_DRIVER};
-use objects::views::Pod;
-use objects::{Event, Value, ValueExt};
+use objects::views::{
+    ClaimPhase, Container, HostPathVolumeSource, NFSVolumeSource, PersistentVolume, PersistentVolumeClaim, Pod, Volume,
+    VolumeDevice, VolumeMode,
+};
+use objects::{Event, Value};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -31,13 +34,10 @@ enum Backing {
     },
 }
 
-fn nfs(spec: &Value, options: Vec<&str>) -> Backing {
-    let server = spec.text("server");
+fn nfs(spec: NFSVolumeSource, options: Vec<&str>) -> Backing {
+    let server = spec.server();
     let host = if server.parse::<std::net::Ipv6Addr>().is_ok() { format!("[{server}]") } else { server.into() };
-    Backing::Nfs {
-        share: format!("{host}:{}", spec.text("path")),
-        options: options.into_iter().map(String::from).collect(),
-    }
+    Backing::Nfs { share: format!("{host}:{}", spec.path()), options: options.into_iter().map(String::from).collect() }
 }
 
 /// The claim and the PersistentVolume behind a volume of the pod, if they are bound to each other.
@@ -49,15 +49,18 @@ pub(super) fn bound<'a>(sources: &'a Sources, name: &str) -> Result<(&'a Value, 
         .find("PersistentVolumeClaim", claim_name)
         .ok_or_else(|| format!("persistentvolumeclaim {claim_name:?} not found"))?;
     if used.owner.is_some_and(|pod| {
-        !claim
-            .items("metadata.ownerReferences")
+        !PersistentVolumeClaim::of(claim)
+            .metadata()
+            .owner_references()
             .iter()
-            .any(|owner| owner.text("uid") == pod && owner.at("controller") == true)
+            .any(|owner| owner.uid() == pod && owner.controller() == Some(true))
     }) {
         return Err(format!("persistentvolumeclaim {claim_name:?} was not created for this pod"));
     }
-    let volume = sources.find("PersistentVolume", claim.text("spec.volumeName"));
-    let volume = volume.filter(|volume| volume.at("spec.claimRef.uid") == claim.at("metadata.uid"));
+    let volume = sources.find("PersistentVolume", PersistentVolumeClaim::of(claim).spec().volume_name());
+    let volume = volume.filter(|volume| {
+        PersistentVolume::of(volume).spec().claim_ref().uid() == PersistentVolumeClaim::of(claim).uid()
+    });
     Ok((
         claim,
         volume.ok_or_else(|| {
@@ -70,71 +73,72 @@ pub(super) fn bound<'a>(sources: &'a Sources, name: &str) -> Result<(&'a Value, 
 pub(crate) fn is_any_pending(sources: &Sources) -> bool {
     storage::claims_of(Pod::of(&sources.assignment.pod)).iter().any(|used| {
         match sources.find("PersistentVolumeClaim", used.claim.name.as_str()) {
-            Some(claim) => claim.text("status.phase") == "Pending",
+            Some(claim) => PersistentVolumeClaim::of(claim).status().phase() == ClaimPhase::Pending,
             // The claim of an ephemeral volume is created after its pod.
             None => used.owner.is_some(),
         }
     })
 }
 
-pub(crate) fn is_read_only(sources: &Sources, volume: &Value) -> bool {
+pub(crate) fn is_read_only(sources: &Sources, volume: Volume) -> bool {
     let is_restricted = |(claim, stored): (&Value, &Value)| {
         texts(claim, "spec.accessModes") == ["ReadOnlyMany"]
-            || stored.at("spec.nfs.readOnly") == true
-            || stored.at("spec.csi.readOnly") == true
+            || PersistentVolume::of(stored).spec().nfs().read_only()
+            || PersistentVolume::of(stored).spec().csi().read_only()
     };
-    volume.at("persistentVolumeClaim.readOnly") == true
-        || volume.at("nfs.readOnly") == true
-        || volume.at("csi.readOnly") == true
-        || bound(sources, volume.text("name")).is_ok_and(is_restricted)
+    volume.persistent_volume_claim().read_only()
+        || volume.nfs().read_only()
+        || volume.csi().read_only() == Some(true)
+        || bound(sources, volume.name()).is_ok_and(is_restricted)
 }
 
 pub(crate) fn is_block(sources: &Sources, name: &str) -> bool {
-    bound(sources, name).is_ok_and(|(_, stored)| stored.text("spec.volumeMode") == "Block")
+    bound(sources, name).is_ok_and(|(_, stored)| PersistentVolume::of(stored).spec().volume_mode() == VolumeMode::Block)
 }
 
 /// The `volumeDevices` of a container. `dir` is the pod's volume directory.
-pub(crate) fn devices(sources: &Sources, container: &Value, dir: &Path) -> Result<Vec<runtime::Device>, Missing> {
-    let device = |device: &Value| {
-        let name = device.text("name");
-        let volume = sources.assignment.pod.items("spec.volumes").iter().find(|volume| volume.text("name") == name);
-        let Some(volume) = volume.filter(|volume| is_block(sources, volume.text("name"))) else {
+pub(crate) fn devices(sources: &Sources, container: Container, dir: &Path) -> Result<Vec<runtime::Device>, Missing> {
+    let device = |device: VolumeDevice| {
+        let name = device.name();
+        let volume = Pod::of(&sources.assignment.pod).spec().volumes().iter().find(|volume| volume.name() == name);
+        let Some(volume) = volume.filter(|volume| is_block(sources, volume.name())) else {
             return Err(format!("volume {name:?} is in volumeDevices, so it must be a claim with volumeMode Block"));
         };
         Ok(runtime::Device {
             host: std::path::absolute(dir.join(name)).map_err(|error| error.to_string())?.display().to_string(),
-            container: device.text("devicePath").into(),
+            container: device.device_path().into(),
             permissions: if is_read_only(sources, volume) { "r" } else { "rwm" }.into(),
         })
     };
-    container.items("volumeDevices").iter().map(device).collect()
+    container.volume_devices().iter().map(device).collect()
 }
 
-fn backing(sources: &Sources, volume: &Value, data: &Path) -> Result<Backing, Missing> {
-    if !volume.at("nfs").is_null() {
-        return Ok(nfs(volume.at("nfs"), Vec::new()));
+fn backing(sources: &Sources, volume: Volume, data: &Path) -> Result<Backing, Missing> {
+    if volume.nfs().is_set() {
+        return Ok(nfs(volume.nfs(), Vec::new()));
     }
-    let (claim, stored) = bound(sources, volume.text("name"))?;
-    if !claim.at("metadata.deletionTimestamp").is_null() {
-        return Err(format!("persistentvolumeclaim {:?} is being deleted", claim.text("metadata.name")));
+    let (claim, stored) = bound(sources, volume.name())?;
+    let claim = PersistentVolumeClaim::of(claim);
+    if claim.metadata().deletion_timestamp().is_some() {
+        return Err(format!("persistentvolumeclaim {:?} is being deleted", claim.name()));
     }
     if let Some(why) = unmountable(stored) {
-        return Err(format!("persistentvolume {:?}: {why}", stored.text("metadata.name")));
+        return Err(format!("persistentvolume {:?}: {why}", PersistentVolume::of(stored).name()));
     }
-    let spec = stored.at("spec");
+    let spec = PersistentVolume::of(stored).spec();
     Ok(match () {
-        () if spec.text("csi.driver") == LOCAL_DRIVER => Backing::Directory(
-            disks::Store::in_data_dir(data)
-                .path(spec.text("csi.volumeHandle"), "")
-                .map_err(|error| error.to_string())?,
+        () if spec.csi().driver() == LOCAL_DRIVER => Backing::Directory(
+            disks::Store::in_data_dir(data).path(spec.csi().volume_handle(), "").map_err(|error| error.to_string())?,
         ),
-        () if !spec.at("csi").is_null() => {
-            return Err(format!("spec.csi: volume {:?} is not published", volume.text("name")));
+        () if spec.csi().is_set() => {
+            return Err(format!("spec.csi: volume {:?} is not published", volume.name()));
         }
-        () if spec.text("volumeMode") == "Block" => Backing::Device(spec.text("local.path").into()),
-        () if !spec.at("local").is_null() => Backing::Directory(spec.text("local.path").into()),
-        () if !spec.at("nfs").is_null() => nfs(spec.at("nfs"), texts(spec, "mountOptions")),
-        () => Backing::HostPath(spec.at("hostPath").clone()),
+        () if spec.volume_mode() == VolumeMode::Block => {
+            Backing::Device(spec.local().path().unwrap_or_default().into())
+        }
+        () if spec.local().is_set() => Backing::Directory(spec.local().path().unwrap_or_default().into()),
+        () if spec.nfs().is_set() => nfs(spec.nfs(), Vec::from_iter(spec.mount_options())),
+        () => Backing::HostPath(spec.host_path().to_value()),
     })
 }
 
@@ -161,10 +165,13 @@ async fn mount_nfs(share: &str, options: &[String], at: &Path) -> io::Result<()>
 /// Attaches the pod's volumes that are not attached yet. `dir` is the pod's volume directory, and `data` the worker's.
 pub(crate) async fn attach(sources: &Sources<'_>, dir: &Path, data: &Path, events: &Events) -> Result<(), Missing> {
     let pod = &sources.assignment.pod;
-    for volume in
-        pod.items("spec.volumes").iter().filter(|volume| SOURCES.iter().any(|source| !volume.at(source).is_null()))
+    for volume in Pod::of(pod)
+        .spec()
+        .volumes()
+        .iter()
+        .filter(|volume| SOURCES.iter().any(|source| volume.member(source).is_set()))
     {
-        let (name, at) = (volume.text("name"), dir.join(volume.text("name")));
+        let (name, at) = (volume.name(), dir.join(volume.name()));
         let failed = |error: io::Error| format!("failed to attach volume {name:?}: {error}");
         // A dead NFS server makes these calls hang.
         if blocking(|| at.is_symlink() || volumes::is_mounted(&at).unwrap_or(false)) {
@@ -177,10 +184,14 @@ pub(crate) async fn attach(sources: &Sources<'_>, dir: &Path, data: &Path, event
                 continue;
             }
             Backing::HostPath(spec)
-                if spec.text("type").is_empty() && !blocking(|| Path::new(spec.text("path")).exists()) =>
+                if HostPathVolumeSource::of(&spec).type_().is_empty()
+                    && !blocking(|| Path::new(HostPathVolumeSource::of(&spec).path().unwrap_or_default()).exists()) =>
             {
-                blocking(|| volumes::create_dir(Path::new(spec.text("path")), 0o755)).map_err(failed)?;
-                spec.text("path").into()
+                blocking(|| {
+                    volumes::create_dir(Path::new(HostPathVolumeSource::of(&spec).path().unwrap_or_default()), 0o755)
+                })
+                .map_err(failed)?;
+                HostPathVolumeSource::of(&spec).path().unwrap_or_default().into()
             }
             Backing::HostPath(spec) => blocking(|| volumes::host_path(&spec))?,
             Backing::Device(path) => {
@@ -192,7 +203,8 @@ pub(crate) async fn attach(sources: &Sources<'_>, dir: &Path, data: &Path, event
             }
             Backing::Directory(path) => {
                 if let Some(group) = volumes::fs_group(pod).filter(|_| !is_read_only(sources, volume)) {
-                    let only_on_mismatch = pod.text("spec.securityContext.fsGroupChangePolicy") == "OnRootMismatch";
+                    let only_on_mismatch =
+                        Pod::of(pod).spec().security_context().fs_group_change_policy() == "OnRootMismatch";
                     if let Err(error) = blocking(|| ownership::give_to_group(&path, group, only_on_mismatch)) {
                         events.about_pod(pod, Event::warning(ownership::REASON, ownership::warning(name, &error)), "");
                     }
@@ -209,6 +221,7 @@ pub(crate) async fn attach(sources: &Sources<'_>, dir: &Path, data: &Path, event
 mod tests {
     use super::*;
     use crate::assigned::assignment::Assignment;
+    use objects::ValueExt;
     use objects::json;
 
     fn resolve(volume: &Value, change: impl Fn(&mut Value, &mut Value)) -> Result<Backing, Missing> {
@@ -219,7 +232,7 @@ mod tests {
         let assignment = Assignment { pod, objects: vec![claim, stored], ..Assignment::default() };
         backing(
             &Sources { assignment: &assignment, host_ip: "", pod_ip: "", allocatable: &Value::Null },
-            volume,
+            Volume::of(volume),
             Path::new("/data"),
         )
     }

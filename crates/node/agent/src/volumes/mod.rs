@@ -26,6 +26,7 @@ use crate::volumes::kubelet_layout::Layout;
 use crate::volumes::memory::Budget;
 use crate::volumes::published::{File, give, give_to_readers, newest, publish};
 use crate::{Base, Options, Worlds};
+use objects::views::Volume;
 use objects::{Quantity, Timestamp, Value, ValueExt};
 use parking_lot::Mutex;
 use plugins::KUBELET_DIR;
@@ -408,8 +409,9 @@ pub(crate) fn mounts(sources: &Sources, container: &Value, place: &Place) -> Res
             }
         };
         // What is made from objects is theirs: a container only reads it.
-        let read_only =
-            is_from_objects(source) || mount.at("readOnly") == true || claims::is_read_only(sources, volume);
+        let read_only = is_from_objects(source)
+            || mount.at("readOnly") == true
+            || claims::is_read_only(sources, Volume::of(volume));
         let propagation = match mount.text("mountPropagation") {
             "HostToContainer" => Propagation::HostToContainer,
             "Bidirectional" => Propagation::Bidirectional,

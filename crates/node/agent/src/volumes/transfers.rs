@@ -7,8 +7,9 @@ use super::State;
 use crate::connection::frames::{CLOSE, Failed, STDOUT, param};
 use crate::connection::masters::Incoming;
 use futures::StreamExt;
+use objects::Value;
 use objects::compose::{COPY_IMAGE, CopyCommand};
-use objects::{Value, ValueExt};
+use objects::views::{self, Container, Pod};
 use parking_lot::Mutex;
 use protos::dispatch as pb;
 use runtime::Mount;
@@ -54,14 +55,14 @@ pub(crate) fn volume(path: &Path, dir: &Path) -> io::Result<Volume> {
     Ok(Volume { path: path.into(), guard: dir.into(), spared_bytes: if shares_disk { SPARED_BYTES } else { 0 } })
 }
 
-fn claims(pod: &Value) -> impl Iterator<Item = &str> {
-    let claimed = pod.items("spec.volumes").iter().filter(|volume| volume.at("persistentVolumeClaim").is_object());
-    claimed.map(|volume| volume.text("name"))
+fn claims(pod: Pod<'_>) -> impl Iterator<Item = &str> {
+    let claimed = pod.spec().volumes().iter().filter(|volume| volume.persistent_volume_claim().is_object());
+    claimed.map(|volume| volume.name())
 }
 
 /// A database must not start on half of its files. This blocks.
 pub(crate) fn require_finished(pod: &Value, dir: &Path) -> Result<(), String> {
-    for name in claims(pod).filter(|name| dir.join(name).is_dir()) {
+    for name in claims(Pod::of(pod)).filter(|name| dir.join(name).is_dir()) {
         match std::fs::File::open(dir.join(name))
             .and_then(|root| Ok(Staging::COPY.is_unfinished(&root)? || Staging::COPY.is_running(&root)?))
         {
@@ -81,15 +82,15 @@ pub(crate) fn require_finished(pod: &Value, dir: &Path) -> Result<(), String> {
 
 impl Offers {
     /// This blocks.
-    pub(crate) fn add(&self, pod: &Value, container: &Value, mounts: &[Mount], dir: &Path) -> Result<(), String> {
-        let first = container.items("volumeMounts").first().zip(mounts.first());
-        let is_claim = |asked: &Value| claims(pod).any(|name| name == asked.text("name"));
+    pub(crate) fn add(&self, pod: Pod, container: Container, mounts: &[Mount], dir: &Path) -> Result<(), String> {
+        let first = container.volume_mounts().first().zip(mounts.first());
+        let is_claim = |asked: &views::VolumeMount| claims(pod).any(|name| name == asked.name());
         let Some((_, mount)) = first.filter(|(asked, mount)| is_claim(asked) && mount.host.is_dir()) else {
             return Err(format!("the first mount of a container with the image {COPY_IMAGE} must be a claim"));
         };
         let volume = volume(&mount.host, dir).map_err(|error| format!("cannot read the volume: {error}"))?;
-        let offer = Offer { namespace: pod.text("metadata.namespace").into(), volume, is_read_only: mount.read_only };
-        self.0.lock().insert(pod.text("metadata.uid").into(), offer);
+        let offer = Offer { namespace: pod.namespace().into(), volume, is_read_only: mount.read_only };
+        self.0.lock().insert(pod.uid().into(), offer);
         Ok(())
     }
 
@@ -106,10 +107,11 @@ impl Offers {
 }
 
 /// Removes the cgroup of a copy whose worker was killed.
-pub(crate) fn clean_up(state: &State, pod: &Value) {
-    let is_placeholder = objects::resources::containers(pod).any(|container| container.text("image") == COPY_IMAGE);
+pub(crate) fn clean_up(state: &State, pod: Pod) {
+    let is_placeholder =
+        objects::resources::containers(&pod.tree()).any(|container| Container::of(container).image() == COPY_IMAGE);
     if is_placeholder && let Some(jobs) = state.options.runtime.cgroup_of_jobs() {
-        runtime::cgroup::remove_if_empty(&format!("{jobs}/{}", pod.text("metadata.uid")));
+        runtime::cgroup::remove_if_empty(&format!("{jobs}/{}", pod.uid()));
     }
 }
 

@@ -5,6 +5,7 @@ use crate::assigned::sources::Sources;
 use crate::volumes::{claims, fs_group};
 use objects::kinds::net::texts;
 use objects::storage::LOCAL_DRIVER;
+use objects::views::{CSIDriverSpec, PersistentVolume, Pod, Volume, VolumeMode};
 use objects::volumes::protocol::{Grant, PodVolume};
 use objects::{Value, ValueExt, json, volumes};
 use plugins::api::csi::capabilities::Type;
@@ -36,47 +37,53 @@ pub(super) struct Wanted {
 /// A claim that is not bound yet is left out.
 pub(super) fn of(sources: &Sources) -> Vec<Wanted> {
     let pod = &sources.assignment.pod;
-    let one = |entry: &Value| {
-        let (name, uid, mut grows_to) = (entry.text("name"), pod.text("metadata.uid"), None);
-        let volume = match entry.get("csi") {
+    let one = |entry: Volume| {
+        let (name, uid, mut grows_to) = (entry.name(), Pod::of(pod).uid(), None);
+        let volume = match entry.csi().present() {
             Some(source) => {
                 let mut volume = json!({"metadata": {"name": name}, "spec": {"csi": source}});
-                volume.set("spec.csi.volumeHandle", format!("csi-{}", volumes::digest(&format!("{uid}{name}"))));
+                PersistentVolume::edit(&mut volume)
+                    .spec()
+                    .csi()
+                    .volume_handle()
+                    .set(format!("csi-{}", volumes::digest(&format!("{uid}{name}"))));
                 volume
             }
-            None if entry.get("persistentVolumeClaim").or(entry.get("ephemeral")).is_none() => return None,
+            None if !entry.persistent_volume_claim().is_set() && !entry.ephemeral().is_set() => return None,
             None => {
                 let (claim, volume) = claims::bound(sources, name).ok()?;
                 if volumes::needs_node_expansion(claim, volume) {
-                    grows_to = Some(volume.text("spec.capacity.storage").into());
+                    grows_to = Some(
+                        PersistentVolume::of(volume).spec().capacity().storage().as_str().unwrap_or_default().into(),
+                    );
                 }
                 volume.clone()
             }
         };
-        let driver = Some(volume.text("spec.csi.driver")).filter(|driver| !driver.is_empty())?;
-        if driver == LOCAL_DRIVER && entry.get("csi").is_none() {
+        let driver = Some(PersistentVolume::of(&volume).spec().csi().driver()).filter(|driver| !driver.is_empty())?;
+        if driver == LOCAL_DRIVER && entry.csi().present().is_none() {
             return None;
         }
         let text = |path: &str| pod.text(path).to_string();
         Some(Wanted {
-            id: (driver.into(), volume.text("spec.csi.volumeHandle").into()),
+            id: (driver.into(), PersistentVolume::of(&volume).spec().csi().volume_handle().into()),
             user: PodVolume {
                 namespace: text("metadata.namespace"),
                 pod: text("metadata.name"),
                 uid: uid.into(),
                 volume: name.into(),
             },
-            directory: volume.text("metadata.name").into(),
-            is_inline: entry.get("csi").is_some(),
+            directory: PersistentVolume::of(&volume).name().into(),
+            is_inline: entry.csi().is_set(),
             is_read_only: claims::is_read_only(sources, entry),
             grows_to,
             account: text("spec.serviceAccountName"),
             group: fs_group(pod),
-            owns_only_on_mismatch: pod.text("spec.securityContext.fsGroupChangePolicy") == "OnRootMismatch",
+            owns_only_on_mismatch: Pod::of(pod).spec().security_context().fs_group_change_policy() == "OnRootMismatch",
             volume,
         })
     };
-    let mut all: Vec<Wanted> = pod.items("spec.volumes").iter().filter_map(one).collect();
+    let mut all: Vec<Wanted> = Pod::of(pod).spec().volumes().iter().filter_map(one).collect();
     // A pod can name one claim in several volumes, or give an inline volume the name of a PersistentVolume.
     let mut taken = BTreeSet::from_iter(all.iter().filter(|one| one.is_inline).map(|one| one.directory.clone()));
     for wanted in all.iter_mut().filter(|one| !one.is_inline) {
@@ -93,14 +100,14 @@ impl Wanted {
     }
 
     pub(super) fn is_block(&self) -> bool {
-        self.volume.text("spec.volumeMode") == "Block"
+        PersistentVolume::of(&self.volume).spec().volume_mode() == VolumeMode::Block
     }
 
     /// These two are the kubelet's paths, relative to its directory.
     pub(super) fn staging_path(&self) -> PathBuf {
         let base = Path::new(plugins::STAGES).join("kubernetes.io/csi");
         if self.is_block() {
-            return base.join("volumeDevices/staging").join(self.volume.text("metadata.name"));
+            return base.join("volumeDevices/staging").join(PersistentVolume::of(&self.volume).name());
         }
         base.join(&self.id.0).join(volumes::digest(&self.id.1)).join("globalmount")
     }
@@ -125,7 +132,7 @@ impl Wanted {
         };
         let group = if driver.has(Type::VolumeMountGroup) { self.group } else { None };
         let mount = Mount {
-            fs_type: self.volume.text("spec.csi.fsType").into(),
+            fs_type: PersistentVolume::of(&self.volume).spec().csi().fs_type().into(),
             mount_flags: texts(&self.volume, "spec.mountOptions").into_iter().map(String::from).collect(),
             volume_mount_group: group.map(|group| group.to_string()).unwrap_or_default(),
         };
@@ -136,7 +143,8 @@ impl Wanted {
     }
 
     pub(super) fn attributes(&self) -> HashMap<String, String> {
-        serde_json::from_value(self.volume.at("spec.csi.volumeAttributes").clone()).unwrap_or_default()
+        serde_json::from_value(PersistentVolume::of(&self.volume).spec().csi().volume_attributes().to_value())
+            .unwrap_or_default()
     }
 
     /// The `volume_context` and the `secrets` of NodePublishVolume.
@@ -146,7 +154,7 @@ impl Wanted {
             // A pod must not pass itself off as another.
             context.retain(|key, _| !key.starts_with(PREFIX));
         }
-        if grant.driver.at("podInfoOnMount") == true {
+        if CSIDriverSpec::of(&grant.driver).pod_info_on_mount() == Some(true) {
             let PodVolume { namespace, pod, uid, .. } = &self.user;
             let is_inline = self.is_inline.to_string();
             let facts = [
@@ -158,7 +166,11 @@ impl Wanted {
             ];
             context.extend(facts.map(|(key, value)| (format!("{PREFIX}/{key}"), value.clone())));
         }
-        let holder = if grant.driver.at("serviceAccountTokenInSecrets") == true { &mut secrets } else { &mut context };
+        let holder = if CSIDriverSpec::of(&grant.driver).service_account_token_in_secrets() == Some(true) {
+            &mut secrets
+        } else {
+            &mut context
+        };
         holder.extend(grant.tokens.clone().map(|tokens| (format!("{PREFIX}/serviceAccount.tokens"), tokens)));
         [context, secrets]
     }
@@ -167,10 +179,10 @@ impl Wanted {
     pub(super) fn owning_group(&self, driver: &Driver, grant: &Grant) -> Option<u32> {
         let is_single_node = self.is_inline
             || texts(&self.volume, "spec.accessModes").iter().any(|mode| mode.starts_with("ReadWriteOnce"));
-        let applies = match grant.driver.text("fsGroupPolicy") {
+        let applies = match CSIDriverSpec::of(&grant.driver).fs_group_policy() {
             "None" => false,
             "File" => true,
-            _ => is_single_node && !self.volume.text("spec.csi.fsType").is_empty(),
+            _ => is_single_node && !PersistentVolume::of(&self.volume).spec().csi().fs_type().is_empty(),
         };
         if applies && !self.is_read_only && !self.is_block() && !driver.has(Type::VolumeMountGroup) {
             self.group
