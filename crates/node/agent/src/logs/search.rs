@@ -6,7 +6,7 @@ use super::retention::{self, Log};
 use crate::connection::frames::STDOUT;
 use metering::merge::{END, Merge};
 use objects::selector::Selector;
-use objects::{Value, ValueExt};
+use objects::views::Pod;
 use prost::Message;
 use protos::dispatch::Frame;
 use protos::observe::{LogBatch, LogLine, SearchLogsRequest};
@@ -36,12 +36,12 @@ impl Search<'_> {
     fn discover(&mut self) -> io::Result<()> {
         let request = &self.request;
         let is_any_or = |wanted: &str, name: &str| wanted.is_empty() || wanted == name;
-        let is_selected = |pod: &Value| {
-            is_any_or(&request.namespace, pod.text("metadata.namespace"))
-                && is_any_or(&request.pod, pod.text("metadata.name"))
-                && self.selector.matches(&crate::network::labels(pod))
+        let is_selected = |pod: Pod| {
+            is_any_or(&request.namespace, pod.namespace())
+                && is_any_or(&request.pod, pod.name())
+                && self.selector.matches(&crate::network::labels(&pod.tree()))
         };
-        let logs: Vec<Log> = retention::all(self.state, is_selected)
+        let logs: Vec<Log> = retention::all(self.state, |pod| is_selected(Pod::of(pod)))
             .into_iter()
             .filter(|log| is_any_or(&request.container, &log.container))
             .collect();
