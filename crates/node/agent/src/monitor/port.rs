@@ -10,7 +10,8 @@ use http_body_util::Full;
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use metering::Page;
-use objects::{Value, ValueExt, json};
+use objects::views::SubjectAccessReview;
+use objects::{Value, json};
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::{Arc, OnceLock};
@@ -146,7 +147,7 @@ async fn authorize(state: &State, token: &HeaderValue, subresource: &str) -> Res
             continue;
         }
         let result: Value = serde_json::from_slice(response.body()).unwrap_or_default();
-        if result.at("status.allowed") == true {
+        if SubjectAccessReview::of(&result).status().allowed() == Some(true) {
             return Ok(());
         }
         return Err((StatusCode::FORBIDDEN, format!("the caller cannot get nodes/{subresource}")));
