@@ -6,7 +6,8 @@ use crate::connection::events::Events;
 use crate::{Base, Options, Worlds};
 use crate::{assigned::paths, volumes::usage};
 use crate::{images, logs};
-use objects::{Event, Value, ValueExt};
+use objects::views::{Pod, Volume};
+use objects::{Event, Value};
 use podlife::pressure::{self, Resource, Threshold, Usage};
 use runtime::cgroup;
 use std::collections::BTreeMap;
@@ -113,7 +114,7 @@ async fn measure(state: &State, is_wanted: fn(&Value) -> bool, resource: Resourc
         (state.worlds.borrow().clone(), paths::volumes_dir(&state.options.dir), paths::logs_dir(&state.options.dir));
     let (runtime, messages) = (state.options.runtime.clone(), paths::messages_dir(&state.options.dir));
     let of_pod = move |pod: Value| {
-        let (uid, mut used) = (pod.text("metadata.uid"), Usage::default());
+        let (uid, mut used) = (Pod::of(&pod).uid(), Usage::default());
         for container in sandboxes.iter().filter(|sandbox| sandbox.uid == uid).flat_map(|sandbox| &sandbox.containers) {
             let own = containers.get(&container.id).copied().unwrap_or_default();
             used.memory += own.memory;
@@ -122,12 +123,12 @@ async fn measure(state: &State, is_wanted: fn(&Value) -> bool, resource: Resourc
             let largest = used.containers.entry(container.name.clone()).or_default();
             *largest = own.writable_layer.max(*largest);
         }
-        let is_on_disk = |volume: &&Value| {
-            let is_scratch = !volume.at("emptyDir").is_null() && volume.text("emptyDir.medium").is_empty();
-            is_scratch || !volume.at("configMap").is_null() || !volume.at("downwardAPI").is_null()
+        let is_on_disk = |volume: &Volume| {
+            let is_scratch = volume.empty_dir().is_set() && volume.empty_dir().medium().is_empty();
+            is_scratch || volume.config_map().is_set() || volume.downward_api().is_set()
         };
-        let on_disk = pod.items("spec.volumes").iter().filter(is_on_disk);
-        let on_disk: Vec<String> = on_disk.map(|volume| volume.text("name").into()).collect();
+        let on_disk = Pod::of(&pod).spec().volumes().iter().filter(is_on_disk);
+        let on_disk: Vec<String> = on_disk.map(|volume| volume.name().into()).collect();
         if resource == Resource::Disk {
             let names: Vec<String> = used.containers.keys().cloned().collect();
             usage::measure(&logs.join(uid), &names)
@@ -145,13 +146,13 @@ async fn measure(state: &State, is_wanted: fn(&Value) -> bool, resource: Resourc
     crate::tasks::off_thread(move || pods.into_iter().map(of_pod).collect()).await.unwrap_or_default()
 }
 
-fn evict(state: &State, pod: &Value, evicted: Evicted) {
-    tracing::warn!(pod = pod.text("metadata.name"), why = evicted.message, "evicting a pod");
-    state.events.about_pod(pod, Event::warning("Evicted", &evicted.message), "");
-    if let Some(sender) = state.pods.lock().get(pod.text("metadata.uid")) {
+fn evict(state: &State, pod: Pod, evicted: Evicted) {
+    tracing::warn!(pod = pod.name(), why = evicted.message, "evicting a pod");
+    state.events.about_pod(&pod.tree(), Event::warning("Evicted", &evicted.message), "");
+    if let Some(sender) = state.pods.lock().get(pod.uid()) {
         sender.send_modify(|assignment| assignment.evicted = Some(evicted));
     }
-    state.pods.save(pod.text("metadata.uid"));
+    state.pods.save(pod.uid());
 }
 
 async fn enforce_limits(state: &State) {
@@ -159,7 +160,7 @@ async fn enforce_limits(state: &State) {
         tokio::time::sleep(LIMITS_EVERY).await;
         for (pod, usage) in measure(state, pressure::has_storage_limit, Resource::Disk).await {
             if let Some(message) = pressure::over_limit(&pod, &usage) {
-                evict(state, &pod, Evicted { message, is_disruption: false });
+                evict(state, Pod::of(&pod), Evicted { message, is_disruption: false });
             }
         }
     }
@@ -212,8 +213,8 @@ async fn relieve(state: &State, protection: Protection) {
             shown(threshold),
             shown(available)
         );
-        evict(state, pod, Evicted { message, is_disruption: true });
-        let (uid, deadline) = (pod.text("metadata.uid"), Instant::now() + RECLAIM_MAX);
+        evict(state, Pod::of(pod), Evicted { message, is_disruption: true });
+        let (uid, deadline) = (Pod::of(pod).uid(), Instant::now() + RECLAIM_MAX);
         while Instant::now() < deadline
             && (paths::volumes_dir(&state.options.dir).join(uid).exists()
                 || state.worlds.borrow().iter().any(|sandbox| sandbox.uid == uid))
