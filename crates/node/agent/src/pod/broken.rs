@@ -3,6 +3,7 @@
 use crate::assigned::assignment::{Assignment, Evicted};
 use crate::{Shared, pod};
 use objects::kinds::pod::OBSERVATION;
+use objects::views::{Container, List, Pod};
 use objects::{Event, Value, ValueExt, json};
 use std::sync::Arc;
 use stdx::contain::{self, Unit};
@@ -16,24 +17,24 @@ const FIRST_SEQUENCE: u64 = 1 << 32;
 
 /// The assignment without the fields that could have caused the panic, and with the decision to stop the pod.
 pub(crate) fn reduced(assignment: Assignment, boot_id: &str, message: &str) -> Assignment {
-    let whole = &assignment.pod;
-    let names = |list: &str| -> Vec<Value> {
-        whole.items(list).iter().map(|one| json!({"name": one.text("name"), "image": one.text("image")})).collect()
+    let whole = Pod::of(&assignment.pod);
+    let names = |list: List<Container>| -> Vec<Value> {
+        list.iter().map(|one| json!({"name": one.name(), "image": one.image()})).collect()
     };
     let mut pod = json!({
         "metadata": {
-            "name": whole.text("metadata.name"), "namespace": whole.text("metadata.namespace"), "uid": assignment.uid(),
+            "name": whole.name(), "namespace": whole.namespace(), "uid": assignment.uid(),
             "annotations": {OBSERVATION: format!("{boot_id}/{FIRST_SEQUENCE}")},
         },
-        "spec": {"containers": names("spec.containers"), "initContainers": names("spec.initContainers"), "terminationGracePeriodSeconds": GRACE_S},
+        "spec": {"containers": names(whole.spec().containers()), "initContainers": names(whole.spec().init_containers()), "terminationGracePeriodSeconds": GRACE_S},
     });
     for field in ["metadata.deletionTimestamp", "status.startTime", "status.phase"] {
-        if let Some(text) = whole.at(field).as_str() {
+        if let Some(text) = assignment.pod.at(field).as_str() {
             pod.set(field, text);
         }
     }
-    if whole.text("status.reason") == REASON {
-        pod.set("status", whole.at("status").clone());
+    if whole.status().reason() == REASON {
+        Pod::edit(&mut pod).status().set(whole.status().to_value());
     }
     let evicted = Some(Evicted { message: message.into(), is_disruption: false });
     Assignment { pod, objects: Vec::new(), shared: Vec::new(), evicted, ..assignment }
