@@ -3,8 +3,8 @@
 use crate::assigned::Pods;
 use crate::assigned::assignment::Assignment;
 use crate::{Base, Options, Worlds};
-use objects::views::Pod;
-use objects::{Key, ValueExt, fence, registry, storage};
+use objects::views::{Object, Pod};
+use objects::{Key, fence, registry, storage};
 use parking_lot::Mutex;
 use protos::dispatch as pb;
 use std::collections::BTreeMap;
@@ -46,7 +46,7 @@ fn period_ms(assignment: &Assignment) -> Option<i64> {
         assignment
             .objects
             .iter()
-            .find(|object| object.text("kind") == kind && object.text("metadata.name") == key.name)
+            .find(|object| Object::of(object).kind() == kind && Object::of(object).name() == key.name)
             .cloned()
     };
     let period_ms = fence::period_ms(Pod::of(&assignment.pod))?;
