@@ -4,7 +4,8 @@ use crate::assigned::assignment::Assignment;
 use crate::{Shared, node};
 use objects::needs::{self, Side};
 use objects::resources::{Limits, set_sizes, sizes};
-use objects::{Event, Value, ValueExt};
+use objects::views::Pod;
+use objects::{Event, Value};
 use runtime::NodeLimits;
 use runtime::cgroup_tree::Settings;
 use std::collections::BTreeMap;
@@ -68,7 +69,8 @@ fn node_limits(shared: &Shared) -> NodeLimits {
     let request = |pod: &Value| needs::stated(pod, Side::Requests).get("cpu").copied().unwrap_or(0);
     let pods = shared.pods.lock();
     let assignments = pods.values().map(|sender| sender.borrow());
-    let burstable = assignments.filter(|one| one.holds_its_place() && one.pod.text("status.qosClass") == "Burstable");
+    let burstable =
+        assignments.filter(|one| one.holds_its_place() && Pod::of(&one.pod).status().qos_class() == "Burstable");
     let limits = Limits {
         cpu_request_milli: node.cpu_for_pods_milli(),
         cpu_limit_milli: None,
