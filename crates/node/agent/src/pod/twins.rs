@@ -4,8 +4,8 @@
 
 use crate::Shared;
 use crate::assigned::assignment::Assignment;
-use objects::views::Pod;
-use objects::{Value, ValueExt, settling, storage};
+use objects::views::{Node, Object, Pod};
+use objects::{Value, settling, storage};
 use runtime::{ContainerState, SandboxInfo};
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,11 +18,11 @@ fn runs(sandbox: &SandboxInfo) -> bool {
 
 /// Why a pod without containers must not start yet. `pod_of` returns another pod of this worker by its UID.
 fn obstacle(own: &Assignment, sandboxes: &[SandboxInfo], pod_of: impl Fn(&str) -> Option<Value>) -> Option<String> {
-    if let Some(node) = own.objects.iter().find(|object| object.text("kind") == settling::WAIT_KIND) {
+    if let Some(node) = own.objects.iter().find(|object| Object::of(object).kind() == settling::WAIT_KIND) {
         return Some(format!(
             "The cluster was restored, and node {} can still run an earlier instance of this pod. If that node is \
              powered off, delete it or give it the taint node.kubernetes.io/out-of-service",
-            node.text("metadata.name")
+            Node::of(node).name()
         ));
     }
     let (pod, claims) = (&own.pod, settling::exclusive_claims(&own.pod, &own.objects));
@@ -33,7 +33,8 @@ fn obstacle(own: &Assignment, sandboxes: &[SandboxInfo], pod_of: impl Fn(&str) -
     let is_twin = |other: &&SandboxInfo| {
         let shares_claim = || {
             // A pod whose assignment is lost has no spec here, and may have any claim.
-            let Some(known) = pod_of(&other.uid).filter(|pod| *pod.at("spec") != objects::json!({"containers": []}))
+            let Some(known) =
+                pod_of(&other.uid).filter(|pod| *Pod::of(pod).spec().tree() != objects::json!({"containers": []}))
             else {
                 return true;
             };
@@ -41,10 +42,10 @@ fn obstacle(own: &Assignment, sandboxes: &[SandboxInfo], pod_of: impl Fn(&str) -
                 .iter()
                 .any(|one| claims.iter().any(|name| one.claim.name == name.as_str()))
         };
-        other.uid != pod.text("metadata.uid")
-            && other.namespace == pod.text("metadata.namespace")
+        other.uid != Pod::of(pod).uid()
+            && other.namespace == Pod::of(pod).namespace()
             && runs(other)
-            && (other.name == pod.text("metadata.name") || (!claims.is_empty() && shares_claim()))
+            && (other.name == Pod::of(pod).name() || (!claims.is_empty() && shares_claim()))
     };
     let twin = sandboxes.iter().find(is_twin)?;
     Some(format!("Waiting until pod {} with UID {} has stopped", twin.name, twin.uid))
@@ -76,6 +77,7 @@ pub(crate) fn settle(shared: &Arc<Shared>, epoch: u64) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use objects::ValueExt;
     use objects::{Timestamp, json};
     use runtime::ContainerInfo;
 
