@@ -2,7 +2,7 @@
 //!
 //! Rules: kubernetes.io/docs/tasks/configure-pod-container/configure-liveness-readiness-startup-probes.
 
-use objects::{Value, ValueExt};
+use objects::views::GRPCAction;
 use std::net::{IpAddr, SocketAddr};
 use tonic::transport::Endpoint;
 use tonic_health::pb::HealthCheckRequest;
@@ -10,7 +10,7 @@ use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 
 /// Succeeds if the service reports `SERVING`. The caller sets the timeout.
-pub(crate) async fn check(probe: &Value, pod_ip: &str, port: u16) -> Result<(), String> {
+pub(crate) async fn check(probe: GRPCAction<'_>, pod_ip: &str, port: u16) -> Result<(), String> {
     let address = pod_ip
         .parse::<IpAddr>()
         .map_or_else(|_| format!("{pod_ip}:{port}"), |ip| SocketAddr::new(ip, port).to_string());
@@ -23,7 +23,7 @@ pub(crate) async fn check(probe: &Value, pod_ip: &str, port: u16) -> Result<(), 
         .connect()
         .await
         .map_err(unreachable)?;
-    let response = HealthClient::new(channel).check(HealthCheckRequest { service: probe.text("service").into() }).await;
+    let response = HealthClient::new(channel).check(HealthCheckRequest { service: probe.service().into() }).await;
     match response.map(|response| response.into_inner().status()) {
         Ok(ServingStatus::Serving) => Ok(()),
         Ok(status) => Err(format!("service unhealthy (responded with {:?})", status.as_str_name())),

@@ -1,6 +1,7 @@
 //! Carrying out probes; and what hooks share with them.
 
 use crate::probes::http_get::{self, Target};
+use objects::views::GRPCAction;
 use objects::{Value, ValueExt};
 use podlife::{Answer, ProbeKind};
 use runtime::Runtime;
@@ -35,7 +36,7 @@ pub(crate) async fn ask(runtime: &dyn Runtime, container: &Value, id: &str, kind
     }
     let asked = async {
         if let grpc @ Value::Object(_) = probe.at("grpc") {
-            return crate::probes::grpc_probe::check(grpc, pod_ip, port(container, grpc.at("port"))?)
+            return crate::probes::grpc_probe::check(GRPCAction::of(grpc), pod_ip, port(container, grpc.at("port"))?)
                 .await
                 .map(|()| Answer::Passed);
         }
