@@ -17,8 +17,9 @@ use crate::tasks::blocking;
 use crate::volumes::State;
 use crate::{Options, assigned::paths};
 use ledger::Ledger;
+use objects::views::Pod;
 use objects::volumes::SIZED_DRIVER;
-use objects::{Event, Value, ValueExt};
+use objects::{Event, Value};
 use parking_lot::Mutex;
 use plugins::api::csi::StatsResponse;
 use runtime::ContainerState;
@@ -206,7 +207,7 @@ fn wanted_by(state: &State, (uid, name): &User) -> Option<(Wanted, Value)> {
     let assignment = assignment.borrow();
     let sources = Sources { assignment: &assignment, host_ip: "", pod_ip: "", allocatable: &Value::Null };
     let wanted = wanted::of(&sources).into_iter().find(|wanted| wanted.user.volume == *name && !assignment.removed)?;
-    Some((wanted, objects::json!({"metadata": assignment.pod.at("metadata")})))
+    Some((wanted, objects::json!({"metadata": Pod::of(&assignment.pod).metadata()})))
 }
 
 /// The life of one volume of one pod.
