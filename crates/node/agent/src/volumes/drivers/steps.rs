@@ -6,8 +6,9 @@ use crate::tasks::{blocking, off_thread};
 use crate::volumes::State;
 use crate::volumes::calls::call;
 use crate::volumes::{create_dir, faults, ownership};
+use objects::views::CSIDriverSpec;
 use objects::volumes::protocol::{Call, Grant, PodVolume};
-use objects::{Event, ValueExt, json};
+use objects::{Event, json};
 use plugins::api::csi::capabilities::Type;
 use plugins::api::csi::expand_request::CapacityRange;
 use plugins::api::csi::{ExpandRequest, PublishRequest, StageRequest, StatsRequest, UnpublishRequest, UnstageRequest};
@@ -154,7 +155,8 @@ impl<'a> Publishing<'a> {
     }
 
     fn record_mount(&self) -> Result<(), String> {
-        let (wanted, is_repeated) = (self.wanted, self.grant.driver.at("requiresRepublish") == true);
+        let (wanted, is_repeated) =
+            (self.wanted, CSIDriverSpec::of(&self.grant.driver).requires_republish() == Some(true));
         let stage = Stage { volume: wanted.id.clone(), path: wanted.staging_path() };
         self.state.mounts.record(|ledger| {
             if is_staged(wanted, &self.driver) && !ledger.stages.contains(&stage) {
