@@ -5,7 +5,7 @@
 use crate::tasks::blocking;
 use crate::volumes::State;
 use anyhow::{Context, Result, bail};
-use objects::views::Pod;
+use objects::views::{Pod, PodPhase};
 use objects::volumes::backup::{AFTER, BEFORE, CONTAINER};
 use objects::{Event, Value, ValueExt, storage};
 use runtime::ContainerState;
@@ -31,19 +31,18 @@ fn command(text: &str) -> Vec<String> {
     serde_json::from_str(text).unwrap_or_else(|_| vec!["sh".into(), "-c".into(), text.into()])
 }
 
-fn running_container(state: &State, pod: &Value) -> Option<String> {
-    let name = pod.annotation(CONTAINER).or(pod.items("spec.containers").first()?.at("name").as_str())?;
+fn running_container(state: &State, pod: Pod) -> Option<String> {
+    let name = pod.annotation(CONTAINER).or(pod.spec().containers().first()?.member("name").as_str())?;
     let worlds = state.worlds.borrow();
-    let mut containers =
-        worlds.iter().filter(|one| one.uid == pod.text("metadata.uid")).flat_map(|one| &one.containers);
+    let mut containers = worlds.iter().filter(|one| one.uid == pod.uid()).flat_map(|one| &one.containers);
     containers
         .find(|one| one.name == name && matches!(one.state, ContainerState::Running { .. }))
         .map(|one| one.id.clone())
 }
 
-async fn hook(state: &State, pod: &Value, annotation: &str) -> Result<()> {
+async fn hook(state: &State, pod: Pod<'_>, annotation: &str) -> Result<()> {
     let Some(text) = pod.annotation(annotation) else { return Ok(()) };
-    let what = format!("{annotation} of pod {}", pod.text("metadata.name"));
+    let what = format!("{annotation} of pod {}", pod.name());
     let id = running_container(state, pod).with_context(|| format!("{what}: its container is not running"))?;
     let ran = state.options.runtime.exec_hook(&id, &command(text), HOOK_MAX).await.context(what.clone())?;
     if ran.code != 0 {
@@ -58,7 +57,7 @@ pub(super) fn users(state: &State, claim: &Subject) -> Vec<(Value, String)> {
         let pod = &assignment.borrow().pod;
         let mut used = storage::claims_of(Pod::of(pod)).into_iter();
         let used = used.find(|used| used.claim.namespace == claim.namespace && used.claim.name == claim.name)?;
-        if pod.text("status.phase") == "Running" { Some((pod.clone(), used.volume)) } else { None }
+        if Pod::of(pod).status().phase() == PodPhase::Running { Some((pod.clone(), used.volume)) } else { None }
     };
     state.pods.lock().values().filter_map(user).collect()
 }
@@ -67,10 +66,10 @@ pub(super) async fn run_before(state: &State, claim: &Subject) -> Result<()> {
     let directory = owed_dir(&state.options.dir);
     for (pod, _) in users(state, claim) {
         if pod.annotation(AFTER).is_some() {
-            let path = directory.join(format!("{}.{}", claim.uid, pod.text("metadata.uid")));
+            let path = directory.join(format!("{}.{}", claim.uid, Pod::of(&pod).uid()));
             blocking(|| std::fs::create_dir_all(&directory).and_then(|()| std::fs::write(path, "")))?;
         }
-        hook(state, &pod, BEFORE).await?;
+        hook(state, Pod::of(&pod), BEFORE).await?;
     }
     Ok(())
 }
@@ -80,7 +79,7 @@ pub(super) async fn run_after(state: &State, claim_uid: &str) -> Result<()> {
     for (_, uid) in blocking(|| owed(&state.options.dir))?.iter().filter(|(claim, _)| claim == claim_uid) {
         let pod = state.pods.lock().get(uid).map(|assignment| assignment.borrow().pod.clone());
         if let Some(pod) = pod
-            && let Err(error) = hook(state, &pod, AFTER).await
+            && let Err(error) = hook(state, Pod::of(&pod), AFTER).await
         {
             state.events.about_pod(&pod, Event::warning("BackupHookFailed", format!("{error:#}")), "");
         }
