@@ -7,7 +7,7 @@ use crate::volumes::{self, State, drivers};
 use anyhow::{Result, bail};
 use disks::Cancel;
 use disks::restic::Data;
-use objects::ValueExt;
+use objects::views::Pod;
 use std::time::Duration;
 use volume_protocol::Job;
 
@@ -44,7 +44,7 @@ pub(super) async fn acquire(state: &State, job: &Job, cancel: &Cancel) -> Result
     let started = tokio::time::Instant::now();
     loop {
         for (pod, volume) in hooks::users(state, &job.subject) {
-            let pod_uid = pod.text("metadata.uid");
+            let pod_uid = Pod::of(&pod).uid();
             if let Some(data) = blocking(|| look(state, job, pod_uid, &volume))? {
                 return Ok(Mounted { data, pod_uid: pod_uid.into() });
             }
