@@ -7,8 +7,8 @@ use crate::assigned::sources::Sources;
 use crate::volumes::{claims, create_dir};
 use nix::mount::{MsFlags, mount};
 use nix::sys::statvfs::{FsFlags, statvfs};
-use objects::ValueExt;
 use objects::storage::LOCAL_DRIVER;
+use objects::views::{PersistentVolume, Pod, Volume, VolumeMode};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::io;
@@ -35,28 +35,29 @@ struct Place {
 }
 
 /// `None` for a volume that a driver publishes, or that has no data of its own on this node.
-fn place_of(sources: &Sources, volume: &objects::Value) -> Option<Place> {
-    let name = volume.text("name");
+fn place_of(sources: &Sources, volume: Volume) -> Option<Place> {
+    let name = volume.name();
     let below = |plugin: &str, name: &str| Path::new("volumes").join(format!("kubernetes.io~{plugin}")).join(name);
     let plain = |path| Some(Place { path, is_built_in: false });
-    if !volume.at("emptyDir").is_null() {
+    if volume.empty_dir().is_set() {
         return plain(below("empty-dir", name));
     }
-    if !volume.at("nfs").is_null() {
+    if volume.nfs().is_set() {
         return plain(below("nfs", name));
     }
-    if volume.at("persistentVolumeClaim").is_null() && volume.at("ephemeral").is_null() {
+    if !volume.persistent_volume_claim().is_set() && !volume.ephemeral().is_set() {
         return None;
     }
     let (_, stored) = claims::bound(sources, name).ok()?;
-    let (spec, name) = (stored.at("spec"), stored.text("metadata.name"));
-    if spec.text("volumeMode") == "Block" {
+    let stored = PersistentVolume::of(stored);
+    let (spec, name) = (stored.spec(), stored.name());
+    if spec.volume_mode() == VolumeMode::Block {
         None
-    } else if spec.text("csi.driver") == LOCAL_DRIVER {
+    } else if spec.csi().driver() == LOCAL_DRIVER {
         Some(Place { path: below("csi", name).join("mount"), is_built_in: true })
-    } else if !spec.at("local").is_null() {
+    } else if spec.local().is_set() {
         plain(below("local-volume", name))
-    } else if !spec.at("nfs").is_null() {
+    } else if spec.nfs().is_set() {
         plain(below("nfs", name))
     } else {
         None
@@ -123,7 +124,7 @@ impl Layout<'_> {
 
     /// Shows a volume whose data is at `source`. Returns the path from which a container gets it.
     pub(super) fn show(&mut self, sources: &Sources, volume: &objects::Value, source: PathBuf) -> io::Result<PathBuf> {
-        let Some(place) = place_of(sources, volume) else { return Ok(source) };
+        let Some(place) = place_of(sources, Volume::of(volume)) else { return Ok(source) };
         if self.record.mounts.insert(place.path.clone()) {
             self.save()?;
         }
@@ -134,14 +135,14 @@ impl Layout<'_> {
 
     /// For a pod whose containers an older worker started.
     pub(super) fn show_existing(&mut self, sources: &Sources) -> io::Result<()> {
-        for volume in sources.assignment.pod.items("spec.volumes") {
-            let own = self.dir.join(volume.text("name"));
+        for volume in Pod::of(&sources.assignment.pod).spec().volumes() {
+            let own = self.dir.join(volume.name());
             let is_new = place_of(sources, volume).is_some_and(|place| !self.record.mounts.contains(&place.path));
             // The mount point of an NFS share or of memory is there before its mount, and after a reboot.
             let is_complete = || own.is_symlink() || super::is_mounted(&own).unwrap_or(false);
-            let is_plain = !volume.at("emptyDir").is_null() && volume.text("emptyDir.medium") != "Memory";
+            let is_plain = volume.empty_dir().is_set() && volume.empty_dir().medium() != "Memory";
             if is_new && own.is_dir() && (is_plain || is_complete()) {
-                self.show(sources, volume, own.canonicalize()?)?;
+                self.show(sources, &volume.tree(), own.canonicalize()?)?;
             }
         }
         Ok(())
