@@ -5,8 +5,9 @@
 use super::published::File;
 use crate::assigned::sources::Missing;
 use nix::unistd::{SysconfVar, sysconf};
+use objects::Value;
 use objects::resources::Limits;
-use objects::{Value, ValueExt};
+use objects::views::Pod;
 use std::collections::BTreeMap;
 use std::path::Path;
 
@@ -30,15 +31,15 @@ fn used(volume: &Path) -> i64 {
 }
 
 /// The bytes in each of these volumes of a pod, by name. `dir` holds the pod's volumes.
-fn sizes(pod: &Value, dir: &Path) -> BTreeMap<String, i64> {
-    let volumes = pod.items("spec.volumes").iter();
-    let in_memory = volumes.filter(|volume| SOURCES.iter().any(|source| !volume.at(source).is_null()));
-    in_memory.map(|volume| (volume.text("name").to_string(), used(&dir.join(volume.text("name"))))).collect()
+fn sizes(pod: Pod, dir: &Path) -> BTreeMap<String, i64> {
+    let volumes = pod.spec().volumes().iter();
+    let in_memory = volumes.filter(|volume| SOURCES.iter().any(|source| volume.member(source).is_set()));
+    in_memory.map(|volume| (volume.name().to_string(), used(&dir.join(volume.name())))).collect()
 }
 
 /// The bytes in all these volumes of a pod.
 pub(crate) fn total(pod: &Value, dir: &Path) -> i64 {
-    sizes(pod, dir).values().sum()
+    sizes(Pod::of(pod), dir).values().sum()
 }
 
 /// What the volumes of one pod may take together.
@@ -51,7 +52,7 @@ pub(super) struct Budget {
 
 impl Budget {
     pub(super) fn of(pod: &Value, dir: &Path, node_memory: i64) -> Budget {
-        let sizes = sizes(pod, dir);
+        let sizes = sizes(Pod::of(pod), dir);
         let limit = Limits::of_pod(pod).memory_limit.or((node_memory > 0).then_some(node_memory));
         Budget { limit: limit.unwrap_or(i64::MAX), page_bytes: page_bytes(), total: sizes.values().sum(), sizes }
     }
