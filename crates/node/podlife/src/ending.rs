@@ -4,8 +4,9 @@
 //! Rules: kubernetes.io/docs/concepts/workloads/pods/sidecar-containers.
 
 use crate::{Action, Memory, Observed, Step, World, must_be_stopped};
+use objects::Timestamp;
 use objects::kinds::pod::is_sidecar;
-use objects::{Timestamp, Value, ValueExt};
+use objects::views::Pod;
 
 /// The longest wait for the other workers to remove a pod from its Services.
 pub const DETACH_MAX_MS: i64 = 2_000;
@@ -42,9 +43,10 @@ pub(crate) fn is_detached(memory: &mut Memory, now: Timestamp, step: &mut Step) 
 }
 
 /// The running containers that are stopped next. When the grace period is over, that is all of them.
-pub(crate) fn next_to_stop<'a>(pod: &Value, world: &'a World, is_overdue: bool) -> Vec<&'a Observed> {
-    let inits = pod.items("spec.initContainers");
-    let sidecar_rank = |one: &Observed| inits.iter().position(|init| is_sidecar(init) && init.text("name") == one.name);
+pub(crate) fn next_to_stop<'a>(pod: Pod, world: &'a World, is_overdue: bool) -> Vec<&'a Observed> {
+    let inits = pod.spec().init_containers();
+    let sidecar_rank =
+        |one: &Observed| inits.iter().position(|init| is_sidecar(&init.tree()) && init.name() == one.name);
     let rank = |one: &Observed| if is_overdue { usize::MAX } else { sidecar_rank(one).unwrap_or(usize::MAX) };
     let running = || world.containers.iter().filter(|one| must_be_stopped(one));
     let last = running().map(rank).max();

@@ -23,6 +23,7 @@ pub use probes::{Answer, ProbeKind, ProbeState, answered};
 pub use status::MESSAGE_MAX;
 
 use objects::kinds::pod::is_sidecar;
+use objects::views::Pod;
 use objects::{Quantity, Timestamp, Value, ValueExt};
 use std::collections::BTreeMap;
 use stdx::Backoff;
@@ -268,7 +269,7 @@ pub fn step(pod: &Value, removed: bool, world: &World, memory: &mut Memory, now:
         }
         stop(pod, removed, world, memory, now, &mut step);
     } else if let Some(shutdown::Halt::Until(until)) = memory.halt {
-        shutdown::stop(pod, world, until, memory, now, &mut step);
+        shutdown::stop(Pod::of(pod), world, until, memory, now, &mut step);
     } else if terminal {
         rest(pod, world, memory, now, &mut step);
     } else if memory.evicted.is_some() {
@@ -304,7 +305,7 @@ fn must_be_stopped(container: &Observed) -> bool {
 
 fn stop_all(pod: &Value, world: &World, grace_s: i64, memory: &mut Memory, now: Timestamp, step: &mut Step) {
     let is_overdue = memory.leaves.is_some_and(|leaves| leaves <= now);
-    for running in ending::next_to_stop(pod, world, is_overdue) {
+    for running in ending::next_to_stop(Pod::of(pod), world, is_overdue) {
         let container = containers(pod).map(|(container, _)| container).find(|c| c.text("name") == running.name);
         let message = format!("Stopping container {}", running.name);
         hooks::end(container.unwrap_or(&Value::Null), running, (grace_s, message), memory, now, step);

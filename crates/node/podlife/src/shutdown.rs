@@ -5,7 +5,8 @@
 //! Rules: kubernetes.io/docs/concepts/cluster-administration/node-shutdown.
 
 use crate::{Action, Memory, Step, World, grace, must_be_stopped, stop_all};
-use objects::{Timestamp, Value, ValueExt};
+use objects::views::{Pod, RestartPolicy};
+use objects::{Timestamp, Value};
 use std::collections::BTreeMap;
 
 const MESSAGE: &str = "Pod was terminated in response to imminent node shutdown.";
@@ -27,7 +28,7 @@ pub struct Turn {
 }
 
 pub fn priority(pod: &Value) -> i64 {
-    pod.at("spec.priority").as_i64().unwrap_or(0)
+    Pod::of(pod).spec().priority().unwrap_or(0)
 }
 
 /// The turn of the lowest priority among the pods that still run. Each later priority keeps the time that its pods
@@ -44,14 +45,14 @@ pub fn next_turn<'a>(running: impl Iterator<Item = &'a Value>, left_s: i64) -> O
 }
 
 /// Stops a pod that is not being deleted.
-pub(crate) fn stop(pod: &Value, world: &World, until: Timestamp, memory: &mut Memory, now: Timestamp, step: &mut Step) {
-    let own = now.plus_secs(grace(pod)).min(until);
+pub(crate) fn stop(pod: Pod, world: &World, until: Timestamp, memory: &mut Memory, now: Timestamp, step: &mut Step) {
+    let own = now.plus_secs(grace(&pod.tree())).min(until);
     let leaves = *memory.leaves.insert(memory.leaves.map_or(own, |known| known.min(own)));
     if world.containers.iter().any(must_be_stopped) {
-        if pod.text("spec.restartPolicy") != "Always" && memory.evicted.is_none() {
+        if pod.spec().restart_policy() != RestartPolicy::Always && memory.evicted.is_none() {
             crate::evict(MESSAGE, true, memory);
         }
-        stop_all(pod, world, ((leaves.since_ms(now) + 999) / 1000).max(1), memory, now, step);
+        stop_all(&pod.tree(), world, ((leaves.since_ms(now) + 999) / 1000).max(1), memory, now, step);
         if now < leaves {
             step.wake_at(leaves);
         }
