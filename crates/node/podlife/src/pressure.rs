@@ -3,6 +3,7 @@
 //! Rules: kubernetes.io/docs/concepts/scheduling-eviction/node-pressure-eviction, and
 //! kubernetes.io/docs/concepts/storage/ephemeral-storage.
 
+use objects::views::{Container, Pod};
 use objects::{Quantity, Value, ValueExt};
 use std::collections::BTreeMap;
 
@@ -103,7 +104,7 @@ pub fn has_storage_limit(pod: &Value) -> bool {
 pub fn over_limit(pod: &Value, usage: &Usage) -> Option<String> {
     let (mut together, mut largest_init) = (0_i64, 0);
     for (container, is_init) in crate::containers(pod) {
-        let (name, Some(limit)) = (container.text("name"), storage_limit(container)) else { continue };
+        let (name, Some(limit)) = (Container::of(container).name(), storage_limit(container)) else { continue };
         if usage.containers.get(name).is_some_and(|used| *used > limit) {
             let limit = container.text("resources.limits.ephemeral-storage");
             return Some(format!("Container {name} exceeded its local ephemeral storage limit {limit:?}. "));
@@ -122,7 +123,7 @@ pub fn over_limit(pod: &Value, usage: &Usage) -> Option<String> {
 pub fn victim(resource: Resource, pods: &[(Value, Usage)]) -> Option<&Value> {
     let rank = |(pod, usage): &&(Value, Usage)| {
         let excess = usage.of(resource) - objects::needs::requests(pod).get(resource.name()).copied().unwrap_or(0);
-        (excess <= 0, pod.at("spec.priority").as_i64().unwrap_or(0), -excess)
+        (excess <= 0, Pod::of(pod).spec().priority().unwrap_or(0), -excess)
     };
     pods.iter().filter(|pod| rank(pod).1 < CRITICAL).min_by_key(rank).map(|(pod, _)| pod)
 }
