@@ -7,7 +7,7 @@ use crate::{Action, Memory, Node, Note, Observed, Step, World, must_be_stopped, 
 use objects::kinds::pod_resources::restarts_for;
 use objects::needs::{self, Side, amounts};
 use objects::resources::{self, COMPUTE, INFEASIBLE, Limits, RESIZE_IN_PROGRESS, RESIZE_PENDING, has_pod_level};
-use objects::views::PodSpec;
+use objects::views::{Condition, Container, ContainerStatus, Pod, PodStatus};
 use objects::{Timestamp, Value, ValueExt, json};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -79,7 +79,8 @@ impl Sizes {
 
     /// Records that an attempt is started with the container's current size.
     pub(crate) fn starts(&mut self, container: &Value, attempt: u32) {
-        self.containers.insert(container.text("name").into(), (attempt, container.at("resources").clone()));
+        let container = Container::of(container);
+        self.containers.insert(container.name().into(), (attempt, container.resources().to_value()));
     }
 
     /// The `resources` that are in effect for an attempt. Those of an earlier worker are in the pod's status.
@@ -90,26 +91,27 @@ impl Sizes {
             return resources;
         }
         match status::old_status(pod, &attempt.name) {
-            Some(old) if old.text("containerID") == attempt.id && old.at("resources").is_object() => {
-                old.at("resources")
+            Some(old) if ContainerStatus::of(old).container_id() == attempt.id && old["resources"].is_object() => {
+                &old["resources"]
             }
-            _ => container.at("resources"),
+            _ => &container["resources"],
         }
     }
 
     /// The resources in which a running attempt differs from its container.
     fn changed(&self, pod: &Value, container: &Value, attempt: &Observed) -> Vec<&'static str> {
-        let (actual, wanted) = (self.actual(pod, container, attempt), container.at("resources"));
+        let (actual, wanted) = (self.actual(pod, container, attempt), Container::of(container).resources());
         let amount = |resources: &Value, side: Side, name: &str| amounts(resources.at(side.name())).get(name).copied();
-        let differs =
-            |name: &&str| Side::BOTH.iter().any(|side| amount(actual, *side, name) != amount(wanted, *side, name));
-        if actual == wanted { Vec::new() } else { COMPUTE.into_iter().filter(differs).collect() }
+        let differs = |name: &&str| {
+            Side::BOTH.iter().any(|side| amount(actual, *side, name) != amount(&wanted.tree(), *side, name))
+        };
+        if *actual == *wanted.tree() { Vec::new() } else { COMPUTE.into_iter().filter(differs).collect() }
     }
 }
 
 fn running<'a>(pod: &'a Value, world: &'a World) -> impl Iterator<Item = (&'a Value, &'a Observed)> {
-    let attempts =
-        resources::containers(pod).filter_map(|container| Some((container, world.latest(container.text("name"))?)));
+    let attempts = resources::containers(pod)
+        .filter_map(|container| Some((container, world.latest(Container::of(container).name())?)));
     attempts.filter(|(_, attempt)| must_be_stopped(attempt))
 }
 
@@ -125,7 +127,7 @@ pub(crate) fn run(pod: &Value, world: &World, memory: &mut Memory, now: Timestam
         let changed = sizes.changed(pod, container, attempt);
         if changed.iter().any(|resource| restarts_for(container, resource)) {
             sizes.replaced.insert(attempt.id.clone());
-        } else if !changed.is_empty() || (pod_changed && has_pod_level(PodSpec::of(pod.at("spec")))) {
+        } else if !changed.is_empty() || (pod_changed && has_pod_level(Pod::of(pod).spec())) {
             containers.push(attempt.name.clone());
         }
     }
@@ -167,12 +169,15 @@ pub fn resized(
 
 /// Adds the sizes to the status of a container.
 pub(crate) fn describe(pod: &Value, container: &Value, world: &World, memory: &Memory, status: &mut Value) {
-    let Some(attempt) = world.latest(container.text("name")) else { return };
-    let actual =
-        if must_be_stopped(attempt) { memory.sizes.actual(pod, container, attempt) } else { container.at("resources") };
-    status.set("resources", if actual.is_object() { actual.clone() } else { json!({}) });
+    let Some(attempt) = world.latest(Container::of(container).name()) else { return };
+    let actual = if must_be_stopped(attempt) {
+        memory.sizes.actual(pod, container, attempt)
+    } else {
+        &Container::of(container).resources().tree()
+    };
+    ContainerStatus::edit(status).resources().set(if actual.is_object() { actual.clone() } else { json!({}) });
     if Side::Requests.of(container).is_object() {
-        status.set("allocatedResources", Side::Requests.of(container).clone());
+        ContainerStatus::edit(status).allocated_resources().set(Side::Requests.of(container).clone());
     }
 }
 
@@ -180,22 +185,25 @@ pub(crate) fn describe(pod: &Value, container: &Value, world: &World, memory: &M
 pub(crate) fn describe_pod(pod: &Value, world: &World, memory: &Memory, now: Timestamp, status: &mut Value) {
     let sizes = &memory.sizes;
     let pod_lags = sizes.failure.is_some() || sizes.pod.is_some_and(|limits| limits != Limits::of_pod(pod));
-    if has_pod_level(PodSpec::of(pod.at("spec"))) {
-        let is_old = pod_lags && pod.at("status.resources").is_object();
-        status.set("resources", pod.at(if is_old { "status.resources" } else { "spec.resources" }).clone());
-        status.set("allocatedResources", Side::Requests.of(pod.at("spec")).as_object().cloned().unwrap_or_default());
+    if has_pod_level(Pod::of(pod).spec()) {
+        let is_old = pod_lags && Pod::of(pod).status().resources().is_object();
+        PodStatus::edit(status)
+            .resources()
+            .set(pod.at(if is_old { "status.resources" } else { "spec.resources" }).clone());
+        PodStatus::edit(status)
+            .allocated_resources()
+            .set(Value::Object(Side::Requests.of(&pod["spec"]).as_object().cloned().unwrap_or_default()));
     }
-    if ["Succeeded", "Failed"].contains(&status.text("phase")) {
+    if ["Succeeded", "Failed"].contains(&PodStatus::of(status).phase().as_str()) {
         return;
     }
-    let mut conditions = status.items("conditions").to_vec();
+    let mut conditions = PodStatus::of(status).conditions().to_vec();
     let mut add = |ty: &str, cause: Option<(&str, &str)>| {
-        let old = pod.items("status.conditions").iter().find(|old| old.text("type") == ty);
-        let since = old.map_or_else(|| now.rfc3339(), |old| old.text("lastTransitionTime").into());
+        let since = Pod::of(pod).status().conditions().find(ty).last_transition_time().unwrap_or(now).rfc3339();
         let mut condition = json!({"type": ty, "status": "True", "lastProbeTime": null, "lastTransitionTime": since});
         if let Some((reason, message)) = cause {
-            condition.set("reason", reason);
-            condition.set("message", message);
+            Condition::edit(&mut condition).reason().set(reason);
+            Condition::edit(&mut condition).message().set(message);
         }
         conditions.push(condition);
     };
@@ -205,5 +213,5 @@ pub(crate) fn describe_pod(pod: &Value, world: &World, memory: &Memory, now: Tim
     if pod_lags || running(pod, world).any(|(container, attempt)| !sizes.changed(pod, container, attempt).is_empty()) {
         add(RESIZE_IN_PROGRESS, sizes.failure.as_ref().map(|(_, why)| ("Error", why.as_str())));
     }
-    status.set("conditions", conditions);
+    PodStatus::edit(status).conditions().set(conditions);
 }
