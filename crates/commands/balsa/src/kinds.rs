@@ -2,7 +2,8 @@
 
 use anyhow::{Context, Result};
 use client::Access;
-use objects::{Key, Kind, Record, Revision, Value, ValueExt, registry};
+use objects::views::{CustomResourceDefinition, Object};
+use objects::{Key, Kind, Record, Revision, registry};
 
 /// Every served version of every custom resource, the preferred one first.
 fn custom(access: &Access) -> Result<Vec<&'static Kind>> {
@@ -11,7 +12,7 @@ fn custom(access: &Access) -> Result<Vec<&'static Kind>> {
         .context("cannot list the CustomResourceDefinitions")?
     {
         let record = Record::restore(
-            Key::new(registry::DEFINITION, "", crd.text("metadata.name")),
+            Key::new(registry::DEFINITION, "", CustomResourceDefinition::of(&crd).name()),
             Revision(0),
             crd.to_string().into(),
         )?;
@@ -33,8 +34,8 @@ pub(crate) fn by_alias(access: &Access, alias: &str) -> Result<&'static Kind> {
     })
 }
 
-pub(crate) fn of_object(access: &Access, object: &Value) -> Result<&'static Kind> {
-    let (api_version, name) = (object.text("apiVersion"), object.text("kind"));
+pub(crate) fn of_object(access: &Access, object: Object) -> Result<&'static Kind> {
+    let (api_version, name) = (object.api_version(), object.kind());
     let built_in = registry::by_kind_name(name);
     if let Some(kind) = built_in.filter(|kind| kind.api_version() == api_version) {
         return Ok(kind);

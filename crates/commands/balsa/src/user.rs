@@ -7,6 +7,7 @@ use cli_support::connection::{Where, call, cluster, objects_client};
 use cli_support::manifests;
 use cli_support::output::{self, TableFormat};
 use client::Access;
+use objects::views::Object;
 use objects::{Kind, Value, ValueExt, json, registry};
 use protos::dispatch::Frame;
 use protos::objects as pb;
@@ -155,7 +156,7 @@ fn own_name(object: &Value) -> Result<String> {
 
 /// Makes one object as it is asked for; says what was done.
 fn apply_one(scope: &Scope, access: &Access, mut object: Value) -> Result<String> {
-    let kind = kinds::of_object(access, &object)?;
+    let kind = kinds::of_object(access, Object::of(&object))?;
     let name = own_name(&object)?;
     let namespace = match object.text("metadata.namespace") {
         "" => scope.namespace(access).to_string(),
@@ -363,9 +364,9 @@ pub(crate) fn delete(scope: &Scope, words: &[String], files: &[PathBuf], grace: 
     let mut targets = Vec::new();
     for located in manifests::read_located(files)? {
         let object = &located.object;
-        let kind = located
-            .check()
-            .and_then(|()| kinds::of_object(&access, object).map_err(|error| error.context(located.place.clone())));
+        let kind = located.check().and_then(|()| {
+            kinds::of_object(&access, Object::of(object)).map_err(|error| error.context(located.place.clone()))
+        });
         let namespace = match object.text("metadata.namespace") {
             "" => scope.namespace(&access).to_string(),
             namespace => namespace.to_string(),
