@@ -2,7 +2,8 @@
 
 use crate::user::{self, Scope};
 use anyhow::{Context, Result, ensure};
-use objects::{Value, ValueExt, registry};
+use objects::views::{Condition, Pod, PodPhase};
+use objects::{Value, registry};
 
 const WITH_SELECTOR: [objects::KindId; 5] =
     [registry::DEPLOYMENT, registry::STATEFUL_SET, registry::DAEMON_SET, registry::REPLICA_SET, registry::JOB];
@@ -20,13 +21,13 @@ pub(crate) fn selector(scope: &Scope, word: &str) -> Result<Option<String>> {
 
 /// Prefers a pod that is not terminating, then a ready one, a started one, and the newest.
 fn best(pods: &[Value]) -> Option<&Value> {
-    let is_ready = |condition: &Value| (condition.text("type"), condition.text("status")) == ("Ready", "True");
+    let is_ready = |condition: Condition| (condition.type_(), condition.status().as_str()) == ("Ready", "True");
     pods.iter().max_by_key(|pod| {
         (
-            pod.at("metadata.deletionTimestamp").is_null(),
-            pod.items("status.conditions").iter().any(is_ready),
-            pod.text("status.phase") != "Pending",
-            pod.text("metadata.creationTimestamp"),
+            Pod::of(pod).metadata().deletion_timestamp().is_none(),
+            Pod::of(pod).status().conditions().iter().any(is_ready),
+            Pod::of(pod).status().phase() != PodPhase::Pending,
+            Pod::of(pod).metadata().member("creationTimestamp").as_str().unwrap_or_default(),
         )
     })
 }
@@ -36,7 +37,7 @@ pub(crate) fn resolve(scope: &Scope, subcommand: &str, word: &str) -> Result<Str
     let access = scope.at.access()?;
     let pods = user::list(&access, registry::must(registry::POD), scope.namespace(&access), &selector)?;
     let pod = best(&pods).with_context(|| format!("{word} has no pods; run `balsa describe {word}`"))?;
-    let name = pod.text("metadata.name");
+    let name = Pod::of(&pod).name();
     if pods.len() > 1 {
         eprintln!("Found {} pods, using pod/{name}", pods.len());
     }
