@@ -4,6 +4,7 @@ use crate::user::{Scope, key, request_id};
 use anyhow::{Result, bail};
 use cli_support::connection::{call, objects_client};
 use objects::rollout::{ABORT, CONDITION, PROMOTE, Policy, STEP};
+use objects::views::{ConditionStatus, Deployment, Object};
 use objects::{Value, ValueExt, json, registry};
 use protos::objects as pb;
 use std::time::{Duration, Instant};
@@ -60,25 +61,23 @@ enum State {
     Failed(String),
 }
 
-fn state(deployment: &Value) -> State {
-    let number = |path: &str| deployment.at(path).as_i64().unwrap_or(0);
-    let condition = |ty: &str| {
-        deployment.items("status.conditions").iter().find(|one| one.text("type") == ty).unwrap_or(&Value::Null)
-    };
-    let (step, progress) = (condition(CONDITION), condition("Progressing"));
-    let (wanted, message) = (number("spec.replicas"), step.text("message").to_string());
+fn state(deployment: Deployment) -> State {
+    let number = |n: Option<i64>| n.unwrap_or(0);
+    let status = deployment.status();
+    let (step, progress) = (status.conditions().find(CONDITION), status.conditions().find("Progressing"));
+    let (wanted, message) = (number(deployment.spec().replicas()), step.message().to_string());
     let [all, updated, available] =
-        ["status.replicas", "status.updatedReplicas", "status.availableReplicas"].map(number);
+        [status.replicas(), status.updated_replicas(), status.available_replicas()].map(number);
     match () {
-        () if number("status.observedGeneration") < number("metadata.generation") => {
+        () if number(deployment.status().observed_generation()) < number(deployment.metadata().generation()) => {
             State::InProgress("Waiting for the change to be observed".into())
         }
-        () if step.text("status") == "False" => State::Failed(message),
-        () if progress.text("reason") == "ProgressDeadlineExceeded" => State::Failed(progress.text("message").into()),
-        () if step.text("reason") == "WaitingForPromotion" => State::Waiting(message),
+        () if step.status() == ConditionStatus::False => State::Failed(message),
+        () if progress.reason() == "ProgressDeadlineExceeded" => State::Failed(progress.message().into()),
+        () if step.reason() == "WaitingForPromotion" => State::Waiting(message),
         () if deployment.annotation(STEP).is_some() => State::InProgress(message),
         () if [all, updated, available] == [wanted; 3] => State::Complete,
-        () if deployment.at("spec.paused") == true => {
+        () if deployment.spec().paused() => {
             State::Waiting("The rollout is paused; run `kubectl rollout resume` to continue".into())
         }
         () => State::InProgress(format!(
@@ -96,10 +95,10 @@ fn promotion(deployment: &Value, full: bool) -> Result<(&'static str, String)> {
     Ok((PROMOTE, format!("{revision}/{}", if full { "all" } else { step })))
 }
 
-fn abortion(deployment: &Value) -> Result<(&'static str, String)> {
-    let policy = Policy::of(deployment);
+fn abortion(deployment: Deployment) -> Result<(&'static str, String)> {
+    let policy = Policy::of(&deployment.tree());
     let revision = deployment.annotation(REVISION).filter(|revision| *revision != "1");
-    let has_old_pods = deployment.at("status.replicas").as_i64() > deployment.at("status.updatedReplicas").as_i64();
+    let has_old_pods = deployment.status().replicas() > deployment.status().updated_replicas();
     match (state(deployment), revision) {
         (State::Complete, _) => {
             bail!("no rollout is in progress; run `kubectl rollout undo` to return to an earlier revision")
@@ -146,7 +145,8 @@ impl Target {
         let started = Instant::now();
         loop {
             let deployment = self.get()?;
-            if deployment.at("status.observedGeneration") == deployment.at("metadata.generation")
+            if Deployment::of(&deployment).status().observed_generation()
+                == Deployment::of(&deployment).metadata().generation()
                 || started.elapsed() > 20 * POLL
             {
                 return Ok(deployment);
@@ -159,7 +159,7 @@ impl Target {
         let (started, mut last) = (Instant::now(), String::new());
         loop {
             let deployment = self.get()?;
-            let (line, is_final) = match state(&deployment) {
+            let (line, is_final) = match state(Deployment::of(&deployment)) {
                 State::Failed(why) => bail!("{why}"),
                 State::Complete => {
                     (format!("Revision {} is fully rolled out", deployment.annotation(REVISION).unwrap_or("1")), true)
@@ -186,10 +186,10 @@ pub(crate) fn run(verb: Verb) -> Result<()> {
     let (target, annotation, done) = match &verb {
         Verb::Status { target, no_wait, timeout } => return target.follow(*no_wait, *timeout),
         Verb::Promote { target, full } => (target, promotion(&target.observed()?, *full)?, "promoted"),
-        Verb::Abort { target } => (target, abortion(&target.observed()?)?, "aborted"),
+        Verb::Abort { target } => (target, abortion(Deployment::of(&target.observed()?))?, "aborted"),
     };
     target.annotate(annotation)?;
-    println!("deployment.apps/{} {done}", target.observed()?.text("metadata.name"));
+    println!("deployment.apps/{} {done}", Object::of(&target.observed()?).name());
     Ok(())
 }
 
@@ -206,17 +206,17 @@ mod tests {
     fn a_step_is_promoted_or_aborted_by_its_revision() {
         let waiting = json!({"type": CONDITION, "status": "Unknown", "reason": "WaitingForPromotion", "message": "m"});
         let canary = deployment([4, 1, 4], json!({STEP: "3/1", REVISION: "3"}), waiting);
-        assert_eq!(state(&canary), State::Waiting("m".into()));
+        assert_eq!(state(Deployment::of(&canary)), State::Waiting("m".into()));
         assert_eq!([false, true].map(|full| promotion(&canary, full).unwrap().1), ["3/1", "3/all"]);
-        assert_eq!(abortion(&canary).unwrap(), (ABORT, "3".into()));
+        assert_eq!(abortion(Deployment::of(&canary)).unwrap(), (ABORT, "3".into()));
     }
 
     #[test]
     fn a_finished_rollout_has_nothing_to_promote_or_abort() {
         let complete = deployment([4; 3], json!({REVISION: "3"}), Value::Null);
-        assert_eq!(state(&complete), State::Complete);
-        assert!(promotion(&complete, false).is_err() && abortion(&complete).is_err());
+        assert_eq!(state(Deployment::of(&complete)), State::Complete);
+        assert!(promotion(&complete, false).is_err() && abortion(Deployment::of(&complete)).is_err());
         let undone = deployment([4; 3], Value::Null, json!({"type": CONDITION, "status": "False", "message": "why"}));
-        assert_eq!(state(&undone), State::Failed("why".into()));
+        assert_eq!(state(Deployment::of(&undone)), State::Failed("why".into()));
     }
 }
