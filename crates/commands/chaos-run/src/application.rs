@@ -3,6 +3,7 @@
 use crate::api;
 use crate::world::{NAMESPACE, World};
 use anyhow::{Context, Result, bail};
+use objects::views::{CustomResourceDefinition, Object};
 use objects::{Value, ValueExt, registry};
 use protos::objects as pb;
 
@@ -15,8 +16,8 @@ fn describe(key: &pb::Key) -> String {
     format!("{}.{} {}{namespace}", key.resource, key.group, key.name).replace(". ", " ")
 }
 
-async fn key_of(world: &World, object: &Value) -> Result<pb::Key> {
-    let (api_version, kind) = (object.text("apiVersion"), object.text("kind"));
+async fn key_of(world: &World, object: Object<'_>) -> Result<pb::Key> {
+    let (api_version, kind) = (object.api_version(), object.kind());
     let (group, version) = api_version.rsplit_once('/').unwrap_or(("", api_version));
     let (resource, is_namespaced) = match registry::by_kind_name(kind).filter(|known| known.group == group) {
         Some(known) => (known.plural.to_string(), known.namespaced),
@@ -26,18 +27,22 @@ async fn key_of(world: &World, object: &Value) -> Result<pb::Key> {
                 ..Default::default()
             };
             let all = api::list(world, &request).await.map_err(api::failed("list the CustomResourceDefinitions"))?;
-            let found = all.iter().find(|one| one.text("spec.group") == group && one.text("spec.names.kind") == kind);
+            let found = all.iter().find(|one| {
+                CustomResourceDefinition::of(one).spec().group() == group
+                    && CustomResourceDefinition::of(one).spec().names().kind() == kind
+            });
             let found =
                 found.with_context(|| format!("application.manifests: unknown kind {kind:?} of {api_version:?}"))?;
-            (found.text("spec.names.plural").into(), found.text("spec.scope") == "Namespaced")
+            let found = CustomResourceDefinition::of(found);
+            (found.spec().names().plural().into(), found.spec().scope() == "Namespaced")
         }
     };
-    let namespace = match object.text("metadata.namespace") {
+    let namespace = match object.namespace() {
         _ if !is_namespaced => "",
         "" => namespace(world),
         own => own,
     };
-    let name = object.text("metadata.name");
+    let name = object.name();
     if name.is_empty() {
         bail!("application.manifests: a {kind} has no metadata.name");
     }
@@ -53,7 +58,7 @@ async fn key_of(world: &World, object: &Value) -> Result<pb::Key> {
 /// Creates the objects in order, and adds each to `created`.
 pub(crate) async fn deploy(world: &World, objects: &[Value], created: &mut Vec<pb::Key>) -> Result<()> {
     for object in objects {
-        let key = key_of(world, object).await?;
+        let key = key_of(world, Object::of(object)).await?;
         let name = describe(&key);
         match api::create(world, Some(key.clone()), "", object).await {
             Err(status) if status.code() == tonic::Code::AlreadyExists => {
