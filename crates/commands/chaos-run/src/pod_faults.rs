@@ -5,7 +5,8 @@ use crate::{api, application};
 use anyhow::{Result, bail};
 use chaos::lines::FaultLine;
 use chaos::{Fault, Planned, Target};
-use objects::{Value, ValueExt, json};
+use objects::json;
+use objects::views::{Node, OwnerReference, Pod, PodPhase};
 use protos::objects as pb;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -22,8 +23,8 @@ pub(crate) async fn choose(world: &World, fault: &Planned) -> Result<(Option<Str
     let pods =
         api::list(world, &request).await.map_err(|status| format!("cannot list the pods: {}", status.message()))?;
     let is_running =
-        |pod: &&Value| pod.text("status.phase") == "Running" && pod.at("metadata.deletionTimestamp").is_null();
-    let mut names: Vec<String> = pods.iter().filter(is_running).map(|pod| pod.text("metadata.name").into()).collect();
+        |pod: &Pod| pod.status().phase() == PodPhase::Running && pod.metadata().deletion_timestamp().is_none();
+    let mut names: Vec<String> = pods.iter().map(Pod::of).filter(is_running).map(|pod| pod.name().into()).collect();
     if names.is_empty() {
         return Err(format!("no running pod matches the selector {:?}", request.label_selector));
     }
@@ -91,7 +92,7 @@ async fn cordon<'a>(world: &World, line: &'a FaultLine, cordoned: &mut Vec<&'a s
         let node = api::get(world, api::key("", "nodes", "", name))
             .await
             .map_err(api::failed(&format!("read node {name}")))?;
-        open.extend((node.at("spec.unschedulable") != true).then_some(name.as_str()));
+        open.extend((!Node::of(&node).spec().unschedulable()).then_some(name.as_str()));
     }
     let remedies = open.iter().map(|name| format!("{} uncordon {name}", world.kubectl)).collect();
     world.recorder.fault_stands(line, remedies).map_err(anyhow::Error::msg)?;
@@ -105,11 +106,11 @@ async fn cordon<'a>(world: &World, line: &'a FaultLine, cordoned: &mut Vec<&'a s
 }
 
 /// A pod without a controller would not be replaced, and a DaemonSet's would return at once.
-fn is_evicted(pod: &Value) -> bool {
-    let is_replacing = |owner: &Value| owner["controller"] == true && owner["kind"] != "DaemonSet";
-    pod.items("metadata.ownerReferences").iter().any(is_replacing)
-        && pod.at("metadata.deletionTimestamp").is_null()
-        && !["Succeeded", "Failed"].contains(&pod.text("status.phase"))
+fn is_evicted(pod: Pod) -> bool {
+    let is_replacing = |owner: OwnerReference| owner.controller() == Some(true) && owner.kind() != "DaemonSet";
+    pod.metadata().owner_references().iter().any(is_replacing)
+        && pod.metadata().deletion_timestamp().is_none()
+        && !["Succeeded", "Failed"].contains(&pod.status().phase().as_str())
 }
 
 /// Keeps evicting, as disruption budgets allow. Returns only with an error.
@@ -122,9 +123,9 @@ async fn evict(world: &World, nodes: &[String], evictions: &mut Evictions) -> Re
                 .await
                 .map_err(api::failed("list the pods"))?
                 .iter()
-                .filter(|pod| is_evicted(pod))
+                .filter(|pod| is_evicted(Pod::of(pod)))
             {
-                let (namespace, name) = (pod.text("metadata.namespace"), pod.text("metadata.name"));
+                let (namespace, name) = (Pod::of(pod).namespace(), Pod::of(pod).name());
                 let eviction = json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": name, "namespace": namespace}});
                 match api::create(world, api::key("", "pods", namespace, name), "eviction", &eviction).await {
                     Ok(_) => evictions.n_accepted += 1,
@@ -156,7 +157,7 @@ mod tests {
     fn a_drain_evicts_only_pods_that_are_replaced_elsewhere() {
         let owned = |kind: &str| json!({"metadata": {"ownerReferences": [{"kind": kind, "controller": true}]}});
         assert_eq!(
-            [owned("ReplicaSet"), owned("DaemonSet"), json!({})].map(|pod| is_evicted(&pod)),
+            [owned("ReplicaSet"), owned("DaemonSet"), json!({})].map(|pod| is_evicted(Pod::of(&pod))),
             [true, false, false]
         );
     }
