@@ -3,7 +3,7 @@
 use crate::world::{UNDER_WAY_MAX, World};
 use crate::{api, application, clients};
 use chaos::application::{Event, Probe};
-use objects::ValueExt;
+use objects::views::Ingress;
 use parking_lot::Mutex;
 use std::io;
 use std::net::IpAddr;
@@ -72,8 +72,8 @@ impl Prober {
                     Ok(ingress) => ingress,
                     Err(status) => return failed(status.message()),
                 };
-            let entries = ingress.items("status.loadBalancer.ingress").iter();
-            *self.addresses.lock() = entries.filter_map(|entry| entry.text("ip").parse().ok()).collect();
+            let entries = Ingress::of(&ingress).status().load_balancer().ingress().iter();
+            *self.addresses.lock() = entries.filter_map(|entry| entry.ip().parse().ok()).collect();
         }
         let n_addresses = self.addresses.lock().len().clamp(1, 10);
         for n in 0..3 * n_addresses as u64 {
