@@ -10,7 +10,8 @@ use chaos::tenant::{Crowd, CrowdObserved};
 use dev_cluster::Cluster;
 use futures::future::try_join_all;
 use nix::sys::signal::{Signal, kill};
-use objects::{Value, ValueExt, json};
+use objects::views::{Node, Object, Pod};
+use objects::{Value, json};
 use protos::objects as pb;
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
@@ -30,9 +31,9 @@ fn namespace(i: usize) -> String {
 }
 
 pub(super) fn object(api_version: &str, kind: &str, namespace: &str, mut fields: Value) -> Value {
-    fields.set("apiVersion", api_version);
-    fields.set("kind", kind);
-    fields.set("metadata.namespace", namespace);
+    Object::edit(&mut fields).api_version().set(api_version);
+    Object::edit(&mut fields).kind().set(kind);
+    Object::edit(&mut fields).metadata().namespace().set(namespace);
     fields
 }
 
@@ -60,7 +61,7 @@ async fn prepare(world: &World, namespace: &str, created: &mut Vec<pb::Key>) -> 
 async fn pods(world: &World, namespace: &str) -> Result<Vec<Value>> {
     let request = pb::ListRequest { key: api::key("", "pods", namespace, ""), ..Default::default() };
     let mut pods = api::list(world, &request).await.map_err(api::failed("list the pods"))?;
-    pods.retain(|pod| pod.at("metadata.deletionTimestamp").is_null());
+    pods.retain(|pod| Pod::of(pod).metadata().deletion_timestamp().is_none());
     Ok(pods)
 }
 
@@ -86,7 +87,7 @@ async fn scale_bystander(world: &World) -> Result<Vec<u64>> {
         let started = Instant::now();
         scale(1).await?;
         let is_bound =
-            async || Ok(pods(world, BYSTANDER).await?.iter().any(|pod| !pod.text("spec.nodeName").is_empty()));
+            async || Ok(pods(world, BYSTANDER).await?.iter().any(|pod| !Pod::of(pod).spec().node_name().is_empty()));
         bound_ms.push(time_until("the bystander's pod to be bound", started, is_bound).await?);
         scale(0).await?;
         time_until("the bystander's pod to be deleted", started, async || Ok(pods(world, BYSTANDER).await?.is_empty()))
@@ -104,7 +105,7 @@ async fn kill_worker(world: &World, cluster: &Cluster, name: &str) -> Result<u64
     kill(nix::unistd::Pid::from_raw(process_id), Signal::SIGKILL)?;
     let is_tainted = async || {
         let node = api::get(world, api::key("", "nodes", "", name)).await.map_err(api::failed("get the Node"))?;
-        Ok(node.items("spec.taints").iter().any(|taint| taint.text("key") == "node.kubernetes.io/unreachable"))
+        Ok(Node::of(&node).spec().taints().iter().any(|taint| taint.key() == "node.kubernetes.io/unreachable"))
     };
     let tainted_ms = time_until("the taint of the killed worker", Instant::now(), is_tainted).await;
     cluster.reap();
@@ -128,7 +129,7 @@ async fn send(
         let path = format!("apps/v1/namespaces/{namespace}/{resource}");
         let status = post(path, "application/json", object.to_string().into()).await?;
         if !status.is_success() {
-            bail!("{namespace}: the creation of {} failed with {status}", object.text("metadata.name"));
+            bail!("{namespace}: the creation of {} failed with {status}", Object::of(&object).name());
         }
     }
     let review = "authorization.k8s.io/v1/selfsubjectaccessreviews".to_string();
@@ -144,7 +145,7 @@ async fn send(
 /// A worker without pods, and the other workers.
 async fn choose_victim(world: &World) -> Result<(String, Vec<String>)> {
     let (pods, mut workers) = (pods(world, "").await?, world.workers.clone());
-    let is_empty = |name: &String| pods.iter().all(|pod| pod.text("spec.nodeName") != name);
+    let is_empty = |name: &String| pods.iter().all(|pod| Pod::of(pod).spec().node_name() != name);
     match workers.iter().position(is_empty) {
         Some(at) if workers.len() > 1 => Ok((workers.remove(at), workers)),
         _ => bail!("tenant.crowd needs at least two workers, one of them without pods; add a worker"),
