@@ -14,7 +14,8 @@ use anyhow::{Context, Result, anyhow, bail};
 use chaos::tenant::{Observed, Tenant};
 use cli_support::connection::objects_client;
 use inputs::{ACCOUNTS, GROUP, NAMESPACE};
-use objects::{Value, ValueExt, json};
+use objects::views::{AuthenticationTokenRequest, Pod, PodPhase};
+use objects::{Value, json};
 use parking_lot::Mutex;
 use protos::objects as pb;
 use std::collections::BTreeMap;
@@ -88,7 +89,7 @@ impl Client<'_> {
         let missing = async || {
             tokio::time::sleep(Duration::from_secs(1)).await;
             match api::list(self.world, &request).await {
-                Ok(pods) => pods.iter().find(|pod| !is_done(pod)).map(|pod| pod.text("metadata.name").to_string()),
+                Ok(pods) => pods.iter().find(|pod| !is_done(pod)).map(|pod| Pod::of(pod).name().to_string()),
                 Err(status) => Some(status.message().to_string()),
             }
         };
@@ -129,7 +130,7 @@ impl Client<'_> {
         self.send_all(names("files").map(|name| create("many files", pods, inputs::pod(&name, image, &script))))
             .await?;
         self.send(create("a pod to delete", pods, inputs::pod("lingering", image, "true"))).await?;
-        self.wait("the pods to run", |pod| pod.text("status.phase") == "Running").await?;
+        self.wait("the pods to run", |pod| Pod::of(pod).status().phase() == PodPhase::Running).await?;
 
         let policy = inputs::policy(&format!("p{size}"), size);
         self.send(create("a large NetworkPolicy", ("apis/networking.k8s.io/v1", "networkpolicies"), policy)).await?;
@@ -154,7 +155,10 @@ async fn token(world: &World, namespace: &str, account: &str) -> Result<String> 
         .create(request)
         .await
         .map_err(api::failed("create a token"))?;
-    Ok(serde_json::from_slice::<Value>(&issued.into_inner().json)?.text("status.token").into())
+    Ok(AuthenticationTokenRequest::of(&serde_json::from_slice::<Value>(&issued.into_inner().json)?)
+        .status()
+        .token()
+        .into())
 }
 
 /// The UID and the restarts of each pod outside the namespaces of the run, by name.
@@ -162,15 +166,15 @@ async fn others(world: &World) -> Result<BTreeMap<String, (String, i64)>> {
     let request = pb::ListRequest { key: api::key("", "pods", "", ""), ..Default::default() };
     let mut found = BTreeMap::new();
     for pod in api::list(world, &request).await.map_err(api::failed("list the pods"))? {
-        let namespace = pod.text("metadata.namespace");
+        let namespace = Pod::of(&pod).namespace();
         let is_other = ![NAMESPACE, crate::world::NAMESPACE].contains(&namespace);
-        if is_other && pod.text("status.phase") == "Running" && pod.at("metadata.deletionTimestamp").is_null() {
+        if is_other
+            && Pod::of(&pod).status().phase() == PodPhase::Running
+            && Pod::of(&pod).metadata().deletion_timestamp().is_none()
+        {
             let restarts =
-                pod.items("status.containerStatuses").iter().filter_map(|status| status.at("restartCount").as_i64());
-            found.insert(
-                format!("{namespace}/{}", pod.text("metadata.name")),
-                (pod.text("metadata.uid").into(), restarts.sum()),
-            );
+                Pod::of(&pod).status().container_statuses().iter().filter_map(|status| status.restart_count());
+            found.insert(format!("{namespace}/{}", Pod::of(&pod).name()), (Pod::of(&pod).uid().into(), restarts.sum()));
         }
     }
     Ok(found)
