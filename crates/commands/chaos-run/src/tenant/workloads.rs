@@ -1,13 +1,14 @@
 //! The expensive workloads and requests of a crowd of tenants. None of their pods starts a container.
 
-use objects::{Value, ValueExt, json};
+use objects::views::{Deployment, PodManagementPolicy, PodSpec, StatefulSet};
+use objects::{Value, json};
 
 pub(super) const N_CONFIG_MAPS: usize = 20;
 
 /// A workload whose pods have an image that no node has.
 pub(super) fn workload(name: &str, replicas: usize, mut pod_spec: Value) -> Value {
-    pod_spec.default_to("containers", json!([container(json!([]))]));
-    pod_spec.set("terminationGracePeriodSeconds", 0);
+    PodSpec::edit(&mut pod_spec).containers().set_default(json!([container(json!([]))]));
+    PodSpec::edit(&mut pod_spec).termination_grace_period_seconds().set(0);
     let template = json!({"metadata": {"labels": {"app": name}}, "spec": pod_spec});
     let spec = json!({"replicas": replicas, "selector": {"matchLabels": {"app": name}}, "template": template});
     json!({"metadata": {"name": name}, "spec": spec})
@@ -31,7 +32,13 @@ pub(super) fn all(node: &str) -> [(&'static str, Value); 4] {
     });
     let mut label_keys =
         workload("label-keys", 50, json!({"topologySpreadConstraints": [spread], "schedulingGates": gates}));
-    label_keys.object("spec.template.metadata.labels").extend(keys.into_iter().map(|key| (key, "".into())));
+    Deployment::edit(&mut label_keys)
+        .spec()
+        .template()
+        .metadata()
+        .labels()
+        .members_mut()
+        .extend(keys.into_iter().map(|key| (key, "".into())));
 
     let term = |i| {
         let selector = json!({"matchExpressions": [{"key": format!("k{i}"), "operator": "DoesNotExist"}]});
@@ -42,7 +49,7 @@ pub(super) fn all(node: &str) -> [(&'static str, Value); 4] {
 
     let env = (0..10_000).map(|i| json!({"name": format!("V{i}")})).collect();
     let mut burst = workload("burst", 250, json!({"containers": [container(env)], "schedulingGates": gates}));
-    burst.set("spec.podManagementPolicy", "Parallel");
+    StatefulSet::edit(&mut burst).spec().pod_management_policy().set(PodManagementPolicy::Parallel);
 
     let volumes: Value =
         (0..N_CONFIG_MAPS).map(|i| json!({"name": format!("m{i}"), "configMap": {"name": format!("m{i}")}})).collect();
