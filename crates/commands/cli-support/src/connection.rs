@@ -4,7 +4,8 @@ use crate::default_kubeconfig::Candidates;
 use crate::kubeconfig;
 use anyhow::{Result, bail};
 use client::{Access, Client, Patience};
-use objects::{Timestamp, Value, ValueExt, json};
+use objects::views::Node;
+use objects::{Timestamp, Value, json};
 use protos::cluster as pb;
 use protos::cluster::cluster_client::ClusterClient;
 use protos::objects::objects_client::ObjectsClient;
@@ -189,7 +190,7 @@ pub fn nodes(access: &Access) -> Result<BTreeMap<String, Value>> {
     })?;
     let named = |item: &protos::objects::Object| {
         let node: Value = serde_json::from_slice(&item.json)?;
-        Ok((node.text("metadata.name").to_string(), node))
+        Ok((Node::of(&node).name().to_string(), node))
     };
     list.items.iter().map(named).collect()
 }
