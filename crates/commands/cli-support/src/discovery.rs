@@ -2,7 +2,8 @@
 
 use crate::rest::Rest;
 use anyhow::Result;
-use objects::{Value, ValueExt};
+use objects::Value;
+use objects::views::{APIResourceList, Object};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 use std::collections::BTreeMap;
@@ -60,7 +61,11 @@ impl Resource {
 /// The resources of a group version, without subresources. Empty if the version is not served.
 pub async fn resources(rest: &Rest, api_version: &str) -> Result<Vec<Resource>> {
     let list = rest.get(&prefix(api_version)).await?.unwrap_or_default();
-    let all = list.items("resources").iter().map(Resource::deserialize).collect::<Result<Vec<_>, _>>()?;
+    let all = APIResourceList::of(&list)
+        .resources()
+        .iter()
+        .map(|one| Resource::deserialize(&*one.tree()))
+        .collect::<Result<Vec<_>, _>>()?;
     let whole = all.into_iter().filter(|resource| !resource.name.contains('/'));
     Ok(whole.map(|resource| Resource { api_version: api_version.into(), ..resource }).collect())
 }
@@ -72,7 +77,8 @@ pub struct Catalog(BTreeMap<String, Vec<Resource>>);
 impl Catalog {
     /// The resource of an object. A kind that is not found is looked up again next time, because its CRD may be new.
     pub async fn find(&mut self, rest: &Rest, object: &Value) -> Result<Option<Resource>> {
-        let (api_version, kind) = (object.text("apiVersion"), object.text("kind"));
+        let object = Object::of(object);
+        let (api_version, kind) = (object.api_version(), object.kind());
         let among = |all: &Vec<Resource>| all.iter().find(|resource| resource.kind == kind).cloned();
         if let Some(known) = self.0.get(api_version).and_then(among) {
             return Ok(Some(known));
