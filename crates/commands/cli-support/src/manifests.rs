@@ -1,6 +1,7 @@
 //! Reads manifests as kubectl does: YAML 1.1 or JSON, with several documents in a file, from files and directories.
 
 use anyhow::{Context, Result, anyhow, bail};
+use objects::views::Object;
 use objects::{Value, ValueExt};
 use serde_saphyr::options::DuplicateKeyPolicy;
 use std::collections::BTreeSet;
@@ -26,8 +27,11 @@ impl Located {
         if !object.is_object() {
             bail!("{place}: must be an object with apiVersion, kind and metadata");
         }
-        let name =
-            if object.text("metadata.generateName").is_empty() { "metadata.name" } else { "metadata.generateName" };
+        let name = if Object::of(object).metadata().generate_name().unwrap_or_default().is_empty() {
+            "metadata.name"
+        } else {
+            "metadata.generateName"
+        };
         for field in ["kind", name] {
             match object.at(field) {
                 Value::String(text) if !text.is_empty() => {}
@@ -183,15 +187,15 @@ fn make_integers(value: &mut Value) {
 /// The items of a typed list, such as a PodList, may leave out their kind.
 fn flatten(mut document: Value, objects: &mut Vec<Value>) {
     let Some(kind) =
-        document.text("kind").strip_suffix("List").filter(|_| document.get("items").is_some()).map(String::from)
+        Object::of(&document).kind().strip_suffix("List").filter(|_| document.get("items").is_some()).map(String::from)
     else {
         return objects.extend((!document.is_null()).then_some(document));
     };
     let Value::Array(items) = document["items"].take() else { return };
     for mut item in items {
         if item.is_object() && !kind.is_empty() {
-            item.default_to("kind", kind.as_str());
-            item.default_to("apiVersion", document.text("apiVersion"));
+            Object::edit(&mut item).kind().set_default(kind.as_str());
+            Object::edit(&mut item).api_version().set_default(Object::of(&document).api_version());
         }
         flatten(item, objects);
     }
