@@ -5,7 +5,8 @@ use anyhow::{Context, Result, anyhow, bail};
 use bytes::Bytes;
 use client::{Access, Login};
 use http::{Method, Response, StatusCode, header};
-use objects::{Value, ValueExt};
+use objects::Value;
+use objects::views::Status;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -25,7 +26,7 @@ pub struct Rest {
 /// The message of a failed response.
 pub fn message(response: &Response<Bytes>) -> String {
     let status: Value = serde_json::from_slice(response.body()).unwrap_or_default();
-    match status.text("message") {
+    match Status::of(&status).message() {
         "" => oci::extension::Errors::message(response.body()).unwrap_or_else(|| response.status().to_string()),
         message => message.into(),
     }
