@@ -17,7 +17,8 @@ use cli_support::rest::{self, Rest};
 use client::Access;
 use http::{HeaderMap, Method, StatusCode, header};
 use mirror::{Kind, Mirrors};
-use objects::{ValueExt, json};
+use objects::json;
+use objects::views::{Event, Object};
 use protos::cluster::StatusRequest;
 use protos::cluster::cluster_client::ClusterClient;
 use sha2::{Digest, Sha256};
@@ -112,15 +113,15 @@ impl Dashboard {
             Ok(None) => return failure(StatusCode::NOT_FOUND, "the object does not exist"),
             Err(error) => return failure(StatusCode::BAD_GATEWAY, &format!("{error:#}")),
         };
-        let group = object.text("apiVersion").rsplit_once('/').map_or("", |(group, _)| group);
+        let group = Object::of(&object).api_version().rsplit_once('/').map_or("", |(group, _)| group);
         let resource = path.rsplit('/').nth(1).unwrap_or("");
-        let related = self.mirrors.related(group, resource, object.text("metadata.namespace")).await;
+        let related = self.mirrors.related(group, resource, Object::of(&object).namespace()).await;
         let summary = match (related, rows::Row::of(group, resource, object.to_string().as_bytes())) {
             (Some(related), Ok(row)) => related.summary(resource, &row),
-            _ => summary::of(group, resource, &object),
+            _ => summary::of(group, resource, *Event::of(&object)),
         };
-        object.remove_at("metadata.managedFields");
-        if (object.text("apiVersion"), object.text("kind")) == ("v1", "Secret") {
+        Object::edit(&mut object).metadata().managed_fields().remove();
+        if (Object::of(&object).api_version(), Object::of(&object).kind()) == ("v1", "Secret") {
             rows::hide_values(&mut object);
         }
         let yaml = serde_saphyr::to_string(&object).unwrap_or_else(|error| error.to_string());

@@ -2,8 +2,9 @@
 
 use crate::summary::{self, Summary, Tone};
 use objects::selector::{Labels, Selector};
+use objects::views::{ConfigMap, CustomResourceDefinitionVersion, Event, Object, Pod};
 use objects::{Key, Record, Revision, Timestamp, Value, ValueExt, registry};
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use serde_json::value::RawValue;
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -52,15 +53,17 @@ impl Row {
 
     pub(crate) fn of(group: &str, resource: &str, json: &[u8]) -> serde_json::Result<Row> {
         let mut object: Value = serde_json::from_slice(json)?;
-        let summary = summary::of(group, resource, &object);
-        object.remove_at("metadata.managedFields");
+        let summary = summary::of(group, resource, *Event::of(&object));
+        Object::edit(&mut object).metadata().managed_fields().remove();
         match (group, resource) {
             ("", "secrets") => hide_values(&mut object),
             // Lists show only the keys.
-            ("", "configmaps") => object.object("data").values_mut().for_each(|value| *value = "".into()),
+            ("", "configmaps") => {
+                ConfigMap::edit(&mut object).data().members_mut().values_mut().for_each(|value| *value = "".into())
+            }
             ("apiextensions.k8s.io", _) => {
                 let versions = object.pointer_mut("/spec/versions").and_then(Value::as_array_mut).into_iter().flatten();
-                versions.for_each(|version| drop(version.remove_at("schema")));
+                versions.for_each(|version| CustomResourceDefinitionVersion::edit(version).schema().remove());
             }
             _ => {}
         }
@@ -70,7 +73,7 @@ impl Row {
             .items("metadata.ownerReferences")
             .iter()
             .chain(object.get("involvedObject"))
-            .map(|one| one.text("uid"));
+            .map(|one| Object::of(one).uid());
         let time = ["lastTimestamp", "eventTime", "metadata.creationTimestamp"]
             .iter()
             .find_map(|path| object.at(path).as_str());
@@ -83,12 +86,12 @@ impl Row {
             Record::restore(Key::new(kind, &namespace, &name), Revision(0), json.to_vec().into()).ok()
         });
         Ok(Row {
-            labels: Labels::deserialize(object.at("metadata.labels")).unwrap_or_default().into(),
+            labels: Object::of(&object).metadata().labels().decode::<Labels>().unwrap_or_default().into(),
             record: record.map(Arc::new),
             own: summary.clone(),
             searched: format!(
                 "{namespace}/{name} {node} {} {} {}",
-                object.text("status.podIP"),
+                Pod::of(&object).status().pod_ip(),
                 summary.status,
                 summary.reason
             )

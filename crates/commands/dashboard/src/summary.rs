@@ -1,7 +1,11 @@
 //! The state of an object in one word, and what is wrong with it. Pure.
 
 use base64::prelude::{BASE64_STANDARD, Engine};
-use objects::{Timestamp, Value, ValueExt};
+use objects::views::{
+    Condition, ContainerStateTerminated, ContainerStatus, Deployment, EndpointSlice, Event, Job, Node, Object,
+    PersistentVolumeClaim, Pod, Secret, Service,
+};
+use objects::{Timestamp, ValueExt};
 use serde::Serialize;
 
 /// An object that is merely starting is no problem for this long.
@@ -51,121 +55,136 @@ impl Summary {
     }
 }
 
-fn condition<'a>(object: &'a Value, ty: &str, status: &str) -> Option<&'a Value> {
-    object.items("status.conditions").iter().find(|one| one.text("type") == ty && one.text("status") == status)
+fn condition<'a>(object: Object<'a>, ty: &str, status: &str) -> Option<Condition<'a>> {
+    object.status().conditions().iter().find(|one| one.type_() == ty && one.status().as_str() == status)
 }
 
 fn or<'a>(text: &'a str, otherwise: &'a str) -> &'a str {
     if text.is_empty() { otherwise } else { text }
 }
 
-fn exit(terminated: &Value) -> String {
-    let text = format!("exited with code {} ({})", terminated.at("exitCode"), or(terminated.text("reason"), "Error"));
-    match terminated.text("message").trim() {
+fn exit(terminated: ContainerStateTerminated) -> String {
+    let text =
+        format!("exited with code {} ({})", terminated.exit_code().unwrap_or(0), or(terminated.reason(), "Error"));
+    match terminated.message().trim() {
         "" => text,
         message => format!("{text}: {message}"),
     }
 }
 
-fn container_fault(status: &Value) -> Option<Summary> {
-    let (name, waiting) = (status.text("name"), status.text("state.waiting.reason"));
-    let (current, last) = (status.at("state.terminated"), status.at("lastState.terminated"));
-    let has_failed = |terminated: &Value| terminated.at("exitCode").as_i64().is_some_and(|code| code != 0);
+fn container_fault(status: ContainerStatus) -> Option<Summary> {
+    let (name, waiting) = (status.name(), status.state().waiting().reason());
+    let (current, last) = (status.state().terminated(), status.last_state().terminated());
+    let has_failed = |terminated: ContainerStateTerminated| terminated.exit_code().is_some_and(|code| code != 0);
     let fault = if waiting == "CrashLoopBackOff" && last.is_object() {
         Summary::of(Tone::Bad, waiting, &format!("{name} {}", exit(last)))
     } else if ["Err", "BackOff", "Invalid"].iter().any(|sign| waiting.contains(sign)) {
-        Summary::of(Tone::Bad, waiting, status.text("state.waiting.message"))
+        Summary::of(Tone::Bad, waiting, status.state().waiting().message())
     } else if has_failed(current) {
-        Summary::of(Tone::Bad, or(current.text("reason"), "Error"), &format!("{name} {}", exit(current)))
+        Summary::of(Tone::Bad, or(current.reason(), "Error"), &format!("{name} {}", exit(current)))
     } else {
         return None;
     };
     Some(Summary { container: name.into(), ..fault })
 }
 
-fn pod(pod: &Value) -> Summary {
-    let mut containers = pod.items("status.initContainerStatuses").iter().chain(pod.items("status.containerStatuses"));
-    let restarts = containers.clone().filter_map(|one| one.at("restartCount").as_u64()).fold(0, u64::saturating_add);
-    let (phase, created) = (pod.text("status.phase"), pod.text("metadata.creationTimestamp"));
-    let summary = if let Some(due) = pod.at("metadata.deletionTimestamp").as_str() {
+fn pod(pod: Pod) -> Summary {
+    let mut containers = pod.status().init_container_statuses().iter().chain(pod.status().container_statuses());
+    let restarts = containers
+        .clone()
+        .filter_map(|one| one.restart_count().and_then(|n| u64::try_from(n).ok()))
+        .fold(0, u64::saturating_add);
+    let (phase, created) =
+        (pod.status().phase().as_str(), pod.metadata().member("creationTimestamp").as_str().unwrap_or_default());
+    let summary = if let Some(due) = pod.metadata().member("deletionTimestamp").as_str() {
         Summary { tone: Tone::Muted, ..Summary::passing("Terminating", "", due) }
     } else if phase == "Succeeded" {
         Summary::of(Tone::Muted, "Completed", "")
-    } else if phase == "Failed" && !pod.text("status.reason").is_empty() {
-        Summary::of(Tone::Bad, pod.text("status.reason"), pod.text("status.message"))
+    } else if phase == "Failed" && !pod.status().reason().is_empty() {
+        Summary::of(Tone::Bad, pod.status().reason(), pod.status().message())
     } else if let Some(fault) = containers.clone().find_map(container_fault) {
         fault
     } else if phase == "Failed" {
-        Summary::of(Tone::Bad, phase, pod.text("status.message"))
-    } else if let Some(waiting) = condition(pod, "PodScheduled", "False") {
-        Summary::waiting("Pending", waiting.text("message"))
-    } else if condition(pod, "Ready", "True").is_some() {
+        Summary::of(Tone::Bad, phase, pod.status().message())
+    } else if let Some(waiting) = condition(*pod, "PodScheduled", "False") {
+        Summary::waiting("Pending", waiting.message())
+    } else if condition(*pod, "Ready", "True").is_some() {
         Summary::of(Tone::Good, "Running", "")
     } else if phase == "Running" {
-        let unready = condition(pod, "Ready", "False").unwrap_or(&Value::Null);
-        Summary::passing("Not ready", unready.text("message"), or(unready.text("lastTransitionTime"), created))
+        let unready = condition(*pod, "Ready", "False").unwrap_or_default();
+        Summary::passing(
+            "Not ready",
+            unready.message(),
+            or(unready.member("lastTransitionTime").as_str().unwrap_or_default(), created),
+        )
     } else {
-        let waiting = containers.find_map(|one| one.at("state").get("waiting")).unwrap_or(&Value::Null);
-        Summary::passing(or(waiting.text("reason"), "Pending"), waiting.text("message"), created)
+        let waiting = containers.find_map(|one| one.state().waiting().present()).unwrap_or_default();
+        Summary::passing(or(waiting.reason(), "Pending"), waiting.message(), created)
     };
     Summary { restarts, ..summary }
 }
 
-fn workload(workload: &Value) -> Summary {
-    let count = |paths: [&str; 2]| paths.iter().find_map(|path| workload.at(path).as_u64()).unwrap_or(0);
+fn workload(workload: Deployment) -> Summary {
+    let count = |paths: [&str; 2]| paths.iter().find_map(|path| workload.tree().at(path).as_u64()).unwrap_or(0);
     let wanted = count(["spec.replicas", "status.desiredNumberScheduled"]);
     let ready = count(["status.readyReplicas", "status.numberReady"]);
     let updated = count(["status.updatedReplicas", "status.updatedNumberScheduled"]);
     let failures = [("ReplicaFailure", "True"), ("Rollout", "False"), ("Progressing", "False")];
-    if let Some(failure) = failures.iter().find_map(|(ty, status)| condition(workload, ty, status)) {
-        return Summary::of(Tone::Bad, or(failure.text("reason"), "Failed"), failure.text("message"));
+    if let Some(failure) = failures.iter().find_map(|(ty, status)| condition(*workload, ty, status)) {
+        return Summary::of(Tone::Bad, or(failure.reason(), "Failed"), failure.message());
     }
-    if [ready, updated, workload.at("status.replicas").as_u64().unwrap_or(wanted)] == [wanted; 3] {
+    if [ready, updated, workload.status().replicas().and_then(|n| u64::try_from(n).ok()).unwrap_or(wanted)]
+        == [wanted; 3]
+    {
         return Summary::of(Tone::Good, "Complete", "");
     }
-    let step = condition(workload, "Rollout", "True").or(condition(workload, "Rollout", "Unknown"));
+    let step = condition(*workload, "Rollout", "True").or(condition(*workload, "Rollout", "Unknown"));
     let counts = format!("{ready} of {wanted} replicas are ready, and {updated} are up to date");
-    let reason = step.map_or(counts.as_str(), |step| step.text("message"));
-    if *workload.at("spec.paused") == true {
+    let reason = step.map_or(counts.as_str(), |step| step.message());
+    if workload.spec().paused() {
         return Summary::of(Tone::Warn, "Paused", reason);
     }
     // Only a Deployment records when it last made progress. The pods of the others are listed themselves, if they exist.
     let existing = count(["status.replicas", "status.currentNumberScheduled"]);
-    match (step, condition(workload, "Progressing", "True")) {
-        (None, Some(progress)) => Summary::passing("In progress", reason, progress.text("lastUpdateTime")),
-        // Without a reason, the page shows the latest event.
-        (None, None) if existing == ready && existing < wanted => {
-            Summary::passing("Missing pods", "", workload.text("metadata.creationTimestamp"))
+    match (step, condition(*workload, "Progressing", "True")) {
+        (None, Some(progress)) => {
+            Summary::passing("In progress", reason, progress.member("lastUpdateTime").as_str().unwrap_or_default())
         }
+        // Without a reason, the page shows the latest event.
+        (None, None) if existing == ready && existing < wanted => Summary::passing(
+            "Missing pods",
+            "",
+            workload.metadata().member("creationTimestamp").as_str().unwrap_or_default(),
+        ),
         _ => Summary::of(Tone::Warn, "In progress", reason),
     }
 }
 
-fn job(job: &Value) -> Summary {
-    if let Some(failed) = condition(job, "Failed", "True") {
-        Summary::of(Tone::Bad, "Failed", failed.text("message"))
-    } else if condition(job, "Complete", "True").is_some() {
+fn job(job: Job) -> Summary {
+    if let Some(failed) = condition(*job, "Failed", "True") {
+        Summary::of(Tone::Bad, "Failed", failed.message())
+    } else if condition(*job, "Complete", "True").is_some() {
         Summary::of(Tone::Good, "Complete", "")
     } else {
-        Summary::of(Tone::Warn, if *job.at("spec.suspend") == true { "Suspended" } else { "Running" }, "")
+        Summary::of(Tone::Warn, if job.spec().suspend() == Some(true) { "Suspended" } else { "Running" }, "")
     }
 }
 
-fn node(node: &Value) -> Summary {
-    if condition(node, "Ready", "True").is_none() {
-        let why = condition(node, "Ready", "False").or(condition(node, "Ready", "Unknown"));
-        return Summary::of(Tone::Bad, "Not ready", why.map_or("", |why| why.text("message")));
+fn node(node: Node) -> Summary {
+    if condition(*node, "Ready", "True").is_none() {
+        let why = condition(*node, "Ready", "False").or(condition(*node, "Ready", "Unknown"));
+        return Summary::of(Tone::Bad, "Not ready", why.map_or("", |why| why.message()));
     }
-    match ["MemoryPressure", "DiskPressure", "PIDPressure"].iter().find_map(|ty| condition(node, ty, "True")) {
-        Some(pressure) => Summary::of(Tone::Bad, pressure.text("type"), pressure.text("message")),
-        None if *node.at("spec.unschedulable") == true => Summary::of(Tone::Warn, "Cordoned", ""),
+    match ["MemoryPressure", "DiskPressure", "PIDPressure"].iter().find_map(|ty| condition(*node, ty, "True")) {
+        Some(pressure) => Summary::of(Tone::Bad, pressure.type_(), pressure.message()),
+        None if node.spec().unschedulable() => Summary::of(Tone::Warn, "Cordoned", ""),
         None => Summary::of(Tone::Good, "Ready", ""),
     }
 }
 
-fn claim(claim: &Value) -> Summary {
-    let backup = objects::volumes::backup::Status::of(claim);
-    match claim.text("status.phase") {
+fn claim(claim: PersistentVolumeClaim) -> Summary {
+    let backup = objects::volumes::backup::Status::of(&claim.tree());
+    match claim.status().phase().as_str() {
         "Bound" if !backup.error.is_empty() => Summary::of(Tone::Bad, "Backup failed", &backup.error),
         "Bound" if !backup.check_error.is_empty() => Summary::of(Tone::Bad, "Backup check failed", &backup.check_error),
         "Bound" => Summary::of(Tone::Good, "Bound", ""),
@@ -175,22 +194,22 @@ fn claim(claim: &Value) -> Summary {
 }
 
 /// `related` checks the endpoints of a Service that is `Good`.
-fn service(service: &Value) -> Summary {
-    let (ty, selector) = (service.text("spec.type"), service.at("spec.selector").as_object());
-    if ty == "LoadBalancer" && service.items("status.loadBalancer.ingress").is_empty() {
+fn service(service: Service) -> Summary {
+    let (ty, selector) = (service.spec().type_().as_str(), service.spec().selector());
+    if ty == "LoadBalancer" && service.status().load_balancer().ingress().is_empty() {
         return Summary::waiting("No address", "");
     }
-    let has_pods = ty != "ExternalName" && selector.is_some_and(|labels| !labels.is_empty());
+    let has_pods = ty != "ExternalName" && !selector.is_empty();
     Summary::of(if has_pods { Tone::Good } else { Tone::Muted }, "", "")
 }
 
-fn endpoint_slice(slice: &Value) -> Summary {
-    let is_ready = slice.items("endpoints").iter().any(|endpoint| endpoint.at("conditions.ready") != false);
+fn endpoint_slice(slice: EndpointSlice) -> Summary {
+    let is_ready = slice.endpoints().iter().any(|endpoint| endpoint.conditions().ready() != Some(false));
     Summary::of(if is_ready { Tone::Good } else { Tone::Muted }, "", "")
 }
 
-fn certificate(secret: &Value) -> Option<Summary> {
-    let pem = BASE64_STANDARD.decode(secret.at("data").get("tls.crt")?.as_str()?).ok()?;
+fn certificate(secret: Secret) -> Option<Summary> {
+    let pem = BASE64_STANDARD.decode(secret.data().get("tls.crt")?).ok()?;
     let (_, pem) = x509_parser::pem::parse_x509_pem(&pem).ok()?;
     let validity = pem.parse_x509().ok()?.validity().clone();
     let (start, end) = (validity.not_before.timestamp(), validity.not_after.timestamp());
@@ -201,32 +220,33 @@ fn certificate(secret: &Value) -> Option<Summary> {
 }
 
 /// Any other kind, by the conventions for conditions.
-fn other(object: &Value) -> Summary {
+fn other(object: Pod) -> Summary {
     for ty in ["Ready", "Available", "Programmed", "Accepted", "Established"] {
-        if let Some(failed) = condition(object, ty, "False") {
-            return Summary::of(Tone::Bad, or(failed.text("reason"), "Not ready"), failed.text("message"));
-        } else if condition(object, ty, "True").is_some() {
+        if let Some(failed) = condition(*object, ty, "False") {
+            return Summary::of(Tone::Bad, or(failed.reason(), "Not ready"), failed.message());
+        } else if condition(*object, ty, "True").is_some() {
             return Summary::of(Tone::Good, ty, "");
         }
     }
-    Summary::of(Tone::Muted, object.text("status.phase"), "")
+    Summary::of(Tone::Muted, object.status().phase().as_str(), "")
 }
 
-pub(crate) fn of(group: &str, resource: &str, object: &Value) -> Summary {
+pub(crate) fn of(group: &str, resource: &str, object: Object) -> Summary {
     match (group, resource) {
-        ("", "pods") => pod(object),
-        ("", "nodes") => node(object),
-        ("", "persistentvolumeclaims") => claim(object),
-        ("", "services") => service(object),
-        ("discovery.k8s.io", "endpointslices") => endpoint_slice(object),
-        ("", "secrets") => certificate(object).unwrap_or_default(),
+        ("", "pods") => pod(object.cast()),
+        ("", "nodes") => node(object.cast()),
+        ("", "persistentvolumeclaims") => claim(object.cast()),
+        ("", "services") => service(object.cast()),
+        ("discovery.k8s.io", "endpointslices") => endpoint_slice(object.cast()),
+        ("", "secrets") => certificate(object.cast()).unwrap_or_default(),
         ("", "events") => {
-            let tone = if object.text("type") == "Warning" { Tone::Warn } else { Tone::Muted };
-            Summary::of(tone, object.text("reason"), object.text("message"))
+            let event = object.cast::<Event>();
+            let tone = if event.type_() == "Warning" { Tone::Warn } else { Tone::Muted };
+            Summary::of(tone, event.reason(), event.message())
         }
-        ("apps", "deployments" | "statefulsets" | "daemonsets") => workload(object),
-        ("batch", "jobs") => job(object),
-        _ => other(object),
+        ("apps", "deployments" | "statefulsets" | "daemonsets") => workload(object.cast()),
+        ("batch", "jobs") => job(object.cast()),
+        _ => other(object.cast()),
     }
 }
 
@@ -237,7 +257,7 @@ mod tests {
     /// The status and the reason, with the second from which the object is a problem.
     fn check(resource: &str, yaml: &str) -> String {
         let group = if ["deployments", "statefulsets"].contains(&resource) { "apps" } else { "" };
-        let summary = of(group, resource, &serde_saphyr::from_str(yaml).unwrap());
+        let summary = of(group, resource, Object::of(&serde_saphyr::from_str(yaml).unwrap()));
         format!("{}: {} {:?}", summary.status, summary.reason, summary.problem_from.map(|at| at.0 / 1000))
     }
 
