@@ -5,7 +5,8 @@ use crate::summary::{Summary, Tone};
 use objects::kinds::ingress_class;
 use objects::selector::Labels;
 use objects::strategy::Objects;
-use objects::{Key, KindId, Record, Value, ValueExt, registry};
+use objects::views::{Deployment, Ingress, Object};
+use objects::{Key, KindId, Record, registry};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -74,18 +75,17 @@ impl Related {
         }
     }
 
-    fn workload(&self, workload: &Value) -> Option<Summary> {
-        let selector = objects::selector::Selector::from_object(workload.at("spec.selector"))?;
-        let own =
-            self.pods.get(workload.text("metadata.namespace"))?.iter().filter(|(labels, _)| selector.matches(labels));
+    fn workload(&self, workload: Deployment) -> Option<Summary> {
+        let selector = objects::selector::Selector::from_object(&workload.spec().selector().tree())?;
+        let own = self.pods.get(workload.namespace())?.iter().filter(|(labels, _)| selector.matches(labels));
         let faults: Vec<&Summary> = own.map(|(_, fault)| fault.as_ref()).collect::<Option<_>>()?;
         let first = faults.first()?;
         Some(Summary::of(Tone::Bad, "All pods fail", &format!("{}: {}", first.status, first.reason)))
     }
 
-    fn ingress(&self, ingress: &Value) -> Option<Summary> {
-        let reading = edge_config::nginx::read(ingress, self);
-        if ingress_class::is_served(ingress, self)
+    fn ingress(&self, ingress: Ingress) -> Option<Summary> {
+        let reading = edge_config::nginx::read(&ingress.tree(), self);
+        if ingress_class::is_served(&ingress.tree(), self)
             && reading.is_closed
             && (self.knows_secrets || reading.unresolved.is_empty())
         {
@@ -94,20 +94,20 @@ impl Related {
         if !self.knows_secrets {
             return None;
         }
-        let mut names =
-            ingress.items("spec.tls").iter().map(|tls| tls.text("secretName")).filter(|name| !name.is_empty());
-        let missing = names
-            .find(|name| self.get(&Key::new(registry::SECRET, ingress.text("metadata.namespace"), name)).is_none())?;
+        let mut names = ingress.spec().tls().iter().map(|tls| tls.secret_name()).filter(|name| !name.is_empty());
+        let missing = names.find(|name| self.get(&Key::new(registry::SECRET, ingress.namespace(), name)).is_none())?;
         Some(Summary::waiting("No certificate", &format!("the Secret {missing} does not exist")))
     }
 
     pub(crate) fn summary(&self, resource: &str, row: &Row) -> Summary {
         let found = match (resource, row.own.tone) {
-            ("ingresses", _) => self.ingress(&row.value()),
+            ("ingresses", _) => self.ingress(Ingress::of(&row.value())),
             ("services", Tone::Good) if self.served.as_ref().is_some_and(|served| !served.contains(&row.key)) => {
                 Some(Summary::waiting("No endpoints", "its selector matches no ready pod"))
             }
-            ("deployments" | "statefulsets" | "daemonsets", Tone::Warn) => self.workload(&row.value()),
+            ("deployments" | "statefulsets" | "daemonsets", Tone::Warn) => {
+                self.workload(Object::of(&row.value()).cast())
+            }
             _ => None,
         };
         found.unwrap_or_else(|| row.own.clone())
@@ -117,6 +117,7 @@ impl Related {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use objects::Value;
 
     fn row(group: &str, resource: &str, yaml: &str) -> Row {
         Row::of(group, resource, serde_saphyr::from_str::<Value>(yaml).unwrap().to_string().as_bytes()).unwrap()
