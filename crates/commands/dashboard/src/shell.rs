@@ -4,7 +4,8 @@ use anyhow::{Context, Result};
 use axum::extract::ws::{Message, WebSocket};
 use cli_support::connection::{cluster, objects_client};
 use client::Access;
-use objects::{Value, ValueExt, json};
+use objects::views::Status;
+use objects::{Value, json};
 use protos::dispatch::Frame;
 use protos::objects::{ExecRequest, ExecStart};
 use std::num::NonZeroU16;
@@ -77,7 +78,7 @@ async fn relay(access: &Access, start: ExecStart, socket: &mut WebSocket) -> Res
                     continue;
                 }
                 let status: Value = serde_json::from_slice(&received.data)?;
-                ending = Some(format!("The shell has exited. {}", status.text("message")));
+                ending = Some(format!("The shell has exited. {}", Status::of(&status).message()));
             }
             _ = redraws.tick(), if is_changed => {}
         }
