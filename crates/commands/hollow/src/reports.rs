@@ -1,7 +1,8 @@
 //! What a simulated worker says of its node and its pods.
 
 use crate::Args;
-use objects::{Timestamp, Value, ValueExt, json};
+use objects::views::{Container, Pod, PodPhase};
+use objects::{Timestamp, Value, json};
 use std::net::Ipv4Addr;
 
 /// A label and a taint of every hollow node.
@@ -22,21 +23,21 @@ pub(crate) fn address(n: usize) -> Ipv4Addr {
 }
 
 /// The status to report for a pod, if it needs another. A pod runs at once, and for ever.
-pub(crate) fn pod(pod: &Value, address: impl FnOnce() -> Ipv4Addr, now: Timestamp) -> Option<Value> {
-    if !pod.at("metadata.deletionTimestamp").is_null() {
-        let mut status = pod["status"].clone();
+pub(crate) fn pod(pod: Pod, address: impl FnOnce() -> Ipv4Addr, now: Timestamp) -> Option<Value> {
+    if pod.metadata().deletion_timestamp().is_some() {
+        let mut status = pod.status().to_value();
         // Its containers are terminated; they do not complete.
         status["phase"] = "Failed".into();
         return Some(status);
     }
-    if pod.text("status.phase") != "Pending" {
+    if pod.status().phase() != PodPhase::Pending {
         return None;
     }
     let (ip, now) = (address(), now.rfc3339());
-    let container = |one: &Value| json!({"name": one["name"], "image": one["image"], "imageID": "", "ready": true, "started": true, "restartCount": 0, "state": {"running": {"startedAt": now}}});
+    let container = |one: Container| json!({"name": one.name(), "image": one.image(), "imageID": "", "ready": true, "started": true, "restartCount": 0, "state": {"running": {"startedAt": now}}});
     let conditions = ["Initialized", "ContainersReady", "Ready"]
         .map(|ty| json!({"type": ty, "status": "True", "lastTransitionTime": now}));
-    let containers: Value = pod.items("spec.containers").iter().map(container).collect();
+    let containers: Value = pod.spec().containers().iter().map(container).collect();
     Some(
         json!({"phase": "Running", "startTime": now, "podIP": ip, "podIPs": [{"ip": ip}], "conditions": conditions, "containerStatuses": containers}),
     )

@@ -4,6 +4,7 @@ use crate::{Fleet, reports};
 use anyhow::{Context, Result};
 use objects::ValueExt;
 use objects::kinds::node::{CAPABILITY_DETACHED, CAPABILITY_FEED, CAPABILITY_NETWORK_POLICY, CAPABILITY_POD_FEATURES};
+use objects::views::Pod;
 use protos::dispatch::dispatch_client::DispatchClient;
 use protos::dispatch::{self as pb, from_worker::Message as Up, to_worker::Message as Down};
 use std::sync::Arc;
@@ -61,7 +62,7 @@ impl Worker {
     fn report(&mut self, assignment: &pb::Assignment) -> Option<pb::PodStatus> {
         let pod: objects::Value = serde_json::from_slice(&assignment.pod).ok()?;
         let status = reports::pod(
-            &pod,
+            Pod::of(&pod),
             || reports::address(self.fleet.n_addresses.fetch_add(1, Ordering::Relaxed)),
             cli_support::now(),
         )?;
