@@ -1,6 +1,7 @@
 //! Recognizes the components of Kubernetes and k3s whose work Balsa does itself.
 
 use crate::classify::group_and_kind;
+use objects::views::{Object, RoleBinding, Secret};
 use objects::{Value, ValueExt};
 
 struct AddOn {
@@ -106,22 +107,22 @@ pub(crate) fn is_of_nginx(object: &Value) -> bool {
 
 /// The built-in feature that replaces this object.
 pub(crate) fn replacement(object: &Value) -> Option<&'static str> {
-    let ((group, kind), name) = (group_and_kind(object), object.text("metadata.name"));
+    let ((group, kind), name) = (group_and_kind(object), Object::of(object).name());
     if USERS_KINDS.contains(&kind) {
         return None;
     }
-    let own = [object.text("metadata.namespace"), object.annotation("meta.helm.sh/release-namespace").unwrap_or("")];
+    let own = [Object::of(object).namespace(), object.annotation("meta.helm.sh/release-namespace").unwrap_or("")];
     let mut namespaces =
-        own.into_iter().chain(object.items("subjects").iter().map(|subject| subject.text("namespace")));
+        own.into_iter().chain(RoleBinding::of(object).subjects().iter().map(|subject| subject.namespace()));
     let is_system = namespaces.all(|namespace| namespace.is_empty() || SYSTEM_NAMESPACES.contains(&namespace));
     let name = match name.strip_prefix("system:").unwrap_or(name) {
         _ if group == "k3s.cattle.io" || name.ends_with(".node-password.k3s") => "k3s",
-        _ if object.text("type") == "bootstrap.kubernetes.io/token" => "bootstrap-token",
+        _ if Secret::of(object).type_() == "bootstrap.kubernetes.io/token" => "bootstrap-token",
         _ if kind == "DaemonSet" && name.starts_with("svclb-") => "svclb",
         name => name,
     };
     // The release of a replaced chart would otherwise install it again.
-    let release = if object.text("type") == "helm.sh/release.v1" { object.label("name") } else { None };
+    let release = if Secret::of(object).type_() == "helm.sh/release.v1" { object.label("name") } else { None };
     // Users label their certificates and settings after the program that reads them.
     let is_from_chart = |chart: &&str| name.contains(chart) || !["Secret", "ConfigMap"].contains(&kind);
     let chart = object.label("app.kubernetes.io/name").filter(is_from_chart).or(release);
@@ -141,7 +142,7 @@ pub(crate) fn orphaned(object: &Value, has_traefik: bool) -> Option<&'static str
         ("helm.cattle.io", _) => {
             Some("the Helm controller of k3s is not included; manage the release with `helm upgrade`")
         }
-        ("", "ConfigMap") if object.text("metadata.name") == "coredns-custom" => Some("CoreDNS rules are not applied"),
+        ("", "ConfigMap") if Object::of(object).name() == "coredns-custom" => Some("CoreDNS rules are not applied"),
         _ => None,
     }
 }
