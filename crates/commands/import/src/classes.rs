@@ -4,7 +4,8 @@
 use crate::classify::group_and_kind;
 use edge_config::nginx::PASSTHROUGH;
 use objects::kinds::ingress_class::CONTROLLER;
-use objects::storage::{DEFAULT_CLASS, LOCAL_DRIVER, WAIT};
+use objects::storage::{DEFAULT_CLASS, LOCAL_DRIVER};
+use objects::views::{BindingMode, Deployment, IngressClass, Object, PersistentVolumeClaim, StorageClass};
 use objects::{Value, ValueExt, json};
 
 const LOCAL_PROVISIONERS: [&str; 4] =
@@ -27,7 +28,10 @@ pub(crate) fn used_by(object: &Value) -> Vec<(&'static str, &str)> {
         ("apps", "StatefulSet") => object.items("spec.volumeClaimTemplates"),
         _ => &[],
     };
-    claims.iter().map(|claim| ("StorageClass", claim.text("spec.storageClassName"))).collect()
+    claims
+        .iter()
+        .map(|claim| ("StorageClass", PersistentVolumeClaim::of(claim).spec().storage_class_name().unwrap_or_default()))
+        .collect()
 }
 
 /// Whether an object is an Ingress of this class.
@@ -35,7 +39,7 @@ pub(crate) fn serves(class: &Value, object: &Value) -> bool {
     let is_default = class.annotation("ingressclass.kubernetes.io/is-default-class") == Some("true");
     group_and_kind(object) == ("networking.k8s.io", "Ingress")
         && objects::kinds::ingress_class::class_of(object)
-            .map_or(is_default, |name| name == class.text("metadata.name"))
+            .map_or(is_default, |name| name == StorageClass::of(class).name())
 }
 
 /// The class that manifests expect their cluster to have.
@@ -48,36 +52,38 @@ pub(crate) fn well_known(kind: &str, name: &str) -> Option<Value> {
         ("IngressClass", "traefik") => json!({"apiVersion": "networking.k8s.io/v1", "spec": {"controller": TRAEFIK}}),
         _ => return None,
     };
-    class.set("kind", kind);
-    class.set("metadata.name", name);
+    Object::edit(&mut class).kind().set(kind);
+    StorageClass::edit(&mut class).metadata().name().set(name);
     Some(class)
 }
 
 /// Whether an object runs ingress-nginx with the flag without which it ignores `ssl-passthrough`.
 pub(crate) fn enables_passthrough(workload: &Value) -> bool {
-    let containers = workload.items("spec.template.spec.containers").iter();
-    let mut words = containers.flat_map(|container| container.items("args").iter().chain(container.items("command")));
+    let containers = Deployment::of(workload).spec().template().spec().containers().iter();
+    let mut words = containers.flat_map(|container| container.args().iter().chain(container.command()));
     words.any(|word| word == "--enable-ssl-passthrough" || word == "--enable-ssl-passthrough=true")
 }
 
 /// Returns a note if the object is a class that was changed.
 pub(crate) fn translate(class: &mut Value, has_passthrough: bool) -> Option<&'static str> {
     match group_and_kind(class) {
-        ("storage.k8s.io", "StorageClass") if is_local_provisioner(class.text("provisioner")) => {
-            class.set("provisioner", LOCAL_DRIVER);
-            class.set("volumeBindingMode", WAIT);
-            class.remove_at("parameters");
-            class.object("metadata.annotations").remove(DEFAULT_CLASS);
+        ("storage.k8s.io", "StorageClass") if is_local_provisioner(StorageClass::of(class).provisioner()) => {
+            StorageClass::edit(class).provisioner().set(LOCAL_DRIVER);
+            StorageClass::edit(class).volume_binding_mode().set(BindingMode::WaitForFirstConsumer);
+            StorageClass::edit(class).parameters().remove();
+            StorageClass::edit(class).metadata().annotations().members_mut().remove(DEFAULT_CLASS);
             Some("provides Balsa's local volumes, like the class local")
         }
-        ("networking.k8s.io", "IngressClass") if [NGINX, TRAEFIK].contains(&class.text("spec.controller")) => {
-            if class.text("spec.controller") == NGINX {
-                let annotations = class.object("metadata.annotations");
+        ("networking.k8s.io", "IngressClass")
+            if [NGINX, TRAEFIK].contains(&IngressClass::of(class).spec().controller()) =>
+        {
+            if IngressClass::of(class).spec().controller() == NGINX {
+                let annotations = IngressClass::edit(class).metadata().annotations().members_mut();
                 annotations.insert("nginx.ingress.kubernetes.io/ssl-redirect".into(), "true".into());
                 annotations.insert("nginx.ingress.kubernetes.io/proxy-body-size".into(), "1m".into());
                 annotations.insert(PASSTHROUGH.into(), has_passthrough.to_string().into());
             }
-            class.set("spec", json!({"controller": CONTROLLER}));
+            IngressClass::edit(class).spec().set(json!({"controller": CONTROLLER}));
             Some("is served by Balsa's ingress proxy")
         }
         _ => None,
