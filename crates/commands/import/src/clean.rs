@@ -1,7 +1,8 @@
 //! Removes what the source cluster assigned to an object, so that the target assigns its own.
 
 use crate::classify::group_and_kind;
-use objects::{Value, ValueExt};
+use objects::Value;
+use objects::views::{Container, Job, Namespace, Object, Secret, Service};
 
 const METADATA: [&str; 6] =
     ["resourceVersion", "creationTimestamp", "generation", "selfLink", "finalizers", "generateName"];
@@ -27,10 +28,10 @@ fn remove_keys(object: &mut Value, pointer: &str, keys: &[&str]) {
 
 /// The token volume that admission added names the source's objects, and would be added a second time.
 fn remove_token_volume(pod: &mut Value) {
-    let is_token = |item: &Value| item.text("name").starts_with("kube-api-access-");
+    let is_token = |item: Container| item.name().starts_with("kube-api-access-");
     let remove = |parent: &mut Value, list: &str| {
         if let Some(Value::Array(items)) = parent.get_mut(list) {
-            items.retain(|item| !is_token(item));
+            items.retain(|item| !is_token(Container::of(item)));
         }
     };
     let Some(spec) = pod.get_mut("spec") else { return };
@@ -45,12 +46,12 @@ fn remove_token_volume(pod: &mut Value) {
 pub(crate) fn clean(object: &mut Value) {
     remove_keys(object, "/metadata", &METADATA);
     remove_keys(object, "/metadata/annotations", &ASSIGNED_ANNOTATIONS);
-    let was_stored = !object.text("metadata.uid").is_empty();
+    let was_stored = !Object::of(object).uid().is_empty();
     if crate::classify::is_built_in(object) {
-        object.remove_at("status");
+        Object::edit(object).status().remove();
     }
     match group_and_kind(object) {
-        ("", "Service") if was_stored && object.text("spec.clusterIP") != "None" => {
+        ("", "Service") if was_stored && Service::of(object).spec().cluster_ip() != "None" => {
             remove_keys(object, "/spec", &["clusterIP", "clusterIPs", "ipFamilies"]);
         }
         ("", "Pod") if was_stored => {
@@ -61,13 +62,13 @@ pub(crate) fn clean(object: &mut Value) {
             );
             remove_token_volume(object);
         }
-        ("", "Secret") if object.text("type") == "kubernetes.io/service-account-token" => {
-            drop(object.remove_at("data"))
+        ("", "Secret") if Secret::of(object).type_() == "kubernetes.io/service-account-token" => {
+            Secret::edit(object).data().remove()
         }
         ("", "PersistentVolume") => remove_keys(object, "/spec/claimRef", &["uid", "resourceVersion"]),
-        ("", "Namespace") => drop(object.remove_at("spec")),
-        ("batch", "Job") if *object.at("spec.manualSelector") != true => {
-            object.remove_at("spec.selector");
+        ("", "Namespace") => Namespace::edit(object).spec().remove(),
+        ("batch", "Job") if Job::of(object).spec().manual_selector() != Some(true) => {
+            Job::edit(object).spec().selector().remove();
             remove_keys(object, "/metadata/labels", &JOB_LABELS);
             remove_keys(object, "/spec/template/metadata/labels", &JOB_LABELS);
         }
