@@ -4,6 +4,7 @@ use super::fields::{is_true, label};
 use super::{Model, files};
 use crate::inventory::Inventory;
 use crate::target::DIGEST;
+use objects::views::{Deployment, PersistentVolumeClaim};
 use objects::{Value, ValueExt, json};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -102,16 +103,17 @@ fn earlier_claim(
     let claims = || cluster.all("PersistentVolumeClaim", namespace);
     let lists_it = |claim: &&Value| recorded_origins(claim).contains(origin);
     let has_its_name = |claim: &&Value| matches!(origin, Origin::Volume(key) if claim.annotation(DOCKER_VOLUME) == Some(&model.docker_volume(key)));
-    let unlisted =
-        |name: &str| claims().find(|claim| claim.text("metadata.name") == name && claim.annotation(ORIGINS).is_none());
+    let unlisted = |name: &str| {
+        claims().find(|claim| PersistentVolumeClaim::of(claim).name() == name && claim.annotation(ORIGINS).is_none())
+    };
     // Earlier releases named a directory's claim after the path as it was written.
     let mounted = || {
         let workload = super::earlier_workload(cluster, namespace, &label(service))?;
-        let spec = workload.at("spec.template.spec");
-        let mut mounts = spec.items("containers").first()?.items("volumeMounts").iter();
-        let mount = mounts.find(|mount| Path::new(mount.text("mountPath")) == Path::new(target))?;
-        let volume = spec.items("volumes").iter().find(|volume| volume.at("name") == mount.at("name"))?;
-        let name = volume.text("persistentVolumeClaim.claimName");
+        let spec = Deployment::of(workload).spec().template().spec();
+        let mut mounts = spec.containers().first()?.volume_mounts().iter();
+        let mount = mounts.find(|mount| Path::new(mount.mount_path()) == Path::new(target))?;
+        let volume = spec.volumes().iter().find(|volume| volume.name() == mount.name())?;
+        let name = volume.persistent_volume_claim().claim_name();
         let is_directory = matches!(origin, Origin::Directory(_)) && name.starts_with("bind-");
         unlisted(name).filter(|claim| is_directory && claim.annotation(DIGEST).is_some())
     };
@@ -120,7 +122,7 @@ fn earlier_claim(
         .or_else(|| claims().find(has_its_name))
         .or_else(|| unlisted(&origin.plain_name()))
         .or_else(mounted)?;
-    Some(claim.text("metadata.name").into())
+    Some(PersistentVolumeClaim::of(claim).name().into())
 }
 
 impl Claims {
@@ -129,9 +131,10 @@ impl Claims {
         // A directory that is no longer mounted still holds those inside it.
         for claim in cluster.all("PersistentVolumeClaim", &model.namespace) {
             for origin in recorded_origins(claim).into_iter().filter(|origin| matches!(origin, Origin::Directory(_))) {
-                claims
-                    .places
-                    .insert(origin, Place { claim: claim.text("metadata.name").into(), sub_path: String::new() });
+                claims.places.insert(
+                    origin,
+                    Place { claim: PersistentVolumeClaim::of(claim).name().into(), sub_path: String::new() },
+                );
             }
         }
         for (service, mount) in
@@ -208,14 +211,20 @@ impl Claims {
     pub(super) fn object(&self, model: &Model, name: &str, present: Option<&Value>) -> Value {
         let spec = match present {
             Some(claim) => {
-                json!({"accessModes": claim.at("spec.accessModes"), "resources": claim.at("spec.resources")})
+                json!({"accessModes": PersistentVolumeClaim::of(claim).spec().access_modes(), "resources": PersistentVolumeClaim::of(claim).spec().resources()})
             }
             None => json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": CLAIM_SIZE}}}),
         };
         let mut claim = super::object("v1", "PersistentVolumeClaim", name, spec);
-        claim.set("metadata.annotations", json!({ORIGINS: json!(Vec::from_iter(self.origins_of(name))).to_string()}));
+        PersistentVolumeClaim::edit(&mut claim)
+            .metadata()
+            .annotations()
+            .set(json!({ORIGINS: json!(Vec::from_iter(self.origins_of(name))).to_string()}));
         if let Some(Origin::Volume(key)) = self.origins_of(name).next() {
-            claim.object("metadata.annotations").insert(DOCKER_VOLUME.into(), model.docker_volume(key).into());
+            PersistentVolumeClaim::edit(&mut claim)
+                .metadata()
+                .annotations()
+                .insert(DOCKER_VOLUME, model.docker_volume(key));
         }
         claim
     }
