@@ -5,6 +5,7 @@ use super::fields::{Fields, scalar};
 use super::load::variables::Variables;
 use super::service::Parts;
 use anyhow::{Context, Result, bail};
+use objects::views::{Container, SecurityContext};
 use objects::{Value, ValueExt, json};
 use std::collections::BTreeMap;
 
@@ -136,9 +137,11 @@ fn security(fields: &mut Fields, unsupported: &mut Vec<String>) -> Result<Value>
     }
     for option in fields.texts("security_opt") {
         match option.replace('=', ":").as_str() {
-            "no-new-privileges" | "no-new-privileges:true" => context.set("allowPrivilegeEscalation", false),
+            "no-new-privileges" | "no-new-privileges:true" => {
+                SecurityContext::edit(&mut context).allow_privilege_escalation().set(false)
+            }
             "no-new-privileges:false" => {}
-            "seccomp:unconfined" => context.set("seccompProfile.type", "Unconfined"),
+            "seccomp:unconfined" => SecurityContext::edit(&mut context).seccomp_profile().type_().set("Unconfined"),
             "apparmor:unconfined" | "label:disable" => unsupported.push(format!("security_opt {option} is ignored")),
             _ => bail!("security_opt: {option} cannot be applied"),
         }
@@ -214,7 +217,7 @@ fn lifecycle(container: &mut Value, fields: &mut Fields, unsupported: &mut Vec<S
     if let Some(written) = fields.text("stop_signal") {
         let signal = format!("SIG{}", written.to_uppercase().trim_start_matches("SIG"));
         match objects::signal::number(&signal) {
-            Some(_) => container.set("lifecycle.stopSignal", signal),
+            Some(_) => Container::edit(container).lifecycle().stop_signal().set(signal),
             None => unsupported.push(format!("stop_signal: {written} is ignored; use a name such as SIGQUIT")),
         }
     }
@@ -244,7 +247,9 @@ pub(super) fn container(fields: &mut Fields, deploy: &mut Fields, parts: &mut Pa
     });
     command(&mut container, fields, unsupported)?;
     lifecycle(&mut container, fields, unsupported)?;
-    fields.text("working_dir").into_iter().for_each(|path| container.set("workingDir", path));
-    probe(fields.nested("healthcheck"), parts)?.into_iter().for_each(|probe| container.set("readinessProbe", probe));
+    fields.text("working_dir").into_iter().for_each(|path| Container::edit(&mut container).working_dir().set(path));
+    probe(fields.nested("healthcheck"), parts)?
+        .into_iter()
+        .for_each(|probe| Container::edit(&mut container).readiness_probe().set(probe));
     Ok(container)
 }
