@@ -7,6 +7,7 @@ use super::{NAME, Project, object};
 use anyhow::Result;
 use objects::compose::{ALL_PORTS, PREFER_READY};
 use objects::kinds::net::texts;
+use objects::views::{NetworkPolicySpec, Service, ServicePort, ServiceType};
 use objects::{Value, ValueExt, json};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -47,7 +48,7 @@ fn service_ports<'a>(ports: impl Iterator<Item = (u16, &'a Port)>) -> Vec<Value>
 fn service(name: &str, selector: &Value, ports: &[Value]) -> Value {
     let mut service =
         object("v1", "Service", name, json!({"publishNotReadyAddresses": true, "selector": selector, "ports": ports}));
-    service.set("metadata.annotations", json!({PREFER_READY: "true"}));
+    Service::edit(&mut service).metadata().annotations().set(json!({PREFER_READY: "true"}));
     service
 }
 
@@ -55,12 +56,12 @@ fn service(name: &str, selector: &Value, ports: &[Value]) -> Value {
 fn host_name(project: &Project, name: &str, selector: &Value, ports: &[Value]) -> Value {
     let mut service = service(name, selector, ports);
     if !project.has_current_workers {
-        service.set("spec.clusterIP", "None");
+        Service::edit(&mut service).spec().cluster_ip().set("None");
         return service;
     }
-    service.object("metadata.annotations").insert(ALL_PORTS.into(), "true".into());
+    Service::edit(&mut service).metadata().annotations().insert(ALL_PORTS, "true");
     if ports.is_empty() {
-        service.set("spec.ports", json!([{"name": "placeholder", "port": PLACEHOLDER_PORT}]));
+        Service::edit(&mut service).spec().ports().set(json!([{"name": "placeholder", "port": PLACEHOLDER_PORT}]));
     }
     service
 }
@@ -68,15 +69,17 @@ fn host_name(project: &Project, name: &str, selector: &Value, ports: &[Value]) -
 fn policy(name: &str, peers: Vec<Value>, published: &[Value], is_internal: bool) -> Value {
     let mut rules = vec![json!({"from": peers}), json!({"from": [crate::ingress::policies::proxy_peer()]})];
     if !published.is_empty() {
-        let open = published.iter().map(|port| json!({"port": port.at("targetPort"), "protocol": port.at("protocol")}));
+        let open = published
+            .iter()
+            .map(ServicePort::of)
+            .map(|port| json!({"port": port.target_port(), "protocol": port.member("protocol")}));
         rules.push(json!({"ports": Value::from_iter(open)}));
     }
     let mut spec = json!({"podSelector": {"matchLabels": {NAME: name}}, "ingress": rules});
     if is_internal {
-        spec.set(
-            "egress",
-            json!([{"to": peers}, {"to": [crate::ingress::policies::system_peer("k8s-app", "kube-dns")]}]),
-        );
+        NetworkPolicySpec::edit(&mut spec)
+            .egress()
+            .set(json!([{"to": peers}, {"to": [crate::ingress::policies::system_peer("k8s-app", "kube-dns")]}]));
     }
     object("networking.k8s.io/v1", "NetworkPolicy", name, spec)
 }
@@ -144,7 +147,7 @@ pub(super) fn connect(project: &Project, definition: &Value, fields: &mut Fields
     }
     if !outside.is_empty() {
         let mut published = service(&format!("{name}-published"), &selector, &outside);
-        published.set("spec.type", "LoadBalancer");
+        Service::edit(&mut published).spec().type_().set(ServiceType::LoadBalancer);
         parts.objects.push(published);
         parts.notes.push("its published ports can see a node's address in place of the client's".into());
     }
