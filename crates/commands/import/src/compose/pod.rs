@@ -3,6 +3,7 @@
 use super::container::seconds;
 use super::fields::{Fields, label, scalar};
 use anyhow::{Result, bail};
+use objects::views::{DnsPolicy, PodSpec};
 use objects::{Value, ValueExt, json};
 use std::collections::BTreeSet;
 
@@ -19,14 +20,14 @@ fn namespaces(spec: &mut Value, fields: &mut Fields, unsupported: &mut Vec<Strin
             }
         }
         Some("host") => {
-            spec.set("hostNetwork", true);
-            spec.set("dnsPolicy", "ClusterFirstWithHostNet");
+            PodSpec::edit(spec).host_network().set(true);
+            PodSpec::edit(spec).dns_policy().set(DnsPolicy::ClusterFirstWithHostNet);
             unsupported.push("network_mode: it has the network of whichever node runs it".into());
         }
         Some(other) => bail!("network_mode: {other} is not supported"),
     }
     let sysctls = sysctls.into_iter().map(|(name, value)| json!({"name": name, "value": scalar(&value)}));
-    spec.set("securityContext.sysctls", Value::from_iter(sysctls));
+    PodSpec::edit(spec).security_context().sysctls().set(Value::from_iter(sysctls));
     for (key, field) in [("pid", "hostPID"), ("ipc", "hostIPC")] {
         match fields.text(key) {
             Some(mode) if mode == "host" => spec.set(field, true),
@@ -36,14 +37,14 @@ fn namespaces(spec: &mut Value, fields: &mut Fields, unsupported: &mut Vec<Strin
     }
     // The pod's first process then reaps orphans, as an init does.
     if fields.flag("init") && spec.get("hostPID").is_none() {
-        spec.set("shareProcessNamespace", true);
+        PodSpec::edit(spec).share_process_namespace().set(true);
     }
     Ok(())
 }
 
 fn names(spec: &mut Value, fields: &mut Fields, unsupported: &mut Vec<String>) {
     if let Some(name) = fields.text("hostname") {
-        spec.set("hostname", label(&name));
+        PodSpec::edit(spec).hostname().set(label(&name));
     }
     let (mut aliases, entries) = (Vec::new(), fields.texts("extra_hosts"));
     let pairs = entries.iter().map(|entry| entry.split_once('=').unwrap_or((entry, "")));
@@ -70,7 +71,9 @@ fn names(spec: &mut Value, fields: &mut Fields, unsupported: &mut Vec<String>) {
 pub(super) fn spec(fields: &mut Fields, unsupported: &mut Vec<String>) -> Result<Value> {
     // Variables such as `REDIS_PORT=tcp://...` break programs that read the same names.
     let mut spec = json!({"enableServiceLinks": false, "automountServiceAccountToken": false});
-    spec.set("terminationGracePeriodSeconds", seconds(fields, "stop_grace_period")?.unwrap_or(10));
+    PodSpec::edit(&mut spec)
+        .termination_grace_period_seconds()
+        .set(seconds(fields, "stop_grace_period")?.unwrap_or(10));
     namespaces(&mut spec, fields, unsupported)?;
     names(&mut spec, fields, unsupported);
     let mut groups = Vec::new();
@@ -81,14 +84,14 @@ pub(super) fn spec(fields: &mut Fields, unsupported: &mut Vec<String>) -> Result
         }
     }
     if !groups.is_empty() {
-        spec.set("securityContext.supplementalGroups", groups);
+        PodSpec::edit(&mut spec).security_context().supplemental_groups().set(groups);
     }
     if let Some(runtime) = fields.text("runtime").filter(|name| name != "runc") {
-        spec.set("runtimeClassName", label(&runtime));
+        PodSpec::edit(&mut spec).runtime_class_name().set(label(&runtime));
     }
     if let Some(architecture) = fields.text("platform").as_deref().and_then(|platform| platform.split('/').nth(1)) {
         let architecture = architecture.replace("x86_64", "amd64").replace("aarch64", "arm64");
-        spec.set("nodeSelector", json!({"kubernetes.io/arch": architecture}));
+        PodSpec::edit(&mut spec).node_selector().set(json!({"kubernetes.io/arch": architecture}));
     }
     Ok(spec)
 }
