@@ -6,6 +6,7 @@ use super::{NAME, Project, object};
 use anyhow::{Context, Result, bail, ensure};
 use objects::compose::{Condition, DEPENDENCIES_MAX, DEPENDS_ON, Dependency, REPLACE_DELETED_PODS, WorkloadKind};
 use objects::kinds::net::texts;
+use objects::views::{Job, PodTemplateSpec, RestartPolicy};
 use objects::{Value, ValueExt, json};
 use std::collections::BTreeMap;
 
@@ -118,11 +119,11 @@ fn job(mut template: Value, restart: Restart, replicas: u32, parts: &mut Parts) 
     // A failure of the program cannot be distinguished from a reboot of its node.
     let attempts = if let Restart::OnFailure(Some(attempts)) = restart { attempts } else { i32::MAX.unsigned_abs() };
     parts.notes.push("it runs until it exits with 0, and is restarted after a failure or the loss of its pod".into());
-    template.set("spec.restartPolicy", "OnFailure");
+    PodTemplateSpec::edit(&mut template).spec().restart_policy().set(RestartPolicy::OnFailure);
     let spec =
         json!({"template": template, "backoffLimit": attempts, "completions": replicas, "parallelism": replicas});
     let mut job = object("batch/v1", "Job", &parts.name, spec);
-    job.set("metadata.annotations", json!({REPLACE_DELETED_PODS: "true"}));
+    Job::edit(&mut job).metadata().annotations().set(json!({REPLACE_DELETED_PODS: "true"}));
     job
 }
 
@@ -136,9 +137,12 @@ pub(super) fn workload(
 ) -> Result<(WorkloadKind, Value)> {
     let dependencies = dependencies(project, definition, fields, parts)?;
     if !dependencies.is_empty() && project.has_current_workers {
-        template.object("metadata.labels").insert(DEPENDS_ON.into(), "true".into());
-        template.object("metadata.annotations").insert(DEPENDS_ON.into(), json!(dependencies).to_string().into());
-        template.set("spec.schedulingGates", json!([{"name": DEPENDS_ON}]));
+        PodTemplateSpec::edit(&mut template).metadata().labels().insert(DEPENDS_ON, "true");
+        PodTemplateSpec::edit(&mut template)
+            .metadata()
+            .annotations()
+            .insert(DEPENDS_ON, json!(dependencies).to_string());
+        PodTemplateSpec::edit(&mut template).spec().scheduling_gates().set(json!([{"name": DEPENDS_ON}]));
     }
     let (restart, replicas, mode) = (restart(fields, deploy, parts)?, replicas(definition)?, deploy.text("mode"));
     if let Some(mode) = mode.as_deref().filter(|mode| !["global", "replicated"].contains(mode)) {
@@ -146,18 +150,20 @@ pub(super) fn workload(
     }
     drop((deploy.take("replicas"), fields.take("scale")));
     let (name, is_global) = (parts.name.clone(), mode.as_deref() == Some("global"));
-    let (selector, has_data) =
-        (json!({"matchLabels": {NAME: name}}), !super::placement::data_of(template.at("spec")).is_empty());
+    let (selector, has_data) = (
+        json!({"matchLabels": {NAME: name}}),
+        !super::placement::data_of(&PodTemplateSpec::of(&template).spec().tree()).is_empty(),
+    );
     if replicas == 1 && !is_global {
         // A program that listens on its service's name must find its own address there.
-        template.default_to("spec.hostname", name.as_str());
+        PodTemplateSpec::edit(&mut template).spec().hostname().set_default(name.as_str());
     } else {
         parts.notes.push("its name has one address, which spreads the connections over the replicas".into());
     }
     if replicas == 1 && has_data && !is_global {
         // The next pod must not open the data while a deleted one is still stopping.
         let term = json!({"labelSelector": selector, "topologyKey": super::placement::HOSTNAME});
-        template.set("spec.affinity.podAntiAffinity.requiredDuringSchedulingIgnoredDuringExecution", vec![term]);
+        PodTemplateSpec::edit(&mut template).spec().affinity().pod_anti_affinity().required().set(vec![term]);
     }
     // Older masters complete a Job whose server is stopped, so only an explicit policy gives a Job there.
     let is_server = is_global
@@ -176,7 +182,8 @@ pub(super) fn workload(
         ));
     }
     // Two versions must not write to one volume, or listen on one port of the host.
-    let strategy = if has_data || template.at("spec.hostNetwork") == true { "Recreate" } else { "RollingUpdate" };
+    let strategy =
+        if has_data || PodTemplateSpec::of(&template).spec().host_network() { "Recreate" } else { "RollingUpdate" };
     let spec =
         json!({"replicas": replicas, "strategy": {"type": strategy}, "selector": selector, "template": template});
     Ok((WorkloadKind::Deployment, object("apps/v1", "Deployment", &name, spec)))
