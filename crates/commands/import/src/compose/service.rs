@@ -7,6 +7,7 @@ use super::{Project, container, network, pod, running};
 use anyhow::{Result, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use objects::compose::{DECLARED_VOLUMES, FILL_FROM_IMAGE, USER, WorkloadKind};
+use objects::views::{Container, PodSpec, PodTemplateSpec};
 use objects::{Map, Value, ValueExt, json};
 use sha2::{Digest, Sha256};
 
@@ -71,9 +72,9 @@ fn template(project: &Project, fields: &mut Fields, deploy: &mut Fields, parts: 
         let data = Value::from_iter(environment.into_iter().map(|(key, value)| (key, BASE64_STANDARD.encode(value))));
         let name = format!("{}-env", parts.name);
         parts.objects.push(json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}, "data": data}));
-        container.set("envFrom", json!([{"secretRef": {"name": name}}]));
+        Container::edit(&mut container).env_from().set(json!([{"secretRef": {"name": name}}]));
     }
-    parts.is_privileged = container.at("securityContext.privileged") == true;
+    parts.is_privileged = Container::of(&container).security_context().privileged() == Some(true);
     let Mounts { mut volumes, mounts, filled, .. } = Mounts::of(project, fields, parts)?;
     let mut annotations = annotations(project, fields, parts)?;
     if let Some(user) = fields.text("user").and_then(|user| set_user(&mut container, user)) {
@@ -88,12 +89,12 @@ fn template(project: &Project, fields: &mut Fields, deploy: &mut Fields, parts: 
         }
     }
     let mut spec = pod::spec(fields, &mut parts.unsupported)?;
-    if !container.at("lifecycle.stopSignal").is_null() {
-        spec.set("os.name", "linux");
+    if Container::of(&container).lifecycle().member("stopSignal").is_set() {
+        PodSpec::edit(&mut spec).os().name().set("linux");
     }
-    container.set("volumeMounts", mounts);
-    spec.set("containers", vec![container]);
-    spec.set("volumes", volumes);
+    Container::edit(&mut container).volume_mounts().set(mounts);
+    PodSpec::edit(&mut spec).containers().set(vec![container]);
+    PodSpec::edit(&mut spec).volumes().set(volumes);
     Ok(json!({"metadata": {"annotations": annotations}, "spec": spec}))
 }
 
@@ -115,7 +116,12 @@ pub(super) fn translate(project: &Project, service: &str, definition: &Value) ->
             .push(format!("volumes_from: it does not see a VOLUME that only the image of {other} declares"));
     }
     let mut template = template(project, &mut fields, &mut deploy, &mut parts)?;
-    template.set("metadata.labels", network::connect(project, definition, &mut fields, &mut parts)?);
+    PodTemplateSpec::edit(&mut template).metadata().labels().set(network::connect(
+        project,
+        definition,
+        &mut fields,
+        &mut parts,
+    )?);
     let (kind, workload) = running::workload(project, definition, (&mut fields, &mut deploy), template, &mut parts)?;
     // The project has read these.
     ["profiles", "links", "container_name"].into_iter().for_each(|key| drop(fields.take(key)));
