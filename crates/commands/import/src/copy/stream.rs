@@ -4,8 +4,9 @@ use super::{Local, Transfer};
 use anyhow::{Context, Result, bail};
 use cli_support::connection::{cluster, objects_client};
 use cli_support::progress::Progress;
+use objects::Value;
 use objects::compose::CopyCommand;
-use objects::{Value, ValueExt};
+use objects::views::Status;
 use protos::dispatch::Frame;
 use protos::objects::{ExecRequest, ExecStart};
 use runtime::copy::Summary;
@@ -58,10 +59,11 @@ pub(super) async fn open(transfer: &Transfer<'_>, pod: &str) -> Result<Result<Op
         return Ok(Ok(Opened { requests: Requests(sender), frames }));
     }
     let status: Value = serde_json::from_slice(&first.data).context("the node's response is not valid")?;
-    if status.at("code") != 503 {
-        bail!("the node cannot copy: {}", status.text("message"));
+    let status = Status::of(&status);
+    if status.code() != Some(503) {
+        bail!("the node cannot copy: {}", status.message());
     }
-    Ok(Err(status.text("message").into()))
+    Ok(Err(status.message().into()))
 }
 
 impl Opened {
