@@ -4,6 +4,7 @@ use crate::compose::release::backend;
 use crate::compose::routes::{Host, Route};
 use crate::inventory::Inventory;
 use edge_config::acme::{ANNOTATION, ISSUER_ANNOTATION};
+use objects::views::{Event, HTTPIngressPath, Ingress, Object};
 use objects::{Value, ValueExt, json};
 
 /// On an Ingress: the value of `--host` that created it.
@@ -27,9 +28,13 @@ pub(super) fn secret<'a>(host: &str, namespace: &str, cluster: &'a Inventory) ->
 }
 
 fn is_other_host(ingress: &Value, paths: &[Value]) -> bool {
-    const SERVICE: &str = "backend.service.name";
-    let mut served = ingress.items("spec.rules").iter().flat_map(|rule| rule.items("http.paths"));
-    ingress.annotation(HOST).is_some() && served.any(|old| paths.iter().any(|new| new.at(SERVICE) == old.at(SERVICE)))
+    let mut served = Ingress::of(ingress).spec().rules().iter().flat_map(|rule| rule.http().paths());
+    ingress.annotation(HOST).is_some()
+        && served.any(|old| {
+            paths
+                .iter()
+                .any(|new| HTTPIngressPath::of(new).backend().service().name() == old.backend().service().name())
+        })
 }
 
 /// HTTP is redirected only once there is a certificate, so that the site works meanwhile.
@@ -45,7 +50,10 @@ pub(super) fn ingress(host: &Host, routes: &[Route], namespace: &str, ca: Ca, cl
         None => cluster.all("Ingress", namespace).filter(|other| is_other_host(other, &paths)).collect(),
     };
     let mut annotations = serde_json::Map::from_iter(
-        earlier.iter().filter_map(|old| old.at("metadata.annotations").as_object().cloned()).flatten(),
+        earlier
+            .iter()
+            .flat_map(|old| Object::of(old).metadata().annotations().iter())
+            .map(|(key, text)| (key.into(), text.into())),
     );
     annotations.retain(|key, _| ![ANNOTATION, REDIRECT, crate::target::DIGEST].contains(&key.as_str()));
     annotations.insert(HOST.into(), host.written.as_str().into());
@@ -60,17 +68,22 @@ pub(super) fn ingress(host: &Host, routes: &[Route], namespace: &str, ca: Ca, cl
         "spec": {"ingressClassName": objects::kinds::ingress_class::BUILT_IN, "rules": [{"host": host.name, "http": {"paths": paths}}]},
     });
     if is_ordered || secret.is_some() {
-        ingress.set("spec.tls", json!([{"hosts": [host.name], "secretName": format!("{}-tls", host.name)}]));
+        Ingress::edit(&mut ingress)
+            .spec()
+            .tls()
+            .set(json!([{"hosts": [host.name], "secretName": format!("{}-tls", host.name)}]));
     }
     ingress
 }
 
 /// The message of the latest event of an object with this reason.
 pub(super) fn event<'a>(object: &Value, reason: &str, cluster: &'a Inventory) -> Option<&'a str> {
-    let events = cluster.all("Event", object.text("metadata.namespace"));
-    let own = events
-        .filter(|event| event.at("involvedObject.uid") == object.at("metadata.uid") && event.text("reason") == reason);
-    own.max_by_key(|event| event.text("lastTimestamp")).map(|event| event.text("message"))
+    let object = Object::of(object);
+    let events = cluster.all("Event", object.namespace());
+    let own = events.filter(|event| {
+        Event::of(event).involved_object().uid() == object.uid() && Event::of(event).reason() == reason
+    });
+    own.max_by_key(|event| Event::of(event).last_timestamp()).map(|event| Event::of(event).message())
 }
 
 #[cfg(test)]
