@@ -20,6 +20,7 @@ use cli_support::rest::Rest;
 use cli_support::{eprintln, println};
 use image_build::{Builder, Packer, Remote};
 use objects::ValueExt;
+use objects::views::Object;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -98,7 +99,7 @@ fn read_model(source: &Path) -> Result<Model> {
 async fn read_cluster(rest: &Rest, namespace: &str) -> Result<Inventory> {
     let own = rest.get(&resource("Namespace").path("", namespace)).await?;
     ensure!(
-        own.as_ref().is_none_or(|own| own.at("metadata.deletionTimestamp").is_null()),
+        own.as_ref().is_none_or(|own| Object::of(own).metadata().deletion_timestamp().is_none()),
         "the namespace {namespace} is being deleted; wait for that"
     );
     let mut cluster = Inventory::from_iter(own);
