@@ -9,7 +9,8 @@ use crate::inventory::Inventory;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use edge_config::nginx::{PREFIX, Reading};
 use objects::strategy::Objects;
-use objects::{Key, KindId, Record, Revision, Value, ValueExt, registry};
+use objects::views::{ConfigMap, Ingress, Object, Secret};
+use objects::{Key, KindId, Record, Revision, Value, registry};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -19,10 +20,10 @@ struct Referents(BTreeMap<Key, Arc<Record>>);
 
 impl Referents {
     fn add(&mut self, kind: KindId, object: &Value) {
-        let key = Key::new(kind, object.text("metadata.namespace"), object.text("metadata.name"));
+        let key = Key::new(kind, Secret::of(object).namespace(), Secret::of(object).name());
         let mut stored = object.clone();
-        for (name, text) in object.at("stringData").as_object().into_iter().flatten() {
-            stored.object("data").insert(name.clone(), BASE64_STANDARD.encode(text.as_str().unwrap_or("")).into());
+        for (name, text) in Secret::of(object).string_data().iter() {
+            ConfigMap::edit(&mut stored).data().members_mut().insert(name.into(), BASE64_STANDARD.encode(text).into());
         }
         if let Ok(record) = Record::seal(key.clone(), Revision(1), &objects::record::encode(&stored)) {
             self.0.insert(key, Arc::new(record));
@@ -48,11 +49,13 @@ impl Objects for Referents {
 pub(crate) fn read(ingress: &Value, cluster: &Inventory) -> Option<Reading> {
     let mut referents = Referents::default();
     cluster.all("IngressClass", "").for_each(|class| referents.add(registry::INGRESS_CLASS, class));
-    let annotated =
-        cluster.all("IngressClass", "").chain([ingress]).filter_map(|one| one.at("metadata.annotations").as_object());
-    for (_, name) in annotated.flatten().filter(|(key, _)| key.starts_with(PREFIX) && key.ends_with("secret")) {
-        let name = name.as_str().and_then(|name| name.trim().rsplit('/').next()).unwrap_or("");
-        if let Some(secret) = cluster.get("Secret", ingress.text("metadata.namespace"), name) {
+    let annotated = cluster
+        .all("IngressClass", "")
+        .chain([ingress])
+        .flat_map(|one| Object::of(one).metadata().annotations().iter());
+    for (_, name) in annotated.filter(|(key, _)| key.starts_with(PREFIX) && key.ends_with("secret")) {
+        let name = name.trim().rsplit('/').next().unwrap_or("");
+        if let Some(secret) = cluster.get("Secret", Ingress::of(ingress).namespace(), name) {
             referents.add(registry::SECRET, secret);
         }
     }
