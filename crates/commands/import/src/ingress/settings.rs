@@ -4,6 +4,7 @@
 
 use edge_config::nginx::PREFIX;
 use objects::kinds::net::texts;
+use objects::views::Service;
 use objects::{Value, ValueExt};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -115,12 +116,14 @@ impl Settings {
             self.set("allowlist-source-range", &ranges.join(","));
             self.has_outer_ranges = true;
         }
-        for (key, value) in service.at("metadata.annotations").as_object().into_iter().flatten() {
+        for (key, value) in Service::of(service).metadata().annotations().iter() {
             if (key.contains("internal") && value != "false") || value == "internal" || value == "Internal" {
                 self.closing.insert("an internal load balancer".into());
             }
         }
-        if let Some(class) = service.at("spec.loadBalancerClass").as_str().filter(|class| class.contains("tailscale")) {
+        if let Some(class) =
+            Service::of(service).spec().member("loadBalancerClass").as_str().filter(|class| class.contains("tailscale"))
+        {
             self.closing.insert(format!("the load balancer class {class}"));
         }
     }
