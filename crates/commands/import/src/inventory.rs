@@ -4,7 +4,8 @@ use anyhow::{Context, Result};
 use cli_support::discovery::Resource;
 use cli_support::rest::Rest;
 use objects::kinds::node::{CAPABILITY_DETACHED, has_capability};
-use objects::{Value, ValueExt, registry};
+use objects::views::Object;
+use objects::{Value, registry};
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Clone, Debug, Default)]
@@ -27,8 +28,8 @@ pub(crate) fn resource(kind: &str) -> Resource {
 
 impl Inventory {
     pub(crate) fn add(&mut self, object: Value) {
-        let list = self.lists.entry((object.text("kind").into(), object.text("metadata.namespace").into()));
-        list.or_default().insert(object.text("metadata.name").into(), object);
+        let list = self.lists.entry((Object::of(&object).kind().into(), Object::of(&object).namespace().into()));
+        list.or_default().insert(Object::of(&object).name().into(), object);
     }
 
     pub(crate) fn set_complete(&mut self, kind: &str, namespace: &str) {
