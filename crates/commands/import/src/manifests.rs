@@ -4,6 +4,7 @@ use crate::classify::group_and_kind;
 use crate::report::{Report, printable};
 use crate::{hold, target};
 use anyhow::Result;
+use objects::views::Object;
 use objects::{Value, ValueExt};
 
 /// A Secret without its values is a comment, so that applying the output cannot empty it.
@@ -23,7 +24,7 @@ pub(crate) fn yaml(report: &Report, shows_secrets: bool, is_stopped: bool) -> Re
             continue;
         }
         let mut body = target::body(object);
-        body.remove_at("status");
+        Object::edit(&mut body).status().remove();
         if !shows_secrets && let Some(Value::Object(all)) = body.pointer_mut("/spec/template/metadata/annotations") {
             // A weak password could be guessed from its digest.
             all.remove(crate::compose::SECRETS_DIGEST);
