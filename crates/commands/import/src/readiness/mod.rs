@@ -7,6 +7,7 @@ use crate::report::printable;
 use causes::State;
 use cli_support::progress::Progress;
 use cli_support::rest::Rest;
+use objects::views::Object;
 use objects::{Value, ValueExt};
 use serde::Serialize;
 use std::collections::BTreeSet;
@@ -53,7 +54,7 @@ pub(crate) fn duration(text: &str) -> Result<Duration, String> {
 async fn read(rest: &Rest, objects: &[&Value]) -> Inventory {
     let mut cluster = Inventory::default();
     for (kind, namespace) in
-        BTreeSet::from_iter(objects.iter().map(|one| (one.text("kind"), one.text("metadata.namespace"))))
+        BTreeSet::from_iter(objects.iter().map(|one| (Object::of(one).kind(), Object::of(one).namespace())))
     {
         cluster.try_load(rest, &[kind, "Pod", "Event"], namespace).await;
         if kind == "Ingress" {
