@@ -3,8 +3,9 @@
 use crate::inventory::Inventory;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use ipnet::IpNet;
+use objects::Value;
 use objects::kinds::net::texts;
-use objects::{Value, ValueExt};
+use objects::views::{ConfigMap, Node, Object, Pod, Secret, Service};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
@@ -17,12 +18,12 @@ impl Addresses {
         let mut all = BTreeMap::new();
         for object in source.of_kinds(&["Pod", "Service"]).chain(source.all("Node", "")) {
             let mut own = texts(object, "spec.clusterIPs");
-            own.extend([object.text("spec.clusterIP"), object.text("status.podIP")]);
-            own.extend(object.items("status.addresses").iter().map(|one| one.text("address")));
-            own.extend(object.items("status.loadBalancer.ingress").iter().map(|one| one.text("ip")));
-            let holder = format!("{} {}", object.text("kind"), object.text("metadata.name"));
+            own.extend([Service::of(object).spec().cluster_ip(), Pod::of(object).status().pod_ip()]);
+            own.extend(Node::of(object).status().addresses().iter().map(|one| one.address()));
+            own.extend(Service::of(object).status().load_balancer().ingress().iter().map(|one| one.ip()));
+            let holder = format!("{} {}", Object::of(object).kind(), Object::of(object).name());
             // A manifest's own choice of a cluster IP is imported.
-            if !object.text("metadata.uid").is_empty() {
+            if !Object::of(object).uid().is_empty() {
                 all.extend(own.into_iter().filter_map(|text| Some((text.parse().ok()?, holder.clone()))));
             }
         }
@@ -66,9 +67,9 @@ pub(super) fn words(object: &Value) -> BTreeSet<String> {
             _ => {}
         }
     }
-    if object.text("kind") == "Secret" {
-        let values = object.at("data").as_object().into_iter().flat_map(|data| data.values());
-        for bytes in values.filter_map(|value| BASE64_STANDARD.decode(value.as_str()?).ok()) {
+    if ConfigMap::of(object).kind() == "Secret" {
+        let values = Secret::of(object).data().iter();
+        for bytes in values.filter_map(|(_, text)| BASE64_STANDARD.decode(text).ok()) {
             add_words(&String::from_utf8_lossy(&bytes), &mut words);
         }
     }
