@@ -2,6 +2,7 @@
 
 use crate::classify::group_and_kind;
 use crate::inventory;
+use objects::views::{HorizontalPodAutoscaler, Object, PersistentVolumeClaim};
 use objects::{Value, ValueExt};
 use std::collections::BTreeSet;
 
@@ -80,15 +81,21 @@ fn collect(key: &str, value: &Value, namespace: &str, found: &mut BTreeSet<Refer
 }
 
 pub(crate) fn of(object: &Value) -> BTreeSet<Reference> {
-    let (namespace, mut found) = (object.text("metadata.namespace"), BTreeSet::new());
+    let (namespace, mut found) = (Object::of(object).namespace(), BTreeSet::new());
     collect("", object, namespace, &mut found);
     let classes = crate::classes::used_by(object).into_iter().filter(|(_, name)| !name.is_empty());
     found.extend(classes.map(|(kind, name)| Reference::new(kind, "", name)));
     // The class of a volume that exists is only a name.
-    if group_and_kind(object) == ("", "PersistentVolume") || !object.text("spec.volumeName").is_empty() {
+    if group_and_kind(object) == ("", "PersistentVolume")
+        || !PersistentVolumeClaim::of(object).spec().volume_name().is_empty()
+    {
         found.retain(|reference| reference.kind != "StorageClass");
     }
-    let scaled = crate::pods::WORKLOADS.into_iter().find(|kind| *kind == object.text("spec.scaleTargetRef.kind"));
-    found.extend(scaled.map(|kind| Reference::new(kind, namespace, object.text("spec.scaleTargetRef.name"))));
+    let scaled = crate::pods::WORKLOADS
+        .into_iter()
+        .find(|kind| *kind == HorizontalPodAutoscaler::of(object).spec().scale_target_ref().kind());
+    found.extend(scaled.map(|kind| {
+        Reference::new(kind, namespace, HorizontalPodAutoscaler::of(object).spec().scale_target_ref().name())
+    }));
     found
 }
