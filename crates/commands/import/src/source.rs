@@ -8,6 +8,7 @@ use cli_support::discovery::{self, Resource, escape};
 use cli_support::manifests;
 use cli_support::progress::Progress;
 use cli_support::rest::Rest;
+use objects::views::{APIGroupList, CustomResourceDefinition, Object, ObjectList, PersistentVolume};
 use objects::{Value, ValueExt, json, registry};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -50,7 +51,8 @@ fn is_cluster_scoped(object: &Value, all: &[Value]) -> bool {
     if let Some(served) = registry::served().find(|served| served.group == group && served.kind.kind == kind) {
         return !served.kind.namespaced;
     }
-    classify::definition_of(object, all.iter()).is_some_and(|definition| definition.text("spec.scope") == "Cluster")
+    classify::definition_of(object, all.iter())
+        .is_some_and(|definition| CustomResourceDefinition::of(definition).spec().scope() == "Cluster")
 }
 
 /// The directories and files that only make sense after Kustomize or Helm has rendered them, each with that command.
@@ -91,7 +93,9 @@ pub(crate) fn manifests(root: &Path, files: &[PathBuf], namespace: &str) -> Repo
         }
         let documents = std::fs::read(file).map_err(Into::into).and_then(|bytes| manifests::parse(&bytes));
         for document in documents.map_err(|error| reject(format!("{error:#}"))).unwrap_or_default() {
-            if document.text("kind") == "Kustomization" && document.text("apiVersion").starts_with("kustomize.config") {
+            if Object::of(&document).kind() == "Kustomization"
+                && Object::of(&document).api_version().starts_with("kustomize.config")
+            {
                 reject("Kustomize is not applied; import the output of `kubectl kustomize` instead".into());
             } else if let Some(field) =
                 ["apiVersion", "kind", "metadata.name"].iter().find(|path| document.text(path).is_empty())
@@ -103,12 +107,12 @@ pub(crate) fn manifests(root: &Path, files: &[PathBuf], namespace: &str) -> Repo
         }
     }
     let definitions: Vec<Value> =
-        objects.iter().filter(|one| one.text("kind") == "CustomResourceDefinition").cloned().collect();
+        objects.iter().filter(|one| Object::of(one).kind() == "CustomResourceDefinition").cloned().collect();
     for object in &mut objects {
         if is_cluster_scoped(object, &definitions) {
-            object.remove_at("metadata.namespace");
-        } else if object.text("metadata.namespace").is_empty() {
-            object.set("metadata.namespace", namespace);
+            Object::edit(object).metadata().namespace().remove();
+        } else if Object::of(object).namespace().is_empty() {
+            Object::edit(object).metadata().namespace().set(namespace);
         }
     }
     let mut report = classify::all(objects, Surroundings::default());
@@ -120,9 +124,9 @@ pub(crate) fn manifests(root: &Path, files: &[PathBuf], namespace: &str) -> Repo
 async fn api_versions(rest: &Rest) -> Result<Vec<String>> {
     let groups = rest.get("/apis").await?.context("the server is not a Kubernetes API server")?;
     let mut versions = vec!["v1".to_string()];
-    for group in groups.items("groups") {
-        let all = std::iter::once(group.at("preferredVersion")).chain(group.items("versions"));
-        for version in all.map(|version| version.text("groupVersion").to_string()) {
+    for group in APIGroupList::of(&groups).groups() {
+        let all = std::iter::once(group.preferred_version()).chain(group.versions());
+        for version in all.map(|version| version.group_version().to_string()) {
             if !version.is_empty() && !versions.contains(&version) {
                 versions.push(version);
             }
@@ -136,17 +140,17 @@ pub(crate) async fn list(rest: &Rest, resource: &Resource, namespace: Option<&st
     let (mut items, mut token) = (Vec::new(), String::new());
     loop {
         let mut page = rest.get(&format!("{path}?limit={PAGE}&continue={}", escape(&token))).await?.unwrap_or_default();
-        if let Some(Value::Array(listed)) = page.remove_at("items") {
+        if let Some(Value::Array(listed)) = ObjectList::edit(&mut page).items().take() {
             items.extend(listed);
         }
-        token = page.text("metadata.continue").into();
+        token = ObjectList::of(&page).metadata().continue_().into();
         if token.is_empty() {
             break;
         }
     }
     for item in &mut items {
-        item.set("apiVersion", resource.api_version.as_str());
-        item.set("kind", json!(resource.kind));
+        Object::edit(item).api_version().set(resource.api_version.as_str());
+        Object::edit(item).kind().set(json!(resource.kind));
     }
     Ok(items)
 }
@@ -174,10 +178,10 @@ pub(crate) async fn cluster(rest: &Rest, namespace: Option<&str>) -> Result<Repo
             progress.step(format!("Reading {}", resource.name));
             if controllers::KINDS.contains(&resource.kind.as_str()) {
                 if let Ok(items) = list(rest, &resource, None).await {
-                    let is_wanted = |item: &Value| {
-                        !resource.namespaced || namespace.is_none_or(|own| own == item.text("metadata.namespace"))
-                    };
-                    let (wanted, others): (Vec<_>, Vec<_>) = items.into_iter().partition(is_wanted);
+                    let is_wanted =
+                        |item: Object| !resource.namespaced || namespace.is_none_or(|own| own == item.namespace());
+                    let (wanted, others): (Vec<_>, Vec<_>) =
+                        items.into_iter().partition(|item| is_wanted(Object::of(item)));
                     objects.extend(wanted);
                     surroundings.objects.extend(others);
                     continue;
@@ -192,8 +196,8 @@ pub(crate) async fn cluster(rest: &Rest, namespace: Option<&str>) -> Result<Repo
     }
     if let Some(namespace) = namespace {
         surroundings.objects.extend(objects.extract_if(.., |object| match classify::group_and_kind(object) {
-            ("", "Namespace") => object.text("metadata.name") != namespace,
-            ("", "PersistentVolume") => object.text("spec.claimRef.namespace") != namespace,
+            ("", "Namespace") => Object::of(object).name() != namespace,
+            ("", "PersistentVolume") => PersistentVolume::of(object).spec().claim_ref().namespace() != namespace,
             _ => false,
         }));
     }
