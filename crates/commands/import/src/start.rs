@@ -9,6 +9,7 @@ use cli_support::connection::Where;
 use cli_support::println;
 use cli_support::rest::{self, JSON, Rest};
 use http::{Method, StatusCode};
+use objects::views::{Object, PersistentVolumeClaim};
 use objects::{Value, ValueExt};
 
 const ATTEMPTS_MAX: usize = 10;
@@ -28,8 +29,8 @@ pub struct Args {
 }
 
 async fn release(rest: &Rest, object: &Value) -> Result<()> {
-    let path =
-        inventory::resource(object.text("kind")).path(object.text("metadata.namespace"), object.text("metadata.name"));
+    let object = Object::of(object);
+    let path = inventory::resource(object.kind()).path(object.namespace(), object.name());
     for _ in 0..ATTEMPTS_MAX {
         let Some(released) = rest.get(&path).await?.as_ref().and_then(hold::released) else { return Ok(()) };
         let response = rest.send(Method::PUT, &path, JSON, released.to_string().into()).await?;
@@ -53,14 +54,16 @@ async fn start(args: &Args) -> Result<()> {
         );
     }
     // A ReplicaSet inherits the annotations of its Deployment.
-    let is_revision =
-        |one: &Value| one.items("metadata.ownerReferences").iter().any(|owner| owner.text("kind") == "Deployment");
-    let held = Vec::from_iter(cluster.of_kinds(&pods::WORKLOADS).filter(|one| hold::is_held(one) && !is_revision(one)));
-    for claim in cluster.of_kinds(&["PersistentVolumeClaim"]).filter(|claim| claim.text("spec.volumeName").is_empty()) {
+    let is_revision = |one: Object| one.metadata().owner_references().iter().any(|owner| owner.kind() == "Deployment");
+    let held = Vec::from_iter(
+        cluster.of_kinds(&pods::WORKLOADS).filter(|one| hold::is_held(one) && !is_revision(Object::of(one))),
+    );
+    for claim in cluster
+        .of_kinds(&["PersistentVolumeClaim"])
+        .filter(|claim| PersistentVolumeClaim::of(claim).spec().volume_name().is_empty())
+    {
         let [namespace, name] = ["metadata.namespace", "metadata.name"].map(|path| claim.text(path));
-        if held
-            .iter()
-            .any(|one| one.text("metadata.namespace") == namespace && !pods::claims_beside(one, name).is_empty())
+        if held.iter().any(|one| Object::of(one).namespace() == namespace && !pods::claims_beside(one, name).is_empty())
         {
             println!("The claim {namespace}/{name} starts empty, because nothing was copied into it.");
         }
