@@ -13,6 +13,7 @@ use cli_support::discovery::{Catalog, Resource};
 use cli_support::progress::Progress;
 use cli_support::rest::{self, JSON, Rest};
 use http::{Method, Response, StatusCode, header};
+use objects::views::{Object, ObjectList, Secret, Service, Workload};
 use objects::{Value, ValueExt};
 use std::collections::BTreeSet;
 
@@ -42,18 +43,21 @@ fn covers(present: &Value, wanted: &Value) -> bool {
 
 /// A Compose project's Job cannot change its pod, nor its Service become or stop being headless.
 fn needs_replacement(wanted: &Value, present: &Value) -> bool {
-    let is_headless = |service: &Value| service.text("spec.clusterIP") == "None";
-    let is_leaving = WORKLOADS.contains(&wanted.text("kind")) && !present.at("metadata.deletionTimestamp").is_null();
+    let is_headless = |service: Service| service.spec().cluster_ip() == "None";
+    let is_leaving =
+        WORKLOADS.contains(&Object::of(wanted).kind()) && Object::of(present).metadata().deletion_timestamp().is_some();
     let is_current = present.annotation(DIGEST) == Some(&digest(wanted))
         && objects::kinds::node::condition(present, "Failed") != "True";
-    is_leaving || (wanted.text("kind") == "Job" && !is_current) || is_headless(wanted) != is_headless(present)
+    is_leaving
+        || (Object::of(wanted).kind() == "Job" && !is_current)
+        || is_headless(Service::of(wanted)) != is_headless(Service::of(present))
 }
 
 async fn check_update(rest: &Rest, path: &str, present: &Value, entry: &mut Entry) -> Result<()> {
     let Some(object) = &mut entry.object else { return Ok(()) };
     if !may_change(present) {
         let mut wanted = body(object);
-        wanted.remove_at("status");
+        Object::edit(&mut wanted).status().remove();
         entry.action = Some(Action::KeepOwn);
         if covers(present, &wanted) {
             entry.note(Category::Unchanged, "exists in the target, and is kept as it is there");
@@ -72,8 +76,10 @@ async fn check_update(rest: &Rest, path: &str, present: &Value, entry: &mut Entr
     }
     let (is_current, update) = (present.annotation(DIGEST) == Some(&digest(object)), update::of(body(object), present));
     entry.action = Some(if is_current { Action::Keep } else { Action::Update });
-    if let (Some(old), Some(new)) = (running.at("spec.replicas").as_u64(), object.at("spec.replicas").as_u64())
-        && old != new
+    if let (Some(old), Some(new)) = (
+        Workload::of(&running).spec().replicas().and_then(|n| u64::try_from(n).ok()),
+        Workload::of(object).spec().replicas().and_then(|n| u64::try_from(n).ok()),
+    ) && old != new
         && !is_current
     {
         entry.note(Category::Limited, format!("--apply scales it from {old} to {new} replicas in the target"));
@@ -96,7 +102,7 @@ async fn check_creation(rest: &Rest, resource: &Resource, cluster: &Inventory, e
     let namespace =
         if cluster.get("Namespace", "", &entry.namespace).is_some() { entry.namespace.as_str() } else { "default" };
     if resource.namespaced {
-        body.set("metadata.namespace", namespace);
+        Object::edit(&mut body).metadata().namespace().set(namespace);
     }
     let path = format!("{}?dryRun=All", resource.path(namespace, ""));
     let response = rest.send(Method::POST, &path, JSON, body.to_string().into()).await?;
@@ -116,8 +122,9 @@ async fn check_creation(rest: &Rest, resource: &Resource, cluster: &Inventory, e
 
 /// The namespace and name of the Helm release that an object records or belongs to.
 fn release_of(object: &Value) -> Option<(String, String)> {
-    let (namespace, name) = if object.text("type") == "helm.sh/release.v1" {
-        (object.text("metadata.namespace"), object.text("metadata.labels.name"))
+    let object = Secret::of(object);
+    let (namespace, name) = if object.type_() == "helm.sh/release.v1" {
+        (object.namespace(), object.metadata().labels().get("name").unwrap_or_default())
     } else {
         (object.annotation("meta.helm.sh/release-namespace")?, object.annotation("meta.helm.sh/release-name")?)
     };
@@ -135,7 +142,7 @@ async fn skip_continued_releases(rest: &Rest, report: &mut Report) -> Result<()>
         }
         let path = format!("/api/v1/namespaces/{namespace}/secrets?labelSelector=owner%3Dhelm,name%3D{name}");
         let revisions = rest.get(&path).await?.unwrap_or_default();
-        if revisions.items("items").iter().all(may_change) {
+        if ObjectList::of(&revisions).items().iter().all(|revision| may_change(&revision.tree())) {
             continue;
         }
         for entry in report.entries.iter_mut().filter(|entry| release(entry).as_ref() == Some(&one)) {
@@ -149,7 +156,7 @@ async fn skip_continued_releases(rest: &Rest, report: &mut Report) -> Result<()>
 fn follow_project(report: &mut Report, namespace: &str, cluster: &Inventory) {
     for kind in WORKLOADS.into_iter().chain(["Service", "NetworkPolicy"]) {
         for present in cluster.all(kind, namespace).filter(|one| one.annotation(DIGEST).is_some()) {
-            let name = present.text("metadata.name");
+            let name = Object::of(present).name();
             let succeeds = |other: &str| other == kind || (WORKLOADS.contains(&other) && WORKLOADS.contains(&kind));
             let Some(entry) = report.entries.iter_mut().find(|entry| entry.name == name && succeeds(&entry.kind))
             else {
@@ -189,7 +196,7 @@ pub(crate) async fn check(rest: &Rest, cluster: &Inventory, report: &mut Report)
             Some(resource) => {
                 let (path, is_replaced) = (
                     resource.path(&entry.namespace, &entry.name),
-                    entry.replaces.iter().any(|old| old.text("kind") == entry.kind),
+                    entry.replaces.iter().any(|old| Object::of(old).kind() == entry.kind),
                 );
                 match rest.get(&path).await? {
                     Some(present) if !is_replaced => check_update(rest, &path, &present, entry).await?,
@@ -198,7 +205,7 @@ pub(crate) async fn check(rest: &Rest, cluster: &Inventory, report: &mut Report)
             }
             None if definition_of(object, definitions.iter()).is_some() => entry.action = Some(Action::Create),
             None => {
-                let note = format!("the target does not serve this kind in {}", object.text("apiVersion"));
+                let note = format!("the target does not serve this kind in {}", Object::of(object).api_version());
                 entry.note(Category::Unsupported, note);
             }
         }
