@@ -13,6 +13,7 @@ use crate::inventory;
 use anyhow::{Result, ensure};
 use cli_support::rest::{self, JSON, Rest};
 use http::{Method, StatusCode};
+use objects::views::{Object, Workload};
 use objects::{Value, ValueExt, json};
 use sha2::{Digest, Sha256};
 use std::time::{Duration, Instant};
@@ -39,10 +40,17 @@ pub(crate) async fn remove(rest: &Rest, object: &Value) -> Result<()> {
     if !matches!(response.status(), StatusCode::NOT_FOUND | StatusCode::CONFLICT) {
         rest::document(&response)?;
     }
-    let grace =
-        Duration::from_secs(object.at("spec.template.spec.terminationGracePeriodSeconds").as_u64().unwrap_or(0));
+    let grace = Duration::from_secs(
+        Workload::of(object)
+            .spec()
+            .template()
+            .spec()
+            .termination_grace_period_seconds()
+            .and_then(|n| u64::try_from(n).ok())
+            .unwrap_or(0),
+    );
     let started = Instant::now();
-    while rest.get(&path).await?.is_some_and(|present| present.text("metadata.uid") == uid) {
+    while rest.get(&path).await?.is_some_and(|present| Object::of(&present).uid() == uid) {
         ensure!(
             started.elapsed() < grace.saturating_add(REMOVAL_MAX),
             "the {kind} {name} is still being deleted; check its node"
@@ -74,14 +82,14 @@ pub(crate) fn body(object: &Value) -> Value {
 
 fn digest(object: &Value) -> String {
     let mut content = body(object);
-    content.remove_at("status");
+    Object::edit(&mut content).status().remove();
     Sha256::digest(content.to_string()).iter().take(12).map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// An import changes only what it created, and the default ServiceAccount, which always exists.
 fn may_change(present: &Value) -> bool {
-    present.annotation(DIGEST).is_some()
-        || (present.text("kind"), present.text("metadata.name")) == ("ServiceAccount", "default")
+    let present = Object::of(present);
+    present.annotation(DIGEST).is_some() || (present.kind(), present.name()) == ("ServiceAccount", "default")
 }
 
 #[cfg(test)]
