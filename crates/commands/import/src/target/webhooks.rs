@@ -4,6 +4,7 @@ use crate::classify::is_built_in;
 use crate::pods;
 use crate::report::{Category, Report};
 use crate::requirements::referents;
+use objects::views::{FailurePolicy, MutatingWebhookConfiguration, Object};
 use objects::{Value, ValueExt};
 
 /// They must be in effect before the pods that they judge are created.
@@ -17,15 +18,18 @@ pub(crate) const GUARDS: [&str; 5] = [
 
 /// Whether pods would be admitted while the server of this configuration is down.
 pub(super) fn fails_open(object: &Value) -> bool {
-    object.items("webhooks").iter().any(|webhook| webhook.text("failurePolicy") == "Ignore")
+    MutatingWebhookConfiguration::of(object)
+        .webhooks()
+        .iter()
+        .any(|webhook| webhook.failure_policy() == FailurePolicy::Ignore)
 }
 
 /// Marks the servers, and moves them before the guards.
 pub(crate) fn order(report: &mut Report) {
     let objects =
         || report.entries.iter().filter_map(|entry| entry.object.as_ref()).filter(|object| is_built_in(object));
-    let callers =
-        objects().filter(|one| GUARDS.contains(&one.text("kind")) || one.text("kind") == "CustomResourceDefinition");
+    let callers = objects()
+        .filter(|one| GUARDS.contains(&Object::of(one).kind()) || Object::of(one).kind() == "CustomResourceDefinition");
     let called = Vec::from_iter(callers.flat_map(referents));
     let is_called = |service: &&Value| {
         let own = ["kind", "metadata.namespace", "metadata.name"].map(|path| service.text(path));
