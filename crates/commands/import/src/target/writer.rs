@@ -8,6 +8,7 @@ use anyhow::{Context, Result};
 use cli_support::discovery::{Catalog, Resource};
 use cli_support::rest::{self, JSON, Rest};
 use http::Method;
+use objects::views::{ManagedFieldsEntry, Object, OwnerReference};
 use objects::{Value, ValueExt, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -26,15 +27,18 @@ pub(super) struct Writer<'a> {
 }
 
 /// Without them, the next server-side apply of Helm or a GitOps tool would conflict with the imported values.
-fn managed_fields(object: &Value) -> Option<Vec<&Value>> {
-    let all: Vec<&Value> =
-        object.items("metadata.managedFields").iter().filter(|one| one.text("subresource").is_empty()).collect();
-    all.iter().any(|one| one.text("operation") == "Apply").then_some(all)
+fn managed_fields(object: &Value) -> Option<Vec<ManagedFieldsEntry<'_>>> {
+    let entries = Object::of(object).metadata().managed_fields().iter();
+    let all = Vec::from_iter(entries.filter(|one| one.subresource().is_none_or(str::is_empty)));
+    all.iter().any(|one| one.operation() == "Apply").then_some(all)
 }
 
 impl<'a> Writer<'a> {
     pub(super) fn new(rest: &'a Rest, entries: &[Entry]) -> Writer<'a> {
-        let uids = entries.iter().filter_map(|entry| entry.object.as_ref()?.at("metadata.uid").as_str());
+        let uids = entries
+            .iter()
+            .filter_map(|entry| Some(Object::of(entry.object.as_ref()?).uid()))
+            .filter(|uid| !uid.is_empty());
         Writer { rest, catalog: Catalog::default(), uids: BTreeMap::new(), planned: uids.map(String::from).collect() }
     }
 
@@ -42,10 +46,11 @@ impl<'a> Writer<'a> {
     /// with any other reference.
     fn owners(&self, object: &Value) -> (Vec<Value>, bool) {
         let wanted =
-            object.items("metadata.ownerReferences").iter().filter(|owner| self.planned.contains(owner.text("uid")));
+            Object::of(object).metadata().owner_references().iter().filter(|owner| self.planned.contains(owner.uid()));
         let mapped = wanted.clone().filter_map(|owner| {
-            let mut owner = owner.clone();
-            owner.set("uid", self.uids.get(owner.text("uid"))?.as_str());
+            let uid = self.uids.get(owner.uid())?.as_str();
+            let mut owner = owner.to_value();
+            OwnerReference::edit(&mut owner).uid().set(uid);
             Some(owner)
         });
         let mapped: Vec<Value> = mapped.collect();
@@ -65,14 +70,14 @@ impl<'a> Writer<'a> {
 
     /// Returns the outcome, and whether `finish` is due. A workload that is held stays so.
     pub(super) async fn write(&mut self, object: &Value, is_stopped: bool) -> Result<(Outcome, bool)> {
-        let (resource, namespace) = (self.resource(object).await?, object.text("metadata.namespace"));
-        let path = resource.path(namespace, object.text("metadata.name"));
+        let (resource, namespace) = (self.resource(object).await?, Object::of(object).namespace());
+        let path = resource.path(namespace, Object::of(object).name());
         let (mut body, (owners, has_all_owners)) = (body(object), self.owners(object));
         let is_pending = !has_all_owners || managed_fields(object).is_some();
         let mark = if is_pending { "pending".into() } else { digest(object) };
-        body.object("metadata.annotations").insert(DIGEST.into(), mark.into());
+        Object::edit(&mut body).metadata().annotations().insert(DIGEST, mark);
         if !owners.is_empty() {
-            body.set("metadata.ownerReferences", owners);
+            Object::edit(&mut body).metadata().owner_references().set(owners);
         }
         let (stored, outcome) = match self.rest.get(&path).await? {
             Some(present) if !may_change(&present) => (present, Outcome::Kept),
@@ -97,11 +102,12 @@ impl<'a> Writer<'a> {
                 (rest::document(&response)?, Outcome::Created)
             }
         };
-        self.uids.insert(object.text("metadata.uid").into(), stored.text("metadata.uid").into());
+        self.uids.insert(Object::of(object).uid().into(), Object::of(&stored).uid().into());
         // Operators keep state there. It is written before they start, and never over the target's own.
-        let lacks_status = !is_built_in(object) && object.at("status").is_object() && stored.at("status").is_null();
+        let lacks_status =
+            !is_built_in(object) && Object::of(object).status().is_object() && !Object::of(&stored).status().is_set();
         if lacks_status && outcome != Outcome::Kept {
-            let status = json!({"status": object.at("status")});
+            let status = json!({"status": Object::of(object).status()});
             self.rest.merge(&format!("{path}/status"), &status).await.context("writing the status")?;
         }
         let is_written = matches!(outcome, Outcome::Created | Outcome::Updated);
@@ -110,17 +116,17 @@ impl<'a> Writer<'a> {
 
     /// Adds the owners that were created later, and the managed fields.
     pub(super) async fn finish(&mut self, object: &Value) -> Result<()> {
-        let path = self.resource(object).await?.path(object.text("metadata.namespace"), object.text("metadata.name"));
+        let path = self.resource(object).await?.path(Object::of(object).namespace(), Object::of(object).name());
         let (owners, has_all_owners) = self.owners(object);
         let mut patch = json!({"metadata": {}});
         if !owners.is_empty() {
-            patch.set("metadata.ownerReferences", owners);
+            Object::edit(&mut patch).metadata().owner_references().set(owners);
         }
         if let Some(managers) = managed_fields(object) {
-            patch.set("metadata.managedFields", json!(managers));
+            Object::edit(&mut patch).metadata().managed_fields().set(json!(managers));
         }
         if has_all_owners {
-            patch.set("metadata.annotations", json!({DIGEST: digest(object)}));
+            Object::edit(&mut patch).metadata().annotations().set(json!({DIGEST: digest(object)}));
         }
         self.rest.merge(&path, &patch).await?;
         anyhow::ensure!(has_all_owners, "it was created without the reference to an owner that failed");
