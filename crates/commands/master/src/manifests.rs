@@ -7,7 +7,7 @@ use cli_support::discovery::{Catalog, Resource};
 use cli_support::rest::{self, Rest};
 use client::{Access, Identity, Server};
 use member::files::DataDir;
-use objects::{Value, ValueExt};
+use objects::views::Object;
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
@@ -56,16 +56,17 @@ fn own_client(dir: &DataDir, address: &str) -> Result<Rest> {
     Rest::new(&access, None, REQUEST_MAX)
 }
 
-async fn apply_object(rest: &Rest, catalog: &mut Catalog, object: &Value) -> Result<()> {
-    let resource: Resource = catalog.find(rest, object).await?.context("the cluster does not serve this kind")?;
-    let name = object.text("metadata.name");
+async fn apply_object(rest: &Rest, catalog: &mut Catalog, object: Object<'_>) -> Result<()> {
+    let resource: Resource =
+        catalog.find(rest, &object.tree()).await?.context("the cluster does not serve this kind")?;
+    let name = object.name();
     if name.is_empty() {
         bail!("metadata.name is required");
     }
-    let path = resource.path(object.text("metadata.namespace"), name);
+    let path = resource.path(object.namespace(), name);
     let path = format!("{path}?fieldManager={MANAGER}&force=true&fieldValidation=Strict");
     let response =
-        rest.send(http::Method::PATCH, &path, "application/apply-patch+yaml", object.to_string().into()).await?;
+        rest.send(http::Method::PATCH, &path, "application/apply-patch+yaml", object.tree().to_string().into()).await?;
     rest::document(&response).map(drop)
 }
 
@@ -86,10 +87,10 @@ impl Attempt {
             if self.applied.contains(&position) {
                 continue;
             }
-            match apply_object(&rest, &mut catalog, object).await {
+            match apply_object(&rest, &mut catalog, Object::of(object)).await {
                 Ok(()) => drop(self.applied.insert(position)),
                 Err(error) => {
-                    let name = format!("{} {}", object.text("kind"), object.text("metadata.name"));
+                    let name = format!("{} {}", Object::of(object).kind(), Object::of(object).name());
                     outcome = outcome.and(Err(error.context(name)));
                 }
             }
