@@ -8,7 +8,8 @@ use cli_support::rest::{self, Rest};
 use client::Access;
 use member::config::{host_of, host_port};
 use objects::kinds::node::{BOOT_ID, internal_addresses};
-use objects::{Value, ValueExt, json};
+use objects::views::{Node, ObjectList};
+use objects::{ValueExt, json};
 use protos::cluster::cluster_client::ClusterClient;
 use protos::cluster::{self as pb};
 use std::sync::Arc;
@@ -45,9 +46,8 @@ pub(crate) struct Cluster {
     port: u16,
 }
 
-fn readiness(node: &Value) -> Result<()> {
-    let ready = node.items("status.conditions").iter().find(|condition| condition.text("type") == "Ready");
-    ensure!(ready.is_some_and(|ready| ready.text("status") == "True"), "its Node is not Ready");
+fn readiness(node: Node) -> Result<()> {
+    ensure!(node.status().conditions().is_true("Ready"), "its Node is not Ready");
     Ok(())
 }
 
@@ -83,19 +83,14 @@ impl Cluster {
         };
         let mut members: Vec<Member> = self.status().await?.members.into_iter().map(master).collect();
         let nodes = self.rest.get("/api/v1/nodes").await?.unwrap_or_default();
-        for node in nodes
-            .items("items")
+        for node in ObjectList::of(&nodes)
+            .items()
             .iter()
             .filter(|node| node.annotation(BOOT_ID).is_some() && node.label(HOLLOW).is_none())
         {
-            let first = node.items("status.addresses").first().map_or("", |one| one.text("address"));
-            let host = internal_addresses(node).first().map_or_else(|| first.into(), ToString::to_string);
-            members.push(Member {
-                role: Role::Worker,
-                name: node.text("metadata.name").into(),
-                host,
-                api: String::new(),
-            });
+            let first = node.cast::<Node>().status().addresses().first().map_or("", |one| one.address());
+            let host = internal_addresses(&node.tree()).first().map_or_else(|| first.into(), ToString::to_string);
+            members.push(Member { role: Role::Worker, name: node.name().into(), host, api: String::new() });
         }
         Ok(members)
     }
@@ -116,7 +111,7 @@ impl Cluster {
         }
         let node = self.rest.get(&member.role.approval_path(&member.name)).await?.context("its Node does not exist")?;
         ensure!(node.annotation(BOOT_ID) == Some(boot_id), "it has not reported since it was started");
-        readiness(&node)
+        readiness(Node::of(&node))
     }
 
     /// Stores what the member's agent may do next. `None` withdraws it.
