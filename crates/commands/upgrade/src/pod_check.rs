@@ -5,7 +5,8 @@
 use anyhow::{Result, bail};
 use cli_support::rest::{self, Rest};
 use objects::kinds::node::condition;
-use objects::{Value, ValueExt, json};
+use objects::views::{Object, Pod, PodPhase};
+use objects::{Value, json};
 use std::time::{Duration, Instant};
 
 const PODS: &str = "/api/v1/namespaces/kube-system/pods";
@@ -37,12 +38,12 @@ fn pod(node: &str) -> Value {
 }
 
 /// `None` while the pod is waiting.
-fn outcome(pod: &Value) -> Option<Outcome> {
-    if condition(pod, "PodReadyToStartContainers") == "True" {
+fn outcome(pod: Pod) -> Option<Outcome> {
+    if condition(&pod.tree(), "PodReadyToStartContainers") == "True" {
         return Some(Outcome::Started);
     }
-    if pod.text("status.phase") == "Failed" {
-        return Some(Outcome::NotAdmitted(pod.text("status.message").into()));
+    if pod.status().phase() == PodPhase::Failed {
+        return Some(Outcome::NotAdmitted(pod.status().message().into()));
     }
     None
 }
@@ -51,7 +52,7 @@ async fn wait(rest: &Rest, path: &str, timeout: Duration) -> Result<Outcome> {
     let started = Instant::now();
     while started.elapsed() < timeout {
         if let Ok(Some(pod)) = rest.get(path).await
-            && let Some(outcome) = outcome(&pod)
+            && let Some(outcome) = outcome(Pod::of(&pod))
         {
             return Ok(outcome);
         }
@@ -65,7 +66,7 @@ pub(crate) async fn run(rest: &Rest, node: &str, timeout: Duration) -> Result<Ou
     if !response.status().is_success() {
         return Ok(Outcome::NotAdmitted(rest::message(&response)));
     }
-    let path = format!("{PODS}/{}", rest::document(&response)?.text("metadata.name"));
+    let path = format!("{PODS}/{}", Object::of(&rest::document(&response)?).name());
     let outcome = wait(rest, &path, timeout).await;
     // A pod that stays ends at its deadline.
     drop(rest.send(http::Method::DELETE, &path, rest::JSON, bytes::Bytes::new()).await);
@@ -80,8 +81,11 @@ mod tests {
     fn a_pod_without_a_sandbox_proves_nothing() {
         let with_sandbox =
             |status| json!({"status": {"conditions": [{"type": "PodReadyToStartContainers", "status": status}]}});
-        assert_eq!([outcome(&with_sandbox("True")), outcome(&with_sandbox("False"))], [Some(Outcome::Started), None]);
+        assert_eq!(
+            [outcome(Pod::of(&with_sandbox("True"))), outcome(Pod::of(&with_sandbox("False")))],
+            [Some(Outcome::Started), None]
+        );
         let rejected = json!({"status": {"phase": "Failed", "message": "full"}});
-        assert_eq!(outcome(&rejected), Some(Outcome::NotAdmitted("full".into())));
+        assert_eq!(outcome(Pod::of(&rejected)), Some(Outcome::NotAdmitted("full".into())));
     }
 }
