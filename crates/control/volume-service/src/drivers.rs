@@ -2,7 +2,7 @@
 
 use super::Changes;
 use objects::kinds::node::is_restricted_label;
-use objects::views::{CSINode, CSINodeDriver, Node, Object};
+use objects::views::{CSINode, CSINodeDriver, Object};
 use objects::volumes::protocol::{NodeInfo, Texts};
 use objects::{FieldErrors, Key, Record, Value, ValueExt, json, registry, validate};
 
@@ -32,6 +32,22 @@ fn update_node(node: &Record, driver: &str, info: Option<&NodeInfo>) -> Result<V
     Ok(object)
 }
 
+/// The entries of a CSINode after a driver has registered or, without `info`, has left.
+fn entries(node: CSINode, driver: &str, info: Option<&NodeInfo>) -> Vec<Value> {
+    let others = node.spec().drivers().iter().filter(|listed| listed.name() != driver);
+    let mut drivers = Vec::from_iter(others.map(|listed| listed.to_value()));
+    if let Some(info) = info {
+        let mut entry =
+            json!({"name": driver, "nodeID": info.node_id, "topologyKeys": Vec::from_iter(info.topology.keys())});
+        if info.volumes_max > 0 {
+            CSINodeDriver::edit(&mut entry).allocatable().count().set(info.volumes_max.min(i32::MAX.into()));
+        }
+        drivers.push(entry);
+    }
+    drivers.sort_by(|a, b| CSINodeDriver::of(a).name().cmp(CSINodeDriver::of(b).name()));
+    drivers
+}
+
 /// The drivers that the node's CSINode lists.
 pub(super) fn registered(view: &state::View, node: &str) -> Vec<String> {
     let Some(stored) = view.get(&Key::new(registry::CSI_NODE, "", node)) else { return Vec::new() };
@@ -44,17 +60,7 @@ pub(super) fn register(changes: &mut Changes, name: &str, driver: &str, info: Op
     changes.update(node, update_node(node, driver, info)?);
     let stored = view.get(&Key::new(registry::CSI_NODE, "", name));
     let mut object = stored.map_or_else(|| json!({"metadata": {"name": name}}), |stored| stored.value());
-    let mut drivers = CSINode::of(&object).spec().drivers().to_vec();
-    drivers.retain(|listed| Node::of(listed).name() != driver);
-    if let Some(info) = info {
-        let mut entry =
-            json!({"name": driver, "nodeID": info.node_id, "topologyKeys": Vec::from_iter(info.topology.keys())});
-        if info.volumes_max > 0 {
-            CSINodeDriver::edit(&mut entry).allocatable().count().set(info.volumes_max.min(i32::MAX.into()));
-        }
-        drivers.push(entry);
-    }
-    drivers.sort_by(|a, b| Node::of(a).name().cmp(Node::of(b).name()));
+    let drivers = entries(CSINode::of(&object), driver, info);
     CSINode::edit(&mut object).spec().drivers().set(drivers);
     CSINode::edit(&mut object)
         .metadata()
@@ -65,4 +71,18 @@ pub(super) fn register(changes: &mut Changes, name: &str, driver: &str, info: Op
         None => changes.create(registry::CSI_NODE, object)?,
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_driver_is_listed_once_until_it_leaves() {
+        let node = json!({"spec": {"drivers": [{"name": "a", "nodeID": "old"}, {"name": "b"}]}});
+        let info = NodeInfo { node_id: "new".into(), topology: Texts::new(), volumes_max: 0 };
+        let again = [json!({"name": "a", "nodeID": "new", "topologyKeys": []}), json!({"name": "b"})];
+        assert_eq!(entries(CSINode::of(&node), "a", Some(&info)), again);
+        assert_eq!(entries(CSINode::of(&node), "a", None), again[1..]);
+    }
 }
