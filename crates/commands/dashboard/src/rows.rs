@@ -2,7 +2,7 @@
 
 use crate::summary::{self, Summary, Tone};
 use objects::selector::{Labels, Selector};
-use objects::views::{ConfigMap, CustomResourceDefinitionVersion, Event, Object, Pod};
+use objects::views::{ConfigMap, CustomResourceDefinitionVersion, Event, Object, ObjectReference, Pod};
 use objects::{Key, Record, Revision, Timestamp, Value, ValueExt, registry};
 use serde::Serialize;
 use serde_json::value::RawValue;
@@ -73,7 +73,7 @@ impl Row {
             .items("metadata.ownerReferences")
             .iter()
             .chain(object.get("involvedObject"))
-            .map(|one| Object::of(one).uid());
+            .map(|one| ObjectReference::of(one).uid());
         let time = ["lastTimestamp", "eventTime", "metadata.creationTimestamp"]
             .iter()
             .find_map(|path| object.at(path).as_str());
