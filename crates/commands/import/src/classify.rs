@@ -11,7 +11,7 @@ use crate::{add_ons, classes, clean, pods};
 use edge_config::nginx::PASSTHROUGH;
 use objects::views::{
     APIService, Condition, ConditionStatus, CustomResourceDefinition, IngressClass, Object, PersistentVolume,
-    PersistentVolumeClaim, Pod, ReclaimPolicy, ReplicaSet, StatefulSet, StorageClass, VolumeMode,
+    PersistentVolumeClaim, Pod, ReclaimPolicy, Service, StatefulSet, StorageClass, VolumeMode,
 };
 use objects::{Value, ValueExt, json, registry};
 use std::collections::BTreeSet;
@@ -98,7 +98,7 @@ fn is_regenerated(object: &Value, source: &Inventory) -> bool {
             is_api_service
                 || source
                     .get("Service", namespace, name)
-                    .is_some_and(|one| ReplicaSet::of(one).spec().selector().is_object())
+                    .is_some_and(|one| Service::of(one).spec().selector().is_object())
         }
         "EndpointSlice" => {
             is_api_service

@@ -32,7 +32,7 @@ use fields::{Fields, is_true};
 use objects::compose::{Condition, WorkloadKind};
 use objects::features::Feature;
 use objects::kinds::net::texts;
-use objects::views::{Deployment, MetricSource, MetricTarget, Object};
+use objects::views::{Deployment, Object};
 use objects::{Value, ValueExt, json};
 use service::Translated;
 use std::collections::{BTreeMap, BTreeSet};
@@ -133,7 +133,7 @@ fn enabled_services(model: &Model, options: &Options, skipped: &mut Vec<Entry>) 
                 if mode == "ro" {
                     mount.set("read_only", true);
                 }
-                if mounts.iter().all(|own| MetricSource::of(own).target() != MetricTarget::of(mount.at("target"))) {
+                if mounts.iter().all(|own| own.at("target") != mount.at("target")) {
                     mounts.push(mount);
                 }
             }

@@ -15,7 +15,7 @@ use cli_support::rest::JSON;
 use cli_support::{eprintln, println};
 use image_build::Remote;
 use objects::compose::Condition;
-use objects::views::{Namespace, Object, Pod, Secret, Service, ServiceType, Workload};
+use objects::views::{Object, Pod, Secret, Service, ServiceType, Workload};
 use objects::{Value, ValueExt, json};
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -359,7 +359,7 @@ impl<'a> Rollout<'a> {
         for gone in
             plan.removed.iter().filter(|object| pods::spec(object).is_some() && !has_successor(Workload::of(object)))
         {
-            if let Err(error) = remote.delete(&images::tag(&plan.namespace, Namespace::of(gone).name())).await {
+            if let Err(error) = remote.delete(&images::tag(&plan.namespace, Workload::of(gone).name())).await {
                 warn(&format!("the image of a removed service stays: {error:#}"));
             }
         }

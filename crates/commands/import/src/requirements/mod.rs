@@ -15,7 +15,8 @@ use objects::kinds::net::texts;
 use objects::storage::{DEFAULT_CLASS, NO_PROVISIONER};
 use objects::views::{
     ClusterRole, GatewayClass, HorizontalPodAutoscaler, IngressClass, NetworkPolicyPeer, Node, Object,
-    PersistentVolume, PersistentVolumeClaim, Pod, PodSpec, RuntimeClass, Secret, Service, ServiceType, StorageClass,
+    PersistentVolume, PersistentVolumeClaim, Pod, PodSpec, RoleBinding, RuntimeClass, Secret, Service, ServiceType,
+    StorageClass,
 };
 use objects::{Value, ValueExt, json};
 use references::Reference;
@@ -260,12 +261,13 @@ impl Checker<'_> {
                 }));
             }
             ("rbac.authorization.k8s.io", _) => {
-                let people = object.items("subjects").iter().filter(|one| {
-                    Object::of(one).kind() != "ServiceAccount" && !Service::of(one).name().starts_with("system:")
-                });
-                notes.extend(people.map(|one| {
-                    format!("{} needs a login for the target; see `balsa kubeconfig`", Service::of(one).name())
-                }));
+                let people = RoleBinding::of(object)
+                    .subjects()
+                    .iter()
+                    .filter(|one| one.kind() != "ServiceAccount" && !one.name().starts_with("system:"));
+                notes.extend(
+                    people.map(|one| format!("{} needs a login for the target; see `balsa kubeconfig`", one.name())),
+                );
             }
             ("", "Secret") if Secret::of(object).type_() == "kubernetes.io/service-account-token" => {
                 notes.push("it gets a new token; give that to the clients outside the cluster".into());

@@ -163,3 +163,12 @@ fn a_users_own_objects_are_no_add_ons() {
     assert_eq!(Vec::from_iter(dropped.map(Entry::subject)), ["Deployment kube-system/coredns"]);
     assert!(report.text().contains("kube-system/coredns"));
 }
+
+#[test]
+fn a_binding_names_the_people_who_need_a_login() {
+    let kind = "apiVersion: rbac.authorization.k8s.io/v1, kind: ClusterRoleBinding";
+    let subjects = "subjects: [{kind: User, name: developer}, {kind: Group, name: 'system:nodes'}]";
+    let notes = entry(&format!("ClusterRole x {kind}, {subjects}")).notes;
+    let logins = Vec::from_iter(notes.iter().filter_map(|note| note.split_once(" needs a login")));
+    assert!(matches!(logins[..], [("developer", _)]), "{notes:?}");
+}
