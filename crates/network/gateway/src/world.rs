@@ -37,8 +37,9 @@ pub(crate) struct Cache {
 }
 
 fn bundle(config_map: &Record) -> Option<Blob> {
-    let object = config_map.view::<ConfigMap>();
-    let pem = object.data().get("ca.crt")?;
+    // A view of the record would keep an unescaped copy of the certificates.
+    let object = config_map.value();
+    let pem = ConfigMap::of(&object).data().get("ca.crt")?;
     CertificateDer::from_pem_slice(pem.as_bytes()).ok()?;
     Some(format!("{pem}\n").into())
 }
