@@ -74,6 +74,7 @@ fn allowing<'a>(
         ReviewResponse::of(response)
             .warnings()
             .iter()
+            .filter(|warning| !warning.is_empty())
             .take(WARNINGS_MAX)
             .map(|text| text.chars().take(WARNING_CHARS_MAX).collect()),
     );
