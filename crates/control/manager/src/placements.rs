@@ -36,7 +36,7 @@ pub(crate) fn bindings(front: &Front, view: &View, all: &[(Key, String)]) -> Txn
         let (mut draft, pod) = (record.draft(), &record.key);
         api::bind_object(draft.edit(), node, front.now());
         let message = format!("Successfully assigned {}/{} to {node}", pod.namespace, pod.name);
-        told(front, view, record, Some(update(record, draft)), Event::normal("Scheduled", &message))
+        told(front, view, record, Some(update(record, draft)), Event::normal("Scheduled", message))
     };
     txn(all.iter().filter_map(|(pod, node)| Some((view.get(pod)?, node))).flat_map(bind))
 }

@@ -120,14 +120,14 @@ fn scale(
         let pod = new_pod(record, set, context);
         let message = format!("Created pod: {}", pod.text("metadata.name"));
         plan.create(registry::POD, pod);
-        plan.tell(record, COMPONENT, Event::normal("SuccessfulCreate", &message), context);
+        plan.tell(record, COMPONENT, Event::normal("SuccessfulCreate", message), context);
     }
     if missing < 0 {
         let n_spare = (-missing) as usize;
         for pod in to_delete(record, active, context).into_iter().take(n_spare.min(BURST_MAX)) {
             plan.delete(&pod, None);
             let message = format!("Deleted pod: {}", pod.key.name);
-            plan.tell(record, COMPONENT, Event::normal("SuccessfulDelete", &message), context);
+            plan.tell(record, COMPONENT, Event::normal("SuccessfulDelete", message), context);
         }
     }
     None

@@ -130,7 +130,7 @@ pub(crate) fn is_admitted(
 pub(crate) fn create_pod(pod: Value, (owner, component): (&Record, &str), context: &Context, plan: &mut Plan) {
     let message = format!("Created pod: {}", Pod::of(&pod).name());
     plan.create(registry::POD, pod);
-    plan.tell(owner, component, Event::normal("SuccessfulCreate", &message), context);
+    plan.tell(owner, component, Event::normal("SuccessfulCreate", message), context);
 }
 
 pub(crate) fn delete_pod(pod: &Arc<Record>, (owner, component): (&Record, &str), context: &Context, plan: &mut Plan) {
