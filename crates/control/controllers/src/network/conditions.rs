@@ -35,8 +35,10 @@ fn merge(owner: &mut Value, old_owner: StatusEntry, now: Timestamp) {
         let is_same = |one: &Condition| {
             one.type_() == Condition::of(condition).type_() && one.status() == Condition::of(condition).status()
         };
-        let since = old.iter().find(is_same).and_then(|one| one.last_transition_time());
-        Condition::edit(condition).last_transition_time().set_default(since.unwrap_or(now));
+        let since = old.iter().find(is_same).and_then(|one| one.member("lastTransitionTime").as_str());
+        Condition::edit(condition)
+            .last_transition_time()
+            .set_default(Value::from(since.map_or_else(|| now.rfc3339(), String::from)));
     }
     for foreign in old.iter().filter(|one| !OWN_TYPES.contains(&one.type_())) {
         if conditions.len() < CONDITIONS_MAX
