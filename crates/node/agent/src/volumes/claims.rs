@@ -245,7 +245,7 @@ mod tests {
             resolve(&claimed, |_, volume| volume.set("spec.claimRef.uid", "c0")).unwrap_err().contains("is not bound")
         );
         assert!(
-            resolve(&claimed, |claim, _| claim.set("metadata.deletionTimestamp", "now"))
+            resolve(&claimed, |claim, _| claim.set("metadata.deletionTimestamp", "2026-01-01T00:00:00Z"))
                 .unwrap_err()
                 .contains("being deleted")
         );
