@@ -31,7 +31,7 @@ pub(crate) fn from_template(template: PodTemplateSpec, owner: &Record) -> Value 
     for field in ["labels", "annotations", "finalizers"] {
         let value = template.metadata().member(field);
         if value.is_set() {
-            pod["metadata"][field] = value.to_value();
+            Pod::edit(&mut pod).metadata().members_mut().insert(field.into(), value.to_value());
         }
     }
     pod
