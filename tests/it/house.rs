@@ -1,5 +1,7 @@
 //! The house itself: which room may lean on which.
 
+mod string_paths;
+
 use expect_test::expect_file;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
