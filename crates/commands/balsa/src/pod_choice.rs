@@ -37,7 +37,7 @@ pub(crate) fn resolve(scope: &Scope, subcommand: &str, word: &str) -> Result<Str
     let access = scope.at.access()?;
     let pods = user::list(&access, registry::must(registry::POD), scope.namespace(&access), &selector)?;
     let pod = best(&pods).with_context(|| format!("{word} has no pods; run `balsa describe {word}`"))?;
-    let name = Pod::of(&pod).name();
+    let name = Pod::of(pod).name();
     if pods.len() > 1 {
         eprintln!("Found {} pods, using pod/{name}", pods.len());
     }
