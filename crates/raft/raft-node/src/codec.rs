@@ -3,6 +3,7 @@
 //! Every stored value starts with a format version. openraft's own serialisation is declared
 //! unstable by its authors and is not used.
 
+use crate::compression;
 use crate::types::{Command, Entry, LogId, Member, Membership, SnapshotMeta, StoredMembership, Vote};
 use bytes::Bytes;
 use openraft::EntryPayload;
@@ -50,7 +51,7 @@ fn extend<T: Serialize>(value: &T, out: Vec<u8>) -> Vec<u8> {
     postcard::to_extend(value, out).expect("our own types serialise")
 }
 
-fn invalid(what: &str, why: impl std::fmt::Display) -> io::Error {
+pub(crate) fn invalid(what: &str, why: impl std::fmt::Display) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("{what}: {why}"))
 }
 
@@ -109,6 +110,10 @@ pub(crate) fn entry_to_bytes(entry: &Entry) -> Bytes {
             debug_assert!(entry_from_bytes(bytes).is_ok_and(|same| same.log_id == entry.log_id), "another entry's");
             return bytes.clone();
         }
+        EntryPayload::Normal(Command { txn, expanded: Some(size), .. }) => {
+            let log_id = extend(&log_id_image(&entry.log_id), Vec::new());
+            return [&[compression::VERSION][..], &size.to_le_bytes(), &log_id, txn].concat().into();
+        }
         EntryPayload::Normal(command) => command.txn.len(),
         EntryPayload::Blank | EntryPayload::Membership(_) => 0,
     };
@@ -133,11 +138,19 @@ pub(crate) fn entry_to_bytes(entry: &Entry) -> Bytes {
 /// to say.
 pub(crate) fn entry_from_bytes(bytes: &Bytes) -> io::Result<Entry> {
     const WHAT: &str = "log entry";
+    if let Some((size, rest)) = compression::split(bytes) {
+        let (log_id, block) = postcard::take_from_bytes(rest).map_err(|error| invalid(WHAT, error))?;
+        let command = Command { txn: bytes.slice_ref(block), entry: Some(bytes.clone()), expanded: Some(size) };
+        command.fits()?;
+        return Ok(Entry { log_id: log_id_from(log_id), payload: EntryPayload::Normal(command) });
+    }
     let head = postcard::take_from_bytes::<LogIdImage>(body(WHAT, bytes)?);
     let (log_id, rest) = head.map_err(|error| invalid(WHAT, error))?;
     let payload = match rest.split_first() {
         Some((&BLANK, _)) => EntryPayload::Blank,
-        Some((&TXN, txn)) => EntryPayload::Normal(Command { txn: bytes.slice_ref(txn), entry: Some(bytes.clone()) }),
+        Some((&TXN, txn)) => {
+            EntryPayload::Normal(Command { txn: bytes.slice_ref(txn), entry: Some(bytes.clone()), expanded: None })
+        }
         Some((&MEMBERSHIP, image)) => EntryPayload::Membership(membership_from(image)?),
         Some((kind, _)) => {
             return Err(invalid(WHAT, format!("contains {kind}, which is not supported by this binary")));
@@ -175,12 +188,12 @@ const TXN_BYTES_MAX: usize = 16 << 20;
 
 impl Command {
     pub(crate) fn new(txn: &Txn) -> Command {
-        Command { txn: extend(txn, Vec::with_capacity(n_bytes_about(txn))).into(), entry: None }
+        Command { txn: extend(txn, Vec::with_capacity(n_bytes_about(txn))).into(), entry: None, expanded: None }
     }
 
     /// A forwarded transaction; refused when it cannot be read.
     pub(crate) fn from_peer(bytes: &Bytes) -> io::Result<Command> {
-        let command = Command { txn: bytes.slice_ref(body("transaction", bytes)?), entry: None };
+        let command = Command { txn: bytes.slice_ref(body("transaction", bytes)?), entry: None, expanded: None };
         command.fits()?;
         command.txn()?;
         Ok(command)
@@ -188,7 +201,7 @@ impl Command {
 
     /// Whether it may be appended. One that is too large to be sent would stay in the log, and all later ones behind it.
     pub(crate) fn fits(&self) -> io::Result<()> {
-        match self.txn.len() {
+        match self.size() {
             n if n > TXN_BYTES_MAX => {
                 Err(invalid("transaction", format!("size is {n} bytes; the limit is {TXN_BYTES_MAX}")))
             }
@@ -197,7 +210,8 @@ impl Command {
     }
 
     pub(crate) fn txn(&self) -> io::Result<Txn> {
-        postcard::from_bytes(&self.txn).map_err(|error| invalid("transaction", error))
+        let expanded = self.expanded.map(|size| compression::expand(&self.txn, size as usize)).transpose()?;
+        postcard::from_bytes(expanded.as_deref().unwrap_or(&self.txn)).map_err(|error| invalid("transaction", error))
     }
 
     /// The bytes that a peer takes: the version, and the transaction.
@@ -431,7 +445,7 @@ mod tests {
         assert!(refusal(vec![VERSION, 1, 1, 1, 9]).contains("not supported by this binary"));
         assert!(refusal(vec![VERSION, 1, 1, 1, TXN, 200]).contains("transaction"));
         assert!(Command::from_peer(&Bytes::from_static(&[VERSION, 200])).is_err());
-        let too_large = Command { txn: vec![0; TXN_BYTES_MAX + 1].into(), entry: None };
+        let too_large = Command { txn: vec![0; TXN_BYTES_MAX + 1].into(), entry: None, expanded: None };
         assert!(too_large.fits().unwrap_err().to_string().contains("bytes; the limit is"));
         assert!(Command::from_peer(&too_large.forwarded()).unwrap_err().to_string().contains("bytes; the limit is"));
     }

@@ -7,6 +7,7 @@
 mod aside;
 mod changes;
 mod codec;
+mod compression;
 mod disk;
 mod forward;
 mod found;

@@ -2,6 +2,7 @@
 
 use crate::aside::aside;
 use crate::codec;
+use crate::compression::weight;
 use crate::disk::{self, Batch, Disk, REMEDY, log_key};
 use crate::holds::Holds;
 use crate::options::Checkpoints;
@@ -84,10 +85,10 @@ fn measured(disk: &dyn Disk, checkpoints: Checkpoints, first: u64, last: u64) ->
             if key[..] != log_key(next) {
                 return Err(lost_entry(next));
             }
-            growth.appended(next, bytes.len());
+            growth.appended(next, weight(bytes));
             next += 1;
         }
-        let n_bytes: usize = pairs.iter().map(|(_, bytes)| bytes.len()).sum();
+        let n_bytes: usize = pairs.iter().map(|(_, bytes)| weight(bytes)).sum();
         let mean = n_bytes.checked_div(pairs.len()).ok_or_else(|| lost_entry(next))?;
         page = (REQUEST_BYTES_MAX / mean.max(1)).clamp(1, PAGE_MAX);
     }
@@ -283,7 +284,7 @@ impl Run {
     /// Takes entries until one does not fit any more, or is not the next.
     fn take_all<'a>(&mut self, encoded: impl Iterator<Item = &'a Bytes>) -> io::Result<()> {
         for bytes in encoded {
-            let n_bytes = self.n_bytes + bytes.len();
+            let n_bytes = self.n_bytes + weight(bytes);
             if !self.entries.is_empty() && n_bytes > self.n_bytes_max {
                 // Also when there was room for a smaller one.
                 self.n_bytes = self.n_bytes_max;
@@ -386,7 +387,7 @@ impl RaftLogStorage<TypeConfig> for Log {
                     shared.first = entry.log_id.index;
                 }
                 shared.last = Some(entry.log_id);
-                if shared.growth.appended(entry.log_id.index, bytes.len()) {
+                if shared.growth.appended(entry.log_id.index, weight(&bytes)) {
                     self.grown.notify_one();
                 }
                 shared.tail.push(entry.log_id.index, bytes.clone());
@@ -513,7 +514,7 @@ mod tests {
 
     /// Returns at once: what is written is the writer's.
     fn append(log: &mut Log, indexes: std::ops::RangeInclusive<u64>) {
-        let command = || EntryPayload::Normal(Command { txn: vec![0; PAYLOAD].into(), entry: None });
+        let command = || EntryPayload::Normal(Command { txn: vec![0; PAYLOAD].into(), entry: None, expanded: None });
         let entries = indexes.map(|index| Entry { log_id: log_id(index), payload: command() });
         log.append(entries, IOFlushed::noop()).now_or_never().unwrap().unwrap();
     }

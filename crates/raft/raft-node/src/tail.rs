@@ -22,7 +22,7 @@ pub(crate) struct Tail {
 }
 
 fn cost(bytes: &Bytes) -> usize {
-    ENTRY_OVERHEAD + bytes.len()
+    ENTRY_OVERHEAD + crate::compression::weight(bytes)
 }
 
 impl Tail {

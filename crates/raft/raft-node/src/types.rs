@@ -26,6 +26,8 @@ pub struct Command {
     /// The log's entry that `txn` is a part of, when it comes from there: peers are sent these bytes. They hold the
     /// entry's log id, so that a command with them is never proposed again.
     pub(crate) entry: Option<Bytes>,
+    /// If `txn` is compressed, its size without compression.
+    pub(crate) expanded: Option<u32>,
 }
 
 impl fmt::Display for Command {

@@ -60,7 +60,7 @@ pub(super) async fn run(inner: Weak<Inner>, batcher: Arc<Batcher<Proposal>>) {
 impl Inner {
     /// Makes one attempt, with the next batch.
     pub(super) async fn propose_paced(&self, command: Command, source: Source) -> Attempt {
-        let ((result, receiver), n_bytes) = (oneshot::channel(), command.txn.len());
+        let ((result, receiver), n_bytes) = (oneshot::channel(), command.size());
         let _outstanding = self.batcher.push(Proposal { command, source, result }, n_bytes);
         result_of(receiver).await
     }
@@ -70,7 +70,7 @@ impl Inner {
         let applied = self.machine.applied().borrow().map_or(0, |log_id| log_id.index);
         let (mut backlog, mut commands, mut results) = (self.log.n_bytes_open(applied), Vec::new(), Vec::new());
         for proposal in batch {
-            let n_bytes = proposal.command.txn.len();
+            let n_bytes = proposal.command.size();
             let limit = self.backlog_limit.lock().for_write(n_bytes);
             if backlog > limit && proposal.source != Source::Manager {
                 proposal.reject(&format!(

@@ -23,6 +23,14 @@ pub(crate) const TRY: Duration = Duration::from_millis(600);
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 impl Inner {
+    fn encode(&self, txn: Txn, route: Route) -> Command {
+        if route == Route::Here {
+            Command::compact(&txn, self.machine.published().glance(state::State::feature_level))
+        } else {
+            Command::new(&txn)
+        }
+    }
+
     /// Appends a follower's batch at once, and returns its results within `DEADLINE`. An unreadable transaction is
     /// rejected alone.
     pub(super) async fn propose_batch_here(&self, txns: &[bytes::Bytes]) -> Vec<Attempt> {
@@ -71,13 +79,13 @@ impl Proposer for Inner {
         let _permit = self.in_flight.acquire().await.expect("the semaphore is never closed");
         let seq = self.next_seq.fetch_add(1, Ordering::Relaxed);
         let request = Some(RequestId { incarnation: self.incarnation, seq });
-        let command = Command::new(&Txn { request, stamp: (self.clock)(), ..txn });
+        let command = self.encode(Txn { request, stamp: (self.clock)(), ..txn }, route);
         if let Err(error) = command.fits() {
             return Ok(Outcome::Refused(Refusal::Malformed(error.to_string())));
         }
         let source = if route == Route::Here { Source::Manager } else { Source::Request };
         // A large write that is appended too late only delays the others.
-        let time_needed = if is_large(command.txn.len()) { COMMIT_TIME } else { Duration::ZERO };
+        let time_needed = if is_large(command.size()) { COMMIT_TIME } else { Duration::ZERO };
         let mut ambiguous = None;
         let mut why = String::from("timed out before the first attempt");
         loop {
@@ -97,7 +105,7 @@ impl Proposer for Inner {
                 Attempt::Unknown(reason) => ambiguous = Some(reason),
             }
             // Forwarding a large write again takes the leader's time, even if it is rejected.
-            let pause = RETRY_PAUSE * (1 + command.txn.len() as u32 / (32 << 10)).min(10);
+            let pause = RETRY_PAUSE * (1 + command.size() as u32 / (32 << 10)).min(10);
             self.settle(pause.min(DEADLINE.saturating_sub(started.elapsed()))).await;
         }
     }
