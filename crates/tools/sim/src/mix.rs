@@ -178,7 +178,7 @@ impl Mix {
             jump_ms_max: pick(rng, &[60_000, CLOCK_MS_MAX]),
             weather: Weather::draw(rng),
             calm_ms_max: pick(rng, &[200, 1_000, 3_000]),
-            feature_level: pick(rng, &[state::FEATURE_LEVEL, FEATURE_LEVEL]),
+            feature_level: pick(rng, &[state::FEATURE_LEVEL - 1, FEATURE_LEVEL]),
             faults,
             armed: points::draw(rng),
             n_workers,
