@@ -60,10 +60,16 @@ pub(crate) const SCORE_SHIFT: u32 = 44;
 pub(crate) const RANK_MAX: u64 = (1 << 26) - 1;
 const PODS_MAX: i64 = (1 << 18) - 1;
 
+/// `part * 100 / whole`. On many CPUs a 64-bit integer division is several times slower than one of floats, which is exact
+/// for integers below 2^53.
+fn percent(part: i64, whole: i64) -> i64 {
+    if part.max(whole) < 1 << 46 { ((part * 100) as f64 / whole as f64) as i64 } else { part * 100 / whole }
+}
+
 fn allocated(load: &Load, demand: &Demand, packs: bool) -> i64 {
     let part = |i: usize| {
         let (capacity, used) = (load.allocatable[i], load.scored[i] + demand.scored[i]);
-        (capacity > 0).then(|| if packs { used.min(capacity) } else { (capacity - used).max(0) } * 100 / capacity)
+        (capacity > 0).then(|| percent(if packs { used.min(capacity) } else { (capacity - used).max(0) }, capacity))
     };
     match (part(0), part(1)) {
         (Some(cpu), Some(memory)) => (cpu + memory) / 2,
@@ -261,5 +267,17 @@ impl Passes {
 
     pub(crate) fn drop_costs(&mut self) {
         self.0.iter_mut().for_each(|pass| pass.costs.clear());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn percentages_are_exact_at_their_boundaries() {
+        for whole in (1..56).flat_map(|bits| [(1_i64 << bits) - 1, 1 << bits, (1 << bits) + 7]) {
+            for part in (0..=100).flat_map(|n| [whole * n / 100, whole * n / 100 + 1]) {
+                assert_eq!(super::percent(part, whole), part * 100 / whole, "{part} of {whole}");
+            }
+        }
     }
 }
