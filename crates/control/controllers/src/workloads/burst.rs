@@ -25,7 +25,16 @@ pub(crate) fn size(pod: &Value, wanted: usize, context: &Context) -> usize {
     let (kind, mut admission) =
         (registry::must(registry::POD), api::Context { now: context.now, rng: &mut Rng::new(0) });
     let admitted = api::predict::creation_after_policies(pod.clone(), kind, context.view, &mut admission);
-    let Ok(Op::Create { key, object }) = admitted else {
+    size_after_trial(pod, admitted.ok(), wanted, context)
+}
+
+/// `size`, for a caller that has already admitted the pod on trial.
+pub(crate) fn size_after_trial(pod: &Value, admitted: Option<Op>, wanted: usize, context: &Context) -> usize {
+    if wanted <= 1 {
+        return wanted;
+    }
+    let kind = registry::must(registry::POD);
+    let Some(Op::Create { key, object }) = admitted else {
         // A mutating webhook can still make the pod acceptable.
         let is_reviewed = api::predict::has_mutating_webhook(pod, kind, context.view);
         return if is_reviewed { wanted.min(copies_max(&record::encode(pod))) } else { 1 };

@@ -102,19 +102,20 @@ fn scale(
     if missing > 0 {
         // One pod is admitted on trial, so that a template that is refused costs one try, not hundreds.
         let trial = new_pod(record, set, context);
-        n_new = burst::size(&trial, (missing as usize).min(BURST_MAX), context);
-        let (drawn, asked) = (trial.text("metadata.name").to_string(), trial.text("metadata.generateName").to_string());
-        let mut admission = api::Context { now: context.now, rng: context.rng };
-        if let Some(status) =
-            api::predict::rejection(trial, registry::must(registry::POD), context.view, &mut admission)
+        let (kind, mut admission) =
+            (registry::must(registry::POD), api::Context { now: context.now, rng: context.rng });
+        let admitted = api::predict::creation_after_policies(trial.clone(), kind, context.view, &mut admission).ok();
+        if admitted.is_none()
+            && let Some(status) = api::predict::rejection(trial.clone(), kind, context.view, &mut admission)
         {
             // The name was drawn for this try: with it, every try would be news.
-            let why = status.to_string().replace(&drawn, &asked);
+            let why = status.to_string().replace(trial.text("metadata.name"), trial.text("metadata.generateName"));
             let message = format!("Error creating: {why}");
             plan.tell(record, COMPONENT, Event::warning("FailedCreate", &message), context);
             plan.wake_after(REFUSED_RETRY_MS);
             return Some(why);
         }
+        n_new = burst::size_after_trial(&trial, admitted, (missing as usize).min(BURST_MAX), context);
     }
     for _ in 0..n_new {
         let pod = new_pod(record, set, context);
