@@ -239,7 +239,7 @@ fn evict(node: &Record, (ready, taints): (&str, &[Value]), pods: &[&Arc<Record>]
         let census = context.facts.silence.census(node, context.view, context.now);
         // A node's health is unknown if a previous leader marked it, or if it has reconnected but not yet sent a status.
         let is_unsure = ready == "Unknown" && !is_silent(node, context);
-        let restart_end = node.value().annotation(RESTARTING_UNTIL).and_then(Timestamp::parse);
+        let restart_end = node.annotation(RESTARTING_UNTIL).and_then(Timestamp::parse);
         let is_restarting =
             restart_end.is_some_and(|end| end > context.now && !crate::clock::is_future(end, context.now));
         let are_most_silent = census.n_silent > 2 && census.n_silent * 100 > census.n_nodes * SILENT_MAX_PERCENT;
