@@ -128,8 +128,8 @@ impl Attempt<'_> {
             || registry::served().filter(|other| other.kind.id == own.kind.id).collect(),
             |definition| definition.served().collect::<Vec<_>>(),
         );
-        let forms =
-            || std::iter::once(own).chain(others.iter().copied().filter(|_| criteria.match_policy() != "Exact"));
+        let equivalents: &[Served] = if criteria.match_policy() == "Exact" { &[] } else { &others };
+        let forms = || std::iter::once(own).chain(equivalents.iter().copied());
         let served = forms()
             .find(|served| rules.iter().any(|rule| self.fits(rule, served)))
             .or((rules.is_empty() && !criteria.cast::<MutatingWebhook>().client_config().is_set()).then_some(own))?;

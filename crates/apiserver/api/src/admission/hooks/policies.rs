@@ -90,12 +90,10 @@ pub(super) fn validate(attempt: &Attempt, object: &Value, warnings: &mut Vec<Str
             continue;
         };
         let policy = ValidatingAdmissionPolicy::of(&compiled.object).spec();
-        let matched = attempt.matched(policy.match_constraints(), "resourceRules", object);
-        let Some(served) =
-            matched.filter(|_| attempt.matched(binding.spec().match_resources(), "resourceRules", object).is_some())
-        else {
+        let Some(served) = attempt.matched(policy.match_constraints(), "resourceRules", object) else { continue };
+        if attempt.matched(binding.spec().match_resources(), "resourceRules", object).is_none() {
             continue;
-        };
+        }
         let mut scope = Scope::new(attempt, &compiled, &ReviewRequest::of(&attempt.described(object, &served)?).tree());
         let evaluate = |params: Value| {
             scope.enter(policy, &params);
