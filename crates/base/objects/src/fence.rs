@@ -24,7 +24,9 @@ pub fn wait_ms(period_ms: i64) -> i64 {
 
 /// `path` is that of the metadata of a pod or template.
 pub(crate) fn validate(pod: &Value, path: &str, errors: &mut FieldErrors) {
-    if let Some(text) = pod.annotation(AFTER).filter(|_| period_ms(Pod::of(pod)).is_none()) {
+    if let Some(text) = pod.annotation(AFTER)
+        && period_ms(Pod::of(pod)).is_none()
+    {
         errors.invalid(
             format!("{path}.annotations[{AFTER}]"),
             &json!(text),

@@ -20,11 +20,10 @@ pub(crate) fn served() -> Served {
 }
 
 fn cpu_percent<'a>(metric: &'a Value, side: &str) -> Option<&'a Value> {
-    metric
-        .at("resource")
-        .at(side)
-        .get("averageUtilization")
-        .filter(|_| MetricSpec::of(metric).resource().name() == "cpu")
+    if MetricSpec::of(metric).resource().name() != "cpu" {
+        return None;
+    }
+    metric.at("resource").at(side).get("averageUtilization")
 }
 
 fn to_v1(object: &mut Value) {

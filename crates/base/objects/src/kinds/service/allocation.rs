@@ -118,9 +118,10 @@ impl Allocator<'_> {
         let tcp = service.spec().ports().iter().filter(|port| port.protocol() == "TCP");
         let protected =
             tcp.filter_map(|port| port_at(&port.tree(), "port")).find(|port| PROTECTED_PORTS.contains(port));
-        let nodes = self.objects.all(registry::NODE);
-        let nodes = nodes.take_while(|_| protected.is_some() && !service.spec().external_ips().is_empty());
-        let node_addresses: BTreeSet<IpAddr> = nodes.flat_map(|node| internal_addresses(&node.value())).collect();
+        let mut node_addresses: BTreeSet<IpAddr> = BTreeSet::new();
+        if protected.is_some() && !service.spec().external_ips().is_empty() {
+            node_addresses.extend(self.objects.all(registry::NODE).flat_map(|node| internal_addresses(&node.value())));
+        }
         let masters =
             self.objects.get(&Key::new(registry::ENDPOINTS, "default", "kubernetes")).map(|stored| stored.parsed());
         let masters = masters
