@@ -22,6 +22,14 @@ pub enum Op {
     Delete { key: Key, assumed: Revision },
 }
 
+/// `Op` without a copy of its object.
+#[derive(Deserialize)]
+enum BorrowedOp<'a> {
+    Create(Key, &'a [u8]),
+    Update(Key, Revision, &'a [u8]),
+    Delete(Key, Revision),
+}
+
 impl Op {
     pub fn key(&self) -> &Key {
         match self {
@@ -57,6 +65,18 @@ pub struct Txn {
 }
 
 impl Txn {
+    /// Reads the postcard encoding. The objects are slices of `bytes`.
+    pub fn decode(bytes: &Bytes) -> Result<Txn, postcard::Error> {
+        let (ops, checks, request, client_request, stamp, fence): (Vec<BorrowedOp>, _, _, _, _, _) =
+            postcard::from_bytes(bytes)?;
+        let ops = ops.into_iter().map(|op| match op {
+            BorrowedOp::Create(key, object) => Op::Create { key, object: bytes.slice_ref(object) },
+            BorrowedOp::Update(key, assumed, object) => Op::Update { key, assumed, object: bytes.slice_ref(object) },
+            BorrowedOp::Delete(key, assumed) => Op::Delete { key, assumed },
+        });
+        Ok(Txn { ops: ops.collect(), checks, request, client_request, stamp, fence })
+    }
+
     /// The size of the objects that it writes.
     pub fn object_bytes(&self) -> usize {
         let bytes = |op: &Op| match op {
@@ -90,4 +110,32 @@ pub enum Refusal {
     Forgotten,
     /// The proposer sent bytes that are not an object.
     Malformed(String),
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn decoding_keeps_every_field_and_copies_no_object() {
+        let (key, assumed) = (Key::new(objects::registry::POD, "n", "a"), Revision(300));
+        let txn = Txn {
+            ops: vec![
+                Op::Create { key: key.clone(), object: "{}".into() },
+                Op::Update { key: key.clone(), assumed, object: Bytes::new() },
+                Op::Delete { key: key.clone(), assumed },
+            ],
+            checks: vec![Check::Absent(key)],
+            request: Some(RequestId { incarnation: 1, seq: 2 }),
+            client_request: Some(3),
+            stamp: Timestamp(4),
+            fence: Some(LeaderId { term: 5, node: 6 }),
+        };
+        let bytes = Bytes::from(postcard::to_stdvec(&txn).unwrap());
+        let decoded = Txn::decode(&bytes).unwrap();
+        assert_eq!(decoded, txn);
+        assert!(
+            matches!(&decoded.ops[0], Op::Create { object, .. } if bytes.as_ptr_range().contains(&object.as_ptr()))
+        );
+    }
 }

@@ -209,9 +209,13 @@ impl Command {
         }
     }
 
+    /// Its objects share the command's bytes.
     pub(crate) fn txn(&self) -> io::Result<Txn> {
-        let expanded = self.expanded.map(|size| compression::expand(&self.txn, size as usize)).transpose()?;
-        postcard::from_bytes(expanded.as_deref().unwrap_or(&self.txn)).map_err(|error| invalid("transaction", error))
+        let bytes = match self.expanded {
+            Some(size) => compression::expand(&self.txn, size as usize)?.into(),
+            None => self.txn.clone(),
+        };
+        Txn::decode(&bytes).map_err(|error| invalid("transaction", error))
     }
 
     /// The bytes that a peer takes: the version, and the transaction.
