@@ -94,11 +94,13 @@ impl State {
         let at = |key: &Key, revision: Revision| match self.objects.get(key) {
             None => Err(Refusal::NotFound(key.clone())),
             Some(record) if record.header.revision != revision => Err(Refusal::Conflict(key.clone())),
-            Some(_) => Ok(()),
+            Some(record) => Ok(record),
         };
         for check in &txn.checks {
             match check {
-                Check::At(key, revision) => at(key, *revision)?,
+                Check::At(key, revision) => {
+                    at(key, *revision)?;
+                }
                 Check::Absent(key) if self.objects.contains_key(key) => {
                     return Err(Refusal::AlreadyExists(key.clone()));
                 }
@@ -115,11 +117,11 @@ impl State {
         }
         let mut keys = BTreeSet::new();
         let mut records = Vec::with_capacity(txn.ops.len());
-        let seal = |key: &Key, i: usize, object: &[u8]| {
+        let seal = |key: &Key, i: usize, object: &[u8], old: Option<&Arc<Record>>| {
             let revision = Revision(self.revision.0 + 1 + i as u64);
             let mut record =
                 Record::seal(key.clone(), revision, object).map_err(|error| Refusal::Malformed(error.to_string()))?;
-            record.creator = record.creator.take().or_else(|| self.objects.get(key)?.creator.clone());
+            record.creator = record.creator.take().or_else(|| old?.creator.clone());
             record.creator.take_if(|name| name.is_empty());
             Ok::<_, Refusal>(Some(Arc::new(record)))
         };
@@ -132,12 +134,9 @@ impl State {
                     if self.objects.contains_key(key) {
                         return Err(Refusal::AlreadyExists(key.clone()));
                     }
-                    seal(key, i, object)?
+                    seal(key, i, object, None)?
                 }
-                Op::Update { key, assumed, object } => {
-                    at(key, *assumed)?;
-                    seal(key, i, object)?
-                }
+                Op::Update { key, assumed, object } => seal(key, i, object, Some(at(key, *assumed)?))?,
                 Op::Delete { key, assumed } => {
                     at(key, *assumed)?;
                     None
