@@ -9,7 +9,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
 /// The longest wait of a request.
-const WAIT_MAX: Duration = Duration::from_millis(5);
+const WAIT_MAX: Duration = Duration::from_millis(10);
 /// A batch leaves if no request has arrived for this long.
 const GAP_MAX: Duration = Duration::from_millis(2);
 /// After this long without an outstanding request, the earlier clients are no longer expected.
