@@ -15,6 +15,7 @@ mod placing;
 mod plans;
 mod proposals;
 mod queue;
+mod rations;
 pub mod rehearsal;
 mod slow;
 

@@ -2,7 +2,7 @@
 
 use crate::proposals::{propose, transaction};
 use front::Front;
-use objects::views::{Draft, NewCondition, Pod, PodPhase};
+use objects::views::{ConditionStatus, Draft, NewCondition, Pod, PodPhase};
 use objects::{Event, Key, Record, Served, registry};
 use state::{LeaderId, Op, Txn, View};
 use std::sync::Arc;
@@ -41,17 +41,23 @@ pub(crate) fn bindings(front: &Front, view: &View, all: &[(Key, String)]) -> Txn
     txn(all.iter().filter_map(|(pod, node)| Some((view.get(pod)?, node))).flat_map(bind))
 }
 
+pub(crate) fn is_stated(pod: &Record, verdict: &Verdict) -> bool {
+    let status = pod.view::<Pod>().status();
+    let scheduled = status.conditions().find("PodScheduled");
+    scheduled.status() == ConditionStatus::False
+        && scheduled.message() == verdict.message
+        && status.nominated_node_name() == verdict.nominated.as_deref()
+}
+
 /// `None` if the pod says so already.
 fn unscheduled(front: &Front, record: &Record, reason: &str, verdict: &Verdict) -> Option<Op> {
-    let (status, nominated) = (record.view::<Pod>().status(), verdict.nominated.as_deref());
-    let new = NewCondition::new("PodScheduled", false, reason, &verdict.message);
-    let old = status.conditions().find(new.ty);
-    if old.status() == new.status && old.message() == new.message && status.nominated_node_name() == nominated {
+    if is_stated(record, verdict) {
         return None;
     }
+    let new = NewCondition::new("PodScheduled", false, reason, &verdict.message);
     let mut draft = record.draft::<Pod>();
     draft.edit().status().conditions().update(new, front.now());
-    draft.edit().status().nominated_node_name().set_or_remove(nominated);
+    draft.edit().status().nominated_node_name().set_or_remove(verdict.nominated.as_deref());
     Some(update(record, draft))
 }
 

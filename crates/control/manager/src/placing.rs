@@ -3,6 +3,7 @@
 use crate::meter::Meter;
 use crate::placements::{self, Verdict};
 use crate::proposals::{End, Failure, propose_all};
+use crate::rations::Rations;
 use front::Front;
 use front::accounting::Component;
 use futures::FutureExt;
@@ -27,7 +28,7 @@ const WRITE_PER_KIB: Duration = Duration::from_micros(25);
 const RETRY_AFTER: Duration = Duration::from_millis(50);
 /// A follower applies events in batches, which spares it the states of a pod that last only a moment.
 const FOLLOW_EVERY: Duration = Duration::from_millis(100);
-/// For settings, the time-outs of gangs, and the rebalancer.
+/// For settings, the rations of verdicts, the time-outs of gangs, and the rebalancer.
 const TICK: Duration = Duration::from_secs(1);
 
 /// What must be undone if a transaction is refused.
@@ -41,6 +42,8 @@ enum Sent {
 struct Placing {
     model: Model,
     verdicts: Verdicts,
+    /// New verdicts. They move to `held` in their turn.
+    queued: Rations<Verdict>,
     /// Verdicts that have not been written yet, by pod.
     held: BTreeMap<Key, Verdict>,
     /// By the number of the round.
@@ -127,6 +130,7 @@ impl Placing {
             .flatten()
             .for_each(|sent| self.undo(sent, &front.store.view()));
         self.held.clear();
+        self.queued = Rations::default();
         self.model.reset();
         let mut rounds: FuturesUnordered<BoxFuture<(u64, Vec<Result<(), Failure>>)>> = FuturesUnordered::new();
         let (mut evictions, mut next_tick, mut rebalanced) = (FuturesUnordered::new(), Instant::now(), Instant::now());
@@ -136,6 +140,7 @@ impl Placing {
             self.model.sync(&view);
             if Instant::now() >= next_tick {
                 next_tick = Instant::now() + TICK;
+                self.queued.start_period();
                 writes.extend(self.review_suspects(front, &view));
                 self.verdicts.retain(|pod| self.model.waits(pod));
                 let expired = self.model.gang_deadlines().into_iter().filter(|(_, deadline)| *deadline <= front.now());
@@ -236,12 +241,21 @@ impl Placing {
                 Decision::Bind { pod, node } => bind(vec![(pod, node)]),
                 Decision::BindTogether(all) => bind(all),
                 Decision::Unschedulable { pod, message } => {
-                    drop(self.held.insert(pod, Verdict { message, nominated: None }))
+                    let verdict = Verdict { message, nominated: None };
+                    match self.held.get_mut(&pod) {
+                        Some(earlier) => {
+                            self.queued.cancel(&pod);
+                            *earlier = verdict;
+                        }
+                        None => self.queued.push(pod, verdict),
+                    }
                 }
                 Decision::Preempt { pod, node, victims, message } if victims.is_empty() => {
-                    drop(self.held.insert(pod, Verdict { message, nominated: Some(node) }))
+                    self.queued.cancel(&pod);
+                    self.held.insert(pod, Verdict { message, nominated: Some(node) });
                 }
                 Decision::Preempt { pod, node, victims, message } => {
+                    self.queued.cancel(&pod);
                     self.held.remove(&pod);
                     let txn = placements::preemption(
                         front,
@@ -264,6 +278,10 @@ impl Placing {
     /// Adds the verdicts whose time has come, and returns when the next one is due.
     fn due_verdicts(&mut self, front: &Front, view: &View, writes: &mut Vec<(Sent, Txn)>) -> Option<Instant> {
         let (now, mut soonest_ms) = (front.now(), None);
+        let needs_write = |pod: &Key, verdict: &Verdict| {
+            self.model.waits(pod) && view.get(pod).is_some_and(|record| !placements::is_stated(record, verdict))
+        };
+        self.held.extend(self.queued.take(needs_write));
         self.held.retain(|pod, verdict| {
             let Some(record) = view.get(pod).filter(|_| self.model.waits(pod)) else { return false };
             if let News::After { ms } = self.verdicts.judge(pod, "", &verdict.message, now) {
