@@ -164,10 +164,11 @@ impl Dispatch for DispatchService {
         request: Request<Streaming<pb::FromWorker>>,
     ) -> Result<Response<Self::SessionStream>, Status> {
         let node = node_of(&request)?;
+        // The messages are boxed, because an empty channel keeps room for 64 of them.
         let (messages, incoming) = mpsc::channel(UP_MAX);
         tokio::spawn(note_heartbeats(self.hub.clone(), node.clone(), request.into_inner(), messages));
         let (service, work) = (self.clone(), self.work.clone().unwrap_or_else(Handle::current));
-        let opening = async move { service.open(node, ReceiverStream::new(incoming)).await };
+        let opening = async move { service.open(node, ReceiverStream::new(incoming).map(|message| *message)).await };
         let opened = work.spawn(contain::future(Unit::Request, opening)).await;
         let opened = opened.map_err(|_| Status::unavailable("this master is stopping"))?;
         let receiver = opened.map_err(|panic| Status::internal(panic.to_string()))??;
@@ -204,7 +205,7 @@ async fn note_heartbeats(
     hub: Arc<Hub>,
     node: String,
     mut incoming: Streaming<pb::FromWorker>,
-    session: mpsc::Sender<Result<pb::FromWorker, Status>>,
+    session: mpsc::Sender<Box<Result<pb::FromWorker, Status>>>,
 ) {
     loop {
         let message = tokio::select! {
@@ -217,8 +218,8 @@ async fn note_heartbeats(
             hub.liveness.beat_in_session(&node);
         }
         if matches!(&message, Ok(pb::FromWorker { message: Some(from_worker::Message::Heartbeat(_)) })) {
-            drop(session.try_send(message));
-        } else if session.send(message).await.is_err() {
+            drop(session.try_send(Box::new(message)));
+        } else if session.send(Box::new(message)).await.is_err() {
             return;
         }
     }
