@@ -7,11 +7,14 @@ use bytes::Bytes;
 use compact_str::CompactString;
 use objects::selector::{Labels, Requirement, Selector};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 #[derive(Default)]
 pub(super) struct Pods {
     /// The labels and the entry of each pod.
-    by_key: BTreeMap<PodKey, (Labels, Bytes)>,
+    by_key: BTreeMap<PodKey, (Arc<Labels>, Bytes)>,
+    /// The distinct sets of labels, each with its number of pods. The pods of a workload share one.
+    sets: BTreeMap<Arc<Labels>, usize>,
     /// By label, then by value.
     by_label: BTreeMap<CompactString, BTreeMap<CompactString, BTreeSet<PodKey>>>,
 }
@@ -21,7 +24,7 @@ impl Pods {
         self.by_key.is_empty()
     }
 
-    pub(super) fn get(&self, key: &str) -> Option<&(Labels, Bytes)> {
+    pub(super) fn get(&self, key: &str) -> Option<&(Arc<Labels>, Bytes)> {
         self.by_key.get(key)
     }
 
@@ -30,13 +33,21 @@ impl Pods {
         for (label, value) in &labels {
             self.by_label.entry(label.clone()).or_default().entry(value.clone()).or_default().insert(key.clone());
         }
-        self.by_key.insert(key, (labels, entry));
+        let set = self.sets.entry(Arc::new(labels));
+        self.by_key.insert(key, (set.key().clone(), entry));
+        *set.or_default() += 1;
     }
 
     /// Returns the labels that the pod had.
-    pub(super) fn remove(&mut self, key: &str) -> Option<Labels> {
+    pub(super) fn remove(&mut self, key: &str) -> Option<Arc<Labels>> {
         let (labels, _) = self.by_key.remove(key)?;
-        for (label, value) in &labels {
+        match self.sets.get_mut(&labels) {
+            Some(n_pods) if *n_pods > 1 => *n_pods -= 1,
+            _ => {
+                self.sets.remove(&labels);
+            }
+        }
+        for (label, value) in labels.iter() {
             let Some(values) = self.by_label.get_mut(label) else { continue };
             if values.get_mut(value).is_some_and(|pods| pods.remove(key) && pods.is_empty()) {
                 values.remove(value);
@@ -121,5 +132,17 @@ mod tests {
         assert_eq!(pods.candidates(&Selector::parse("rank").unwrap()).len(), 3);
         assert_eq!((0..100).filter_map(|i| pods.remove(&format!("p{i}"))).count(), 99);
         assert!(pods.is_empty() && pods.by_label.is_empty());
+    }
+
+    #[test]
+    fn pods_share_equal_labels_until_the_last_is_removed() {
+        let mut pods = Pods::default();
+        for key in ["a", "b"] {
+            pods.insert(key.into(), Labels::from([("app".into(), "web".into())]), Bytes::new());
+        }
+        let first = pods.remove("a").unwrap();
+        assert_eq!(pods.sets.len(), 1);
+        assert!(Arc::ptr_eq(&first, &pods.remove("b").unwrap()));
+        assert!(pods.sets.is_empty());
     }
 }

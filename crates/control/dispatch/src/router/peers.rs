@@ -59,7 +59,7 @@ impl Peers {
             let old = namespace.pods.remove(&key);
             let new = serde_json::from_slice::<Pod>(&entry.value).ok().map(|pod| pod.labels);
             for (group, sessions) in covering(&self.subscribers, name, &namespace.labels) {
-                if old.iter().chain(&new).any(|labels| group.pods.matches(labels)) {
+                if old.as_deref().into_iter().chain(&new).any(|labels| group.pods.matches(labels)) {
                     sessions.iter().for_each(|session| due(session, &key));
                 }
             }
