@@ -8,8 +8,8 @@ use protos::dispatch as pb;
 use state::View;
 use std::collections::BTreeSet;
 
-/// A session's buffers keep the size of its largest message.
-const PART_BYTES: usize = 16 << 10;
+/// A session's buffers keep the size of its largest message, and grow by doubling. This fits in 16 KiB with its framing.
+const PART_BYTES: usize = 12 << 10;
 
 #[derive(Default)]
 pub(super) struct Reader {
