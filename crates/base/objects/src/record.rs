@@ -157,7 +157,7 @@ impl Record {
             revision,
             generation: metadata.generation,
             labels: metadata.labels.unwrap_or_default(),
-            owners: metadata.owner_references.unwrap_or_default(),
+            owners: metadata.owner_references.unwrap_or_default().0,
             finalizers: metadata.finalizers.unwrap_or_default(),
             created: metadata.creation_timestamp.as_deref().and_then(Timestamp::parse),
             deletion: metadata.deletion_timestamp.as_deref().and_then(Timestamp::parse),
@@ -215,6 +215,31 @@ impl Record {
     }
 }
 
+/// Most objects have one owner, but a deserialized `Vec` has room for four.
+#[derive(Default)]
+struct Owners(Vec<OwnerRef>);
+
+impl<'de> Deserialize<'de> for Owners {
+    fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Owners, D::Error> {
+        deserializer.deserialize_seq(Owners(Vec::with_capacity(1)))
+    }
+}
+
+impl<'de> serde::de::Visitor<'de> for Owners {
+    type Value = Owners;
+
+    fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("a sequence")
+    }
+
+    fn visit_seq<A: serde::de::SeqAccess<'de>>(mut self, mut items: A) -> Result<Owners, A::Error> {
+        while let Some(owner) = items.next_element()? {
+            self.0.push(owner);
+        }
+        Ok(self)
+    }
+}
+
 #[derive(Deserialize)]
 struct MetadataOnly {
     metadata: PartialMetadata,
@@ -236,7 +261,7 @@ struct PartialMetadata {
     #[serde(default)]
     generation: i64,
     labels: Option<BTreeMap<CompactString, CompactString>>,
-    owner_references: Option<Vec<OwnerRef>>,
+    owner_references: Option<Owners>,
     finalizers: Option<Vec<CompactString>>,
     creation_timestamp: Option<CompactString>,
     deletion_timestamp: Option<CompactString>,
