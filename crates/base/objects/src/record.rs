@@ -67,6 +67,7 @@ pub struct Record {
     /// it. See `with_creator`.
     pub creator: Option<CompactString>,
     pub(crate) derived: Derived,
+    pub(crate) sections: crate::views::Sections,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -165,7 +166,7 @@ impl Record {
             phase: parsed.status.and_then(|status| status.phase),
             ..extra
         };
-        Ok(Record { key, header, json, creator, derived: Derived::default() })
+        Ok(Record { key, header, json, creator, derived: Derived::default(), sections: Default::default() })
     }
 
     /// The bytes from which `restore` makes this record again.

@@ -3,6 +3,8 @@
 //! The bytes are valid JSON, because the record's header was parsed from them.
 
 use crate::Record;
+use std::num::NonZeroU32;
+use std::sync::OnceLock;
 
 /// The members of a smaller object are found by scanning it.
 const INDEXED_OBJECT_BYTES_MIN: usize = 128;
@@ -15,6 +17,13 @@ pub(super) struct Cursor<'a> {
     record: &'a Record,
     index: Option<&'a Index>,
     start: usize,
+}
+
+/// The positions of a record's `spec` and `status`, so that only the first reader skips the fields before them.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Sections {
+    spec: OnceLock<Option<NonZeroU32>>,
+    status: OnceLock<Option<NonZeroU32>>,
 }
 
 /// The positions of the keys of a record's larger objects.
@@ -228,6 +237,16 @@ impl<'a> Cursor<'a> {
     }
 
     pub(super) fn get(self, name: &str) -> Option<Cursor<'a>> {
+        let section = match (self.is_root(), name) {
+            (true, "spec") => &self.record.sections.spec,
+            (true, "status") => &self.record.sections.status,
+            _ => return self.find(name),
+        };
+        let start = (*section.get_or_init(|| NonZeroU32::new(self.find(name)?.start as u32)))?;
+        Some(Cursor { start: start.get() as usize, ..self })
+    }
+
+    fn find(self, name: &str) -> Option<Cursor<'a>> {
         if self.first_byte() != b'{' {
             return None;
         }

@@ -23,6 +23,7 @@ mod tests;
 mod values;
 
 pub use conditions::{Conditions, NewCondition};
+pub(crate) use cursor::Sections;
 pub use draft::Draft;
 pub use edit::{Accepts, Edit};
 pub use enums::*;
