@@ -34,7 +34,8 @@ impl Quantity {
         if (whole.is_empty() && fraction.is_empty()) || fraction.contains('.') || number.len() > 30 {
             return None;
         }
-        let mantissa: i128 = format!("{whole}{fraction}").parse().ok()?;
+        let mantissa: i128 =
+            whole.bytes().chain(fraction.bytes()).fold(0, |sum, digit| sum * 10 + i128::from(digit - b'0'));
         let scale = 10_i128.checked_pow(u32::try_from(fraction.len()).ok()?)?;
         let milli = if let Some((_, factor)) = BINARY.iter().find(|(name, _)| *name == suffix) {
             div_up(mantissa.checked_mul(*factor)?.checked_mul(1000)?, scale)
