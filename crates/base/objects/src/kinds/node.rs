@@ -130,8 +130,7 @@ pub fn internal_addresses(node: &Value) -> Vec<IpAddr> {
 
 /// The status of the condition of type `ty` of any object: `True`, `False`, `Unknown` or `""`.
 pub fn condition<'a>(object: &'a Value, ty: &str) -> &'a str {
-    let conditions = object.items("status.conditions");
-    conditions.iter().find(|c| c.text("type") == ty).map_or("", |c| c.text("status"))
+    crate::views::Conditions::of(object.at("status.conditions")).find(ty).status().as_str()
 }
 
 pub fn row(node: &Value, now: Timestamp) -> Vec<Value> {

@@ -421,5 +421,5 @@ pub fn row(pod: &Value, now: Timestamp) -> Vec<Value> {
 
 /// Whether an init container keeps running next to the pod's containers.
 pub fn is_sidecar(container: &Value) -> bool {
-    container.text("restartPolicy") == "Always"
+    crate::views::Container::of(container).is_sidecar()
 }
