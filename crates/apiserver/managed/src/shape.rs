@@ -2,8 +2,9 @@
 
 use compact_str::{CompactString, format_compact};
 use custom::Schema;
+use objects::Value;
 use objects::fields::{self, Field, Type};
-use objects::{Map, Value};
+use serde::Serializer;
 
 #[derive(Clone, Copy)]
 pub enum Shape<'a> {
@@ -27,6 +28,19 @@ pub(crate) fn field_step(name: &str) -> CompactString {
     let mut step = CompactString::const_new("f:");
     step.push_str(name);
     step
+}
+
+/// `keys` are sorted, and have their defaults.
+fn item_step(keys: &[(&str, Option<Value>)], item: &Value, buffer: &mut Vec<u8>) -> CompactString {
+    if keys.is_empty() {
+        return format_compact!("v:{item}");
+    }
+    buffer.clear();
+    buffer.reserve(64);
+    buffer.extend_from_slice(b"k:");
+    let present = keys.iter().filter_map(|(key, default)| Some((key, item.get(key).or(default.as_ref())?)));
+    serde_json::Serializer::new(&mut *buffer).collect_map(present).expect("a JSON map can be serialized");
+    String::from_utf8_lossy(buffer).into()
 }
 
 impl<'a> Shape<'a> {
@@ -102,20 +116,19 @@ impl<'a> Shape<'a> {
                 Some(fields.iter().map(part).collect())
             }
             Value::Array(items) => {
-                let keys = self.keys()?;
-                let step = |item: &Value| match keys.is_empty() {
-                    true => format_compact!("v:{item}"),
-                    false => {
-                        let present = keys.iter().filter_map(|(key, default)| {
-                            Some((key.to_string(), item.get(key).or(default.as_ref())?.clone()))
-                        });
-                        format_compact!("k:{}", Value::from(present.collect::<Map<String, Value>>()))
-                    }
-                };
+                let mut keys = self.keys()?;
+                keys.sort_unstable_by_key(|(key, _)| *key);
+                keys.dedup_by_key(|(key, _)| *key);
+                let mut buffer = Vec::new();
                 Some(
                     items
                         .iter()
-                        .map(|value| Part { step: step(value), value, shape: self.item(), is_declared: false })
+                        .map(|value| Part {
+                            step: item_step(&keys, value, &mut buffer),
+                            value,
+                            shape: self.item(),
+                            is_declared: false,
+                        })
                         .collect(),
                 )
             }
