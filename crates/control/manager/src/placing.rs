@@ -279,11 +279,15 @@ impl Placing {
     fn due_verdicts(&mut self, front: &Front, view: &View, writes: &mut Vec<(Sent, Txn)>) -> Option<Instant> {
         let (now, mut soonest_ms) = (front.now(), None);
         let needs_write = |pod: &Key, verdict: &Verdict| {
-            self.model.waits(pod) && view.get(pod).is_some_and(|record| !placements::is_stated(record, verdict))
+            self.model.is_parked(pod) && view.get(pod).is_some_and(|record| !placements::is_stated(record, verdict))
         };
         self.held.extend(self.queued.take(needs_write));
         self.held.retain(|pod, verdict| {
-            let Some(record) = view.get(pod).filter(|_| self.model.waits(pod)) else { return false };
+            // A pod that is tried again gets a new verdict.
+            if !self.model.is_parked(pod) {
+                return false;
+            }
+            let Some(record) = view.get(pod) else { return false };
             if let News::After { ms } = self.verdicts.judge(pod, "", &verdict.message, now) {
                 soonest_ms = Some(ms.min(soonest_ms.unwrap_or(ms)));
                 return true;
@@ -338,5 +342,45 @@ impl Placing {
             Sent::Verdict(pod, verdict) => drop(self.held.entry(pod).or_insert(verdict)),
             Sent::Other => {}
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::House;
+    use objects::{json, registry};
+
+    /// Decides one round, and returns the number of verdicts that are due.
+    fn round(placing: &mut Placing, house: &House) -> usize {
+        let (view, mut writes) = (house.front.store.view(), Vec::new());
+        placing.model.sync(&view);
+        placing.decide(&house.front, &view, Meter::Modelled(|_| Duration::ZERO), &mut Duration::default());
+        placing.due_verdicts(&house.front, &view, &mut writes);
+        writes.len()
+    }
+
+    fn add_pod(house: &House, name: &str, nominated: Option<&str>) {
+        let pod = json!({"metadata": {"name": name, "namespace": "default"}, "spec": {"schedulerName": scheduler::NAME}, "status": {"nominatedNodeName": nominated}});
+        let op =
+            state::Op::Create { key: Key::new(registry::POD, "default", name), object: objects::record::encode(&pod) };
+        house.fake.apply(&Txn { ops: vec![op], ..Txn::default() });
+    }
+
+    /// A namespace without nodes that has spent its ration.
+    fn crowded() -> (Placing, House) {
+        let (mut placing, house) = (Placing::default(), House::new());
+        (0..3 * ROUND_MAX).for_each(|i| add_pod(&house, &format!("p{i}"), None));
+        assert_eq!((0..3).map(|_| round(&mut placing, &house)).sum::<usize>(), 250);
+        (placing, house)
+    }
+
+    #[test]
+    fn a_queued_verdict_is_dropped_once_its_pod_could_fit() {
+        let (mut placing, house) = crowded();
+        house.node("a");
+        placing.queued.start_period();
+        assert_eq!(round(&mut placing, &house), ROUND_MAX - 110, "only the pods of this round that did not fit");
+        assert!(placing.queued.take(|_, _| false).is_empty());
     }
 }

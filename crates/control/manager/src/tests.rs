@@ -23,7 +23,7 @@ const COMMIT: Duration = Duration::from_millis(2);
 const PATIENCE: Duration = Duration::from_secs(20);
 
 /// Applies what is proposed after a commit's time, and counts.
-struct Fake {
+pub(crate) struct Fake {
     published: Arc<Published>,
     leadership: watch::Sender<Leadership>,
     /// The leader under which entries are appended.
@@ -59,7 +59,7 @@ impl Proposer for Fake {
 }
 
 impl Fake {
-    fn apply(&self, txn: &Txn) -> Outcome {
+    pub(crate) fn apply(&self, txn: &Txn) -> Outcome {
         self.published.apply(*self.appends_as.lock(), txn)
     }
 
@@ -79,13 +79,13 @@ impl FactSource for AllHeard {
     fn took_office(&self) {}
 }
 
-struct House {
-    fake: Arc<Fake>,
-    front: Front,
+pub(crate) struct House {
+    pub(crate) fake: Arc<Fake>,
+    pub(crate) front: Front,
 }
 
 impl House {
-    fn new() -> House {
+    pub(crate) fn new() -> House {
         House::with(State::new())
     }
 
@@ -138,7 +138,7 @@ impl House {
         assert!(matches!(self.fake.apply(&Txn { ops: vec![op], ..Txn::default() }), Outcome::Applied(_)));
     }
 
-    fn node(&self, name: &str) {
+    pub(crate) fn node(&self, name: &str) {
         self.create(
             registry::NODE,
             json!({"metadata": {"name": name, "labels": {"kubernetes.io/hostname": name}}, "status": {

@@ -467,6 +467,11 @@ impl Model {
         self.queue.contains(pod)
     }
 
+    /// Whether a pod waits, and nothing has happened since its last try that could change the result.
+    pub fn is_parked(&self, pod: &Key) -> bool {
+        self.waits(pod) && !self.queue.is_active(pod)
+    }
+
     pub(crate) fn is_ours(&self, pod: &PodInfo) -> bool {
         self.settings.profiles.contains_key(&pod.scheduler)
     }
