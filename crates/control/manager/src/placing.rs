@@ -10,6 +10,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
 use objects::Key;
+use objects::views::Pod;
 use scheduler::{Decision, Model, News, Verdicts};
 use state::{LeaderId, Txn, View};
 use std::collections::{BTreeMap, BTreeSet};
@@ -241,18 +242,10 @@ impl Placing {
                 Decision::Bind { pod, node } => bind(vec![(pod, node)]),
                 Decision::BindTogether(all) => bind(all),
                 Decision::Unschedulable { pod, message } => {
-                    let verdict = Verdict { message, nominated: None };
-                    match self.held.get_mut(&pod) {
-                        Some(earlier) => {
-                            self.queued.cancel(&pod);
-                            *earlier = verdict;
-                        }
-                        None => self.queued.push(pod, verdict),
-                    }
+                    self.report(pod, Verdict { message, nominated: None }, view)
                 }
                 Decision::Preempt { pod, node, victims, message } if victims.is_empty() => {
-                    self.queued.cancel(&pod);
-                    self.held.insert(pod, Verdict { message, nominated: Some(node) });
+                    self.report(pod, Verdict { message, nominated: Some(node) }, view)
                 }
                 Decision::Preempt { pod, node, victims, message } => {
                     self.queued.cancel(&pod);
@@ -273,6 +266,18 @@ impl Placing {
             }
         }
         writes
+    }
+
+    /// A change of a nomination does not wait for its turn, because other clients count the room that it holds.
+    fn report(&mut self, pod: Key, verdict: Verdict, view: &View) {
+        let was_nominated =
+            view.get(&pod).is_some_and(|record| record.view::<Pod>().status().nominated_node_name().is_some());
+        if was_nominated || verdict.nominated.is_some() || self.held.contains_key(&pod) {
+            self.queued.cancel(&pod);
+            self.held.insert(pod, verdict);
+        } else {
+            self.queued.push(pod, verdict);
+        }
     }
 
     /// Adds the verdicts whose time has come, and returns when the next one is due.
@@ -382,5 +387,13 @@ mod tests {
         placing.queued.start_period();
         assert_eq!(round(&mut placing, &house), ROUND_MAX - 110, "only the pods of this round that did not fit");
         assert!(placing.queued.take(|_, _| false).is_empty());
+    }
+
+    #[test]
+    fn a_lost_nomination_is_reported_at_once() {
+        let (mut placing, house) = crowded();
+        add_pod(&house, "plain", None);
+        add_pod(&house, "nominee", Some("gone"));
+        assert_eq!(round(&mut placing, &house), 1);
     }
 }
