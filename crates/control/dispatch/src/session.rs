@@ -172,7 +172,7 @@ impl Dispatch for DispatchService {
         let opened = work.spawn(contain::future(Unit::Request, opening)).await;
         let opened = opened.map_err(|_| Status::unavailable("this master is stopping"))?;
         let receiver = opened.map_err(|panic| Status::internal(panic.to_string()))??;
-        Ok(Response::new(Box::pin(ReceiverStream::new(receiver))))
+        Ok(Response::new(Box::pin(ReceiverStream::new(receiver).then(separate_parts))))
     }
 
     type StreamStream = Outgoing<pb::Frame>;
@@ -198,6 +198,16 @@ impl Dispatch for DispatchService {
             ReceiverStream::new(from_client).map(|frame| Ok(pb::Frame { channel: frame.channel, data: frame.data }));
         Ok(Response::new(Box::pin(outgoing)))
     }
+}
+
+/// tonic encodes all messages that are ready into one buffer, and the session keeps that buffer. Yielding makes it send first.
+async fn separate_parts(message: ToWorker) -> ToWorker {
+    if let Ok(pb::ToWorker { message: Some(to_worker::Message::Feed(part)) }) = &message
+        && part.entries.len() > 1
+    {
+        tokio::task::yield_now().await;
+    }
+    message
 }
 
 /// Passes a worker's messages on, and records that it is alive even while its session is busy.
