@@ -14,7 +14,7 @@ fn usage(amount: &Amount) -> Value {
 
 fn frame(kind: &str, record: &Record, (report, at): (&Report, Timestamp), now: Timestamp) -> Value {
     let mut metadata =
-        json!({"name": record.key.name, "creationTimestamp": now.rfc3339(), "labels": record.header.labels});
+        json!({"name": record.key.name, "creationTimestamp": now.rfc3339(), "labels": *record.header.labels});
     if !record.key.namespace.is_empty() {
         metadata["namespace"] = record.key.namespace.as_str().into();
     }

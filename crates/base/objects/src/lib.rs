@@ -37,6 +37,7 @@ pub mod schema;
 pub mod selector;
 mod settings;
 pub mod settling;
+pub mod shared_labels;
 pub mod signal;
 pub mod sizing;
 pub mod status;

@@ -2,6 +2,7 @@
 
 use crate::derived::Derived;
 use crate::passes::Pass;
+use crate::shared_labels::SharedLabels;
 use crate::{Key, Revision, Timestamp, ValueExt, registry};
 use bytes::Bytes;
 use compact_str::{CompactString, ToCompactString};
@@ -33,7 +34,7 @@ pub struct Header {
     pub uid: CompactString,
     pub revision: Revision,
     pub generation: i64,
-    pub labels: BTreeMap<CompactString, CompactString>,
+    pub labels: SharedLabels,
     pub owners: Vec<OwnerRef>,
     pub finalizers: Vec<CompactString>,
     pub created: Option<Timestamp>,
@@ -157,7 +158,7 @@ impl Record {
             uid: metadata.uid,
             revision,
             generation: metadata.generation,
-            labels: metadata.labels.unwrap_or_default(),
+            labels: metadata.labels.unwrap_or_default().into(),
             owners: metadata.owner_references.unwrap_or_default().0,
             finalizers: metadata.finalizers.unwrap_or_default(),
             created: metadata.creation_timestamp.as_deref().and_then(Timestamp::parse),

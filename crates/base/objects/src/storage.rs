@@ -257,7 +257,7 @@ impl Volume {
             is_block: PersistentVolume::of(&volume).spec().volume_mode() == VolumeMode::Block,
             is_available: record.header.deletion.is_none()
                 && ![TASK, volumes::JOB].iter().any(|label| record.header.labels.contains_key(*label)),
-            labels: record.header.labels.clone(),
+            labels: record.header.labels.to_map(),
             terms: PersistentVolume::of(&volume)
                 .spec()
                 .node_affinity()

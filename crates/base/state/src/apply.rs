@@ -5,6 +5,7 @@ use crate::history::{Event, History};
 use crate::{Check, LeaderId, Op, Outcome, Refusal, Txn};
 use compact_str::CompactString;
 use imbl::{OrdMap, OrdSet};
+use objects::shared_labels::SharedLabels;
 use objects::{Key, Record, Revision, Timestamp, registry};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -117,12 +118,18 @@ impl State {
         }
         let mut keys = BTreeSet::new();
         let mut records = Vec::with_capacity(txn.ops.len());
-        let seal = |key: &Key, i: usize, object: &[u8], old: Option<&Arc<Record>>| {
+        // The labels of the last object that had any.
+        let mut recent = SharedLabels::default();
+        let mut seal = |key: &Key, i: usize, object: &[u8], old: Option<&Arc<Record>>| {
             let revision = Revision(self.revision.0 + 1 + i as u64);
             let mut record =
                 Record::seal(key.clone(), revision, object).map_err(|error| Refusal::Malformed(error.to_string()))?;
             record.creator = record.creator.take().or_else(|| old?.creator.clone());
             record.creator.take_if(|name| name.is_empty());
+            if !record.header.labels.is_empty() {
+                record.header.labels.share(old.map_or(&recent, |old| &old.header.labels));
+                recent = record.header.labels.clone();
+            }
             Ok::<_, Refusal>(Some(Arc::new(record)))
         };
         for (i, op) in txn.ops.iter().enumerate() {

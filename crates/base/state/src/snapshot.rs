@@ -8,6 +8,7 @@ use crate::State;
 use crate::dedup::Dedup;
 use crate::history::History;
 use bytes::Bytes;
+use objects::shared_labels::SharedLabels;
 use objects::{Key, Record, Revision, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -150,6 +151,7 @@ pub struct Assembly {
     state: State,
     n_announced: u64,
     n_added: usize,
+    last_labels: SharedLabels,
 }
 
 impl Assembly {
@@ -167,15 +169,17 @@ impl Assembly {
             history: History::starting_after(head.revision),
             ..State::default()
         };
-        Ok(Assembly { state, n_announced: head.n_objects, n_added: 0 })
+        Ok(Assembly { state, n_announced: head.n_objects, n_added: 0, last_labels: SharedLabels::default() })
     }
 
     pub fn add(&mut self, row: &[u8]) -> Result<(), Error> {
         self.n_added += 1;
         let item = self.n_added;
         let row: Item = postcard::from_bytes(row).map_err(|source| Error::Decode { item, source })?;
-        let record = Record::restore(row.key.clone(), row.revision, row.json)
+        let mut record = Record::restore(row.key.clone(), row.revision, row.json)
             .map_err(|source| Error::Record { item, source })?;
+        record.header.labels.share(&self.last_labels);
+        self.last_labels = record.header.labels.clone();
         self.state.put(&row.key, Some(Arc::new(record)));
         Ok(())
     }

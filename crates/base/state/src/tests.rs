@@ -239,3 +239,20 @@ fn a_damaged_snapshot_is_refused() {
         assert!(snapshot::decode(&bytes[..len], 1).is_err(), "cutting at {len} went unnoticed");
     }
 }
+
+#[test]
+fn equal_labels_are_kept_once() {
+    let key = |name| Key::new(registry::POD, "default", name);
+    let object = |app: &str| objects::record::encode(&objects::json!({"metadata": {"labels": {"app": app}}}));
+    let created =
+        [("a", "web"), ("b", "web"), ("c", "db")].map(|(name, app)| Op::Create { key: key(name), object: object(app) });
+    let mut state = State::new();
+    for ops in [created.to_vec(), vec![Op::Update { key: key("a"), assumed: Revision(1), object: object("web") }]] {
+        assert!(!state.apply(LeaderId::default(), &Txn { ops, ..Txn::default() }).events.is_empty());
+    }
+    for state in [crate::snapshot::decode(&crate::snapshot::encode(&state), 1).unwrap(), state] {
+        let [a, b, c] = ["a", "b", "c"].map(|name| &*state.objects[&key(name)].header.labels);
+        assert!(std::ptr::eq(a, b));
+        assert_eq!([&a["app"], &c["app"]], ["web", "db"]);
+    }
+}

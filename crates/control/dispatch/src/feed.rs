@@ -245,7 +245,7 @@ impl Feed {
             registry::SECRET if is_referred_to() => encode(project::certificate(&record.value())?),
             registry::NETWORK_POLICY => encode(project::policy(&record.value())),
             registry::POD if self.has_policies => encode(project::pod(record)?),
-            registry::NAMESPACE if self.has_policies => encode(&record.header.labels),
+            registry::NAMESPACE if self.has_policies => encode(&*record.header.labels),
             _ => None,
         }
     }

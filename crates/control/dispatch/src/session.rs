@@ -493,6 +493,6 @@ async fn send_assignments(
 /// The labels of a node.
 fn labels(view: &View, node: &str) -> HashMap<String, String> {
     let record = view.get(&Key::new(registry::NODE, "", node));
-    let labels = record.into_iter().flat_map(|record| &record.header.labels);
+    let labels = record.into_iter().flat_map(|record| record.header.labels.iter());
     labels.map(|(key, value)| (key.to_string(), value.to_string())).collect()
 }

@@ -210,7 +210,7 @@ impl Model {
                 self.note(Cure::Cluster, |model| model.columns.set_node(&key.name, record.map(NodeInfo::of)))
             }
             registry::NAMESPACE => {
-                if set(&mut self.namespaces, key.name.clone(), record.map(|namespace| namespace.header.labels.clone()))
+                if set(&mut self.namespaces, key.name.clone(), record.map(|namespace| namespace.header.labels.to_map()))
                 {
                     self.tallies.drop_selections();
                     self.news.cures.insert(Cure::Cluster);

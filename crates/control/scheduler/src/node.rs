@@ -58,7 +58,7 @@ impl NodeInfo {
         };
         NodeInfo {
             name: record.key.name.clone(),
-            labels: record.header.labels.clone(),
+            labels: record.header.labels.to_map(),
             unschedulable: node.at("spec.unschedulable") == true,
             taints: node.items("spec.taints").iter().map(taint).collect(),
             // Scores multiply amounts by 100.

@@ -211,7 +211,7 @@ impl PodInfo {
             scheduler: spec.scheduler_name().into(),
         };
         let template = Template {
-            labels: labels.clone(),
+            labels: labels.to_map(),
             namespace: record.key.namespace.clone(),
             leaving: record.header.deletion.is_some(),
             affinity: required(near),

@@ -122,7 +122,9 @@ fn policies(view: &View, namespace: &str) -> Vec<Policy> {
 }
 
 fn labels(view: &View, namespace: &str) -> Labels {
-    view.get(&Key::new(registry::NAMESPACE, "", namespace)).map(|found| found.header.labels.clone()).unwrap_or_default()
+    view.get(&Key::new(registry::NAMESPACE, "", namespace))
+        .map(|found| found.header.labels.to_map())
+        .unwrap_or_default()
 }
 
 fn check_pods(view: &View, namespace: &str, targets: BTreeSet<SocketAddr>) -> Result<(), Error> {

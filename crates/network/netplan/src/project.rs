@@ -233,7 +233,7 @@ pub fn pod(record: &Record) -> Option<model::Pod> {
     }
     let pod = record.value();
     (!Pod::of(&pod).spec().host_network()).then(|| model::Pod {
-        labels: header.labels.clone(),
+        labels: header.labels.to_map(),
         addresses: header.pod_ips.to_vec(),
         named_ports: named_ports(&pod),
     })

@@ -99,7 +99,7 @@ fn wanted(key: &Key, view: &state::View) -> Plan {
         return plan;
     }
     let service = record.value();
-    let mut labels = json!(record.header.labels);
+    let mut labels = json!(*record.header.labels);
     if Service::of(&service).spec().cluster_ip() == "None" {
         labels["service.kubernetes.io/headless"] = "".into();
     }
@@ -120,7 +120,7 @@ fn wanted(key: &Key, view: &state::View) -> Plan {
                 .filter(|_| Service::of(&service).spec().type_() != ServiceType::ExternalName)
             {
                 Some(endpoints) => {
-                    let (owner, labels) = (owner_reference(endpoints), json!(endpoints.header.labels));
+                    let (owner, labels) = (owner_reference(endpoints), json!(*endpoints.header.labels));
                     let groups = mirrored(endpoints.view());
                     slices::reconcile(endpoints, owner, (MIRROR_CONTROLLER, &labels), &groups, view, &mut plan);
                 }

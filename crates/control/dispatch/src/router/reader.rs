@@ -42,7 +42,7 @@ impl Reader {
         if self.generation.replace(peers.generation) == Some(peers.generation) {
             return;
         }
-        let pods = view.pods_of_node(&id.0).map(|pod| (pod.key.namespace.as_str(), &pod.header.labels));
+        let pods = view.pods_of_node(&id.0).map(|pod| (pod.key.namespace.as_str(), &*pod.header.labels));
         let interest = peers.interest(pods);
         peers.subscribe(id, &self.interest, &interest);
         self.due_pods.extend(self.interest.symmetric_difference(&interest).flat_map(|group| peers.members(group)));

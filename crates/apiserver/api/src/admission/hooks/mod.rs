@@ -139,7 +139,7 @@ impl Attempt<'_> {
             registry::NAMESPACE => {
                 Some(labels_of(if object.is_null() { Object::of(self.old) } else { Object::of(object) }))
             }
-            _ => self.namespace().map(|namespace| namespace.header.labels.clone()),
+            _ => self.namespace().map(|namespace| namespace.header.labels.to_map()),
         };
         let is_selected = [object, self.old]
             .iter()
