@@ -1,4 +1,4 @@
-//! Compressed log entries. The pods and Events of one plan are nearly equal, so they shrink about tenfold.
+//! Compressed log entries. The pods and Events of one plan are nearly equal, so they compress well.
 //!
 //! Such an entry is the byte `VERSION`, the transaction's size as 4 little-endian bytes, the log ID, and an LZ4 block.
 
