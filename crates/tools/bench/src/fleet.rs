@@ -21,7 +21,7 @@ const STEP_MAX: Duration = Duration::from_secs(360);
 const OBSERVED: Duration = Duration::from_secs(20);
 
 /// Connect hollow workers to three masters and run pods on them. Prints the masters' memory and idle CPU, then kills the
-/// leader. Fails if an endpoint change or the next binding takes over 1 s, a master needs over 1 GiB, or a node is
+/// leader. Fails if an endpoint change or the next binding takes over 1 s, a master needs over 900 MiB, or a node is
 /// declared dead.
 #[derive(clap::Args)]
 pub(crate) struct Options {

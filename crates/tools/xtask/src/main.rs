@@ -91,8 +91,7 @@ cargo xtask bench pods [--no-kubernetes]
                             pod starts and removals on one node, compared with
                             a kubelet (as root); fails when a target is missed
 cargo xtask bench hollow    5,000 hollow workers on the feed, with 50,000 pods,
-                            and a leader kill; on two cores it finishes only
-                            with --nodes 2500 --pods 25000
+                            and a leader kill; fails when a target is missed
 cargo xtask bench kills [N] N leaders killed with -9 (30) idle, in a rollout,
                             and while 200 pods are created: what each costs;
                             fails when writes pause for longer than design asks
