@@ -21,7 +21,8 @@ pub(crate) fn output(command: &mut Command, input: &str) -> Result<String> {
     child.stdin.take().context("standard input is piped")?.write_all(input.as_bytes())?;
     let output = child.wait_with_output()?;
     if !output.status.success() {
-        bail!("{command:?} failed: {}", String::from_utf8_lossy(&output.stderr).trim());
+        let printed = [output.stdout, output.stderr].concat();
+        bail!("{command:?} failed: {}", String::from_utf8_lossy(&printed).trim());
     }
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
@@ -124,5 +125,16 @@ impl Dev {
             .and_then(|_| work(&dev));
         let removed = dev.run(&["dev", "down"]).and_then(|_| Ok(std::fs::remove_dir_all(&parent)?));
         result.and_then(|value| removed.map(|()| value))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failure_includes_both_streams() {
+        let error = output(Command::new("sh").args(["-c", "echo disk; echo 1 failed >&2; exit 1"]), "").unwrap_err();
+        assert!(error.to_string().ends_with("failed: disk\n1 failed"), "{error}");
     }
 }
