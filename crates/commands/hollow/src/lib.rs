@@ -40,6 +40,9 @@ pub struct Args {
     /// Leave out the taint `balsa.dev/hollow`, so that any pod can be placed on these nodes.
     #[arg(long)]
     no_taint: bool,
+    /// Report no status for pods, so that another program can write it.
+    #[arg(long)]
+    no_pod_status: bool,
     /// Do not receive the feed of nodes, Services and policies. Its cost grows with the square of the number of nodes.
     #[arg(long)]
     no_feed: bool,

@@ -60,6 +60,9 @@ impl Worker {
     }
 
     fn report(&mut self, assignment: &pb::Assignment) -> Option<pb::PodStatus> {
+        if self.fleet.args.no_pod_status {
+            return None;
+        }
         let pod: objects::Value = serde_json::from_slice(&assignment.pod).ok()?;
         let status = reports::pod(
             Pod::of(&pod),
