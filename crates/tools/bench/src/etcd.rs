@@ -5,11 +5,11 @@
 
 use crate::body;
 use crate::load::{self, Client, Fill};
-use crate::process::{Server, free_ports};
+use crate::process::Server;
 use crate::watch::Watcher;
 use crate::wire::{Access, Connection};
 use anyhow::{Context, Result, bail};
-use authz::Role;
+use reference::etcd::Members;
 use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -160,50 +160,10 @@ pub(crate) struct Etcd {
 impl Etcd {
     /// Starts three members in `dir` and waits until one leads. fsync is on, as it is by default.
     pub(crate) async fn start(binary: &Path, dir: &Path) -> Result<Etcd> {
-        std::fs::create_dir_all(dir)?;
-        let authority = pki::Authority::generate("bench")?;
-        let names = ["localhost".to_string(), "127.0.0.1".to_string()];
-        let credential = authority.issue(Role::Master, "etcd", &names)?;
-        let file = |name: &str| dir.join(name).to_string_lossy().into_owned();
-        std::fs::write(file("ca.crt"), &authority.credential.certificate)?;
-        std::fs::write(file("tls.crt"), &credential.certificate)?;
-        std::fs::write(file("tls.key"), &credential.key)?;
-        let ports = free_ports(6)?;
-        let url = |port: u16| format!("https://127.0.0.1:{port}");
-        let group: Vec<String> = (0..3).map(|i| format!("m{i}={}", url(ports[3 + i]))).collect();
-        let mut servers = Vec::new();
-        for i in 0..3 {
-            // Masters raise their own priority: what they are compared with has the same.
-            let mut command = Command::new("nice");
-            command.arg("-n-10").arg(binary);
-            command.args(["--name", &format!("m{i}"), "--data-dir", &file(&format!("m{i}"))]);
-            command.args(["--listen-client-urls", &url(ports[i]), "--advertise-client-urls", &url(ports[i])]);
-            command.args(["--listen-peer-urls", &url(ports[3 + i])]);
-            command.args(["--initial-advertise-peer-urls", &url(ports[3 + i])]);
-            command.args(["--initial-cluster", &group.join(","), "--initial-cluster-state", "new"]);
-            for kind in ["", "peer-"] {
-                command.arg(format!("--{kind}client-cert-auth"));
-                command.args([format!("--{kind}trusted-ca-file"), file("ca.crt")]);
-                command.args([format!("--{kind}cert-file"), file("tls.crt")]);
-                command.args([format!("--{kind}key-file"), file("tls.key")]);
-            }
-            // Room for every round; its default of 2 GiB would end a long run.
-            command.args(["--quota-backend-bytes", "8589934592", "--logger", "zap", "--log-level", "error"]);
-            servers.push(Server::start(&mut command, &dir.join(format!("m{i}.log")))?);
-        }
+        let Members { mut servers, authority, credential, ports } = Members::start(binary, dir, 3)?;
         let access = Access { ca: authority.credential.certificate.clone(), credential };
-        let ports = ports[..3].to_vec();
         let leader = wait_for_leader(&mut servers, &access, &ports).await?;
         Ok(Etcd { servers, access, ports, leader })
-    }
-
-    pub(crate) fn access(&self) -> &Access {
-        &self.access
-    }
-
-    /// The client URLs of all members, separated by commas.
-    pub(crate) fn urls(&self) -> String {
-        self.ports.iter().map(|port| format!("https://127.0.0.1:{port}")).collect::<Vec<_>>().join(",")
     }
 
     /// Finds who leads now: a member that does not would only pass requests on.

@@ -30,6 +30,7 @@ mod wire;
 use anyhow::{Result, bail};
 use clap::{Parser, ValueEnum};
 use objects::Value;
+use reference::process::stop_signal;
 use std::path::PathBuf;
 
 /// What the driver takes of the processors, the servers lack: with the C library's allocator it took a fifth more.
@@ -221,20 +222,6 @@ pub(crate) fn show(at: &At, text: impl FnOnce() -> String, json: impl FnOnce() -
     match at.output {
         Output::Text => print!("{}", text()),
         Output::Json => println!("{}", serde_json::to_string_pretty(&json())?),
-    }
-    Ok(())
-}
-
-async fn stop_signal() -> Result<()> {
-    use tokio::signal::unix::{SignalKind, signal};
-    let (mut term, mut int) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
-    // A terminal that closes ends the servers, too.
-    let (mut hangup, mut quit) = (signal(SignalKind::hangup())?, signal(SignalKind::quit())?);
-    tokio::select! {
-        _ = term.recv() => {}
-        _ = int.recv() => {}
-        _ = hangup.recv() => {}
-        _ = quit.recv() => {}
     }
     Ok(())
 }

@@ -7,12 +7,12 @@ mod worker;
 use crate::kubernetes::Programs;
 use crate::process::Folder;
 use crate::{At, show};
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Result, bail};
 use objects::json;
+use reference::node::IMAGE;
+use reference::process::output;
 use std::path::PathBuf;
-use std::process::Command;
 
-const IMAGE: &str = "registry.local/busybox:1";
 /// Each figure with its unit, and the least that Kubernetes' figure divided by Balsa's may be.
 const ROWS: [(&str, &str, Option<f64>); 4] = [
     ("One pod, request to Ready", "ms", None),
@@ -38,13 +38,6 @@ pub(crate) struct Options {
     /// Measure only the kubelet, with its files in this directory. The process must be in namespaces of its own.
     #[arg(long, hide = true)]
     inside: Option<PathBuf>,
-}
-
-/// Runs a command that must succeed, and returns its output.
-fn output(command: &mut Command) -> Result<String> {
-    let output = command.output().with_context(|| format!("starting {command:?}"))?;
-    ensure!(output.status.success(), "{command:?} failed: {}", String::from_utf8_lossy(&output.stderr).trim());
-    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
 fn median(mut values: Vec<f64>) -> f64 {

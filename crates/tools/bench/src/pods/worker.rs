@@ -7,6 +7,7 @@ use crate::wire::Access;
 use anyhow::{Context, Result, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use objects::{Value, ValueExt, json};
+use reference::dev_cluster::DevCluster;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -23,35 +24,19 @@ pub(super) struct Results {
     pub(super) from_zero_ms: f64,
 }
 
-/// Removed when dropped.
-struct Cluster<'a> {
-    balsa: &'a Path,
-    dir: PathBuf,
-}
-
-impl Drop for Cluster<'_> {
-    fn drop(&mut self) {
-        if let Err(error) = self.dev(&["down"]) {
-            eprintln!("{error:#}");
-        }
-    }
-}
+struct Cluster(DevCluster);
 
 fn read_json(path: &Path) -> Result<Value> {
     Ok(serde_json::from_slice(&std::fs::read(path).with_context(|| format!("reading {}", path.display()))?)?)
 }
 
-impl Cluster<'_> {
-    fn dev(&self, words: &[&str]) -> Result<String> {
-        output(Command::new(self.balsa).arg("dev").args(words).arg("--dir").arg(&self.dir))
-    }
-
+impl Cluster {
     fn config_file(&self) -> PathBuf {
-        self.dir.join("nodes").join(WORKER).join("config.yaml")
+        self.0.dir.join("nodes").join(WORKER).join("config.yaml")
     }
 
     async fn connect(&self) -> Result<Api> {
-        let config = read_json(&self.dir.join("kubeconfig"))?;
+        let config = read_json(&self.0.kubeconfig())?;
         let (cluster, user) = (&config["clusters"][0]["cluster"], &config["users"][0]["user"]);
         let pem = |part: &Value, name: &str| anyhow::Ok(String::from_utf8(BASE64_STANDARD.decode(part.text(name))?)?);
         let credential =
@@ -64,7 +49,7 @@ impl Cluster<'_> {
     async fn enlarge(&self, api: &Api) -> Result<()> {
         let (path, mut config) =
             ("/api/v1/namespaces/kube-system/configmaps/balsa-network", read_json(&self.config_file())?);
-        self.dev(&["kill", WORKER])?;
+        self.0.dev(&["kill", WORKER])?;
         api.send_all("DELETE", 1, |_| (format!("/api/v1/nodes/{WORKER}"), String::new())).await?;
         let mut settings: Value = serde_json::from_slice(&api.get(path).await?)?;
         settings.object("data").remove(&format!("node.{WORKER}"));
@@ -72,7 +57,7 @@ impl Cluster<'_> {
         api.send_all("PUT", 1, |_| (path.into(), settings.to_string())).await?;
         config["maxPods"] = 1_000.into();
         std::fs::write(self.config_file(), config.to_string())?;
-        self.dev(&["start", WORKER]).map(drop)
+        self.0.dev(&["start", WORKER]).map(drop)
     }
 }
 
@@ -158,19 +143,8 @@ async fn from_zero(api: &Api, proxy: &str) -> Result<f64> {
 }
 
 pub(super) async fn measure(options: &Options, root: &Path) -> Result<Results> {
-    let cluster = Cluster { balsa: &options.at.balsa, dir: root.join("balsa") };
-    let resolv_conf = root.join("resolv.conf");
-    std::fs::write(&resolv_conf, "")?;
-    cluster.dev(&[
-        "up",
-        "--workers",
-        "1",
-        "--runtime",
-        "containerd",
-        "--resolv-conf",
-        &resolv_conf.to_string_lossy(),
-    ])?;
-    cluster.dev(&["image", IMAGE, "/bin/busybox"])?;
+    let cluster = Cluster(DevCluster::up(&options.at.balsa, root, &["--workers", "1", "--runtime", "containerd"])?);
+    cluster.0.dev(&["image", IMAGE, "/bin/busybox"])?;
     let (api, config) = (cluster.connect().await?, read_json(&cluster.config_file())?);
     if config["maxPods"].as_u64() < Some(options.pods.into()) {
         cluster.enlarge(&api).await?;
