@@ -3,13 +3,13 @@
 use objects::{Value, json};
 use stdx::Rng;
 
-pub(crate) fn pick<'a, T>(rng: &mut Rng, items: &'a [T]) -> &'a T {
+pub fn pick<'a, T>(rng: &mut Rng, items: &'a [T]) -> &'a T {
     &items[rng.below(items.len() as u64) as usize]
 }
 
-pub(crate) const NAMES: [&str; 3] = ["a", "b", "c"];
+pub const NAMES: [&str; 3] = ["a", "b", "c"];
 
-pub(crate) const INTEGERS: [i64; 22] = [
+pub const INTEGERS: [i64; 22] = [
     0,
     0,
     1,
@@ -34,7 +34,7 @@ pub(crate) const INTEGERS: [i64; 22] = [
     i64::MIN,
 ];
 
-pub(crate) const QUANTITIES: [&str; 16] = [
+pub const QUANTITIES: [&str; 16] = [
     "0",
     "1",
     "1n",
@@ -53,7 +53,7 @@ pub(crate) const QUANTITIES: [&str; 16] = [
     "99999999999999999999999999999999999999",
 ];
 
-pub(crate) const TIMES: [&str; 7] = [
+pub const TIMES: [&str; 7] = [
     "1970-01-01T00:00:00Z",
     "0000-01-01T00:00:00Z",
     "0001-01-01T00:00:00+23:59",
@@ -133,7 +133,7 @@ const TEXTS: [&str; 66] = [
 ];
 
 /// Annotations and labels that the controllers, the scheduler or the workers read.
-pub(crate) const KEYS: [&str; 50] = [
+pub const KEYS: [&str; 50] = [
     "app",
     "cpu",
     "memory",
@@ -186,7 +186,7 @@ pub(crate) const KEYS: [&str; 50] = [
     "volume.kubernetes.io/selected-node",
 ];
 
-pub(crate) fn text(rng: &mut Rng) -> String {
+pub fn text(rng: &mut Rng) -> String {
     match rng.below(20) {
         0..4 => pick(rng, &INTEGERS).to_string(),
         4 => pick(rng, &TIMES).to_string(),
@@ -198,7 +198,7 @@ pub(crate) fn text(rng: &mut Rng) -> String {
 }
 
 /// A value for a field without a schema.
-pub(crate) fn any(rng: &mut Rng) -> Value {
+pub fn any(rng: &mut Rng) -> Value {
     match rng.below(8) {
         0..2 => (*pick(rng, &INTEGERS)).into(),
         2 => pick(rng, &[json!([]), json!({}), json!([1]), json!([{}]), json!(true), json!(1.5)]).clone(),
