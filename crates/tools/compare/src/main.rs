@@ -2,6 +2,7 @@
 
 #![recursion_limit = "256"]
 
+mod api;
 mod case;
 mod check;
 mod clusters;
@@ -133,7 +134,10 @@ async fn compare(options: &Options, dir: &Path) -> Result<()> {
     let seeds = first..first.saturating_add(options.seeds);
     let (goals, cases): (_, Box<dyn Iterator<Item = Case>>) = match options.part {
         _ if options.cases.is_some() => (BTreeSet::new(), Box::new(recordings.into_iter().map(|one| one.case))),
-        Part::Api => bail!("the API has no generator; pass --cases"),
+        Part::Api => {
+            let generator = api::Generator::load(&reference.client).await?;
+            (generator.goals(), Box::new(seeds.map(move |seed| generator.case(seed))))
+        }
         Part::Controllers => (BTreeSet::new(), Box::new(seeds.map(controllers::case))),
         Part::Pods => (pods::goals(), Box::new(seeds.map(pods::case))),
     };
