@@ -50,11 +50,8 @@ pub(crate) fn beside_kubernetes(what: &str, flags: &[&str]) -> Result<()> {
     if !flags.iter().any(|flag| ["-h", "--help"].contains(flag)) {
         build(&setup::prepare(if what == "pods" { Purpose::Run } else { Purpose::Build })?)?;
         if !flags.contains(&"--no-kubernetes") {
-            let etcd = crate::etcd::for_kubernetes()?;
-            let programs = setup::conda_programs(
-                &["kube-apiserver", "kube-controller-manager", "kube-scheduler", "kubelet"],
-                &["kubernetes-server", "kubernetes-node"],
-            )?;
+            let etcd = crate::etcd::for_kubernetes().context("pass --no-kubernetes to measure only Balsa")?;
+            let programs = crate::compare::kubernetes()?;
             command.arg("--etcd").arg(etcd).arg("--kubernetes").arg(programs);
         }
     }

@@ -1,4 +1,4 @@
-//! The etcd below Kubernetes in the benchmarks. With etcd 3.4, kube-apiserver cannot serve lists from its cache.
+//! The etcd below Kubernetes. With etcd 3.4, kube-apiserver cannot serve lists from its cache.
 
 use crate::{setup, step};
 use anyhow::{Context, Result};
@@ -24,7 +24,7 @@ pub(crate) fn for_kubernetes() -> Result<PathBuf> {
     let program = dir.join("usr/bin/etcd");
     if !program.exists() {
         step("etcd 3.5", "a minute", Command::new("sh").args(["-ec", UNPACK]).arg(&dir))
-            .context("cannot get etcd from Debian 13; pass --no-kubernetes to measure only Balsa")?;
+            .context("cannot get etcd from Debian 13")?;
     }
     Ok(program)
 }

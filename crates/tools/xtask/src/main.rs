@@ -7,6 +7,7 @@ mod baseline;
 mod bench;
 mod build_cache;
 mod check;
+mod compare;
 mod cross;
 mod demo;
 mod dev;
@@ -49,6 +50,10 @@ cargo xtask generate        rewrites every generated file
 cargo xtask fuzz [SECONDS]  fuzz the parsers of protobuf, selectors, patches and
                             field sets, and generate odd objects and CEL
                             expressions, side by side (600 s for each crate)
+cargo xtask compare api|controllers|pods [--seed N] [--seconds N] ...
+                            runs seeded cases against Balsa and Kubernetes, and
+                            prints each difference as a case (10 min; `pods`
+                            as root); `compare --help` lists its flags
 cargo xtask soak [-- FILTER]
                             both tiers with all their repetitions, and `vm`
 cargo xtask vm [CHECK...]   checks the packaged worker in an emulated Debian 13
@@ -129,6 +134,7 @@ fn main() -> Result<()> {
         ["vm", names @ ..] => {
             build_binaries(&setup::prepare(Purpose::Build)?, &["balsa"]).and_then(|()| vm::run(names))
         }
+        ["compare", flags @ ..] => compare::run(flags),
         ["lint"] => lint::run(),
         ["api-fields", checkouts] => fields::run(checkouts),
         ["demo"] => demo::run(),

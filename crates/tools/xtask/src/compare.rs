@@ -1,0 +1,30 @@
+//! `cargo xtask compare`: runs `balsa-compare` on the test build, with conda-forge's Kubernetes.
+
+use crate::setup::{self, Purpose};
+use crate::{build_cache, cargo, etcd, step, target_dir};
+use anyhow::{Context, Result};
+use std::os::unix::process::CommandExt;
+use std::path::PathBuf;
+use std::process::Command;
+
+/// The directory of the programs of Kubernetes. The ledger and the feature gates of `compare` are for this version.
+pub(crate) fn kubernetes() -> Result<PathBuf> {
+    let programs = ["kube-apiserver", "kube-controller-manager", "kube-scheduler", "kubelet"];
+    setup::conda_programs(&programs, &["kubernetes-server=1.34", "kubernetes-node=1.34"])
+}
+
+pub(crate) fn run(flags: &[&str]) -> Result<()> {
+    let programs = target_dir().join("debug");
+    let mut build = cargo(&setup::prepare(if flags.contains(&"pods") { Purpose::Run } else { Purpose::Build })?);
+    build.args(["build", "--workspace", "--locked", "--bin", "balsa", "--bin", "balsa-compare"]);
+    build_cache::guarded(&programs, || step("the test build", "20 min the first time on 2 cores", &mut build))?;
+
+    let mut command = Command::new(programs.join("balsa-compare"));
+    command
+        .args(flags)
+        .env("BALSA_BINARY", std::env::var_os("BALSA_BINARY").map_or(programs.join("balsa"), PathBuf::from));
+    if !flags.iter().any(|flag| ["-h", "--help", "--replay", "--kubernetes"].contains(flag)) {
+        command.arg("--etcd").arg(etcd::for_kubernetes()?).arg("--kubernetes").arg(kubernetes()?);
+    }
+    Err(command.exec()).context("running balsa-compare")
+}
