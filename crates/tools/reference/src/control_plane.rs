@@ -56,7 +56,7 @@ impl ControlPlane {
             ("tls-cert-file", &certificate),
             ("tls-private-key-file", &key),
             ("service-cluster-ip-range", "10.96.0.0/16"),
-            ("service-account-issuer", "https://kubernetes.default.svc"),
+            ("service-account-issuer", "https://kubernetes.default.svc.cluster.local"),
             ("service-account-key-file", &certificate),
             ("service-account-signing-key-file", &key),
             ("enable-priority-and-fairness", "false"),

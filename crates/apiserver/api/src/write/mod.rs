@@ -281,8 +281,11 @@ fn propose(request: &Request, view: &View, mut txn: Txn, pending: Pending) -> Re
             (Some(value), _) => value.clone(),
             (None, Some(written)) => {
                 let mut object: Value = serde_json::from_slice(written).expect("it was just encoded");
-                if let Some(Op::Update { assumed, .. }) = txn.ops.first() {
+                if let Some(Op::Update { assumed, .. } | Op::Delete { assumed, .. }) = txn.ops.first() {
                     object.set("metadata.resourceVersion", assumed.to_string());
+                }
+                if let Some((to_served, _)) = request.served.convert {
+                    to_served(&mut object);
                 }
                 object
             }
