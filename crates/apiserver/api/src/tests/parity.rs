@@ -29,3 +29,13 @@ fn a_dry_run_responds_in_the_version_of_the_request() {
         ("autoscaling/v1", &json!(5))
     );
 }
+
+#[test]
+fn only_a_real_creation_rejects_a_resource_version() {
+    let create = |version: &str| {
+        request(Verb::Create, "configmaps", "", json!({"metadata": {"name": "a", "resourceVersion": version}}))
+    };
+    assert_eq!(Cluster::new().object(&dry_run(create("5"))).text("metadata.resourceVersion"), "5");
+    assert_eq!(Cluster::new().run(&create("5")).unwrap_err().code, 400);
+    assert!(Cluster::new().run(&create("0")).is_ok());
+}

@@ -139,10 +139,7 @@ pub(crate) fn create(request: &Request, view: &View, context: &mut Context) -> R
     if request.verb != Verb::Create {
         object.remove_at("metadata.resourceVersion");
     }
-    if !object.text("metadata.resourceVersion").is_empty() {
-        let why = "resourceVersion should not be set on objects to be created";
-        return Err(Status::bad_request(why).at("metadata.resourceVersion").into());
-    }
+    let given_version = object.remove_at("metadata.resourceVersion");
     let attempt = Attempt { request, view, operation: "CREATE", old: &Value::Null };
     mutate_new(&attempt, &mut object, context, &mut warnings)?;
     check_names(request, &mut object)?;
@@ -157,6 +154,10 @@ pub(crate) fn create(request: &Request, view: &View, context: &mut Context) -> R
     warnings.extend(crate::admission::pod_security::review(kind, &object, None, view)?);
     admission::no_escalation(&request.identity, &object, None, kind, view)?;
     admission::delegation::check(&request.identity, kind, Object::of(&object), None, view)?;
+    if !request.options.dry_run && given_version.as_ref().is_some_and(|version| version != "0") {
+        let why = "resourceVersion should not be set on objects to be created";
+        return Err(Status::bad_request(why).at("metadata.resourceVersion").into());
+    }
     let key = Key::new(kind.id, &request.namespace, object.text("metadata.name"));
     if view.get(&key).is_some() && !generates_name(request) {
         return Err(Status::already_exists(kind, &key.name).into());
@@ -195,7 +196,12 @@ pub(crate) fn create(request: &Request, view: &View, context: &mut Context) -> R
         revision_given: false,
     };
     let op = Op::Create { key, object: encoded };
-    Ok(propose(request, view, Txn { ops: with_claims(op, view, context), checks, ..Txn::default() }, pending)?)
+    let mut step =
+        propose(request, view, Txn { ops: with_claims(op, view, context), checks, ..Txn::default() }, pending)?;
+    if let (Step::Answer(Reply::Value { value, .. }), Some(version)) = (&mut step, given_version) {
+        value.set("metadata.resourceVersion", version);
+    }
+    Ok(step)
 }
 
 /// Webhooks see a new object with its defaults, and before it has a UID or a generated name.
