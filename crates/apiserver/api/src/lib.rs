@@ -9,6 +9,7 @@ mod access;
 pub mod admission;
 mod calls;
 mod connect;
+mod constraints;
 pub mod conversion;
 pub mod discovery;
 pub mod disruption;

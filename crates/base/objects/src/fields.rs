@@ -25,6 +25,7 @@ pub struct Field {
 
 /// A type of the API, such as `core.PodSpec`.
 pub struct Type {
+    pub name: &'static str,
     fields: Vec<Field>,
     pub is_atomic: bool,
 }
@@ -78,9 +79,22 @@ impl Field {
     pub fn inner(&self) -> Option<&'static Type> {
         *self.inner.get_or_init(|| by_name(self.ty.trim_start_matches('*')))
     }
+
+    pub fn is_map(&self) -> bool {
+        self.ty.starts_with('%')
+    }
+
+    /// The same as `inner`, but also for the values of a map, and for a JSON schema that can be a list or a boolean instead.
+    pub fn element(&self) -> Option<&'static Type> {
+        by_name(self.ty.trim_start_matches(['*', '%']).trim_end_matches("OrArray").trim_end_matches("OrBool"))
+    }
 }
 
 impl Type {
+    pub fn fields(&self) -> &[Field] {
+        &self.fields
+    }
+
     pub fn by_number(&self, number: u64) -> Option<&Field> {
         self.fields.iter().find(|field| field.number == number)
     }
@@ -133,7 +147,14 @@ pub fn by_name(name: &str) -> Option<&'static Type> {
     };
     let line = |line: &'static str| {
         let (name, fields) = line.split_once(' ').unwrap_or((line, ""));
-        (name, Type { fields: fields.split(' ').filter_map(field).collect(), is_atomic: fields.starts_with("atomic") })
+        (
+            name,
+            Type {
+                name,
+                fields: fields.split(' ').filter_map(field).collect(),
+                is_atomic: fields.starts_with("atomic"),
+            },
+        )
     };
     TYPES.get_or_init(|| include_str!("fields.txt").lines().map(line).collect()).get(name)
 }

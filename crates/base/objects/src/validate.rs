@@ -65,6 +65,11 @@ pub fn is_dns_label(text: &str) -> bool {
     dns_label_problems(text).is_empty()
 }
 
+/// A DNS-1035 label in any case, as kinds are named.
+pub fn is_identifier(text: &str) -> bool {
+    text.starts_with(|c: char| c.is_ascii_alphabetic()) && is_dns_label(&text.to_ascii_lowercase())
+}
+
 pub fn is_dns_subdomain(text: &str) -> bool {
     dns_subdomain_problems(text).is_empty()
 }

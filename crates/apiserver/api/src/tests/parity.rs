@@ -39,3 +39,47 @@ fn only_a_real_creation_rejects_a_resource_version() {
     assert_eq!(Cluster::new().run(&create("5")).unwrap_err().code, 400);
     assert!(Cluster::new().run(&create("0")).is_ok());
 }
+
+fn merge(plural: &str, subresource: &str, body: Value) -> Request {
+    Request { patch: Some(Patch::Merge), subresource: subresource.into(), ..request(Verb::Patch, plural, "a", body) }
+}
+
+/// The error of a creation, or else its warnings.
+fn findings(plural: &str, mut body: Value) -> Result<String, String> {
+    body.default_to("metadata.name", "a");
+    match Cluster::new().run(&request(Verb::Create, plural, "", body)) {
+        Ok(Reply::Object { warnings, .. }) => Ok(warnings.join("; ")),
+        other => Err(other.unwrap_err().causes.0[0].path.clone()),
+    }
+}
+
+#[test]
+fn a_rule_of_a_type_spares_stored_objects_and_their_pods() {
+    let sysctls = |names: &[&str]| json!({"sysctls": Vec::from_iter(names.iter().map(|name| json!({"name": name, "value": "1"})))});
+    let (mut cluster, mut stored) = (Cluster::new(), deployment("a"));
+    stored.set("spec.template.spec.securityContext", sysctls(&["a b"]));
+    assert_eq!(
+        findings("deployments", stored.clone()).unwrap_err(),
+        "spec.template.spec.securityContext.sysctls[0].name"
+    );
+
+    stored.set("metadata.namespace", "default");
+    let (view, context) = (cluster.view(), &mut Context { now: NOW, rng: &mut Rng::new(1) });
+    let its_pod = json!({"metadata": stored["metadata"], "spec": stored.at("spec.template.spec")});
+    assert!(crate::creation(its_pod, registry::must(registry::POD), &view, context).is_ok());
+    let (op, _) = crate::creation(stored, registry::must(registry::DEPLOYMENT), &view, context).unwrap();
+    cluster.state.apply(LeaderId::default(), &Txn { ops: vec![op], ..Txn::default() });
+
+    let change =
+        |names| merge("deployments", "", json!({"spec": {"template": {"spec": {"securityContext": sysctls(names)}}}}));
+    assert!(cluster.run(&change(&["net.a", "a b"])).is_ok());
+    assert_eq!(cluster.run(&change(&["c d", "a b"])).unwrap_err().code, 422);
+    assert!(cluster.run(&request(Verb::Delete, "deployments", "a", Value::Null)).is_ok());
+}
+
+#[test]
+fn harmless_input_that_kubernetes_rejects_causes_a_warning() {
+    let mut pod = pod("a");
+    pod.set("spec.os", json!({}));
+    assert_eq!(findings("pods", pod).unwrap(), "spec.os.name: Required value (Kubernetes rejects this)");
+}

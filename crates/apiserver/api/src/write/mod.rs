@@ -149,6 +149,7 @@ pub(crate) fn create(request: &Request, view: &View, context: &mut Context) -> R
         ["username", "groups"].iter().for_each(|field| object["spec"][field] = user[field].clone());
     }
     admit_new(&request.served, &mut object, view, context)?;
+    warnings.extend(crate::constraints::check(&request.served, &object, None)?);
     warnings.extend(contextual_warnings(request, &object, view));
     admission::may_read_parameters(&request.identity, kind, &object, view)?;
     warnings.extend(crate::admission::pod_security::review(kind, &object, None, view)?);

@@ -280,6 +280,7 @@ pub(crate) fn update(request: &Request, view: &View, context: &mut Context) -> R
     }
     let base = if object.at("spec") == old_object.at("spec") { &old_object } else { &current };
     validate_change(request, view, &mut object, base)?;
+    warnings.extend(crate::constraints::check(&request.served, &object, Some(&current))?);
     admission::within_limits(kind, &object, Some(&old_object), view)?;
     admission::may_read_parameters(&request.identity, kind, &object, view)?;
     if kind.id == registry::SIGNING_REQUEST {

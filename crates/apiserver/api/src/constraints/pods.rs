@@ -1,0 +1,119 @@
+//! Rules for pods, workloads and their statuses.
+
+use super::rule::{Check::*, Format::*, *};
+use objects::Value;
+
+pub(super) const RULES: &[Rule] = &[
+    reject("core.ConfigMapEnvSource", "name", Is(Subdomain)),
+    reject("core.ConfigMapKeySelector", "name", Is(Subdomain)),
+    reject("core.SecretEnvSource", "name", Is(Subdomain)),
+    reject("core.SecretKeySelector", "name", Is(Subdomain)),
+    reject("core.CSIVolumeSource", "driver", Is(Driver)),
+    reject("core.CSIVolumeSource", "nodePublishSecretRef", Needs(names_its_secret, "must have a name")),
+    reject("core.PodDNSConfig", "searches", Is(NotEmpty)),
+    reject("core.PodDNSConfigOption", "name", Required),
+    reject("core.PodSecurityContext", "sysctls", UniqueBy("name")),
+    reject("core.Sysctl", "name", Holds(is_sysctl, "must be a kernel parameter, such as net.core.somaxconn")),
+    tolerate("core.PodOS", "name", Required),
+    tolerate("core.PodSpec", "hostnameOverride runtimeClassName", Is(NotEmpty)),
+    tolerate("core.ResourceFieldSelector", "divisor", Needs(is_unit, "must be one unit, such as 1, 1m or 1Mi")),
+    warn("core.ContainerPort", "hostIP", Needs(|port| port["hostPort"].is_number(), "is ignored without hostPort")),
+    warn("core.ConfigMapVolumeSource", "items", UniqueBy("path")),
+    warn("core.SecretVolumeSource", "items", UniqueBy("path")),
+    warn("core.DownwardAPIVolumeSource", "items", UniqueBy("path")),
+    warn("core.ProjectedVolumeSource", "sources", Needs(has_no_empty_source, "has an empty source")),
+    warn("core.ProjectedVolumeSource", "sources", Needs(has_distinct_tokens, "has two tokens at one path")),
+    tolerate("core.ProjectedVolumeSource", "sources", Needs(has_distinct_files, "has two files at one path")),
+    reject("core.PodStatus", "podIP", Is(Ip)),
+    reject("core.PodStatus", "nominatedNodeName", Is(Subdomain)),
+    reject("core.PodStatus", "observedGeneration", Is(NonNegative)),
+    reject("core.PodStatus", "podIPs hostIPs", UniqueBy("ip")),
+    tolerate("core.PodStatus", "hostIPs", Needs(|of| of["hostIPs"][0]["ip"] == of["hostIP"], "must start with hostIP")),
+    reject("core.PodIP", "ip", Required),
+    reject("core.PodIP", "ip", Is(Ip)),
+    reject("core.HostIP", "ip", Required),
+    reject("core.HostIP", "ip", Is(Ip)),
+    reject("core.PodCondition", "type", Required),
+    tolerate("core.PodCondition", "type", Is(Qualified)),
+    reject("core.PodCondition", "observedGeneration", Is(NonNegative)),
+    reject("core.LinuxContainerUser", "uid gid supplementalGroups", Is(Id)),
+    reject("apps.ControllerRevision", "data", Needs(|revision| revision["data"].is_object(), "must be an object")),
+    reject("apps.DaemonSetStatus", "currentNumberScheduled desiredNumberScheduled numberMisscheduled", Is(NonNegative)),
+    reject("apps.DaemonSetStatus", "updatedNumberScheduled numberReady numberAvailable", Is(NonNegative)),
+    reject("apps.DaemonSetStatus", "numberUnavailable observedGeneration collisionCount", Is(NonNegative)),
+    reject("apps.DeploymentStatus", "terminatingReplicas unavailableReplicas collisionCount", Is(NonNegative)),
+    reject("apps.ReplicaSetStatus", "terminatingReplicas", Is(NonNegative)),
+    reject("apps.StatefulSetStatus", "replicas readyReplicas currentReplicas updatedReplicas", Is(NonNegative)),
+    reject("apps.StatefulSetStatus", "availableReplicas observedGeneration collisionCount", Is(NonNegative)),
+    tolerate("apps.StatefulSetStatus", "replicas", Holds(counts_all, "must not be less than the other counts")),
+    tolerate("apps.StatefulSetStatus", "availableReplicas", AT_MOST_READY),
+    tolerate("apps.DeploymentStatus", "availableReplicas", AT_MOST_READY),
+    tolerate("apps.ReplicaSetStatus", "availableReplicas", AT_MOST_READY),
+    tolerate("core.ReplicationControllerStatus", "availableReplicas", AT_MOST_READY),
+    reject("batch.JobStatus", "active succeeded failed ready terminating", Is(NonNegative)),
+    reject("batch.JobStatus", "completedIndexes", Needs(|status| is_indexes(&status["completedIndexes"]), INDEXES)),
+    reject("batch.JobStatus", "failedIndexes", Needs(|status| is_indexes(&status["failedIndexes"]), INDEXES)),
+    reject("policy.PodDisruptionBudgetStatus", "currentHealthy desiredHealthy", Is(NonNegative)),
+    reject("policy.PodDisruptionBudgetStatus", "disruptionsAllowed expectedPods", Is(NonNegative)),
+    reject("autoscaling2.HorizontalPodAutoscalerStatus", "currentReplicas desiredReplicas", Is(NonNegative)),
+    reject("autoscaling2.ContainerResourceMetricSource", "container", Is(Label)),
+    reject("autoscaling2.ContainerResourceMetricSource", "name", Is(Resource)),
+    reject("autoscaling2.CrossVersionObjectReference", "kind name", Is(PathSegment)),
+    tolerate("autoscaling2.HorizontalPodAutoscalerSpec", "scaleTargetRef", Needs(has_group, "must have an API group")),
+];
+
+const INDEXES: &str = "must be a list of indexes, such as 1,3-5";
+const AT_MOST_READY: Check = Needs(
+    |status| number(&status["availableReplicas"]) <= number(&status["readyReplicas"]),
+    "must not be greater than readyReplicas",
+);
+
+fn names_its_secret(volume: &Value) -> bool {
+    volume["nodePublishSecretRef"]["name"].is_string()
+}
+
+fn is_sysctl(sysctl: &Value) -> bool {
+    let is_plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
+    let is_part = |part: &str| {
+        part.starts_with(is_plain) && part.ends_with(is_plain) && part.chars().all(|c| is_plain(c) || "-_".contains(c))
+    };
+    let name = text(&sysctl["name"]);
+    name.len() <= 253 && name.split(['.', '/']).all(is_part)
+}
+
+fn is_unit(selector: &Value) -> bool {
+    let is_cpu = text(&selector["resource"]).ends_with(".cpu");
+    match text(&selector["divisor"]) {
+        "0" | "1" => true,
+        "1m" => is_cpu,
+        divisor => !is_cpu && ["1k", "1K", "1M", "1G", "1T", "1P", "1E"].contains(&divisor.trim_end_matches('i')),
+    }
+}
+
+fn has_no_empty_source(volume: &Value) -> bool {
+    items(&volume["sources"]).iter().filter_map(Value::as_object).all(|source| !source.is_empty())
+}
+
+fn has_distinct_tokens(volume: &Value) -> bool {
+    repeated(items(&volume["sources"]).iter().filter_map(|source| source["serviceAccountToken"].get("path"))).is_none()
+}
+
+fn has_distinct_files(volume: &Value) -> bool {
+    let sources = items(&volume["sources"]).iter().filter_map(Value::as_object).flat_map(|source| source.values());
+    repeated(sources.flat_map(|source| items(&source["items"])).map(|file| &file["path"])).is_none()
+}
+
+fn counts_all(status: &Value) -> bool {
+    ["readyReplicas", "currentReplicas", "updatedReplicas"]
+        .iter()
+        .all(|count| number(&status[count]) <= number(&status["replicas"]))
+}
+
+fn is_indexes(value: &Value) -> bool {
+    text(value).bytes().all(|byte| byte.is_ascii_digit() || b",-".contains(&byte))
+}
+
+fn has_group(spec: &Value) -> bool {
+    let target = &spec["scaleTargetRef"];
+    target["kind"] == "ReplicationController" || text(&target["apiVersion"]).contains('/')
+}
