@@ -3,6 +3,7 @@
 //! They apply to clients only, so a stored template keeps yielding pods. An update may break a rule as often as the stored
 //! object does.
 
+mod cluster;
 mod pods;
 mod rule;
 
@@ -123,7 +124,7 @@ impl fmt::Display for Path<'_> {
 }
 
 fn all_rules() -> impl Iterator<Item = &'static Rule> {
-    [pods::RULES].into_iter().flatten()
+    [cluster::RULES, pods::RULES].into_iter().flatten()
 }
 
 impl Types {

@@ -83,3 +83,13 @@ fn harmless_input_that_kubernetes_rejects_causes_a_warning() {
     pod.set("spec.os", json!({}));
     assert_eq!(findings("pods", pod).unwrap(), "spec.os.name: Required value (Kubernetes rejects this)");
 }
+
+#[test]
+fn a_limit_that_would_limit_nothing_is_rejected() {
+    let quota = json!({"spec": {"hard": {"pods": "1"}, "scopeSelector": {"matchExpressions": [{"scopeName": "PriorityClass", "values": ["a"]}]}}});
+    assert_eq!(findings("resourcequotas", quota).unwrap_err(), "spec.scopeSelector.matchExpressions[0].operator");
+    assert_eq!(
+        findings("limitranges", json!({"spec": {"limits": [{"type": "Pod", "max": {"cpus": "1"}}]}})).unwrap_err(),
+        "spec.limits[0].max"
+    );
+}
