@@ -6,6 +6,7 @@
 mod cluster;
 mod pods;
 mod rule;
+mod schemas;
 
 use objects::json::{FINDINGS_MAX, told};
 use objects::{FieldErrors, Served, Status, Value, fields, views::Object};
@@ -124,7 +125,7 @@ impl fmt::Display for Path<'_> {
 }
 
 fn all_rules() -> impl Iterator<Item = &'static Rule> {
-    [cluster::RULES, pods::RULES].into_iter().flatten()
+    [cluster::RULES, pods::RULES, schemas::RULES].into_iter().flatten()
 }
 
 impl Types {

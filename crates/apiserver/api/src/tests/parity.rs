@@ -93,3 +93,27 @@ fn a_limit_that_would_limit_nothing_is_rejected() {
         "spec.limits[0].max"
     );
 }
+
+fn definition(spec: Value) -> Value {
+    let schema = json!({"openAPIV3Schema": {"type": "object", "properties": {"spec": spec}}});
+    let version = json!({"name": "v1", "served": true, "storage": true, "schema": schema});
+    json!({"metadata": {"name": "as.b.c"}, "spec": {"group": "b.c", "scope": "Cluster", "names": {"plural": "as", "kind": "A"}, "versions": [version]}})
+}
+
+#[test]
+fn a_schema_is_structural_at_every_depth() {
+    let with_items =
+        |items: Value| findings("customresourcedefinitions", definition(json!({"type": "array", "items": items})));
+    let error = with_items(json!({"type": "string", "x-kubernetes-list-type": "set"})).unwrap_err();
+    assert_eq!(error, "spec.versions[0].schema.openAPIV3Schema.properties[spec].items.x-kubernetes-list-type");
+    assert!(
+        with_items(json!({"type": "string", "anyOf": [{"type": "string"}]}))
+            .unwrap()
+            .ends_with("(Kubernetes rejects this)")
+    );
+    assert_eq!(
+        with_items(json!({"x-kubernetes-int-or-string": true, "anyOf": [{"type": "integer"}, {"type": "string"}]}))
+            .unwrap(),
+        ""
+    );
+}
