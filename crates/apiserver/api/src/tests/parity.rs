@@ -117,3 +117,13 @@ fn a_schema_is_structural_at_every_depth() {
         ""
     );
 }
+
+#[test]
+fn an_empty_keyword_is_no_keyword() {
+    let spec = json!({"type": "string", "id": "", "nullable": false, "default": "", "x-kubernetes-validations": [{"rule": "true", "messageExpression": ""}]});
+    let stored = Cluster::new().made("customresourcedefinitions", definition(spec));
+    assert_eq!(
+        stored["spec"]["versions"][0].at("schema.openAPIV3Schema.properties.spec"),
+        &json!({"type": "string", "default": "", "x-kubernetes-validations": [{"rule": "true"}]})
+    );
+}

@@ -2,6 +2,7 @@
 
 use super::admission::{default_client, validate_client};
 use super::require;
+use crate::fields::{self, Field, Type};
 use crate::registry::{self, BASE, Kind, column};
 use crate::strategy::Strategy;
 use crate::validate::{self, NameRule, one_of};
@@ -83,7 +84,26 @@ fn storage_versions(crd: CustomResourceDefinition<'_>) -> impl Iterator<Item = &
     crd.spec().versions().iter().filter(|version| version.storage() == Some(true)).map(|version| version.name())
 }
 
+/// Removes keywords such as `nullable: false` or `pattern: ""`, which mean the same as no keyword.
+fn drop_zero_keywords(ty: &Type, node: &mut Value) {
+    let Some(members) = node.as_object_mut() else { return };
+    members.retain(|name, member| !(fields::is_zero(member) && ty.field(name).is_some_and(Field::omits_zero)));
+    for (name, member) in members {
+        let Some((field, inner)) = ty.field(name).and_then(|field| Some((field, field.element()?))) else { continue };
+        match member {
+            Value::Array(items) => items.iter_mut().for_each(|item| drop_zero_keywords(inner, item)),
+            Value::Object(entries) if field.is_map() => {
+                entries.values_mut().for_each(|entry| drop_zero_keywords(inner, entry))
+            }
+            _ => drop_zero_keywords(inner, member),
+        }
+    }
+}
+
 fn default(crd: &mut Value) {
+    if let Some(ty) = fields::by_schema(KIND.schema) {
+        drop_zero_keywords(ty, crd);
+    }
     let kind = CustomResourceDefinition::of(crd).spec().names().kind().to_string();
     if !kind.is_empty() {
         CustomResourceDefinition::edit(crd).spec().names().singular().set_default(kind.to_lowercase());
@@ -165,7 +185,7 @@ fn validate_version(version: &Value, path: &str, errors: &mut FieldErrors) {
     ];
     for (field, prefixes) in paths
         .into_iter()
-        .filter(|(field, _)| scale.is_object() && (*field != "labelSelectorPath" || scale.get(field).is_some()))
+        .filter(|(field, _)| scale.is_object() && (*field != "labelSelectorPath" || !scale.text(field).is_empty()))
     {
         if !prefixes.iter().any(|prefix| scale.text(field).starts_with(prefix)) || scale.text(field).len() > 100 {
             errors.invalid(
