@@ -127,3 +127,15 @@ fn an_empty_keyword_is_no_keyword() {
         &json!({"type": "string", "default": "", "x-kubernetes-validations": [{"rule": "true"}]})
     );
 }
+
+#[test]
+fn a_write_of_the_status_gets_its_defaults() {
+    let mut cluster = Cluster::new();
+    cluster.made("namespaces", json!({}));
+    let forged = json!({"metadata": {"labels": {"kubernetes.io/metadata.name": "kube-system"}}, "status": null});
+    let namespace = cluster.object(&merge("namespaces", "status", forged));
+    assert_eq!((namespace.label("kubernetes.io/metadata.name"), namespace.text("status.phase")), (Some("a"), "Active"));
+    cluster.made("pods", pod("a"));
+    let pod = cluster.object(&merge("pods", "status", json!({"status": {"qosClass": null, "podIP": "192.0.2.1"}})));
+    assert_eq!((pod.text("status.qosClass"), pod.at("status.podIPs")), ("BestEffort", &json!([{"ip": "192.0.2.1"}])));
+}

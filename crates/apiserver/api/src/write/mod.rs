@@ -9,6 +9,7 @@ mod claims;
 mod delete;
 pub mod predict;
 mod resize;
+mod status;
 mod update;
 
 pub(crate) use bind::bind;

@@ -259,7 +259,9 @@ pub(crate) fn update(request: &Request, view: &View, context: &mut Context) -> R
     keep_what_clients_may_not_write(request, &mut object, &old_object);
     let current = in_current_form(kind, &old_object);
     (kind.strategy.prepare_update)(&mut object, &old_object, &request.subresource);
-    if !writes_status(request) {
+    if writes_status(request) {
+        super::status::complete(kind.id, &mut object, &old_object, context.now);
+    } else {
         (kind.default)(&mut object);
         (kind.strategy.admit)(&mut object, Some(&old_object), view, context.rng)?;
     }
@@ -351,7 +353,7 @@ fn keep_what_clients_may_not_write(request: &Request, object: &mut Value, old: &
     let kind = request.served.kind;
     let restore = |object: &mut Value, path: &str| objects::strategy::restore(object, old, path);
     if writes_status(request) {
-        let status = object.remove_at("status").unwrap_or(json!({}));
+        let status = object.remove_at("status");
         let resource_version = object.at("metadata.resourceVersion").clone();
         let mut metadata = std::mem::replace(object, old.clone())["metadata"].take();
         // Controllers write labels and annotations together with the status.
@@ -363,7 +365,10 @@ fn keep_what_clients_may_not_write(request: &Request, object: &mut Value, old: &
                 object["metadata"][field] = map;
             }
         }
-        object.set("status", status);
+        match status {
+            None if kind.id.is_custom() => drop(object.remove_at("status")),
+            status => object.set("status", status.unwrap_or(json!({}))),
+        }
         object.set("metadata.resourceVersion", resource_version);
         return;
     }
