@@ -466,6 +466,10 @@ fn admit_priority(pod: &mut Value, view: &View) -> Result<(), Status> {
     }
     pod.set("spec.priority", priority);
     let policy = if policy.is_empty() { "PreemptLowerPriority".into() } else { policy };
+    if policy == "Never" && pod.text("spec.preemptionPolicy") == "PreemptLowerPriority" {
+        let why = "the PriorityClass does not allow preemption; remove spec.preemptionPolicy";
+        return forbidden(pod, "spec.preemptionPolicy", why);
+    }
     pod.default_to("spec.preemptionPolicy", policy);
     Ok(())
 }

@@ -139,3 +139,12 @@ fn a_write_of_the_status_gets_its_defaults() {
     let pod = cluster.object(&merge("pods", "status", json!({"status": {"qosClass": null, "podIP": "192.0.2.1"}})));
     assert_eq!((pod.text("status.qosClass"), pod.at("status.podIPs")), ("BestEffort", &json!([{"ip": "192.0.2.1"}])));
 }
+
+#[test]
+fn a_pod_cannot_preempt_if_its_class_must_not() {
+    let (mut cluster, mut pod) = (Cluster::new(), pod("a"));
+    cluster.made("priorityclasses", json!({"value": 9, "preemptionPolicy": "Never"}));
+    pod.set("spec.priorityClassName", "a");
+    pod.set("spec.preemptionPolicy", "PreemptLowerPriority");
+    assert_eq!(cluster.run(&request(Verb::Create, "pods", "", pod)).unwrap_err().code, 403);
+}
