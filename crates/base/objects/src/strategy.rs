@@ -75,6 +75,7 @@ impl Strategy {
     };
 
     pub const CREATES_ON_UPDATE: Strategy = Strategy { creates_on_update: true, ..Strategy::DEFAULT };
+    pub const RETURNS_DELETED: Strategy = Strategy { returns_deleted: true, ..Strategy::DEFAULT };
 }
 
 /// Sets `path` of `object` to what `old` has there.

@@ -148,3 +148,14 @@ fn a_pod_cannot_preempt_if_its_class_must_not() {
     pod.set("spec.preemptionPolicy", "PreemptLowerPriority");
     assert_eq!(cluster.run(&request(Verb::Create, "pods", "", pod)).unwrap_err().code, 403);
 }
+
+#[test]
+fn a_deletion_responds_as_its_kind_does() {
+    let mut cluster = Cluster::new();
+    cluster.made("csidrivers", json!({"spec": {}}));
+    assert_eq!(cluster.object(&request(Verb::Delete, "csidrivers", "a", Value::Null)).text("kind"), "CSIDriver");
+    cluster.made("events", json!({}));
+    let mut foreground = request(Verb::Delete, "events", "a", Value::Null);
+    foreground.options.propagation = "Foreground".into();
+    assert_eq!(cluster.object(&foreground).text("kind"), "Status");
+}

@@ -106,8 +106,8 @@ pub(crate) fn deleted_status(request: &Request, old: &Record) -> Value {
     let kind = request.served.kind;
     let mut status = success();
     status["details"] = json!({"name": request.name, "kind": kind.plural, "uid": old.header.uid.as_str()});
-    if !kind.group.is_empty() {
-        status["details"]["group"] = kind.group.into();
+    if !request.served.group.is_empty() {
+        status["details"]["group"] = request.served.group.into();
     }
     status
 }
@@ -117,6 +117,8 @@ fn mark_deleted(kind: &Kind, object: &mut Value, grace: Option<i64>, propagation
     let mut finalizers = object.items("metadata.finalizers").to_vec();
     finalizers.retain(|f| f != "orphan" && f != "foregroundDeletion" || propagation.is_empty());
     match propagation {
+        // An Event cannot be an owner.
+        _ if kind.id == registry::EVENT => {}
         "Orphan" => finalizers.push("orphan".into()),
         "Foreground" => finalizers.push("foregroundDeletion".into()),
         _ => {}
@@ -135,7 +137,7 @@ fn mark_deleted(kind: &Kind, object: &mut Value, grace: Option<i64>, propagation
         object.set("metadata.deletionTimestamp", deadline.rfc3339());
         // Of a pod that has stopped it is 0, and stays so.
         let left = object.at("metadata.deletionGracePeriodSeconds").as_i64().unwrap_or(grace);
-        if kind.id != objects::registry::NAMESPACE {
+        if ![registry::NAMESPACE, registry::DEFINITION].contains(&kind.id) {
             object.set("metadata.deletionGracePeriodSeconds", grace.min(left));
         }
     }

@@ -6,11 +6,12 @@ use super::net::texts;
 use super::{age, require};
 use crate::registry::{self, BASE, Kind, TEXT, column};
 use crate::schema::define;
+use crate::strategy::Strategy;
 use crate::views::{CSIDriver, CSINode, VolumeAttachment};
 use crate::{FieldErrors, Timestamp, Value, ValueExt, json, validate};
 use k8s_openapi::api as k;
 
-const CLUSTER_WIDE: Kind = Kind { namespaced: false, since: 2, ..BASE };
+const CLUSTER_WIDE: Kind = Kind { namespaced: false, since: 2, strategy: Strategy::RETURNS_DELETED, ..BASE };
 
 fn immutable(new: &Value, old: &Value, paths: &[&str], errors: &mut FieldErrors) {
     paths.iter().for_each(|path| validate::immutable(new, old, path, errors));
@@ -116,6 +117,7 @@ pub const CSI_CAPACITY: Kind = Kind {
     plural: "csistoragecapacities",
     singular: "csistoragecapacity",
     namespaced: true,
+    strategy: Strategy::DEFAULT,
     schema: "io.k8s.api.storage.v1.CSIStorageCapacity",
     define: define::<k::storage::v1::CSIStorageCapacity>,
     validate: |object, errors| require(object, "", &["storageClassName"], errors),

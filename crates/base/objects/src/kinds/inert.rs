@@ -3,6 +3,7 @@
 use super::require;
 use crate::registry::{BASE, Kind};
 use crate::schema::define;
+use crate::strategy::Strategy;
 use crate::views::Object;
 use crate::{KindId, ValueExt};
 use k8s_openapi::api as k;
@@ -61,6 +62,7 @@ pub const DEVICE_CLASS: Kind = Kind {
     define: define::<k::resource::v1::DeviceClass>,
     validate: |object, errors| require(object, "", &["spec"], errors),
     warn: |object| warning(Object::of(object), DEVICES),
+    strategy: Strategy::RETURNS_DELETED,
     ..INERT
 };
 
@@ -76,6 +78,7 @@ pub const RESOURCE_CLAIM: Kind = Kind {
     define: define::<k::resource::v1::ResourceClaim>,
     validate: |object, errors| require(object, "", &["spec"], errors),
     warn: |object| warning(Object::of(object), DEVICES),
+    strategy: Strategy::RETURNS_DELETED,
     ..INERT
 };
 
@@ -90,6 +93,7 @@ pub const RESOURCE_CLAIM_TEMPLATE: Kind = Kind {
     define: define::<k::resource::v1::ResourceClaimTemplate>,
     validate: |object, errors| require(object, "", &["spec.spec"], errors),
     warn: |object| warning(Object::of(object), DEVICES),
+    strategy: Strategy::RETURNS_DELETED,
     ..INERT
 };
 
@@ -103,6 +107,7 @@ pub const RESOURCE_SLICE: Kind = Kind {
     define: define::<k::resource::v1::ResourceSlice>,
     validate: |object, errors| require(object, "", &["spec.driver", "spec.pool.name"], errors),
     warn: |object| warning(Object::of(object), DEVICES),
+    strategy: Strategy::RETURNS_DELETED,
     ..INERT
 };
 
