@@ -159,3 +159,14 @@ fn a_deletion_responds_as_its_kind_does() {
     foreground.options.propagation = "Foreground".into();
     assert_eq!(cluster.object(&foreground).text("kind"), "Status");
 }
+
+#[test]
+fn an_eviction_marks_a_pod_that_is_already_terminating() {
+    let (mut cluster, mut pod) = (Cluster::new(), pod("a"));
+    pod.set("spec.nodeName", "n");
+    cluster.made("pods", pod);
+    cluster.object(&request(Verb::Delete, "pods", "a", Value::Null));
+    cluster.object(&Request { subresource: "eviction".into(), ..request(Verb::Create, "pods", "a", json!({})) });
+    let pod = cluster.object(&request(Verb::Get, "pods", "a", Value::Null));
+    assert_eq!(objects::kinds::node::condition(&pod, "DisruptionTarget"), "True");
+}

@@ -61,7 +61,8 @@ pub(crate) fn delete(request: &Request, view: &View, context: &mut Context) -> R
             .check(&Value::Null)?;
     }
     let mut object = old.value();
-    if request.subresource == "eviction" && old.header.deletion.is_none() {
+    let is_disrupted = objects::kinds::node::condition(&object, "DisruptionTarget") == "True";
+    if request.subresource == "eviction" && (old.header.deletion.is_none() || !is_disrupted) {
         let disrupted = json!({"type": "DisruptionTarget", "status": "True", "reason": "EvictionByEvictionAPI",
             "message": "Eviction API: evicting", "lastTransitionTime": context.now.rfc3339()});
         super::set_condition(&mut object, disrupted);
