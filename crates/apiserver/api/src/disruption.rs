@@ -70,8 +70,13 @@ fn count(budget: PodDisruptionBudget, view: &View) -> Counts {
     let pods = selector.map(|selector| view.pods_selected(budget.namespace(), &selector)).unwrap_or_default();
     let healthy = pods.iter().filter(|pod| is_healthy(pod)).count() as i64;
     let (least, most) = (budget.spec().min_available(), budget.spec().max_unavailable());
-    let expected =
-        if least.as_str().is_some() || most.is_set() { expected_replicas(&pods, view) } else { Ok(pods.len() as i64) };
+    let expected = if least.as_str().is_some() || most.is_set() {
+        expected_replicas(&pods, view)
+    } else if least.is_set() {
+        Ok(pods.len() as i64)
+    } else {
+        Ok(0)
+    };
     let (expected, problem) = (*expected.as_ref().unwrap_or(&0), expected.err());
     let desired = if !most.is_set() {
         scaled(&least.tree(), expected, true)
@@ -123,7 +128,7 @@ pub(crate) fn charge(pod: &Record, view: &View, now: Timestamp) -> Result<Option
     };
     let mut budget = record.value();
     let mut counts = count(PodDisruptionBudget::of(&budget), view);
-    let is_met = counts.problem.is_none() && counts.healthy >= counts.desired;
+    let is_met = counts.problem.is_none() && counts.healthy >= counts.desired && counts.desired > 0;
     if !is_healthy(pod)
         && (is_met || PodDisruptionBudget::of(&budget).spec().unhealthy_pod_eviction_policy() == "AlwaysAllow")
     {

@@ -170,3 +170,17 @@ fn an_eviction_marks_a_pod_that_is_already_terminating() {
     let pod = cluster.object(&request(Verb::Get, "pods", "a", Value::Null));
     assert_eq!(objects::kinds::node::condition(&pod, "DisruptionTarget"), "True");
 }
+
+#[test]
+fn a_budget_without_a_bound_allows_no_eviction() {
+    let mut cluster = Cluster::new();
+    cluster.made("pods", pod("a"));
+    cluster.object(&merge(
+        "pods",
+        "status",
+        json!({"status": {"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]}}),
+    ));
+    cluster.made("poddisruptionbudgets", json!({"spec": {"selector": {}}}));
+    let eviction = Request { subresource: "eviction".into(), ..request(Verb::Create, "pods", "a", json!({})) };
+    assert_eq!(cluster.run(&eviction).unwrap_err().code, 429);
+}
