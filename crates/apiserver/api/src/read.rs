@@ -65,7 +65,9 @@ fn check_log_options(request: &Request) -> Result<(), Status> {
         let given = request.param(name);
         if let Some(given) = given.filter(|given| given.parse::<i64>().map_or(true, |n| n < least)) {
             let why = format!("{name}: Invalid value: {given:?}: must be a number, and at least {least}");
-            return Err(Status::bad_request(why).at(name));
+            let status =
+                if given.parse::<i64>().is_ok() { Status::new(422, "Invalid", why) } else { Status::bad_request(why) };
+            return Err(status.at(name));
         }
     }
     if let Some(time) = request.param("sinceTime").filter(|time| Timestamp::parse(time).is_none()) {

@@ -11,6 +11,9 @@ use state::View;
 
 /// Answers a question put as the creation of an object.
 pub(crate) fn answer(request: &Request, view: &View) -> Result<Step, crate::Stop> {
+    if !request.name.is_empty() && request.verb == Verb::Get {
+        return Err(Status::not_found(request.served.kind, &request.name).into());
+    }
     if request.verb != Verb::Create {
         return Err(Status::method_not_allowed().into());
     }
@@ -24,11 +27,12 @@ pub(crate) fn answer(request: &Request, view: &View) -> Result<Step, crate::Stop
         registry::LOCAL_SUBJECT_ACCESS_REVIEW
             if question.text("spec.resourceAttributes.namespace") != request.namespace =>
         {
-            let why = format!(
-                "spec.resourceAttributes.namespace must match the namespace of the request, {}",
-                request.namespace
+            let mut errors = FieldErrors::default();
+            errors.told(
+                "spec.resourceAttributes.namespace",
+                format!("must match the namespace of the request, {}", request.namespace),
             );
-            return Err(Status::bad_request(why).at("spec.resourceAttributes.namespace").into());
+            return Err(Status::invalid(request.served.kind, "", errors).into());
         }
         _ => verdict(request, view, &subject(request, &question)?, &question)?,
     };

@@ -43,6 +43,11 @@ const COPIED_BYTES_MAX: usize = 3 << 20;
 
 /// Applies RFC 6902 operations; a failed `test` or a missing path refuses the whole patch, and `object` is of no use then.
 pub fn json_patch(object: &mut Value, patch: &Value) -> Result<(), Error> {
+    let is_known =
+        |step: &Value| ["add", "remove", "replace", "move", "copy", "test"].iter().any(|op| step["op"] == *op);
+    if let Some(i) = patch.as_array().into_iter().flatten().position(|step| step.is_object() && !is_known(step)) {
+        return Err(Error::Refused(format!("operation {i}: op must be add, remove, replace, move, copy or test")));
+    }
     let patch: json_patch::Patch =
         serde_json::from_value(patch.clone()).map_err(|error| Error::NotJsonPatch(error.to_string()))?;
     if patch.0.len() > OPERATIONS_MAX {

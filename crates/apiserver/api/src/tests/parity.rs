@@ -184,3 +184,17 @@ fn a_budget_without_a_bound_allows_no_eviction() {
     let eviction = Request { subresource: "eviction".into(), ..request(Verb::Create, "pods", "a", json!({})) };
     assert_eq!(cluster.run(&eviction).unwrap_err().code, 429);
 }
+
+#[test]
+fn a_patch_with_an_invalid_result_is_unprocessable() {
+    let mut cluster = Cluster::new();
+    cluster.made("pods", pod("a"));
+    let unknown = Request { patch: Some(Patch::Json), ..merge("pods", "", json!([{"op": "other", "path": "/a"}])) };
+    for patch in [
+        unknown,
+        merge("pods", "", json!({"kind": "Other"})),
+        merge("pods", "status", json!({"metadata": {"uid": "other"}})),
+    ] {
+        assert_eq!(cluster.run(&patch).unwrap_err().code, 422);
+    }
+}

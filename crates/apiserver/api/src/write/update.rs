@@ -75,7 +75,9 @@ fn desired(request: &Request, view: &View, old: &Value, context: &Context) -> Re
 
 /// A patch is well-formed even if its result has mistyped or unknown fields, so that error is 422 and not 400.
 fn of_result(request: &Request, status: Status) -> Status {
-    let is_about_type = status.causes.0.iter().any(|cause| ["apiVersion", "kind"].contains(&cause.path.as_str()));
+    let checks_type_late = request.patch == Some(Patch::Strategic);
+    let is_about_type =
+        checks_type_late && status.causes.0.iter().any(|cause| ["apiVersion", "kind"].contains(&cause.path.as_str()));
     match request.verb == Verb::Patch && status.code == 400 && !status.causes.is_empty() && !is_about_type {
         true => Status { code: 422, reason: "Invalid", ..status },
         false => status,
@@ -248,6 +250,11 @@ pub(crate) fn update(request: &Request, view: &View, context: &mut Context) -> R
     let uid = object.text("metadata.uid");
     // In a patch, another UID is a change to an immutable field.
     if !uid.is_empty() && uid != old.header.uid && (request.verb == Verb::Update || !request.subresource.is_empty()) {
+        if request.verb == Verb::Patch && !is_apply && writes_status(request) {
+            let mut errors = FieldErrors::default();
+            validate::immutable(&object, &old_object, "metadata.uid", &mut errors);
+            return Err(Status::invalid(kind, &request.name, errors).into());
+        }
         let why = format!("Precondition failed: UID in precondition: {uid}, UID in object meta: {}", old.header.uid);
         return Err(Status::conflict(kind, &request.name, &why).at("metadata.uid").into());
     }
