@@ -132,6 +132,14 @@ fn bound_object<'a>(request: &Request, reference: BoundObjectReference, view: &'
 pub(crate) fn issue(request: &Request, view: &View, context: &mut Context) -> Result<Step, Stop> {
     let (mut asked, mut warnings) = accept(request, &TOKEN_REQUEST, request.body.value.clone())?;
     let (account, mut errors) = (crate::read::find(request, view)?, FieldErrors::default());
+    let named = AuthenticationTokenRequest::of(&asked);
+    if !["", &request.name].contains(&named.name()) {
+        errors.invalid("metadata.name", &named.name().into(), "must match the name of the service account");
+    }
+    if !["", &account.header.uid].contains(&named.uid()) {
+        let why = "the UID in the token request does not match the UID of the service account";
+        return Err(Status::conflict(request.served.kind, &request.name, why).into());
+    }
     AuthenticationTokenRequest::edit(&mut asked).spec().expiration_seconds().set_default(token::DEFAULT_S);
     token::validate_lifetime(&AuthenticationTokenRequest::of(&asked).spec().tree(), "spec", &mut errors);
     if !errors.is_empty() {
@@ -142,8 +150,15 @@ pub(crate) fn issue(request: &Request, view: &View, context: &mut Context) -> Re
         )
         .into());
     }
-    asked["metadata"] =
-        json!({"name": request.name, "namespace": request.namespace, "creationTimestamp": context.now.rfc3339()});
+    let metadata = [
+        ("name", request.name.clone()),
+        ("namespace", request.namespace.clone()),
+        ("uid", account.header.uid.to_string()),
+        ("creationTimestamp", context.now.rfc3339()),
+    ];
+    for (field, value) in metadata {
+        asked["metadata"][field] = value.into();
+    }
     warnings.extend(Attempt { request, view, operation: "CREATE", old: &Value::Null }.check(&asked)?);
     let bound = AuthenticationTokenRequest::of(&asked)
         .spec()

@@ -198,3 +198,11 @@ fn a_patch_with_an_invalid_result_is_unprocessable() {
         assert_eq!(cluster.run(&patch).unwrap_err().code, 422);
     }
 }
+
+#[test]
+fn no_token_is_issued_for_another_incarnation_of_an_account() {
+    let mut cluster = Cluster::new();
+    cluster.made("serviceaccounts", json!({}));
+    let token = request(Verb::Create, "serviceaccounts", "a", json!({"metadata": {"uid": "other"}}));
+    assert_eq!(cluster.run(&Request { subresource: "token".into(), ..token }).unwrap_err().code, 409);
+}
