@@ -33,7 +33,7 @@ pub(crate) fn get(request: &Request, view: &View) -> Result<Reply, Status> {
 /// The Scale of a workload, as autoscaling/v1 shapes it.
 pub(crate) fn scale_of(kind: &objects::Kind, object: &Value) -> Value {
     let [wanted, present] = [0, 1].map(|at| object.at(kind.scale_paths[at]).as_i64().unwrap_or(0));
-    json!({
+    let mut scale = json!({
         "kind": "Scale", "apiVersion": "autoscaling/v1",
         "metadata": {
             "name": object.at("metadata.name"), "namespace": object.at("metadata.namespace"),
@@ -45,7 +45,11 @@ pub(crate) fn scale_of(kind: &objects::Kind, object: &Value) -> Value {
             "replicas": present,
             "selector": kind.scale_selector(object),
         },
-    })
+    });
+    if !kind.namespaced {
+        scale.remove_at("metadata.namespace");
+    }
+    scale
 }
 
 pub(crate) fn scale(request: &Request, view: &View) -> Result<Reply, crate::Stop> {

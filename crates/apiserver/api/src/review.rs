@@ -19,6 +19,9 @@ pub(crate) fn answer(request: &Request, view: &View) -> Result<Step, crate::Stop
     }
     let (mut question, warnings) = accept(request, &Expected::of(&request.served), request.body.value.clone())?;
     question.default_to("metadata", json!({}));
+    if request.served.kind.namespaced {
+        question.set("metadata.namespace", request.namespace.as_str());
+    }
     let status = match request.served.kind.id {
         registry::SELF_SUBJECT_REVIEW => json!({"userInfo": user_info(&request.identity)}),
         registry::SELF_SUBJECT_RULES_REVIEW => rules(view, &request.identity, question.text("spec.namespace")),

@@ -206,3 +206,11 @@ fn no_token_is_issued_for_another_incarnation_of_an_account() {
     let token = request(Verb::Create, "serviceaccounts", "a", json!({"metadata": {"uid": "other"}}));
     assert_eq!(cluster.run(&Request { subresource: "token".into(), ..token }).unwrap_err().code, 409);
 }
+
+#[test]
+fn a_binding_reports_its_code() {
+    let mut cluster = Cluster::new();
+    cluster.made("pods", pod("a"));
+    let binding = request(Verb::Create, "pods", "a", json!({"target": {"name": "n"}}));
+    assert_eq!(cluster.object(&Request { subresource: "binding".into(), ..binding })["code"], 201);
+}

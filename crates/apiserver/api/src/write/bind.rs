@@ -1,6 +1,6 @@
 //! Bindings: a pod is given its node, once.
 
-use super::{propose, same_name, success};
+use super::{propose, same_name, success_of_creation};
 use crate::accept::{self, accept};
 use crate::outcome::{Pending, Step};
 use crate::read::find;
@@ -58,7 +58,7 @@ pub(crate) fn bind(request: &Request, view: &View, _: &mut Context) -> Result<St
     let pending = Pending {
         key: old.key.clone(),
         written: None,
-        instead: Some(success()),
+        instead: Some(success_of_creation()),
         created: true,
         warnings,
         revision_given: false,

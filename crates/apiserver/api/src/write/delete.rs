@@ -24,9 +24,14 @@ pub(crate) fn evict(request: &Request, view: &View, context: &mut Context) -> Re
     match delete(&inner, view, context)? {
         Step::Propose(mut txn, pending) => {
             txn.ops.extend(charge);
-            Ok(Step::Propose(txn, Pending { instead: Some(success()), created: true, warnings, ..pending }))
+            Ok(Step::Propose(
+                txn,
+                Pending { instead: Some(super::success_of_creation()), created: true, warnings, ..pending },
+            ))
         }
-        Step::Answer(_) => Ok(Step::Answer(Reply::Value { value: success(), created: true, warnings })),
+        Step::Answer(_) => {
+            Ok(Step::Answer(Reply::Value { value: super::success_of_creation(), created: true, warnings }))
+        }
         other => Ok(other),
     }
 }

@@ -309,6 +309,13 @@ pub fn success() -> Value {
     json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success"})
 }
 
+/// The response to a binding or an eviction.
+fn success_of_creation() -> Value {
+    let mut status = success();
+    status["code"] = 201.into();
+    status
+}
+
 /// The same of a write whose object is no longer known, with the revision that it was given.
 pub(crate) fn success_at(revision: Revision) -> Value {
     let mut status = success();

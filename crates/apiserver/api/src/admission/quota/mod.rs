@@ -69,7 +69,7 @@ pub fn used(quota: &Record, view: &View) -> Resources {
 pub fn status(quota: &Record, used: &Resources) -> Value {
     let hard = quota.view::<ResourceQuota>().spec().hard();
     let used = Value::from_iter(used.iter().map(|(name, amount)| (name.as_str(), text(name, *amount))));
-    Value::from_iter([("hard", if hard.is_set() { hard.to_value() } else { json!({}) }), ("used", used)])
+    if hard.is_empty() { json!({}) } else { Value::from_iter([("hard", hard.to_value()), ("used", used)]) }
 }
 
 /// A quota on CPU or memory needs every container to state it.
