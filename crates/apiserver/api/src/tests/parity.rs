@@ -214,3 +214,11 @@ fn a_binding_reports_its_code() {
     let binding = request(Verb::Create, "pods", "a", json!({"target": {"name": "n"}}));
     assert_eq!(cluster.object(&Request { subresource: "binding".into(), ..binding })["code"], 201);
 }
+
+#[test]
+fn input_that_kubernetes_accepts_is_accepted() {
+    let owner = json!({"apiVersion": "v1", "kind": "Pod", "name": "p", "uid": "u", "controller": true});
+    let budget = json!({"metadata": {"name": "system:A", "ownerReferences": [owner, owner]}});
+    assert_eq!(Cluster::new().made("poddisruptionbudgets", budget).items("metadata.ownerReferences"), [owner]);
+    assert!(Cluster::new().run(&request(Verb::Update, "runtimeclasses", "a", json!({"handler": "runc"}))).is_ok());
+}

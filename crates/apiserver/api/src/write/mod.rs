@@ -55,11 +55,25 @@ pub(crate) fn creates_by_update(request: &Request, view: &View) -> bool {
 
 /// Takes the body as an object of the request's kind; returns the stored form and the warnings.
 fn accept_object(request: &Request, view: &View, object: Value) -> Result<(Value, Vec<String>), Status> {
-    let (mut object, warnings) = accept_own(request, view, object)?;
+    let (mut object, mut warnings) = accept_own(request, view, object)?;
+    warnings.extend(drop_repeated_owners(&mut object));
     if let Some((_, from)) = request.served.convert {
         from(&mut object);
     }
     Ok((object, warnings))
+}
+
+/// Returns a warning if an owner reference was there twice.
+fn drop_repeated_owners(object: &mut Value) -> Option<String> {
+    let owners =
+        object.get_mut("metadata")?.get_mut("ownerReferences")?.as_array_mut().filter(|owners| owners.len() > 1)?;
+    let (n_given, mut seen) = (owners.len(), std::collections::HashSet::new());
+    for owner in std::mem::take(owners) {
+        if seen.insert(owner.clone()) {
+            owners.push(owner);
+        }
+    }
+    (owners.len() < n_given).then(|| "metadata.ownerReferences: duplicate entries were removed".into())
 }
 
 /// The warnings about the content of an object.

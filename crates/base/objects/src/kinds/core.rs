@@ -324,7 +324,8 @@ pub fn validate_strict_event(event: &Value, old: Option<&Value>, errors: &mut Fi
         "count",
         "source",
     ];
-    for field in kept {
+    let is_unset = |value: &Value| value.is_null() || *value == json!({});
+    for field in kept.into_iter().filter(|field| !(is_unset(event.at(field)) && is_unset(old.at(field)))) {
         validate::immutable(event, old, field, errors);
     }
 }

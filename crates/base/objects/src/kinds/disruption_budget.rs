@@ -37,6 +37,7 @@ pub const KIND: Kind = Kind {
     generation_of: &["spec"],
     tier: Tier::Application,
     since: 2,
+    name_rule: crate::validate::NameRule::PathSegment,
     ..BASE
 };
 

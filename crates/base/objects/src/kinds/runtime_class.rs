@@ -22,6 +22,7 @@ pub const KIND: Kind = Kind {
     validate: validate_class,
     validate_update: |new, old, errors| validate::immutable(new, old, "handler", errors),
     since: 2,
+    strategy: crate::strategy::Strategy::CREATES_ON_UPDATE,
     ..BASE
 };
 
