@@ -29,6 +29,9 @@ fn row(kind: &Kind, object: &Value, include: Include, now: Timestamp) -> Value {
     if kind.id == objects::registry::EVENT && stored.get("regarding").is_some() {
         objects::kinds::core::event_from_events_group(&mut stored);
     }
+    if kind.id == objects::registry::AUTOSCALER && object.text("apiVersion") == "autoscaling/v1" {
+        objects::kinds::autoscaler_v1::from_v1(&mut stored);
+    }
     let mut cells = kind.cells(&stored, now);
     let name = object.at("metadata.name").clone();
     let place = if kind.id == objects::registry::EVENT { cells.len() } else { 0 };

@@ -99,6 +99,7 @@ fn find<'a>(root: &'a Value, path: &str) -> Option<&'a Value> {
 pub(crate) fn cell(column: &Column, object: &Value, now: Timestamp) -> Value {
     match (column.ty, find(object, column.path)) {
         ("string", Some(found)) => text(found).into(),
+        ("date", Some(Value::String(found))) if Timestamp::parse(found).is_none() => "<invalid>".into(),
         ("date", Some(Value::String(found))) => time::age(Some(found), now).into(),
         ("integer", Some(Value::Number(number))) if number.is_f64() => (number.as_f64().unwrap_or(0.0) as i64).into(),
         ("integer" | "number", Some(found @ Value::Number(_))) | ("boolean", Some(found @ Value::Bool(_))) => {

@@ -222,3 +222,17 @@ fn input_that_kubernetes_accepts_is_accepted() {
     assert_eq!(Cluster::new().made("poddisruptionbudgets", budget).items("metadata.ownerReferences"), [owner]);
     assert!(Cluster::new().run(&request(Verb::Update, "runtimeclasses", "a", json!({"handler": "runc"}))).is_ok());
 }
+
+#[test]
+fn a_table_of_autoscalers_shows_the_targets_of_v1() {
+    let object = Cluster::new().object(&autoscaler_v1());
+    let table = crate::table::table(
+        registry::must(registry::AUTOSCALER),
+        &[object],
+        json!({}),
+        crate::table::Include::None,
+        true,
+        NOW,
+    );
+    assert_eq!(table["rows"][0]["cells"][2], "cpu: <unknown>/5%");
+}

@@ -87,10 +87,8 @@ pub const BINDING: Kind = Kind {
     singular: "validatingadmissionpolicybinding",
     schema: "io.k8s.api.admissionregistration.v1.ValidatingAdmissionPolicyBinding",
     define: schema::define::<v1::ValidatingAdmissionPolicyBinding>,
-    columns: &[column("PolicyName", TEXT), column("Age", TEXT)],
-    row: |binding, now| {
-        vec![ValidatingAdmissionPolicyBinding::of(binding).spec().policy_name().into(), age(binding, now)]
-    },
+    columns: &[column("PolicyName", TEXT), column("ParamRef", TEXT), column("Age", TEXT)],
+    row: binding_row,
     default: |binding| binding.pointer_mut("/spec/matchResources").into_iter().for_each(default_match),
     validate: validate_binding,
     warn: |binding| {
@@ -263,4 +261,15 @@ pub(super) fn validate_parameters(spec: &Value, errors: &mut FieldErrors) {
             errors.required("spec.paramRef", "exactly one of name or selector must be specified");
         }
     }
+}
+
+fn binding_row(binding: &Value, now: crate::Timestamp) -> Vec<Value> {
+    let spec = ValidatingAdmissionPolicyBinding::of(binding).spec();
+    let reference = &binding["spec"]["paramRef"];
+    let parameters = match (reference["name"].as_str(), reference.get("selector")) {
+        (Some(name), _) => format!("{}/{name}", reference["namespace"].as_str().unwrap_or("*")),
+        (None, Some(selector)) => selector.to_string(),
+        (None, None) => "<unset>".into(),
+    };
+    vec![spec.policy_name().into(), parameters.into(), age(binding, now)]
 }

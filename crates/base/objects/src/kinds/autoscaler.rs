@@ -50,7 +50,7 @@ pub const KIND: Kind = Kind {
         column("Targets", TEXT),
         column("MinPods", TEXT),
         column("MaxPods", INT),
-        column("Replicas", INT),
+        column("Replicas", TEXT),
         column("Age", TEXT),
     ],
     row,

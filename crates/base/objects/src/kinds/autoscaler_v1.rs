@@ -46,7 +46,7 @@ fn to_v1(object: &mut Value) {
     HorizontalPodAutoscaler::edit(object).status().current_replicas().set_default(0);
 }
 
-fn from_v1(object: &mut Value) {
+pub fn from_v1(object: &mut Value) {
     Object::edit(object).api_version().set("autoscaling/v2");
     object.remove_at("status.currentCPUUtilizationPercentage");
     let text =

@@ -97,5 +97,7 @@ pub fn is_held(key: &Key, objects: &dyn crate::strategy::Objects) -> bool {
 
 fn row(claim: &Value, _: Timestamp) -> Vec<Value> {
     let parent = IPAddress::of(claim).spec().parent_ref();
-    vec![format!("{}/{}/{}", parent.resource(), parent.namespace(), parent.name()).into()]
+    let resource = format!("{}.{}", parent.resource(), parent.group()).to_lowercase();
+    let parts = [resource.trim_end_matches('.'), parent.namespace(), parent.name()];
+    vec![Vec::from_iter(parts.into_iter().filter(|part| !part.is_empty())).join("/").into()]
 }

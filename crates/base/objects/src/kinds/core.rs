@@ -225,7 +225,7 @@ pub fn event_row(event: &Value, now: Timestamp) -> Vec<Value> {
         time::age(last, now).into(),
         event.text("type").into(),
         event.text("reason").into(),
-        object.into(),
+        object.trim_end_matches('/').into(),
         event.text("involvedObject.fieldPath").into(),
         format!("{component}{host}").into(),
         event.text("message").trim().into(),

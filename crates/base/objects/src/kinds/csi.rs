@@ -117,6 +117,8 @@ pub const CSI_CAPACITY: Kind = Kind {
     plural: "csistoragecapacities",
     singular: "csistoragecapacity",
     namespaced: true,
+    columns: &[column("Created At", "date")],
+    row: super::rbac::role_row,
     strategy: Strategy::DEFAULT,
     schema: "io.k8s.api.storage.v1.CSIStorageCapacity",
     define: define::<k::storage::v1::CSIStorageCapacity>,

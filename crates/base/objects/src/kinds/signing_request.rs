@@ -29,7 +29,13 @@ pub const KIND: Kind = Kind {
     has_status: true,
     subresources: &[("approval", "CertificateSigningRequest", "certificates.k8s.io/v1", &["get", "patch", "update"])],
     selectable: &["spec.signerName"],
-    columns: &[column("Age", TEXT), column("SignerName", TEXT), column("Requestor", TEXT), column("Condition", TEXT)],
+    columns: &[
+        column("Age", TEXT),
+        column("SignerName", TEXT),
+        column("Requestor", TEXT),
+        column("RequestedDuration", TEXT),
+        column("Condition", TEXT),
+    ],
     row,
     validate,
     validate_status,
@@ -113,11 +119,13 @@ fn row(request: &Value, now: Timestamp) -> Vec<Value> {
     let mut states: Vec<&str> =
         ["Approved", "Denied", "Failed"].into_iter().filter(|ty| condition(request, ty) == "True").collect();
     states.extend((!CertificateSigningRequest::of(request).status().certificate().is_empty()).then_some("Issued"));
+    let duration = CertificateSigningRequest::of(request).spec().expiration_seconds();
     let state = if states.is_empty() { "Pending".into() } else { states.join(",") };
     vec![
         age(request, now),
         CertificateSigningRequest::of(request).spec().signer_name().into(),
         CertificateSigningRequest::of(request).spec().username().into(),
+        duration.map_or("<none>".into(), |seconds| crate::time::human(seconds * 1_000)).into(),
         state.into(),
     ]
 }

@@ -79,10 +79,11 @@ pub(super) fn attributes_class(object: &Value) -> &str {
 
 fn row(claim: &Value, now: Timestamp) -> Vec<Value> {
     let modes = short_modes(&PersistentVolumeClaim::of(claim).status().tree());
+    let no_capacity = if PersistentVolumeClaim::of(claim).spec().volume_name().is_empty() { "" } else { "0" };
     let cells = [
         shown_phase(claim),
         PersistentVolumeClaim::of(claim).spec().volume_name(),
-        PersistentVolumeClaim::of(claim).status().capacity().storage().as_str().unwrap_or_default(),
+        PersistentVolumeClaim::of(claim).status().capacity().storage().as_str().unwrap_or(no_capacity),
         &modes,
         storage::class_name(claim),
         attributes_class(claim),
