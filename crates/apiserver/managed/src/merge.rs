@@ -8,10 +8,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The fields that a configuration claims. The error is the step of a list item that is repeated or has no key.
 pub(crate) fn claimed(shape: Shape, value: &Value) -> Result<FieldSet, String> {
-    let Some(parts) = shape.parts(value).filter(|parts| !parts.is_empty()) else { return Ok(FieldSet::MEMBER) };
+    // An empty map claims itself, and an empty list with keys claims nothing.
+    let Some(parts) = shape.parts(value).filter(|parts| !parts.is_empty() || value.is_array()) else {
+        return Ok(FieldSet::MEMBER);
+    };
     let mut set = FieldSet::default();
     for part in parts {
-        if part.step == "k:{}" || set.children.contains_key(&part.step) {
+        // The validation of a built-in kind reports a missing key.
+        if (part.step == "k:{}" && matches!(shape, Shape::Custom(_))) || set.children.contains_key(&part.step) {
             return Err(format!(": an item has no key, or repeats the key {}", &part.step[2..]));
         }
         let mut inner = claimed(part.shape, part.value).map_err(|rest| format!(".{}{rest}", &part.step[2..]))?;

@@ -236,3 +236,22 @@ fn a_table_of_autoscalers_shows_the_targets_of_v1() {
     );
     assert_eq!(table["rows"][0]["cells"][2], "cpu: <unknown>/5%");
 }
+
+fn apply(manager: &str, mut body: Value) -> Request {
+    (body["apiVersion"], body["kind"]) = ("apps/v1".into(), "Deployment".into());
+    let mut request = Request { patch: Some(Patch::Apply), ..merge("deployments", "", body) };
+    request.options.field_manager = manager.into();
+    request
+}
+
+#[test]
+fn applying_an_empty_list_with_keys_claims_nothing() {
+    let mut cluster = Cluster::new();
+    cluster.object(&apply("a", deployment("a")));
+    cluster.object(&apply("b", json!({"metadata": {"finalizers": []}})));
+    let object = cluster.object(&apply("c", json!({"metadata": {"finalizers": ["a.b/c"]}})));
+    assert_eq!(
+        Vec::from_iter(object.items("metadata.managedFields").iter().map(|entry| entry.text("manager"))),
+        ["a", "c"]
+    );
+}
