@@ -157,6 +157,8 @@ impl Writer<'_> {
         set.is_member = false;
         set.children.retain(|step, child| match step.as_str() {
             "f:apiVersion" | "f:kind" => false,
+            // No write changes the spec of a signing request.
+            "f:spec" if self.api_version == "certificates.k8s.io/v1" => false,
             "f:metadata" => {
                 child.is_member = false;
                 child.children.retain(|step, _| MANAGED_METADATA.contains(&step.as_str()));

@@ -255,3 +255,11 @@ fn applying_an_empty_list_with_keys_claims_nothing() {
         ["a", "c"]
     );
 }
+
+#[test]
+fn fields_are_managed_under_their_names_in_the_version_of_the_write() {
+    let mut create = autoscaler_v1();
+    create.options.field_manager = "a".into();
+    let object = Cluster::new().object(&create);
+    assert!(object["metadata"]["managedFields"][0].at("fieldsV1.f:spec.f:targetCPUUtilizationPercentage").is_object());
+}

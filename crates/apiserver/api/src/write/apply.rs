@@ -92,7 +92,10 @@ pub(super) fn track_creation(
     }
     let mut defaulted = object.clone();
     (request.served.kind.default)(&mut defaulted);
-    with_writer(request, view, request.served.kind.schema, context, |writer| writer.create(&mut defaulted))?;
+    if let Some((to_served, _)) = request.served.convert {
+        to_served(&mut defaulted);
+    }
+    with_writer(request, view, request.served.schema, context, |writer| writer.create(&mut defaulted))?;
     defaulted.remove_at(managed::PATH).into_iter().for_each(|entries| object.set(managed::PATH, entries));
     Ok(())
 }
@@ -127,10 +130,17 @@ pub(super) fn track(
         return Ok(());
     }
     // The empty list has been removed with the other zero values.
-    if request.body.value.at(managed::PATH) == &json!([]) {
+    if request.body.value.at(managed::PATH) == &json!([]) && !request.served.kind.id.is_custom() {
         new.set(managed::PATH, json!([{}]));
     }
-    with_writer(request, view, request.served.kind.schema, context, |writer| writer.update(old, new))
+    with_writer(request, view, request.served.schema, context, |writer| {
+        let Some((to_served, _)) = request.served.convert else { return writer.update(old, new) };
+        let (mut before, mut after) = (old.clone(), new.clone());
+        to_served(&mut before);
+        to_served(&mut after);
+        writer.update(&before, &mut after);
+        objects::strategy::restore(new, &after, managed::PATH);
+    })
 }
 
 /// The same for a controller. Its writes of the status are not recorded.
