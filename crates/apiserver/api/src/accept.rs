@@ -192,7 +192,9 @@ fn unknown(request: &Request, expected: &Expected, findings: &Findings) -> Resul
     match request.options.field_validation.as_str() {
         // A manager cannot own a field that does not exist.
         mode if mode == "Strict" || (request.patch == Some(Patch::Apply) && !findings.unknown.is_empty()) => {
-            let mut status = expected.unfit(&format!("strict decoding error: {}", told.join(", ")));
+            let is_undeclared = request.patch == Some(Patch::Apply) && !findings.unknown.is_empty();
+            let suffix = if is_undeclared { ": field not declared in schema" } else { "" };
+            let mut status = expected.unfit(&format!("strict decoding error: {}{suffix}", told.join(", ")));
             for ((_, path), told) in found.iter().zip(&told) {
                 status.causes.told(path.as_str(), told.clone());
             }

@@ -263,3 +263,9 @@ fn fields_are_managed_under_their_names_in_the_version_of_the_write() {
     let object = Cluster::new().object(&create);
     assert!(object["metadata"]["managedFields"][0].at("fieldsV1.f:spec.f:targetCPUUtilizationPercentage").is_object());
 }
+
+#[test]
+fn an_apply_names_an_undeclared_field_in_the_words_that_clients_search_for() {
+    let status = Cluster::new().run(&apply("a", json!({"unknown": 1}))).unwrap_err();
+    assert!(status.message.ends_with("field not declared in schema"), "{}", status.message);
+}
