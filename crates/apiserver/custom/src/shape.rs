@@ -113,8 +113,12 @@ impl Schema {
                     ("metadata", _) if self.is_resource => {
                         // The caller reports those of the object's own metadata.
                         if path != ".metadata" {
-                            for field in schemas().check(OBJECT_META, inner).unknown {
+                            let findings = schemas().check(OBJECT_META, inner);
+                            for field in findings.unknown {
                                 unknown.extend(told(&format!("{}.{field}", shown(path)), unknown.len()));
+                            }
+                            if findings.mistyped.is_empty() {
+                                normalize_metadata(inner);
                             }
                         }
                         schemas().prune(OBJECT_META, inner);
@@ -183,6 +187,13 @@ impl Schema {
         }) {
             self.check_rules(object, old, &mut String::new(), &mut expression::Budget::default(), errors);
         }
+    }
+
+    /// Whether a value has an embedded resource that cannot be decoded.
+    pub fn embeds_malformed(&self, value: &Value) -> bool {
+        let mut found = self.is_resource && mistyped_field(value).is_some();
+        self.each_part(value, None, &mut String::new(), |schema, part, _, _| found |= schema.embeds_malformed(part));
+        found
     }
 
     /// The rules that the unchanged parts of an update break. `validate` accepts those.
@@ -279,7 +290,10 @@ impl Schema {
                 let missing =
                     self.required.iter().map(String::as_str).chain(implied).filter(|name| !fields.contains_key(*name));
                 missing.for_each(|name| errors.required(shown(&format!("{path}.{name}")), ""));
-                if self.is_resource && !path.is_empty() {
+                let is_kept = |old: &Value| {
+                    ["apiVersion", "kind", "metadata"].iter().all(|name| old.get(name) == value.get(name))
+                };
+                if self.is_resource && !path.is_empty() && !old.is_some_and(is_kept) {
                     check_embedded(value, at, errors);
                 }
             }
@@ -320,8 +334,37 @@ impl Schema {
     }
 }
 
+fn normalize_metadata(metadata: &mut Value) {
+    schemas().fill_null_entries(OBJECT_META, metadata);
+    match metadata {
+        Value::Object(fields) => fields.retain(|_, field| !field.is_null()),
+        _ => *metadata = objects::json!({}),
+    }
+    schemas().normalize(OBJECT_META, metadata);
+}
+
+/// The field of an embedded resource that a typed client could not decode.
+fn mistyped_field(object: &Value) -> Option<&'static str> {
+    let name = ["apiVersion", "kind"].into_iter().find(|name| object.get(name).is_some_and(|value| !value.is_string()));
+    name.or_else(|| (!schemas().check(OBJECT_META, &object["metadata"]).mistyped.is_empty()).then_some("metadata"))
+}
+
 fn check_embedded(object: &Value, at: &str, errors: &mut FieldErrors) {
-    if object.text("apiVersion").matches('/').count() > 1 {
+    if let Some(name) = mistyped_field(object) {
+        return errors.type_invalid(
+            format!("{at}.{name}"),
+            &object[name],
+            "must have the type that it has in any object",
+        );
+    }
+    if object["kind"].as_str().is_some_and(|kind| !validate::is_identifier(kind)) {
+        errors.invalid(
+            format!("{at}.kind"),
+            &object["kind"],
+            "must be letters, digits and '-', and start with a letter",
+        );
+    }
+    if object["apiVersion"] == "" || object.text("apiVersion").matches('/').count() > 1 {
         errors.invalid(format!("{at}.apiVersion"), object.at("apiVersion"), "must be VERSION or GROUP/VERSION");
     }
     let name = object.text("metadata.name");

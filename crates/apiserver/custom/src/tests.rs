@@ -190,3 +190,26 @@ fn only_objects_without_declared_fields_are_emptied_for_an_apply() {
     schema.prune_undeclared(&mut value);
     assert_eq!(value, json!({"spec": {"open": {}, "kept": {"a": 1}, "unknown": 1}}));
 }
+
+fn with_property(property: Value) -> crate::Schema {
+    crate::Schema::of_resource(&json!({"type": "object", "properties": {"a": property}}), "", &mut Default::default())
+}
+
+fn is_valid(schema: &crate::Schema, value: Value, old: Option<Value>) -> bool {
+    let mut errors = objects::FieldErrors::default();
+    schema.validate(&json!({"a": value}), old.map(|old| json!({"a": old})).as_ref(), &mut errors);
+    errors.is_empty()
+}
+
+#[test]
+fn an_embedded_resource_can_be_decoded_unless_it_was_stored() {
+    let schema = with_property(
+        json!({"type": "object", "x-kubernetes-embedded-resource": true, "x-kubernetes-preserve-unknown-fields": true}),
+    );
+    let object = |kind: Value, label: Value, n: u8| json!({"apiVersion": "v1", "kind": kind, "metadata": {"labels": {"a": label}}, "n": n});
+    assert!(is_valid(&schema, object(json!("A"), json!("b"), 0), None));
+    for (kind, label) in [(json!(1), json!("b")), (json!("a b"), json!("b")), (json!("A"), json!(1))] {
+        let (new, old) = (object(kind.clone(), label.clone(), 1), object(kind, label, 0));
+        assert!(!is_valid(&schema, new.clone(), None) && is_valid(&schema, new, Some(old)));
+    }
+}

@@ -93,6 +93,10 @@ pub(crate) fn validate(
     {
         version.schema().fill(object);
         version.schema().validate(object, old, errors);
+        if !errors.is_empty() && version.schema().embeds_malformed(object) {
+            let invalid = Status::invalid(kind, object.text("metadata.name"), std::mem::take(errors));
+            return Err(Status { code: 400, reason: "BadRequest", ..invalid });
+        }
         if kind.has_scale
             && !object.at(kind.scale_paths[0]).is_null()
             && !object.at(kind.scale_paths[0]).as_i64().is_some_and(|n| (0..=i32::MAX.into()).contains(&n))
