@@ -43,6 +43,10 @@ fn has_format(format: &str, text: &str) -> bool {
         "uuid" | "uuid3" | "uuid4" | "uuid5" => {
             text.replace('-', "").len() == 32 && text.chars().all(|c| c == '-' || c.is_ascii_hexdigit())
         }
+        "mac" if text.contains('.') => {
+            [3, 4, 10].contains(&text.split('.').count())
+                && text.split('.').all(|part| part.len() == 4 && part.bytes().all(|byte| byte.is_ascii_hexdigit()))
+        }
         "mac" => {
             text.split([':', '-']).count() >= 6
                 && text.split([':', '-']).all(|part| part.len() == 2 && u8::from_str_radix(part, 16).is_ok())

@@ -213,3 +213,9 @@ fn an_embedded_resource_can_be_decoded_unless_it_was_stored() {
         assert!(!is_valid(&schema, new.clone(), None) && is_valid(&schema, new, Some(old)));
     }
 }
+
+#[test]
+fn a_mac_address_can_have_dots() {
+    let schema = with_property(json!({"type": "string", "format": "mac"}));
+    assert!(is_valid(&schema, json!("0000.5e00.5301"), None) && !is_valid(&schema, json!("0000.5e00"), None));
+}
