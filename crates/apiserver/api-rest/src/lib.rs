@@ -175,10 +175,11 @@ impl Rest {
         }
         match target {
             Target::Resource(target) => {
-                let is_deprecated = target.served.kind.id == objects::registry::ENDPOINTS;
+                let is_collection = target.name.is_empty() && request.method() == Method::GET;
+                let deprecation = self.deprecation(target.served.kind, is_collection);
                 let mut response = self.resource((identity, origin), target, request).await?;
-                if is_deprecated {
-                    warn(&mut response, "v1 Endpoints is deprecated in v1.33+; use discovery.k8s.io/v1 EndpointSlice");
+                if let Some(warning) = deprecation {
+                    warn(&mut response, &warning);
                 }
                 Ok(response)
             }
@@ -199,6 +200,21 @@ impl Rest {
                 self.front.compute(weight, &identity, serve).await?
             }
             Target::Unknown => Err(Status::new(404, "NotFound", path::not_found(&path))),
+        }
+    }
+
+    /// A response with one custom resource has its warning already.
+    fn deprecation(&self, kind: &objects::Kind, is_collection: bool) -> Option<String> {
+        match kind.kind {
+            _ if kind.id.is_custom() && !is_collection => None,
+            _ if kind.id.is_custom() => api::conversion::definition(kind, &self.front.store.view())
+                .ok()??
+                .version(kind.version)?
+                .deprecation
+                .clone(),
+            "Endpoints" => Some("v1 Endpoints is deprecated in v1.33+; use discovery.k8s.io/v1 EndpointSlice".into()),
+            "ComponentStatus" => Some("v1 ComponentStatus is deprecated in v1.19+; use `balsa status`".into()),
+            _ => None,
         }
     }
 
