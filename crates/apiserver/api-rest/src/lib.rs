@@ -423,7 +423,13 @@ fn options(verb: Verb, query: &[(String, String)]) -> Result<Options, Status> {
         let why = "Forbidden: on a watch, set it to NotOlderThan together with sendInitialEvents, or omit both";
         return Err(verb.invalid_option("resourceVersionMatch", why.into()));
     }
-    let dry_run = match get("dryRun") {
+    let is_negative = get("limit").parse::<i64>().is_ok_and(i64::is_negative);
+    let limit = if is_negative { None } else { number("limit")? };
+    if get("fieldManager").contains(char::is_control) {
+        return Err(verb.invalid_option("fieldManager", "must not contain control characters".into()));
+    }
+    let unknown_mode = query.iter().find(|(key, value)| key == "dryRun" && !["", "All"].contains(&value.as_str()));
+    let dry_run = match unknown_mode.map_or(get("dryRun"), |(_, mode)| mode) {
         "" => false,
         "All" => true,
         other => {
@@ -436,7 +442,7 @@ fn options(verb: Verb, query: &[(String, String)]) -> Result<Options, Status> {
         field_selector: get("fieldSelector").into(),
         resource_version: number("resourceVersion")?,
         resource_version_match: get("resourceVersionMatch").into(),
-        limit: usize::try_from(number("limit")?.unwrap_or(0)).unwrap_or(usize::MAX),
+        limit: usize::try_from(limit.unwrap_or(0)).unwrap_or(usize::MAX),
         continue_token: get("continue").into(),
         timeout_seconds: number("timeoutSeconds")?,
         dry_run,

@@ -64,4 +64,17 @@ mod tests {
         let values: Vec<String> = with_plain_booleans(query).into_iter().map(|(_, value)| value).collect();
         assert_eq!(values, ["true", "true", "false", "false", "true", "0"]);
     }
+
+    #[test]
+    fn options_are_checked_as_on_kubernetes() {
+        let limit = |query: &str| {
+            crate::options(api::Verb::List, &crate::path::query(query))
+                .map(|options| options.limit)
+                .map_err(|status| status.code)
+        };
+        assert_eq!(
+            ["limit=-1", "dryRun=All&dryRun=Some", "fieldManager=a%09b"].map(limit),
+            [Ok(0), Err(422), Err(422)]
+        );
+    }
 }
