@@ -9,6 +9,7 @@ mod exec;
 mod failure;
 #[cfg(test)]
 mod fuzz;
+mod lists;
 mod monitoring;
 mod node_pages;
 mod parameters;
@@ -33,7 +34,6 @@ use axum::extract::State;
 use axum::response::Response;
 use front::listen::Caller;
 use front::{Answer, Front, Weight};
-use futures::StreamExt;
 use http::{HeaderMap, Method, StatusCode, header};
 use objects::views::APIServiceSpec;
 use objects::{Status, Value, ValueExt, json};
@@ -310,6 +310,7 @@ impl Rest {
                 };
                 self.front.compute(weight, &request.identity, render).await?
             }
+            Answer::Reply(Reply::List(list)) => Ok(json_response(200, lists::body(list, accept(&headers)))),
             Answer::Reply(reply) => self.reply(&request, reply, None, include),
             Answer::Watch(watch) => {
                 let form = match (as_table, as_metadata) {
@@ -355,15 +356,7 @@ impl Rest {
             Reply::List(list) if as_table => {
                 (json_response(200, table::of_list(&list, version, include, now)), Vec::new())
             }
-            Reply::List(list) => {
-                let chunks = futures::stream::iter(list.chunks().enumerate()).then(async |(i, chunk)| {
-                    if i > 0 {
-                        front::give_way().await;
-                    }
-                    Ok::<Bytes, std::convert::Infallible>(chunk)
-                });
-                (json_response(200, Body::from_stream(chunks)), Vec::new())
-            }
+            Reply::List(list) => (json_response(200, lists::body(list, "")), Vec::new()),
             Reply::Object { json, created, warnings } => {
                 let code = if created { 201 } else { 200 };
                 let tabled = as_table && request.verb == Verb::Get;
@@ -473,6 +466,7 @@ mod tests {
     use axum::body::BodyDataStream;
     use front::turns::READER_MAX;
     use front::workers::NoWorkers;
+    use futures::StreamExt;
     use objects::{Key, Timestamp, record, registry};
     use std::time::Duration;
     use store::MemoryProposer;

@@ -232,6 +232,11 @@ impl ListReply {
     /// The list as JSON, piece by piece: the items' bytes with an envelope around them. What a list of a
     /// hundred thousand objects takes beside the stored bytes is one piece.
     pub fn chunks(self) -> impl Iterator<Item = Bytes> {
+        self.chunks_with(Vec::extend_from_slice)
+    }
+
+    /// The same, with a function that writes each item.
+    pub fn chunks_with(self, write: fn(&mut Vec<u8>, &[u8])) -> impl Iterator<Item = Bytes> {
         let mut metadata = objects::json!({"resourceVersion": self.revision.to_string()});
         if !self.continue_token.is_empty() {
             metadata["continue"] = self.continue_token.into();
@@ -255,7 +260,7 @@ impl ListReply {
                 if !std::mem::take(&mut first) {
                     out.push(b',');
                 }
-                out.extend_from_slice(&item);
+                write(&mut out, &item);
                 if out.len() >= CHUNK_BYTES {
                     // With room for the item that fills it, if that is like this one.
                     pending = Some(Vec::with_capacity(CHUNK_BYTES + 1 + item.len()));
