@@ -11,6 +11,7 @@ mod events;
 mod garbage;
 mod namespaces;
 mod nodes;
+mod parity;
 mod replicasets;
 mod services;
 mod stateful_sets;

@@ -257,6 +257,7 @@ fn create_set(
     }
     let revision = rollout.sets.iter().map(Set::revision).max().unwrap_or(0) + 1;
     copy_annotations(rollout, &mut set);
+    note_sizes(rollout, &mut set);
     set.object("metadata.annotations").insert(REVISION.into(), revision.to_string().into());
     next.object("metadata.annotations").insert(REVISION.into(), revision.to_string().into());
     plan.create(registry::REPLICA_SET, set);
@@ -272,7 +273,6 @@ fn copy_annotations(rollout: &Rollout, set: &mut Value) {
         .collect();
     let annotations = set.object("metadata.annotations");
     annotations.extend(copied.into_iter().map(|(key, value)| (key.clone(), value.clone())));
-    note_sizes(rollout, set);
 }
 
 /// The sizes that a later change of `replicas` is measured against.
@@ -321,7 +321,9 @@ fn write_sets(rollout: &Rollout, deployment: &mut Value, context: &Context, plan
                 Value::Null => drop(next.remove_at("spec.minReadySeconds")),
                 seconds => next.set("spec.minReadySeconds", seconds.clone()),
             }
-        } else if set.replicas > 0 {
+        }
+        let is_outdated = set.replicas > 0 && set.number(DESIRED) != Some(rollout.replicas);
+        if set.replicas != set.spec_replicas() || is_outdated {
             note_sizes(rollout, &mut next);
         }
         if next != set.value {

@@ -233,7 +233,9 @@ fn progressing(
     plan: &mut Plan,
 ) -> Option<Value> {
     let ty = "Progressing";
-    let deadline_s = next.at("spec.progressDeadlineSeconds").as_i64().filter(|s| *s != NO_DEADLINE)?;
+    let Some(deadline_s) = next.at("spec.progressDeadlineSeconds").as_i64().filter(|s| *s != NO_DEADLINE) else {
+        return if rollout.paused { was.cloned() } else { None };
+    };
     let reason = was.map_or("", |was| was.text("reason"));
     if rollout.record.header.deletion.is_some() {
         return was.cloned();

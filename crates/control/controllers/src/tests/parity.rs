@@ -1,0 +1,28 @@
+//! Results that `cargo xtask compare` observed on Kubernetes.
+
+use super::workloads::template;
+use super::*;
+
+fn workload(kind: KindId, changes: Value) -> (Cluster, Key) {
+    let mut cluster = Cluster::at_level_2();
+    let spec = json!({"selector": {"matchLabels": template().at("metadata.labels")}, "template": template()});
+    let key = cluster.add(kind, "x", json!({"spec": spec}), changes);
+    (cluster, key)
+}
+
+impl Cluster {
+    fn first(&self, kind: KindId) -> Value {
+        self.get(&self.keys(kind)[0]).unwrap()
+    }
+}
+
+#[test]
+fn a_replica_set_records_the_sizes_of_its_last_scaling() {
+    let (mut cluster, key) = workload(registry::DEPLOYMENT, json!({"spec": {"replicas": 4}}));
+    let mut max_after = |spec: Value| {
+        let set = cluster.patch(&key, json!({"spec": spec})).first(registry::REPLICA_SET);
+        set.annotation("deployment.kubernetes.io/max-replicas").unwrap().to_string()
+    };
+    assert_eq!(max_after(json!({"strategy": {"rollingUpdate": {"maxSurge": 3}}})), "5");
+    assert_eq!(max_after(json!({"replicas": 5})), "8");
+}
