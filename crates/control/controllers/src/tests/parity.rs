@@ -26,3 +26,12 @@ fn a_replica_set_records_the_sizes_of_its_last_scaling() {
     assert_eq!(max_after(json!({"strategy": {"rollingUpdate": {"maxSurge": 3}}})), "5");
     assert_eq!(max_after(json!({"replicas": 5})), "8");
 }
+
+#[test]
+fn a_revision_of_a_stateful_set_has_its_hash() {
+    let revision = workload(registry::STATEFUL_SET, json!({})).0.first(registry::CONTROLLER_REVISION);
+    assert_eq!(
+        revision.text("metadata.name"),
+        format!("x-{}", revision.label("controller.kubernetes.io/hash").unwrap())
+    );
+}

@@ -98,11 +98,16 @@ fn new_revision(owner: &Record, object: Workload, revision: i64) -> Value {
         "name": format!("{}-{hash}", base.trim_end_matches(['.', '-'])), "namespace": owner.key.namespace,
         "labels": PodTemplateSpec::of(&template).metadata().labels(), "ownerReferences": [owner_reference(owner)],
     });
-    if let Some(cause) = object.annotation("kubernetes.io/change-cause") {
-        metadata["annotations"] = json!({"kubernetes.io/change-cause": cause});
+    for key in ["kubernetes.io/change-cause", "deprecated.daemonset.template.generation"] {
+        if let Some(value) = object.annotation(key) {
+            metadata["annotations"][key] = value.into();
+        }
     }
     template["$patch"] = "replace".into();
     let mut revision = json!({"metadata": metadata, "revision": revision, "data": {"spec": {"template": template}}});
+    if owner.key.kind == registry::STATEFUL_SET {
+        set_label(&mut revision, "controller.kubernetes.io/hash", &hash);
+    }
     set_label(&mut revision, HASH_LABEL, hash);
     revision
 }
