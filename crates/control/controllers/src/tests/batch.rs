@@ -207,3 +207,12 @@ fn an_annotated_job_replaces_a_deleted_pod_that_exits_with_zero() {
     assert_eq!((cluster.outcome(&job).as_str(), cluster.active().len()), ("0/0 -", 1));
     assert_eq!(cluster.exit(0).outcome(&job), "1/0 CompletionsReached");
 }
+
+#[test]
+fn the_pods_of_a_failed_job_count_as_failures_while_they_terminate() {
+    let (mut cluster, job) = job(json!({"parallelism": 2, "backoffLimit": 0, "podReplacementPolicy": "Failed"}));
+    cluster.node("n");
+    cluster.patch(&cluster.active()[1], json!({"spec": {"nodeName": "n"}}));
+    assert_eq!(cluster.exit(1).outcome(&job), "0/2 -");
+    assert_eq!(cluster.exit(0).outcome(&job), "0/2 BackoffLimitExceeded");
+}

@@ -128,6 +128,16 @@ impl Tally {
         self.counted.push(record.clone());
     }
 
+    /// Counts the terminating pods of a failed Job as failures, whatever code they will exit with.
+    pub(super) fn count_terminating(&mut self, job: Job) {
+        for pod in self.terminating.iter().filter(|pod| is_tracked(pod)) {
+            if self.counted.len() < COUNTED_MAX && self.counted.iter().all(|counted| counted.key != pod.key) {
+                self.failed += i64::from(policy::consequence(job, &pod.value()) != Consequence::Ignore);
+                self.counted.push(pod.clone());
+            }
+        }
+    }
+
     pub(super) fn count_held(&mut self, index: i64) {
         if let Some(held) = self.held.remove(&index) {
             self.failed += i64::from(!held.is_ignored);
