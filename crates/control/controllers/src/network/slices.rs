@@ -42,7 +42,9 @@ fn managed<'a>(service: &Key, managers: &'a [&str], view: &'a View) -> impl Iter
 }
 
 pub(crate) fn delete_all(service: &Key, managers: &[&str], view: &View, plan: &mut Plan) {
-    managed(service, managers, view).for_each(|slice| plan.delete(slice, None));
+    // A slice that was orphaned on purpose outlives its Service.
+    let is_kept = |slice: &Record| slice.header.controller().is_none() && view.get(service).is_none();
+    managed(service, managers, view).filter(|slice| !is_kept(slice)).for_each(|slice| plan.delete(slice, None));
 }
 
 fn identity(endpoint: Endpoint) -> (String, String) {

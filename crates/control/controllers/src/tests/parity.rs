@@ -35,3 +35,13 @@ fn a_revision_of_a_stateful_set_has_its_hash() {
         format!("x-{}", revision.label("controller.kubernetes.io/hash").unwrap())
     );
 }
+
+#[test]
+fn an_orphaned_slice_stays() {
+    let mut cluster = Cluster::at_level_2();
+    let service =
+        cluster.add(registry::SERVICE, "x", json!({"spec": {"clusterIP": "None", "selector": {"a": "b"}}}), json!({}));
+    let n_slices = cluster.n(registry::ENDPOINT_SLICE);
+    cluster.delete(&service, "Orphan");
+    assert_eq!((cluster.settle().n(registry::ENDPOINT_SLICE), cluster.get(&service)), (n_slices.max(1), None));
+}
