@@ -67,8 +67,15 @@ fn terminating_of(event: &Event, view: &View) -> Vec<Key> {
     own.map(|record| record.key.clone()).collect()
 }
 
+struct Conflict {
+    reason: &'static str,
+    message: String,
+    /// The names that are free, and the earlier ones in place of the others.
+    accepted: Value,
+}
+
 /// The first name in `spec.names` that another definition of the group has. Of two new ones, the older has it.
-fn conflict(record: &Record, crd: CustomResourceDefinition, view: &View) -> Option<(&'static str, String)> {
+fn conflict(record: &Record, crd: CustomResourceDefinition, view: &View) -> Option<Conflict> {
     let (names, group) = (crd.spec().names(), crd.spec().group());
     let others = view
         .list(registry::DEFINITION, "", None)
@@ -77,10 +84,10 @@ fn conflict(record: &Record, crd: CustomResourceDefinition, view: &View) -> Opti
         .map(|other| (other, custom::declared_in(other)))
         .filter(|(other, definition)| definition.is_established || other.header.revision < record.header.revision);
     let kinds: Vec<&Kind> = holders.filter_map(|(_, definition)| Some(definition.versions.first()?.kind)).collect();
-    let short = names.short_names().iter().map(|name| ("ShortNamesConflict", name));
     let fields = [
         ("PluralConflict", "plural"),
         ("SingularConflict", "singular"),
+        ("ShortNamesConflict", "shortNames"),
         ("KindConflict", "kind"),
         ("ListKindConflict", "listKind"),
     ];
@@ -89,12 +96,16 @@ fn conflict(record: &Record, crd: CustomResourceDefinition, view: &View) -> Opti
             [kind.plural, kind.singular, kind.kind, kind.list_kind].contains(&name) || kind.short_names.contains(&name)
         })
     };
-    let (reason, name) = fields
-        .map(|(reason, field)| (reason, names.member(field).as_str().unwrap_or_default()))
-        .into_iter()
-        .chain(short)
-        .find(|(_, name)| is_taken(name))?;
-    Some((reason, format!("{name:?} is already in use")))
+    let (mut accepted, mut last) = (names.to_value(), None);
+    for (reason, field) in fields {
+        let wanted = names.member(field).to_value();
+        let mut each = wanted.as_array().into_iter().flatten().chain([&wanted]).filter_map(Value::as_str);
+        if let Some(name) = each.find(|name| is_taken(name)) {
+            objects::strategy::restore(&mut accepted, &crd.status().accepted_names().tree(), field);
+            last = Some((reason, format!("{name:?} is already in use")));
+        }
+    }
+    last.map(|(reason, message)| Conflict { reason, message, accepted })
 }
 
 /// Sets a condition. Its transition time changes only with its status.
@@ -121,9 +132,10 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
             ),
             None => crd = without_finalizer(crd, FINALIZER),
         }
-    } else if let Some((reason, message)) =
+    } else if let Some(Conflict { reason, message, accepted }) =
         conflict(record, CustomResourceDefinition::of(&crd), view).filter(|_| !is_accepted)
     {
+        CustomResourceDefinition::edit(&mut crd).status().accepted_names().set(accepted);
         report(&mut crd, ("NamesAccepted", false, reason, &message), now);
         if !custom::declared_in(record).is_established {
             report(&mut crd, ("Established", false, "NotAccepted", "not all names are accepted"), now);

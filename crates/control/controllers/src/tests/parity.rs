@@ -45,3 +45,18 @@ fn an_orphaned_slice_stays() {
     cluster.delete(&service, "Orphan");
     assert_eq!((cluster.settle().n(registry::ENDPOINT_SLICE), cluster.get(&service)), (n_slices.max(1), None));
 }
+
+#[test]
+fn a_definition_with_one_taken_name_gets_the_others() {
+    let mut cluster = Cluster::at_level_2();
+    let version =
+        json!({"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": {"type": "object"}}});
+    let [_, second] = [("as", "A"), ("bs", "B")].map(|(plural, kind)| {
+let spec = json!({"group": "c.d", "scope": "Cluster", "names": {"plural": plural, "kind": kind, "shortNames": ["s"]}, "versions": [version]});
+cluster.add(registry::DEFINITION, &format!("{plural}.c.d"), json!({"spec": spec}), json!({}))
+});
+    assert_eq!(
+        cluster.get(&second).unwrap().at("status.acceptedNames"),
+        &json!({"plural": "bs", "singular": "b", "kind": "B", "listKind": "BList"})
+    );
+}
