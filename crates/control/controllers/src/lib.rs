@@ -218,6 +218,7 @@ const CONTROLLERS: &[Definition] = &[
     cluster::storage::snapshots::CONTROLLER,
     cluster::storage::backups::CONTROLLER,
     workloads::dependencies::CONTROLLER,
+    cluster::storage::attribute_classes::CONTROLLER,
 ];
 
 /// In `Definition::watches`: objects of every kind.

@@ -11,6 +11,7 @@ use crate::views::{CSIDriver, CSINode, VolumeAttachment};
 use crate::{FieldErrors, Timestamp, Value, ValueExt, json, validate};
 use k8s_openapi::api as k;
 
+pub const ATTRIBUTES_PROTECTION: &str = "kubernetes.io/vac-protection";
 const CLUSTER_WIDE: Kind = Kind { namespaced: false, since: 2, strategy: Strategy::RETURNS_DELETED, ..BASE };
 
 fn immutable(new: &Value, old: &Value, paths: &[&str], errors: &mut FieldErrors) {
@@ -155,6 +156,16 @@ pub const VOLUME_ATTRIBUTES_CLASS: Kind = Kind {
     plural: "volumeattributesclasses",
     singular: "volumeattributesclass",
     short_names: &["vac"],
+    strategy: Strategy {
+        admit: |class, old, objects, _| {
+            // An older leader would never remove it.
+            if old.is_none() && objects.feature_level() >= 5 {
+                crate::storage::add_finalizer(class, ATTRIBUTES_PROTECTION);
+            }
+            Ok(())
+        },
+        ..Strategy::RETURNS_DELETED
+    },
     schema: "io.k8s.api.storage.v1.VolumeAttributesClass",
     define: define::<k::storage::v1::VolumeAttributesClass>,
     validate: |object, errors| require(object, "", &["driverName", "parameters"], errors),

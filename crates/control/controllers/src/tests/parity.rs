@@ -60,3 +60,21 @@ cluster.add(registry::DEFINITION, &format!("{plural}.c.d"), json!({"spec": spec}
         &json!({"plural": "bs", "singular": "b", "kind": "B", "listKind": "BList"})
     );
 }
+
+#[test]
+fn an_attributes_class_outlives_its_claims() {
+    let mut cluster = Cluster::at_level_2();
+    cluster.state.raise(5);
+    cluster.poll().add(
+        registry::VOLUME_ATTRIBUTES_CLASS,
+        "fast",
+        json!({"driverName": "a", "parameters": {"a": "b"}}),
+        json!({}),
+    );
+    let spec = json!({"accessModes": ["ReadWriteOnce"], "storageClassName": "", "volumeAttributesClassName": "fast", "resources": {"requests": {"storage": "1"}}});
+    let claim = cluster.add(registry::PERSISTENT_VOLUME_CLAIM, "c", json!({"spec": spec}), json!({}));
+    cluster.delete(&Key::new(registry::VOLUME_ATTRIBUTES_CLASS, "", "fast"), "");
+    assert_eq!(cluster.settle().n(registry::VOLUME_ATTRIBUTES_CLASS), 1);
+    cluster.delete(&claim, "");
+    assert_eq!(cluster.settle().n(registry::VOLUME_ATTRIBUTES_CLASS), 0);
+}

@@ -4,6 +4,7 @@
 //! Rules: kubernetes.io/docs/concepts/storage/persistent-volumes.
 
 pub(crate) mod attachments;
+pub(crate) mod attribute_classes;
 pub(crate) mod backups;
 mod built_in;
 pub(crate) mod claims;
