@@ -293,7 +293,9 @@ impl Placing {
                 return false;
             }
             let Some(record) = view.get(pod) else { return false };
-            if let News::After { ms } = self.verdicts.judge(pod, "", &verdict.message, now) {
+            // A new pod does not inherit the back-off of an earlier one with its name.
+            let is_reported = record.view::<Pod>().status().conditions().find("PodScheduled").is_set();
+            if is_reported && let News::After { ms } = self.verdicts.judge(pod, "", &verdict.message, now) {
                 soonest_ms = Some(ms.min(soonest_ms.unwrap_or(ms)));
                 return true;
             }
