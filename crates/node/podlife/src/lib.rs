@@ -25,7 +25,7 @@ pub use status::MESSAGE_MAX;
 use objects::kinds::pod::is_sidecar;
 use objects::views::Pod;
 use objects::{Quantity, Timestamp, Value, ValueExt};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use stdx::Backoff;
 
 /// Kubernetes' restart and pull back-off: 10 s doubling to 5 min, forgiven after 10 min of running.
@@ -111,6 +111,8 @@ pub struct Memory {
     hooks: BTreeMap<(String, HookKind), hooks::HookState>,
     /// Containers that are being let go of, by id: until when they have time.
     ending: BTreeMap<String, Timestamp>,
+    /// Containers that were stopped because of a failure, by ID. An exit code of 0 does not mean that their work is done.
+    interrupted: BTreeSet<String>,
     started: Option<Timestamp>,
     /// When the grace of a pod that is deleted is over.
     leaves: Option<Timestamp>,
@@ -252,6 +254,7 @@ pub fn step(pod: &Value, removed: bool, world: &World, memory: &mut Memory, now:
     memory.hooks.retain(|(id, _), _| known(id));
     memory.ending.retain(|id, _| known(id));
     memory.sizes.replaced.retain(known);
+    memory.interrupted.retain(known);
     let is_ending =
         |id: &String| world.containers.iter().any(|container| container.id == *id && must_be_stopped(container));
     let deleting = removed || !pod.at("metadata.deletionTimestamp").is_null();
@@ -401,7 +404,7 @@ fn run(pod: &Value, world: &World, memory: &mut Memory, now: Timestamp, step: &m
             return;
         }
         Some(lost) => {
-            if may_still_run(pod, world) {
+            if may_still_run(pod, world, memory) {
                 step.actions.push(Action::RemoveSandbox { id: lost.id.clone() });
             }
             return;
@@ -469,9 +472,9 @@ fn run(pod: &Value, world: &World, memory: &mut Memory, now: Timestamp, step: &m
             Some(ended) if memory.sizes.replaced.contains(&ended.id) => {
                 start(container, ended.attempt + 1, memory, now, step);
             }
-            Some(ended @ Observed { state: State::Exited { started, finished, code, .. }, .. }) => {
+            Some(ended @ Observed { state: State::Exited { started, finished, .. }, .. }) => {
                 inits_done &= !is_init;
-                if restarts(pod, is_init, *code) {
+                if restarts(pod, is_init, ended, memory) {
                     if finished.since_ms(*started) > FORGIVEN_AFTER_MS {
                         memory.forgiven.insert(name.into(), ended.attempt);
                     }
@@ -610,21 +613,20 @@ fn has_succeeded(pod: &Value, name: &str) -> bool {
 }
 
 /// Whether a pod whose sandbox is gone has anything left to do.
-fn may_still_run(pod: &Value, world: &World) -> bool {
+fn may_still_run(pod: &Value, world: &World, memory: &Memory) -> bool {
     containers(pod).filter(|(container, _)| !is_sidecar(container)).any(|(container, is_init)| {
-        match world.latest(container.text("name")).map(|latest| &latest.state) {
-            Some(State::Exited { code: 0, .. }) if is_init => false,
-            Some(State::Exited { code, .. }) => restarts(pod, is_init, *code),
-            _ => true,
-        }
+        world
+            .latest(container.text("name"))
+            .is_none_or(|latest| is_running(latest) || restarts(pod, is_init, latest, memory))
     })
 }
 
-fn restarts(pod: &Value, is_init: bool, code: i32) -> bool {
+fn restarts(pod: &Value, is_init: bool, ended: &Observed, memory: &Memory) -> bool {
+    let has_failed = !matches!(ended.state, State::Exited { code: 0, .. }) || memory.interrupted.contains(&ended.id);
     match pod.text("spec.restartPolicy") {
         "Never" => false,
-        "OnFailure" => code != 0,
-        _ => !is_init || code != 0,
+        "OnFailure" => has_failed,
+        _ => !is_init || has_failed,
     }
 }
 

@@ -130,14 +130,16 @@ fn container_status(pod: &Value, container: &Value, is_init: bool, world: &World
                         && !["Succeeded", "Failed"].contains(&pod.text("status.phase"))
                 }
                 false if memory.evicted.is_some() || memory.overran => false,
-                false => !deleting && restarts(pod, is_init, *code) && !(is_init && *code == 0),
+                false => !deleting && restarts(pod, is_init, latest, memory),
             };
             let is_replaced =
                 memory.sizes.replaced.contains(&latest.id) && !deleting && memory.evicted.is_none() && !memory.overran;
+            // As `terminated`, it would count as complete.
+            let is_unfinished = again && *code == 0 && memory.interrupted.contains(&latest.id);
             if let Some(failure) = failure.filter(|_| again || is_replaced) {
                 status["state"] = failed(failure, container);
                 status["lastState"] = json!({"terminated": ended});
-            } else if is_replaced {
+            } else if is_replaced || (is_unfinished && latest.attempt == 0) {
                 status["state"] = waiting("ContainerCreating", "");
                 status["lastState"] = json!({"terminated": ended});
             } else if again && latest.attempt > 0 {
@@ -153,7 +155,7 @@ fn container_status(pod: &Value, container: &Value, is_init: bool, world: &World
             } else {
                 status["state"] = json!({"terminated": ended});
             }
-            status["ready"] = (is_init && *code == 0).into();
+            status["ready"] = (is_init && *code == 0 && !again).into();
         }
     }
     if status.at("state.waiting").is_null() && !latest.image.is_empty() {

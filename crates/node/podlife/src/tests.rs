@@ -31,6 +31,8 @@ struct Life {
     notes: Vec<String>,
     /// Why the runtime fails to resize.
     resize_error: Option<String>,
+    /// The exit code of a container that is stopped.
+    stop_code: i32,
 }
 
 impl Life {
@@ -46,6 +48,7 @@ impl Life {
             trace: String::new(),
             notes: Vec::new(),
             resize_error: None,
+            stop_code: 137,
         }
     }
 
@@ -111,7 +114,7 @@ impl Life {
                 format!("start {id}")
             }
             Action::StopContainer { id, grace_s, .. } => {
-                self.exit_id(&id, 137);
+                self.exit_id(&id, self.stop_code);
                 format!("stop {id} within {grace_s}s")
             }
             Action::RemoveContainer { id } => {

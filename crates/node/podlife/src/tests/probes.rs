@@ -255,3 +255,12 @@ fn only_readiness_is_probed_while_a_pod_terminates() {
         Running c:running#0 wake=+10000
     "#]]);
 }
+
+#[test]
+fn a_container_that_fails_its_probe_restarts_although_it_exits_with_0() {
+    let mut spec = probed("livenessProbe", json!({"failureThreshold": 1}));
+    spec["restartPolicy"] = "OnFailure".into();
+    let mut life = Life { stop_code: 0, ..Life::new(spec) };
+    life.settle().answers(ProbeKind::Liveness, &[false, false]);
+    assert_eq!((life.pod.text("status.phase"), life.world.latest("c").unwrap().attempt), ("Running", 2));
+}
