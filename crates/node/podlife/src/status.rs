@@ -88,11 +88,10 @@ fn container_status(pod: &Value, container: &Value, is_init: bool, world: &World
         };
         if let Some(old) = ran {
             status["containerID"] = old.at("containerID").clone();
-            status["lastState"] = if old.at("state.terminated").is_null() {
-                old.at("lastState").clone()
-            } else {
-                old.at("state").clone()
-            };
+            let is_next_attempt = !old.at("state.terminated").is_null() && status.at("state.terminated").is_null();
+            status["lastState"] = old.at(if is_next_attempt { "state" } else { "lastState" }).clone();
+            status["imageID"] = old.text("imageID").into();
+            status["ready"] = (is_init && status.at("state.terminated.exitCode") == 0).into();
         }
         return status;
     };

@@ -202,3 +202,15 @@ fn last_words_are_cut_to_a_share_of_twelve_kibibytes() {
     life.settle();
     assert_eq!(life.pod.items("status.containerStatuses")[0].text("state.terminated.message").len(), 4095);
 }
+
+#[test]
+fn the_last_status_survives_the_removal_of_the_containers() {
+    let mut life = Life::new(with_inits("Always"));
+    life.settle().exit("a", 0).settle().exit("b", 0).settle().exit("c", 3).settle().delete(1).settle().settle();
+    let status = &life.pod["status"];
+    assert_eq!(status["containerStatuses"][0].at("lastState.terminated.exitCode"), 3);
+    assert_eq!(
+        (&status["initContainerStatuses"][0]["ready"], &status["initContainerStatuses"][0]["lastState"]),
+        (&json!(true), &json!({}))
+    );
+}
