@@ -288,6 +288,9 @@ pub(crate) fn status(pod: &Value, world: &World, memory: &Memory, now: Timestamp
         phase = "Failed";
         status.set("reason", reason);
         status.set("message", message);
+    } else if is_ending && !is_terminal(phase) {
+        // It was deleted before all its containers had run.
+        phase = "Failed";
     }
     for kept in ["reason", "message", "nominatedNodeName"] {
         if pod.text("status.phase") == phase && !pod.at("status").at(kept).is_null() && status.get(kept).is_none() {

@@ -62,14 +62,14 @@ fn a_deleted_pod_starts_nothing_any_more() {
           start a0
         Pending a:running#0 b:PodInitializing#0 c:PodInitializing#0 wake=-
           remove s0
-        Pending a:Completed#0 b:PodInitializing#0 c:PodInitializing#0 wake=- stopped
+        Failed a:Completed#0 b:PodInitializing#0 c:PodInitializing#0 wake=- stopped
     "#]]);
 }
 
 #[test]
 fn a_pod_deleted_before_it_started_is_gone_at_once() {
     Life::new(one()).delete(30).settle().expect(expect![[r#"
-        Pending c:ContainerCreating#0 wake=- stopped
+        Failed c:ContainerCreating#0 wake=- stopped
     "#]]);
 }
 
@@ -81,7 +81,7 @@ fn a_container_that_was_created_and_never_started_holds_no_deletion_up() {
     life.trace.clear();
     life.delete(30).settle().expect(expect![[r#"
           remove s0
-        Pending c:ContainerCreating#0 wake=- stopped
+        Failed c:ContainerCreating#0 wake=- stopped
     "#]]);
 }
 
@@ -213,4 +213,10 @@ fn the_last_status_survives_the_removal_of_the_containers() {
         (&status["initContainerStatuses"][0]["ready"], &status["initContainerStatuses"][0]["lastState"]),
         (&json!(true), &json!({}))
     );
+}
+
+#[test]
+fn a_pod_that_is_deleted_while_it_initializes_fails() {
+    let mut life = Life { stop_code: 0, ..Life::new(with_inits("Always")) };
+    assert_eq!(life.settle().delete(1).settle().pod.text("status.phase"), "Failed");
 }
