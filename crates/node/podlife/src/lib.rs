@@ -398,10 +398,12 @@ pub fn evict(message: &str, is_disruption: bool, memory: &mut Memory) {
 fn run(pod: &Value, world: &World, memory: &mut Memory, now: Timestamp, step: &mut Step) {
     match &world.sandbox {
         Some(sandbox) if sandbox.ready => {}
-        Some(lost) if world.containers.iter().any(is_running) && !lost.ready => {
-            // The sandbox died under its containers: everything starts over in a new one.
-            step.actions.push(Action::RemoveSandbox { id: lost.id.clone() });
-            return;
+        Some(_) if world.containers.iter().any(must_be_stopped) => {
+            // The sandbox died under its containers. They stop gracefully, and start over in a new one.
+            memory
+                .interrupted
+                .extend(world.containers.iter().filter(|one| must_be_stopped(one)).map(|one| one.id.clone()));
+            return stop_all(pod, world, grace(pod), memory, now, step);
         }
         Some(lost) => {
             if may_still_run(pod, world, memory) {

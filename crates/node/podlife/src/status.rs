@@ -133,15 +133,17 @@ fn container_status(pod: &Value, container: &Value, is_init: bool, world: &World
             };
             let is_replaced =
                 memory.sizes.replaced.contains(&latest.id) && !deleting && memory.evicted.is_none() && !memory.overran;
+            let has_sandbox = world.sandbox.as_ref().is_some_and(|sandbox| sandbox.ready);
             // As `terminated`, it would count as complete.
-            let is_unfinished = again && *code == 0 && memory.interrupted.contains(&latest.id);
+            let can_complete = is_init || pod.text("spec.restartPolicy") == "OnFailure";
+            let is_unfinished = again && can_complete && *code == 0 && memory.interrupted.contains(&latest.id);
             if let Some(failure) = failure.filter(|_| again || is_replaced) {
                 status["state"] = failed(failure, container);
                 status["lastState"] = json!({"terminated": ended});
             } else if is_replaced || (is_unfinished && latest.attempt == 0) {
                 status["state"] = waiting("ContainerCreating", "");
                 status["lastState"] = json!({"terminated": ended});
-            } else if again && latest.attempt > 0 {
+            } else if again && latest.attempt > 0 && (has_sandbox || is_unfinished) {
                 let forgiven = memory.forgiven.get(name).copied().unwrap_or(0);
                 let delay = BACKOFF.delay_ms(latest.attempt.saturating_sub(forgiven));
                 let message = format!(
@@ -214,7 +216,9 @@ fn phase(pod: &Value, inits: &[Value], mains: &[Value]) -> &'static str {
         return "Failed";
     }
     let ever = |status: &Value| is(status, "running") || code(status).is_some();
-    if inits.iter().any(|init| ended(init) != Some(0)) && !mains.iter().any(ever) {
+    // In a new sandbox, the init containers run again.
+    let initializes = !mains.iter().any(ever) || inits.iter().any(|init| is(init, "running"));
+    if inits.iter().any(|init| ended(init) != Some(0)) && initializes {
         return "Pending";
     }
     if mains.iter().any(|status| is(status, "waiting") && code(status).is_none()) {

@@ -98,12 +98,13 @@ fn init_containers_run_again_in_a_new_sandbox() {
         Pending a:Completed#0 b:running#0 c:PodInitializing#0 wake=-
           start c0
         Running a:Completed#0 b:Completed#0 c:ready#0 wake=-
+          stop c0 within 30s
           remove s0
           sandbox s1
           start a1
-        Pending a:running#1 b:Completed#0 c:PodInitializing#0 wake=-
+        Pending a:running#1 b:Completed#0 c:Error#0 wake=-
           start b1
-        Pending a:Completed#1 b:running#1 c:PodInitializing#0 wake=-
+        Pending a:Completed#1 b:running#1 c:Error#0 wake=-
     "#]]);
 }
 

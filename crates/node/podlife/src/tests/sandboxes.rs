@@ -11,6 +11,7 @@ fn a_lost_sandbox_starts_everything_over() {
           sandbox s0
           start c0
         Running c:ready#0 wake=-
+          stop c0 within 30s
           remove s0
           sandbox s1
           start c1
@@ -45,4 +46,12 @@ fn the_pod_has_the_addresses_of_its_sandbox() {
         ("10.0.0.2", &json!([{"ip": "10.0.0.2"}, {"ip": "fd00::2"}]))
     );
     assert_eq!((status.text("hostIP"), status.at("hostIPs")), ("h", &json!([{"ip": "h"}])));
+}
+
+#[test]
+fn a_container_that_loses_its_sandbox_has_not_done_its_work() {
+    let mut life =
+        Life { stop_code: 0, ..Life::new(json!({"restartPolicy": "OnFailure", "containers": one()["containers"]})) };
+    life.settle().world.sandbox.as_mut().unwrap().ready = false;
+    assert!(life.settle().trace.ends_with("Running c:ready#1 wake=-\n"), "{}", life.trace);
 }
