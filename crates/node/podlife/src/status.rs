@@ -333,11 +333,15 @@ pub(crate) fn status(pod: &Value, world: &World, memory: &Memory, now: Timestamp
         let of = |container: &Value| {
             let mut status = container_status(&once, container, false, world, memory);
             status["ready"] = false.into();
+            status.remove_at("started");
             status
         };
+        // One that is added to a finished pod never runs.
+        let counts =
+            |one: &&Value| !is_terminal(pod.text("status.phase")) || old_status(pod, one.text("name")).is_some();
         status.set(
             "ephemeralContainerStatuses",
-            pod.items("spec.ephemeralContainers").iter().map(of).collect::<Vec<_>>(),
+            Vec::from_iter(pod.items("spec.ephemeralContainers").iter().filter(counts).map(of)),
         );
     }
     mains.sort_by(|a, b| a.text("name").cmp(b.text("name")));

@@ -220,3 +220,10 @@ fn a_pod_that_is_deleted_while_it_initializes_fails() {
     let mut life = Life { stop_code: 0, ..Life::new(with_inits("Always")) };
     assert_eq!(life.settle().delete(1).settle().pod.text("status.phase"), "Failed");
 }
+
+#[test]
+fn an_ephemeral_container_of_a_finished_pod_has_no_status() {
+    let mut life = Life::new(with_inits("Never"));
+    life.settle().exit("a", 1).settle().pod.set("spec.ephemeralContainers", json!([{"name": "e", "image": "i:1"}]));
+    assert!(life.settle().pod.items("status.ephemeralContainerStatuses").is_empty());
+}
