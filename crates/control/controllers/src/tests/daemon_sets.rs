@@ -68,3 +68,12 @@ fn pods_follow_the_scheduling_of_their_runtime_class() {
     let pods = cluster.all_pods();
     assert!(pods.len() == 1 && pods[0].1.at("spec.affinity").to_string().contains("sandboxed"), "{pods:?}");
 }
+
+#[test]
+fn a_terminating_pod_counts_in_the_status_while_it_is_ready() {
+    let (mut cluster, set) = on_three_nodes(json!({}));
+    let pod = cluster.keys(registry::POD).remove(0);
+    cluster.change(&pod, |pod| pod.set("metadata.finalizers", json!(["a.b/c"])));
+    cluster.delete(&pod, "");
+    assert_eq!((cluster.settle().field(&set, "status.numberAvailable"), cluster.n(registry::POD)), (json!(3), 3));
+}

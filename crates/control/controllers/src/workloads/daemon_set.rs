@@ -126,6 +126,14 @@ struct Slot<'a> {
     old: Option<(Arc<Record>, bool)>,
     /// A finished or terminating pod must be gone before another is created.
     is_draining: bool,
+    /// The status describes a node by its oldest pod, also while that terminates.
+    oldest: Option<Oldest>,
+}
+
+struct Oldest {
+    is_ready: bool,
+    is_available: bool,
+    is_updated: bool,
 }
 
 fn reconcile(key: &Key, context: &mut Context) -> Plan {
@@ -168,14 +176,20 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
         if !is_admitted && !has_bound_pod {
             continue;
         }
+        let mut pods = by_node.remove(name).unwrap_or_default();
+        let oldest = pods.iter().min_by_key(|pod| (pod.header.created, hash(pod) == newest)).map(|pod| Oldest {
+            is_ready: pod.header.ready,
+            is_available: workload::is_serving(pod, &set, context.now, &mut plan),
+            is_updated: hash(pod) == newest,
+        });
         let mut slot = Slot {
             node: name,
             may_create: is_admitted && !repelled.iter().any(|effect| effect == "NoSchedule"),
             new: None,
             old: None,
             is_draining: false,
+            oldest,
         };
-        let mut pods = by_node.remove(name).unwrap_or_default();
         pods.sort_by_key(|pod| (!pod.header.ready, pod.header.created));
         for pod in pods {
             let place = if hash(&pod) == newest { &mut slot.new } else { &mut slot.old };
@@ -254,15 +268,14 @@ fn update<'a>(set: DaemonSet, slots: &[Slot<'a>], delete: &mut Vec<Arc<Record>>)
 fn write_status(record: &Arc<Record>, set: &Value, slots: &[Slot], n_misplaced: usize, plan: &mut Plan) {
     let count =
         |matches: &dyn Fn(&Slot) -> bool| slots.iter().filter(|slot| slot.may_create && matches(slot)).count() as i64;
-    let with_pod =
-        |matches: fn(&(Arc<Record>, bool)) -> bool| count(&|slot| slot.new.iter().chain(&slot.old).any(matches));
-    let (desired, available) = (count(&|_| true), with_pod(|(_, is_available)| *is_available));
+    let with_pod = |matches: fn(&Oldest) -> bool| count(&|slot| slot.oldest.as_ref().is_some_and(matches));
+    let (desired, available) = (count(&|_| true), with_pod(|pod| pod.is_available));
     let counts = [
         ("desiredNumberScheduled", desired),
         ("currentNumberScheduled", with_pod(|_| true)),
-        ("numberReady", with_pod(|(pod, _)| pod.header.ready)),
+        ("numberReady", with_pod(|pod| pod.is_ready)),
         ("numberMisscheduled", n_misplaced as i64),
-        ("updatedNumberScheduled", count(&|slot| slot.new.is_some() && slot.old.is_none())),
+        ("updatedNumberScheduled", with_pod(|pod| pod.is_updated)),
         ("numberAvailable", available),
         ("numberUnavailable", desired - available),
         ("observedGeneration", record.header.generation),

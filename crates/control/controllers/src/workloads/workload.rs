@@ -86,8 +86,13 @@ pub(crate) fn set_counts(object: &mut Value, counts: &[(&str, i64)], required: &
 
 /// Whether a pod has been ready for `minReadySeconds` of its owner. The plan wakes when it will have been.
 pub(crate) fn is_available(pod: &Record, owner: &Value, now: Timestamp, plan: &mut Plan) -> bool {
+    crate::workloads::replicaset::is_active(pod) && is_serving(pod, owner, now, plan)
+}
+
+/// The same, also while the pod terminates. A status counts such a pod, and an update does not rely on it.
+pub(crate) fn is_serving(pod: &Record, owner: &Value, now: Timestamp, plan: &mut Plan) -> bool {
     let min_ready_ms = number(owner, "spec.minReadySeconds") * 1_000;
-    if !pod.header.ready || !crate::workloads::replicaset::is_active(pod) {
+    if !pod.header.ready {
         return false;
     }
     let since = (min_ready_ms > 0).then(|| ready_since(pod.view()).unwrap_or(now));

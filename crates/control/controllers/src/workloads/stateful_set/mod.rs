@@ -105,7 +105,7 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
     if plan.actions.is_empty() && set.scale_up(context, &mut plan) && set.scale_down(context, &mut plan) {
         set.roll(context, &mut plan);
     }
-    set.write_status(&mut plan);
+    set.write_status(context, &mut plan);
     history.truncate(
         &set.value,
         |old| old.name() == set.current.name() || set.pods.values().any(|pod| is_at(pod, old)),
@@ -239,17 +239,19 @@ impl Set<'_> {
         }
     }
 
-    fn write_status(&self, plan: &mut Plan) {
+    fn write_status(&self, context: &Context, plan: &mut Plan) {
         let count = |matches: &dyn Fn(&Record) -> bool| self.pods.values().filter(|pod| matches(pod)).count() as i64;
         let at = |revision: &Revision| count(&|pod| pod.header.deletion.is_none() && is_at(pod, revision));
         let (n_pods, n_ready) = (self.pods.len() as i64, count(&|pod| pod.header.ready));
         let is_complete = [at(self.update), n_pods, n_ready] == [self.ordinals.end - self.ordinals.start; 3];
         let current = if is_complete { self.update } else { self.current };
+        let n_serving =
+            self.pods.values().map(|pod| i64::from(workload::is_serving(pod, &self.value, context.now, plan))).sum();
         let mut next = self.value.clone();
         let counts = [
             ("replicas", n_pods),
             ("readyReplicas", n_ready),
-            ("availableReplicas", self.available.len() as i64),
+            ("availableReplicas", n_serving),
             ("currentReplicas", at(current)),
             ("updatedReplicas", at(self.update)),
             ("observedGeneration", self.record.header.generation),
