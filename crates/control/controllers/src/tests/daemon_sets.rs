@@ -77,3 +77,12 @@ fn a_terminating_pod_counts_in_the_status_while_it_is_ready() {
     cluster.delete(&pod, "");
     assert_eq!((cluster.settle().field(&set, "status.numberAvailable"), cluster.n(registry::POD)), (json!(3), 3));
 }
+
+#[test]
+fn a_surge_keeps_a_ready_pod_that_is_not_available_yet() {
+    let strategy = json!({"type": "RollingUpdate", "rollingUpdate": {"maxSurge": 1, "maxUnavailable": 0}});
+    let (mut cluster, set) = on_three_nodes(json!({"spec": {"minReadySeconds": 3_600, "updateStrategy": strategy}}));
+    cluster.set_image(&set, "i:2");
+    let staying = cluster.all_pods().into_iter().filter(|(_, pod)| pod.at("metadata.deletionTimestamp").is_null());
+    assert_eq!(staying.count(), 6);
+}

@@ -124,7 +124,7 @@ struct Slot<'a> {
     /// The pod of the newest revision and an outdated pod, each with whether it is available.
     new: Option<(Arc<Record>, bool)>,
     old: Option<(Arc<Record>, bool)>,
-    /// A finished or terminating pod must be gone before another is created.
+    /// A finished or terminating pod must be gone before another is created, unless it may surge.
     is_draining: bool,
     /// The status describes a node by its oldest pod, also while that terminates.
     oldest: Option<Oldest>,
@@ -194,7 +194,7 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
         for pod in pods {
             let place = if hash(&pod) == newest { &mut slot.new } else { &mut slot.old };
             match () {
-                () if pod.header.deletion.is_some() => slot.is_draining = true,
+                () if pod.header.deletion.is_some() => slot.is_draining |= surge(DaemonSet::of(&set), 1) == 0,
                 () if is_finished(&pod) => {
                     slot.is_draining = true;
                     workload::replace_finished(&pod, context.now, &mut plan);
@@ -228,14 +228,23 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
     plan
 }
 
+/// The nodes that may have two pods at once.
+fn surge(set: DaemonSet, n_nodes: i64) -> i64 {
+    let strategy = set.spec().update_strategy();
+    if strategy.type_() != UpdateStrategy::RollingUpdate {
+        return 0;
+    }
+    scaled(&strategy.rolling_update().max_surge().tree(), n_nodes, true)
+}
+
 /// Returns the nodes that get a new pod, and adds the pods that the update replaces to `delete`.
 fn update<'a>(set: DaemonSet, slots: &[Slot<'a>], delete: &mut Vec<Arc<Record>>) -> Vec<&'a str> {
     let wanted = || slots.iter().filter(|slot| slot.may_create);
     let is_up = |pod: &Option<(Arc<Record>, bool)>| pod.as_ref().is_some_and(|(_, is_available)| *is_available);
     let limit = |amount: Json| scaled(&amount.tree(), wanted().count() as i64, true);
     let rolling = set.spec().update_strategy().rolling_update();
-    let (rolls, surge) =
-        (set.spec().update_strategy().type_() == UpdateStrategy::RollingUpdate, limit(rolling.max_surge()));
+    let rolls = set.spec().update_strategy().type_() == UpdateStrategy::RollingUpdate;
+    let surge = surge(set, wanted().count() as i64);
     let mut room = match surge {
         0 => {
             limit(rolling.max_unavailable()).max(1)
@@ -247,7 +256,7 @@ fn update<'a>(set: DaemonSet, slots: &[Slot<'a>], delete: &mut Vec<Arc<Record>>)
     for slot in slots {
         match (&slot.new, &slot.old) {
             (None, None) if slot.may_create && !slot.is_draining => create.push(slot.node),
-            (Some((_, new_is_up)), Some((old, old_is_up))) if *new_is_up || !old_is_up || surge == 0 => {
+            (Some((_, new_is_up)), Some((old, _))) if *new_is_up || !old.header.ready || surge == 0 => {
                 delete.push(old.clone())
             }
             // Replacing a pod that is unavailable already takes nothing from the budget.
