@@ -78,3 +78,13 @@ fn an_attributes_class_outlives_its_claims() {
     cluster.delete(&claim, "");
     assert_eq!(cluster.settle().n(registry::VOLUME_ATTRIBUTES_CLASS), 0);
 }
+
+#[test]
+fn a_claim_gets_its_protection_back() {
+    let mut cluster = Cluster::at_level_2();
+    let spec =
+        json!({"accessModes": ["ReadWriteOnce"], "storageClassName": "", "resources": {"requests": {"storage": "1"}}});
+    let claim = cluster.add(registry::PERSISTENT_VOLUME_CLAIM, "c", json!({"spec": spec}), json!({}));
+    cluster.patch(&claim, json!({"metadata": {"finalizers": null}}));
+    assert_eq!(cluster.field(&claim, "metadata.finalizers"), json!(["kubernetes.io/pvc-protection"]));
+}

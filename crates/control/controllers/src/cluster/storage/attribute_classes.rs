@@ -32,7 +32,10 @@ fn names(user: &Record, class: &str) -> bool {
 
 fn reconcile(key: &Key, context: &mut Context) -> Plan {
     let (view, mut plan) = (context.view, Plan::default());
-    let Some(class) = view.get(key).filter(|class| class.header.deletion.is_some()) else { return plan };
+    let Some(class) = view.get(key) else { return plan };
+    if class.header.deletion.is_none() {
+        return super::protect(class, ATTRIBUTES_PROTECTION).unwrap_or(plan);
+    }
     let mut users = [registry::PERSISTENT_VOLUME, registry::PERSISTENT_VOLUME_CLAIM]
         .into_iter()
         .flat_map(|kind| view.list(kind, "", None));

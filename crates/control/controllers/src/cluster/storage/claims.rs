@@ -66,6 +66,9 @@ pub(super) fn users<'a>(claim: &'a Key, view: &'a View) -> impl Iterator<Item = 
 fn reconcile(key: &Key, context: &mut Context) -> Plan {
     let (view, mut plan) = (context.view, Plan::default());
     let Some(record) = view.get(key) else { return plan };
+    if let Some(plan) = super::protect(record, CLAIM_PROTECTION) {
+        return plan;
+    }
     let (claim, mut object) = (Claim::of(record), record.value());
     if claim.is_deleting {
         if users(key, view).next().is_none() {

@@ -69,3 +69,14 @@ fn ensure_sized_class(key: &Key, context: &mut Context) -> Plan {
     }
     plan
 }
+
+/// The plan that puts a protection back, if a client has replaced the finalizers of an object.
+fn protect(record: &std::sync::Arc<objects::Record>, finalizer: &str) -> Option<Plan> {
+    if record.header.deletion.is_some() || record.header.finalizers.iter().any(|present| present == finalizer) {
+        return None;
+    }
+    let (mut plan, mut object) = (Plan::default(), record.value());
+    storage::add_finalizer(&mut object, finalizer);
+    plan.update(record, object);
+    Some(plan)
+}

@@ -50,6 +50,9 @@ pub(super) fn set_phase(volume: &mut Value, phase: &str, now: Timestamp) {
 fn reconcile(key: &Key, context: &mut Context) -> Plan {
     let (view, mut plan) = (context.view, Plan::default());
     let Some(record) = view.get(key) else { return plan };
+    if let Some(plan) = super::protect(record, VOLUME_PROTECTION) {
+        return plan;
+    }
     let mut volume = record.value();
     if let Some(why) = unmountable(&volume) {
         plan.tell(record, COMPONENT, objects::Event::warning("VolumeNotSupported", &why), context);
