@@ -4,6 +4,8 @@ use super::rule::{Check::*, Format::*, *};
 use objects::{Quantity, Value};
 
 pub(super) const RULES: &[Rule] = &[
+    tolerate("policy.PodDisruptionBudgetStatus", "conditions", UniqueBy("type")),
+    tolerate("admissionregistration.ValidatingAdmissionPolicyStatus", "conditions", UniqueBy("type")),
     tolerate("meta.Condition", "type status reason lastTransitionTime", Required),
     tolerate("meta.Condition", "type", Is(Qualified)),
     tolerate("meta.Condition", "status", CONDITION_STATUS),
@@ -22,6 +24,7 @@ pub(super) const RULES: &[Rule] = &[
     tolerate("core.TopologySelectorLabelRequirement", "values", UniqueBy("")),
     tolerate("core.TopologySelectorTerm", "matchLabelExpressions", Required),
     tolerate("core.TopologySelectorTerm", "matchLabelExpressions", UniqueBy("key")),
+    tolerate("storage.StorageClass", "parameters", Keys(NotEmpty)),
     tolerate("storage.StorageClass", "allowedTopologies", UniqueBy("")),
     reject("storage.CSIDriverSpec", "tokenRequests", UniqueBy("audience")),
     tolerate(
@@ -100,6 +103,7 @@ pub(super) const RULES: &[Rule] = &[
     tolerate("admissionregistration.ValidatingAdmissionPolicyBindingSpec", "validationActions", UniqueBy("")),
     reject("admissionregistration.ParamKind", "kind", Is(Identifier)),
     reject("admissionregistration.ParamKind", "apiVersion", Needs(has_api_version, "must be VERSION or GROUP/VERSION")),
+    reject("admissionregistration.Mutation", "jsonPatch", Needs(has_one_patch, "excludes applyConfiguration")),
     reject("admissionregistration.ParamRef", "name", Is(PathSegment)),
     tolerate("apiregistration.APIServiceCondition", "status", Required),
     tolerate("apiregistration.APIServiceCondition", "status", CONDITION_STATUS),
@@ -215,4 +219,8 @@ fn has_api_version(kind: &Value) -> bool {
 
 fn is_remote(spec: &Value) -> bool {
     spec["service"].is_object()
+}
+
+fn has_one_patch(mutation: &Value) -> bool {
+    mutation["applyConfiguration"].is_null()
 }

@@ -115,5 +115,5 @@ fn is_indexes(value: &Value) -> bool {
 
 fn has_group(spec: &Value) -> bool {
     let target = &spec["scaleTargetRef"];
-    target["kind"] == "ReplicationController" || text(&target["apiVersion"]).contains('/')
+    target["kind"] == "ReplicationController" || text(&target["apiVersion"]).find('/') > Some(0)
 }
