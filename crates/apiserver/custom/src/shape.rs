@@ -37,6 +37,10 @@ fn has_format(format: &str, text: &str) -> bool {
         "ipv4" => text.parse::<std::net::Ipv4Addr>().is_ok(),
         "ipv6" => text.parse::<std::net::Ipv6Addr>().is_ok(),
         "cidr" => text.parse::<ipnet::IpNet>().is_ok(),
+        "hexcolor" => {
+            let digits = text.strip_prefix('#').unwrap_or(text);
+            [3, 6].contains(&digits.len()) && digits.bytes().all(|byte| byte.is_ascii_hexdigit())
+        }
         "hostname" => validate::is_dns_subdomain(&text.to_lowercase()),
         "k8s-long-name" => validate::is_dns_subdomain(text),
         "k8s-short-name" => validate::is_dns_label(text),

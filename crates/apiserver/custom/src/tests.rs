@@ -219,3 +219,12 @@ fn a_mac_address_can_have_dots() {
     let schema = with_property(json!({"type": "string", "format": "mac"}));
     assert!(is_valid(&schema, json!("0000.5e00.5301"), None) && !is_valid(&schema, json!("0000.5e00"), None));
 }
+
+#[test]
+fn a_color_has_three_or_six_digits() {
+    let schema = with_property(json!({"type": "string", "format": "hexcolor"}));
+    assert_eq!(
+        ["#a0b1c2", "abc", "#ab", "red"].map(|text| is_valid(&schema, json!(text), None)),
+        [true, true, false, false]
+    );
+}
