@@ -1,1 +1,245 @@
-[]
+# The accepted differences. Each reason is a quotation from docs/reference/kubernetes-differences.md.
+# A pattern is searched in "CASE | STEP | PATH: KUBERNETES != BALSA". Line breaks in a pattern are removed.
+
+- ground: deliberate
+  reason: A StatefulSet replaces a pod of an abandoned revision that is not ready
+  matches:
+  - '^StatefulSet .*state\.pods: ".*(Pending|Running)[,"].* != .*(Pending|Running) deleting'
+  diverges: true
+- ground: deliberate
+  reason: Users have no `extra` attributes, and discovery has no `storageVersionHash`
+  matches:
+  - 'body\S*\.spec\.extra\.authentication\.kubernetes\.io/credential-id: '
+  - '\| discovery \| body\.resources\.storageVersionHash: '
+- ground: deliberate
+  reason: The default toleration of `not-ready` and `unreachable` is 3 s
+  matches: ['tolerations\.tolerationSeconds: 300 != 3$']
+- ground: deliberate
+  reason: Balsa does not add the empty values that Go writes for unset fields
+  matches:
+  - |
+    \| body(\S*\.)?(\w*Time|deprecated\w+Timestamp|conditions|currentMetrics|endpoints|ports|rules|limits|drivers
+    |topologyKeys|sources|names|requests|devices|boundObjectRef|startedAt|finishedAt|time|rows|items|storedVersions
+    |nodeSelectorTerms|verbs|dataSource(Ref)?\.apiGroup|extra\.\w+): null != (absent|\[\])$
+  - |
+    \| body(\S*\.)?(spec|status|metadata|source|deprecatedSource|involvedObject|regarding|state|lastState|conditions|current
+    |preference|loadBalancer|spec\.podSelector|resources|port|user): \{\} != absent$
+  - '\| body\.status\.(nodeInfo|daemonEndpoints|addresses|conditions|currentMetrics|\w+Statuses|volumesAttached|runtimeHandlers|modifyVolumeStatus|loadBalancer|acceptedNames)\.\S+: (""|0|false) != absent$'
+  - '\| (create|update status).* \| body\.status\.\w+: (0|false) != absent$'
+  - '\| established \| status\.acceptedNames\.\w+: "" != absent$'
+  - |
+    \.(reporting(Component|Instance)|forZones\.name|sysctls\.value|httpHeaders\.value|tokenRequests\.audience|grpc\.service
+    |ordinals\.start|sleep\.seconds|versions\.(served|storage)|requirements\.operator|resourceFieldRef\.divisor|revision
+    |metadata\.continue): (""|0|"0"|false) != absent$
+  - 'allowWatchBookmarks=true \| body\.events\.object\.\S+: ((""|0|"0"|false|\{\}|null) != absent|absent != null)$'
+  - 'managedFields\.\S+/Update/\S+\.\.: absent != \{\}$'
+- ground: accepted-earlier
+  reason: An apply to `/scale` does not conflict with a default
+  matches:
+  - '\| patch scale apply \| code: 409 != 200 .*"before-first-apply" with subresource "scale"'
+- ground: accepted-earlier
+  reason: An object that an apply empties stays `{}`
+  matches:
+  - '^(custom apply|apply \w+) \| patch (status )?apply.*(: null != \{\}$|code: 422 != 200 .*must be of type (object|array): "null")'
+  diverges: true
+- ground: accepted-earlier
+  reason: '`nullable` allows `null` outside an `enum`'
+  matches:
+  - '^custom .*code: 422 != 20[01] .*Unsupported value: null'
+- ground: accepted-earlier
+  reason: In a schema, a `null` entry is dropped, and a default is checked with the defaults below it
+  matches:
+  - 'JSONSchemaProps\.\w+=\{(".*":null)?\} \| code: (422|599) != 20[01]'
+  - '\| define.*code: 422 != 201 .*(\.default\.\S+: Required|fieldPath: .*must be a valid path|selectableFields: [^,]*may only be set)'
+- ground: accepted-earlier
+  reason: It keeps some empty values that Go omits
+  matches:
+  - '^apply Event .*managedFields\S+\.f:(\w+Timestamp|eventTime): absent != \{\}$'
+  - ' scale.* \| body\.(spec\.replicas: absent != 0|status\.selector: absent != "")$'
+  - '\| body\.(status\.conditions|spec\.finalizers|spec\.extra|spec\.dataSource(Ref)?): absent != (\[\]|\{\})$'
+- ground: accepted-earlier
+  reason: The items of a list have `apiVersion` and `kind`, unless the client accepts protobuf
+  matches: ['\| body\.items\.(kind|apiVersion): absent != ']
+- ground: accepted-earlier
+  reason: causes a warning that ends with `(Kubernetes rejects this)`
+  matches:
+  - 'code: (422|599) != 20[01] .*\(Kubernetes rejects this\)'
+  - '^fields (ServiceCIDR|PersistentVolumeClaim) .*extra warning: \S*(conditions|dataSourceRef).*\(Kubernetes rejects this\)$'
+- ground: accepted-earlier
+  reason: An update needs no name in its body
+  matches:
+  - 'code: 400 != (200|422) \(the name of the object \S+ based on URL\) was undeterminable'
+  - '(PodDisruptionBudget|CSIStorageCapacity|\| patch ).*code: 422 != 200 \(.*resourceVersion: .*must be specified for an update'
+  - '^custom .*/kind=null.*code: (400|422) != (20[01]|409)'
+- ground: accepted-earlier
+  reason: Times can have any precision, and leap seconds
+  matches: ['code: (400|422) != (20[01]|422) \(.*parsing time .*(second out of range|\.000000)']
+- ground: accepted-earlier
+  reason: An empty value selects the default of an enumeration
+  matches:
+  - '\.(protocol|internalTrafficPolicy|ipFamilyPolicy|node(Taints|Affinity)Policy)="" \| code: 422 != 20[01]'
+  - 'code: 422 != 20[01] \(.*(conversion\.strategy: Required|policies: Required value: must specify at least one Policy)'
+  - 'EphemeralContainer\.\w+=(\[\]|\{\}|\{"unknown":1\}) \| code: 422 != 200'
+  - '^fields Pod \| (update|patch) \S+(=\[\]|=\{\}|=null|=""|=\{"unknown":1\}| absent) \| code: 422 != 200 \(Pod \S+ is invalid: .?spec(\.tolerations)?: Forbidden'
+- ground: accepted-earlier
+  reason: The fields of a status are not checked against each other or against their earlier values
+  matches:
+  - '^\w+ Job \| \w+ status .*code: 422 != 200 \(.*status\.(conditions|completionTime|startTime|ready|active|uncounted|\w+Indexes|terminating)'
+  - 'status .*code: 422 != 200 \(.*(collisionCount: .*decremented|qosClass: .*immutable|resourceClaimStatuses|typeChecking|no more than one IP|CERTIFICATE PEM)'
+- ground: accepted-earlier
+  reason: CSINode and CSIStorageCapacity have no immutable fields
+  matches: ['^\w+ CSI(Node|StorageCapacity) .*code: 422 != 200 .*field is immutable']
+- ground: accepted-earlier
+  reason: A pod can set `preemptionPolicy` to `Never` in any class
+  matches: ['code: 403 != (201|422) .*the string value of PreemptionPolicy \((Never|Other|)\)']
+- ground: accepted-earlier
+  reason: Obsolete fields, and fields behind a feature gate, are stored as they are given
+  matches:
+  - '^fields Node \| (update|patch) \w*NodeConfigSource\..*code: 200 != (400|422)'
+  - 'ObjectMeta\.selfLink=.*body\.metadata\.selfLink: '
+  - |
+    \| body\S*\.(configSource|status\.config|deprecatedTopology|stopSignal|extendedResourceClaimStatus|allocatedResourcesStatus|rollingUpdate\.maxUnavailable
+    |dataSource(Ref)?)(\.[^:]*)?: absent !=
+  - '^fields Lease .*\.(strategy|preferredHolder)=.* \| (body\.spec\.\w+: absent != |code: 20[01] != 422)'
+  - 'code: 20[01] != 422 \(\) .*(spec\.configSource: Forbidden|lifecycle\.stopSignal|updateStrategy\.rollingUpdate\.maxUnavailable)'
+- ground: accepted-earlier
+  reason: Quantities are not rounded up to `1m`
+  matches: [': "1m" != "1n"$', 'missing warning: \S+ fractional byte value']
+- ground: accepted-earlier
+  reason: A custom resource also gets the defaults of the version in which it is read
+  matches: ['^custom values .*\.spec\.e: absent != "a"$', '^custom values \| update .*body\.metadata\.generation: 2 != 1$']
+- ground: accepted-earlier
+  reason: Applying `null` removes a field that is not `nullable`
+  matches: ['^custom apply \| patch apply \S+=null ']
+- ground: accepted-earlier
+  reason: Unknown schema formats cause no warning, and `byte` allows an empty string
+  matches:
+  - 'missing warning: unrecognized format'
+  - '="" .*code: 422 != 20[01] .*must be of type byte'
+- ground: accepted-earlier
+  reason: '`2.0` is an integer'
+  matches: ['^custom .*=2\.0 .*(code: 422 != 20[01]|generation: 2 != 1|warning)']
+- ground: accepted-earlier
+  reason: A review ignores selectors, and returns its request as it was sent
+  matches:
+  - '^\w+ \w+AccessReview .*(code: 422 != 201 .*(field|label)Selector|body\.status\.evaluationError)'
+  - '^\w+ (SelfSubject(Rules)?Review .*(body\.(metadata|spec)\.|code: 400 != 201 \(no namespace)|TokenReview .*body\.status\.\S* ?\S*: .* != absent$)'
+- ground: accepted-earlier
+  reason: A request that Kubernetes fails with 500 can succeed
+  matches: ['code: 500 != 20[01] \((failed to (prune|convert|create manager)|unable to find api field|.*(allocator not ready|spec replicas field))']
+- ground: accepted-earlier
+  reason: An unknown `includeObject` is ignored, and every kind can be selected by `metadata.namespace`
+  matches: ['code: 400 != 200 \((Unable to convert to Table as requested: includeObject|field label not supported.*: metadata\.namespace)']
+- ground: accepted-earlier
+  reason: A deletion with `orphanDependents` returns 200, not 202
+  matches: ['"orphanDependents":false\} \| code: 202 != 200']
+
+- ground: deliberate
+  reason: Values that cannot work are rejected when they are written
+  matches:
+  - '^fields (StatefulSet .*\.(hostname|subdomain)|LimitRange .*\.type|PersistentVolume .*\.rbd)=.*code: 20[01] != 422'
+  - '"op":"copy".*code: 200 != 422 .*"from" path is invalid'
+  - 'code: 20[01] != 422 .*(192\.0\.2\.01.*type ipv4|default in body must be of type integer,string)'
+  - |
+    code: 20[01] != 422 \(\) \(.*(emptyDir\.medium|ports\[\d+\]\.(port|hostIP|nodePort)|healthCheckNodePort|(local|hostPath)\.path
+    |nfs\.server|localhostProfile|items\[\d+\]\.key|topologyKey|status\.(allocatable|capacity)\[.*\]|reclaimPolicy
+    |spec\.(terminationGracePeriodSeconds|revisionHistoryLimit)|status\.storedVersions\S*|preStop\.tcpSocket|postStart\.tcpSocket
+    |additionalProperties\S*\.default\S*|\[kubernetes\.io/a\]):
+  - 'code: 20[01] != 422 \(\) \(.*(must be of type string: "array"|spec\.selector: .*empty selector|volumes\[\d+\]\.name: Duplicate|exactly one of value)'
+  - '^\w+ (LimitRange|CSINode) .*code: 20[01] != 422 \(\) \(.*(metadata\.name|spec): Required'
+  - '^(custom subresources|subresources (FlowSchema|PriorityLevel\w+)) .*/metadata/uid \| code: 200 != (409|422)'
+- ground: deliberate
+  reason: Times end with the year 9999, and quantities below 8Ei
+  matches: ['(9999-12-31|8Ei|1000E|e308|e2147|e-308|922337|999999).* != (400|422) .*expected a (time|quantity)']
+- ground: deliberate
+  reason: CEL costs are checked at evaluation, as are types that depend on most functions
+  matches: ['code: 422 != 20[01] .*(compilation failed: .*(no matching overload|undefined field|must evaluate to)|estimated \w+ cost|must evaluate to a)']
+- ground: deliberate
+  reason: Another spelling of the same value, such as an empty list for none, is no change and no conflict
+  matches:
+  - '^apply \w+ \| patch apply \S+=(\[\]|\{\}|null) .*(code: 409 != (200|422)|conflicts\.\S+: true != absent|managedFields\S+: absent != \{\})'
+  - '^apply \w+ \| patch apply \S+=null .*managedFields\S+: \{\} != absent'
+- ground: deliberate
+  reason: A creation ignores the `managedFields` in its body
+  matches:
+  - 'ManagedFieldsEntry\..*code: 200 != 422 .*path is invalid'
+  - 'ManagedFieldsEntry\..*code: 422 != 20[01] .*metadata\.managedFields'
+- ground: deliberate
+  reason: The log of a pod without a node is an error
+  matches: ['get log.* \| code: 204 != 400']
+- ground: deliberate
+  reason: A Node's `proxy` subresource and the kubelet's port serve only monitoring pages
+  matches: ['^subresources Node \| get (metrics|stats|proxy).* \| code: \d+ != (404|503)']
+- ground: deliberate
+  reason: A certificate can have a role, in addition to RBAC
+  matches: ['^\w+ SubjectAccessReview .*body\.status\.allowed: false != true$']
+- ground: deliberate
+  reason: Annotations that start with `balsa.dev/` hold the state of Balsa's controllers
+  matches: ['annotations\.(f:)?balsa\.dev/(volume-holders|schedule-changed-at): absent != ']
+- ground: deliberate
+  reason: A Job replaces a deleted pod without a back-off
+  matches: ['^Job \| \{pod:\{action:(delete|evict),.*(status\.active|state\.pods): ']
+- ground: accepted-earlier
+  reason: A StatefulSet's ControllerRevisions also have the label `controller-revision-hash`
+  matches: ['^StatefulSet .*ControllerRevision\.\S+\.labels\.controller-revision-hash: absent != ']
+- ground: deliberate
+  reason: Writing an ignored kind, or one of these ignored settings, returns a warning
+  matches: ['extra warning: .*(ha(s|ve) no effect|(is|are) not (supported|enforced)|workers mount only|has no value|receive no traffic|is ignored)']
+- ground: deliberate
+  reason: A restarted container keeps its `lastState`, also where the kubelet discards it
+  matches: ['\| state\.\w+\.lastState: "" != "terminated ']
+- ground: deliberate
+  reason: A sidecar can be resized or given a new image before its startup probe has passed
+  matches: ['^\w+ Sidecar \w+ NeverStarts \w+ (Edit|Resize\w*) \w+ \| (edit|resize) \|']
+  diverges: true
+- ground: deliberate
+  reason: A pod with init containers that loses its sandbox runs its unfinished containers
+  matches: ['^(Never .*killSandbox\} \| state\.phase: "Pending"|OnFailure (Init|Sidecar) .*killSandbox\} \| state\.phase: "Succeeded") != ']
+  diverges: true
+
+- ground: unsupported
+  reason: Ignored kinds and settings, and unsupported volume types, get few defaults, checks and table columns
+  matches:
+  - |
+    ^\w+ (DeviceClass|ResourceClaim|ResourceClaimTemplate|ResourceSlice|FlowSchema|PriorityLevelConfiguration) .*\|
+     (code: (4(09|22) != 20[01]|20[01] != 422 \(\) .* spec\S*: )|body\S*\.((f:)?spec\.|status\.|generation|cells\.|columnDefinitions))
+  - |
+    \| (code: 422 != 20[01] .*|body\S*|missing warning: \S*)[.:<](awsElasticBlockStore|azureDisk|azureFile|cephfs|cinder|fc|flexVolume|flocker
+    |gcePersistentDisk|persistentDisk|gitRepo|glusterfs|iscsi|photonPersistentDisk|portworxVolume|quobyte|rbd|scaleIO|storage[oO][sS]
+    |vsphereVolume|windowsOptions|auditAnnotations|[bB]ackend\.resource)[.:\[]
+  - '(AzureDisk|ISCSI|RBD|ScaleIO)VolumeSource\..*body\.metadata\.generation: 1 != 2$'
+  - 'code: 422 != 20[01] .*(hostProcess containers|should be a domain with at least two segments)'
+- ground: unsupported
+  reason: A feature that is *not supported* returns an error
+  matches: ['code: 20[01] != 422 \(\) .*(not supported by Balsa|Unsupported value: "(windows|hugepages-\w+)"|(clusterTrustBundle|podCertificate): Forbidden)']
+- ground: unsupported
+  reason: The ComponentStatus list is empty
+  matches: ['^verbs ComponentStatus \| list \| body\.metadata\.resourceVersion']
+
+- ground: version
+  reason: the name of a Service can start with a digit
+  matches:
+  - '(^\w+ Service |IngressServiceBackend\.name=).*code: 422 != 20[01] .*DNS-1035'
+- ground: version
+  reason: Suspending a Job clears its `startTime`
+  matches: ['^Job .*status\.startTime: "<time>" != absent$']
+- ground: version
+  reason: the formats `k8s-short-name` and `k8s-long-name` are enforced
+  matches: ['code: 20[01] != 422 .*must be of type k8s-(short|long)-name']
+- ground: version
+  reason: the table of ServiceAccounts has no column `Secrets`
+  matches: ['^verbs ServiceAccount .*(cells\.Secrets|columnDefinitions: .*"Secrets:)']
+
+- ground: wording
+  reason: Messages, and the causes of an error, can differ
+  matches:
+  - '^\w+ TokenReview .*body\.status\.error: ".*" != ".*"$'
+  - '^custom apply \| patch scale apply \| conflicts\.\.spec\.(n|replicas): '
+  - '\| reason: null != "NotFound"$'
+  - 'cells\.Available: "False \(\w+\)" != "False \(\w+\)"$'
+- ground: wording
+  reason: An update repeats few of the warnings of the creation
+  matches: ['\| (update|patch).* \| missing warning: (spec\.(externalID|persistentVolumeReclaimPolicy)|tls: |volume "\w+" )']
+- ground: server-error
+  reason: Some requests that Kubernetes fails with 500 get a 4xx
+  matches: ['code: 5(00|99) != 4\d\d ']

@@ -51,12 +51,17 @@ pub(crate) async fn replay<'a>(
             |actual: &Value| difference::between(expected, actual).iter().all(|one| ledger.find(&line(one)).is_some());
         let actual = session.run(step, &is_expected).await?;
         outcome.n_steps += 1;
+        let (n_findings, n_accepted) = (outcome.findings.len(), outcome.accepted.len());
         for difference in difference::between(expected, &actual) {
             let line = line(&difference);
             match ledger.find(&line) {
                 Some(entry) => outcome.accepted.push(entry),
                 None => outcome.findings.push(Finding { step: i, kind: format!("{scope} {}", difference.kind), line }),
             }
+        }
+        if outcome.accepted[n_accepted..].iter().any(|entry| entry.diverges) {
+            outcome.findings.truncate(n_findings);
+            break;
         }
         let is_success = |observation: &Value| observation["code"].as_u64() < Some(300);
         let has_diverged = step.has_effect() && is_success(expected) != is_success(&actual);

@@ -27,6 +27,9 @@ pub(crate) struct Entry {
     pub(crate) reason: String,
     /// Regular expressions, which are searched in `CASE | STEP | DIFFERENCE`.
     matches: Vec<String>,
+    /// The other differences of the step, and of later steps, follow from this one.
+    #[serde(default)]
+    pub(crate) diverges: bool,
     #[serde(skip)]
     compiled: Vec<Regex>,
 }

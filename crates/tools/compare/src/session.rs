@@ -231,7 +231,10 @@ impl<'a> Session<'a> {
         let mut observation = json!({"code": code, "body": self.mask.apply(&body)});
         if let Some(Value::Array(events)) = observation.pointer_mut("/body/events") {
             // A controller's write to an ignored part is an event without a visible change.
-            let is_controlled = request.ignore.iter().any(|pointer| !pointer.starts_with("/metadata"));
+            let is_controlled = request
+                .ignore
+                .iter()
+                .any(|pointer| !pointer.ends_with("managedFields") && !pointer.ends_with("blueprint"));
             events
                 .dedup_by(|next, last| is_controlled && next["type"] == "MODIFIED" && next["object"] == last["object"]);
             events.retain(|event| event["type"] != "BOOKMARK" || event.at("object.metadata.annotations").is_object());

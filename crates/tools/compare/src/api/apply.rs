@@ -15,25 +15,32 @@ pub(super) fn case(resources: &[Resource], rng: &mut Rng) -> (String, Vec<Step>)
         candidates.retain(|resource| FAVORITES.contains(&resource.kind));
     }
     let mut resource = rng.one(&candidates).clone();
-    // Controllers would compete for taints and for aggregated rules.
-    let contested =
-        ["/spec/taints", "/aggregationRule", "/metadata/uid", "/metadata/managedFields", "/metadata/deletionTimestamp"];
+    // Controllers compete for these fields, or the server drops them.
+    let contested = [
+        "/spec/taints",
+        "/aggregationRule",
+        "/spec/configSource",
+        "/endpoints/0/deprecatedTopology",
+        "/metadata/uid",
+        "/metadata/managedFields",
+        "/metadata/deletionTimestamp",
+    ];
     resource.objects.retain(|object| contested.iter().all(|pointer| object.pointer(pointer).is_none()));
-    // On Kubernetes, another spelling of a value changes its owner. That difference would spread to every later step.
-    resource.objects.iter_mut().for_each(|object| objects::schema::schemas().normalize(resource.schema, object));
     (format!("apply {}", resource.kind), steps(&[resource], rng))
 }
 
 /// `versions` are the versions of one resource.
 pub(super) fn steps(versions: &[Resource], rng: &mut Rng) -> Vec<Step> {
     let samples = [rng.one(&versions[0].objects), rng.one(&versions[0].objects)];
-    let (first, target) = (samples[0].clone(), name(&samples[0]));
+    let (mut first, target) = (samples[0].clone(), name(&samples[0]));
+    normalize(&versions[0], &mut first);
     let created =
         if rng.chance(1, 4) { tracked(versions[0].create(first), "a") } else { versions[0].apply(target, "a", first) };
     let mut steps = vec![created.into()];
     for _ in 0..6 {
         let resource = oddity::values::pick(rng, versions);
         let mut object = vary(rng.one(&samples), rng);
+        normalize(resource, &mut object);
         object["apiVersion"] = resource.api_version.clone().into();
         steps.push(write(resource, target, object, rng).into());
     }
@@ -99,4 +106,11 @@ fn vary(object: Value, rng: &mut Rng) -> Value {
         edit.apply(&mut object);
     }
     object
+}
+
+/// On Kubernetes, another spelling of a value changes its owner. That difference would spread to every later step.
+fn normalize(resource: &Resource, object: &mut Value) {
+    let schemas = objects::schema::schemas();
+    schemas.normalize(resource.schema, object);
+    schemas.normalize(objects::schema::OBJECT_META, &mut object["metadata"]);
 }

@@ -51,7 +51,9 @@ impl Resource {
                 "/data/namespace",
                 "/metadata/annotations/kubernetes.io~1service-account.uid",
             ],
-            "ServiceCIDR" => &["/metadata/finalizers"],
+            "ServiceCIDR" | "PersistentVolume" | "PersistentVolumeClaim" | "VolumeAttributesClass" => {
+                &["/metadata/finalizers"]
+            }
             _ => &[],
         });
         let verbs = match kind.read_only {

@@ -334,7 +334,7 @@ impl Verbs<'_> {
         // The garbage collector and other controllers would race with the next step.
         let is_immediate = self.resource.controlled.is_empty()
             && ["{}", r#"{"propagationPolicy":"Background"}"#].contains(&options.to_string().as_str());
-        if is_immediate && self.resource.kind != "VolumeAttributesClass" {
+        if is_immediate {
             return request.body(options);
         }
         options.default_to("dryRun", json!(["All"]));

@@ -30,6 +30,7 @@ pub(super) fn claims(b: &mut Builder) {
             0 | 1 => create_claim(b, claim),
             2 | 3 => b.delete(CLAIMS, claim),
             4 => b.delete(VOLUMES, volume),
+            9 => b.patch(CLAIMS, claim, json!({"metadata": {"finalizers": null}})),
             5 => b.patch(VOLUMES, volume, json!({"spec": {"claimRef": null}})),
             6 => b.patch(CLAIMS, claim, json!({"spec": {"resources": {"requests": {"storage": "3Gi"}}}})),
             // The test does not play the part of the scheduler that binds volumes.

@@ -17,8 +17,9 @@ pub(crate) async fn observe(session: &Session<'_>) -> Result<Value> {
         .flat_map(|list| status.items(list))
     {
         let name = one.text("name");
+        let last_state = if one["restartCount"] == 0 { "stateBeforeFirstRun" } else { "lastState" };
         state[name] = json!({
-            "state": container_state(&one["state"]), "lastState": container_state(&one["lastState"]), "restarts": one["restartCount"],
+            "state": container_state(&one["state"]), last_state: container_state(&one["lastState"]), "restarts": one["restartCount"],
             "ready": one["ready"], "started": one["started"], "events": String::from_iter(events.lines().filter_map(|line| line.strip_prefix(name))).trim(),
         });
         if one["state"]["running"].is_object() {
