@@ -216,3 +216,11 @@ fn the_pods_of_a_failed_job_count_as_failures_while_they_terminate() {
     assert_eq!(cluster.exit(1).outcome(&job), "0/2 -");
     assert_eq!(cluster.exit(0).outcome(&job), "0/2 BackoffLimitExceeded");
 }
+
+#[test]
+fn a_job_that_is_being_deleted_counts_its_terminating_pods() {
+    let (mut cluster, job) = job(json!({}));
+    cluster.patch(&cluster.active()[0], json!({"metadata": {"finalizers": ["a.b/c"]}}));
+    cluster.delete(&job, "Foreground");
+    assert_eq!(cluster.settle().field(&job, "status.active"), Value::Null);
+}

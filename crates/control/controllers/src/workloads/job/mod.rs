@@ -45,10 +45,12 @@ fn is_ours(job: Job) -> bool {
 
 fn reconcile(key: &Key, context: &mut Context) -> Plan {
     let (view, mut plan) = (context.view, Plan::default());
-    let Some(record) = view.get(key).filter(|job| job.header.deletion.is_none()) else { return plan };
+    let Some(record) = view.get(key) else { return plan };
     let mut job = record.value();
     if let Some(outcome) = outcome(&job) {
-        expire(record, Job::of(&job), outcome, context.now, &mut plan);
+        if record.header.deletion.is_none() {
+            expire(record, Job::of(&job), outcome, context.now, &mut plan);
+        }
         return plan;
     }
     let Some(selector) =
@@ -60,7 +62,14 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
     if !plan.actions.is_empty() {
         return plan;
     }
-    suspend_or_start(record, &mut job, context, &mut plan);
+    if record.header.deletion.is_some() {
+        count_running(&mut job, &Tally::of(record.view(), &pods));
+        plan.put(registry::JOB, Some(record), job);
+        return plan;
+    }
+    if ["SuccessCriteriaMet", "FailureTarget"].iter().all(|ty| condition(&job, ty) != "True") {
+        suspend_or_start(record, &mut job, context, &mut plan);
+    }
     let mut tally = Tally::of(Job::of(&job), &pods);
     let verdict = policy::verdict(Job::of(&job), &tally, context.now, &mut plan);
     // The counts, the removed finalizers and the new pods are one transaction.
@@ -70,13 +79,7 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
         None => pods::scale(record, Job::of(&job), &mut tally, context, (&mut together, &mut plan)),
     }
     tally.write(&mut job, &mut together);
-    let n_ready = tally.active.iter().filter(|pod| pod.header.ready).count();
-    let counts = [
-        ("active", tally.active.len() as i64),
-        ("ready", n_ready as i64),
-        ("terminating", tally.terminating.len() as i64),
-    ];
-    set_counts(&mut job, &counts, &["ready", "terminating"]);
+    count_running(&mut job, &tally);
     if let Some(verdict) = verdict {
         conclude(record, &mut job, &verdict, tally.is_settled(), context, &mut plan);
     }
@@ -84,6 +87,16 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
     together.put(registry::JOB, Some(record), job);
     plan.together(together, reads);
     plan
+}
+
+fn count_running(job: &mut Value, tally: &Tally) {
+    let n_ready = tally.active.iter().filter(|pod| pod.header.ready).count();
+    let counts = [
+        ("active", tally.active.len() as i64),
+        ("ready", n_ready as i64),
+        ("terminating", tally.terminating.len() as i64),
+    ];
+    set_counts(job, &counts, &["ready", "terminating"]);
 }
 
 fn set_condition(job: &mut Value, (ty, status): (&str, &str), (reason, message): (&str, &str), now: Timestamp) -> bool {
