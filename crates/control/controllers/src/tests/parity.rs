@@ -88,3 +88,11 @@ fn a_claim_gets_its_protection_back() {
     cluster.patch(&claim, json!({"metadata": {"finalizers": null}}));
     assert_eq!(cluster.field(&claim, "metadata.finalizers"), json!(["kubernetes.io/pvc-protection"]));
 }
+
+#[test]
+fn a_broken_pod_below_the_partition_does_not_hold_up_a_parallel_update() {
+    let spec = json!({"replicas": 2, "podManagementPolicy": "Parallel", "updateStrategy": {"rollingUpdate": {"partition": 1}}});
+    let (mut cluster, set) = workload(registry::STATEFUL_SET, json!({"spec": spec}));
+    cluster.run_pod(&Key::new(registry::POD, "default", "x-1"));
+    assert_eq!(cluster.set_image(&set, "i:2").tags(), "12");
+}

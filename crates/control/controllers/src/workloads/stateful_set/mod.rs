@@ -224,6 +224,10 @@ impl Set<'_> {
         )
         .max(1);
         let mut room = limit - (replicas - self.available.range(self.ordinals.clone()).count() as i64);
+        // Without the field, only the pods that are already updated can hold up the update.
+        if !StatefulSet::of(&self.value).spec().update_strategy().rolling_update().max_unavailable().is_set() {
+            room = limit;
+        }
         // Pods that this update has taken down, or that have not become available since.
         let mut n_updating = 0;
         for (ordinal, pod) in self.pods.range(self.partition().min(self.ordinals.end)..self.ordinals.end).rev() {
