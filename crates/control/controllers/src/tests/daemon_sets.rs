@@ -86,3 +86,10 @@ fn a_surge_keeps_a_ready_pod_that_is_not_available_yet() {
     let staying = cluster.all_pods().into_iter().filter(|(_, pod)| pod.at("metadata.deletionTimestamp").is_null());
     assert_eq!(staying.count(), 6);
 }
+
+#[test]
+fn the_end_of_a_surge_keeps_the_pods_that_serve() {
+    let strategy = |surge: u8| json!({"spec": {"updateStrategy": {"type": "RollingUpdate", "rollingUpdate": {"maxSurge": surge, "maxUnavailable": 1 - surge.min(1)}}}});
+    let (mut cluster, set) = on_three_nodes(strategy(3));
+    assert_eq!(sorted_tags(cluster.set_image(&set, "i:2").patch(&set, strategy(0))), "112");
+}

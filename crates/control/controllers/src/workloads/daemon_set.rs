@@ -256,6 +256,8 @@ fn update<'a>(set: DaemonSet, slots: &[Slot<'a>], delete: &mut Vec<Arc<Record>>)
     for slot in slots {
         match (&slot.new, &slot.old) {
             (None, None) if slot.may_create && !slot.is_draining => create.push(slot.node),
+            // The surge was switched off in the middle of an update.
+            (Some((new, false)), Some((_, true))) if surge == 0 => delete.push(new.clone()),
             (Some((_, new_is_up)), Some((old, _))) if *new_is_up || !old.header.ready || surge == 0 => {
                 delete.push(old.clone())
             }
