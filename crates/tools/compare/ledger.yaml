@@ -2,6 +2,11 @@
 # A pattern is searched in "CASE | STEP | PATH: KUBERNETES != BALSA". Line breaks in a pattern are removed.
 
 - ground: deliberate
+  reason: A Service that loses its selector loses the EndpointSlices of its pods
+  matches:
+  - '^endpoints \| selector=(null|\{\}) \| state\.EndpointSlice\.IPv4 endpointslice\..* != absent$'
+  diverges: true
+- ground: deliberate
   reason: A StatefulSet replaces a pod of an abandoned revision that is not ready
   matches:
   - '^StatefulSet .*state\.pods: ".*(Pending|Running)[,"].* != .*(Pending|Running) deleting'
@@ -233,6 +238,7 @@
 - ground: wording
   reason: Messages, and the causes of an error, can differ
   matches:
+  - '\| delete \| state\.conditions\.\w*Ready: "False ContainersNotReady" != "False PodFailed"$'
   - '^\w+ TokenReview .*body\.status\.error: ".*" != ".*"$'
   - '^custom apply \| patch scale apply \| conflicts\.\.spec\.(n|replicas): '
   - '\| reason: null != "NotFound"$'

@@ -39,7 +39,7 @@ impl PodStep {
     /// Returns the status codes of the evictions.
     pub(crate) async fn perform(&self, session: &Session<'_>) -> Result<Vec<u16>> {
         let mut pods = session.send(&Request::get(PODS)).await?.body.items("items").to_vec();
-        pods.retain(|pod| !has_finished(pod) || is_deleting(pod));
+        pods.retain(|pod| !has_finished(pod) || (is_deleting(pod) && self.action == Action::Run));
         // Removals come last, so that a replacement is made with all other changes in view.
         pods.sort_by_cached_key(|pod| (is_deleting(pod), state::describe(pod)));
         if let Some(nth) = self.nth.and_then(|nth| nth.checked_rem(pods.len())) {

@@ -94,7 +94,7 @@ pub(super) fn budget(b: &mut Builder) {
 pub(super) fn quota(b: &mut Builder) {
     b.observe(&[QUOTAS]);
     let mut hard = json!({
-        "pods": ["1", "2"], "count/pods": ["2"], "requests.ephemeral-storage": ["1Gi"], "requests.example.com/a": ["1"],
+        "pods": ["1", "2"], "count/pods": ["2"], "requests.example.com/a": ["1"],
         b.rng.one(&["cpu", "requests.cpu", "limits.cpu", "requests.memory", "limits.memory"]): ["1500m", "1Gi"],
     });
     let by_class = |operator: &str| json!({"matchExpressions": [{"scopeName": "PriorityClass", "operator": operator}]});
@@ -106,6 +106,7 @@ pub(super) fn quota(b: &mut Builder) {
         hard = merged(
             hard,
             &json!({
+                "requests.ephemeral-storage": ["1Gi"],
                 "services": ["1"], "services.nodeports": ["1", "3"], "services.loadbalancers": ["0", "1"], "persistentvolumeclaims": ["1"],
                 "requests.storage": ["3Gi"], "none.storageclass.storage.k8s.io/requests.storage": ["2Gi"], "count/replicasets.apps": ["1"],
             }),

@@ -108,6 +108,12 @@ fn summary(object: &Value) -> Value {
 fn add(state: &mut Value, kind: &str, object: &Value) {
     let (mut name, mut summary) = (object.text("metadata.name").to_string(), summary(object));
     match kind {
+        "Deployment" if summary["status"]["conditions"]["Progressing"] == "True NewReplicaSetCreated" => {
+            // Which of the two reasons stays is a race.
+            summary["status"]["conditions"]["Progressing"] = "True ReplicaSetUpdated".into();
+        }
+        // The status races with the garbage collection of the revisions.
+        "StatefulSet" | "DaemonSet" if is_deleting(object) => summary["status"] = Value::Null,
         "ReplicaSet" => {
             name = image(object.at("spec.template")).into();
             summary["replicas"] = object.at("spec.replicas").clone();
