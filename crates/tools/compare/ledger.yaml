@@ -198,8 +198,8 @@
   matches: ['^\w+ Sidecar \w+ NeverStarts \w+ (Edit|Resize\w*) \w+ \| (edit|resize) \|']
   diverges: true
 - ground: deliberate
-  reason: A pod with init containers that loses its sandbox runs its unfinished containers
-  matches: ['^(Never .*killSandbox\} \| state\.phase: "Pending"|OnFailure (Init|Sidecar) .*killSandbox\} \| state\.phase: "Succeeded") != ']
+  reason: A pod that loses its sandbox restarts or fails, although its containers exit with 0
+  matches: ['^(Never .*killSandbox\} \| state\.phase: "(Pending|Succeeded)"|OnFailure (Init|Sidecar) .*killSandbox\} \| state\.phase: "Succeeded") != "(Running|Failed|Pending)"']
   diverges: true
 
 - ground: unsupported

@@ -6,7 +6,7 @@
 use crate::{Action, Memory, Observed, Step, World, must_be_stopped};
 use objects::Timestamp;
 use objects::kinds::pod::is_sidecar;
-use objects::views::Pod;
+use objects::views::{ConditionStatus, Pod};
 
 /// The longest wait for the other workers to remove a pod from its Services.
 pub const DETACH_MAX_MS: i64 = 2_000;
@@ -51,4 +51,13 @@ pub(crate) fn next_to_stop<'a>(pod: Pod, world: &'a World, is_overdue: bool) -> 
     let running = || world.containers.iter().filter(|one| must_be_stopped(one));
     let last = running().map(rank).max();
     running().filter(|one| Some(rank(one)) == last).collect()
+}
+
+/// Takes over the containers that an earlier worker process was stopping because their sandbox was lost.
+pub(crate) fn resume(pod: Pod, memory: &mut Memory) {
+    let status = pod.status();
+    if status.conditions().find("PodReadyToStartContainers").status() == ConditionStatus::False {
+        let running = status.container_statuses().iter().filter(|one| one.state().running().is_set());
+        memory.interrupted.extend(running.map(|one| one.container_id().to_string()));
+    }
 }

@@ -83,6 +83,10 @@ impl World {
         self.containers.iter().filter(|c| c.name == name).max_by_key(|c| c.attempt)
     }
 
+    fn has_ready_sandbox(&self) -> bool {
+        self.sandbox.as_ref().is_some_and(|sandbox| sandbox.ready)
+    }
+
     fn previous(&self, name: &str, attempt: u32) -> Option<&Observed> {
         self.containers.iter().filter(|c| c.name == name && c.attempt < attempt).max_by_key(|c| c.attempt)
     }
@@ -245,6 +249,7 @@ pub fn step(pod: &Value, removed: bool, world: &World, memory: &mut Memory, now:
     let mut step = Step::default();
     if memory.started.is_none() {
         probes::resume(pod, world, memory);
+        ending::resume(Pod::of(pod), memory);
     }
     let started = memory.started.or_else(|| Timestamp::parse(pod.text("status.startTime"))).unwrap_or(now);
     memory.started = Some(if is_of_wrong_clock(started, now) { now } else { started });

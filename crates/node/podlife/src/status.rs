@@ -115,8 +115,9 @@ fn container_status(pod: &Value, container: &Value, is_init: bool, world: &World
             status["state"] = json!({"running": {"startedAt": started.rfc3339()}});
             status["started"] = probes::is_started(container, &latest.id, memory).into();
             // A container that is about to be restarted takes its pod out of the Services first.
-            let is_leaving =
-                memory.halt.is_some() || (memory.is_selected && !deleting && memory.ending.contains_key(&latest.id));
+            let is_leaving = memory.halt.is_some()
+                || !world.has_ready_sandbox()
+                || (memory.is_selected && !deleting && memory.ending.contains_key(&latest.id));
             status["ready"] = (!is_init && !is_leaving && probes::is_ready(container, &latest.id, memory)).into();
         }
         State::Exited { code, .. } => {
@@ -133,7 +134,6 @@ fn container_status(pod: &Value, container: &Value, is_init: bool, world: &World
             };
             let is_replaced =
                 memory.sizes.replaced.contains(&latest.id) && !deleting && memory.evicted.is_none() && !memory.overran;
-            let has_sandbox = world.sandbox.as_ref().is_some_and(|sandbox| sandbox.ready);
             // As `terminated`, it would count as complete.
             let can_complete = is_init || pod.text("spec.restartPolicy") == "OnFailure";
             let is_unfinished = again && can_complete && *code == 0 && memory.interrupted.contains(&latest.id);
@@ -143,7 +143,7 @@ fn container_status(pod: &Value, container: &Value, is_init: bool, world: &World
             } else if is_replaced || (is_unfinished && latest.attempt == 0) {
                 status["state"] = waiting("ContainerCreating", "");
                 status["lastState"] = json!({"terminated": ended});
-            } else if again && latest.attempt > 0 && (has_sandbox || is_unfinished) {
+            } else if again && latest.attempt > 0 && (world.has_ready_sandbox() || is_unfinished) {
                 let forgiven = memory.forgiven.get(name).copied().unwrap_or(0);
                 let delay = BACKOFF.delay_ms(latest.attempt.saturating_sub(forgiven));
                 let message = format!(
@@ -282,6 +282,8 @@ pub(crate) fn status(pod: &Value, world: &World, memory: &Memory, now: Timestamp
     let overdue =
         is_overdue.then_some(("DeadlineExceeded", "Pod was active on the node longer than the specified deadline"));
     let cause = memory.evicted.as_deref().map(|why| (crate::shutdown::reason_of(why), why)).or(overdue);
+    let was_cut_short =
+        !world.has_ready_sandbox() && mains.iter().any(|one| memory.interrupted.contains(one.text("containerID")));
     let is_ending = cause.is_some() || !pod.at("metadata.deletionTimestamp").is_null();
     if is_terminal(pod.text("status.phase")) {
         // The phase and its reason are final.
@@ -292,8 +294,8 @@ pub(crate) fn status(pod: &Value, world: &World, memory: &Memory, now: Timestamp
         phase = "Failed";
         status.set("reason", reason);
         status.set("message", message);
-    } else if is_ending && !is_terminal(phase) {
-        // It was deleted before all its containers had run.
+    } else if (is_ending && !is_terminal(phase)) || (phase == "Succeeded" && was_cut_short) {
+        // It was deleted before all its containers had run, or it lost its sandbox and cannot restart.
         phase = "Failed";
     }
     for kept in ["reason", "message", "nominatedNodeName"] {
@@ -376,9 +378,8 @@ fn conditions(
         _ if unfinished.is_empty() || main_ran => (true, "", String::new()),
         _ => (false, "ContainersNotInitialized", format!("containers with incomplete status: [{unfinished}]")),
     };
-    let has_sandbox = world.sandbox.as_ref().is_some_and(|sandbox| sandbox.ready);
     let all = [
-        ("PodReadyToStartContainers", (has_sandbox, "", String::new())),
+        ("PodReadyToStartContainers", (world.has_ready_sandbox(), "", String::new())),
         ("Initialized", initialized),
         ("Ready", ready.clone()),
         ("ContainersReady", ready),

@@ -55,3 +55,14 @@ fn a_container_that_loses_its_sandbox_has_not_done_its_work() {
     life.settle().world.sandbox.as_mut().unwrap().ready = false;
     assert!(life.settle().trace.ends_with("Running c:ready#1 wake=-\n"), "{}", life.trace);
 }
+
+#[test]
+fn a_pod_without_a_sandbox_is_unready_and_never_succeeds_even_if_the_worker_restarts() {
+    for (policy, phase) in [("Never", "Failed"), ("OnFailure", "Running")] {
+        let container = json!({"name": "c", "image": "i:1", "lifecycle": {"preStop": {"sleep": {"seconds": 9}}}});
+        let mut life = Life::new(json!({"restartPolicy": policy, "containers": [container]}));
+        life.settle().world.sandbox.as_mut().unwrap().ready = false;
+        assert!(life.settle().conditions().contains("\nReady=False"));
+        assert_eq!(life.worker_restarts().exit("c", 0).settle().pod.text("status.phase"), phase);
+    }
+}
