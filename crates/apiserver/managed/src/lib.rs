@@ -220,7 +220,8 @@ impl Writer<'_> {
         let (released, mut merged) = (self.take("Apply", &mut entries), without_entries(live));
         merge::merge(self.shape, &mut merged, config);
         if !released.is_empty() {
-            let mut owned = wanted.clone();
+            // An empty list claims nothing, but it stays.
+            let mut owned = everything(self.shape, config);
             entries.iter().for_each(|entry| owned.add(entry.fields.clone()));
             owned.put("f:metadata".into(), FieldSet::MEMBER);
             merge::prune(self.shape, &mut merged, &released, &owned);

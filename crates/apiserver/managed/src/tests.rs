@@ -146,3 +146,21 @@ fn what_admission_adds_to_a_pod_has_no_manager() {
     let fields = crate::created(crate::Shape::built_in("io.k8s.api.core.v1.Pod"), Pod::of(&pod));
     assert_eq!(fields.to_json()["f:spec"], json!({"f:hostname": {}}));
 }
+
+#[test]
+fn an_applied_empty_list_is_not_pruned() {
+    let list = json!({"type": "array", "x-kubernetes-list-type": "set", "items": {"type": "string"}});
+    let schema =
+        custom::Schema::of_resource(&json!({"type": "object", "properties": {"l": list}}), "", &mut Default::default());
+    let writer = crate::Writer {
+        manager: "a",
+        api_version: "v1",
+        subresource: "",
+        time: "",
+        shape: crate::Shape::Custom(&schema),
+        has_status: false,
+        creator: None,
+    };
+    let live = writer.apply(&Value::Null, &json!({"l": ["a"]}), false, Ok).unwrap();
+    assert_eq!(writer.apply(&live, &json!({"l": []}), false, Ok).unwrap()["l"], json!([]));
+}
