@@ -146,7 +146,14 @@ fn a_pod_cannot_preempt_if_its_class_must_not() {
     cluster.made("priorityclasses", json!({"value": 9, "preemptionPolicy": "Never"}));
     pod.set("spec.priorityClassName", "a");
     pod.set("spec.preemptionPolicy", "PreemptLowerPriority");
-    assert_eq!(cluster.run(&request(Verb::Create, "pods", "", pod)).unwrap_err().code, 403);
+    assert_eq!(cluster.run(&request(Verb::Create, "pods", "", pod.clone())).unwrap_err().code, 403);
+    let context = &mut Context { now: NOW, rng: &mut Rng::new(1) };
+    let Ok((Op::Create { object, .. }, _)) =
+        crate::creation(pod, registry::must(registry::POD), &cluster.view(), context)
+    else {
+        panic!()
+    };
+    assert_eq!(serde_json::from_slice::<Value>(&object).unwrap().text("spec.preemptionPolicy"), "Never");
 }
 
 #[test]

@@ -401,6 +401,10 @@ fn created(
     object.set("apiVersion", kind.api_version());
     object.set("kind", kind.kind);
     object.remove_at(managed::PATH);
+    // The class decides. A stored template that contradicts it must keep yielding pods.
+    if kind.id == registry::POD && object.text("spec.preemptionPolicy") == "PreemptLowerPriority" {
+        object.remove_at("spec.preemptionPolicy");
+    }
     attempt.iter().try_for_each(|attempt| mutate_new(attempt, &mut object, context, &mut Vec::new()))?;
     admit_new(&Served::stored(kind), &mut object, view, context)?;
     attempt.iter().try_for_each(|attempt| attempt.validate(&object, &mut Vec::new()))?;
