@@ -53,6 +53,11 @@ pub(super) const RULES: &[Rule] = &[
     reject("batch.JobStatus", "active succeeded failed ready terminating", Is(NonNegative)),
     reject("batch.JobStatus", "completedIndexes", Needs(|status| is_indexes(&status["completedIndexes"]), INDEXES)),
     reject("batch.JobStatus", "failedIndexes", Needs(|status| is_indexes(&status["failedIndexes"]), INDEXES)),
+    reject(
+        "policy.PodDisruptionBudget",
+        "metadata",
+        Needs(has_usable_name, "name must be at most 253 printable bytes"),
+    ),
     reject("policy.PodDisruptionBudgetStatus", "currentHealthy desiredHealthy", Is(NonNegative)),
     reject("policy.PodDisruptionBudgetStatus", "disruptionsAllowed expectedPods", Is(NonNegative)),
     reject("autoscaling2.HorizontalPodAutoscalerStatus", "currentReplicas desiredReplicas", Is(NonNegative)),
@@ -116,4 +121,10 @@ fn is_indexes(value: &Value) -> bool {
 fn has_group(spec: &Value) -> bool {
     let target = &spec["scaleTargetRef"];
     target["kind"] == "ReplicationController" || text(&target["apiVersion"]).find('/') > Some(0)
+}
+
+/// An administrator must be able to delete, by its name, a budget that blocks a drain.
+fn has_usable_name(budget: &Value) -> bool {
+    let name = text(&budget["metadata"]["name"]);
+    name.len() <= 253 && !name.contains(char::is_control)
 }

@@ -283,3 +283,11 @@ fn a_status_subresource_is_not_switched_on_by_a_boolean() {
     definition["spec"]["versions"][0]["subresources"] = json!({"status": true});
     assert_eq!(findings("customresourcedefinitions", definition).unwrap_err(), "spec.versions[0].subresources.status");
 }
+
+#[test]
+fn the_name_of_a_budget_fits_in_a_request() {
+    assert_eq!(
+        findings("poddisruptionbudgets", json!({"metadata": {"name": "a".repeat(254)}})).unwrap_err(),
+        "metadata"
+    );
+}
