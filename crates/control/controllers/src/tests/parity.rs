@@ -96,3 +96,12 @@ fn a_broken_pod_below_the_partition_does_not_hold_up_a_parallel_update() {
     cluster.run_pod(&Key::new(registry::POD, "default", "x-1"));
     assert_eq!(cluster.set_image(&set, "i:2").tags(), "12");
 }
+
+#[test]
+fn a_terminating_pod_with_other_labels_is_not_counted() {
+    let (mut cluster, set) = workload(registry::REPLICA_SET, json!({}));
+    let pod = cluster.keys(registry::POD).remove(0);
+    cluster.patch(&pod, json!({"metadata": {"finalizers": ["a.b/c"]}})).delete(&pod, "");
+    assert_eq!(cluster.settle().field(&set, "status.terminatingReplicas"), 1);
+    assert_eq!(cluster.patch(&pod, json!({"metadata": {"labels": null}})).field(&set, "status.terminatingReplicas"), 0);
+}

@@ -239,8 +239,11 @@ fn write_status(
         }
     }
     if record.key.kind == registry::REPLICA_SET {
-        let is_terminating =
-            |pod: &&Arc<Record>| pod.header.deletion.is_some() && !crate::workloads::workload::is_finished(pod);
+        let selector = std::cell::LazyCell::new(|| objects::selector::Selector::from_object(set.at("spec.selector")));
+        let selects = |pod: &Record| selector.as_ref().is_some_and(|one| one.matches(&pod.header.labels));
+        let is_terminating = |pod: &&Arc<Record>| {
+            pod.header.deletion.is_some() && !crate::workloads::workload::is_finished(pod) && selects(pod)
+        };
         next.set("status.terminatingReplicas", pods_of(context.view, record).filter(is_terminating).count());
     }
     next.set("status.observedGeneration", record.header.generation);
