@@ -97,6 +97,10 @@ pub(crate) fn validate(
             let invalid = Status::invalid(kind, object.text("metadata.name"), std::mem::take(errors));
             return Err(Status { code: 400, reason: "BadRequest", ..invalid });
         }
+        let observed = kind.scale_paths[1];
+        if kind.has_scale && old.is_none_or(|old| old.at(observed) != object.at(observed)) {
+            objects::validate::non_negative(object, "", observed, errors);
+        }
         if kind.has_scale
             && !object.at(kind.scale_paths[0]).is_null()
             && !object.at(kind.scale_paths[0]).as_i64().is_some_and(|n| (0..=i32::MAX.into()).contains(&n))

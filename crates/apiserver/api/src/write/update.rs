@@ -364,10 +364,11 @@ fn keep_what_clients_may_not_write(request: &Request, object: &mut Value, old: &
         let resource_version = object.at("metadata.resourceVersion").clone();
         let mut metadata = std::mem::replace(object, old.clone())["metadata"].take();
         // Controllers write labels and annotations together with the status.
-        for field in ["labels", "annotations"]
-            .into_iter()
-            .filter(|field| !kind.id.is_custom() && (*field != "labels" || kind.id != registry::DEPLOYMENT))
-        {
+        for field in ["labels", "annotations"].into_iter().filter(|field| {
+            !kind.id.is_custom()
+                && kind.id != registry::ADMISSION_POLICY
+                && (*field != "labels" || kind.id != registry::DEPLOYMENT)
+        }) {
             if let Some(map) = metadata.remove_at(field) {
                 object["metadata"][field] = map;
             }
