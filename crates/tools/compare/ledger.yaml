@@ -43,8 +43,9 @@
   matches:
   - '\| patch scale apply \| code: 409 != 200 .*"before-first-apply" with subresource "scale"'
 - ground: accepted-earlier
-  reason: An object that an apply empties stays `{}`
+  reason: An object or list that an apply empties stays empty
   matches:
+  - '^custom apply \| patch apply.* \| body\.spec\.\S+: (absent|null) != (\[\]|\{"[\w-]+":\[\]\})$'
   - '^(custom apply|apply \w+) \| patch (status )?apply.*(: null != \{\}$|code: 422 != 200 .*must be of type (object|array): "null")'
   diverges: true
 - ground: accepted-earlier
@@ -176,14 +177,11 @@
   reason: A Node's `proxy` subresource and the kubelet's port serve only monitoring pages
   matches: ['^subresources Node \| get (metrics|stats|proxy).* \| code: \d+ != (404|503)']
 - ground: deliberate
-  reason: A certificate can have a role, in addition to RBAC
-  matches: ['^\w+ SubjectAccessReview .*body\.status\.allowed: false != true$']
-- ground: deliberate
   reason: Annotations that start with `balsa.dev/` hold the state of Balsa's controllers
   matches: ['annotations\.(f:)?balsa\.dev/(volume-holders|schedule-changed-at): absent != ']
 - ground: deliberate
   reason: A Job replaces a deleted pod without a back-off
-  matches: ['^Job \| \{pod:\{action:(delete|evict),.*(status\.active|state\.pods): ']
+  matches: ['^Job \| \{pod:\{action:(delete|evict),nth:9.*(status\.active|state\.pods): ']
 - ground: accepted-earlier
   reason: A StatefulSet's ControllerRevisions also have the label `controller-revision-hash`
   matches: ['^StatefulSet .*ControllerRevision\.\S+\.labels\.controller-revision-hash: absent != ']

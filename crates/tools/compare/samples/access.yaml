@@ -50,7 +50,7 @@
         version: v1, resource: deployments, subresource: scale, name: a, fieldSelector: {requirements: [
             {key: a, operator: In, values: [b]}]}, labelSelector: {requirements: [{key: a, operator: Exists}]}}}
   - spec: {resourceAttributes: {fieldSelector: {rawSelector: a=b}, labelSelector: {rawSelector: a=b}}}
-  - spec: {user: null, groups: [g], resourceAttributes: null, nonResourceAttributes: {path: /healthz, verb: get}}
+  - spec: {user: null, groups: [g], resourceAttributes: null, nonResourceAttributes: {path: /absent, verb: get}}
   - status: {allowed: true, denied: true, reason: r, evaluationError: e}
 - apiVersion: authorization.k8s.io/v1
   kind: LocalSubjectAccessReview
@@ -63,7 +63,7 @@
   minimal: {metadata: {name: ""}, spec: {resourceAttributes: {}}}
   variants:
   - spec: {resourceAttributes: {namespace: "${ns}", verb: list, resource: pods, labelSelector: {rawSelector: a=b}}}
-  - spec: {resourceAttributes: null, nonResourceAttributes: {path: /healthz, verb: get}}
+  - spec: {resourceAttributes: null, nonResourceAttributes: {path: /absent, verb: get}}
   - status: {allowed: false}
 - apiVersion: authorization.k8s.io/v1
   kind: SelfSubjectRulesReview

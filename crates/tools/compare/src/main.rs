@@ -26,6 +26,8 @@ use reference::control_plane::Programs;
 use reference::process::{Folder, stop_signal};
 use search::Search;
 use std::collections::BTreeSet;
+use std::fs::DirBuilder;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -97,7 +99,10 @@ async fn run(options: &Options) -> Result<()> {
     if let Some(dir) = &options.inside {
         return compare(options, dir).await;
     }
-    let dir = Folder::create(std::env::temp_dir().join(format!("compare-{}", std::process::id())))?;
+    let path = std::env::temp_dir().join(format!("compare-{}", std::process::id()));
+    // It will hold keys, and is removed with all that it contains, so it must be new.
+    DirBuilder::new().mode(0o700).create(&path).with_context(|| format!("creating {}", path.display()))?;
+    let dir = Folder::create(path)?;
     if options.replay {
         return replay(options, &dir.0).await;
     }

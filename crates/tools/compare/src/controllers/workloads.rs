@@ -1,7 +1,7 @@
 //! Sequences of edits, failures and deletions for the kinds that own pods.
 
 use super::kubelet::Action::{Crash, Delete, Evict, Fail, Relabel, Run, Succeed, Unready};
-use super::kubelet::STUCK_IMAGE;
+use super::kubelet::{PodStep, STUCK_IMAGE};
 use super::{Builder, CLAIMS, N_CHANGES, NODES, template};
 use crate::case::{Step, merged};
 use crate::random::Choose;
@@ -159,8 +159,9 @@ pub(super) fn job(b: &mut Builder) {
     let waits_for_exit =
         ["podReplacementPolicy", "podFailurePolicy"].iter().any(|field| !object["spec"][field].is_null());
     if !waits_for_exit && b.rng.chance(1, 3) {
-        // The deletion is a failure at the present time, so its back-off runs.
-        b.disturb_pod(&[Delete, Evict]);
+        // The deletion is a failure at the present time, so its back-off runs. The ledger knows the step by its number.
+        let action = b.rng.one(&[Delete, Evict]);
+        b.push(Step::Pod(PodStep { action, nth: Some(9) }));
         b.push(Step::Sleep(10));
     }
     for _ in 0..N_CHANGES {
