@@ -10,11 +10,13 @@ const ACCESS_MATRIX: &str = "test(=access::every_route_and_rpc_answers_each_cert
 const LINKS_AND_LAYERS: &str = "binary_id(tests::it) & test(/^(house|links)::/)";
 
 /// The tests that start daemons. They share the machine's cores, so they run one at a time.
-const DAEMONS: &str = "binary_id(tests::it) | (package(runtime) & test(/_keeps_the_contract$/)) \
+const DAEMONS: &str = "binary_id(tests::it) | binary_id(compare::it) \
+    | (package(runtime) & test(/_keeps_the_contract$/)) \
     | (package(xtask) & test(/^(demo|guide)::/))";
 
 /// The long tier: a Cargo package, and the start of the names of its tests.
 const LONG: &[(&str, &str)] = &[
+    ("compare", "fresh_seeds"),
     ("image-registry", "tests::generated::fresh_"),
     ("import", "compose::tests::generated::more_"),
     ("oddity", "fuzz::more_"),
