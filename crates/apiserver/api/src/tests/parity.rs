@@ -291,3 +291,10 @@ fn the_name_of_a_budget_fits_in_a_request() {
         "metadata"
     );
 }
+
+#[test]
+fn a_local_api_service_is_available_from_the_start() {
+    let spec = json!({"group": "a.b", "version": "v1", "groupPriorityMinimum": 1, "versionPriority": 1});
+    let service = Cluster::new().made("apiservices", json!({"metadata": {"name": "v1.a.b"}, "spec": spec}));
+    assert_eq!(objects::kinds::node::condition(&service, "Available"), "True");
+}

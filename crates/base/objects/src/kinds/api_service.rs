@@ -2,8 +2,9 @@
 
 use super::{age, require};
 use crate::registry::{self, BASE, Kind, TEXT, column};
+use crate::strategy::Strategy;
 use crate::validate::{NameRule, in_range};
-use crate::views::{APIService, ConditionStatus};
+use crate::views::{APIService, ConditionStatus, NewCondition, Object};
 use crate::{FieldErrors, Timestamp, Value, ValueExt, schema};
 use k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1;
 
@@ -27,8 +28,17 @@ pub const KIND: Kind = Kind {
     default: |object| super::admission::default_client(&mut object["spec"]),
     validate,
     since: 2,
+    strategy: Strategy { prepare_create, ..Strategy::DEFAULT },
     ..BASE
 };
+
+fn prepare_create(object: &mut Value) {
+    if !APIService::of(object).spec().service().is_set() {
+        let available = NewCondition::new("Available", true, "Local", "Local APIServices are always available");
+        let created = APIService::of(object).metadata().creation_timestamp().unwrap_or_default();
+        Object::edit(object).status().conditions().update(available, created);
+    }
+}
 
 fn validate(object: &Value, errors: &mut FieldErrors) {
     let spec = object.at("spec");
