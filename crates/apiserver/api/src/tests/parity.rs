@@ -298,3 +298,16 @@ fn a_local_api_service_is_available_from_the_start() {
     let service = Cluster::new().made("apiservices", json!({"metadata": {"name": "v1.a.b"}, "spec": spec}));
     assert_eq!(objects::kinds::node::condition(&service, "Available"), "True");
 }
+
+#[test]
+fn the_status_of_an_autoscaler_can_be_written_in_v1() {
+    let mut cluster = Cluster::new();
+    cluster.object(&autoscaler_v1());
+    let patch = merge("horizontalpodautoscalers", "status", json!({"status": {"currentCPUUtilizationPercentage": 7}}));
+    assert_eq!(
+        cluster
+            .object(&Request { served: autoscaler_v1().served, ..patch })
+            .at("status.currentCPUUtilizationPercentage"),
+        7
+    );
+}

@@ -48,7 +48,11 @@ fn to_v1(object: &mut Value) {
 
 pub fn from_v1(object: &mut Value) {
     Object::edit(object).api_version().set("autoscaling/v2");
-    object.remove_at("status.currentCPUUtilizationPercentage");
+    if let Some(percent) = object.remove_at("status.currentCPUUtilizationPercentage") {
+        let metric =
+            json!({"type": "Resource", "resource": {"name": "cpu", "current": {"averageUtilization": percent}}});
+        HorizontalPodAutoscaler::edit(object).status().current_metrics().set(vec![metric]);
+    }
     let text =
         object["metadata"].get_mut("annotations").and_then(|annotations| annotations.as_object_mut()?.remove(REST));
     if Object::of(object).metadata().annotations().is_empty() {
