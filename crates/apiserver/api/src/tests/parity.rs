@@ -311,3 +311,8 @@ fn the_status_of_an_autoscaler_can_be_written_in_v1() {
         7
     );
 }
+
+#[test]
+fn a_daemon_set_can_have_dots_in_its_name() {
+    assert_eq!(findings("daemonsets", deployment("a.b")).unwrap(), "");
+}

@@ -3,7 +3,7 @@
 //! Rules: kubernetes.io/docs/reference/kubernetes-api/workload-resources/controller-revision-v1.
 
 use super::{age, or_none};
-use crate::registry::{self, BASE, INT, Kind, TEXT, column};
+use crate::registry::{self, BASE, Kind, TEXT, column};
 use crate::strategy::Tier;
 use crate::views::ControllerRevision;
 use crate::{FieldErrors, Timestamp, Value, ValueExt, schema, validate};
@@ -16,7 +16,7 @@ pub const KIND: Kind = Kind {
     singular: "controllerrevision",
     schema: "io.k8s.api.apps.v1.ControllerRevision",
     define: schema::define::<k8s_openapi::api::apps::v1::ControllerRevision>,
-    columns: &[column("Controller", TEXT), column("Revision", INT), column("Age", TEXT)],
+    columns: &[column("Controller", TEXT), column("Revision", TEXT), column("Age", TEXT)],
     row,
     default: |revision| ControllerRevision::edit(revision).revision().set_default(0),
     validate,

@@ -170,7 +170,9 @@ pub fn warn(object: &Value) -> Vec<String> {
     warnings.extend(crate::fence::misplaced(object));
     warnings.extend(crate::scheduling::misplaced(object));
     warnings.extend(crate::rollout::misplaced(object));
-    warnings.extend(super::pod_warnings::of_name(object));
+    if object["kind"] != "DaemonSet" {
+        warnings.extend(super::pod_warnings::of_name(object));
+    }
     warnings
 }
 
