@@ -2,6 +2,7 @@
 
 use super::rule::{Check::*, Format::*, *};
 use objects::Value;
+use std::collections::BTreeSet;
 
 pub(super) const RULES: &[Rule] = &[
     reject("core.ConfigMapEnvSource", "name", Is(Subdomain)),
@@ -14,6 +15,7 @@ pub(super) const RULES: &[Rule] = &[
     reject("core.PodDNSConfigOption", "name", Required),
     reject("core.PodSecurityContext", "sysctls", UniqueBy("name")),
     reject("core.Sysctl", "name", Holds(is_sysctl, "must be a kernel parameter, such as net.core.somaxconn")),
+    reject("core.PodSpec", "volumes", Needs(claims_its_devices, "a volume in volumeDevices must be a claim")),
     tolerate("core.PodOS", "name", Required),
     tolerate("core.PodSpec", "hostnameOverride runtimeClassName", Is(NotEmpty)),
     tolerate("core.ResourceFieldSelector", "divisor", Needs(is_unit, "must be one unit, such as 1, 1m or 1Mi")),
@@ -75,6 +77,15 @@ const AT_MOST_READY: Check = Needs(
 
 fn names_its_secret(volume: &Value) -> bool {
     volume["nodePublishSecretRef"]["name"].is_string()
+}
+
+fn claims_its_devices(spec: &Value) -> bool {
+    let containers = ["containers", "initContainers", "ephemeralContainers"].iter().flat_map(|list| items(&spec[list]));
+    let devices = BTreeSet::from_iter(
+        containers.flat_map(|one| items(&one["volumeDevices"])).map(|device| text(&device["name"])),
+    );
+    let is_claim = |volume: &Value| volume["persistentVolumeClaim"].is_object() || volume["ephemeral"].is_object();
+    items(&spec["volumes"]).iter().all(|volume| !devices.contains(text(&volume["name"])) || is_claim(volume))
 }
 
 fn is_sysctl(sysctl: &Value) -> bool {

@@ -316,3 +316,11 @@ fn the_status_of_an_autoscaler_can_be_written_in_v1() {
 fn a_daemon_set_can_have_dots_in_its_name() {
     assert_eq!(findings("daemonsets", deployment("a.b")).unwrap(), "");
 }
+
+#[test]
+fn a_block_device_comes_from_a_claim() {
+    let mut pod = pod("a");
+    pod["spec"]["containers"][0]["volumeDevices"] = json!([{"name": "v", "devicePath": "/dev/v"}]);
+    pod["spec"]["volumes"] = json!([{"name": "v", "hostPath": {"path": "/dev/null"}}]);
+    assert_eq!(findings("pods", pod).unwrap_err(), "spec.volumes");
+}
