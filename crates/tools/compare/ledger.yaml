@@ -69,7 +69,7 @@
 - ground: accepted-earlier
   reason: causes a warning that ends with `(Kubernetes rejects this)`
   matches:
-  - 'code: (422|599) != 20[01] .*\(Kubernetes rejects this\)'
+  - 'code: (400|422|599) != 20[01] .*\(Kubernetes rejects this\)'
   - '^fields (ServiceCIDR|PersistentVolumeClaim) .*extra warning: \S*(conditions|dataSourceRef).*\(Kubernetes rejects this\)$'
 - ground: accepted-earlier
   reason: An update needs no name in its body

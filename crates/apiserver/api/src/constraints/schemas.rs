@@ -22,7 +22,11 @@ pub(super) const RULES: &[Rule] = &[
     tolerate(VERSION, "schema", Needs(has_separable_status, "the root has a keyword that cannot apply to /status")),
     tolerate(VERSION, "deprecationWarning", Needs(|version| version["deprecated"] == true, "needs deprecated: true")),
     tolerate(VERSION, "selectableFields", UniqueBy("jsonPath")),
-    reject("apiextensions.CustomResourceSubresources", "status", Needs(|of| of["status"].is_object(), "must be {}")),
+    tolerate(
+        "apiextensions.CustomResourceSubresources",
+        "status",
+        Needs(|of| of["status"].is_object(), "has no effect unless it is {}"),
+    ),
     tolerate(VERSION, "deprecationWarning", Is(NotEmpty)),
     tolerate(VERSION, "deprecationWarning", Is(MaxBytes(256))),
     tolerate("apiextensions.ValidationRule", "message", Needs(has_one_line, "must be one line of text")),

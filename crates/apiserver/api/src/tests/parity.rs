@@ -281,7 +281,10 @@ fn an_apply_names_an_undeclared_field_in_the_words_that_clients_search_for() {
 fn a_status_subresource_is_not_switched_on_by_a_boolean() {
     let mut definition = definition(json!({"type": "string"}));
     definition["spec"]["versions"][0]["subresources"] = json!({"status": true});
-    assert_eq!(findings("customresourcedefinitions", definition).unwrap_err(), "spec.versions[0].subresources.status");
+    assert_eq!(
+        findings("customresourcedefinitions", definition).unwrap(),
+        "spec.versions[0].subresources.status: has no effect unless it is {} (Kubernetes rejects this)"
+    );
 }
 
 #[test]
