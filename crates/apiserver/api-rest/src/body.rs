@@ -73,6 +73,10 @@ pub(crate) fn parse(request: &mut Request, headers: &HeaderMap, bytes: Bytes) ->
             other => return Err(Status::unsupported_media(other, &PATCH_TYPES)),
         });
     }
+    if request.patch == Some(Patch::Strategic) && request.served.kind.id.is_custom() {
+        // The pipeline rejects the type of the patch, whatever its content.
+        return Ok(());
+    }
     let mut repeated_key = None;
     let json = match media {
         // Most clients apply JSON, which is YAML too.

@@ -77,6 +77,9 @@ fn ready_endpoint<'a>(service: &Record, port: &str, view: &'a View) -> Result<(&
     let Some(asked) = ports.iter().find(is_asked).or(only) else {
         return Err(Status::unavailable(format!("no service port {port:?} found for service {name:?}")));
     };
+    if service.header.selector.is_none() && view.slices_of(namespace, name).next().is_none() {
+        return Err(Status::not_found(registry::must(registry::ENDPOINTS), name));
+    }
     for slice in view.slices_of(namespace, name).map(|slice| slice.value()) {
         let target = EndpointSlice::of(&slice).ports().iter().find(|one| one.name() == asked.name());
         let Some(number) = target.and_then(|target| target.port()) else { continue };

@@ -39,6 +39,9 @@ fn decide(request: &Request, view: &View, context: &mut Context) -> Result<Step,
         return Err(Status::method_not_allowed().into());
     }
     if kind.id == objects::registry::BINDING && request.verb == Verb::Create {
+        if request.object_name().is_empty() {
+            return Err(Status::bad_request("metadata.name must name the pod").at("metadata.name").into());
+        }
         let (served, name) =
             (objects::Served::stored(objects::registry::must(objects::registry::POD)), request.object_name().into());
         return write::bind(&Request { served, name, subresource: "binding".into(), ..request.clone() }, view, context);

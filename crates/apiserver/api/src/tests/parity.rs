@@ -327,3 +327,12 @@ fn a_block_device_comes_from_a_claim() {
     pod["spec"]["volumes"] = json!([{"name": "v", "hostPath": {"path": "/dev/null"}}]);
     assert_eq!(findings("pods", pod).unwrap_err(), "spec.volumes");
 }
+
+#[test]
+fn a_binding_names_its_pod_and_a_merge_patch_is_no_list() {
+    let mut cluster = Cluster::new();
+    cluster.made("pods", pod("a"));
+    let requests =
+        [request(Verb::Create, "bindings", "", json!({"target": {"name": "n"}})), merge("pods", "", json!([]))];
+    assert_eq!(requests.map(|request| cluster.run(&request).unwrap_err().code), [400, 422]);
+}

@@ -47,6 +47,9 @@ fn desired(request: &Request, view: &View, old: &Value, context: &Context) -> Re
             };
             applied.map_err(|error| match error {
                 patch::Error::Refused(why) | patch::Error::TestFailed(why) => Status::new(422, "Invalid", why),
+                patch::Error::NotObject if kind == Patch::Merge && body.is_array() => {
+                    Status::new(422, "Invalid", error.to_string())
+                }
                 other => Status::bad_request(other.to_string()),
             })?;
             if is_scale && kind == Patch::Strategic {
