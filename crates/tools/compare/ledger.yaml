@@ -2,6 +2,14 @@
 # A pattern is searched in "CASE | STEP | PATH: KUBERNETES != BALSA". Line breaks in a pattern are removed.
 
 - ground: deliberate
+  reason: A CSIDriver has no generation
+  matches:
+  - '^\w+ CSIDriver .*metadata\.generation: \d != absent$'
+- ground: deliberate
+  reason: '`autoscaling/v1` has no `autoscaling.alpha.kubernetes.io` annotations'
+  matches:
+  - 'annotations\.autoscaling\.alpha\.kubernetes\.io/current-metrics: .* != absent$'
+- ground: deliberate
   reason: A Service that loses its selector loses the EndpointSlices of its pods
   matches:
   - '^endpoints \| selector=(null|\{\}) \| state\.EndpointSlice\.IPv4 endpointslice\..* != absent$'
@@ -39,12 +47,27 @@
   - 'allowWatchBookmarks=true \| body\.events\.object\.\S+: ((""|0|"0"|false|\{\}|null) != absent|absent != null)$'
   - 'managedFields\.\S+/Update/\S+\.\.: absent != \{\}$'
 - ground: accepted-earlier
+  reason: A pod's update can leave out what admission added
+  matches:
+  - '^\w+ Pod \| (update|patch) (PodSpec\.(\w*[cC]ontainers|volumes)=|Pod\.spec=|Container\.volumeMounts=|as created|another sample|strategic).*code: 422 != 200 .*spec(\.tolerations)?: Forbidden'
+- ground: accepted-earlier
+  reason: A malformed image name without a tag gets the pull policy `Always`
+  matches:
+  - 'Container\.image=.*imagePullPolicy: "IfNotPresent" != "Always"$'
+- ground: accepted-earlier
+  reason: Numbers are not limited or rounded to the types of Go
+  matches:
+  - 'code: (400|422) != (20[01]|422) .*cannot unmarshal number -?\d{10,} into Go struct field \S*([mM]ax|[mM]in|[pP]ort)\w* of type int32'
+  - '\.(maximum|minimum|multipleOf): -?9223372036854776000 != '
+  - 'ObjectMeta\.generation=-\d+ \| code: 422 != 201'
+- ground: accepted-earlier
   reason: An apply to `/scale` does not conflict with a default
   matches:
   - '\| patch scale apply \| code: 409 != 200 .*"before-first-apply" with subresource "scale"'
 - ground: accepted-earlier
   reason: An object or list that an apply empties stays empty
   matches:
+  - '^apply \w+ \| patch apply.* \| body(\.\w+)+: absent != \{\}$'
   - '^custom apply \| patch apply.* \| body\.spec\.\S+: (absent|null) != (\[\]|\{"[\w-]+":\[\]\})$'
   - '^(custom apply|apply \w+) \| patch (status )?apply.*(: null != \{\}$|code: 422 != 200 .*must be of type (object|array): "null")'
   diverges: true
@@ -55,6 +78,7 @@
 - ground: accepted-earlier
   reason: In a schema, a `null` entry is dropped, and a default is checked with the defaults below it
   matches:
+  - 'JSONSchemaProps\.anyOf=\[\{"type":"integer"\}.*code: 422 != 20[01]'
   - 'JSONSchemaProps\.\w+=\{(".*":null)?\} \| code: (422|599) != 20[01]'
   - '\| define.*code: 422 != 201 .*(\.default\.\S+: Required|fieldPath: .*must be a valid path|selectableFields: [^,]*may only be set)'
 - ground: accepted-earlier
@@ -90,17 +114,23 @@
 - ground: accepted-earlier
   reason: The fields of a status are not checked against each other or against their earlier values
   matches:
+  - 'status .*code: 422 != 200 \(.*(must be an integer|supported values: "storage"|may not remove a condition)'
   - '^\w+ Job \| \w+ status .*code: 422 != 200 \(.*status\.(conditions|completionTime|startTime|ready|active|uncounted|\w+Indexes|terminating)'
   - 'status .*code: 422 != 200 \(.*(collisionCount: .*decremented|qosClass: .*immutable|resourceClaimStatuses|typeChecking|no more than one IP|CERTIFICATE PEM)'
 - ground: accepted-earlier
   reason: CSINode and CSIStorageCapacity have no immutable fields
-  matches: ['^\w+ CSI(Node|StorageCapacity) .*code: 422 != 200 .*field is immutable']
+  matches:
+  - '^\w+ CSI(Node|StorageCapacity) .*code: 422 != 200 .*field is immutable'
+  - '^\w+ PersistentVolume .*code: 422 != 200 .*volumeAttributesClassName: Forbidden: update from non-nil'
 - ground: accepted-earlier
   reason: A pod can set `preemptionPolicy` to `Never` in any class
   matches: ['code: 403 != (201|422) .*the string value of PreemptionPolicy \((Never|Other|)\)']
 - ground: accepted-earlier
   reason: Obsolete fields, and fields behind a feature gate, are stored as they are given
   matches:
+  - '(JSONSchemaProps\.(items|additionalItems)=true|CustomResourceSubresources\.status=\{"unknown":1\}) \| (body\S+: absent != |missing warning)'
+  - '^verbs DaemonSet .*(PartialObjectMetadata|table).*template\.generation: absent != "1"$'
+  - '^\w+ DaemonSet .*managedFields\S+f:annotations\.(\.|f:deprecated\.daemonset\.template\.generation): '
   - '^fields Node \| (update|patch) \w*NodeConfigSource\..*code: 200 != (400|422)'
   - 'ObjectMeta\.selfLink=.*body\.metadata\.selfLink: '
   - |
@@ -113,7 +143,10 @@
   matches: [': "1m" != "1n"$', 'missing warning: \S+ fractional byte value']
 - ground: accepted-earlier
   reason: A custom resource also gets the defaults of the version in which it is read
-  matches: ['^custom values .*\.spec\.e: absent != "a"$', '^custom values \| update .*body\.metadata\.generation: 2 != 1$']
+  matches:
+  - '^custom values .*\.spec\.e: absent != "a"$'
+  - '^custom values \| update .*body\.metadata\.generation: 2 != 1$'
+  - '^custom values \| update /spec/e.*code: 422 != 200'
 - ground: accepted-earlier
   reason: Applying `null` removes a field that is not `nullable`
   matches: ['^custom apply \| patch apply \S+=null ']
@@ -143,6 +176,7 @@
 - ground: deliberate
   reason: Values that cannot work are rejected when they are written
   matches:
+  - 'code: 201 != 422 .*dataSourceRef: must have a kind and a name'
   - '^fields (StatefulSet .*\.(hostname|subdomain)|LimitRange .*\.type|PersistentVolume .*\.rbd)=.*code: 20[01] != 422'
   - '"op":"copy".*code: 200 != 422 .*"from" path is invalid'
   - 'code: 20[01] != 422 .*(192\.0\.2\.01.*type ipv4|default in body must be of type integer,string)'
@@ -159,10 +193,13 @@
   matches: ['(9999-12-31|8Ei|1000E|e308|e2147|e-308|922337|999999).* != (400|422) .*expected a (time|quantity)']
 - ground: deliberate
   reason: CEL costs are checked at evaluation, as are types that depend on most functions
-  matches: ['code: 422 != 20[01] .*(compilation failed: .*(no matching overload|undefined field|must evaluate to)|estimated \w+ cost|must evaluate to a)']
+  matches:
+  - 'code: 422 != 20[01] .*(compilation failed: .*(no matching overload|undefined field|must evaluate to)|estimated \w+ cost|must evaluate to a)'
+  - '^custom changes .*code: 422 != 200 .*invalid data, expected'
 - ground: deliberate
   reason: Another spelling of the same value, such as an empty list for none, is no change and no conflict
   matches:
+  - '/protocol=null .*code: 422 != (200|409)'
   - '^apply \w+ \| patch apply \S+=(\[\]|\{\}|null) .*(code: 409 != (200|422)|conflicts\.\S+: true != absent|managedFields\S+: absent != \{\})'
   - '^apply \w+ \| patch apply \S+=null .*managedFields\S+: \{\} != absent'
 - ground: deliberate
@@ -203,6 +240,7 @@
 - ground: unsupported
   reason: Ignored kinds and settings, and unsupported volume types, get few defaults, checks and table columns
   matches:
+  - 'code: 422 != 20[01] .*(inlineVolumeSpec|defaultBackend\.resource)'
   - |
     ^\w+ (DeviceClass|ResourceClaim|ResourceClaimTemplate|ResourceSlice|FlowSchema|PriorityLevelConfiguration) .*\|
      (code: (4(09|22) != 20[01]|20[01] != 422 \(\) .* spec\S*: )|body\S*\.((f:)?spec\.|status\.|generation|cells\.|columnDefinitions))
