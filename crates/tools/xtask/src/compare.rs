@@ -23,6 +23,8 @@ pub(crate) fn run(flags: &[&str]) -> Result<()> {
     command
         .args(flags)
         .env("BALSA_BINARY", std::env::var_os("BALSA_BINARY").map_or(programs.join("balsa"), PathBuf::from));
+    // The reference sets the pace. It is thrown away, so it may use more memory and skip fsync.
+    command.env("GOGC", "400").env("ETCD_UNSAFE_NO_FSYNC", "true");
     if !flags.iter().any(|flag| ["-h", "--help", "--replay", "--kubernetes"].contains(flag)) {
         command.arg("--etcd").arg(etcd::for_kubernetes()?).arg("--kubernetes").arg(kubernetes()?);
     }
