@@ -4,6 +4,7 @@
 
 mod check;
 mod cost;
+mod formats;
 mod kind;
 #[cfg(test)]
 mod rule_tests;

@@ -1,11 +1,11 @@
 //! Pruning, defaulting and validation of a value by its schema.
 
 use crate::Schema;
+use crate::formats::has_format;
 use crate::rules::Parts;
-use base64::prelude::{BASE64_STANDARD, Engine};
 use objects::json::{FINDINGS_MAX, told};
 use objects::schema::{OBJECT_META, schemas, type_name};
-use objects::{FieldErrors, Timestamp, Value, ValueExt, validate};
+use objects::{FieldErrors, Value, ValueExt, validate};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Values that defaulting may add to an object. The default of a list item's field is repeated for each item.
@@ -22,48 +22,6 @@ pub(crate) fn below<T>(path: &mut String, step: std::fmt::Arguments, work: impl 
 
 pub(crate) fn shown(path: &str) -> &str {
     if path.is_empty() { "<nil>" } else { path.trim_start_matches('.') }
-}
-
-/// Unknown formats are accepted, as in Kubernetes.
-fn has_format(format: &str, text: &str) -> bool {
-    match format {
-        "date-time" | "datetime" => Timestamp::parse(text).is_some(),
-        "date" => expression::formatted(format, text).is_some(),
-        "duration" => {
-            expression::formatted(format, text).is_some()
-                || text.starts_with(|c: char| c.is_ascii_digit()) && text.ends_with(['d', 'w'])
-        }
-        "byte" => BASE64_STANDARD.decode(text).is_ok(),
-        "ipv4" => text.parse::<std::net::Ipv4Addr>().is_ok(),
-        "ipv6" => text.parse::<std::net::Ipv6Addr>().is_ok(),
-        "cidr" => text.parse::<ipnet::IpNet>().is_ok(),
-        "hexcolor" => {
-            let digits = text.strip_prefix('#').unwrap_or(text);
-            [3, 6].contains(&digits.len()) && digits.bytes().all(|byte| byte.is_ascii_hexdigit())
-        }
-        "hostname" => validate::is_dns_subdomain(&text.to_lowercase()),
-        "k8s-long-name" => validate::is_dns_subdomain(text),
-        "k8s-short-name" => validate::is_dns_label(text),
-        "uuid" | "uuid3" | "uuid4" | "uuid5" => {
-            text.replace('-', "").len() == 32 && text.chars().all(|c| c == '-' || c.is_ascii_hexdigit())
-        }
-        "mac" if text.contains('.') => {
-            [3, 4, 10].contains(&text.split('.').count())
-                && text.split('.').all(|part| part.len() == 4 && part.bytes().all(|byte| byte.is_ascii_hexdigit()))
-        }
-        "mac" => {
-            text.split([':', '-']).count() >= 6
-                && text.split([':', '-']).all(|part| part.len() == 2 && u8::from_str_radix(part, 16).is_ok())
-        }
-        "email" => text.rsplit_once('@').is_some_and(|(user, host)| !user.is_empty() && !host.is_empty()),
-        "uri" => {
-            text.starts_with('/')
-                || text
-                    .split_once(':')
-                    .is_some_and(|(scheme, _)| scheme.starts_with(char::is_alphabetic) && !scheme.contains(['/', ' ']))
-        }
-        _ => true,
-    }
 }
 
 /// Writes numbers such as `2.0` without their fraction. Typed clients reject it in an integer field.

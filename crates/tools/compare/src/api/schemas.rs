@@ -14,7 +14,13 @@ const MAP_TYPE: &str = "x-kubernetes-map-type";
 const RULES: &str = "x-kubernetes-validations";
 
 /// Each format with a valid value, and one that is close to the boundary.
-const FORMATS: [(&str, [&str; 2]); 15] = [
+const FORMATS: [(&str, [&str; 2]); 21] = [
+    ("uuid4", ["ABCDEF01-0000-4000-8000-000000000000", "ABCDEF00-0000-3000-8000-000000000000"]),
+    ("bsonobjectid", ["0123456789abcdef01234567", "0123456789abcdef0123456"]),
+    ("rgbcolor", ["rgb(0, 1,255)", "rgb(0,1,256)"]),
+    ("ssn", ["000-12-3456", "000123456"]),
+    ("isbn", ["0-00-000006-X", "978-0-00-000000-3"]),
+    ("creditcard", ["5555 5555 5555 4444", "5555 5555 5555 4445"]),
     ("date", ["2020-02-29", "2021-02-29"]),
     ("date-time", ["2020-01-01T00:00:00Z", "2020-01-01t00:00:00.5+01:00"]),
     ("duration", ["1h30m", "2 days"]),
