@@ -23,7 +23,7 @@
   reason: Users have no `extra` attributes, and discovery has no `storageVersionHash`
   matches:
   - 'body\S*\.spec\.extra\.authentication\.kubernetes\.io/credential-id: '
-  - '\| discovery \| body\.resources\.storageVersionHash: '
+  - '\| discovery \| body\.resources\.\w+\.storageVersionHash: '
 - ground: deliberate
   reason: The default toleration of `not-ready` and `unreachable` is 3 s
   matches: ['tolerations\.tolerationSeconds: 300 != 3$']

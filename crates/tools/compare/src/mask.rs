@@ -75,6 +75,9 @@ impl Mask {
             Value::Object(members) => {
                 let members = members.iter().map(|(key, member)| (self.text(key), self.value(key, member)));
                 let mut object = Value::Object(members.collect());
+                if object["kind"] == "APIResourceList" {
+                    object["resources"] = object.items("resources").iter().map(by_resource_name).collect();
+                }
                 if object["kind"] == "Table" {
                     name_cells(&mut object);
                 }
@@ -83,6 +86,14 @@ impl Mask {
             other => other.clone(),
         }
     }
+}
+
+/// The order of resources and of their verbs means nothing.
+fn by_resource_name(resource: &Value) -> (String, Value) {
+    let (mut entry, mut verbs) = (resource.clone(), resource.items("verbs").to_vec());
+    verbs.sort_by_key(Value::to_string);
+    entry["verbs"] = verbs.into();
+    (resource.text("name").into(), entry)
 }
 
 fn by_manager(entries: &[Value]) -> Value {

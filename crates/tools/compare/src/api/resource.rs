@@ -15,6 +15,8 @@ pub(super) struct Resource {
     pub(super) plural: &'static str,
     pub(super) schema: &'static str,
     pub(super) is_namespaced: bool,
+    /// The fields that a field selector can name, besides the name and the namespace.
+    pub(super) selectable: &'static [&'static str],
     pub(super) verbs: Vec<&'static str>,
     pub(super) subresources: Vec<(&'static str, &'static [&'static str])>,
     /// The JSON pointers that controllers write to.
@@ -67,6 +69,7 @@ impl Resource {
             plural: kind.plural,
             schema: served.schema,
             is_namespaced: kind.namespaced,
+            selectable: if served.convert.is_some() { &[] } else { kind.selectable },
             verbs,
             subresources,
             controlled,

@@ -66,6 +66,9 @@ struct Verbs<'a> {
 
 pub(super) fn steps(resource: &Resource, rng: &mut Rng) -> Vec<Step> {
     let mut requests = vec![Request { accept: Some(TABLE.into()), ..resource.request("get", "none") }];
+    if rng.chance(1, 3) {
+        requests.push(Request::get(&resource.root()).about("discovery"));
+    }
     if resource.objects.is_empty() {
         requests.push(resource.request("list", "").query(OURS));
     } else if resource.is_stored() {
@@ -209,6 +212,13 @@ impl Verbs<'_> {
                 let mut paths = pointers(&self.object);
                 paths.retain(|path| path.matches('/').count() <= 2);
                 paths.extend(["/metadata/name", "/metadata/namespace", "/status/phase"].map(String::from));
+                if !self.resource.selectable.is_empty() && self.rng.chance(2, 3) {
+                    paths =
+                        self.resource.selectable.iter().map(|path| format!("/{}", path.replace('.', "/"))).collect();
+                    // A controller is still changing this one.
+                    paths.retain(|path| path != "/status/replicas");
+                    paths.push("/metadata/name".into());
+                }
                 let path = self.rng.one(&paths);
                 let value =
                     self.object.pointer(&path).and_then(Value::as_str).filter(|text| text.len() < 40).unwrap_or("");
