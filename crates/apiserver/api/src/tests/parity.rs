@@ -336,3 +336,16 @@ fn a_binding_names_its_pod_and_a_merge_patch_is_no_list() {
         [request(Verb::Create, "bindings", "", json!({"target": {"name": "n"}})), merge("pods", "", json!([]))];
     assert_eq!(requests.map(|request| cluster.run(&request).unwrap_err().code), [400, 422]);
 }
+
+#[test]
+fn a_namespace_can_get_its_finalizer_back() {
+    let mut cluster = Cluster::new();
+    cluster.made("namespaces", json!({}));
+    for finalizers in [json!([]), json!(["kubernetes"])] {
+        let put = request(Verb::Update, "namespaces", "a", json!({"spec": {"finalizers": finalizers}}));
+        assert_eq!(
+            cluster.object(&Request { subresource: "finalize".into(), ..put }).at("spec.finalizers"),
+            &finalizers
+        );
+    }
+}

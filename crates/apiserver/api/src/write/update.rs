@@ -280,7 +280,10 @@ pub(crate) fn update(request: &Request, view: &View, context: &mut Context) -> R
     }
     // A form that differs from the stored one only in zero values and defaults is not a change.
     for field in ["spec", "data", "binaryData", "metadata.labels", "metadata.annotations"] {
-        if object.at(field) != old_object.at(field) && object.at(field) == current.at(field) {
+        if request.subresource != "finalize"
+            && object.at(field) != old_object.at(field)
+            && object.at(field) == current.at(field)
+        {
             objects::strategy::restore(&mut object, &old_object, field);
         }
     }
