@@ -352,6 +352,11 @@ fn complete_pod(pod: &mut Value, view: &View, rng: &mut stdx::Rng) -> Result<(),
     crate::tokens::mount(pod, ServiceAccount::of(&account), view, rng);
     admit_priority(pod, view)?;
     admit_runtime_class(pod, view)?;
+    add_default_tolerations(pod);
+    Ok(())
+}
+
+pub(crate) fn add_default_tolerations(pod: &mut Value) {
     for key in ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"] {
         let tolerated = pod.items("spec.tolerations").iter().any(|toleration| {
             let matches_key = [key, ""].contains(&toleration.text("key"));
@@ -364,7 +369,6 @@ fn complete_pod(pod: &mut Value, view: &View, rng: &mut stdx::Rng) -> Result<(),
             Pod::edit(pod).spec().tolerations().push(toleration);
         }
     }
-    Ok(())
 }
 
 /// The scheduler keeps a ReadWriteOncePod claim to one pod, but it does not see a pod that names its node.

@@ -349,3 +349,11 @@ fn a_namespace_can_get_its_finalizer_back() {
         );
     }
 }
+
+#[test]
+fn an_update_of_the_tolerations_gets_the_default_ones_again() {
+    let mut cluster = Cluster::new();
+    cluster.made("pods", pod("a"));
+    let patch = merge("pods", "", json!({"spec": {"tolerations": [{"key": "a", "operator": "Exists"}]}}));
+    assert_eq!(cluster.object(&patch).items("spec.tolerations").len(), 3);
+}

@@ -273,6 +273,9 @@ pub(crate) fn update(request: &Request, view: &View, context: &mut Context) -> R
         super::status::complete(kind.id, &mut object, &old_object, context.now);
     } else {
         (kind.default)(&mut object);
+        if kind.id == registry::POD && object.at("spec.tolerations") != old_object.at("spec.tolerations") {
+            admission::add_default_tolerations(&mut object);
+        }
         (kind.strategy.admit)(&mut object, Some(&old_object), view, context.rng)?;
     }
     if kind.id == registry::CRON_JOB {
