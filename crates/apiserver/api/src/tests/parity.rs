@@ -334,7 +334,7 @@ fn a_binding_names_its_pod_and_a_merge_patch_is_no_list() {
     cluster.made("pods", pod("a"));
     let requests =
         [request(Verb::Create, "bindings", "", json!({"target": {"name": "n"}})), merge("pods", "", json!([]))];
-    assert_eq!(requests.map(|request| cluster.run(&request).unwrap_err().code), [400, 422]);
+    assert_eq!(requests.map(|request| cluster.run(&request).unwrap_err().code), [400, 400]);
 }
 
 #[test]

@@ -47,9 +47,7 @@ fn desired(request: &Request, view: &View, old: &Value, context: &Context) -> Re
             };
             applied.map_err(|error| match error {
                 patch::Error::Refused(why) | patch::Error::TestFailed(why) => Status::new(422, "Invalid", why),
-                patch::Error::NotObject if kind == Patch::Merge && body.is_array() => {
-                    Status::new(422, "Invalid", error.to_string())
-                }
+
                 other => Status::bad_request(other.to_string()),
             })?;
             if is_scale && kind == Patch::Strategic {
@@ -253,7 +251,7 @@ pub(crate) fn update(request: &Request, view: &View, context: &mut Context) -> R
     let uid = object.text("metadata.uid");
     // In a patch, another UID is a change to an immutable field.
     if !uid.is_empty() && uid != old.header.uid && (request.verb == Verb::Update || !request.subresource.is_empty()) {
-        if request.verb == Verb::Patch && !is_apply && writes_status(request) {
+        if request.verb == Verb::Patch && !is_apply && request.subresource != "scale" {
             let mut errors = FieldErrors::default();
             validate::immutable(&object, &old_object, "metadata.uid", &mut errors);
             return Err(Status::invalid(kind, &request.name, errors).into());
@@ -375,7 +373,7 @@ fn keep_what_clients_may_not_write(request: &Request, object: &mut Value, old: &
         // Controllers write labels and annotations together with the status.
         for field in ["labels", "annotations"].into_iter().filter(|field| {
             !kind.id.is_custom()
-                && kind.id != registry::ADMISSION_POLICY
+                && ![registry::ADMISSION_POLICY, registry::VOLUME_ATTACHMENT].contains(&kind.id)
                 && (*field != "labels" || kind.id != registry::DEPLOYMENT)
         }) {
             if let Some(map) = metadata.remove_at(field) {

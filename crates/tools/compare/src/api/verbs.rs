@@ -285,8 +285,9 @@ impl Verbs<'_> {
             3 => {
                 let content_type =
                     self.rng.one(&[crate::case::MERGE_PATCH, JSON_PATCH, STRATEGIC_PATCH, "application/json"]);
-                let body = self.rng.one(&["", "{", "[]", "{}", "[{}]"]);
-                request.typed(content_type).body(body.into()).about(&format!("{content_type} body={body}"))
+                let body = self.rng.one(&["", "{", "{}", "[]", "[{}]"]);
+                // No write option: Kubernetes rejects a list with 400, but with 422 under `fieldValidation=Ignore`.
+                return request.typed(content_type).body(body.into()).about(&format!("{content_type} body={body}"));
             }
             _ => {
                 let paths =
