@@ -104,6 +104,7 @@ pub(super) const RULES: &[Rule] = &[
     reject("admissionregistration.ParamKind", "kind", Is(Identifier)),
     reject("admissionregistration.ParamKind", "apiVersion", Needs(has_api_version, "must be VERSION or GROUP/VERSION")),
     reject("admissionregistration.Mutation", "jsonPatch", Needs(has_one_patch, "excludes applyConfiguration")),
+    tolerate("admissionregistration.Variable", "name", Holds(is_variable, "must be a CEL identifier")),
     reject("admissionregistration.ParamRef", "name", Is(PathSegment)),
     tolerate("apiregistration.APIServiceCondition", "status", Required),
     tolerate("apiregistration.APIServiceCondition", "status", CONDITION_STATUS),
@@ -223,4 +224,9 @@ fn is_remote(spec: &Value) -> bool {
 
 fn has_one_patch(mutation: &Value) -> bool {
     mutation["applyConfiguration"].is_null()
+}
+
+fn is_variable(variable: &Value) -> bool {
+    let name = text(&variable["name"]);
+    name.starts_with(|c: char| !c.is_ascii_digit()) && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
 }

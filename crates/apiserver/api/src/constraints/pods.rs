@@ -11,7 +11,9 @@ pub(super) const RULES: &[Rule] = &[
     reject("core.SecretKeySelector", "name", Is(Subdomain)),
     reject("core.CSIVolumeSource", "driver", Is(Driver)),
     reject("core.CSIVolumeSource", "nodePublishSecretRef", Needs(names_its_secret, "must have a name")),
-    reject("core.PodDNSConfig", "searches", Is(NotEmpty)),
+    reject("core.PodDNSConfig", "searches", Needs(has_domains, "must be DNS subdomains")),
+    tolerate("core.Container", "volumeDevices", UniqueBy("name")),
+    tolerate("autoscaling2.MetricIdentifier", "name", Is(PathSegment)),
     reject("core.PodDNSConfigOption", "name", Required),
     reject("core.PodSecurityContext", "sysctls", UniqueBy("name")),
     reject("core.Sysctl", "name", Holds(is_sysctl, "must be a kernel parameter, such as net.core.somaxconn")),
@@ -86,6 +88,14 @@ fn claims_its_devices(spec: &Value) -> bool {
     );
     let is_claim = |volume: &Value| volume["persistentVolumeClaim"].is_object() || volume["ephemeral"].is_object();
     items(&spec["volumes"]).iter().all(|volume| !devices.contains(text(&volume["name"])) || is_claim(volume))
+}
+
+/// They are written into `resolv.conf`.
+fn has_domains(config: &Value) -> bool {
+    let is_domain = |name: &str| {
+        name == "." || objects::validate::is_dns_subdomain(&name.trim_end_matches('.').replace('_', "a").to_lowercase())
+    };
+    items(&config["searches"]).iter().map(text).all(is_domain)
 }
 
 fn is_sysctl(sysctl: &Value) -> bool {

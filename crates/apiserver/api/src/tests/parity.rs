@@ -357,3 +357,13 @@ fn an_update_of_the_tolerations_gets_the_default_ones_again() {
     let patch = merge("pods", "", json!({"spec": {"tolerations": [{"key": "a", "operator": "Exists"}]}}));
     assert_eq!(cluster.object(&patch).items("spec.tolerations").len(), 3);
 }
+
+#[test]
+fn a_search_domain_is_one_word() {
+    let search = |domain: &str| {
+        let mut pod = pod("a");
+        pod.set("spec.dnsConfig.searches", json!([domain]));
+        findings("pods", pod).is_ok()
+    };
+    assert_eq!(["_tcp.a.example.", ".", "a b", "a\nnameserver"].map(search), [true, true, false, false]);
+}
