@@ -224,3 +224,9 @@ fn a_job_that_is_being_deleted_counts_its_terminating_pods() {
     cluster.delete(&job, "Foreground");
     assert_eq!(cluster.settle().field(&job, "status.active"), Value::Null);
 }
+
+#[test]
+fn the_last_pods_of_a_work_queue_finish_whatever_the_parallelism() {
+    let (mut cluster, job) = job(json!({"parallelism": 2}));
+    assert_eq!(cluster.exit(0).patch(&job, json!({"spec": {"parallelism": 0}})).outcome(&job), "1/0 -");
+}

@@ -47,7 +47,7 @@ pub(super) fn scale(
     let wanted = match job.spec().completions() {
         _ if job.spec().suspend() == Some(true) => 0,
         Some(completions) => parallelism.min(completions - tally.succeeded - tally.failed_indexes.count()),
-        None if tally.succeeded > 0 => parallelism.min(tally.active.len() as i64),
+        None if tally.succeeded > 0 => tally.active.len() as i64,
         None => parallelism,
     };
     // Pods that have made the most progress are kept.
