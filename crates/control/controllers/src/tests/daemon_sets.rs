@@ -93,3 +93,12 @@ fn the_end_of_a_surge_keeps_the_pods_that_serve() {
     let (mut cluster, set) = on_three_nodes(strategy(3));
     assert_eq!(sorted_tags(cluster.set_image(&set, "i:2").patch(&set, strategy(0))), "112");
 }
+
+#[test]
+fn a_stopped_daemon_that_a_finalizer_holds_is_replaced() {
+    let (mut cluster, _) = on_three_nodes(json!({}));
+    let pod = cluster.keys(registry::POD).remove(0);
+    cluster.change(&pod, |pod| pod.set("metadata.finalizers", json!(["a.b/c"])));
+    cluster.delete(&pod, "");
+    assert_eq!(cluster.patch(&pod, json!({"status": {"phase": "Failed"}})).n(registry::POD), 4);
+}

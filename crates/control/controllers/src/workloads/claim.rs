@@ -44,7 +44,8 @@ pub(crate) fn claim(
     let (mut kept, released): (Vec<_>, Vec<_>) = owned.cloned().partition(|record| selects(record));
     // The updates wake the owner again, and the next plan continues with the other objects.
     let mut room = UPDATED_BYTES_MAX;
-    for record in released.iter().filter(|record| record.header.deletion.is_none()) {
+    let counts_terminating = [registry::STATEFUL_SET, registry::DAEMON_SET].contains(&owner.key.kind);
+    for record in released.iter().filter(|record| counts_terminating || record.header.deletion.is_none()) {
         if room == 0 {
             break;
         }

@@ -177,6 +177,7 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
             continue;
         }
         let mut pods = by_node.remove(name).unwrap_or_default();
+        pods.retain(|pod| pod.header.deletion.is_none() || !is_finished(pod));
         let oldest = pods.iter().min_by_key(|pod| (pod.header.created, hash(pod) == newest)).map(|pod| Oldest {
             is_ready: pod.header.ready,
             is_available: workload::is_serving(pod, &set, context.now, &mut plan),

@@ -83,7 +83,9 @@ impl History {
     /// Deletes the oldest unused revisions beyond `revisionHistoryLimit`.
     pub(crate) fn truncate(&self, owner: &Value, is_used: impl Fn(&Revision) -> bool, plan: &mut Plan) {
         let unused: Vec<&Revision> = self.0[..self.0.len() - 1].iter().filter(|revision| !is_used(revision)).collect();
-        let excess = unused.len().saturating_sub(number(owner, "spec.revisionHistoryLimit") as usize);
+        // The limit of a DaemonSet includes the old revisions that are in use.
+        let n_counted = if Object::of(owner).kind() == "DaemonSet" { self.0.len() - 1 } else { unused.len() };
+        let excess = n_counted.saturating_sub(number(owner, "spec.revisionHistoryLimit") as usize).min(unused.len());
         unused[..excess].iter().for_each(|revision| plan.delete(&revision.record, None));
     }
 }
