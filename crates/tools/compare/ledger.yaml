@@ -30,10 +30,11 @@
 - ground: deliberate
   reason: Balsa does not add the empty values that Go writes for unset fields
   matches:
+  - 'managedFields\.\S+/Update/\S+\.f:(spec|revision|podSelector): absent != \{\}$'
   - |
     \| body(\S*\.)?(\w*Time|deprecated\w+Timestamp|conditions|currentMetrics|endpoints|ports|rules|limits|drivers
     |topologyKeys|sources|names|requests|devices|boundObjectRef|startedAt|finishedAt|time|rows|items|storedVersions
-    |nodeSelectorTerms|verbs|dataSource(Ref)?\.apiGroup|extra\.\w+): null != (absent|\[\])$
+    |nodeSelectorTerms|verbs|apiGroup|disruptedPods\.\w+|extra\.\w+): null != (absent|\[\])$
   - |
     \| body(\S*\.)?(spec|status|metadata|source|deprecatedSource|involvedObject|regarding|state|lastState|conditions|current
     |preference|loadBalancer|spec\.podSelector|resources|port|user): \{\} != absent$
@@ -94,12 +95,12 @@
   reason: causes a warning that ends with `(Kubernetes rejects this)`
   matches:
   - 'code: (400|422|599) != 20[01] .*\(Kubernetes rejects this\)'
-  - '^fields (ServiceCIDR|PersistentVolumeClaim) .*extra warning: \S*(conditions|dataSourceRef).*\(Kubernetes rejects this\)$'
+  - '^fields (Service|ServiceCIDR|PersistentVolumeClaim) .*extra warning: \S*(conditions|dataSourceRef).*\(Kubernetes rejects this\)$'
 - ground: accepted-earlier
   reason: An update needs no name in its body
   matches:
   - 'code: 400 != (200|422) \(the name of the object \S+ based on URL\) was undeterminable'
-  - '(PodDisruptionBudget|CSIStorageCapacity|\| patch ).*code: 422 != 200 \(.*resourceVersion: .*must be specified for an update'
+  - '(APIService|PodDisruptionBudget|CSIStorageCapacity|\| patch ).*code: 422 != 200 \(.*resourceVersion: .*must be specified for an update'
   - '^custom .*/kind=null.*code: (400|422) != (20[01]|409)'
 - ground: accepted-earlier
   reason: Times can have any precision, and leap seconds
@@ -107,7 +108,7 @@
 - ground: accepted-earlier
   reason: An empty value selects the default of an enumeration
   matches:
-  - '\.(protocol|internalTrafficPolicy|ipFamilyPolicy|node(Taints|Affinity)Policy)="" \| code: 422 != 20[01]'
+  - '\.(protocol|internalTrafficPolicy|ipMode|ipFamilyPolicy|node(Taints|Affinity)Policy)="" \| code: 422 != 20[01]'
   - 'code: 422 != 20[01] \(.*(conversion\.strategy: Required|policies: Required value: must specify at least one Policy)'
   - 'EphemeralContainer\.\w+=(\[\]|\{\}|\{"unknown":1\}) \| code: 422 != 200'
   - '^fields Pod \| (update|patch) \S+(=\[\]|=\{\}|=null|=""|=\{"unknown":1\}| absent) \| code: 422 != 200 \(Pod \S+ is invalid: .?spec(\.tolerations)?: Forbidden'
@@ -165,7 +166,7 @@
   - '^\w+ (SelfSubject(Rules)?Review .*(body\.(metadata|spec)\.|code: 400 != 201 \(no namespace)|TokenReview .*body\.status\.\S* ?\S*: .* != absent$)'
 - ground: accepted-earlier
   reason: A request that Kubernetes fails with 500 can succeed
-  matches: ['code: 500 != 20[01] \((failed to (prune|convert|create manager)|unable to find api field|.*(allocator not ready|spec replicas field))']
+  matches: ['code: 500 != 20[01] \((failed to (prune|convert|create manager|create typed patch)|unable to find api field|.*(allocator not ready|spec replicas field))']
 - ground: accepted-earlier
   reason: An unknown `includeObject` is ignored, and every kind can be selected by `metadata.namespace`
   matches: ['code: 400 != 200 \((Unable to convert to Table as requested: includeObject|field label not supported.*: metadata\.namespace)']
@@ -185,7 +186,7 @@
     |nfs\.server|localhostProfile|items\[\d+\]\.key|topologyKey|status\.(allocatable|capacity)\[.*\]|reclaimPolicy
     |spec\.(terminationGracePeriodSeconds|revisionHistoryLimit)|status\.storedVersions\S*|preStop\.tcpSocket|postStart\.tcpSocket
     |additionalProperties\S*\.default\S*|\[kubernetes\.io/a\]):
-  - 'code: 20[01] != 422 \(\) \(.*(must be of type string: "array"|spec\.selector: .*empty selector|volumes\[\d+\]\.name: Duplicate|exactly one of value)'
+  - 'code: 20[01] != 422 \(\) \(.*(must be of type string: "array"|spec\.selector: .*empty selector|volumes\[\d+\]\.name: Duplicate|exactly one of (value|averageU)|image\.reference: Required)'
   - '^\w+ (LimitRange|CSINode) .*code: 20[01] != 422 \(\) \(.*(metadata\.name|spec): Required'
   - '^(custom subresources|subresources (FlowSchema|PriorityLevel\w+)) .*/metadata/uid \| code: 200 != (409|422)'
 - ground: deliberate
@@ -206,13 +207,15 @@
   reason: A creation ignores the `managedFields` in its body
   matches:
   - 'ManagedFieldsEntry\..*code: 200 != 422 .*path is invalid'
-  - 'ManagedFieldsEntry\..*code: 422 != 20[01] .*metadata\.managedFields'
+  - 'ManagedFieldsEntry\..*code: (400|422) != 20[01] .*metadata\.managedFields'
 - ground: deliberate
   reason: The log of a pod without a node is an error
   matches: ['get log.* \| code: 204 != 400']
 - ground: deliberate
   reason: A Node's `proxy` subresource and the kubelet's port serve only monitoring pages
-  matches: ['^subresources Node \| get (metrics|stats|proxy).* \| code: \d+ != (404|503)']
+  matches:
+  - '^subresources Node \| get (metrics|stats|proxy).* \| code: \d+ != (404|503)'
+  - '\| discovery \| body\.resources\.nodes/(metrics|stats|proxy)\.'
 - ground: deliberate
   reason: Annotations that start with `balsa.dev/` hold the state of Balsa's controllers
   matches: ['annotations\.(f:)?balsa\.dev/(volume-holders|schedule-changed-at): absent != ']
@@ -240,6 +243,9 @@
 - ground: unsupported
   reason: Ignored kinds and settings, and unsupported volume types, get few defaults, checks and table columns
   matches:
+  - '^apply PriorityLevelConfiguration .*conflicts\.\.spec\.'
+  - 'code: 422 != 20[01] .*HugePages require'
+  - '^verbs ResourceSlice .*code: 200 != 400 .*field label not supported'
   - 'code: 422 != 20[01] .*(inlineVolumeSpec|defaultBackend\.resource)'
   - |
     ^\w+ (DeviceClass|ResourceClaim|ResourceClaimTemplate|ResourceSlice|FlowSchema|PriorityLevelConfiguration) .*\|
@@ -255,7 +261,9 @@
   matches: ['code: 20[01] != 422 \(\) .*(not supported by Balsa|Unsupported value: "(windows|hugepages-\w+)"|(clusterTrustBundle|podCertificate): Forbidden)']
 - ground: unsupported
   reason: The ComponentStatus list is empty
-  matches: ['^verbs ComponentStatus \| list \| body\.metadata\.resourceVersion']
+  matches:
+  - '^verbs ComponentStatus \| list \| body\.metadata\.resourceVersion'
+  - '\| discovery \| body\.resources\.componentstatuses\.verbs'
 
 - ground: version
   reason: the name of a Service can start with a digit
@@ -274,6 +282,7 @@
 - ground: wording
   reason: Messages, and the causes of an error, can differ
   matches:
+  - 'cells\.ParamRef: "&LabelSelector'
   - '\| delete \| state\.conditions\.\w*Ready: "False ContainersNotReady" != "False PodFailed"$'
   - '^\w+ TokenReview .*body\.status\.error: ".*" != ".*"$'
   - '^custom apply \| patch scale apply \| conflicts\.\.spec\.(n|replicas): '

@@ -118,6 +118,11 @@ fn add(state: &mut Value, kind: &str, object: &Value) {
             name = image(object.at("spec.template")).into();
             summary["replicas"] = object.at("spec.replicas").clone();
         }
+        "ControllerRevision"
+            if ["StatefulSet", "DaemonSet"].iter().any(|set| state[set]["x"]["deleting"].is_array()) =>
+        {
+            return;
+        }
         "ControllerRevision" => {
             let image = image(object.at("data.spec.template"));
             for field in ["currentRevision", "updateRevision"] {
