@@ -58,7 +58,7 @@ impl Drop for Server {
     }
 }
 
-/// The folder that everything of a run lies in; removed when dropped.
+/// The directory that contains the files of a run. It is removed when dropped.
 pub struct Folder(pub PathBuf);
 
 impl Folder {
