@@ -17,7 +17,7 @@ impl Schema {
             return None;
         }
         // An error message quotes these for each value.
-        let names = self.required.iter().chain(&self.list_keys).map(String::len);
+        let names = self.required.iter().chain(self.list_keys.iter()).map(String::len);
         let quoted = names.chain(self.choices.iter().map(|choice| choice.to_string().len()));
         let (mut n_names, mut below) = (quoted.map(|n_bytes| 1 + n_bytes / NAME_BYTES).sum::<usize>(), 0);
         let properties = self.properties.iter().map(|(name, schema)| (name.len(), schema));

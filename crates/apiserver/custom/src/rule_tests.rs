@@ -5,7 +5,11 @@ use objects::{FieldErrors, Value, json};
 
 fn schema(rule: Value) -> (Schema, String) {
     let set = json!({"type": "array", "x-kubernetes-list-type": "set", "items": {"type": "string"}});
-    let properties = json!({"size": {"type": "integer"}, "a-b": {"type": "string"}, "set": set});
+    let list = json!({
+        "type": "array", "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["key"],
+        "items": {"type": "object", "required": ["key"], "properties": {"key": {"type": "string"}, "value": {"type": "integer"}}},
+    });
+    let properties = json!({"size": {"type": "integer"}, "a-b": {"type": "string"}, "set": set, "list": list});
     let document = json!({"type": "object", "properties": properties, "x-kubernetes-validations": [rule]});
     let mut errors = FieldErrors::default();
     let schema = Schema::of_resource(&document, "spec.versions[0].schema.openAPIV3Schema", &mut errors);
@@ -40,4 +44,17 @@ fn the_order_of_a_set_does_not_count() {
         errors.is_empty()
     };
     assert!(is_valid(json!(["b", "a"])) && !is_valid(json!(["b"])));
+}
+
+#[test]
+fn the_sum_of_sets_is_a_union_and_that_of_map_lists_a_merge() {
+    let rule = "self.set + oldSelf.set == ['c', 'b', 'a'] && size(['b'] + self.set) == 3 \
+        && (oldSelf.list + self.list).map(item, item.value) == [3, 2, 4]";
+    let (schema, problems) = schema(json!({"rule": rule}));
+    assert_eq!(problems, "");
+    let old = json!({"set": ["a", "b"], "list": [{"key": "a", "value": 1}, {"key": "b", "value": 2}]});
+    let new = json!({"set": ["b", "c"], "list": [{"key": "c", "value": 4}, {"key": "a", "value": 3}]});
+    let mut errors = FieldErrors::default();
+    schema.validate(&new, Some(&old), &mut errors);
+    assert_eq!(errors.0, []);
 }

@@ -169,7 +169,11 @@ impl Schema {
             }
             (Value::Array(items), Some(inner)) => {
                 let items = items.iter().map(|item| inner.typed(item, unordered)).collect();
-                if self.list_type.is_empty() { Val::List(Arc::new(items)) } else { unordered.list(items) }
+                if self.list_type.is_empty() {
+                    Val::List(Arc::new(items))
+                } else {
+                    unordered.list(items, self.list_keys.clone())
+                }
             }
             (Value::Object(fields), _) => {
                 let present = fields.iter().filter(|(_, inner)| !inner.is_null());
@@ -233,7 +237,7 @@ impl Schema {
                 .condition()
                 .as_ref()
                 .map_err(|why| Error::Failed(why.clone()))
-                .and_then(|condition| condition.evaluate_with(&variables, &unordered, None, budget))
+                .and_then(|condition| condition.evaluate_with(&variables, &mut unordered, None, budget))
                 .and_then(expression::condition);
             match result {
                 Ok(true) => {}

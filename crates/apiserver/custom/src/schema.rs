@@ -3,7 +3,7 @@
 use crate::rules::Rule;
 use objects::{FieldErrors, Value, ValueExt, json};
 use std::collections::BTreeMap;
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 
 /// For the rules of one default value.
 const DEFAULT_COST_MAX: u64 = 100_000;
@@ -38,7 +38,7 @@ pub struct Schema {
     pub is_atomic_map: bool,
     /// `set` or `map`; empty for an atomic list.
     pub list_type: &'static str,
-    pub list_keys: Vec<String>,
+    pub list_keys: Arc<[String]>,
     pub properties: BTreeMap<String, Schema>,
     /// The schema of a list's items, or of a map's values.
     pub inner: Option<Box<Schema>>,
@@ -119,7 +119,7 @@ impl Schema {
             is_resource: node.at("x-kubernetes-embedded-resource") == true || path.ends_with(".openAPIV3Schema"),
             is_atomic_map: node.text("x-kubernetes-map-type") == "atomic",
             list_type: ["map", "set"].into_iter().find(|ty| *ty == node.text("x-kubernetes-list-type")).unwrap_or(""),
-            list_keys: texts(node.items("x-kubernetes-list-map-keys")),
+            list_keys: texts(node.items("x-kubernetes-list-map-keys")).into(),
             default: node.get("default").cloned(),
             required: texts(node.items("required")),
             choices: node.items("enum").to_vec(),

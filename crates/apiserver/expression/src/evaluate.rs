@@ -30,7 +30,7 @@ pub(crate) struct Machine<'a> {
     pub(crate) scope: Vec<(&'a str, Val)>,
     pub(crate) left: u64,
     pub(crate) authorize: Option<Authorize<'a>>,
-    pub(crate) unordered: &'a crate::Unordered,
+    pub(crate) unordered: &'a mut crate::Unordered,
 }
 
 pub(crate) fn failed(why: impl ToString) -> Error {
@@ -418,6 +418,14 @@ impl<'a> Machine<'a> {
             }
             (op::IN, key, Val::Map(_)) => {
                 return self.weigh(key, 0).and(item_of(&right, key)).map(|found| Val::Bool(found.is_some()));
+            }
+            (op::ADD, Val::List(first), Val::List(second)) if let Some(keys) = self.unordered.keys(&left) => {
+                self.weigh(&left, 0)?;
+                self.weigh(&right, 0)?;
+                let key_cost: usize = keys.iter().map(|key| 1 + key.len() / 10).sum();
+                // The sum is kept until the rules of this value end, so even an empty one has a cost.
+                self.charge(10 + key_cost + (first.len() + second.len()) * (4 + key_cost))?;
+                return Ok(self.unordered.union(first, second, keys));
             }
             // The items are shared, and were weighed when the lists were made.
             (op::ADD, Val::List(first), Val::List(second)) => self.charge(first.len() / 16 + second.len())?,

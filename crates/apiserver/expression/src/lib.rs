@@ -184,14 +184,14 @@ impl Expression {
         authorize: Option<Authorize>,
         budget: &mut Budget,
     ) -> Result<Val, Error> {
-        self.evaluate_with(variables, &Unordered::default(), authorize, budget)
+        self.evaluate_with(variables, &mut Unordered::default(), authorize, budget)
     }
 
     /// The same for variables with lists whose order does not count.
     pub fn evaluate_with(
         &self,
         variables: &[(&str, Val)],
-        unordered: &Unordered,
+        unordered: &mut Unordered,
         authorize: Option<Authorize>,
         budget: &mut Budget,
     ) -> Result<Val, Error> {

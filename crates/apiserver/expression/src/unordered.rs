@@ -1,19 +1,56 @@
 //! The lists whose order does not count in a comparison: those with the list type `set` or `map`.
 
 use crate::Val;
-use std::collections::BTreeSet;
+use kube_cel::cel::objects::Key;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Identifies such lists by their address, so it is valid only while the values that it made exist.
+/// Identifies such lists by their address.
 #[derive(Default)]
-pub struct Unordered(BTreeSet<usize>);
+pub struct Unordered(BTreeMap<usize, List>);
+
+struct List {
+    /// Keeps the address from being reused.
+    _items: Arc<Vec<Val>>,
+    /// The fields that identify an item. A set has none.
+    keys: Arc<[String]>,
+}
 
 impl Unordered {
-    /// Makes a list whose order does not count.
-    pub fn list(&mut self, items: Vec<Val>) -> Val {
+    /// Makes a list whose order does not count. `keys` is empty for a set.
+    pub fn list(&mut self, items: Vec<Val>, keys: Arc<[String]>) -> Val {
         let items = Arc::new(items);
-        self.0.insert(Arc::as_ptr(&items).addr());
+        self.0.insert(Arc::as_ptr(&items).addr(), List { _items: items.clone(), keys });
         Val::List(items)
+    }
+
+    /// The keys of a list whose order does not count.
+    pub(crate) fn keys(&self, value: &Val) -> Option<Arc<[String]>> {
+        let Val::List(items) = value else { return None };
+        Some(self.0.get(&Arc::as_ptr(items).addr())?.keys.clone())
+    }
+
+    /// The sum of two lists. An item of `right` replaces the item with the same identity, or else is appended.
+    pub(crate) fn union(&mut self, left: &[Val], right: &[Val], keys: Arc<[String]>) -> Val {
+        let (mut items, mut places) = (Vec::new(), BTreeMap::new());
+        for item in left.iter().chain(right) {
+            let place = *places.entry(self.identity(item, &keys)).or_insert(items.len());
+            match items.get_mut(place) {
+                Some(earlier) => *earlier = item.clone(),
+                None => items.push(item.clone()),
+            }
+        }
+        self.list(items, keys)
+    }
+
+    fn identity(&self, item: &Val, keys: &[String]) -> Vec<Option<String>> {
+        match item {
+            Val::Map(fields) if !keys.is_empty() => {
+                let field = |key: &String| fields.map.get(&Key::from(key.as_str()));
+                keys.iter().map(|key| Some(self.canonical(field(key)?, false))).collect()
+            }
+            _ => vec![Some(self.canonical(item, false))],
+        }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -21,7 +58,7 @@ impl Unordered {
     }
 
     fn contains(&self, value: &Val) -> bool {
-        matches!(value, Val::List(items) if self.0.contains(&Arc::as_ptr(items).addr()))
+        self.keys(value).is_some()
     }
 
     /// A text that is the same for equal values.
