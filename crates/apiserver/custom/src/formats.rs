@@ -21,7 +21,10 @@ pub(crate) fn has_format(format: &str, text: &str) -> bool {
             let digits = text.strip_prefix('#').unwrap_or(text);
             [3, 6].contains(&digits.len()) && digits.bytes().all(|byte| byte.is_ascii_hexdigit())
         }
-        "hostname" => validate::is_dns_subdomain(&text.to_lowercase()),
+        "hostname" => {
+            let is_international = |c: char| !c.is_ascii() && c.is_alphabetic();
+            validate::is_dns_subdomain(&text.replace(is_international, "a").to_lowercase())
+        }
         "k8s-long-name" => validate::is_dns_subdomain(text),
         "k8s-short-name" => validate::is_dns_label(text),
         "uuid3" | "uuid4" | "uuid5" => {
