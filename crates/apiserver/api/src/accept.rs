@@ -63,7 +63,26 @@ pub(crate) fn accept_own(request: &Request, view: &View, mut object: Value) -> R
         version.schema().prune_undeclared(&mut object);
     }
     let (object, findings) = shaped(&expected, definition.as_deref(), object)?;
+    if request.served.kind.id == objects::registry::DEFINITION {
+        check_nested_keywords(request, view, &object)?;
+    }
     Ok((object, unknown(request, &expected, &findings)?))
+}
+
+/// An update may keep the mistyped keywords that an earlier release stored.
+fn check_nested_keywords(request: &Request, view: &View, definition: &Value) -> Result<(), Status> {
+    let mut findings = Findings::default();
+    findings.mistyped = custom::mistyped_keywords(definition);
+    if !findings.mistyped.is_empty()
+        && let Ok(stored) = crate::read::find(request, view)
+    {
+        let known = custom::mistyped_keywords(&stored.value());
+        findings.mistyped.retain(|finding| !known.contains(finding));
+    }
+    if findings.mistyped.is_empty() {
+        return Ok(());
+    }
+    Err(mistyped(&Expected::of(&request.served), &findings, definition))
 }
 
 /// A container with its defaults takes more than 150 bytes, so no more than this fit in a stored object.

@@ -6,6 +6,7 @@ mod check;
 mod cost;
 mod formats;
 mod kind;
+mod nested;
 #[cfg(test)]
 mod rule_tests;
 mod rules;
@@ -16,6 +17,7 @@ mod tests;
 
 pub use check::check_definition;
 pub use kind::{Definition, Version};
+pub use nested::mistyped_keywords;
 pub use schema::Schema;
 pub use shape::shorten_whole_numbers;
 
