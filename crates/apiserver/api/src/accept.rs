@@ -180,7 +180,8 @@ fn claims(expected: &Expected, object: &Value) -> Result<(), Status> {
         }
     }
     let (claimed, kind) = (object.text("apiVersion"), object.text("kind"));
-    if !claimed.is_empty() && claimed != due {
+    // The core group has an empty name.
+    if !["", &due].contains(&claimed.strip_prefix('/').unwrap_or(claimed)) {
         let why = format!("the API version in the data ({claimed}) does not match the expected API version ({due})");
         return Err(Status::bad_request(why).at("apiVersion"));
     }

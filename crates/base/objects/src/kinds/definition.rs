@@ -110,6 +110,9 @@ fn default(crd: &mut Value) {
         CustomResourceDefinition::edit(crd).spec().names().list_kind().set_default(kind + "List");
     }
     CustomResourceDefinition::edit(crd).spec().conversion().strategy().set_default("None");
+    if let Some(Value::Object(conversion)) = crd.pointer_mut("/spec/conversion") {
+        conversion.retain(|field, value| field != "webhook" || !fields::is_zero(value));
+    }
     crd.pointer_mut("/spec/conversion/webhook/clientConfig").into_iter().for_each(default_client);
     let mut stored = CustomResourceDefinition::of(crd).status().stored_versions().to_vec();
     stored.extend(

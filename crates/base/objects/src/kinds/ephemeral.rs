@@ -18,7 +18,9 @@ pub(super) fn validate(container: &Value, spec: &Value, path: &str, errors: &mut
         "resizePolicy",
         "restartPolicy",
     ];
-    for field in fields.iter().filter(|field| ![json!(null), json!({}), json!([])].contains(container.at(field))) {
+    for field in
+        fields.iter().filter(|field| ![json!(null), json!({}), json!([]), json!("")].contains(container.at(field)))
+    {
         errors.forbidden(format!("{path}.{field}"), "cannot be set for an Ephemeral Container");
     }
     for (i, mount) in container.items("volumeMounts").iter().enumerate() {
