@@ -213,7 +213,7 @@ pub fn rejects_bare_finalizers(kind: &Kind) -> bool {
         "node.k8s.io",
         "policy",
     ];
-    !kind.id.is_custom() && !GENERIC.contains(&kind.group)
+    !kind.id.is_custom() && kind.id != crate::registry::EVENT && !GENERIC.contains(&kind.group)
 }
 
 fn finalizer_names(list: &Value, path: &str, rejects_bare: bool, errors: &mut FieldErrors) {

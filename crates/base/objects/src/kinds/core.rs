@@ -254,7 +254,11 @@ pub fn default_event(event: &mut Value) {
 pub fn validate_event(event: &Value, errors: &mut FieldErrors) {
     let (about, own) = (event.text("involvedObject.namespace"), event.text("metadata.namespace"));
     // Events about what lies in no namespace are kept in one of these.
-    let matches = if about.is_empty() { ["default", "kube-system"].contains(&own) } else { about == own };
+    let matches = if about.is_empty() {
+        ["default", "kube-system"].contains(&own)
+    } else {
+        about == own || !event.at("eventTime").is_null()
+    };
     if !matches {
         errors.invalid("involvedObject.namespace", &json!(about), "does not match event.namespace");
     }
