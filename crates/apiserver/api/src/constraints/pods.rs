@@ -69,6 +69,7 @@ pub(super) const RULES: &[Rule] = &[
     reject("autoscaling2.ContainerResourceMetricSource", "name", Is(Resource)),
     reject("autoscaling2.CrossVersionObjectReference", "kind name", Is(PathSegment)),
     tolerate("autoscaling2.HorizontalPodAutoscalerSpec", "scaleTargetRef", Needs(has_group, "must have an API group")),
+    tolerate("batch.JobSpec", "parallelism", Needs(has_bounded_parallelism, "must be at most 100000")),
 ];
 
 const INDEXES: &str = "must be a list of indexes, such as 1,3-5";
@@ -148,4 +149,8 @@ fn has_group(spec: &Value) -> bool {
 fn has_usable_name(budget: &Value) -> bool {
     let name = text(&budget["metadata"]["name"]);
     name.len() <= 253 && !name.contains(char::is_control)
+}
+
+fn has_bounded_parallelism(job: &Value) -> bool {
+    job["completionMode"] != "Indexed" || number(&job["parallelism"]) <= 100_000
 }

@@ -183,8 +183,17 @@ pub(super) fn validate_spec(object: &Value, path: &str, errors: &mut FieldErrors
         if spec.at("completions").is_null() && !spec.at("parallelism").is_null() {
             errors.required(format!("{path}.completions"), "when completion mode is Indexed");
         }
-        let bounded = if spec.at("backoffLimitPerIndex").is_null() { "parallelism" } else { "completions" };
-        validate::in_range(spec, path, bounded, (0, INDEXES_MAX), errors);
+        if spec.at("backoffLimitPerIndex").is_null() {
+            validate::in_range(spec, path, "parallelism", (0, INDEXES_MAX), errors);
+        } else if spec.at("completions").as_i64() > Some(INDEXES_MAX) {
+            if spec.at("maxFailedIndexes").is_null() {
+                let why = format!("when completions is above {INDEXES_MAX} and backoffLimitPerIndex is set");
+                errors.required(format!("{path}.maxFailedIndexes"), &why);
+            }
+            for field in ["parallelism", "maxFailedIndexes"] {
+                validate::in_range(spec, path, field, (0, INDEXES_MAX / 10), errors);
+            }
+        }
     } else {
         for field in ["backoffLimitPerIndex", "maxFailedIndexes", "successPolicy"]
             .into_iter()
