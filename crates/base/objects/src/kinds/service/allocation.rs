@@ -23,7 +23,7 @@ fn invalid(service: Service, path: &str, value: &Value, why: &str) -> Status {
 /// Completes `spec.ipFamilies` and `spec.ipFamilyPolicy` from the request and the cluster's families.
 pub(super) fn choose_families(
     service: &mut Value,
-    _: Option<&Value>,
+    old: Option<&Value>,
     objects: &dyn Objects,
     _: &mut Rng,
 ) -> Result<(), Status> {
@@ -53,8 +53,14 @@ pub(super) fn choose_families(
     }
     let given = super::cluster_ips(service).into_iter().skip(families.len());
     families.extend(given.map(|address| network::family(address).to_string()));
+    // A headless Service that gains a selector keeps the families that it only prefers.
+    let is_kept = policy == "PreferDualStack"
+        && is_headless(Service::of(service))
+        && old.is_some_and(|old| {
+            Service::of(old).spec().ip_family_policy() == policy && texts(old, "spec.ipFamilies") == families
+        });
     for (i, family) in families.iter().enumerate() {
-        if ["IPv4", "IPv6"].contains(&family.as_str()) && !available.contains(&family.as_str()) {
+        if !is_kept && ["IPv4", "IPv6"].contains(&family.as_str()) && !available.contains(&family.as_str()) {
             let path = format!("spec.ipFamilies[{i}]");
             return Err(invalid(Service::of(service), &path, &json!(family), "not configured on this cluster"));
         }
