@@ -3,7 +3,7 @@
 //! Rules: kubernetes.io/docs/reference/kubernetes-api/workload-resources/horizontal-pod-autoscaler-v2.
 
 use super::age;
-use crate::registry::{self, BASE, INT, Kind, TEXT, column};
+use crate::registry::{self, BASE, Kind, TEXT, column};
 use crate::selector::{Requirement, Selector, validate_label_selector};
 use crate::strategy::Tier;
 use crate::validate::{at_least, in_range, one_of};
@@ -49,7 +49,7 @@ pub const KIND: Kind = Kind {
         column("Reference", TEXT),
         column("Targets", TEXT),
         column("MinPods", TEXT),
-        column("MaxPods", INT),
+        column("MaxPods", TEXT),
         column("Replicas", TEXT),
         column("Age", TEXT),
     ],

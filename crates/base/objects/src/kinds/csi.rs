@@ -105,7 +105,7 @@ pub const CSI_NODE: Kind = Kind {
     singular: "csinode",
     schema: "io.k8s.api.storage.v1.CSINode",
     define: define::<k::storage::v1::CSINode>,
-    columns: &[column("Drivers", TEXT), column("Age", TEXT)],
+    columns: &[column("Drivers", registry::INT), column("Age", TEXT)],
     row: |node, now| vec![CSINode::of(node).spec().drivers().len().into(), age(node, now)],
     validate: |object, errors| require(object, "", &["spec"], errors),
     ..CLUSTER_WIDE

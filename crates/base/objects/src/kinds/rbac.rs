@@ -24,9 +24,9 @@ pub fn role_row(object: &Value, _: Timestamp) -> Vec<Value> {
 
 pub fn binding_row(object: &Value, now: Timestamp) -> Vec<Value> {
     let subjects = |kind: &str| {
-        let name = |s: &Value| match s.text("namespace") {
-            "" => s.text("name").to_string(),
-            namespace => format!("{namespace}/{}", s.text("name")),
+        let name = |s: &Value| match kind {
+            "ServiceAccount" => format!("{}/{}", s.text("namespace"), s.text("name")),
+            _ => s.text("name").to_string(),
         };
         let names: Vec<String> = object.items("subjects").iter().filter(|s| s.text("kind") == kind).map(name).collect();
         Value::from(names.join(", "))
