@@ -3,6 +3,7 @@
 use super::rule::{Check::*, Format::*, *};
 use objects::Value;
 use std::collections::BTreeSet;
+use std::path::Path;
 
 pub(super) const RULES: &[Rule] = &[
     reject("core.ConfigMapEnvSource", "name", Is(Subdomain)),
@@ -70,9 +71,14 @@ pub(super) const RULES: &[Rule] = &[
     reject("autoscaling2.CrossVersionObjectReference", "kind name", Is(PathSegment)),
     tolerate("autoscaling2.HorizontalPodAutoscalerSpec", "scaleTargetRef", Needs(has_group, "must have an API group")),
     tolerate("batch.JobSpec", "parallelism", Needs(has_bounded_parallelism, "must be at most 100000")),
+    warn("core.ConfigMapVolumeSource", "items", NO_NESTED_FILES),
+    warn("core.SecretVolumeSource", "items", NO_NESTED_FILES),
+    warn("core.DownwardAPIVolumeSource", "items", NO_NESTED_FILES),
+    warn("core.ProjectedVolumeSource", "sources", NO_NESTED_FILES),
 ];
 
 const INDEXES: &str = "must be a list of indexes, such as 1,3-5";
+const NO_NESTED_FILES: Check = Needs(has_no_nested_files, "uses one path for a file and for a directory");
 const AT_MOST_READY: Check = Needs(
     |status| number(&status["availableReplicas"]) <= number(&status["readyReplicas"]),
     "must not be greater than readyReplicas",
@@ -153,4 +159,16 @@ fn has_usable_name(budget: &Value) -> bool {
 
 fn has_bounded_parallelism(job: &Value) -> bool {
     job["completionMode"] != "Indexed" || number(&job["parallelism"]) <= 100_000
+}
+
+fn has_no_nested_files(volume: &Value) -> bool {
+    let sources = items(&volume["sources"]).iter().filter_map(Value::as_object).flat_map(|source| source.values());
+    let files = sources.chain([volume]).flat_map(|source| items(&source["items"]).iter().chain([source]));
+    let paths = files.filter_map(|file| file["path"].as_str());
+    if !paths.clone().any(|path| path.contains('/')) {
+        return true;
+    }
+    // A path sorts directly before those below it.
+    let paths = BTreeSet::from_iter(paths.map(Path::new));
+    !paths.iter().zip(paths.iter().skip(1)).any(|(path, next)| next.starts_with(path))
 }

@@ -41,7 +41,11 @@ pub const KIND: Kind = Kind {
     row,
     default,
     validate,
-    warn: |object| pod_warnings::of_template(object.at(TEMPLATE), "spec.jobTemplate.spec.template."),
+    warn: |object| {
+        let mut warnings = pod_warnings::of_template(object.at(TEMPLATE), "spec.jobTemplate.spec.template.");
+        warnings.extend(pod_warnings::of_name(object));
+        warnings
+    },
     generation_of: &["spec"],
     template: TEMPLATE,
     tier: Tier::Application,
