@@ -75,10 +75,12 @@ pub(super) const RULES: &[Rule] = &[
     warn("core.SecretVolumeSource", "items", NO_NESTED_FILES),
     warn("core.DownwardAPIVolumeSource", "items", NO_NESTED_FILES),
     warn("core.ProjectedVolumeSource", "sources", NO_NESTED_FILES),
+    reject("core.PodSpec", "securityContext", Needs(spares_the_host, HOST_SYSCTLS)),
 ];
 
 const INDEXES: &str = "must be a list of indexes, such as 1,3-5";
 const NO_NESTED_FILES: Check = Needs(has_no_nested_files, "uses one path for a file and for a directory");
+const HOST_SYSCTLS: &str = "sysctls must not be of a namespace that hostNetwork or hostIPC shares with the node";
 const AT_MOST_READY: Check = Needs(
     |status| number(&status["availableReplicas"]) <= number(&status["readyReplicas"]),
     "must not be greater than readyReplicas",
@@ -171,4 +173,13 @@ fn has_no_nested_files(volume: &Value) -> bool {
     // A path sorts directly before those below it.
     let paths = BTreeSet::from_iter(paths.map(Path::new));
     !paths.iter().zip(paths.iter().skip(1)).any(|(path, next)| next.starts_with(path))
+}
+
+fn spares_the_host(spec: &Value) -> bool {
+    items(&spec["securityContext"]["sysctls"]).iter().all(|sysctl| {
+        let name = text(&sysctl["name"]).replace('/', ".");
+        let is_ipc =
+            ["kernel.shm", "kernel.msg", "kernel.sem", "fs.mqueue."].iter().any(|start| name.starts_with(start));
+        !((is_ipc && spec["hostIPC"] == true) || (name.starts_with("net.") && spec["hostNetwork"] == true))
+    })
 }
