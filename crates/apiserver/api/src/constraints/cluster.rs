@@ -10,6 +10,9 @@ pub(super) const RULES: &[Rule] = &[
     tolerate("meta.Condition", "type", Is(Qualified)),
     tolerate("meta.Condition", "status", CONDITION_STATUS),
     tolerate("meta.Condition", "observedGeneration", Is(NonNegative)),
+    tolerate("meta.Condition", "reason", Needs(has_plain_reason, "must be a word in CamelCase, of at most 1024 bytes")),
+    tolerate("meta.Condition", "message", Is(MaxBytes(32 << 10))),
+    tolerate("core.Secret", "data", Needs(has_its_ssh_key, "ssh-privatekey must not be empty")),
     warn("core.NodeSpec", "externalID", Needs(|_| false, "is deprecated and unused")),
     tolerate("node.Scheduling", "tolerations", UniqueBy("")),
     // Storage.
@@ -79,6 +82,7 @@ pub(super) const RULES: &[Rule] = &[
         Needs(scopes_apply, "does not apply to each resource in hard"),
     ),
     // Certificates.
+    tolerate("certificates.CertificateSigningRequestSpec", "signerName", Needs(has_signer, "must be DOMAIN/NAME")),
     tolerate("certificates.CertificateSigningRequestSpec", "usages", UniqueBy("")),
     tolerate("certificates.CertificateSigningRequestSpec", "usages", Is(OneOf(KEY_USAGES))),
     reject("certificates.CertificateSigningRequestStatus", "conditions", UniqueBy("type")),
@@ -101,6 +105,8 @@ pub(super) const RULES: &[Rule] = &[
     reject("admissionregistration.MutatingAdmissionPolicyBindingSpec", "policyName", Is(Subdomain)),
     reject("admissionregistration.ValidatingAdmissionPolicyBindingSpec", "policyName", Is(Subdomain)),
     tolerate("admissionregistration.ValidatingAdmissionPolicyBindingSpec", "validationActions", UniqueBy("")),
+    tolerate("admissionregistration.MutatingAdmissionPolicySpec", "matchConstraints", NO_DELETIONS),
+    tolerate("admissionregistration.MutatingAdmissionPolicyBindingSpec", "matchResources", NO_DELETIONS),
     reject("admissionregistration.ParamKind", "kind", Is(Identifier)),
     reject("admissionregistration.ParamKind", "apiVersion", Needs(has_api_version, "must be VERSION or GROUP/VERSION")),
     reject("admissionregistration.Mutation", "jsonPatch", Needs(has_one_patch, "excludes applyConfiguration")),
@@ -112,6 +118,7 @@ pub(super) const RULES: &[Rule] = &[
 ];
 
 const CONDITION_STATUS: Check = Is(OneOf(&["True", "False", "Unknown"]));
+const NO_DELETIONS: Check = Needs(matches_no_deletion, "the operation DELETE has no object to mutate");
 const OPERATORS: &str = "must be In or NotIn with values, or Exists or DoesNotExist without";
 const RESIZE_STATES: &[&str] = &[
     "ControllerResizeInProgress",
@@ -127,10 +134,6 @@ const KEY_USAGES: &[&str] = &[
     "ipsec user", "key agreement", "key encipherment", "microsoft sgc", "netscape sgc", "ocsp signing", "s/mime",
     "server auth", "signing", "timestamping",
 ];
-
-fn entries(map: &Value) -> impl Iterator<Item = (&String, &Value)> {
-    map.as_object().into_iter().flatten()
-}
 
 fn names_its_secrets(volume: &Value) -> bool {
     // Kubernetes does not check `nodeStageSecretRef`.
@@ -229,4 +232,25 @@ fn has_one_patch(mutation: &Value) -> bool {
 fn is_variable(variable: &Value) -> bool {
     let name = text(&variable["name"]);
     name.starts_with(|c: char| !c.is_ascii_digit()) && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
+}
+
+fn has_plain_reason(condition: &Value) -> bool {
+    let reason = text(&condition["reason"]);
+    let is_word = reason.chars().all(|c| c.is_ascii_alphanumeric() || "_,:".contains(c));
+    is_word && reason.len() <= 1_024 && reason.starts_with(char::is_alphabetic) && !reason.ends_with([',', ':'])
+}
+
+fn has_its_ssh_key(secret: &Value) -> bool {
+    secret["type"] != "kubernetes.io/ssh-auth" || secret["data"]["ssh-privatekey"] != ""
+}
+
+fn has_signer(request: &Value) -> bool {
+    use objects::validate::is_dns_subdomain;
+    let (domain, name) = text(&request["signerName"]).split_once('/').unwrap_or_default();
+    is_dns_subdomain(domain) && name.split('.').all(is_dns_subdomain)
+}
+
+fn matches_no_deletion(spec: &Value) -> bool {
+    let rules = ["matchConstraints", "matchResources"].iter().flat_map(|field| items(&spec[field]["resourceRules"]));
+    rules.flat_map(|rule| items(&rule["operations"])).all(|operation| operation != "DELETE")
 }

@@ -76,6 +76,13 @@ pub(super) const RULES: &[Rule] = &[
     warn("core.DownwardAPIVolumeSource", "items", NO_NESTED_FILES),
     warn("core.ProjectedVolumeSource", "sources", NO_NESTED_FILES),
     reject("core.PodSpec", "securityContext", Needs(spares_the_host, HOST_SYSCTLS)),
+    tolerate("core.AppArmorProfile", "localhostProfile", Needs(names_a_profile, "must be a name, with type Localhost")),
+    tolerate("core.SeccompProfile", "localhostProfile", Needs(|of| of["type"] == "Localhost", "needs type Localhost")),
+    tolerate(
+        "core.PersistentVolumeClaimTemplate",
+        "metadata",
+        Needs(only_labels, "can have labels and annotations only"),
+    ),
 ];
 
 const INDEXES: &str = "must be a list of indexes, such as 1,3-5";
@@ -182,4 +189,13 @@ fn spares_the_host(spec: &Value) -> bool {
             ["kernel.shm", "kernel.msg", "kernel.sem", "fs.mqueue."].iter().any(|start| name.starts_with(start));
         !((is_ipc && spec["hostIPC"] == true) || (name.starts_with("net.") && spec["hostNetwork"] == true))
     })
+}
+
+fn names_a_profile(profile: &Value) -> bool {
+    let name = text(&profile["localhostProfile"]);
+    profile["type"] == "Localhost" && (1..4_096).contains(&name.len()) && name.trim() == name
+}
+
+fn only_labels(template: &Value) -> bool {
+    entries(&template["metadata"]).all(|(field, _)| field == "labels" || field == "annotations")
 }

@@ -32,6 +32,7 @@ pub(super) const RULES: &[Rule] = &[
     tolerate("apiextensions.ValidationRule", "message", Needs(has_one_line, "must be one line of text")),
     tolerate("apiextensions.CustomResourceColumnDefinition", "format", Is(OneOf(COLUMN_FORMATS))),
     tolerate("apiextensions.WebhookConversion", "conversionReviewVersions", UniqueBy("")),
+    tolerate("apiextensions.CustomResourceDefinitionStatus", "acceptedNames", Needs(has_names, "must be DNS labels")),
 ];
 
 const SCHEMA: &str = "apiextensions.JSONSchemaProps";
@@ -79,7 +80,8 @@ fn alternatives(node: &Value) -> impl Iterator<Item = &Value> {
 }
 
 fn only_validates(node: &Value) -> bool {
-    let is_int_or_string = matches!(items(&node["anyOf"]), [a, b] if a["type"] == "integer" && b["type"] == "string");
+    let is_only = |one: &Value, ty: &str| one["type"] == ty && keywords(one).count() == 1;
+    let is_int_or_string = matches!(items(&node["anyOf"]), [a, b] if is_only(a, "integer") && is_only(b, "string"));
     let shapes = |keyword: &str| {
         ["description", "title"].contains(&keyword)
             || keyword.starts_with("x-")
@@ -117,4 +119,13 @@ fn has_separable_status(version: &Value) -> bool {
 
 fn has_one_line(rule: &Value) -> bool {
     text(&rule["message"]).trim().lines().count() == 1
+}
+
+fn has_names(status: &Value) -> bool {
+    entries(&status["acceptedNames"]).all(|(field, value)| {
+        let allows_capitals = field == "kind" || field == "listKind";
+        let is_name =
+            |name: &Value| Identifier.problem(name).is_none() && (allows_capitals || Label.problem(name).is_none());
+        if value.is_array() { items(value).iter().all(is_name) } else { value == "" || is_name(value) }
+    })
 }
