@@ -373,7 +373,7 @@ fn keep_what_clients_may_not_write(request: &Request, object: &mut Value, old: &
         // Controllers write labels and annotations together with the status.
         for field in ["labels", "annotations"].into_iter().filter(|field| {
             !kind.id.is_custom()
-                && ![registry::ADMISSION_POLICY, registry::VOLUME_ATTACHMENT].contains(&kind.id)
+                && ![registry::ADMISSION_POLICY, registry::API_SERVICE, registry::VOLUME_ATTACHMENT].contains(&kind.id)
                 && (*field != "labels" || kind.id != registry::DEPLOYMENT)
         }) {
             if let Some(map) = metadata.remove_at(field) {
@@ -388,9 +388,6 @@ fn keep_what_clients_may_not_write(request: &Request, object: &mut Value, old: &
         return;
     }
     restore(object, "metadata.generation");
-    if request.verb == Verb::Update && object.at("metadata.generateName").is_null() {
-        restore(object, "metadata.generateName");
-    }
     restore(object, "metadata.creationTimestamp");
     if !old.at("metadata.deletionTimestamp").is_null() {
         restore(object, "metadata.deletionTimestamp");
