@@ -30,7 +30,6 @@
 - ground: deliberate
   reason: Balsa does not add the empty values that Go writes for unset fields
   matches:
-  - 'Endpoint\.conditions(=\S+| absent) \| body\.metadata\.generation: 1 != 2$'
   - 'managedFields\.\S+/Update/\S+\.f:spec: absent != \{\}$'
   - |
     \| body(\S*\.)?(\w*Time|deprecated\w+Timestamp|conditions|currentMetrics|endpoints|ports|rules|limits|drivers

@@ -3,6 +3,7 @@
 //! An object has managed fields only from its first apply on. Rules:
 //! kubernetes.io/docs/reference/using-api/server-side-apply.
 
+mod creator;
 mod merge;
 mod set;
 mod shape;
@@ -13,7 +14,7 @@ pub use set::FieldSet;
 pub use shape::Shape;
 
 use merge::{claimed, compare, everything};
-use objects::views::{ManagedFieldsEntry, Object, Pod, Toleration};
+use objects::views::{ManagedFieldsEntry, Object};
 use objects::{FieldError, FieldErrors, Status, Value, ValueExt, json};
 
 pub const PATH: &str = "metadata.managedFields";
@@ -76,28 +77,6 @@ fn store(mut entries: Vec<Entry>, object: &mut Value) {
         true => drop(object.remove_at(PATH)),
         false => object.set(PATH, entries.into_iter().map(render).collect::<Value>()),
     }
-}
-
-/// The fields of an object that its creator manages. Those that admission adds to a pod have no manager.
-fn created(shape: Shape, object: Pod) -> FieldSet {
-    let mut fields = everything(shape, &object.tree());
-    let is_pod = (object.api_version(), object.kind()) == ("v1", "Pod");
-    let Some(spec) = fields.children.get_mut("f:spec").filter(|_| is_pod) else { return fields };
-    let is_default = |toleration: Toleration| {
-        ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"].contains(&toleration.key())
-    };
-    spec.is_member = false;
-    spec.children.retain(|step, child| match step.as_str() {
-        "f:priority" | "f:preemptionPolicy" => false,
-        "f:serviceAccount" | "f:serviceAccountName" => object.spec().service_account_name() != "default",
-        "f:tolerations" => !object.spec().tolerations().iter().all(is_default),
-        "f:containers" => {
-            child.is_member = false;
-            true
-        }
-        _ => true,
-    });
-    fields
 }
 
 fn conflict(conflicts: Vec<(&Value, FieldSet)>) -> Status {
@@ -188,8 +167,10 @@ impl Writer<'_> {
             time: live.metadata().member("creationTimestamp").as_str().unwrap_or_default(),
             ..*self
         };
-        let (kubectl, mut rest) =
-            (main.client_side(&live.tree()).unwrap_or_default(), main.scoped(created(self.shape, live.cast())));
+        let (kubectl, mut rest) = (
+            main.client_side(&live.tree()).unwrap_or_default(),
+            main.scoped(creator::of_stored(self.shape, &live.tree())),
+        );
         rest.remove(&kubectl);
         vec![
             Entry { head: Writer { manager: "kubectl-client-side-apply", ..main }.head("Update"), fields: kubectl },
@@ -258,7 +239,7 @@ impl Writer<'_> {
 
     /// Gives all fields of a new object to its creator.
     pub fn create(&self, object: &mut Value) {
-        let fields = self.scoped(created(self.shape, Pod::of(object)));
+        let fields = self.scoped(creator::of_new(self.shape, object));
         store(vec![Entry { head: self.head("Update"), fields }], object);
     }
 

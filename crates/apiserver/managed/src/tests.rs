@@ -1,7 +1,6 @@
 //! Fixtures and seeded properties of apply.
 
 use super::*;
-use objects::views::Pod;
 use stdx::Rng;
 
 fn writer(manager: &str) -> Writer<'_> {
@@ -143,7 +142,7 @@ fn a_creator_that_is_recorded_can_hand_its_fields_to_an_apply() {
 fn what_admission_adds_to_a_pod_has_no_manager() {
     let spec = json!({"priority": 0, "serviceAccountName": "default", "hostname": "h"});
     let pod = json!({"apiVersion": "v1", "kind": "Pod", "spec": spec});
-    let fields = crate::created(crate::Shape::built_in("io.k8s.api.core.v1.Pod"), Pod::of(&pod));
+    let fields = crate::creator::of_stored(crate::Shape::built_in("io.k8s.api.core.v1.Pod"), &pod);
     assert_eq!(fields.to_json()["f:spec"], json!({"f:hostname": {}}));
 }
 

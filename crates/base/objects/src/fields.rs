@@ -108,7 +108,8 @@ impl Type {
     }
 }
 
-pub(crate) fn is_zero(value: &Value) -> bool {
+/// Whether a value is `""`, `0`, `false`, or an empty list or map.
+pub fn is_zero(value: &Value) -> bool {
     match value {
         Value::String(text) => text.is_empty(),
         Value::Array(items) => items.is_empty(),
