@@ -74,7 +74,9 @@ impl<'a> Shape<'a> {
         match self {
             Shape::Any => false,
             Shape::Type(ty) => ty.is_atomic,
-            Shape::Field(field) => field.is_atomic() || field.ty == "F" || self.item().is_atomic_map(),
+            Shape::Field(field) => {
+                field.is_atomic() || field.ty == "F" || (self.item().is_atomic_map() && !field.is_granular())
+            }
             Shape::Custom(schema) => schema.is_atomic_map,
         }
     }

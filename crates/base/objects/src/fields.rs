@@ -50,6 +50,11 @@ impl Field {
         self.is_atomic
     }
 
+    /// Whether server-side apply divides this struct although its type is atomic.
+    pub fn is_granular(&self) -> bool {
+        self.fact("granular").next().is_some()
+    }
+
     /// The default of a string field.
     pub fn default(&self) -> Option<&'static str> {
         self.fact("default=").next()

@@ -127,6 +127,7 @@ fn facts(markers: &[&str]) -> String {
         Some(format!("default={}", rest.strip_suffix('"').filter(|text| !text.contains([' ', ':']))?))
     }));
     facts.extend(is_atomic(markers).then(|| "atomic".into()));
+    facts.extend(markers.contains(&"structType=granular").then(|| "granular".into()));
     facts.iter().map(|fact| format!(":{fact}")).collect()
 }
 
