@@ -1,10 +1,10 @@
 //! Connects writes to server-side apply and managed fields.
 
 use crate::accept::{SCALE, accept, accept_own};
-use crate::{Context, Request, Verb, conversion};
+use crate::{Context, Patch, Request, Verb, conversion};
 use managed::{Shape, Writer};
 use objects::views::{Object, Workload};
-use objects::{Key, Kind, Status, Value, ValueExt, json, record};
+use objects::{Key, Kind, Status, Value, ValueExt, json, record, registry};
 use state::{Op, View};
 use std::borrow::Cow;
 
@@ -118,12 +118,25 @@ pub(super) fn note_creator(request: &Request, view: &View, op: &mut Op) {
     }
 }
 
+/// A copy of an updated Service for `track`. The ports and addresses that the server chooses have no manager.
+pub(super) fn before_allocation(request: &Request, new: &Value, old: &Value) -> Option<Value> {
+    let kind = request.served.kind;
+    let is_tracked = request.patch != Some(Patch::Apply) && Object::of(old).metadata().managed_fields().is_set();
+    if kind.id != registry::SERVICE || !request.subresource.is_empty() || !is_tracked {
+        return None;
+    }
+    let mut requested = new.clone();
+    (kind.default)(&mut requested);
+    Some(requested)
+}
+
 /// Records the fields that a write other than an apply changes, if the object has managed fields.
 pub(super) fn track(
     request: &Request,
     view: &View,
     old: &Value,
     new: &mut Value,
+    requested: Option<Value>,
     context: &Context,
 ) -> Result<(), Status> {
     if [old, new].iter().all(|object| object.at(managed::PATH).is_null()) {
@@ -134,6 +147,11 @@ pub(super) fn track(
         new.set(managed::PATH, json!([{}]));
     }
     with_writer(request, view, request.served.schema, context, |writer| {
+        if let Some(mut requested) = requested {
+            objects::strategy::restore(&mut requested, new, managed::PATH);
+            writer.update(old, &mut requested);
+            return objects::strategy::restore(new, &requested, managed::PATH);
+        }
         let Some((to_served, _)) = request.served.convert else { return writer.update(old, new) };
         let (mut before, mut after) = (old.clone(), new.clone());
         to_served(&mut before);

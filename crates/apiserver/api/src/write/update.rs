@@ -266,6 +266,7 @@ pub(crate) fn update(request: &Request, view: &View, context: &mut Context) -> R
     let advice = if request.subresource.is_empty() { warnings_of(kind, &object) } else { Vec::new() };
     keep_what_clients_may_not_write(request, &mut object, &old_object);
     let current = in_current_form(kind, &old_object);
+    let requested = apply::before_allocation(request, &object, &old_object);
     (kind.strategy.prepare_update)(&mut object, &old_object, &request.subresource);
     if writes_status(request) {
         super::status::complete(kind.id, &mut object, &old_object, context.now);
@@ -331,7 +332,7 @@ pub(crate) fn update(request: &Request, view: &View, context: &mut Context) -> R
     }
     match is_apply {
         true => managed::keep_times(&old_object, &mut object),
-        false => apply::track(request, view, &old_object, &mut object, context)?,
+        false => apply::track(request, view, &old_object, &mut object, requested, context)?,
     }
     let scale = is_scale.then(|| scale_of(kind, &object));
     attempt.validate(scale.as_ref().unwrap_or(&object), &mut warnings)?;
