@@ -25,9 +25,7 @@ fn discard(pod: &Arc<Record>, record: &Record, context: &Context, plan: &mut Pla
 /// Stops the pods of a Job whose outcome is certain. Those of a failed Job count as failures.
 pub(super) fn stop_all(record: &Record, verdict: &Verdict, tally: &mut Tally, context: &Context, plan: &mut Plan) {
     tally.held.keys().copied().collect::<Vec<_>>().into_iter().for_each(|index| tally.count_held(index));
-    if !verdict.is_success {
-        tally.count_terminating(record.view());
-    }
+    tally.count_terminating(record.view(), verdict.is_success);
     for pod in tally.active.iter().take(BURST_MAX) {
         match verdict.is_success {
             true => discard(pod, record, context, plan),

@@ -128,11 +128,11 @@ impl Tally {
         self.counted.push(record.clone());
     }
 
-    /// Counts the terminating pods of a failed Job as failures, whatever code they will exit with.
-    pub(super) fn count_terminating(&mut self, job: Job) {
+    /// Releases the terminating pods of a decided Job. Those of a failed Job are failures, whatever code they will exit with.
+    pub(super) fn count_terminating(&mut self, job: Job, is_success: bool) {
         for pod in self.terminating.iter().filter(|pod| is_tracked(pod)) {
             if self.counted.len() < COUNTED_MAX && self.counted.iter().all(|counted| counted.key != pod.key) {
-                self.failed += i64::from(policy::consequence(job, &pod.value()) != Consequence::Ignore);
+                self.failed += i64::from(!is_success && policy::consequence(job, &pod.value()) != Consequence::Ignore);
                 self.counted.push(pod.clone());
             }
         }
