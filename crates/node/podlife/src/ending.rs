@@ -57,7 +57,8 @@ pub(crate) fn next_to_stop<'a>(pod: Pod, world: &'a World, is_overdue: bool) -> 
 pub(crate) fn resume(pod: Pod, memory: &mut Memory) {
     let status = pod.status();
     if status.conditions().find("PodReadyToStartContainers").status() == ConditionStatus::False {
-        let running = status.container_statuses().iter().filter(|one| one.state().running().is_set());
+        let all = status.init_container_statuses().iter().chain(status.container_statuses().iter());
+        let running = all.filter(|one| one.state().running().is_set());
         memory.interrupted.extend(running.map(|one| one.container_id().to_string()));
     }
 }

@@ -621,11 +621,21 @@ fn has_succeeded(pod: &Value, name: &str) -> bool {
 
 /// Whether a pod whose sandbox is gone has anything left to do.
 fn may_still_run(pod: &Value, world: &World, memory: &Memory) -> bool {
+    if cannot_initialize(pod, world, memory) {
+        return false;
+    }
     containers(pod).filter(|(container, _)| !is_sidecar(container)).any(|(container, is_init)| {
         world
             .latest(container.text("name"))
             .is_none_or(|latest| is_running(latest) || restarts(pod, is_init, latest, memory))
     })
+}
+
+/// Whether the loss of the sandbox stopped an init container that may not run again.
+fn cannot_initialize(pod: &Value, world: &World, memory: &Memory) -> bool {
+    let inits = pod.items("spec.initContainers").iter().filter(|init| !is_sidecar(init));
+    let mut attempts = inits.filter_map(|init| world.latest(init.text("name")));
+    pod.text("spec.restartPolicy") == "Never" && attempts.any(|attempt| memory.interrupted.contains(&attempt.id))
 }
 
 fn restarts(pod: &Value, is_init: bool, ended: &Observed, memory: &Memory) -> bool {

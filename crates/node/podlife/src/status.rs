@@ -284,7 +284,9 @@ pub(crate) fn status(pod: &Value, world: &World, memory: &Memory, now: Timestamp
     let cause = memory.evicted.as_deref().map(|why| (crate::shutdown::reason_of(why), why)).or(overdue);
     let was_cut_short =
         !world.has_ready_sandbox() && mains.iter().any(|one| memory.interrupted.contains(one.text("containerID")));
-    let is_ending = cause.is_some() || !pod.at("metadata.deletionTimestamp").is_null();
+    let is_ending = cause.is_some()
+        || crate::cannot_initialize(pod, world, memory)
+        || !pod.at("metadata.deletionTimestamp").is_null();
     if is_terminal(pod.text("status.phase")) {
         // The phase and its reason are final.
     } else if is_ending && world.containers.iter().any(crate::must_be_stopped) {

@@ -66,3 +66,11 @@ fn a_pod_without_a_sandbox_is_unready_and_never_succeeds_even_if_the_worker_rest
         assert_eq!(life.worker_restarts().exit("c", 0).settle().pod.text("status.phase"), phase);
     }
 }
+
+#[test]
+fn nothing_runs_after_an_init_container_that_lost_its_sandbox_and_cannot_restart() {
+    let mut life = Life { stop_code: 0, ..Life::new(with_inits("Never")) };
+    life.settle().world.sandbox.as_mut().unwrap().ready = false;
+    assert_eq!(life.settle().pod.text("status.phase"), "Failed");
+    assert!(!life.trace.contains("start b"), "{}", life.trace);
+}
