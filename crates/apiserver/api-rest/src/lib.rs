@@ -175,7 +175,7 @@ impl Rest {
         }
         match target {
             Target::Resource(target) => {
-                let is_collection = target.name.is_empty() && request.method() == Method::GET;
+                let is_collection = target.name.is_empty() && request.method() != Method::POST;
                 let deprecation = self.deprecation(target.served.kind, is_collection);
                 let mut response = self.resource((identity, origin), target, request).await?;
                 if let Some(warning) = deprecation {
@@ -310,7 +310,12 @@ impl Rest {
                 };
                 self.front.compute(weight, &request.identity, render).await?
             }
-            Answer::Reply(Reply::List(list)) => Ok(json_response(200, lists::body(list, accept(&headers)))),
+            Answer::Reply(Reply::List(mut list)) => {
+                let warnings = std::mem::take(&mut list.warnings);
+                let mut response = json_response(200, lists::body(list, accept(&headers)));
+                warnings.iter().for_each(|warning| warn(&mut response, warning));
+                Ok(response)
+            }
             Answer::Reply(reply) => self.reply(&request, reply, None, include),
             Answer::Watch(watch) => {
                 let form = match (as_table, as_metadata) {
@@ -387,7 +392,9 @@ fn warn(response: &mut Response, warning: &str) {
     // A quoted string of HTTP: only quotes and backslashes are escaped, and it stays on its line.
     let plain: String = warning.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
     let text = format!("299 - \"{}\"", plain.replace('\\', "\\\\").replace('"', "\\\""));
-    if let Ok(value) = header::HeaderValue::from_str(&text) {
+    if let Ok(value) = header::HeaderValue::from_str(&text)
+        && response.headers().get_all(header::WARNING).iter().all(|sent| *sent != value)
+    {
         response.headers_mut().append(header::WARNING, value);
     }
 }

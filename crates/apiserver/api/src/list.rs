@@ -22,6 +22,8 @@ pub struct ListReply {
     pub items: Vec<Bytes>,
     pub continue_token: String,
     pub remaining: Option<u64>,
+    /// Of the deletions, if the items were deleted.
+    pub warnings: Vec<String>,
 }
 
 /// Which objects of a kind a list or watch is about.
@@ -202,6 +204,7 @@ impl Listing {
             items: self.items,
             continue_token: self.last.filter(|_| goes_on).map(|last| token(revision, &last)).unwrap_or_default(),
             remaining: (goes_on && self.filter.is_whole()).then_some(self.n_beyond),
+            warnings: Vec::new(),
         }
     }
 }
@@ -290,7 +293,14 @@ mod tests {
 
     fn of(items: Vec<Bytes>) -> ListReply {
         let served = registry::find_served("", "v1", "configmaps").expect("a kind of the core group");
-        ListReply { served, revision: Revision(7), items, continue_token: String::new(), remaining: Some(3) }
+        ListReply {
+            served,
+            revision: Revision(7),
+            items,
+            continue_token: String::new(),
+            remaining: Some(3),
+            warnings: Vec::new(),
+        }
     }
 
     #[test]

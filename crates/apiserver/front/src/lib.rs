@@ -454,7 +454,8 @@ impl Front {
         let Answer::Reply(Reply::List(matches)) = self.read(request, view).await? else {
             return Err(Status::internal("unexpected result for a collection request"));
         };
-        let mut forbidden = None;
+        const WARNINGS_MAX: usize = 10;
+        let (mut forbidden, mut distinct) = (None, std::collections::BTreeSet::new());
         for item in &matches.items {
             let object: objects::Value = serde_json::from_slice(item).unwrap_or_default();
             // The right to delete them all has been shown.
@@ -464,6 +465,9 @@ impl Front {
             delete.namespace = objects::ValueExt::text(&object, "metadata.namespace").into();
             drop(object);
             match Box::pin(self.call(&delete)).await {
+                Ok(Answer::Reply(Reply::Object { warnings, .. } | Reply::Value { warnings, .. })) => {
+                    distinct.extend(warnings.into_iter().take(WARNINGS_MAX - distinct.len()));
+                }
                 Ok(_) => {}
                 Err(status) if status.code == 404 => {}
                 Err(status) if status.code == 403 => drop(forbidden.get_or_insert(status)),
@@ -473,7 +477,7 @@ impl Front {
         if let Some(status) = forbidden {
             return Err(status);
         }
-        Ok(Reply::List(matches))
+        Ok(Reply::List(api::ListReply { warnings: Vec::from_iter(distinct), ..matches }))
     }
 
     /// A request of the cluster itself.
