@@ -75,6 +75,9 @@ impl Mask {
             Value::Object(members) => {
                 let members = members.iter().map(|(key, member)| (self.text(key), self.value(key, member)));
                 let mut object = Value::Object(members.collect());
+                if object["managedFields"] == json!({}) {
+                    object.remove_at("managedFields");
+                }
                 if object["kind"] == "APIResourceList" {
                     object["resources"] = object.items("resources").iter().map(by_resource_name).collect();
                 }

@@ -237,6 +237,12 @@ impl<'a> Session<'a> {
                 .any(|pointer| !pointer.ends_with("managedFields") && !pointer.ends_with("blueprint"));
             events
                 .dedup_by(|next, last| is_controlled && next["type"] == "MODIFIED" && next["object"] == last["object"]);
+            let mut created = self.variables["first"].clone();
+            mask::ignore(&mut created, &request.ignore);
+            let unchanged = json!({"type": "MODIFIED", "object": self.mask.apply(&created)});
+            if is_controlled && events.first() == Some(&unchanged) {
+                events.remove(0);
+            }
             events.retain(|event| event["type"] != "BOOKMARK" || event.at("object.metadata.annotations").is_object());
         }
         if !warnings.is_empty() {
