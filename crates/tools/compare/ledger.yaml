@@ -2,6 +2,11 @@
 # A pattern is searched in "CASE | STEP | PATH: KUBERNETES != BALSA". Line breaks in a pattern are removed.
 
 - ground: deliberate
+  reason: At a first apply, the fields of the spec get the manager `before-first-apply`
+  matches:
+  - 'after a reset and a status \| (code: (200|422) != 409 .*"before-first-apply"|conflicts\.\.(spec|status)|code: 409 != 200 .*"before-first-apply")'
+  diverges: true
+- ground: deliberate
   reason: A CSIDriver has no generation
   matches:
   - '^\w+ CSIDriver .*metadata\.generation: \d != absent$'

@@ -1,6 +1,7 @@
 //! Cases in which several managers apply and update one object.
 
 use super::resource::{Resource, name, tracked};
+use super::types::Types;
 use crate::case::{Edit, IDENTITY, Request, Step, merged, pointers};
 use crate::random::Choose;
 use objects::{Value, json};
@@ -9,7 +10,7 @@ use stdx::Rng;
 /// These have the most kinds of lists and maps, and can be changed.
 const FAVORITES: [&str; 5] = ["Deployment", "PodTemplate", "Service", "ConfigMap", "CronJob"];
 
-pub(super) fn case(resources: &[Resource], rng: &mut Rng) -> (String, Vec<Step>) {
+pub(super) fn case(resources: &[Resource], types: &Types, rng: &mut Rng) -> (String, Vec<Step>) {
     let mut candidates = Vec::from_iter(resources.iter().filter(|resource| resource.is_stored()));
     if rng.chance(1, 2) {
         candidates.retain(|resource| FAVORITES.contains(&resource.kind));
@@ -26,23 +27,27 @@ pub(super) fn case(resources: &[Resource], rng: &mut Rng) -> (String, Vec<Step>)
         "/metadata/deletionTimestamp",
     ];
     resource.objects.retain(|object| contested.iter().all(|pointer| object.pointer(pointer).is_none()));
-    (format!("apply {}", resource.kind), steps(&[resource], rng))
+    (format!("apply {}", resource.kind), steps(&[resource], types, rng))
 }
 
 /// `versions` are the versions of one resource.
-pub(super) fn steps(versions: &[Resource], rng: &mut Rng) -> Vec<Step> {
+pub(super) fn steps(versions: &[Resource], types: &Types, rng: &mut Rng) -> Vec<Step> {
     let samples = [rng.one(&versions[0].objects), rng.one(&versions[0].objects)];
     let (mut first, target) = (samples[0].clone(), name(&samples[0]));
-    normalize(&versions[0], &mut first);
+    normalize(&versions[0], types, &mut first);
     let created =
         if rng.chance(1, 4) { tracked(versions[0].create(first), "a") } else { versions[0].apply(target, "a", first) };
     let mut steps = vec![created.into()];
+    let (mut is_reset, mut is_restarted_by_status) = (false, false);
     for _ in 0..6 {
         let resource = oddity::values::pick(rng, versions);
         let mut object = vary(rng.one(&samples), rng);
-        normalize(resource, &mut object);
+        normalize(resource, types, &mut object);
         object["apiVersion"] = resource.api_version.clone().into();
-        steps.push(write(resource, target, object, rng).into());
+        let request = write(resource, target, object, rng);
+        is_reset |= request.method == "PUT";
+        is_restarted_by_status |= is_reset && request.resource_path().ends_with("/status");
+        steps.push(request.about(if is_restarted_by_status { "after a reset and a status" } else { "" }).into());
     }
     steps
 }
@@ -109,7 +114,8 @@ fn vary(object: Value, rng: &mut Rng) -> Value {
 }
 
 /// On Kubernetes, another spelling of a value changes its owner. That difference would spread to every later step.
-fn normalize(resource: &Resource, object: &mut Value) {
+fn normalize(resource: &Resource, types: &Types, object: &mut Value) {
+    types.complete_atomic_parts(&resource.shape, object, false);
     let schemas = objects::schema::schemas();
     schemas.normalize(resource.schema, object);
     schemas.normalize(objects::schema::OBJECT_META, &mut object["metadata"]);

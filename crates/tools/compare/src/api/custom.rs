@@ -1,6 +1,7 @@
 //! Cases that define a custom resource, and then use it.
 
 use super::resource::{EDIT_VERBS, Resource, Update};
+use super::types::Types;
 use super::verbs::TABLE;
 use super::{apply, schemas, subresources, verbs};
 use crate::case::{Edit, Request, Step, merged};
@@ -13,7 +14,7 @@ const GROUP: &str = "${ns}.example.com";
 const NAME: &str = "${ns}";
 const SCHEMA: &str = "/spec/versions/0/schema/openAPIV3Schema";
 
-pub(super) fn case(rng: &mut Rng) -> (String, Vec<Step>) {
+pub(super) fn case(types: &Types, rng: &mut Rng) -> (String, Vec<Step>) {
     let family = rng.below(10);
     let definition = definition(family < 3, rng);
     let versions =
@@ -22,7 +23,7 @@ pub(super) fn case(rng: &mut Rng) -> (String, Vec<Step>) {
     steps.extend([define(definition.clone()).into(), Step::Established(path("things"))]);
     let (about, more) = match family {
         0..3 => ("values", values(&versions, rng)),
-        3..6 => ("apply", apply::steps(&versions, rng)),
+        3..6 => ("apply", apply::steps(&versions, types, rng)),
         6 => ("verbs", verbs::steps(&versions[0], rng)),
         7 => ("subresources", subresources::steps(&versions[0], rng)),
         8 => ("names", names(&versions[0], rng)),
@@ -107,6 +108,7 @@ fn resource(definition: &Value, version: &Value, rng: &mut Rng) -> Resource {
         api_version,
         kind: "Thing",
         plural: "things",
+        shape: version.at("schema.openAPIV3Schema").clone(),
         is_namespaced: definition.text("spec.scope") == "Namespaced",
         verbs: vec!["update"],
         subresources: subresources.map(|name| (name, EDIT_VERBS)).collect(),

@@ -5,7 +5,7 @@ use super::types::Types;
 use crate::case::{Edit, JSON_PATCH, Request, Step, children};
 use crate::coverage::Measure;
 use crate::random::Choose;
-use objects::{Value, json};
+use objects::Value;
 use std::collections::BTreeMap;
 use stdx::Rng;
 
@@ -61,7 +61,7 @@ impl Fields {
                         fields.0.entry(field).or_default().push(Site { sample, pointer, is_set });
                     }
                 };
-                walk(types, &json!({"$ref": resource.schema}), &sample.value(resources), "", &mut add);
+                walk(types, &resource.shape, &sample.value(resources), "", &mut add);
             }
         }
         fields

@@ -44,8 +44,8 @@ impl Generator {
             Some(1) if !resource.subresources.is_empty() => {
                 (format!("subresources {}", resource.kind), subresources::steps(resource, rng))
             }
-            Some(1 | 2) => apply::case(&self.resources, rng),
-            Some(_) => custom::case(rng),
+            Some(1 | 2) => apply::case(&self.resources, &self.types, rng),
+            Some(_) => custom::case(&self.types, rng),
         };
         Case { part: Part::Api, seed, about, steps, observe: Vec::new() }
     }

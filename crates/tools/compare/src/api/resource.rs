@@ -14,6 +14,8 @@ pub(super) struct Resource {
     pub(super) kind: &'static str,
     pub(super) plural: &'static str,
     pub(super) schema: &'static str,
+    /// The OpenAPI schema, or a reference to it.
+    pub(super) shape: Value,
     pub(super) is_namespaced: bool,
     /// The fields that a field selector can name, besides the name and the namespace.
     pub(super) selectable: &'static [&'static str],
@@ -68,6 +70,7 @@ impl Resource {
             kind: kind.kind,
             plural: kind.plural,
             schema: served.schema,
+            shape: objects::json!({"$ref": served.schema}),
             is_namespaced: kind.namespaced,
             selectable: if served.convert.is_some() { &[] } else { kind.selectable },
             verbs,

@@ -61,6 +61,30 @@ impl Types {
         &self.0[ty]["properties"][field]
     }
 
+    /// Adds the defaults within the parts that server-side apply treats as a whole.
+    pub(super) fn complete_atomic_parts(&self, field: &Value, value: &mut Value, is_within: bool) {
+        let schema = self.resolve(field).1;
+        match value {
+            Value::Array(items) => {
+                let is_atomic = is_within || schema["x-kubernetes-list-type"] != "map";
+                items.iter_mut().for_each(|item| self.complete_atomic_parts(&schema["items"], item, is_atomic));
+            }
+            Value::Object(members) => {
+                let is_atomic = is_within || schema["x-kubernetes-map-type"] == "atomic";
+                for (name, property) in schema["properties"].as_object().into_iter().flatten() {
+                    if is_atomic && let Some(default) = property.get("default") {
+                        members.entry(name).or_insert_with(|| default.clone());
+                    }
+                }
+                for (name, member) in members {
+                    let inner = schema["properties"].get(name).unwrap_or(&schema["additionalProperties"]);
+                    self.complete_atomic_parts(inner, member, is_atomic);
+                }
+            }
+            _ => {}
+        }
+    }
+
     /// Null, empty, mistyped and extreme values for a field. `example` is a valid value, or null.
     pub(super) fn values(&self, field: &Value, example: &Value, rng: &mut Rng) -> Vec<Value> {
         let (name, schema) = self.resolve(field);
