@@ -2,6 +2,20 @@
 # A pattern is searched in "CASE | STEP | PATH: KUBERNETES != BALSA". Line breaks in a pattern are removed.
 
 - ground: deliberate
+  reason: The deletion of a CustomResourceDefinition follows its propagation policy
+  matches:
+  - '^verbs CustomResourceDefinition \| delete.*metadata\.finalizers: .* != .*"(orphan|foregroundDeletion)"'
+  diverges: true
+- ground: deliberate
+  reason: '`namespaces/finalize` changes no metadata'
+  matches:
+  - '^subresources Namespace \| update finalize .* \| body\.metadata\.(labels|annotations)\.a: "b" != absent$'
+  diverges: true
+- ground: deliberate
+  reason: A stored object can be updated although it breaks a newer rule
+  matches:
+  - '^custom changes .*code: 422 != 200 .*failed rule: false\) \(.*failed rule: false'
+- ground: deliberate
   reason: At a first apply, the fields of the spec get the manager `before-first-apply`
   matches:
   - 'after a reset and a status \| (code: (200|422) != 409 .*"before-first-apply"|conflicts\.\.(spec|status)|code: 409 != 200 .*"before-first-apply")'
@@ -53,8 +67,17 @@
   - 'allowWatchBookmarks=true \| body\.events\.object\.\S+: ((""|0|"0"|false|\{\}|null) != absent|absent != null)$'
   - 'managedFields\.\S+/Update/\S+\.\.: absent != \{\}$'
 - ground: accepted-earlier
+  reason: '`/api/v1` has an `apiVersion`'
+  matches:
+  - '\| discovery \| body\.apiVersion: absent != "v1"$'
+- ground: accepted-earlier
+  reason: An unchanged object equals an optional `oldSelf`
+  matches:
+  - '^custom .*code: 422 != 20[01] .*compares untyped fields'
+- ground: accepted-earlier
   reason: A pod's update can leave out what admission added
   matches:
+  - '^apply Pod \| patch \| code: 422 != 200 .*spec: Forbidden: pod updates.*"ResizePolicy": null,\s+"RestartPolicy": null'
   - '^\w+ Pod \| (update|patch) (PodSpec\.(\w*[cC]ontainers|volumes)=|Pod\.spec=|Container\.volumeMounts=|as created|another sample|strategic).*code: 422 != 200 .*spec(\.tolerations)?: Forbidden'
 - ground: accepted-earlier
   reason: A malformed image name without a tag gets the pull policy `Always`
@@ -63,6 +86,7 @@
 - ground: accepted-earlier
   reason: Numbers are not limited or rounded to the types of Go
   matches:
+  - '^custom .*=(1e\+30|9223372036854775807) .*code: 422 != 20[01] .*should be a multiple of'
   - 'code: (400|422) != (20[01]|422) .*cannot unmarshal number -?\d{10,} into Go struct field \S*([mM]ax|[mM]in|[pP]ort)\w* of type int32'
   - '\.(maximum|minimum|multipleOf): -?9223372036854776000 != '
   - 'ObjectMeta\.generation=-\d+ \| code: 422 != 201'
@@ -84,6 +108,7 @@
 - ground: accepted-earlier
   reason: In a schema, a `null` entry is dropped, and a default is checked with the defaults below it
   matches:
+  - '\| define.*code: 422 != 201 .*\.default\S*: .*failed rule: size\(self \+ oldSelf\)'
   - 'JSONSchemaProps\.anyOf=\[\{"type":"integer"\}.*code: 422 != 20[01]'
   - 'JSONSchemaProps\.\w+=\{(".*":null)?\} \| code: (422|599) != 20[01]'
   - '\| define.*code: 422 != 201 .*(\.default\.\S+: Required|fieldPath: .*must be a valid path|selectableFields: [^,]*may only be set)'
@@ -105,7 +130,7 @@
   reason: An update needs no name in its body
   matches:
   - 'code: 400 != (200|422) \(the name of the object \S+ based on URL\) was undeterminable'
-  - '(APIService|PodDisruptionBudget|CSIStorageCapacity|\| patch ).*code: 422 != 200 \(.*resourceVersion: .*must be specified for an update'
+  - '(APIService|RuntimeClass|PodDisruptionBudget|CSIStorageCapacity|\| patch ).*code: 422 != 200 \(.*resourceVersion: .*must be specified for an update'
   - '^custom .*/kind=null.*code: (400|422) != (20[01]|409)'
 - ground: accepted-earlier
   reason: Times can have any precision, and leap seconds
@@ -134,6 +159,9 @@
 - ground: accepted-earlier
   reason: Obsolete fields, and fields behind a feature gate, are stored as they are given
   matches:
+  - '^\w+ ServiceAccount .*body\.secrets\.(fieldPath|kind|namespace|uid|apiVersion|resourceVersion): absent != '
+  - '(RollingUpdateStatefulSetStrategy\.maxUnavailable=\S+|CustomResourceSubresources\.status=\{"unknown":1\}) \| body\.metadata\.generation: 1 != 2$'
+  - '^apply PersistentVolumeClaim .*code: 200 != 422 .*changed: spec\.dataSource, spec\.dataSourceRef\)$'
   - '(JSONSchemaProps\.(items|additionalItems)=true|CustomResourceSubresources\.status=\{"unknown":1\}) \| (body\S+: absent != |missing warning)'
   - '^verbs DaemonSet .*(PartialObjectMetadata|table).*template\.generation: absent != "1"$'
   - '^\w+ DaemonSet .*managedFields\S+f:annotations\.(\.|f:deprecated\.daemonset\.template\.generation): '
@@ -163,7 +191,9 @@
   - '="" .*code: 422 != 20[01] .*must be of type byte'
 - ground: accepted-earlier
   reason: '`2.0` is an integer'
-  matches: ['^custom .*=2\.0 .*(code: 422 != 20[01]|generation: 2 != 1|warning)']
+  matches:
+  - '^custom .*=2\.0 .*(code: 422 != 20[01]|generation: 2 != 1|warning)'
+  - '^custom .*=2\.0 .*code: 20[01] != 422 .*Duplicate value'
 - ground: accepted-earlier
   reason: A review ignores selectors, and returns its request as it was sent
   matches:
@@ -174,7 +204,9 @@
   matches: ['code: 500 != 20[01] \((failed to (prune|convert|create manager|create typed patch)|unable to find api field|.*(allocator not ready|spec replicas field))']
 - ground: accepted-earlier
   reason: An unknown `includeObject` is ignored, and every kind can be selected by `metadata.namespace`
-  matches: ['code: 400 != 200 \((Unable to convert to Table as requested: includeObject|field label not supported.*: metadata\.namespace)']
+  matches:
+  - 'code: 400 != 200 \((Unable to convert to Table as requested: includeObject|field label not supported.*: metadata\.namespace)'
+  - 'code: 400 != 200 \(field label not supported: deprecatedSource'
 - ground: accepted-earlier
   reason: A deletion with `orphanDependents` returns 200, not 202
   matches: ['"orphanDependents":false\} \| code: 202 != 200']
@@ -182,6 +214,7 @@
 - ground: deliberate
   reason: Values that cannot work are rejected when they are written
   matches:
+  - 'resize .*ephemeral-storage.*code: 200 != 422 .*only cpu and memory resources are mutable'
   - 'code: 201 != 422 .*dataSourceRef: must have a kind and a name'
   - '^fields (StatefulSet .*\.(hostname|subdomain)|LimitRange .*\.type|PersistentVolume .*\.rbd)=.*code: 20[01] != 422'
   - '"op":"copy".*code: 200 != 422 .*"from" path is invalid'
@@ -200,17 +233,22 @@
 - ground: deliberate
   reason: CEL costs are checked at evaluation, as are types that depend on most functions
   matches:
+  - 'code: 422 != 20[01] .*(failed to construct type information|must evaluate to (Object|list\(JSONPatch\)) but got)'
   - 'code: 422 != 20[01] .*(compilation failed: .*(no matching overload|undefined field|must evaluate to)|estimated \w+ cost|must evaluate to a)'
   - '^custom changes .*code: 422 != 200 .*invalid data, expected'
 - ground: deliberate
   reason: Another spelling of the same value, such as an empty list for none, is no change and no conflict
   matches:
+  - '(/binaryData|/data|\.binaryData|\.data|StorageClass\.parameters|Event\.related)=\{("unknown":1)?\} .*code: 422 != 200 .*(immutable|are forbidden)'
+  - 'PodSpec\.resources=\{("unknown":1)?\} \| body\.status\.qosClass: "BestEffort" != '
+  - '^custom apply \| patch apply \S+/metadata/labels=\{\} .*code: 409 != 200'
   - '/protocol=null .*code: 422 != (200|409)'
   - '^apply \w+ \| patch apply \S+=(\[\]|\{\}|null) .*(code: 409 != (200|422)|conflicts\.\S+: true != absent|managedFields\S+: absent != \{\})'
   - '^apply \w+ \| patch apply \S+=null .*managedFields\S+: \{\} != absent'
 - ground: deliberate
   reason: A creation ignores the `managedFields` in its body
   matches:
+  - 'patch ObjectMeta\.managedFields absent \| code: 200 != 422 .*path is invalid'
   - 'ManagedFieldsEntry\..*code: 200 != 422 .*path is invalid'
   - 'ManagedFieldsEntry\..*code: (400|422) != 20[01] .*metadata\.managedFields'
 - ground: deliberate
@@ -246,8 +284,13 @@
   diverges: true
 
 - ground: unsupported
+  reason: The only built-in signer is `kubernetes.io/kube-apiserver-client`
+  matches:
+  - 'extra warning: spec\.signerName: the masters sign only for'
+- ground: unsupported
   reason: Ignored kinds and settings, and unsupported volume types, get few defaults, checks and table columns
   matches:
+  - '(AzureDisk|ISCSI|RBD|ScaleIO)(Persistent)?VolumeSource\..*code: 200 != 422 .*(may not change fields|immutable)'
   - '^apply PriorityLevelConfiguration .*conflicts\.\.spec\.'
   - 'code: 422 != 20[01] .*HugePages require'
   - '^verbs ResourceSlice .*code: 200 != 400 .*field label not supported'
@@ -271,6 +314,10 @@
   - '\| discovery \| body\.resources\.componentstatuses\.verbs'
 
 - ground: version
+  reason: mutating admission policies are served in `v1`
+  matches:
+  - '\| discovery \| body\.resources\.mutatingadmissionpolic\w+\.\w+: absent != '
+- ground: version
   reason: the name of a Service can start with a digit
   matches:
   - '(^\w+ Service |IngressServiceBackend\.name=).*code: 422 != 20[01] .*DNS-1035'
@@ -287,6 +334,8 @@
 - ground: wording
   reason: Messages, and the causes of an error, can differ
   matches:
+  - '^\w+ ReplicationController \| (update|patch) .*extra warning: spec\.template\.'
+  - '^verbs PodDisruptionBudget .*missing warning: unknown field "spec\.selector\.(\w+\.)?\$patch"'
   - 'cells\.ParamRef: "&LabelSelector'
   - '\| delete \| state\.conditions\.\w*Ready: "False ContainersNotReady" != "False PodFailed"$'
   - '^\w+ TokenReview .*body\.status\.error: ".*" != ".*"$'

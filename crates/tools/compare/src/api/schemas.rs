@@ -139,6 +139,16 @@ fn with_rule(mut schema: Value, rng: &mut Rng) -> Value {
         1 => json!({"rule": "oldSelf.orValue(self) == self", "optionalOldSelf": true}),
         _ => json!({"rule": rng.one(rules)}),
     };
+    let has_untyped_part = |at: &String| {
+        at.ends_with(PRESERVE)
+            || at.ends_with(EMBEDDED)
+            || schema.pointer(at) == Some(&json!(true)) && at.ends_with("Properties")
+    };
+    if rule["optionalOldSelf"] == true && pointers(&schema).iter().any(has_untyped_part) {
+        // The ledger knows this rule by its message.
+        schema[RULES] = json!([merged(rule, &json!({"message": "compares untyped fields"}))]);
+        return schema;
+    }
     let extras = json!({"message": ["a"], "messageExpression": ["'a' + 'b'"], "reason": ["FieldValueForbidden"]});
     schema[RULES] = json!([merged(rule, &rng.optional_fields(&extras))]);
     schema
