@@ -3,7 +3,7 @@
 //!
 //! Rules: kubernetes.io/docs/concepts/workloads/pods/sidecar-containers.
 
-use crate::{Action, Memory, Observed, Step, World, must_be_stopped};
+use crate::{Action, Memory, Observed, State, Step, World, must_be_stopped};
 use objects::Timestamp;
 use objects::kinds::pod::is_sidecar;
 use objects::views::{ConditionStatus, Pod};
@@ -59,6 +59,14 @@ pub(crate) fn resume(pod: Pod, memory: &mut Memory) {
     if status.conditions().find("PodReadyToStartContainers").status() == ConditionStatus::False {
         let all = status.init_container_statuses().iter().chain(status.container_statuses().iter());
         let running = all.filter(|one| one.state().running().is_set());
-        memory.interrupted.extend(running.map(|one| one.container_id().to_string()));
+        memory.interrupted.extend(running.map(|one| (one.container_id().to_string(), Timestamp(0))));
     }
+}
+
+/// A probe also fails if its container has just exited. Such a container was not stopped, so its exit code counts.
+pub(crate) fn forget_uninterrupted(world: &World, memory: &mut Memory) {
+    memory.interrupted.retain(|id, since| match world.containers.iter().find(|one| one.id == *id) {
+        Some(Observed { state: State::Exited { finished, .. }, .. }) => *finished >= *since,
+        other => other.is_some(),
+    });
 }

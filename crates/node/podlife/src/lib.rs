@@ -25,7 +25,7 @@ pub use status::MESSAGE_MAX;
 use objects::kinds::pod::is_sidecar;
 use objects::views::Pod;
 use objects::{Quantity, Timestamp, Value, ValueExt};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use stdx::Backoff;
 
 /// Kubernetes' restart and pull back-off: 10 s doubling to 5 min, forgiven after 10 min of running.
@@ -115,8 +115,9 @@ pub struct Memory {
     hooks: BTreeMap<(String, HookKind), hooks::HookState>,
     /// Containers that are being let go of, by id: until when they have time.
     ending: BTreeMap<String, Timestamp>,
-    /// Containers that were stopped because of a failure, by ID. An exit code of 0 does not mean that their work is done.
-    interrupted: BTreeSet<String>,
+    /// Containers that were stopped because of a failure, by ID, and since when. An exit code of 0 does not mean that
+    /// their work is done.
+    interrupted: BTreeMap<String, Timestamp>,
     started: Option<Timestamp>,
     /// When the grace of a pod that is deleted is over.
     leaves: Option<Timestamp>,
@@ -259,7 +260,7 @@ pub fn step(pod: &Value, removed: bool, world: &World, memory: &mut Memory, now:
     memory.hooks.retain(|(id, _), _| known(id));
     memory.ending.retain(|id, _| known(id));
     memory.sizes.replaced.retain(known);
-    memory.interrupted.retain(known);
+    ending::forget_uninterrupted(world, memory);
     let is_ending =
         |id: &String| world.containers.iter().any(|container| container.id == *id && must_be_stopped(container));
     let deleting = removed || !pod.at("metadata.deletionTimestamp").is_null();
@@ -405,9 +406,9 @@ fn run(pod: &Value, world: &World, memory: &mut Memory, now: Timestamp, step: &m
         Some(sandbox) if sandbox.ready => {}
         Some(_) if world.containers.iter().any(must_be_stopped) => {
             // The sandbox died under its containers. They stop gracefully, and start over in a new one.
-            memory
-                .interrupted
-                .extend(world.containers.iter().filter(|one| must_be_stopped(one)).map(|one| one.id.clone()));
+            for running in world.containers.iter().filter(|one| must_be_stopped(one)) {
+                memory.interrupted.entry(running.id.clone()).or_insert(now);
+            }
             return stop_all(pod, world, grace(pod), memory, now, step);
         }
         Some(lost) => {
@@ -635,11 +636,12 @@ fn may_still_run(pod: &Value, world: &World, memory: &Memory) -> bool {
 fn cannot_initialize(pod: &Value, world: &World, memory: &Memory) -> bool {
     let inits = pod.items("spec.initContainers").iter().filter(|init| !is_sidecar(init));
     let mut attempts = inits.filter_map(|init| world.latest(init.text("name")));
-    pod.text("spec.restartPolicy") == "Never" && attempts.any(|attempt| memory.interrupted.contains(&attempt.id))
+    pod.text("spec.restartPolicy") == "Never" && attempts.any(|attempt| memory.interrupted.contains_key(&attempt.id))
 }
 
 fn restarts(pod: &Value, is_init: bool, ended: &Observed, memory: &Memory) -> bool {
-    let has_failed = !matches!(ended.state, State::Exited { code: 0, .. }) || memory.interrupted.contains(&ended.id);
+    let has_failed =
+        !matches!(ended.state, State::Exited { code: 0, .. }) || memory.interrupted.contains_key(&ended.id);
     match pod.text("spec.restartPolicy") {
         "Never" => false,
         "OnFailure" => has_failed,

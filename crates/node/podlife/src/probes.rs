@@ -153,7 +153,7 @@ fn run_kinds(
                 kind.field().trim_end_matches("Probe")
             );
             let grace_s = probe.at("terminationGracePeriodSeconds").as_i64().unwrap_or(grace_s);
-            memory.interrupted.insert(id.clone());
+            memory.interrupted.entry(id.clone()).or_insert(now);
             // Until it has ended, as a runtime that is down forgets what it was asked.
             hooks::end(container, observed, (grace_s, message), memory, now, step);
             return;

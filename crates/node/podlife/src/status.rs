@@ -136,7 +136,7 @@ fn container_status(pod: &Value, container: &Value, is_init: bool, world: &World
                 memory.sizes.replaced.contains(&latest.id) && !deleting && memory.evicted.is_none() && !memory.overran;
             // As `terminated`, it would count as complete.
             let can_complete = is_init || pod.text("spec.restartPolicy") == "OnFailure";
-            let is_unfinished = again && can_complete && *code == 0 && memory.interrupted.contains(&latest.id);
+            let is_unfinished = again && can_complete && *code == 0 && memory.interrupted.contains_key(&latest.id);
             if let Some(failure) = failure.filter(|_| again || is_replaced) {
                 status["state"] = failed(failure, container);
                 status["lastState"] = json!({"terminated": ended});
@@ -283,7 +283,7 @@ pub(crate) fn status(pod: &Value, world: &World, memory: &Memory, now: Timestamp
         is_overdue.then_some(("DeadlineExceeded", "Pod was active on the node longer than the specified deadline"));
     let cause = memory.evicted.as_deref().map(|why| (crate::shutdown::reason_of(why), why)).or(overdue);
     let was_cut_short =
-        !world.has_ready_sandbox() && mains.iter().any(|one| memory.interrupted.contains(one.text("containerID")));
+        !world.has_ready_sandbox() && mains.iter().any(|one| memory.interrupted.contains_key(one.text("containerID")));
     let is_ending = cause.is_some()
         || crate::cannot_initialize(pod, world, memory)
         || !pod.at("metadata.deletionTimestamp").is_null();

@@ -264,3 +264,15 @@ fn a_container_that_fails_its_probe_restarts_although_it_exits_with_0() {
     life.settle().answers(ProbeKind::Liveness, &[false, false]);
     assert_eq!((life.pod.text("status.phase"), life.world.latest("c").unwrap().attempt), ("Running", 2));
 }
+
+#[test]
+fn a_probe_that_fails_because_its_container_has_completed_restarts_nothing() {
+    let mut spec = probed("livenessProbe", json!({"failureThreshold": 1}));
+    spec["restartPolicy"] = "OnFailure".into();
+    let mut life = Life::new(spec);
+    let stale = life.settle().world.clone();
+    life.exit("c", 0).later(20).answer(ProbeKind::Liveness, false);
+    let stop = step(&life.pod, false, &stale, &mut life.memory, life.now, "h");
+    assert!(matches!(stop.actions[..], [Action::StopContainer { .. }]));
+    assert_eq!(life.settle().pod.text("status.phase"), "Succeeded");
+}
