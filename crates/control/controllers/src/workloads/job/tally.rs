@@ -5,7 +5,7 @@ use super::{TRACKING, is_tracked};
 use crate::Plan;
 use crate::workloads::workload::{is_finished, number, set_counts, without_finalizer};
 use objects::indexes::Indexes;
-use objects::views::{CompletionMode, Job, Pod};
+use objects::views::{CompletionMode, ConditionStatus, Job, Pod};
 use objects::{Record, Value, ValueExt, json};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -111,7 +111,10 @@ impl Tally {
         let pod = record.value();
         let consequence = policy::consequence(job, &pod);
         let is_ignored = consequence == Consequence::Ignore;
-        if let (Some(index), Some(limit)) = (index, job.spec().backoff_limit_per_index()) {
+        // A failed Job stops its other pods, which is no failure of their indexes.
+        let has_failed = job.status().conditions().find("FailureTarget").status() == ConditionStatus::True;
+        let is_stopped = has_failed && record.header.deletion.is_some();
+        if !is_stopped && let (Some(index), Some(limit)) = (index, job.spec().backoff_limit_per_index()) {
             let failures =
                 pod.annotation(INDEX_FAILURES).and_then(|text| text.parse().ok()).unwrap_or(0) + i64::from(!is_ignored);
             if consequence == Consequence::FailIndex || failures > limit {
