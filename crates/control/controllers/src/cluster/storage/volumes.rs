@@ -8,7 +8,7 @@ use crate::workloads::workload::{remove_annotation, set_annotation, set_label, w
 use crate::{Context, Definition, Plan};
 use objects::kinds::persistent_volume::unmountable;
 use objects::storage::{Claim, LOCAL_DRIVER, SELECTED_NODE, TASK, VOLUME_PROTECTION, Volume};
-use objects::views::{PersistentVolume, ReclaimPolicy};
+use objects::views::{PersistentVolume, ReclaimPolicy, VolumePhase};
 use objects::volumes::{self, JOB, JOB_NODE, holders};
 use objects::{Key, Record, Timestamp, Value, ValueExt, json, registry};
 use state::{Event, View};
@@ -105,6 +105,10 @@ fn reclaim(record: &Record, volume: &mut Value, context: &Context, plan: &mut Pl
     let is_built_in = volumes::is_built_in(PersistentVolume::of(volume).spec().csi().driver())
         && volume.annotation(SELECTED_NODE).is_some();
     let deletes = PersistentVolume::of(volume).spec().persistent_volume_reclaim_policy() == ReclaimPolicy::Delete;
+    let csi = PersistentVolume::of(volume).spec().csi();
+    // An upgrade must not start the deletion of a volume that an earlier release left to its operator.
+    let has_failed = PersistentVolume::of(volume).status().phase() == VolumePhase::Failed;
+    let has_driver = !has_failed && csi.is_set() && !volumes::is_built_in(csi.driver());
     if deletes
         && is_built_in
         && PersistentVolume::of(volume).spec().csi().driver() == LOCAL_DRIVER
@@ -115,7 +119,7 @@ fn reclaim(record: &Record, volume: &mut Value, context: &Context, plan: &mut Pl
         let node = volume.annotation(SELECTED_NODE).unwrap_or("").to_string();
         set_annotation(volume, JOB_NODE, node);
         set_label(volume, JOB, "delete");
-    } else if deletes && volume.annotation(PROVISIONED_BY).is_none() {
+    } else if deletes && volume.annotation(PROVISIONED_BY).is_none() && !has_driver {
         let message = "no provisioner can delete this volume; remove its data and the PersistentVolume by hand";
         set_phase(volume, "Failed", context.now);
         PersistentVolume::edit(volume).status().message().set(message);
