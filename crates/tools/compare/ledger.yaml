@@ -2,6 +2,21 @@
 # A pattern is searched in "CASE | STEP | PATH: KUBERNETES != BALSA". Line breaks in a pattern are removed.
 
 - ground: deliberate
+  reason: The claims of a StatefulSet follow its retention policy at once
+  matches:
+  - '^StatefulSet \| (persistentVolumeClaimRetentionPolicy=|ordinals=|\{spec:\{replicas).* \| state\.PersistentVolumeClaim\.\S+\.owners\.\w+: "\[true,true\]" != absent$'
+  diverges: true
+- ground: deliberate
+  reason: keeps the size annotations of all of them current
+  matches:
+  - '^Deployment with Recreate \| \{spec:\{replicas:\d\}\} \| state\.ReplicaSet\.\S+/desired-replicas: '
+  diverges: true
+- ground: deliberate
+  reason: A `Recreate` Deployment keeps a ReplicaSet until its pods have exited
+  matches:
+  - '^Deployment with Recreate \| (paused=true|revisionHistoryLimit=0) \| state\.Deployment\.x\.status\.terminatingReplicas: 0 != [1-9]$'
+  diverges: true
+- ground: deliberate
   reason: The deletion of a CustomResourceDefinition follows its propagation policy
   matches:
   - '^verbs CustomResourceDefinition \| delete.*metadata\.finalizers: .* != .*"(orphan|foregroundDeletion)"'

@@ -31,6 +31,11 @@ pub(super) fn deployment(b: &mut Builder) {
     });
     let fixed = json!({"replicas": b.rng.one(&[1, 3, 4])});
     rollouts(b, DEPLOYMENTS, &fixed, &options, |b| scale(b, DEPLOYMENTS));
+    let recreates =
+        |step: &Step| matches!(step, Step::Request(request) if request.body.to_string().contains("Recreate"));
+    if b.case.steps.iter().any(recreates) {
+        b.case.about += " with Recreate";
+    }
     if b.rng.chance(1, 3) {
         // The deadline has passed when it is set.
         b.push(Step::Sleep(2));
