@@ -2,6 +2,12 @@
 # A pattern is searched in "CASE | STEP | PATH: KUBERNETES != BALSA". Line breaks in a pattern are removed.
 
 - ground: deliberate
+  reason: A change that the server discards has no manager
+  matches:
+  - '^apply Namespace \| patch \| \S+managedFields\S+\.f:spec\.f:finalizers: '
+  - '^apply Service \| patch.*(f:spec\.f:|conflicts\.\.spec\.)internalTrafficPolicy: '
+  diverges: true
+- ground: deliberate
   reason: The claims of a StatefulSet follow its retention policy at once
   matches:
   - '^StatefulSet \| (persistentVolumeClaimRetentionPolicy=|ordinals=|\{spec:\{replicas).* \| state\.PersistentVolumeClaim\.\S+\.owners\.\w+: "\[true,true\]" != absent$'
@@ -85,10 +91,10 @@
   reason: '`/api/v1` has an `apiVersion`'
   matches:
   - '\| discovery \| body\.apiVersion: absent != "v1"$'
-- ground: accepted-earlier
-  reason: An unchanged object equals an optional `oldSelf`
+- ground: deliberate
+  reason: CEL compares fields without a schema exactly, and applies the schema to an optional `oldSelf`
   matches:
-  - '^custom .*code: 422 != 20[01] .*compares untyped fields'
+  - '^custom .*code: (422 != 20[01]|20[01] != 422) .*compares untyped fields'
 - ground: accepted-earlier
   reason: A pod's update can leave out what admission added
   matches:
@@ -153,6 +159,7 @@
 - ground: accepted-earlier
   reason: An empty value selects the default of an enumeration
   matches:
+  - '^fields Pod \| (update|patch) \w+Profile\.localhostProfile="" \| code: 422 != 200'
   - '\.(protocol|internalTrafficPolicy|ipMode|ipFamilyPolicy|node(Taints|Affinity)Policy)="" \| code: 422 != 20[01]'
   - 'code: 422 != 20[01] \(.*(conversion\.strategy: Required|policies: Required value: must specify at least one Policy)'
   - 'EphemeralContainer\.\w+=(\[\]|\{\}|\{"unknown":1\}) \| code: 422 != 200'
@@ -174,6 +181,7 @@
 - ground: accepted-earlier
   reason: Obsolete fields, and fields behind a feature gate, are stored as they are given
   matches:
+  - 'body\.spec\.ephemeralContainers\.restartPolicy: absent != ""$'
   - '^\w+ ServiceAccount .*body\.secrets\.(fieldPath|kind|namespace|uid|apiVersion|resourceVersion): absent != '
   - '(RollingUpdateStatefulSetStrategy\.maxUnavailable=\S+|CustomResourceSubresources\.status=\{"unknown":1\}) \| body\.metadata\.generation: 1 != 2$'
   - '^apply PersistentVolumeClaim .*code: 200 != 422 .*changed: spec\.dataSource, spec\.dataSourceRef\)$'
@@ -254,6 +262,8 @@
 - ground: deliberate
   reason: Another spelling of the same value, such as an empty list for none, is no change and no conflict
   matches:
+  - 'define \{"enum":\[\]\} \| code: 422 != 201 .*only \[Description'
+  - '\.dataSource(Ref)?=\{("unknown":1)?\} \| code: 422 != 20[01] .*name: Required'
   - '(/binaryData|/data|\.binaryData|\.data|StorageClass\.parameters|Event\.related)=\{("unknown":1)?\} .*code: 422 != 200 .*(immutable|are forbidden)'
   - 'PodSpec\.resources=\{("unknown":1)?\} \| body\.status\.qosClass: "BestEffort" != '
   - '^custom apply \| patch apply \S+/metadata/labels=\{\} .*code: 409 != 200'
@@ -285,7 +295,7 @@
   matches: ['^StatefulSet .*ControllerRevision\.\S+\.labels\.controller-revision-hash: absent != ']
 - ground: deliberate
   reason: Writing an ignored kind, or one of these ignored settings, returns a warning
-  matches: ['extra warning: .*(ha(s|ve) no effect|(is|are) not (supported|enforced)|workers mount only|has no value|receive no traffic|is ignored)']
+  matches: ['extra warning: .*(ha(s|ve) no effect|(is|are) not (supported|enforced)|workers mount only|has no value|receive no traffic|the latest standard is applied|is ignored)']
 - ground: deliberate
   reason: A restarted container keeps its `lastState`, also where the kubelet discards it
   matches: ['\| state\.\w+\.lastState: "" != "terminated ']

@@ -139,12 +139,7 @@ fn with_rule(mut schema: Value, rng: &mut Rng) -> Value {
         1 => json!({"rule": "oldSelf.orValue(self) == self", "optionalOldSelf": true}),
         _ => json!({"rule": rng.one(rules)}),
     };
-    let has_untyped_part = |at: &String| {
-        at.ends_with(PRESERVE)
-            || at.ends_with(EMBEDDED)
-            || schema.pointer(at) == Some(&json!(true)) && at.ends_with("Properties")
-    };
-    if rule["optionalOldSelf"] == true && pointers(&schema).iter().any(has_untyped_part) {
+    if compares_untyped_values(&rule, &schema) {
         // The ledger knows this rule by its message.
         schema[RULES] = json!([merged(rule, &json!({"message": "compares untyped fields"}))]);
         return schema;
@@ -152,6 +147,18 @@ fn with_rule(mut schema: Value, rng: &mut Rng) -> Value {
     let extras = json!({"message": ["a"], "messageExpression": ["'a' + 'b'"], "reason": ["FieldValueForbidden"]});
     schema[RULES] = json!([merged(rule, &rng.optional_fields(&extras))]);
     schema
+}
+
+/// Kubernetes compares fields without a schema loosely, and converts an optional `oldSelf` without its schema.
+fn compares_untyped_values(rule: &Value, schema: &Value) -> bool {
+    let is_untyped = |at: &String| match at.rsplit('/').next() {
+        Some(PRESERVE | EMBEDDED) => true,
+        Some("additionalProperties") => schema.pointer(at) == Some(&json!(true)),
+        Some(LIST_TYPE) => rule["optionalOldSelf"] == true,
+        _ => false,
+    };
+    let compares = ["== self", "== oldSelf", "== y", "x in self"].iter().any(|part| rule.text("rule").contains(part));
+    compares && pointers(schema).iter().any(is_untyped)
 }
 
 /// A value that is valid for most schemas of this module.
