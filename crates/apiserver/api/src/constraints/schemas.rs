@@ -33,6 +33,8 @@ pub(super) const RULES: &[Rule] = &[
     tolerate("apiextensions.CustomResourceColumnDefinition", "format", Is(OneOf(COLUMN_FORMATS))),
     tolerate("apiextensions.WebhookConversion", "conversionReviewVersions", UniqueBy("")),
     tolerate("apiextensions.CustomResourceDefinitionStatus", "acceptedNames", Needs(has_names, "must be DNS labels")),
+    tolerate(SCHEMA, "additionalProperties", Needs(has_type, "needs the type object")),
+    tolerate(VALIDATION, ROOT, Needs(has_no_default_name, "metadata must not have defaults")),
 ];
 
 const SCHEMA: &str = "apiextensions.JSONSchemaProps";
@@ -80,7 +82,9 @@ fn alternatives(node: &Value) -> impl Iterator<Item = &Value> {
 }
 
 fn only_validates(node: &Value) -> bool {
-    let is_only = |one: &Value, ty: &str| one["type"] == ty && keywords(one).count() == 1;
+    let is_only = |one: &Value, ty: &str| {
+        one["type"] == ty && keywords(one).all(|keyword| ["type", "example", "externalDocs"].contains(&keyword))
+    };
     let is_int_or_string = matches!(items(&node["anyOf"]), [a, b] if is_only(a, "integer") && is_only(b, "string"));
     let shapes = |keyword: &str| {
         ["description", "title"].contains(&keyword)
@@ -128,4 +132,12 @@ fn has_names(status: &Value) -> bool {
             |name: &Value| Identifier.problem(name).is_none() && (allows_capitals || Label.problem(name).is_none());
         if value.is_array() { items(value).iter().all(is_name) } else { value == "" || is_name(value) }
     })
+}
+
+fn has_type(node: &Value) -> bool {
+    node["type"].is_string() || node[PRESERVE] == true || node[INT_OR_STRING] == true
+}
+
+fn has_no_default_name(validation: &Value) -> bool {
+    entries(&validation[ROOT]["properties"]["metadata"]["properties"]).all(|(_, field)| field["default"].is_null())
 }
