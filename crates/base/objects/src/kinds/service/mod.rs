@@ -88,6 +88,13 @@ fn has_node_ports(service: &Value) -> bool {
     ["NodePort", "LoadBalancer"].contains(&service_type(Service::of(service)))
 }
 
+fn allocates_node_ports(service: Service) -> bool {
+    match service_type(service) {
+        "LoadBalancer" => service.spec().allocate_load_balancer_node_ports() != Some(false),
+        other => other == "NodePort",
+    }
+}
+
 fn is_external(service: Service) -> bool {
     has_node_ports(&service.tree()) || service_type(service) == "ClusterIP" && !service.spec().external_ips().is_empty()
 }
@@ -204,7 +211,7 @@ fn keep_allocated(new: &mut Value, old: Service) {
             restore(new, &old.tree(), "spec.ipFamilyPolicy");
         }
     }
-    if has_node_ports(new) && has_node_ports(&old.tree()) {
+    if allocates_node_ports(Service::of(new)) && allocates_node_ports(old) {
         let used: Vec<i64> =
             Service::of(new).spec().ports().iter().filter_map(|port| port_at(&port.tree(), "nodePort")).collect();
         for port in each(new, "spec.ports").filter(|port| port_at(port, "nodePort").is_none()) {
