@@ -14,6 +14,14 @@ use objects::{
 use state::{Op, Txn, View};
 
 const EPHEMERAL: &str = "spec.ephemeralContainers";
+/// In these API groups, a write to the status changes no metadata.
+const GROUPS_WITH_PURE_STATUS: [&str; 5] = [
+    "admissionregistration.k8s.io",
+    "apiregistration.k8s.io",
+    "flowcontrol.apiserver.k8s.io",
+    "resource.k8s.io",
+    "storage.k8s.io",
+];
 
 /// Adding one needs its own permission.
 fn misplaced_ephemeral(pod: &str) -> Status {
@@ -374,7 +382,8 @@ fn keep_what_clients_may_not_write(request: &Request, object: &mut Value, old: &
         // Controllers write labels and annotations together with the status.
         for field in ["labels", "annotations"].into_iter().filter(|field| {
             !kind.id.is_custom()
-                && ![registry::ADMISSION_POLICY, registry::API_SERVICE, registry::VOLUME_ATTACHMENT].contains(&kind.id)
+                && !GROUPS_WITH_PURE_STATUS.contains(&kind.group)
+                && kind.id != registry::SERVICE_CIDR
                 && (*field != "labels" || kind.id != registry::DEPLOYMENT)
         }) {
             if let Some(map) = metadata.remove_at(field) {
