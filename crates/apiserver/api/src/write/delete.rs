@@ -136,7 +136,10 @@ fn mark_deleted(kind: &Kind, object: &mut Value, grace: Option<i64>, propagation
     let grace = kind.strategy.grace_period.map_or(0, |grace_period| grace_period(object, grace));
     let deadline = context.now.plus_secs(grace);
     let earlier = objects::Timestamp::parse(object.text("metadata.deletionTimestamp"));
-    if let Some(generation) = object.at("metadata.generation").as_i64().filter(|_| earlier.is_none()) {
+    if let Some(generation) = object.at("metadata.generation").as_i64()
+        && earlier.is_none()
+        && kind.id != registry::DEFINITION
+    {
         object.set("metadata.generation", generation + 1);
     }
     if earlier.is_none_or(|earlier| deadline < earlier) {
