@@ -90,8 +90,7 @@ pub(super) fn track_creation(
     if !names_itself(request) {
         return Ok(());
     }
-    let mut defaulted = object.clone();
-    (request.served.kind.default)(&mut defaulted);
+    let mut defaulted = with_defaults(request.served.kind, object);
     if let Some((to_served, _)) = request.served.convert {
         to_served(&mut defaulted);
     }
@@ -125,9 +124,19 @@ pub(super) fn before_allocation(request: &Request, new: &Value, old: &Value) -> 
     if kind.id != registry::SERVICE || !request.subresource.is_empty() || !is_tracked {
         return None;
     }
-    let mut requested = new.clone();
-    (kind.default)(&mut requested);
-    Some(requested)
+    Some(with_defaults(kind, new))
+}
+
+/// A writer manages the defaults of what it writes, but not the copy that the server makes of a claim's source.
+fn with_defaults(kind: &Kind, object: &Value) -> Value {
+    let mut defaulted = object.clone();
+    (kind.default)(&mut defaulted);
+    if kind.id == registry::PERSISTENT_VOLUME_CLAIM {
+        for field in ["spec.dataSource", "spec.dataSourceRef"] {
+            objects::strategy::restore(&mut defaulted, object, field);
+        }
+    }
+    defaulted
 }
 
 /// Records the fields that a write other than an apply changes, if the object has managed fields.
