@@ -49,6 +49,7 @@ pub(super) const RULES: &[Rule] = &[
     reject("storage.VolumeAttachmentSpec", "source", Needs(has_one_source, "must have exactly one field")),
     reject("storage.VolumeAttachmentSource", "persistentVolumeName", Is(Subdomain)),
     reject("storage.VolumeError", "errorCode", Is(NonNegative)),
+    tolerate("storage.VolumeError", "message", Is(MaxBytes(1_024))),
     reject("storage.VolumeAttributesClass", "driverName", Is(Qualified)),
     reject("storage.VolumeAttributesClass", "parameters", Keys(NotEmpty)),
     // Networking.

@@ -83,6 +83,9 @@ pub(super) const RULES: &[Rule] = &[
         "metadata",
         Needs(only_labels, "can have labels and annotations only"),
     ),
+    tolerate("core.PodSpec", "hostUsers", Needs(can_use_its_devices, "must not be false in a pod with volumeDevices")),
+    tolerate("core.NodeSelectorTerm", "matchFields", Needs(names_nodes, "values must be names of nodes")),
+    tolerate("batch.JobSpec", "managedBy", Needs(has_manager, "must be a domain and a path, such as example.com/a")),
 ];
 
 const INDEXES: &str = "must be a list of indexes, such as 1,3-5";
@@ -97,11 +100,17 @@ fn names_its_secret(volume: &Value) -> bool {
     volume["nodePublishSecretRef"]["name"].is_string()
 }
 
-fn claims_its_devices(spec: &Value) -> bool {
+fn devices(spec: &Value) -> impl Iterator<Item = &Value> {
     let containers = ["containers", "initContainers", "ephemeralContainers"].iter().flat_map(|list| items(&spec[list]));
-    let devices = BTreeSet::from_iter(
-        containers.flat_map(|one| items(&one["volumeDevices"])).map(|device| text(&device["name"])),
-    );
+    containers.flat_map(|container| items(&container["volumeDevices"]))
+}
+
+fn can_use_its_devices(spec: &Value) -> bool {
+    spec["hostUsers"] == true || devices(spec).next().is_none()
+}
+
+fn claims_its_devices(spec: &Value) -> bool {
+    let devices = BTreeSet::from_iter(devices(spec).map(|device| text(&device["name"])));
     let is_claim = |volume: &Value| volume["persistentVolumeClaim"].is_object() || volume["ephemeral"].is_object();
     items(&spec["volumes"]).iter().all(|volume| !devices.contains(text(&volume["name"])) || is_claim(volume))
 }
@@ -198,4 +207,17 @@ fn names_a_profile(profile: &Value) -> bool {
 
 fn only_labels(template: &Value) -> bool {
     entries(&template["metadata"]).all(|(field, _)| field == "labels" || field == "annotations")
+}
+
+fn names_nodes(term: &Value) -> bool {
+    items(&term["matchFields"])
+        .iter()
+        .flat_map(|one| items(&one["values"]))
+        .all(|name| Subdomain.problem(name).is_none())
+}
+
+fn has_manager(job: &Value) -> bool {
+    let (domain, path) = text(&job["managedBy"]).split_once('/').unwrap_or_default();
+    let is_path = path.chars().all(|c| c.is_ascii_alphanumeric() || "/-._~%!$&'()*+,;=:".contains(c));
+    objects::validate::is_dns_subdomain(domain) && is_path && !path.is_empty()
 }

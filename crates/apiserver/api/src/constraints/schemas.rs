@@ -35,6 +35,11 @@ pub(super) const RULES: &[Rule] = &[
     tolerate("apiextensions.CustomResourceDefinitionStatus", "acceptedNames", Needs(has_names, "must be DNS labels")),
     tolerate(SCHEMA, "additionalProperties", Needs(has_type, "needs the type object")),
     tolerate(VALIDATION, ROOT, Needs(has_no_default_name, "metadata must not have defaults")),
+    tolerate(
+        "apiextensions.ValidationRule",
+        "optionalOldSelf",
+        Needs(|of| text(&of["rule"]).contains("oldSelf"), "needs a rule with oldSelf"),
+    ),
 ];
 
 const SCHEMA: &str = "apiextensions.JSONSchemaProps";
