@@ -35,6 +35,7 @@
 - ground: deliberate
   reason: A stored object can be updated although it breaks a newer rule
   matches:
+  - '^custom changes \| update /(status|metadata|\S*unknown=).*code: 422 != 200 .*spec\.none: Required value'
   - '^custom changes .*code: 422 != 200 .*failed rule: false\) \(.*failed rule: false'
 - ground: deliberate
   reason: At a first apply, the fields of the spec get the manager `before-first-apply`
@@ -62,6 +63,7 @@
 - ground: deliberate
   reason: Users have no `extra` attributes, and discovery has no `storageVersionHash`
   matches:
+  - 'patch CertificateSigningRequestSpec\.extra absent \| code: 200 != 422'
   - 'body\S*\.spec\.extra\.authentication\.kubernetes\.io/credential-id: '
   - '\| discovery \| body\.resources\.\w+\.storageVersionHash: '
 - ground: deliberate
@@ -70,6 +72,9 @@
 - ground: deliberate
   reason: Balsa does not add the empty values that Go writes for unset fields
   matches:
+  - 'managedFields\.\S+/Update/\S+\.f:(topologyKeys|labels|annotations|finalizers): \{\} != absent$'
+  - '^apply PersistentVolumeClaim .*(code: 409 != 200 .*1 conflict.*\.spec\.dataSource\)|conflicts\.\.spec\.dataSource: true != absent)'
+  - 'Endpoint\.conditions(=\S+| absent) \| body\.metadata\.generation: 1 != 2$'
   - 'managedFields\.\S+/Update/\S+\.f:spec: absent != \{\}$'
   - |
     \| body(\S*\.)?(\w*Time|deprecated\w+Timestamp|conditions|currentMetrics|endpoints|ports|rules|limits|drivers
@@ -88,6 +93,11 @@
   - 'allowWatchBookmarks=true \| body\.events\.object\.\S+: ((""|0|"0"|false|\{\}|null) != absent|absent != null)$'
   - 'managedFields\.\S+/Update/\S+\.\.: absent != \{\}$'
 - ground: accepted-earlier
+  reason: removes no manager of an equal value
+  matches:
+  - 'after a scale[^|]*\| body\.metadata\.managedFields\.compare-\w/Update/\S+: absent != \{\}$'
+  diverges: true
+- ground: accepted-earlier
   reason: '`/api/v1` has an `apiVersion`'
   matches:
   - '\| discovery \| body\.apiVersion: absent != "v1"$'
@@ -98,7 +108,7 @@
 - ground: accepted-earlier
   reason: A pod's update can leave out what admission added
   matches:
-  - '^apply Pod \| patch \| code: 422 != 200 .*spec: Forbidden: pod updates.*"ResizePolicy": null,\s+"RestartPolicy": null'
+  - '^apply Pod \| patch \| code: 422 != 200 .*spec: Forbidden: pod updates.*("ResizePolicy": null,\s+"RestartPolicy"|"CSI": null,\s+"Ephemeral")'
   - '^\w+ Pod \| (update|patch) (PodSpec\.(\w*[cC]ontainers|volumes)=|Pod\.spec=|Container\.volumeMounts=|as created|another sample|strategic).*code: 422 != 200 .*spec(\.tolerations)?: Forbidden'
 - ground: accepted-earlier
   reason: A malformed image name without a tag gets the pull policy `Always`
@@ -109,7 +119,7 @@
   matches:
   - '^custom .*=(1e\+30|9223372036854775807) .*code: 422 != 20[01] .*should be a multiple of'
   - 'code: (400|422) != (20[01]|422) .*cannot unmarshal number -?\d{10,} into Go struct field \S*([mM]ax|[mM]in|[pP]ort)\w* of type int32'
-  - '\.(maximum|minimum|multipleOf): -?9223372036854776000 != '
+  - '\.(maximum|minimum|multipleOf): -?(9223372036854776000|9\.223372036854776e\+18) != '
   - 'ObjectMeta\.generation=-\d+ \| code: 422 != 201'
 - ground: accepted-earlier
   reason: An apply to `/scale` does not conflict with a default
@@ -151,7 +161,7 @@
   reason: An update needs no name in its body
   matches:
   - 'code: 400 != (200|422) \(the name of the object \S+ based on URL\) was undeterminable'
-  - '(APIService|RuntimeClass|PodDisruptionBudget|CSIStorageCapacity|\| patch ).*code: 422 != 200 \(.*resourceVersion: .*must be specified for an update'
+  - '(APIService|RuntimeClass|CSINode|CSIDriver|VolumeAttachment|PodDisruptionBudget|CSIStorageCapacity|\| patch ).*code: 422 != 200 \(.*resourceVersion: .*must be specified for an update'
   - '^custom .*/kind=null.*code: (400|422) != (20[01]|409)'
 - ground: accepted-earlier
   reason: Times can have any precision, and leap seconds
@@ -159,7 +169,7 @@
 - ground: accepted-earlier
   reason: An empty value selects the default of an enumeration
   matches:
-  - '^fields Pod \| (update|patch) \w+Profile\.localhostProfile="" \| code: 422 != 200'
+  - '^fields Pod \| (update|patch) \w+\.(localhostProfile|hostnameOverride|runtimeClassName)="" \| code: 422 != 200'
   - '\.(protocol|internalTrafficPolicy|ipMode|ipFamilyPolicy|node(Taints|Affinity)Policy)="" \| code: 422 != 20[01]'
   - 'code: 422 != 20[01] \(.*(conversion\.strategy: Required|policies: Required value: must specify at least one Policy)'
   - 'EphemeralContainer\.\w+=(\[\]|\{\}|\{"unknown":1\}) \| code: 422 != 200'
@@ -188,13 +198,13 @@
   - '(JSONSchemaProps\.(items|additionalItems)=true|CustomResourceSubresources\.status=\{"unknown":1\}) \| (body\S+: absent != |missing warning)'
   - '^verbs DaemonSet .*(PartialObjectMetadata|table).*template\.generation: absent != "1"$'
   - '^\w+ DaemonSet .*managedFields\S+f:annotations\.(\.|f:deprecated\.daemonset\.template\.generation): '
-  - '^fields Node \| (update|patch) \w*NodeConfigSource\..*code: 200 != (400|422)'
+  - '^fields Node \| (update|patch) \w*NodeConfigSource\..*code: (200 != (400|422)|422 != 200 \(the server rejected)'
   - 'ObjectMeta\.selfLink=.*body\.metadata\.selfLink: '
   - |
     \| body\S*\.(configSource|status\.config|deprecatedTopology|stopSignal|extendedResourceClaimStatus|allocatedResourcesStatus|rollingUpdate\.maxUnavailable
     |dataSource(Ref)?)(\.[^:]*)?: absent !=
   - '^fields Lease .*\.(strategy|preferredHolder)=.* \| (body\.spec\.\w+: absent != |code: 20[01] != 422)'
-  - 'code: 20[01] != 422 \(\) .*(spec\.configSource: Forbidden|lifecycle\.stopSignal|updateStrategy\.rollingUpdate\.maxUnavailable)'
+  - 'code: 20[01] != 422 \(\) .*(spec\.configSource: Forbidden|lifecycle\.stopSignal|restartPolicy: Forbidden: cannot be set for an Ephemeral|updateStrategy\.rollingUpdate\.maxUnavailable)'
 - ground: accepted-earlier
   reason: Quantities are not rounded up to `1m`
   matches: [': "1m" != "1n"$', 'missing warning: \S+ fractional byte value']
@@ -247,7 +257,7 @@
     |nfs\.server|localhostProfile|items\[\d+\]\.key|topologyKey|status\.(allocatable|capacity)\[.*\]|reclaimPolicy
     |spec\.(terminationGracePeriodSeconds|revisionHistoryLimit)|status\.storedVersions\S*|preStop\.tcpSocket|postStart\.tcpSocket
     |additionalProperties\S*\.default\S*|\[kubernetes\.io/a\]):
-  - 'code: 20[01] != 422 \(\) \(.*(must be of type string: "array"|spec\.selector: .*empty selector|volumes\[\d+\]\.name: Duplicate|exactly one of (value|averageU)|image\.reference: Required)'
+  - 'code: 20[01] != 422 \(\) \(.*(must be of type string: "array"|spec\.selector: .*empty selector|volumes\[\d+\]\.name: Duplicate|exactly one of (value|average)|image\.reference: Required)'
   - '^\w+ (LimitRange|CSINode) .*code: 20[01] != 422 \(\) \(.*(metadata\.name|spec): Required'
   - '^(custom subresources|subresources (FlowSchema|PriorityLevel\w+)) .*/metadata/uid \| code: 200 != (409|422)'
 - ground: deliberate
@@ -327,7 +337,7 @@
     \| (code: 422 != 20[01] .*|body\S*|missing warning: \S*)[.:<](awsElasticBlockStore|azureDisk|azureFile|cephfs|cinder|fc|flexVolume|flocker
     |gcePersistentDisk|persistentDisk|gitRepo|glusterfs|iscsi|photonPersistentDisk|portworxVolume|quobyte|rbd|scaleIO|storage[oO][sS]
     |vsphereVolume|windowsOptions|auditAnnotations|[bB]ackend\.resource)[.:\[]
-  - '(AzureDisk|ISCSI|RBD|ScaleIO)VolumeSource\..*body\.metadata\.generation: 1 != 2$'
+  - '(AzureDisk|ISCSI|RBD|ScaleIO)VolumeSource\..*body\.metadata\.\S*generation: "?1"? != "?2"?$'
   - 'code: 422 != 20[01] .*(hostProcess containers|should be a domain with at least two segments)'
 - ground: unsupported
   reason: A feature that is *not supported* returns an error
@@ -359,6 +369,8 @@
 - ground: wording
   reason: Messages, and the causes of an error, can differ
   matches:
+  - 'code: 400 != (409|422) \(the spec replicas field \S+ cannot be empty'
+  - 'deletecollection fieldSelector=status\.successful.*missing warning: child pods'
   - '^\w+ ReplicationController \| (update|patch) .*extra warning: spec\.template\.'
   - '^verbs PodDisruptionBudget .*missing warning: unknown field "spec\.selector\.(\w+\.)?\$patch"'
   - 'cells\.ParamRef: "&LabelSelector'

@@ -114,6 +114,10 @@ fn name_cells(table: &mut Value) {
         for (column, cell) in columns.iter().zip(row.items("cells")) {
             let is_time = AGE_COLUMNS.contains(&column.text("name")) || column["type"] == "date";
             let is_age = is_time && cell.as_str().is_some_and(|text| text.starts_with(|c: char| c.is_ascii_digit()));
+            // The quota controller of the reference pauses whenever another case defines a kind.
+            if ["Request", "Limit"].contains(&column.text("name")) {
+                continue;
+            }
             cells.insert(column.text("name").into(), if is_age { json!("<age>") } else { cell.clone() });
         }
         row["cells"] = cells.into();

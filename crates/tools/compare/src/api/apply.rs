@@ -10,6 +10,26 @@ use stdx::Rng;
 /// These have the most kinds of lists and maps, and can be changed.
 const FAVORITES: [&str; 5] = ["Deployment", "PodTemplate", "Service", "ConfigMap", "CronJob"];
 
+/// The earlier steps after which Kubernetes forgets managers. The ledger finds them in the description of a step.
+#[derive(Default)]
+struct Earlier {
+    reset: bool,
+    status_after_reset: bool,
+    scale: bool,
+}
+
+impl Earlier {
+    fn describe(&mut self, mut request: Request) -> Request {
+        if self.scale && !request.resource_path().ends_with("/scale") {
+            request = request.about("after a scale");
+        }
+        self.reset |= request.method == "PUT";
+        self.status_after_reset |= self.reset && request.resource_path().ends_with("/status");
+        self.scale |= request.resource_path().ends_with("/scale");
+        if self.status_after_reset { request.about("after a reset and a status") } else { request }
+    }
+}
+
 pub(super) fn case(resources: &[Resource], types: &Types, rng: &mut Rng) -> (String, Vec<Step>) {
     let mut candidates = Vec::from_iter(resources.iter().filter(|resource| resource.is_stored()));
     if rng.chance(1, 2) {
@@ -38,16 +58,13 @@ pub(super) fn steps(versions: &[Resource], types: &Types, rng: &mut Rng) -> Vec<
     let created =
         if rng.chance(1, 4) { tracked(versions[0].create(first), "a") } else { versions[0].apply(target, "a", first) };
     let mut steps = vec![created.into()];
-    let (mut is_reset, mut is_restarted_by_status) = (false, false);
+    let mut earlier = Earlier::default();
     for _ in 0..6 {
         let resource = oddity::values::pick(rng, versions);
         let mut object = vary(rng.one(&samples), rng);
         normalize(resource, types, &mut object);
         object["apiVersion"] = resource.api_version.clone().into();
-        let request = write(resource, target, object, rng);
-        is_reset |= request.method == "PUT";
-        is_restarted_by_status |= is_reset && request.resource_path().ends_with("/status");
-        steps.push(request.about(if is_restarted_by_status { "after a reset and a status" } else { "" }).into());
+        steps.push(earlier.describe(write(resource, target, object, rng)).into());
     }
     steps
 }
