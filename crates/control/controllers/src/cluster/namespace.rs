@@ -22,13 +22,14 @@ pub(crate) const CONTROLLER: Definition = Definition {
 
 /// Objects deleted in one plan; the next plan follows at once.
 const BURST_MAX: usize = 500;
+/// A deleted namespace stays unchanged for this long, counted from a whole second. Kubernetes waits 5 s, and clients rely
+/// on being able to read and finalize a namespace that they have just deleted.
+const LINGER_MS: i64 = 2_000;
 
 pub(crate) fn reconcile(key: &Key, context: &mut Context) -> Plan {
     let mut plan = Plan::default();
     let Some(record) = context.view.get(key) else { return plan };
-    if record.header.deletion.is_none() {
-        return plan;
-    }
+    let Some(deleted) = record.header.deletion else { return plan };
     let (mut left, mut finalizers) = (BTreeMap::new(), BTreeMap::new());
     let mut more = false;
     let has_pods = context.view.list(registry::POD, &key.name, None).next().is_some();
@@ -52,6 +53,11 @@ pub(crate) fn reconcile(key: &Key, context: &mut Context) -> Plan {
                 *finalizers.entry(finalizer.to_string()).or_insert(0) += 1;
             }
         }
+    }
+    // A longer wait would come from a clock that was set back.
+    if let left_ms @ 1..=LINGER_MS = deleted.plus_ms(LINGER_MS).since_ms(context.now) {
+        plan.wake_after(left_ms);
+        return plan;
     }
     let deletes = !plan.actions.is_empty();
     let mut namespace = record.value();

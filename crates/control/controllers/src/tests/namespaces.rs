@@ -39,9 +39,10 @@ fn a_deleted_namespace_is_emptied_first() {
     }
     cluster.settle();
     cluster.delete(&Key::new(registry::NAMESPACE, "", "other"), "");
-    cluster.settle();
-    assert!(cluster.get(&Key::new(registry::NAMESPACE, "", "other")).is_none());
+    assert!(cluster.later(900).get(&Key::new(registry::NAMESPACE, "", "other")).is_some());
     assert_eq!(cluster.view().list(registry::POD, "other", None).count(), 0);
+    cluster.later(1_100);
+    assert!(cluster.get(&Key::new(registry::NAMESPACE, "", "other")).is_none());
     assert!(cluster.get(&default_namespace()).is_some(), "the others are untouched");
 }
 
@@ -56,7 +57,7 @@ fn what_holds_a_namespace_is_told_in_its_conditions() {
     );
     cluster.run_pods().settle();
     cluster.delete(&default_namespace(), "");
-    cluster.settle();
+    cluster.later(2_000);
     let namespace = cluster.get(&default_namespace()).unwrap();
     assert_eq!(namespace.text("status.phase"), "Terminating");
     expect![[r#"
@@ -89,7 +90,7 @@ fn finalizers_of_others_hold_the_namespace_itself() {
     });
     cluster.settle();
     cluster.delete(&default_namespace(), "");
-    cluster.settle();
+    cluster.later(2_000);
     let namespace = cluster.get(&default_namespace()).unwrap();
     assert_eq!(namespace.at("spec.finalizers"), &json!(["example.com/backup"]));
 }
@@ -104,7 +105,7 @@ fn other_objects_are_deleted_after_the_last_pod() {
     let policy = json!({"metadata": {"name": "deny", "namespace": "default"}, "spec": {"podSelector": {}}});
     cluster.create(registry::NETWORK_POLICY, policy);
     cluster.run_pods().settle().delete(&default_namespace(), "");
-    cluster.settle();
+    cluster.later(2_000);
     let kinds = [registry::NETWORK_POLICY, registry::SERVICE_ACCOUNT, registry::CONFIG_MAP];
     assert_eq!(kinds.map(|kind| cluster.n(kind)), [1, 1, 1]);
     cluster.remove(&pod);
