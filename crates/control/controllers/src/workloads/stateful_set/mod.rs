@@ -124,6 +124,16 @@ impl Set<'_> {
         self.ordinals.start + number(&self.value, "spec.updateStrategy.rollingUpdate.partition")
     }
 
+    /// A missing pod below this ordinal is restored at the current revision.
+    fn first_updated(&self) -> i64 {
+        let has_partition = StatefulSet::of(&self.value).spec().update_strategy().rolling_update().is_set();
+        if has_partition || self.current.name() == self.update.name() {
+            return self.partition();
+        }
+        let current = self.pods.values().filter(|pod| pod.header.deletion.is_none() && is_at(pod, self.current));
+        self.ordinals.start + current.count() as i64
+    }
+
     /// Creates missing pods and replaces finished ones. Returns whether the later steps may run.
     fn scale_up(&self, context: &mut Context, plan: &mut Plan) -> bool {
         // The pods that this plan may still create. It is known once the first has been built.
@@ -170,7 +180,7 @@ impl Set<'_> {
         if claims::are_leaving(self, ordinal, context.view) {
             return;
         }
-        let revision = if self.rolls() && ordinal < self.partition() { self.current } else { self.update };
+        let revision = if self.rolls() && ordinal < self.first_updated() { self.current } else { self.update };
         let mut pod = workload::from_template(PodTemplateSpec::of(&revision.template), self.record);
         Pod::edit(&mut pod).metadata().name().set(name.as_str());
         Pod::edit(&mut pod).metadata().generate_name().set(format!("{}-", self.record.key.name));
