@@ -50,6 +50,11 @@ pub(super) fn is_indexed(job: Job) -> bool {
     job.spec().completion_mode() == CompletionMode::Indexed
 }
 
+/// Whether a Job was scaled down below the index of a pod. The outcome of such a pod does not count.
+fn is_surplus(job: Job, pod: &Record) -> bool {
+    is_indexed(job) && index_of(pod) >= job.spec().completions()
+}
+
 /// Whether the containers of a deleted pod have stopped, or its deletion was forced.
 fn is_gone(pod: &Record) -> bool {
     pod.header.deletion.is_some() && pod.view::<Pod>().metadata().deletion_grace_period_seconds() == Some(0)
@@ -102,6 +107,9 @@ impl Tally {
         if record.header.deletion.is_some() && job.annotation(objects::compose::REPLACE_DELETED_PODS) == Some("true") {
             return self.counted.push(record.clone());
         }
+        if is_surplus(job, record) {
+            return self.counted.push(record.clone());
+        }
         let index = index_of(record).filter(|index| is_indexed(job) && self.is_open(&job.tree(), *index));
         if record.header.phase.as_deref() == Some("Succeeded") {
             self.succeeded += 1;
@@ -135,7 +143,11 @@ impl Tally {
     pub(super) fn count_terminating(&mut self, job: Job, is_success: bool) {
         for pod in self.terminating.iter().filter(|pod| is_tracked(pod)) {
             if self.counted.len() < COUNTED_MAX && self.counted.iter().all(|counted| counted.key != pod.key) {
-                self.failed += i64::from(!is_success && policy::consequence(job, &pod.value()) != Consequence::Ignore);
+                self.failed += i64::from(
+                    !is_success
+                        && !is_surplus(job, pod)
+                        && policy::consequence(job, &pod.value()) != Consequence::Ignore,
+                );
                 self.counted.push(pod.clone());
             }
         }
