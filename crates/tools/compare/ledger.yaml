@@ -2,6 +2,20 @@
 # A pattern is searched in "CASE | STEP | PATH: KUBERNETES != BALSA". Line breaks in a pattern are removed.
 
 - ground: deliberate
+  reason: One that never started stays `waiting`
+  matches:
+  - 'state\.main\.state: "terminated ContainerStatusUnknown 137" != "waiting PodInitializing"$'
+- ground: deliberate
+  reason: The rollout of a DaemonSet does not wait for a pod on a node that it has left
+  matches:
+  - '^DaemonSet with an excluded node \| \{spec:\{template.*state\.pods: ".* deleting.*" != ".* deleting.* deleting'
+  diverges: true
+- ground: deliberate
+  reason: A Job that is being deleted gets no outcome
+  matches:
+  - '^Job \| delete Foreground \| state\.Job\.x\.status\.conditions\.(SuccessCriteriaMet|FailureTarget): .* != absent$'
+  diverges: true
+- ground: deliberate
   reason: A change that the server discards has no manager
   matches:
   - '^apply Namespace \| patch \| \S+managedFields\S+\.f:spec\.f:finalizers: '
@@ -156,7 +170,7 @@
   reason: causes a warning that ends with `(Kubernetes rejects this)`
   matches:
   - 'code: (400|422|599) != 20[01] .*\(Kubernetes rejects this\)'
-  - '^fields (Service|ServiceCIDR|PersistentVolumeClaim) .*extra warning: \S*(conditions|dataSourceRef).*\(Kubernetes rejects this\)$'
+  - '^\w+ (Service|ServiceCIDR|PersistentVolumeClaim) .*extra warning: \S*(conditions|dataSourceRef).*\(Kubernetes rejects this\)$'
 - ground: accepted-earlier
   reason: An update needs no name in its body
   matches:
@@ -315,7 +329,9 @@
   diverges: true
 - ground: deliberate
   reason: A pod that loses its sandbox restarts or fails, although its containers exit with 0
-  matches: ['^(Never .*killSandbox\} \| state\.phase: "(Pending|Succeeded)"|OnFailure (Init|Sidecar) .*killSandbox\} \| state\.phase: "Succeeded") != "(Running|Failed|Pending)"']
+  matches:
+  - '^(Never .*killSandbox\} \| state\.phase: "(Pending|Succeeded)"|OnFailure (Init|Sidecar) .*killSandbox\} \| state\.phase: "Succeeded") != "(Running|Failed|Pending)"'
+  - '^Never Sidecar \w+ NeverStarts .*killSandbox\} \| state\.conditions\.PodReadyToStartContainers: "False" != "True"$'
   diverges: true
 
 - ground: unsupported

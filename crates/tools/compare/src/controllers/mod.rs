@@ -66,7 +66,9 @@ impl Builder {
     }
 
     fn delete(&mut self, collection: &str, name: &str) {
-        let policy = self.rng.one(&["Background", "Foreground", "Orphan"]);
+        // On Kubernetes, orphaning the slices of a Service races with the controller that replaces them.
+        let last = if collection.ends_with("/services") { "Background" } else { "Orphan" };
+        let policy = self.rng.one(&["Background", "Foreground", last]);
         let request = Request::new("DELETE", &format!("{collection}/{name}"), json!({"propagationPolicy": policy}));
         self.push(request.about("delete").about(policy));
     }

@@ -79,6 +79,9 @@ pub(super) fn daemon_set(b: &mut Builder) {
         // Which node a rollout takes first is not defined, so the nodes must stay interchangeable.
         let value = b.rng.item(json!(["excluded", null]));
         if b.case.steps.len() <= 2 || value.is_null() {
+            if !value.is_null() {
+                b.case.about += " with an excluded node";
+            }
             b.patch("/api/v1/nodes", NODES[0], json!({"metadata": {"labels": {"${ns}": value}}}));
         }
     });
