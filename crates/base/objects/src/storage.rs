@@ -280,10 +280,11 @@ impl Volume {
     /// Why this volume does not satisfy a claim. A reservation overrides the class and the selector.
     pub fn mismatch(&self, claim: &Claim) -> Option<&'static str> {
         let is_reserved = self.is_reserved_for(claim);
+        let name_each_other = is_reserved && claim.volume == self.name;
         let problems = [
             (!self.is_available, "it is being created or deleted"),
             (self.claim.is_some() && !is_reserved, "it is bound to another claim"),
-            (self.bytes < claim.bytes, "it is too small"),
+            (!name_each_other && self.bytes < claim.bytes, "it is too small"),
             (self.is_block != claim.is_block, "its volumeMode is different"),
             (!claim.modes.iter().all(|mode| self.modes.contains(mode)), "it lacks an access mode"),
             (!is_reserved && claim.is_restore, "the claim is to be restored from a backup"),
