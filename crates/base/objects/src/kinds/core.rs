@@ -292,6 +292,10 @@ fn validate_series(event: &Value, errors: &mut FieldErrors) {
 
 /// What events.k8s.io/v1 asks beyond core/v1: a new-style event, and nothing but its series changes.
 pub fn validate_strict_event(event: &Value, old: Option<&Value>, errors: &mut FieldErrors) {
+    let finalizers = event.at("metadata.finalizers");
+    if errors.is_empty() && old.is_none_or(|old| old.at("metadata.finalizers") != finalizers) {
+        validate::finalizers(finalizers, "metadata.finalizers", errors);
+    }
     let Some(old) = old else {
         validate::name(validate::NameRule::Subdomain, event.at("metadata.name"), "metadata.name", errors);
         validate_series(event, errors);
