@@ -70,6 +70,11 @@ impl Field {
         self.fact("by=").next().filter(|_| self.merges())
     }
 
+    /// Whether a strategic merge patch replaces this struct as a whole.
+    pub fn is_replaced(&self) -> bool {
+        self.fact("patch=").any(|strategy| strategy == "replace")
+    }
+
     /// Whether a strategic merge patch merges this list. Other lists are replaced.
     pub fn merges(&self) -> bool {
         self.patch_strategies().contains(&"merge")

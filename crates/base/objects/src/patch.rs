@@ -166,7 +166,9 @@ fn merge_map(
                 object.remove(field);
             }
             Value::Object(change) => match object.get_mut(field) {
-                Some(Value::Object(inner)) => merge_map(inner, change, inner_type, left)?,
+                Some(Value::Object(inner)) if !facts(field).is_some_and(Field::is_replaced) => {
+                    merge_map(inner, change, inner_type, left)?
+                }
                 _ => {
                     let mut inner = Map::new();
                     merge_map(&mut inner, change, inner_type, left)?;
@@ -371,5 +373,13 @@ mod tests {
             ]),
         );
         assert!(told.unwrap_err().contains("operation '/1' failed"));
+    }
+
+    #[test]
+    fn the_selector_of_a_budget_is_replaced() {
+        let mut budget = json!({"spec": {"minAvailable": 1, "selector": {"matchLabels": {"old": "a"}}}});
+        let patch = json!({"spec": {"selector": {"matchLabels": {"new": "a"}}}});
+        strategic_merge(&mut budget, &patch, "io.k8s.api.policy.v1.PodDisruptionBudget").unwrap();
+        assert_eq!(budget, json!({"spec": {"minAvailable": 1, "selector": {"matchLabels": {"new": "a"}}}}));
     }
 }
