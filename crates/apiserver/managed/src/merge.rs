@@ -105,9 +105,10 @@ fn merge_items(items: &mut [Value], present: &[CompactString], wanted: &[Part]) 
         present.iter().enumerate().rev().map(|(at, step)| (step.as_str(), at)).collect();
     let mut others = (0..present.len()).filter(|at| !named.contains(present[*at].as_str())).peekable();
     let mut next_shared = wanted.iter().filter_map(|part| places.get(part.step.as_str())).peekable();
-    let mut merged = Vec::new();
+    let (mut merged, mut end) = (Vec::new(), 0);
     for part in wanted {
-        let end = next_shared.peek().map_or(usize::MAX, |at| **at);
+        // An item that moves backwards follows all other items.
+        end = next_shared.peek().map(|at| **at).filter(|at| *at >= end).unwrap_or(usize::MAX);
         merged.extend(std::iter::from_fn(|| others.next_if(|at| *at < end)).map(|at| items[at].take()));
         let earlier = places.get(part.step.as_str()).and_then(|_| next_shared.next());
         let mut item = earlier.map(|at| items[*at].take()).unwrap_or_default();
