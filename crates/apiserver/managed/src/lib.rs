@@ -212,7 +212,7 @@ impl Writer<'_> {
         let mut object = accept(merged)?;
         let (wanted, (mut changed, removed)) = (self.scoped(wanted), compare(self.shape, live, &object));
         // A zero value in the configuration removes the field.
-        changed.add(removed.common(&wanted));
+        changed.add(removed.common_leaves(&wanted));
         let changed = self.scoped(changed);
         let mut contested = changed.clone();
         if let Some(own) = self.client_side(live).filter(|_| self.manager == "kubectl") {

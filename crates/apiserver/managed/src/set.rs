@@ -52,6 +52,18 @@ impl FieldSet {
         both
     }
 
+    /// The same without the members that have parts in this set.
+    pub(crate) fn common_leaves(&self, other: &FieldSet) -> FieldSet {
+        let is_member = self.is_member && other.is_member && self.children.is_empty();
+        let mut both = FieldSet { is_member, ..FieldSet::default() };
+        for (step, child) in &self.children {
+            if let Some(theirs) = other.children.get(step) {
+                both.put(step.clone(), child.common_leaves(theirs));
+            }
+        }
+        both
+    }
+
     /// `None` if it is malformed.
     pub fn parse(value: &Value) -> Option<FieldSet> {
         let fields = value.as_object()?;
