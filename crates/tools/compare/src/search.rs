@@ -12,6 +12,9 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+/// The kubelet can hang on a pod that has lost its sandbox. More such cases mean that the reference is broken.
+const SKIPPED_MAX: usize = 3;
+
 /// Differences in the last step of a case, of kinds that no earlier report has.
 struct Report {
     findings: Vec<Finding>,
@@ -21,6 +24,7 @@ struct Report {
 #[derive(Default)]
 struct Tally {
     n_cases: usize,
+    n_skipped: usize,
     n_steps: usize,
     /// Differences that a slower run did not repeat.
     races: Vec<String>,
@@ -63,7 +67,15 @@ impl<'a> Search<'a> {
     }
 
     async fn run_case(&self, case: Case) -> Result<()> {
-        let recording = check::record(self.reference, case, false).await?;
+        let (part, seed) = (case.part, case.seed);
+        let recording = match check::record(self.reference, case, false).await {
+            Err(error) if part == Part::Pods && self.tally.borrow().n_skipped < SKIPPED_MAX => {
+                self.tally.borrow_mut().n_skipped += 1;
+                println!("Skipped: seed {seed} has no result on Kubernetes: {:.80}", error.to_string());
+                return Ok(());
+            }
+            recorded => recorded?,
+        };
         let outcome = check::replay(self.subject, &recording, self.ledger, false).await?;
         self.tally.borrow_mut().add(&recording, &outcome);
         for findings in outcome.findings.chunk_by(|a, b| a.step == b.step) {
