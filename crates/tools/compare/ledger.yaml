@@ -2,6 +2,15 @@
 # A pattern is searched in "CASE | STEP | PATH: KUBERNETES != BALSA". Line breaks in a pattern are removed.
 
 - ground: deliberate
+  reason: An apply of a field that would be pruned fails
+  matches:
+  - '^custom apply .*code: (200|409|422) != 400 .*unknown field "spec\.e"'
+- ground: deliberate
+  reason: Managers are tracked alike in all versions
+  matches:
+  - '^custom apply .*across versions[^|]*\| (code: 409 != (200|422)|conflicts\.\S+: true != absent|body\.metadata\.managedFields\S+: absent != \{\})'
+  diverges: true
+- ground: deliberate
   reason: One that never started stays `waiting`
   matches:
   - 'state\.main\.state: "terminated ContainerStatusUnknown 137" != "waiting PodInitializing"$'
@@ -54,7 +63,8 @@
 - ground: deliberate
   reason: At a first apply, the fields of the spec get the manager `before-first-apply`
   matches:
-  - 'after a reset and a status \| (code: (200|422) != 409 .*"before-first-apply"|conflicts\.\.(spec|status)|code: 409 != 200 .*"before-first-apply")'
+  - 'patch status apply.*code: 409 != 200 .*"before-first-apply" with subresource "status"'
+  - 'after a reset and a subresource[^|]*\| (code: (200|409|422) != (200|409|422) .*"before-first-apply"|conflicts\.\.)'
   diverges: true
 - ground: deliberate
   reason: A CSIDriver has no generation
@@ -86,6 +96,8 @@
 - ground: deliberate
   reason: Balsa does not add the empty values that Go writes for unset fields
   matches:
+  - 'managedFields\.\S+/Update/\S+\.f:(jobTemplate|template)\.f:metadata: absent != \{\}$'
+  - '^apply EndpointSlice .*body\.metadata\.generation: '
   - 'managedFields\.\S+/Update/\S+\.f:(topologyKeys|labels|annotations|finalizers): \{\} != absent$'
   - '^apply PersistentVolumeClaim .*(code: 409 != 200 .*1 conflict.*\.spec\.dataSource\)|conflicts\.\.spec\.dataSource: true != absent)'
   - 'Endpoint\.conditions(=\S+| absent) \| body\.metadata\.generation: 1 != 2$'
@@ -107,6 +119,15 @@
   - 'allowWatchBookmarks=true \| body\.events\.object\.\S+: ((""|0|"0"|false|\{\}|null) != absent|absent != null)$'
   - 'managedFields\.\S+/Update/\S+\.\.: absent != \{\}$'
 - ground: accepted-earlier
+  reason: '`$patch` also works within the selector of a PodDisruptionBudget'
+  matches:
+  - '^verbs PodDisruptionBudget \| patch strategic /spec/selector\S*/\$\w+='
+  diverges: true
+- ground: accepted-earlier
+  reason: "Nothing is pruned below `additionalProperties: true`"
+  matches:
+  - 'define \{"additionalProperties":true\} \| code: 422 != 201 .*must not have unknown fields'
+- ground: accepted-earlier
   reason: removes no manager of an equal value
   matches:
   - 'after a scale[^|]*\| body\.metadata\.managedFields\.compare-\w/Update/\S+: absent != \{\}$'
@@ -118,11 +139,11 @@
 - ground: deliberate
   reason: CEL compares fields without a schema exactly, and applies the schema to an optional `oldSelf`
   matches:
-  - '^custom .*code: (422 != 20[01]|20[01] != 422) .*compares untyped fields'
+  - '^custom .*code: (422 != 20[01]|422 != 409|20[01] != 422) .*compares untyped fields'
 - ground: accepted-earlier
   reason: A pod's update can leave out what admission added
   matches:
-  - '^apply Pod \| patch \| code: 422 != 200 .*spec: Forbidden: pod updates.*("ResizePolicy": null,\s+"RestartPolicy"|"CSI": null,\s+"Ephemeral")'
+  - '^apply Pod \| patch \| code: 422 != 200 .*spec: Forbidden: pod updates.*@@ -\d+,\d{2,} \+\d+,[67] @@'
   - '^\w+ Pod \| (update|patch) (PodSpec\.(\w*[cC]ontainers|volumes)=|Pod\.spec=|Container\.volumeMounts=|as created|another sample|strategic).*code: 422 != 200 .*spec(\.tolerations)?: Forbidden'
 - ground: accepted-earlier
   reason: A malformed image name without a tag gets the pull policy `Always`
@@ -138,10 +159,13 @@
 - ground: accepted-earlier
   reason: An apply to `/scale` does not conflict with a default
   matches:
-  - '\| patch scale apply \| code: 409 != 200 .*"before-first-apply" with subresource "scale"'
+  - '\| patch scale apply[^|]*\| code: 409 != 200 .*("before-first-apply" with subresource "scale"|with subresource "scale": \.spec\.replicas)'
 - ground: accepted-earlier
   reason: An object or list that an apply empties stays empty
   matches:
+  - '\| patch apply /status=\{\} .*body\.status\.n: 1 != absent$'
+  - '\| patch apply \S+/volumes/\d+/\w+=\{\} .*code: 200 != 422 .*Required value'
+  - '^custom apply \| patch apply.*code: 200 != 422 .*Too many: 4: must have at most 3'
   - '^apply \w+ \| patch apply.* \| body(\.\w+)+: absent != \{\}$'
   - '^custom apply \| patch apply.* \| body\.spec\.\S+: (absent|null) != (\[\]|\{"[\w-]+":\[\]\})$'
   - '^(custom apply|apply \w+) \| patch (status )?apply.*(: null != \{\}$|code: 422 != 200 .*must be of type (object|array): "null")'
@@ -225,6 +249,7 @@
 - ground: accepted-earlier
   reason: A custom resource also gets the defaults of the version in which it is read
   matches:
+  - '^custom values \| update .*code: 422 != 200 .*spec: Too many: 4: must have at most 3'
   - '^custom values .*\.spec\.e: absent != "a"$'
   - '^custom values \| update .*body\.metadata\.generation: 2 != 1$'
   - '^custom values \| update /spec/e.*code: 422 != 200'
@@ -280,6 +305,7 @@
 - ground: deliberate
   reason: CEL costs are checked at evaluation, as are types that depend on most functions
   matches:
+  - '\| define.*code: 422 != 201 .*(does not support field selection|failed to convert to declType|default: .*no such overload)'
   - 'code: 422 != 20[01] .*(failed to construct type information|must evaluate to (Object|list\(JSONPatch\)) but got)'
   - 'code: 422 != 20[01] .*(compilation failed: .*(no matching overload|undefined field|must evaluate to)|estimated \w+ cost|must evaluate to a)'
   - '^custom changes .*code: 422 != 200 .*invalid data, expected'
@@ -341,6 +367,7 @@
 - ground: unsupported
   reason: Ignored kinds and settings, and unsupported volume types, get few defaults, checks and table columns
   matches:
+  - '^apply ResourceClaimTemplate .*managedFields\S+/Update/\S+f:metadata\.\S+: absent != \{\}$'
   - '(AzureDisk|ISCSI|RBD|ScaleIO)(Persistent)?VolumeSource\..*code: 200 != 422 .*(may not change fields|immutable)'
   - '^apply PriorityLevelConfiguration .*conflicts\.\.spec\.'
   - 'code: 422 != 20[01] .*HugePages require'
@@ -385,14 +412,14 @@
 - ground: wording
   reason: Messages, and the causes of an error, can differ
   matches:
+  - '^verbs VolumeAttachment .*columnDefinitions: "Attacher:string:name:0" != '
   - 'code: 400 != (409|422) \(the spec replicas field \S+ cannot be empty'
   - 'deletecollection fieldSelector=status\.successful.*missing warning: child pods'
   - '^\w+ ReplicationController \| (update|patch) .*extra warning: spec\.template\.'
-  - '^verbs PodDisruptionBudget .*missing warning: unknown field "spec\.selector\.(\w+\.)?\$patch"'
   - 'cells\.ParamRef: "&LabelSelector'
   - '\| delete \| state\.conditions\.\w*Ready: "False ContainersNotReady" != "False PodFailed"$'
   - '^\w+ TokenReview .*body\.status\.error: ".*" != ".*"$'
-  - '^custom apply \| patch scale apply \| conflicts\.\.spec\.(n|replicas): '
+  - '^custom apply \| patch scale apply[^|]*\| conflicts\.\.spec\.(n|replicas): '
   - '\| reason: null != "NotFound"$'
   - 'cells\.Available: "False \(\w+\)" != "False \(\w+\)"$'
 - ground: wording

@@ -114,8 +114,9 @@ fn name_cells(table: &mut Value) {
         for (column, cell) in columns.iter().zip(row.items("cells")) {
             let is_time = AGE_COLUMNS.contains(&column.text("name")) || column["type"] == "date";
             let is_age = is_time && cell.as_str().is_some_and(|text| text.starts_with(|c: char| c.is_ascii_digit()));
-            // The quota controller of the reference pauses whenever another case defines a kind.
-            if ["Request", "Limit"].contains(&column.text("name")) {
+            // Controllers fill these, and those of the reference can take seconds.
+            let is_token = column["name"] == "Data" && row["cells"][1] == "kubernetes.io/service-account-token";
+            if is_token || ["Request", "Limit"].contains(&column.text("name")) {
                 continue;
             }
             cells.insert(column.text("name").into(), if is_age { json!("<age>") } else { cell.clone() });

@@ -5,6 +5,7 @@ use super::types::Types;
 use crate::case::{Edit, IDENTITY, Request, Step, merged, pointers};
 use crate::random::Choose;
 use objects::{Value, json};
+use std::collections::BTreeSet;
 use stdx::Rng;
 
 /// These have the most kinds of lists and maps, and can be changed.
@@ -13,20 +14,27 @@ const FAVORITES: [&str; 5] = ["Deployment", "PodTemplate", "Service", "ConfigMap
 /// The earlier steps after which Kubernetes forgets managers. The ledger finds them in the description of a step.
 #[derive(Default)]
 struct Earlier {
-    reset: bool,
-    status_after_reset: bool,
-    scale: bool,
+    has_versions: bool,
+    is_reset: bool,
+    marks: BTreeSet<&'static str>,
 }
 
 impl Earlier {
-    fn describe(&mut self, mut request: Request) -> Request {
-        if self.scale && !request.resource_path().ends_with("/scale") {
-            request = request.about("after a scale");
+    fn describe(&mut self, request: Request) -> Request {
+        let [is_scale, is_status] = ["/scale", "/status"].map(|end| request.resource_path().ends_with(end));
+        self.is_reset |= request.method == "PUT";
+        // Only one version has the field `e`.
+        if self.has_versions && (is_status || request.body["spec"]["e"].is_string()) {
+            self.marks.insert("across versions");
         }
-        self.reset |= request.method == "PUT";
-        self.status_after_reset |= self.reset && request.resource_path().ends_with("/status");
-        self.scale |= request.resource_path().ends_with("/scale");
-        if self.status_after_reset { request.about("after a reset and a status") } else { request }
+        if self.is_reset && (is_scale || is_status) {
+            self.marks.insert("after a reset and a subresource");
+        }
+        let request = self.marks.iter().fold(request, |request, mark| request.about(mark));
+        if is_scale {
+            self.marks.insert("after a scale");
+        }
+        request
     }
 }
 
@@ -57,8 +65,8 @@ pub(super) fn steps(versions: &[Resource], types: &Types, rng: &mut Rng) -> Vec<
     normalize(&versions[0], types, &mut first);
     let created =
         if rng.chance(1, 4) { tracked(versions[0].create(first), "a") } else { versions[0].apply(target, "a", first) };
-    let mut steps = vec![created.into()];
-    let mut earlier = Earlier::default();
+    let mut earlier = Earlier { has_versions: versions.len() > 1, ..Earlier::default() };
+    let mut steps = vec![earlier.describe(created).into()];
     for _ in 0..6 {
         let resource = oddity::values::pick(rng, versions);
         let mut object = vary(rng.one(&samples), rng);

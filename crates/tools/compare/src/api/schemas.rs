@@ -154,7 +154,8 @@ fn compares_untyped_values(rule: &Value, schema: &Value) -> bool {
     let is_untyped = |at: &String| match at.rsplit('/').next() {
         Some(PRESERVE | EMBEDDED) => true,
         Some("additionalProperties") => schema.pointer(at) == Some(&json!(true)),
-        Some(LIST_TYPE) => rule["optionalOldSelf"] == true,
+        Some(LIST_TYPE) if schema.pointer(&at.replace(LIST_TYPE, "items/type")) == Some(&json!("number")) => true,
+        Some(LIST_TYPE | "format") => rule["optionalOldSelf"] == true,
         _ => false,
     };
     let compares = ["== self", "== oldSelf", "== y", "x in self"].iter().any(|part| rule.text("rule").contains(part));
