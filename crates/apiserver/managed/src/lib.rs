@@ -205,7 +205,7 @@ impl Writer<'_> {
             let mut owned = everything(self.shape, config);
             entries.iter().for_each(|entry| owned.add(entry.fields.clone()));
             owned.put("f:metadata".into(), FieldSet::MEMBER);
-            merge::prune(self.shape, &mut merged, &released, &owned);
+            merge::prune(self.shape, &mut merged, &released, &owned, &wanted);
         }
         // They are written again below.
         merged.remove_at(PATH);

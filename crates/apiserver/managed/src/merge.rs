@@ -120,14 +120,18 @@ fn merge_items(items: &mut [Value], present: &[CompactString], wanted: &[Part]) 
 }
 
 /// Removes what a manager `released`, unless it is still `owned`. A declared field counts as owned with any part of it.
-pub(crate) fn prune(shape: Shape, value: &mut Value, released: &FieldSet, owned: &FieldSet) {
+/// A struct of a built-in kind is removed with its last field, unless the new configuration has `wanted` it.
+pub(crate) fn prune(shape: Shape, value: &mut Value, released: &FieldSet, owned: &FieldSet, wanted: &FieldSet) {
     let nothing = FieldSet::default();
     let prune_part = |step: &str, (shape, is_declared): (Shape, bool), part: &mut Value| {
         let Some(released) = released.children.get(step) else { return true };
         let owned = owned.children.get(step).unwrap_or(&nothing);
         let covers = |set: &FieldSet| set.is_member || (is_declared && !set.is_empty());
-        prune(shape, part, released, owned);
-        !covers(released) || covers(owned)
+        let wanted = wanted.children.get(step).unwrap_or(&nothing);
+        let had_fields = has_fields(part);
+        prune(shape, part, released, owned, wanted);
+        let is_emptied = matches!(shape, Shape::Field(_)) && had_fields && !has_fields(part) && wanted.is_empty();
+        !is_emptied && (!covers(released) || covers(owned))
     };
     let present = if value.is_array() { steps(shape, value) } else { None };
     match (value, present) {
@@ -140,4 +144,8 @@ pub(crate) fn prune(shape: Shape, value: &mut Value, released: &FieldSet, owned:
         }
         _ => {}
     }
+}
+
+fn has_fields(value: &Value) -> bool {
+    value.as_object().is_some_and(|fields| !fields.is_empty())
 }
