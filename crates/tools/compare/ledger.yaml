@@ -163,7 +163,7 @@
 - ground: accepted-earlier
   reason: An object or list that an apply empties stays empty
   matches:
-  - '\| patch apply /status=\{\} .*body\.status\.n: 1 != absent$'
+  - '^custom apply \| patch (apply /status=\{\}|status apply).*body\.status\.n: 1 != absent$'
   - '\| patch apply \S+/volumes/\d+/\w+=\{\} .*code: 200 != 422 .*Required value'
   - '^custom apply \| patch apply.*code: 200 != 422 .*Too many: 4: must have at most 3'
   - '^apply \w+ \| patch apply.* \| body(\.\w+)+: absent != \{\}$'
@@ -312,6 +312,7 @@
 - ground: deliberate
   reason: Another spelling of the same value, such as an empty list for none, is no change and no conflict
   matches:
+  - 'WebhookConfiguration\.webhooks=\[\] \| body\.metadata\.generation: 2 != 1$'
   - 'define \{"enum":\[\]\} \| code: 422 != 201 .*only \[Description'
   - '\.dataSource(Ref)?=\{("unknown":1)?\} \| code: 422 != 20[01] .*name: Required'
   - '(/binaryData|/data|\.binaryData|\.data|StorageClass\.parameters|Event\.related)=\{("unknown":1)?\} .*code: 422 != 200 .*(immutable|are forbidden)'
