@@ -88,7 +88,9 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
     let problem = stored.map_or(Some("it does not exist"), |stored| {
         let volume = Volume::of(stored);
         let is_ours = volume.claim.as_ref().is_some_and(|(_, uid)| *uid == claim.uid);
-        volume.mismatch(&claim).filter(|_| !is_ours)
+        // The phase is the proof of an earlier binding, because the owner of a claim cannot write it.
+        let was_ours = volume.claim.is_none() && record.header.phase.as_deref() == Some("Bound");
+        if is_ours || was_ours { None } else { volume.mismatch(&claim) }
     });
     match (stored, problem) {
         (Some(stored), None) => bind(record, stored, context, &mut plan),
