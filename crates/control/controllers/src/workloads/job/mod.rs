@@ -114,7 +114,8 @@ fn set_condition(job: &mut Value, (ty, status): (&str, &str), (reason, message):
 /// `activeDeadlineSeconds` counts from the last time that the Job was resumed.
 fn suspend_or_start(record: &Record, job: &mut Value, context: &Context, plan: &mut Plan) {
     if Job::of(job).spec().suspend() == Some(true) {
-        if set_condition(job, ("Suspended", "True"), ("JobSuspended", "Job suspended"), context.now) {
+        let has_work = Job::of(job).spec().completions() != Some(0);
+        if has_work && set_condition(job, ("Suspended", "True"), ("JobSuspended", "Job suspended"), context.now) {
             Job::edit(job).status().start_time().remove();
             plan.tell(record, COMPONENT, Event::normal("Suspended", "Job suspended"), context);
         }
