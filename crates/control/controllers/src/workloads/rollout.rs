@@ -283,19 +283,19 @@ fn progressing(
         let message = format!("ReplicaSet {name:?} has successfully progressed.");
         return Some(fresh(ty, ("True", "NewReplicaSetAvailable", &message), was, now));
     }
-    let Some(was) = was else {
-        let message = format!("Found new replica set {name:?}");
-        plan.wake_after(deadline_s * 1000 + 1000);
-        return Some(fresh(ty, ("True", "FoundNewReplicaSet", &message), None, now));
-    };
     let old = &rollout.value;
     let grew = |field: &str| number(next, field) > number(old, field);
     let grows = ["updatedReplicas", "readyReplicas", "availableReplicas"].iter().any(|field| grew(field));
     if grows || n_old(next) < n_old(old) {
         plan.wake_after(deadline_s * 1000 + 1000);
         let message = format!("ReplicaSet {name:?} is progressing.");
-        return Some(fresh(ty, ("True", "ReplicaSetUpdated", &message), Some(was), now));
+        return Some(fresh(ty, ("True", "ReplicaSetUpdated", &message), was, now));
     }
+    let Some(was) = was else {
+        let message = format!("Found new replica set {name:?}");
+        plan.wake_after(deadline_s * 1000 + 1000);
+        return Some(fresh(ty, ("True", "FoundNewReplicaSet", &message), None, now));
+    };
     if ["NewReplicaSetAvailable", "ProgressDeadlineExceeded"].contains(&reason) {
         return Some(was.clone());
     }
