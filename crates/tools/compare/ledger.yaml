@@ -33,7 +33,7 @@
 - ground: deliberate
   reason: The claims of a StatefulSet follow its retention policy at once
   matches:
-  - '^StatefulSet \| (persistentVolumeClaimRetentionPolicy=|ordinals=|\{spec:\{replicas).* \| state\.PersistentVolumeClaim\.\S+\.owners\.\w+: "\[true,true\]" != absent$'
+  - '^StatefulSet \| (persistentVolumeClaimRetentionPolicy=|ordinals=|\{spec:\{replicas).* \| state\.PersistentVolumeClaim\.\S+\.owners\.\w+: ("\[true,true\]" != absent|absent != "\[true,true\]")$'
   diverges: true
 - ground: deliberate
   reason: keeps the size annotations of all of them current
