@@ -54,5 +54,7 @@ fn container_state(state: &Value) -> String {
         return String::new();
     };
     let code = details.get("exitCode").map(Value::to_string).unwrap_or_default();
-    format!("{name} {} {code}", details.text("reason")).trim().into()
+    // No case expects a failed start, so its cause is worth showing.
+    let cause = if details["reason"] == "StartError" { details.text("message") } else { "" };
+    format!("{name} {} {code} {cause}", details.text("reason")).trim().into()
 }
