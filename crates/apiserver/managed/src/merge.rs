@@ -120,18 +120,24 @@ fn merge_items(items: &mut [Value], present: &[CompactString], wanted: &[Part]) 
 }
 
 /// Removes what a manager `released`, unless it is still `owned`. A declared field counts as owned with any part of it.
-/// A struct of a built-in kind is removed with its last field, unless the new configuration has `wanted` it.
-pub(crate) fn prune(shape: Shape, value: &mut Value, released: &FieldSet, owned: &FieldSet, wanted: &FieldSet) {
+/// A struct of a built-in kind is removed with its last field, unless the new configuration has `wanted` it. Kubernetes
+/// leaves `null` in its place, so the parent stays. Returns true if `value` lost a struct in this way.
+pub(crate) fn prune(shape: Shape, value: &mut Value, released: &FieldSet, owned: &FieldSet, wanted: &FieldSet) -> bool {
     let nothing = FieldSet::default();
-    let prune_part = |step: &str, (shape, is_declared): (Shape, bool), part: &mut Value| {
+    let mut lost_struct = false;
+    let mut prune_part = |step: &str, (shape, is_declared): (Shape, bool), part: &mut Value| {
         let Some(released) = released.children.get(step) else { return true };
         let owned = owned.children.get(step).unwrap_or(&nothing);
         let covers = |set: &FieldSet| set.is_member || (is_declared && !set.is_empty());
+        if covers(released) && !covers(owned) {
+            return false;
+        }
         let wanted = wanted.children.get(step).unwrap_or(&nothing);
         let had_fields = has_fields(part);
-        prune(shape, part, released, owned, wanted);
-        let is_emptied = matches!(shape, Shape::Field(_)) && had_fields && !has_fields(part) && wanted.is_empty();
-        !is_emptied && (!covers(released) || covers(owned))
+        let keeps_fields = prune(shape, part, released, owned, wanted) || has_fields(part);
+        let is_emptied = matches!(shape, Shape::Field(_)) && had_fields && !keeps_fields && wanted.is_empty();
+        lost_struct |= is_emptied;
+        !is_emptied
     };
     let present = if value.is_array() { steps(shape, value) } else { None };
     match (value, present) {
@@ -144,6 +150,7 @@ pub(crate) fn prune(shape: Shape, value: &mut Value, released: &FieldSet, owned:
         }
         _ => {}
     }
+    lost_struct
 }
 
 fn has_fields(value: &Value) -> bool {
