@@ -9,6 +9,7 @@ use objects::{Value, ValueExt};
 /// Kubernetes compares a new object with an empty one of its Go type, which already has these fields with zero values.
 fn always_present(kind: &str) -> &'static [&'static str] {
     match kind {
+        "CSINode" => &["spec"],
         "ControllerRevision" => &["revision"],
         "Event" => {
             &["source", "deprecatedSource", "involvedObject", "regarding", "reportingComponent", "reportingInstance"]
