@@ -124,6 +124,11 @@
   - 'allowWatchBookmarks=true \| body\.events\.object\.\S+: ((""|0|"0"|false|\{\}|null) != absent|absent != null)$'
   - 'managedFields\.\S+/Update/\S+\.\.: absent != \{\}$'
 - ground: accepted-earlier
+  reason: A custom resource also gets the defaults of the version in which it is read
+  matches:
+  - '^custom changes \| get \| body\.spec\.f: absent != "a"$'
+  diverges: true
+- ground: accepted-earlier
   reason: '`$patch` also works within the selector of a PodDisruptionBudget'
   matches:
   - '^verbs PodDisruptionBudget \| patch strategic /spec/selector\S*/\$\w+='
