@@ -73,8 +73,12 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
     if claim.is_deleting {
         if users(key, view).next().is_none() {
             plan.put(key.kind, Some(record), without_finalizer(object, CLAIM_PROTECTION));
+            return plan;
         }
-        return plan;
+        // A claim that is in use keeps its volume, which another claim could otherwise take.
+        if record.header.phase.as_deref() != Some("Bound") {
+            return plan;
+        }
     }
     if claim.volume.is_empty() {
         storage::assign_default_class(&mut object, view);
