@@ -69,9 +69,8 @@ impl Folder {
 }
 
 impl Drop for Folder {
-    #[expect(clippy::disallowed_methods, reason = "the run created it, and its mounts have ended with its servers")]
     fn drop(&mut self) {
-        if let Err(error) = std::fs::remove_dir_all(&self.0) {
+        if let Err(error) = runtime::tree::remove(&self.0) {
             eprintln!("remove {} by hand: {error}", self.0.display());
         }
     }
