@@ -199,7 +199,11 @@ pub(super) fn warn(service: &Value) -> Vec<String> {
     let enabled =
         hints.into_iter().filter(|name| service.annotation(name).is_some_and(|mode| mode.eq_ignore_ascii_case("auto")));
     let is_headless = Service::of(service).spec().cluster_ip() == "None";
+    let has_external_ips = !Service::of(service).spec().external_ips().is_empty();
+    let is_external_name = service_type(Service::of(service)) == "ExternalName";
     let unused = [
+        (is_headless && has_external_ips, "spec.externalIPs is ignored for headless services"),
+        (is_external_name && has_external_ips, "spec.externalIPs is ignored when spec.type is \"ExternalName\""),
         (
             is_headless && Service::of(service).spec().session_affinity() == "ClientIP",
             "spec.sessionAffinity is ignored for headless services",
@@ -209,8 +213,7 @@ pub(super) fn warn(service: &Value) -> Vec<String> {
             "spec.loadBalancerIP is ignored for headless services",
         ),
         (
-            service_type(Service::of(service)) != "ExternalName"
-                && !Service::of(service).spec().external_name().is_empty(),
+            !is_external_name && !Service::of(service).spec().external_name().is_empty(),
             "spec.externalName is ignored unless spec.type is \"ExternalName\"",
         ),
     ];
