@@ -67,10 +67,10 @@ fn reconcile(key: &Key, context: &mut Context) -> Plan {
         plan.put(registry::JOB, Some(record), job);
         return plan;
     }
-    if ["SuccessCriteriaMet", "FailureTarget"].iter().all(|ty| condition(&job, ty) != "True") {
-        suspend_or_start(record, &mut job, context, &mut plan);
-    }
     let mut tally = Tally::of(Job::of(&job), &pods);
+    if ["SuccessCriteriaMet", "FailureTarget"].iter().all(|ty| condition(&job, ty) != "True") {
+        suspend_or_start(record, &mut job, &tally, context, &mut plan);
+    }
     let verdict = policy::verdict(Job::of(&job), &tally, context.now, &mut plan);
     // The counts, the removed finalizers and the new pods are one transaction.
     let mut together = Plan::default();
@@ -112,9 +112,10 @@ fn set_condition(job: &mut Value, (ty, status): (&str, &str), (reason, message):
 }
 
 /// `activeDeadlineSeconds` counts from the last time that the Job was resumed.
-fn suspend_or_start(record: &Record, job: &mut Value, context: &Context, plan: &mut Plan) {
+fn suspend_or_start(record: &Record, job: &mut Value, tally: &Tally, context: &Context, plan: &mut Plan) {
     if Job::of(job).spec().suspend() == Some(true) {
-        let has_work = Job::of(job).spec().completions() != Some(0);
+        // Without `completions`, one success completes the Job as soon as its other pods are stopped.
+        let has_work = tally.succeeded < Job::of(job).spec().completions().unwrap_or(1);
         if has_work && set_condition(job, ("Suspended", "True"), ("JobSuspended", "Job suspended"), context.now) {
             Job::edit(job).status().start_time().remove();
             plan.tell(record, COMPONENT, Event::normal("Suspended", "Job suspended"), context);
