@@ -223,7 +223,7 @@
   - 'EphemeralContainer\.\w+=(\[\]|\{\}|\{"unknown":1\}) \| code: 422 != 200'
   - '^fields Pod \| (update|patch) \S+(=\[\]|=\{\}|=null|=""|=\{"unknown":1\}| absent) \| code: 422 != 200 \(Pod \S+ is invalid: .?spec(\.tolerations)?: Forbidden'
 - ground: accepted-earlier
-  reason: The fields of a status are not checked against each other or against their earlier values
+  reason: Most fields of a status are not checked against each other or against their earlier values
   matches:
   - 'status .*code: 422 != 200 \(.*(must be an integer|supported values: "storage"|may not remove a condition)'
   - '^\w+ Job \| \w+ status .*code: 422 != 200 \(.*status\.(conditions|completionTime|startTime|ready|active|uncounted|\w+Indexes|terminating)'
