@@ -275,6 +275,20 @@ fn a_paused_deployment_scales_but_does_not_roll() {
 }
 
 #[test]
+fn recreate_does_not_wait_for_a_terminating_pod_that_is_relabeled() {
+    let mut cluster = deployed(1, json!({"strategy": {"type": "Recreate", "rollingUpdate": null}}));
+    cluster.node("n1");
+    let old = cluster.keys(registry::POD).remove(0);
+    cluster.change(&old, |pod| pod.set("spec.nodeName", "n1"));
+    set_image(&mut cluster, "i:2");
+    cluster.settle();
+    assert_eq!(cluster.n(registry::POD), 1);
+    cluster.change(&old, |pod| pod.set("metadata.labels", json!({"app": "other"})));
+    cluster.settle();
+    assert_eq!(cluster.n(registry::POD), 2);
+}
+
+#[test]
 fn recreate_waits_for_the_old_pods() {
     let mut cluster = deployed(2, json!({"strategy": {"type": "Recreate", "rollingUpdate": null}}));
     cluster.node("n1");

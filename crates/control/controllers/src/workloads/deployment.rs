@@ -195,7 +195,7 @@ pub(crate) fn reconcile(key: &Key, context: &mut Context) -> Plan {
             _ => rollout.scale_in_proportion(),
         }
     } else if rollout.recreates {
-        let waits = rollout.retire() || old_pods_left(&rollout, context);
+        let waits = rollout.retire() || old_pods_left(&rollout, &selector, context);
         match rollout.newest {
             Some(newest) if !waits => rollout.sets[newest].replicas = replicas,
             None if !waits => created = create_set(&rollout, replicas, &mut next, context, &mut plan),
@@ -209,7 +209,7 @@ pub(crate) fn reconcile(key: &Key, context: &mut Context) -> Plan {
     }
     write_sets(&rollout, &mut next, context, &mut plan);
     // A set that is gone has no pods that anybody would wait for.
-    let waits = rollout.recreates && old_pods_left(&rollout, context);
+    let waits = rollout.recreates && old_pods_left(&rollout, &selector, context);
     if (rollout.paused || rollout.is_complete()) && !waits {
         clean_up(&rollout, &mut plan);
     }
@@ -217,10 +217,12 @@ pub(crate) fn reconcile(key: &Key, context: &mut Context) -> Plan {
     plan
 }
 
-/// Whether a pod of any set but the newest still runs, be it on its way out.
-fn old_pods_left(rollout: &Rollout, context: &Context) -> bool {
+/// Whether a pod of any set but the newest still runs, be it on its way out. A terminating pod keeps its owner when
+/// it is relabeled, but no longer counts.
+fn old_pods_left(rollout: &Rollout, selector: &Selector, context: &Context) -> bool {
     let runs = |pod: &Arc<Record>| !matches!(pod.header.phase.as_deref(), Some("Succeeded" | "Failed"));
-    rollout.olds().any(|i| pods_of(context.view, &rollout.sets[i].record).any(runs))
+    let mut pods = rollout.olds().flat_map(|i| pods_of(context.view, &rollout.sets[i].record));
+    pods.any(|pod| runs(pod) && selector.matches(&pod.header.labels))
 }
 
 /// Makes the set of a new template; its name, or nothing when another object has that name: then the
