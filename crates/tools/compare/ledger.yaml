@@ -2,11 +2,6 @@
 # A pattern is searched in "CASE | STEP | PATH: KUBERNETES != BALSA". Line breaks in a pattern are removed.
 
 - ground: deliberate
-  reason: nor has a removed field
-  matches:
-  - '^apply \w+ \| patch apply.*managedFields\S+\.f:valueFrom: \{\} != absent$'
-  diverges: true
-- ground: deliberate
   reason: An apply of a field that would be pruned fails
   matches:
   - '^custom apply .*code: (200|409|422) != 400 .*unknown field "spec\.e"'

@@ -200,12 +200,13 @@ impl Writer<'_> {
             .unwrap_or_else(|| self.first_entries(Object::of(live)));
         let (released, mut merged) = (self.take("Apply", &mut entries), without_entries(live));
         merge::merge(self.shape, &mut merged, config);
+        let mut emptied = FieldSet::default();
         if !released.is_empty() {
             // An empty list claims nothing, but it stays.
             let mut owned = everything(self.shape, config);
             entries.iter().for_each(|entry| owned.add(entry.fields.clone()));
             owned.put("f:metadata".into(), FieldSet::MEMBER);
-            merge::prune(self.shape, &mut merged, &released, &owned, &wanted);
+            emptied = merge::prune(self.shape, &mut merged, &released, &owned, &wanted);
         }
         // They are written again below.
         merged.remove_at(PATH);
@@ -227,7 +228,9 @@ impl Writer<'_> {
         if !force && !conflicts.is_empty() {
             return Err(conflict(conflicts));
         }
-        let removed = self.scoped(removed);
+        let mut removed = self.scoped(removed);
+        // As in Kubernetes, a struct that lost its last field keeps its managers.
+        removed.remove(&emptied);
         for entry in &mut entries {
             entry.fields.remove(&changed);
             entry.fields.remove(&removed);

@@ -121,10 +121,16 @@ fn merge_items(items: &mut [Value], present: &[CompactString], wanted: &[Part]) 
 
 /// Removes what a manager `released`, unless it is still `owned`. A declared field counts as owned with any part of it.
 /// A struct of a built-in kind is removed with its last field, unless the new configuration has `wanted` it. Kubernetes
-/// leaves `null` in its place, so the parent stays. Returns true if `value` lost a struct in this way.
-pub(crate) fn prune(shape: Shape, value: &mut Value, released: &FieldSet, owned: &FieldSet, wanted: &FieldSet) -> bool {
+/// leaves `null` in its place, so the parent stays. Returns the structs that were removed in this way.
+pub(crate) fn prune(
+    shape: Shape,
+    value: &mut Value,
+    released: &FieldSet,
+    owned: &FieldSet,
+    wanted: &FieldSet,
+) -> FieldSet {
     let nothing = FieldSet::default();
-    let mut lost_struct = false;
+    let mut emptied = FieldSet::default();
     let mut prune_part = |step: &str, (shape, is_declared): (Shape, bool), part: &mut Value| {
         let Some(released) = released.children.get(step) else { return true };
         let owned = owned.children.get(step).unwrap_or(&nothing);
@@ -134,9 +140,10 @@ pub(crate) fn prune(shape: Shape, value: &mut Value, released: &FieldSet, owned:
         }
         let wanted = wanted.children.get(step).unwrap_or(&nothing);
         let had_fields = has_fields(part);
-        let keeps_fields = prune(shape, part, released, owned, wanted) || has_fields(part);
+        let below = prune(shape, part, released, owned, wanted);
+        let keeps_fields = has_fields(part) || below.children.values().any(|child| child.is_member);
         let is_emptied = matches!(shape, Shape::Field(_)) && had_fields && !keeps_fields && wanted.is_empty();
-        lost_struct |= is_emptied;
+        emptied.put(step.into(), if is_emptied { FieldSet::MEMBER } else { below });
         !is_emptied
     };
     let present = if value.is_array() { steps(shape, value) } else { None };
@@ -150,7 +157,7 @@ pub(crate) fn prune(shape: Shape, value: &mut Value, released: &FieldSet, owned:
         }
         _ => {}
     }
-    lost_struct
+    emptied
 }
 
 fn has_fields(value: &Value) -> bool {

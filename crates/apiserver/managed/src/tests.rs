@@ -71,6 +71,17 @@ fn kubectl_takes_over_what_it_applied_client_side_and_nothing_else() {
     );
 }
 
+#[test]
+fn a_struct_that_loses_its_last_field_keeps_its_other_manager() {
+    let with = |spec: Value| json!({"metadata": {"name": "p"}, "spec": spec});
+    let live = apply("one", &Value::Null, &with(json!({"affinity": {"podAffinity": {}}})), false).unwrap();
+    let live = apply("two", &live, &with(json!({"affinity": {}})), false).unwrap();
+    let live = apply("one", &live, &with(json!({"hostname": "h"})), false).unwrap();
+    assert_eq!(live["spec"], json!({"hostname": "h"}));
+    let other = live.items(PATH).iter().find(|entry| entry["manager"] == "two").unwrap();
+    assert_eq!(other["fieldsV1"], json!({"f:spec": {"f:affinity": {}}}));
+}
+
 fn configuration(rng: &mut Rng) -> Value {
     let (mut config, mut containers) = (json!({"metadata": {"name": "p"}}), Vec::new());
     for name in ["a", "b", "c"] {
