@@ -366,6 +366,7 @@ pub static KINDS: &[Kind] = &[
         row: node::row,
         default: node::default,
         validate: node::validate,
+        warn: node::warn,
         validate_update: node::validate_update,
         validate_status: node::validate_status,
         ..BASE

@@ -4,6 +4,7 @@ use super::container::{PORT, port_name_problems};
 use crate::views::Service;
 use crate::{FieldErrors, Value, ValueExt, json, validate};
 use ipnet::IpNet;
+use std::fmt::Display;
 use std::net::IpAddr;
 
 pub(super) const PROTOCOLS: &[&str] = &["TCP", "UDP", "SCTP"];
@@ -61,6 +62,23 @@ pub(super) fn cidr(value: &Value, path: &str, errors: &mut FieldErrors) -> Optio
         errors.invalid(path, value, "must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:db8::/64)");
     }
     parsed
+}
+
+/// Warns of a range with bits after its prefix. Its author may have meant one address, but it covers the whole network.
+pub(super) fn ambiguous_cidr(text: &str, path: impl Display) -> Option<String> {
+    let range: IpNet = text.trim().parse().ok()?;
+    let (network, address) = (range.trunc(), IpNet::from(range.addr()));
+    if range == network {
+        return None;
+    }
+    Some(format!(
+        "{path}: {text:?} is ambiguous, and covers all of {network}; write that, or {address} for one address"
+    ))
+}
+
+/// The same for each range of the list at `path`.
+pub(super) fn ambiguous_cidrs<'a>(list: impl IntoIterator<Item = &'a str>, path: impl Display) -> Vec<String> {
+    list.into_iter().enumerate().filter_map(|(i, text)| ambiguous_cidr(text, format_args!("{path}[{i}]"))).collect()
 }
 
 /// Validates a port number; an absent one counts as 0.

@@ -24,6 +24,7 @@ pub const KIND: Kind = Kind {
     row,
     default,
     validate,
+    warn,
     generation_of: &["spec"],
     tier: Tier::Application,
     since: 2,
@@ -111,6 +112,36 @@ fn peer(peer: &Value, path: &str, errors: &mut FieldErrors) {
     }
 }
 
+fn warn(policy: &Value) -> Vec<String> {
+    let spec = NetworkPolicy::of(policy).spec();
+    let ingress = spec.ingress().iter().enumerate().map(|(i, rule)| (format!("spec.ingress[{i}].from"), rule.from()));
+    let egress = spec.egress().iter().enumerate().map(|(i, rule)| (format!("spec.egress[{i}].to"), rule.to()));
+    let mut warnings = Vec::new();
+    for (path, peers) in ingress.chain(egress) {
+        for (i, peer) in peers.iter().enumerate() {
+            let block = peer.ip_block();
+            let Some(cidr) = block.cidr() else { continue };
+            warnings.extend(net::ambiguous_cidr(cidr, format_args!("{path}[{i}].ipBlock.cidr")));
+            warnings.extend(net::ambiguous_cidrs(block.except(), format_args!("{path}[{i}].ipBlock.except")));
+        }
+    }
+    warnings
+}
+
 fn row(policy: &Value, now: Timestamp) -> Vec<Value> {
     vec![or_none(&workload::selector_text(&NetworkPolicy::of(policy).spec().pod_selector().tree())), age(policy, now)]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_range_with_bits_after_its_prefix_causes_a_warning() {
+        let block = json!({"cidr": "10.0.0.0/8", "except": ["10.0.0.1/32", "10.1.2.3/24"]});
+        let policy = json!({"spec": {"egress": [{"to": [{"podSelector": {}}, {"ipBlock": block}]}]}});
+        let expected = "spec.egress[0].to[1].ipBlock.except[1]: \"10.1.2.3/24\" is ambiguous, and covers all of \
+            10.1.2.0/24; write that, or 10.1.2.3/32 for one address";
+        assert_eq!(warn(&policy), [expected]);
+    }
 }

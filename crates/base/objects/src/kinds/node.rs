@@ -1,7 +1,8 @@
 //! Node: rows, defaulting, validation.
 
-use super::{age, or_none};
+use super::{age, net, or_none};
 use crate::strategy::Strategy;
+use crate::views::Node;
 use crate::{FieldErrors, Quantity, Timestamp, Value, ValueExt, json, validate};
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -222,6 +223,10 @@ fn pod_cidrs(node: &Value, errors: &mut FieldErrors) {
         let why = "may specify no more than one CIDR for each IP family";
         errors.invalid("spec.podCIDRs", node.at("spec.podCIDRs"), why);
     }
+}
+
+pub(crate) fn warn(node: &Value) -> Vec<String> {
+    net::ambiguous_cidrs(Node::of(node).spec().pod_cidrs(), "spec.podCIDRs")
 }
 
 pub fn validate(node: &Value, errors: &mut FieldErrors) {

@@ -201,6 +201,7 @@ pub(super) fn warn(service: &Value) -> Vec<String> {
     let is_headless = Service::of(service).spec().cluster_ip() == "None";
     let has_external_ips = !Service::of(service).spec().external_ips().is_empty();
     let is_external_name = service_type(Service::of(service)) == "ExternalName";
+    let source_ranges = Service::of(service).spec().load_balancer_source_ranges();
     let unused = [
         (is_headless && has_external_ips, "spec.externalIPs is ignored for headless services"),
         (is_external_name && has_external_ips, "spec.externalIPs is ignored when spec.type is \"ExternalName\""),
@@ -222,5 +223,6 @@ pub(super) fn warn(service: &Value) -> Vec<String> {
             format!("metadata.annotations[{name}]: topology hints have no effect; use spec.trafficDistribution")
         })
         .chain(unused.into_iter().filter(|(applies, _)| *applies).map(|(_, warning)| warning.into()))
+        .chain(net::ambiguous_cidrs(source_ranges, "spec.loadBalancerSourceRanges"))
         .collect()
 }
