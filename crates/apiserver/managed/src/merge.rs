@@ -77,7 +77,7 @@ fn steps(shape: Shape, list: &Value) -> Option<Vec<CompactString>> {
 
 /// Merges a configuration into `live`.
 pub(crate) fn merge(shape: Shape, live: &mut Value, config: &Value) {
-    if live == config || (config.is_null() && shape.parts(live).is_some()) {
+    if live == config || (config.is_null() && (shape.parts(live).is_some() || shape.is_default(live))) {
         return;
     }
     let present = if live.is_array() && config.is_array() { steps(shape, live) } else { None };

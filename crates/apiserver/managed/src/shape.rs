@@ -38,7 +38,10 @@ fn item_step(keys: &[(&str, Option<Value>)], item: &Value, buffer: &mut Vec<u8>)
     buffer.clear();
     buffer.reserve(64);
     buffer.extend_from_slice(b"k:");
-    let present = keys.iter().filter_map(|(key, default)| Some((key, item.get(key).or(default.as_ref())?)));
+    let present = keys.iter().filter_map(|(key, default)| match (item.get(key), default) {
+        (None | Some(Value::Null), Some(default)) => Some((key, default)),
+        (value, _) => Some((key, value?)),
+    });
     serde_json::Serializer::new(&mut *buffer).collect_map(present).expect("a JSON map can be serialized");
     String::from_utf8_lossy(buffer).into()
 }
@@ -68,6 +71,11 @@ impl<'a> Shape<'a> {
             Shape::Field(_) => self.item().field(name),
             Shape::Any => (Shape::Any, false),
         }
+    }
+
+    /// Whether `value` is the default that the schema of a built-in field declares.
+    pub(crate) fn is_default(self, value: &Value) -> bool {
+        matches!(self, Shape::Field(field) if field.default().is_some_and(|default| value == default))
     }
 
     pub(crate) fn is_atomic_map(self) -> bool {

@@ -82,6 +82,14 @@ fn a_struct_that_loses_its_last_field_keeps_its_other_manager() {
     assert_eq!(other["fieldsV1"], json!({"f:spec": {"f:affinity": {}}}));
 }
 
+#[test]
+fn a_null_key_names_the_item_with_the_default() {
+    let with = |protocol: Value| pod(json!([{"name": "a", "ports": [{"containerPort": 80, "protocol": protocol}]}]));
+    let live = apply("one", &Value::Null, &with("TCP".into()), false).unwrap();
+    let live = apply("two", &live, &with(Value::Null), false).unwrap();
+    assert_eq!(live["spec"]["containers"][0].items("ports").len(), 1);
+}
+
 fn configuration(rng: &mut Rng) -> Value {
     let (mut config, mut containers) = (json!({"metadata": {"name": "p"}}), Vec::new());
     for name in ["a", "b", "c"] {
