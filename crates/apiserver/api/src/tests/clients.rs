@@ -122,6 +122,20 @@ fn faults(plural: &str, check: impl FnOnce(&objects::Kind, &mut objects::FieldEr
 }
 
 #[test]
+fn the_expansion_secret_of_a_volume_can_be_set_once() {
+    let plain = json!({"driver": "a.test", "volumeHandle": "h"});
+    let with = |handle: &str, name: &str| json!({"driver": "a.test", "volumeHandle": handle, "controllerExpandSecretRef": {"name": name}});
+    let allows = |old: &Value, new: &Value| {
+        let [old, new] = [old, new].map(|csi| json!({"spec": {"csi": csi}}));
+        faults("persistentvolumes", |kind, errors| (kind.validate_update)(&new, &old, errors)).is_empty()
+    };
+    assert!(allows(&plain, &with("h", "a")));
+    assert!(!allows(&plain, &with("other", "a")));
+    assert!(!allows(&with("h", "a"), &with("h", "b")));
+    assert!(!allows(&with("h", "a"), &plain));
+}
+
+#[test]
 fn settings_that_could_never_take_effect_are_rejected() {
     let quota = |spec: Value| faults("resourcequotas", |kind, errors| (kind.validate)(&json!({"spec": spec}), errors));
     assert_eq!(quota(json!({"hard": {"pods": "2", "cpu": "500m"}, "scopes": ["Terminating"]})), "");

@@ -165,7 +165,13 @@ fn warn(volume: &Value) -> Vec<String> {
 }
 
 fn validate_update(new: &Value, old: &Value, errors: &mut FieldErrors) {
-    if !sources(new).eq(sources(old)) {
+    // A driver that learns to expand volumes can need a Secret for the existing ones.
+    let mut fixed = new.clone();
+    let has_secret = |volume: &Value| PersistentVolume::of(volume).spec().csi().controller_expand_secret_ref().is_set();
+    if has_secret(new) && !has_secret(old) {
+        PersistentVolume::edit(&mut fixed).spec().csi().controller_expand_secret_ref().remove();
+    }
+    if !sources(&fixed).eq(sources(old)) {
         errors.forbidden("spec.persistentvolumesource", "spec.persistentvolumesource is immutable after creation");
     }
     validate::immutable(new, old, "spec.volumeMode", errors);
