@@ -169,7 +169,7 @@ fn validate(quota: &Value, errors: &mut FieldErrors) {
             errors.invalid(&path, amount, "must be greater than or equal to 0");
         }
         let is_count = COUNTED.contains(&name.as_str()) || name.starts_with("count/") || name.starts_with("services.");
-        if is_count && amount.as_str().and_then(Quantity::parse).is_some_and(|amount| amount.milli() % 1_000 != 0) {
+        if is_count && amount.as_str().and_then(Quantity::parse).is_some_and(|amount| !amount.is_whole()) {
             errors.invalid(&path, amount, "must be an integer");
         }
         // Every scope selects pods, and BestEffort selects those without CPU or memory.
