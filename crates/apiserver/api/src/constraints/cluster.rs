@@ -19,6 +19,11 @@ pub(super) const RULES: &[Rule] = &[
     reject("core.CSIPersistentVolumeSource", "driver", Is(Driver)),
     reject("core.PersistentVolumeSource", "csi", Needs(names_its_secrets, "each Secret needs a name and a namespace")),
     tolerate("core.PersistentVolumeSpec", "volumeAttributesClassName", Is(NotEmpty)),
+    tolerate(
+        "core.PersistentVolumeSpec",
+        "volumeAttributesClassName",
+        Needs(|spec| spec["csi"].is_object(), "needs a CSI volume"),
+    ),
     reject("core.PersistentVolumeClaimSpec", "dataSourceRef", Needs(names_its_source, "must have a kind and a name")),
     tolerate("core.TypedObjectReference", "apiGroup", Holds(has_source_group, "must be the API group of the kind")),
     reject("core.PersistentVolumeClaimStatus", "allocatedResources allocatedResourceStatuses", Keys(Resource)),
