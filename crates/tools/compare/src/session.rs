@@ -243,7 +243,9 @@ impl<'a> Session<'a> {
             if is_controlled && events.first() == Some(&unchanged) {
                 events.remove(0);
             }
-            events.retain(|event| event["type"] != "BOOKMARK" || event.at("object.metadata.annotations").is_object());
+            events.retain(|event| {
+                event["type"] != "BOOKMARK" || event["object"].annotation("k8s.io/initial-events-end").is_some()
+            });
         }
         if !warnings.is_empty() {
             observation["warnings"] = self.mask.apply(&warnings.into());

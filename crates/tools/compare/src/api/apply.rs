@@ -50,6 +50,7 @@ pub(super) fn case(resources: &[Resource], types: &Types, rng: &mut Rng) -> (Str
         "/aggregationRule",
         "/spec/configSource",
         "/endpoints/0/deprecatedTopology",
+        "/metadata/annotations/kubernetes.io~1service-account.name",
         "/metadata/uid",
         "/metadata/managedFields",
         "/metadata/deletionTimestamp",
