@@ -2,6 +2,15 @@
 # A pattern is searched in "CASE | STEP | PATH: KUBERNETES != BALSA". Line breaks in a pattern are removed.
 
 - ground: deliberate
+  reason: Built-in controllers manage no fields
+  matches:
+  - '^apply PodDisruptionBudget \| patch \| \S+managedFields\.compare-\w/Update/\S+: \{\} != absent$'
+  diverges: true
+- ground: deliberate
+  reason: without a feature gate
+  matches:
+  - '^\w+ HorizontalPodAutoscaler .*code: 422 != 20[01] \(\S+ \S+ is invalid: spec\.minReplicas: Invalid value: 0: '
+- ground: deliberate
   reason: An apply of a field that would be pruned fails
   matches:
   - '^custom apply .*code: (200|409|422) != 400 .*unknown field "spec\.e"'
@@ -96,6 +105,7 @@
 - ground: deliberate
   reason: Balsa does not add the empty values that Go writes for unset fields
   matches:
+  - 'CustomResourceDefinitionVersion\.(served|storage)(=null| absent) \| body\.metadata\.generation: 1 != 2$'
   - 'managedFields\.\S+/Update/\S+\.f:(jobTemplate|template)\.f:metadata: absent != \{\}$'
   - '^apply EndpointSlice .*body\.metadata\.generation: '
   - 'managedFields\.\S+/Update/\S+\.f:(topologyKeys|labels|annotations|finalizers): \{\} != absent$'
@@ -189,6 +199,7 @@
 - ground: accepted-earlier
   reason: It keeps some empty values that Go omits
   matches:
+  - '^apply EndpointSlice .*code: 200 != 409 .*1 conflict: conflict with "before-first-apply" using \S+ \.(endpoints|ports)\)'
   - '^apply Event .*managedFields\S+\.f:(\w+Timestamp|eventTime): absent != \{\}$'
   - ' scale.* \| body\.(spec\.replicas: absent != 0|status\.selector: absent != "")$'
   - '\| body\.(status\.conditions|spec\.finalizers|spec\.extra|spec\.dataSource(Ref)?): absent != (\[\]|\{\})$'
@@ -198,6 +209,7 @@
 - ground: accepted-earlier
   reason: causes a warning that ends with `(Kubernetes rejects this)`
   matches:
+  - '^\w+ HorizontalPodAutoscaler .*extra warning: status\.currentMetrics\S+\.metric\.name: '
   - 'code: (400|422|599) != 20[01] .*\(Kubernetes rejects this\)'
   - '^\w+ (Service|ServiceCIDR|PersistentVolumeClaim) .*extra warning: \S*(conditions|dataSourceRef).*\(Kubernetes rejects this\)$'
 - ground: accepted-earlier
@@ -205,7 +217,7 @@
   matches:
   - 'code: 400 != (200|422) \(the name of the object \S+ based on URL\) was undeterminable'
   - '(APIService|RuntimeClass|CSINode|CSIDriver|VolumeAttachment|PodDisruptionBudget|CSIStorageCapacity|\| patch ).*code: 422 != 200 \(.*resourceVersion: .*must be specified for an update'
-  - '^custom .*/kind=null.*code: (400|422) != (20[01]|409)'
+  - '^custom .*/kind=null.*code: (400|422) != (20[01]|409|422)'
 - ground: accepted-earlier
   reason: Times can have any precision, and leap seconds
   matches: ['code: (400|422) != (20[01]|422) \(.*parsing time .*(second out of range|\.000000)']
@@ -234,6 +246,7 @@
 - ground: accepted-earlier
   reason: Obsolete fields, and fields behind a feature gate, are stored as they are given
   matches:
+  - 'Endpoint\.deprecatedTopology\b[^|]*\| (body\.metadata\.generation: 1 != 2$|code: 422 != 200 \(the server rejected)'
   - 'body\.spec\.ephemeralContainers\.restartPolicy: absent != ""$'
   - '^\w+ ServiceAccount .*body\.secrets\.(fieldPath|kind|namespace|uid|apiVersion|resourceVersion): absent != '
   - '(RollingUpdateStatefulSetStrategy\.maxUnavailable=\S+|CustomResourceSubresources\.status=\{"unknown":1\}) \| body\.metadata\.generation: 1 != 2$'
@@ -254,6 +267,7 @@
 - ground: accepted-earlier
   reason: A custom resource also gets the defaults of the version in which it is read
   matches:
+  - '^custom values \| update /(status|metadata).*code: 422 != 200 .*is invalid: spec: [^,]*self == oldSelf'
   - '^custom values \| update .*code: 422 != 200 .*spec: Too many: 4: must have at most 3'
   - '^custom values .*\.spec\.e: absent != "a"$'
   - '^custom values \| update .*body\.metadata\.generation: 2 != 1$'
@@ -291,6 +305,8 @@
 - ground: deliberate
   reason: Values that cannot work are rejected when they are written
   matches:
+  - '^\w+ LimitRange .*code: 20[01] != 422 .*\.default(Request)?: Forbidden: may be specified only when'
+  - '^fields PersistentVolume \| create PersistentVolumeSpec\.\w+=\{.*code: 201 != 422 .*may not specify more than 1 volume type'
   - 'resize .*ephemeral-storage.*code: 200 != 422 .*only cpu and memory resources are mutable'
   - 'code: 201 != 422 .*dataSourceRef: must have a kind and a name'
   - '^fields (StatefulSet .*\.(hostname|subdomain)|LimitRange .*\.type|PersistentVolume .*\.rbd)=.*code: 20[01] != 422'
@@ -310,13 +326,14 @@
 - ground: deliberate
   reason: CEL costs are checked at evaluation, as are types that depend on most functions
   matches:
-  - '\| define.*code: 422 != 201 .*(does not support field selection|failed to convert to declType|default: .*no such overload)'
+  - '\| define.*code: 422 != 201 .*(does not support field selection|cannot be range of a comprehension|failed to convert to declType|default: .*no such overload)'
   - 'code: 422 != 20[01] .*(failed to construct type information|must evaluate to (Object|list\(JSONPatch\)) but got)'
   - 'code: 422 != 20[01] .*(compilation failed: .*(no matching overload|undefined field|must evaluate to)|estimated \w+ cost|must evaluate to a)'
   - '^custom changes .*code: 422 != 200 .*invalid data, expected'
 - ground: deliberate
   reason: Another spelling of the same value, such as an empty list for none, is no change and no conflict
   matches:
+  - 'ResourceRequirements\.claims=\[\] \| code: 422 != 20[01] .*claims may not be set'
   - 'WebhookConfiguration\.webhooks=\[\] \| body\.metadata\.generation: 2 != 1$'
   - 'define \{"enum":\[\]\} \| code: 422 != 201 .*only \[Description'
   - '\.dataSource(Ref)?=\{("unknown":1)?\} \| code: 422 != 20[01] .*name: Required'
@@ -329,6 +346,7 @@
 - ground: deliberate
   reason: A creation ignores the `managedFields` in its body
   matches:
+  - 'ManagedFieldsEntry\.time=.*code: (400|422) != 20[01] .*parsing time'
   - 'patch ObjectMeta\.managedFields absent \| code: 200 != 422 .*path is invalid'
   - 'ManagedFieldsEntry\..*code: 200 != 422 .*path is invalid'
   - 'ManagedFieldsEntry\..*code: (400|422) != 20[01] .*metadata\.managedFields'
@@ -373,6 +391,7 @@
 - ground: unsupported
   reason: Ignored kinds and settings, and unsupported volume types, get few defaults, checks and table columns
   matches:
+  - '\| conflicts\.\S+\.(azureDisk|iscsi|rbd|scaleIO)\.\w+: true != absent$'
   - '^apply ResourceClaimTemplate .*managedFields\S+/Update/\S+f:metadata\.\S+: absent != \{\}$'
   - '(AzureDisk|ISCSI|RBD|ScaleIO)(Persistent)?VolumeSource\..*code: 200 != 422 .*(may not change fields|immutable)'
   - '^apply PriorityLevelConfiguration .*conflicts\.\.spec\.'
