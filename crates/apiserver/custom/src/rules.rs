@@ -176,7 +176,9 @@ impl Schema {
                 }
             }
             (Value::Object(fields), _) => {
-                let present = fields.iter().filter(|(_, inner)| !inner.is_null());
+                // A null field counts as absent, but a null entry of a map does not.
+                let is_map = self.inner.is_some();
+                let present = fields.iter().filter(|(_, inner)| is_map || !inner.is_null());
                 expression::map(present.map(|(name, inner)| {
                     (
                         name.as_str(),
