@@ -205,7 +205,10 @@ fn is_new_generation(kind: &Kind, new: &Value, old: &Value) -> bool {
     let names = [new, old].into_iter().filter_map(Value::as_object).flat_map(|fields| fields.keys());
     let mut own =
         names.filter(|name| kind.id.is_custom() && *name != "metadata" && (*name != "status" || !kind.has_status));
-    own.any(|name| new[name] != old[name]) || kind.generation_of.iter().any(|field| new.at(field) != old.at(field))
+    let is_unset = |value: &Value| value.is_null() || (!kind.id.is_custom() && *value == json!({}));
+    let differ = |new: &Value, old: &Value| new != old && !(is_unset(new) && is_unset(old));
+    own.any(|name| new[name] != old[name])
+        || kind.generation_of.iter().any(|field| differ(new.at(field), old.at(field)))
 }
 
 /// Webhooks of `/scale` see and change a Scale.
