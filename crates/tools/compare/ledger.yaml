@@ -385,6 +385,10 @@
   diverges: true
 
 - ground: unsupported
+  reason: Only a sidecar can have its own `restartPolicy`
+  matches:
+  - 'code: 20[01] != 422 \(\) .*containers\[\d+\]\.restartPolicy: Forbidden: may not be set for non-init'
+- ground: unsupported
   reason: The only built-in signer is `kubernetes.io/kube-apiserver-client`
   matches:
   - 'extra warning: spec\.signerName: the masters sign only for'
