@@ -23,6 +23,7 @@ pub(super) const RULES: &[Rule] = &[
     tolerate("core.PodSpec", "hostnameOverride runtimeClassName", Is(NotEmpty)),
     tolerate("core.ResourceFieldSelector", "divisor", Needs(is_unit, "must be one unit, such as 1, 1m or 1Mi")),
     warn("core.ContainerPort", "hostIP", Needs(|port| port["hostPort"].is_number(), "is ignored without hostPort")),
+    tolerate("batch.JobSpec", "completionMode", Needs(has_completions_if_indexed, "Indexed needs `completions`")),
     warn("core.ConfigMapVolumeSource", "items", UniqueBy("path")),
     warn("core.SecretVolumeSource", "items", UniqueBy("path")),
     warn("core.DownwardAPIVolumeSource", "items", UniqueBy("path")),
@@ -177,6 +178,10 @@ fn has_usable_name(budget: &Value) -> bool {
 
 fn has_bounded_parallelism(job: &Value) -> bool {
     job["completionMode"] != "Indexed" || number(&job["parallelism"]) <= 100_000
+}
+
+fn has_completions_if_indexed(job: &Value) -> bool {
+    job["completionMode"] != "Indexed" || !job["completions"].is_null()
 }
 
 fn has_no_nested_files(volume: &Value) -> bool {
