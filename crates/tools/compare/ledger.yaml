@@ -36,6 +36,7 @@
 - ground: deliberate
   reason: A change that the server discards has no manager
   matches:
+  - '^apply Namespace \| patch apply \| conflicts\.\.spec\.finalizers: true != absent$'
   - '^apply Namespace \| patch \| \S+managedFields\S+\.f:spec\.f:finalizers: '
   - '^apply Service \| patch.*(f:spec\.f:|conflicts\.\.spec\.)internalTrafficPolicy: '
   diverges: true
@@ -333,6 +334,7 @@
 - ground: deliberate
   reason: Another spelling of the same value, such as an empty list for none, is no change and no conflict
   matches:
+  - '^custom verbs \| watch \| body\.events: \[\{"object":[^M]*"generation":1,"labels":\{"case":"\$\{ns\}","n":"1"\},"name":"\$\{ns\}","resourceVersion":"<set>","uid":"<uid>"\},"spec":[^M]*"status":\{"n":1\}\},"type":"MODIFIED"\}\] != \[\]$'
   - 'ResourceRequirements\.claims=\[\] \| code: 422 != 20[01] .*claims may not be set'
   - 'WebhookConfiguration\.webhooks=\[\] \| body\.metadata\.generation: 2 != 1$'
   - 'define \{"enum":\[\]\} \| code: 422 != 201 .*only \[Description'
