@@ -6,7 +6,8 @@ use expect_test::expect_file;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-const BRAINS: [&str; 18] = [
+const BRAINS: [&str; 19] = [
+    "mesh",
     "edge-config",
     "oci",
     "volume-steps",

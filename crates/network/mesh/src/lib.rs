@@ -1,0 +1,28 @@
+//! The logic of the encrypted network: its phases, its messages, and the choice of a path to each peer.
+//!
+//! Pure. The crate `tunnel` does the I/O on workers, and `packet-relay` on the members that relay.
+
+pub mod config;
+mod key;
+mod phase;
+pub mod status;
+
+pub use key::PublicKey;
+pub use phase::{Phase, Progress};
+
+/// The WireGuard device.
+pub const DEVICE: &str = "balsa-wg";
+/// The UDP port of the tunnel, and the TCP port of a worker that relays. 51820 is left to the host's own WireGuard.
+pub const PORT: u16 = 51_871;
+/// WireGuard's header and tag.
+pub const WIREGUARD_BYTES: u16 = 32;
+/// The outer IPv6 and UDP headers, and `WIREGUARD_BYTES`.
+pub const OVERHEAD_BYTES: u16 = 40 + 8 + WIREGUARD_BYTES;
+/// The smallest MTU of IPv6. On a path that has no room for it, the outer packets are fragmented.
+pub const MTU_MIN: u16 = 1_280;
+pub const MTU_MAX: u16 = 9_000;
+
+/// Input that does not have the expected format.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("malformed {0}")]
+pub struct Malformed(pub &'static str);

@@ -1,0 +1,93 @@
+//! What a node reports about its tunnel. Clients of other versions read this as JSON, so never rename a field.
+
+use serde::{Deserialize, Serialize};
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Status {
+    pub backend: Backend,
+    pub peers: Vec<Peer>,
+    /// The connected ones.
+    pub relays: Vec<Relay>,
+    pub dropped: Dropped,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Backend {
+    Kernel,
+    #[default]
+    Userspace,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Peer {
+    pub name: String,
+    pub path: PathState,
+    /// The peer's endpoint, or the name of the relay.
+    pub via: Option<String>,
+    pub round_trip_microseconds: Option<u64>,
+    pub handshake_age_seconds: Option<u64>,
+    pub mtu: Option<u16>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum PathState {
+    /// Neither node has traffic for the other, so no path is checked.
+    #[default]
+    Idle,
+    Direct,
+    Relayed,
+    Unreachable,
+}
+
+impl PathState {
+    pub const ALL: [PathState; 4] = [PathState::Idle, PathState::Direct, PathState::Relayed, PathState::Unreachable];
+
+    pub fn name(self) -> &'static str {
+        match self {
+            PathState::Idle => "idle",
+            PathState::Direct => "direct",
+            PathState::Relayed => "relayed",
+            PathState::Unreachable => "unreachable",
+        }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Relay {
+    pub name: String,
+    pub address: std::net::SocketAddr,
+    pub carries_data: bool,
+    /// This node's UDP endpoint as the relay sees it. `None` if the relay does not respond over UDP.
+    pub reflected: Option<std::net::SocketAddr>,
+}
+
+/// The numbers of dropped packets, by reason.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Dropped {
+    pub malformed: u64,
+    pub replayed: u64,
+    /// The key or the session is unknown, or the tag is wrong.
+    pub unauthenticated: u64,
+    /// A peer used a source address that is not its own.
+    pub forged_source: u64,
+    /// No peer has the destination, no path works, or a queue is full.
+    pub undeliverable: u64,
+}
+
+impl Dropped {
+    pub fn by_reason(&self) -> [(&'static str, u64); 5] {
+        [
+            ("malformed", self.malformed),
+            ("replayed", self.replayed),
+            ("unauthenticated", self.unauthenticated),
+            ("forged_source", self.forged_source),
+            ("undeliverable", self.undeliverable),
+        ]
+    }
+}
