@@ -3,9 +3,14 @@
 //! Pure. The crate `tunnel` does the I/O on workers, and `packet-relay` on the members that relay.
 
 pub mod config;
+pub mod datagram;
+pub mod frame;
+#[cfg(test)]
+mod fuzz;
 mod key;
 mod phase;
 pub mod status;
+pub mod subnets;
 
 pub use key::PublicKey;
 pub use phase::{Phase, Progress};
