@@ -8,6 +8,7 @@ pub mod frame;
 #[cfg(test)]
 mod fuzz;
 mod key;
+pub mod paths;
 mod phase;
 pub mod status;
 pub mod subnets;

@@ -19,6 +19,7 @@ const LONG: &[(&str, &str)] = &[
     ("compare", "fresh_seeds"),
     ("image-registry", "tests::generated::fresh_"),
     ("import", "compose::tests::generated::more_"),
+    ("mesh", "paths::tests::fresh_"),
     ("oddity", "fuzz::more_"),
     ("oddity", "growth::all_"),
     ("sim", "a_seed_is_replayed"),

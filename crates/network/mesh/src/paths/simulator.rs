@@ -1,0 +1,169 @@
+//! Two nodes, their NATs and two relays, with a simulated clock.
+
+use super::*;
+use crate::{MTU_MIN, PORT};
+use stdx::Rng;
+
+const STEP: Duration = Duration::from_millis(25);
+/// As in Linux, for a flow without a response.
+const MAPPING_VALID_FOR: Duration = Duration::from_secs(30);
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Nat {
+    None,
+    KeepsPorts,
+    RandomPorts,
+    BlocksUdp,
+}
+
+pub(super) const NATS: [Nat; 4] = [Nat::None, Nat::KeepsPorts, Nat::RandomPorts, Nat::BlocksUdp];
+
+pub(super) struct Node {
+    pub(super) paths: Paths,
+    pub(super) has_traffic: bool,
+    nat: Nat,
+    public: SocketAddr,
+    /// By destination: the translated source, and its last use.
+    mappings: BTreeMap<SocketAddr, (SocketAddr, Duration)>,
+}
+
+#[derive(Clone)]
+pub(super) struct Packet {
+    arrival: Duration,
+    pub(super) receiver: usize,
+    pub(super) from: Path,
+    to: Path,
+    pub(super) probe: Probe,
+}
+
+pub(super) struct World {
+    pub(super) now: Duration,
+    pub(super) rng: Rng,
+    pub(super) nodes: [Node; 2],
+    /// A failed relay stays connected, and drops everything.
+    pub(super) failed_relay: Option<RelayId>,
+    pub(super) carries_data: bool,
+    /// The largest inner packet that a direct path carries.
+    pub(super) mtu: u16,
+    pub(super) loss_percent: u64,
+    pub(super) n_sent: usize,
+    pub(super) delivered: Vec<Packet>,
+    delay_ms: u64,
+    flying: Vec<Packet>,
+}
+
+impl World {
+    pub(super) fn new(seed: u64, nats: [Nat; 2]) -> World {
+        let mut rng = Rng::new(seed);
+        let nodes = [0, 1].map(|i| Node {
+            paths: Paths::new(rng.next_u64()),
+            has_traffic: i == 0,
+            nat: nats[i],
+            public: ([192, 0, 2, i as u8], PORT).into(),
+            mappings: BTreeMap::new(),
+        });
+        World {
+            now: Duration::ZERO,
+            delay_ms: 1 + rng.below(100),
+            rng,
+            nodes,
+            failed_relay: None,
+            carries_data: true,
+            mtu: 1_420,
+            loss_percent: 0,
+            n_sent: 0,
+            delivered: Vec::new(),
+            flying: Vec::new(),
+        }
+    }
+
+    /// Moves a node to another network.
+    pub(super) fn relocate(&mut self, i: usize, nat: Nat) {
+        let node = &mut self.nodes[i];
+        (node.nat, node.public) = (nat, ((self.rng.next_u64() as u32).to_be_bytes(), PORT).into());
+        node.mappings.clear();
+    }
+
+    pub(super) fn allows_direct(&self) -> bool {
+        let nats = self.nodes.each_ref().map(|node| node.nat);
+        let is_open = nats.contains(&Nat::None) || nats == [Nat::KeepsPorts; 2];
+        is_open && !nats.contains(&Nat::BlocksUdp) && self.mtu >= MTU_MIN
+    }
+
+    /// Whether the paths that both nodes have chosen would deliver a packet.
+    pub(super) fn is_connected(&self) -> bool {
+        [0, 1].into_iter().all(|i| match self.nodes[i].paths.chosen().map(|chosen| chosen.path) {
+            Some(Path::Direct(to)) => self.source(i, to).is_some_and(|from| self.admits(1 - i, from, to)),
+            Some(Path::Relay(id)) => self.failed_relay != Some(id),
+            None => false,
+        })
+    }
+
+    fn source(&self, i: usize, to: SocketAddr) -> Option<SocketAddr> {
+        self.nodes[i].mappings.get(&to).map(|(source, _)| *source)
+    }
+
+    fn admits(&self, i: usize, from: SocketAddr, to: SocketAddr) -> bool {
+        if self.nodes[i].nat == Nat::None { to == self.nodes[i].public } else { self.source(i, from) == Some(to) }
+    }
+
+    fn send(&mut self, i: usize, Outgoing { path, probe, mtu }: Outgoing) {
+        self.n_sent += 1;
+        let node = &mut self.nodes[i];
+        let from = match path {
+            Path::Relay(_) => path,
+            Path::Direct(_) if node.nat == Nat::BlocksUdp || mtu > Some(self.mtu) => return,
+            Path::Direct(to) => {
+                let port = if node.nat == Nat::RandomPorts { self.rng.below(50_000) as u16 } else { PORT };
+                let (source, used) = node.mappings.entry(to).or_insert(((node.public.ip(), port).into(), self.now));
+                *used = self.now;
+                Path::Direct(*source)
+            }
+        };
+        if !self.rng.chance(self.loss_percent, 100) {
+            let arrival = self.now + Duration::from_millis(self.delay_ms + self.rng.below(30));
+            self.flying.push(Packet { arrival, receiver: 1 - i, from, to: path, probe });
+        }
+    }
+
+    fn deliver(&mut self, packet: Packet) {
+        let passes = match (packet.from, packet.to) {
+            (Path::Direct(from), Path::Direct(to)) => self.admits(packet.receiver, from, to),
+            (relay, _) => self.failed_relay.map(Path::Relay) != Some(relay),
+        };
+        if !passes {
+            return;
+        }
+        self.delivered.push(packet.clone());
+        if let Received::Respond(pong) = self.nodes[packet.receiver].paths.receive(self.now, packet.from, packet.probe)
+        {
+            self.send(packet.receiver, pong);
+        }
+    }
+
+    pub(super) fn run(&mut self, seconds: f64) {
+        // Both nodes have this private address.
+        let private = SocketAddr::from(([192, 168, 1, 2], PORT));
+        let relays = [0, 1].map(|id| (RelayId(id), self.carries_data)).into();
+        let mut local = Local { relays, candidates: Vec::new(), mtu: 1_420 };
+        let end = self.now + Duration::from_secs_f64(seconds);
+        while self.now < end {
+            self.now += STEP;
+            let now = self.now;
+            for packet in Vec::from_iter(self.flying.extract_if(.., |packet| packet.arrival <= now)) {
+                self.deliver(packet);
+            }
+            for i in [0, 1] {
+                let node = &mut self.nodes[i];
+                node.mappings.retain(|_, (_, used)| now < *used + MAPPING_VALID_FOR);
+                if node.has_traffic {
+                    node.paths.note_traffic(now);
+                }
+                local.candidates = vec![private, node.public];
+                for ping in node.paths.poll(now, &local, &[private]) {
+                    self.send(i, ping);
+                }
+            }
+        }
+    }
+}
