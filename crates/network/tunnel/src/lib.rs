@@ -5,6 +5,7 @@
 
 mod backlog;
 pub mod keys;
+mod relays;
 mod sessions;
 
 use std::io;
