@@ -7,6 +7,8 @@ mod backlog;
 pub mod keys;
 mod relays;
 mod sessions;
+mod socket;
+mod transport;
 
 use std::io;
 use std::path::Path;

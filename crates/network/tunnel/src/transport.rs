@@ -1,0 +1,279 @@
+//! Carries WireGuard messages and probes to each peer, on the path that `mesh::paths` chooses.
+
+use crate::Batch;
+use crate::backlog::Backlog;
+use crate::keys::PrivateKey;
+use crate::relays::Relays;
+use crate::socket::{Port, socket_address};
+use aws_lc_rs::hmac;
+use mesh::config::{Config, Peer};
+use mesh::datagram::{CANDIDATES_MAX, Datagram, Probe};
+use mesh::frame::Header;
+use mesh::paths::{Chosen, Local, Outgoing, Path, Paths, Received};
+use mesh::status::{self, Dropped, PathState};
+use mesh::{MTU_MIN, PORT, PublicKey, WIREGUARD_BYTES};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::num::NonZeroU16;
+use std::sync::Arc;
+use std::time::Duration;
+
+const TAG_BYTES: usize = 32;
+/// By then the peer's WireGuard session has expired.
+const FORGET_AFTER: Duration = Duration::from_secs(200);
+const DISCOVER_EVERY: Duration = Duration::from_secs(3);
+
+/// A peer that is in use, or was recently.
+struct Contact {
+    peer: Peer,
+    probe_key: hmac::Key,
+    paths: Paths,
+    backlog: Backlog,
+}
+
+pub(crate) struct Transport {
+    pub(crate) port: Port,
+    pub(crate) relays: Relays,
+    pub(crate) dropped: Dropped,
+    /// The time of the event that is being handled.
+    pub(crate) now: Duration,
+    /// The peers that have lost their sessions. The back end takes them.
+    pub(crate) restarted: BTreeSet<PublicKey>,
+    key: PrivateKey,
+    public: PublicKey,
+    config: Arc<Config>,
+    /// Positions in `config.peers`.
+    positions: BTreeMap<PublicKey, usize>,
+    keys_by_name: BTreeMap<String, PublicKey>,
+    contacts: BTreeMap<PublicKey, Contact>,
+    /// The last measurement for each peer. It also holds while the peer is idle or relayed.
+    mtus: BTreeMap<PublicKey, u16>,
+    local: Local,
+    interfaces: Vec<SocketAddr>,
+    next_discovery: Duration,
+    active_until: Duration,
+}
+
+impl Transport {
+    pub(crate) fn new(port: Port, relays: Relays, key: &PrivateKey) -> Transport {
+        Transport {
+            port,
+            relays,
+            dropped: Dropped::default(),
+            now: Duration::ZERO,
+            restarted: BTreeSet::new(),
+            key: key.clone(),
+            public: key.public(),
+            config: Arc::default(),
+            positions: BTreeMap::new(),
+            keys_by_name: BTreeMap::new(),
+            contacts: BTreeMap::new(),
+            mtus: BTreeMap::new(),
+            local: Local::default(),
+            interfaces: Vec::new(),
+            next_discovery: Duration::ZERO,
+            active_until: Duration::ZERO,
+        }
+    }
+
+    pub(crate) fn configure(&mut self, key: &PrivateKey, config: &Arc<Config>) {
+        if self.key != *key {
+            (self.key, self.public) = (key.clone(), key.public());
+            self.contacts.clear();
+        }
+        (self.config, self.local.mtu) = (config.clone(), config.mtu);
+        self.positions = config.peers.iter().enumerate().map(|(i, peer)| (peer.key, i)).collect();
+        self.keys_by_name = config.peers.iter().map(|peer| (peer.name.clone(), peer.key)).collect();
+        self.mtus.retain(|key, _| self.positions.contains_key(key));
+        self.contacts.retain(|key, _| self.positions.contains_key(key));
+        for peer in &config.peers {
+            self.contacts.entry(peer.key).and_modify(|contact| contact.peer = peer.clone());
+        }
+    }
+
+    pub(crate) fn key_of(&self, name: &str) -> Option<PublicKey> {
+        self.keys_by_name.get(name).copied()
+    }
+
+    pub(crate) fn chosen(&self, key: PublicKey) -> Option<Chosen> {
+        self.contacts.get(&key)?.paths.chosen()
+    }
+
+    /// The peers that have a working path.
+    pub(crate) fn connected(&self) -> impl Iterator<Item = (PublicKey, Chosen)> {
+        self.contacts.iter().filter_map(|(key, contact)| Some((*key, contact.paths.chosen()?)))
+    }
+
+    pub(crate) fn is_active(&self) -> bool {
+        self.now < self.active_until
+    }
+
+    fn contact(&mut self, key: PublicKey) -> Option<&mut Contact> {
+        if !self.contacts.contains_key(&key) {
+            let peer = self.config.peers[*self.positions.get(&key)?].clone();
+            let (probe_key, paths) = (self.key.probe_key(key)?, Paths::new(rand::random()));
+            self.contacts.insert(key, Contact { peer, probe_key, paths, backlog: Backlog::default() });
+        }
+        self.contacts.get_mut(&key)
+    }
+
+    /// Starts or continues to check the paths to a peer.
+    pub(crate) fn activate(&mut self, key: PublicKey) {
+        let now = self.now;
+        let Some(contact) = self.contact(key) else { return };
+        let was_idle = now >= contact.paths.active_until();
+        contact.paths.note_traffic(now);
+        if was_idle {
+            self.poll(key);
+        }
+    }
+
+    pub(crate) fn activate_all(&mut self) {
+        self.config.clone().peers.iter().for_each(|peer| self.activate(peer.key));
+    }
+
+    pub(crate) fn send(&mut self, key: PublicKey, batch: Batch) {
+        let is_keepalive = batch.bytes.len() == usize::from(WIREGUARD_BYTES);
+        if !is_keepalive || self.chosen(key).is_none() {
+            self.activate(key);
+        }
+        let n_peers = self.contacts.len();
+        let Some(contact) = self.contacts.get_mut(&key) else { return };
+        let is_sent = match contact.paths.chosen().map(|chosen| chosen.path) {
+            Some(Path::Direct(address)) => self.port.send(address, batch).is_ok(),
+            Some(Path::Relay(id)) => NonZeroU16::new(batch.stride as u16).is_some_and(|stride| {
+                self.relays.send(id, &Header::Data { peer: contact.peer.name.clone(), stride }, batch.bytes)
+            }),
+            None => {
+                let n_dropped = batch.messages().map(|message| contact.backlog.push(self.now, message, n_peers));
+                self.dropped.undeliverable += n_dropped.sum::<u64>();
+                true
+            }
+        };
+        if !is_sent {
+            self.dropped.undeliverable += batch.messages().len() as u64;
+        }
+    }
+
+    fn send_probe(&self, key: PublicKey, Outgoing { path, probe, mtu }: Outgoing) {
+        let Some(contact) = self.contacts.get(&key) else { return };
+        let padded_to = mtu.map_or(0, |mtu| usize::from(mtu + WIREGUARD_BYTES) - TAG_BYTES);
+        let mut bytes = Datagram::Probe { sender: self.public.0, probe }.encode(padded_to);
+        bytes.extend_from_slice(hmac::sign(&contact.probe_key, &bytes).as_ref());
+        let is_sent = match path {
+            Path::Direct(address) if !self.config.is_outer(address.ip()) => false,
+            Path::Direct(address) if mtu > Some(MTU_MIN) => self.port.send_unfragmented(address, &bytes).is_ok(),
+            Path::Direct(address) => self.port.send(address, Batch::single(&bytes)).is_ok(),
+            Path::Relay(id) => self.relays.send(id, &Header::Probe { peer: contact.peer.name.clone() }, &bytes),
+        };
+        tracing::trace!(peer = contact.peer.name, ?path, mtu, is_sent, "probe");
+    }
+
+    /// Sends a datagram that belongs to no peer's path.
+    pub(crate) fn send_to(&self, address: SocketAddr, datagram: &[u8]) {
+        if let Err(error) = self.port.send(address, Batch::single(datagram)) {
+            tracing::trace!(%address, %error, "cannot send a datagram");
+        }
+    }
+
+    /// Handles a datagram that is not a WireGuard message.
+    pub(crate) fn receive(&mut self, from: Path, bytes: &[u8]) {
+        match (Datagram::parse(bytes), from) {
+            (Ok(Datagram::Probe { sender, probe }), _) => self.receive_probe(from, PublicKey(sender), probe, bytes),
+            (Ok(Datagram::Reflected { nonce, address }), Path::Direct(_)) => {
+                self.dropped.unauthenticated += u64::from(!self.relays.reflected(nonce, address));
+            }
+            (Ok(Datagram::Reflect { .. }), Path::Direct(source)) => match self.relays.own.reflect(bytes, source) {
+                Some(response) => self.send_to(source, &response),
+                None => self.dropped.unauthenticated += 1,
+            },
+            _ => self.dropped.malformed += 1,
+        }
+    }
+
+    fn receive_probe(&mut self, from: Path, sender: PublicKey, probe: Probe, bytes: &[u8]) {
+        // A peer can have this node's private address.
+        if sender == self.public {
+            return;
+        }
+        let (now, (signed, tag)) = (self.now, bytes.split_at(bytes.len().saturating_sub(TAG_BYTES)));
+        let contact = self.contact(sender).filter(|contact| hmac::verify(&contact.probe_key, signed, tag).is_ok());
+        match contact.map(|contact| contact.paths.receive(now, from, probe)) {
+            None => return self.dropped.unauthenticated += 1,
+            Some(Received::Replayed) => return self.dropped.replayed += 1,
+            Some(Received::Respond(pong)) => self.send_probe(sender, pong),
+            Some(Received::PeerRestarted) => self.restarted.extend([sender]),
+            Some(Received::Confirmed) => {}
+        }
+        self.poll(sender);
+    }
+
+    fn poll(&mut self, key: PublicKey) {
+        let n_peers = self.contacts.len();
+        let Some(contact) = self.contacts.get_mut(&key) else { return };
+        let pings = contact.paths.poll(self.now, &self.local, &contact.peer.endpoints);
+        self.active_until = self.active_until.max(contact.paths.active_until());
+        self.dropped.undeliverable += contact.backlog.trim(self.now, n_peers);
+        if let Some(chosen) = contact.paths.chosen() {
+            self.mtus.extend(chosen.mtu.map(|mtu| (key, mtu)));
+            for message in contact.backlog.take() {
+                self.send(key, Batch::single(&message));
+            }
+        }
+        pings.into_iter().for_each(|ping| self.send_probe(key, ping));
+    }
+
+    pub(crate) fn tick(&mut self) {
+        if self.is_active() && self.now >= self.next_discovery {
+            self.discover();
+        }
+        self.local.relays = self.relays.prune();
+        let public = BTreeSet::from_iter(self.relays.public_endpoints());
+        let private = self.interfaces.iter().filter(|address| !public.contains(address));
+        let candidates = public.iter().take(CANDIDATES_MAX / 2).chain(private);
+        self.local.candidates = candidates.take(CANDIDATES_MAX).copied().collect();
+        // A contact that was never active only caches its key, which a forged probe would otherwise make us derive again.
+        let is_kept = |until: Duration| until.is_zero() || self.now < until + FORGET_AFTER;
+        self.contacts.retain(|_, contact| is_kept(contact.paths.active_until()));
+        Vec::from_iter(self.contacts.keys().copied()).into_iter().for_each(|key| self.poll(key));
+    }
+
+    /// Looks for this node's own endpoints.
+    pub(crate) fn discover(&mut self) {
+        self.next_discovery = self.now + DISCOVER_EVERY;
+        for (relay, request) in self.relays.reflect() {
+            self.send_to(relay, &request);
+        }
+        if let Ok(interfaces) = nix::ifaddrs::getifaddrs() {
+            let addresses = interfaces.filter_map(|interface| Some(socket_address(&interface.address?)?.ip()));
+            self.interfaces = addresses.filter(|ip| self.config.is_outer(*ip)).map(|ip| (ip, PORT).into()).collect();
+        }
+    }
+
+    /// The peers whose paths have a smaller MTU than the device.
+    pub(crate) fn reduced_mtus(&self) -> BTreeMap<PublicKey, u16> {
+        self.mtus.iter().filter(|(_, mtu)| **mtu < self.config.mtu).map(|(key, mtu)| (*key, *mtu)).collect()
+    }
+
+    pub(crate) fn peers(&self, handshake_age: impl Fn(PublicKey) -> Option<Duration>) -> Vec<status::Peer> {
+        let status = |peer: &Peer| {
+            let is_active = self.contacts.get(&peer.key).is_some_and(|one| self.now < one.paths.active_until());
+            let chosen = self.chosen(peer.key);
+            let (path, via) = match chosen.map(|chosen| chosen.path) {
+                Some(Path::Direct(address)) => (PathState::Direct, Some(address.to_string())),
+                Some(Path::Relay(id)) => (PathState::Relayed, self.relays.name(id)),
+                None if is_active => (PathState::Unreachable, None),
+                None => (PathState::Idle, None),
+            };
+            status::Peer {
+                name: peer.name.clone(),
+                path,
+                via,
+                round_trip_microseconds: chosen.map(|chosen| chosen.round_trip.as_micros() as u64),
+                handshake_age_seconds: handshake_age(peer.key).map(|age| age.as_secs()),
+                mtu: self.mtus.get(&peer.key).copied(),
+            }
+        };
+        self.config.peers.iter().map(status).collect()
+    }
+}
