@@ -9,6 +9,7 @@ mod relays;
 mod sessions;
 mod socket;
 mod transport;
+mod userspace;
 
 use std::io;
 use std::path::Path;
