@@ -4,6 +4,7 @@
 //! WireGuard messages. Those come from one of two back ends, `kernel` and `userspace`. One thread does all of it.
 
 mod backlog;
+mod kernel;
 pub mod keys;
 mod relays;
 mod sessions;
