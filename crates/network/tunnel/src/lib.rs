@@ -4,13 +4,17 @@
 //! WireGuard messages. Those come from one of two back ends, `kernel` and `userspace`. One thread does all of it.
 
 mod backlog;
+pub mod control;
 mod kernel;
 pub mod keys;
+mod process;
 mod relays;
 mod sessions;
 mod socket;
 mod transport;
 mod userspace;
+
+pub use process::run;
 
 use std::io;
 use std::path::Path;
