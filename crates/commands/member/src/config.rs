@@ -738,6 +738,10 @@ impl WorkerConfig {
         check_name(&config.name)?;
         config.encryption.as_ref().map_or(Ok(()), |section| section.check(&config.data_dir))?;
         config.address = bare_address("address", &config.address)?;
+        let timeout = objects::kinds::node::TIMEOUT;
+        if let Some(Err(why)) = config.labels.get(timeout).map(|text| objects::kinds::node::timeout_ms(text)) {
+            bail!("labels: {timeout} {why}");
+        }
         if let (Some(second), Ok(first)) = (config.secondary_address, config.address.parse::<IpAddr>())
             && first.is_ipv4() == second.is_ipv4()
         {

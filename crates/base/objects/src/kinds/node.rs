@@ -48,6 +48,16 @@ pub const CAPABILITY_CLOUD: &str = "external-cloud-provider";
 /// On such a Node: the addresses that its worker has reported.
 pub const PROVIDED_ADDRESSES: &str = "alpha.kubernetes.io/provided-node-ip";
 
+/// The label that gives a node a longer timeout than `DEFAULT_TIMEOUT_MS`.
+pub const TIMEOUT: &str = "balsa.dev/node-timeout";
+pub const DEFAULT_TIMEOUT_MS: i64 = 4_000;
+
+/// Parses the value of the label `TIMEOUT`.
+pub fn timeout_ms(text: &str) -> Result<i64, &'static str> {
+    let parsed = crate::time::parse_duration_ms(text).filter(|ms| (DEFAULT_TIMEOUT_MS..=300_000).contains(ms));
+    parsed.ok_or("must be a duration from 4s to 5m, such as 60s")
+}
+
 pub const STRATEGY: Strategy = Strategy {
     // The node controller removes this taint when the node is ready.
     prepare_create: |node| {
@@ -230,6 +240,11 @@ pub(crate) fn warn(node: &Value) -> Vec<String> {
 }
 
 pub fn validate(node: &Value, errors: &mut FieldErrors) {
+    if let Some(text) = node.label(TIMEOUT)
+        && let Err(why) = timeout_ms(text)
+    {
+        errors.invalid(format!("metadata.labels[{TIMEOUT}]"), &json!(text), why);
+    }
     taints(node, errors);
     pod_cidrs(node, errors);
     validate_status(node, &Value::Null, errors);

@@ -20,7 +20,7 @@ pub(crate) const CONTROLLER: Definition = Definition {
 };
 
 /// A node that has not been heard for this long is not ready, unless many are late at once. Workers beat every second.
-pub const NOT_READY_AFTER_MS: i64 = 4_000;
+pub const NOT_READY_AFTER_MS: i64 = objects::kinds::node::DEFAULT_TIMEOUT_MS;
 /// When more than this part of the nodes (and more than two) fall silent together, the fault is
 /// likelier ours: nothing is evicted.
 const SILENT_MAX_PERCENT: usize = 55;

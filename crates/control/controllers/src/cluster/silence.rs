@@ -1,7 +1,7 @@
 //! How long nodes have been silent, as the leader knows it.
 
 use crate::cluster::node::NOT_READY_AFTER_MS;
-use objects::kinds::node::Summary;
+use objects::kinds::node::{Summary, TIMEOUT, timeout_ms};
 use objects::{Record, Timestamp, registry};
 use parking_lot::Mutex;
 use state::View;
@@ -77,13 +77,15 @@ impl Silence {
     }
 
     /// A young node has not been silent for longer than it exists, if the clock of the master that made it says when
-    /// that was.
+    /// that was. The time by which a node's own timeout exceeds the default does not count.
     pub(crate) fn of(&self, node: &Record, now: Timestamp) -> i64 {
         let heard = (self.silent_ms)(&node.key.name);
-        match now.since_ms(node.header.created.unwrap_or_default()) {
+        let silent_ms = match now.since_ms(node.header.created.unwrap_or_default()) {
             age @ 0.. => heard.min(age),
             _ => heard,
-        }
+        };
+        let timeout = node.header.labels.get(TIMEOUT).and_then(|text| timeout_ms(text).ok());
+        (silent_ms - timeout.map_or(0, |ms| ms - NOT_READY_AFTER_MS)).max(0)
     }
 
     /// A count of the silent nodes that was taken after `node` fell silent, if it did.

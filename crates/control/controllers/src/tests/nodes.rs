@@ -456,3 +456,19 @@ fn a_policy_that_a_node_cannot_enforce_is_reported_for_the_pods_that_it_selects(
     cluster.create(registry::NETWORK_POLICY, policy("w"));
     assert!(cluster.settle().reasons().contains("NetworkPolicyNotEnforced"));
 }
+
+#[test]
+fn a_node_with_a_longer_timeout_keeps_its_pods_until_then() {
+    let mut cluster = Cluster::with_pods(&["a", "b"], json!(null));
+    cluster.change(&Key::new(registry::NODE, "", "a"), |node| {
+        node.set("metadata.labels", json!({objects::kinds::node::TIMEOUT: "1m"}));
+    });
+    cluster.silence("a");
+    cluster.later(59_900);
+    assert_eq!((cluster.taints("a").as_str(), cluster.ready("on-a").as_str()), ("", "True"));
+    cluster.later(200);
+    assert!(cluster.taints("a").contains("unreachable"));
+    cluster.later(5_000);
+    assert!(cluster.is_leaving("on-a"));
+    assert!(["3s", "6m", "soon", ""].iter().all(|text| objects::kinds::node::timeout_ms(text).is_err()));
+}
