@@ -57,6 +57,7 @@ pub use quantity::Quantity;
 pub use record::{Header, OwnerRef, Record};
 pub use registry::{Kind, Served, kind, kinds, served};
 pub use settings::edge;
+pub use settings::encryption;
 pub use settings::monitoring;
 pub use settings::network;
 pub use settings::scheduling;

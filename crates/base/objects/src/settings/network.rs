@@ -132,7 +132,7 @@ fn overlap(a: &IpNet, b: &IpNet) -> bool {
     a.contains(b) || b.contains(a)
 }
 
-fn list(text: &str) -> impl Iterator<Item = &str> {
+pub(super) fn list(text: &str) -> impl Iterator<Item = &str> {
     text.split([',', '\n']).map(str::trim).filter(|part| !part.is_empty())
 }
 
@@ -264,6 +264,7 @@ impl Settings {
             invalid(STUB_DOMAINS, why);
             StubDomains::new()
         });
+        crate::encryption::Settings::parse(data, errors);
         Settings {
             pod_cidrs,
             service_cidrs,
@@ -336,6 +337,7 @@ impl Settings {
 pub fn validate(config_map: &Value, objects: &dyn Objects, errors: &mut FieldErrors) {
     let data = config_map.at("data");
     let settings = Settings { added_ranges: Settings::of(objects).added_ranges, ..Settings::parse(data, errors) };
+    crate::encryption::validate_switch(data, objects, errors);
     if list(data.text(POD_CIDRS)).count() != settings.pod_cidrs.len() {
         let why = "must be networks in CIDR notation, separated by commas";
         errors.invalid(format!("data[{POD_CIDRS}]"), &json!(data.text(POD_CIDRS)), why);
