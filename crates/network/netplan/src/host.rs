@@ -29,6 +29,8 @@ pub enum Route {
     Tunnel,
     /// To the bridge. A Service range needs some route, or `connect` fails before the address is translated.
     Bridge,
+    /// Through WireGuard.
+    Encrypted { source: IpAddr, mtu: Option<u16> },
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -55,10 +57,15 @@ pub fn mac(text: &str) -> String {
     (0..5).fold("02".to_string(), |mac, i| format!("{mac}:{}", &digest[1 + 2 * i..3 + 2 * i]))
 }
 
+/// The MTU of the link that has the node's primary address.
+pub(crate) fn link_mtu(node: &Node, links: &[Link]) -> u32 {
+    links.iter().find(|link| Some(&link.network.addr()) == node.addresses.first()).map_or(DEFAULT_MTU, |link| link.mtu)
+}
+
 pub fn plan(cluster: &Cluster, name: &str, links: &[Link]) -> Host {
     let Some(own) = cluster.nodes.get(name) else { return Host::default() };
     let primary = own.addresses.first().copied();
-    let mtu = links.iter().find(|link| Some(link.network.addr()) == primary).map_or(DEFAULT_MTU, |link| link.mtu);
+    let mtu = link_mtu(own, links);
     let mut host = Host { pod_cidrs: own.pod_cidrs.clone(), dns: cluster.settings.dns, mtu, ..Host::default() };
     host.routes.extend(cluster.settings.service_cidrs.iter().map(|cidr| (*cidr, Route::Bridge)));
     let in_family =
@@ -103,6 +110,11 @@ impl Host {
             let route = match after("dev") {
                 Some(TUNNEL) => Route::Tunnel,
                 Some(BRIDGE) => Route::Bridge,
+                Some(mesh::DEVICE) => Route::Encrypted {
+                    // An IPv6 route loses its source when the host does.
+                    source: after("src").and_then(|text| text.parse().ok()).unwrap_or(cidr.addr()),
+                    mtu: after("mtu").and_then(|text| text.parse().ok()),
+                },
                 _ => Route::Direct(after("via")?.parse().ok()?),
             };
             Some((cidr, route))
@@ -115,6 +127,13 @@ impl Host {
                 Route::Direct(gateway) => format!("via {gateway}"),
                 Route::Tunnel => format!("via {} dev {TUNNEL} onlink", cidr.network()),
                 Route::Bridge => format!("dev {BRIDGE}"),
+                Route::Encrypted { source, mtu } => {
+                    format!(
+                        "dev {} src {source}{}",
+                        mesh::DEVICE,
+                        mtu.map(|mtu| format!(" mtu {mtu}")).unwrap_or_default()
+                    )
+                }
             };
             // Adding fails, and is reported, if another program has a route to the same network.
             let mut verb = if present.contains_key(cidr) { "replace" } else { "add" };

@@ -7,6 +7,7 @@ mod cluster;
 mod derived;
 pub mod destinations;
 pub mod dns;
+pub mod encryption;
 pub mod entry;
 pub mod environment;
 pub mod gateway;

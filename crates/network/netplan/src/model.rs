@@ -49,6 +49,28 @@ pub struct Settings {
     pub stub_domains: objects::network::StubDomains,
     #[serde(skip_serializing_if = "is_default")]
     pub edge: objects::edge::Settings,
+    #[serde(skip_serializing_if = "is_default")]
+    pub encryption: Encryption,
+}
+
+/// See `objects::encryption`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Encryption {
+    pub phase: mesh::Phase,
+    pub relays: Vec<String>,
+    pub relaying: mesh::config::Relaying,
+    pub key_rotation: String,
+}
+
+/// A node as a member of the encrypted network.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub struct TunnelIdentity {
+    pub key: mesh::PublicKey,
+    /// The source address of its session. It is not one of the node's addresses if the node is behind NAT.
+    pub seen_at: IpAddr,
+    /// The generation of the certificate that published the key.
+    pub generation: u64,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -63,6 +85,8 @@ pub struct Node {
     /// It has `PROXY_PEER_CAPABILITY`.
     #[serde(skip_serializing_if = "is_default")]
     pub marks_proxy: bool,
+    #[serde(skip_serializing_if = "is_default")]
+    pub tunnel: Option<TunnelIdentity>,
 }
 
 /// A port of a Service, an EndpointSlice or a pod.

@@ -41,6 +41,7 @@ pub fn settings(settings: &network::Settings, has_services: bool) -> model::Sett
         always_vxlan: settings.always_vxlan,
         stub_domains: settings.stub_domains.clone(),
         edge: Default::default(),
+        encryption: Default::default(),
     }
 }
 
@@ -52,6 +53,7 @@ pub fn node(node: &Value) -> model::Node {
         pod_cidrs: parsed(Node::of(node).spec().pod_cidrs()),
         zone: node.label(ZONE).unwrap_or("").into(),
         marks_proxy: objects::kinds::node::has_capability(node, crate::PROXY_PEER_CAPABILITY),
+        tunnel: None,
     }
 }
 

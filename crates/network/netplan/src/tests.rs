@@ -1,6 +1,7 @@
 //! Fixtures shared by the tests: a worker's copy of the feed with its planner.
 
 mod dns;
+mod encryption;
 mod host;
 mod incremental;
 mod kernel;

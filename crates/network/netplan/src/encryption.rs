@@ -1,0 +1,230 @@
+//! Plans a node's part of the encrypted network: its peers, what each may send, and the routes into the tunnel.
+//!
+//! A node's tunnel address is the first address of its pod subnet, as with VXLAN. A node keeps using its own address where
+//! it did before, so that the switch changes no source that a NetworkPolicy sees.
+
+use crate::Cluster;
+use crate::host::{Host, Link, Route};
+use crate::model::Node;
+use ipnet::IpNet;
+use mesh::config::{Config, Peer};
+use mesh::subnets::Subnets;
+use mesh::{MTU_MAX, MTU_MIN, OVERHEAD_BYTES, PORT, Phase, PublicKey};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+
+/// The bit of the packet mark that routes a packet for a node's address into the tunnel. In the connection mark, it means
+/// that the connection arrives through the tunnel. It is not a bit of 51820, which wg-quick uses.
+pub const TUNNEL_MARK: u32 = 0x400;
+/// The bit of the connection mark that means "the source translation survives a change of the route".
+pub const PINNED_MARK: u32 = 0x100;
+/// A worker has at most one address in each family.
+const ADDRESSES_MAX: usize = 2;
+
+/// What the nftables rules depend on.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Rules {
+    pub phase: Phase,
+    /// The source address of this node's own and translated connections, for each subnet and address of another node.
+    pub sources: BTreeMap<IpNet, IpAddr>,
+    /// The addresses of other nodes that pods and Services reach through the tunnel.
+    pub hosts: BTreeSet<IpAddr>,
+    /// The addresses of this node that the host has.
+    pub own: Vec<IpAddr>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Plan {
+    pub rules: Rules,
+    /// It lacks the masters' relays.
+    pub config: Config,
+    pub tunnel_addresses: Vec<IpAddr>,
+    pub problems: Vec<String>,
+}
+
+/// The evidence that an address belongs to a node, from weakest to strongest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Evidence {
+    /// The node is behind the same NAT as this one, or has two addresses on this node's links.
+    Neighbour,
+    /// The masters have seen the node at its address of the other family.
+    OtherFamily,
+    Seen,
+}
+
+#[derive(Clone, Copy)]
+struct Claim<'a> {
+    evidence: Evidence,
+    /// `None` if several nodes have the same evidence.
+    node: Option<&'a str>,
+}
+
+struct Inputs<'a> {
+    cluster: &'a Cluster,
+    name: &'a str,
+    own: &'a Node,
+    links: &'a [Link],
+}
+
+fn is_behind_nat(node: &Node) -> bool {
+    node.tunnel.is_some_and(|identity| !node.addresses.contains(&identity.seen_at))
+}
+
+fn in_family(addresses: &[IpAddr], like: IpAddr) -> Option<IpAddr> {
+    addresses.iter().copied().find(|address| address.is_ipv4() == like.is_ipv4())
+}
+
+fn endpoints(node: &Node) -> Vec<SocketAddr> {
+    let addresses = node.addresses.iter().take(ADDRESSES_MAX).copied().chain(node.tunnel.map(|one| one.seen_at));
+    BTreeSet::from_iter(addresses).into_iter().map(|address| (address, PORT).into()).collect()
+}
+
+impl<'a> Inputs<'a> {
+    fn evidence(&self, node: &Node, address: IpAddr) -> Option<Evidence> {
+        let Some(seen_at) = node.tunnel.map(|identity| identity.seen_at) else {
+            // The node is about to publish its key, and nothing is sent through the tunnel yet.
+            return (self.cluster.settings.encryption.phase == Phase::Accepting).then_some(Evidence::Seen);
+        };
+        if address == seen_at {
+            return Some(Evidence::Seen);
+        }
+        if !is_behind_nat(node) {
+            return (address.is_ipv4() != seen_at.is_ipv4()).then_some(Evidence::OtherFamily);
+        }
+        let link_of = |address: IpAddr| self.links.iter().position(|link| link.network.contains(&address));
+        let has_two_links = link_of(seen_at).zip(link_of(address)).is_some_and(|(one, other)| one != other);
+        let shares_nat = self.own.tunnel.is_some_and(|own| own.seen_at == seen_at);
+        (shares_nat || has_two_links).then_some(Evidence::Neighbour)
+    }
+
+    /// A worker can report any address, and a private one means nothing at another site.
+    fn claims(&self, config: &Config) -> BTreeMap<IpAddr, Claim<'a>> {
+        let mut claims: BTreeMap<IpAddr, Claim> = BTreeMap::new();
+        for (name, node) in &self.cluster.nodes {
+            for address in node.addresses.iter().take(ADDRESSES_MAX).filter(|address| config.is_outer(**address)) {
+                let Some(evidence) = self.evidence(node, *address) else { continue };
+                match claims.get_mut(address) {
+                    Some(other) if other.evidence > evidence => {}
+                    Some(other) if other.evidence == evidence => other.node = None,
+                    _ => drop(claims.insert(*address, Claim { evidence, node: Some(name) })),
+                }
+            }
+        }
+        claims
+    }
+
+    fn has_address(&self, address: IpAddr) -> bool {
+        self.links.iter().any(|link| link.network.addr() == address)
+    }
+
+    fn config(&self) -> Config {
+        let settings = &self.cluster.settings;
+        let link_mtu = crate::host::link_mtu(self.own, self.links).min(MTU_MAX.into()) as u16;
+        let mut config = Config {
+            name: self.name.into(),
+            generation: self.own.tunnel.map_or(0, |identity| identity.generation),
+            mtu: link_mtu.saturating_sub(OVERHEAD_BYTES).max(MTU_MIN),
+            inner_networks: [&settings.pod_cidrs[..], &settings.service_cidrs[..]].concat(),
+            ..Config::default()
+        };
+        for relay in &settings.encryption.relays {
+            if relay == self.name {
+                config.relaying = Some(settings.encryption.relaying);
+                config.relays.push(SocketAddr::from((Ipv4Addr::LOCALHOST, PORT)).to_string());
+            } else if let Some(node) = self.cluster.nodes.get(relay.as_str()).filter(|node| node.tunnel.is_some()) {
+                config.relays.extend(endpoints(node).iter().map(ToString::to_string));
+            }
+        }
+        config
+    }
+
+    fn add_peers(&self, plain: &Host, plan: &mut Plan) {
+        let claims = self.claims(&plan.config);
+        let is_owner = |name: &str, address: &IpAddr| claims.get(address).is_some_and(|claim| claim.node == Some(name));
+        let (mut taken, mut keys) = (Subnets::default(), BTreeSet::from_iter(self.own.tunnel.map(|own| own.key)));
+        for subnet in &self.own.pod_cidrs {
+            taken.insert(*subnet, ());
+        }
+        for (address, claim) in claims.iter().filter(|(address, _)| !self.has_address(**address)) {
+            plan.rules.hosts.insert(*address);
+            if claim.node.is_none() && plan.rules.phase >= Phase::Sending {
+                plan.problems.push(format!(
+                    "several Nodes have the address {address}, so pods cannot reach it; delete the outdated Node"
+                ));
+            }
+        }
+        for (name, node) in self.cluster.nodes.iter().filter(|(name, _)| *name != self.name) {
+            let hosts = node.addresses.iter().filter(|address| is_owner(name, address) && !self.has_address(**address));
+            let mut subnets = Vec::new();
+            for subnet in node.pod_cidrs.iter().map(IpNet::trunc).chain(hosts.copied().map(IpNet::from)) {
+                if !taken.insert(subnet, ()) {
+                    continue;
+                }
+                subnets.push(subnet);
+                let is_direct = !is_behind_nat(self.own)
+                    && !is_behind_nat(node)
+                    && plain.routes.get(&subnet) != Some(&Route::Tunnel);
+                let source = match in_family(&plan.rules.own, subnet.addr()) {
+                    Some(own) if is_direct && is_owner(self.name, &own) => Some(own),
+                    _ => in_family(&plan.tunnel_addresses, subnet.addr()),
+                };
+                plan.rules.sources.extend(source.map(|source| (subnet, source)));
+            }
+            if let Some(identity) = node.tunnel
+                && keys.insert(identity.key)
+            {
+                let (key, generation) = (identity.key, identity.generation);
+                plan.config.peers.push(Peer {
+                    name: name.to_string(),
+                    key,
+                    subnets,
+                    endpoints: endpoints(node),
+                    generation,
+                });
+            }
+        }
+    }
+}
+
+/// `None` while encryption is off. `plain` is the result of `host::plan`.
+pub fn plan(cluster: &Cluster, name: &str, links: &[Link], plain: &Host) -> Option<Plan> {
+    let (phase, own) = (cluster.settings.encryption.phase, cluster.nodes.get(name)?);
+    if phase == Phase::Off {
+        return None;
+    }
+    let inputs = Inputs { cluster, name, own, links };
+    let present = own.addresses.iter().copied().filter(|address| inputs.has_address(*address)).collect();
+    let mut plan = Plan {
+        rules: Rules { phase, own: present, ..Rules::default() },
+        config: inputs.config(),
+        tunnel_addresses: own.pod_cidrs.iter().map(IpNet::network).collect(),
+        problems: Vec::new(),
+    };
+    inputs.add_peers(plain, &mut plan);
+    Some(plan)
+}
+
+impl Plan {
+    /// Moves the routes of a plain plan into the tunnel. `mtus` has the peers whose paths need smaller packets.
+    pub fn reroute(&self, cluster: &Cluster, mtus: &BTreeMap<PublicKey, u16>, host: &mut Host) {
+        host.mtu = self.config.mtu.into();
+        if self.rules.phase < Phase::Sending {
+            return;
+        }
+        if self.rules.phase == Phase::Enforced {
+            host.tunnel = None;
+        }
+        host.routes.retain(|_, route| *route == Route::Bridge);
+        // This route remains when the kernel deletes the others together with their source address.
+        for network in cluster.settings.pod_cidrs.iter().filter(|network| !host.pod_cidrs.contains(network)) {
+            let source = in_family(&self.tunnel_addresses, network.addr());
+            host.routes.extend(source.map(|source| (*network, Route::Encrypted { source, mtu: None })));
+        }
+        for peer in &self.config.peers {
+            for subnet in peer.subnets.iter().filter(|subnet| !self.rules.hosts.contains(&subnet.addr())) {
+                let (source, mtu) = (self.rules.sources.get(subnet).copied(), mtus.get(&peer.key).copied());
+                host.routes.extend(source.map(|source| (*subnet, Route::Encrypted { source, mtu })));
+            }
+        }
+    }
+}

@@ -1,0 +1,67 @@
+//! The peers and routes of the encrypted network.
+
+use super::Worker;
+use crate::encryption::{self, Plan};
+use crate::host::{self, Host, Link};
+use expect_test::expect;
+use mesh::{Phase, PublicKey};
+use objects::json;
+
+/// Each node is its address, and the one that the masters see. The first one is `n1`.
+fn planned(phase: Phase, nodes: &[(&str, &str)]) -> (Worker, Plan, Host) {
+    let mut worker = Worker::new();
+    worker.cluster.settings.encryption.phase = phase;
+    for (n, (address, seen_at)) in (1..).zip(nodes) {
+        let tunnel = json!({"key": PublicKey([n; 32]), "seen_at": seen_at, "generation": 0});
+        let node = json!({"addresses": [address], "pod_cidrs": [format!("10.244.{n}.0/24")], "tunnel": tunnel});
+        worker.set(&format!("node/n{n}"), node);
+    }
+    let links = [Link { name: "eth0".into(), network: format!("{}/24", nodes[0].0).parse().unwrap(), mtu: 1_500 }];
+    let mut host = host::plan(&worker.cluster, "n1", &links);
+    let plan = encryption::plan(&worker.cluster, "n1", &links, &host).unwrap();
+    plan.reroute(&worker.cluster, &[(PublicKey([3; 32]), 1_320)].into(), &mut host);
+    (worker, plan, host)
+}
+
+/// The addresses that each peer may send from, besides its subnet.
+fn addresses(nodes: &[(&str, &str)]) -> String {
+    let (_, plan, _) = planned(Phase::Enforced, nodes);
+    format!("{:?}", Vec::from_iter(plan.config.peers.iter().map(|peer| &peer.subnets[1..])))
+}
+
+const MIXED: [(&str, &str); 3] =
+    [("192.0.2.1", "192.0.2.1"), ("192.0.2.2", "192.0.2.2"), ("192.168.1.2", "198.51.100.3")];
+
+#[test]
+fn routes_keep_their_source_and_move_only_when_all_nodes_accept() {
+    let (_, _, host) = planned(Phase::Sending, &MIXED);
+    let commands = host.route_commands("").join("\n");
+    expect![[r#"
+        route add 10.96.0.0/16 dev balsa0 proto 98
+        route add 10.244.0.0/16 dev balsa-wg src 10.244.1.0 proto 98
+        route add 10.244.2.0/24 dev balsa-wg src 192.0.2.1 proto 98
+        route add 10.244.3.0/24 dev balsa-wg src 10.244.1.0 mtu 1320 proto 98
+        route add fd00:96::/112 dev balsa0 proto 98"#]]
+    .assert_eq(&commands);
+    assert!(host.route_commands(&commands.replace("route add ", "")).is_empty());
+    assert!(host.mtu == 1_420 && host.tunnel.is_some() && planned(Phase::Enforced, &MIXED).2.tunnel.is_none());
+    assert!(!planned(Phase::Accepting, &MIXED).2.route_commands("").concat().contains(mesh::DEVICE));
+}
+
+#[test]
+fn a_worker_gets_only_an_address_that_is_shown_to_be_its_own() {
+    assert_eq!(addresses(&MIXED), "[[192.0.2.2/32], []]");
+    let claims =
+        [MIXED[0], ("192.0.2.2", "192.0.2.9"), MIXED[1], ("10.244.1.5", "10.244.1.5"), ("192.0.2.77", "192.0.2.8")];
+    assert_eq!(addresses(&claims), "[[], [192.0.2.2/32], [], []]");
+    let homes =
+        [MIXED[2], ("192.168.1.3", "198.51.100.3"), ("192.168.1.3", "203.0.113.1"), ("192.168.1.2", "203.0.113.2")];
+    assert_eq!(addresses(&homes), "[[192.168.1.3/32], [], []]");
+}
+
+#[test]
+fn an_address_of_two_nodes_is_not_reached_in_plain_text() {
+    let (_, plan, _) = planned(Phase::Enforced, &[MIXED[0], MIXED[1], MIXED[1]]);
+    assert_eq!((plan.rules.hosts.len(), plan.problems.len()), (1, 1));
+    assert!(plan.config.peers.iter().all(|peer| peer.subnets.len() == 1));
+}
