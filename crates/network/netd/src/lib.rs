@@ -196,6 +196,7 @@ impl Daemon {
             node: self.node.clone(),
             bridge_is_filtered,
             has_tunnel,
+            encryption: None,
             masters: self.options.masters.clone(),
             ingress_ports: ingress_ports.into_iter().filter(|(_, configured)| *configured != 0).collect(),
             pods,

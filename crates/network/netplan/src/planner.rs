@@ -21,6 +21,7 @@ pub struct Local {
     /// Whether the kernel passes bridged packets through netfilter (`br_netfilter`).
     pub bridge_is_filtered: bool,
     pub has_tunnel: bool,
+    pub encryption: Option<Arc<crate::encryption::Rules>>,
     /// The addresses at which this worker reaches the masters. A name that was not resolved has the unspecified address.
     pub masters: Vec<SocketAddr>,
     /// The proxy's configured ports, by the ports 80 and 443 that they serve.

@@ -17,6 +17,7 @@ pub(crate) fn plan(context: Context, out: &mut Contribution) {
             nat(context, family, &mut out.items);
             filter(context, family, &mut out.items);
             super::proxy_peer::plan(context, family, &mut out.items);
+            super::encryption::plan(context, family, &mut out.items);
         }
     }
     if let Some(dns) = context.cluster.settings.dns {
@@ -55,6 +56,11 @@ fn nat(context: Context, family: Family, items: &mut Items) {
     let (f, settings) = (family, &context.cluster.settings);
     let loopback = if family == Family::V4 { "127.0.0.0/8" } else { "::1" };
     let mut dispatch = Vec::new();
+    if context.local.encryption.is_some() {
+        // No Service or host port may capture the tunnel's own packets.
+        let outer = outside(&format!("{f} daddr"), &of_family(&settings.service_cidrs, family));
+        dispatch.push(format!("meta l4proto {{ tcp, udp }} th dport {} {outer}return", mesh::PORT));
+    }
     if let Some(dns) = dns_address(context, family) {
         let server = SocketAddr::new(dns, DNS_PORT);
         dispatch.push(format!("{f} daddr {dns} meta l4proto {{ tcp, udp }} th dport 53 dnat to {server}"));
@@ -72,16 +78,16 @@ fn nat(context: Context, family: Family, items: &mut Items) {
     let routable = if family == Family::V4 { "" } else { "ip6 daddr != ::1 " };
     items.chain(family, "output", &["type nat hook output priority -100".into(), format!("{routable}jump dispatch")]);
 
-    let pods = of_family(&settings.pod_cidrs, family);
+    let (pods, masquerade) = (of_family(&settings.pod_cidrs, family), super::encryption::masquerade(context));
     let mut lines = vec![
         "type nat hook postrouting priority 100".into(),
-        format!("meta mark & {MASQUERADE} != 0 meta mark set meta mark ^ {MASQUERADE} masquerade fully-random"),
+        format!("meta mark & {MASQUERADE} != 0 meta mark set meta mark ^ {MASQUERADE} {masquerade}"),
         format!("ct status dnat {f} saddr . {f} daddr @hairpin masquerade fully-random"),
         format!("ct status dnat {f} saddr {loopback} oifname \"{BRIDGE}\" masquerade fully-random"),
     ];
     for services in of_family(&settings.service_cidrs, family) {
         let from_outside = outside(&format!("{f} saddr"), &pods);
-        lines.push(format!("ct original {f} daddr {services} {from_outside}oifname != \"lo\" masquerade fully-random"));
+        lines.push(format!("ct original {f} daddr {services} {from_outside}oifname != \"lo\" {masquerade}"));
     }
     for own in of_family(&context.node.pod_cidrs, family) {
         if !context.local.bridge_is_filtered {
@@ -90,9 +96,7 @@ fn nat(context: Context, family: Family, items: &mut Items) {
         }
         if !pods.is_empty() {
             let leaving = outside(&format!("{f} daddr"), &pods);
-            lines.push(format!(
-                "{f} saddr {own} {leaving}oifname != \"{BRIDGE}\" oifname != \"lo\" masquerade fully-random"
-            ));
+            lines.push(format!("{f} saddr {own} {leaving}oifname != \"{BRIDGE}\" oifname != \"lo\" {masquerade}"));
         }
     }
     items.chain(family, "postrouting", &lines);

@@ -1,6 +1,7 @@
 //! The nftables rules of a worker, by owner: the base chains, each Service, and the local pods.
 
 pub(crate) mod base;
+mod encryption;
 pub(crate) mod policy;
 pub(crate) mod proxy_peer;
 mod ranges;

@@ -65,3 +65,19 @@ fn an_address_of_two_nodes_is_not_reached_in_plain_text() {
     assert_eq!((plan.rules.hosts.len(), plan.problems.len()), (1, 1));
     assert!(plan.config.peers.iter().all(|peer| peer.subnets.len() == 1));
 }
+
+#[test]
+fn switching_on_and_off_leaves_no_rule_behind() {
+    let (mut worker, plan, _) = planned(Phase::Accepting, &MIXED);
+    let (mut kernel, mut before) = (super::kernel::Kernel::default(), super::kernel::Kernel::default());
+    let first = crate::nft::script(&worker.update().rules);
+    kernel.run(&first);
+    before.run(&first);
+    for phase in [Phase::Accepting, Phase::Sending, Phase::Enforced, Phase::Sending, Phase::Accepting, Phase::Off] {
+        worker.local.encryption =
+            (phase != Phase::Off).then(|| encryption::Rules { phase, ..plan.rules.clone() }.into());
+        kernel.run(&crate::nft::script(&worker.update().rules));
+        assert_eq!(format!("{kernel:?}").contains("ip saddr 10.244.0.0/16 counter drop"), phase == Phase::Enforced);
+    }
+    assert_eq!(kernel, before);
+}

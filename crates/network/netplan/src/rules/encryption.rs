@@ -1,0 +1,99 @@
+//! The rules of the encrypted network: they send traffic for other nodes' addresses into the tunnel, and drop plain text.
+//!
+//! The hosts' own traffic to each other, such as Raft and SSH, does not use the tunnel.
+
+use super::proxy_peer::PROXY_MARK;
+use super::{Context, SERVICE_MARK, of_family, outside};
+use crate::BRIDGE;
+use crate::encryption::{PINNED_MARK, Rules, TUNNEL_MARK};
+use crate::nft::{Family, Items};
+use mesh::{DEVICE, Phase};
+
+pub(super) fn plan(context: Context, f: Family, items: &mut Items) {
+    let Some(rules) = &context.local.encryption else { return };
+    let address = f.address_type();
+    items.set(f, "wg_sources", format!("type {address} : {address}; flags interval"));
+    for (destination, source) in rules.sources.iter().filter(|(_, source)| Family::of(**source) == f) {
+        items.element(f, "wg_sources", destination, source);
+    }
+    items.set(f, "wg_hosts", format!("type {address}"));
+    for host in rules.hosts.iter().filter(|host| Family::of(**host) == f) {
+        items.element(f, "wg_hosts", host, "");
+    }
+    translate(context, rules, f, items);
+    route(context, rules, f, items);
+    let forward = [
+        "type filter hook forward priority -20".into(),
+        // A peer must not use this node as a gateway into its network.
+        format!("iifname \"{DEVICE}\" oifname != \"{BRIDGE}\" ct status & dnat == 0 drop"),
+        format!("iifname \"{DEVICE}\" oifname != \"{BRIDGE}\" ct state invalid,untracked drop"),
+        format!("oifname \"{DEVICE}\" tcp flags & (syn | rst) == syn tcp option maxseg size set rt mtu"),
+    ];
+    items.chain(f, "wg_forward", &forward);
+    if rules.phase == Phase::Enforced {
+        drop_plain_text(context, f, items);
+    }
+}
+
+/// The statement that gives a connection an address of this node as its source.
+pub(super) fn masquerade(context: Context) -> &'static str {
+    if context.local.encryption.is_some() { "goto wg_masquerade" } else { "masquerade fully-random" }
+}
+
+fn translate(context: Context, rules: &Rules, f: Family, items: &mut Items) {
+    // The kernel forgets a masqueraded connection when its route moves to another device.
+    let snat = format!("ct mark set ct mark | {PINNED_MARK:#x} snat to {f} daddr map @wg_sources");
+    let otherwise = format!("ct mark set ct mark & {:#x} masquerade fully-random", !PINNED_MARK);
+    items.chain(f, "wg_masquerade", &[format!("{snat} fully-random"), otherwise]);
+    // These two chains see only the connections that the base chains have not translated.
+    let own = of_family(&context.node.pod_cidrs, f);
+    let foreign = format!("oifname \"{DEVICE}\" {}", outside(&format!("{f} saddr"), &own));
+    let lines = [
+        "type nat hook postrouting priority 101".into(),
+        format!("{foreign}ct status dnat {snat}"),
+        format!("{foreign}fib saddr type local {snat}"),
+    ];
+    items.chain(f, "wg_snat", &lines);
+    // The tunnel address also leads to servers that listen only on the node's own address.
+    let address = rules.own.iter().find(|address| Family::of(**address) == f);
+    let dnat = own.first().zip(address).map(|(own, address)| format!("{f} daddr {} dnat to {address}", own.network()));
+    for hook in ["prerouting", "output"] {
+        let lines = Vec::from_iter([format!("type nat hook {hook} priority -99")].into_iter().chain(dnat.clone()));
+        items.chain(f, &format!("wg_dnat_{hook}"), &lines);
+    }
+}
+
+fn route(context: Context, rules: &Rules, f: Family, items: &mut Items) {
+    let mut encrypted = Vec::new();
+    if rules.phase >= Phase::Sending {
+        encrypted.push(format!("ct direction reply ct mark & {TUNNEL_MARK:#x} != 0"));
+        encrypted.push(format!("ct direction original ct mark & {SERVICE_MARK} != 0"));
+        encrypted.push(format!("meta mark {PROXY_MARK}"));
+        for own in of_family(&context.node.pod_cidrs, f) {
+            // This leaves out the replies to a host that is an ordinary client of a node port.
+            encrypted.push(format!("{f} saddr {own} ct status & dnat == 0"));
+            encrypted.push(format!("{f} saddr {own} ct direction original"));
+        }
+    }
+    let mark = |matches: &String| format!("{matches} meta mark set meta mark | {TUNNEL_MARK:#x}");
+    items.chain(f, "wg_mark", &Vec::from_iter(encrypted.iter().map(mark)));
+    let to_hosts = format!("{f} daddr @wg_hosts jump wg_mark");
+    let remember = format!("iifname \"{DEVICE}\" ct direction original ct mark set ct mark | {TUNNEL_MARK:#x}");
+    items.chain(f, "wg_prerouting", &["type filter hook prerouting priority -90".into(), remember, to_hosts.clone()]);
+    items.chain(f, "wg_output", &["type route hook output priority -90".into(), to_hosts]);
+}
+
+fn drop_plain_text(context: Context, f: Family, items: &mut Items) {
+    let inside = format!("{{ \"{DEVICE}\", \"{BRIDGE}\", \"lo\" }} accept");
+    let mut arriving = vec!["type filter hook prerouting priority -300".into(), format!("iifname {inside}")];
+    let mut leaving = vec!["type filter hook postrouting priority 90".into(), format!("oifname {inside}")];
+    leaving.push(format!("meta mark & {TUNNEL_MARK:#x} != 0 {f} daddr @wg_hosts counter drop"));
+    for pods in of_family(&context.cluster.settings.pod_cidrs, f) {
+        arriving.push(format!("{f} saddr {pods} counter drop"));
+        // This is before translation, so it spares node ports and the replies to masqueraded connections.
+        arriving.push(format!("{f} daddr {pods} counter drop"));
+        leaving.push(format!("{f} daddr {pods} counter drop"));
+    }
+    items.chain(f, "wg_plain_input", &arriving);
+    items.chain(f, "wg_plain_output", &leaving);
+}
