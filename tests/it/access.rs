@@ -544,6 +544,7 @@ async fn session_after(wire: &Wire, holder: &str, node: &str, epoch: u64) -> Res
         epoch,
         trust_step: 0,
         feed: None,
+        tunnel: None,
     };
     up.send(dp::FromWorker { message: Some(from_worker::Message::Hello(hello)) }).await.unwrap();
     let mut client = dp::dispatch_client::DispatchClient::new(channel);

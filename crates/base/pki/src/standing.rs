@@ -16,7 +16,7 @@ pub(crate) const GENERATION: [u64; 4] = [2, 5, 4, 44];
 pub struct Presented {
     pub identity: Identity,
     pub not_after: SystemTime,
-    generation: u64,
+    pub generation: u64,
     der: Vec<u8>,
 }
 

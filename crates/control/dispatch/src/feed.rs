@@ -52,6 +52,8 @@ pub(crate) struct Feed {
     hosts: gateway::hosts::Hosts,
     canaries: Canaries,
     blobs: Blobs,
+    switch: crate::tunnels::Switch,
+    is_encrypted: bool,
     /// The step of the CA rotation. It has an entry unless it is 0.
     trust_step: u64,
 }
@@ -147,6 +149,13 @@ impl Feed {
         if std::mem::replace(&mut self.has_policies, has_policies) != has_policies {
             rescan.extend([registry::POD, registry::NAMESPACE]);
         }
+        // A revocation removes a node's key.
+        let is_encrypted = objects::encryption::Settings::of(view).is_on;
+        if std::mem::replace(&mut self.is_encrypted, is_encrypted) != is_encrypted
+            || is_encrypted && keys.contains(&trust::key())
+        {
+            rescan.insert(registry::NODE);
+        }
         if keys.iter().any(|key| key.kind == registry::INGRESS_CLASS) {
             rescan.insert(registry::INGRESS);
         }
@@ -167,6 +176,9 @@ impl Feed {
                 .iter()
                 .filter(|kind| ![registry::CONFIG_MAP, registry::SECRET, registry::DEFINITION].contains(kind));
             keys.extend(listed.flat_map(|kind| view.list(*kind, "", None)).map(|record| record.key.clone()));
+        }
+        if self.switch.update(view, &keys) {
+            keys.insert(network::key());
         }
         let dependent = self.annotated_secrets.iter().filter(|(secret, _)| keys.contains(secret));
         let dependent: Vec<Key> = dependent.map(|(_, ingress)| ingress.clone()).collect();
@@ -224,10 +236,11 @@ impl Feed {
                 let edge = objects::edge::Settings::of(view);
                 encode(netplan::model::Settings {
                     edge,
+                    encryption: self.switch.entry.clone(),
                     ..project::settings(&network::Settings::of(view), has_services)
                 })
             }
-            registry::NODE => encode(project::node(&record.value())),
+            registry::NODE => encode(crate::tunnels::project(view, record)?),
             registry::SERVICE => encode(project::service(&record.value())),
             registry::ENDPOINT_SLICE => {
                 let canary_of = |pod: &str| self.canaries.of_pod(view, &record.key.namespace, pod);

@@ -194,6 +194,7 @@ fn merge_node_status(node: &mut Value, status: &Value) {
     }
     crate::node_status::keep_foreign(Node::of(node), &mut status);
     node.set("status", status);
+    crate::tunnels::show_addresses(node);
 }
 
 /// The addresses of the node's IPv4 subnet, without the first, the last and the gateway's.
@@ -253,7 +254,7 @@ pub(crate) fn is_boot(view: &View, node: &str, boot_id: &str) -> bool {
     record.is_some_and(|record| Summary::of(record).boot_id == boot_id)
 }
 
-fn is_superseded(view: &View, node: &str, hello: &pb::Hello) -> bool {
+pub(crate) fn is_superseded(view: &View, node: &str, hello: &pb::Hello) -> bool {
     let Some(record) = view.get(&Key::new(registry::NODE, "", node)) else { return true };
     last_session(record.view(), hello).is_some_and(|last| last > hello.session)
 }
@@ -320,7 +321,8 @@ pub(crate) async fn pod_status(
         }
         let indexed = Indexed::new(record);
         let stored = indexed.view::<Pod>();
-        let status = with_foreign_conditions(&status, stored.status());
+        let mut status = with_foreign_conditions(&status, stored.status());
+        crate::tunnels::show_pod_addresses(view, node, &mut status);
         let changes_only_status = is_unnumbered
             && record.header.deletion.is_none()
             && stored.annotation(OBSERVATION).is_none()

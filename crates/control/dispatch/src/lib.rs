@@ -21,6 +21,7 @@ mod succession;
 #[cfg(test)]
 mod tests;
 mod tokens;
+mod tunnels;
 mod usage;
 
 pub use intake::BOOT_ID;

@@ -4,7 +4,7 @@ use crate::assigned::{Assigned, Due};
 use crate::networks::Networks;
 use crate::router::{SessionId, Wake};
 use crate::tokens::Issuer;
-use crate::{DOWN_MAX, Down, Hub, intake, leases, succession};
+use crate::{DOWN_MAX, Down, Hub, intake, leases, succession, tunnels};
 use front::Front;
 use front::listen::Caller;
 use front::workers::Frame;
@@ -54,6 +54,8 @@ pub struct DispatchService {
     epoch: u64,
     /// Where sessions run, if that is not where their messages arrive.
     work: Option<Handle>,
+    /// Of the session that this copy opens. `None` without a network, as in the simulator.
+    origin: Option<tunnels::Origin>,
 }
 
 type ToWorker = Result<pb::ToWorker, Status>;
@@ -61,12 +63,12 @@ type ToWorker = Result<pb::ToWorker, Status>;
 impl DispatchService {
     /// `epoch` orders assignments across restores of the cluster from a backup.
     pub fn new(front: Front, hub: Arc<Hub>, epoch: u64) -> DispatchService {
-        DispatchService { front, hub, epoch, work: None }
+        DispatchService { front, hub, epoch, work: None, origin: None }
     }
 
     /// Sessions run on the runtime that calls this. Only heartbeats are handled where they arrive.
     pub fn server(front: Front, hub: Arc<Hub>, epoch: u64) -> DispatchServer<DispatchService> {
-        DispatchServer::new(DispatchService { front, hub, epoch, work: Handle::try_current().ok() })
+        DispatchServer::new(DispatchService { front, hub, epoch, work: Handle::try_current().ok(), origin: None })
             .max_decoding_message_size(64 << 20)
     }
 
@@ -100,8 +102,11 @@ impl DispatchService {
             _ => Status::invalid_argument(status.message),
         };
         let reported = intake::own_node(&node, &hello).map_err(rejection)?;
+        tunnels::admit(&view, &node, &hello).map_err(rejection)?;
         succession::admit(&self.front, &self.hub, &view, &node, &hello).await?;
         intake::hello(&self.front, view, &node, &hello, reported).await.map_err(rejection)?;
+        let registered = tunnels::register(&self.front, (&node, &hello), self.origin, hello.tunnel.as_ref()).await;
+        registered.map_err(|error| Status::unavailable(error.to_string()))?;
         let subnet = crate::addresses::ensure(&self.front, &self.hub.allocating, &node).await;
         // A hollow worker routes no packets, so it also runs when the pod network is full.
         if let Some(status) = subnet.err().filter(|_| !is_detached(&hello)) {
@@ -118,10 +123,10 @@ impl DispatchService {
         }
         self.hub.joined.notify_one();
         tracing::info!(%node, "worker session opened");
-        let (front, hub, epoch) = (self.front.clone(), self.hub.clone(), self.epoch);
+        let (front, hub, epoch, origin) = (self.front.clone(), self.hub.clone(), self.epoch, self.origin);
         tokio::spawn(async move {
             tokio::select! {
-                _ = contain::future(Unit::Task, Box::pin(take_in(&front, &hub, &id, &hello, incoming, &down))) => {}
+                _ = contain::future(Unit::Task, Box::pin(take_in(&front, &hub, &id, &hello, origin, incoming, &down))) => {}
                 _ = contain::future(Unit::Task, Box::pin(send_assignments(&front, &hub, epoch, (&id, &hello), &wake, &down))) => {}
                 () = down.closed() => {}
                 () = front.store.leaderless() => tracing::info!(%node, "no leader; closing the session so the worker fails over"),
@@ -153,6 +158,11 @@ fn node_of<T>(request: &Request<T>) -> Result<String, Status> {
     }
 }
 
+fn origin_of<T>(request: &Request<T>) -> Option<tunnels::Origin> {
+    let address = request.extensions().get::<front::listen::Peer>()?.0;
+    Some(tunnels::Origin { address, generation: request.extensions().get::<Arc<pki::Presented>>()?.generation })
+}
+
 type Outgoing<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 #[tonic::async_trait]
@@ -164,10 +174,11 @@ impl Dispatch for DispatchService {
         request: Request<Streaming<pb::FromWorker>>,
     ) -> Result<Response<Self::SessionStream>, Status> {
         let node = node_of(&request)?;
+        let service = DispatchService { origin: origin_of(&request), ..self.clone() };
         // The messages are boxed, because an empty channel keeps room for 64 of them.
         let (messages, incoming) = mpsc::channel(UP_MAX);
         tokio::spawn(note_heartbeats(self.hub.clone(), node.clone(), request.into_inner(), messages));
-        let (service, work) = (self.clone(), self.work.clone().unwrap_or_else(Handle::current));
+        let work = self.work.clone().unwrap_or_else(Handle::current);
         let opening = async move { service.open(node, ReceiverStream::new(incoming).map(|message| *message)).await };
         let opened = work.spawn(contain::future(Unit::Request, opening)).await;
         let opened = opened.map_err(|_| Status::unavailable("this master is stopping"))?;
@@ -240,6 +251,7 @@ async fn take_in(
     hub: &Arc<Hub>,
     id: &SessionId,
     hello: &pb::Hello,
+    origin: Option<tunnels::Origin>,
     mut incoming: impl Stream<Item = Result<pb::FromWorker, Status>> + Unpin,
     down: &Down,
 ) {
@@ -303,6 +315,9 @@ async fn take_in(
             Some(from_worker::Message::NodeStatus(report)) => {
                 if let Err(status) = intake::node_status(front, node, hello, &report).await {
                     tracing::debug!(%node, %status, "failed to store a node status; the next update supersedes it");
+                }
+                if let Err(error) = tunnels::register(front, (node, hello), origin, report.tunnel.as_ref()).await {
+                    tracing::debug!(%node, %error, "failed to store a tunnel's state; the next update supersedes it");
                 }
             }
             Some(from_worker::Message::Event(report)) => {

@@ -21,6 +21,7 @@ pub mod peers;
 mod planner;
 pub mod project;
 pub mod reach;
+pub mod registration;
 pub mod routes;
 mod rules;
 pub mod service_budget;

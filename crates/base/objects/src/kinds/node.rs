@@ -127,7 +127,13 @@ pub fn has_capability(node: &Value, capability: &str) -> bool {
     node.annotation(CAPABILITIES).is_some_and(|list| list.split(',').any(|listed| listed == capability))
 }
 
-/// The `InternalIP` addresses of a node.
+/// The first address of each pod subnet, which no pod gets.
+pub fn tunnel_addresses(node: &Value) -> Vec<IpAddr> {
+    let subnets = Node::of(node).spec().pod_cidrs();
+    subnets.iter().filter_map(|subnet| Some(subnet.parse::<ipnet::IpNet>().ok()?.network())).collect()
+}
+
+/// The `InternalIP` addresses of a node, without its tunnel addresses.
 pub fn internal_addresses(node: &Value) -> Vec<IpAddr> {
     // A cloud controller manager can replace the addresses in the status.
     if let Some(provided) = node.annotation(PROVIDED_ADDRESSES)
@@ -136,7 +142,11 @@ pub fn internal_addresses(node: &Value) -> Vec<IpAddr> {
         return provided.split(',').filter_map(|address| address.parse().ok()).collect();
     }
     let internal = node.items("status.addresses").iter().filter(|address| address.text("type") == "InternalIP");
-    internal.filter_map(|address| address.text("address").parse().ok()).collect()
+    let inner = tunnel_addresses(node);
+    internal
+        .filter_map(|address| address.text("address").parse().ok())
+        .filter(|address| !inner.contains(address))
+        .collect()
 }
 
 /// The status of the condition of type `ty` of any object: `True`, `False`, `Unknown` or `""`.

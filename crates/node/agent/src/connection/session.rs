@@ -108,6 +108,7 @@ async fn hold(
         capabilities: node::capabilities(&shared.options, &features.borrow_and_update()),
         links: node::links(&shared.options),
         proxy_ports: node::proxy_ports(&shared.node),
+        tunnel: None,
     };
     let closed = |_| tonic::Status::unavailable("the session closed");
     sender.send(from(from_worker::Message::Hello(hello))).await.map_err(closed)?;
@@ -235,6 +236,7 @@ fn node_status(shared: &Shared) -> from_worker::Message {
         status: node::status(&shared.node).to_string().into(),
         settled_epoch,
         proxy_ports: node::proxy_ports(&shared.node),
+        tunnel: None,
     })
 }
 

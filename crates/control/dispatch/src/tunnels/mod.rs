@@ -1,0 +1,169 @@
+//! Records each worker's key and phase on its Node, and derives the cluster's phase for the feed.
+
+#[cfg(test)]
+mod tests;
+
+use crate::intake;
+use front::Front;
+use mesh::config::Relaying;
+use mesh::{Phase, Progress, PublicKey};
+use netplan::model::{self, TunnelIdentity};
+use netplan::registration::{self, ANNOTATION, Registration, substitute_addresses};
+use objects::encryption::{CAPABILITY, SINCE, Settings};
+use objects::kinds::node::{CAPABILITY_DETACHED, internal_addresses, tunnel_addresses};
+use objects::views::{Node, NodeAddress, PodStatus};
+use objects::{Key, Record, Status, Value, json, registry};
+use protos::dispatch as pb;
+use state::View;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use trust::Trust;
+
+/// What a master knows about a session besides its messages.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Origin {
+    pub(crate) address: IpAddr,
+    /// Of the worker's certificate.
+    pub(crate) generation: u64,
+}
+
+/// Rejects a worker that would send plain text in an encrypted cluster.
+pub(crate) fn admit(view: &View, node: &str, hello: &pb::Hello) -> Result<(), Status> {
+    let is_safe = hello.capabilities.iter().any(|name| [CAPABILITY, CAPABILITY_DETACHED].contains(&name.as_str()));
+    if is_safe || !Settings::of(view).is_on || view.state().feature_level() < SINCE {
+        return Ok(());
+    }
+    let why = "the cluster's network is encrypted, and this worker is too old for that; upgrade it";
+    Err(Status::forbidden(registry::must(registry::NODE), node, why))
+}
+
+/// The registration that a report leads to. One with a malformed key or with another node's key changes nothing.
+fn registration(view: &View, node: &Record, origin: Origin, report: Option<&pb::Tunnel>) -> Option<Registration> {
+    let (report, old) = (report?, Registration::of(node));
+    let phase = serde_json::from_value::<Phase>(report.phase.as_str().into()).ok().or(old.and_then(|old| old.phase));
+    if !Settings::of(view).is_on && phase <= Some(Phase::Off) {
+        return None;
+    }
+    let Ok(key) = report.public_key[..].try_into().map(PublicKey) else { return old };
+    let has_key = |node: &Record| Registration::of(node).is_some_and(|one| one.identity.key == key);
+    if !has_key(node) && view.list(registry::NODE, "", None).any(|other| has_key(other)) {
+        tracing::warn!(node = %node.key.name, "ignoring a WireGuard key that another Node has");
+        return old;
+    }
+    let addresses = internal_addresses(&node.value());
+    let seen_at = match old.map(|old| old.identity.seen_at) {
+        // Another master can be on the other side of a NAT.
+        Some(earlier) if addresses.contains(&earlier) => earlier,
+        _ if origin.address.is_loopback() => addresses.first().copied().unwrap_or(origin.address),
+        _ => origin.address,
+    };
+    let phase = phase.or_else(|| registration::progress(node).map(|progress| progress.phase));
+    Some(Registration { identity: TunnelIdentity { key, seen_at, generation: origin.generation }, phase })
+}
+
+pub(crate) async fn register(
+    front: &Front,
+    (name, hello): (&str, &pb::Hello),
+    origin: Option<Origin>,
+    report: Option<&pb::Tunnel>,
+) -> Result<(), store::Error> {
+    let Some(origin) = origin else { return Ok(()) };
+    let decide = |view: &View, record: &Record| {
+        let new = registration(view, record, origin, report);
+        if new == Registration::of(record)
+            || !intake::is_boot(view, name, &hello.boot_id)
+            || intake::is_superseded(view, name, hello)
+        {
+            return None;
+        }
+        let mut node = record.value();
+        match new {
+            Some(new) => Node::edit(&mut node).metadata().annotations().insert(ANNOTATION, json!(new).to_string()),
+            None => drop(Node::edit(&mut node).metadata().annotations().remove_key(ANNOTATION)),
+        }
+        show_addresses(&mut node);
+        api::change(record, node)
+    };
+    // Most reports change nothing, and need no read from the leader.
+    let (key, view) = (Key::new(registry::NODE, "", name), front.store.view());
+    if view.get(&key).is_some_and(|record| decide(&view, record).is_none()) {
+        return Ok(());
+    }
+    drop(view);
+    intake::update(front, &key, |view, record| Ok(decide(view, record))).await
+}
+
+/// Lists the tunnel addresses of a node behind NAT first, because clients such as Prometheus use the first `InternalIP`.
+pub(crate) fn show_addresses(node: &mut Value) {
+    let (inner, listed) = (tunnel_addresses(node), Node::of(node).status().addresses());
+    if listed.is_empty() {
+        return;
+    }
+    let is_outer = |entry: &NodeAddress| !entry.address().parse().is_ok_and(|address| inner.contains(&address));
+    let substitutes =
+        substitute_addresses(node).into_iter().map(|address| json!({"type": "InternalIP", "address": address}));
+    let addresses = Vec::from_iter(substitutes.chain(listed.iter().filter(is_outer).map(|entry| entry.to_value())));
+    Node::edit(node).status().addresses().set(addresses);
+}
+
+/// Gives a pod in the network of such a node those addresses too, so that its Services reach it.
+pub(crate) fn show_pod_addresses(view: &View, node: &str, status: &mut Value) {
+    let reported = PodStatus::of(status);
+    if reported.pod_ip().is_empty() || reported.pod_ip() != reported.host_ip() {
+        return;
+    }
+    let node = view.get(&Key::new(registry::NODE, "", node)).filter(|node| Registration::of(node).is_some());
+    let addresses = node.map(|node| substitute_addresses(&node.value())).unwrap_or_default();
+    if let Some(first) = addresses.first() {
+        PodStatus::edit(status).pod_ip().set(first.to_string());
+        PodStatus::edit(status).pod_ips().set(Vec::from_iter(addresses.iter().map(|ip| json!({"ip": ip}))));
+    }
+}
+
+/// A node's entry in the feed. In an encrypted cluster, a new node appears once, with its key and its subnet.
+pub(crate) fn project(view: &View, record: &Record) -> Option<model::Node> {
+    let mut node = netplan::project::node(&record.value());
+    if node.pod_cidrs.is_empty() && Settings::of(view).is_on {
+        return None;
+    }
+    if let Some(Registration { identity, .. }) = Registration::of(record) {
+        let user = format!("system:node:{}", record.key.name);
+        let lowest = Trust::of(view).and_then(|trust| trust.extras.revoked.get(&user).copied());
+        node.tunnel = (Some(identity.generation) >= lowest).then_some(identity);
+    }
+    Some(node)
+}
+
+/// The phases of the nodes, and the settings in the feed that follow from them.
+#[derive(Default)]
+pub(crate) struct Switch {
+    nodes: BTreeMap<Key, Progress>,
+    pub(crate) entry: model::Encryption,
+}
+
+impl Switch {
+    /// `keys` must have every Node that has changed. Returns whether the entry may have.
+    pub(crate) fn update(&mut self, view: &View, keys: &BTreeSet<Key>) -> bool {
+        let mut has_changed = false;
+        for key in keys.iter().filter(|key| key.kind == registry::NODE) {
+            let new = view.get(key).and_then(|node| registration::progress(node));
+            let old = match new {
+                Some(new) => self.nodes.insert(key.clone(), new),
+                None => self.nodes.remove(key),
+            };
+            has_changed |= old != new;
+        }
+        if !has_changed && !keys.contains(&objects::network::key()) {
+            return false;
+        }
+        self.nodes.retain(|key, _| view.get(key).is_some());
+        let settings = Settings::of(view);
+        self.entry = model::Encryption {
+            phase: Phase::of_cluster(settings.is_on, self.nodes.values().copied()),
+            relays: settings.relays.clone().unwrap_or_default(),
+            relaying: Relaying { bytes_per_second: settings.relay_bytes_per_second },
+            key_rotation: settings.key_rotation.clone(),
+        };
+        true
+    }
+}

@@ -1,0 +1,139 @@
+//! From workers' reports to the feed.
+
+use super::*;
+use crate::feed::Feed;
+use objects::{FieldErrors, ValueExt, network};
+use state::{Op, Txn};
+use std::sync::Arc;
+
+struct Cluster {
+    front: Front,
+    feed: Feed,
+    seen: netplan::Cluster,
+    n_updates: usize,
+}
+
+fn hello(n: u8, capabilities: &str) -> pb::Hello {
+    let status = json!({
+        "addresses": [{"type": "InternalIP", "address": "192.0.2.1"}], "conditions": [{"type": "Ready", "status": "True"}],
+    });
+    let node = json!({"metadata": {"name": format!("n{n}")}, "status": status}).to_string().into();
+    pb::Hello {
+        boot_id: "b".into(),
+        node,
+        capabilities: capabilities.split(',').map(String::from).collect(),
+        ..Default::default()
+    }
+}
+
+fn settings(mode: &str) -> Value {
+    json!({"metadata": {}, "data": {"podCIDRs": "10.0.0.0/16", "encryption": mode}})
+}
+
+impl Cluster {
+    async fn new(mode: &str) -> Cluster {
+        let (store, clock) = (store::MemoryProposer::store_at(SINCE), Arc::new(|| objects::Timestamp(0)));
+        let front = Front::new(store, Arc::new(front::workers::NoWorkers), clock, 1);
+        let mut cluster = Cluster { front, feed: Feed::default(), seen: Default::default(), n_updates: 0 };
+        cluster.put(network::key(), settings(mode)).await;
+        cluster
+    }
+
+    fn follow(&mut self, key: Key) {
+        for entry in self.feed.update(&self.front.store.view(), Some([key].into())) {
+            self.n_updates += 1;
+            self.seen.set(&entry.key, Some(&entry.value), &mut Default::default()).unwrap();
+        }
+    }
+
+    async fn put(&mut self, key: Key, object: Value) {
+        let object = objects::record::encode(&object);
+        let op = match self.front.store.view().get(&key) {
+            Some(old) => Op::Update { key: key.clone(), assumed: old.header.revision, object },
+            None => Op::Create { key: key.clone(), object },
+        };
+        self.front.store.propose(Txn { ops: vec![op], ..Txn::default() }).await.unwrap();
+        self.follow(key);
+    }
+
+    /// All nodes have the address at which `n1` is seen, so the others are behind NAT.
+    async fn report(&mut self, n: u8, key: u8, phase: &str) -> Phase {
+        let (name, origin) = (format!("n{n}"), Origin { address: [192, 0, 2, n].into(), generation: 0 });
+        let report = pb::Tunnel { public_key: vec![key; 32].into(), phase: phase.into() };
+        register(&self.front, (&name, &hello(n, "")), Some(origin), Some(&report)).await.unwrap();
+        self.follow(Key::new(registry::NODE, "", &name));
+        self.seen.settings.encryption.phase
+    }
+
+    async fn join(&mut self, n: u8, capabilities: &str) {
+        let (key, hello) = (Key::new(registry::NODE, "", &format!("n{n}")), hello(n, capabilities));
+        let node = intake::own_node(&key.name, &hello).unwrap();
+        intake::hello(&self.front, self.front.store.view(), &key.name, &hello, node).await.unwrap();
+        self.follow(key.clone());
+        self.report(n, n, "").await;
+        crate::addresses::ensure(&self.front, &Default::default(), &key.name).await.unwrap();
+        self.follow(key);
+    }
+
+    async fn of_two(mode: &str) -> Cluster {
+        let mut cluster = Cluster::new(mode).await;
+        cluster.join(1, "network,encryption").await;
+        cluster.join(2, "network,encryption").await;
+        cluster
+    }
+}
+
+#[tokio::test]
+async fn each_phase_waits_for_every_node() {
+    let mut cluster = Cluster::of_two("off").await;
+    let switches = [
+        ("wireguard", [Phase::Accepting, Phase::Sending, Phase::Enforced]),
+        ("off", [Phase::Sending, Phase::Accepting, Phase::Off]),
+    ];
+    for (mode, phases) in switches {
+        cluster.put(network::key(), settings(mode)).await;
+        for phase in phases {
+            assert_eq!(cluster.report(1, 1, &format!("{phase:?}")).await, phase);
+            cluster.report(2, 2, &format!("{phase:?}")).await;
+        }
+    }
+    assert!(cluster.seen.nodes.values().all(|node| node.tunnel.is_none()));
+}
+
+#[tokio::test]
+async fn a_new_worker_costs_one_update_and_gets_a_unique_address() {
+    let mut cluster = Cluster::of_two("wireguard").await;
+    assert_eq!(cluster.report(2, 2, "Enforced").await, Phase::Enforced);
+    assert_eq!(cluster.n_updates, 3, "the settings and two nodes");
+    let view = cluster.front.store.view();
+    let node = view.get(&Key::new(registry::NODE, "", "n2")).unwrap().value();
+    assert_eq!(
+        Vec::from_iter(node.items("status.addresses").iter().map(|one| one.text("address"))),
+        ["10.0.1.0", "192.0.2.1"]
+    );
+    let mut status = json!({"hostIP": "192.0.2.1", "podIP": "192.0.2.1"});
+    show_pod_addresses(&view, "n2", &mut status);
+    assert_eq!(status["podIPs"], json!([{"ip": "10.0.1.0"}]));
+}
+
+#[tokio::test]
+async fn a_key_cannot_be_taken_and_ends_with_its_certificate() {
+    let mut cluster = Cluster::of_two("wireguard").await;
+    cluster.report(1, 2, "Enforced").await;
+    let (mut secret, mut trust) = (json!({"metadata": {}}), Trust::read(&Value::Null));
+    trust.revoke("system:node:n2", objects::Timestamp(5));
+    trust.write(&mut secret).unwrap();
+    cluster.put(trust::key(), secret).await;
+    let keys = cluster.seen.nodes.values().map(|node| node.tunnel.map(|identity| identity.key));
+    assert_eq!(Vec::from_iter(keys), [Some(PublicKey([1; 32])), None]);
+}
+
+#[tokio::test]
+async fn an_old_worker_blocks_the_switch_and_cannot_join_after_it() {
+    let (mut cluster, mut errors) = (Cluster::of_two("off").await, FieldErrors::default());
+    cluster.join(3, "network").await;
+    network::validate(&settings("wireguard"), &cluster.front.store.view(), &mut errors);
+    assert!(errors.0[0].message.contains("too old to encrypt: n3;"));
+    let encrypted = Cluster::new("wireguard").await.front.store.view();
+    assert!(admit(&encrypted, "n3", &hello(3, "network")).unwrap_err().message.contains("too old"));
+}

@@ -1,0 +1,53 @@
+//! The annotation in which the masters record a node's part in the encrypted network.
+
+use crate::model::TunnelIdentity;
+use mesh::{Phase, Progress};
+use objects::kinds::node::{CAPABILITY_NETWORK, Summary, internal_addresses, tunnel_addresses};
+use objects::views::Node;
+use objects::{Record, Value, ValueExt, encryption};
+use serde::{Deserialize, Serialize};
+use std::net::IpAddr;
+
+pub const ANNOTATION: &str = "balsa.dev/tunnel";
+
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Registration {
+    #[serde(flatten)]
+    pub identity: TunnelIdentity,
+    /// `None` for a new node that has not set up its network yet.
+    pub phase: Option<Phase>,
+}
+
+impl Registration {
+    /// A damaged annotation counts as none, and the worker's next report replaces it.
+    pub fn read(node: &Value) -> Option<Registration> {
+        serde_json::from_str(node.annotation(ANNOTATION)?).ok()
+    }
+
+    pub fn of(node: &Record) -> Option<Registration> {
+        *node.derived(|| serde_json::from_str(node.view::<Node>().annotation(ANNOTATION)?).ok())
+    }
+}
+
+/// `None` for a node that routes no pod traffic.
+pub fn progress(node: &Record) -> Option<Progress> {
+    let summary = Summary::of(node);
+    let has_subnet = || !node.view::<Node>().spec().pod_cidrs().is_empty();
+    let phase = match Registration::of(node) {
+        _ if encryption::is_too_old(&summary) => Phase::Off,
+        Some(registration) => registration.phase?,
+        None if summary.has_capability(CAPABILITY_NETWORK) && has_subnet() => Phase::Off,
+        None => return None,
+    };
+    Some(Progress { phase, is_ready: summary.ready == "True" })
+}
+
+/// The tunnel addresses of a node behind NAT, where other nodes cannot use its own. Otherwise none.
+pub fn substitute_addresses(node: &Value) -> Vec<IpAddr> {
+    match Registration::read(node) {
+        Some(own) if own.phase >= Some(Phase::Sending) && !internal_addresses(node).contains(&own.identity.seen_at) => {
+            tunnel_addresses(node)
+        }
+        _ => Vec::new(),
+    }
+}
