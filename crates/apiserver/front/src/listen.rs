@@ -6,6 +6,7 @@ use authz::Identity;
 use axum::Router;
 use futures::future::BoxFuture;
 use hyper_util::rt::TokioIo;
+use nix::sys::socket::{setsockopt, sockopt};
 use pki::{Presented, Standing};
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::AsFd;
@@ -89,7 +90,21 @@ pub struct Served {
     pub transfers: Option<Handle>,
     /// It must change after the TLS configuration does.
     pub standing: watch::Receiver<Arc<Standing>>,
+    /// It runs on the threads for transfers.
+    pub other_protocol: Option<Arc<dyn Protocol>>,
 }
+
+/// A protocol other than HTTP, for clients with a certificate.
+pub trait Protocol: Send + Sync {
+    /// Its name in the TLS handshake.
+    fn name(&self) -> &[u8];
+    /// See `SO_PRIORITY` in socket(7).
+    fn socket_priority(&self) -> i32;
+    fn serve(self: Arc<Self>, stream: CertifiedStream, client: Arc<Presented>, from: IpAddr) -> BoxFuture<'static, ()>;
+}
+
+/// A connection that fails when its certificate is withdrawn.
+pub type CertifiedStream = Revocable<Stream>;
 
 /// Whether a path belongs to the image registry.
 pub fn is_registry_path(path: &str) -> bool {
@@ -148,6 +163,15 @@ pub async fn serve(listener: TcpListener, tls: watch::Receiver<Arc<ServerConfig>
             let mut presented = certificate.and_then(|der| Presented::parse(der).ok()).map(Arc::new);
             // The holder of a revoked certificate is anonymous, and gets the status 401.
             presented.take_if(|presented| served.standing.borrow().is_revoked(presented));
+            if let Some(protocol) = served.other_protocol.clone()
+                && stream.get_ref().1.alpn_protocol() == Some(protocol.name())
+            {
+                let Some(client) = presented else { return };
+                if let Err(error) = Box::pin(serve_other(protocol, stream, client, served, ends.stop)).await {
+                    tracing::debug!(%peer, %error, "connection closed");
+                }
+                return;
+            }
             // Workers' sessions stay here, and so do callers without a certificate, who may be health checks.
             let is_user = presented.as_ref().is_some_and(|presented| presented.identity.node().is_none());
             let moved = if is_user { served.requests.clone() } else { None };
@@ -193,6 +217,32 @@ struct Client {
     presented: Option<Arc<Presented>>,
     on_listener: bool,
     is_transferring: Arc<Notify>,
+}
+
+async fn serve_other(
+    protocol: Arc<dyn Protocol>,
+    mut stream: Stream,
+    client: Arc<Presented>,
+    served: Served,
+    mut stop: watch::Receiver<bool>,
+) -> std::io::Result<()> {
+    /// One TLS record.
+    const READ_BYTES: usize = 17 << 10;
+    let (runtime, reader) = (served.transfers.unwrap_or_else(Handle::current), stream.get_mut().0);
+    let from = reader.get_ref().peer_addr()?.ip().to_canonical();
+    setsockopt(reader.get_ref(), sockopt::Priority, &protocol.socket_priority())?;
+    if reader.buffer().is_empty() {
+        *reader = BufReader::with_capacity(
+            READ_BYTES,
+            TcpStream::from_std(reader.get_ref().as_fd().try_clone_to_owned()?.into())?,
+        );
+    }
+    register(&mut stream, &runtime)?;
+    let serving = protocol.serve(Revocable::new(stream, Some(client.clone()), &served.standing), client, from);
+    tokio::select! {
+        _ = AbortOnDropHandle::new(runtime.spawn(crate::contained(serving))) => Ok(()),
+        () = stopped(&mut stop) => Ok(()),
+    }
 }
 
 /// Runs `work` in this task until `signal`, and then on `runtime`.

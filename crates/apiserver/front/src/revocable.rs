@@ -45,7 +45,7 @@ impl Alarm {
     }
 }
 
-pub(crate) struct Revocable<S> {
+pub struct Revocable<S> {
     stream: S,
     /// Different tasks can read and write, and a future wakes only the last task that polled it.
     reading: Alarm,

@@ -47,7 +47,6 @@ impl Files {
             // The chain ends in the CA, so that a joining host can compare it with its token.
             let certificate = self.credential.certificate.clone() + &pki::tls::signer_of(&self.bundle)?;
             pki::tls::server(&Credential { certificate, key: self.credential.key.clone() }, &self.bundle, is_required)
-                .map(Arc::new)
         };
         let damaged = || {
             let directory = dir.0.display();
@@ -55,7 +54,9 @@ impl Files {
                 "master.crt, master.key or ca.crt in {directory} is damaged. Restore the files from a copy. {JOIN_ANEW}"
             )
         };
-        Ok([server(false).with_context(damaged)?, server(true).with_context(damaged)?])
+        let mut api = server(false).with_context(damaged)?;
+        api.alpn_protocols.push(mesh::frame::ALPN.into());
+        Ok([api, server(true).with_context(damaged)?].map(Arc::new))
     }
 
     fn standing(&self, store: &Store) -> Standing {

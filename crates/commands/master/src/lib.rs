@@ -17,6 +17,7 @@ mod monitoring;
 mod peer_masters;
 pub mod recover;
 pub mod rejoin;
+mod relay;
 mod scrub;
 mod serve;
 mod services;

@@ -160,8 +160,10 @@ pub(crate) fn scrape(
     dir: &DataDir,
     front: &Front,
     images: &image_registry::Registry,
+    relay: &crate::relay::MasterRelay,
 ) -> String {
     let mut scrape = Scrape::default();
+    relay.add_metrics(&mut scrape);
     crate::images::add_metrics(images, &mut scrape);
     add_raft(node, &mut scrape);
     scrape.add("balsa_clock_timestamp_seconds", "This master's clock.", &[], front.now().0 as f64 / 1e3);

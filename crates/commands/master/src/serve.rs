@@ -312,6 +312,7 @@ impl Consensus {
             intake: Intake::PEERS,
             requests: None,
             transfers: None,
+            other_protocol: None,
             standing: tls.standing.clone(),
         };
         let peer_tls = tls.peers.clone();
@@ -387,9 +388,12 @@ impl Api {
             .into_axum_router();
         let leadership = store.leadership();
         let ready = Arc::new(move || leadership.borrow().leader.is_some());
-        let scraped = (node.clone(), hub.clone(), dir.clone(), front.clone(), images.clone());
-        let metrics =
-            Arc::new(move || crate::metrics::scrape(&scraped.0, &scraped.1, &scraped.2, &scraped.3, &scraped.4));
+        let relay = crate::relay::MasterRelay::new(store.clone(), start.identity.name.clone());
+        threads.transfers.spawn(relay.clone().reflect(config.api_addr()));
+        let scraped = (node.clone(), hub.clone(), dir.clone(), front.clone(), images.clone(), relay.clone());
+        let metrics = Arc::new(move || {
+            crate::metrics::scrape(&scraped.0, &scraped.1, &scraped.2, &scraped.3, &scraped.4, &scraped.5)
+        });
         let rest = api_rest::router(front.clone(), config.api_addr(), ready, metrics);
         let router = faces(&front, grpc, crate::images::route(&images, rest));
         let listener = bind(config, config.api_port).await?.into_std()?;
@@ -398,6 +402,7 @@ impl Api {
             intake: Intake::CLIENTS,
             requests: Some(tokio::runtime::Handle::current()),
             transfers: Some(threads.transfers.clone()),
+            other_protocol: Some(relay),
             standing: tls.standing.clone(),
         };
         let (leaving, left) = watch::channel(None);
