@@ -49,10 +49,14 @@ fn for_user(caller: Option<Identity>, role: &str) -> Result<Role, Status> {
 
 /// A token that is not bound to a name gets the certificate of an existing node only on that node, while its worker is
 /// down. That is how a worker replaces a lost or expired certificate.
-fn may_take_name(existing: &Value, name: &str, peer: Option<IpAddr>) -> Result<(), Status> {
+fn may_take_name(existing: &Value, name: &str, peer: Option<IpAddr>, is_encrypted: bool) -> Result<(), Status> {
     let addresses = node::internal_addresses(existing);
     let remedy =
         format!("specify another name, delete the Node, or use a token from `balsa token create --name {name}`");
+    // Behind NAT, many hosts have the same address.
+    if is_encrypted {
+        return Err(Status::permission_denied(format!("a worker is already named {name}; {remedy}")));
+    }
     if !peer.is_some_and(|peer| addresses.contains(&peer)) {
         return Err(Status::permission_denied(format!(
             "a worker at another address is already named {name}; {remedy}"
@@ -76,7 +80,8 @@ impl ClusterService {
         let grant = join_tokens::check(trust, &token, &request.name, self.front.now());
         let grant = grant.map_err(|rejection| Status::permission_denied(rejection.to_string()))?;
         if let (Role::Worker, false, Some(existing)) = (grant.role, grant.is_bound, node) {
-            may_take_name(existing, &request.name, peer)?;
+            let is_encrypted = objects::encryption::Settings::of(&self.front.store.view()).is_on;
+            may_take_name(existing, &request.name, peer, is_encrypted)?;
         }
         Ok(grant.role)
     }
@@ -147,5 +152,18 @@ impl CertificateAuthority for ClusterService {
             profile: self.profile.clone(),
             ready_node_addresses: ready.flat_map(node::internal_addresses).map(|address| address.to_string()).collect(),
         }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_address_proves_a_name_only_without_encryption() {
+        let node = objects::json!({"status": {"addresses": [{"type": "InternalIP", "address": "192.0.2.1"}]}});
+        let take = |is_encrypted| may_take_name(&node, "a", Some([192, 0, 2, 1].into()), is_encrypted);
+        assert!(take(false).is_ok());
+        assert!(take(true).unwrap_err().message().contains("balsa token create --name a"));
     }
 }
