@@ -216,6 +216,13 @@ enum Command {
         /// The worker's run directory.
         dir: PathBuf,
     },
+    /// Carry the encrypted network for the worker that starts this process (internal).
+    #[command(after_help = "Examples:\n  balsa tunnel DIR")]
+    #[command(hide = true)]
+    Tunnel {
+        /// The worker's run directory.
+        dir: PathBuf,
+    },
     /// Run the API load balancer of a development cluster (internal).
     #[command(after_help = "Examples:\n  balsa balancer --listen 127.0.0.1:20020 --target 127.0.0.1:20021")]
     #[command(hide = true)]
@@ -292,7 +299,11 @@ fn run() -> u8 {
     let cli = parse();
     let daemon = matches!(
         cli.command,
-        Command::Master { .. } | Command::Worker { .. } | Command::Balancer { .. } | Command::Edge { .. }
+        Command::Master { .. }
+            | Command::Worker { .. }
+            | Command::Balancer { .. }
+            | Command::Edge { .. }
+            | Command::Tunnel { .. }
     ) || matches!(&cli.command, Command::Upgrade(args) if args.is_agent());
     // openraft warns of every heartbeat to a dead peer, and tells its own end as an error, also of a planned stop; what
     // matters of it reaches our own lines.
@@ -355,6 +366,7 @@ fn run() -> u8 {
         Command::ProcessShim { dir } => runtime::shim::run(&dir).map_err(Into::into),
         Command::FenceGuard { dir, cgroup } => runtime::guard::run(&dir, &cgroup).map_err(Into::into),
         Command::Edge { dir } => member::worker::run_edge(&dir),
+        Command::Tunnel { dir } => member::tunnel_process::run(&dir),
         Command::Balancer { listen, target } => dev_cluster::balancer::run(&listen, target),
     };
     match result {

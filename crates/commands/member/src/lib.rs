@@ -18,6 +18,7 @@ mod reference;
 pub mod renewal;
 mod reserve;
 pub mod startup;
+pub mod tunnel_process;
 pub mod worker;
 
 pub use agent::fitness;

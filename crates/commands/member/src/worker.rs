@@ -192,6 +192,7 @@ async fn containers(config: &WorkerConfig, dir: &DataDir) -> Result<Containers> 
         serves_cni: external.is_none(),
         ipam: dir.path("ipam"),
         run_dir: state.clone(),
+        data_dir: dir.resolved()?,
         resolv_conf: config.resolv_conf.clone().unwrap_or_else(|| "/etc/resolv.conf".into()),
         ingress: config.ingress,
         access_log: dir.path("access.log"),
@@ -312,6 +313,7 @@ async fn serve(
             // First, so that the identity is never taken for that of another cluster.
             site.reset();
             dir.remove(DUPLICATE)?;
+            dir.remove(tunnel::keys::FILE)?;
             dir.save_identity(&identity)?;
             identity
         }

@@ -37,6 +37,16 @@ impl Phase {
         ready.max().map_or(Phase::Off, Phase::previous).min(reached)
     }
 
+    /// As in JSON.
+    pub fn name(self) -> &'static str {
+        match self {
+            Phase::Off => "Off",
+            Phase::Accepting => "Accepting",
+            Phase::Sending => "Sending",
+            Phase::Enforced => "Enforced",
+        }
+    }
+
     fn next(self) -> Phase {
         match self {
             Phase::Off => Phase::Accepting,

@@ -32,9 +32,9 @@ fn is_stale(changes: &Frontends, own: &BTreeSet<IpAddr>, frontend: SocketAddr, t
     }
 }
 
-/// The source and destination of a UDP tuple.
-fn ends(tuple: &[Tuple]) -> Option<(SocketAddr, SocketAddr)> {
-    let (mut addresses, mut ports, mut is_udp) = ([None; 2], [0; 2], false);
+/// The source and destination of a tuple, if it has this protocol.
+pub(crate) fn ends(tuple: &[Tuple], wanted: Protocol) -> Option<(SocketAddr, SocketAddr)> {
+    let (mut addresses, mut ports, mut is_wanted) = ([None; 2], [0; 2], false);
     for part in tuple {
         match part {
             Tuple::Ip(fields) => fields.iter().for_each(|field| match field {
@@ -43,7 +43,7 @@ fn ends(tuple: &[Tuple]) -> Option<(SocketAddr, SocketAddr)> {
                 _ => {}
             }),
             Tuple::Proto(fields) => fields.iter().for_each(|field| match field {
-                ProtoTuple::Protocol(protocol) => is_udp = *protocol == Protocol::Udp,
+                ProtoTuple::Protocol(protocol) => is_wanted = *protocol == wanted,
                 ProtoTuple::SourcePort(port) => ports[0] = *port,
                 ProtoTuple::DestinationPort(port) => ports[1] = *port,
                 _ => {}
@@ -51,10 +51,22 @@ fn ends(tuple: &[Tuple]) -> Option<(SocketAddr, SocketAddr)> {
             _ => {}
         }
     }
-    is_udp.then_some((SocketAddr::new(addresses[0]?, ports[0]), SocketAddr::new(addresses[1]?, ports[1])))
+    is_wanted.then_some((SocketAddr::new(addresses[0]?, ports[0]), SocketAddr::new(addresses[1]?, ports[1])))
 }
 
-fn send(socket: &Socket, family: NetfilterProtoFamily, flags: u16, message: ConntrackMessage) -> io::Result<()> {
+pub(crate) fn open() -> io::Result<Socket> {
+    let socket =
+        Socket::new(Domain::from(nix::libc::AF_NETLINK), Type::RAW, Some(nix::libc::NETLINK_NETFILTER.into()))?;
+    socket.set_read_timeout(Some(READ_TIMEOUT))?;
+    Ok(socket)
+}
+
+pub(crate) fn send(
+    socket: &Socket,
+    family: NetfilterProtoFamily,
+    flags: u16,
+    message: ConntrackMessage,
+) -> io::Result<()> {
     let mut header = NetlinkHeader::default();
     header.flags = NLM_F_REQUEST | flags;
     let payload = NetfilterMessage::new(NetfilterHeader::new(family, 0, 0), message);
@@ -66,7 +78,7 @@ fn send(socket: &Socket, family: NetfilterProtoFamily, flags: u16, message: Conn
 }
 
 /// Calls `visit` with the attributes of every tracked flow.
-fn dump(mut socket: &Socket, mut visit: impl FnMut(Vec<ConntrackAttribute>)) -> io::Result<()> {
+pub(crate) fn dump(mut socket: &Socket, mut visit: impl FnMut(Vec<ConntrackAttribute>)) -> io::Result<()> {
     send(socket, NetfilterProtoFamily::Unspec, NLM_F_DUMP, ConntrackMessage::Get(Vec::new()))?;
     let mut buffer = vec![0; BUFFER_BYTES];
     loop {
@@ -100,9 +112,7 @@ fn own_addresses() -> io::Result<BTreeSet<IpAddr>> {
 
 /// Deletes the flows to these frontends whose target is no longer valid, and those of the released addresses. Blocks.
 pub(crate) fn delete_stale(changes: &Frontends, released: &BTreeSet<IpAddr>) -> io::Result<()> {
-    let socket =
-        Socket::new(Domain::from(nix::libc::AF_NETLINK), Type::RAW, Some(nix::libc::NETLINK_NETFILTER.into()))?;
-    socket.set_read_timeout(Some(READ_TIMEOUT))?;
+    let socket = open()?;
     let (own, mut stale) = (own_addresses()?, Vec::new());
     dump(&socket, |attributes| {
         let (mut original, mut reply) = (Vec::new(), Vec::new());
@@ -113,7 +123,8 @@ pub(crate) fn delete_stale(changes: &Frontends, released: &BTreeSet<IpAddr>) -> 
                 _ => {}
             }
         }
-        if let (Some((client, frontend)), Some((target, _))) = (ends(&original), ends(&reply))
+        if let (Some((client, frontend)), Some((target, _))) =
+            (ends(&original, Protocol::Udp), ends(&reply, Protocol::Udp))
             && (is_stale(changes, &own, frontend, target)
                 || [client, target].iter().any(|end| released.contains(&end.ip())))
         {

@@ -52,11 +52,11 @@ pub fn network_of(address: IpAddr) -> Option<IpNet> {
     IpNet::with_netmask(address, ip(found.netmask?)?).ok()
 }
 
-fn read_setting(path: &str) -> String {
+pub(crate) fn read_setting(path: &str) -> String {
     std::fs::read_to_string(Path::new("/proc/sys/net").join(path)).unwrap_or_default().trim().into()
 }
 
-fn write_setting(path: &str, value: &str) -> Result<(), Error> {
+pub(crate) fn write_setting(path: &str, value: &str) -> Result<(), Error> {
     if read_setting(path) == value {
         return Ok(());
     }
@@ -94,7 +94,7 @@ fn enable_forwarding(host: &Host) -> Result<(), Error> {
     Ok(())
 }
 
-fn has_interface(name: &str) -> bool {
+pub(crate) fn has_interface(name: &str) -> bool {
     nix::net::if_::if_nametoindex(name).is_ok()
 }
 

@@ -9,6 +9,7 @@ mod command;
 mod conntrack;
 mod dns;
 pub mod edge;
+pub mod encryption;
 mod firewall;
 mod health;
 mod host;
@@ -43,6 +44,8 @@ pub struct Options {
     pub ipam: PathBuf,
     /// The directory of the worker's sockets.
     pub run_dir: PathBuf,
+    /// The directory of the worker's certificate and keys.
+    pub data_dir: PathBuf,
     /// The file that names the upstream DNS servers.
     pub resolv_conf: PathBuf,
     pub ingress: IngressPorts,
@@ -91,10 +94,13 @@ pub struct Daemon {
     announcers: announce::Announcers,
     problems: Vec<Error>,
     open_ports: BTreeSet<u16>,
+    encryption: encryption::Encryption,
+    /// As `HOST:PORT`.
+    masters: Vec<String>,
 }
 
 impl Daemon {
-    pub fn new(node: String, options: Options) -> Daemon {
+    pub fn new(node: String, options: Options, report: tokio::sync::watch::Sender<encryption::Report>) -> Daemon {
         Daemon {
             settings: edge::Settings {
                 ports: options.ingress,
@@ -115,6 +121,8 @@ impl Daemon {
             announcers: announce::Announcers::default(),
             problems: Vec::new(),
             open_ports: BTreeSet::new(),
+            encryption: encryption::Encryption::new(report),
+            masters: Vec::new(),
         }
     }
 
@@ -143,6 +151,23 @@ impl Daemon {
         };
         self.problems.extend(outcome.problems.into_iter().map(Error::Invalid));
         self.open_ports = outcome.open_ports;
+    }
+
+    /// Sets the masters whose relays the tunnel uses.
+    pub fn set_masters(&mut self, masters: Vec<String>) {
+        self.host_is_stale |= self.masters != masters && self.encryption.rules.is_some();
+        self.masters = masters;
+    }
+
+    /// Returns when the tunnel process has failed or has measured another MTU.
+    pub fn tunnel_changed(&self) -> impl Future<Output = encryption::Change> + use<> {
+        self.encryption.next_change(&self.options)
+    }
+
+    /// The next update acts on the change.
+    pub fn accept_tunnel_change(&mut self, change: encryption::Change) {
+        self.encryption.accept(change);
+        self.host_is_stale = true;
     }
 
     /// Whether the edge process is due to be started again.
@@ -183,6 +208,7 @@ impl Daemon {
         self.host_is_stale |= dirty.everything || dirty.nodes;
         if self.host_is_stale {
             self.host = netplan::host::plan(cluster, &self.node, &self.links);
+            self.encryption.plan(cluster, &self.node, &self.links, &self.masters, &mut self.host);
             self.settings.dns = self.host.dns;
             self.settings.networks = [&cluster.settings.pod_cidrs[..], &cluster.settings.service_cidrs[..]].concat();
             self.settings.stub_domains = cluster.settings.stub_domains.clone();
@@ -196,7 +222,7 @@ impl Daemon {
             node: self.node.clone(),
             bridge_is_filtered,
             has_tunnel,
-            encryption: None,
+            encryption: self.encryption.rules.clone(),
             masters: self.options.masters.clone(),
             ingress_ports: ingress_ports.into_iter().filter(|(_, configured)| *configured != 0).collect(),
             pods,
@@ -227,6 +253,11 @@ impl Daemon {
     }
 
     async fn program(&mut self, diff: Diff) -> Result<(), Error> {
+        // The rules apply also without a tunnel, so that nothing falls back to plain text.
+        let mut tunnel = Ok(());
+        if self.host_is_stale {
+            tunnel = self.encryption.prepare(&self.options, &self.links, &mut self.problems).await;
+        }
         let is_whole = std::mem::replace(&mut self.rules_are_stale, true);
         let (script, udp) = match is_whole {
             true => (nft::reset() + &nft::script(&self.planner.all_rules()), self.planner.all_udp()),
@@ -238,7 +269,12 @@ impl Daemon {
         self.rules_are_stale = false;
         self.forget_flows(udp).await;
         if take(&mut self.host_is_stale) {
+            tunnel = tunnel.and(self.encryption.pin_connections().await);
             self.problems.extend(host::apply(&self.host, &self.links, &self.options).await);
+            if tunnel.is_ok() {
+                tunnel = self.encryption.complete(&self.options).await;
+            }
+            self.problems.extend(tunnel.err());
         }
         self.problems.extend(self.announcers.start(&self.links));
         Ok(())

@@ -7,7 +7,7 @@ use netplan::Cluster;
 use objects::network::API_SERVICE;
 use std::net::SocketAddr;
 
-pub(super) fn learned(cluster: &Cluster) -> Vec<String> {
+pub(crate) fn learned(cluster: &Cluster) -> Vec<String> {
     let (service, mut addresses) = ((API_SERVICE.0.into(), API_SERVICE.1.into()), Vec::new());
     for slice in cluster.slices_of(&service) {
         let Some(port) = slice.ports.first() else { continue };

@@ -1,6 +1,6 @@
 //! The connection to the masters: the session, its streams, and what is reported over it.
 
-mod candidates;
+pub(crate) mod candidates;
 pub(crate) mod epoch;
 mod event_rate;
 pub(crate) mod events;

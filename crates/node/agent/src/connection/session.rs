@@ -97,6 +97,7 @@ async fn hold(
     let (sender, receiver) = mpsc::channel(64);
     let mut held = shared.options.rotation.as_ref().map(|rotation| rotation.held.clone());
     let mut features = shared.node.features.subscribe();
+    let mut tunnel = shared.network.tunnel.as_ref().map(watch::Sender::subscribe);
     let digests = shared.network.feed.lock().digests();
     let hello = pb::Hello {
         feed: Some(digests),
@@ -108,7 +109,7 @@ async fn hold(
         capabilities: node::capabilities(&shared.options, &features.borrow_and_update()),
         links: node::links(&shared.options),
         proxy_ports: node::proxy_ports(&shared.node),
-        tunnel: None,
+        tunnel: shared.network.tunnel_report(),
     };
     let closed = |_| tonic::Status::unavailable("the session closed");
     sender.send(from(from_worker::Message::Hello(hello))).await.map_err(closed)?;
@@ -199,6 +200,9 @@ async fn hold(
             _ = proxy_ports.changed() => {
                 sender.send(from(node_status(shared))).await.map_err(closed)?;
             }
+            Some(()) = async { tunnel.as_mut()?.changed().await.ok() } => {
+                sender.send(from(node_status(shared))).await.map_err(closed)?;
+            }
             _ = settled.changed() => {
                 sender.send(from(node_status(shared))).await.map_err(closed)?;
             }
@@ -236,7 +240,7 @@ fn node_status(shared: &Shared) -> from_worker::Message {
         status: node::status(&shared.node).to_string().into(),
         settled_epoch,
         proxy_ports: node::proxy_ports(&shared.node),
-        tunnel: None,
+        tunnel: shared.network.tunnel_report(),
     })
 }
 

@@ -10,6 +10,7 @@ pub(crate) mod resolver;
 
 use crate::assigned::Pods;
 use crate::connection::Up;
+use crate::connection::candidates::learned;
 use crate::connection::events::Events;
 use crate::{Base, Options, Worlds};
 use netd::Daemon;
@@ -44,6 +45,8 @@ pub(crate) struct State {
     /// The highest revision of the feed that every Ready worker is known to have applied.
     pub(crate) barrier_passed: watch::Sender<u64>,
     pub(crate) ingress_counts: IngressCounts,
+    /// `None` if pods have no network of their own.
+    pub(crate) tunnel: Option<watch::Sender<netd::encryption::Report>>,
 }
 
 impl State {
@@ -55,6 +58,10 @@ impl State {
             proxy_ports: watch::Sender::default(),
             barrier_passed: watch::Sender::new(0),
             ingress_counts: Arc::default(),
+            tunnel: options
+                .network
+                .as_ref()
+                .map(|network| watch::Sender::new(netd::encryption::Report::load(&network.data_dir))),
             events,
             up,
             options,
@@ -115,6 +122,12 @@ fn local_pods(state: &State) -> BTreeMap<Name, LocalPod> {
 }
 
 impl State {
+    pub(crate) fn tunnel_report(&self) -> Option<protos::dispatch::Tunnel> {
+        let report = self.tunnel.as_ref()?.borrow();
+        let phase = report.phase.map_or("", mesh::Phase::name).into();
+        Some(protos::dispatch::Tunnel { public_key: report.public_key().0.to_vec().into(), phase })
+    }
+
     /// Asks for an update of the network, and returns the request's number.
     pub(crate) fn update_network(&self) -> u64 {
         let mut number = 0;
@@ -157,9 +170,11 @@ async fn set_mtu(state: &State, mtu: u32) -> Result<(), netd::Error> {
 
 /// Runs as long as the worker does.
 pub(crate) async fn keep(state: &State) {
-    let Some(options) = state.options.network.clone() else { return std::future::pending().await };
+    let Some((options, tunnel)) = state.options.network.clone().zip(state.tunnel.clone()) else {
+        return std::future::pending().await;
+    };
     let node = state.options.node.name.as_str();
-    let mut daemon = Daemon::new(node.into(), options);
+    let mut daemon = Daemon::new(node.into(), options, tunnel);
     state.ingress_counts.get_or_init(|| daemon.ingress_counts());
     let (mut requests, mut worlds) = (state.network_requests.subscribe(), state.worlds.clone());
     let (mut inspect_at, mut problems) = (Instant::now(), Problems::default());
@@ -182,6 +197,7 @@ pub(crate) async fn keep(state: &State) {
         let (update, revision) = {
             let mut feed = state.feed.lock();
             let dirty = std::mem::take(&mut feed.dirty);
+            daemon.set_masters([state.options.addresses.clone(), learned(&feed.cluster)].concat());
             (daemon.plan(&feed.cluster, dirty, pods), feed.revision)
         };
         let (started, applied) = (Instant::now(), daemon.apply(update).await);
@@ -213,6 +229,7 @@ pub(crate) async fn keep(state: &State) {
             tokio::select! {
                 _ = requests.changed() => break,
                 _ = worlds.changed() => break,
+                change = daemon.tunnel_changed() => break daemon.accept_tunnel_change(change),
                 () = daemon.edge_changed() => if daemon.lacks_edge() { break },
                 () = tokio::time::sleep_until(due_at) => break,
             }

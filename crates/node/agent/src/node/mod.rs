@@ -285,6 +285,7 @@ pub(crate) fn capabilities(options: &crate::Options, runtime: &runtime::Features
         (known::CAPABILITY_SHARING, true),
         (known::CAPABILITY_CLOUD, options.host.has_cloud_provider),
         (objects::settling::CAPABILITY, true),
+        (objects::encryption::CAPABILITY, true),
         (known::CAPABILITY_CA_ROTATION, options.rotation.is_some()),
         (known::CAPABILITY_FENCING, options.guard.is_some()),
         (known::CAPABILITY_NETWORK, network.is_some()),

@@ -291,11 +291,11 @@ pub fn clean_up(state: &Path, cgroup_parent: &str) {
     forget_networks(state);
 }
 
-/// Whether a command line is that of the edge process or of a shim with this run directory, and not one that mentions them.
+/// Whether a command line is that of the edge or tunnel process, or of a shim, with this run directory, and not one that mentions them.
 fn serves(command: &[String], state: &Path) -> bool {
     let is_shim = |program: &str| program.rsplit('/').next().is_some_and(|name| name.starts_with("containerd-shim"));
     match command {
-        [_, verb, dir] if verb == "edge" => Path::new(dir) == state,
+        [_, verb, dir] if verb == "edge" || verb == "tunnel" => Path::new(dir) == state,
         [program, words @ ..] => {
             is_shim(program)
                 && words.windows(2).any(|pair| pair[0] == "-address" && Path::new(&pair[1]) == Daemon::socket(state))

@@ -1,0 +1,189 @@
+//! Applies a node's part of the encrypted network: its keys, the device and the tunnel process.
+
+mod device;
+mod pin;
+
+use crate::host::has_interface;
+use crate::{Error, Options, failed};
+use mesh::{DEVICE, Phase, PublicKey};
+use netplan::Cluster;
+use netplan::encryption::{Plan, Rules};
+use netplan::host::{Host, Link};
+use std::collections::BTreeMap;
+use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant, UNIX_EPOCH};
+use tokio::sync::watch;
+use tunnel::control::{Process, Settings};
+use tunnel::keys::{self, Keys};
+
+const CHECK_EVERY: Duration = Duration::from_secs(1);
+
+/// What the worker reports to the masters.
+#[derive(Clone, PartialEq)]
+pub struct Report {
+    keys: Keys,
+    /// `None` until this process has applied one.
+    pub phase: Option<Phase>,
+}
+
+impl Report {
+    /// Without readable keys the node gets new ones, which its peers treat as a rotation.
+    pub fn load(data_dir: &Path) -> Report {
+        let stored = std::fs::read(data_dir.join(keys::FILE)).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
+        if let Some(error) = stored.as_ref().err().filter(|error| error.kind() != io::ErrorKind::NotFound) {
+            tracing::warn!(%error, file = keys::FILE, "cannot read the WireGuard keys; creating new ones");
+        }
+        Report { keys: stored.unwrap_or_else(|_| Keys::generate()), phase: None }
+    }
+
+    pub fn public_key(&self) -> PublicKey {
+        self.keys.published()
+    }
+}
+
+fn store(data_dir: &Path, keys: &Keys) -> io::Result<()> {
+    let temporary = data_dir.join(keys::FILE).with_extension("new");
+    let mut file = std::fs::File::options().write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;
+    file.write_all(&serde_json::to_vec(keys)?)?;
+    file.sync_all()?;
+    std::fs::rename(temporary, data_dir.join(keys::FILE))
+}
+
+/// A new result of the tunnel process: the reduced MTUs of its paths, or its failure.
+pub struct Change(io::Result<BTreeMap<PublicKey, u16>>);
+
+pub(crate) struct Encryption {
+    report: watch::Sender<Report>,
+    keys: Keys,
+    stored: Keys,
+    plan: Option<Plan>,
+    pub(crate) rules: Option<Arc<Rules>>,
+    /// What the tunnel process has.
+    applied: Option<Settings>,
+    mtus: BTreeMap<PublicKey, u16>,
+    has_pinned: bool,
+    /// Checks are due at multiples of `CHECK_EVERY` from this time, so that frequent updates do not postpone them.
+    started: Instant,
+}
+
+impl Encryption {
+    pub(crate) fn new(report: watch::Sender<Report>) -> Encryption {
+        let keys = report.borrow().keys.clone();
+        let stored = keys.clone();
+        Encryption {
+            report,
+            keys,
+            stored,
+            plan: None,
+            rules: None,
+            applied: None,
+            mtus: BTreeMap::new(),
+            has_pinned: false,
+            started: Instant::now(),
+        }
+    }
+
+    /// Turns a plain host plan into that of the cluster's phase. `masters` are their relays.
+    pub(crate) fn plan(&mut self, cluster: &Cluster, node: &str, links: &[Link], masters: &[String], host: &mut Host) {
+        self.plan = netplan::encryption::plan(cluster, node, links, host);
+        self.rules = self.plan.as_ref().map(|plan| Arc::new(plan.rules.clone()));
+        let Some(plan) = &mut self.plan else { return };
+        plan.config.relays.extend_from_slice(masters);
+        plan.reroute(cluster, &self.mtus, host);
+        if let Some(own) = cluster.nodes.get(node).and_then(|own| own.tunnel) {
+            let now_ms = UNIX_EPOCH.elapsed().map_or(0, |time| time.as_millis() as i64);
+            self.keys.advance(own.key, &cluster.settings.encryption.key_rotation, now_ms);
+        }
+    }
+
+    /// Sets the tunnel up, before any rule or route leads into it.
+    pub(crate) async fn prepare(
+        &mut self,
+        options: &Options,
+        links: &[Link],
+        problems: &mut Vec<Error>,
+    ) -> Result<(), Error> {
+        let Some(plan) = &self.plan else { return Ok(()) };
+        problems.extend(plan.problems.iter().cloned().map(Error::Invalid));
+        let (key, data_dir, process) = (self.keys.current.clone(), options.data_dir.clone(), Process(&options.run_dir));
+        if !has_interface(DEVICE) {
+            process.stop().await.map_err(failed("stop the tunnel process"))?;
+        }
+        let settings = Settings { key, data_dir, backend: device::create().await?, config: plan.config.clone() };
+        if self.applied.take().as_ref() != Some(&settings) || process.reduced_mtus().await.is_err() {
+            process.start().await.map_err(failed("start the tunnel process"))?;
+            let result = process.apply(settings.clone()).await;
+            if result.is_err() {
+                process.stop().await.map_err(failed("stop the tunnel process"))?;
+            }
+            match result.map_err(failed("configure the tunnel"))? {
+                Some(problem) => problems.push(Error::Invalid(problem)),
+                None => self.applied = Some(settings),
+            }
+        } else {
+            self.applied = Some(settings);
+        }
+        device::configure(plan, links, self.mtus.values().copied().fold(plan.config.mtu, u16::min)).await
+    }
+
+    /// Runs after the rules are in effect, and before the routes move.
+    pub(crate) async fn pin_connections(&mut self) -> Result<(), Error> {
+        if let Some(rules) = &self.rules
+            && !self.has_pinned
+        {
+            pin::connections(rules).await?;
+        }
+        self.has_pinned = self.rules.is_some();
+        Ok(())
+    }
+
+    /// Removes a tunnel that is no longer used, and reports the phase as applied.
+    pub(crate) async fn complete(&mut self, options: &Options) -> Result<(), Error> {
+        if let Some(plan) = &self.plan {
+            device::remove_anycast_routes(plan).await?;
+        } else if has_interface(DEVICE) {
+            Process(&options.run_dir).stop().await.map_err(failed("stop the tunnel process"))?;
+            device::remove().await?;
+        }
+        let mut result = Ok(());
+        if self.stored != self.keys {
+            let (data_dir, keys) = (options.data_dir.clone(), self.keys.clone());
+            let stored = tokio::task::spawn_blocking(move || store(&data_dir, &keys).map(|()| keys)).await;
+            result = stored.map_err(io::Error::other).flatten().map(|keys| self.stored = keys);
+        }
+        // A key is published only once it would survive a restart.
+        let new = Report {
+            keys: self.stored.clone(),
+            phase: Some(self.rules.as_ref().map_or(Phase::Off, |rules| rules.phase)),
+        };
+        self.report.send_if_modified(|report| std::mem::replace(report, new.clone()) != new);
+        result.map_err(failed("store the WireGuard keys"))
+    }
+
+    pub(crate) fn next_change(&self, options: &Options) -> impl Future<Output = Change> + use<> {
+        let (run_dir, known, is_on) = (options.run_dir.clone(), self.mtus.clone(), self.plan.is_some());
+        let started = self.started;
+        async move {
+            if !is_on {
+                return std::future::pending().await;
+            }
+            loop {
+                tokio::time::sleep(CHECK_EVERY - Duration::new(0, started.elapsed().subsec_nanos())).await;
+                let found = Process(&run_dir).reduced_mtus().await;
+                if found.as_ref().ok() != Some(&known) {
+                    return Change(found);
+                }
+            }
+        }
+    }
+
+    pub(crate) fn accept(&mut self, Change(found): Change) {
+        match found {
+            Ok(mtus) => self.mtus = mtus,
+            Err(_) => self.applied = None,
+        }
+    }
+}
